@@ -1,6 +1,6 @@
 //! The agent's settings, parsed and validated once. Flags override the environment, which overrides the config file.
 
-pub mod typed;
+pub mod lenient;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -94,19 +94,19 @@ pub struct Settings {
     pub accept_builds: Option<AcceptBuilds>,
     /// Minisign public keys of releases, or absolute paths of key files [default: the built-in keys]
     #[arg(long, env = "SKEIN_RELEASE_KEY", value_name = "KEY|FILE", value_delimiter = ',')]
-    #[serde(default, deserialize_with = "typed::list")]
+    #[serde(default, deserialize_with = "lenient::list")]
     pub release_key: Option<Vec<String>>,
     /// Extra names or addresses that kubectl may use for this node, such as nas.home.example
     #[arg(long, env = "SKEIN_API_NAME", value_name = "NAMES", value_delimiter = ',')]
-    #[serde(default, deserialize_with = "typed::list")]
+    #[serde(default, deserialize_with = "lenient::list")]
     pub api_name: Option<Vec<String>>,
     /// Port of the Kubernetes API [default: 6443]
     #[arg(long, env = "SKEIN_API_PORT", value_name = "PORT")]
-    #[serde(default, deserialize_with = "typed::number")]
+    #[serde(default, deserialize_with = "lenient::number")]
     pub api_port: Option<u16>,
     /// Port at which the other members reach this node [default: 7443]
     #[arg(long, env = "SKEIN_MESH_PORT", value_name = "PORT")]
-    #[serde(default, deserialize_with = "typed::number")]
+    #[serde(default, deserialize_with = "lenient::number")]
     pub mesh_port: Option<u16>,
     /// Address range of all pods; each node gets a /24 of it [default: 10.240.0.0/12]
     #[arg(long, env = "SKEIN_PODS", value_name = "CIDR")]
@@ -119,22 +119,22 @@ pub struct Settings {
     pub docker: Option<PathBuf>,
     /// Size in MiB of each of the audit log's two files; 0 disables the log [default: 10]
     #[arg(long, env = "SKEIN_AUDIT_LOG", value_name = "MIB")]
-    #[serde(default, deserialize_with = "typed::number")]
+    #[serde(default, deserialize_with = "lenient::number")]
     pub audit_log: Option<u32>,
     /// Cluster-wide Pod Security level for namespaces that set none: privileged, baseline or restricted
     #[arg(long, env = "SKEIN_POD_SECURITY", value_name = "LEVEL")]
     pub pod_security: Option<Level>,
     /// Unsafe sysctls that pods may set on this node, such as net.core.somaxconn,kernel.msg*
     #[arg(long, env = "SKEIN_ALLOWED_UNSAFE_SYSCTLS", value_name = "NAMES", value_delimiter = ',')]
-    #[serde(default, deserialize_with = "typed::list")]
+    #[serde(default, deserialize_with = "lenient::list")]
     pub allowed_unsafe_sysctls: Option<Vec<String>>,
     /// Maximum processes and threads per container; 0 for no limit [default: a quarter of the kernel's limit]
     #[arg(long, env = "SKEIN_PIDS_LIMIT", value_name = "NUMBER")]
-    #[serde(default, deserialize_with = "typed::number")]
+    #[serde(default, deserialize_with = "lenient::number")]
     pub pids_limit: Option<u32>,
     /// Devices that pods may request, such as example.com/zigbee=/dev/ttyUSB0,nvidia.com/gpu=gpu:0
     #[arg(long, env = "SKEIN_DEVICES", value_name = "RESOURCE=PATH", value_delimiter = ',')]
-    #[serde(default, deserialize_with = "typed::list")]
+    #[serde(default, deserialize_with = "lenient::list")]
     pub devices: Option<Vec<String>>,
     /// Evict pods when available memory falls below this; 0 to never evict [default: 100Mi]
     #[arg(long, env = "SKEIN_LEAST_MEMORY", value_name = "SIZE")]
@@ -144,7 +144,7 @@ pub struct Settings {
     pub least_disk: Option<String>,
     /// Time for pods to stop when the machine shuts down; 0 leaves stopping them to Docker [default: 30]
     #[arg(long, env = "SKEIN_SHUTDOWN_GRACE", value_name = "SECONDS")]
-    #[serde(default, deserialize_with = "typed::number")]
+    #[serde(default, deserialize_with = "lenient::number")]
     pub shutdown_grace: Option<u32>,
     /// Directory of static pod manifests, which this machine runs on its own
     #[arg(long, env = "SKEIN_STATIC_PODS", value_name = "FOLDER")]
@@ -161,7 +161,7 @@ pub struct Settings {
     /// Unused LAN addresses for load balancers and gateways, such as 192.0.2.240-192.0.2.250 [default: the nodes'
     /// addresses]
     #[arg(long, env = "SKEIN_LAN_ADDRESSES", value_name = "RANGES", value_delimiter = ',')]
-    #[serde(default, deserialize_with = "typed::list")]
+    #[serde(default, deserialize_with = "lenient::list")]
     pub lan_addresses: Option<Vec<String>>,
     /// Obtain missing Ingress and Gateway certificates from this ACME server, accepting its terms: letsencrypt, or a
     /// directory URL
@@ -282,7 +282,7 @@ impl Settings {
     /// # Errors
     /// Returns [`ConfigError::Unreadable`] or [`ConfigError::Malformed`].
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = typed::text(path).map_err(|error| ConfigError::Unreadable { path: path.to_owned(), error })?;
+        let text = lenient::text(path).map_err(|error| ConfigError::Unreadable { path: path.to_owned(), error })?;
         serde_yaml_ng::from_str::<Option<Self>>(&text)
             .map(Option::unwrap_or_default)
             .map_err(|error| ConfigError::Malformed { path: path.to_owned(), error })
@@ -394,8 +394,7 @@ impl Config {
     fn check(&self) -> Result<(), ConfigError> {
         let bad = |setting, value: String, reason| Err(ConfigError::Invalid { setting, value, reason });
         if !is_node_name(&self.node_name) {
-            let reason =
-                "a node name must consist of lower-case letters, digits, '-' and '.', and begin and end with a \
+            let reason = "a node name must consist of lower-case letters, digits, '-' and '.', and begin and end with a \
                  letter or digit";
             return bad("node-name", self.node_name.clone(), reason);
         }
@@ -418,7 +417,11 @@ impl Config {
             _ => {}
         }
         if !self.listen.is_unspecified() && self.address != Some(self.listen) {
-            return bad("listen", self.listen.to_string(), "differs from --address, at which peers would dial this node");
+            return bad(
+                "listen",
+                self.listen.to_string(),
+                "differs from --address, at which peers would dial this node",
+            );
         }
         if let Some(name) = self.api_names.iter().find(|name| !is_api_name(&name.to_ascii_lowercase())) {
             return bad("api-name", name.clone(), "expected an address, or a name such as nas.home.example");

@@ -12,11 +12,11 @@ use skein_node::message;
 use skein_object::cel::{Budget, Program, StaticType, Val};
 use skein_object::patch::PatchType;
 use skein_object::selector::FieldSelector;
-use skein_object::write::{self, WriteInfo, FieldValidation, ApplyOptions, Part};
+use skein_object::write::{self, ApplyOptions, FieldValidation, Part, WriteInfo};
 use skein_object::{Key, Kind, Quantity, Selector, kinds, protobuf};
 use skein_state::{gossip, store};
 
-use crate::disk::{Files, Identity, Joining, Wal, MemoryFiles, Registry, Vote, identity, registry, sealed};
+use crate::disk::{Files, Identity, Joining, MemoryFiles, Registry, Vote, Wal, checksummed, identity, registry};
 
 /// A fuzz target. It must not panic on any input.
 pub type Target = fn(&[u8]);
@@ -94,10 +94,10 @@ fn checksummed_file(bytes: &[u8]) {
     let line = format!("skein {name} 1 crc32 {:08x}\n", crc32fast::hash(body));
     files.append(name, &[line.as_bytes(), body].concat()).expect("memory can be written");
     match which % 4 {
-        0 => drop(sealed::read::<Identity>(&files, name)),
-        1 => drop(sealed::read::<Vote>(&files, name)),
-        2 => drop(sealed::read::<Registry>(&files, name)),
-        _ => drop(sealed::read::<Joining>(&files, name)),
+        0 => drop(checksummed::read::<Identity>(&files, name)),
+        1 => drop(checksummed::read::<Vote>(&files, name)),
+        2 => drop(checksummed::read::<Registry>(&files, name)),
+        _ => drop(checksummed::read::<Joining>(&files, name)),
     }
 }
 

@@ -6,10 +6,10 @@ pub mod admin;
 pub mod bootstrap;
 pub mod driver;
 pub mod host;
-mod parts;
 pub mod peer;
 pub mod pki;
 pub mod traffic;
+mod wiring;
 
 pub use skein_kubelet::node_status::{CLOCK_SKEWED, DATA_LOST};
 pub use skein_node::partition::Partition;
@@ -32,13 +32,13 @@ use crate::config::Config;
 use crate::disk::DataDir;
 use crate::disk::identity::IDENTITY;
 
-use admin::{backup, farewell, upgrade};
-use bootstrap::genesis::{self, BootState};
+use admin::{backup, removal, upgrade};
 pub use bootstrap::join::JoinOptions;
-use bootstrap::{checks, join, settings, waiting};
-use driver::{ShutdownSignals, damage, stopping};
-use host::{clock, machine, routes};
-use parts::StartupContext;
+use bootstrap::node_identity::{self, BootState};
+use bootstrap::{component_config, join, preflight, startup_wait};
+use driver::{ShutdownSignals, damage, graceful_shutdown};
+use host::{clock, host_info, routes};
+use wiring::StartupContext;
 
 /// Maximum time a leader waits at shutdown for another voter to take over.
 const HANDOVER_TIMEOUT: Duration = Duration::from_millis(300);
@@ -59,16 +59,18 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
         tracing::warn!("rolled back the new build: {why}");
     }
     let listener = listen(config.listen, config.api_port).await?;
-    genesis::adopt(&dir.files()?, &mut config)?;
-    match checks::ranges(&config, &routes::all().await) {
+    node_identity::adopt(&dir.files()?, &mut config)?;
+    match preflight::ranges(&config, &routes::all().await) {
         // Only warn: a member cannot change its ranges, and a VPN that is up at boot must not keep it from starting.
         Err(overlap) if dir.path().join(IDENTITY).exists() => tracing::warn!("{}", overlap.for_joiner()),
         checked => checked?,
     }
     let now = clock::now().wall;
-    let genesis = genesis::load_with_recovery(&mut dir.files()?, &config, now, &|me| damage::sole_author_evidence(&dir, me))?;
+    let genesis = node_identity::load_with_recovery(&mut dir.files()?, &config, now, &|me| {
+        damage::sole_author_evidence(&dir, me)
+    })?;
     check_feature_level(&genesis)?;
-    checks::role(&config, genesis::role_of(&genesis.identity))?;
+    preflight::role(&config, node_identity::role_of(&genesis.identity))?;
     routes::set_main_table_rules(&config, &genesis, true).await;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
     let stop_signals = ShutdownSignals { grace: config.shutdown_grace, ..ShutdownSignals::default() };
@@ -80,8 +82,8 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
         stop_signals: &stop_signals,
         shutdown: &shutdown,
     };
-    let handle = parts::start(&site, listener).await?;
-    stopping::wait(&stop_signals).await?;
+    let handle = wiring::start(&site, listener).await?;
+    graceful_shutdown::wait(&stop_signals).await?;
     stop_signals.stop_requested.cancel();
     // If the handover times out, the other voters elect a new leader as they would after a crash.
     tokio::time::timeout(HANDOVER_TIMEOUT, stop_signals.stepped_down.cancelled()).await.ok();
@@ -90,9 +92,9 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
     if tokio::time::timeout(DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
         tracing::warn!("some tasks did not stop within {DRAIN_TIMEOUT:?}");
     }
-    if let Some(message) = farewell::message(&handle.trust_state(), &genesis.node_id()) {
-        skein_runtime::docker::remove_bridge(&settings::docker_config(&config, &genesis).bridge).await;
-        farewell::wipe(dir.path(), &message)?;
+    if let Some(message) = removal::message(&handle.trust_state(), &genesis.node_id()) {
+        skein_runtime::docker::remove_bridge(&component_config::docker_config(&config, &genesis).bridge).await;
+        removal::wipe(dir.path(), &message)?;
         routes::set_main_table_rules(&config, &genesis, false).await;
         bail!(Removed(message));
     }
@@ -113,23 +115,23 @@ pub struct Removed(String);
 /// # Errors
 /// See [`run`].
 pub async fn prepare(config: &Config, ticket: Option<&JoinOptions>) -> anyhow::Result<DataDir> {
-    checks::root()?;
+    preflight::root()?;
     // Check this first, so that a join token is not spent on a machine that cannot start.
     upgrade::required_keys(config)?;
     let dir = open_dir(&config.data).await?;
     backup::check_not_interrupted(&dir)?;
-    if let Some(message) = farewell::read(dir.path()) {
+    if let Some(message) = removal::read(dir.path()) {
         // Finish the cleanup, in case a crash interrupted it.
-        farewell::wipe(dir.path(), &message)?;
+        removal::wipe(dir.path(), &message)?;
         anyhow::ensure!(ticket.is_some(), Removed(message));
     }
     let is_here = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
-    waiting::until(&format!("the address {} of --listen", config.listen), is_here).await;
+    startup_wait::until(&format!("the address {} of --listen", config.listen), is_here).await;
     wait_for_clock(&dir, ticket.is_some()).await?;
     if let Some(ticket) = ticket {
         check_ports_free(config)?;
         join::join(config, &dir, ticket).await?;
-        skein_io::safe_fs::ignore_not_found(std::fs::remove_file(dir.path().join(farewell::FILE)))?;
+        skein_io::safe_fs::ignore_not_found(std::fs::remove_file(dir.path().join(removal::FILE)))?;
     }
     Ok(dir)
 }
@@ -138,11 +140,11 @@ pub async fn prepare(config: &Config, ticket: Option<&JoinOptions>) -> anyhow::R
 /// create a new cluster.
 async fn open_dir(path: &Path) -> anyhow::Result<DataDir> {
     if !path.join(IDENTITY).exists()
-        && let Some(disk) = checks::missing_disk(path)
+        && let Some(disk) = preflight::missing_disk(path)
     {
         let what =
             format!("the disk of the data directory {}: /etc/fstab mounts it at {}", path.display(), disk.display());
-        waiting::until(&what, || checks::missing_disk(path).is_none()).await;
+        startup_wait::until(&what, || preflight::missing_disk(path).is_none()).await;
     }
     Ok(DataDir::open(path)?)
 }
@@ -156,14 +158,16 @@ async fn wait_for_clock(dir: &DataDir, joins: bool) -> anyhow::Result<()> {
         return Ok(());
     }
     let host_time = clock::now().wall;
-    if genesis::cluster_in(&dir.files()?)?.is_some() {
+    if node_identity::cluster_in(&dir.files()?)?.is_some() {
         let last = clock::resume_from_last_write(dir.path());
-        tracing::warn!("the clock is not set (it reads {host_time}): resuming from {last} until a member or the network provides \
-             the time");
+        tracing::warn!(
+            "the clock is not set (it reads {host_time}): resuming from {last} until a member or the network provides \
+             the time"
+        );
     } else if joins {
         clock::guess_to_join();
     } else {
-        waiting::until(&format!("the clock to be set: it reads {host_time}"), clock::is_set).await;
+        startup_wait::until(&format!("the clock to be set: it reads {host_time}"), clock::is_set).await;
     }
     Ok(())
 }
@@ -204,7 +208,7 @@ fn log_startup(config: &Config, genesis: &BootState, address: Ipv4Addr) {
     let node = &config.node_name;
     let action = if genesis.fresh { "founded a cluster" } else { "resuming" };
     tracing::info!(cluster, node, %address, pods = %genesis.identity.pod_range, services = %config.services, "{action}");
-    if !checks::memory_cgroup() {
+    if !preflight::memory_cgroup() {
         tracing::warn!(
             "the kernel's memory cgroup is off, so memory limits are not enforced: \
              boot with cgroup_enable=memory cgroup_memory=1"
@@ -229,7 +233,8 @@ fn replace_file(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
 fn notify_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: &CancellationToken) {
     let (handle, shutdown) = (handle.clone(), shutdown.clone());
     let work = async move {
-        let mut ready = std::pin::pin!(async { handle.wait_until(|view| machine::is_ready(view, &name)).await.is_some() });
+        let mut ready =
+            std::pin::pin!(async { handle.wait_until(|view| host_info::is_ready(view, &name)).await.is_some() });
         let found = match tokio::time::timeout(READY_TIMEOUT, &mut ready).await {
             Ok(found) => found,
             Err(_) => {

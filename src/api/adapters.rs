@@ -17,17 +17,17 @@ use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use skein_auth::trust::service_account::{BoundObject, Claims, ISSUER, KubernetesClaims};
-use skein_node::{MetricResult, MetricQuery};
+use skein_node::{MetricQuery, MetricResult};
 use skein_object::adapter::{self, CUSTOM, EXTERNAL, Server};
 use skein_object::kinds::API_SERVICE;
 use skein_object::{Key, Quantity};
 
-use super::asked::RequestInfo;
 use super::clock::now;
 use super::proxied::tls_unverified;
+use super::request_info::RequestInfo;
 use super::state::{Api, Call};
 use super::status::Status;
-use super::{answer, outbound};
+use super::{outbound, respond};
 
 /// Timeout for all queries of one collection together. The next collection starts after 10 s.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(8);
@@ -49,9 +49,11 @@ async fn query(api: &Api, MetricQuery { group, path }: &MetricQuery) -> MetricRe
         ["v1beta2", "v1beta1"].into_iter().find_map(|version| Some((version, registered(api, group, version)?)));
     let (version, adapter) = found.ok_or_else(|| format!("no APIService for {group} is registered"))?;
     let body = outbound::successful(get(api, &adapter, &format!("/apis/{group}/{version}/{path}")).await?)?;
-    let list: Value = serde_json::from_slice(&body).map_err(|e| format!("failed to parse the adapter's response as JSON: {e}"))?;
+    let list: Value =
+        serde_json::from_slice(&body).map_err(|e| format!("failed to parse the adapter's response as JSON: {e}"))?;
     let read = |item: &Value| {
-        let value = Quantity::of(&item["value"]).map_err(|e| format!("failed to parse a metric value from the adapter: {e}"))?;
+        let value = Quantity::of(&item["value"])
+            .map_err(|e| format!("failed to parse a metric value from the adapter: {e}"))?;
         Ok((item["describedObject"]["name"].as_str().unwrap_or_default().to_owned(), value))
     };
     list["items"].as_array().into_iter().flatten().map(read).collect()
@@ -73,7 +75,7 @@ pub async fn proxy(api: &Api, call: Call) -> Result<Response<Body>, Status> {
     let (group, adapter) = found.ok_or_else(Status::no_such_path)?;
     api.authorize(&call.identity, &RequestInfo { verb: "get".into(), group, resource: "*", ..RequestInfo::default() })?;
     let (status, body) = get(api, &adapter, path).await.map_err(Status::unavailable)?;
-    Ok(answer::with_type(status, "application/json", body))
+    Ok(respond::with_type(status, "application/json", body))
 }
 
 /// Returns an adapter's Service and the spec of its APIService.
@@ -105,6 +107,7 @@ fn token(api: &Api) -> Option<String> {
     let (issuer, account) = (&api.tokens.as_ref()?.issuer, adapter::account());
     let uid = api.handle.snapshot().get(&account)?.uid.to_string();
     let serviceaccount = BoundObject { name: account.name, uid };
-    let identity = KubernetesClaims { namespace: account.namespace, node: None, pod: None, secret: None, serviceaccount };
+    let identity =
+        KubernetesClaims { namespace: account.namespace, node: None, pod: None, secret: None, serviceaccount };
     Some(issuer.sign(&Claims::new(issuer.id(), identity, vec![ISSUER.to_owned()], now(), Some(TOKEN_TTL))))
 }

@@ -36,7 +36,12 @@ impl Verifier {
     }
 
     /// Verifies the chain of a completed handshake. Returns the result and, if it is valid, the credential.
-    pub fn authenticate(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> (ClientCert, Option<Credential>) {
+    pub fn authenticate(
+        &self,
+        chain: &[CertificateDer<'_>],
+        trust_state: &TrustState,
+        now: Wall,
+    ) -> (ClientCert, Option<Credential>) {
         if chain.is_empty() {
             return (ClientCert::Absent, None);
         }
@@ -49,7 +54,12 @@ impl Verifier {
         }
     }
 
-    fn check(&self, chain: &[CertificateDer<'_>], trust_state: &TrustState, now: Wall) -> Result<(User, Credential), String> {
+    fn check(
+        &self,
+        chain: &[CertificateDer<'_>],
+        trust_state: &TrustState,
+        now: Wall,
+    ) -> Result<(User, Credential), String> {
         let credential = Credential::of_der(&chain[0]).ok_or("the certificate names no user")?;
         if !trust_state.is_valid(&credential, now) {
             return Err("the certificate has expired or is revoked".into());
@@ -122,7 +132,7 @@ mod tests {
 
     use skein_auth::trust::credential::CredentialEntry;
     use skein_auth::trust::fixtures::{cluster, id, key, signed_member};
-    use skein_auth::trust::{CaBundle, Ca, Members, Removal};
+    use skein_auth::trust::{Ca, CaBundle, Members, Removal};
 
     use super::*;
 
@@ -139,7 +149,10 @@ mod tests {
 
     fn is_accepted((ca, certificate): &(Ca, String), trust_state: &TrustState, on: u64) -> bool {
         let verifier = Verifier::new(ca.pem(), Arc::new(rustls::crypto::ring::default_provider())).unwrap();
-        matches!(verifier.authenticate(&certificates(certificate).unwrap(), trust_state, day(on)).0, ClientCert::Valid(_))
+        matches!(
+            verifier.authenticate(&certificates(certificate).unwrap(), trust_state, day(on)).0,
+            ClientCert::Valid(_)
+        )
     }
 
     fn trust_state_with(entry: CredentialEntry) -> TrustState {
@@ -152,15 +165,22 @@ mod tests {
     fn admin_certificate_is_valid_for_thirty_days_after_last_use() {
         let admin = issued();
         assert_eq!([29, 31].map(|on| is_accepted(&admin, &TrustState::default(), on)), [true, false]);
-        let seen = |revoked| CredentialEntry::Seen { credential: Credential::of_pem(&admin.1).unwrap(), used: day(100), revoked };
+        let seen = |revoked| CredentialEntry::Seen {
+            credential: Credential::of_pem(&admin.1).unwrap(),
+            used: day(100),
+            revoked,
+        };
         assert_eq!([129, 131].map(|on| is_accepted(&admin, &trust_state_with(seen(false)), on)), [true, false]);
         assert!(!is_accepted(&admin, &trust_state_with(seen(true)), 1));
-        assert!(!is_accepted(&(issued().0, admin.1.clone()), &trust_state_with(seen(false)), 101), "it is still verified");
+        assert!(
+            !is_accepted(&(issued().0, admin.1.clone()), &trust_state_with(seen(false)), 101),
+            "it is still verified"
+        );
     }
 
     #[test]
     fn certificate_is_revoked_with_its_user_or_member() {
-        let (admin, user) = (issued(), skein_auth::trust::authority::ADMIN);
+        let (admin, user) = (issued(), skein_auth::trust::ca::ADMIN);
         assert!(!is_accepted(&admin, &trust_state_with(CredentialEntry::Barred { user: user.into(), at: day(0) }), 1));
         assert!(is_accepted(&admin, &trust_state_with(CredentialEntry::Barred { user: user.into(), at: Wall(0) }), 1));
         let removal = Removal { at: day(0), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));

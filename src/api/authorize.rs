@@ -10,7 +10,7 @@ use skein_auth::trust::User;
 use skein_object::Key;
 use skein_object::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, ROLE, SERVICE, Subresource};
 
-use super::asked::RequestInfo;
+use super::request_info::RequestInfo;
 use super::routes::subresource_name;
 use super::state::{Api, Indexed};
 use super::status::{Details, Status};

@@ -19,7 +19,7 @@ use skein_node::CARETAKER;
 use skein_object::Key;
 use skein_object::fit::Resources;
 use skein_object::kinds::{LEASE, RESOURCE_QUOTA};
-use skein_object::quota::{Charge, Cost, CHARGE_TTL, Ledger, Quota, ledger_of};
+use skein_object::quota::{CHARGE_TTL, Charge, Cost, Ledger, Quota, ledger_of};
 use skein_state::store::{Change, Precondition, Rejected, Snapshot};
 
 use super::clock::now;
@@ -169,7 +169,9 @@ impl Charges {
             // The previous lock holder may have processed this request too.
             match answer.try_recv() {
                 Ok(answer) => return answer,
-                Err(oneshot::error::TryRecvError::Empty) => queue.process(&mut state, handle, &request.key.namespace).await,
+                Err(oneshot::error::TryRecvError::Empty) => {
+                    queue.process(&mut state, handle, &request.key.namespace).await
+                }
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }
             if let Ok(answer) = answer.try_recv() {
@@ -278,7 +280,13 @@ fn send_results(waiting: Vec<(QuotaRequest, oneshot::Sender<ReserveResult>)>, re
 fn charge(usage: &QuotaUsage, request: &QuotaRequest) -> Charge {
     let mut cost = request.cost.clone();
     cost.usage.retain(|name, _| usage.limits(name));
-    Charge { uid: request.uid, key: request.by_key.then(|| request.key.stored()), at: now(), cost, grows: request.grows }
+    Charge {
+        uid: request.uid,
+        key: request.by_key.then(|| request.key.stored()),
+        at: now(),
+        cost,
+        grows: request.grows,
+    }
 }
 
 async fn write(

@@ -39,7 +39,8 @@ impl Api {
     /// 403 if it does not.
     pub(super) fn check_growth(&self, proposed: &ProposedWrite<'_>, new: &Value, old: &Value) -> Result<(), Status> {
         let size = |claim: &Value| storage::bytes(&claim["spec"]["resources"]["requests"]["storage"]);
-        if *proposed.key.kind != PERSISTENT_VOLUME_CLAIM || old["status"]["phase"] != "Bound" || size(new) <= size(old) {
+        if *proposed.key.kind != PERSISTENT_VOLUME_CLAIM || old["status"]["phase"] != "Bound" || size(new) <= size(old)
+        {
             return Ok(());
         }
         let class = class::named_by(old).and_then(|name| Class::named(&self.handle.snapshot(), name));

@@ -13,15 +13,15 @@ use skein_object::kinds::Subresource;
 use skein_object::write::Part;
 use skein_object::{Key, Kind, json};
 
-use super::answer::{self, warn};
-use super::asked::RequestInfo;
 use super::audit::{HttpInfo, Pending, Trace};
 use super::authenticate::{self, ClientCert, Tokens};
 use super::clock::now;
+use super::conn_limits::ConnPermit;
 use super::openapi::v2;
 use super::params::Params;
-use super::places::ConnPermit;
 use super::relays::Relay;
+use super::request_info::RequestInfo;
+use super::respond::{self, warn};
 use super::routes::{self, Route};
 use super::state::{Api, Call, REQUEST_TIMEOUT};
 use super::status::Status;
@@ -54,7 +54,12 @@ impl Api {
         reply
     }
 
-    async fn route(&self, request: Request<Body>, client_cert: &ClientCert, trace: &mut Trace) -> Result<Response<Body>, Status> {
+    async fn route(
+        &self,
+        request: Request<Body>,
+        client_cert: &ClientCert,
+        trace: &mut Trace,
+    ) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         let params = Params::parse(head.uri.query().unwrap_or_default());
         let path = head.uri.path().to_owned();
@@ -66,7 +71,8 @@ impl Api {
             authenticate::user(client_cert, &head.headers, self.tokens.as_ref(), &self.handle.snapshot(), now())?
         } else {
             let info = RequestInfo::of(route.as_ref(), &head.method, &path, &params);
-            trace.long = info.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if is_long_running(*sub, &params));
+            trace.long =
+                info.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if is_long_running(*sub, &params));
             let authorized = self.check_access(&info, &head, client_cert, trace);
             trace.info = Some(info);
             authorized?
@@ -106,13 +112,13 @@ impl Api {
             Route::Recover => Err(Status::method_not_allowed()),
             _ if call.head.method != Method::GET => Err(Status::method_not_allowed()),
             Route::Health(name) => Ok(health(name, &call.params)),
-            Route::Partitions => Ok(answer::value(&serde_json::json!({"partitions": *self.handle.partitions()}))),
-            Route::Version => Ok(answer::value(&version::document())),
-            Route::OpenIdConfiguration => Ok(answer::value(&service_account::discovery())),
+            Route::Partitions => Ok(respond::value(&serde_json::json!({"partitions": *self.handle.partitions()}))),
+            Route::Version => Ok(respond::value(&version::document())),
+            Route::OpenIdConfiguration => Ok(respond::value(&service_account::discovery())),
             Route::OpenIdKeys => {
                 let signers = self.tokens.as_ref().map(Tokens::signers).unwrap_or_default();
                 let keys = json::write(&service_account::keys(signers.iter()));
-                Ok(answer::with_type(StatusCode::OK, "application/jwk-set+json", keys))
+                Ok(respond::with_type(StatusCode::OK, "application/jwk-set+json", keys))
             }
             Route::OpenApiV2 => v2::document(&call.head.headers),
             Route::OpenApiIndex => self.openapi.index(&call.head.headers, &self.crds().catalog).await,
@@ -129,7 +135,13 @@ impl Api {
     }
 
     /// Authenticates, applies impersonation and authorizes. Returns the effective user.
-    fn check_access(&self, info: &RequestInfo, head: &Parts, client_cert: &ClientCert, trace: &mut Trace) -> Result<User, Status> {
+    fn check_access(
+        &self,
+        info: &RequestInfo,
+        head: &Parts,
+        client_cert: &ClientCert,
+        trace: &mut Trace,
+    ) -> Result<User, Status> {
         let view = self.handle.snapshot();
         let user = authenticate::user(client_cert, &head.headers, self.tokens.as_ref(), &view, now())?;
         trace.user = Some(user.clone());
@@ -152,7 +164,7 @@ impl Api {
     async fn recover(&self, params: &Params) -> Result<Response<Body>, Status> {
         let force = params.flag("force");
         let done = self.handle.recover(force).await.map_err(Status::state_conflict)?;
-        Ok(answer::value(&serde_json::json!({"message": done})))
+        Ok(respond::value(&serde_json::json!({"message": done})))
     }
 
     async fn collection(
@@ -246,5 +258,5 @@ fn health(name: &str, params: &Params) -> Response<Body> {
     } else {
         "ok".to_owned()
     };
-    answer::with_type(StatusCode::OK, "text/plain; charset=utf-8", text)
+    respond::with_type(StatusCode::OK, "text/plain; charset=utf-8", text)
 }

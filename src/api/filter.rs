@@ -64,7 +64,8 @@ impl Filter {
     ) -> Option<Vec<&'a Arc<Entry>>> {
         let field = |label: &str| self.fields.required(label);
         let within = |entry: &&Arc<Entry>| namespace.is_none_or(|n| n == entry.key.namespace);
-        let exact_namespace = if kind.namespaced { namespace.or_else(|| field("metadata.namespace")) } else { Some("") };
+        let exact_namespace =
+            if kind.namespaced { namespace.or_else(|| field("metadata.namespace")) } else { Some("") };
         if let (Some(name), Some(exact_namespace)) = (field("metadata.name"), exact_namespace) {
             return Some(snapshot.get(&Key::new(kind, exact_namespace, name)).into_iter().filter(within).collect());
         }

@@ -7,9 +7,9 @@ use axum::http::{HeaderMap, header};
 use skein_auth::trust::User;
 use skein_auth::trust::user::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED};
 
-use super::asked::RequestInfo;
 use super::authorize::refused;
 use super::params::decode;
+use super::request_info::RequestInfo;
 use super::state::Api;
 use super::status::Status;
 
@@ -81,16 +81,17 @@ impl Api {
 
 /// Returns the permissions needed to impersonate `other`: one per claimed attribute.
 fn rights(other: &User) -> Vec<RequestInfo> {
-    let on = |group: &'static str, resource: &'static str, subresource: &str, namespace: &str, name: &str| RequestInfo {
-        verb: "impersonate".into(),
-        group,
-        version: "v1",
-        resource,
-        subresource: subresource.into(),
-        namespace: namespace.into(),
-        name: name.into(),
-        path: None,
-    };
+    let on =
+        |group: &'static str, resource: &'static str, subresource: &str, namespace: &str, name: &str| RequestInfo {
+            verb: "impersonate".into(),
+            group,
+            version: "v1",
+            resource,
+            subresource: subresource.into(),
+            namespace: namespace.into(),
+            name: name.into(),
+            path: None,
+        };
     let mut all = vec![match service_account(&other.name) {
         Some((namespace, name)) => on("", "serviceaccounts", "", namespace, name),
         None => on("", "users", "", "", &other.name),

@@ -8,9 +8,9 @@ use skein_base::time::Wall;
 use skein_io::LogOptions;
 use skein_object::Key;
 
-use super::answer;
 use super::containers::{container, container_id};
 use super::params::Params;
+use super::respond;
 use super::state::Api;
 use super::status::{Cause, Details, Status};
 
@@ -35,7 +35,7 @@ pub async fn log(api: &Api, key: &Key, params: &Params, now: Wall) -> Result<Res
         })
         .take_while(|piece| std::future::ready(piece.is_ok()))
         .take_until(api.shutdown.clone().cancelled_owned());
-    Ok(answer::with_type(StatusCode::OK, "text/plain", Body::from_stream(stream)))
+    Ok(respond::with_type(StatusCode::OK, "text/plain", Body::from_stream(stream)))
 }
 
 fn options(pod: &str, params: &Params, now: Wall) -> Result<LogOptions, Status> {

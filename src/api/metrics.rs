@@ -13,18 +13,18 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use skein_io::{ResourceUsage, Usage};
-use skein_node::{CollectedMetrics, PodUsage, MetricsRequest};
+use skein_node::{CollectedMetrics, MetricsRequest, PodUsage};
 use skein_object::fit::Resources;
 use skein_object::kinds::{NODE, POD};
 use skein_object::time::KubeTime;
 use skein_object::{Key, Kind, Quantity, json as text};
 use skein_state::store::Entry;
 
-use super::answer;
 use super::clock::now;
 use super::filter::Filter;
 use super::negotiate::{OBJECTS, View, negotiate};
 use super::params::Params;
+use super::respond;
 use super::state::Api;
 use super::status::Status;
 use super::table::{self, Include};
@@ -72,12 +72,15 @@ pub async fn metrics(
             json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": {}, "items": objects})
         }
     };
-    Ok(answer::document(wanted.form, StatusCode::OK, text::write(&document)))
+    Ok(respond::document(wanted.form, StatusCode::OK, text::write(&document)))
 }
 
 impl Api {
     /// Collects the autoscalers' metrics from nodes and adapters. A node that does not respond is omitted.
-    pub async fn collect_metrics(&self, MetricsRequest { nodes, queries, conflicts }: MetricsRequest) -> CollectedMetrics {
+    pub async fn collect_metrics(
+        &self,
+        MetricsRequest { nodes, queries, conflicts }: MetricsRequest,
+    ) -> CollectedMetrics {
         let (nodes, responses) = tokio::join!(node_usage(self, nodes), super::adapters::query_all(self, queries));
         let mut pods = BTreeMap::new();
         for usage in nodes.into_values() {

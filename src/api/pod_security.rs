@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use skein_object::Key;
 use skein_object::kinds::{NAMESPACE, POD};
-use skein_object::pod_security::{self, DEFAULT, MAX_PODS, Rules, SYSTEM, ExistingPodsCheck, Verdict};
+use skein_object::pod_security::{self, DEFAULT, ExistingPodsCheck, MAX_PODS, Rules, SYSTEM, Verdict};
 use skein_object::write::Part;
 use skein_state::store::Entry;
 

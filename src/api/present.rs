@@ -14,9 +14,9 @@ use skein_object::write::Rules;
 use skein_object::{Kind, json, view};
 use skein_state::store::Entry;
 
-use super::answer;
-use super::negotiate::{Form, OBJECTS, View, Negotiated, negotiate};
+use super::negotiate::{Form, Negotiated, OBJECTS, View, negotiate};
 use super::params::Params;
+use super::respond;
 use super::status::Status;
 use super::table::{self, Include, custom};
 
@@ -192,7 +192,7 @@ impl Renderer {
     }
 
     fn respond(&self, code: StatusCode, body: Vec<u8>) -> Response<Body> {
-        answer::document(self.wanted.form, code, body)
+        respond::document(self.wanted.form, code, body)
     }
 }
 

@@ -45,7 +45,10 @@ impl Api {
         // A resized pod is validated like a new one.
         let old = if proposed.part == Part::Resize { &Value::Null } else { objects.old };
         let breach = |range: LimitRange| limits::violation(&range, proposed.key.kind, objects.new, old);
-        self.ranges(proposed).into_iter().find_map(breach).map_or(Ok(()), |why| Err(Status::forbidden(proposed.key, &why)))
+        self.ranges(proposed)
+            .into_iter()
+            .find_map(breach)
+            .map_or(Ok(()), |why| Err(Status::forbidden(proposed.key, &why)))
     }
 
     fn ranges(&self, proposed: &ProposedWrite<'_>) -> Vec<LimitRange> {
@@ -58,7 +61,11 @@ impl Api {
     ///
     /// # Errors
     /// 403 with upstream's message if a quota is exceeded; 503 if the ledger is unavailable.
-    pub(super) async fn charge(&self, proposed: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Option<Uid>, Status> {
+    pub(super) async fn charge(
+        &self,
+        proposed: &ProposedWrite<'_>,
+        objects: Objects<'_>,
+    ) -> Result<Option<Uid>, Status> {
         let (kind, view) = (proposed.key.kind.stored(), self.handle.snapshot());
         let grows = !objects.old.is_null();
         // A pod's usage changes only on create and resize.

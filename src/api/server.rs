@@ -21,9 +21,9 @@ use tokio_util::task::TaskTracker;
 
 use super::auth::Verifier;
 use super::authenticate::ClientCert;
-use super::guests::ClientTracker;
-use super::places::{MAX_CONNECTIONS, ConnPermit, ConnLimiter};
+use super::conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
 use super::relays::{Relay, Relays};
+use super::revocation::ClientTracker;
 use super::socket::Socket;
 use super::state::Api;
 use super::tls::{ApiError, Certificate, Tls, tls_error};
@@ -170,8 +170,9 @@ impl Server {
                 Err(_) => return tracing::debug!("TLS handshake timed out"),
             },
         };
-        let client_cert =
-            Arc::new(self.clients.register(&permit, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()));
+        let client_cert = Arc::new(
+            self.clients.register(&permit, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()),
+        );
         if matches!(*client_cert, ClientCert::Valid(_)) {
             permit.promote();
         }

@@ -13,7 +13,7 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use skein_io::{SessionEnd, Frame, Session, Streams, SessionChannel};
+use skein_io::{Frame, Session, SessionChannel, SessionEnd, Streams};
 use skein_object::Key;
 
 use super::containers::{container, running};

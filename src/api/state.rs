@@ -21,7 +21,7 @@ use super::audit::Audit;
 use super::authenticate::Tokens;
 use super::charges::Charges;
 use super::clock::now;
-use super::customs::{CrdCache, CachedCatalog};
+use super::crds::{CachedCatalog, CrdCache};
 use super::hooks::Hooks;
 use super::lists::Lists;
 use super::openapi::{Documents, OpenApi};
@@ -149,7 +149,12 @@ impl Api {
     ///
     /// # Errors
     /// As [`Renderer::of`]; 404 if the kind's CRD has just been deleted.
-    pub(super) fn renderer(&self, kind: &'static Kind, headers: &HeaderMap, params: &Params) -> Result<Renderer, Status> {
+    pub(super) fn renderer(
+        &self,
+        kind: &'static Kind,
+        headers: &HeaderMap,
+        params: &Params,
+    ) -> Result<Renderer, Status> {
         let renderer = Renderer::of(kind, headers, params, now())?;
         if !kind.is_custom() {
             return Ok(renderer);

@@ -183,7 +183,8 @@ impl Status {
 
     /// 409: the name is taken.
     pub fn already_exists(key: &Key) -> Self {
-        Self::new(409, "AlreadyExists", format!("{} {:?} already exists", key.kind, key.name)).with_details(Details::of(key))
+        Self::new(409, "AlreadyExists", format!("{} {:?} already exists", key.kind, key.name))
+            .with_details(Details::of(key))
     }
 
     /// 409: a precondition failed.
@@ -248,7 +249,8 @@ impl Status {
     pub fn unprocessable(why: String) -> Self {
         let cause = Cause { reason: "UnexpectedServerResponse".into(), message: why, field: "patch".into() };
         let details = Details { causes: vec![cause], ..Details::default() };
-        Self::new(422, "Invalid", "the server rejected our request due to an error in our request").with_details(details)
+        Self::new(422, "Invalid", "the server rejected our request due to an error in our request")
+            .with_details(details)
     }
 
     /// 413: a patch exceeds a limit.

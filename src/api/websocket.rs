@@ -37,7 +37,8 @@ pub async fn upgrade(mut head: Parts, protocols: &[&'static str]) -> Result<WebS
     let socket = socket.map_err(|_| Status::bad_request("Upgrade request required"))?;
     let socket = socket.protocols(protocols.iter().copied());
     if socket.selected_protocol().is_none() {
-        let message = format!("the client and the server have no protocol in common; the server supports {protocols:?}");
+        let message =
+            format!("the client and the server have no protocol in common; the server supports {protocols:?}");
         return Err(Status::bad_request(message));
     }
     Ok(socket.max_message_size(MAX_MESSAGE).max_frame_size(MAX_MESSAGE))

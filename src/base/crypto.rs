@@ -77,7 +77,11 @@ mod tests {
         let (key, ciphertext) = (EncryptionKey([1; 32]), EncryptionKey([1; 32]).encrypt("a", b"word"));
         assert_eq!(key.decrypt("a", &ciphertext).unwrap(), b"word");
         assert_eq!(
-            [key.decrypt("b", &ciphertext), key.derive("a").decrypt("a", &ciphertext), key.decrypt("a", &ciphertext[1..])],
+            [
+                key.decrypt("b", &ciphertext),
+                key.derive("a").decrypt("a", &ciphertext),
+                key.decrypt("a", &ciphertext[1..])
+            ],
             [None, None, None]
         );
     }

@@ -15,8 +15,8 @@ use skein_object::kinds;
 use skein_routing::certificates::Failure;
 use skein_routing::http::{TlsPair, data};
 
-use super::clerk::{CertIssuer, state_key};
 use super::client::{Client, Error};
+use super::issuer::{CertIssuer, state_key};
 
 /// Time for a challenge to reach every node that the server may contact.
 const CHALLENGE_PROPAGATION_DELAY: Duration = Duration::from_secs(2);
@@ -50,8 +50,11 @@ async fn new_order(
     names: &[Identifier],
 ) -> Result<Order, Error> {
     let (key, name) = (state_key(&kinds::SECRET), blake3::hash(server.as_bytes()).to_string());
-    let stored =
-        cert_issuer.handle.snapshot().get(&key).and_then(|secret| serde_json::from_str(&data(&secret.value(), &name)).ok());
+    let stored = cert_issuer
+        .handle
+        .snapshot()
+        .get(&key)
+        .and_then(|secret| serde_json::from_str(&data(&secret.value(), &name)).ok());
     if let Some(credentials) = stored {
         let account = Account::builder_with_http(Box::new(client.clone())).from_credentials(credentials).await?;
         match account.new_order(&NewOrder::new(names)).await {
@@ -82,7 +85,11 @@ async fn prove(cert_issuer: &CertIssuer, order: &mut Order, kind: &ChallengeType
     let mut all = order.authorizations();
     while let Some(mut authorization) = all.next().await.transpose()? {
         if authorization.status != AuthorizationStatus::Valid {
-            authorization.challenge(kind.clone()).ok_or("the server does not offer this challenge")?.set_ready().await?;
+            authorization
+                .challenge(kind.clone())
+                .ok_or("the server does not offer this challenge")?
+                .set_ready()
+                .await?;
         }
     }
     if order.poll_ready(&POLLING).await? == OrderStatus::Ready {

@@ -70,7 +70,8 @@ impl Client {
         if let Some(time) = wanted.and_then(|value| retry_after(value.to_str().ok()?, (self.clock)())) {
             self.not_before.get_or_init(|| time);
         }
-        Ok(Response::from_parts(head, Full::new(Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes())).into())
+        Ok(Response::from_parts(head, Full::new(Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes()))
+            .into())
     }
 }
 

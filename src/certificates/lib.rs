@@ -7,10 +7,10 @@
 
 mod acme;
 mod api_names;
-mod clerk;
 mod client;
+mod issuer;
 mod queue;
 mod signing;
 
 pub use api_names::publish_api_names;
-pub use clerk::CertIssuer;
+pub use issuer::CertIssuer;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use skein_base::time::Wall;
-use skein_routing::certificates::{OrderState, Order};
+use skein_routing::certificates::{Order, OrderState};
 
 /// Maximum total size of the failure records. They share one ConfigMap, without which no order can start or finish.
 const MAX_RECORD_BYTES: usize = 256 * 1024;

@@ -14,7 +14,7 @@ use skein_object::{Key, kinds};
 use skein_routing::certificates::{GATEWAY_CA, Order};
 use skein_routing::http::TlsPair;
 
-use super::clerk::CertIssuer;
+use super::issuer::CertIssuer;
 
 /// A certificate with its key, plus the gateway CA's certificate if that CA signed it.
 pub(super) type Issued = (TlsPair, Option<String>);

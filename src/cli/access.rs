@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 
-use crate::agent::admin::orders::{self, AdminCommand};
-use crate::agent::admin::{farewell, invite};
+use crate::agent::admin::admin_socket::{self, AdminCommand};
+use crate::agent::admin::{join_token, removal};
 
 use super::token;
 
@@ -32,7 +32,7 @@ pub enum Command {
     /// Nodes renew their certificates and kubeconfigs immediately. Other kubeconfigs keep working during the overlap.
     Rotate {
         /// Time for which certificates from the old CA stay valid: a number followed by s, m, h or d
-        #[arg(long, default_value = "30d", value_parser = token::time, value_name = "TIME")]
+        #[arg(long, default_value = "30d", value_parser = token::parse_duration, value_name = "TIME")]
         overlap: Duration,
     },
     /// Rotate the Secret encryption key, so that deleted Secrets cannot be recovered from any member's files
@@ -62,20 +62,20 @@ impl From<Command> for AdminCommand {
 
 /// Sends a command to the agent and prints its response.
 pub fn run(dir: &Path, command: &AdminCommand) -> anyhow::Result<()> {
-    invite::ensure_trusted(dir)?;
-    println!("{}", orders::request(dir, command)?);
+    join_token::ensure_trusted(dir)?;
+    println!("{}", admin_socket::request(dir, command)?);
     Ok(())
 }
 
 /// Removes this machine from its cluster and waits until its agent has deleted its identity.
 pub fn leave(dir: &Path) -> anyhow::Result<()> {
     // Ask first, because a removed agent has no state left. Older builds do not support this request.
-    let held = orders::request(dir, &AdminCommand::HeldSecrets).unwrap_or_default();
+    let held = admin_socket::request(dir, &AdminCommand::HeldSecrets).unwrap_or_default();
     // The agent exits without responding if it learns of its removal first.
-    let result = orders::request(dir, &AdminCommand::Remove { node: None, lost: false });
-    let is_refused = result.as_ref().is_err_and(|why| !why.is::<orders::Unanswered>());
+    let result = admin_socket::request(dir, &AdminCommand::Remove { node: None, lost: false });
+    let is_refused = result.as_ref().is_err_and(|why| !why.is::<admin_socket::Unanswered>());
     let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVE_TIMEOUT };
-    while farewell::read(dir).is_none() || dir.join("identity").exists() {
+    while removal::read(dir).is_none() || dir.join("identity").exists() {
         if Instant::now() >= end {
             result?;
             anyhow::bail!("this machine was removed, but its agent did not exit within {} s", LEAVE_TIMEOUT.as_secs());

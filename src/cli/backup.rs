@@ -37,7 +37,11 @@ pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow:
             }
         }
     }
-    ensure!(failed == 0, "{failed} of {} volumes were not backed up: they are missing or unchanged since the previous backup", volumes.len());
+    ensure!(
+        failed == 0,
+        "{failed} of {} volumes were not backed up: they are missing or unchanged since the previous backup",
+        volumes.len()
+    );
     Ok(())
 }
 

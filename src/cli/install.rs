@@ -7,10 +7,10 @@ use std::process::Command;
 use anyhow::{Context as _, bail, ensure};
 use serde_yaml_ng::{Mapping, Value};
 
-use crate::agent::admin::vacate;
-use crate::agent::bootstrap::checks;
+use crate::agent::admin::cleanup;
+use crate::agent::bootstrap::preflight;
 use crate::agent::{self, JoinOptions};
-use crate::config::{self, Config, typed};
+use crate::config::{self, Config, lenient};
 
 const UNIT: &str = "skein.service";
 /// The paths of the packaged unit and program, followed by the program's path without a package.
@@ -28,12 +28,12 @@ const FILES: [(&str, &str); 4] = [
 
 /// Installs and starts the service. `flags` are the settings that were passed, which are added to the config file.
 pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&JoinOptions>) -> anyhow::Result<()> {
-    checks::root()?;
+    preflight::root()?;
     ensure!(
         has_systemd(),
         "this machine does not run systemd: configure its init system to run `agent up` and restart it on exit"
     );
-    let settings = append_flags(&typed::text(config::FILE.as_ref()).unwrap_or_default(), flags)?;
+    let settings = append_flags(&lenient::text(config::FILE.as_ref()).unwrap_or_default(), flags)?;
     if ticket.is_some() {
         ensure!(
             systemctl(&["is-active", UNIT]).is_err(),
@@ -58,7 +58,7 @@ pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&Join
     systemctl(&["enable", UNIT])?;
     systemctl(&["restart", UNIT]).context("failed to start the agent; see `journalctl -u skein`")?;
     println!("the agent is running and will start at boot");
-    if agent::admin::invite::ensure_trusted(&config.data).is_ok() {
+    if agent::admin::join_token::ensure_trusted(&config.data).is_ok() {
         println!("  agent status\n  export KUBECONFIG={}", config.data.join("kubeconfig").display());
     }
     Ok(())
@@ -80,9 +80,9 @@ fn append_flags(text: &str, flags: &[(String, String)]) -> anyhow::Result<String
 
 /// Stops the agent and removes everything that it and [`install`] have put on this machine.
 pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::Result<()> {
-    checks::root()?;
+    preflight::root()?;
     if !force {
-        vacate::ensure_no_peers(&config)?;
+        cleanup::ensure_no_peers(&config)?;
     }
     let (volumes, is_ours) = (config.volumes.clone(), config.volumes == config.data.join("volumes"));
     ensure!(
@@ -95,7 +95,7 @@ pub fn uninstall(config: Config, force: bool, delete_volumes: bool) -> anyhow::R
         systemctl(&["reset-failed", UNIT]).ok();
     }
     let data = config.data.clone();
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(vacate::clean_up(config, force))?;
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(cleanup::clean_up(config, force))?;
     if delete_volumes {
         skein_io::safe_fs::ignore_not_found(std::fs::remove_dir_all(&volumes))?;
         std::fs::remove_dir(data).ok();
@@ -156,7 +156,10 @@ mod tests {
         assert_eq!(text, "# mine\napi-port: 6444\napi-name: \"a,b\\nacme: x\"\n");
         assert_eq!(append_flags(&text, &flags).unwrap(), text);
         assert!(
-            append_flags(&text, &[("api-port".into(), "1".into())]).unwrap_err().to_string().contains("already sets `api-port`")
+            append_flags(&text, &[("api-port".into(), "1".into())])
+                .unwrap_err()
+                .to_string()
+                .contains("already sets `api-port`")
         );
     }
 }

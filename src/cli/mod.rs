@@ -25,7 +25,7 @@ use clap::{Args as _, CommandFactory as _, Parser, Subcommand};
 use tracing_subscriber::EnvFilter;
 
 use crate::agent;
-use crate::agent::admin::orders::AdminCommand;
+use crate::agent::admin::admin_socket::AdminCommand;
 use crate::config::{Config, Settings};
 
 /// Skein: a masterless container orchestrator. Every machine runs this one program.
@@ -185,7 +185,7 @@ enum Command {
         #[command(flatten)]
         place: DataDirArgs,
     },
-    #[command(hide = true, name = agent::host::warden::COMMAND)]
+    #[command(hide = true, name = agent::host::pod_fencer::COMMAND)]
     PodFencer {
         /// The directory that holds the deadline file
         dir: PathBuf,
@@ -281,7 +281,7 @@ struct DataDirArgs {
 /// and 3 if this machine has been removed from its cluster.
 pub fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    agent::host::own_resolver::choose();
+    agent::host::nss::choose();
     let cli = Cli::parse();
     let result = match cli.command {
         Command::Up { settings, log_json } => up(settings, None, log_json, cli.config),
@@ -289,7 +289,10 @@ pub fn main() -> ExitCode {
             up(settings, Some(agent::JoinOptions { token, witness }), log_json, cli.config)
         }
         Command::Install { .. } if cli.config.as_ref().is_some_and(|file| file != crate::config::FILE) => {
-            Err(anyhow::anyhow!("the service reads {}: put the settings there instead of passing --config", crate::config::FILE))
+            Err(anyhow::anyhow!(
+                "the service reads {}: put the settings there instead of passing --config",
+                crate::config::FILE
+            ))
         }
         Command::Install { token, settings } => complete(settings, None).and_then(|config| {
             log_to(std::io::stderr, false);
@@ -328,9 +331,8 @@ pub fn main() -> ExitCode {
         Command::Restore { file, key, settings } => {
             complete(settings, cli.config).and_then(|c| backup::restore(c, &file, key.as_deref()))
         }
-        Command::Remove { node, lost, place } => {
-            resolve_data_dir(place, cli.config).and_then(|f| access::run(&f, &AdminCommand::Remove { node: Some(node), lost }))
-        }
+        Command::Remove { node, lost, place } => resolve_data_dir(place, cli.config)
+            .and_then(|f| access::run(&f, &AdminCommand::Remove { node: Some(node), lost })),
         Command::Leave { place } => resolve_data_dir(place, cli.config).and_then(|f| access::leave(&f)),
         Command::Access { command, data } => {
             resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|f| access::run(&f, &command.into()))
@@ -345,7 +347,7 @@ pub fn main() -> ExitCode {
         }
         Command::PodFencer { dir } => {
             agent::host::open_files::restore_default();
-            agent::host::warden::run(&dir)
+            agent::host::pod_fencer::run(&dir)
         }
         Command::Traffic => {
             #[cfg(target_env = "gnu")]
@@ -366,7 +368,12 @@ pub fn main() -> ExitCode {
     }
 }
 
-fn up(settings: Settings, ticket: Option<agent::JoinOptions>, log_json: bool, file: Option<PathBuf>) -> anyhow::Result<()> {
+fn up(
+    settings: Settings,
+    ticket: Option<agent::JoinOptions>,
+    log_json: bool,
+    file: Option<PathBuf>,
+) -> anyhow::Result<()> {
     #[cfg(target_env = "gnu")]
     agent::host::heap::start_trimming();
     log_to(std::io::stderr, log_json);

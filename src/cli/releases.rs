@@ -43,18 +43,12 @@ impl Download {
     /// Validates the settings. Downloads nothing yet.
     pub fn of(releases: Option<&str>, version: &str, keys: &[String]) -> anyhow::Result<Self> {
         let releases = releases.or(option_env!("SKEIN_RELEASES")).filter(|releases| !releases.is_empty());
-        let releases =
-            releases.context("this build has no release URL: pass --releases URL, or a file")?;
+        let releases = releases.context("this build has no release URL: pass --releases URL, or a file")?;
         ensure!(releases.starts_with("https://"), "--releases {releases:?} must begin with https://");
         let keys = ReleaseKeys::load(keys)?;
         let dir = std::env::temp_dir().join(format!("skein-{:032x}", rand::random::<u128>()));
         std::fs::DirBuilder::new().mode(0o700).create(&dir).with_context(|| dir.display().to_string())?;
-        Ok(Self {
-            dir,
-            url: format!("{}/v{version}", releases.trim_end_matches('/')),
-            version: version.into(),
-            keys,
-        })
+        Ok(Self { dir, url: format!("{}/v{version}", releases.trim_end_matches('/')), version: version.into(), keys })
     }
 
     /// Downloads and verifies the binary for an architecture. Its signature is stored next to the returned file.

@@ -82,8 +82,8 @@ struct Pods {
 /// Prints the report. Fails if the agent does not respond or a node is not ready.
 pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
     let config = kubeconfig::read(dir)?;
-    let cluster = crate::agent::admin::invite::cluster(dir)?;
-    let level = crate::agent::admin::invite::level(dir)?;
+    let cluster = crate::agent::admin::join_token::cluster(dir)?;
+    let level = crate::agent::admin::join_token::level(dir)?;
     let mut report = client::wait(report(&config, cluster, level))?;
     report.displaced = displaced(dir);
     match format {
@@ -125,7 +125,10 @@ fn print(report: &Report) {
     println!("Pods     {total}: {running} running, {ready} ready{failed}");
     if report.refused > 0 {
         let hint = "kubectl get events -A --field-selector reason=RecordRefused";
-        println!("Refused  {}", paint(&format!("{} records from members in the last hour: {hint}", report.refused), 31));
+        println!(
+            "Refused  {}",
+            paint(&format!("{} records from members in the last hour: {hint}", report.refused), 31)
+        );
     }
     for partition in report.partitions.iter().rev().take(MAX_PARTITIONS_SHOWN).rev() {
         for (number, line) in partition.lines().iter().enumerate() {

@@ -9,7 +9,7 @@ use ipnet::Ipv4Net;
 
 use skein_auth::trust;
 
-use crate::agent::admin::invite;
+use crate::agent::admin::join_token;
 
 use super::DataDirArgs;
 
@@ -53,19 +53,13 @@ pub enum Role {
 }
 
 /// Prints only the token on standard output, for scripts, and a usage hint on standard error.
-pub fn create(
-    dir: &Path,
-    ttl: Duration,
-    role: Role,
-    from: Option<Ipv4Net>,
-    name: Option<&str>,
-) -> anyhow::Result<()> {
+pub fn create(dir: &Path, ttl: Duration, role: Role, from: Option<Ipv4Net>, name: Option<&str>) -> anyhow::Result<()> {
     let role = match role {
         Role::Voter => trust::Role::Voter,
         Role::Witness => trust::Role::Witness,
         Role::Worker => trust::Role::Worker,
     };
-    let token = invite::create(dir, ttl, role, from, name)?;
+    let token = join_token::create(dir, ttl, role, from, name)?;
     println!("{token}");
     if std::io::stderr().is_terminal() {
         eprintln!("This token lets one machine join within {}: agent join TOKEN", format_duration(ttl));
@@ -75,7 +69,8 @@ pub fn create(
 
 fn range(text: &str) -> Result<Ipv4Net, String> {
     let one = text.parse::<std::net::Ipv4Addr>().map(Ipv4Net::from);
-    one.or_else(|_| text.parse()).map_err(|_| format!("{text:?} is neither an IPv4 address nor a range such as 192.0.2.0/24"))
+    one.or_else(|_| text.parse())
+        .map_err(|_| format!("{text:?} is neither an IPv4 address nor a range such as 192.0.2.0/24"))
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {

@@ -10,10 +10,10 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 
-use crate::agent::admin::invite;
-use crate::agent::admin::orders::{self, AdminCommand};
-use crate::agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, UpgradeStatus, UpgradeRequest, signature, trial};
-use crate::agent::peer::wire;
+use crate::agent::admin::admin_socket::{self, AdminCommand};
+use crate::agent::admin::join_token;
+use crate::agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, UpgradeRequest, UpgradeStatus, signature, trial};
+use crate::agent::peer::json_codec;
 
 use super::releases::{self, Download};
 
@@ -31,13 +31,13 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// Upgrades the cluster to the given files, one per architecture, or to a version from `releases` signed with one of
 /// `keys`.
 pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) -> anyhow::Result<()> {
-    invite::ensure_trusted(dir)?;
+    join_token::ensure_trusted(dir)?;
     let mut builds = match releases::version_in(to) {
         Some(version) => Builds { known: BTreeMap::new(), download: Some(Download::of(releases, version, keys)?) },
         None => Builds::of_files(to)?,
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let (names, members) = (orders::send(dir, &AdminCommand::Members).await?.0, invite::members(dir)?);
+        let (names, members) = (admin_socket::send(dir, &AdminCommand::Members).await?.0, join_token::members(dir)?);
         let nodes = names.lines().map(|name| Node { dir, name: name.into() });
         let (workers, trusted): (Vec<_>, Vec<_>) =
             nodes.partition(|node| members.workers().any(|worker| worker.name == node.name));
@@ -183,7 +183,11 @@ impl Node<'_> {
     }
 
     /// Waits until `condition` has held for `MIN_HEALTHY_DURATION`, for at most `limit`.
-    async fn until(&self, limit: Duration, condition: impl Fn(&UpgradeStatus) -> bool) -> anyhow::Result<UpgradeStatus> {
+    async fn until(
+        &self,
+        limit: Duration,
+        condition: impl Fn(&UpgradeStatus) -> bool,
+    ) -> anyhow::Result<UpgradeStatus> {
         let (end, mut since) = (Instant::now() + limit, None);
         while Instant::now() < end {
             match self.request(&UpgradeRequest::Status).await.map(|(status, _)| status) {
@@ -204,8 +208,8 @@ impl Node<'_> {
 
     async fn request(&self, step: &UpgradeRequest) -> anyhow::Result<(UpgradeStatus, UnixStream)> {
         let exchange = async {
-            let (_, mut stream) = orders::send(self.dir, &AdminCommand::Upgrade(self.name.clone())).await?;
-            wire::write(&mut stream, step).await?;
+            let (_, mut stream) = admin_socket::send(self.dir, &AdminCommand::Upgrade(self.name.clone())).await?;
+            json_codec::write(&mut stream, step).await?;
             Ok((answer(&mut stream).await?, stream))
         };
         timeout(RESPONSE_TIMEOUT, exchange).await.context("it does not answer")?
@@ -221,13 +225,13 @@ async fn send(file: &Path, stream: &mut UnixStream) -> std::io::Result<()> {
 }
 
 async fn answer(stream: &mut UnixStream) -> anyhow::Result<UpgradeStatus> {
-    let answer: Result<UpgradeStatus, String> = wire::read(stream).await.context("it does not answer")?;
+    let answer: Result<UpgradeStatus, String> = json_codec::read(stream).await.context("it does not answer")?;
     answer.map_err(|why| anyhow!(why.replace(char::is_control, " ")))
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::agent::host::warden;
+    use crate::agent::host::pod_fencer;
 
     use super::*;
 
@@ -238,30 +242,29 @@ mod tests {
     /// Fakes the agent and its workers: `liar` reports an unknown architecture, `refuser` rejects builds, and all
     /// others are up to date.
     async fn answer_once(mut stream: UnixStream) -> std::io::Result<()> {
-        let AdminCommand::Upgrade(node) = wire::read(&mut stream).await? else { panic!("another command") };
-        wire::write(&mut stream, &Ok::<_, String>("")).await?;
+        let AdminCommand::Upgrade(node) = json_codec::read(&mut stream).await? else { panic!("another command") };
+        json_codec::write(&mut stream, &Ok::<_, String>("")).await?;
         let build = match node.as_str() {
             "liar" => build("../toaster", "old"),
             "refuser" => build("arm64", "old"),
             _ => build("arm64", "new"),
         };
         let status = UpgradeStatus { build, version: "1".into(), on_trial: false, ready: true, failed: None };
-        let is_query = matches!(wire::read(&mut stream).await?, UpgradeRequest::Status);
-        wire::write(&mut stream, &if is_query { Ok(status) } else { Err("no") }).await
+        let is_query = matches!(json_codec::read(&mut stream).await?, UpgradeRequest::Status);
+        json_codec::write(&mut stream, &if is_query { Ok(status) } else { Err("no") }).await
     }
 
     #[tokio::test]
     async fn failing_workers_are_reported_and_block_no_others() {
         let data = tempfile::tempdir().unwrap();
-        let run = warden::runtime_dir(data.path());
+        let run = pod_fencer::runtime_dir(data.path());
         let listener = skein_net::datapath::listen(&run.join("orders.sock")).unwrap();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 answer_once(stream).await.unwrap();
             }
         });
-        let nodes =
-            |names: &[&str]| names.iter().map(|name| Node { dir: data.path(), name: (*name).into() }).collect();
+        let nodes = |names: &[&str]| names.iter().map(|name| Node { dir: data.path(), name: (*name).into() }).collect();
         let binary = Binary { offer: Offer { build: build("arm64", "new"), signature: None }, file: PathBuf::new() };
         let mut builds = Builds { known: [("arm64".into(), binary)].into(), download: None };
         let mut left_out = SkippedNodes::default();

@@ -6,9 +6,9 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 
-use skein_state::storage::{PRIMARY, PROMOTE, copies, items, text};
+use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
 
-use crate::agent::admin::orders::{self, AdminCommand};
+use crate::agent::admin::admin_socket::{self, AdminCommand};
 
 use super::client::{self, Client};
 use super::{DataDirArgs, kubeconfig};
@@ -64,9 +64,12 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
         })
     };
     let (mut claim, former) = fetch()?;
-    let known = copies::from_json(&claim);
+    let known = replicas::from_json(&claim);
     if !known.iter().any(|copy| copy.as_of.is_some() && to.is_none_or(|to| to == copy.node)) {
-        bail!("claim {namespace}/{name} has no replica on {}", to.map_or("any node".into(), |to| format!("node {to:?}")));
+        bail!(
+            "claim {namespace}/{name} has no replica on {}",
+            to.map_or("any node".into(), |to| format!("node {to:?}"))
+        );
     }
     loop {
         claim["metadata"]["annotations"][PROMOTE] = to.unwrap_or("true").into();
@@ -78,17 +81,21 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
     for _ in 0..150 {
         std::thread::sleep(Duration::from_millis(200));
         let (claim, primary) = fetch()?;
-        if let Some(of) = known.iter().find(|copy| copy.node == primary && primary != former).and_then(|copy| copy.as_of) {
+        if let Some(of) =
+            known.iter().find(|copy| copy.node == primary && primary != former).and_then(|copy| copy.as_of)
+        {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
-            if let Err(error) = orders::request(dir, &AdminCommand::AwaitFence { node: former, volume }) {
+            if let Err(error) = admin_socket::request(dir, &AdminCommand::AwaitFence { node: former, volume }) {
                 eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");
             }
             println!("the volume of {namespace}/{name} is on node {primary} now, as it was at {of}");
             return Ok(());
         }
         if claim["metadata"]["annotations"][PROMOTE].is_null() {
-            bail!("the volume of {namespace}/{name} is on node {primary}, which is still reachable: drain that node to \
-                 move it");
+            bail!(
+                "the volume of {namespace}/{name} is on node {primary}, which is still reachable: drain that node to \
+                 move it"
+            );
         }
     }
     bail!(

@@ -58,7 +58,7 @@ pub struct Identity {
     /// A copy of this member's key envelope. Without it, losing the registers would lose all Secrets.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "parcel")]
-pub key_envelope: Option<String>,
+    pub key_envelope: Option<String>,
     /// The member addresses known when this node joined.
     #[serde(default)]
     pub seeds: Vec<SocketAddrV4>,

@@ -11,25 +11,25 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+pub mod checksummed;
+pub mod data_dir;
 pub mod files;
-pub mod folder;
 mod frame;
 pub mod identity;
-pub mod log;
 pub mod memory;
 mod packed;
 pub mod registry;
-pub mod sealed;
-pub mod votes;
+pub mod vote_writer;
+pub mod wal;
 pub mod writer;
 
 #[cfg(test)]
 mod tests;
 
-pub use files::{Files, DirFiles};
-pub use folder::{DataDir, DataDirError};
+pub use data_dir::{DataDir, DataDirError};
+pub use files::{DirFiles, Files};
 pub use identity::{Identity, Joining, Registry, Vote};
-pub use log::{Wal, DamagedRange, Recovered, read_concurrently};
 pub use memory::{MemoryFiles, Tail};
-pub use votes::VoteWriter;
-pub use writer::{WalJob, WriterKind, DiskReport, WalWriter};
+pub use vote_writer::VoteWriter;
+pub use wal::{DamagedRange, Recovered, Wal, read_concurrently};
+pub use writer::{DiskReport, WalJob, WalWriter, WriterKind};

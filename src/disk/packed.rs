@@ -73,7 +73,7 @@ mod tests {
 
     use super::super::identity::REGISTERS;
     use super::super::registry::{self, RegistryWriter};
-    use super::super::{Files, MemoryFiles, sealed};
+    use super::super::{Files, MemoryFiles, checksummed};
     use super::*;
 
     /// The file as builds below level 8 read it.
@@ -96,7 +96,7 @@ mod tests {
     }
 
     fn read_by_old_build(files: &MemoryFiles) -> Registers {
-        sealed::read::<OldRegistry>(files, REGISTERS).unwrap().unwrap().registers
+        checksummed::read::<OldRegistry>(files, REGISTERS).unwrap().unwrap().registers
     }
 
     #[test]

@@ -14,9 +14,9 @@ use minicbor::{Decode, Encode};
 
 use skein_consensus::election::{self, Register, Registers, Stamp};
 
+use super::checksummed::{self, FileError};
 use super::files::{Files, remove_if_exists};
 use super::identity::{REGISTERS, REGISTERS_COPY, REGISTERS_LOG, REGISTERS_LOG_COPY, Registry};
-use super::sealed::{self, FileError};
 
 /// Size up to which a journal may always grow, however small the checkpoint is.
 const MIN_JOURNAL_LIMIT_BYTES: usize = 64 << 10;
@@ -101,12 +101,12 @@ impl RegistryWriter {
 }
 
 fn write_checkpoint(files: &mut dyn Files, registry: &Registry) -> Result<Journal, FileError> {
-    sealed::write(files, REGISTERS, registry)?;
-    sealed::write(files, REGISTERS_COPY, registry)?;
+    checksummed::write(files, REGISTERS, registry)?;
+    checksummed::write(files, REGISTERS_COPY, registry)?;
     for name in [REGISTERS_LOG, REGISTERS_LOG_COPY] {
         remove_if_exists(files, name).map_err(|error| FileError::Io { name: name.to_owned(), error })?;
     }
-    let (last, size) = sealed::sum(files, REGISTERS)?.unwrap_or_default();
+    let (last, size) = checksummed::sum(files, REGISTERS)?.unwrap_or_default();
     Ok(Journal { last, bytes: 0, max_bytes: MIN_JOURNAL_LIMIT_BYTES.max(size) })
 }
 
@@ -181,8 +181,8 @@ fn edit(key: &str, old: &[u8], now: &Register) -> Edit {
 /// # Errors
 /// Fails if the checkpoint is unreadable or damaged.
 pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry>, FileError> {
-    let Some(mut registry) = sealed::read::<Registry>(files, name)? else { return Ok(None) };
-    let Some((sum, _)) = sealed::sum(files, name)? else { return Ok(None) };
+    let Some(mut registry) = checksummed::read::<Registry>(files, name)? else { return Ok(None) };
+    let Some((sum, _)) = checksummed::sum(files, name)? else { return Ok(None) };
     let journals = [REGISTERS_LOG, REGISTERS_LOG_COPY].map(|name| files.read(name).unwrap_or_default());
     let saves = journals.iter().map(|journal| read_entries(journal, sum)).max_by_key(Vec::len).unwrap_or_default();
     for JournalEntry { edits, known } in saves {
@@ -203,7 +203,7 @@ pub fn fuzz(payloads: &[u8]) -> usize {
     let mut files = super::memory::MemoryFiles::default();
     let mut ledger = RegistryWriter::new(Registry::default());
     ledger.save(&mut files, &Registry::default()).expect("memory can be written");
-    let Ok(Some((sum, _))) = sealed::sum(&files, REGISTERS) else { return 0 };
+    let Ok(Some((sum, _))) = checksummed::sum(&files, REGISTERS) else { return 0 };
     let (mut journal, mut last, mut rest) = (sum.to_le_bytes().to_vec(), sum, payloads);
     while let Some((length, behind)) = rest.split_first_chunk::<2>() {
         let (payload, behind) = behind.split_at(usize::from(u16::from_le_bytes(*length)).min(behind.len()));

@@ -17,7 +17,7 @@ use skein_base::ids::PersistId;
 use skein_consensus::election::SaveId;
 
 use super::files::Files;
-use super::log::Wal;
+use super::wal::Wal;
 
 /// Capacity of the job queue.
 pub const QUEUE_CAPACITY: usize = 1_024;
@@ -137,7 +137,19 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         let limit = COMPACT_BYTES;
         let (unsynced, appended, bytes) = (Vec::new(), 0, 0);
         let (backlog_dropped, last_error, compaction_requested) = (false, None, false);
-        Self { log, report, unsynced, appended, bytes, backlog_dropped, last: None, due: None, last_error, limit, compaction_requested }
+        Self {
+            log,
+            report,
+            unsynced,
+            appended,
+            bytes,
+            backlog_dropped,
+            last: None,
+            due: None,
+            last_error,
+            limit,
+            compaction_requested,
+        }
     }
 
     fn run(mut self, inbox: &Receiver<WalJob>) {
@@ -203,7 +215,8 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
 
     /// Appends the buffered records, and syncs if that is due.
     pub(super) fn flush(&mut self) {
-        let result = if self.backlog_dropped { self.probe_disk() } else { self.append().and_then(|()| self.sync_if_due()) };
+        let result =
+            if self.backlog_dropped { self.probe_disk() } else { self.append().and_then(|()| self.sync_if_due()) };
         match result {
             // Recovery is not complete until the compaction.
             Ok(()) if self.backlog_dropped => {}
@@ -335,7 +348,11 @@ mod tests {
         for id in 1..100 {
             state.take(large(id));
             state.flush();
-            assert!(state.bytes <= MAX_BACKLOG_BYTES + (1 << 20) && state.unsynced.len() <= 17, "{} bytes", state.bytes);
+            assert!(
+                state.bytes <= MAX_BACKLOG_BYTES + (1 << 20) && state.unsynced.len() <= 17,
+                "{} bytes",
+                state.bytes
+            );
         }
         assert!(matches!(seen.try_recv(), Ok(DiskReport::Failed(WriterKind::Log, _))));
         state.make_due();

@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use skein_auth::trust::{Declined, TrustState};
 use skein_base::ids::NodeId;
 use skein_node::partition::Partition;
-use skein_node::{OrderResult, Input, Order, Request};
+use skein_node::{Input, Order, OrderResult, Request};
 use skein_object::Note;
 use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};

@@ -81,13 +81,13 @@ pub enum Call {
         volume: String,
         /// The node that has it, as far as the caller knows.
         #[serde(rename = "home")]
-primary: String,
+        primary: String,
         /// How many have had it before.
         #[serde(rename = "tenure")]
-generation: u32,
+        generation: u32,
         /// What the far agent is to do.
         #[serde(rename = "errand")]
-volume_op: VolumeOp,
+        volume_op: VolumeOp,
     },
 }
 

@@ -10,10 +10,10 @@ mod logs;
 mod session;
 mod usage;
 
-pub use call::{Call, Calls, Duplex, VolumeOp, Stream};
+pub use call::{Call, Calls, Duplex, Stream, VolumeOp};
 pub use logs::{LogOptions, LogStream, Logs};
-pub use session::{SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Sessions, Streams, SessionChannel, session_pair};
-pub use usage::{ResourceUsage, ContainerUsage, Meters, Usage};
+pub use session::{Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Streams, session_pair};
+pub use usage::{ContainerUsage, Meters, ResourceUsage, Usage};
 
 /// Access to the logs, sessions and resource usage of containers on any node.
 pub trait Containers: Logs + Sessions + Meters {}

@@ -65,7 +65,9 @@ pub fn apply_fs_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<(
     };
     let mut all = walkdir::WalkDir::new(dir).contents_first(true).into_iter();
     // Another pod may be deleting files concurrently.
-    all.try_for_each(|entry| ignore_not_found(entry.map_err(io::Error::from).and_then(|entry| give(entry.path()))).map(drop))
+    all.try_for_each(|entry| {
+        ignore_not_found(entry.map_err(io::Error::from).and_then(|entry| give(entry.path()))).map(drop)
+    })
 }
 
 /// Converts a `NotFound` error into `Ok(None)`.

@@ -15,7 +15,7 @@ use skein_base::time::Wall;
 
 use super::devices::Device;
 use super::gauges::{Gauges, PodUsage};
-use super::lasting::PersistentSource;
+use super::persistent::PersistentSource;
 
 /// A reference to a pod.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

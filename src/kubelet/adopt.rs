@@ -8,7 +8,7 @@ use skein_object::time::KubeTime;
 use super::action::{ListedContainer, ListedPod};
 use super::pod::{Context, Worker};
 use super::probes::Probes;
-use super::slot::{self, RunEnd, PastRun, Run, ContainerSlot, failed_run, mono_of};
+use super::slot::{self, ContainerSlot, PastRun, Run, RunEnd, failed_run, mono_of};
 
 impl Worker {
     /// Syncs the worker with the runtime's listing of its pod.
@@ -65,7 +65,8 @@ fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
         _ if id.is_empty() && !has_ended(status) => {}
         // The status describes a run that the runtime no longer has.
         older => {
-            let older = older.and_then(|run| Some(PastRun { id: run.id.clone(), state: run.end.as_ref()?.state.clone() }));
+            let older =
+                older.and_then(|run| Some(PastRun { id: run.id.clone(), state: run.end.as_ref()?.state.clone() }));
             if let Some(older) = older
                 && let Some(oldest) = slot.last.replace(older)
             {

@@ -8,11 +8,11 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use skein_base::time::{Mono, Now, Wall};
 use skein_object::NoteType::{Normal, Warning};
 
-use super::action::{ContainerSpec, SandboxSpec, PodStep, VolumeSource, VolumeSpec};
-use super::lasting;
+use super::action::{ContainerSpec, PodStep, SandboxSpec, VolumeSource, VolumeSpec};
 use super::launch::container_spec;
-use super::logins::credentials;
+use super::persistent;
 use super::pod::{Context, PendingStep, Worker};
+use super::pull_secrets::credentials;
 use super::restart::Policy;
 use super::sandbox::sandbox_spec;
 use super::slot::{Kill, NextStart, RestartMode, Role};
@@ -149,7 +149,10 @@ impl Worker {
         let runs = self.slots.iter().any(|s| s.running().is_some());
         if self.terminal && self.evicted && !self.halted && self.has_runtime_state && !runs {
             // Remove an evicted pod's containers too, to reclaim their disk space.
-            return Some((PendingStep::RemovePod { deadline: Mono::default() }, PodStep::RemovePod { grace: Duration::ZERO }));
+            return Some((
+                PendingStep::RemovePod { deadline: Mono::default() },
+                PodStep::RemovePod { grace: Duration::ZERO },
+            ));
         }
         (self.terminal && self.sandboxed && !runs).then_some((PendingStep::RemoveSandbox, PodStep::RemoveSandbox))
     }
@@ -183,7 +186,7 @@ impl Worker {
             self.wake(cx.now.mono + Duration::from_millis(100));
             return None;
         }
-        let found = lasting::find(cx.view, &cx.config.node, pod);
+        let found = persistent::find(cx.view, &cx.config.node, pod);
         let has_waited = std::mem::replace(&mut self.volumes.waiting, found.is_err());
         if let Err(message) = &found {
             if has_waited {
@@ -288,7 +291,10 @@ impl Worker {
         }
         let slot = &self.slots[i];
         if let Some(id) = slot.blockers.first() {
-            return Some((PendingStep::RemoveContainer { id: id.clone() }, PodStep::RemoveContainer { id: id.clone() }));
+            return Some((
+                PendingStep::RemoveContainer { id: id.clone() },
+                PodStep::RemoveContainer { id: id.clone() },
+            ));
         }
         if !slot.puller.is_ready() {
             return self.pull_image(cx, i, pod);

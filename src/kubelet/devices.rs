@@ -12,7 +12,7 @@ use skein_object::validation::names;
 use super::admission::Refusal;
 use super::pod::Worker;
 use super::resources::request;
-use super::slot::{Role, ContainerSlot};
+use super::slot::{ContainerSlot, Role};
 
 /// One unit of an extended resource, written `example.com/zigbee=/dev/ttyUSB0`. Listing it twice lets two containers
 /// use it.
@@ -86,7 +86,9 @@ pub(super) fn assign(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: U
         } else {
             offered.extend(without(own, &concurrent(slots)));
         }
-        if let Some(refusal) = count_by_resource(all).keys().find_map(|resource| take(&mut slots[i], resource, &offered)) {
+        if let Some(refusal) =
+            count_by_resource(all).keys().find_map(|resource| take(&mut slots[i], resource, &offered))
+        {
             return Some(refusal);
         }
     }

@@ -131,7 +131,9 @@ pub(super) fn config_map(view: &Snapshot, namespace: &str, name: &str) -> Option
 pub(super) fn secret(view: &Snapshot, namespace: &str, name: &str) -> Result<Option<Secret>, String> {
     let key = Key::new(&kinds::SECRET, namespace, name);
     match view.get(&key) {
-        None if view.is_undecryptable(&key) => Err(format!("secret {name:?} is encrypted: this node is waiting for its key")),
+        None if view.is_undecryptable(&key) => {
+            Err(format!("secret {name:?} is encrypted: this node is waiting for its key"))
+        }
         entry => Ok(entry.and_then(|entry| entry.typed())),
     }
 }

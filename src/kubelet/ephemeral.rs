@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
 use serde::Deserialize as _;
 
 use super::pod::Worker;
-use super::slot::{Role, ContainerSlot};
+use super::slot::{ContainerSlot, Role};
 
 /// Converts an ephemeral container to a `Container`. The fields are the same except for `targetContainerName`.
 pub(super) fn as_container(ephemeral: &EphemeralContainer) -> Option<Container> {

@@ -64,7 +64,8 @@ pub(super) fn victim(
         (over > Quantity::ZERO).then_some((spec.priority.unwrap_or_default(), Reverse(over), *uid, requested))
     });
     let (.., uid, requested) = candidates.min()?;
-    let [threshold, available, used] = [shortage.threshold, shortage.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
+    let [threshold, available, used] =
+        [shortage.threshold, shortage.available, used[&uid]].map(|n| bytes(n / 1024 * 1024));
     let message = format!(
         "The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. \
          The pod was using {used}, request is {requested}."

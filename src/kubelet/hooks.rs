@@ -7,10 +7,10 @@ use k8s_openapi::api::core::v1::LifecycleHandler;
 use skein_base::time::Mono;
 use skein_object::NoteType::{Normal, Warning};
 
-use super::action::{ProbeId, ProbeKind, ProbeSpec, PodStep};
+use super::action::{PodStep, ProbeId, ProbeKind, ProbeSpec};
 use super::pod::{Context, Worker};
-use super::probes::{self, ProbeTarget, ProbeOutcome};
-use super::slot::{Hook, Kill, RestartMode, ContainerSlot};
+use super::probes::{self, ProbeOutcome, ProbeTarget};
+use super::slot::{ContainerSlot, Hook, Kill, RestartMode};
 
 /// Timeout for a `postStart` hook. Upstream has none, but the runtime requires a bound.
 const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -61,7 +61,8 @@ impl Worker {
 
     /// Handles the result of a probe or hook.
     pub fn on_probe_result(&mut self, cx: &mut Context<'_>, id: &ProbeId, ok: bool, message: &str) {
-        let target = |s: &ContainerSlot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
+        let target =
+            |s: &ContainerSlot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
         let Some(i) = self.slots.iter().position(target) else { return };
         self.dirty = true;
         match id.probe {

@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::Container;
 
 use skein_base::time::Mono;
 
-use super::action::{ImageError, RegistryAuth, PodStep};
+use super::action::{ImageError, PodStep, RegistryAuth};
 use super::restart::Retry;
 
 /// Time for which a failed pull shows as `ErrImagePull` before it becomes `ImagePullBackOff`.

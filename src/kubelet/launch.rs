@@ -11,7 +11,7 @@ use skein_state::store::Snapshot;
 use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
 use super::env::Env;
 use super::fields::DownwardApi;
-use super::lasting::is_read_only;
+use super::persistent::is_read_only;
 use super::resources::resources;
 use super::volumes::is_kubelet_written;
 
@@ -81,8 +81,9 @@ pub(super) fn hash(container: &Container) -> String {
 }
 
 fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountSpec>, String> {
-    let is_only_read =
-        |name: &str| spec.volumes.iter().flatten().any(|v| v.name == name && (is_kubelet_written(v) || is_read_only(v)));
+    let is_only_read = |name: &str| {
+        spec.volumes.iter().flatten().any(|v| v.name == name && (is_kubelet_written(v) || is_read_only(v)))
+    };
     let mut mounts: Vec<MountSpec> = Vec::new();
     for m in container.volume_mounts.iter().flatten() {
         let path = absolute(&m.mount_path);

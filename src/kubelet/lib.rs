@@ -41,20 +41,20 @@ mod expansion;
 mod fencing;
 mod fields;
 pub mod gauges;
-mod held;
 mod hooks;
 mod image;
-pub mod lasting;
 mod launch;
-mod logins;
 pub mod node_status;
 mod observe;
+pub mod persistent;
 mod pod;
 mod pressure;
 mod probes;
+mod pull_secrets;
 mod resize;
 mod resources;
 mod restart;
+mod run_leases;
 mod sandbox;
 mod shutdown;
 mod slot;
@@ -64,7 +64,7 @@ mod teardown;
 mod tokens;
 mod volumes;
 
-pub use held::{SlotClaim, SlotClaims};
+pub use run_leases::{SlotClaim, SlotClaims};
 pub use volumes::secrets_of;
 
 use action::{Action, DnsSpec, ListedPod, Observation, PodRef};
@@ -369,7 +369,8 @@ impl Kubelet {
 
     /// Runs admission on each pod that is not yet admitted, one at a time.
     fn admit(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
-        let waiting = |w: &&Worker| !w.admitted && w.dirty && !w.terminal && w.failure.is_none() && w.teardown.is_none();
+        let waiting =
+            |w: &&Worker| !w.admitted && w.dirty && !w.terminal && w.failure.is_none() && w.teardown.is_none();
         for uid in self.workers.values().filter(waiting).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let Some(pod) = self.workers[&uid].object.clone() else { continue };
             let refusal = admission::refusal(view, &self.config, &self.workers, &pod);

@@ -88,11 +88,12 @@ impl NodeReport {
     /// Records the host's gauges and whether there is memory and disk pressure.
     pub fn set_gauges(&mut self, mut gauges: Gauges, pressure: (bool, bool)) {
         gauges.images.sort_by(|a, b| (b.size, &b.id).cmp(&(a.size, &a.id)));
-        let images =
-            gauges.images.into_iter().filter(|image| !image.names.is_empty()).take(IMAGE_LIST_LIMITS.0).map(|mut image| {
+        let images = gauges.images.into_iter().filter(|image| !image.names.is_empty()).take(IMAGE_LIST_LIMITS.0).map(
+            |mut image| {
                 image.names.truncate(IMAGE_LIST_LIMITS.1);
                 ContainerImage { names: Some(image.names), size_bytes: image.size.try_into().ok() }
-            });
+            },
+        );
         // Round to about three digits: the size of a ZFS or btrfs file system changes constantly, and every status
         // change is persisted.
         let rounded = |kib: u64| kib & (u64::MAX << kib.max(1).ilog2().saturating_sub(8));

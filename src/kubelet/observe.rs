@@ -72,7 +72,9 @@ impl Worker {
             PodEvent::ContainerResized(result) => self.resized(cx, result),
             PodEvent::ContainerRemoved { id } => self.container_removed(cx, &id),
             PodEvent::VolumesWritten => {
-                if let Some(PendingStep::Volumes(volumes)) = self.complete_step(|d| matches!(d, PendingStep::Volumes(_))) {
+                if let Some(PendingStep::Volumes(volumes)) =
+                    self.complete_step(|d| matches!(d, PendingStep::Volumes(_)))
+                {
                     self.volumes.written = Some(volumes);
                     self.sandbox_retry.succeed();
                 }
@@ -115,7 +117,8 @@ impl Worker {
 
     /// Completes the in-flight pull of `image` and returns the name of its container.
     fn complete_pull(&mut self, image: &str) -> Option<String> {
-        let doing = self.complete_step(|d| matches!(d, PendingStep::Image { image: expected, .. } if expected == image))?;
+        let doing =
+            self.complete_step(|d| matches!(d, PendingStep::Image { image: expected, .. } if expected == image))?;
         let PendingStep::Image { container, .. } = doing else { return None };
         // The manifest may name a different image by now.
         let slot = self.slot_mut(&container)?;
@@ -146,8 +149,7 @@ impl Worker {
         image_id: String,
         started: Wall,
     ) {
-        let expected =
-            |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
+        let expected = |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
         let settled = self.complete_step(expected);
         let early = self.early.take_if(|(early, _)| *early == id);
         let Some(i) = self.slots.iter().position(|s| s.name() == name) else { return };
@@ -185,8 +187,7 @@ impl Worker {
     }
 
     fn container_failed(&mut self, cx: &mut Context<'_>, name: &str, attempt: u32, created: bool, message: &str) {
-        let expected =
-            |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
+        let expected = |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
         if self.complete_step(expected).is_none() {
             return;
         }

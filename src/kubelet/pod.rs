@@ -32,7 +32,7 @@ use super::slot::{ContainerList, ContainerSlot};
 use super::teardown::Teardown;
 use super::tokens::Tokens;
 use super::volumes::references;
-use super::{Config, Output, ephemeral, lasting};
+use super::{Config, Output, ephemeral, persistent};
 
 /// Time after which an unanswered step is considered lost, although the runtime should answer every step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);
@@ -217,7 +217,7 @@ impl Worker {
 
     /// Wakes a waiting pod whose claims have become mountable.
     pub fn check_claims(&mut self, view: &Snapshot, node: &str) {
-        if self.volumes.waiting && self.object.as_ref().is_some_and(|pod| lasting::find(view, node, pod).is_ok()) {
+        if self.volumes.waiting && self.object.as_ref().is_some_and(|pod| persistent::find(view, node, pod).is_ok()) {
             (self.dirty, self.volumes.waiting) = (true, false);
             self.sandbox_retry.retry_now();
         }
@@ -309,7 +309,10 @@ impl Worker {
     /// Returns whether the pod is deleted, failed or finished and so needs no capacity, whether or not it was admitted.
     pub fn is_inactive(&self) -> bool {
         let phase = self.published.as_ref().and_then(|status| status.phase.as_deref());
-        self.object.is_none() || self.terminal || self.failure.is_some() || matches!(phase, Some("Succeeded" | "Failed"))
+        self.object.is_none()
+            || self.terminal
+            || self.failure.is_some()
+            || matches!(phase, Some("Succeeded" | "Failed"))
     }
 
     /// Returns whether the worker has finished and can be dropped.

@@ -13,7 +13,7 @@ use skein_base::time::{Mono, Now};
 
 use super::Options;
 use super::eviction::{self, Shortage};
-use super::gauges::{HostAction, Gauges, FsStats, PodUsage};
+use super::gauges::{FsStats, Gauges, HostAction, PodUsage};
 use super::pod::Worker;
 
 /// Time for which a pressure condition stays set after an eviction, so that the replacement pod is not scheduled right
@@ -51,7 +51,8 @@ struct Signal {
 impl Signal {
     fn read(&mut self, now: Mono, threshold: u64, available: u64) {
         self.shortage = (available < threshold).then_some(Shortage { threshold, available });
-        self.active = self.shortage.is_some() || now < self.hold_until || self.active && available < threshold + threshold / 10;
+        self.active =
+            self.shortage.is_some() || now < self.hold_until || self.active && available < threshold + threshold / 10;
     }
 }
 
@@ -71,7 +72,8 @@ impl Pressure {
     ) -> Vec<HostAction> {
         self.memory.read(now.mono, options.min_free_memory, gauges.memory.unwrap_or(u64::MAX));
         for (signal, space) in self.disks.iter_mut().zip([gauges.volumes, gauges.containers]) {
-            let (threshold, available) = space.map_or((0, 0), |space| (disk_threshold(options, space), space.available));
+            let (threshold, available) =
+                space.map_or((0, 0), |space| (disk_threshold(options, space), space.available));
             signal.read(now.mono, threshold, available);
         }
         let running = || workers.values().filter(|worker| worker.is_alive() && worker.holds_resources());

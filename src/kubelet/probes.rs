@@ -92,7 +92,8 @@ impl Probes {
             out.push(match handler(&p.probe, target.container, target.address) {
                 Ok(handler) => {
                     p.deadline = Some(now + timeout + RESULT_GRACE);
-                    let id = ProbeId { container: target.container.name.clone(), attempt: target.attempt, probe: p.kind };
+                    let id =
+                        ProbeId { container: target.container.name.clone(), attempt: target.attempt, probe: p.kind };
                     Ok(ProbeSpec { id, container: target.id.to_owned(), handler, timeout })
                 }
                 Err(message) => Err((p.kind, message)),
@@ -314,7 +315,8 @@ mod tests {
     fn three_liveness_failures_request_one_restart() {
         let web = container(&json!({"livenessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
-        for (t, verdict) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Restart(None))] {
+        for (t, verdict) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Restart(None))]
+        {
             assert_eq!(due_kinds(&mut probes, &web, t), [ProbeKind::Liveness]);
             assert_eq!(probes.record(at(t), ProbeKind::Liveness, false, true), verdict);
         }
@@ -332,7 +334,8 @@ mod tests {
         for t in [2, 7, 12, 17] {
             assert_eq!(probes.record(at(t), ProbeKind::Liveness, false, false), ProbeOutcome::Nothing);
             assert_eq!(probes.due(false), Some(at(t + 5)), "exec probes are not scheduled");
-            let target = ProbeTarget { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: false };
+            let target =
+                ProbeTarget { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: false };
             let kinds = probes.take_due(at(t + 5), &target).into_iter().map(|q| q.unwrap().id.probe);
             assert_eq!(kinds.collect::<Vec<_>>(), [ProbeKind::Liveness]);
         }

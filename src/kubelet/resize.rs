@@ -18,7 +18,7 @@ use super::decide::NextStep;
 use super::pod::{Context, PendingStep, Worker};
 use super::resources::{limit, request, resources};
 use super::restart::Retry;
-use super::slot::{Kill, RestartMode, ContainerSlot};
+use super::slot::{ContainerSlot, Kill, RestartMode};
 
 /// State of a pod's resize.
 #[derive(Debug)]
@@ -72,7 +72,9 @@ impl Worker {
             return;
         }
         let desired = self.object.iter().flat_map(|pod| &pod.spec).flat_map(containers);
-        desired.zip(&mut self.slots).for_each(|(desired, slot)| slot.container.resources.clone_from(&desired.resources));
+        desired
+            .zip(&mut self.slots)
+            .for_each(|(desired, slot)| slot.container.resources.clone_from(&desired.resources));
         self.resize = Resize::default();
     }
 
@@ -104,7 +106,9 @@ impl Worker {
     /// Handles the result of a resize. Allocations do not change while a step is in flight, so the result applies to
     /// the slot's current resources.
     pub fn resized(&mut self, cx: &mut Context<'_>, result: Result<(), String>) {
-        let Some(PendingStep::Resize { id }) = self.complete_step(|d| matches!(d, PendingStep::Resize { .. })) else { return };
+        let Some(PendingStep::Resize { id }) = self.complete_step(|d| matches!(d, PendingStep::Resize { .. })) else {
+            return;
+        };
         self.resize.error = result.err();
         if let Some(error) = &self.resize.error {
             self.note(cx, Warning, "ResizeError", error);

@@ -47,7 +47,11 @@ pub(super) struct CrashLoop {
 
 impl Default for CrashLoop {
     fn default() -> Self {
-        Self { backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF, BACKOFF_RESET_AFTER), hold: Duration::ZERO, started: Mono::default() }
+        Self {
+            backoff: Backoff::new(INITIAL_BACKOFF, MAX_BACKOFF, BACKOFF_RESET_AFTER),
+            hold: Duration::ZERO,
+            started: Mono::default(),
+        }
     }
 }
 

@@ -53,8 +53,9 @@ pub fn plan(view: &Snapshot, node: &Entry, manifests: &Manifests) -> Vec<(String
     for entry in view.controlled_by(node.uid, &kinds::POD) {
         let annotations = entry.value()["metadata"]["annotations"].take();
         let Some(file) = annotations[FILE].as_str() else { continue };
-        let is_current =
-            |read: &Result<Value, String>| read.iter().all(|pod| pod["metadata"]["annotations"][HASH] == annotations[HASH]);
+        let is_current = |read: &Result<Value, String>| {
+            read.iter().all(|pod| pod["metadata"]["annotations"][HASH] == annotations[HASH])
+        };
         if !entry.terminating && !manifests.get(file).is_some_and(is_current) {
             let options = DeleteOptions { when: Precondition::same(entry), grace_seconds: None, propagation: None };
             changes.push((file.to_owned(), Change::Delete { key: entry.key.clone(), options }));

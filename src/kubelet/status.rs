@@ -11,11 +11,11 @@ use skein_object::disruption::TARGET;
 use skein_object::time::KubeTime;
 
 use super::Output;
-use super::lasting::is_persistent;
+use super::persistent::is_persistent;
 use super::pod::{Context, Worker};
 use super::resources::qos_class;
 use super::restart::Policy;
-use super::slot::{NextStart, Role, ContainerSlot, status_id};
+use super::slot::{ContainerSlot, NextStart, Role, status_id};
 
 /// Conditions that the kubelet owns. All others are preserved.
 const OWN_CONDITIONS: [&str; 7] = [
@@ -61,7 +61,9 @@ impl Worker {
                 && status.conditions.iter().flatten().any(is_set)
         };
         let Some(pod) = self.object.as_ref().filter(|_| !self.sandboxed) else { return };
-        let Some(mut status) = self.published.as_ref().or(pod.status.as_ref()).filter(is_stale).cloned() else { return };
+        let Some(mut status) = self.published.as_ref().or(pod.status.as_ref()).filter(is_stale).cloned() else {
+            return;
+        };
         for condition in status.conditions.iter_mut().flatten().filter(|c| is_set(c)) {
             *condition = self.condition(cx, OWN_CONDITIONS[0], false, None);
         }

@@ -72,7 +72,10 @@ impl TokenMinter<'_> {
         let kubernetes = KubernetesClaims {
             namespace: account.key.namespace.clone(),
             node: view.get(&Key::cluster(&kinds::NODE, self.node)).map(|node| of(node)),
-            pod: Some(BoundObject { name: meta.name.clone().unwrap_or_default(), uid: meta.uid.clone().unwrap_or_default() }),
+            pod: Some(BoundObject {
+                name: meta.name.clone().unwrap_or_default(),
+                uid: meta.uid.clone().unwrap_or_default(),
+            }),
             secret: None,
             serviceaccount: of(account),
         };

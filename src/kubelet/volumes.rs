@@ -12,7 +12,7 @@ use skein_state::store::Snapshot;
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
 use super::env::{config_map, require, secret};
 use super::fields::DownwardApi;
-use super::lasting::is_persistent;
+use super::persistent::is_persistent;
 use super::tokens::{TokenMinter, account_key};
 
 const DEFAULT_MODE: i32 = 0o644;
@@ -21,7 +21,11 @@ const DEFAULT_MODE: i32 = 0o644;
 ///
 /// # Errors
 /// Returns the `FailedMount` message for a missing or unsupported source.
-pub(super) fn volumes(view: &Snapshot, subject: &DownwardApi<'_>, mint: &mut TokenMinter<'_>) -> Result<Vec<VolumeSpec>, String> {
+pub(super) fn volumes(
+    view: &Snapshot,
+    subject: &DownwardApi<'_>,
+    mint: &mut TokenMinter<'_>,
+) -> Result<Vec<VolumeSpec>, String> {
     let spec = subject.pod.spec.as_ref();
     let volumes = spec.and_then(|s| s.volumes.as_ref()).into_iter().flatten();
     volumes

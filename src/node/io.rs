@@ -18,7 +18,7 @@ use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
 
 use super::cluster::partition::Partition;
-use super::guard::{OrderResult, Order};
+use super::guard::{Order, OrderResult};
 use super::message::Message;
 
 /// An event for the node to handle.

@@ -12,9 +12,9 @@ use skein_state::store::{Author, Change, Committed, Receipt, Rejected, Store, Ti
 
 use super::Effect;
 use super::guard::ForwardedWrites;
+use super::leader::Work;
 use super::message::Message;
 use super::notes::Recorder;
-use super::office::Work;
 
 /// The store, the callers that wait for its changes, and the pending outputs.
 pub(super) struct Ledger {
@@ -85,7 +85,9 @@ impl Ledger {
         change: Change,
         waiter: Waiter,
     ) -> Result<Option<(Waiter, Committed)>, Rejected> {
-        if let Some(forwarded_writes) = self.forwarded_writes.as_mut().filter(|_| !ForwardedWrites::is_own(author, &change)) {
+        if let Some(forwarded_writes) =
+            self.forwarded_writes.as_mut().filter(|_| !ForwardedWrites::is_own(author, &change))
+        {
             return forwarded_writes.add(now.mono, self.store.snapshot(), change, waiter).map(|()| None);
         }
         let term = if author == Author::Caretaker { Term(self.round) } else { self.term };

@@ -29,15 +29,15 @@
 pub mod io;
 pub mod message;
 
-mod accounts;
 mod cluster;
 mod guard;
 mod host;
+mod leader;
 mod ledger;
 mod notes;
-mod office;
 mod requests;
 mod run_leases;
+mod service_accounts;
 mod slice;
 
 use std::collections::BTreeMap;
@@ -60,19 +60,19 @@ use skein_routing as routing;
 use skein_state::gossip;
 use skein_state::store::{self, OpenReport, Snapshot, Store, WatchEvent};
 
-use cluster::{JoinRequester, Cluster, ActingAs};
+use cluster::{ActingAs, Cluster, JoinRequester};
 use guard::Guard;
 use host::{Host, Machine};
+use leader::LeaderTasks;
 use ledger::Ledger;
-use office::LeaderTasks;
 use slice::Slice;
 
 pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
-pub use guard::{OrderResult, Order, ForwardedWrite, CaRotation, granted_report, keys_in};
+pub use guard::{CaRotation, ForwardedWrite, Order, OrderResult, granted_report, keys_in};
 pub use io::{Effect, Input, Request, Review};
-pub use office::classify;
+pub use leader::classify;
 
-pub use skein_control::controllers::{MetricResult, CollectedMetrics, PodUsage, MetricQuery, MetricsRequest};
+pub use skein_control::controllers::{CollectedMetrics, MetricQuery, MetricResult, MetricsRequest, PodUsage};
 
 /// Startup configuration of a [`Node`].
 pub struct Config {
@@ -148,7 +148,8 @@ impl Node {
         let run = config.store.incarnation;
         let mut cluster = Cluster::new(&config, seed(&config.store.seed, run), now.mono);
         cluster.read_members();
-        let is_worker = cluster.peers.members.current_or_removed(&config.store.node).is_some_and(|me| me.role == Role::Worker);
+        let is_worker =
+            cluster.peers.members.current_or_removed(&config.store.node).is_some_and(|me| me.role == Role::Worker);
         let guard = Guard::new(config.store.key.clone(), config.store.seed, run);
         let (_, keys) = keys_in(cluster.leadership.registers(), &config.store.key);
         let (leader_tasks, machine) = (LeaderTasks::new(&config), Machine::new(&config));
@@ -156,7 +157,8 @@ impl Node {
         let (store, report) = Store::open_with(config.store, keys, is_worker, records, now);
         let seen = store.snapshot().revision();
         let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);
-        let mut node = Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), has_backlog: false, seen };
+        let mut node =
+            Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), has_backlog: false, seen };
         node.reload_trust_state(now);
         node.cluster.reload_watermark(now, &mut node.ledger);
         node.cluster.publish_all_leases(now, &mut node.ledger);

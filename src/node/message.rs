@@ -21,7 +21,7 @@ use skein_state::gossip;
 use skein_state::store::WatermarkProgress;
 
 use super::cluster::leases::record;
-use super::{OrderResult, Order, run_leases};
+use super::{Order, OrderResult, run_leases};
 
 pub use super::cluster::ProgressReport;
 pub use super::cluster::leases::record::{LeaseWrite, Refusal};
@@ -354,7 +354,9 @@ impl Message {
             }
             Self::Clock(wall) => (CLOCK, minicbor::to_vec(wall.0).expect("writing to a Vec cannot fail")),
             Self::Held { run, held } => (HELD, run_leases::encode_report(*run, held)),
-            Self::Leased { term, run, number, leased } => (LEASED, run_leases::encode_leases(*term, *run, *number, leased)),
+            Self::Leased { term, run, number, leased } => {
+                (LEASED, run_leases::encode_leases(*term, *run, *number, leased))
+            }
             Self::Vouch { term, at } => (VOUCH, run_leases::encode_vouch(*term, *at)),
             Self::Vouched { term, at } => (VOUCHED, run_leases::encode_vouch(*term, *at)),
             Self::Progress { report, ask } => (PROGRESS, encode_progress(*report, *ask)),

@@ -62,7 +62,11 @@ impl Ledger {
         let known = identity(note);
         let folded = self.recorder.events.get(&known).and_then(|(key, _)| {
             let entry = self.store.snapshot().get(key)?;
-            Some(Change::Update { key: key.clone(), object: increment_count(entry.value(), now), when: Precondition::default() })
+            Some(Change::Update {
+                key: key.clone(),
+                object: increment_count(entry.value(), now),
+                when: Precondition::default(),
+            })
         });
         let change = folded.unwrap_or_else(|| self.first(now, note, known));
         if let Err(rejected) = self.write(now, Author::Leader, change) {

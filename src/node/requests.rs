@@ -26,8 +26,11 @@ impl Node {
         } else {
             let change = request.change;
             // A Lease is stored on the voters' disks, so the local disk does not matter.
-            let disk =
-                if self.cluster.is_quorum_lease(change.key()) { Ok(()) } else { self.host.health.check(&self.ledger.name) };
+            let disk = if self.cluster.is_quorum_lease(change.key()) {
+                Ok(())
+            } else {
+                self.host.health.check(&self.ledger.name)
+            };
             disk.and_then(|()| self.commit(now, Author::Client, request.user, change, Waiter::Request(id)))
         };
         if let Err(rejected) = result {

@@ -5,7 +5,7 @@ use minicbor::{Decode, Encode};
 use skein_base::ids::{Term, Uid};
 use skein_object::hold::{MAX_SLOT_BYTES, Slot};
 
-use super::message::{SlotReport, RunLease};
+use super::message::{RunLease, SlotReport};
 
 /// Maximum number of slots in a message. More than a node can have pods.
 const MAX_SLOTS: usize = 4_096;

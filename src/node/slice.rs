@@ -92,7 +92,10 @@ mod tests {
     fn iteration_time_is_independent_of_machine_speed() {
         for micros in [100, 300, 1_000, 3_000] {
             let longest = settled(Duration::from_micros(micros));
-            assert!(longest > TARGET_ITERATION / 4 && longest <= TARGET_ITERATION * 3 / 2, "{micros} us a piece: {longest:?}");
+            assert!(
+                longest > TARGET_ITERATION / 4 && longest <= TARGET_ITERATION * 3 / 2,
+                "{micros} us a piece: {longest:?}"
+            );
         }
     }
 

@@ -45,7 +45,8 @@ pub fn apply_defaults(range: &LimitRange, pod: &mut Value) -> bool {
     if !pod["metadata"]["annotations"].is_object() {
         pod["metadata"]["annotations"] = json!({});
     }
-    pod["metadata"]["annotations"][LIMIT_RANGER_ANNOTATION] = format!("LimitRanger plugin set: {}", applied.join("; ")).into();
+    pod["metadata"]["annotations"][LIMIT_RANGER_ANNOTATION] =
+        format!("LimitRanger plugin set: {}", applied.join("; ")).into();
     true
 }
 
@@ -156,7 +157,13 @@ fn max_constraint(item: &LimitRangeItem, name: &str, max: Quantity, request: Amo
     }
 }
 
-fn ratio_constraint(item: &LimitRangeItem, name: &str, max: Quantity, request: Amount, limit: Amount) -> Option<String> {
+fn ratio_constraint(
+    item: &LimitRangeItem,
+    name: &str,
+    max: Quantity,
+    request: Amount,
+    limit: Amount,
+) -> Option<String> {
     let text = format!("{name} max limit to request ratio per {} is {max}", item.type_);
     let Some(request) = request.filter(|request| !request.is_zero()) else {
         return Some(format!("{text}, but no request is specified or request is 0"));

@@ -151,9 +151,16 @@ impl<'a> Allocator<'a> {
             .assigned
             .iter()
             .filter(|(_, all)| request.sharing.is_some() && all.iter().any(|o| o.sharing == request.sharing));
-        let free =
-            self.pool.iter().filter(|a| self.is_usable(*a)).map(Allocation::Lan).filter(|a| !self.assigned.contains_key(a));
-        let found = shared.map(|(allocation, _)| *allocation).chain(free).find_map(|allocation| self.fits(request, allocation).ok());
+        let free = self
+            .pool
+            .iter()
+            .filter(|a| self.is_usable(*a))
+            .map(Allocation::Lan)
+            .filter(|a| !self.assigned.contains_key(a));
+        let found = shared
+            .map(|(allocation, _)| *allocation)
+            .chain(free)
+            .find_map(|allocation| self.fits(request, allocation).ok());
         found.ok_or_else(|| "all addresses in --lan-addresses are taken".to_owned())
     }
 

@@ -45,7 +45,11 @@ struct Load {
 
 impl Default for Load {
     fn default() -> Self {
-        Self { open: 0, backoff: Backoff::new(BASE_EJECTION_TIME, MAX_EJECTION_TIME, BACKOFF_RESET_AFTER), ejected: None }
+        Self {
+            open: 0,
+            backoff: Backoff::new(BASE_EJECTION_TIME, MAX_EJECTION_TIME, BACKOFF_RESET_AFTER),
+            ejected: None,
+        }
     }
 }
 

@@ -135,7 +135,11 @@ fn affinity_survives_failure_but_not_removal() {
     balancer.failed(at(0), first);
     let second = balancer.pick(at(1), client(1), &all, &[first]).expect("another").address;
     assert_ne!(first, second);
-    assert_eq!(balancer.pick(at(5_000), client(1), &all, &[]).map(|e| e.address), Some(first), "the client should return to its endpoint");
+    assert_eq!(
+        balancer.pick(at(5_000), client(1), &all, &[]).map(|e| e.address),
+        Some(first),
+        "the client should return to its endpoint"
+    );
     let mut fewer = all.clone();
     fewer.endpoints.retain(|e| e.address != first);
     balancer.retain(&fewer);

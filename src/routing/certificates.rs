@@ -18,10 +18,10 @@ use skein_base::time::Wall;
 use skein_object::{Key, Note, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use super::duties::warning;
 use super::http::{self, TlsPair};
 use super::members::{self, ACME, Member};
 use super::reader::{Object, Reader, text};
+use super::status::warning;
 
 /// Directory URL of Let's Encrypt.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -175,8 +175,11 @@ impl OrderState {
         self.refusals.retain(|_, refusal| now < Wall(refusal.until) + MAX_BACKOFF);
         let before = self.refusals.remove(&order.name()).map_or(0, |refusal| refusal.times);
         if let Some(Failure { why, reached, not_before }) = failure {
-            let wait =
-                if *reached { INITIAL_BACKOFF.saturating_mul(3_u32.saturating_pow(before)).min(MAX_BACKOFF) } else { UNREACHABLE_RETRY_DELAY };
+            let wait = if *reached {
+                INITIAL_BACKOFF.saturating_mul(3_u32.saturating_pow(before)).min(MAX_BACKOFF)
+            } else {
+                UNREACHABLE_RETRY_DELAY
+            };
             let (until, why) = ((now + wait).max(not_before.unwrap_or(now)).0, why.chars().take(512).collect());
             self.refusals.insert(
                 order.name(),
@@ -196,14 +199,16 @@ pub(super) fn plan(reader: &Reader, requests: Vec<CertRequest>) -> (Vec<Order>, 
     let mut merged: BTreeMap<Key, CertRequest> = BTreeMap::new();
     for mut request in requests {
         if let Some(older) = merged.remove(&request.secret) {
-            request = CertRequest { hosts: &older.hosts | &request.hosts, issuer: older.issuer.or(request.issuer), ..older };
+            request =
+                CertRequest { hosts: &older.hosts | &request.hosts, issuer: older.issuer.or(request.issuer), ..older };
         }
         merged.insert(request.secret.clone(), request);
     }
     let members = if merged.is_empty() { Vec::new() } else { members::all(reader) };
     let (state, mut orders, mut notes) = (OrderState::read(reader), Vec::new(), Vec::new());
     for request in merged.into_values() {
-        let secret = reader.get(&kinds::SECRET, &request.secret.namespace, &request.secret.name).map(|secret| secret.value());
+        let secret =
+            reader.get(&kinds::SECRET, &request.secret.namespace, &request.secret.name).map(|secret| secret.value());
         if secret.as_ref().is_some_and(|secret| !is_ours(secret)) {
             continue;
         }

@@ -11,8 +11,8 @@ use skein_base::time::Wall;
 use skein_object::{Key, gateway, kinds};
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
-use super::duties;
 use super::reader::{Reader, text};
+use super::status;
 
 /// Creation timestamp of all fixture objects.
 pub(super) const CREATED: &str = "2025-11-23T07:25:30Z";
@@ -146,7 +146,7 @@ pub(super) fn apply_change(view: &mut Snapshot, change: Change) {
 /// Applies the leader's status plan at time `seconds` until it converges. Returns the remaining Event messages.
 pub(super) fn settle(view: &mut Snapshot, seconds: i64) -> Vec<String> {
     for _ in 0..5 {
-        let (plan, _) = Reader::track(view, |reader| duties::plan(reader, Wall::from_secs(seconds)));
+        let (plan, _) = Reader::track(view, |reader| status::plan(reader, Wall::from_secs(seconds)));
         if plan.changes.is_empty() {
             return plan.notes.into_iter().map(|note| format!("{}: {}", note.regarding.name, note.message)).collect();
         }

@@ -79,12 +79,12 @@ pub enum LanEvent {
 pub struct Claim {
     /// Number of nodes that the holder can reach. A partitioned holder has not been serving clients.
     #[serde(rename = "company")]
-pub visible_nodes: u16,
+    pub visible_nodes: u16,
     /// The previous holder's term plus one.
     pub term: u32,
     /// Tie-breaker.
     #[serde(rename = "lot")]
-pub priority: u32,
+    pub priority: u32,
     /// Weighted count of the address's Services whose pods the holder cannot reach. Older builds send 0. This field is
     /// last because all builds must order claims identically.
     #[serde(default)]
@@ -108,7 +108,7 @@ pub struct AddressElection {
     claim: Claim,
     /// Number of reachable nodes at the last tick.
     #[serde(rename = "company")]
-visible_nodes: u16,
+    visible_nodes: u16,
     stage: Stage,
     due: Duration,
     #[serde(skip)]
@@ -127,8 +127,10 @@ visible_nodes: u16,
 enum Stage {
     Waiting,
     #[serde(rename = "Asking")]
-Probing,
-    Holding { announcements: u8 },
+    Probing,
+    Holding {
+        announcements: u8,
+    },
 }
 
 impl AddressElection {
@@ -174,7 +176,8 @@ impl AddressElection {
             }
             Stage::Holding { announcements } => announcements,
         };
-        (self.stage, self.due) = (Stage::Holding { announcements: announcements.saturating_sub(1) }, now.0 + HEARTBEAT_INTERVAL);
+        (self.stage, self.due) =
+            (Stage::Holding { announcements: announcements.saturating_sub(1) }, now.0 + HEARTBEAT_INTERVAL);
         let announces = announcements > 0 || missing == 0 && now < self.announce_until;
         Some(if announces { LanAction::Announce(self.claim) } else { LanAction::Heartbeat(self.claim) })
     }
@@ -208,7 +211,8 @@ impl AddressElection {
         let since = self.better_since.filter(|_| was_heard).unwrap_or(now);
         self.better_since = Some(since).filter(|_| is_better && self.holds().is_none());
         if self.better_since.is_some() && (holder.missing == OUTDATED || now.since(since) >= TAKEOVER_DELAY) {
-            (self.stage, self.due, self.visible_nodes, self.better_since) = (Stage::Probing, now.0, visible_nodes, None);
+            (self.stage, self.due, self.visible_nodes, self.better_since) =
+                (Stage::Probing, now.0, visible_nodes, None);
         }
     }
 

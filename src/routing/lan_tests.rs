@@ -17,7 +17,8 @@ impl Segment {
     /// Creates a segment in which node 0 holds the address.
     fn new(nodes: usize) -> Self {
         let now = Mono::default();
-        let elections = [10, 130, 255].into_iter().take(nodes).map(|priority| AddressElection::new(now, priority)).collect();
+        let elections =
+            [10, 130, 255].into_iter().take(nodes).map(|priority| AddressElection::new(now, priority)).collect();
         let (fitness, freshness) = (vec![(nodes, 0); nodes], vec![Freshness::Current; nodes]);
         let mut segment = Self { now, elections, fitness, freshness, broken: Vec::new(), target: None, moves: 0 };
         segment.run(2_000);
@@ -31,7 +32,8 @@ impl Segment {
             self.now = self.now + Duration::from_millis(1);
             for from in 0..self.elections.len() {
                 let (visible_nodes, missing) = self.fitness[from];
-                let action = self.elections[from].tick(self.now, Fitness::new(visible_nodes, missing, self.freshness[from]));
+                let action =
+                    self.elections[from].tick(self.now, Fitness::new(visible_nodes, missing, self.freshness[from]));
                 if matches!(action, Some(LanAction::Announce(_))) && self.target.replace(from) != Some(from) {
                     self.moves += 1;
                 }

@@ -31,7 +31,6 @@ pub mod answer;
 pub mod balance;
 pub mod certificates;
 pub mod delta;
-pub mod duties;
 mod endpoints;
 pub mod fence;
 pub mod http;
@@ -49,6 +48,7 @@ pub mod settings;
 pub mod sleep;
 pub mod slices;
 pub mod standby;
+pub mod status;
 pub mod writers;
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub struct Machine {
     pub pool: Pool,
     /// Number of reachable nodes, including this one.
     #[serde(rename = "company")]
-pub visible_nodes: usize,
+    pub visible_nodes: usize,
     /// Other nodes that accept tunnel connections, and whether each also accepts packets.
     pub peers: BTreeMap<String, bool>,
     /// The peers that answer fencing queries and accept reverse tunnels.
@@ -136,7 +136,8 @@ impl Routes {
             // An isolated node cannot learn that another holds the address, so it must not attract clients that it
             // cannot serve.
             let is_useless = is_isolated && affected().next().is_some() && all().all(|it| it.endpoints.is_empty());
-            if usable.get(&address) != Some(&true) || is_useless || freshness == Freshness::Expired && visible_nodes > 1 {
+            if usable.get(&address) != Some(&true) || is_useless || freshness == Freshness::Expired && visible_nodes > 1
+            {
                 return None;
             }
             // A standby endpoint is better than none.

@@ -45,7 +45,7 @@ mod tests {
 
     use skein_base::transport::Protocol;
 
-    use crate::fixtures::{node, pod, service_key, show, yaml_object, view, web};
+    use crate::fixtures::{node, pod, service_key, show, view, web, yaml_object};
     use crate::policy::Policy;
     use crate::reader::Reader;
     use crate::{affected, endpoint_slices};

@@ -130,7 +130,10 @@ impl Router {
         let Some(entry) = view.get(key) else { return ServiceRoutes::default() };
         if *key.kind == kinds::NAMESPACE {
             let name = format!("{}.svc.{}", key.name, self.config.cluster_domain);
-            return ServiceRoutes { names: vec![(name, Arc::new(Name::Addresses(Vec::new())))], ..ServiceRoutes::default() };
+            return ServiceRoutes {
+                names: vec![(name, Arc::new(Name::Addresses(Vec::new())))],
+                ..ServiceRoutes::default()
+            };
         }
         let own = Selector::of_labels([(SERVICE_NAME, &key.name)]);
         let slices = view.selected(&kinds::ENDPOINT_SLICE, Some(&key.namespace), &own);

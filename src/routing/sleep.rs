@@ -15,8 +15,8 @@ use skein_object::time::KubeTime;
 use skein_object::{Selector, kinds};
 use skein_state::store::{Change, Entry, Precondition};
 
-use super::duties::StatusPlan;
 use super::reader::{Reader, duration, text};
+use super::status::StatusPlan;
 
 /// Service label that enables scale to zero. Its value is the idle time, such as `10m`.
 pub const LABEL: &str = "skein.dev/scale-to-zero";

@@ -201,7 +201,9 @@ impl<'a> SelectorService<'a> {
         let mode = self.service.metadata.annotations.as_ref().and_then(|all| all.get(TOPOLOGY_MODE));
         let by_zone = distribution.is_some() || mode.is_some_and(|mode| mode.eq_ignore_ascii_case("auto"));
         let hints = EndpointHints {
-            for_nodes: node.filter(|_| distribution == Some("PreferSameNode")).map(|name| vec![ForNode { name: name.clone() }]),
+            for_nodes: node
+                .filter(|_| distribution == Some("PreferSameNode"))
+                .map(|name| vec![ForNode { name: name.clone() }]),
             for_zones: zone.filter(|_| by_zone).map(|name| vec![ForZone { name: name.clone() }]),
         };
         Some(hints).filter(|hints| *hints != EndpointHints::default())

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use skein_base::ids::Uid;
 use skein_object::{Key, kinds};
-use skein_state::storage::{VolumeBinding, VolumeKind, Volume, copies};
+use skein_state::storage::{Volume, VolumeBinding, VolumeKind, replicas};
 use skein_state::store::Entry;
 
 use super::reader::{Reader, items, mentions, text};
@@ -97,11 +97,12 @@ fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
     let volume = claim["spec"]["volumeName"].as_str()?;
     let Key { kind, namespace, name } = VolumeBinding::key(volume);
     let decided = reader.get(kind, &namespace, &name).and_then(VolumeBinding::read);
-    let shown = reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).recorded_binding());
+    let shown =
+        reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).recorded_binding());
     // Either may lag: the binding arrives late after a restart, and the PersistentVolume is derived from it.
     let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.generation)?;
     let generation = if pod.node.as_ref() == Some(&binding.primary) {
-        Some(binding.generation).filter(|_| !copies::from_json(&claim).is_empty())
+        Some(binding.generation).filter(|_| !replicas::from_json(&claim).is_empty())
     } else {
         // A pod that is waiting for the volume to move here has not mounted it.
         let has_mounted = pod.phase.as_deref() == Some("Running") && binding.to != pod.node;
@@ -115,7 +116,10 @@ pub fn generations(reader: &Reader) -> Generations {
     let volumes = reader.any(&kinds::PERSISTENT_VOLUME).list(&kinds::PERSISTENT_VOLUME, None);
     // Few volumes have moved, and parsing is a hundred times slower than this search.
     let moved = volumes.filter(|volume| !mentions(volume, r#""skein.dev/tenure":"0""#));
-    moved.filter_map(|volume| Volume::read(volume).recorded_binding()).map(|shown| (shown.volume, shown.generation)).collect()
+    moved
+        .filter_map(|volume| Volume::read(volume).recorded_binding())
+        .map(|shown| (shown.volume, shown.generation))
+        .collect()
 }
 
 #[cfg(test)]

@@ -14,13 +14,13 @@ use futures_util::future::BoxFuture;
 use skein_base::ids::Uid;
 use skein_kubelet::action::Action;
 use skein_kubelet::gauges::HostAction;
-use skein_kubelet::lasting::PersistentSource;
+use skein_kubelet::persistent::PersistentSource;
 
 pub mod docker;
-mod nothing;
+mod noop;
 
 pub use docker::Docker;
-pub use nothing::NoopRuntime;
+pub use noop::NoopRuntime;
 
 /// Returns the parent cgroups of an at-most-once pod, relative to the root of a hierarchy. The first is for Docker's
 /// cgroupfs driver, the second for its systemd driver, where a dash in a name means one level down.
@@ -48,7 +48,8 @@ pub trait Traffic: Send + Sync {
 /// Mounts persistent volumes for pods. Errors are one-line messages for the user.
 pub trait Mounts: Send + Sync {
     /// Mounts the volume at the given path, or makes that path a symlink to it. Idempotent.
-    fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, target: &'a Path) -> BoxFuture<'a, Result<(), String>>;
+    fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, target: &'a Path)
+    -> BoxFuture<'a, Result<(), String>>;
 
     /// Undoes the external mounts (CSI publications) for the volumes in a pod's directory.
     fn unmount<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), String>>;

@@ -15,15 +15,15 @@ use tokio::net::UnixListener;
 
 use skein_io::VolumeOp;
 use skein_io::safe_fs::ignore_not_found;
-use skein_kubelet::lasting::NfsShare;
+use skein_kubelet::persistent::NfsShare;
 use skein_state::storage::VolumeBinding;
 
 use crate::replication::{Index, Replica, SyncJob, no_freeze};
 
-use super::keeper::{VolumeManager, POLL_INTERVAL};
+use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::nfs::TempMount;
-use super::shelf::VolumeDir;
 use super::transfer::refuse;
+use super::volume_dir::VolumeDir;
 
 /// The lock file in a backup directory.
 const LOCK_FILE: &str = ".lock";
@@ -49,7 +49,11 @@ impl BackupDir {
             None => None,
             Some(("nfs", rest)) => {
                 let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
-                Some(TempMount::new(&NfsShare { server: server.into(), path: format!("/{path}"), options: Vec::new() })?)
+                Some(TempMount::new(&NfsShare {
+                    server: server.into(),
+                    path: format!("/{path}"),
+                    options: Vec::new(),
+                })?)
             }
             Some((other, _)) => {
                 return Err(Error::other(format!("{other}:// is not supported: use a directory or nfs://SERVER/PATH")));
@@ -152,7 +156,9 @@ async fn connect(volume_manager: &VolumeManager, mut stream: BufReader<tokio::ne
         return refuse(stream, "no leader has assigned the volume to a node yet").await;
     };
     if binding.primary == volume_manager.config.node {
-        return volume_manager.serve(&binding.volume, (&binding.primary, binding.generation), VolumeOp::Send, Box::new(stream)).await;
+        return volume_manager
+            .serve(&binding.volume, (&binding.primary, binding.generation), VolumeOp::Send, Box::new(stream))
+            .await;
     }
     match volume_manager.call(&binding, &binding.primary, VolumeOp::Send).await {
         Ok(mut primary) => tokio::io::copy_bidirectional(&mut stream, &mut primary).await.map(drop),

@@ -14,16 +14,16 @@
 pub mod backup;
 
 mod csi;
-mod keeper;
 mod locks;
+mod manager;
 mod mounter;
 mod nfs;
 mod quota;
 pub mod replication;
-mod rounds;
-mod shelf;
-mod tender;
+mod replicator;
 mod transfer;
+mod volume_dir;
+mod worker;
 
 #[cfg(test)]
 mod tests;
@@ -31,7 +31,7 @@ mod tests;
 use std::io;
 use std::path::PathBuf;
 
-pub use keeper::VolumeManager;
+pub use manager::VolumeManager;
 pub use mounter::Mounter;
 
 /// Volume settings of a node.

@@ -9,12 +9,12 @@ use futures_util::future::BoxFuture;
 
 use skein_base::ids::Uid;
 use skein_io::safe_fs::ignore_not_found;
-use skein_kubelet::lasting::PersistentSource;
+use skein_kubelet::persistent::PersistentSource;
 use skein_runtime::Mounts;
 
 use super::csi::Drivers;
-use super::shelf::VolumeDir;
-use super::{Config, run_detached, nfs};
+use super::volume_dir::VolumeDir;
+use super::{Config, nfs, run_detached};
 
 /// The mounter for local, NFS and CSI volumes.
 pub struct Mounter {
@@ -30,7 +30,9 @@ impl Mounter {
 
     async fn provide(&self, pod: Uid, data: &PersistentSource, target: &Path) -> io::Result<()> {
         let dir = match data {
-            PersistentSource::Local { volume, generation } => local(&VolumeDir::of(&self.dir, volume)?, *generation).await?,
+            PersistentSource::Local { volume, generation } => {
+                local(&VolumeDir::of(&self.dir, volume)?, *generation).await?
+            }
             PersistentSource::Dir(path) if Path::new(path).is_dir() => path.into(),
             PersistentSource::Dir(path) => {
                 return Err(io::Error::other(format!("path {path:?} does not exist or is not a directory")));
@@ -63,7 +65,12 @@ async fn local(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
 }
 
 impl Mounts for Mounter {
-    fn mount<'a>(&'a self, pod: Uid, data: &'a PersistentSource, target: &'a Path) -> BoxFuture<'a, Result<(), String>> {
+    fn mount<'a>(
+        &'a self,
+        pod: Uid,
+        data: &'a PersistentSource,
+        target: &'a Path,
+    ) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move { self.provide(pod, data, target).await.map_err(|error| error.to_string()) })
     }
 

@@ -11,7 +11,7 @@ use std::process::Command;
 use nix::mount::{MntFlags, umount2};
 
 use skein_io::safe_fs;
-use skein_kubelet::lasting::NfsShare;
+use skein_kubelet::persistent::NfsShare;
 
 /// NFS versions to try if neither the user nor the helper picks one. Version 3 locking needs a daemon that ships with
 /// the helper.
@@ -36,7 +36,10 @@ pub fn mount(share: &NfsShare, target: &Path) -> io::Result<()> {
     let mut first = None;
     for options in option_sets(share, host)? {
         let mut command = Command::new("timeout");
-        let done = command.args([MOUNT_TIMEOUT_SECS, "mount", "-t", "nfs", "-o", &options, "--", &source]).arg(target).output()?;
+        let done = command
+            .args([MOUNT_TIMEOUT_SECS, "mount", "-t", "nfs", "-o", &options, "--", &source])
+            .arg(target)
+            .output()?;
         match String::from_utf8_lossy(&done.stderr).lines().next() {
             _ if done.status.success() => return Ok(()),
             Some(why) => first = first.or(Some(why.to_owned())),

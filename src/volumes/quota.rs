@@ -44,8 +44,8 @@ pub fn make_project(dir: &Path) -> io::Result<()> {
 pub fn limit(dir: &Path, bytes: u64) -> io::Result<()> {
     let opened = enforcing(dir)?;
     let project = Some(attributes(&opened)?[3]).filter(|project| *project >= FIRST_PROJECT_ID);
-    let project =
-        project.ok_or_else(|| io::Error::other("its directory was created before the file system had project quotas"))?;
+    let project = project
+        .ok_or_else(|| io::Error::other("its directory was created before the file system had project quotas"))?;
     // SAFETY: `dqblk` consists of integers, so all zeros is a valid value.
     let none: libc::dqblk = unsafe { std::mem::zeroed() };
     let mut limits = libc::dqblk { dqb_bhardlimit: bytes.div_ceil(1_024), dqb_valid: libc::QIF_BLIMITS, ..none };

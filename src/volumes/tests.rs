@@ -5,14 +5,14 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use skein_kubelet::lasting::NfsShare;
+use skein_kubelet::persistent::NfsShare;
 
 use crate::replication::{Index, Replica, SyncJob, no_freeze};
 
 use super::backup::BackupDir;
 use super::nfs::{self, TempMount};
 use super::quota;
-use super::shelf::VolumeDir;
+use super::volume_dir::VolumeDir;
 
 #[test]
 #[ignore = "for tests/kernel/run"]

@@ -12,16 +12,16 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use skein_base::ids::Uid;
-use skein_io::{Call, VolumeOp, Stream};
+use skein_io::{Call, Stream, VolumeOp};
 use skein_object::NoteType::Warning;
-use skein_state::storage::copies::FREEZE_FAILED;
-use skein_state::storage::{self, Claim, VolumeBinding, Volume, chores};
+use skein_state::storage::replicas::FREEZE_FAILED;
+use skein_state::storage::{self, Claim, Volume, VolumeBinding, actions};
 
-use crate::replication::{self, Index, Replica, SyncReport, SyncJob, Thaw};
+use crate::replication::{self, Index, Replica, SyncJob, SyncReport, Thaw};
 
+use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::run_detached;
-use super::keeper::{VolumeManager, POLL_INTERVAL};
-use super::shelf::VolumeDir;
+use super::volume_dir::VolumeDir;
 
 /// The error kind of a sync that failed after it had frozen a pod.
 pub(super) const FAILED_AFTER_FREEZE: ErrorKind = ErrorKind::ResourceBusy;
@@ -44,7 +44,12 @@ impl VolumeManager {
     }
 
     /// Syncs a volume to its replica on another node.
-    pub(super) async fn sync_to(&self, binding: &VolumeBinding, node: &str, index: Option<Arc<Index>>) -> io::Result<SyncReport> {
+    pub(super) async fn sync_to(
+        &self,
+        binding: &VolumeBinding,
+        node: &str,
+        index: Option<Arc<Index>>,
+    ) -> io::Result<SyncReport> {
         let _permit = self.acquire_permit(binding, node).await;
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
         let holds = |now: &VolumeBinding| is_unchanged(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
@@ -67,7 +72,9 @@ impl VolumeManager {
 
     /// Asks another node to delete its replica.
     pub(super) async fn discard_remote(&self, binding: &VolumeBinding, node: &str) -> io::Result<()> {
-        let answer = timeout(POLL_INTERVAL, async { self.call(binding, node, VolumeOp::Discard).await?.read_u8().await }).await??;
+        let answer =
+            timeout(POLL_INTERVAL, async { self.call(binding, node, VolumeOp::Discard).await?.read_u8().await })
+                .await??;
         if answer == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
     }
 
@@ -95,18 +102,21 @@ impl VolumeManager {
                 VolumeOp::Send => binding.and_then(|binding| {
                     (binding.primary == self.config.node).then_some(binding).ok_or("it is not the volume's primary")
                 }),
-                _ => chores::accepts(&view, volume, &volume_dir.local_state()?, primary, generation).and(binding),
+                _ => actions::accepts(&view, volume, &volume_dir.local_state()?, primary, generation).and(binding),
             };
             binding.map(|binding| (binding, Volume::named(&view, volume).map(|volume| volume.entry.uid)))
         };
         match (checked, volume_op) {
             (Err(why), _) => refuse(stream, &format!("node {} refuses: {why}", self.config.node)).await,
-            (Ok((binding, _)), VolumeOp::Send) => self.send(&binding, None, stream, |now| is_unchanged(&binding, now)).await.map(drop),
+            (Ok((binding, _)), VolumeOp::Send) => {
+                self.send(&binding, None, stream, |now| is_unchanged(&binding, now)).await.map(drop)
+            }
             (Ok((binding, of)), VolumeOp::Receive) => {
                 let replica = match self.prepare_replica(&binding, volume_dir, of).await {
                     Ok(replica) => replica,
                     Err(why) => {
-                        return refuse(stream, &format!("node {} failed to create a replica: {why}", self.config.node)).await;
+                        return refuse(stream, &format!("node {} failed to create a replica: {why}", self.config.node))
+                            .await;
                     }
                 };
                 let (here, there) = UnixStream::pair()?;
@@ -114,7 +124,13 @@ impl VolumeManager {
                     set_niceness(SYNC_NICENESS);
                     replica.receive(&there)
                 };
-                self.relay(self.wait_while(&binding, |now| is_unchanged(&binding, now)), here, stream, run_detached(work)).await
+                self.relay(
+                    self.wait_while(&binding, |now| is_unchanged(&binding, now)),
+                    here,
+                    stream,
+                    run_detached(work),
+                )
+                .await
             }
             (Ok(_), VolumeOp::Discard) => {
                 run_detached(move || volume_dir.discard_replica()).await?;
@@ -126,16 +142,23 @@ impl VolumeManager {
 
     /// Creates a replica's directories. If the replica is incomplete, as on a new disk, corrects the claim's condition.
     /// Otherwise other replicas could be deleted on the strength of this one.
-    async fn prepare_replica(&self, binding: &VolumeBinding, volume_dir: VolumeDir, of: Option<Uid>) -> io::Result<Replica> {
+    async fn prepare_replica(
+        &self,
+        binding: &VolumeBinding,
+        volume_dir: VolumeDir,
+        of: Option<Uid>,
+    ) -> io::Result<Replica> {
         let cluster = self.cluster;
         let (kept, replica, state) = run_detached(move || {
             let is_foreign = volume_dir.belongs_to(cluster) == Some(false) && volume_dir.replica().state().is_some();
-            let (kept, replica) = (is_foreign.then(|| volume_dir.set_replica_aside()).transpose()?, volume_dir.prepare_replica(of)?);
+            let (kept, replica) =
+                (is_foreign.then(|| volume_dir.set_replica_aside()).transpose()?, volume_dir.prepare_replica(of)?);
             volume_dir.assign_to(cluster);
             Ok((kept, replica.clone(), replica.state()))
         })
         .await?;
-        if let Some((kept, claim)) = kept.zip(binding.claim.and_then(|uid| Claim::by_uid(&self.handle.snapshot(), uid))) {
+        if let Some((kept, claim)) = kept.zip(binding.claim.and_then(|uid| Claim::by_uid(&self.handle.snapshot(), uid)))
+        {
             let (me, kept) = (&self.config.node, kept.display());
             let message = format!(
                 "Node {me} had a replica from before the restore: it is kept there in {kept} until you delete it"
@@ -146,10 +169,15 @@ impl VolumeManager {
             // Wake the manager to start a worker: without volumes it rarely polls.
             self.changes.send_replace(());
             let me = &self.config.node;
-            let is_reported =
-                |claim: &Claim| storage::copies::known(claim).iter().any(|replica| replica.node == *me && replica.as_of.is_some());
+            let is_reported = |claim: &Claim| {
+                storage::replicas::known(claim).iter().any(|replica| replica.node == *me && replica.as_of.is_some())
+            };
             self.write(|view| {
-                storage::copies::syncing(&Claim::by_uid(view, binding.claim?).filter(is_reported)?, me, (self.clock)())
+                storage::replicas::syncing(
+                    &Claim::by_uid(view, binding.claim?).filter(is_reported)?,
+                    me,
+                    (self.clock)(),
+                )
             })
             .await?;
         }
@@ -167,9 +195,11 @@ impl VolumeManager {
         let (here, there) = UnixStream::pair()?;
         let volume_dir = self.volume_dir(&binding.volume)?;
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
-        let spool = self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
-        let work =
-            self.sync_task(volume_dir.data(binding.generation), spool.map(PathBuf::from), index, move |job| job.send(&there));
+        let spool =
+            self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
+        let work = self.sync_task(volume_dir.data(binding.generation), spool.map(PathBuf::from), index, move |job| {
+            job.send(&there)
+        });
         self.relay(self.wait_while(binding, holds), here, stream, run_detached(work)).await
     }
 
@@ -236,7 +266,11 @@ impl VolumeManager {
         })
     }
 
-    async fn copy_throttled(&self, mut from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    async fn copy_throttled(
+        &self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
         let mut piece = vec![0; 64 << 10];
         loop {
             let length = from.read(&mut piece).await.unwrap_or_default();

@@ -26,7 +26,11 @@ async fn deployment_scales_up_with_load_and_back_down() {
     };
     let observed = cluster.until(&scaler, is_calm).await;
     assert_eq!(observed["status"]["desiredReplicas"], 5);
-    assert_eq!((condition(&observed, "ScalingActive"), condition(&observed, "ScalingLimited")), ("True", "False"), "{observed}");
+    assert_eq!(
+        (condition(&observed, "ScalingActive"), condition(&observed, "ScalingLimited")),
+        ("True", "False"),
+        "{observed}"
+    );
     let events = "/api/v1/namespaces/default/events?fieldSelector=reason=SuccessfulRescale";
     let why = "New size: 5; reason: cpu resource utilization (percentage of request) above target";
     assert_eq!(cluster.until(events, |list| list["items"][0].is_object()).await["items"][0]["message"], why);

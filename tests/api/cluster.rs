@@ -17,7 +17,9 @@ use tokio_util::sync::CancellationToken;
 use skein_api::Api;
 use skein_base::ids::RequestId;
 use skein_handle::{Answer, Inbox, channel};
-use skein_io::{ResourceUsage, ContainerUsage, LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel, Usage};
+use skein_io::{
+    ContainerUsage, LogOptions, LogStream, Logs, Meters, ResourceUsage, Session, SessionChannel, Sessions, Usage,
+};
 use skein_kubelet::fake::Image;
 use skein_node::{self as node, Effect, Input};
 
@@ -218,7 +220,9 @@ impl Meters for FakeContainers {
             amounts: ResourceUsage { nano_cores: each, bytes: 1 << 20 },
         });
         let containers = containers.collect();
-        Box::pin(async move { Ok(Usage { at, window: Duration::from_secs(10), node: ResourceUsage::default(), containers }) })
+        Box::pin(async move {
+            Ok(Usage { at, window: Duration::from_secs(10), node: ResourceUsage::default(), containers })
+        })
     }
 }
 

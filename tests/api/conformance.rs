@@ -90,7 +90,8 @@ async fn quota_usage_follows_every_counted_kind() {
 
     let plain = json!({"metadata": {"name": "x"}});
     let balancer = json!({"metadata": {"name": "x"}, "spec": {"type": "LoadBalancer", "ports": [{"port": 80}]}});
-    let resources = json!({"resources": {"requests": {"ephemeral-storage": "30Gi"}, "limits": {"example.com/dongle": "2"}}});
+    let resources =
+        json!({"resources": {"requests": {"ephemeral-storage": "30Gi"}, "limits": {"example.com/dongle": "2"}}});
     let controllers = format!("{HERE}/replicationcontrollers");
     for (collection, object, more) in [
         (format!("{HERE}/configmaps"), plain.clone(), json!({"configmaps": "2"})),
@@ -98,7 +99,11 @@ async fn quota_usage_follows_every_counted_kind() {
         (format!("{HERE}/services"), balancer, json!({"services.loadbalancers": "1"})),
         (controllers.clone(), workload(&controllers, "x"), json!({"replicationcontrollers": "1"})),
         (sets.to_owned(), workload(sets, "x"), json!({"count/replicasets.apps": "1"})),
-        (PODS.to_owned(), pod("x", &resources), json!({"ephemeral-storage": "30Gi", "requests.example.com/dongle": "2"})),
+        (
+            PODS.to_owned(),
+            pod("x", &resources),
+            json!({"ephemeral-storage": "30Gi", "requests.example.com/dongle": "2"}),
+        ),
     ] {
         let mut used = idle.clone();
         json_patch::merge(&mut used, &more);

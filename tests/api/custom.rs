@@ -173,7 +173,10 @@ async fn unknown_fields_are_refused_warned_of_or_dropped() {
     assert!(message.ends_with("strict decoding error: unknown field \"spec.colour\""), "{message}");
     let (code, warnings, created) = post("Warn", &first).await;
     assert_eq!((code, warnings), (201, vec![r#"299 - "unknown field \"spec.colour\"""#.to_owned()]));
-    assert_eq!((&created["spec"]["colour"], &created["spec"]["extra"]), (&Value::Null, &json!({"anything": {"goes": [1]}})));
+    assert_eq!(
+        (&created["spec"]["colour"], &created["spec"]["extra"]),
+        (&Value::Null, &json!({"anything": {"goes": [1]}}))
+    );
     first["metadata"]["name"] = json!("second");
     let (code, warnings, created) = post("Ignore", &first).await;
     assert_eq!((code, warnings.len(), created["spec"]["colour"].is_null()), (201, 0, true));
@@ -510,7 +513,10 @@ async fn rules_are_enforced_where_an_object_is_written() {
     assert_eq!(cluster.patch("merge", FIRST, &json!({"spec": {"replicas": 5}})).await.0, 200);
     let missing = json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": "x"}, "spec": {}});
     let reported = messages(&cluster.post(WIDGETS, &missing).await.1);
-    assert!(reported[1].contains("some validation rules were not checked because the object was invalid"), "{reported:?}");
+    assert!(
+        reported[1].contains("some validation rules were not checked because the object was invalid"),
+        "{reported:?}"
+    );
 }
 
 #[tokio::test]

@@ -212,7 +212,11 @@ async fn check_lifecycle(cluster: &Cluster, kind: &'static Kind) {
     let (code, status) = cluster.post(&all, &manifest).await;
     assert_eq!((code, &status["reason"]), (409, &json!("AlreadyExists")), "{kind}");
     let read = settled(cluster, &one).await;
-    assert_eq!((&read["metadata"]["uid"], read.pointer(field)), (&created["metadata"]["uid"], Some(&values[0])), "{kind}");
+    assert_eq!(
+        (&read["metadata"]["uid"], read.pointer(field)),
+        (&created["metadata"]["uid"], Some(&values[0])),
+        "{kind}"
+    );
     assert_eq!(names(&cluster.get(&all).await.1).iter().filter(|n| **n == name).count(), 1, "{kind}");
 
     let op = json!([{"op": "replace", "path": field, "value": values[1]}]);
@@ -327,7 +331,11 @@ async fn finalized_namespace_does_not_wait_for_its_contents() {
         cluster.put(&format!("{namespace}/finalize"), &request).await
     };
     let (code, alive) = finalize().await;
-    assert_eq!((code, &alive["spec"]["finalizers"]), (200, &json!(["kubernetes"])), "the namespace is not being deleted");
+    assert_eq!(
+        (code, &alive["spec"]["finalizers"]),
+        (200, &json!(["kubernetes"])),
+        "the namespace is not being deleted"
+    );
     assert_eq!(cluster.get(&format!("{namespace}/finalize")).await.0, 405);
     assert_eq!(cluster.delete(namespace).await.0, 200);
     let held = format!("{namespace}/configmaps/held");

@@ -9,6 +9,7 @@ mod bad_input;
 mod cluster;
 mod conformance;
 mod custom;
+mod durability;
 #[path = "../harness/mod.rs"]
 mod harness;
 mod history;
@@ -22,7 +23,6 @@ mod refused;
 mod secrets;
 mod stateful;
 mod statuses;
-mod survives;
 #[path = "../harness/watchers/mod.rs"]
 mod watchers;
 mod watching;

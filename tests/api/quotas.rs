@@ -185,6 +185,9 @@ async fn limit_range_defaults_are_applied_before_validation() {
     cluster.create(DEPLOYMENTS, &deployment("web", 2)).await;
     let pods = format!("{PODS}?labelSelector=app%3Dweb");
     let created = cluster.until(&pods, |pods| pods["items"].as_array().is_some_and(|pods| pods.len() == 1)).await;
-    assert_eq!(created["items"][0]["spec"]["containers"][0]["resources"], resources, "controllers' pods get the defaults too");
+    assert_eq!(
+        created["items"][0]["spec"]["containers"][0]["resources"], resources,
+        "controllers' pods get the defaults too"
+    );
     used(&cluster, &json!({"limits.cpu": "1"})).await;
 }

@@ -98,7 +98,8 @@ async fn pod_reports_insufficient_storage_for_its_claim() {
     set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"},
         "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]);
     cluster.create(SETS, &set).await;
-    let is_reported = |pod: &Value| pod["status"]["conditions"].to_string().contains("did not have enough free storage");
+    let is_reported =
+        |pod: &Value| pod["status"]["conditions"].to_string().contains("did not have enough free storage");
     let pod = cluster.until(&format!("{PODS}/db-0"), is_reported).await;
     let path = "/api/v1/namespaces/default/persistentvolumeclaims/data-db-0";
     assert_eq!(cluster.get(path).await.1["spec"]["storageClassName"], "local");

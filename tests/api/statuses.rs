@@ -39,13 +39,15 @@ async fn client_counts_show_until_corrected_and_conditions_persist() {
 
         let count = |web: &Value| web["status"][ready].as_i64().unwrap_or(0);
         let mine = |status: &str| json!([{"type": "Mine", "status": status}]);
-        let patched = patch_status(&cluster, &path, json!({ready: 0, "availableReplicas": 0, "conditions": mine("True")})).await;
+        let patched =
+            patch_status(&cluster, &path, json!({ready: 0, "availableReplicas": 0, "conditions": mine("True")})).await;
         assert_eq!((count(&patched), &patched["status"]["conditions"]), (0, &mine("True")), "{patched}");
         let counted = cluster.until(&path, |web| web["status"][ready] == 1).await;
         assert_eq!(condition(&counted, "Mine"), "True", "{counted}");
 
         let patched =
-            patch_status(&cluster, &path, json!({ready: null, "availableReplicas": null, "conditions": mine("False")})).await;
+            patch_status(&cluster, &path, json!({ready: null, "availableReplicas": null, "conditions": mine("False")}))
+                .await;
         assert_eq!((count(&patched), condition(&patched, "Mine")), (0, "False"), "{patched}");
         cluster.until(&path, |web| web["status"][ready] == 1).await;
         assert_eq!(condition(&patch_status(&cluster, &path, json!({"conditions": null})).await, "Mine"), "");
@@ -69,7 +71,8 @@ async fn job_accepts_only_conditions_and_cron_job_its_schedule_time() {
     cluster.create(JOBS, &json!({"metadata": {"name": "long"}, "spec": spec})).await;
     let path = format!("{JOBS}/long");
     cluster.until(&path, |job| job["status"]["ready"] == 1).await;
-    let patched = patch_status(&cluster, &path, json!({"ready": 0, "conditions": [{"type": "Mine", "status": "True"}]})).await;
+    let patched =
+        patch_status(&cluster, &path, json!({"ready": 0, "conditions": [{"type": "Mine", "status": "True"}]})).await;
     assert_eq!((&patched["status"]["ready"], condition(&patched, "Mine")), (&json!(1), "True"));
     // The controller rewrites the status, including the condition that it has read.
     cluster.patch("merge", &path, &json!({"spec": {"parallelism": 0}})).await;

@@ -245,7 +245,11 @@ async fn validation_runs_after_mutation() {
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     let mut wrong = deployment("web", 0);
     wrong["spec"]["replicas"] = json!(-1);
-    assert_eq!(cluster.create(deployments, &wrong).await["spec"]["replicas"], 2, "the object was invalid before the mutation");
+    assert_eq!(
+        cluster.create(deployments, &wrong).await["spec"]["replicas"],
+        2,
+        "the object was invalid before the mutation"
+    );
     let broken = Server::start(|_| patch("/spec/replicas", &json!(-5))).await;
     let mut hook = broken.hook("breaks.test.dev");
     hook["rules"] =

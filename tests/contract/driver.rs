@@ -16,7 +16,7 @@ use skein_kubelet::contract::{Behaviour, Driver, Program};
 use skein_runtime::docker::Config;
 use skein_runtime::{Docker, Runtime};
 
-use crate::place;
+use crate::host;
 
 /// The image of all test programs.
 pub const IMAGE: &str = "skein/test-busybox:1";
@@ -34,7 +34,7 @@ pub struct DockerDriver {
 impl DockerDriver {
     /// Starts a runtime on the test host's daemon.
     pub fn new() -> Self {
-        let dir = PathBuf::from(std::env::var(place::DIR).expect("the outer test sets the directory"));
+        let dir = PathBuf::from(std::env::var(host::DIR).expect("the outer test sets the directory"));
         import_busybox(&dir);
         let (runtime, docker, observations) = start_agent(&dir);
         let mut driver = Self { dir, runtime: Some(runtime), docker, observations, daemon: None, addresses: 1 };
@@ -49,7 +49,7 @@ impl DockerDriver {
 
     /// Inspects a container through the Docker API.
     pub fn inspect(&self, id: &str) -> bollard::models::ContainerInspectResponse {
-        let found = place::with_docker(&place::socket(&self.dir), async |docker| {
+        let found = host::with_docker(&host::socket(&self.dir), async |docker| {
             docker.inspect_container(id, None).await.expect("the container is there")
         });
         found.expect("the daemon answers")
@@ -63,7 +63,7 @@ impl DockerDriver {
     /// Lists the names of all the daemon's containers.
     pub fn containers(&self) -> Vec<String> {
         let all = bollard::query_parameters::ListContainersOptionsBuilder::default().all(true).build();
-        let listed = place::with_docker(&place::socket(&self.dir), async |docker| {
+        let listed = host::with_docker(&host::socket(&self.dir), async |docker| {
             docker.list_containers(Some(all)).await.expect("a list")
         });
         listed.expect("the daemon answers").into_iter().flat_map(|c| c.names.unwrap_or_default()).collect()
@@ -89,7 +89,7 @@ fn start_agent(dir: &std::path::Path) -> (tokio::runtime::Runtime, Arc<Docker>, 
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
     let (out, observations) = mpsc::channel(64);
     let config = Config {
-        socket: place::socket(dir),
+        socket: host::socket(dir),
         dir: dir.join("agent"),
         node: "contract/n1".into(),
         bridge: "skbr0".into(),
@@ -130,7 +130,7 @@ pub fn busybox() -> Vec<u8> {
 
 fn import_busybox(dir: &std::path::Path) {
     let archive = busybox();
-    place::with_docker(&place::socket(dir), async |docker| {
+    host::with_docker(&host::socket(dir), async |docker| {
         use futures_util::TryStreamExt;
         let (repository, tag) = IMAGE.split_once(':').expect("a tag");
         let options = bollard::query_parameters::CreateImageOptionsBuilder::default();
@@ -182,14 +182,14 @@ impl Driver for DockerDriver {
     }
 
     fn stop_daemon(&mut self) {
-        place::stop_daemon(&self.dir, Signal::SIGKILL);
+        host::stop_daemon(&self.dir, Signal::SIGKILL);
         if let Some(mut child) = self.daemon.take() {
             let _ = child.wait();
         }
     }
 
     fn start_daemon(&mut self) {
-        self.daemon = Some(place::start_daemon(&self.dir, &[]));
+        self.daemon = Some(host::start_daemon(&self.dir, &[]));
     }
 
     fn restart_agent(&mut self) {

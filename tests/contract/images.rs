@@ -47,7 +47,10 @@ fn images_are_pulled_as_the_policy_says(driver: &mut DockerDriver) {
     assert!(unknown.is_err_and(|(kind, said)| kind == ImageError::PullFailed && said.contains("manifest unknown")));
     registry.answers.store(false, Ordering::Relaxed);
     let gone = pull(&image, true, false);
-    assert!(gone.is_err_and(|(kind, _)| kind == ImageError::PullFailed), "policy Always does not fall back to the local image");
+    assert!(
+        gone.is_err_and(|(kind, _)| kind == ImageError::PullFailed),
+        "policy Always does not fall back to the local image"
+    );
     assert_eq!(pull(&image, false, false), Ok(false));
     pod.remove();
 }

@@ -6,10 +6,10 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod driver;
+mod faulty_daemon;
+mod host;
 mod images;
-mod liar;
 mod network;
-mod place;
 mod pods;
 mod secrets;
 mod speed;
@@ -19,7 +19,7 @@ use std::time::Instant;
 use skein_kubelet::contract::{SCENARIOS, Scenario};
 
 use driver::DockerDriver;
-use place::TestHost;
+use host::TestHost;
 
 /// A Docker-specific scenario.
 type DockerScenario = fn(&mut DockerDriver);
@@ -51,7 +51,8 @@ fn the_contract_inside() {
 #[ignore = "run by docker_connects_and_equips_pods"]
 fn pods_inside() {
     run(
-        &[network::SCENARIOS, pods::SCENARIOS, images::SCENARIOS, liar::SCENARIOS, secrets::SCENARIOS].concat(),
+        &[network::SCENARIOS, pods::SCENARIOS, images::SCENARIOS, faulty_daemon::SCENARIOS, secrets::SCENARIOS]
+            .concat(),
         |driver, scenario| {
             scenario(driver);
         },

@@ -8,11 +8,11 @@ use std::time::Duration;
 use nix::sched::{CloneFlags, setns};
 
 use skein_kubelet::action::{ProbeHandler, SandboxSpec};
-use skein_kubelet::contract::{Behaviour, Driver, PodPlan, Pod};
+use skein_kubelet::contract::{Behaviour, Driver, Pod, PodPlan};
 
 use crate::DockerScenario;
 use crate::driver::{DockerDriver, shell};
-use crate::place::{ADDRESSES, OUTSIDE};
+use crate::host::{ADDRESSES, OUTSIDE};
 
 pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("pods_reach_each_other_the_host_and_the_world", pods_reach_each_other_the_host_and_the_world),
@@ -71,7 +71,11 @@ fn firewall_is_repaired_after_daemon_restart(driver: &mut DockerDriver) {
         let words = format!("-D FORWARD {rule}");
         assert!(Command::new("iptables").args(words.split(' ')).status().expect("iptables runs").success());
     }
-    assert_eq!(dial(Some(OUTSIDE), server.address), "", "the FORWARD policy must be DROP for this test to be meaningful");
+    assert_eq!(
+        dial(Some(OUTSIDE), server.address),
+        "",
+        "the FORWARD policy must be DROP for this test to be meaningful"
+    );
     driver.stop_daemon();
     driver.start_daemon();
     let mut pod = Pod::resume(driver, &server);

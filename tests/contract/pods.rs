@@ -10,13 +10,13 @@ use nix::unistd::Pid;
 
 use skein_io::{LogOptions, Logs};
 use skein_kubelet::action::{
-    ContainerSpec, ContainerState, MountSpec, Observation, PodEvent, ProbeHandler, Profile, ResourceSpec, SandboxSpec,
-    SecuritySpec, PodStep, VolumeSource, VolumeSpec,
+    ContainerSpec, ContainerState, MountSpec, Observation, PodEvent, PodStep, ProbeHandler, Profile, ResourceSpec,
+    SandboxSpec, SecuritySpec, VolumeSource, VolumeSpec,
 };
 use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
 use crate::driver::{DockerDriver, shell};
-use crate::{DockerScenario, place};
+use crate::{DockerScenario, host};
 
 pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("mounts_propagate_as_requested", mounts_propagate_as_requested),
@@ -210,7 +210,8 @@ fn mounts_propagate_as_requested(driver: &mut DockerDriver) {
         (spec.security.add_capabilities, spec.security.apparmor) = (vec!["SYS_ADMIN".into()], Profile::Unconfined);
         pod.start_spec(spec).0
     });
-    let mut run = |id: &str, script: &str| pod.probe(id, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1;
+    let mut run =
+        |id: &str, script: &str| pod.probe(id, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1;
     assert_eq!(run(&ids[0], "mount -t tmpfs tmpfs /s/disk && echo > /s/disk/new"), "");
     let seen = (shared.join("disk/new").exists(), run(&ids[1], "ls /s/disk"), run(&ids[2], "ls /s/disk"));
     pod.remove();
@@ -328,7 +329,7 @@ fn external_removal_is_detected(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "robbed");
     pod.sandbox();
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
-    place::with_docker(&place::socket(&pod.driver.dir), async |docker| {
+    host::with_docker(&host::socket(&pod.driver.dir), async |docker| {
         let force = RemoveContainerOptionsBuilder::default().force(true).build();
         docker.remove_container(&id, Some(force)).await.expect("the removal succeeds");
     });

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use skein_kubelet::action::{
-    FileSpec, MountSpec, PodEvent, ProbeHandler, SecuritySpec, PodStep, VolumeSource, VolumeSpec,
+    FileSpec, MountSpec, PodEvent, PodStep, ProbeHandler, SecuritySpec, VolumeSource, VolumeSpec,
 };
 use skein_kubelet::contract::{Behaviour, Driver, Pod};
 
@@ -75,7 +75,11 @@ fn legacy_secrets_are_removed_from_disk(driver: &mut DockerDriver) {
     let (old, _) = pod.start_spec(spec.clone());
 
     write(&mut pod, key("hush again", true));
-    assert_eq!(output_of(&mut pod, &old, "cat /key/word"), "hush again", "the old container still sees updates on disk");
+    assert_eq!(
+        output_of(&mut pod, &old, "cat /key/word"),
+        "hush again",
+        "the old container still sees updates on disk"
+    );
     spec.name = "other".into();
     spec.mounts = vec![mount("key", "", true)];
     let (new, _) = pod.start_spec(spec);

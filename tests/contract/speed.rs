@@ -11,7 +11,7 @@ use skein_kubelet::action::PodStep;
 use skein_kubelet::contract::{Behaviour, Pod};
 
 use crate::driver::{DockerDriver, IMAGE, shell};
-use crate::place;
+use crate::host;
 
 const ROUNDS: usize = 20;
 
@@ -55,7 +55,7 @@ fn by_runtime(driver: &mut DockerDriver, round: usize) -> (Duration, Duration) {
 }
 
 fn start_by_hand(driver: &mut DockerDriver, round: usize) -> Duration {
-    let taken = place::with_docker(&place::socket(&driver.dir), async |docker| {
+    let taken = host::with_docker(&host::socket(&driver.dir), async |docker| {
         let name = |what: &str| CreateContainerOptionsBuilder::default().name(&format!("{what}-{round}")).build();
         let labels = HashMap::from([("by".to_owned(), "hand".to_owned())]);
         let began = Instant::now();

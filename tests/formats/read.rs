@@ -8,16 +8,16 @@ use ipnet::Ipv4Net;
 use serde_json::Value;
 
 use skein::agent::admin::backup;
-use skein::agent::bootstrap::{genesis, settings};
+use skein::agent::bootstrap::{component_config, node_identity};
 use skein::config::{Config, Settings};
 use skein::disk::identity::{IDENTITY, JOINING};
-use skein::disk::{Files, DirFiles, Identity, Joining, Wal, MemoryFiles, sealed};
+use skein::disk::{DirFiles, Files, Identity, Joining, MemoryFiles, Wal, checksummed};
 use skein_auth::trust::recovery::Recovery;
 use skein_auth::trust::{Member, Members, Removal, Role, Token};
 use skein_base::ids::{ClusterId, NodeId, Term, Uid};
 use skein_consensus::election::{self, Stamp};
 use skein_consensus::membership;
-use skein_node::message::{LeaderRequest, RunLease, Message, decode};
+use skein_node::message::{LeaderRequest, Message, RunLease, decode};
 use skein_node::{Order, keys_in};
 use skein_object::hold;
 use skein_state::store::record::{Body, Record};
@@ -99,9 +99,9 @@ fn config() -> Config {
 /// Returns whether `new` contains everything in `old`. A later version may add fields.
 fn is_superset(new: &Value, old: &Value) -> bool {
     match (new, old) {
-        (Value::Object(new), Value::Object(old)) => {
-            old.iter().all(|(key, old)| key == "resourceVersion" || new.get(key).is_some_and(|new| is_superset(new, old)))
-        }
+        (Value::Object(new), Value::Object(old)) => old
+            .iter()
+            .all(|(key, old)| key == "resourceVersion" || new.get(key).is_some_and(|new| is_superset(new, old))),
         (Value::Array(new), Value::Array(old)) => {
             new.len() == old.len() && new.iter().zip(old).all(|(new, old)| is_superset(new, old))
         }
@@ -114,11 +114,11 @@ fn a_data_dir_of_each_level_resumes_with_all_its_objects() {
     for level in LEVELS {
         let dir = corpus(level);
         let mut files = copy(&dir.join("data"));
-        let identity: Identity = sealed::read(&files, IDENTITY).unwrap().unwrap();
+        let identity: Identity = checksummed::read(&files, IDENTITY).unwrap().unwrap();
         assert_eq!((identity.name.as_str(), identity.tag), ("n1", 1));
-        let joining: Joining = sealed::read(&files, JOINING).unwrap().unwrap();
+        let joining: Joining = checksummed::read(&files, JOINING).unwrap().unwrap();
         assert_eq!(joining.cluster, identity.cluster);
-        let genesis = genesis::load(&mut files, &config(), WALL).unwrap();
+        let genesis = node_identity::load(&mut files, &config(), WALL).unwrap();
         assert!(!genesis.fresh);
         assert_eq!(genesis.level(), level);
         assert!(genesis.vote.incarnation > 1, "a later one than was written");
@@ -132,7 +132,7 @@ fn a_data_dir_of_each_level_resumes_with_all_its_objects() {
         let (_, recovered) = Wal::open(copy(&dir.join("data/log"))).unwrap();
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
         let address = "192.0.2.1".parse().unwrap();
-        let node = settings::node_config(&config(), &genesis, address, Vec::new());
+        let node = component_config::node_config(&config(), &genesis, address, Vec::new());
         let (_, keys) = keys_in(&genesis.registers, &genesis.key);
         let (store, report) = Store::open_with(node.store, keys, false, recovered.records, now());
         assert!(report.refused.is_empty(), "{:?}", report.refused);
@@ -229,7 +229,9 @@ fn messages_of_every_kind_and_level_decode() {
             panic!("a write")
         };
         assert_eq!((*term, registers.len()), (Term(3), if level == 1 { 2 } else { 3 + usize::from(level >= 7) }));
-        let Message::Request { id: 1, ask: LeaderRequest::Join(request) } = &read("AskJoin")[0] else { panic!("a request") };
+        let Message::Request { id: 1, ask: LeaderRequest::Join(request) } = &read("AskJoin")[0] else {
+            panic!("a request")
+        };
         assert!(Token::parse(&request.token).is_ok() && request.name == "n2");
         let Message::Response { answer: Ok(admission), .. } = &read("Answer")[0] else { panic!("an answer") };
         assert!(Member::read(&admission.member).is_ok() && admission.members.len() == 2);
@@ -241,7 +243,7 @@ fn a_token_of_each_level_is_read() {
     for level in LEVELS {
         let token = Token::parse(&fs::read_to_string(corpus(level).join("token")).unwrap()).unwrap();
         let files = DirFiles::open(corpus(level).join("data")).unwrap();
-        let identity: Identity = sealed::read(&files, IDENTITY).unwrap().unwrap();
+        let identity: Identity = checksummed::read(&files, IDENTITY).unwrap().unwrap();
         assert_eq!((token.cluster.to_string(), token.addresses.len()), (identity.cluster, 2));
         assert_eq!(token.expires.0, 4_000_000_000_000_000);
     }
@@ -263,7 +265,9 @@ fn level_3_messages_decode() {
     for level in LEVELS.into_iter().filter(|level| *level > 1) {
         let read = |name: &str| decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
         assert!(matches!(read("Level")[..], [Message::Level(7)]));
-        assert!(matches!(read("Beat")[..], [Message::Heartbeat(heartbeat)] if (heartbeat.term, heartbeat.count) == (Term(3), 40)));
+        assert!(
+            matches!(read("Beat")[..], [Message::Heartbeat(heartbeat)] if (heartbeat.term, heartbeat.count) == (Term(3), 40))
+        );
         let Message::Progress { report, ask: true } = read("Standing")[0] else { panic!("a standing") };
         let standing = report.progress;
         assert_eq!((standing.acked, standing.floor, standing.cleared, report.blank), (3, 2, 1, false));
@@ -285,12 +289,15 @@ fn level_4_messages_decode() {
         assert!(matches!(read("Vouched")[..], [Message::Vouched { term: Term(3), at: 1_234_567 }]));
         let Message::LeaseRequest { id: 5, write } = &read("LeaseAsk")[0] else { panic!("a write of a Lease") };
         assert_eq!((write.register.as_str(), write.expected.is_some()), ("lease/shop/operator", true));
-        assert!(matches!(read("LeaseAnswer")[..], [Message::LeaseResponse { id: 5, answer: Ok(Stamp { seq: 9, .. }) }]));
+        assert!(matches!(
+            read("LeaseAnswer")[..],
+            [Message::LeaseResponse { id: 5, answer: Ok(Stamp { seq: 9, .. }) }]
+        ));
         let Message::ElectionOf(generation, _) = read("ElectionOfNewer")[0] else { panic!("of a generation") };
         assert_eq!(generation, 1 << 24);
         let Message::Recovery(raw) = &read("Recovery")[0] else { panic!("a recovery") };
         let files = DirFiles::open(corpus(level).join("data")).unwrap();
-        let identity: Identity = sealed::read(&files, IDENTITY).unwrap().unwrap();
+        let identity: Identity = checksummed::read(&files, IDENTITY).unwrap().unwrap();
         let mut cluster = [0; 32];
         hex::decode_to_slice(&identity.cluster, &mut cluster).unwrap();
         assert_eq!(Recovery::read(raw, ClusterId(cluster)).unwrap().term, Term(1_000_003));

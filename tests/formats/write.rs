@@ -8,13 +8,13 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein::agent::admin::backup;
-use skein::agent::bootstrap::genesis::{self, BootState};
-use skein::agent::bootstrap::settings;
+use skein::agent::bootstrap::component_config;
+use skein::agent::bootstrap::node_identity::{self, BootState};
 use skein::config::Settings;
 use skein::disk::identity::{JOINING, REGISTERS, VOTE};
-use skein::disk::{DirFiles, Wal, Registry, sealed};
+use skein::disk::{DirFiles, Registry, Wal, checksummed};
 use skein_auth::trust::ring::{self, KeyEnvelope};
-use skein_auth::trust::{self, Admission, Declined, JoinRequest, Removal, KeyRing, Role, Token, TokenId};
+use skein_auth::trust::{self, Admission, Declined, JoinRequest, KeyRing, Removal, Role, Token, TokenId};
 use skein_base::crypto::EncryptionKey;
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
@@ -22,15 +22,17 @@ use skein_base::time::{Mono, Wall};
 use skein_consensus::election::{self, Ballot, Register, Registers, Stamp, Voters, VotersId};
 use skein_consensus::membership;
 use skein_node::leases::record as lease_record;
-use skein_node::message::{LeaderRequest, Heartbeat, SlotReport as HeldSlots, LeaseWrite, RunLease, Message, Refusal, ProgressReport, encode};
+use skein_node::message::{
+    Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RunLease, SlotReport as HeldSlots, encode,
+};
 use skein_node::{Order, keys_in};
 use skein_object::hold::Slot;
 use skein_object::{Key, kinds};
-use skein_state::gossip::{self, Gossip, RecordSet, Origin};
+use skein_state::gossip::{self, Gossip, Origin, RecordSet};
 use skein_state::store::record::{Draft, Record, RecordWriter};
 use skein_state::store::{
-    Author, Change, DeleteOptions, Watermark, WatermarkProgress, Index, CompactionCandidate, PARTS, Precondition, Range, RecordId,
-    Store, Sum, Verified,
+    Author, Change, CompactionCandidate, DeleteOptions, Index, PARTS, Precondition, Range, RecordId, Store, Sum,
+    Verified, Watermark, WatermarkProgress,
 };
 
 use super::{WALL, now};
@@ -71,8 +73,8 @@ fn token(genesis: &BootState) -> Token {
 fn data_dir(dir: &Path) -> BootState {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
-    let mut genesis = genesis::load(&mut files, &config, WALL).unwrap();
-    genesis::joining_key(&mut files, genesis.cluster, skein::config::KeyPlace::File).unwrap();
+    let mut genesis = node_identity::load(&mut files, &config, WALL).unwrap();
+    node_identity::joining_key(&mut files, genesis.cluster, skein::config::KeyPlace::File).unwrap();
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());
@@ -86,22 +88,23 @@ fn data_dir(dir: &Path) -> BootState {
     genesis.registers.insert(features::REGISTER.into(), level);
     let seal = EncryptionKey([5; 32]);
     let ring = KeyRing { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };
-    let value = ring::json(&KeyEnvelope::encrypt(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
+    let value =
+        ring::json(&KeyEnvelope::encrypt(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
     genesis
         .registers
         .insert(KeyEnvelope::register(&genesis.node_id()), Register { stamp: Stamp { term: Term(3), seq: 4 }, value });
     let voters = Voters { term: Term(3), version: 2, members: [genesis.node_id(), id].into(), ..Voters::default() };
     let registry = Registry { voters: voters.clone(), registers: genesis.registers.clone() };
-    sealed::write(&mut files, REGISTERS, &registry).unwrap();
+    checksummed::write(&mut files, REGISTERS, &registry).unwrap();
     genesis.vote.ballot = Some(Ballot { term: Term(3), voted_for: Some(genesis.node_id()), voters, seat: 0 });
-    sealed::write(&mut files, VOTE, &genesis.vote).unwrap();
+    checksummed::write(&mut files, VOTE, &genesis.vote).unwrap();
     assert!(dir.join(JOINING).exists());
     genesis
 }
 
 fn empty(genesis: &BootState) -> Store {
     let config = Settings::default().complete("n1").unwrap();
-    let config = settings::node_config(&config, genesis, "192.0.2.1".parse().unwrap(), Vec::new());
+    let config = component_config::node_config(&config, genesis, "192.0.2.1".parse().unwrap(), Vec::new());
     let (_, keys) = keys_in(&genesis.registers, &genesis.key);
     let keys = skein_state::store::SecretKeys { pads: true, ..keys };
     Store::open_with(skein_state::store::Config { seed: [1; 32], ..config.store }, keys, false, [], now()).0

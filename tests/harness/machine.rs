@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use skein::disk::registry::RegistryWriter;
 use skein::disk::writer::COMPACT_BYTES;
-use skein::disk::{Wal, MemoryFiles, Registry};
+use skein::disk::{MemoryFiles, Registry, Wal};
 use skein_base::ids::PersistId;
 use skein_base::time::{Mono, Now, Wall};
 use skein_consensus::election::{Ballot, Registers};

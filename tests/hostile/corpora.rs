@@ -8,7 +8,7 @@ use minicbor::Encoder;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use skein::disk::{Files as _, Wal, MemoryFiles};
+use skein::disk::{Files as _, MemoryFiles, Wal};
 use skein::fuzzing::{TARGETS, run};
 use skein_base::transport::Lane;
 use skein_node::message::{Message, decode_on};

@@ -25,7 +25,8 @@ const MAX_ADDRESS_SPACE_KIB: usize = 1 << 20;
 /// Runs one of this binary's ignored tests in a subprocess and prints its output.
 fn in_a_bounded_process(test: &str, frames: usize) {
     let me = std::env::current_exe().unwrap();
-    let command = format!("ulimit -v {MAX_ADDRESS_SPACE_KIB} && exec {} {test} --exact --ignored --nocapture", me.display());
+    let command =
+        format!("ulimit -v {MAX_ADDRESS_SPACE_KIB} && exec {} {test} --exact --ignored --nocapture", me.display());
     let env_vars = [("FRAMES", &*frames.to_string()), ("RUST_BACKTRACE", "1")];
     let output = Command::new("sh").args(["-c", &command]).envs(env_vars).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));

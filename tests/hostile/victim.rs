@@ -17,7 +17,7 @@ use skein_node::{Effect, Input, Node};
 use skein_state::store::{OpenReport, fuzzing};
 
 use crate::config;
-use crate::member::{FOUNDER, FAULTY, id, key, member};
+use crate::member::{FAULTY, FOUNDER, id, key, member};
 
 /// Maximum CPU time that one frame may take in the event loop or in the decoding thread. Unoptimized builds take about
 /// four times as long.

@@ -15,9 +15,9 @@ mod failing;
 mod harness;
 mod names;
 mod placing;
+mod scenario;
 mod script;
 mod show;
-mod story;
 mod visits;
 mod writes;
 

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::story::Scenario;
+use crate::scenario::Scenario;
 
 /// A command and its expected output.
 #[derive(Default)]

@@ -97,11 +97,12 @@ fn failing_disk_rejects_writes_and_sets_disk_pressure() {
     let mut bench = Bench::new();
     let answers = |bench: &mut Bench| -> Vec<Result<(), Rejected>> {
         let effects = bench.machine.take_effects().into_iter();
-        effects.filter_map(|(_, effect)| match effect {
-            Effect::Answer { result, .. } => Some(result.map(drop)),
-            _ => None,
-        })
-        .collect()
+        effects
+            .filter_map(|(_, effect)| match effect {
+                Effect::Answer { result, .. } => Some(result.map(drop)),
+                _ => None,
+            })
+            .collect()
     };
     let map = |name: &str| {
         let object =

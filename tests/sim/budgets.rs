@@ -15,7 +15,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::storage::{VolumeBinding, VolumeKind};
 use skein_state::store::{Change, DeleteOptions, Precondition, Rejected};
 
-use crate::stories::{submit_change, create_object, pass, world};
+use crate::scenarios::{create_object, pass, submit_change, world};
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
 fn leader(world: &World) -> usize {
@@ -28,7 +28,9 @@ fn submit(world: &mut World, host: usize, changes: impl IntoIterator<Item = Chan
     for change in changes {
         count += 1;
         let request = Request { change, dry_run: false, user: None };
-        world.deliver(host, Input::Request { id: RequestId(SCENARIO_REQUEST_BASE + count as u64), request }).expect("no invariant breaks");
+        world
+            .deliver(host, Input::Request { id: RequestId(SCENARIO_REQUEST_BASE + count as u64), request })
+            .expect("no invariant breaks");
     }
     while world.responses.len() < count {
         world.run_until(world.now + Duration::from_millis(50)).expect("no invariant breaks");
@@ -99,7 +101,8 @@ fn hold_pod(namespace: &str, name: &str, mut annotations: Value) -> Change {
 /// volume.
 fn binding(n: usize, claim: Option<Uid>) -> Change {
     let uid = Uid::derived(&[&n.to_be_bytes()]);
-    VolumeBinding::new(&format!("pvc-{uid}"), VolumeKind::Foreign, Some(claim.unwrap_or(uid)), "a-node-in-another-shop").write()
+    VolumeBinding::new(&format!("pvc-{uid}"), VolumeKind::Foreign, Some(claim.unwrap_or(uid)), "a-node-in-another-shop")
+        .write()
 }
 
 #[test]
@@ -358,7 +361,10 @@ fn bindings_survive(count: usize) {
     world.bring_back(first).expect("no invariant breaks");
     pass(&mut world, 10);
     step(&world, "recovery");
-    assert_eq!(world.hosts[first].view.get(&key).and_then(VolumeBinding::read).map(|volume_binding| volume_binding.generation), Some(1));
+    assert_eq!(
+        world.hosts[first].view.get(&key).and_then(VolumeBinding::read).map(|volume_binding| volume_binding.generation),
+        Some(1)
+    );
     assert_eq!(submit(&mut world, first, [binding(count, None)]), []);
 }
 

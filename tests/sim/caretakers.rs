@@ -9,7 +9,7 @@ use skein_node::{Input, Node};
 use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, Precondition};
 
-use crate::stories::{submit_change, pass, world};
+use crate::scenarios::{pass, submit_change, world};
 use crate::world::World;
 
 fn deployment(name: &str) -> Key {

@@ -10,7 +10,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::Change;
 
 use crate::quiet::leader;
-use crate::stories::{submit_change, pass, world};
+use crate::scenarios::{pass, submit_change, world};
 use crate::world::World;
 
 /// Creates a CronJob that runs every minute. Its Jobs have no pods, so nothing else has work to do.

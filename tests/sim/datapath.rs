@@ -9,7 +9,7 @@ use std::time::Duration;
 use skein_base::time::Mono;
 use skein_base::transport::Protocol;
 use skein_routing::fence::{self, Fence};
-use skein_routing::lan::{LanEvent, LanAction, AddressElection};
+use skein_routing::lan::{AddressElection, LanAction, LanEvent};
 use skein_routing::machine::Machine;
 use skein_routing::reader::Reader;
 use skein_routing::routes::Listen;
@@ -121,7 +121,8 @@ impl DataPaths {
             path.election = None;
             return;
         };
-        let action = path.election.get_or_insert_with(|| AddressElection::new(now, 100 * host as u32)).tick(now, fitness);
+        let action =
+            path.election.get_or_insert_with(|| AddressElection::new(now, 100 * host as u32)).tick(now, fitness);
         let event = match action {
             None => return,
             Some(LanAction::Probe) => LanEvent::Probe,

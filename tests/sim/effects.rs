@@ -13,7 +13,7 @@ use skein_state::store::Snapshot;
 
 use crate::invariants;
 use crate::users::WriteOutcome;
-use crate::world::{Bug, SimEvent, SCENARIO_REQUEST_BASE, World};
+use crate::world::{Bug, SCENARIO_REQUEST_BASE, SimEvent, World};
 
 /// Latency of webhooks.
 const WEBHOOK_LATENCY: Duration = Duration::from_millis(1_500);
@@ -49,14 +49,17 @@ impl World {
             match effect {
                 Effect::Persist { id, records, urgent } => self.persist(index, id, records, urgent),
                 Effect::Publish(view) => self.publish(index, view, leads.is_some())?,
-                Effect::Answer { id, result } if id.0 >= SCENARIO_REQUEST_BASE => self.responses.push((index, id, result)),
+                Effect::Answer { id, result } if id.0 >= SCENARIO_REQUEST_BASE => {
+                    self.responses.push((index, id, result))
+                }
                 Effect::Answer { id, result } => {
                     if let (true, Ok(committed)) = (self.pending_creates.remove(&(index, id)), &result) {
                         let entry = &committed.entry;
                         self.ledger.created.insert(entry.uid, entry.key.clone());
                     }
                     let host = &mut self.hosts[index];
-                    let outcome = host.users.on_response(id, &result).or_else(|| host.shared_users.on_response(id, &result));
+                    let outcome =
+                        host.users.on_response(id, &result).or_else(|| host.shared_users.on_response(id, &result));
                     if let Some(outcome) = outcome {
                         self.line(format!("n{} answers {id}: {}", index + 1, result.is_ok()));
                         self.note_answer(index, result.is_ok());
@@ -66,7 +69,7 @@ impl World {
                     }
                 }
                 Effect::Displaced { text, .. } => {
-                    invariants::called::too_late(&self.hosts)?;
+                    invariants::spurious::too_late(&self.hosts)?;
                     self.hosts[index].displaced.push(text);
                 }
                 Effect::Deadlines(deadlines) => self.hosts[index].deadlines = deadlines,
@@ -84,7 +87,7 @@ impl World {
                 }
                 Effect::Peers(peers) => self.hosts[index].peers = peers.into_keys().collect(),
                 Effect::Review(review) => {
-                    invariants::called::webhooks(&self.hosts[index].view)?;
+                    invariants::spurious::webhooks(&self.hosts[index].view)?;
                     self.trace.count("reviews");
                     self.schedule(WEBHOOK_LATENCY, SimEvent::Reviewed(index, self.hosts[index].incarnation, review));
                 }

@@ -152,7 +152,9 @@ impl Host {
 
     /// Returns the time as this host sees it.
     pub fn clock(&self, now: Duration) -> Now {
-        let drift = |millionths: i64| i64::try_from(now.as_micros()).expect("time fits in the integer") * millionths / 1_000_000;
+        let drift = |millionths: i64| {
+            i64::try_from(now.as_micros()).expect("time fits in the integer") * millionths / 1_000_000
+        };
         let (mono, wall) = (drift(self.drift.0), drift(self.drift.1));
         let faster = Duration::from_micros(mono.unsigned_abs());
         let mono = if mono < 0 { now.saturating_sub(faster) } else { now + faster };

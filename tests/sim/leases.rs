@@ -375,7 +375,8 @@ fn meta(object: &Value, field: &str) -> Value {
 #[test]
 fn lease_is_readable_and_writable_on_any_node() {
     let mut calm = QuietCluster::new(skein_base::features::LEVEL);
-    let created = calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
+    let created =
+        calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
     assert!(calm.shown(1, "a").is_some(), "an acknowledged write is visible");
     calm.pass(1);
     let entries: Vec<Value> = (0..3).map(|host| calm.shown(host, "a").expect("it is everywhere")).collect();
@@ -420,7 +421,9 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
         object["spec"]["holderIdentity"] = format!("at-once-{host}").into();
         let change = Change::Update { key: key("a"), object, when: Precondition::unchanged(&entry) };
         let request = Request { change, dry_run: false, user: None };
-        calm.world.deliver(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request }).expect("it goes on");
+        calm.world
+            .deliver(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request })
+            .expect("it goes on");
     }
     calm.pass(3);
     let heard = std::mem::take(&mut calm.world.responses);
@@ -470,7 +473,8 @@ fn finalizers_owners_and_namespaces_hold_for_leases_too() {
     let owner = Key::new(&kinds::CONFIG_MAP, "default", "owner");
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owner"}});
     let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object");
-    let created = calm.submit(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
+    let created =
+        calm.submit(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
     let reference = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": created.entry.uid}]);
     calm.create(1, "owned", &json!({"ownerReferences": reference})).expect("create succeeds");
     calm.submit(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");

@@ -3,7 +3,7 @@
 use skein_base::features::{FIRST, LEVEL};
 use skein_object::{Key, kinds};
 
-use crate::stories::pass;
+use crate::scenarios::pass;
 use crate::world::{SimConfig, World};
 
 /// Creates a cluster of three hosts with these levels, without faults or users.

@@ -11,33 +11,32 @@
 //! Each run creates a cluster, joins the other nodes and injects faults. Then all faults stop, and all nodes must
 //! converge on the state that their users requested.
 
-mod alone;
-mod asking;
-mod away;
 mod budgets;
 mod busy;
 mod caretakers;
+mod clients;
 #[path = "../harness/config.rs"]
 mod config;
 mod crons;
 mod daemons;
 mod datapath;
+mod disk_io;
 mod disks;
 mod effects;
 mod epochs;
 mod faults;
 mod frames;
 mod guard;
-mod halves;
-mod heals;
-mod holding;
+mod heal_churn;
 mod host;
 mod invariants;
+mod leadership;
 mod leases;
 mod ledger;
 mod levels;
+mod long_absence;
 mod network;
-mod offices;
+mod partition_history;
 mod power;
 mod priorities;
 mod quiet;
@@ -46,11 +45,13 @@ mod rare;
 mod rebalancing;
 mod recovery;
 mod reviews;
+mod run_leases;
 mod scaling;
+mod scenarios;
 mod seeds;
+mod single_node;
 mod stateful;
 mod steady;
-mod stories;
 mod trace;
 mod users;
 mod volumes;
@@ -59,7 +60,6 @@ mod watchers;
 mod watching;
 mod witness;
 mod world;
-mod writing;
 
 use seeds::Outcome;
 use world::{SimConfig, World};

@@ -114,10 +114,16 @@ impl Network {
 
     /// Handles an agent crash: reachable peers see a reset immediately.
     pub fn crashed(&mut self, host: usize) -> Vec<LinkEvent> {
-        let open: BTreeSet<usize> =
-            self.links.keys().map(|direction| other(*direction, host)).filter(|peer| self.carries((host, *peer))).collect();
+        let open: BTreeSet<usize> = self
+            .links
+            .keys()
+            .map(|direction| other(*direction, host))
+            .filter(|peer| self.carries((host, *peer)))
+            .collect();
         let mut changes = Vec::new();
-        for (direction, link) in self.links.iter_mut().filter(|(direction, _)| direction.0 == host || direction.1 == host) {
+        for (direction, link) in
+            self.links.iter_mut().filter(|(direction, _)| direction.0 == host || direction.1 == host)
+        {
             let (peer, end) = (other(*direction, host), usize::from(direction.1 == host));
             link.up[end] = false;
             link.dial = None;

@@ -8,7 +8,7 @@ use skein_base::ids::Uid;
 use skein_object::{Key, kinds};
 
 use crate::quiet::{leader, wait};
-use crate::stories::{create_object, pass, world};
+use crate::scenarios::{create_object, pass, world};
 use crate::world::World;
 
 /// Creates a Deployment whose pods each request three of a node's four CPUs.

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, Kind, kinds, write};
 use skein_state::store::Change;
 
-use crate::stories::{submit_change, pass, world};
+use crate::scenarios::{pass, submit_change, world};
 use crate::world::World;
 
 fn make(world: &mut World, host: usize, kind: &'static Kind, name: &str, mut object: Value) {

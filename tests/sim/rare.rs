@@ -131,7 +131,10 @@ impl World {
             ("chain of three", numbers.clone().any(chain)),
             ("host reached by nobody", numbers.clone().any(alone)),
             ("leader cut off from most", numbers.clone().any(|at| leads(&hosts[at]) && self.is_in_minority(at))),
-            ("clock wrong and cut off from most", numbers.clone().any(|at| wrong(&hosts[at]) && self.is_in_minority(at))),
+            (
+                "clock wrong and cut off from most",
+                numbers.clone().any(|at| wrong(&hosts[at]) && self.is_in_minority(at)),
+            ),
             ("leader by a wrong clock", any(&|host| leads(host) && wrong(host))),
             ("most clocks wrong", 2 * hosts.iter().filter(|host| wrong(host)).count() > hosts.len()),
             ("node goes by the others' clock", any(&reports_clock_skew)),

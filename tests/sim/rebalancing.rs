@@ -5,7 +5,7 @@ use serde_json::json;
 use skein_object::{Key, kinds};
 
 use crate::quiet::leader;
-use crate::stories::{create_object, pass, world};
+use crate::scenarios::{create_object, pass, world};
 use crate::world::World;
 
 /// Returns the number of running pods of an app on each host, as the first host sees them.

@@ -6,7 +6,7 @@ use skein_node::Node;
 use skein_object::{Key, Kind, kinds, write};
 use skein_state::store::{Change, Entry};
 
-use crate::stories::{submit_change, pass, world};
+use crate::scenarios::{pass, submit_change, world};
 use crate::world::World;
 
 fn make(world: &mut World, host: usize, kind: &'static Kind, namespace: &str, object: Value) {
@@ -101,7 +101,9 @@ fn review_result_for_former_leader_is_ignored() {
     pass(&mut world, 1);
     let leader = |world: &World| world.hosts.iter().position(|h| h.node.as_ref().is_some_and(|n| n.leads().is_some()));
     let before = leader(&world).expect("a leader exists");
-    assert!(world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership) && pods(&world, before).is_empty());
+    assert!(
+        world.hosts[before].node.as_ref().is_some_and(Node::can_transfer_leadership) && pods(&world, before).is_empty()
+    );
     world.deliver(before, skein_node::Input::Leave).expect("invariants hold");
     pass(&mut world, 30);
     assert_ne!(leader(&world), Some(before));

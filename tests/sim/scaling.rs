@@ -5,7 +5,7 @@ use serde_json::json;
 use skein_object::{Key, kinds};
 
 use crate::quiet::{leader, wait};
-use crate::stories::{create_object, pass, world};
+use crate::scenarios::{create_object, pass, world};
 use crate::world::World;
 
 #[test]
@@ -13,7 +13,12 @@ fn autoscaler_follows_metric_across_leader_changes() {
     let (mut world, key) = (world(3), Key::new(&kinds::DEPLOYMENT, "default", "w"));
     let template =
         json!({"metadata": {"labels": {"app": "w"}}, "spec": {"containers": [{"name": "main", "image": "app:1"}]}});
-    create_object(&mut world, 0, &key, json!({"spec": {"selector": {"matchLabels": {"app": "w"}}, "template": template}}));
+    create_object(
+        &mut world,
+        0,
+        &key,
+        json!({"spec": {"selector": {"matchLabels": {"app": "w"}}, "template": template}}),
+    );
     let queue = json!({"metric": {"name": "queue"}, "target": {"type": "AverageValue", "averageValue": "10"}});
     let spec = json!({"scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "w"},
         "minReplicas": 0, "maxReplicas": 9, "metrics": [{"type": "External", "external": queue}],

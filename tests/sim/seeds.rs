@@ -56,7 +56,8 @@ pub fn planted_bugs_are_caught<B: Copy + Debug>(
     mut run: impl FnMut(u64, B) -> Result<(), String>,
 ) {
     for (bug, invariant) in planted {
-        let caught = (0..MAX_SEEDS_PER_BUG).find_map(|seed| run(seed, *bug).err().filter(|broken| broken.starts_with(invariant)));
+        let caught = (0..MAX_SEEDS_PER_BUG)
+            .find_map(|seed| run(seed, *bug).err().filter(|broken| broken.starts_with(invariant)));
         assert!(caught.is_some(), "{bug:?} was not caught by {invariant:?}");
         println!("{bug:?}: {}", caught.unwrap_or_default());
     }

@@ -10,7 +10,7 @@ use skein_object::{Key, hold, kinds, write};
 use skein_state::store::{Change, Precondition};
 
 use crate::quiet::leader;
-use crate::stories::{submit_change, pass, world};
+use crate::scenarios::{pass, submit_change, world};
 use crate::world::World;
 
 const SIZE: usize = 3;

@@ -20,7 +20,7 @@ use skein_object::{Key, kinds, write};
 use skein_state::store::{Change, DeleteOptions, Precondition, Snapshot};
 
 use crate::quiet::leader;
-use crate::watchers::{Violation, NoLogs, Scope, Oracle, Watcher, Delivery};
+use crate::watchers::{Delivery, NoLogs, Oracle, Scope, Violation, Watcher};
 use crate::world::{SCENARIO_REQUEST_BASE, SimConfig, World};
 
 /// Number of seeds in a default run.
@@ -120,7 +120,14 @@ impl Scenario {
         world.published = Some(Vec::new());
         let host_api = |_| HostApi { api: None, truth: Oracle::default(), watchers: SCOPES.map(Watcher::new).into() };
         let apis = (0..world.hosts.len()).map(host_api).collect();
-        Self { world, random: StdRng::seed_from_u64(seed), bug, apis, last_request: SCENARIO_REQUEST_BASE, counts: BTreeMap::new() }
+        Self {
+            world,
+            random: StdRng::seed_from_u64(seed),
+            bug,
+            apis,
+            last_request: SCENARIO_REQUEST_BASE,
+            counts: BTreeMap::new(),
+        }
     }
 
     async fn run(&mut self) -> Result<(), Violation> {

@@ -11,7 +11,7 @@ use skein_base::ids::{PersistId, RequestId};
 use skein_consensus::election::SaveId;
 use skein_kubelet::fake::{FakeRuntime, Image, Knobs};
 use skein_node::io::TICK;
-use skein_node::{Input, CollectedMetrics, Node, Review, MetricsRequest};
+use skein_node::{CollectedMetrics, Input, MetricsRequest, Node, Review};
 use skein_object::Quantity;
 use skein_state::gossip;
 use skein_state::store::record::{Body, Record};
@@ -317,7 +317,7 @@ impl World {
             }
             self.enforce_run_leases(index);
             invariants::always(&self.hosts[index])?;
-            invariants::twice::check(&self.hosts, &self.ledger)?;
+            invariants::exclusive::check(&self.hosts, &self.ledger)?;
         } else if let Some((_, due)) = self.due.pop_first() {
             self.dispatch(due)?;
         }
@@ -381,7 +381,10 @@ impl World {
             SimEvent::Measured(host, MetricsRequest { queries, conflicts, .. }) => {
                 let answer = Ok(vec![(String::new(), Quantity::units(self.load))]);
                 let responses = queries.into_iter().map(|question| (question, answer.clone())).collect();
-                return self.deliver(host, Input::Measured(CollectedMetrics { responses, conflicts, ..CollectedMetrics::default() }));
+                return self.deliver(
+                    host,
+                    Input::Measured(CollectedMetrics { responses, conflicts, ..CollectedMetrics::default() }),
+                );
             }
             SimEvent::EndLoss => (self.network.loss, self.network.duplication) = (0, 0),
         }

@@ -14,7 +14,7 @@ use skein_net::dns::{Config, Server, Upstreams};
 use skein_routing::Routes;
 use skein_routing::routes::{Backends, Endpoint, Name};
 
-use crate::lab::{TEST_TIMEOUT, Pod, Server as Web, Traffic, eventually, is_refused, machine, run, tcp, try_run, vip};
+use crate::lab::{Pod, Server as Web, TEST_TIMEOUT, Traffic, eventually, is_refused, machine, run, tcp, try_run, vip};
 
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 const RESOLV_CONF: &str = "nameserver 10.96.0.10\n\
@@ -203,7 +203,14 @@ fn one_pod_cannot_exhaust_capacity() {
         let (traffic, flooder, at) = (Traffic::start().await, Pod::new(5), SocketAddrV4::new(DNS, 53));
         let upstream = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
         let upstreams = Upstreams::Fixed(vec![upstream.local_addr().expect("an address")]);
-        let config = Config { upstreams, upstream_timeout: TEST_TIMEOUT, idle: TEST_TIMEOUT, forwards: 8, connections: 8, ..Config::default() };
+        let config = Config {
+            upstreams,
+            upstream_timeout: TEST_TIMEOUT,
+            idle: TEST_TIMEOUT,
+            forwards: 8,
+            connections: 8,
+            ..Config::default()
+        };
         let (udp, tcp) = (
             traffic.namespace.udp(at).await.expect("a UDP socket"),
             traffic.namespace.tcp(at).await.expect("a TCP socket"),

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_base::transport::Protocol;
-use skein_net::firewall::{Firewall, Rules, DnatTarget};
-use skein_routing::policy::{AllowRule, Policy, PodRules};
+use skein_net::firewall::{DnatTarget, Firewall, Rules};
+use skein_routing::policy::{AllowRule, PodRules, Policy};
 use skein_routing::routes::Listen;
 
 use crate::lab::{Pod, greet, machine, run, tcp, vip};
@@ -72,7 +72,8 @@ fn legacy_iptables_rules_are_removed() {
 #[test]
 fn kernel_vips_are_capped_but_node_ports_are_kept() {
     machine(|| async {
-        let target = DnatTarget { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
+        let target =
+            DnatTarget { to: vec!["10.240.0.5:80".parse().expect("an address")], sticky: false, sources: None };
         let listeners =
             (1..=1_000).map(|port| tcp(vip(1, port))).chain([Listen::Node { protocol: Protocol::Tcp, port: 30_080 }]);
         let rules = Rules { dnat: listeners.map(|listen| (listen, target.clone())).collect(), ..Rules::default() };

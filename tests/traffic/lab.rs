@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_base::transport::Protocol;
 use skein_io::{Call, Calls, Stream};
-use skein_net::proxy::{Config, Exit, Namespace, NamespaceConfig, Proxy, ApplyErrors};
+use skein_net::proxy::{ApplyErrors, Config, Exit, Namespace, NamespaceConfig, Proxy};
 use skein_routing::Routes;
 use skein_routing::routes::{Backends, Endpoint, Listen};
 

@@ -10,5 +10,5 @@ mod lab;
 mod nodes;
 mod speed;
 mod tcp;
-mod trunks;
+mod tunnels;
 mod udp;

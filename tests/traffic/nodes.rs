@@ -12,8 +12,8 @@ use skein_net::proxy::Config;
 use skein_routing::Routes;
 
 use crate::lab::{
-    TEST_TIMEOUT, Mesh, Pod, Traffic, udp_request, call, endpoint, eventually, far, greet, fetch, machine, mirror, greet_and_echo, tcp,
-    assert_round_trip, udp, vip,
+    Mesh, Pod, TEST_TIMEOUT, Traffic, assert_round_trip, call, endpoint, eventually, far, fetch, greet, greet_and_echo,
+    machine, mirror, tcp, udp, udp_request, vip,
 };
 
 const NO_DELAY: Duration = Duration::ZERO;

@@ -15,8 +15,8 @@ use skein_routing::machine::Machine;
 use skein_routing::routes::{Backends, Endpoint, Listen};
 
 use crate::lab::{
-    GATEWAY, TEST_TIMEOUT, Pod, Server, Traffic, assert_refused, call, eventually, greet, fetch, machine, mirror,
-    namespace_config, greet_and_echo, run, tcp, assert_round_trip, try_run, vip,
+    GATEWAY, Pod, Server, TEST_TIMEOUT, Traffic, assert_refused, assert_round_trip, call, eventually, fetch, greet,
+    greet_and_echo, machine, mirror, namespace_config, run, tcp, try_run, vip,
 };
 
 fn at(pod: &Pod) -> SocketAddrV4 {

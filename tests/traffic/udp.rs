@@ -9,7 +9,9 @@ use skein_base::transport::Protocol;
 use skein_net::proxy::Config;
 use skein_routing::routes::Listen;
 
-use crate::lab::{GATEWAY, TEST_TIMEOUT, Pod, Traffic, udp_request, assert_refused, eventually, is_refused, machine, udp, vip};
+use crate::lab::{
+    GATEWAY, Pod, TEST_TIMEOUT, Traffic, assert_refused, eventually, is_refused, machine, udp, udp_request, vip,
+};
 
 fn at(pod: &Pod) -> SocketAddrV4 {
     SocketAddrV4::new(pod.address, 5353)

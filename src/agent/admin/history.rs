@@ -15,13 +15,13 @@ use skein_object::{Key, Kind, schema};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{self, Author, Edit, FieldEdit, Store};
 
-use crate::agent::bootstrap::genesis;
+use crate::agent::bootstrap::node_identity;
 use crate::agent::host::clock;
 use crate::config::{NODE_PORTS, Settings};
 use crate::disk::identity::REGISTERS;
 use crate::disk::{DirFiles, read_concurrently, registry};
 
-use super::invite;
+use super::join_token;
 
 /// Placeholder for a value that must not be printed.
 pub const HIDDEN: &str = "(hidden)";
@@ -98,10 +98,11 @@ pub fn path(key: &Key) -> String {
 /// # Errors
 /// Fails if no agent has run in the data directory, it is unreadable, or the object does not exist.
 pub fn read(dir: &Path, key: &Key) -> anyhow::Result<History> {
-    let identity = invite::identity(dir)?;
+    let identity = join_token::identity(dir)?;
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
-    let members = Members::of(genesis::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
+    let members =
+        Members::of(node_identity::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
     let edits = edits(dir, key)?;
     let node = |edit: &Edit| {
         let name = edit.credit.node.clone().or_else(|| Some(members.current_or_removed(&edit.node)?.name.clone()));

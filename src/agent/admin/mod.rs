@@ -1,9 +1,9 @@
 //! Administration: the admin socket, join tokens, backups, history, upgrades, removal and cleanup.
 
+pub mod admin_socket;
 pub mod backup;
-pub mod farewell;
+pub mod cleanup;
 pub mod history;
-pub mod invite;
-pub mod orders;
+pub mod join_token;
+pub mod removal;
 pub mod upgrade;
-pub mod vacate;

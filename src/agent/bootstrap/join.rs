@@ -17,9 +17,9 @@ use crate::agent::host::{address, routes};
 use crate::config::{Config, KeyPlace};
 use crate::disk::DataDir;
 
-use super::checks;
-use super::genesis::{self, Joined};
-use super::welcome::{Admitted, JoinClient, JoinError, format_failures};
+use super::join_handshake::{Admitted, JoinClient, JoinError, format_failures};
+use super::node_identity::{self, Joined};
+use super::preflight;
 
 /// Total time to keep retrying members before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,7 +46,7 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
     let invitation = Invitation::parse(&ticket.token)?;
     let token = &invitation.token;
     let mut files = dir.files()?;
-    if let Some(there) = genesis::cluster_in(&files)? {
+    if let Some(there) = node_identity::cluster_in(&files)? {
         return resume(there, token.cluster, config);
     }
     if token.role == Role::Worker && ticket.witness {
@@ -60,10 +60,10 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
     {
         bail!("the join token is for node {assigned}, not {given}: leave --node-name out");
     }
-    checks::role(config, token.role)?;
+    preflight::role(config, token.role)?;
     address::wait_for_route(&token.addresses).await;
     let key_in = config.key_in.unwrap_or(KeyPlace::File);
-    let key = genesis::joining_key(&mut files, token.cluster, key_in)?;
+    let key = node_identity::joining_key(&mut files, token.cluster, key_in)?;
     let name = invitation.name.as_ref().unwrap_or(&config.node_name);
     let applicant = JoinClient { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };
     let stop = CancellationToken::new();
@@ -77,7 +77,7 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
     let mut seeds = token.addresses.clone();
     seeds.extend(addresses.into_iter().filter(|a| !token.addresses.contains(a)));
     let joined = Joined { key, key_in, admission, authority, authority_key, witness: ticket.witness, seeds };
-    let member = genesis::save_membership(&mut files, token.cluster, joined)?;
+    let member = node_identity::save_membership(&mut files, token.cluster, joined)?;
     tracing::info!(cluster = short(token.cluster), node = member.name, "joined");
     if member.name != *name {
         tracing::warn!("the cluster already has a node {name}; this one is named {}", member.name);
@@ -107,9 +107,9 @@ fn short(cluster: ClusterId) -> String {
 async fn try_members(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) -> anyhow::Result<Admitted> {
     let routes = routes::all().await;
     let check_settings = |settings: &ClusterSettings| {
-        genesis::check_ranges(config, settings)?;
+        node_identity::check_ranges(config, settings)?;
         let theirs = Config { pods: settings.pods, services: settings.services, ..config.clone() };
-        checks::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
+        preflight::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
     };
     let (end, mut failures) = (Instant::now() + JOIN_TIMEOUT, BTreeMap::new());
     let addresses = &applicant.invitation.token.addresses;
@@ -129,7 +129,11 @@ async fn try_members(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) -
             }
         }
         if Instant::now() >= end {
-            bail!("no member admitted this machine within {} s: {}", JOIN_TIMEOUT.as_secs(), format_failures(&failures));
+            bail!(
+                "no member admitted this machine within {} s: {}",
+                JOIN_TIMEOUT.as_secs(),
+                format_failures(&failures)
+            );
         }
         // Machines behind one address share two connections to a member, so jitter lets each get a chance.
         tokio::time::sleep(RETRY_INTERVAL.mul_f64(rand::random_range(0.5..1.5))).await;

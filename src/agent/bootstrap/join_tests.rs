@@ -11,22 +11,22 @@ use tokio_util::task::TaskTracker;
 use skein_auth::trust::{Admission, JoinRequest, Member, Members, Removal};
 use skein_base::features;
 use skein_consensus::election::Register;
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions};
 use skein_net::datapath::DataPathClient;
 
-use crate::agent::admin::invite;
+use crate::agent::admin::join_token;
 use crate::agent::admin::upgrade::Upgrader;
-use crate::agent::bootstrap::genesis::BootState;
-use crate::agent::bootstrap::welcome::JoinServer;
+use crate::agent::bootstrap::join_handshake::JoinServer;
+use crate::agent::bootstrap::node_identity::BootState;
 use crate::agent::driver::JoinResult;
-use crate::agent::driver::frames::{self, PeerInputs};
+use crate::agent::driver::frame_reader::{self, PeerInputs};
 use crate::agent::host::clock;
-use crate::agent::peer::callee::{CallServer, LocalServices};
-use crate::agent::peer::places::AddressBook;
-use crate::agent::pki::authority::CaProvider;
+use crate::agent::peer::address_book::AddressBook;
+use crate::agent::peer::call_server::{CallServer, LocalServices};
+use crate::agent::pki::cluster_ca::CaProvider;
 use crate::config::Settings;
 use crate::disk::identity::REGISTERS;
-use crate::disk::{DirFiles, registry, sealed};
+use crate::disk::{DirFiles, checksummed, registry};
 
 use super::*;
 
@@ -74,19 +74,19 @@ fn set_register(dir: &Path, name: &str, value: Vec<u8>) {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let mut registry = registry::read(&files, REGISTERS).unwrap().unwrap();
     registry.registers.insert(name.into(), Register { stamp: Default::default(), value });
-    sealed::write(&mut files, REGISTERS, &registry).unwrap();
+    checksummed::write(&mut files, REGISTERS, &registry).unwrap();
 }
 
 fn load(dir: &Path) -> BootState {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
-    genesis::load(&mut files, &config(dir, "any"), clock::now().wall).unwrap()
+    node_identity::load(&mut files, &config(dir, "any"), clock::now().wall).unwrap()
 }
 
 impl Cluster {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut files = DataDir::open(dir.path()).unwrap().files().unwrap();
-        let genesis = genesis::load(&mut files, &config(dir.path(), "n1"), clock::now().wall).unwrap();
+        let genesis = node_identity::load(&mut files, &config(dir.path(), "n1"), clock::now().wall).unwrap();
         set_register(dir.path(), features::REGISTER, features::write(features::LEVEL));
         Self::serve(dir, genesis).await
     }
@@ -102,7 +102,8 @@ impl Cluster {
         let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
         let (joins, mut join_requests) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
-        let keyholder = CaProvider::new(genesis.node_id(), &genesis.identity.authority, None, handle.trust_states()).unwrap();
+        let keyholder =
+            CaProvider::new(genesis.node_id(), &genesis.identity.authority, None, handle.trust_states()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
         let welcome = JoinServer {
             chain: genesis.identity.chain.clone(),
@@ -113,8 +114,10 @@ impl Cluster {
             joins,
         };
         let quiet = Config { access_log: Some("off".into()), ..config(dir.path(), "n1") };
-        let (exit, tasks) =
-            (DataPathClient::new(crate::agent::bootstrap::settings::data_path(&quiet, &genesis).unwrap()), TaskTracker::new());
+        let (exit, tasks) = (
+            DataPathClient::new(crate::agent::bootstrap::component_config::data_path(&quiet, &genesis).unwrap()),
+            TaskTracker::new(),
+        );
         let places = watch::Sender::new(places).subscribe();
         let callee = CallServer::new(
             LocalServices { exit, containers: Arc::new(NoLogs), volume_manager: None, handle, api: None, upgrader },
@@ -125,7 +128,7 @@ impl Cluster {
             stop.clone(),
         );
         let inlets = PeerInputs { urgent: mpsc::channel(1).0, bulk: mpsc::channel(1).0 };
-        tasks.spawn(frames::run(events, inlets, callee, tasks.clone(), stop.clone()));
+        tasks.spawn(frame_reader::run(events, inlets, callee, tasks.clone(), stop.clone()));
         let (log, requests) = watch::channel(Vec::new());
         tokio::spawn(async move {
             let _mesh = mesh;
@@ -138,7 +141,7 @@ impl Cluster {
     }
 
     fn token(&self) -> String {
-        invite::create(self.dir.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap()
+        join_token::create(self.dir.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap()
     }
 
     /// Admits a second voter that listens on its own address. Also returns its membership record.
@@ -158,7 +161,7 @@ impl Cluster {
     }
 
     fn id(&self) -> String {
-        invite::cluster(self.dir.path()).unwrap()
+        join_token::cluster(self.dir.path()).unwrap()
     }
 }
 
@@ -168,8 +171,8 @@ async fn join_as(dir: &Path, name: &str, token: &str) -> anyhow::Result<Member> 
     join(&config(dir, name), &data, &ticket).await?;
     let mut files = data.files()?;
     let mut config = config(dir, name);
-    genesis::adopt(&files, &mut config)?;
-    let genesis = genesis::load(&mut files, &config, clock::now().wall)?;
+    node_identity::adopt(&files, &mut config)?;
+    let genesis = node_identity::load(&mut files, &config, clock::now().wall)?;
     Ok(Member::read(&hex::decode(&genesis.identity.chain[0])?)?)
 }
 
@@ -179,7 +182,7 @@ async fn join_is_persistent_and_idempotent() {
     let token = cluster.token();
     let member = join_as(dir.path(), "n1", &token).await.unwrap();
     assert_eq!((member.name.as_str(), member.tag), ("n1-2", 2));
-    assert_eq!(cluster.id(), invite::cluster(dir.path()).unwrap());
+    assert_eq!(cluster.id(), join_token::cluster(dir.path()).unwrap());
     // The second join contacts no member and does not validate the token with the cluster.
     drop(cluster);
     assert_eq!(join_as(dir.path(), "n1", &token).await.unwrap(), member);
@@ -192,8 +195,9 @@ async fn witness_role_survives_restarts() {
     let config = config(dir.path(), "w");
     join(&config, &data, &JoinOptions { token: cluster.token(), witness: true }).await.unwrap();
     for _ in 0..2 {
-        let genesis = genesis::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
-        let node = crate::agent::bootstrap::settings::node_config(&config, &genesis, Ipv4Addr::LOCALHOST, Vec::new());
+        let genesis = node_identity::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
+        let node =
+            crate::agent::bootstrap::component_config::node_config(&config, &genesis, Ipv4Addr::LOCALHOST, Vec::new());
         assert!(node.witness && node.kubelet.max_pods == 0);
     }
 }
@@ -208,14 +212,15 @@ async fn rejects_dir_of_another_cluster_naming_both() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reports_bad_tokens_and_range_conflicts() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let expired = invite::create(cluster.dir.path(), Duration::ZERO, Role::Voter, None, None).unwrap();
+    let expired = join_token::create(cluster.dir.path(), Duration::ZERO, Role::Voter, None, None).unwrap();
     let why = join_as(dir.path(), "n2", &expired).await.unwrap_err().to_string();
     assert!(why.contains("has expired"), "{why}");
     assert!(join_as(dir.path(), "n2", "SK1x").await.unwrap_err().to_string().contains("truncated or mistyped"));
     let mut other = config(dir.path(), "n2");
     other.given.pods = Some("10.0.0.0/12".parse().unwrap());
     let data = DataDir::open(dir.path()).unwrap();
-    let why = join(&other, &data, &JoinOptions { token: cluster.token(), witness: false }).await.unwrap_err().to_string();
+    let why =
+        join(&other, &data, &JoinOptions { token: cluster.token(), witness: false }).await.unwrap_err().to_string();
     assert!(why.contains("10.0.0.0/12") && why.contains("--pods"), "{why}");
 }
 

@@ -1,8 +1,8 @@
 //! Bootstrap: startup checks, creating or joining a cluster, and the settings of each component.
 
-pub mod checks;
-pub mod genesis;
+pub mod component_config;
 pub mod join;
-pub mod settings;
-pub mod waiting;
-pub mod welcome;
+pub mod join_handshake;
+pub mod node_identity;
+pub mod preflight;
+pub mod startup_wait;

@@ -9,7 +9,7 @@ use skein_base::time::{Mono, Wall};
 use skein_state::store::record::{Body, Record};
 use skein_state::store::{OpenReport, Slot};
 
-use crate::agent::bootstrap::genesis::SoleAuthor;
+use crate::agent::bootstrap::node_identity::SoleAuthor;
 use crate::agent::replace_file;
 use crate::disk::{DataDir, Recovered, read_concurrently};
 
@@ -127,7 +127,7 @@ pub fn sole_author_evidence(dir: &DataDir, me: NodeId) -> Option<SoleAuthor> {
 
 #[cfg(test)]
 mod tests {
-    use crate::disk::log::DamagedRange;
+    use crate::disk::wal::DamagedRange;
 
     use super::*;
 

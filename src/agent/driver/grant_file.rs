@@ -5,21 +5,21 @@ use std::path::{Path, PathBuf};
 use skein_auth::trust::ring::KeyEnvelope;
 use skein_node::Input;
 
-use crate::disk::{DirFiles, sealed};
+use crate::disk::{DirFiles, checksummed};
 
 /// The file's name in the data directory.
 pub const FILE: &str = "grants";
 
 /// Reads the stored grant. A damaged file counts as none: the leader sends the grant again.
 pub fn load(files: &DirFiles) -> Option<KeyEnvelope> {
-    sealed::read(files, FILE)
+    checksummed::read(files, FILE)
         .inspect_err(|error| tracing::warn!(%error, "failed to read the key grant; Secrets wait for the leader"))
         .ok()?
 }
 
 /// Replaces the stored grant, durably, and returns the result for the node. Blocks.
 pub fn save(directory: &Path, envelope: &KeyEnvelope) -> Input {
-    let write = || anyhow::Ok(sealed::write(&mut DirFiles::open(PathBuf::from(directory))?, FILE, envelope)?);
+    let write = || anyhow::Ok(checksummed::write(&mut DirFiles::open(PathBuf::from(directory))?, FILE, envelope)?);
     let result = write().inspect_err(|error| {
         tracing::warn!(%error, "failed to store the key grant; after a reboot, pods may wait for the leader");
     });

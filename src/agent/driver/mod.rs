@@ -1,11 +1,11 @@
 //! Drives the node: one task owns it, feeds it inputs in order of urgency and executes its outputs.
 
 pub mod damage;
-pub mod frames;
+pub mod displaced;
+pub mod frame_reader;
+pub(crate) mod graceful_shutdown;
 pub mod grant_file;
-pub mod keepsakes;
-pub(crate) mod pulse;
-pub(crate) mod stopping;
+pub(crate) mod watchdog;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -30,17 +30,17 @@ use skein_kubelet::action::{DnsSpec, Observation};
 use skein_net::mesh::{Directory, Mesh, Peer};
 use skein_node::io::TICK;
 use skein_node::message::{Message, frames};
-use skein_node::{OrderResult, Effect, Input, Node, Order};
+use skein_node::{Effect, Input, Node, Order, OrderResult};
 use skein_runtime::Runtime;
 
-use crate::disk::{WalJob, WriterKind, DiskReport, VoteWriter, WalWriter};
+use crate::disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
 
-use super::host::warden::DeadlineFile;
+use super::host::pod_fencer::DeadlineFile;
 use super::host::{address, clock};
 
 use damage::DamageReport;
-use keepsakes::DisplacedFiles;
-use pulse::Watchdog;
+use displaced::DisplacedFiles;
+use watchdog::Watchdog;
 
 /// A turn of the loop longer than this is worth a word in the log.
 const SLOW_ITERATION_WARN: Duration = Duration::from_millis(100);
@@ -306,7 +306,9 @@ impl Driver {
                     self.reviews.spawn_blocking(move || grant_file::save(&data, &envelope));
                 }
                 Effect::Scrub => self.writer.write(WalJob::Compact(self.node.records())),
-                Effect::Done { id, done: stepped_down } => drop(callers.ordering.remove(&id).map(|caller| caller.send(stepped_down))),
+                Effect::Done { id, done: stepped_down } => {
+                    drop(callers.ordering.remove(&id).map(|caller| caller.send(stepped_down)))
+                }
                 Effect::Route(routes) => drop(self.inbox.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
                 Effect::VolumeAction(volume_action) => self.runtime.act_on_host(volume_action),

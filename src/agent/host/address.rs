@@ -11,8 +11,8 @@ use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::agent::bootstrap::waiting;
-use crate::agent::peer::places::AddressBook;
+use crate::agent::bootstrap::startup_wait;
+use crate::agent::peer::address_book::AddressBook;
 
 /// Placeholder address of a host that peers cannot reach.
 pub const NO_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
@@ -69,7 +69,7 @@ pub fn of_node(address: Ipv4Addr, pods: Ipv4Net) -> Ipv4Addr {
 pub async fn wait_for_route(members: &[SocketAddrV4]) {
     let Some(first) = members.first() else { return };
     let what = format!("the network: this host has no route to the cluster's members ({})", first.ip());
-    waiting::until(&what, || members.iter().any(|member| route(*member).is_some())).await;
+    startup_wait::until(&what, || members.iter().any(|member| route(*member).is_some())).await;
 }
 
 /// Logs a warning that the host has no usable address.

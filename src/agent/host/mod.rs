@@ -4,10 +4,10 @@ pub mod address;
 pub mod clock;
 #[cfg(target_env = "gnu")]
 pub mod heap;
-pub mod machine;
-pub mod open_files;
+pub mod host_info;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-pub mod own_resolver;
+pub mod nss;
+pub mod open_files;
+pub mod pod_fencer;
 pub(crate) mod routes;
 pub(crate) mod static_pods;
-pub mod warden;

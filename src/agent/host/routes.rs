@@ -11,9 +11,9 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 
 use skein_net::firewall::stand_in;
 
-use crate::agent::bootstrap::checks::OWN_LINK_PREFIX;
-use crate::agent::bootstrap::genesis::BootState;
-use crate::agent::bootstrap::settings::link_network;
+use crate::agent::bootstrap::component_config::link_network;
+use crate::agent::bootstrap::node_identity::BootState;
+use crate::agent::bootstrap::preflight::OWN_LINK_PREFIX;
 use crate::config::Config;
 
 /// Shorter prefixes are parts of a default route, such as OpenVPN's two halves, and do not count as conflicts.
@@ -43,8 +43,9 @@ fn read(route: &RouteMessage) -> Option<Route> {
         }
     }
     let network = Ipv4Net::new(network?, route.header.destination_prefix_length).ok()?;
-    let counts =
-        route.header.kind == RouteType::Unicast && network.prefix_len() >= MIN_PREFIX_LEN && !link.starts_with(OWN_LINK_PREFIX);
+    let counts = route.header.kind == RouteType::Unicast
+        && network.prefix_len() >= MIN_PREFIX_LEN
+        && !link.starts_with(OWN_LINK_PREFIX);
     counts.then_some((link, network))
 }
 
@@ -72,7 +73,8 @@ pub async fn set_main_table_rules(config: &Config, genesis: &BootState, wanted: 
 
 /// Lists this host's addresses, excluding those of the agent's and Docker's interfaces.
 pub fn addresses() -> Vec<IpAddr> {
-    let is_inner = |link: &str| [OWN_LINK_PREFIX, "docker", "br-", "veth"].iter().any(|prefix| link.starts_with(prefix));
+    let is_inner =
+        |link: &str| [OWN_LINK_PREFIX, "docker", "br-", "veth"].iter().any(|prefix| link.starts_with(prefix));
     let found = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|found| !is_inner(&found.interface_name));
     found.filter_map(|found| Some(found.address?.as_sockaddr_in()?.ip().into())).collect()
 }

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use skein_io::{Call, Containers, LogOptions, LogStream, Logs, Stream};
 
-use super::reach::ClusterContainers;
+use super::cluster_containers::ClusterContainers;
 
 const CHUNK: u8 = 0;
 const ERROR: u8 = 1;
@@ -119,7 +119,7 @@ async fn write(stream: &mut Stream, kind: u8, bytes: &[u8]) -> io::Result<()> {
 mod tests {
     use std::sync::Arc;
 
-    use skein_io::{Calls, Meters, Session, Sessions, SessionChannel};
+    use skein_io::{Calls, Meters, Session, SessionChannel, Sessions};
 
     use super::*;
 

@@ -1,10 +1,10 @@
 //! Calls between agents: dispatch, logs, sessions, resource usage and the API relay of workers.
 
-pub mod callee;
+pub mod address_book;
+pub mod api_relay;
+pub mod call_server;
+pub(crate) mod cluster_containers;
+pub mod json_codec;
 pub mod logs;
-pub(crate) mod meters;
-pub mod places;
-pub(crate) mod reach;
-pub mod relay;
 pub(crate) mod sessions;
-pub mod wire;
+pub(crate) mod usage;

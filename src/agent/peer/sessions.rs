@@ -14,9 +14,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
 use tokio_util::codec::{FramedRead, FramedWrite, LengthDelimitedCodec};
 
-use skein_io::{Call, SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Sessions, Stream, SessionChannel, session_pair};
+use skein_io::{Call, Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Stream, session_pair};
 
-use super::reach::ClusterContainers;
+use super::cluster_containers::ClusterContainers;
 
 const INPUT: u8 = 0;
 const OUTPUT: u8 = 1;

@@ -7,7 +7,7 @@ use skein_base::crypto::EncryptionKey;
 use crate::config::KeyPlace;
 use crate::disk::Identity;
 
-use super::strongbox;
+use super::key_store;
 
 const PREFIX: &str = "encrypted:";
 /// The label of [`Identity::authority_key`].
@@ -25,12 +25,15 @@ pub struct AtRest {
 impl AtRest {
     /// Creates the cipher of a machine whose key is kept in `place`.
     pub fn new(machine: &SigningKey, place: KeyPlace) -> Self {
-        Self { key: EncryptionKey(blake3::derive_key("skein at rest 1", machine.as_bytes())), is_on: place != KeyPlace::File }
+        Self {
+            key: EncryptionKey(blake3::derive_key("skein at rest 1", machine.as_bytes())),
+            is_on: place != KeyPlace::File,
+        }
     }
 
     /// Creates the cipher that matches how `identity` stores its key.
     pub fn of(identity: &Identity, machine: &SigningKey) -> Self {
-        Self::new(machine, strongbox::place_of(&identity.key))
+        Self::new(machine, key_store::place_of(&identity.key))
     }
 
     /// Returns the form in which `text` is stored.

@@ -1,9 +1,9 @@
 //! The node's PKI: the cluster CA, certificates, signers, the kubeconfig and the key store.
 
-pub mod access;
-pub(crate) mod account_secrets;
+pub mod admin_kubeconfig;
 pub mod at_rest;
-pub mod authority;
-pub mod certificates;
-pub(crate) mod signer;
-pub(crate) mod strongbox;
+pub mod cluster_ca;
+pub(crate) mod csr_signer;
+pub(crate) mod key_store;
+pub mod node_certs;
+pub(crate) mod token_secrets;

@@ -14,8 +14,8 @@ use skein_routing::addresses::Pool;
 use skein_routing::reader::Reader;
 use skein_routing::settings::store_flags;
 
-use crate::agent::admin::invite;
-use crate::agent::admin::orders::{self, AdminCommand};
+use crate::agent::admin::admin_socket::{self, AdminCommand};
+use crate::agent::admin::join_token;
 
 pub use skein_routing::settings::{NAMESPACE, Setting};
 
@@ -29,7 +29,7 @@ const PASS_INTERVAL: Duration = Duration::from_millis(200);
 /// # Errors
 /// Fails if the agent does not respond.
 pub fn are_stored(dir: &Path) -> anyhow::Result<bool> {
-    Ok(Feature::ClusterSettings.is_enabled(orders::request(dir, &AdminCommand::Level)?.parse()?))
+    Ok(Feature::ClusterSettings.is_enabled(admin_socket::request(dir, &AdminCommand::Level)?.parse()?))
 }
 
 /// Checks that LAN addresses lie outside the cluster's own ranges.
@@ -40,7 +40,7 @@ pub fn check_ranges(dir: &Path, setting: Setting, value: &str) -> anyhow::Result
     if setting != Setting::LanAddresses || value.is_empty() {
         return Ok(());
     }
-    let (identity, pool) = (invite::identity(dir)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
+    let (identity, pool) = (join_token::identity(dir)?, value.parse::<Pool>().map_err(|why| anyhow!(why))?);
     let pods = identity.pods.map_or_else(|| crate::config::PODS.parse(), Ok)?;
     ensure!(
         !pool.iter().any(|address| pods.contains(&address) || identity.service_range.contains(&address)),

@@ -13,7 +13,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
 use skein_handle::Handle;
-use skein_net::datapath::{DataPathClient, HEARTBEAT_INTERVAL, AgentCommand, Report, receive, send};
+use skein_net::datapath::{AgentCommand, DataPathClient, HEARTBEAT_INTERVAL, Report, receive, send};
 use skein_net::mesh::Directory;
 use skein_object::kinds;
 use skein_routing::delta::Delta;
@@ -88,11 +88,18 @@ impl RouteFeed {
     }
 
     /// Feeds the attached data path, and starts a new one whenever it exits.
-    pub async fn run(self: Arc<Self>, door: DataPathClient, mut attached: UnixStream, status_writer: Arc<StatusWriter>) {
+    pub async fn run(
+        self: Arc<Self>,
+        door: DataPathClient,
+        mut attached: UnixStream,
+        status_writer: Arc<StatusWriter>,
+    ) {
         loop {
             let ((reader, writer), applied) = (attached.split(), Notify::new());
-            let Err(mut error) = tokio::try_join!(self.send_updates(writer, &applied), self.receive_reports(reader, &applied, &status_writer))
-            else {
+            let Err(mut error) = tokio::try_join!(
+                self.send_updates(writer, &applied),
+                self.receive_reports(reader, &applied, &status_writer)
+            ) else {
                 return;
             };
             drop(attached);
@@ -173,7 +180,12 @@ impl RouteFeed {
         }
     }
 
-    async fn receive_reports(&self, mut reader: ReadHalf<'_>, applied: &Notify, status_writer: &StatusWriter) -> io::Result<()> {
+    async fn receive_reports(
+        &self,
+        mut reader: ReadHalf<'_>,
+        applied: &Notify,
+        status_writer: &StatusWriter,
+    ) -> io::Result<()> {
         loop {
             match receive(&mut reader).await? {
                 Report::Applied => applied.notify_one(),

@@ -2,7 +2,7 @@
 
 pub mod cluster_settings;
 mod feed;
-mod steward;
+mod status_writer;
 
 use std::io::Read;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use tokio::sync::watch;
 
 use skein_base::ids::Revision;
 use skein_handle::Handle;
-use skein_net::datapath::{self, Setup, Reporter};
+use skein_net::datapath::{self, Reporter, Setup};
 use skein_routing::reader::Reader;
 
 pub(super) use feed::RouteFeed;
-pub(super) use steward::StatusWriter;
+pub(super) use status_writer::StatusWriter;
 
 /// Runs this process as a data path. `log` sets up logging to the given writer, as JSON if its flag is set.
 ///
@@ -29,7 +29,7 @@ pub fn run_data_path(log: impl FnOnce(Reporter, bool)) -> anyhow::Result<()> {
     log(voice.clone(), setup.log_json);
     std::panic::set_hook(Box::new(|panic| tracing::error!("the data path has {panic}")));
     nix::sys::prctl::set_name(c"skein-traffic")?;
-    if let Err(error) = super::host::warden::leave_unit(datapath::COMMAND) {
+    if let Err(error) = super::host::pod_fencer::leave_unit(datapath::COMMAND) {
         tracing::warn!("the data path may be killed with the agent: failed to leave the cgroup {error}");
     }
     // Use half the cores: pods need CPU too, and threads with little work waste it on waking each other.

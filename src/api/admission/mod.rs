@@ -56,7 +56,9 @@ impl Api {
         let mut last_seen: BTreeMap<usize, Value> = BTreeMap::new();
         for is_reinvocation in [false, true] {
             for (at, hook) in hooks.mutating.iter().enumerate() {
-                if is_reinvocation && !(hook.reinvoked && last_seen.get(&at).is_some_and(|before| *before != mutated.object)) {
+                if is_reinvocation
+                    && !(hook.reinvoked && last_seen.get(&at).is_some_and(|before| *before != mutated.object))
+                {
                     continue;
                 }
                 let now = Objects { new: &mutated.object, ..objects };
@@ -78,7 +80,11 @@ impl Api {
     ///
     /// # Errors
     /// The first denial, or 500 if a webhook with `failurePolicy: Fail` cannot be called.
-    pub(super) async fn validate(&self, proposed: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Vec<String>, Status> {
+    pub(super) async fn validate(
+        &self,
+        proposed: &ProposedWrite<'_>,
+        objects: Objects<'_>,
+    ) -> Result<Vec<String>, Status> {
         let hooks = self.hooks.current(&self.handle);
         let mut warnings = self.validate_by_policies(&hooks.policies, proposed, objects)?;
         let mut calls = Vec::new();
@@ -129,7 +135,11 @@ impl Api {
             Ok(true) => {}
             Ok(false) => return Ok(None),
             Err(why) if hook.ignores_failure => {
-                tracing::warn!(webhook = hook.name, why, "failed to evaluate the matchConditions of an admission webhook; skipping it");
+                tracing::warn!(
+                    webhook = hook.name,
+                    why,
+                    "failed to evaluate the matchConditions of an admission webhook; skipping it"
+                );
                 return Ok(None);
             }
             Err(why) => return Err(Status::forbidden(proposed.key, &why)),

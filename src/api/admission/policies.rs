@@ -113,7 +113,8 @@ impl Api {
                 }
             };
         }
-        let shown = |entry: &Arc<Entry>| if kind.is_custom() { entry.value() } else { view::from_stored(kind, entry.value()) };
+        let shown =
+            |entry: &Arc<Entry>| if kind.is_custom() { entry.value() } else { view::from_stored(kind, entry.value()) };
         found.iter().flat_map(|entry| policy.validate(request, &shown(entry), namespace)).collect()
     }
 

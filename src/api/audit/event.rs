@@ -12,7 +12,7 @@ use skein_base::ids::Uid;
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 
-use crate::asked::RequestInfo;
+use crate::request_info::RequestInfo;
 
 /// Maximum logged bytes of a path.
 const MAX_PATH: usize = 1_024;
@@ -149,7 +149,10 @@ fn object(info: &RequestInfo) -> Value {
         ("subresource", &info.subresource),
     ];
     let given = members.into_iter().filter(|(_, text)| !text.is_empty());
-    given.map(|(name, text)| (name.to_owned(), truncate(text, MAX_TEXT).into())).collect::<serde_json::Map<_, _>>().into()
+    given
+        .map(|(name, text)| (name.to_owned(), truncate(text, MAX_TEXT).into()))
+        .collect::<serde_json::Map<_, _>>()
+        .into()
 }
 
 #[cfg(test)]

@@ -258,7 +258,7 @@ impl Writer {
 mod tests {
     use axum::http::HeaderMap;
 
-    use crate::asked::RequestInfo;
+    use crate::request_info::RequestInfo;
 
     use super::*;
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 
-use super::super::places::host;
+use super::super::conn_limits::host;
 
 /// Length of the aggregation window.
 const WINDOW: Duration = Duration::from_secs(600);
@@ -104,7 +104,8 @@ mod tests {
     #[test]
     fn many_addresses_cost_few_lines() {
         let (mut refused, now) = (Refused::default(), Wall::from_secs(1_000));
-        let logged = (0..10_000_u32).filter_map(|n| request(&mut refused, &std::net::Ipv4Addr::from(n).to_string(), now));
+        let logged =
+            (0..10_000_u32).filter_map(|n| request(&mut refused, &std::net::Ipv4Addr::from(n).to_string(), now));
         assert_eq!(logged.count(), MAX_ADDRESSES);
         let others = json!({"sourceIPs": [], "annotations": {COUNT: (10_000 - MAX_ADDRESSES).to_string()}});
         assert_eq!(refused.drain(), [others]);

@@ -12,8 +12,8 @@ use serde_json::Value;
 use skein_object::custom::Catalog;
 use skein_object::json;
 
-use super::answer;
-use super::negotiate::{DISCOVERY, View, FULL_ONLY, negotiate};
+use super::negotiate::{DISCOVERY, FULL_ONLY, View, negotiate};
+use super::respond;
 use super::routes::Route;
 use super::status::Status;
 
@@ -46,7 +46,7 @@ pub fn discover(route: &Route, head: &Parts, crds: &Catalog) -> Result<Response<
         }
         _ => with(builtin::root(), |value| custom::add_to_root(value, crds)),
     };
-    let mut response = answer::document(wanted.form, StatusCode::OK, json::write(&value));
+    let mut response = respond::document(wanted.form, StatusCode::OK, json::write(&value));
     if aggregates {
         response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
     }
@@ -63,7 +63,7 @@ fn aggregated(value: &Value) -> Response<Body> {
     const MEDIA: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let mut text = json::write(value);
     text.push(b'\n');
-    let mut response = answer::with_type(StatusCode::OK, MEDIA, text);
+    let mut response = respond::with_type(StatusCode::OK, MEDIA, text);
     response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
     response
 }

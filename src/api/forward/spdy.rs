@@ -146,7 +146,9 @@ impl Reader {
                 Ok(_) if (self.headers.total_in(), unpacked.len()) == before => return Ok(unpacked),
                 Ok(_) => {}
                 Err(error) if error.needs_dictionary().is_some() => {
-                    self.headers.set_dictionary(&self.dictionary).map_err(|_| ProtocolError("wrong compression dictionary"))?;
+                    self.headers
+                        .set_dictionary(&self.dictionary)
+                        .map_err(|_| ProtocolError("wrong compression dictionary"))?;
                 }
                 Err(_) => return Err(broken),
             }

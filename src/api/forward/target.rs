@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
-use skein_io::{Containers, SessionEnd, Frame, Session, SessionChannel};
+use skein_io::{Containers, Frame, Session, SessionChannel, SessionEnd};
 use skein_object::Key;
 
 use crate::containers::running;

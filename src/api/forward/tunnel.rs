@@ -13,7 +13,7 @@ use skein_io::Frame;
 
 use crate::websocket::close;
 
-use super::spdy::{self, Reader, ClientFrame, Writer};
+use super::spdy::{self, ClientFrame, Reader, Writer};
 use super::target::{ForwardError, Target};
 
 /// Number of queued frames at which backpressure applies.
@@ -165,9 +165,13 @@ mod tests {
         for (stream, kind) in [(error, "error"), (data, "data")] {
             let headers = [("streamtype", kind), ("requestid", request.as_str()), ("port", port)];
             let headers = headers.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-            assert!(session.handle_frame(ClientFrame::Open { stream, headers, fin: kind == "error" }, &mut writer).await);
+            assert!(
+                session.handle_frame(ClientFrame::Open { stream, headers, fin: kind == "error" }, &mut writer).await
+            );
         }
-        assert!(session.handle_frame(ClientFrame::Data { stream: data, bytes: "x".into(), fin: true }, &mut writer).await);
+        assert!(
+            session.handle_frame(ClientFrame::Data { stream: data, bytes: "x".into(), fin: true }, &mut writer).await
+        );
         let ends = |frame: &Bytes, stream: u32| frame.starts_with(&stream.to_be_bytes()) && frame[4] == 1;
         loop {
             let frame = frames.recv().await.expect("the session goes on");

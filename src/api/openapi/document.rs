@@ -10,9 +10,9 @@ use flate2::Compression;
 use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
-use crate::answer;
 use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::params::Params;
+use crate::respond;
 use crate::status::Status;
 
 /// A gzipped document.
@@ -50,7 +50,7 @@ impl Document {
             (false, true) => (StatusCode::OK, document.gzipped.clone()),
             (false, false) => (StatusCode::OK, document.text()?),
         };
-        let mut response = answer::with_type(code, "application/json", body);
+        let mut response = respond::with_type(code, "application/json", body);
         let to = response.headers_mut();
         if compressed && !known {
             to.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));

@@ -19,9 +19,9 @@ use tokio::sync::OnceCell;
 use skein_object::custom::Catalog;
 use skein_object::{json, openapi};
 
-use super::answer;
 use super::negotiate::{FULL_ONLY, negotiate};
 use super::params::Params;
+use super::respond;
 use super::status::Status;
 
 use document::Document;
@@ -48,7 +48,7 @@ impl OpenApi {
         let built = self.built().await?;
         let mut index: Value = serde_json::from_slice(&built.index).map_err(Status::internal)?;
         Documents::add_to_index(&mut index, crds);
-        Ok(answer::with_type(StatusCode::OK, "application/json", json::write(&index)))
+        Ok(respond::with_type(StatusCode::OK, "application/json", json::write(&index)))
     }
 
     /// Serves the document of a built-in group version.
@@ -75,8 +75,8 @@ impl OpenApi {
 fn build() -> Result<Built, Status> {
     let mut documents = BTreeMap::new();
     for (group, version) in openapi::group_versions() {
-        let text =
-            openapi::document(group, version).ok_or_else(|| Status::internal("no OpenAPI document for a served group"))?;
+        let text = openapi::document(group, version)
+            .ok_or_else(|| Status::internal("no OpenAPI document for a served group"))?;
         let Document { gzipped, .. } = Document::compress(&text, String::new())?;
         documents.insert((group, version), (text, gzipped));
     }

@@ -14,7 +14,7 @@ use skein_object::json;
 
 use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::status::Status;
-use crate::{answer, version};
+use crate::{respond, version};
 
 /// The media type that client-go requests.
 const REQUEST_MEDIA_TYPE: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
@@ -31,11 +31,11 @@ pub fn document(headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let version = version["gitVersion"].as_str().unwrap_or_default();
     let mut accepts = headers.get_all(ACCEPT).iter().filter_map(|v| v.to_str().ok());
     if accepts.any(|a| a.contains(REQUEST_MEDIA_TYPE) || a.contains(RESPONSE_MEDIA_TYPE)) {
-        return Ok(answer::with_type(StatusCode::OK, RESPONSE_MEDIA_TYPE, protobuf(version)));
+        return Ok(respond::with_type(StatusCode::OK, RESPONSE_MEDIA_TYPE, protobuf(version)));
     }
     negotiate(headers, FULL_ONLY)?;
     let text = json!({"swagger": "2.0", "info": {"title": TITLE, "version": version}, "paths": {}});
-    Ok(answer::with_type(StatusCode::OK, "application/json", json::write(&text)))
+    Ok(respond::with_type(StatusCode::OK, "application/json", json::write(&text)))
 }
 
 /// `openapi.v2.Document` of gnostic: swagger = 1, info = 2 (title = 1, version = 2), paths = 8.

@@ -3,11 +3,11 @@
 //! A pod is reached in the same way as by port-forward, so from any node. For a Service, one of the ready endpoints is
 //! chosen. A node is reached at its address, and only with an explicit port.
 
-mod carry;
-mod place;
+mod backend;
+mod stream;
 
-pub use carry::tls_unverified;
-pub use place::find;
+pub use backend::find;
+pub use stream::tls_unverified;
 
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONNECTION, HOST, LOCATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE};
@@ -19,7 +19,7 @@ use tokio::io::copy_bidirectional;
 
 use skein_object::Key;
 
-use super::answer;
+use super::respond;
 use super::state::Api;
 use super::status::Status;
 
@@ -36,7 +36,7 @@ pub async fn proxy(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Resp
     if rest.is_empty() && [Method::GET, Method::HEAD].contains(&head.method) {
         return Ok(redirect_with_slash(&head.uri));
     }
-    let backend = place::find(&api.handle.snapshot(), key)?;
+    let backend = backend::find(&api.handle.snapshot(), key)?;
     let failed = |why: &dyn std::fmt::Display| Status::unavailable(format!("error trying to reach service: {why}"));
     let stream = backend.connect(&api.containers).await.map_err(|why| failed(&why))?;
     let (mut sender, connection) =
@@ -83,7 +83,7 @@ fn switch(head: Parts, response: Response<Body>) -> Response<Body> {
 /// Redirects to the path with a trailing slash, without which relative links would break.
 fn redirect_with_slash(uri: &Uri) -> Response<Body> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
-    let mut response = answer::with_type(StatusCode::MOVED_PERMANENTLY, "text/plain", Body::empty());
+    let mut response = respond::with_type(StatusCode::MOVED_PERMANENTLY, "text/plain", Body::empty());
     if let Ok(there) = HeaderValue::from_str(&format!("{}/{query}", uri.path())) {
         response.headers_mut().insert(LOCATION, there);
     }

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 
-use super::format::{NONE, UNSET, count, items, human_duration, len, or};
+use super::format::{NONE, UNSET, count, human_duration, items, len, or};
 use super::printer::{AGE, NAME, Printer, age, boolean, integer, name, text, wide};
 
 pub(super) const ROLE_BINDINGS: Printer = Printer {

@@ -107,7 +107,11 @@ fn all_endpoints() -> Vec<Endpoint> {
                 let is_session = ["pods/exec", "pods/attach", "pods/portforward"].contains(&name);
                 let right = if is_session { "create" } else { verb };
                 let rule = json!([{"apiGroups": [group], "resources": [name], "verbs": [right]}]);
-                endpoints.push(Endpoint { method: method(verb), path: format!("{root}{prefix}/{plural}{object}{query}"), rule });
+                endpoints.push(Endpoint {
+                    method: method(verb),
+                    path: format!("{root}{prefix}/{plural}{object}{query}"),
+                    rule,
+                });
             }
         }
     }

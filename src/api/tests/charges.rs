@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use skein_base::ids::{Revision, Uid};
-use skein_handle::{Inbox, Handle, channel};
+use skein_handle::{Handle, Inbox, channel};
 use skein_object::Key;
 use skein_object::kinds::{self, POD, RESOURCE_QUOTA};
 use skein_object::quota::{Cost, ledger_of};
@@ -97,7 +97,8 @@ async fn create_pod(nodes: &[Node; 2], at: usize, number: u8) -> bool {
     let (key, uid) = (Key::new(&POD, "shop", format!("p{number}")), Uid::random([number; 16]));
     let pod = json!({"metadata": {"name": key.name, "uid": uid}, "spec": {"containers": [{"name": "a"}]}});
     let cost = Cost::of(&POD, &pod);
-    let quota_request = QuotaRequest { key: key.clone(), uid, by_key: false, increase: cost.usage.clone(), cost, grows: false };
+    let quota_request =
+        QuotaRequest { key: key.clone(), uid, by_key: false, increase: cost.usage.clone(), cost, grows: false };
     if let Err(status) = nodes[at].charges.charge(&nodes[at].handle, quota_request).await {
         assert_eq!(status.code, 403, "{status:?}");
         return false;

@@ -6,7 +6,7 @@ use axum::http::Method;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
-use skein_io::{ResourceUsage, ContainerUsage, Usage};
+use skein_io::{ContainerUsage, ResourceUsage, Usage};
 
 use super::{Cluster, PODS, pod};
 

@@ -34,7 +34,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_auth::trust::{ADMINS, Issuer, User};
 use skein_handle::{Handle, channel};
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel, Usage};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions, Usage};
 
 use super::{Api, Tokens};
 
@@ -90,8 +90,9 @@ impl Cluster {
         tokio::spawn(fake::run(door));
         let shutdown = CancellationToken::new();
         let api = Api::with_stall_timeout(handle.clone(), Arc::new(FakeLogs), shutdown.clone(), stall_timeout);
-        let api =
-            Arc::new(api.with_tokens(Tokens { issuer: issuer(), trust_state: tokio::sync::watch::channel(Arc::default()).1 }));
+        let api = Arc::new(
+            api.with_tokens(Tokens { issuer: issuer(), trust_state: tokio::sync::watch::channel(Arc::default()).1 }),
+        );
         let cluster = Self { api, handle, shutdown };
         let namespace = json!({"kind": "Namespace", "apiVersion": "v1", "metadata": {"name": "default"}});
         assert_eq!(cluster.post("/api/v1/namespaces", &namespace).await.0, 201);

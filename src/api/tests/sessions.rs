@@ -10,7 +10,7 @@ use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 use tokio_tungstenite::tungstenite::{Error, Message};
 
-use skein_io::{SessionEnd, Frame, session_pair};
+use skein_io::{Frame, SessionEnd, session_pair};
 
 use super::*;
 

@@ -121,7 +121,10 @@ async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() 
         cluster.large_map(&format!("m{}", round % 500), round).await;
         most = most.max(resident().saturating_sub(before));
     }
-    println!("{STALLED_CLIENTS} sockets that do not read, 10 MB each to begin with and 40 MB later: at most {} MB", most >> 20);
+    println!(
+        "{STALLED_CLIENTS} sockets that do not read, 10 MB each to begin with and 40 MB later: at most {} MB",
+        most >> 20
+    );
     assert!(most < 200 << 20, "{most} bytes");
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(cluster.api.hub.all().iter().all(|watcher| watcher.is_ended() && watcher.waiting() <= 1));

@@ -36,7 +36,8 @@ fn is_accepted(sources: &Value, audiences: &[&str], issued: Wall, life: Option<D
     let records = [signed_member(1, 1), Member { role: Role::Worker, ..member(2, 1) }.sign(&key(1))];
     let members = Members::of(cluster(), records.iter().map(Vec::as_slice));
     let trust_state = watch::channel(Arc::new(TrustState { members, ..TrustState::default() })).1;
-    let kubernetes = KubernetesClaims { namespace: "shop".into(), node: None, pod: Some(pod), secret: None, serviceaccount };
+    let kubernetes =
+        KubernetesClaims { namespace: "shop".into(), node: None, pod: Some(pod), secret: None, serviceaccount };
     let claims = Claims::new(id(2), kubernetes, audiences.iter().map(|&it| it.into()).collect(), issued, life);
     Tokens { issuer: Issuer::new(key(1)), trust_state }.check(&Issuer::new(key(2)).sign(&claims), &view, NOW).is_ok()
 }

@@ -4,13 +4,13 @@ use serde_json::Value;
 
 use skein_auth::trust::User;
 use skein_object::admission::Operation;
-use skein_object::write::{self, FieldValidation, ApplyOptions, Part, Rules, WriteError, Written};
+use skein_object::write::{self, ApplyOptions, FieldValidation, Part, Rules, WriteError, Written};
 use skein_object::{Key, view};
 
 use crate::admission::{Objects, ProposedWrite};
 use crate::audit::AuditAnnotations;
+use crate::errors;
 use crate::present::Renderer;
-use crate::refusals;
 use crate::state::Api;
 use crate::status::Status;
 
@@ -55,10 +55,16 @@ impl Request<'_> {
     ///
     /// # Errors
     /// A validation error or an admission denial.
-    pub async fn admit_create(&self, namespace: &str, body: &[u8], media: &str, suffix: &str) -> Result<Written, Status> {
+    pub async fn admit_create(
+        &self,
+        namespace: &str,
+        body: &[u8],
+        media: &str,
+        suffix: &str,
+    ) -> Result<Written, Status> {
         let (kind, rules, validation) = (self.renderer.kind(), self.renderer.rules(), self.options.validation);
         let unnamed = Key::new(kind, namespace, "");
-        let refuse = |e| refusals::of_write(e, &unnamed);
+        let refuse = |e| errors::of_write(e, &unnamed);
         let named = |written: &Written| {
             Key::new(kind, namespace, written.object["metadata"]["name"].as_str().unwrap_or_default())
         };
@@ -96,7 +102,7 @@ impl Request<'_> {
         let proposed = self.proposed(Operation::Update, key, part);
         let mutated = self.may_be_mutated(&proposed);
         let first = if mutated { rules.lenient() } else { rules };
-        let mut written = compute(first, current).map_err(|e| refusals::of_write(e, key))?;
+        let mut written = compute(first, current).map_err(|e| errors::of_write(e, key))?;
         if mutated {
             let decode = |object: &[u8]| write::update(rules, current, object, JSON, part, FieldValidation::Ignore);
             written = self.mutate(&proposed, written, current, decode).await?;
@@ -126,7 +132,7 @@ impl Request<'_> {
         let proposed = self.proposed(operation, key, how.part);
         let mutated = self.may_be_mutated(&proposed);
         let first = if mutated { rules.lenient() } else { rules };
-        let mut written = write::apply(first, key, current, body, how).map_err(|e| refusals::of_write(e, key))?;
+        let mut written = write::apply(first, key, current, body, how).map_err(|e| errors::of_write(e, key))?;
         let old = current.unwrap_or(&Value::Null);
         self.api.classify(&proposed, &mut written.object)?;
         if mutated {
@@ -160,26 +166,36 @@ impl Request<'_> {
         current: &Value,
         decode: impl Fn(&[u8]) -> Result<Written, WriteError>,
     ) -> Result<Written, Status> {
-        let (mut new, old) = (self.to_request_version(proposed.part, &first.object), self.to_request_version(proposed.part, current));
+        let (mut new, old) =
+            (self.to_request_version(proposed.part, &first.object), self.to_request_version(proposed.part, current));
         self.api.apply_limit_defaults(proposed, &mut new);
         let mut mutated = self.api.mutate(proposed, Objects { new: &new, old: &old }).await?;
         // Containers added by webhooks need LimitRange defaults too.
         self.api.apply_limit_defaults(proposed, &mut mutated.object);
-        let again = decode(mutated.object.to_string().as_bytes()).map_err(|e| refusals::of_write(e, proposed.key))?;
+        let again = decode(mutated.object.to_string().as_bytes()).map_err(|e| errors::of_write(e, proposed.key))?;
         let mut warnings = first.warnings;
         warnings.extend(again.warnings.into_iter().chain(mutated.warnings));
         Ok(Written { object: again.object, warnings, revision: first.revision })
     }
 
     /// Runs validating admission. Quota comes last, so that only objects that will be created are charged.
-    async fn validate(&self, proposed: &ProposedWrite<'_>, written: &mut Written, current: &Value) -> Result<(), Status> {
+    async fn validate(
+        &self,
+        proposed: &ProposedWrite<'_>,
+        written: &mut Written,
+        current: &Value,
+    ) -> Result<(), Status> {
         self.api.check_limits(proposed, Objects { new: &written.object, old: current })?;
-        let warnings = self.api.check_pod_security(proposed, Objects { new: &written.object, old: current }, self.annotations)?;
+        let warnings =
+            self.api.check_pod_security(proposed, Objects { new: &written.object, old: current }, self.annotations)?;
         written.warnings.extend(warnings);
         self.api.check_default_class(proposed, &written.object)?;
         self.api.check_growth(proposed, &written.object, current)?;
         if self.api.has_validators(proposed) {
-            let (new, old) = (self.to_request_version(proposed.part, &written.object), self.to_request_version(proposed.part, current));
+            let (new, old) = (
+                self.to_request_version(proposed.part, &written.object),
+                self.to_request_version(proposed.part, current),
+            );
             written.warnings.extend(self.api.validate(proposed, Objects { new: &new, old: &old }).await?);
         }
         if let Some(uid) = self.api.charge(proposed, Objects { new: &written.object, old: current }).await? {
@@ -201,8 +217,15 @@ pub async fn admit_delete(
     object: &Value,
 ) -> Result<Option<Vec<String>>, Status> {
     let options = admission_options("DeleteOptions", dry_run, None);
-    let proposed =
-        ProposedWrite { operation: Operation::Delete, key, part: Part::Spec, action: None, user, dry_run, options: &options };
+    let proposed = ProposedWrite {
+        operation: Operation::Delete,
+        key,
+        part: Part::Spec,
+        action: None,
+        user,
+        dry_run,
+        options: &options,
+    };
     let objects = Objects { new: &Value::Null, old: object };
     if !api.has_mutators(&proposed) && !api.has_validators(&proposed) {
         return Ok(None);

@@ -7,14 +7,14 @@ use skein_object::Key;
 use skein_object::write::{self, ApplyOptions, Part, Written};
 use skein_state::store::{Change, Committed, Entry, Rejected};
 
-use crate::answer::warn;
-use crate::asked::RequestInfo;
 use crate::body;
+use crate::request_info::RequestInfo;
+use crate::respond::warn;
 use crate::state::{Api, Call};
 use crate::status::Status;
 
 use super::admitted::Request;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, commit_new, check_creatable, write_response};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, check_creatable, commit_new, write_response};
 use super::options::{Options, admission_options};
 
 /// Applies an object or subresource.
@@ -34,7 +34,14 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
     let bytes = body::read(headers, call.body).await?;
     let shown_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
+    let request = Request {
+        api,
+        renderer: &renderer,
+        user: &call.identity,
+        options: &options,
+        admission_options: &shown_options,
+        annotations,
+    };
     let mut snapshots = api.handle.snapshots();
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();

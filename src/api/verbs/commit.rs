@@ -10,8 +10,8 @@ use skein_object::write::{self, Part};
 use skein_object::{Key, json};
 use skein_state::store::{Change, Committed, Entry, Precondition, Rejected};
 
-use crate::answer;
 use crate::present::Renderer;
+use crate::respond;
 use crate::state::Api;
 use crate::status::Status;
 
@@ -74,8 +74,10 @@ pub fn write_response(renderer: &Renderer, part: Part, code: StatusCode, committ
         Part::Spec | Part::Status | Part::Approval | Part::EphemeralContainers | Part::Resize | Part::Finalize => {
             renderer.object(code, &committed.entry)
         }
-        Part::Scale => {
-            answer::document(renderer.form(), code, json::write(&renderer.rules().scale(&renderer.value(&committed.entry))))
-        }
+        Part::Scale => respond::document(
+            renderer.form(),
+            code,
+            json::write(&renderer.rules().scale(&renderer.value(&committed.entry))),
+        ),
     }
 }

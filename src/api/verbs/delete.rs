@@ -11,11 +11,11 @@ use skein_object::kinds::{NAMESPACE, PRIORITY_CLASS};
 use skein_object::{Key, Kind, classes};
 use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
 
-use crate::answer::{self, warn};
 use crate::body;
 use crate::filter::Filter;
 use crate::params::Params;
 use crate::present::ListMeta;
+use crate::respond::{self, warn};
 use crate::state::Api;
 use crate::status::{self, Details, Status};
 
@@ -151,7 +151,7 @@ pub async fn delete(
     let (committed, warnings) = commit(api, &key.stored(), &options, user).await?;
     if committed.removed && !key.kind.returns_deleted_object {
         let details = Details { uid: committed.entry.uid.to_string(), ..Details::of(key) };
-        return Ok(warn(answer::document(renderer.form(), StatusCode::OK, status::success(&details)), &warnings));
+        return Ok(warn(respond::document(renderer.form(), StatusCode::OK, status::success(&details)), &warnings));
     }
     let waits = !committed.removed && options.orphan_dependents == Some(false);
     let code = if waits { StatusCode::ACCEPTED } else { StatusCode::OK };

@@ -21,7 +21,7 @@ use crate::admission::Action;
 use crate::clock::now;
 use crate::state::{Api, Call};
 use crate::status::{self, Status};
-use crate::{answer, body};
+use crate::{body, respond};
 
 use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT};
 use super::delete;
@@ -49,7 +49,9 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
         let pod = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
         options.against(pod)?;
         let spent = match budget(&snapshot, pod)? {
-            Some(budget) if !may_bypass_budget(pod, budget) => spend(api, &snapshot, pod, budget, options.dry_run).await,
+            Some(budget) if !may_bypass_budget(pod, budget) => {
+                spend(api, &snapshot, pod, budget, options.dry_run).await
+            }
             _ => Ok(()),
         };
         match spent {
@@ -57,8 +59,8 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
                 let marked = if options.dry_run { None } else { mark_disrupted(api, pod).await? };
                 let options = marked.map_or_else(|| options.clone(), |marked| options.after(&marked));
                 let (_, warnings) = delete::commit(api, key, &options, &call.identity).await?;
-                let created = answer::with_type(StatusCode::CREATED, "application/json", status::created());
-                return Ok(answer::warn(created, &[admitted.warnings, warnings].concat()));
+                let created = respond::with_type(StatusCode::CREATED, "application/json", status::created());
+                return Ok(respond::warn(created, &[admitted.warnings, warnings].concat()));
             }
             // A concurrent eviction used this budget.
             Err(SpendError::Retry) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
@@ -169,7 +171,9 @@ fn denial_reason(budget: &Value, ledger: &Ledger) -> Option<String> {
         return Some(format!("The disruption budget {name} is still being processed by the server."));
     }
     let unknown = disruption::unaccounted(status, ledger);
-    if ledger.len() < disruption::MAX_LEDGER_ENTRIES && count("disruptionsAllowed") > i64::try_from(unknown).unwrap_or(i64::MAX) {
+    if ledger.len() < disruption::MAX_LEDGER_ENTRIES
+        && count("disruptionsAllowed") > i64::try_from(unknown).unwrap_or(i64::MAX)
+    {
         return None;
     }
     let failed = status["conditions"].as_array().into_iter().flatten().find(|c| c["reason"] == "SyncFailed");

@@ -4,7 +4,7 @@ use axum::http::{HeaderMap, header};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use skein_object::write::{WriteInfo, FieldValidation, Part};
+use skein_object::write::{FieldValidation, Part, WriteInfo};
 
 use crate::body;
 use crate::clock::now;

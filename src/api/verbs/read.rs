@@ -10,12 +10,12 @@ use skein_base::ids::Revision;
 use skein_object::{Key, Kind, json};
 use skein_state::store::{Entry, Snapshot};
 
-use crate::answer;
 use crate::filter::Filter;
 use crate::lists::Token;
 use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::params::Params;
-use crate::present::{Renderer, ListMeta};
+use crate::present::{ListMeta, Renderer};
+use crate::respond;
 use crate::state::Api;
 use crate::status::Status;
 use crate::watch::{self, Options, Scope};
@@ -43,7 +43,7 @@ pub fn scale(api: &Api, key: &Key, headers: &HeaderMap) -> Result<Response<Body>
     let renderer = api.renderer(key.kind, &HeaderMap::new(), &Params::default())?;
     let snapshot = api.handle.snapshot();
     let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
-    Ok(answer::document(form, StatusCode::OK, json::write(&renderer.rules().scale(&renderer.value(entry)))))
+    Ok(respond::document(form, StatusCode::OK, json::write(&renderer.rules().scale(&renderer.value(entry)))))
 }
 
 /// Serves a list, or a watch if requested.

@@ -15,13 +15,13 @@ use skein_auth::trust::service_account::ISSUER;
 use skein_object::decode::{self, DecodeError, Decoded, Target};
 use skein_object::{json as text, schema};
 
-use crate::answer::{self, warn};
 use crate::body;
 use crate::clock::now;
 use crate::negotiate::{FULL_ONLY, negotiate};
+use crate::respond::{self, warn};
 use crate::state::{Api, Call};
 use crate::status::{Cause, Details, Status};
-use crate::unstored::{ReviewType, Review};
+use crate::unstored::{Review, ReviewType};
 
 use super::options::Options;
 
@@ -47,7 +47,7 @@ pub async fn create(
         object["metadata"] = json!({});
     }
     object["metadata"]["creationTimestamp"] = Value::Null;
-    Ok(warn(answer::document(form, StatusCode::CREATED, text::write(&object)), &decoded.warnings))
+    Ok(warn(respond::document(form, StatusCode::CREATED, text::write(&object)), &decoded.warnings))
 }
 
 /// Decodes the body of a kind that is not stored.

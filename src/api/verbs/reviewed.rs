@@ -9,7 +9,7 @@ use skein_object::write::{self, FieldValidation, Part};
 use skein_state::store::Change;
 
 use crate::admission::{Objects, ProposedWrite};
-use crate::refusals;
+use crate::errors;
 use crate::state::{Api, REQUEST_TIMEOUT};
 use crate::status::Status;
 
@@ -54,7 +54,7 @@ async fn reviewed(api: &Api, review: Review) -> Result<Change, Status> {
         let body = mutated.to_string();
         let written =
             write::create(key.kind, &key.namespace, body.as_bytes(), "application/json", FieldValidation::Ignore, "");
-        object = written.map_err(|e| refusals::of_write(e, &key))?.object;
+        object = written.map_err(|e| errors::of_write(e, &key))?.object;
         if object["metadata"]["name"] != *key.name {
             return Err(Status::bad_request("admission webhooks may not change the name of an object"));
         }

@@ -6,7 +6,9 @@ use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use serde_json::{Value, json};
 
-use skein_auth::trust::service_account::{BoundObject, Claims, KubernetesClaims, DEFAULT_LIFETIME, MAX_LIFETIME, MIN_LIFETIME};
+use skein_auth::trust::service_account::{
+    BoundObject, Claims, DEFAULT_LIFETIME, KubernetesClaims, MAX_LIFETIME, MIN_LIFETIME,
+};
 use skein_base::time::Wall;
 use skein_object::decode::Target;
 use skein_object::kinds::{NODE, POD, SECRET};
@@ -15,9 +17,9 @@ use skein_object::{Key, Kind, json as text, schema};
 use skein_state::store::{Entry, Snapshot};
 
 use crate::admission::Action;
-use crate::answer::{self, warn};
 use crate::clock::now;
 use crate::negotiate::{FULL_ONLY, negotiate};
+use crate::respond::{self, warn};
 use crate::state::{Api, Call};
 use crate::status::{Cause, Details, Status};
 
@@ -62,7 +64,7 @@ pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, 
     object["spec"]["expirationSeconds"] = json!(life.as_secs());
     let expires = time(claims.expires.unwrap_or_default());
     object["status"] = json!({"token": tokens.issuer.sign(&claims), "expirationTimestamp": expires});
-    Ok(warn(answer::document(form, StatusCode::CREATED, text::write(&object)), &decoded.warnings))
+    Ok(warn(respond::document(form, StatusCode::CREATED, text::write(&object)), &decoded.warnings))
 }
 
 fn time(seconds: i64) -> Value {
@@ -125,7 +127,12 @@ fn bound(view: &Snapshot, account: &Entry, reference: &Value) -> Result<Kubernet
     Ok(kubernetes)
 }
 
-fn find_bound_object<'a>(view: &'a Snapshot, kind: &'static Kind, namespace: &str, reference: &Value) -> Result<&'a Entry, Status> {
+fn find_bound_object<'a>(
+    view: &'a Snapshot,
+    kind: &'static Kind,
+    namespace: &str,
+    reference: &Value,
+) -> Result<&'a Entry, Status> {
     let key = Key::new(kind, namespace, reference["name"].as_str().unwrap_or_default());
     let entry = view.get(&key).ok_or_else(|| Status::not_found(&key))?;
     match reference["uid"].as_str() {

@@ -12,14 +12,14 @@ use skein_object::write::{self, Part, Rules, WriteError, Written};
 use skein_object::{Key, Kind};
 use skein_state::store::{Change, Committed, Rejected};
 
-use crate::answer::warn;
 use crate::body;
+use crate::respond::warn;
 use crate::state::{Api, Call};
 use crate::status::Status;
 
 use super::admitted::Request;
 use super::apply::apply;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, commit_new, check_creatable, write_response};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, check_creatable, commit_new, write_response};
 use super::options::{Options, admission_options};
 
 /// Maximum number of attempts to generate an unused name.
@@ -38,7 +38,14 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
     let media = body::media_type(headers);
     let shown_options = admission_options("CreateOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
+    let request = Request {
+        api,
+        renderer: &renderer,
+        user: &call.identity,
+        options: &options,
+        admission_options: &shown_options,
+        annotations,
+    };
     for attempt in 1.. {
         let suffix = write::suffix(SysRng.try_next_u64().map_err(Status::internal)?);
         let mut written = request.admit_create(namespace, &bytes, &media, &suffix).await?;
@@ -82,7 +89,14 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
     let kind = if form.is_some() { "PatchOptions" } else { "UpdateOptions" };
     let shown_options = admission_options(kind, options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, admission_options: &shown_options, annotations };
+    let request = Request {
+        api,
+        renderer: &renderer,
+        user: &call.identity,
+        options: &options,
+        admission_options: &shown_options,
+        annotations,
+    };
     let (committed, warnings) = modify(&request, key, part, compute).await?;
     Ok(warn(write_response(&renderer, part, StatusCode::OK, &committed), &warnings))
 }

@@ -97,7 +97,9 @@ fn step(scope: &Scope, event: &WatchEvent) -> Vec<Line> {
         (None, Some(new)) => vec![line(EventType::Added, new)],
         (Some(old), None) => vec![line(EventType::Deleted, old)],
         // The object was replaced by another of the same name.
-        (Some(old), Some(new)) if old.uid != new.uid => vec![line(EventType::Deleted, old), line(EventType::Added, new)],
+        (Some(old), Some(new)) if old.uid != new.uid => {
+            vec![line(EventType::Deleted, old), line(EventType::Added, new)]
+        }
         (Some(_), Some(new)) => vec![line(EventType::Modified, new)],
     }
 }

@@ -26,9 +26,9 @@ use bytes::Bytes;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::answer;
 use super::clock::now;
 use super::present::Renderer;
+use super::respond;
 use lines::Line;
 use watcher::{Next, Watcher};
 
@@ -46,13 +46,19 @@ pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_BATCH_BYTES: usize = 64 * 1024;
 
 /// Serves a watch. It ends at its timeout or on `shutdown`, always between two events.
-pub fn watch(hub: &Hub, scope: Scope, options: Options, renderer: Renderer, shutdown: CancellationToken) -> Response<Body> {
+pub fn watch(
+    hub: &Hub,
+    scope: Scope,
+    options: Options,
+    renderer: Renderer,
+    shutdown: CancellationToken,
+) -> Response<Body> {
     let reader = Reader::new(hub, scope, options, renderer, shutdown);
     let frames = futures_util::stream::unfold(reader, |mut reader| async move {
         let frame = reader.frame().await?;
         Some((Ok::<_, Infallible>(frame), reader))
     });
-    answer::with_type(StatusCode::OK, "application/json", Body::from_stream(frames))
+    respond::with_type(StatusCode::OK, "application/json", Body::from_stream(frames))
 }
 
 /// The response side of a watch. Pulls lines as fast as they can be sent.

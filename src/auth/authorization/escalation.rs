@@ -34,7 +34,13 @@ pub enum EscalationError {
 ///
 /// # Errors
 /// Fails if the write would escalate privileges or binds a missing role.
-pub fn check(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), EscalationError> {
+pub fn check(
+    rules: &Rules,
+    user: &User,
+    key: &Key,
+    before: Option<&Value>,
+    after: &Value,
+) -> Result<(), EscalationError> {
     if user.is_admin() {
         return Ok(());
     }
@@ -62,13 +68,21 @@ fn role(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &V
             PolicyRule { non_resource_urls: all(), verbs, ..PolicyRule::default() },
         ];
         if !uncovered(&rules.list(user, "").rules, &everything).is_empty() {
-            return Err(EscalationError::Escalation("must have cluster-admin privileges to use an aggregationRule".into()));
+            return Err(EscalationError::Escalation(
+                "must have cluster-admin privileges to use an aggregationRule".into(),
+            ));
         }
     }
     Ok(())
 }
 
-fn binding(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), EscalationError> {
+fn binding(
+    rules: &Rules,
+    user: &User,
+    key: &Key,
+    before: Option<&Value>,
+    after: &Value,
+) -> Result<(), EscalationError> {
     let same = |field: &str| before.is_some_and(|before| before.get(field) == after.get(field));
     if same("roleRef") && same("subjects") {
         return Ok(());

@@ -81,7 +81,7 @@ pub struct Declined {
     pub reason: String,
     /// Whether a retry, on this node or another, may succeed.
     #[serde(rename = "passing")]
-pub retryable: bool,
+    pub retryable: bool,
 }
 
 impl Declined {

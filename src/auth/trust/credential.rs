@@ -15,7 +15,7 @@ use x509_parser::prelude::parse_x509_certificate;
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 
-use super::authority::{ADMIN_LIFETIME, BACKDATED, LEAF_LIFETIME};
+use super::ca::{ADMIN_LIFETIME, BACKDATED, LEAF_LIFETIME};
 
 /// Name prefix of the quorum registers for certificates and for users whose certificates are revoked.
 pub const REGISTERS: &str = "credential/";

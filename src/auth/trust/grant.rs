@@ -50,9 +50,15 @@ pub fn digest_of(ring: &[KeyId], secrets: &BTreeSet<String>) -> String {
 }
 
 /// Encrypts the keys of `secrets` for a worker. Returns `None` if `worker` is not a valid public key.
-pub fn encrypt(ring: &KeyRing, secrets: &BTreeSet<String>, leader: &SigningKey, worker: &NodeId) -> Option<KeyEnvelope> {
+pub fn encrypt(
+    ring: &KeyRing,
+    secrets: &BTreeSet<String>,
+    leader: &SigningKey,
+    worker: &NodeId,
+) -> Option<KeyEnvelope> {
     let ids: Vec<KeyId> = ring.seals.iter().map(EncryptionKey::id).collect();
-    let keys = |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.derive(name).0).collect::<Vec<u8>>());
+    let keys =
+        |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.derive(name).0).collect::<Vec<u8>>());
     let digest = digest_of(&ids, secrets);
     let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).collect() };
     KeyEnvelope::encrypt(&content, digest, leader, worker)

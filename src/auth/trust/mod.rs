@@ -5,9 +5,10 @@
 //! keys, opens no files and verifies no X.509 chains, which rustls does in the `api` module.
 
 pub mod admission;
-pub mod authority;
 mod base64_text;
+pub mod ca;
 pub mod credential;
+pub mod csr;
 #[doc(hidden)]
 pub mod fixtures;
 pub mod grant;
@@ -16,16 +17,15 @@ pub mod kubeconfig;
 pub mod member;
 pub mod recovery;
 pub mod removal;
-pub mod request;
 pub mod ring;
-mod roll;
 pub mod service_account;
 mod signed;
+mod state;
 pub mod token;
 pub mod user;
 
-pub use admission::{Admission, Declined, JoinRequest, JoinRefusal};
-pub use authority::{CaBundle, Ca};
+pub use admission::{Admission, Declined, JoinRefusal, JoinRequest};
+pub use ca::{Ca, CaBundle};
 pub use credential::Credential;
 pub use invitation::{Invitation, Presented};
 pub use kubeconfig::{Context, Kubeconfig};
@@ -33,8 +33,8 @@ pub use member::{BadMember, ClusterSettings, Member, Members, Role, SignedMember
 pub use recovery::Recovery;
 pub use removal::Removal;
 pub use ring::KeyRing;
-pub use roll::TrustState;
 pub use service_account::Issuer;
+pub use state::TrustState;
 pub use token::{BadToken, Token, TokenId};
 pub use user::User;
 

@@ -17,7 +17,7 @@ use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 
-use super::{CaBundle, Ca};
+use super::{Ca, CaBundle};
 
 /// Name prefix of the registers that hold members' key envelopes.
 pub const REGISTERS: &str = "keys/";

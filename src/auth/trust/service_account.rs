@@ -186,7 +186,8 @@ impl Claims {
 /// Returns the audience and lifetime that a projected volume requests.
 pub fn audience_and_lifetime(projection: &ServiceAccountTokenProjection) -> (String, Duration) {
     let audience = projection.audience.clone().filter(|a| !a.is_empty()).unwrap_or_else(|| ISSUER.to_owned());
-    let life = projection.expiration_seconds.and_then(|s| u64::try_from(s).ok()).map_or(DEFAULT_LIFETIME, Duration::from_secs);
+    let life =
+        projection.expiration_seconds.and_then(|s| u64::try_from(s).ok()).map_or(DEFAULT_LIFETIME, Duration::from_secs);
     (audience, life.max(MIN_LIFETIME))
 }
 

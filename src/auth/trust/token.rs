@@ -75,7 +75,9 @@ pub enum BadToken {
     #[error("this is not a join token: tokens from `agent token create` begin with {MARK}")]
     Foreign,
     /// The token has an unsupported version.
-    #[error("the join token has version {0}, but this agent reads versions 1 to 3: run the same version on all machines")]
+    #[error(
+        "the join token has version {0}, but this agent reads versions 1 to 3: run the same version on all machines"
+    )]
     Version(u8),
     /// The token is truncated or mistyped.
     #[error("the join token is truncated or mistyped: copy all of it")]
@@ -95,7 +97,11 @@ impl Token {
         let signature = key.sign(&signed(&bytes));
         bytes.extend(signature.to_bytes());
         bytes.extend(checksum(&bytes));
-        format!("{MARK}{}{}", if self.is_restricted() { RESTRICTED_VERSION } else { VERSION }, URL_SAFE_NO_PAD.encode(bytes))
+        format!(
+            "{MARK}{}{}",
+            if self.is_restricted() { RESTRICTED_VERSION } else { VERSION },
+            URL_SAFE_NO_PAD.encode(bytes)
+        )
     }
 
     /// Returns whether the token restricts the role or the address range.

@@ -9,13 +9,13 @@ use rand::{RngExt, SeedableRng};
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
 
-use super::lead::Leader;
+use super::leader::Leader;
 use super::message::Message;
-use super::pace::AdaptiveTimeout;
-use super::recall::{Recall, AckedState};
-use super::register::{RegisterSet, MAX_ALL, MAX_STATE, Registers, Stamp, size};
+use super::recall::{AckedState, Recall};
+use super::register::{MAX_ALL, MAX_STATE, RegisterSet, Registers, Stamp, size};
 use super::rule::Rule;
 use super::save::{Durable, Saver};
+use super::timeout::AdaptiveTimeout;
 use super::voters::{Ballot, LEGACY_MAX_VOTERS, Voters};
 use super::{Input, Output, Role, SaveId, Timing};
 

@@ -46,17 +46,17 @@
 //! - **A configuration never precedes its registers**: a node that knows of a voter also knows everything that was
 //!   committed when that voter was added, including its membership record.
 
-mod follow;
-mod grow;
-mod lead;
+mod follower;
+mod leader;
 mod machine;
 mod message;
-mod pace;
 mod recall;
+mod reconfig;
 mod recover;
 mod register;
 mod rule;
 mod save;
+mod timeout;
 mod transfer;
 mod vote;
 mod voters;
@@ -216,6 +216,9 @@ pub struct Timing {
 /// timeout adapts (see the `timeout` module).
 impl Default for Timing {
     fn default() -> Self {
-        Self { heartbeat: std::time::Duration::from_millis(90), election_timeout: std::time::Duration::from_millis(330) }
+        Self {
+            heartbeat: std::time::Duration::from_millis(90),
+            election_timeout: std::time::Duration::from_millis(330),
+        }
     }
 }

@@ -14,7 +14,7 @@ use minicbor::{Decode, Encode};
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
 
-use super::machine::{RESEND_INTERVAL, Election, RoleState};
+use super::machine::{Election, RESEND_INTERVAL, RoleState};
 use super::message::Message;
 use super::register::{Registers, Stamp, newest};
 use super::rule::Rule;

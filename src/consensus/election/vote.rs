@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use skein_base::ids::{NodeId, Term};
 
-use super::machine::{RESEND_INTERVAL, Election, Follower, RoleState, PRE_VOTE_HOLDOFF};
+use super::machine::{Election, Follower, PRE_VOTE_HOLDOFF, RESEND_INTERVAL, RoleState};
 use super::message::Message;
 use super::register::Stamp;
 use super::rule::Rule;

@@ -58,7 +58,7 @@
 mod message;
 mod peer;
 mod relays;
-mod standing;
+mod suspicion;
 mod swim;
 
 #[cfg(test)]
@@ -76,7 +76,7 @@ use skein_base::time::Mono;
 
 use peer::Peer;
 use relays::Relays;
-use standing::MemberRecord;
+use suspicion::MemberRecord;
 use swim::Swim;
 
 pub use message::{Malformed, Message, Rumour};
@@ -366,7 +366,8 @@ fn update_state(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Opti
     let silence = peer.silence(now);
     let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSAL_TTL);
     // A refused connection does not bring back a member that is already lost.
-    let lost_timeout = if refuses && peer.state != State::Lost { config.grace } else { config.unreachable + config.lost };
+    let lost_timeout =
+        if refuses && peer.state != State::Lost { config.grace } else { config.unreachable + config.lost };
     let is_degraded = peer.is_degraded(now, silence >= config.unreachable);
     let state = if silence >= lost_timeout && !peer.is_vouched_for(now) {
         State::Lost

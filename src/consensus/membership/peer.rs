@@ -114,7 +114,8 @@ impl Peer {
 
     /// Returns whether an indirect probe is due.
     pub fn needs_indirect_probe(&self, now: Mono) -> bool {
-        self.silence(now) >= INDIRECT_PROBE_DELAY && self.last_indirect.is_none_or(|sent_at| now.since(sent_at) >= INDIRECT_PROBE_INTERVAL)
+        self.silence(now) >= INDIRECT_PROBE_DELAY
+            && self.last_indirect.is_none_or(|sent_at| now.since(sent_at) >= INDIRECT_PROBE_INTERVAL)
     }
 
     /// Records a sent indirect probe.

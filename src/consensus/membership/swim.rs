@@ -14,7 +14,7 @@ use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
 use super::message::{MAX_RUMOURS, Message, Rumour};
-use super::standing::MemberRecord;
+use super::suspicion::MemberRecord;
 use super::{Config, Output, State};
 
 /// Interval between probes (SWIM's protocol period).
@@ -121,7 +121,11 @@ impl Swim {
         for _ in 0..MAX_PROBE_BURST {
             let Some(peer) = self.questioned.pop_front() else { break };
             // An older probe may have been lost, and takes seconds to time out while the local health is poor.
-            if !self.probes.iter().any(|probe| probe.peer == peer && now.since(probe.sent) < ACK_TIMEOUT + INDIRECT_TIMEOUT) {
+            if !self
+                .probes
+                .iter()
+                .any(|probe| probe.peer == peer && now.since(probe.sent) < ACK_TIMEOUT + INDIRECT_TIMEOUT)
+            {
                 self.probe(now, peer, number(), &mut out);
             }
         }
@@ -193,7 +197,8 @@ impl Swim {
         if self.workers.is_empty() {
             return self.sample_unsuspected(except, FANOUT);
         }
-        let unsuspected = self.records.iter().filter(|(id, s)| s.is_unsuspected() && !except.contains(id)).map(|(id, _)| *id);
+        let unsuspected =
+            self.records.iter().filter(|(id, s)| s.is_unsuspected() && !except.contains(id)).map(|(id, _)| *id);
         let (workers, trusted): (Vec<_>, Vec<_>) = unsuspected.partition(|id| self.workers.contains(id));
         let share = (SOURCES_PER_WORKER * workers.len()).div_ceil(trusted.len() + 1);
         let count = if self.workers.contains(&self.me) { FANOUT } else { share.max(FANOUT) };
@@ -341,7 +346,8 @@ impl Swim {
     /// the newest.
     pub fn piggyback_for(&self, now: Mono, to: NodeId) -> Option<Output> {
         let records = self.records.iter();
-        let mut news: Vec<_> = records.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
+        let mut news: Vec<_> =
+            records.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
         news.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
         let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own());
         let rest = news.iter().map(|(_, id, record)| record.rumour(*id));

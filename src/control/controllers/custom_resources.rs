@@ -57,7 +57,8 @@ fn crds_in_group<'a>(view: &'a Snapshot, key: &Key) -> impl Iterator<Item = &'a 
 }
 
 fn update_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
-    let headings = crds_in_group(view, &entry.key).filter_map(|e| Definition::names_only(&e.json)).map(std::sync::Arc::new);
+    let headings =
+        crds_in_group(view, &entry.key).filter_map(|e| Definition::names_only(&e.json)).map(std::sync::Arc::new);
     let catalog = Catalog::of(headings);
     let Some(own) = Definition::names_only(&entry.json) else { return Vec::new() };
     let object = entry.value();

@@ -120,7 +120,11 @@ fn replicas(scaled: &Entry) -> Option<i64> {
 }
 
 /// Returns the budget's `expectedPods` and `desiredHealthy`.
-fn expected_and_desired(view: &Snapshot, spec: &PodDisruptionBudgetSpec, pods: &[&Arc<Entry>]) -> Result<(i32, i32), String> {
+fn expected_and_desired(
+    view: &Snapshot,
+    spec: &PodDisruptionBudgetSpec,
+    pods: &[&Arc<Entry>],
+) -> Result<(i32, i32), String> {
     match (&spec.max_unavailable, &spec.min_available) {
         (Some(most), _) => {
             let expected = scale(view, pods)?;

@@ -14,7 +14,7 @@ use skein_base::time::Now;
 use skein_object::Key;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot, WatchEvent};
 
-use super::{BURST, Plan, is_projection, edit};
+use super::{BURST, Plan, edit, is_projection};
 
 /// Finalizer of an owner that is deleted after its dependents.
 const FOREGROUND: &str = "foregroundDeletion";
@@ -135,14 +135,19 @@ fn owner(view: &Snapshot, namespace: &str, reference: &Value) -> OwnerState {
     }
     let owner = reference["uid"].as_str().and_then(|u| u.parse().ok()).and_then(|uid| view.by_uid(uid));
     let blocks = reference["blockOwnerDeletion"] == true;
-    if blocks && owner.is_some_and(|o| is_deleting_dependents(o)) { OwnerState::WaitingForDependents } else { OwnerState::Solid }
+    if blocks && owner.is_some_and(|o| is_deleting_dependents(o)) {
+        OwnerState::WaitingForDependents
+    } else {
+        OwnerState::Solid
+    }
 }
 
 /// Deletes an object that has no live owner. If it has one, removes its references to the other owners instead, which
 /// would otherwise wait for it forever.
 fn as_dependent(view: &Snapshot, entry: &Arc<Entry>, mut object: Value) -> Vec<Change> {
     let references = object["metadata"]["ownerReferences"].as_array();
-    let owners: Vec<OwnerState> = references.into_iter().flatten().map(|r| owner(view, &entry.key.namespace, r)).collect();
+    let owners: Vec<OwnerState> =
+        references.into_iter().flatten().map(|r| owner(view, &entry.key.namespace, r)).collect();
     if owners.iter().all(|o| *o == OwnerState::Solid) {
         return Vec::new();
     }

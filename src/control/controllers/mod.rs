@@ -73,7 +73,8 @@ use std::time::Duration;
 pub use affected::{affected, always, concerned};
 pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, reconcile_as_caretaker};
 pub use horizontal_pod_autoscaler::{
-    MetricResult, CollectedMetrics, ScaleHistory as Load, PodUsage, MetricQuery, MetricsRequest, plan as scale_by_load, metrics_request,
+    CollectedMetrics, MetricQuery, MetricResult, MetricsRequest, PodUsage, ScaleHistory as Load, metrics_request,
+    plan as scale_by_load,
 };
 pub use registry::Controller;
 pub use service_account_token::{Unsigned, holds_token};

@@ -10,7 +10,7 @@ use skein_object::kinds::{EVENT, NAMESPACE};
 use skein_object::write::FINALIZED;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
-use super::{BURST, Plan, is_projection, edit};
+use super::{BURST, Plan, edit, is_projection};
 
 /// Reconciles the namespace at `key`. If it is terminating, its contents are deleted as by a user, respecting grace
 /// periods and finalizers. It is removed once it is empty and has no finalizers.

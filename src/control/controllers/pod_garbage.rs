@@ -32,7 +32,9 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     match node {
         None if entry.terminating => Plan { changes: force_delete(entry), ..Plan::default() },
         Some(None) => handle_missing_node(entry, now),
-        Some(Some(node)) if entry.terminating && node::is_down(node) => Plan { changes: force_delete(entry), ..Plan::default() },
+        Some(Some(node)) if entry.terminating && node::is_down(node) => {
+            Plan { changes: force_delete(entry), ..Plan::default() }
+        }
         Some(Some(node)) if entry.terminating && cannot_write(node) && has_stopped(entry) => {
             Plan { changes: force_delete(entry), ..Plan::default() }
         }

@@ -393,7 +393,7 @@ pub const ROWS: &[Row] = &[
         account: "persistent-volume-binder",
         keys: Keys::Of(&[&kinds::PERSISTENT_VOLUME_CLAIM]),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volumes::wakes::claims }],
+        watches: &[Watch { kind: None, wakes: volumes::watches::claims }],
         reconcile: claim::reconcile,
         refused: None,
         // Writing a volume binding requires a quorum.
@@ -402,9 +402,9 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::Volume,
         account: "attachdetach-controller",
-        keys: Keys::Any(volumes::wakes::is_volume),
+        keys: Keys::Any(volumes::watches::is_volume),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volumes::wakes::volumes }],
+        watches: &[Watch { kind: None, wakes: volumes::watches::volumes }],
         reconcile: volume::reconcile,
         refused: None,
         // The volume's pods may be running on the other side of a partition.

@@ -70,7 +70,11 @@ impl<'a> Affinity<'a> {
 
 /// Returns the domains that satisfy the affinity `terms`. As upstream, only pods that match all terms count. If there
 /// are none, a pod that matches its own terms may be the first.
-fn affinity_domains(view: &View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Vec<(String, Option<BTreeSet<String>>)> {
+fn affinity_domains(
+    view: &View,
+    own: &IncomingPod,
+    terms: &[PodAffinityTerm],
+) -> Vec<(String, Option<BTreeSet<String>>)> {
     let matchers: Vec<_> = terms.iter().map(|term| Matcher::of(term, &own.namespace)).collect();
     let all = |namespace: &str, labels: &BTreeMap<String, String>| {
         matchers.iter().all(|m| m.matches(view, namespace, labels))
@@ -93,7 +97,9 @@ fn affinity_domains(view: &View, own: &IncomingPod, terms: &[PodAffinityTerm]) -
 fn anti_affinity_domains<'a>(view: &'a View, own: &IncomingPod, terms: &[PodAffinityTerm]) -> Domains<'a> {
     let mut domains = Domains::default();
     for term in terms {
-        Matcher::of(term, &own.namespace).matching_pods(view).for_each(|(node, _)| domains.add(&term.topology_key, node));
+        Matcher::of(term, &own.namespace)
+            .matching_pods(view)
+            .for_each(|(node, _)| domains.add(&term.topology_key, node));
     }
     domains
 }

@@ -2,11 +2,11 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
-use skein_object::fit::{self, Misfit, Usage, PodRequirements};
+use skein_object::fit::{self, Misfit, PodRequirements, Usage};
 
 use super::affinity::Affinity;
 use super::spread::Spread;
-use super::view::{Reservation, NodeView, View};
+use super::view::{NodeView, Reservation, View};
 use super::volumes::VolumeFilter;
 use super::workers;
 

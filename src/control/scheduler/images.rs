@@ -30,7 +30,9 @@ pub(super) fn scores(spec: &PodSpec, nodes: &[&NodeView]) -> Vec<i64> {
         sums.iter_mut().zip(sizes).for_each(|(sum, size)| *sum += size * have / all);
         most += MAX_IMAGE_BYTES;
     }
-    sums.into_iter().map(|sum| MAX_SCORE * (sum.min(most) - MIN_IMAGE_BYTES).max(0) / (most - MIN_IMAGE_BYTES)).collect()
+    sums.into_iter()
+        .map(|sum| MAX_SCORE * (sum.min(most) - MIN_IMAGE_BYTES).max(0) / (most - MIN_IMAGE_BYTES))
+        .collect()
 }
 
 /// Strips the default registry, namespace and tag from an image name.

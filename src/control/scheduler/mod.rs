@@ -5,10 +5,10 @@
 //! gates. The order and messages of the filters are upstream's.
 
 mod affinity;
+mod equivalence;
 mod filter;
 mod images;
 mod indexes;
-mod needs;
 mod preempt;
 mod queue;
 mod rebalance;
@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use sha2::{Digest, Sha256};
 
-pub use needs::equivalence_hash;
+pub use equivalence::equivalence_hash;
 pub use preempt::{Preemption, PreemptionError, preempt};
 pub use queue::{Rank, is_waiting};
 pub use rebalance::misplaced;

@@ -134,7 +134,8 @@ fn candidates(view: &View, pod: &Pod) -> (Vec<String>, BTreeMap<String, usize>) 
 /// Returns whether pods preempted for `pod` are still terminating.
 fn is_awaited(view: &View, pod: &Pod) -> bool {
     let nominated = pod.status.as_ref().and_then(|status| status.nominated_node_name.as_deref());
-    let Some(node) = nominated.and_then(|name| view.node(name)).filter(|node| !is_unresolvable(node, &PodRequirements::of(pod)))
+    let Some(node) =
+        nominated.and_then(|name| view.node(name)).filter(|node| !is_unresolvable(node, &PodRequirements::of(pod)))
     else {
         return false;
     };

@@ -225,7 +225,11 @@ impl View {
 
     fn count_out(&mut self, uid: Uid) -> Option<Placement> {
         let (node, taken) = self.taken.remove(&uid)?;
-        taken.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.anti_affinity_index.remove(label, &uid));
+        taken
+            .anti_affinity
+            .iter()
+            .flat_map(index_labels)
+            .for_each(|label| self.anti_affinity_index.remove(label, &uid));
         if let Some(controller) = taken.controller {
             self.count_sibling(controller, &node, -1);
         }

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 
 use skein_state::storage::class::Class;
 use skein_state::storage::disk::{self, StorageNode};
-use skein_state::storage::{Claim, VolumeBinding, VolumeKind, Volume, copies};
+use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas};
 use skein_state::store::Snapshot;
 
 use super::view::{NodeView, View};
@@ -26,7 +26,7 @@ pub(super) struct VolumeFilter {
     /// A reason that rules out every node.
     pub obstacle: Option<String>,
     /// The replicas of the volumes that have to move.
-    replicas: Vec<copies::ReplicaStatus>,
+    replicas: Vec<replicas::ReplicaStatus>,
     is_in_use: bool,
     /// Node names that the chosen node must all equal.
     required_nodes: Vec<String>,
@@ -93,11 +93,12 @@ impl VolumeFilter {
     /// being drained.
     fn add_local(&mut self, view: &View, claim: &Claim, binding: VolumeBinding) {
         let cluster = view.cluster();
-        let is_drained = StorageNode::of(cluster, &binding.primary).is_some_and(|primary| primary.is_cordoned() && primary.is_reachable());
+        let is_drained = StorageNode::of(cluster, &binding.primary)
+            .is_some_and(|primary| primary.is_cordoned() && primary.is_reachable());
         let is_idle = claim.users(cluster).next().is_none();
         if is_drained && is_idle && !view.is_cautious() && claim.replica_policy(cluster).replicas > 0 {
             self.moving = self.moving.saturating_add(claim.size());
-            self.replicas.extend(copies::known(claim));
+            self.replicas.extend(replicas::known(claim));
         } else {
             self.required_nodes.push(binding.primary);
         }
@@ -124,7 +125,8 @@ impl VolumeFilter {
             self.obstacle.as_deref()
         } else if self.is_in_use {
             Some(IN_USE)
-        } else if self.required_nodes.iter().any(|primary| *primary != node.name) || !self.bound.iter().all(|v| v.allows_node(&node.node))
+        } else if self.required_nodes.iter().any(|primary| *primary != node.name)
+            || !self.bound.iter().all(|v| v.allows_node(&node.node))
         {
             Some(NODE_CONFLICT)
         } else if self.unbound.is_empty() && self.moving == 0 {

@@ -6,10 +6,10 @@ use std::rc::Rc;
 
 use skein_base::ids::PersistId;
 
-use crate::disk::log::Wal;
 use crate::disk::memory::{MemoryFiles, Tail};
-use crate::disk::writer::{WalJob, DiskReport, WriterState};
-use crate::disk::{Files, sealed};
+use crate::disk::wal::Wal;
+use crate::disk::writer::{DiskReport, WalJob, WriterState};
+use crate::disk::{Files, checksummed};
 
 /// Returns a record long enough to span sectors and be torn in interesting places.
 fn record(n: u64) -> Vec<u8> {
@@ -152,7 +152,8 @@ fn votes(files: &MemoryFiles) -> (u64, u64) {
     let mut acknowledged = 0;
     for n in 1..=4_u64 {
         for _ in 0..2 {
-            let both = sealed::write(&mut files, "vote", &n).and_then(|()| sealed::write(&mut files, "registers", &n));
+            let both = checksummed::write(&mut files, "vote", &n)
+                .and_then(|()| checksummed::write(&mut files, "registers", &n));
             if both.is_ok() {
                 acknowledged = n;
                 break;
@@ -181,7 +182,8 @@ fn ballot_and_registers_survive_a_crash_after_every_operation() {
                 for tail in [Tail::Kept(0), Tail::Kept(9), Tail::Kept(1 << 20), Tail::Hole(16)] {
                     let left = files.copy();
                     left.crash_with(mask, |_| tail);
-                    let read = |name: &str| sealed::read::<u64>(&left, name).expect("is intact").unwrap_or_default();
+                    let read =
+                        |name: &str| checksummed::read::<u64>(&left, name).expect("is intact").unwrap_or_default();
                     let (vote, registers) = (read("vote"), read("registers"));
                     let what = format!("{fails:?} fails, killed after {life}, names {mask:b}, {tail:?}");
                     assert!(

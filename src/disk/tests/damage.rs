@@ -1,9 +1,9 @@
 //! Exhaustive corruption tests: flips each byte of a small WAL, truncates each file at every offset, and deletes each
 //! file.
 
-use crate::disk::log::{Wal, Recovered};
 use crate::disk::memory::MemoryFiles;
-use crate::disk::{Files, sealed};
+use crate::disk::wal::{Recovered, Wal};
+use crate::disk::{Files, checksummed};
 
 fn record(n: usize) -> Vec<u8> {
     format!("record {n} {}", "y".repeat(20 + n * 13 % 90)).into_bytes()
@@ -134,14 +134,14 @@ fn reads_previous_release_format() {
 #[test]
 fn any_damage_to_a_checksummed_file_is_detected() {
     let mut files = MemoryFiles::default();
-    sealed::write(&mut files, "vote", &"hello").expect("writes");
+    checksummed::write(&mut files, "vote", &"hello").expect("writes");
     let length = files.read("vote").expect("is there").len();
     for keep in 0..length {
         let cut = files.copy();
         cut.truncate("vote", keep);
-        assert!(sealed::read::<String>(&cut, "vote").is_err(), "cut to {keep}");
+        assert!(checksummed::read::<String>(&cut, "vote").is_err(), "cut to {keep}");
         let flipped = files.copy();
         flipped.damage("vote", keep);
-        assert!(sealed::read::<String>(&flipped, "vote").is_err(), "flipped at {keep}");
+        assert!(checksummed::read::<String>(&flipped, "vote").is_err(), "flipped at {keep}");
     }
 }

@@ -7,13 +7,13 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use crate::action::{
-    Action, ContainerState, FileSpec, ImageError, MountSpec, Observation, PodEvent, ProbeHandler, ProbeKind, PodStep,
+    Action, ContainerState, FileSpec, ImageError, MountSpec, Observation, PodEvent, PodStep, ProbeHandler, ProbeKind,
     VolumeSource, VolumeSpec,
 };
 
 mod pod;
 
-pub use pod::{PodPlan, Pod};
+pub use pod::{Pod, PodPlan};
 
 /// Timeout for each observation. Generous, because real containers start slowly on busy machines.
 const OBSERVATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -97,10 +97,7 @@ pub const SCENARIOS: &[(&str, Scenario)] = &[
     ("a_second_create_finds_the_same_sandbox", a_second_create_finds_the_same_sandbox),
     ("a_second_start_of_an_attempt_finds_the_same_container", a_second_start_of_an_attempt_finds_the_same_container),
     ("a_dead_sandbox_is_reported_and_replaced", a_dead_sandbox_is_reported_and_replaced),
-    (
-        "finished_pod_releases_address_and_keeps_containers",
-        finished_pod_releases_address_and_keeps_containers,
-    ),
+    ("finished_pod_releases_address_and_keeps_containers", finished_pod_releases_address_and_keeps_containers),
     ("removing_twice_succeeds_twice", removing_twice_succeeds_twice),
     ("files_of_volumes_are_seen_and_follow_changes", files_of_volumes_are_seen_and_follow_changes),
     ("secrets_are_seen_and_follow_changes", secrets_are_seen_and_follow_changes),
@@ -333,11 +330,17 @@ fn probes_report_upstream_messages(driver: &mut dyn Driver) {
         ok
     });
     assert!(answers, "the probe never succeeds");
-    assert_eq!(pod.probe(&id, http("/", 8080), PROBE_TIMEOUT), (false, "HTTP probe failed with statuscode: 404".into()));
+    assert_eq!(
+        pod.probe(&id, http("/", 8080), PROBE_TIMEOUT),
+        (false, "HTTP probe failed with statuscode: 404".into())
+    );
     let hook = pod.probe_as(ProbeKind::PostStart, &id, http("/", 8080), PROBE_TIMEOUT);
     assert!(hook.0, "a hook succeeds on any response: {}", hook.1);
     let refused = format!("dial tcp {host}:8081: connect: connection refused");
-    assert_eq!(pod.probe(&id, http("/ok", 8081), PROBE_TIMEOUT), (false, format!("Get \"http://{host}:8081/ok\": {refused}")));
+    assert_eq!(
+        pod.probe(&id, http("/ok", 8081), PROBE_TIMEOUT),
+        (false, format!("Get \"http://{host}:8081/ok\": {refused}"))
+    );
     assert!(pod.probe(&id, tcp(8080), PROBE_TIMEOUT).0);
     assert_eq!(pod.probe(&id, tcp(8081), PROBE_TIMEOUT), (false, refused));
     let grpc = ProbeHandler::Grpc { host: host.clone(), port: 8081, service: String::new() };

@@ -7,8 +7,8 @@ use skein_base::ids::Uid;
 use skein_base::time::Wall;
 
 use crate::action::{
-    Action, ContainerSpec, DnsSpec, Exit, ListedPod, ListedSandbox, Observation, PodEvent, PodRef, ProbeHandler,
-    ProbeId, ProbeKind, ProbeSpec, SandboxSpec, PodStep, VolumeSpec,
+    Action, ContainerSpec, DnsSpec, Exit, ListedPod, ListedSandbox, Observation, PodEvent, PodRef, PodStep,
+    ProbeHandler, ProbeId, ProbeKind, ProbeSpec, SandboxSpec, VolumeSpec,
 };
 
 use super::{Behaviour, Driver, OBSERVATION_TIMEOUT};

@@ -18,7 +18,7 @@ use rand::rngs::StdRng;
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now, Wall};
 
-use crate::action::{Action, Observation, PodEvent, PodRef, ProbeSpec, RuntimeInfo, PodStep};
+use crate::action::{Action, Observation, PodEvent, PodRef, PodStep, ProbeSpec, RuntimeInfo};
 
 pub use daemon::Start;
 pub use knobs::{Faults, Image, Knobs, Latency, Life};

@@ -6,7 +6,7 @@ use skein_base::time::Now;
 use crate::action::PodEvent;
 
 use super::knobs::occurs;
-use super::{Scheduled, FakeRuntime, daemon};
+use super::{FakeRuntime, Scheduled, daemon};
 
 impl FakeRuntime {
     /// Simulates an agent crash. Each in-flight step still takes effect with a probability of 50%. Containers keep

@@ -6,12 +6,12 @@ use skein_base::ids::Uid;
 use skein_base::time::Mono;
 
 use crate::action::{
-    ContainerSpec, ContainerState, Exit, ImageError, ListedSandbox, Observation, PodEvent, PodRef, ProbeHandler,
-    ProbeId, ProbeKind, ProbeSpec, SandboxSpec, PodStep,
+    ContainerSpec, ContainerState, Exit, ImageError, ListedSandbox, Observation, PodEvent, PodRef, PodStep,
+    ProbeHandler, ProbeId, ProbeKind, ProbeSpec, SandboxSpec,
 };
 
 use super::knobs::{self, Life, occurs};
-use super::{Scheduled, FakeRuntime};
+use super::{FakeRuntime, Scheduled};
 
 const NO_DAEMON: &str = "Cannot connect to the Docker daemon";
 /// Retry interval for a step that must succeed while the daemon is down.
@@ -36,7 +36,8 @@ impl FakeRuntime {
                 self.soon(self.knobs.pull)
             }
             PodStep::StopContainer { id, grace, .. } => {
-                let ignores_term = self.daemon.container(id).is_some_and(|(_, c)| c.is_running() && c.life == Life::IgnoreTerm);
+                let ignores_term =
+                    self.daemon.container(id).is_some_and(|(_, c)| c.is_running() && c.life == Life::IgnoreTerm);
                 let quick = self.soon(self.knobs.quick);
                 if ignores_term { self.wait(*grace) } else { quick }
             }
@@ -90,7 +91,10 @@ impl FakeRuntime {
         let (Some((pod, step)), hanging) = (queue.steps.front().cloned(), queue.hanging) else { return };
         let must = matches!(
             step,
-            PodStep::StopContainer { .. } | PodStep::RemoveContainer { .. } | PodStep::RemoveSandbox | PodStep::RemovePod { .. }
+            PodStep::StopContainer { .. }
+                | PodStep::RemoveContainer { .. }
+                | PodStep::RemoveSandbox
+                | PodStep::RemovePod { .. }
         );
         if !self.up && must {
             let at = self.wait(RETRY_INTERVAL);

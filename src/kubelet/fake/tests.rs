@@ -107,7 +107,8 @@ fn same_seed_is_deterministic() {
             name: "web".into(),
             uid: skein_base::ids::Uid([7; 16]),
         };
-        let pull = crate::action::PodStep::PullImage { image: "web:1".into(), always: true, never: false, logins: vec![] };
+        let pull =
+            crate::action::PodStep::PullImage { image: "web:1".into(), always: true, never: false, logins: vec![] };
         for _ in 0..20 {
             driver.act(Action { pod: pod.clone(), step: pull.clone() });
         }

@@ -10,7 +10,7 @@ use serde_json::json;
 use crate::action::{ContainerState, ListedContainer, PodStep};
 use crate::fake::{Image, Knobs, Latency};
 
-use super::drive::Harness;
+use super::harness::Harness;
 
 fn spec(init: bool) -> serde_json::Value {
     let mut spec = json!({"terminationGracePeriodSeconds": 3, "containers": [
@@ -39,7 +39,7 @@ fn run_scenario(seed: u64) -> BTreeMap<&'static str, u64> {
             }
             3 if !alive.is_empty() => {
                 let name = alive.remove(rng.random_range(0..alive.len()));
-                if drive.view.get(&super::drive::key(&name)).is_some() {
+                if drive.view.get(&super::harness::key(&name)).is_some() {
                     drive.delete(&name, 3);
                 }
             }

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::action::PodStep;
 
-use super::drive::Harness;
+use super::harness::Harness;
 
 /// Starts a pod whose containers each request one device, and returns the devices of the first container started.
 fn assigned(drive: &mut Harness, name: &str, lists: &[&str]) -> Vec<String> {

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::action::PodStep;
 use crate::fake::{Image, Life};
 
-use super::drive::{Harness, web};
+use super::harness::{Harness, web};
 
 fn drive() -> Harness {
     let mut drive = Harness::new();

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::action::PodStep;
 use crate::fake::{Image, Life};
 
-use super::drive::{Harness, web};
+use super::harness::{Harness, web};
 
 fn absent(error: Option<&str>) -> Image {
     Image { local: false, pull_error: error.map(str::to_owned), ..Image::default() }

@@ -10,7 +10,7 @@ use skein_object::time::KubeTime;
 use crate::action::{DnsSpec, PodStep};
 use crate::fake::{Image, Life};
 
-use super::drive::{Harness, web};
+use super::harness::{Harness, web};
 
 fn exits(after_secs: u64, code: i32) -> Image {
     let life = Life::Exit { after: Duration::from_secs(after_secs), code, message: "bye".into() };
@@ -81,7 +81,7 @@ fn crashing_container_is_restarted_with_backoff() {
     let web = drive.container("web");
     assert_eq!((&web["restartCount"], &web["ready"]), (&json!(1), &json!(false)));
     assert_eq!(web["state"]["waiting"]["reason"], "CrashLoopBackOff");
-    let uid = super::world::uid(&super::drive::key("web"));
+    let uid = super::world::uid(&super::harness::key("web"));
     let message = format!("back-off 10s restarting failed container=web pod=web_default({uid})");
     assert_eq!(web["state"]["waiting"]["message"], message);
     let last = &web["lastState"]["terminated"];
@@ -197,7 +197,11 @@ fn a_sidecar_starts_first_outlives_the_others_and_does_not_keep_a_job_alive() {
     drive.clear();
     drive.delete("app", 30);
     drive.secs(3);
-    assert!(matches!(drive.steps()[..], [PodStep::StopContainer { .. }, PodStep::RemovePod { .. }]), "{:?}", drive.steps());
+    assert!(
+        matches!(drive.steps()[..], [PodStep::StopContainer { .. }, PodStep::RemovePod { .. }]),
+        "{:?}",
+        drive.steps()
+    );
     assert_eq!(drive.finished, ["app"]);
 }
 

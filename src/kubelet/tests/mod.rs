@@ -2,18 +2,18 @@
 
 mod chaos;
 mod devices;
-mod drive;
-mod ending;
+mod ephemeral;
 mod finished;
-mod holding;
+mod harness;
 mod images;
 mod lifecycle;
-mod looking;
 mod outages;
 mod pressure;
 mod probing;
 mod resizing;
+mod run_leases;
 mod shutdown;
+mod termination;
 mod tokens;
 mod volumes;
 pub mod world;

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::action::{Exit, Observation, PodEvent, PodStep};
 use crate::fake::{Image, Knobs, Latency, Life};
 
-use super::drive::{Harness, web};
+use super::harness::{Harness, web};
 
 #[test]
 fn nothing_is_done_before_the_runtime_has_listed() {
@@ -315,7 +315,11 @@ fn a_sandbox_that_fails_is_tried_again() {
     drive.secs(10);
     assert_eq!(drive.status("web")["phase"], "Pending");
     let failed = "FailedCreatePodSandBox: Failed to create pod sandbox: something went wrong";
-    assert!(drive.events("web").len() >= 2 && drive.events("web").iter().all(|t| t == failed), "{:?}", drive.events("web"));
+    assert!(
+        drive.events("web").len() >= 2 && drive.events("web").iter().all(|t| t == failed),
+        "{:?}",
+        drive.events("web")
+    );
 }
 
 #[test]

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use crate::action::Observation;
-use crate::gauges::{HostAction, DiskUsage, Gauges, Image, FsStats, PodUsage};
+use crate::gauges::{DiskUsage, FsStats, Gauges, HostAction, Image, PodUsage};
 
-use super::drive::{Harness, key, web};
+use super::harness::{Harness, key, web};
 use super::world;
 
 const MI: u64 = 1 << 20;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::fake::Image;
 
-use super::drive::Harness;
+use super::harness::Harness;
 
 fn probed(kind: &str, probe: &Value) -> Value {
     json!({"containers": [{"name": "web", "image": "app:1", kind: probe}]})
@@ -52,7 +52,9 @@ fn liveness_failure_restarts_and_emits_event() {
     drive.secs(5);
     assert_eq!(drive.container("web")["restartCount"], 1);
     assert_eq!(drive.count("web", "Unhealthy"), 2);
-    assert!(drive.events("web").contains(&"Killing: Container web failed liveness probe, will be restarted".to_owned()));
+    assert!(
+        drive.events("web").contains(&"Killing: Container web failed liveness probe, will be restarted".to_owned())
+    );
     drive.secs(60);
     assert_eq!(drive.container("web")["restartCount"], 1);
 }
@@ -97,6 +99,8 @@ fn failed_and_errored_probes_give_different_events() {
     drive.pod("odd", probed("readinessProbe", &json!({"tcpSocket": {"port": "nope"}, "periodSeconds": 60})));
     drive.secs(3);
     assert!(drive.events("web").contains(&"Unhealthy: Readiness probe failed: exit status 1".to_owned()));
-    assert!(drive.events("odd").contains(&"Unhealthy: Readiness probe errored: couldn't find port: \"nope\"".to_owned()));
+    assert!(
+        drive.events("odd").contains(&"Unhealthy: Readiness probe errored: couldn't find port: \"nope\"".to_owned())
+    );
     assert_eq!(drive.container("odd")["ready"], false);
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use crate::action::PodStep;
 
-use super::drive::{Harness, web};
+use super::harness::{Harness, web};
 
 fn running(policy: &str) -> Harness {
     let (mut drive, mut spec) = (Harness::new(), web());
@@ -33,8 +33,7 @@ fn resize_restarts_only_if_policy_requires() {
         let mut drive = running(policy);
         request_cpu(&mut drive, &json!("500m"));
         assert_eq!(has(&drive), json!(["500m", restarts]));
-        let resizes =
-            |step: &&PodStep| matches!(step, PodStep::ResizeContainer { resources, .. } if resources.cpu_shares == Some(512));
+        let resizes = |step: &&PodStep| matches!(step, PodStep::ResizeContainer { resources, .. } if resources.cpu_shares == Some(512));
         assert_eq!(drive.steps().into_iter().filter(resizes).count(), 1 - restarts);
     }
 }

@@ -7,7 +7,7 @@ use serde_json::json;
 use crate::Input;
 use crate::action::PodStep;
 
-use super::drive::{Harness, web};
+use super::harness::{Harness, web};
 
 #[test]
 fn critical_pods_stop_last_and_only_replaceable_pods_fail() {

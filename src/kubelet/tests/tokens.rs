@@ -7,7 +7,7 @@ use skein_base::time::Wall;
 
 use crate::action::{PodStep, VolumeSource, VolumeSpec};
 
-use super::drive::{Harness, web};
+use super::harness::{Harness, web};
 use super::world;
 
 /// Token lifetime in these tests, in seconds.

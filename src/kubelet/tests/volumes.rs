@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::action::{PodStep, VolumeSource};
 
-use super::drive::{Harness, web};
+use super::harness::{Harness, web};
 
 fn config(value: &str) -> Value {
     json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "default", "name": "c"},

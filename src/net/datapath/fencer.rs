@@ -33,8 +33,8 @@ use skein_routing::writers::Generations;
 
 use crate::proxy::now;
 
+use super::dialer::NodeDialer;
 use super::session::Session;
-use super::ways::NodeDialer;
 use super::wire::Report;
 
 /// Delay before retrying a member that could not be queried, and the interval between state checks.

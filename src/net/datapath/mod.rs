@@ -14,16 +14,16 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod door;
-mod estate;
+mod client;
+mod dialer;
 mod fencer;
+mod handover;
 mod process;
 mod session;
-mod ways;
 mod wire;
 
-pub use door::{COMMAND, DataPathClient};
-pub use estate::listen;
+pub use client::{COMMAND, DataPathClient};
+pub use handover::listen;
 pub use process::run;
 pub use session::{HEARTBEAT_INTERVAL, Reporter};
 pub use wire::{AgentCommand, Report, Setup, receive, send};

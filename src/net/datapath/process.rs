@@ -21,12 +21,12 @@ use skein_routing::routes::Listen;
 
 use crate::dns;
 use crate::firewall::Firewall;
-use crate::mesh::trunk::TunnelConns;
+use crate::mesh::tunnel::TunnelConns;
 use crate::proxy::{Exit, Proxy};
 
-use super::estate::{HostResources, HandoverReply};
-use super::session::{Session, Reporter};
-use super::ways::NodeDialer;
+use super::dialer::NodeDialer;
+use super::handover::{HandoverReply, HostResources};
+use super::session::{Reporter, Session};
 use super::wire::{Hello, Report, Setup, receive, receive_file, send};
 
 /// Interval at which the process checks whether it is still needed. Also the timeout for a connection's first message.
@@ -71,12 +71,14 @@ pub async fn run(setup: Setup, reporter: Reporter) -> io::Result<()> {
 async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Arc<HostResources>)> {
     let (host_resources, predecessor) = HostResources::acquire(&setup).await?;
     let tunnel_conns = Arc::new(TunnelConns::new(&setup.key.into())?);
-    let dialer = Arc::new(NodeDialer { tunnel_conns: Arc::clone(&tunnel_conns), agent: Arc::new(setup.agent_socket()) });
+    let dialer =
+        Arc::new(NodeDialer { tunnel_conns: Arc::clone(&tunnel_conns), agent: Arc::new(setup.agent_socket()) });
     let (routes, mut first) = watch::channel(Arc::default());
     let proxy = Proxy::new(setup.proxy.clone(), host_resources.namespace.clone(), routes.subscribe(), dialer.clone());
     let proxy = proxy.with_host(Firewall::new(setup.firewall.clone()), Arc::clone(&host_resources.sockets)).await;
     let address = SocketAddrV4::new(setup.firewall.dns, 53);
-    let reserve = |protocol| host_resources.sockets.reserve(&host_resources.namespace, Listen::Virtual { protocol, address });
+    let reserve =
+        |protocol| host_resources.sockets.reserve(&host_resources.namespace, Listen::Virtual { protocol, address });
     let names = (
         UdpSocket::from_std(reserve(Protocol::Udp).await?.into())?,
         TcpListener::from_std(reserve(Protocol::Tcp).await?.into())?,
@@ -93,8 +95,10 @@ async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Ar
         detached: Notify::new(),
     });
     let (serving, retired, tasks) = Default::default();
-    let both =
-        (Arc::new(Process { setup, session, dialer, exit: proxy.exit(), serving, retired, tasks }), Arc::new(host_resources));
+    let both = (
+        Arc::new(Process { setup, session, dialer, exit: proxy.exit(), serving, retired, tasks }),
+        Arc::new(host_resources),
+    );
     let (process, host_resources) = both.clone();
     tokio::spawn(async move {
         // Wait for routes: without them, the process would deny all names and remove all policies.
@@ -110,7 +114,12 @@ async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Ar
 }
 
 impl Process {
-    fn serve(self: &Arc<Self>, mut proxy: Proxy, (udp, tcp): (UdpSocket, TcpListener), host_resources: Arc<HostResources>) {
+    fn serve(
+        self: &Arc<Self>,
+        mut proxy: Proxy,
+        (udp, tcp): (UdpSocket, TcpListener),
+        host_resources: Arc<HostResources>,
+    ) {
         let routes = self.session.routes.subscribe();
         let names = dns::Server::new(
             dns::Config { domain: self.setup.domain.clone(), ..dns::Config::default() },
@@ -173,8 +182,10 @@ impl Process {
     /// Serves the control socket. Returns `true` if a successor has taken over, or `false` if the process must exit
     /// immediately.
     async fn serve_control(self: &Arc<Self>, host_resources: Arc<HostResources>) -> io::Result<bool> {
-        let (mut checks, fingerprint) =
-            (tokio::time::interval_at(tokio::time::Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL), self.setup.fingerprint()?);
+        let (mut checks, fingerprint) = (
+            tokio::time::interval_at(tokio::time::Instant::now() + CHECK_INTERVAL, CHECK_INTERVAL),
+            self.setup.fingerprint()?,
+        );
         loop {
             let mut stream = tokio::select! {
                 Ok((stream, _)) = host_resources.control.accept() => stream,
@@ -192,7 +203,9 @@ impl Process {
                     process.serving.cancelled().await;
                     process.dispatch_call(&weak, from, &call, Box::new(stream));
                 })),
-                Hello::TakeOver(_) if self.session.reporter.is_attached() => drop(send(&mut stream, &HandoverReply::Refused).await),
+                Hello::TakeOver(_) if self.session.reporter.is_attached() => {
+                    drop(send(&mut stream, &HandoverReply::Refused).await)
+                }
                 Hello::TakeOver(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
                     if host_resources.hand_over(stream).await.is_ok() {
                         return Ok(true);
@@ -247,7 +260,9 @@ impl Process {
         if *call != Call::Packets {
             return self.exit.serve_from(self.dialer.tunnel_conns.name_of(from).as_deref(), call, stream);
         }
-        let (Some(resources), Some(node)) = (resources.upgrade(), self.dialer.tunnel_conns.name_of(from)) else { return };
+        let (Some(resources), Some(node)) = (resources.upgrade(), self.dialer.tunnel_conns.name_of(from)) else {
+            return;
+        };
         let routes = self.session.routes.subscribe();
         tokio::spawn(self.retired.clone().run_until_cancelled_owned(async move {
             if let Some(tunnel) = &resources.tunnel {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use skein_base::ids::NodeId;
 use skein_routing::Routes;
 
-use crate::mesh::trunk::TunnelConns;
+use crate::mesh::tunnel::TunnelConns;
 use crate::proxy::ApplyErrors;
 
 use super::fencer::Fencer;
@@ -78,7 +78,8 @@ pub(super) struct Session {
 impl Session {
     /// Returns how long the agent has been dead or stalled, or `None` if it is healthy.
     pub fn agent_away(&self) -> Option<Duration> {
-        Some(self.last_command.borrow().elapsed()).filter(|elapsed| !self.reporter.is_attached() || *elapsed > STALL_TIMEOUT)
+        Some(self.last_command.borrow().elapsed())
+            .filter(|elapsed| !self.reporter.is_attached() || *elapsed > STALL_TIMEOUT)
     }
 
     /// Returns the names of the other members that are not workers.
@@ -126,8 +127,9 @@ impl Session {
             let (mut applied, mut reported) = (self.applied.clone(), None);
             let mut connected: Option<BTreeSet<String>> = None;
             loop {
-                let errors =
-                    async { applied.wait_for(|(_, now)| Some(now) != reported.as_ref()).await.map(|now| now.1.clone()) };
+                let errors = async {
+                    applied.wait_for(|(_, now)| Some(now) != reported.as_ref()).await.map(|now| now.1.clone())
+                };
                 let report = tokio::select! {
                     Some(report) = reports.recv() => report,
                     Ok(errors) = errors => Report::Errors(reported.insert(errors).clone()),

@@ -26,7 +26,7 @@ use skein_routing::writers::Generations;
 
 use crate::firewall;
 use crate::mesh::Directory;
-use crate::proxy::{self, NamespaceConfig, ApplyErrors};
+use crate::proxy::{self, ApplyErrors, NamespaceConfig};
 
 /// Messages of at least this many bytes are parsed on a blocking thread.
 const MAX_INLINE_PARSE_BYTES: usize = 64 * 1024;
@@ -75,10 +75,10 @@ pub(super) enum Hello {
     Attach(String),
     /// A new data path requests a handover, naming the namespace settings that it wants.
     #[serde(rename = "Succeed")]
-TakeOver(NamespaceConfig),
+    TakeOver(NamespaceConfig),
     /// A socket accepted on the mesh port follows.
     #[serde(rename = "Trunk")]
-TunnelConn,
+    TunnelConn,
     /// A call that arrived through the agents' mesh. Its stream follows.
     Call(NodeId, Call),
 }
@@ -105,7 +105,7 @@ pub enum Report {
     Applied,
     /// The parts of the routes that could not be applied.
     #[serde(rename = "Troubles")]
-Errors(ApplyErrors),
+    Errors(ApplyErrors),
     /// The scale-to-zero Services that have clients.
     Demand(BTreeSet<(String, String)>),
     /// The nodes to which a tunnel connection is open.

@@ -11,7 +11,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
-mod recent;
+mod cache;
 mod reply;
 mod server;
 mod shares;

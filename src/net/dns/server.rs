@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_routing::Routes;
 
-use super::recent::ResponseCache;
+use super::cache::ResponseCache;
 use super::reply::{Outcome, Reply, decide};
 use super::shares::FairLimiter;
 use super::upstream::{ForwardError, Forwarder, Upstreams};

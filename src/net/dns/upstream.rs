@@ -150,7 +150,13 @@ impl Forwarder {
         servers
     }
 
-    async fn query_server(&self, server: SocketAddr, packet: &[u8], question: &Query, stream: bool) -> io::Result<Vec<u8>> {
+    async fn query_server(
+        &self,
+        server: SocketAddr,
+        packet: &[u8],
+        question: &Query,
+        stream: bool,
+    ) -> io::Result<Vec<u8>> {
         let mut query = packet.to_vec();
         // Use an unpredictable id and source port.
         query[..2].copy_from_slice(&rand::random::<[u8; 2]>());

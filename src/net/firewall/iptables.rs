@@ -1,6 +1,6 @@
 //! Rules that must go into other programs' chains, written with iptables.
 
-use skein_io::iptables::{Rule, is_forward_rule_missing, allow_forwarding};
+use skein_io::iptables::{Rule, allow_forwarding, is_forward_rule_missing};
 
 use super::table::Config;
 

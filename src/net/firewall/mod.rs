@@ -6,8 +6,8 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod conntrack;
 pub mod firewalld;
-mod flows;
 mod iptables;
 pub mod redirect;
 mod table;
@@ -21,7 +21,7 @@ use tokio::process::Command;
 
 use skein_routing::routes::Listen;
 
-pub use table::{Config, Rules, DnatTarget, stand_in};
+pub use table::{Config, DnatTarget, Rules, stand_in};
 
 /// Exists while the kernel can filter bridged traffic.
 const BRIDGE_SETTINGS: &str = "/proc/sys/net/bridge";
@@ -68,7 +68,7 @@ impl Firewall {
         }
         if outcome.is_ok() {
             let before = before.filter(|(_, last)| last.is_ok()).map(|(rules, _)| rules).unwrap_or_default();
-            flows::delete_stale(&before.dnat, &rules.dnat).await;
+            conntrack::delete_stale(&before.dnat, &rules.dnat).await;
         }
         self.last = Some((rules, outcome.clone()));
         outcome

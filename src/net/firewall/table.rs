@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use skein_routing::policy::{AllowRule, Policy, BlockedServices};
+use skein_routing::policy::{AllowRule, BlockedServices, Policy};
 use skein_routing::routes::Listen;
 
 /// The interfaces and address ranges of one node.
@@ -151,7 +151,8 @@ fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
 fn dnat_rules(listen: Listen, target: &DnatTarget) -> impl Iterator<Item = String> {
     let not_allowed =
         target.sources.as_ref().map(|ranges| set(Ipv4Net::aggregate(ranges)).map(|set| format!("ip saddr != {set}")));
-    let guard = not_allowed.map(|not_allowed| format!("{} fib saddr type != local drop", not_allowed.unwrap_or_default()));
+    let guard =
+        not_allowed.map(|not_allowed| format!("{} fib saddr type != local drop", not_allowed.unwrap_or_default()));
     let (protocol, count) = (listen.parts().0.number(), target.to.len());
     guard.into_iter().chain(target.to.iter().enumerate().map(move |(n, to)| {
         let selector = match count - n {
@@ -202,7 +203,10 @@ fn forward(Config { bridge, .. }: &Config, rules: &Rules) -> Vec<String> {
     lines
 }
 
-fn policy_chains(Config { link, dns, own_pods, .. }: &Config, Rules { policy, blocked_services, .. }: &Rules) -> Vec<String> {
+fn policy_chains(
+    Config { link, dns, own_pods, .. }: &Config,
+    Rules { policy, blocked_services, .. }: &Rules,
+) -> Vec<String> {
     if policy.guarded.is_none() {
         return Vec::new();
     }

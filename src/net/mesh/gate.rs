@@ -116,7 +116,11 @@ impl Gate {
         let live = || self.links.values().filter(|l| !l.ended.is_cancelled());
         if self.members.contains_key(&node) {
             let same = live().filter(|l| l.node == node).count();
-            return if same < limits::MAX_CONNECTIONS_PER_MEMBER { Ok(()) } else { Err("the member has too many connections") };
+            return if same < limits::MAX_CONNECTIONS_PER_MEMBER {
+                Ok(())
+            } else {
+                Err("the member has too many connections")
+            };
         }
         let others = || live().filter(|l| is_unauthenticated(l) && l.node != node);
         if others().filter(|l| l.address == address).count() >= limits::MAX_UNKNOWN_PEERS_PER_ADDRESS {

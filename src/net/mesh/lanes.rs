@@ -99,7 +99,11 @@ async fn read_all(member: &Member, link: &Link, lane: Lane, mut stream: Compat<S
 }
 
 /// Reads one frame. Allocates as data arrives instead of trusting the length prefix.
-async fn read_frame(stream: &mut (impl AsyncRead + Unpin), max_len: usize, on_activity: impl Fn()) -> io::Result<Bytes> {
+async fn read_frame(
+    stream: &mut (impl AsyncRead + Unpin),
+    max_len: usize,
+    on_activity: impl Fn(),
+) -> io::Result<Bytes> {
     let length = stream.read_u32().await? as usize;
     on_activity();
     if length > max_len {

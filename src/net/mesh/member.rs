@@ -60,7 +60,8 @@ impl Member {
     /// its streams survive when the other is closed.
     pub(super) fn attach(&self, link: &Arc<Link>, preferred: bool) {
         self.links.send_modify(|links| {
-            let together = |other: &&Arc<Link>| link.since.duration_since(other.since) < limits::SIMULTANEOUS_DIAL_WINDOW;
+            let together =
+                |other: &&Arc<Link>| link.since.duration_since(other.since) < limits::SIMULTANEOUS_DIAL_WINDOW;
             let stays =
                 !preferred && links.live.last().filter(together).is_some_and(|last| last.dialled != link.dialled);
             let place = links.live.len() - usize::from(stays);

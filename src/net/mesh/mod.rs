@@ -27,9 +27,9 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod calls;
+mod coalesce;
 mod dial;
 mod gate;
-mod gather;
 mod handler;
 mod identity;
 mod lanes;
@@ -41,7 +41,7 @@ mod secure;
 mod swarm;
 mod tls;
 mod transport;
-pub mod trunk;
+pub mod tunnel;
 
 #[cfg(test)]
 mod tests;
@@ -247,7 +247,8 @@ impl Mesh {
         let request = DialRequest { address, expected, reply };
         self.shared.dial_requests.send(request).await.map_err(|_| stopping())?;
         let link = link.await.map_err(|_| stopping())??;
-        let stream = calls::open(&link, call).await.map_err(|e| format!("connected, but failed to open the call: {e}"))?;
+        let stream =
+            calls::open(&link, call).await.map_err(|e| format!("connected, but failed to open the call: {e}"))?;
         Ok((link.node, stream))
     }
 

@@ -19,7 +19,7 @@ use tracing::{debug, warn};
 use skein_base::ids::NodeId;
 
 use super::dial::{self, Dialer};
-use super::gate::{Gate, Members, DialReply};
+use super::gate::{DialReply, Gate, Members};
 use super::member::Member;
 use super::{Config, Directory, Event, MeshError, Roster, Shared, identity, limits, transport};
 
@@ -200,5 +200,7 @@ fn discovery(config: &Config, me: PeerId) -> Option<mdns::tokio::Behaviour> {
         return None;
     }
     let behaviour = mdns::tokio::Behaviour::new(mdns::Config::default(), me);
-    behaviour.inspect_err(|error| warn!(%error, "failed to start mDNS; members are not discovered on the local network")).ok()
+    behaviour
+        .inspect_err(|error| warn!(%error, "failed to start mDNS; members are not discovered on the local network"))
+        .ok()
 }

@@ -2,7 +2,7 @@
 
 mod calls;
 mod faults;
+mod fixtures;
 mod frames;
 mod older;
-mod strangers;
-mod world;
+mod unknown_peers;

@@ -52,7 +52,8 @@ impl Tls {
         let signer = provider.key_provider.load_private_key(secret).map_err(io::Error::other)?;
         let own = Arc::new(SingleCertAndKey::from(CertifiedKey::new(vec![certificate], signer)));
         let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13]);
-        let client = client.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(Arc::new(PeerCertVerifier));
+        let client =
+            client.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(Arc::new(PeerCertVerifier));
         let mut client = client.with_client_cert_resolver(own.clone());
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(io::Error::other)?.with_client_cert_verifier(Arc::new(PeerCertVerifier));

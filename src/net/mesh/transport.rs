@@ -10,9 +10,9 @@ use libp2p::identity::Keypair;
 use libp2p::{PeerId, Transport, tcp, yamux};
 use tokio::sync::mpsc;
 
-use super::gather::CoalescingUpgrade;
+use super::coalesce::CoalescingUpgrade;
 use super::secure::Secure;
-use super::{Event, limits, trunk};
+use super::{Event, limits, tunnel};
 
 /// Builds the transport.
 ///
@@ -45,7 +45,7 @@ async fn divert_tunnel(
     events: mpsc::Sender<Event>,
 ) -> io::Result<tcp::tokio::TcpStream> {
     let mut first = [0];
-    if !is_incoming || stream.0.peek(&mut first).await? == 0 || first[0] != trunk::FIRST_BYTE {
+    if !is_incoming || stream.0.peek(&mut first).await? == 0 || first[0] != tunnel::FIRST_BYTE {
         return Ok(stream);
     }
     events.try_send(Event::TunnelConn(stream.0)).ok();

@@ -83,15 +83,12 @@ impl Access {
 
     pub fn check(&self, protocol: Protocol, identity: Ipv4Addr, to: SocketAddrV4) -> io::Result<()> {
         let allowed = self.watched.borrow().policy.allows(protocol, identity, to);
-        if allowed {
-            Ok(())
-        } else {
-            Err(io::Error::new(io::ErrorKind::PermissionDenied, "denied by a NetworkPolicy"))
-        }
+        if allowed { Ok(()) } else { Err(io::Error::new(io::ErrorKind::PermissionDenied, "denied by a NetworkPolicy")) }
     }
 
     fn source(&self, identity: Ipv4Addr, to: SocketAddrV4) -> Option<Ipv4Addr> {
-        let between_pods = self.pods.contains(&identity) && self.pods.contains(to.ip()) && identity != self.own_pods.network();
+        let between_pods =
+            self.pods.contains(&identity) && self.pods.contains(to.ip()) && identity != self.own_pods.network();
         (between_pods && identity != *to.ip() && self.stands_in.load(Ordering::Relaxed)).then(|| stand_in(identity))
     }
 

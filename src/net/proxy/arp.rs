@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use skein_routing::Routes;
 use skein_routing::fence::Freshness;
-use skein_routing::lan::{Claim, Fitness, LanEvent, LanAction, AddressElection, MacAddress as Mac};
+use skein_routing::lan::{AddressElection, Claim, Fitness, LanAction, LanEvent, MacAddress as Mac};
 
 use super::shared::{LogLimiter, lock};
 use super::sockets::register_readable;
@@ -137,7 +137,9 @@ impl Lan {
                 let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
                 self.complaints.log("device", say);
             }
-        } else if let Some(election) = elections.get_mut(&frame.target).filter(|_| frame.is_request && is_here(frame.target)) {
+        } else if let Some(election) =
+            elections.get_mut(&frame.target).filter(|_| frame.is_request && is_here(frame.target))
+        {
             if let Some(claim) = election.holds() {
                 wire.send(frame.target, frame.target, Some(frame), Some(claim));
             } else if frame.sender.is_unspecified() {
@@ -182,7 +184,8 @@ impl ArpSender<'_> {
 }
 
 fn padding(Claim { visible_nodes, term, priority, missing }: Claim) -> Vec<u8> {
-    [CLAIM_MAGIC, &visible_nodes.to_be_bytes(), &term.to_be_bytes(), &priority.to_be_bytes(), &missing.to_be_bytes()].concat()
+    [CLAIM_MAGIC, &visible_nodes.to_be_bytes(), &term.to_be_bytes(), &priority.to_be_bytes(), &missing.to_be_bytes()]
+        .concat()
 }
 
 struct Frame {

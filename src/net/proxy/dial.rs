@@ -16,7 +16,7 @@ use skein_base::transport::Protocol;
 use skein_io::{Call, Stream};
 
 use super::access::Client;
-use super::pieced::ChunkedStream;
+use super::chunked::ChunkedStream;
 use super::relay::relay;
 use super::shared::Shared;
 use super::target::{Pick, Target};
@@ -93,9 +93,9 @@ pub(super) async fn dial(
                 sleep(WAKE_RETRY_INTERVAL).await;
             }
             Err(error) => {
-                shared
-                    .log_limiter
-                    .log("endpoints", || tracing::warn!(service = target.backends().service, "failed to connect to any endpoint"));
+                shared.log_limiter.log("endpoints", || {
+                    tracing::warn!(service = target.backends().service, "failed to connect to any endpoint")
+                });
                 return Err(error);
             }
         }
@@ -120,7 +120,8 @@ async fn race(
 ) -> io::Result<(Pick, Server)> {
     let deadline = Instant::now() + shared.config.dial_timeout;
     // With session affinity, it is worth waiting for a retransmission.
-    let hedge_delay = target.backends().affinity_seconds.map_or(shared.config.hedge_delay, |_| shared.config.dial_timeout / 2);
+    let hedge_delay =
+        target.backends().affinity_seconds.map_or(shared.config.hedge_delay, |_| shared.config.dial_timeout / 2);
     let mut tried: Vec<SocketAddrV4> = Vec::new();
     let (mut attempts, mut last) = (FuturesUnordered::new(), io::Error::from(io::ErrorKind::NotFound));
     loop {

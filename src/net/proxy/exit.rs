@@ -20,7 +20,7 @@ use super::access::Access;
 use super::datagrams::{self, IdleTimer};
 use super::dial::{DIALLED, FORBIDDEN};
 use super::relay::reset;
-use super::shared::{LogLimiter, Config};
+use super::shared::{Config, LogLimiter};
 use super::tcp::prepare;
 use super::tunnel::tunnel;
 
@@ -187,7 +187,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use skein_routing::Routes;
-    use skein_routing::policy::{AllowRule, Policy, PodRules};
+    use skein_routing::policy::{AllowRule, PodRules, Policy};
 
     use crate::proxy::access::v4;
 

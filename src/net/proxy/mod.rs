@@ -26,16 +26,16 @@
 
 mod access;
 mod arp;
+mod chunked;
 mod datagrams;
 mod dial;
+mod dispatch;
 mod exit;
 mod flow;
-mod guide;
 mod http;
 mod link;
 mod namespace;
 mod packets;
-mod pieced;
 mod relay;
 mod server;
 mod shared;
@@ -50,7 +50,7 @@ pub use exit::Exit;
 pub use http::system_roots;
 pub use namespace::{Namespace, NamespaceConfig, NamespaceError};
 pub use packets::Tunnel;
-pub use server::{Proxy, ApplyErrors};
+pub use server::{ApplyErrors, Proxy};
 pub use shared::Config;
 pub use sockets::{SharedFd, Sockets};
 pub use target::now;

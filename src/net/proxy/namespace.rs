@@ -102,8 +102,10 @@ impl Namespace {
         let namespace = Self { jobs: start_thread(None).await?, config };
         namespace.create_link(&host).await?;
         if let Err(error) = namespace.route_remote_pods(&host).await {
-            tracing::warn!("failed to route other nodes' pods into the namespace; pods of older agents are reachable only \
-                 through Services: {error}");
+            tracing::warn!(
+                "failed to route other nodes' pods into the namespace; pods of older agents are reachable only \
+                 through Services: {error}"
+            );
         }
         forward_packets().map_err(|e| network("net.ipv4.ip_forward", e))?;
         match namespace.permit().await {

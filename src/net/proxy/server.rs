@@ -21,10 +21,10 @@ use skein_io::Calls;
 use skein_io::iptables::FirewallError;
 use skein_routing::Routes;
 use skein_routing::machine::Machine;
-use skein_routing::policy::{ServiceBlocker, BlockedServices};
+use skein_routing::policy::{BlockedServices, ServiceBlocker};
 use skein_routing::routes::Listen;
 
-use crate::firewall::{Firewall, Rules, DnatTarget};
+use crate::firewall::{DnatTarget, Firewall, Rules};
 
 use super::access::{Access, v4};
 use super::exit::Exit;
@@ -222,15 +222,15 @@ impl Proxy {
     }
 
     async fn write_firewall(&mut self, routes: &Arc<Routes>) -> Result<(), String> {
-        let dnat =
-            self.open.iter().filter_map(|(listen, open)| self.dnat_rule(routes, *listen, open.bound)).collect();
+        let dnat = self.open.iter().filter_map(|(listen, open)| self.dnat_rule(routes, *listen, open.bound)).collect();
         let blocked_services = self.blocked_services(routes).await;
         let fenced = self.fenced.borrow_and_update().clone();
         let Some(firewall) = &mut self.firewall else { return Ok(()) };
         // Leave remote pods out, or the table would be rewritten whenever one starts.
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.local_only()));
         let nodes = routes.machine.addresses.clone();
-        let outcome = firewall.apply(Rules { dnat, lan, nodes, policy, blocked_services, fenced: fenced.clone() }).await;
+        let outcome =
+            firewall.apply(Rules { dnat, lan, nodes, policy, blocked_services, fenced: fenced.clone() }).await;
         if outcome.is_ok() && *self.blocked.borrow() != fenced {
             self.blocked.send_replace(fenced);
         }

@@ -43,10 +43,10 @@ pub struct Config {
     pub exits: usize,
     /// Time to wait for an endpoint before dialling another in parallel.
     #[serde(rename = "patience")]
-pub hedge_delay: Duration,
+    pub hedge_delay: Duration,
     /// Total time allowed for connecting a client to any endpoint.
     #[serde(rename = "give_up")]
-pub dial_timeout: Duration,
+    pub dial_timeout: Duration,
     /// Idle timeout of a UDP flow.
     pub udp_idle: Duration,
     /// Retry interval for a port that failed to open.

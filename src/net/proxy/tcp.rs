@@ -15,7 +15,7 @@ use skein_routing::routes::Listen;
 
 use super::access::v4;
 use super::dial::{Server, call, dial, is_shortage};
-use super::guide::{Disposition, dispatch};
+use super::dispatch::{Disposition, dispatch};
 use super::http;
 use super::relay::reset;
 use super::shared::Shared;
@@ -96,7 +96,8 @@ async fn connection(
         };
         server.forward(&mut stream).await
     };
-    let ended = shared.abort.run_until_cancelled(carried).await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()));
+    let ended =
+        shared.abort.run_until_cancelled(carried).await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()));
     ended.inspect_err(|_| reset(&stream))
 }
 

@@ -67,7 +67,11 @@ async fn outward(local: &mut NearReader<'_>, mut remote: WriteHalf<Stream>) -> i
     }
 }
 
-fn send_some(cx: &mut Context<'_>, local: &mut NearReader<'_>, remote: &mut WriteHalf<Stream>) -> Poll<io::Result<Copied>> {
+fn send_some(
+    cx: &mut Context<'_>,
+    local: &mut NearReader<'_>,
+    remote: &mut WriteHalf<Stream>,
+) -> Poll<io::Result<Copied>> {
     BUFFER.with_borrow_mut(|buffer| {
         let mut space = ReadBuf::new(&mut buffer[HEADER_BYTES..]);
         let Poll::Ready(read) = Pin::new(local).poll_read(cx, &mut space) else {

@@ -16,8 +16,8 @@ use skein_routing::routes::Listen;
 use super::access::Client;
 use super::datagrams::{self, IdleTimer};
 use super::dial::refused;
-use super::flow::{ReplyPath, RemoteFlow, LocalFlow, FlowSender, is_sent};
-use super::guide::{Disposition, dispatch};
+use super::dispatch::{Disposition, dispatch};
+use super::flow::{FlowSender, LocalFlow, RemoteFlow, ReplyPath, is_sent};
 use super::shared::Shared;
 use super::target::{Pick, Target};
 
@@ -106,7 +106,10 @@ impl Listener {
                 self.end(client);
             }
         }
-        let Some(Disposition::Service(target, Client { identity, .. })) = dispatch(&self.shared, self.listen, client) else { return };
+        let Some(Disposition::Service(target, Client { identity, .. })) = dispatch(&self.shared, self.listen, client)
+        else {
+            return;
+        };
         while let Some(pick) = target.pick(*client.from.ip(), &tried) {
             tried.push(pick.address);
             let Some(permit) = self.acquire_slot(client) else { return };
@@ -149,7 +152,8 @@ impl Listener {
             near.run().await;
             FlowEnd { client, number, undelivered: Vec::new(), tried: Vec::new() }
         });
-        let flow = Flow { number, target, address, sender: FlowSender::Local(server), idle_timer, task, _permit: permit };
+        let flow =
+            Flow { number, target, address, sender: FlowSender::Local(server), idle_timer, task, _permit: permit };
         self.flows.insert(client, flow);
     }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use skein_auth::trust::{Declined, JoinRequest, Member, Members, Presented, Role};
 use skein_object::{Key, kinds};
-use skein_state::storage::{VolumeBinding, PRIMARY, copies};
+use skein_state::storage::{PRIMARY, VolumeBinding, replicas};
 use skein_state::store::{Entry, Snapshot};
 
 const HOSTNAME_LABEL: &str = "kubernetes.io/hostname";
@@ -70,7 +70,7 @@ fn refers_to(entry: &Entry, name: &str) -> bool {
     pins(&object["spec"], name)
         // A volume snapshot's content has only this label.
         || entry.key.namespace.is_empty() && entry.labels.get(PRIMARY).is_some_and(|primary| primary == name)
-        || is_claim && copies::from_json(&object).iter().any(|replica| replica.node == name)
+        || is_claim && replicas::from_json(&object).iter().any(|replica| replica.node == name)
         || selects(&object["metadata"]["annotations"]["skein.dev/copies-on"])
         || selects(&object["parameters"]["copies-on"])
 }

@@ -9,7 +9,7 @@ use skein_consensus::election::{self, ProposalId};
 
 use crate::message::Message;
 
-use super::leading::Leadership;
+use super::leadership::Leadership;
 use super::peers::Peers;
 
 /// The members' feature levels.

@@ -9,32 +9,32 @@
 //! levels, watermark ──┘
 //! ```
 
-mod arrivals;
 pub(super) mod budget;
-mod caretaking;
+mod caretaker;
 mod clock;
-mod conduct;
+mod dissemination;
 mod former_names;
-mod horizon;
-mod joining;
-mod leading;
+mod join;
+mod leadership;
 pub mod leases;
 mod levels;
+mod merge_queue;
 mod pace;
-mod partings;
 pub mod partition;
+mod partition_history;
 mod peers;
-mod recovering;
+mod recovery;
+mod rejoin_barrier;
 mod removals;
-mod returns;
 mod shadow;
-mod telling;
+mod watermark;
+mod worker_limits;
 
 use skein_auth::trust::JoinRequest;
 use skein_base::features::{self, Feature};
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::{Mono, Now};
-use skein_consensus::election::{self, Output, ProposalId, Registers, Role, ProposalError};
+use skein_consensus::election::{self, Output, ProposalError, ProposalId, Registers, Role};
 use skein_consensus::membership;
 use skein_state::gossip::{self, Origin};
 use skein_state::store::{Store, WatchEvent};
@@ -43,28 +43,28 @@ use super::ledger::{Ledger, Outbox};
 use super::message::Message;
 use super::{Config, Effect, Node};
 
-use arrivals::MergeQueue;
-use caretaking::CaretakerState;
+use caretaker::CaretakerState;
 use clock::Clock;
-use horizon::Watermarks;
-use joining::JoinQueue;
+use dissemination::Dissemination;
+use join::JoinQueue;
 use leases::Leases;
 use levels::Levels;
-use partings::PartitionHistory;
+use merge_queue::MergeQueue;
+use partition_history::PartitionHistory;
 use peers::Peers;
+use rejoin_barrier::RejoinBarrier;
 use removals::RemovalReview;
-use returns::RejoinBarrier;
-use telling::Dissemination;
+use watermark::Watermarks;
 
-pub use caretaking::CARETAKER;
-pub(super) use caretaking::{ActingAs, mark_caretaker_pod};
-pub(super) use conduct::check_types;
-pub(super) use horizon::REGISTER as WATERMARK;
-pub use horizon::ProgressReport;
-pub(super) use joining::JoinRequester;
-pub(super) use leading::Leadership;
-pub use leading::{LEADER, leads};
+pub use caretaker::CARETAKER;
+pub(super) use caretaker::{ActingAs, mark_caretaker_pod};
+pub(super) use join::JoinRequester;
+pub(super) use leadership::Leadership;
+pub use leadership::{LEADER, leads};
 pub(super) use peers::MESH_ADDRESS;
+pub use watermark::ProgressReport;
+pub(super) use watermark::REGISTER as WATERMARK;
+pub(super) use worker_limits::check_types;
 
 /// This node's knowledge of the cluster. The public fields expose the leader, the members and their progress; the rest
 /// is private to this module.
@@ -185,8 +185,11 @@ impl Node {
         }
         let is_trusted = self.cluster.peers.members.is_trusted(&from);
         for message in messages {
-            let filtered =
-                if is_trusted { Some(message) } else { self.cluster.filter_worker_message(now, &mut self.ledger, from, message) };
+            let filtered = if is_trusted {
+                Some(message)
+            } else {
+                self.cluster.filter_worker_message(now, &mut self.ledger, from, message)
+            };
             let Some(message) = filtered else { continue };
             match message {
                 Message::Membership(message, numbers) => {
@@ -398,7 +401,7 @@ impl Node {
             if answer.is_ok() {
                 self.members_changed(now);
             }
-            joining::respond(&mut self.ledger.out, requester, answer);
+            join::respond(&mut self.ledger.out, requester, answer);
         }
         self.propose_next_join(now);
     }
@@ -406,7 +409,9 @@ impl Node {
     /// Raises the cluster's feature level if this node is the leader and all members support a higher one.
     pub(super) fn raise_level(&mut self, now: Now) {
         let Cluster { leadership, levels, peers, joins, .. } = &mut self.cluster;
-        if let Some(rise) = levels.propose_raise(self.ledger.store.node_id(), leadership, &peers.members, joins.is_idle()) {
+        if let Some(rise) =
+            levels.propose_raise(self.ledger.store.node_id(), leadership, &peers.members, joins.is_idle())
+        {
             self.elect(now, rise);
         }
     }

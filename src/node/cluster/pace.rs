@@ -35,7 +35,11 @@ impl Pace {
 impl Cluster {
     /// Sets the pace.
     pub fn set_pace(&mut self, slow: bool) {
-        let pace = if slow { Pace { election: ELECTION_SLOWDOWN, membership: MEMBERSHIP_SLOWDOWN, rest: OTHER_SLOWDOWN } } else { Pace::default() };
+        let pace = if slow {
+            Pace { election: ELECTION_SLOWDOWN, membership: MEMBERSHIP_SLOWDOWN, rest: OTHER_SLOWDOWN }
+        } else {
+            Pace::default()
+        };
         (self.leadership.pace, self.peers.pace, self.watermarks.pace, self.caretaker.pace) = (pace, pace, pace, pace);
     }
 }

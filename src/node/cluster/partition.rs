@@ -145,7 +145,9 @@ impl Partition {
             (&self.moved, "Services with another address or port now"),
         ];
         let categories = categories.iter().filter(|(names, _)| names.count > 0);
-        lines.extend(categories.map(|(names, what)| format!("{what}: {}{}", names.count, named(&names.first, names.count))));
+        lines.extend(
+            categories.map(|(names, what)| format!("{what}: {}{}", names.count, named(&names.first, names.count))),
+        );
         lines.extend(self.pods.summary());
         lines
     }

@@ -17,8 +17,8 @@ use crate::ledger::Ledger;
 use crate::message::Message;
 
 use super::Cluster;
-use super::conduct::WorkerLimiter;
 use super::pace::Pace;
+use super::worker_limits::WorkerLimiter;
 
 /// The annotation that holds a node's mesh address.
 pub(crate) const MESH_ADDRESS: &str = "skein.dev/mesh-address";
@@ -161,7 +161,8 @@ impl Peers {
             State::Unreachable => Reach::Unreachable,
             State::Alive => {
                 let Some(acting_since) = acting_since else { return Reach::Reachable };
-                let settled = self.contacts.get(peer).is_some_and(|s| s.exchanged >= Some(s.reachable_since.max(acting_since)));
+                let settled =
+                    self.contacts.get(peer).is_some_and(|s| s.exchanged >= Some(s.reachable_since.max(acting_since)));
                 if settled { Reach::Reachable } else { Reach::Returning }
             }
         }
@@ -223,7 +224,8 @@ impl Cluster {
             |raw: &SignedMember| Member::signer_of(raw).is_none_or(|signer| members.removal(&signer).is_some());
         self.peers.gossiped.retain(|raw| !is_void(raw));
         if !self.peers.gossiped.is_empty() {
-            members = Members::of(self.peers.cluster, decided.into_iter().chain(&self.peers.gossiped).map(Vec::as_slice));
+            members =
+                Members::of(self.peers.cluster, decided.into_iter().chain(&self.peers.gossiped).map(Vec::as_slice));
         }
         let changed = members != self.peers.members;
         self.peers.members = members;
@@ -249,7 +251,10 @@ impl Cluster {
         self.peers.membership.set_workers(self.peers.members.workers().map(|worker| worker.id).collect());
         self.partitions.retain(&others);
         for id in &others {
-            self.peers.contacts.entry(*id).or_insert_with(|| Contact { reachable_since: now.mono, ..Contact::default() });
+            self.peers
+                .contacts
+                .entry(*id)
+                .or_insert_with(|| Contact { reachable_since: now.mono, ..Contact::default() });
         }
         for id in others.iter().filter(|id| self.peers.is_alive(id)).copied().collect::<Vec<_>>() {
             self.leadership.send_members(&mut ledger.out, id);
@@ -345,7 +350,9 @@ impl Cluster {
     /// anything.
     pub(super) fn request_exchanges(&mut self, now: Now, ledger: &mut Ledger) {
         let acting_since = self.acting_since();
-        let due = |contact: &Contact| contact.requested.is_none_or(|requested| now.mono.since(requested) >= EXCHANGE_RETRY_INTERVAL);
+        let due = |contact: &Contact| {
+            contact.requested.is_none_or(|requested| now.mono.since(requested) >= EXCHANGE_RETRY_INTERVAL)
+        };
         let returning = |id: &NodeId| self.peers.reach(id, acting_since, false) == Reach::Returning;
         let wanted: Vec<NodeId> =
             self.peers.contacts.iter().filter(|(id, s)| due(s) && returning(id)).map(|(id, _)| *id).collect();
@@ -379,7 +386,8 @@ impl Cluster {
     /// Returns whether this node has synced with a majority of the members since it became the leader.
     pub fn has_synced_majority(&self) -> bool {
         let acting_since = self.leadership.since();
-        let known = self.peers.contacts.values().filter(|s| s.exchanged.is_some() && s.exchanged >= acting_since).count();
+        let known =
+            self.peers.contacts.values().filter(|s| s.exchanged.is_some() && s.exchanged >= acting_since).count();
         (known + 1) * 2 > self.peers.contacts.len() + 1
     }
 
@@ -390,7 +398,9 @@ impl Cluster {
             .peers
             .contacts
             .keys()
-            .map(|id| (self.peers.name_of(id), self.peers.reach(id, acting_since, self.is_in_grace_period(now, id, many))))
+            .map(|id| {
+                (self.peers.name_of(id), self.peers.reach(id, acting_since, self.is_in_grace_period(now, id, many)))
+            })
             .collect();
         for (name, reach) in reaches {
             ledger.store.set_reach(now, &name, reach);

@@ -22,7 +22,7 @@ use skein_state::store::{RecordId, Store};
 
 use crate::ledger::Ledger;
 
-use super::{Cluster, conduct};
+use super::{Cluster, worker_limits};
 
 /// Maximum wait for anti-entropy with a trusted member before records are discarded without it.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -52,8 +52,8 @@ pub(super) fn void_because<'a>(
         return (!is_named).then_some("it is a manifest that no removal names");
     }
     let (member, removal) = members.removal(&record.author)?;
-    if member.role == Role::Worker && !conduct::may_sign(&record.body) {
-        return Some(conduct::FORBIDDEN_FOR_WORKERS);
+    if member.role == Role::Worker && !worker_limits::may_sign(&record.body) {
+        return Some(worker_limits::FORBIDDEN_FOR_WORKERS);
     }
     let listed = removal.manifest.and_then(|id| manifest(RecordId(id)));
     let counts = removal.keeps_record(record.incarnation, record.seq)
@@ -111,7 +111,8 @@ impl Cluster {
         let Some(found) = self.removal_review.found else { return };
         let others: Vec<NodeId> = members.trusted().map(|member| member.id).filter(|id| *id != me).collect();
         let behind = self.peers.unsynced_since(found);
-        let has_caught_up = others.is_empty() || others.iter().any(|id| self.peers.is_alive(id) && !behind.contains(id));
+        let has_caught_up =
+            others.is_empty() || others.iter().any(|id| self.peers.is_alive(id) && !behind.contains(id));
         let can_catch_up = others.iter().any(|id| self.peers.is_alive(id));
         if has_caught_up || now.mono.since(found) >= if can_catch_up { CATCH_UP_TIMEOUT } else { EXCHANGE_TIMEOUT } {
             self.removal_review.found = None;

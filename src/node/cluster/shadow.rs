@@ -10,7 +10,7 @@ use skein_state::store::{Displaced, DisplacedKind, Index, Verified};
 use crate::Effect;
 use crate::ledger::Ledger;
 
-use super::horizon::Watermarks;
+use super::watermark::Watermarks;
 
 /// The records received since the full resync started. Anti-entropy advertises these instead of the store's.
 #[derive(Default)]

@@ -14,7 +14,7 @@ use ed25519_dalek::SigningKey;
 
 use skein_auth::trust::grant::{self, MAX_GRANT_BYTES};
 use skein_auth::trust::ring::KeyEnvelope;
-use skein_auth::trust::{Member, KeyRing};
+use skein_auth::trust::{KeyRing, Member};
 use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Mono;
@@ -189,7 +189,8 @@ impl Worker {
 
 /// Returns the Secrets that a worker's register names. A leader of an older build logs them nowhere else.
 pub(super) fn named_in(registers: &Registers, worker: &NodeId) -> BTreeSet<String> {
-    let envelope = registers.get(&KeyEnvelope::register(worker)).and_then(|register| KeyEnvelope::read(&register.value));
+    let envelope =
+        registers.get(&KeyEnvelope::register(worker)).and_then(|register| KeyEnvelope::read(&register.value));
     envelope.map(|envelope| envelope.secrets).unwrap_or_default()
 }
 

@@ -198,8 +198,10 @@ fn the_names_in_a_register_of_an_older_leader_are_logged_and_not_granted_again()
     let (worker, secrets) = (rig.workers[0].id, BTreeSet::from(["shop/past".to_owned()]));
     let envelope = KeyEnvelope::encrypt(&rig.ring.grant(&secrets), String::new(), &key(1), &worker).unwrap();
     let value = skein_auth::trust::ring::json(&envelope.with_secrets(secrets.clone()));
-    rig.registers
-        .insert(KeyEnvelope::register(&worker), skein_consensus::election::Register { stamp: Default::default(), value });
+    rig.registers.insert(
+        KeyEnvelope::register(&worker),
+        skein_consensus::election::Register { stamp: Default::default(), value },
+    );
     rig.run(3);
     rig.assert_holds(0, &[]);
     assert_eq!(grant_log::read(&rig.view, &worker), secrets);

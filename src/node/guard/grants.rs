@@ -102,8 +102,9 @@ impl Node {
         let (own, store) = (&mut self.guard.own, &self.ledger.store);
         // A grant without the old cluster key can decrypt a Secret only with the record that carries that key. Until
         // that record is durable, the stored grant is needed to start the pods after a power failure.
-        let is_ready =
-            |(_, since): &mut (KeyEnvelope, Mono)| store.decrypts_all_granted() || now.mono.since(*since) >= MAX_SAVE_DELAY;
+        let is_ready = |(_, since): &mut (KeyEnvelope, Mono)| {
+            store.decrypts_all_granted() || now.mono.since(*since) >= MAX_SAVE_DELAY
+        };
         if own.saving.is_none()
             && let Some((envelope, _)) = own.unsaved.take_if(is_ready)
         {

@@ -19,19 +19,19 @@
 //! - *Logged before granted*: the grant log durably names a Secret before a worker gets its key.
 //! - *Rewrapped before dropped*: a key is dropped only when no Secret held by any trusted member needs it.
 
-mod asking;
-mod deciding;
+mod envelopes;
+mod execute;
+mod forward;
+mod forwarded_writes;
 mod grant_log;
 mod granting;
 mod grants;
 mod needs;
 mod order;
-mod parcels;
-mod petitions;
-mod removing;
-mod revoking;
+mod removal;
+mod revocation;
 mod rights;
-mod turning;
+mod rotation;
 mod worker_registers;
 
 use std::collections::BTreeMap;
@@ -51,16 +51,16 @@ use skein_state::store::SecretKeys;
 
 use super::{Effect, Node};
 
-use asking::OrderForwarder;
-use deciding::OrderExecutor;
+use execute::OrderExecutor;
+use forward::OrderForwarder;
 use granting::Granting;
 use grants::OwnGrant;
-use turning::KeyRotation;
+use rotation::KeyRotation;
 
+pub use forwarded_writes::ForwardedWrite;
+pub(super) use forwarded_writes::ForwardedWrites;
 pub use grant_log::granted_report;
-pub use order::{OrderResult, Order, CaRotation};
-pub use petitions::ForwardedWrite;
-pub(super) use petitions::ForwardedWrites;
+pub use order::{CaRotation, Order, OrderResult};
 
 /// The register that holds `slow` while the slow probe rate (`agent pace slow`) is on.
 const PACE_REGISTER: &str = "pace";
@@ -93,7 +93,19 @@ impl Guard {
         let key_seed = EncryptionKey(seed).derive(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
         let (trust_state, executor, rotation, granting, too_large, own) = Default::default();
         let forwarder = OrderForwarder::new(run);
-        Self { key, key_seed, trust_state, ring: None, searched: 0, forwarder, executor, rotation, granting, too_large, own }
+        Self {
+            key,
+            key_seed,
+            trust_state,
+            ring: None,
+            searched: 0,
+            forwarder,
+            executor,
+            rotation,
+            granting,
+            too_large,
+            own,
+        }
     }
 }
 
@@ -106,7 +118,11 @@ pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<KeyRing>, Sec
         return (None, SecretKeys { named: key_envelope.decrypt(key).unwrap_or_default(), ..SecretKeys::default() });
     }
     let ring: Option<KeyRing> = key_envelope.decrypt(key);
-    let keys = |ring: &KeyRing| SecretKeys { cluster: ring.seals.clone(), current: ring.current.clone(), ..SecretKeys::default() };
+    let keys = |ring: &KeyRing| SecretKeys {
+        cluster: ring.seals.clone(),
+        current: ring.current.clone(),
+        ..SecretKeys::default()
+    };
     let keys = ring.as_ref().map(keys).unwrap_or_default();
     (ring, keys)
 }

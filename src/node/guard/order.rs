@@ -27,12 +27,12 @@ pub enum Order {
     Revoke(String),
     /// Revokes all certificates of a user.
     #[serde(rename = "bar")]
-RevokeUser(String),
+    RevokeUser(String),
     /// Records that a certificate is in use.
     Seen(Credential),
     /// Moves the first CA, whose key was kept in the identity files so far, into the key ring.
     #[serde(rename = "entrust")]
-ImportCa {
+    ImportCa {
         /// The CA certificate.
         certificate: String,
         /// The CA's private key.
@@ -40,7 +40,7 @@ ImportCa {
     },
     /// Replaces the CA.
     #[serde(rename = "succeed")]
-RotateCa {
+    RotateCa {
         /// The new CA.
         succession: CaRotation,
         /// The time for which client certificates from former CAs stay valid.
@@ -48,7 +48,7 @@ RotateCa {
     },
     /// Rotates the encryption key for Secrets.
     #[serde(rename = "turn")]
-RotateKey,
+    RotateKey,
     /// Switches the slow probe rate (`agent pace slow`) on or off.
     Pace {
         /// Whether to use the slow rate.
@@ -56,7 +56,7 @@ RotateKey,
     },
     /// Applies a change on behalf of a worker.
     #[serde(rename = "petition")]
-ForwardedWrite(ForwardedWrite),
+    ForwardedWrite(ForwardedWrite),
 }
 
 /// A replacement CA, in PEM. It is generated where the order is issued, because that needs a source of randomness.

@@ -11,7 +11,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds, write};
 use skein_routing::reader::Reader;
 use skein_routing::{members, sleep};
-use skein_state::storage::{self, Claim, VolumeBinding, PRIMARY, Volume, chores, copies, disk, snapshots, text};
+use skein_state::storage::{self, Claim, PRIMARY, Volume, VolumeBinding, actions, disk, replicas, snapshots, text};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use crate::cluster::{MESH_ADDRESS, check_types};
@@ -41,20 +41,28 @@ pub(super) fn authorize(
         return Err(Declined::permanent(format!("a worker may not write more than {MAX_WRITE_BYTES} bytes at once")));
     }
     let uid = match &forwarded_write {
-        ForwardedWrite::Create(object) => return Ok(create(view, worker, object)?.map(|change| (Author::Client, change))),
+        ForwardedWrite::Create(object) => {
+            return Ok(create(view, worker, object)?.map(|change| (Author::Client, change)));
+        }
         ForwardedWrite::Edit(uid, _) | ForwardedWrite::Report(uid, ..) | ForwardedWrite::Delete(uid) => *uid,
     };
     let Some(entry) = view.by_uid(uid) else {
-        return if view.is_gone(uid) { Ok(None) } else { Err(Declined::transient("the leader does not know the object yet")) };
+        return if view.is_gone(uid) {
+            Ok(None)
+        } else {
+            Err(Declined::transient("the leader does not know the object yet"))
+        };
     };
     let (name, kind) = (worker.name.as_str(), entry.key.kind);
     let (verb, change) = match forwarded_write {
-        ForwardedWrite::Delete(_) if *kind == kinds::POD && entry.terminating && entry.node.as_deref() == Some(name) => {
+        ForwardedWrite::Delete(_)
+            if *kind == kinds::POD && entry.terminating && entry.node.as_deref() == Some(name) =>
+        {
             let options = DeleteOptions { when: Precondition::same(entry), grace_seconds: Some(0), propagation: None };
             return Ok(Some((Author::Kubelet, Change::Delete { key: entry.key.clone(), options })));
         }
         ForwardedWrite::Edit(..) | ForwardedWrite::Delete(_) if is_doomed_volume(view, name, entry) => {
-            return Ok(chores::erased(&Volume::read(entry)).map(|change| (Author::Client, change)));
+            return Ok(actions::erased(&Volume::read(entry)).map(|change| (Author::Client, change)));
         }
         ForwardedWrite::Edit(..) if sleepers(view, entry).next().is_some() => {
             let woken = |service: String| {
@@ -64,7 +72,9 @@ pub(super) fn authorize(
             return Ok(change.map(|change| (Author::Client, change)));
         }
         ForwardedWrite::Edit(_, patch) => ("change", edit(view, name, entry, &patch)),
-        ForwardedWrite::Report(_, seen, _) if may_report(view, name, entry) && seen != digest(&entry.value()["status"]) => {
+        ForwardedWrite::Report(_, seen, _)
+            if may_report(view, name, entry) && seen != digest(&entry.value()["status"]) =>
+        {
             return Err(Declined::transient("the object's status has changed in the meantime"));
         }
         ForwardedWrite::Report(_, _, status) => (
@@ -74,7 +84,10 @@ pub(super) fn authorize(
         ),
         _ => (
             "delete",
-            snapshots::deletable(view, name).into_iter().find(|content| content.uid == uid).map(|it| storage::delete(it)),
+            snapshots::deletable(view, name)
+                .into_iter()
+                .find(|content| content.uid == uid)
+                .map(|it| storage::delete(it)),
         ),
     };
     change
@@ -94,17 +107,20 @@ fn create(view: &Snapshot, worker: &Member, object: &Value) -> Result<Option<Cha
             let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid});
             checked(&kinds::CSI_NODE, json!({"metadata": {"ownerReferences": [owner]}, "spec": object["spec"]}))
         }),
-        "PersistentVolume" => VolumeBinding::of(view, name).filter(|binding| binding.primary == worker.name).and_then(|binding| {
-            let claim = Claim::by_uid(view, binding.claim?)?;
-            Some(Volume::provisioned(&binding, &claim, &claim.class(view)?))
-        }),
+        "PersistentVolume" => {
+            VolumeBinding::of(view, name).filter(|binding| binding.primary == worker.name).and_then(|binding| {
+                let claim = Claim::by_uid(view, binding.claim?)?;
+                Some(Volume::provisioned(&binding, &claim, &claim.class(view)?))
+            })
+        }
         "VolumeSnapshotContent" => snapshots_at(view, &worker.name).into_iter().find_map(|(snapshot, claim)| {
             let volume = claim.volume(view).filter(|_| snapshots::content_name(&snapshot) == name)?;
             snapshots::create_content(view, &snapshot, &volume, &worker.name).ok()
         }),
         _ => None,
     };
-    let refused = || Declined::permanent(format!("a worker may not make the {:?} {:?}", truncate(kind), truncate(name)));
+    let refused =
+        || Declined::permanent(format!("a worker may not make the {:?} {:?}", truncate(kind), truncate(name)));
     Ok(Some(change.ok_or_else(refused)?).filter(|change| view.get(change.key()).is_none()))
 }
 
@@ -124,7 +140,9 @@ fn edit(view: &Snapshot, worker: &str, entry: &Entry, patch: &Value) -> Option<C
         !entry.labels.contains_key(label) && view.list(&kinds::CSI_DRIVER, None).any(|driver| is_of(&driver.key.name))
     };
     let metadata = |part: &str, map: &Value| match part {
-        "annotations" => all(map, &|name, value| WORKER_ANNOTATIONS.contains(&name) || value.is_null() && CLUSTER_ANNOTATIONS.contains(&name)),
+        "annotations" => all(map, &|name, value| {
+            WORKER_ANNOTATIONS.contains(&name) || value.is_null() && CLUSTER_ANNOTATIONS.contains(&name)
+        }),
         "labels" => all(map, &|name, _| is_topology(name)),
         _ => false,
     };
@@ -147,7 +165,7 @@ fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
         Some(claim) => {
             VolumeBinding::of_claim(view, entry.uid)
                 .is_some_and(|binding| binding.primary == worker || binding.to.as_deref() == Some(worker))
-                || copies::known(&claim).iter().any(|copy| copy.node == worker)
+                || replicas::known(&claim).iter().any(|copy| copy.node == worker)
                 || claim.users(view).any(|(_, node)| node == worker)
         }
         None if entry.key.kind.group == snapshots::GROUP => {
@@ -194,10 +212,13 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
         return false;
     }
     let is_asked = old.forced && old.to.as_deref() == Some(worker);
-    let moves = old.to.as_ref() == Some(&new.primary) && new.generation == old.generation + 1 && (is_asked || old.primary == worker);
+    let moves = old.to.as_ref() == Some(&new.primary)
+        && new.generation == old.generation + 1
+        && (is_asked || old.primary == worker);
     let stays = is_asked && (&new.primary, new.generation) == (&old.primary, old.generation);
     // A node recorded as having handed over keeps no displaced data, so only that node may claim it.
-    let is_giver_right = new.handed_over_by.as_deref().is_none_or(|by| by == worker) || stays && new.handed_over_by == old.handed_over_by;
+    let is_giver_right = new.handed_over_by.as_deref().is_none_or(|by| by == worker)
+        || stays && new.handed_over_by == old.handed_over_by;
     (moves || stays)
         && is_giver_right
         && new.to.is_none()

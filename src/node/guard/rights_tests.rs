@@ -7,8 +7,13 @@ use super::*;
 
 #[test]
 fn a_worker_hands_over_a_volume_but_adds_no_owner_to_its_binding() {
-    let (view, key) = view_with(&VolumeBinding { to: Some("n1".into()), ..VolumeBinding::new("data", VolumeKind::Local, None, "n4") });
-    let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().hand_over("n1") else { panic!("expected an update") };
+    let (view, key) = view_with(&VolumeBinding {
+        to: Some("n1".into()),
+        ..VolumeBinding::new("data", VolumeKind::Local, None, "n4")
+    });
+    let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().hand_over("n1") else {
+        panic!("expected an update")
+    };
     assert!(may_write_lease(&view, "n4", &key, &object));
     object["metadata"]["ownerReferences"] = json!([{"uid": Uid([2; 16]), "blockOwnerDeletion": true}]);
     assert!(!may_write_lease(&view, "n4", &key, &object));
@@ -25,8 +30,11 @@ fn view_with(binding: &VolumeBinding) -> (Snapshot, Key) {
 
 #[test]
 fn a_promoted_worker_cannot_say_that_the_former_primary_handed_over() {
-    let (view, key) =
-        view_with(&VolumeBinding { to: Some("n4".into()), forced: true, ..VolumeBinding::new("data", VolumeKind::Local, None, "n1") });
+    let (view, key) = view_with(&VolumeBinding {
+        to: Some("n4".into()),
+        forced: true,
+        ..VolumeBinding::new("data", VolumeKind::Local, None, "n1")
+    });
     let binding = VolumeBinding::of(&view, "data").unwrap();
     for (change, is_allowed) in [(binding.take_over("n4"), true), (binding.hand_over("n4"), false)] {
         let Change::Update { object, .. } = change else { panic!("expected an update") };
@@ -36,8 +44,13 @@ fn a_promoted_worker_cannot_say_that_the_former_primary_handed_over() {
 
 #[test]
 fn a_worker_writes_no_field_of_a_wrong_type_into_a_binding() {
-    let (view, key) = view_with(&VolumeBinding { to: Some("n1".into()), ..VolumeBinding::new("data", VolumeKind::Local, None, "n4") });
-    let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().hand_over("n1") else { panic!("expected an update") };
+    let (view, key) = view_with(&VolumeBinding {
+        to: Some("n1".into()),
+        ..VolumeBinding::new("data", VolumeKind::Local, None, "n4")
+    });
+    let Change::Update { mut object, .. } = VolumeBinding::of(&view, "data").unwrap().hand_over("n1") else {
+        panic!("expected an update")
+    };
     object["spec"]["renewTime"] = json!(5);
     assert!(!may_write_lease(&view, "n4", &key, &object));
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use skein_auth::trust::ring::{KeyEnvelope, json};
-use skein_auth::trust::{Member, KeyRing, grant};
+use skein_auth::trust::{KeyRing, Member, grant};
 use skein_base::features::Feature;
 use skein_base::time::Now;
 use skein_consensus::election::{MAX_ALL, MAX_VALUE, OVERHEAD, Registers};
@@ -27,7 +27,8 @@ const MIN_BYTES_PER_SECRET: usize = 64;
 impl Node {
     /// Returns the writes that bring workers' registers up to date. Each may fail without affecting the others.
     pub(super) fn worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
-        let (trust_state, registers, granting) = (self.trust_state(), self.cluster.leadership.registers(), &self.guard.granting);
+        let (trust_state, registers, granting) =
+            (self.trust_state(), self.cluster.leadership.registers(), &self.guard.granting);
         let (seals, mut used) = (ring.summary().seals, used(registers));
         let (mut writes, mut too_large) = (Writes::new(), Vec::new());
         for worker in trust_state.members.workers() {

@@ -97,7 +97,8 @@ impl Machine {
     /// Returns the Node for a worker. Of the `requested` object, only the facts that no other node can know are used.
     pub fn of_worker(worker: &skein_auth::trust::Member, requested: &Value) -> Value {
         let meta = &requested["metadata"];
-        let mesh_address = meta["annotations"][MESH_ADDRESS].as_str().and_then(|mesh_address| mesh_address.parse().ok());
+        let mesh_address =
+            meta["annotations"][MESH_ADDRESS].as_str().and_then(|mesh_address| mesh_address.parse().ok());
         let mesh_address: SocketAddrV4 = mesh_address.unwrap_or(SocketAddrV4::new(worker.pod_range.network(), 0));
         let machine = Self {
             address: *mesh_address.ip(),

@@ -4,7 +4,7 @@
 //! [`Host`] owns the kubelet and feeds it inputs. Each of the other parts has its own state.
 
 mod health;
-mod holding;
+mod lease_holder;
 mod local;
 mod machine;
 mod root_ca;
@@ -25,15 +25,15 @@ use skein_routing as routing;
 use skein_state::store::{Snapshot, WatchEvent};
 
 use super::Node;
+use super::leader::holders;
 use super::ledger::Ledger;
-use super::message::{RunLease, Message};
-use super::office::holders;
+use super::message::{Message, RunLease};
 pub(super) use health::DiskHealth;
-use holding::LeaseHolder;
+use lease_holder::LeaseHolder;
 use root_ca::RootCa;
 use traffic::Traffic;
 
-pub(super) use holding::RUN_LEASE;
+pub(super) use lease_holder::RUN_LEASE;
 pub(super) use machine::{Machine, WITNESS_ROLE};
 
 /// The state of the local machine.

@@ -2,13 +2,13 @@
 
 mod conditions;
 mod hook;
+mod matcher;
 mod policy;
-mod reach;
 
 pub use conditions::{Conditions, VARIABLES};
 pub use hook::{Hook, WebhookTarget};
+pub use matcher::{MatchError, RequestMatcher, served_versions};
 pub use policy::{Binding, Denied, ParamNotFoundAction, ParamRef, Policy, compile_errors as policy_faults};
-pub use reach::{MatchError, RequestMatcher, served_versions};
 
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,10 +6,11 @@ use crate::cel::{Budget, EvalError, Program, StaticType, Val};
 use crate::custom::Type;
 use crate::selector::{BadSelector, Selector};
 
-use super::{Conditions, VARIABLES, RequestMatcher};
+use super::{Conditions, RequestMatcher, VARIABLES};
 
 /// CEL variables available to policy expressions.
-const POLICY_VARIABLES: [&str; 6] = [VARIABLES[0], VARIABLES[1], VARIABLES[2], "params", "namespaceObject", "variables"];
+const POLICY_VARIABLES: [&str; 6] =
+    [VARIABLES[0], VARIABLES[1], VARIABLES[2], "params", "namespaceObject", "variables"];
 /// CEL cost limits: per expression, and for all expressions of a policy on one request.
 const PER_CALL_LIMIT: u64 = 1_000_000;
 const POLICY_COST_BUDGET: u64 = 10 * PER_CALL_LIMIT;
@@ -96,7 +97,8 @@ fn text(json: &Value) -> String {
 }
 
 fn compile(json: &Value, wanted: Option<Type>) -> Compiled {
-    Program::compile(&text(json), &POLICY_VARIABLES.map(|name| (name, StaticType::Any)), wanted).map_err(|bad| bad.to_string())
+    Program::compile(&text(json), &POLICY_VARIABLES.map(|name| (name, StaticType::Any)), wanted)
+        .map_err(|bad| bad.to_string())
 }
 
 /// Returns the compile errors in a policy's `spec` as `(list, index, field, message)`.
@@ -153,7 +155,8 @@ impl Policy {
         for (name, read) in &self.variables {
             names.push(("variables", Val::map(variables.clone())));
             // A variable that fails to evaluate causes an error only where it is used.
-            if let Ok(Ok(value)) = read.as_ref().map(|program| program.run_within(&names, &mut budget, PER_CALL_LIMIT)) {
+            if let Ok(Ok(value)) = read.as_ref().map(|program| program.run_within(&names, &mut budget, PER_CALL_LIMIT))
+            {
                 variables.push((Val::text(name.as_str()), value));
             }
             names.pop();
@@ -162,7 +165,12 @@ impl Policy {
         self.validations.iter().filter_map(|validation| self.run_validation(validation, &names, &mut budget)).collect()
     }
 
-    fn run_validation<'a>(&self, rule: &'a Validation, names: &[(&'a str, Val<'a>)], budget: &mut Budget) -> Option<Denied> {
+    fn run_validation<'a>(
+        &self,
+        rule: &'a Validation,
+        names: &[(&'a str, Val<'a>)],
+        budget: &mut Budget,
+    ) -> Option<Denied> {
         let failed = |why: &str| {
             let message = format!("expression '{}' resulted in error: {why}", rule.text);
             (!self.ignores_failure).then(|| Denied { message, reason: String::new() })
@@ -174,7 +182,8 @@ impl Policy {
         match program.run_within(names, budget, PER_CALL_LIMIT) {
             Ok(Val::Bool(true)) => None,
             Ok(_) => {
-                let better = rule.message_expression.as_ref().and_then(|m| m.run_within(names, budget, PER_CALL_LIMIT).ok());
+                let better =
+                    rule.message_expression.as_ref().and_then(|m| m.run_within(names, budget, PER_CALL_LIMIT).ok());
                 let better = match &better {
                     Some(Val::Text(text)) if !text.trim().is_empty() && !text.contains('\n') => Some(text.trim()),
                     _ => None,
@@ -207,7 +216,11 @@ impl Binding {
                     name: named(&params["name"]),
                     namespace: named(&params["namespace"]),
                     selector: (!selector.is_null()).then(|| Selector::of_object(selector)),
-                    not_found_action: if params["parameterNotFoundAction"] == "Allow" { ParamNotFoundAction::Allow } else { ParamNotFoundAction::Deny },
+                    not_found_action: if params["parameterNotFoundAction"] == "Allow" {
+                        ParamNotFoundAction::Allow
+                    } else {
+                        ParamNotFoundAction::Deny
+                    },
                 })
             } else {
                 None

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::custom::{Pattern, Schema, Type};
 
-use super::expr::{Call, Expr, SelectMode, Literal, Comprehension, Name, Op, Select, ComprehensionKind};
+use super::eval::type_named;
+use super::expr::{Call, Comprehension, ComprehensionKind, Expr, Literal, Name, Op, Select, SelectMode};
 use super::functions::{self, FunctionSupport};
-use super::run::type_named;
 
 /// The static type of a CEL value.
 #[derive(Clone, Copy, Debug)]
@@ -58,7 +58,11 @@ pub struct CheckOutput {
 ///
 /// # Errors
 /// [`CheckError`] for the first problem found.
-pub fn check<'s>(expr: &mut Expr, names: &[(&str, StaticType<'s>)], wanted: Option<Type>) -> Result<CheckOutput, CheckError> {
+pub fn check<'s>(
+    expr: &mut Expr,
+    names: &[(&str, StaticType<'s>)],
+    wanted: Option<Type>,
+) -> Result<CheckOutput, CheckError> {
     let names = names.iter().map(|(name, shape)| ((*name).to_owned(), *shape)).collect::<Vec<_>>();
     let mut checker = Checker { outer: names.len(), names, facts: CheckOutput::default() };
     let found = checker.type_of(expr)?;
@@ -214,7 +218,9 @@ impl<'s> Checker<'s> {
         }
         self.names.truncate(depth);
         Ok(match inner.kind {
-            ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => StaticType::Is(Type::Boolean),
+            ComprehensionKind::All | ComprehensionKind::Exists | ComprehensionKind::ExistsOne => {
+                StaticType::Is(Type::Boolean)
+            }
             ComprehensionKind::Filter if over.kind() == Some(Type::Array) => over,
             ComprehensionKind::Filter | ComprehensionKind::Map => StaticType::Is(Type::Array),
             ComprehensionKind::TransformMap => StaticType::Is(Type::Object),
@@ -239,7 +245,9 @@ fn literal_type<'s>(literal: &Literal) -> StaticType<'s> {
 /// Returns the element type of a list or the value type of a map.
 fn element(of: StaticType<'_>) -> StaticType<'_> {
     match of {
-        StaticType::Of(schema) => schema.items.as_deref().or(schema.values.as_deref()).map_or(StaticType::Any, StaticType::Of),
+        StaticType::Of(schema) => {
+            schema.items.as_deref().or(schema.values.as_deref()).map_or(StaticType::Any, StaticType::Of)
+        }
         _ => StaticType::Any,
     }
 }

@@ -1,6 +1,6 @@
 //! CEL macro expansion: comprehensions, variable bindings and `has()`.
 
-use super::expr::{Bind, Binding, Call, Expr, SelectMode, Comprehension, ComprehensionKind};
+use super::expr::{Bind, Binding, Call, Comprehension, ComprehensionKind, Expr, SelectMode};
 use super::parse::SyntaxError;
 
 /// Expands `call` if it is a macro, and otherwise returns it as a plain call.

@@ -5,12 +5,12 @@
 
 mod budget;
 mod check;
-mod each;
+mod comprehension;
+mod eval;
 mod expr;
 mod functions;
 mod macros;
 mod parse;
-mod run;
 #[cfg(test)]
 mod tests;
 pub(crate) mod time;
@@ -27,8 +27,8 @@ pub use value::Val;
 
 use super::custom::{Pattern, Type};
 use check::CheckError;
+use eval::Evaluator;
 use expr::Expr;
-use run::Evaluator;
 
 /// Maximum length of an expression, in bytes.
 const MAX_EXPRESSION_BYTES: usize = 100_000;
@@ -66,7 +66,9 @@ impl Program {
     /// [`CompileError`] if the expression is invalid or uses an unsupported function.
     pub fn compile(text: &str, names: &[(&str, StaticType<'_>)], wanted: Option<Type>) -> Result<Self, CompileError> {
         if text.len() > MAX_EXPRESSION_BYTES {
-            return Err(CompileError::Invalid(format!("an expression may not be longer than {MAX_EXPRESSION_BYTES} bytes")));
+            return Err(CompileError::Invalid(format!(
+                "an expression may not be longer than {MAX_EXPRESSION_BYTES} bytes"
+            )));
         }
         let mut expr = parse::parse(text).map_err(|(at, why)| CompileError::Invalid(format_error(text, at, &why)))?;
         match check::check(&mut expr, names, wanted) {

@@ -1,7 +1,7 @@
 //! A recursive-descent parser for CEL. Nesting depth is limited, so that walking the syntax tree cannot overflow the
 //! stack.
 
-use super::expr::{Call, Expr, SelectMode, Index, Literal, Name, Op, Select, is_reserved, unescape};
+use super::expr::{Call, Expr, Index, Literal, Name, Op, Select, SelectMode, is_reserved, unescape};
 use super::macros::expand;
 use super::token::{Token, TokenKind, tokens};
 
@@ -136,12 +136,7 @@ impl Parser {
         self.chain("&&", |parser| parser.binary(0), Expr::And)
     }
 
-    fn chain(
-        &mut self,
-        sign: &str,
-        inner: impl Fn(&mut Self) -> Parsed,
-        outer: impl Fn(Vec<Expr>) -> Expr,
-    ) -> Parsed {
+    fn chain(&mut self, sign: &str, inner: impl Fn(&mut Self) -> Parsed, outer: impl Fn(Vec<Expr>) -> Expr) -> Parsed {
         let mut parts = vec![inner(self)?];
         while self.eat(sign) {
             parts.push(inner(self)?);

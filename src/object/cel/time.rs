@@ -111,7 +111,10 @@ mod tests {
         for bad in ["", "1", "h", "1x", "-", "99999999999h", "1h5"] {
             assert_eq!(parse_duration(bad), None, "{bad}");
         }
-        assert_eq!((format_duration(5_400_000_000_000), format_duration(1_500_000_000)), ("5400s".into(), "1.5s".into()));
+        assert_eq!(
+            (format_duration(5_400_000_000_000), format_duration(1_500_000_000)),
+            ("5400s".into(), "1.5s".into())
+        );
     }
 
     #[test]

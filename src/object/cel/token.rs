@@ -235,10 +235,19 @@ mod tests {
     #[test]
     fn input_is_split_into_tokens() {
         let name = |text: &str| TokenKind::Name(text.into());
-        assert_eq!(words("a.b<=1 // c"), [name("a"), TokenKind::Punct("."), name("b"), TokenKind::Punct("<="), TokenKind::Int(1)]);
+        assert_eq!(
+            words("a.b<=1 // c"),
+            [name("a"), TokenKind::Punct("."), name("b"), TokenKind::Punct("<="), TokenKind::Int(1)]
+        );
         assert_eq!(
             words("0x1F 2u 1.5 .5 2e3"),
-            [TokenKind::Int(31), TokenKind::Uint(2), TokenKind::Double(1.5), TokenKind::Double(0.5), TokenKind::Double(2000.0)]
+            [
+                TokenKind::Int(31),
+                TokenKind::Uint(2),
+                TokenKind::Double(1.5),
+                TokenKind::Double(0.5),
+                TokenKind::Double(2000.0)
+            ]
         );
         let text = |text: &str| TokenKind::Text(text.into());
         assert_eq!(

@@ -142,7 +142,9 @@ impl<'a> Map<'a> {
         match (self, key) {
             (Self::Borrowed(..), Val::Text(name)) => self.member(name),
             (Self::Borrowed(..), _) => None,
-            (Self::Owned(entries), _) => entries.iter().find(|(k, _)| values_equal(k, key)).map(|(_, value)| value.clone()),
+            (Self::Owned(entries), _) => {
+                entries.iter().find(|(k, _)| values_equal(k, key)).map(|(_, value)| value.clone())
+            }
         }
     }
 

@@ -46,8 +46,9 @@ impl Schedule {
             fields => fields,
         };
         if let Some(span) = fields.strip_prefix("@every ") {
-            let nanos = cel::time::parse_duration(span)
-                .ok_or_else(|| format!("failed to parse duration {fields}: time: {}", cel::time::duration_error(span)))?;
+            let nanos = cel::time::parse_duration(span).ok_or_else(|| {
+                format!("failed to parse duration {fields}: time: {}", cel::time::duration_error(span))
+            })?;
             return Ok(Self::Every((nanos / 1_000_000_000).max(1)));
         }
         if fields.starts_with('@') {

@@ -70,7 +70,10 @@ fn daylight_saving_skips_and_repeats_runs() {
     assert_eq!(next_times("0 12 * * 5", "Africa/Cairo", "2024-04-25T12:00:00Z", 1), ["2024-04-26T12:00:00+03:00"]);
     // If a whole day is skipped, the search continues with the next day.
     assert_eq!(next_times("0 9 * * 6", "Pacific/Apia", "2011-12-29T20:00:00Z", 1), ["2011-12-31T09:00:00+14:00"]);
-    assert_eq!(next_times("14 14 * * *", "Asia/Kolkata", "2016-01-03T13:09:03+05:30", 1), ["2016-01-03T14:14:00+05:30"]);
+    assert_eq!(
+        next_times("14 14 * * *", "Asia/Kolkata", "2016-01-03T13:09:03+05:30", 1),
+        ["2016-01-03T14:14:00+05:30"]
+    );
     assert_eq!(next_times("0 0 * * *", "Europe/London", "2016-01-03T13:00:00Z", 1), ["2016-01-04T00:00:00Z"]);
 }
 

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use crate::kinds::{Kind, Subresource};
 
-use super::fill;
+use super::defaulting;
 use super::intern::{self, KindNames};
 use super::path::{self, JsonPath};
 use super::schema::Schema;
@@ -214,7 +214,7 @@ impl Version {
     pub fn apply_defaults(&self, object: &mut Value) {
         // The schema does not apply to metadata.
         let metadata = object.as_object_mut().and_then(|members| members.remove("metadata"));
-        fill::defaults(object, &self.schema);
+        defaulting::defaults(object, &self.schema);
         if let (Some(metadata), Some(members)) = (metadata, object.as_object_mut()) {
             members.insert("metadata".into(), metadata);
         }
@@ -229,7 +229,8 @@ impl Version {
             }
         }
         let count = |path: &str| path::at(object, path).as_i64().unwrap_or_default();
-        let (wanted, there) = self.scale.as_ref().map_or((0, 0), |s| (count(&s.spec_replicas), count(&s.status_replicas)));
+        let (wanted, there) =
+            self.scale.as_ref().map_or((0, 0), |s| (count(&s.spec_replicas), count(&s.status_replicas)));
         let mut status = json!({"replicas": there});
         if let Some(selector) = self.scale.as_ref().and_then(|s| path::at(object, s.selector.as_ref()?).as_str()) {
             status["selector"] = selector.into();

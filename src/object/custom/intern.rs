@@ -136,7 +136,8 @@ mod tests {
 
     #[test]
     fn invalid_names_are_not_interned() {
-        let names = KindNames { group: "a.b", version: "v1", plural: "x", kind: "X", namespaced: false, subresources: &[] };
+        let names =
+            KindNames { group: "a.b", version: "v1", plural: "x", kind: "X", namespaced: false, subresources: &[] };
         let long = "x".repeat(64);
         for bad in [
             KindNames { group: "", ..names },

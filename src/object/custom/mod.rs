@@ -9,21 +9,21 @@
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
 mod catalog;
+mod cel_rules;
+mod defaulting;
 mod definition;
-mod fill;
 mod formats;
 mod intern;
-mod judge;
 mod order;
 mod path;
 mod schema;
 mod validate;
 
 pub use catalog::{Catalog, NameConflict, is_builtin, status};
+pub use cel_rules::{Rule, validate_rules};
+pub use defaulting::{defaults, normalize_integers, prune};
 pub use definition::{Column, Definition, ScalePaths, Version};
-pub use fill::{defaults, prune, normalize_integers};
-pub use intern::{MAX_KINDS, KindNames, kind};
-pub use judge::{Rule, validate_rules};
+pub use intern::{KindNames, MAX_KINDS, kind};
 pub use path::{JsonPath, at, put};
-pub use schema::{Pattern, Range, ValueValidations, Schema, Type, pattern};
+pub use schema::{Pattern, Range, Schema, Type, ValueValidations, pattern};
 pub use validate::{validate, validate_value};

@@ -64,9 +64,9 @@ fn walk<'a>(value: &'a Value, steps: &[PathSegment]) -> Option<&'a Value> {
             walk(items.get(at)?, rest)
         }
         PathSegment::All => children(value).find_map(|item| walk(item, rest)),
-        PathSegment::Filter(path, condition) => {
-            children(value).filter(|item| matches_filter(item, path, condition.as_ref())).find_map(|item| walk(item, rest))
-        }
+        PathSegment::Filter(path, condition) => children(value)
+            .filter(|item| matches_filter(item, path, condition.as_ref()))
+            .find_map(|item| walk(item, rest)),
     }
 }
 
@@ -257,7 +257,10 @@ mod tests {
         for path in [".spec.none", ".status.conditions[?(@.type=='X')].status", ".spec.hosts[9]", ".spec.replicas.x"] {
             assert_eq!(JsonPath::parse(path).unwrap().first(&object), None, "{path}");
         }
-        assert!(JsonPath::parse(&format!(".a{}", "[?(@".repeat(100_000))).is_err(), "deep nesting must fail without a stack overflow");
+        assert!(
+            JsonPath::parse(&format!(".a{}", "[?(@".repeat(100_000))).is_err(),
+            "deep nesting must fail without a stack overflow"
+        );
         for path in ["..spec", ".spec[", ".spec[x]", ".a[?(@.b==)]", "x", ".a b"] {
             assert!(JsonPath::parse(path).is_err(), "{path}");
         }

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::schema::ListType;
 
-use super::judge::Rule;
+use super::cel_rules::Rule;
 
 /// Maximum size of a compiled pattern, in bytes.
 const MAX_PATTERN_BYTES: usize = 1 << 20;

@@ -6,7 +6,7 @@ use crate::schema::ListType;
 use crate::validation::{Cause, CauseReason, shown};
 
 use super::formats;
-use super::schema::{Range, ValueValidations, Schema, Type};
+use super::schema::{Range, Schema, Type, ValueValidations};
 
 /// Maximum number of errors reported for one object.
 const MAX_ERRORS: usize = 100;

@@ -90,7 +90,8 @@ fn quantity(raw: &Raw) -> Result<Value, ScalarError> {
         // Upstream parses the raw JSON text, which for any other type is an invalid quantity.
         _ => String::from("-"),
     };
-    let quantity: Quantity = text.parse().map_err(|e: crate::quantity::BadQuantity| ScalarError::Value(e.to_string()))?;
+    let quantity: Quantity =
+        text.parse().map_err(|e: crate::quantity::BadQuantity| ScalarError::Value(e.to_string()))?;
     Ok(quantity.to_string().into())
 }
 
@@ -108,7 +109,10 @@ fn int_or_string(raw: Raw) -> Result<Value, ScalarError> {
 
 fn time(raw: &Raw, layout: &str) -> Result<Timestamp, ScalarError> {
     let Some(text) = raw.as_str() else {
-        return Err(ScalarError::Value(format!("json: cannot unmarshal {} into Go value of type string", go_value(raw))));
+        return Err(ScalarError::Value(format!(
+            "json: cannot unmarshal {} into Go value of type string",
+            go_value(raw)
+        )));
     };
     let parsed = if is_rfc3339(text) { text.parse().ok() } else { None };
     parsed.ok_or_else(|| {

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::batch::{inherit_labels, template_labels};
-use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, text_of};
+use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut, text_of};
 use super::{pod, storage};
 
 /// Sets the defaults of a Deployment.

@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use skein_base::ids::Uid;
 
-use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object};
+use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut};
 use super::pod;
 
 /// Label that holds the Job's uid on its pods. Pods also get the legacy unprefixed label.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::{Kind, Quantity, kinds};
 
-use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, resources, text_of};
+use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut, resources, text_of};
 
 /// Defaults a Secret's type and merges `stringData` into `data`. `stringData` wins on conflict.
 pub(super) fn secret(object: &mut Value) {

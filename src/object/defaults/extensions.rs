@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::custom::CLEANUP;
 
-use super::fill::{fill, fill_text, object_mut, ensure_object, text_of};
+use super::fill::{ensure_object, fill, fill_text, object_mut, text_of};
 
 /// Sets the defaults of a CRD: derived names, the `None` conversion strategy, and the finalizer that deletes its
 /// objects first.

@@ -40,7 +40,9 @@ pub(super) fn fill_text(members: &mut Members, name: &str, text: &str) {
 
 /// Sets a number field if it is absent or zero.
 pub(super) fn fill_number(members: &mut Members, name: &str, number: i64) {
-    if members.get(name).and_then(Value::as_i64).unwrap_or_default() == 0 && !has_wrong_type(members, name, Value::is_number) {
+    if members.get(name).and_then(Value::as_i64).unwrap_or_default() == 0
+        && !has_wrong_type(members, name, Value::is_number)
+    {
         members.insert(name.to_owned(), number.into());
     }
 }

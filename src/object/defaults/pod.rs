@@ -2,7 +2,9 @@
 
 use serde_json::{Map, Value, json};
 
-use super::fill::{Members, each, fill, fill_number, fill_text, object_mut, ensure_object, quantity, resources, text_of};
+use super::fill::{
+    Members, each, ensure_object, fill, fill_number, fill_text, object_mut, quantity, resources, text_of,
+};
 
 /// Sets the defaults of a Pod, including those that upstream applies to pods but not to templates.
 pub(super) fn pod(object: &mut Value) {
@@ -172,7 +174,9 @@ fn volume(volume: &mut Members) {
         let policy = pull_policy(text_of(source, "reference"));
         fill_text(source, "pullPolicy", policy);
     }
-    let claim = object_mut(volume, "ephemeral").and_then(|e| object_mut(e, "volumeClaimTemplate")).and_then(|t| object_mut(t, "spec"));
+    let claim = object_mut(volume, "ephemeral")
+        .and_then(|e| object_mut(e, "volumeClaimTemplate"))
+        .and_then(|t| object_mut(t, "spec"));
     claim.into_iter().for_each(|spec| fill(spec, "volumeMode", "Filesystem"));
 }
 

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, resources, text_of};
+use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut, resources, text_of};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 

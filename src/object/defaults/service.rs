@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, text_of};
+use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut, text_of};
 
 /// Default `ClientIP` session affinity timeout: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::fill::{Members, each, fill, fill_text, object_mut, ensure_object, resources};
+use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut, resources};
 
 /// Sets the defaults of a PersistentVolume.
 pub(super) fn volume(object: &mut Value) {

@@ -83,7 +83,9 @@ fn requests_default_to_limits_in_pods_only() {
 
 #[test]
 fn quantities_become_canonical_and_stay_so() {
-    for (input, expected) in [("1000m", "1"), ("687.5Ki", "704k"), ("1.0001", "1001m"), ("64Mi", "64Mi"), ("junk", "junk")] {
+    for (input, expected) in
+        [("1000m", "1"), ("687.5Ki", "704k"), ("1.0001", "1001m"), ("64Mi", "64Mi"), ("junk", "junk")]
+    {
         let container = defaulted_container(json!({"resources": {"limits": {"x.io/y": input}}}));
         assert_eq!(container["resources"]["requests"]["x.io/y"], expected, "{input}");
     }

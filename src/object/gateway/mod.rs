@@ -30,7 +30,8 @@ const KINDS: [(&str, &str, Option<&str>); 9] = [
 pub fn kind(name: &str) -> &'static Kind {
     let (kind, plural, _) = KINDS.iter().find(|(kind, ..)| *kind == name).expect("the name is a Gateway API kind");
     let subresources: &[Subresource] = if name == "ReferenceGrant" { &[] } else { &[Subresource::Status] };
-    let names = KindNames { group: GROUP, version: "v1", plural, kind, namespaced: name != "GatewayClass", subresources };
+    let names =
+        KindNames { group: GROUP, version: "v1", plural, kind, namespaced: name != "GatewayClass", subresources };
     custom::kind(names).expect("Gateway API kinds are interned at startup, before the kind table can fill up")
 }
 

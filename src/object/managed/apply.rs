@@ -8,8 +8,8 @@ use crate::custom::Schema;
 use super::element::{Element, show};
 use super::entries::{Manager, Managers, Operation};
 use super::merge::{merge, remove};
-use super::place::Topology;
 use super::set::FieldSet;
+use super::topology::Topology;
 use super::walk::{Comparison, fields};
 use super::{WriteInfo, ownable};
 

@@ -120,7 +120,9 @@ impl Managers {
         let before = self.0.remove(manager);
         let fresh = |t: &Timestamp| now.duration_since(*t).unsigned_abs() < TIMESTAMP_REFRESH_INTERVAL;
         let time = match before {
-            Some(ManagedEntry { fields: same, time: Some(time), .. }) if same == fields && (!wrote || fresh(&time)) => time,
+            Some(ManagedEntry { fields: same, time: Some(time), .. }) if same == fields && (!wrote || fresh(&time)) => {
+                time
+            }
             _ => now,
         };
         let owned = ManagedEntry { fields, time: Some(time), api_version: api_version.to_owned() };

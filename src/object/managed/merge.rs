@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Map, Value};
 
 use super::element::Element;
-use super::place::Topology;
 use super::set::FieldSet;
+use super::topology::Topology;
 
 /// Returns `live` with `applied` merged into it.
 pub fn merge(place: Topology<'_>, live: &Value, applied: &Value) -> Value {

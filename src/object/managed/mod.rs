@@ -12,10 +12,10 @@ mod apply;
 mod element;
 mod entries;
 mod merge;
-mod place;
 mod set;
 #[cfg(test)]
 mod tests;
+mod topology;
 mod walk;
 
 use jiff::Timestamp;
@@ -26,8 +26,8 @@ use super::kinds::{self, Subresource};
 use super::{Key, Kind};
 use element::Element;
 use entries::{Manager, Managers, Operation};
-use place::Topology;
 use set::FieldSet;
+use topology::Topology;
 use walk::Comparison;
 
 pub use apply::{Applied, ApplyError, FieldConflict, KUBECTL, LAST_APPLIED, apply};
@@ -48,7 +48,13 @@ pub struct WriteInfo<'a> {
 ///
 /// As upstream, an existing object without managed fields stays untracked until its first apply. Otherwise the first
 /// updater would appear to own the field it changed, and the other fields would have no owner.
-pub fn track_update(kind: &'static Kind, schema: Option<&Schema>, live: Option<&Value>, new: &mut Value, by: &WriteInfo<'_>) {
+pub fn track_update(
+    kind: &'static Kind,
+    schema: Option<&Schema>,
+    live: Option<&Value>,
+    new: &mut Value,
+    by: &WriteInfo<'_>,
+) {
     // Events and pods are numerous, short-lived and rarely applied, and managed fields would grow a pod by half. A pod
     // is tracked from its first apply.
     if *kind == kinds::EVENT || (*kind == kinds::POD && live.is_none()) {

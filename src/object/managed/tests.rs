@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use crate::kinds::{CONFIG_MAP, DEPLOYMENT, POD, SERVICE};
-use crate::write::{self, FieldValidation, ApplyOptions, Part, WriteError};
+use crate::write::{self, ApplyOptions, FieldValidation, Part, WriteError};
 
 use super::*;
 
@@ -23,7 +23,12 @@ fn options(manager: &str, force: bool, second: i64) -> ApplyOptions<'_> {
     ApplyOptions { part: Part::Spec, validation: FieldValidation::Strict, by: writer(manager, second), force }
 }
 
-fn applied(kind: &'static Kind, live: Option<&Value>, config: &Value, how: ApplyOptions<'_>) -> Result<Value, WriteError> {
+fn applied(
+    kind: &'static Kind,
+    live: Option<&Value>,
+    config: &Value,
+    how: ApplyOptions<'_>,
+) -> Result<Value, WriteError> {
     write::apply(kind, &key(kind), live, config.to_string().as_bytes(), how).map(|written| written.object)
 }
 
@@ -316,8 +321,13 @@ fn kubectl_takes_over_client_side_applied_fields() {
     assert!(apply_as("other", Some(&created), &config).is_err());
     assert_eq!(apply_as("kubectl", Some(&created), &config).unwrap()["data"], json!({"x": "2", "y": "1"}));
     let after = apply_as("kubectl", Some(&created), &config).unwrap();
-    let annotation = after["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"].as_str().unwrap();
-    assert_eq!(serde_json::from_str::<Value>(annotation).unwrap()["data"], json!({"x": "2"}), "the annotation is updated");
+    let annotation =
+        after["metadata"]["annotations"]["kubectl.kubernetes.io/last-applied-configuration"].as_str().unwrap();
+    assert_eq!(
+        serde_json::from_str::<Value>(annotation).unwrap()["data"],
+        json!({"x": "2"}),
+        "the annotation is updated"
+    );
     assert_eq!(apply_as("kubectl", Some(&after), &config).unwrap(), after);
     let edited = put(&CONFIG_MAP, &created, &annotated(&json!({"x": "7", "y": "1"})), &writer("edit", 0));
     assert!(apply_as("kubectl", Some(&edited), &config).is_err(), "another manager changed the field");

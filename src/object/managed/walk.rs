@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::element::{Element, Path};
-use super::place::Topology;
 use super::set::FieldSet;
+use super::topology::Topology;
 
 /// Structs that are always present in upstream's Go types, so no manager is recorded as adding them.
 const ALWAYS_PRESENT: [&str; 8] =

@@ -47,7 +47,10 @@ fn every_document_parses_and_every_reference_resolves() {
 fn schemas_use_only_valid_openapi_v3() {
     fn check(schema: &Value, at: &str) {
         assert!(schema["type"].is_string() || schema["type"].is_null(), "{at}: {}", schema["type"]);
-        assert!(schema["$ref"].is_null() || schema.as_object().unwrap().len() == 1, "{at}: a $ref must have no siblings");
+        assert!(
+            schema["$ref"].is_null() || schema.as_object().unwrap().len() == 1,
+            "{at}: a $ref must have no siblings"
+        );
         for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
             check(inner, &format!("{at}.{name}"));
         }

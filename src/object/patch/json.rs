@@ -62,7 +62,9 @@ fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Resul
         PatchOperation::Replace(op) => (&op.path, Some(&op.value)),
         PatchOperation::Copy(op) => (&op.path, charge_copy(value, &op.from, copied)?),
         // Measuring depth costs as much as copying, so do it only for moves to a deeper path.
-        PatchOperation::Move(op) if op.path.count() > op.from.count() => (&op.path, charge_copy(value, &op.from, copied)?),
+        PatchOperation::Move(op) if op.path.count() > op.from.count() => {
+            (&op.path, charge_copy(value, &op.from, copied)?)
+        }
         PatchOperation::Move(_) | PatchOperation::Remove(_) | PatchOperation::Test(_) => return Ok(()),
     };
     if path.count() + moved.map_or(0, depth) > MAX_DEPTH {

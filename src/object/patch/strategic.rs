@@ -28,7 +28,9 @@ pub(super) fn apply(original: Value, patch: Value, shape: &'static Struct) -> Re
 fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struct>) -> Result<Members, PatchError> {
     match patch.remove(PATCH).as_ref().map(Value::as_str) {
         None | Some(Some("merge")) => {}
-        Some(Some("replace")) => return Ok(patch.into_iter().filter_map(|(n, v)| Some((n, strip_directives(v)?))).collect()),
+        Some(Some("replace")) => {
+            return Ok(patch.into_iter().filter_map(|(n, v)| Some((n, strip_directives(v)?))).collect());
+        }
         Some(Some("delete")) => return Ok(Members::new()),
         Some(_) => return Err(malformed(unknown(&Value::Object(patch)))),
     }
@@ -76,7 +78,11 @@ fn retain(original: &mut Members, patch: &Members, keys: &Value) -> Result<(), P
 }
 
 /// Applies `$setElementOrder/x`: merges the list `x` and puts it in the given order.
-fn ordered_lists(original: &mut Members, patch: &mut Members, shape: Option<&'static Struct>) -> Result<(), PatchError> {
+fn ordered_lists(
+    original: &mut Members,
+    patch: &mut Members,
+    shape: Option<&'static Struct>,
+) -> Result<(), PatchError> {
     let directives: Vec<String> = patch.keys().filter(|name| name.starts_with(SET_ORDER)).cloned().collect();
     for directive in directives {
         let name = &directive[SET_ORDER.len()..];

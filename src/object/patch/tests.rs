@@ -126,7 +126,8 @@ fn patch_resource_version_is_reported() {
 
 #[test]
 fn patch_field_errors_are_reported() {
-    let faults = |form, patch: &str| apply(&json!({}), patch.as_bytes(), form, schema::of(&kinds::POD)).unwrap().field_errors;
+    let faults =
+        |form, patch: &str| apply(&json!({}), patch.as_bytes(), form, schema::of(&kinds::POD)).unwrap().field_errors;
     let twice = r#"{"spec":{"nodeName":"a","nodeName":"b"}}"#;
     assert_eq!(faults(PatchType::Merge, twice), [r#"duplicate field "spec.nodeName""#]);
     assert_eq!(faults(PatchType::Strategic, twice), [r#"duplicate field "spec.nodeName""#]);
@@ -316,7 +317,11 @@ fn malformed_and_inapplicable_strategic_patches_are_distinguished() {
         (pod(json!({"containers": [["x"]]})), "list element types are not identical: containers"),
     ];
     for (patch, why) in unfit {
-        assert_eq!(patched(PatchType::Strategic, &current, &patch), Err(PatchError::Inapplicable(why.into())), "{patch}");
+        assert_eq!(
+            patched(PatchType::Strategic, &current, &patch),
+            Err(PatchError::Inapplicable(why.into())),
+            "{patch}"
+        );
     }
     assert!(patched(PatchType::Strategic, &current, &json!([])).is_err());
 }

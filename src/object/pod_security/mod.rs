@@ -5,10 +5,10 @@
 //! and the node for its controllers.
 
 mod checks;
-mod data;
+mod data_dir;
+mod existing_pods;
 mod policy;
 mod standard;
-mod survey;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,12 +18,12 @@ use serde_json::Value;
 
 use super::Kind;
 
-pub use data::{paths_overlap, allows_data_dir, data_dir_error};
+pub use data_dir::{allows_data_dir, data_dir_error, paths_overlap};
+pub use existing_pods::{ExistingPodsCheck, MAX_PODS};
 pub use policy::{BadLabel, ENFORCE, Policy};
 pub use standard::{Level, Standard, Version};
-pub use survey::{MAX_PODS, ExistingPodsCheck};
 
-use checks::{Violation, Pod};
+use checks::{Pod, Violation};
 
 /// The namespace whose [`DEFAULT`] label applies to all other namespaces.
 pub const SYSTEM: &str = "kube-system";
@@ -92,7 +92,7 @@ impl Rules {
         let mut verdict = self.on_standards(pod, old);
         // Volumes are immutable, so check them only on creation.
         if verdict.refused.is_none() && old.is_null() && !self.allows_data_dir {
-            verdict.refused = data::check_volumes(&pod["spec"], dir);
+            verdict.refused = data_dir::check_volumes(&pod["spec"], dir);
         }
         verdict
     }
@@ -113,7 +113,7 @@ impl Rules {
     pub fn on_template(&self, template: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.standards_of_template(template);
         if !self.allows_data_dir {
-            let shown = data::check_volumes(&template["spec"], dir);
+            let shown = data_dir::check_volumes(&template["spec"], dir);
             verdict.warnings.extend(shown.map(|why| format!("its pods will be refused: {why}")));
         }
         verdict

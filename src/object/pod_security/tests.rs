@@ -42,10 +42,19 @@ fn pod_is_rejected_audited_and_warned_about() {
     );
     let would = format!("would violate {why}");
     assert_eq!((warned.refused, warned.warnings), (None, vec![would.clone()]));
-    assert_eq!(warned.audit_annotations, [(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned()), (AUDIT_VIOLATIONS_ANNOTATION, would)]);
+    assert_eq!(
+        warned.audit_annotations,
+        [(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned()), (AUDIT_VIOLATIONS_ANNOTATION, would)]
+    );
 
     let free = rules(&[], None).on_pod(&with_host_network(), &Value::Null, data_dir());
-    assert_eq!(free, Verdict { audit_annotations: vec![(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned())], ..Verdict::default() });
+    assert_eq!(
+        free,
+        Verdict {
+            audit_annotations: vec![(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned())],
+            ..Verdict::default()
+        }
+    );
 }
 
 #[test]

@@ -8,7 +8,7 @@ use serde_json::Number;
 
 use crate::raw::{MAX_DEPTH, Raw};
 
-use super::numbers::{self, Field, INLINE, Kind, Cardinality, WRAPPED};
+use super::numbers::{self, Cardinality, Field, INLINE, Kind, WRAPPED};
 use super::values;
 use super::wire::{Fields, Wire};
 

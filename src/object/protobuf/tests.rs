@@ -3,7 +3,7 @@ use serde_json::{Value, json};
 
 use crate::schema::{self, Shape};
 
-use super::numbers::{self, Field, INLINE, Kind, Cardinality, WRAPPED};
+use super::numbers::{self, Cardinality, Field, INLINE, Kind, WRAPPED};
 use super::*;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
@@ -156,7 +156,11 @@ fn depth_is_bounded() {
         (0..depth).fold(bytes(5, "object"), |inner, _| bytes(29, message(&[bytes(1, "a"), bytes(2, inner)])))
     };
     assert!(read(schema, &nested(40)).is_ok());
-    assert_eq!(read(schema, &nested(60)).unwrap_err(), "exceeded max depth", "a map and its schema count as two levels");
+    assert_eq!(
+        read(schema, &nested(60)).unwrap_err(),
+        "exceeded max depth",
+        "a map and its schema count as two levels"
+    );
     assert_eq!(read(schema, &nested(3_000)).unwrap_err(), "exceeded max depth");
     let list = format!("{}{}", "[".repeat(95), "]".repeat(95));
     let inner =

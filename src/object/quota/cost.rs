@@ -27,14 +27,14 @@ pub struct Class {
     /// Whether the pod has an `activeDeadlineSeconds` (scope `Terminating`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "ends")]
-terminating: bool,
+    terminating: bool,
     /// Whether the pod has no CPU or memory requests or limits.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     best_effort: bool,
     /// Whether the pod has affinity or anti-affinity to pods in other namespaces.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "crosses")]
-cross_namespace: bool,
+    cross_namespace: bool,
     /// The pod's `priorityClassName`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     priority: String,
@@ -186,7 +186,8 @@ fn of_claim(usage: &mut Resources, claim: &PersistentVolumeClaim) {
     let requested = amounts(spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref()));
     // During a volume expansion, or after a failed one, more storage may be allocated than requested.
     let allocated = amounts(claim.status.as_ref().and_then(|status| status.allocated_resources.as_ref()));
-    let storage = requested.get("storage").map(|requested| allocated.get("storage").copied().unwrap_or_default().max(*requested));
+    let storage =
+        requested.get("storage").map(|requested| allocated.get("storage").copied().unwrap_or_default().max(*requested));
     let storage = storage.map(|size| if size.is_integer() { size } else { Quantity::units(size.value()) });
     count(usage, "persistentvolumeclaims", 1);
     if let Some(storage) = storage {
@@ -211,7 +212,8 @@ fn until(meta: &ObjectMeta) -> Option<Wall> {
 fn is_best_effort(spec: &PodSpec) -> bool {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
     let lists = containers.filter_map(|c| c.resources.as_ref()).flat_map(|r| [r.requests.as_ref(), r.limits.as_ref()]);
-    let has_compute = |list: Resources| ["cpu", "memory"].iter().any(|name| list.get(*name).is_some_and(|q| !q.is_zero()));
+    let has_compute =
+        |list: Resources| ["cpu", "memory"].iter().any(|name| list.get(*name).is_some_and(|q| !q.is_zero()));
     !lists.map(amounts).any(has_compute)
 }
 

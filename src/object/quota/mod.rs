@@ -24,11 +24,12 @@ use skein_base::time::Wall;
 use super::fit::{Resources, amounts};
 
 pub use cost::{Class, Cost, is_counted, may_grow};
-pub use ledger::{Charge, CHARGE_TTL, Ledger, ledger_of};
+pub use ledger::{CHARGE_TTL, Charge, Ledger, ledger_of};
 pub use tally::Tally;
 
 /// Resources that every container must specify if a quota limits them. Other resources are optional.
-const REQUIRED_RESOURCES: [&str; 6] = ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
+const REQUIRED_RESOURCES: [&str; 6] =
+    ["cpu", "memory", "requests.cpu", "requests.memory", "limits.cpu", "limits.memory"];
 
 /// The resource that counts all pods, including those that no longer use any other resource.
 const PODS: &str = "count/pods";

@@ -87,7 +87,8 @@ pub(super) fn schema() -> Schema {
     let text = text();
     let mut definitions: BTreeMap<String, Definition> =
         serde_json::from_str(&text.0).expect("the committed schema is valid; a test reads it");
-    definitions.insert(CUSTOM.to_owned(), serde_json::from_str(ANY_OBJECT).expect("ANY_OBJECT is valid; a test reads it"));
+    definitions
+        .insert(CUSTOM.to_owned(), serde_json::from_str(ANY_OBJECT).expect("ANY_OBJECT is valid; a test reads it"));
     let names: Vec<&String> = definitions.keys().collect();
     let structs = definitions.iter().map(|(name, d)| structure(name, d, &names)).collect();
     Schema { structs }

@@ -440,7 +440,8 @@ mod tests {
                 "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]}});
         change(&mut set);
         defaults::apply(&kinds::STATEFUL_SET, &mut set);
-        let causes = on_create(&kinds::STATEFUL_SET, &set).into_iter().chain(on_client_create(&kinds::STATEFUL_SET, &set));
+        let causes =
+            on_create(&kinds::STATEFUL_SET, &set).into_iter().chain(on_client_create(&kinds::STATEFUL_SET, &set));
         causes.map(|cause| cause.to_string()).collect()
     }
 
@@ -449,7 +450,11 @@ mod tests {
         assert_eq!(database(|_| {}), [""; 0]);
         let both =
             json!([{"name": "tmp", "emptyDir": {}}, {"name": "data", "emptyDir": {}, "hostPath": {"path": "/x"}}]);
-        assert_eq!(database(|s| s["spec"]["template"]["spec"]["volumes"] = both), [""; 0], "the claim overrides the volume");
+        assert_eq!(
+            database(|s| s["spec"]["template"]["spec"]["volumes"] = both),
+            [""; 0],
+            "the claim overrides the volume"
+        );
         assert_eq!(
             database(|s| s["spec"]["volumeClaimTemplates"][0]["metadata"]["name"] = json!("other")),
             ["spec.template.spec.containers[0].volumeMounts[0].name: Not found: \"data\""]

@@ -270,7 +270,10 @@ mod tests {
         assert_eq!(on_update(&kinds::NODE, &new, &old), []);
         new["spec"]["podCIDRs"] = json!(["10.240.2.0/24"]);
         let messages: Vec<_> = on_update(&kinds::NODE, &new, &old).iter().map(ToString::to_string).collect();
-        assert_eq!(messages, ["spec.podCIDRs: Forbidden: node updates may not change podCIDR except from \"\" to valid"]);
+        assert_eq!(
+            messages,
+            ["spec.podCIDRs: Forbidden: node updates may not change podCIDR except from \"\" to valid"]
+        );
         new["status"] = json!({"capacity": {"cpu": "-1", "pods": "1.5"}});
         let messages: Vec<_> = on_status(&kinds::NODE, &new, &old).iter().map(ToString::to_string).collect();
         assert_eq!(

@@ -36,7 +36,9 @@ pub fn warnings(kind: &Kind, object: &Value) -> Vec<String> {
         k if *k == kinds::CUSTOM_RESOURCE_DEFINITION => extensions::warnings(object),
         k if *k == kinds::STATEFUL_SET => stateful_set::warnings(&Field::root(object)),
         k if *k == kinds::RUNTIME_CLASS => policy::runtime_class_warnings(object),
-        k if *k == kinds::API_SERVICE && adapter::server(object) == Server::Unsupported => vec![adapter::NOT_SERVED.into()],
+        k if *k == kinds::API_SERVICE && adapter::server(object) == Server::Unsupported => {
+            vec![adapter::NOT_SERVED.into()]
+        }
         _ => Vec::new(),
     }
 }

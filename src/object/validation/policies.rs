@@ -76,14 +76,17 @@ mod tests {
         let wrong = errors(|spec| spec["validations"][0]["expression"] = json!("self.x"));
         let begin = "spec.validations[0].expression: Invalid value: \"self.x\": compilation failed: ERROR: <input>:1:1: undeclared";
         assert!(wrong[0].starts_with(begin), "{wrong:?}");
-        let authorizer = errors(|spec| spec["variables"] = json!([{"name": "a", "expression": "authorizer.path('/')"}]));
+        let authorizer =
+            errors(|spec| spec["variables"] = json!([{"name": "a", "expression": "authorizer.path('/')"}]));
         assert!(authorizer[0].ends_with("'authorizer' is not supported by this server"), "{authorizer:?}");
     }
 
     #[test]
     fn binding_requires_validation_actions() {
-        let causes =
-            validation::on_client_create(&kinds::VALIDATING_ADMISSION_POLICY_BINDING, &json!({"spec": {"policyName": "a"}}));
+        let causes = validation::on_client_create(
+            &kinds::VALIDATING_ADMISSION_POLICY_BINDING,
+            &json!({"spec": {"policyName": "a"}}),
+        );
         assert_eq!(causes[0].to_string(), "spec.validationActions: Required value");
     }
 }

@@ -33,7 +33,8 @@ const QUOTA_RESOURCES: [&str; 19] = [
     "services.loadbalancers",
 ];
 /// The standard resources that a scoped quota may limit.
-const SCOPED_RESOURCES: [&str; 7] = ["pods", "cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
+const SCOPED_RESOURCES: [&str; 7] =
+    ["pods", "cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
 const SCOPES: [&str; 6] =
     ["Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity"];
 
@@ -235,7 +236,10 @@ mod tests {
     use crate::{Kind, kinds};
 
     fn faults(kind: &'static Kind, spec: &Value) -> Vec<String> {
-        on_client_create(kind, &json!({"metadata": {"name": "x"}, "spec": spec})).iter().map(ToString::to_string).collect()
+        on_client_create(kind, &json!({"metadata": {"name": "x"}, "spec": spec}))
+            .iter()
+            .map(ToString::to_string)
+            .collect()
     }
 
     #[test]

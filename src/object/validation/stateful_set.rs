@@ -90,7 +90,10 @@ mod tests {
         }
         let on_delete = json!({"updateStrategy": {"type": "OnDelete", "rollingUpdate": {"partition": 1}}});
         let messages = faults(&on_delete);
-        assert!(messages.len() == 1 && messages[0].ends_with("only allowed for updateStrategy 'RollingUpdate'"), "{messages:?}");
+        assert!(
+            messages.len() == 1 && messages[0].ends_with("only allowed for updateStrategy 'RollingUpdate'"),
+            "{messages:?}"
+        );
     }
 
     #[test]

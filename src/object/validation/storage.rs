@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use crate::Quantity;
-use crate::copies::{self, ReplicaPolicy};
+use crate::replication::{self, ReplicaPolicy};
 
 use super::field::{Causes, Field, same};
 use super::{names, selector};
@@ -96,8 +96,8 @@ pub(super) fn claim(root: &Field<'_>, causes: &mut Causes) {
     }
     causes.one_of(&spec.child("volumeMode"), &["Block", "Filesystem"]);
     let annotations = root.child("metadata").child("annotations");
-    for name in copies::SETTINGS {
-        setting(name, &annotations.key(&format!("{}{name}", copies::PREFIX)), causes);
+    for name in replication::SETTINGS {
+        setting(name, &annotations.key(&format!("{}{name}", replication::PREFIX)), causes);
     }
 }
 
@@ -141,11 +141,11 @@ pub(super) fn class(root: &Field<'_>, causes: &mut Causes) {
         causes.invalid_each(&provisioner, names::qualified_name(&provisioner.text().to_lowercase()));
     }
     let parameters = root.child("parameters");
-    if provisioner.text() == copies::LOCAL {
+    if provisioner.text() == replication::LOCAL {
         for (name, _) in parameters.value.as_object().into_iter().flatten() {
             setting(name, &parameters.key(name), causes);
         }
-    } else if provisioner.text() == copies::NFS {
+    } else if provisioner.text() == replication::NFS {
         if parameters.key("server").text().is_empty() {
             causes.required(&parameters.key("server"), "");
         }

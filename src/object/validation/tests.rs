@@ -103,7 +103,10 @@ fn job_errors_match_upstream() {
     let job = json!({"spec": {"template": never, "suspend": true}});
     let image = |job: &mut Value| job["spec"]["template"]["spec"]["containers"][0]["image"] = json!("other");
     assert!(update_errors(&kinds::JOB, &job, image)[0].ends_with("field is immutable"));
-    assert!(update_errors(&kinds::JOB, &job, |job| job["spec"]["completions"] = json!(9))[0].starts_with("spec.completions"));
+    assert!(
+        update_errors(&kinds::JOB, &job, |job| job["spec"]["completions"] = json!(9))[0]
+            .starts_with("spec.completions")
+    );
     assert_eq!(update_errors(&kinds::JOB, &job, |job| job["spec"]["parallelism"] = json!(9)), Vec::<String>::new());
     let place = |job: &mut Value| job["spec"]["template"]["spec"]["nodeSelector"] = json!({"disk": "fast"});
     assert_eq!(update_errors(&kinds::JOB, &job, place), Vec::<String>::new(), "while it is suspended");
@@ -136,7 +139,8 @@ fn cron_job_errors_match_upstream() {
     ] {
         let mut job = with("@hourly");
         job["spec"]["timeZone"] = zone.into();
-        let messages: Vec<_> = messages.iter().map(|why| format!("spec.timeZone: Invalid value: {zone:?}: {why}")).collect();
+        let messages: Vec<_> =
+            messages.iter().map(|why| format!("spec.timeZone: Invalid value: {zone:?}: {why}")).collect();
         assert_eq!(faults(&kinds::CRON_JOB, job), messages);
     }
 }
@@ -151,7 +155,10 @@ fn workload_errors_match_upstream() {
     }
     let forbidden = update_errors(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["serviceName"] = json!("t"));
     assert!(forbidden[0].starts_with("spec: Forbidden: updates to statefulset spec for fields other than 'replicas',"));
-    assert_eq!(update_errors(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["replicas"] = json!(3)), Vec::<String>::new());
+    assert_eq!(
+        update_errors(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["replicas"] = json!(3)),
+        Vec::<String>::new()
+    );
     let labels = |set: &mut Value| set["spec"]["selector"]["matchLabels"] = json!({"c": "d"});
     assert!(update_errors(&kinds::DAEMON_SET, &spec, labels)[0].ends_with("field is immutable"));
     let wrong = json!({"spec": {"selector": {"a": "c"}, "template": template("Always")}});
@@ -165,7 +172,11 @@ fn workload_errors_match_upstream() {
             "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in ReplicationController is not Supported",
         ]
     );
-    assert_eq!(update_errors(&kinds::REPLICATION_CONTROLLER, &brief, |_| {}), Vec::<String>::new(), "stored objects stay valid");
+    assert_eq!(
+        update_errors(&kinds::REPLICATION_CONTROLLER, &brief, |_| {}),
+        Vec::<String>::new(),
+        "stored objects stay valid"
+    );
 }
 
 #[test]
@@ -336,10 +347,14 @@ fn storage_and_network_errors_match_upstream() {
         Vec::<String>::new()
     );
     assert_eq!(
-        update_errors(&kinds::PERSISTENT_VOLUME_CLAIM, &claim, |c| c["spec"]["accessModes"] = json!(["ReadOnlyMany"])).len(),
+        update_errors(&kinds::PERSISTENT_VOLUME_CLAIM, &claim, |c| c["spec"]["accessModes"] = json!(["ReadOnlyMany"]))
+            .len(),
         1
     );
-    assert_eq!(update_errors(&kinds::PERSISTENT_VOLUME, &volume, |v| v["spec"]["hostPath"]["path"] = json!("/y")).len(), 1);
+    assert_eq!(
+        update_errors(&kinds::PERSISTENT_VOLUME, &volume, |v| v["spec"]["hostPath"]["path"] = json!("/y")).len(),
+        1
+    );
     let class = json!({"provisioner": "test.dev/it", "parameters": {"a": "b"}});
     let messages = update_errors(&kinds::STORAGE_CLASS, &class, |c| c["parameters"] = json!({}));
     assert_eq!(messages, ["parameters: Forbidden: updates to parameters are forbidden."]);

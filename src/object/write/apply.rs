@@ -8,7 +8,7 @@ use crate::managed::{self, Applied, ApplyError, WriteInfo};
 use crate::raw::Raw;
 use crate::{Key, Kind, validation, view};
 
-use super::{Part, Rules, WriteError, Written, prepare_update, prepare_create, meta, set};
+use super::{Part, Rules, WriteError, Written, meta, prepare_create, prepare_update, set};
 
 /// Media type of an apply request. JSON bodies are accepted too, since JSON is valid YAML.
 pub const APPLY: &str = "application/apply-patch+yaml";
@@ -64,7 +64,8 @@ pub fn apply<'a>(
     let specified = config.clone();
     let config = restrict_to_part(rules, config, options.part);
 
-    let applied = managed::apply(key.kind, rules.schema(), live, current.is_none(), &config, &options.by, options.force);
+    let applied =
+        managed::apply(key.kind, rules.schema(), live, current.is_none(), &config, &options.by, options.force);
     let Applied { mut object, managed } = applied.map_err(|e| to_write_error(key, e))?;
     if options.by.manager == managed::KUBECTL && options.part == Part::Spec {
         renew_last_applied(&mut object, specified);
@@ -103,7 +104,12 @@ fn renew_last_applied(object: &mut Value, mut specified: Value) {
     }
 }
 
-fn read(rules: Rules<'_>, key: &Key, body: &[u8], options: ApplyOptions<'_>) -> Result<(Value, Vec<String>), WriteError> {
+fn read(
+    rules: Rules<'_>,
+    key: &Key,
+    body: &[u8],
+    options: ApplyOptions<'_>,
+) -> Result<(Value, Vec<String>), WriteError> {
     let malformed = |why: String| WriteError::BadRequest(format!("error decoding YAML: {why}"));
     let raw = if body.first() == Some(&b'{') { Raw::json(body).or_else(|_| Raw::yaml(body)) } else { Raw::yaml(body) };
     let raw = raw.map_err(malformed)?;

@@ -21,7 +21,7 @@ use super::raw::Raw;
 use super::{Kind, managed, validation, view};
 
 pub use super::decode::FieldValidation;
-pub use super::managed::{WriteInfo, FieldConflict};
+pub use super::managed::{FieldConflict, WriteInfo};
 pub use apply::{APPLY, ApplyOptions, apply};
 pub use error::WriteError;
 pub use meta::{SUFFIX_LENGTH, suffix};

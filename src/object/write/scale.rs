@@ -11,7 +11,8 @@ use super::error::WriteError;
 
 /// Returns the decode target for a Scale.
 pub(super) fn target() -> Target {
-    let shape = schema::definition("io.k8s.api.autoscaling.v1.Scale").expect("Scale is in the schema; a test checks this");
+    let shape =
+        schema::definition("io.k8s.api.autoscaling.v1.Scale").expect("Scale is in the schema; a test checks this");
     Target { group: "autoscaling", version: "v1", kind: "Scale", shape }
 }
 

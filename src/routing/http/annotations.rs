@@ -11,7 +11,7 @@ use crate::reader::{Object, text};
 use super::builder::Rejection;
 use super::guards::{self, NGINX as PREFIX};
 use super::matching::Matcher;
-use super::rule::{Auth, Cors, Filter, PathRewrite, BackendAddress, Roots, Rule, BackendTls, Upstream, VARIABLES};
+use super::rule::{Auth, BackendAddress, BackendTls, Cors, Filter, PathRewrite, Roots, Rule, Upstream, VARIABLES};
 
 /// The parsed annotations of an Ingress.
 #[derive(Default)]
@@ -42,7 +42,8 @@ pub(super) struct Canary {
 impl Annotations {
     pub fn of(ingress: &Object) -> Self {
         let all = ingress.value["metadata"]["annotations"].as_object().into_iter().flatten();
-        let remaining = all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, text(value).trim()))).collect();
+        let remaining =
+            all.filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?, text(value).trim()))).collect();
         let mut parser = AnnotationParser { remaining, invalid: Vec::new() };
         let size = parser.remaining.values().map(|value| value.len()).sum();
         let mut read = Annotations { size, ..parser.all() };
@@ -217,11 +218,13 @@ impl<'a> AnnotationParser<'a> {
         let mut headers = Vec::new();
         if let Some(name) = self.parsed::<String>("canary-by-header") {
             let words = self.read("canary-by-header-value", Some).map_or(WORDS.to_vec(), |value| vec![(value, true)]);
-            headers.extend(words.into_iter().map(|(word, wanted)| ((name.clone(), Matcher::Exact(word.into())), wanted)));
+            headers
+                .extend(words.into_iter().map(|(word, wanted)| ((name.clone(), Matcher::Exact(word.into())), wanted)));
         }
         if let Some(name) = self.text("canary-by-cookie") {
-            let test =
-                |word| Some(Matcher::Pattern(format!("(^|; *){}={word}(;|$)", regex::escape(&name)).try_into().ok()?, 0));
+            let test = |word| {
+                Some(Matcher::Pattern(format!("(^|; *){}={word}(;|$)", regex::escape(&name)).try_into().ok()?, 0))
+            };
             headers
                 .extend(WORDS.into_iter().filter_map(|(word, wanted)| Some((("cookie".into(), test(word)?), wanted))));
         }

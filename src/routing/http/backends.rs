@@ -12,9 +12,9 @@ use skein_object::{gateway, kinds};
 use crate::reader::{Object, Reader, items, number, text};
 use crate::routes::Listen;
 
-use super::builder::{Condition, Rejection, ParentStatuses};
+use super::builder::{Condition, ParentStatuses, Rejection};
 use super::guards;
-use super::rule::{BackendAddress, Roots, BackendTls, Upstream};
+use super::rule::{BackendAddress, BackendTls, Roots, Upstream};
 
 /// Maximum number of ancestors in a policy status, as limited by the Gateway API.
 const MAX_ANCESTORS: usize = 16;
@@ -65,7 +65,10 @@ impl<'a> Backends<'a> {
         }
         let referrer = (gateway::GROUP, from.entry.key.kind.kind, from.namespace());
         if namespace != from.namespace() && !self.is_granted(referrer, (kind, namespace, name)) {
-            return Err(("RefNotPermitted", format!("no ReferenceGrant permits a reference to {kind} {namespace}/{name}")));
+            return Err((
+                "RefNotPermitted",
+                format!("no ReferenceGrant permits a reference to {kind} {namespace}/{name}"),
+            ));
         }
         Ok((namespace, name))
     }
@@ -108,12 +111,14 @@ impl<'a> Backends<'a> {
             (NOT_FOUND, format!("Service {namespace}/{name} has no {} port {wanted}", protocol.name()))
         })?;
         let place = match text(&spec["clusterIP"]).parse() {
-            _ if is_alias => {
-                BackendAddress::Named(text(&spec["externalName"]).to_owned(), number(&found["targetPort"]).unwrap_or(port))
-            }
-            Ok(address) if spec["internalTrafficPolicy"] != "Local" => {
-                BackendAddress::Service(Listen::Virtual { protocol, address: std::net::SocketAddrV4::new(address, port) })
-            }
+            _ if is_alias => BackendAddress::Named(
+                text(&spec["externalName"]).to_owned(),
+                number(&found["targetPort"]).unwrap_or(port),
+            ),
+            Ok(address) if spec["internalTrafficPolicy"] != "Local" => BackendAddress::Service(Listen::Virtual {
+                protocol,
+                address: std::net::SocketAddrV4::new(address, port),
+            }),
             _ => BackendAddress::Service(Listen::Nowhere { protocol, service: entry.uid, port }),
         };
         let h2 = matches!(text(&found["appProtocol"]), "kubernetes.io/h2c" | "grpc");
@@ -130,8 +135,10 @@ impl<'a> Backends<'a> {
             // The external name could point to a Service for which there is no grant.
             return Err((
                 "InvalidKind",
-                format!("Service {namespace}/{name} has type ExternalName, which routes do not support; use an \
-                     EndpointSlice instead"),
+                format!(
+                    "Service {namespace}/{name} has type ExternalName, which routes do not support; use an \
+                     EndpointSlice instead"
+                ),
             ));
         }
         upstream.h2 |= kind == "GRPCRoute";
@@ -174,7 +181,11 @@ impl<'a> Backends<'a> {
     }
 }
 
-fn trust(reader: &Reader, policy: &Object, authorities: &mut BTreeMap<String, String>) -> Result<BackendTls, Rejection> {
+fn trust(
+    reader: &Reader,
+    policy: &Object,
+    authorities: &mut BTreeMap<String, String>,
+) -> Result<BackendTls, Rejection> {
     let validation = &policy.spec()["validation"];
     let authority = |to: &Value| {
         if !text(&to["group"]).is_empty() || to["kind"] != "ConfigMap" {

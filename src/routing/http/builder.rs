@@ -8,18 +8,18 @@ use serde_json::Value;
 use skein_object::{Key, Note, kinds};
 
 use crate::addresses::Pool;
-use crate::certificates::{OrderState, CertRequest};
-use crate::duties::warning;
+use crate::certificates::{CertRequest, OrderState};
 use crate::members::{self, Member};
 use crate::reader::{Object, Reader, text};
 use crate::routes::Listen;
+use crate::status::warning;
 
 use super::backends::Backends;
 use super::gateways::{self, Gateway};
 use super::matching::RouteMatch;
 use super::pairs::TlsPair;
 use super::rule::{Filter, Rule};
-use super::web::{GatewayPort, Mode, Site, GatewayConfig};
+use super::web::{GatewayConfig, GatewayPort, Mode, Site};
 use super::{ingresses, routes};
 
 /// The reason and message of a failed condition.
@@ -172,7 +172,8 @@ impl Builder<'_> {
         let full_name = format!("{namespace}/{name}");
         if !self.web.certificates.contains_key(&full_name) {
             let Some(secret) = self.reader.get(&kinds::SECRET, namespace, name) else {
-                let why = self.order_state.refusals.get(&full_name).map(|refusal| format!(": {refusal}")).unwrap_or_default();
+                let why =
+                    self.order_state.refusals.get(&full_name).map(|refusal| format!(": {refusal}")).unwrap_or_default();
                 return Err(format!("Secret {full_name} does not exist{why}"));
             };
             let pair = TlsPair::of(&secret.value());

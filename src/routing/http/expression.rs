@@ -1,8 +1,8 @@
 //! Structural analysis of PCRE path expressions that the `regex` crate rejects.
 
-use super::matching::{Pattern, Matcher};
+use super::encoding::canonical_expression;
+use super::matching::{Matcher, Pattern};
 use super::path::normalize;
-use super::spelling::canonical_expression;
 
 /// Maximum number of negative look-aheads in one expression. Each is compiled once more to count its groups.
 const MAX_LOOKAHEADS: usize = 16;
@@ -12,7 +12,9 @@ pub(super) fn compile(path: &str) -> Result<Matcher, String> {
     let (rank, path) = (path.len() - 1, canonical_expression(path));
     match anchored(&path) {
         Ok(pattern) => Ok(Matcher::Pattern(pattern, rank)),
-        Err(why) => split_lookaheads(&path).map(|(wanted, excluded)| Matcher::Except(wanted, excluded, rank)).ok_or(why),
+        Err(why) => {
+            split_lookaheads(&path).map(|(wanted, excluded)| Matcher::Except(wanted, excluded, rank)).ok_or(why)
+        }
     }
 }
 

@@ -162,8 +162,9 @@ impl Listener {
                 _ => distinct(spec, gateway),
             },
             secured: Ok(()),
-            resolved: unknown
-                .map_or(Ok(()), |named| Err(("InvalidRouteKinds", format!("the listener does not support route kind {}", named["kind"])))),
+            resolved: unknown.map_or(Ok(()), |named| {
+                Err(("InvalidRouteKinds", format!("the listener does not support route kind {}", named["kind"])))
+            }),
             open: None,
             hosts: Vec::new(),
             spec: spec.clone(),

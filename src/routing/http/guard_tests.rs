@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use skein_base::time::Wall;
 use skein_base::transport::Protocol;
 
-use crate::duties;
-use crate::fixtures::{node, settle, yaml_object, view, web};
+use crate::fixtures::{node, settle, view, web, yaml_object};
 use crate::reader::Reader;
 use crate::routes::Listen;
+use crate::status;
 
 use super::*;
 
@@ -40,7 +40,7 @@ impl Compiled {
     fn of(objects: impl IntoIterator<Item = Value>) -> Self {
         let mut view = view([node(1, json!({})), web()].into_iter().chain(objects));
         settle(&mut view, 0);
-        let notes = Reader::track(&view, |reader| duties::plan(reader, Wall(0))).0.notes;
+        let notes = Reader::track(&view, |reader| status::plan(reader, Wall(0))).0.notes;
         let web = serde_json::from_value(json!(Reader::track(&view, GatewayConfig::of).0)).unwrap();
         Self(web, notes.iter().map(|note| format!("{} {}", note.regarding.name, note.reason)).collect())
     }
@@ -304,7 +304,11 @@ fn paths_are_rewritten_as_ingress_nginx_does() {
         ("/old/(.*)", "/n?p=$1", "/old/a&b=c+d", "/n?p=a%26b=c%2Bd"),
         ("/old/(.*)", "https://b.example/$1", "/old/x", "https://b.example/x"),
     ] {
-        assert_eq!(Compiled::of([ingress("a", path, &[("rewrite-target", target)])]).get(requested), expected, "{path}");
+        assert_eq!(
+            Compiled::of([ingress("a", path, &[("rewrite-target", target)])]).get(requested),
+            expected,
+            "{path}"
+        );
     }
     let mut exact = ingress("a", "/exact", &[("rewrite-target", "/e/$1")]);
     exact["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = "Exact".into();

@@ -14,9 +14,9 @@ use crate::routes::Listen;
 
 use super::annotations::{Annotations, Canary};
 use super::builder::Builder;
-use super::matching::{MATCH_OVERHEAD_BYTES, RouteMatch, MAX_OBJECT_BYTES, MAX_PATTERN_BYTES, Matcher};
+use super::matching::{MATCH_OVERHEAD_BYTES, MAX_OBJECT_BYTES, MAX_PATTERN_BYTES, Matcher, RouteMatch};
 use super::names::Purpose;
-use super::rule::{Filter, BackendAddress, Rule, WeightedBackend};
+use super::rule::{BackendAddress, Filter, Rule, WeightedBackend};
 use super::web::Mode;
 use super::{CLASS, CONTROLLER, DEFAULT_CLASS, expression, path};
 
@@ -57,7 +57,11 @@ pub(super) fn add(builder: &mut Builder) {
     all.retain(|(ingress, annotations)| {
         let fits = fits(ingress, annotations);
         if !fits {
-            compiler.builder.warn(ingress, "InvalidRule", "the Ingress has too many paths and is not served; split it".into());
+            compiler.builder.warn(
+                ingress,
+                "InvalidRule",
+                "the Ingress has too many paths and is not served; split it".into(),
+            );
             if annotations.is_guarded() {
                 compiler.close_all(ingress, "it has too many paths", |_| true);
             }
@@ -215,8 +219,9 @@ impl IngressCompiler<'_, '_> {
                 .fail_closed(format!("all requests are answered with 503, since its auth-url is not permitted: {why}"));
         }
         if let Some(key) = &annotations.host_guard {
-            let hosts =
-                ingress_paths(ingress).into_iter().map(|entry| (entry.host.to_owned(), format!("{key} of {}", ingress.title())));
+            let hosts = ingress_paths(ingress)
+                .into_iter()
+                .map(|entry| (entry.host.to_owned(), format!("{key} of {}", ingress.title())));
             self.closed_hosts.entry(ingress.namespace().to_owned()).or_default().extend(hosts);
         }
         annotations
@@ -264,7 +269,13 @@ impl IngressCompiler<'_, '_> {
     }
 
     /// Adds one path. If `claims` is set, its guards are also enforced on an older rule with the same match.
-    fn add_path(&mut self, ingress: &Object, annotations: &Annotations, entry: &IngressPath, claims: bool) -> Result<(), String> {
+    fn add_path(
+        &mut self,
+        ingress: &Object,
+        annotations: &Annotations,
+        entry: &IngressPath,
+        claims: bool,
+    ) -> Result<(), String> {
         let share = self.share(ingress, annotations, &entry.backend["service"]);
         let name = [ingress.namespace(), entry.host, entry.written().unwrap_or_default()].map(str::to_owned);
         let dropped = |compiler: &mut Self, why: String| {
@@ -277,7 +288,10 @@ impl IngressCompiler<'_, '_> {
             let Some(main) = self.mains.remove(&name) else {
                 return Err(dropped(
                     self,
-                    format!("no Ingress in this namespace serves {}{} without already having a canary", name[1], name[2]),
+                    format!(
+                        "no Ingress in this namespace serves {}{} without already having a canary",
+                        name[1], name[2]
+                    ),
                 ));
             };
             let inherited = &self.builder.web.rules[main.rule].filters;
@@ -350,7 +364,11 @@ impl IngressCompiler<'_, '_> {
         canary.headers.iter().try_for_each(|(header, wanted)| {
             self.add_on_all_ports(
                 host,
-                &RouteMatch { rule: if *wanted { always } else { never }, headers: vec![header.clone()], ..main.clone() },
+                &RouteMatch {
+                    rule: if *wanted { always } else { never },
+                    headers: vec![header.clone()],
+                    ..main.clone()
+                },
                 None,
             )
         })
@@ -358,7 +376,12 @@ impl IngressCompiler<'_, '_> {
 
     /// Adds a match on all ports. With a `claimant`, an older rule with the same match fails closed unless it has the
     /// same guards.
-    pub fn add_on_all_ports(&mut self, host: &str, choice: &RouteMatch, claimant: Option<&Object>) -> Result<(), String> {
+    pub fn add_on_all_ports(
+        &mut self,
+        host: &str,
+        choice: &RouteMatch,
+        claimant: Option<&Object>,
+    ) -> Result<(), String> {
         let (mut conflict, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
         for (listen, tls) in &self.listeners {
             match self.builder.site(*listen, *tls, Mode::Http, host) {

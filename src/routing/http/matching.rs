@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
-use super::spelling;
+use super::encoding;
 
 /// Maximum compiled size of one regular expression, in bytes.
 pub(super) const MAX_PATTERN_BYTES: usize = 64 << 10;
@@ -175,7 +175,10 @@ impl RouteMatch {
             |name: &str| url::form_urlencoded::parse(request.query().as_bytes()).find(|(found, _)| found == name);
         self.path.matches(path, alternatives)
             && self.method.as_ref().is_none_or(|method| method == request.method())
-            && self.headers.iter().all(|(name, test)| request.header(name).is_some_and(|value| test.matches(&value, &[])))
+            && self
+                .headers
+                .iter()
+                .all(|(name, test)| request.header(name).is_some_and(|value| test.matches(&value, &[])))
             && self.query.iter().all(|(name, test)| parameter(name).is_some_and(|(_, value)| test.matches(&value, &[])))
     }
 
@@ -228,7 +231,7 @@ impl Paths {
     }
 
     pub(super) fn find<'a>(&'a self, path: &str, request: &impl RequestInfo) -> Option<&'a RouteMatch> {
-        let (canonical, alternatives) = (spelling::canonical(path), spelling::alternatives(path));
+        let (canonical, alternatives) = (encoding::canonical(path), encoding::alternatives(path));
         let path = &*canonical;
         let first = |list: &'a Vec<RouteMatch>| list.iter().find(|choice| choice.matches(path, &alternatives, request));
         self.exact.get(path).and_then(first).or_else(|| {

@@ -15,8 +15,9 @@
 mod annotations;
 mod backends;
 mod builder;
-mod closing;
+mod encoding;
 mod expression;
+mod fail_closed;
 mod gateways;
 mod guards;
 mod ingresses;
@@ -27,7 +28,6 @@ mod path;
 mod routes;
 mod rule;
 mod rules;
-mod spelling;
 mod web;
 
 #[cfg(test)]
@@ -36,13 +36,14 @@ mod guard_tests;
 mod tests;
 
 pub use ingresses::admit;
-pub use matching::{RequestInfo, RouteMatch, Hosts, Paths, Pattern};
+pub use matching::{Hosts, Paths, Pattern, RequestInfo, RouteMatch};
 pub use pairs::{TlsPair, data};
 pub use path::normalize;
 pub use rule::{
-    Auth, Cors, HeaderEdit, Filter, PathRewrite, BackendAddress, Redirect, Roots, Rule, WeightedBackend, BackendTls, Upstream, VARIABLES, pick_weighted,
+    Auth, BackendAddress, BackendTls, Cors, Filter, HeaderEdit, PathRewrite, Redirect, Roots, Rule, Upstream,
+    VARIABLES, WeightedBackend, pick_weighted,
 };
-pub use web::{GatewayPort, Mode, Site, GatewayConfig};
+pub use web::{GatewayConfig, GatewayPort, Mode, Site};
 
 pub(super) use builder::{Condition, Report, compile};
 pub(super) use gateways::Gateway;

@@ -125,8 +125,8 @@ impl Builder<'_> {
         policies.map(|entry| Object { entry: entry.clone(), value: entry.value() }).find(|policy| {
             let contradicts =
                 |(label, value): (&str, &str)| service["selector"][label].as_str().is_some_and(|own| own != value);
-            let selects_others =
-                Selector::of_object(&policy.spec()["podSelector"]).is_ok_and(|pods| pods.required_labels().any(contradicts));
+            let selects_others = Selector::of_object(&policy.spec()["podSelector"])
+                .is_ok_and(|pods| pods.required_labels().any(contradicts));
             !selects_others && items(&policy.spec()["policyTypes"]).any(|direction| direction == "Ingress")
         })
     }
@@ -143,6 +143,10 @@ impl Builder<'_> {
                 return Err(format!("{host} is the address of a pod; name its Service instead"));
             }
         }
-        Ok(if purpose == Purpose::Auth { BackendAddress::Published(host, port) } else { BackendAddress::Named(host, port) })
+        Ok(if purpose == Purpose::Auth {
+            BackendAddress::Published(host, port)
+        } else {
+            BackendAddress::Named(host, port)
+        })
     }
 }

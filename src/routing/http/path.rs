@@ -2,9 +2,9 @@
 
 use std::borrow::Cow;
 
-use super::matching::{RouteMatch, Pattern, Matcher};
+use super::encoding::{canonical, decode, encode, is_unescaped};
+use super::matching::{Matcher, Pattern, RouteMatch};
 use super::rule::PathRewrite;
-use super::spelling::{canonical, decode, encode, is_unescaped};
 
 /// Normalizes a path the way a backend might: decodes unnecessary escapes and collapses repeated slashes, which could
 /// otherwise bypass a guard on `/admin`. Returns `None` for `.` or `..` segments, on which servers disagree.

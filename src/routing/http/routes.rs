@@ -9,7 +9,7 @@ use skein_object::{Key, gateway};
 use crate::certificates::CertRequest;
 use crate::reader::{Object, Reader, items, text};
 
-use super::builder::{Builder, Condition, Rejection, ParentStatuses};
+use super::builder::{Builder, Condition, ParentStatuses, Rejection};
 use super::gateways::{Gateway, Listener};
 use super::matching::intersection;
 use super::rules;
@@ -19,7 +19,8 @@ type GatewayIndex = BTreeMap<Key, usize>;
 
 pub(super) fn attach(builder: &mut Builder, gateways: &mut [Gateway]) {
     let kinds = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
-    let names: GatewayIndex = gateways.iter().enumerate().map(|(n, gateway)| (gateway.object.entry.key.clone(), n)).collect();
+    let names: GatewayIndex =
+        gateways.iter().enumerate().map(|(n, gateway)| (gateway.object.entry.key.clone(), n)).collect();
     for route in kinds.map(|kind| builder.reader.by_age(gateway::kind(kind))).into_iter().flatten() {
         let parents = attach_one(builder, gateways, &names, &route);
         builder.report.routes.push((route, parents));

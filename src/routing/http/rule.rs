@@ -20,19 +20,19 @@ pub struct Rule {
     pub filters: Vec<Filter>,
     /// The backends among which requests are split.
     #[serde(rename = "shares")]
-pub backends: Vec<WeightedBackend>,
+    pub backends: Vec<WeightedBackend>,
     /// Timeout for the whole request, until the response is complete.
     #[serde(rename = "whole")]
-pub request_timeout: Option<Duration>,
+    pub request_timeout: Option<Duration>,
     /// Timeout for a single attempt.
     #[serde(rename = "attempt")]
-pub attempt_timeout: Option<Duration>,
+    pub attempt_timeout: Option<Duration>,
     /// Maximum time for which a backend may send nothing.
     #[serde(rename = "silence")]
-pub idle_timeout: Option<Duration>,
+    pub idle_timeout: Option<Duration>,
     /// Timeout for connecting to a backend.
     #[serde(rename = "connect")]
-pub connect_timeout: Option<Duration>,
+    pub connect_timeout: Option<Duration>,
     /// Maximum number of retries, if the route sets one.
     pub retries: Option<u32>,
     /// Response status codes that also trigger a retry.
@@ -89,7 +89,7 @@ pub struct BackendTls {
     pub name: String,
     /// Subject alternative names (hosts or URIs) of which the certificate must have one. If empty, `name` is required.
     #[serde(rename = "others")]
-pub alt_names: Vec<String>,
+    pub alt_names: Vec<String>,
     /// The trusted CAs.
     pub roots: Roots,
 }

@@ -6,10 +6,10 @@ use crate::reader::{Object, duration, items, number, text, texts};
 
 use super::backends::Backends;
 use super::builder::{Builder, Rejection};
+use super::encoding::canonical_expression;
 use super::expression::literal_prefix;
-use super::matching::{RouteMatch, MAX_OBJECT_BYTES, Pattern, Matcher};
-use super::rule::{Cors, HeaderEdit, Filter, PathRewrite, Redirect, Rule, WeightedBackend, Upstream};
-use super::spelling::canonical_expression;
+use super::matching::{MAX_OBJECT_BYTES, Matcher, Pattern, RouteMatch};
+use super::rule::{Cors, Filter, HeaderEdit, PathRewrite, Redirect, Rule, Upstream, WeightedBackend};
 use super::{guards, path};
 
 /// Upper bound on a route's `retry.attempts`.
@@ -85,7 +85,9 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
 fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<RouteMatch, String> {
     let value = wanted["path"]["value"].as_str().unwrap_or("/");
     let path = match (kind, text(&wanted["path"]["type"])) {
-        ("HTTPRoute", "RegularExpression") => Matcher::Pattern(Pattern::whole(&canonical_expression(value))?, value.len()),
+        ("HTTPRoute", "RegularExpression") => {
+            Matcher::Pattern(Pattern::whole(&canonical_expression(value))?, value.len())
+        }
         ("HTTPRoute", how) => path::test(value, how == "Exact")?,
         ("GRPCRoute", _) => grpc_matcher(&wanted["method"])?,
         _ => Matcher::Rest,
@@ -140,7 +142,11 @@ struct RuleParser<'a, 'b> {
 impl RuleParser<'_, '_> {
     fn rule(&mut self, spec: &Value) -> Result<Rule, String> {
         let share = |to: &Value| {
-            Ok(WeightedBackend { weight: number(&to["weight"]).unwrap_or(1), to: self.backend(to), filters: self.filters(to)? })
+            Ok(WeightedBackend {
+                weight: number(&to["weight"]).unwrap_or(1),
+                to: self.backend(to),
+                filters: self.filters(to)?,
+            })
         };
         let retry = &spec["retry"];
         let mut rule = Rule {

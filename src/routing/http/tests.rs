@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_base::transport::Protocol;
 use skein_state::store::Snapshot;
 
-use crate::fixtures::{named, node, settle, show, yaml_object, view, web};
+use crate::fixtures::{named, node, settle, show, view, web, yaml_object};
 use crate::members::LAN_ADDRESSES;
 use crate::reader::{Reader, items, text};
 use crate::routes::Listen;
@@ -50,12 +50,8 @@ fn route(name: &str, spec: &str) -> Value {
 fn served_by(view: &Snapshot, sni: Option<&str>, host: &str, target: &str) -> String {
     let web: GatewayConfig = serde_json::from_value(json!(Reader::track(view, GatewayConfig::of).0)).unwrap();
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let found = web.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap().choose(
-        sni,
-        host,
-        path,
-        &Get(query),
-    );
+    let found =
+        web.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap().choose(sni, host, path, &Get(query));
     found.map_or_else(
         |status| status.to_string(),
         |choice| web.rules[choice.rule].source.split('/').nth(1).unwrap().into(),
@@ -242,14 +238,21 @@ fn gateway_status_reports_usable_addresses() {
         ("{value: 203.0.113.1}, {value: 192.0.2.10}", "AddressNotUsable", "Pending", ""),
         ("{value: 192.0.2.10}, {type: Hostname, value: a.test}", "UnsupportedAddress Invalid", "Invalid", ""),
     ] {
-        let mut door =
-            yaml_object("Gateway", "door", &format!("gatewayClassName: skein, addresses: [{requested}], listeners: [{HTTP}]"));
+        let mut door = yaml_object(
+            "Gateway",
+            "door",
+            &format!("gatewayClassName: skein, addresses: [{requested}], listeners: [{HTTP}]"),
+        );
         door["metadata"]["generation"] = 7.into();
         let status =
             &named(&cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9-192.0.2.10"})), door]), "door")["status"];
         let addresses: String = items(&status["addresses"]).map(|address| text(&address["value"])).collect();
         let listener = &status["listeners"][0];
-        assert_eq!([faults(status), faults(listener), addresses], [gateway_faults, listener_faults, shown], "{requested}");
+        assert_eq!(
+            [faults(status), faults(listener), addresses],
+            [gateway_faults, listener_faults, shown],
+            "{requested}"
+        );
         assert!(
             items(&status["conditions"]).chain(items(&listener["conditions"])).all(|c| c["observedGeneration"] == 7)
         );
@@ -326,7 +329,10 @@ fn a_prefix_is_replaced_by_whole_segments() {
         ("/a/b%2Fc//d", "/x", "/x/b%2Fc//d"),
         ("//%61%2F%2F/b", "/x", "/x/%2F/b"),
     ] {
-        assert_eq!(RouteMatch::of(0, Matcher::Prefix("/a".into())).rewritten(path, &PathRewrite::Prefix(new.into())), expected);
+        assert_eq!(
+            RouteMatch::of(0, Matcher::Prefix("/a".into())).rewritten(path, &PathRewrite::Prefix(new.into())),
+            expected
+        );
     }
 }
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::reader::Reader;
 use crate::routes::Listen;
 
-use super::matching::{RequestInfo, RouteMatch, Hosts, Paths};
+use super::matching::{Hosts, Paths, RequestInfo, RouteMatch};
 use super::pairs::TlsPair;
 use super::rule::{BackendAddress, Rule};
 
@@ -16,7 +16,7 @@ use super::rule::{BackendAddress, Rule};
 pub struct GatewayConfig {
     /// The ports on which the gateway listens, sorted by address.
     #[serde(rename = "entrances")]
-pub ports: Vec<(Listen, GatewayPort)>,
+    pub ports: Vec<(Listen, GatewayPort)>,
     /// All rules, indexed by [`RouteMatch::rule`].
     pub rules: Vec<Rule>,
     /// Certificates, by the `namespace/name` of their Secret.
@@ -107,7 +107,13 @@ impl GatewayPort {
     ///
     /// # Errors
     /// Returns the status code to respond with.
-    pub fn choose(&self, sni: Option<&str>, host: &str, path: &str, request: &impl RequestInfo) -> Result<&RouteMatch, u16> {
+    pub fn choose(
+        &self,
+        sni: Option<&str>,
+        host: &str,
+        path: &str,
+        request: &impl RequestInfo,
+    ) -> Result<&RouteMatch, u16> {
         // Browsers reuse a connection for all names in its certificate, and open a new one on a 421.
         if let Some((name, site)) =
             sni.filter(|name| *name != host).and_then(|name| Some((name, self.sites(host).next()?)))

@@ -19,7 +19,7 @@ use crate::pod_address::PodRanges;
 use crate::reader::{Object, Reader, items, number, text};
 use crate::slices::named_port;
 
-use super::{RemoteIngress, GATEWAY, AllowRule, Policy, Span, PodRules, contains};
+use super::{AllowRule, GATEWAY, PodRules, Policy, RemoteIngress, Span, contains};
 
 const SCTP: u8 = 132;
 
@@ -43,7 +43,9 @@ impl Policy {
                 let out = direction == "Egress";
                 for (pod, gaps) in selected.iter().zip(builder.allow_rules(policy, out, &selected)) {
                     let pod_rules = pods.entry(pod.address).or_default();
-                    if out { &mut pod_rules.egress } else { &mut pod_rules.ingress }.get_or_insert_default().extend(gaps);
+                    if out { &mut pod_rules.egress } else { &mut pod_rules.ingress }
+                        .get_or_insert_default()
+                        .extend(gaps);
                 }
             }
         }
@@ -115,11 +117,14 @@ impl<'a> Builder<'a> {
     fn remote_ingress(mut self, policies: &[Object], own: Ipv4Net) -> RemoteIngress {
         (self.within, self.known) = (own, BTreeMap::new());
         let mut pods: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for policy in policies.iter().filter(|policy| items(&policy.spec()["policyTypes"]).any(|direction| direction == "Ingress"))
+        for policy in policies
+            .iter()
+            .filter(|policy| items(&policy.spec()["policyTypes"]).any(|direction| direction == "Ingress"))
         {
             let selector = selector(&policy.spec()["podSelector"]);
             let all = self.pods(Some(policy.namespace()), &selector);
-            let selected: Vec<_> = all.iter().filter(|pod| pod.entry.is_some() && !own.contains(&pod.address)).collect();
+            let selected: Vec<_> =
+                all.iter().filter(|pod| pod.entry.is_some() && !own.contains(&pod.address)).collect();
             if !selected.is_empty() {
                 for (pod, gaps) in selected.iter().zip(self.allow_rules(policy, false, &selected)) {
                     pods.entry(pod.address).or_default().extend(gaps);

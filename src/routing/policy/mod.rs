@@ -7,8 +7,8 @@
 //! DNS and the gateway are not pods, but policies written for other clusters select them as pods. Each is therefore
 //! treated as a pod in `kube-system`.
 
+mod blocked_services;
 mod builder;
-mod doors;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::transport::Protocol;
 
-pub use doors::{ServiceBlocker, BlockedServices};
+pub use blocked_services::{BlockedServices, ServiceBlocker};
 
 /// Pseudo address that represents any node's gateway. No packet has it as its source.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);
@@ -37,7 +37,7 @@ pub struct Policy {
     pub peers: Vec<Vec<Span>>,
     /// The ingress rules of other nodes' pods, as they apply to local pods.
     #[serde(rename = "far")]
-pub remote: RemoteIngress,
+    pub remote: RemoteIngress,
 }
 
 /// Other nodes' ingress rules as they apply to local pods. Those nodes enforce them; this copy only lets
@@ -79,7 +79,12 @@ impl AllowRule {
 impl Policy {
     /// Returns a copy without the rules of remote pods.
     pub fn local_only(&self) -> Self {
-        Self { guarded: self.guarded, pods: self.pods.clone(), peers: self.peers.clone(), remote: RemoteIngress::default() }
+        Self {
+            guarded: self.guarded,
+            pods: self.pods.clone(),
+            peers: self.peers.clone(),
+            remote: RemoteIngress::default(),
+        }
     }
 
     /// Returns whether `from` may connect to `to`. Only ends that are local pods are checked.

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::fixtures::{namespace, node, pod, show, yaml_object, view};
+use crate::fixtures::{namespace, node, pod, show, view, yaml_object};
 use crate::reader::Reader;
 use crate::routes::{Backends, Endpoint, Listen, Routes};
 

@@ -16,7 +16,7 @@ pub struct FreezerFile(pub PathBuf);
 impl FreezerFile {
     /// Finds the file from /proc/PID/cgroup of the container's main process, which may have moved to a child cgroup.
     pub fn of(table: &str, container: &str) -> Option<Self> {
-        let place = |controller| super::counts::cgroup_path(table, controller, container);
+        let place = |controller| super::counters::cgroup_path(table, controller, container);
         let first = place("freezer").map(|path| Path::new(ROOT).join("freezer").join(path).join(V1_STATE_FILE));
         first.or_else(|| Some(Path::new(ROOT).join(place("")?).join("cgroup.freeze"))).map(Self)
     }
@@ -32,7 +32,8 @@ impl FreezerFile {
 
     /// Returns whether all processes are frozen. A process blocked on disk I/O freezes only after the I/O completes.
     pub fn is_frozen(&self) -> io::Result<bool> {
-        let state = if self.0.ends_with(V1_STATE_FILE) { self.0.clone() } else { self.0.with_file_name("cgroup.events") };
+        let state =
+            if self.0.ends_with(V1_STATE_FILE) { self.0.clone() } else { self.0.with_file_name("cgroup.events") };
         Ok(fs::read_to_string(state)?.lines().any(|line| line == "FROZEN" || line == "frozen 1"))
     }
 }
@@ -92,8 +93,8 @@ mod tests {
             let moved = fs::write(group.join("below/cgroup.procs"), writer.id().to_string()).is_ok();
             let (files, size) = ([FreezerFile(group.join(file))], || log.as_file().metadata().unwrap().len());
             let (mut guard, freezer) = (ThawGuard::start(&files).unwrap(), &files[0]);
-            let freezes =
-                eventually(|| size() > 0) && eventually(|| freezer.set(true).and_then(|()| freezer.is_frozen()).unwrap_or(false));
+            let freezes = eventually(|| size() > 0)
+                && eventually(|| freezer.set(true).and_then(|()| freezer.is_frozen()).unwrap_or(false));
             let then = size();
             sleep(Duration::from_millis(50));
             let stands = size() == then;

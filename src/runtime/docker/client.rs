@@ -20,9 +20,9 @@ use futures_util::{FutureExt as _, Stream, StreamExt};
 use skein_io::Streams;
 use skein_kubelet::action::RegistryAuth;
 
-use super::dialect::{DETACH_KEYS, fix_podman_states, url_safe_login, versioned};
 use super::error::Error;
 use super::hijack::{self, Hijacked};
+use super::quirks::{DETACH_KEYS, fix_podman_states, url_safe_login, versioned};
 
 /// Timeout for read-only calls.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,24 +89,36 @@ impl Client {
     pub async fn list(&self, labels: &[String]) -> Result<Vec<ContainerSummary>, Error> {
         let filters = HashMap::from([("label", labels.to_vec())]);
         let options = ListContainersOptionsBuilder::default().all(true).filters(&filters).build();
-        self.call("list containers", READ_TIMEOUT, self.docker.list_containers(Some(options)).map(fix_podman_states)).await
+        self.call("list containers", READ_TIMEOUT, self.docker.list_containers(Some(options)).map(fix_podman_states))
+            .await
     }
 
     /// Inspects a container by ID or name.
     pub async fn inspect(&self, container: &str) -> Result<ContainerInspectResponse, Error> {
-        self.call("inspect a container", READ_TIMEOUT, self.docker.inspect_container(container, None).map(fix_podman_states)).await
+        self.call(
+            "inspect a container",
+            READ_TIMEOUT,
+            self.docker.inspect_container(container, None).map(fix_podman_states),
+        )
+        .await
     }
 
     /// Inspects a container including its writable layer's size, for which the daemon walks the whole layer.
     pub async fn inspect_with_size(&self, id: &str) -> Result<ContainerInspectResponse, Error> {
         let options = Some(InspectContainerOptions { size: true });
-        self.call("measure a container's size", WRITE_TIMEOUT, self.docker.inspect_container(id, options).map(fix_podman_states)).await
+        self.call(
+            "measure a container's size",
+            WRITE_TIMEOUT,
+            self.docker.inspect_container(id, options).map(fix_podman_states),
+        )
+        .await
     }
 
     /// Creates a container and returns its ID.
     pub async fn create(&self, name: &str, body: ContainerCreateBody) -> Result<String, Error> {
         let options = CreateContainerOptionsBuilder::default().name(name).build();
-        let created = self.call("create a container", WRITE_TIMEOUT, self.docker.create_container(Some(options), body)).await?;
+        let created =
+            self.call("create a container", WRITE_TIMEOUT, self.docker.create_container(Some(options), body)).await?;
         Ok(created.id)
     }
 
@@ -124,7 +136,12 @@ impl Client {
     pub async fn stop(&self, id: &str, grace: Duration) -> Result<(), Error> {
         let seconds = i32::try_from(grace.as_millis().div_ceil(1_000)).unwrap_or(i32::MAX);
         let options = StopContainerOptionsBuilder::default().t(seconds).build();
-        self.call("stop a container", grace.saturating_add(WRITE_TIMEOUT), self.docker.stop_container(id, Some(options))).await
+        self.call(
+            "stop a container",
+            grace.saturating_add(WRITE_TIMEOUT),
+            self.docker.stop_container(id, Some(options)),
+        )
+        .await
     }
 
     /// Removes a container, running or not, with its anonymous volumes. Succeeds if it is already gone.
@@ -228,7 +245,8 @@ impl Client {
             }
         }
         let ended = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(&exec.id)).await?;
-        let code = ended.exit_code.ok_or_else(|| Error::InvalidResponse("a command exited without an exit code".into()))?;
+        let code =
+            ended.exit_code.ok_or_else(|| Error::InvalidResponse("a command exited without an exit code".into()))?;
         Ok((code, written))
     }
 
@@ -263,7 +281,9 @@ impl Client {
     }
 
     async fn hijack(&self, what: &'static str, path: &str, body: String) -> Result<Hijacked, Error> {
-        match tokio::time::timeout(WRITE_TIMEOUT, hijack::open(&self.socket, &format!("{}{path}", self.version), body)).await {
+        match tokio::time::timeout(WRITE_TIMEOUT, hijack::open(&self.socket, &format!("{}{path}", self.version), body))
+            .await
+        {
             Ok(result) => result,
             Err(_) => Err(Error::Timeout { what, limit: WRITE_TIMEOUT }),
         }

@@ -59,7 +59,9 @@ impl Engine {
     /// Reads a seccomp profile. The daemon takes its contents, not its path.
     async fn seccomp_profile(&self, name: &str) -> Result<String, Error> {
         if !is_plain(Path::new(name)) {
-            return Err(Error::Files(format!("seccomp profile {name:?} must be a relative path inside the seccomp profile directory")));
+            return Err(Error::Files(format!(
+                "seccomp profile {name:?} must be a relative path inside the seccomp profile directory"
+            )));
         }
         let path = self.config.dir.join("seccomp").join(name);
         let text = tokio::fs::read_to_string(&path).await.map_err(failed("load seccomp profile", &path))?;

@@ -60,14 +60,19 @@ impl Engine {
         })
     }
 
-    async fn launch(&self, pod: &PodRef, spec: ContainerSpec) -> Result<(String, ContainerInspectResponse), StartFailure> {
+    async fn launch(
+        &self,
+        pod: &PodRef,
+        spec: ContainerSpec,
+    ) -> Result<(String, ContainerInspectResponse), StartFailure> {
         let client = self.client()?;
         let sandbox = self.with_pod(pod.uid, |known| known.sandbox.clone());
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
         let mounts = self.mounts(pod, &spec).await?;
         let (mounts, binds) = self.relabel(pod, &spec, mounts);
         let name = body::container_name(pod, &spec.name, spec.attempt);
-        let mut body = self.with_cgroup_parent(pod, spec.held, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
+        let mut body =
+            self.with_cgroup_parent(pod, spec.held, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
         body.host_config.get_or_insert_default().binds = Some(binds).filter(|binds| !binds.is_empty());
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 

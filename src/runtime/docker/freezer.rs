@@ -19,7 +19,7 @@ use skein_kubelet::action::labels;
 
 use crate::{Frozen, Writers};
 
-use super::cgroup::{ThawGuard, FreezerFile};
+use super::cgroup::{FreezerFile, ThawGuard};
 use super::container::state_of;
 use super::error::Error;
 use super::sandbox::{is_sandbox, seems_to_run};

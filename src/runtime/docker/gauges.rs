@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use skein_kubelet::action::Observation;
-use skein_kubelet::gauges::{HostAction, Gauges, Image, FsStats};
+use skein_kubelet::gauges::{FsStats, Gauges, HostAction, Image};
 
 use super::error::Error;
-use super::{Engine, blocking, lock, usage, weigh};
+use super::{Engine, blocking, lock, measure, usage};
 
 /// Interval between memory and disk readings.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -69,8 +69,8 @@ async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
 /// Executes a host action.
 pub async fn execute(engine: Arc<Engine>, action: HostAction) {
     let usage = match action {
-        HostAction::MeasureMemory(pods) => weigh::memory(&engine, pods).await,
-        HostAction::MeasureDisk(pods) => weigh::disk(&engine, pods).await,
+        HostAction::MeasureMemory(pods) => measure::memory(&engine, pods).await,
+        HostAction::MeasureDisk(pods) => measure::disk(&engine, pods).await,
         HostAction::Kill(pod, containers) => return engine.kill(&pod, containers).await,
         HostAction::RemoveImages(ids) => return remove_images(&engine, ids).await,
     };

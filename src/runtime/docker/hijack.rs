@@ -69,7 +69,9 @@ pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Er
         });
     }
     let upgraded = hyper::upgrade::on(answer).await.map_err(|e| broken(e.to_string()))?;
-    let parts = upgraded.downcast::<TokioIo<UnixStream>>().map_err(|_| broken("the upgraded connection is not a Unix stream".into()))?;
+    let parts = upgraded
+        .downcast::<TokioIo<UnixStream>>()
+        .map_err(|_| broken("the upgraded connection is not a Unix stream".into()))?;
     Ok(Hijacked { early: parts.read_buf, stream: parts.io.into_inner() })
 }
 

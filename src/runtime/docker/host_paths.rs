@@ -13,7 +13,7 @@ use bollard::models::MountBindOptionsPropagationEnum as Propagation;
 use nix::fcntl::OFlag;
 use nix::mount::{MsFlags, mount};
 
-use skein_object::pod_security::{paths_overlap, data_dir_error};
+use skein_object::pod_security::{data_dir_error, paths_overlap};
 
 use super::error::Error;
 use super::mounts::{create_mount_point, unescape};
@@ -105,7 +105,8 @@ fn exposes(opened: &File, data_dir: &Path) -> Result<bool, Error> {
     let (table, location) = (table()?, locate(opened)?);
     // A mount in another namespace, such as a container's, cannot be checked from here and is refused.
     let is_known = table.iter().any(|mount| mount.id == location.mount);
-    Ok(!is_known || aliases(&table, &self::locate(&open(data_dir)?)?).iter().any(|target| paths_overlap(&location.path, target)))
+    Ok(!is_known
+        || aliases(&table, &self::locate(&open(data_dir)?)?).iter().any(|target| paths_overlap(&location.path, target)))
 }
 
 fn is_within(opened: &File, data_dir: &Path) -> Result<bool, Error> {

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
-use skein_kubelet::action::{ImageError, RegistryAuth, PodEvent};
+use skein_kubelet::action::{ImageError, PodEvent, RegistryAuth};
 
 use super::Engine;
 use super::client::Client;

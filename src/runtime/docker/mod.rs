@@ -7,44 +7,44 @@
 //!
 //! Reports are ordered: a listing never contradicts an earlier report, and a container's exit never precedes its start.
 
+mod atomic_writer;
 mod body;
 mod cgroup;
+mod cleanup;
 mod client;
 mod confine;
 mod container;
-mod counts;
-mod dialect;
+mod counters;
 mod error;
-mod files;
-mod follow;
 mod freezer;
 mod gauges;
 mod hijack;
 mod host_paths;
 mod images;
 mod kill;
-mod lasting;
-mod leftovers;
+mod legacy_secrets;
 mod lines;
 mod listing;
 mod logs;
+mod measure;
 mod mounts;
 mod netlink;
 mod network;
+mod persistent;
 mod probe;
 mod probe_grpc;
 mod probe_http;
 mod pulled;
+mod quirks;
 mod sandbox;
 mod sessions;
 mod usage;
-mod vacate;
 mod volumes;
-mod weigh;
+mod watch;
 mod worker;
 
+pub use cleanup::{remove_all, remove_leftovers};
 pub use network::remove_bridge;
-pub use vacate::{remove_leftovers, remove_all};
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -61,7 +61,7 @@ use tokio_util::task::TaskTracker;
 
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel, Usage};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions, Usage};
 use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
 use skein_kubelet::gauges::HostAction;
 
@@ -159,7 +159,7 @@ impl Docker {
     /// Watches the daemon until the shutdown token is cancelled. Pods keep running afterwards.
     pub async fn run(self: Arc<Self>) {
         self.engine.thaw_leftovers().await;
-        follow::run(&self.engine).await;
+        watch::run(&self.engine).await;
         self.engine.tasks.close();
         if tokio::time::timeout(DRAIN_TIMEOUT, self.engine.tasks.wait()).await.is_err() {
             tracing::warn!("pod workers were still busy when the agent stopped");

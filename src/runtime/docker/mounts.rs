@@ -88,9 +88,8 @@ pub fn create_mount_point(target: &Path, is_dir: bool) -> Result<(), Error> {
 /// # Errors
 /// Returns [`Error::Files`] if an unmount fails or something is still mounted afterwards.
 pub fn unmount_below(dir: &Path) -> Result<(), Error> {
-    let below = || -> Result<Vec<PathBuf>, Error> {
-        Ok(mount_points()?.into_iter().filter(|p| p.starts_with(dir)).collect())
-    };
+    let below =
+        || -> Result<Vec<PathBuf>, Error> { Ok(mount_points()?.into_iter().filter(|p| p.starts_with(dir)).collect()) };
     for point in below()?.iter().rev() {
         // Containers that still use the mount keep it in their own namespace.
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;

@@ -97,9 +97,9 @@ async fn get_with_timeout(url: Url, headers: &[(String, String)], limit: Duratio
     let requested = url.clone();
     match tokio::time::timeout(limit, get_following(url, headers)).await {
         Ok(result) => result,
-        Err(_) => {
-            Err(format!("Get \"{requested}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"))
-        }
+        Err(_) => Err(format!(
+            "Get \"{requested}\": context deadline exceeded (Client.Timeout exceeded while awaiting headers)"
+        )),
     }
 }
 

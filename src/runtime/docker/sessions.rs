@@ -14,7 +14,7 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::mpsc;
 use tokio_util::codec::FramedRead;
 
-use skein_io::{SessionEnd, Frame, MAX_CHUNK_BYTES, Session, Streams, SessionChannel, session_pair};
+use skein_io::{Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Streams, session_pair};
 use skein_kubelet::action::labels;
 
 use super::client::Client;
@@ -63,7 +63,12 @@ impl Engine {
     }
 }
 
-async fn exec(engine: &Arc<Engine>, container: &str, command: Vec<String>, streams: Streams) -> Result<SessionChannel, Error> {
+async fn exec(
+    engine: &Arc<Engine>,
+    container: &str,
+    command: Vec<String>,
+    streams: Streams,
+) -> Result<SessionChannel, Error> {
     let (client, _) = running(engine, container).await?;
     engine.wait_for_thaw().await;
     let id = client.create_exec(container, command, streams).await?;
@@ -128,7 +133,8 @@ async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel,
     let SessionChannel { tx, rx } = talk;
     let (reader, writer) = stream.into_split();
     let forward_output = async {
-        let mut output = FramedRead::with_capacity(reader, OutputDecoder { tty: streams.tty, left: (0, 0) }, MAX_CHUNK_BYTES);
+        let mut output =
+            FramedRead::with_capacity(reader, OutputDecoder { tty: streams.tty, left: (0, 0) }, MAX_CHUNK_BYTES);
         while let Some(frame) = output.next().await {
             match frame {
                 Ok(frame) => tx.send(frame).await.map_err(|_| ())?,

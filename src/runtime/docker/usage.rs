@@ -12,12 +12,12 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
 use skein_base::time::Wall;
-use skein_io::{ResourceUsage, ContainerUsage, Usage};
+use skein_io::{ContainerUsage, ResourceUsage, Usage};
 use skein_kubelet::action::labels;
 
 use super::Engine;
 use super::body::{CONTAINER, node_label};
-use super::counts::{self, Counters};
+use super::counters::{self, Counters};
 
 /// Bounds on the length of a window between two requests.
 const MIN_WINDOW: Duration = Duration::from_secs(5);
@@ -86,7 +86,7 @@ async fn sample(engine: &Engine) -> Result<Sample, String> {
     let inspections = running.map(|(id, labels)| {
         let client = client.clone();
         async move {
-            let counts = counts::of(&id, client.inspect(&id).await.ok()?.state?.pid?)?;
+            let counts = counters::of(&id, client.inspect(&id).await.ok()?.state?.pid?)?;
             let text = |name: &str| labels.get(name).cloned().unwrap_or_default();
             let identity = ContainerUsage {
                 namespace: text(labels::POD_NAMESPACE),
@@ -97,7 +97,10 @@ async fn sample(engine: &Engine) -> Result<Sample, String> {
             Some((id, (identity, counts)))
         }
     });
-    let containers = stream::iter(inspections).buffer_unordered(MAX_CONCURRENT_INSPECTS).filter_map(|found| async move { found }).collect();
+    let containers = stream::iter(inspections)
+        .buffer_unordered(MAX_CONCURRENT_INSPECTS)
+        .filter_map(|found| async move { found })
+        .collect();
     Ok(Sample {
         taken,
         at,

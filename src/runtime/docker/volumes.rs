@@ -22,7 +22,7 @@ use skein_io::safe_fs;
 use skein_kubelet::action::{DnsSpec, FileSpec, SandboxSpec, VolumeSource, VolumeSpec};
 
 use super::error::{Error, reason};
-use super::{files, host_paths, mounts};
+use super::{atomic_writer, host_paths, mounts};
 
 /// Maximum size of a termination message. As in Kubernetes, the end is kept.
 const MESSAGE_LIMIT: u64 = 4_096;
@@ -139,7 +139,8 @@ impl PodDir {
             return Ok(secret);
         }
         let persistent = self.volume_path("lasting", name)?;
-        let path = if fs::symlink_metadata(&persistent).is_ok() { persistent } else { self.volume_path("volumes", name)? };
+        let path =
+            if fs::symlink_metadata(&persistent).is_ok() { persistent } else { self.volume_path("volumes", name)? };
         match fs::symlink_metadata(&path) {
             Ok(found) if found.is_symlink() => fs::read_link(&path).map_err(failed("read", &path)),
             Ok(_) => Ok(path),
@@ -264,7 +265,7 @@ fn empty(path: &Path, memory: bool, limit: Option<u64>, group: Option<u32>) -> R
 
 fn write_files(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {
     create_dir(path, 0o777, group)?;
-    files::write(path, files, group)
+    atomic_writer::write(path, files, group)
 }
 
 fn link(path: &Path, target: &Path) -> Result<(), Error> {

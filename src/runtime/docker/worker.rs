@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::Uid;
-use skein_kubelet::action::{Action, ImageError, RegistryAuth, PodEvent, PodRef, PodStep};
+use skein_kubelet::action::{Action, ImageError, PodEvent, PodRef, PodStep, RegistryAuth};
 
 use super::error::Error;
 use super::{Engine, blocking, body, images, lock, probe};
@@ -111,7 +111,9 @@ async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
     }
     let event = match step {
         PodStep::CreateSandbox(spec) => engine.create_sandbox(pod, spec).await,
-        PodStep::PullImage { image, always, never, logins } => pull(engine, pod.uid, image, always, never, &logins).await,
+        PodStep::PullImage { image, always, never, logins } => {
+            pull(engine, pod.uid, image, always, never, &logins).await
+        }
         PodStep::StartContainer(spec) => return engine.start_container(pod, spec).await,
         PodStep::StopContainer { id, name, grace } => engine.stop_container(pod, id, name, grace).await,
         PodStep::ResizeContainer { id, resources } => {
@@ -141,7 +143,14 @@ async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
     engine.report(pod, event).await;
 }
 
-async fn pull(engine: &Engine, uid: Uid, image: String, always: bool, never: bool, logins: &[RegistryAuth]) -> PodEvent {
+async fn pull(
+    engine: &Engine,
+    uid: Uid,
+    image: String,
+    always: bool,
+    never: bool,
+    logins: &[RegistryAuth],
+) -> PodEvent {
     let cancel = CancellationToken::new();
     engine.with_pod(uid, |known| known.pulling = Some(cancel.clone()));
     let event = cancel.run_until_cancelled(images::ensure(engine, &image, always, never, logins)).await;
@@ -163,7 +172,9 @@ where
     loop {
         match attempt().await {
             Ok(done) => return done,
-            Err(error) => tracing::warn!(pod = %pod.name, namespace = %pod.namespace, %error, "failed to {what}; retrying"),
+            Err(error) => {
+                tracing::warn!(pod = %pod.name, namespace = %pod.namespace, %error, "failed to {what}; retrying")
+            }
         }
         tokio::time::sleep(wait).await;
         wait = (wait * 2).min(MAX_BACKOFF);

@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 use crate::store::{MAX_RECORD_BYTES, Range, RecordId, Verified};
 
 use super::fingerprint::{Buckets, Fingerprint, Mask, Probe};
-use super::{VersionVector, Origin, wire};
+use super::{Origin, VersionVector, wire};
 
 /// Maximum size of the records or ids in one message, in bytes. A larger record is sent alone.
 pub(super) const MAX_FRAME_BYTES: usize = 256 << 10;

@@ -48,12 +48,12 @@
 //! - A session between equal stores costs three small messages.
 //! - State kept for a peer is bounded by the limits next to each type, and frames from unknown peers start nothing.
 
-mod descent;
-mod exchanges;
+mod anti_entropy;
+mod batch_log;
+mod batch_logs;
 mod fingerprint;
-mod log;
-mod logs;
 mod message;
+mod reconcile;
 mod refused;
 mod session;
 mod transfer;
@@ -75,8 +75,8 @@ use skein_base::time::Mono;
 
 use crate::store::{PARTS, Range, RecordId, Sum, Verified};
 
-use exchanges::AntiEntropy;
-use logs::{BatchLogs, ReceivedBatch};
+use anti_entropy::AntiEntropy;
+use batch_logs::{BatchLogs, ReceivedBatch};
 use refused::{KnownRecords, RefusedIds};
 use session::Context;
 
@@ -173,7 +173,7 @@ pub struct Relay {
     from: NodeId,
     origin: Origin,
     number: u64,
-    records: log::RawRecords,
+    records: batch_log::RawRecords,
 }
 
 /// The set of local records that anti-entropy compares. No method may scan the whole set.
@@ -301,7 +301,8 @@ impl Gossip {
             Message::Batches { origin, batches } => {
                 for batch in batches {
                     let number = batch.number;
-                    let ReceivedBatch { records, forwardable } = self.logs.take(now, from, origin, batch, &self.connected);
+                    let ReceivedBatch { records, forwardable } =
+                        self.logs.take(now, from, origin, batch, &self.connected);
                     let source = Source::Batch(forwardable.map(|records| Relay { from, origin, number, records }));
                     out.extend((!records.is_empty()).then_some(Output::Deliver { from, records, source }));
                 }
@@ -331,10 +332,10 @@ impl Gossip {
         self.exchange(now, holdings, out, AntiEntropy::tick);
         for repair in self.logs.repairs(now, &self.connected, |peer| self.exchanges.is_busy(peer)) {
             match repair {
-                logs::RepairRequest::Pull { from, origin, numbers } => {
+                batch_logs::RepairRequest::Pull { from, origin, numbers } => {
                     out.push(Output::Send { to: from, message: Message::Pull { origin, numbers } });
                 }
-                logs::RepairRequest::Exchange(peer) => self.exchanges.gap(now, peer),
+                batch_logs::RepairRequest::Exchange(peer) => self.exchanges.gap(now, peer),
             }
         }
     }

@@ -8,12 +8,12 @@ use skein_base::time::Mono;
 
 use crate::store::{Range, RecordId};
 
-use super::descent::{RangeSearch, RemovalWatch};
 use super::fingerprint::{Buckets, Difference, Fingerprint, Mask, Probe};
 use super::message::{MAX_FRAME_IDS, MAX_PROBES, Message, Part, Records, SessionId, SessionStep};
+use super::reconcile::{RangeSearch, RemovalWatch};
 use super::refused::KnownRecords;
 use super::transfer::{IdList, Outgoing, ReceivedParts};
-use super::{RecordSet, VersionVector, Output, Source};
+use super::{Output, RecordSet, Source, VersionVector};
 
 /// Maximum number of `Records` parts accepted in one session.
 const MAX_PARTS: u32 = 1 << 16;
@@ -93,7 +93,13 @@ impl Session {
     }
 
     /// Accepts a session as the responder.
-    pub fn answer(id: SessionId, peer: NodeId, fingerprint: Fingerprint, peer_numbers: VersionVector, cx: &mut Context<'_>) -> Self {
+    pub fn answer(
+        id: SessionId,
+        peer: NodeId,
+        fingerprint: Fingerprint,
+        peer_numbers: VersionVector,
+        cx: &mut Context<'_>,
+    ) -> Self {
         let mut session = Self::new(id, false, Stage::Ids, peer_numbers, cx.now);
         session.watch = Some(RemovalWatch::new(cx.holdings));
         let buckets = (Fingerprint::of(cx.holdings) != fingerprint).then(|| Buckets::of(cx.holdings));
@@ -149,7 +155,9 @@ impl Session {
     pub fn step(&mut self, peer: NodeId, step: SessionStep, cx: &mut Context<'_>) {
         self.heard = cx.now;
         match step {
-            SessionStep::Reply { buckets, numbers } if self.is_initiator => self.compare(peer, buckets.as_ref(), numbers, cx),
+            SessionStep::Reply { buckets, numbers } if self.is_initiator => {
+                self.compare(peer, buckets.as_ref(), numbers, cx)
+            }
             SessionStep::Probes { rest, probes } if matches!(self.stage, Stage::Search(_)) => {
                 self.descend(peer, &probes, rest, cx);
             }
@@ -157,7 +165,9 @@ impl Session {
             SessionStep::Ids { part, mask, rest, ids } if self.takes_ids() && self.list.take(part, &[], &ids) => {
                 self.listed(peer, &mask.ranges(), rest, cx);
             }
-            SessionStep::Listed { part, rest, ranges, ids } if self.takes_ids() && self.list.take(part, &ranges, &ids) => {
+            SessionStep::Listed { part, rest, ranges, ids }
+                if self.takes_ids() && self.list.take(part, &ranges, &ids) =>
+            {
                 let mut ranges = std::mem::take(&mut self.list.ranges);
                 ranges.sort_unstable();
                 // Reject overlapping ranges, or a short list could make this node enumerate the same ids many times.

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
-use skein_object::copies::ReplicaPolicy;
+use skein_object::replication::ReplicaPolicy;
 use skein_object::{Key, Quantity, Selector, kinds};
 
 use crate::store::{Entry, Snapshot};
 
 use super::class::{self, Class};
-use super::{VolumeBinding, VolumeKind, Volume, bytes, items, snapshots, text};
+use super::{Volume, VolumeBinding, VolumeKind, bytes, items, snapshots, text};
 
 /// The finalizer that keeps a claim while a pod uses it.
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
@@ -147,7 +147,8 @@ impl Claim {
         let free = view.tied(&kinds::PERSISTENT_VOLUME, None, "");
         let free = free.filter(|volume| selector.as_ref().is_none_or(|selector| selector.matches(&volume.labels)));
         let all = view.tied(&kinds::PERSISTENT_VOLUME, None, &self.entry.key.name).chain(free).map(Volume::read);
-        let is_unbound = |volume: &Volume| VolumeBinding::of(view, volume.name()).is_none_or(|binding| binding.claim.is_none());
+        let is_unbound =
+            |volume: &Volume| VolumeBinding::of(view, volume.name()).is_none_or(|binding| binding.claim.is_none());
         let mut all: Vec<_> = all.filter(|v| v.is_for(self) && self.mismatch(v).is_none() && is_unbound(v)).collect();
         all.sort_by_key(|volume| (!volume.is_reserved(), volume.size()));
         all
@@ -189,18 +190,28 @@ impl Claim {
         let is_same_namespace = from.get("namespace").is_none_or(|other| other == namespace);
         let source = match (sort, kind) {
             (VolumeKind::Local, "VolumeSnapshot") if is_same_namespace => snapshots::source(view, namespace, name),
-            (VolumeKind::Local, "PersistentVolumeClaim") if is_same_namespace => Self::named(view, namespace, name).and_then(|other| {
-                let volume = other.volume(view)?;
-                let binding = VolumeBinding::of(view, volume.name()).filter(|binding| binding.kind == VolumeKind::Local)?;
-                Some(DataSource { name: binding.volume, generation: Some(binding.generation), primary: binding.primary, size: volume.size() })
-            }),
+            (VolumeKind::Local, "PersistentVolumeClaim") if is_same_namespace => Self::named(view, namespace, name)
+                .and_then(|other| {
+                    let volume = other.volume(view)?;
+                    let binding =
+                        VolumeBinding::of(view, volume.name()).filter(|binding| binding.kind == VolumeKind::Local)?;
+                    Some(DataSource {
+                        name: binding.volume,
+                        generation: Some(binding.generation),
+                        primary: binding.primary,
+                        size: volume.size(),
+                    })
+                }),
             _ => return Err(format!("volumes of this class cannot be populated from {kind} {name:?}")),
         };
-        let source =
-            source.ok_or_else(|| format!("{kind} {name:?} does not exist, is not ready, or is not backed by a local volume"))?;
+        let source = source.ok_or_else(|| {
+            format!("{kind} {name:?} does not exist, is not ready, or is not backed by a local volume")
+        })?;
         if source.size > self.size() {
             let [requested, minimum] = [self.size(), source.size].map(Quantity::binary);
-            return Err(format!("requested volume size {requested} is less than the size {minimum} of {kind} {name:?}"));
+            return Err(format!(
+                "requested volume size {requested} is less than the size {minimum} of {kind} {name:?}"
+            ));
         }
         Ok(Some(source))
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use skein_object::copies::{LOCAL, NFS};
+use skein_object::replication::{LOCAL, NFS};
 use skein_object::{Key, kinds};
 
 use crate::store::Snapshot;

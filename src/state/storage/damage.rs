@@ -10,8 +10,8 @@ use skein_object::time::KubeTime;
 
 use crate::store::Change;
 
-use super::copies::set;
 use super::disk::StorageNode;
+use super::replicas::set;
 use super::{Claim, items, text};
 
 /// The condition's type.

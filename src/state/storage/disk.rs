@@ -13,7 +13,7 @@ use skein_object::{Key, Quantity, kinds};
 use crate::store::class::NODE_LEASES;
 use crate::store::{Change, Entry, RETURNING, Snapshot, UNREACHABLE};
 
-use super::{Claim, VolumeBinding, VolumeKind, Volume, update};
+use super::{Claim, Volume, VolumeBinding, VolumeKind, update};
 
 /// The Node annotation that holds the size of its volume disk. A node without it hosts no volumes.
 pub const CAPACITY: &str = "skein.dev/volume-capacity";

@@ -10,7 +10,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::{Change, Snapshot};
 
-use super::{Claim, VolumeKind, Volume, copies, create, items, update_status, text, update};
+use super::{Claim, Volume, VolumeKind, create, items, replicas, text, update, update_status};
 
 /// The claim condition with which a driver's resizer leaves the file system expansion to the node.
 const RESIZE_PENDING: &str = "FileSystemResizePending";
@@ -81,7 +81,8 @@ fn listed(driver: &Driver) -> Value {
 pub fn pending_expansions(view: &Snapshot, node: &str) -> Vec<(Uid, Claim, Volume)> {
     let pods = view.on_node(node).filter(|pod| pod.phase.as_deref() == Some("Running"));
     let found = pods.flat_map(|pod| pod.ties.iter().map(move |name| (pod, name))).filter_map(|(pod, name)| {
-        let claim = Claim::named(view, &pod.key.namespace, name).filter(|claim| copies::has(claim, RESIZE_PENDING))?;
+        let claim =
+            Claim::named(view, &pod.key.namespace, name).filter(|claim| replicas::has(claim, RESIZE_PENDING))?;
         claim.volume(view).map(|volume| (pod.uid, claim, volume))
     });
     found.collect()

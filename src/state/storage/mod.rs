@@ -14,16 +14,16 @@
 //!   after its final sync. In a failover, the new primary takes it, and only if its replica is complete.
 //! * *Absence proves nothing*: data is deleted only on a tombstone, never because an object has not arrived yet.
 
-pub mod chores;
+pub mod actions;
 pub mod class;
-pub mod copies;
 pub mod damage;
 pub mod disk;
 pub mod drivers;
+pub mod replicas;
 pub mod snapshots;
 
+mod binding;
 mod claim;
-mod deed;
 mod volume;
 
 use std::sync::Arc;
@@ -34,8 +34,8 @@ use skein_object::{Key, Kind, Quantity, Selector, kinds};
 
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
-pub use claim::{CLAIM_PROTECTION, Claim, PROMOTE, DataSource};
-pub use deed::{VolumeBinding, PRIMARY, VolumeKind};
+pub use binding::{PRIMARY, VolumeBinding, VolumeKind};
+pub use claim::{CLAIM_PROTECTION, Claim, DataSource, PROMOTE};
 pub use volume::{VOLUME_PROTECTION, Volume};
 
 /// Adds the protection finalizer to a claim or volume, and the default class to a claim without one.
@@ -67,7 +67,7 @@ pub fn protect(object: &mut Value, finalizer: &str) {
 pub fn concerns(event: &WatchEvent) -> bool {
     let kind = event.key().kind;
     *kind == kinds::PERSISTENT_VOLUME
-        || *kind == kinds::PERSISTENT_VOLUME_CLAIM && !copies::is_routine(event)
+        || *kind == kinds::PERSISTENT_VOLUME_CLAIM && !replicas::is_routine(event)
         || [kinds::STORAGE_CLASS.group, snapshots::GROUP].contains(&kind.group)
         || VolumeBinding::is_key(event.key())
 }

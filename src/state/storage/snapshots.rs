@@ -9,13 +9,13 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
-use skein_object::copies::LOCAL;
 use skein_object::custom::Definition;
+use skein_object::replication::LOCAL;
 use skein_object::{Key, Kind, Quantity, kinds};
 
 use crate::store::{Change, Entry, Snapshot};
 
-use super::{Claim, PRIMARY, DataSource, Volume, is_deleted, labelled, update_status, text};
+use super::{Claim, DataSource, PRIMARY, Volume, is_deleted, labelled, text, update_status};
 
 /// The snapshot API group.
 pub const GROUP: &str = "snapshot.storage.k8s.io";
@@ -115,12 +115,18 @@ pub fn failed(snapshot: &Entry, why: &str) -> Change {
 pub(super) fn source(view: &Snapshot, namespace: &str, name: &str) -> Option<DataSource> {
     let content = content(view, find(view, "VolumeSnapshot", namespace, name)?)?;
     let size = content.value()["status"]["restoreSize"].as_i64()?;
-    Some(DataSource { name: content.key.name.clone(), generation: None, primary: content.labels.get(PRIMARY)?.clone(), size })
+    Some(DataSource {
+        name: content.key.name.clone(),
+        generation: None,
+        primary: content.labels.get(PRIMARY)?.clone(),
+        size,
+    })
 }
 
 /// Lists the contents of a node that are to be deleted.
 pub fn deletable<'a>(view: &'a Snapshot, primary: &str) -> Vec<&'a Arc<Entry>> {
-    let mut all = kind(view, "VolumeSnapshotContent").map(|kind| labelled(view, kind, PRIMARY, primary)).unwrap_or_default();
+    let mut all =
+        kind(view, "VolumeSnapshotContent").map(|kind| labelled(view, kind, PRIMARY, primary)).unwrap_or_default();
     all.retain(|content| {
         let spec = &content.value()["spec"];
         let snapshot = &spec["volumeSnapshotRef"]["uid"];

@@ -7,13 +7,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
-use skein_object::copies::LOCAL;
+use skein_object::replication::LOCAL;
 use skein_object::{Key, fit, kinds};
 
 use crate::store::{Change, Entry, Snapshot};
 
 use super::class::{self, Class};
-use super::{Claim, VolumeBinding, PRIMARY, VolumeKind, bytes, create, is_deleted, text};
+use super::{Claim, PRIMARY, VolumeBinding, VolumeKind, bytes, create, is_deleted, text};
 
 /// The finalizer that keeps a volume while it is bound and, if its data is to be deleted, until that is done.
 pub const VOLUME_PROTECTION: &str = "kubernetes.io/pv-protection";
@@ -105,7 +105,10 @@ impl Volume {
     /// Reconstructs the binding from the volume's metadata. Backups contain no Leases, and users can delete them.
     pub fn recorded_binding(&self) -> Option<VolumeBinding> {
         let generation = text(&self.object["metadata"]["annotations"][GENERATION]).parse().ok()?;
-        Some(VolumeBinding { generation, ..VolumeBinding::new(self.name(), VolumeKind::Local, None, self.entry.labels.get(PRIMARY)?) })
+        Some(VolumeBinding {
+            generation,
+            ..VolumeBinding::new(self.name(), VolumeKind::Local, None, self.entry.labels.get(PRIMARY)?)
+        })
     }
 
     /// Records a binding's primary and generation in a local volume's metadata and node affinity.

@@ -97,13 +97,13 @@ mod view;
 mod tests;
 
 pub use change::{
-    QuorumEffect, Author, Change, Committed, QuorumWrite, DeleteOptions, MAX_OBJECT_BYTES, Precondition, Propagation, Rejected,
-    has_random_uid,
+    Author, Change, Committed, DeleteOptions, MAX_OBJECT_BYTES, Precondition, Propagation, QuorumEffect, QuorumWrite,
+    Rejected, has_random_uid,
 };
 pub use conflicts::{Resolution, displaced};
 pub use document::{DocumentError, ListKeys};
 pub use epoch::CompactionCandidate;
-pub use history::{UndoError, Edit, FieldEdit, undo};
+pub use history::{Edit, FieldEdit, UndoError, undo};
 pub use intake::{MergeError, Merged, Quarantined};
 pub use open::{OpenReport, Refusal};
 pub use parts::{Birth, DeletionMark, Slot};
@@ -112,7 +112,7 @@ pub use record::{Attribution, MAX_RECORD_BYTES, RecordError, RecordId, Verified}
 pub use restore::{Restored, restore};
 pub use secrets::{SecretKeys, SecretTask};
 pub use state::{Batch, Config, News, Receipt, Store, Ticket};
-pub use tombstones::{Displaced, Watermark, WatermarkProgress, DisplacedKind, RETAINED_WATERMARKS};
+pub use tombstones::{Displaced, DisplacedKind, RETAINED_WATERMARKS, Watermark, WatermarkProgress};
 pub use view::{
     Entry, NODE_UNREACHABLE, RETURNING, Reach, Snapshot, TooOld, UNREACHABLE, WatchEvent, snapshot, visits,
 };

@@ -14,8 +14,8 @@ use skein_object::Key;
 
 use super::conflicts::materialize;
 use super::document::{DocumentError, Shape, inflate};
-use super::epoch::{Epoch, ChangeRecord, ImageError, assemble};
-use super::intake::{merge_mark, merge_client_status};
+use super::epoch::{ChangeRecord, Epoch, ImageError, assemble};
+use super::intake::{merge_client_status, merge_mark};
 use super::parts::{Object, Parts, Register, Slot, Stamp, to_json};
 use super::record::{Body, Record, RecordError, bounds};
 use super::secrets::SecretKeys;
@@ -195,7 +195,8 @@ impl Store {
             let reason = format!("object {}: {reason}", name.as_ref().unwrap_or(&uid.to_string()));
             report.refused.push(Refusal { index, reason });
         };
-        let indexes: Vec<usize> = loaded.indexes.iter().copied().chain(loaded.others.iter().map(|other| other.0)).collect();
+        let indexes: Vec<usize> =
+            loaded.indexes.iter().copied().chain(loaded.others.iter().map(|other| other.0)).collect();
         let mut assembled = assemble(uid, loaded.epochs, &loaded.changes);
         let Some(birth) = assembled.birth.take() else {
             indexes.into_iter().for_each(|index| refuse(index, "its first change is missing"));

@@ -16,7 +16,7 @@ use skein_base::time::Now;
 use skein_object::{Key, kinds};
 
 use super::document::{Actor, Document, flatten};
-use super::epoch::{VectorClock, EpochDecision, Epoch, Serial};
+use super::epoch::{Epoch, EpochDecision, Serial, VectorClock};
 use super::parts::{Object, Parts, observation, phase};
 use super::record::{Draft, Record, RecordWriter};
 use super::state::{Config, Store};
@@ -88,7 +88,8 @@ fn fresh_epoch(record_writer: &mut RecordWriter, store: &Store, uid: Uid, object
     let parts = &object.working;
     let leaves = flatten(store.shape(&parts.birth.key), &Value::Object(parts.intent()));
     let number = epoch.name.number + 1;
-    let this = Serial { author: record_writer.node, incarnation: record_writer.incarnation, seq: record_writer.peek_seq() };
+    let this =
+        Serial { author: record_writer.node, incarnation: record_writer.incarnation, seq: record_writer.peek_seq() };
     let delta = leaves.into_iter().map(|(path, leaf)| (path, Some(leaf))).collect();
     let written = Document::default().write_once(&Actor::of_epoch(uid, number, &[this]), delta);
     let mut clock = VectorClock::default();

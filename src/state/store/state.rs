@@ -16,8 +16,8 @@ use skein_base::ids::{NodeId, PersistId, Revision, Uid};
 use skein_base::time::Now;
 use skein_object::{Key, kinds};
 
-use super::change::{Allocations, Committed, QuorumObjects, Precondition, Rejected};
-use super::conflicts::{Unresolved, Notices};
+use super::change::{Allocations, Committed, Precondition, QuorumObjects, Rejected};
+use super::conflicts::{Notices, Unresolved};
 use super::document::{Actor, Cache, ListKeys, Shape};
 use super::epoch::EpochState;
 use super::intake::{Quarantine, WaitQueue};
@@ -26,7 +26,7 @@ use super::peers::{Index, PendingNews};
 use super::record::{Draft, Outbox, RecordWriter};
 use super::secrets::SecretKeys;
 use super::tombstones::{GcState, Manifests, Tombstones};
-use super::view::{Entry, Ephemerals, Projections, Revisions, Reachability, Snapshot, PublishQueue};
+use super::view::{Entry, Ephemerals, Projections, PublishQueue, Reachability, Revisions, Snapshot};
 
 /// The node-specific settings of a store.
 #[derive(Clone, Debug)]
@@ -219,7 +219,8 @@ impl Store {
         let stamp = register.stamp;
         register.record.clone().unwrap_or_else(|| {
             let slot = super::parts::Slot::Observation;
-            self.record_writer.write_as(stamp.minor, Draft::Register(uid, slot, (stamp.major, stamp.minor), register.value()))
+            self.record_writer
+                .write_as(stamp.minor, Draft::Register(uid, slot, (stamp.major, stamp.minor), register.value()))
         })
     }
 

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 
 use skein_base::ids::Uid;
 use skein_io::safe_fs::ignore_not_found;
-use skein_kubelet::lasting::CsiVolume;
+use skein_kubelet::persistent::CsiVolume;
 
 use super::locks::Locks;
 
@@ -86,7 +86,8 @@ impl Drivers {
         let (socket, _lock) = (self.socket(&csi.driver)?, self.locks.lock(&csi.handle).await);
         let Capabilities { all } = call(&socket, "/csi.v1.Node/NodeGetCapabilities", ()).await?;
         let has_capability = |value| all.iter().any(|one| one.rpc == Some(Number { value }));
-        let staging = (has_capability(STAGE_UNSTAGE_VOLUME) && !csi.inline).then(|| self.staging(&csi.driver, &csi.handle));
+        let staging =
+            (has_capability(STAGE_UNSTAGE_VOLUME) && !csi.inline).then(|| self.staging(&csi.driver, &csi.handle));
         let record = Published {
             driver: csi.driver.clone(),
             handle: csi.handle.clone(),
@@ -98,8 +99,10 @@ impl Drivers {
         fs::write(&draft, serde_json::to_vec(&record)?)?;
         fs::rename(draft, link.with_extension("csi"))?;
         let CsiVolume { handle: volume, attached, context, read_only, publish_secret: secrets, .. } = csi.clone();
-        let (access, staging) =
-            (Some(access(csi, has_capability(SINGLE_NODE_MULTI_WRITER))), record.staging.as_deref().map(text).unwrap_or_default());
+        let (access, staging) = (
+            Some(access(csi, has_capability(SINGLE_NODE_MULTI_WRITER))),
+            record.staging.as_deref().map(text).unwrap_or_default(),
+        );
         let publish =
             Publish { volume, attached, staging, target: text(&record.target), access, read_only, secrets, context };
         if let Some((users, own)) = record.user() {

@@ -15,7 +15,7 @@ use skein_object::{NoteType, kinds};
 use skein_state::storage::drivers::{self, Driver};
 use skein_state::storage::{self, Claim};
 
-use super::super::keeper::{VolumeManager, POLL_INTERVAL};
+use super::super::manager::{POLL_INTERVAL, VolumeManager};
 use super::wire::{Expand, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
 use super::{Drivers, text};
 
@@ -32,7 +32,8 @@ type Socket = (PathBuf, i64, i64);
 impl Drivers {
     /// Tracks drivers as they register and disappear. Never returns.
     pub async fn watch_registry(&self, volume_manager: &VolumeManager) {
-        let (mut changes, mut known) = (volume_manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
+        let (mut changes, mut known) =
+            (volume_manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
         let (registry, node) = (self.root.join("plugins_registry"), &volume_manager.config.node);
         loop {
             // Driver manifests require these directories. They are created only once a CSIDriver exists.
@@ -79,7 +80,9 @@ impl Drivers {
                 let (_lock, expand) =
                     (self.locks.lock(handle).await, Expand { volume: handle.into(), path, size, staging });
                 call::<_, ()>(&self.socket(driver)?, "/csi.v1.Node/NodeExpandVolume", expand).await?;
-                volume_manager.write(|view| Some(drivers::expanded(&Claim::by_uid(view, claim.entry.uid)?, &volume))).await
+                volume_manager
+                    .write(|view| Some(drivers::expanded(&Claim::by_uid(view, claim.entry.uid)?, &volume)))
+                    .await
             };
             if let Err(why) = grown.await {
                 volume_manager.emit_event(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
@@ -109,7 +112,10 @@ async fn register(registrar: &Path) -> io::Result<(Driver, PathBuf)> {
     Ok((found?, socket))
 }
 
-pub(super) async fn query_driver(PluginInfo { kind, name, versions, .. }: PluginInfo, socket: &Path) -> io::Result<Driver> {
+pub(super) async fn query_driver(
+    PluginInfo { kind, name, versions, .. }: PluginInfo,
+    socket: &Path,
+) -> io::Result<Driver> {
     if kind != "CSIPlugin" || !versions.iter().any(|version| version.trim_start_matches('v').starts_with("1.")) {
         return Err(Error::other(format!("only CSIPlugin 1.x is supported, not {kind} {versions:?}")));
     }

@@ -10,7 +10,7 @@ use tokio::net::UnixStream;
 use tokio_util::task::AbortOnDropHandle;
 
 use skein_io::safe_fs;
-use skein_kubelet::lasting::StringMap;
+use skein_kubelet::persistent::StringMap;
 
 /// Timeout for a driver call, the same as the kubelet's.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);

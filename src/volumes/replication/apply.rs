@@ -14,8 +14,8 @@ use rustix::io::Errno;
 
 use skein_io::safe_fs::{self, ignore_not_found};
 
-use super::item::EntryKind;
-use super::wire::{FileOp, with_path, invalid_message};
+use super::metadata::EntryKind;
+use super::wire::{FileOp, invalid_message, with_path};
 
 /// Maximum number of files and directories that are fsynced individually.
 const MAX_INDIVIDUAL_FSYNCS: usize = 64;
@@ -81,7 +81,8 @@ impl Tree {
     /// Opens the parent directory of `path`. Returns it with a path to the last component that is valid while it stays
     /// open.
     fn find(&self, path: &[u8]) -> io::Result<(Dir, PathBuf)> {
-        let (parent, name) = path.split_at(path.iter().rposition(|byte| *byte == b'/').ok_or_else(invalid_message)? + 1);
+        let (parent, name) =
+            path.split_at(path.iter().rposition(|byte| *byte == b'/').ok_or_else(invalid_message)? + 1);
         if name.is_empty() || name == b".." {
             return Err(invalid_message());
         }

@@ -7,8 +7,8 @@ use std::os::unix::fs::FileExt as _;
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
-use super::cores;
 use super::index::{Rows, key};
+use super::parallel;
 use super::wire::FileOp;
 
 /// The unit of comparison and transfer: one PostgreSQL page. Its hash takes about 1/500 of that.
@@ -45,7 +45,8 @@ pub fn compare(
     mut send: impl FnMut(FileOp) -> io::Result<()>,
 ) -> io::Result<()> {
     let (mut buffers, mut from) = (vec![Vec::new(); threads], 0);
-    let (batch_size, key) = (if threads > 1 { BATCH_SEGMENTS } else { 1 }, |number: u64| key(path, &number.to_be_bytes()));
+    let (batch_size, key) =
+        (if threads > 1 { BATCH_SEGMENTS } else { 1 }, |number: u64| key(path, &number.to_be_bytes()));
     loop {
         let mut batch = Vec::new();
         while batch.len() < batch_size
@@ -54,7 +55,7 @@ pub fn compare(
             batch.push(Segment { number, known: rows.get(&key(number))? });
             from = number.saturating_add(1);
         }
-        let found = cores::map(&batch, &mut buffers, |segment, bytes| segment.compare(file, size, bytes));
+        let found = parallel::map(&batch, &mut buffers, |segment, bytes| segment.compare(file, size, bytes));
         for (segment, difference) in batch.iter().zip(found) {
             let Difference { ops, hashes } = difference?;
             ops.into_iter().try_for_each(&mut send)?;
@@ -81,7 +82,9 @@ impl Segment {
         for run in changes.chunk_by(PartialEq::eq) {
             let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK_BYTES)], start + at as u64);
             match run[0] {
-                Some(true) => ops.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment"))),
+                Some(true) => {
+                    ops.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment")))
+                }
                 Some(false) => ops.push(FileOp::Write(offset, piece.to_vec().into())),
                 None => {}
             }

@@ -9,7 +9,7 @@ use std::path::Path;
 
 use redb::{Database, ReadableTable as _, Table, TableDefinition};
 
-use super::item::IndexEntry;
+use super::metadata::IndexEntry;
 
 const TABLE: TableDefinition<&[u8], &[u8]> = TableDefinition::new("rows-1");
 /// Size of the in-process cache. The kernel caches the rest.

@@ -26,13 +26,13 @@
 
 mod apply;
 mod blocks;
-mod calm;
-mod cores;
+mod digests;
 mod index;
-mod item;
+mod metadata;
+mod parallel;
 mod replica;
-mod round;
 mod scan;
+mod sender;
 mod wire;
 
 #[cfg(test)]
@@ -40,5 +40,5 @@ mod tests;
 
 pub use index::Index;
 pub use replica::{Replica, ReplicaState};
-pub use round::{Freeze, SyncReport, SyncJob, Thaw, no_freeze};
+pub use sender::{Freeze, SyncJob, SyncReport, Thaw, no_freeze};
 pub use wire::{fuzz, refusal};

@@ -23,9 +23,9 @@ use skein_io::safe_fs::{self, ignore_not_found};
 
 use super::apply::Tree;
 use super::index::{Index, temp_file};
-use super::item::EntryKind;
-use super::scan::{ScanMode, Scan};
-use super::wire::{Message, FileOp, VERSION, with_path, check_version, invalid_message, refusal};
+use super::metadata::EntryKind;
+use super::scan::{Scan, ScanMode};
+use super::wire::{FileOp, Message, VERSION, check_version, invalid_message, refusal, with_path};
 
 /// Number of bytes between free space checks.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
@@ -44,7 +44,7 @@ const HUGE_FILE_BYTES: u64 = 1 << 40;
 pub struct ReplicaState {
     /// The ID of the last sync; `None` for a demoted primary.
     #[serde(rename = "round")]
-pub sync_id: Option<u64>,
+    pub sync_id: Option<u64>,
     /// The format version of the replica and its journal.
     version: Option<u32>,
 }
@@ -206,13 +206,17 @@ impl Replica {
             FileOp::Create(_) => PAGE,
             _ => 0,
         };
-        if incoming.bytes == incoming.checked_at || incoming.checked_at > 0 && incoming.bytes < incoming.checked_at + SPACE_CHECK_BYTES {
+        if incoming.bytes == incoming.checked_at
+            || incoming.checked_at > 0 && incoming.bytes < incoming.checked_at + SPACE_CHECK_BYTES
+        {
             return Ok(());
         }
         incoming.checked_at = incoming.bytes;
         let disk = rustix::fs::statvfs(&self.0)?;
-        let (left, reserve) =
-            (disk.f_bavail * disk.f_frsize, (disk.f_blocks * disk.f_frsize / 10).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES));
+        let (left, reserve) = (
+            disk.f_bavail * disk.f_frsize,
+            (disk.f_blocks * disk.f_frsize / 10).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES),
+        );
         if left < reserve + if is_deferred { incoming.bytes } else { 0 } {
             let why = format!(
                 "the replica's disk is too full: {} MiB are left, of which {} are kept free",
@@ -228,7 +232,9 @@ impl Replica {
     /// any file is touched.
     fn check_supported(&self, op: &FileOp) -> io::Result<()> {
         let tried = match op {
-            FileOp::Resize(size) | FileOp::Create(EntryKind::File(size)) if *size >= HUGE_FILE_BYTES => temp_file(&self.0)?.set_len(*size),
+            FileOp::Resize(size) | FileOp::Create(EntryKind::File(size)) if *size >= HUGE_FILE_BYTES => {
+                temp_file(&self.0)?.set_len(*size)
+            }
             FileOp::SetAttributes(attributes) if !attributes.extended.is_empty() => {
                 let stage = self.0.join("stage");
                 fs::create_dir_all(&stage)?;

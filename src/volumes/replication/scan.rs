@@ -12,11 +12,11 @@ use cap_std::fs::Dir;
 
 use skein_io::safe_fs::{self, ignore_not_found};
 
-use super::calm::{DirDigests, Unchanged};
+use super::digests::{DirDigests, Unchanged};
 use super::index::{Rows, key, temp_file};
-use super::item::{Attributes, IndexEntry, EntryKind, Stamp};
-use super::wire::{Message, FileOp, with_path};
-use super::{blocks, cores};
+use super::metadata::{Attributes, EntryKind, IndexEntry, Stamp};
+use super::wire::{FileOp, Message, with_path};
+use super::{blocks, parallel};
 
 /// File size from which a reflink clone is faster than reading.
 const MIN_CLONE_BYTES: u64 = 4 << 20;
@@ -62,7 +62,7 @@ pub struct Scan<'a, 'r> {
 
 impl<'a, 'r> Scan<'a, 'r> {
     pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Write, mode: ScanMode<'a>) -> Self {
-        let threads = if matches!(mode, ScanMode::Frozen(_)) { cores::count() } else { 1 };
+        let threads = if matches!(mode, ScanMode::Frozen(_)) { parallel::count() } else { 1 };
         Self {
             rows,
             out,
@@ -228,7 +228,8 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     fn clone_of(&self, file: &File, size: u64) -> Option<File> {
         let ScanMode::Frozen(spool) = self.mode else { return None };
-        let clone = (size >= MIN_CLONE_BYTES && self.result.clones.len() < MAX_CLONES).then(|| temp_file(spool).ok())??;
+        let clone =
+            (size >= MIN_CLONE_BYTES && self.result.clones.len() < MAX_CLONES).then(|| temp_file(spool).ok())??;
         rustix::fs::ioctl_ficlone(&clone, file).ok().map(|()| clone)
     }
 

@@ -10,7 +10,7 @@ use std::io::{self, BufRead, ErrorKind};
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use super::item::{Attributes, IndexEntry, EntryKind};
+use super::metadata::{Attributes, EntryKind, IndexEntry};
 
 /// Maximum message size: one file segment plus headroom.
 const MAX_MESSAGE_BYTES: usize = 2 << 20;
@@ -74,13 +74,18 @@ impl Message {
         from.read_exact(head.as_flattened_mut())?;
         let [length, sum] = head.map(u32::from_be_bytes);
         let mut frame = head.concat();
-        frame.resize(8 + Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES).ok_or_else(invalid_message)?, 0);
+        frame.resize(
+            8 + Some(length as usize).filter(|length| *length <= MAX_MESSAGE_BYTES).ok_or_else(invalid_message)?,
+            0,
+        );
         from.read_exact(&mut frame[8..])?;
         let (size, block) = lz4_flex::block::uncompressed_size(&frame[8..]).map_err(|_| invalid_message())?;
         if size > MAX_MESSAGE_BYTES || crc32fast::hash(&frame[8..]) != sum {
             return Err(invalid_message());
         }
-        match minicbor::decode(&lz4_flex::decompress(block, size).map_err(|_| invalid_message())?).map_err(|_| invalid_message())? {
+        match minicbor::decode(&lz4_flex::decompress(block, size).map_err(|_| invalid_message())?)
+            .map_err(|_| invalid_message())?
+        {
             Self::Failed(why) => Err(io::Error::other(why)),
             message => Ok((message, frame)),
         }
@@ -109,9 +114,9 @@ pub fn fuzz(bytes: &[u8]) {
 /// Refuses a format that this build does not know.
 pub fn check_version(named: Option<u32>) -> io::Result<()> {
     match named.filter(|named| *named != VERSION) {
-        Some(other) => {
-            Err(io::Error::other(format!("the replica has format {other}, but this build supports only {VERSION}; upgrade this node")))
-        }
+        Some(other) => Err(io::Error::other(format!(
+            "the replica has format {other}, but this build supports only {VERSION}; upgrade this node"
+        ))),
         None => Ok(()),
     }
 }

@@ -21,7 +21,7 @@ use skein_state::store::snapshot::HISTORY_PER_KIND;
 
 use crate::harness::Machine;
 use crate::watchers::watcher::get;
-use crate::watchers::{Violation, NoLogs, Scope, Oracle, Watcher, Delivery, admin, version};
+use crate::watchers::{Delivery, NoLogs, Oracle, Scope, Violation, Watcher, admin, version};
 
 /// Number of steps in a run.
 const STEPS: u32 = 220;

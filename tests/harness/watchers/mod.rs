@@ -1,6 +1,6 @@
 //! API clients that list and watch ConfigMaps, and check what they see against the node's published snapshots.
 
-mod truth;
+mod oracle;
 pub mod watcher;
 
 use futures_util::FutureExt as _;
@@ -8,10 +8,10 @@ use futures_util::future::BoxFuture;
 use serde_json::Value;
 
 use skein_auth::trust::{ADMINS, User};
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, Sessions, SessionChannel};
+use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions};
 
-pub use truth::{Violation, Oracle};
-pub use watcher::{Scope, Watcher, Delivery};
+pub use oracle::{Oracle, Violation};
+pub use watcher::{Delivery, Scope, Watcher};
 
 /// A stub for containers without logs, metrics or sessions.
 pub struct NoLogs;

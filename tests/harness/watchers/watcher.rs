@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use skein_api::Api;
 
-use super::truth::{Violation, Objects, Oracle, name};
+use super::oracle::{Objects, Oracle, Violation, name};
 use super::{admin, version};
 
 /// The ConfigMaps that a watcher selects.
@@ -176,7 +176,11 @@ impl Watcher {
     }
 
     /// Reads all available events, then compares the cache with the oracle. Returns the number of lines read.
-    pub async fn read(&mut self, oracle: &mut Oracle, mut delivery: impl FnMut() -> Delivery) -> Result<u64, Violation> {
+    pub async fn read(
+        &mut self,
+        oracle: &mut Oracle,
+        mut delivery: impl FnMut() -> Delivery,
+    ) -> Result<u64, Violation> {
         let (mut count, mut late) = (0, None);
         while let Some(session) = &mut self.session {
             if let Some(end) = session.rest.iter().position(|b| *b == b'\n') {

@@ -13,7 +13,7 @@ use skein_state::store::{Author, Change, DeleteOptions, Slot, Store, Verified};
 
 use crate::config::config_of;
 use crate::guard::*;
-use crate::stories::submit_change;
+use crate::scenarios::submit_change;
 
 /// A second worker, which relays records signed by a removed member.
 pub(super) const ACCOMPLICE: usize = 4;
@@ -288,7 +288,8 @@ pub(super) fn ciphertexts(world: &World, uid: Uid) -> Vec<serde_json::Value> {
 fn an_event_with_the_uid_of_a_secret_is_not_decrypted() {
     let mut world = five(11);
     let uid = world.hosts[0].view.get(&secret("other")).expect("object exists").uid;
-    let (time, mut record_writer) = (world.hosts[WORKER].clock(world.now).wall.0.unsigned_abs(), record_writer_of(&world, WORKER, 1));
+    let (time, mut record_writer) =
+        (world.hosts[WORKER].clock(world.now).wall.0.unsigned_abs(), record_writer_of(&world, WORKER, 1));
     let guesses = ciphertexts(&world, uid);
     assert!(guesses.len() > 8);
     for (number, guess) in guesses.iter().enumerate() {

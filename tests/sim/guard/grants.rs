@@ -12,7 +12,7 @@ use skein_state::store::{Change, Precondition};
 
 use crate::guard::removal::remove;
 use crate::guard::*;
-use crate::stories::submit_change;
+use crate::scenarios::submit_change;
 
 const NEW_SECRET_VALUE: &str = "bmV3";
 
@@ -63,7 +63,9 @@ fn set_secret_value(world: &mut World, host: usize, name: &str) {
 fn rotate(world: &mut World) -> Vec<Grant> {
     let key_ids = |world: &World| node(world, leader(world)).trust_state().summary.seals.clone();
     let (before, mut grants) = (key_ids(world), Vec::new());
-    world.deliver(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) }).expect("no violation");
+    world
+        .deliver(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) })
+        .expect("no violation");
     for _ in 0..1_200 {
         world.run_until(world.now + Duration::from_millis(50)).expect("no violation");
         grants.extend(grants_on_disk(world));
@@ -237,7 +239,10 @@ fn plaintext_annotations_are_encrypted_at_level_8() {
     submit_change(&mut world, 0, Change::Update { key: secret("shop-0"), object, when: Precondition::default() });
     pass(&mut world, 2);
     let is_in_clear = |world: &World, host| {
-        node(world, host).records().iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))
+        node(world, host)
+            .records()
+            .iter()
+            .any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))
     };
     assert!(is_in_clear(&world, WORKER));
     for host in 0..4 {

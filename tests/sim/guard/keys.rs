@@ -22,10 +22,16 @@ fn worker_decrypts_only_its_pods_secrets_and_never_votes() {
     let (ring, keys) = keys_in(&worker.disk.registers, &worker.key);
     assert!(ring.is_none() && keys.cluster.is_empty());
     for host in &world.hosts {
-        assert!(!host.disk.durable.iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes())));
+        assert!(
+            !host
+                .disk
+                .durable
+                .iter()
+                .any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))
+        );
         assert!(!host.disk.ballot.voters.members.contains(&worker.id()));
     }
-    crate::stories::submit_change(
+    crate::scenarios::submit_change(
         &mut world,
         0,
         skein_state::store::Change::Delete { key: pod("mine"), options: Default::default() },
@@ -64,7 +70,11 @@ fn key_rotation_loses_no_secret_under_partitions_and_power_loss() {
         for (host, name) in
             (0..3).flat_map(|host| created.iter().map(move |name| (host, name.as_str()))).chain([(WORKER, "mine")])
         {
-            assert_eq!(secret_value(&world, host, name).as_deref(), Some(SECRET_VALUE), "seed {seed}: {name} on host {host}");
+            assert_eq!(
+                secret_value(&world, host, name).as_deref(),
+                Some(SECRET_VALUE),
+                "seed {seed}: {name} on host {host}"
+            );
         }
     }
 }
@@ -83,7 +93,10 @@ fn node_offline_for_sixty_days_reads_newer_secrets() {
     world.bring_back(away).expect("invariants hold");
     pass(&mut world, 60);
     assert!(key_ids(&world).len() == 1 && key_ids(&world) != first);
-    assert_eq!(["late", "other"].map(|name| secret_value(&world, away, name)), [Some(SECRET_VALUE.into()), Some(SECRET_VALUE.into())]);
+    assert_eq!(
+        ["late", "other"].map(|name| secret_value(&world, away, name)),
+        [Some(SECRET_VALUE.into()), Some(SECRET_VALUE.into())]
+    );
 }
 
 #[test]
@@ -96,7 +109,10 @@ fn plaintext_is_encrypted_once_last_member_is_upgraded() {
     create_object(&mut world, 0, &secret("old"), json!({"data": {"word": SECRET_VALUE}}));
     assert!(order(&mut world, 1, &Order::RotateKey).unwrap_err().contains("upgrade all members first"));
     let has_plaintext = |world: &World, host| {
-        node(world, host).records().iter().any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))
+        node(world, host)
+            .records()
+            .iter()
+            .any(|raw| raw.windows(SECRET_VALUE.len()).any(|window| window == SECRET_VALUE.as_bytes()))
     };
     assert!(has_plaintext(&world, 1));
     for host in [0, 2] {
@@ -105,7 +121,10 @@ fn plaintext_is_encrypted_once_last_member_is_upgraded() {
         pass(&mut world, 60);
     }
     for host in 0..3 {
-        assert_eq!((has_plaintext(&world, host), secret_value(&world, host, "old").as_deref()), (false, Some(SECRET_VALUE)));
+        assert_eq!(
+            (has_plaintext(&world, host), secret_value(&world, host, "old").as_deref()),
+            (false, Some(SECRET_VALUE))
+        );
     }
 }
 

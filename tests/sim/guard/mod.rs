@@ -1,10 +1,10 @@
 //! Security scenarios with three trusted members and a worker: key distribution, removals and a hostile worker.
 
+mod compromised;
 mod forging;
 mod grants;
 mod hostile;
 mod keys;
-mod lying;
 mod removal;
 
 use serde_json::json;
@@ -14,7 +14,7 @@ use skein_base::ids::RequestId;
 use skein_node::{Input, Node, Order};
 use skein_object::{Key, kinds};
 
-use crate::stories::{create_object, pass};
+use crate::scenarios::{create_object, pass};
 use crate::world::{SimConfig, World};
 
 const WORKER: usize = 3;

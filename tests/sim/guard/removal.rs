@@ -7,8 +7,12 @@ use crate::guard::*;
 
 pub(super) fn remove(host: usize, is_lost: bool) -> Order {
     let text = |text: &str| text.to_owned();
-    let next =
-        CaRotation { after: text("first"), certificate: text("next"), key: PrivateKeyPem(text("key")), bridge: text("") };
+    let next = CaRotation {
+        after: text("first"),
+        certificate: text("next"),
+        key: PrivateKeyPem(text("key")),
+        bridge: text(""),
+    };
     Order::Remove { node: format!("n{}", host + 1), lost: is_lost.then_some(next) }
 }
 

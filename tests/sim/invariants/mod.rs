@@ -3,18 +3,18 @@
 
 mod acknowledged;
 mod bound;
-mod buried;
-pub mod called;
 mod clocks;
 mod deleted;
 mod displaced;
 mod equal;
+pub mod exclusive;
 pub mod kept;
 mod leaders;
 mod level;
 mod once;
 mod replicas;
-pub mod twice;
+pub mod spurious;
+mod tombstones;
 mod versions;
 
 use std::time::Duration;
@@ -28,14 +28,14 @@ use crate::world::Bug;
 
 /// Each injected bug, with the invariant that must catch it.
 pub const PLANTED: &[(Bug, &str)] = &[
-    (Bug::IdleFencer, twice::NAME),
+    (Bug::IdleFencer, exclusive::NAME),
     (Bug::ForgottenBallots, leaders::NAME),
     (Bug::SecondScheduler, bound::NAME),
     (Bug::DeafNode, equal::NAME),
     (Bug::LostRemovals, replicas::NAME),
     (Bug::WrongClock, kept::NAME),
     (Bug::LostTombstones, deleted::NAME),
-    (Bug::OldDisk, buried::NAME),
+    (Bug::OldDisk, tombstones::NAME),
     (Bug::LyingDisk, acknowledged::NAME),
     (Bug::DoubleStart, once::NAME),
     (Bug::TidyUser, displaced::NAME),
@@ -65,7 +65,7 @@ pub fn periodic(hosts: &[Host], ledger: &Ledger) -> Result<(), String> {
     bound::check(ledger)?;
     // Skip stalled agents: their disk makes progress without them.
     let mut seeing = hosts.iter().enumerate().filter(|(_, host)| host.node.is_some() && host.stalled.is_none());
-    seeing.try_for_each(|(i, h)| buried::check(ledger, i, h))
+    seeing.try_for_each(|(i, h)| tombstones::check(ledger, i, h))
 }
 
 /// Checks a snapshot that a host publishes, before it replaces the previous one.
@@ -91,7 +91,9 @@ pub fn at_rest(now: Duration, hosts: &[Host], ledger: &Ledger) -> Result<(), Str
     level::check(hosts)?;
     for host in hosts {
         always(host)?;
-        if let Some((id, what)) = host.users.in_flight.first_key_value().or(host.shared_users.in_flight.first_key_value()) {
+        if let Some((id, what)) =
+            host.users.in_flight.first_key_value().or(host.shared_users.in_flight.first_key_value())
+        {
             return Err(format!("every request is answered: {} owes {id}, {what:?}", host.name()));
         }
         for other in hosts {
@@ -100,7 +102,7 @@ pub fn at_rest(now: Duration, hosts: &[Host], ledger: &Ledger) -> Result<(), Str
             acknowledged::check(&other.view, &host.users).map_err(|b| format!("{b}, says {}", other.name()))?;
         }
     }
-    buried::at_rest(ledger, hosts)?;
+    tombstones::at_rest(ledger, hosts)?;
     displaced::check(ledger, hosts)?;
     replicas::check(hosts)
 }

@@ -5,13 +5,13 @@ use std::time::Duration;
 use serde_json::json;
 
 use skein_object::{Key, kinds};
-use skein_state::storage::chores::{self, VolumeAction};
-use skein_state::storage::{Claim, VolumeBinding, PROMOTE, damage};
+use skein_state::storage::actions::{self, VolumeAction};
+use skein_state::storage::{Claim, PROMOTE, VolumeBinding, damage};
 use skein_state::store::{Change, DeleteOptions};
 
-use crate::stories::{submit_change, create_object, pass};
+use crate::scenarios::{create_object, pass, submit_change};
 use crate::volumes::Scenario;
-use crate::volumes::shelves::{DiskState, NODES};
+use crate::volumes::fake_volumes::{DiskState, NODES};
 
 fn pod() -> Key {
     Key::new(&kinds::POD, "default", "db-0")
@@ -190,7 +190,10 @@ fn deleting_node_of_live_machine_loses_no_write() {
         scenario.pass(60, None);
         scenario.world.fill_disk(1, false).expect("invariants hold");
         scenario.pass(30, None);
-        assert!(scenario.writers() == [1] && scenario.volumes.has_all(1) && scenario.volumes.set_aside == 0, "{is_log_full}");
+        assert!(
+            scenario.writers() == [1] && scenario.volumes.has_all(1) && scenario.volumes.set_aside == 0,
+            "{is_log_full}"
+        );
     }
 }
 
@@ -237,14 +240,18 @@ fn a_move_that_fails_is_redirected_or_undone_by_uncordon() {
 fn a_node_whose_log_is_full_erases_a_deleted_volume_unless_it_is_retained() {
     for policy in ["Delete", "Retain"] {
         let (mut scenario, user) = Scenario::with_primary(1, "run");
-        let volume = VolumeBinding::of_node(&scenario.world.hosts[user].view, NODES[1]).next().expect("it has one").volume;
+        let volume =
+            VolumeBinding::of_node(&scenario.world.hosts[user].view, NODES[1]).next().expect("it has one").volume;
         scenario.world.fill_disk(1, true).expect("invariants hold");
         let patch = json!({"spec": {"persistentVolumeReclaimPolicy": policy}});
         scenario.edit(user, &Key::cluster(&kinds::PERSISTENT_VOLUME, &volume), &patch);
         scenario.delete(user, Key::new(&kinds::STATEFUL_SET, "default", "db"));
         scenario.delete(user, claim());
         pass(&mut scenario.world, 20);
-        let volume_action = chores::next(&scenario.world.hosts[1].view, NODES[1], &volume, &scenario.volumes.held(1));
-        assert_eq!((scenario.writers(), matches!(volume_action, Some(VolumeAction::Erase(..)))), (vec![], policy == "Delete"));
+        let volume_action = actions::next(&scenario.world.hosts[1].view, NODES[1], &volume, &scenario.volumes.held(1));
+        assert_eq!(
+            (scenario.writers(), matches!(volume_action, Some(VolumeAction::Erase(..)))),
+            (vec![], policy == "Delete")
+        );
     }
 }

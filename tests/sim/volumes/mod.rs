@@ -1,10 +1,10 @@
 //! A replicated volume under partitions, crashes, drains and promotions. These scenarios run full nodes; `schedules`
 //! explores many more interleavings.
 
-mod answers;
+mod fake_volumes;
 mod faults;
+mod memo;
 mod schedules;
-mod shelves;
 mod traffic;
 
 use std::collections::BTreeSet;
@@ -18,13 +18,13 @@ use skein_node::Input;
 use skein_object::{Key, kinds};
 use skein_state::storage::damage::Cause;
 use skein_state::storage::disk::StorageNode;
-use skein_state::storage::{self, VolumeBinding, PROMOTE};
+use skein_state::storage::{self, PROMOTE, VolumeBinding};
 
+use crate::scenarios::{create_object, submit_change, world};
 use crate::seeds::number;
-use crate::stories::{submit_change, create_object, world};
 use crate::world::World;
 
-use shelves::{NODES, FakeVolumes};
+use fake_volumes::{FakeVolumes, NODES};
 
 struct Scenario {
     world: World,
@@ -66,7 +66,8 @@ impl Scenario {
             for host in (0..3).filter(|host| is_up[*host]) {
                 let other = (host + 1 + self.world.now.as_secs() as usize % 2) % 3;
                 let other = Some(other).filter(|other| is_up[*other] && alone != Some(host) && alone != Some(*other));
-                let measured = StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.update_capacity(10 << 30));
+                let measured =
+                    StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.update_capacity(10 << 30));
                 let (runs, fault) = (writers.contains(&host), self.report_fault(host));
                 // A pod cannot be frozen for a sync without Docker.
                 let other = other.filter(|_| !runs || self.world.hosts[host].docker_up);
@@ -124,14 +125,21 @@ fn drain_partitioned_at_any_moment_loses_nothing() {
         let (mut random, primary) = (StdRng::seed_from_u64(seed), scenario.writers()[0]);
         let (node, pod) = (Key::cluster(&kinds::NODE, NODES[primary]), Key::new(&kinds::POD, "default", "db-0"));
         scenario.edit(0, &node, &json!({"spec": {"unschedulable": true}}));
-        submit_change(&mut scenario.world, 0, skein_state::store::Change::Delete { key: pod, options: Default::default() });
+        submit_change(
+            &mut scenario.world,
+            0,
+            skein_state::store::Change::Delete { key: pod, options: Default::default() },
+        );
         scenario.pass(random.random_range(0..4), None);
         let alone = random.random_range(0..3);
         scenario.world.isolate(alone);
         scenario.pass(random.random_range(1..25), Some(alone));
         scenario.world.heal();
         scenario.pass(30, None);
-        assert!(matches!(scenario.writers()[..], [now] if now != primary && scenario.volumes.has_all(now)), "seed {seed}");
+        assert!(
+            matches!(scenario.writers()[..], [now] if now != primary && scenario.volumes.has_all(now)),
+            "seed {seed}"
+        );
         scenario.edit(0, &node, &json!({"spec": {"unschedulable": null}}));
         scenario.pass(2, None);
     }

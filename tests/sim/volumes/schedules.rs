@@ -9,8 +9,8 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::seeds::{number, planted_bugs_are_caught};
-use crate::volumes::answers::{Memo, CLAIM, BINDING, WriteCondition, POD, ViewKey, TextId, Write};
-use crate::volumes::shelves::{DiskState, FakeVolumes};
+use crate::volumes::fake_volumes::{DiskState, FakeVolumes};
+use crate::volumes::memo::{BINDING, CLAIM, Memo, POD, TextId, ViewKey, Write, WriteCondition};
 
 const STEPS: usize = 150;
 
@@ -93,7 +93,8 @@ impl<'a> Run<'a> {
             self.running[host].take_if(|_| is_quick && pod != Some(own));
         } else {
             let generation = self.memo.start(view_key(&self.views[host]), host);
-            self.running[host] = pod.zip(generation.filter(|generation| self.volumes.held(host).generations.contains(generation)));
+            self.running[host] =
+                pod.zip(generation.filter(|generation| self.volumes.held(host).generations.contains(generation)));
         }
     }
 
@@ -136,7 +137,8 @@ fn run_on_disks(memo: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: bool) 
         }
         if disks_fail && step > 40 && random.random_bool(0.1) {
             run.volumes.disks = Default::default();
-            run.volumes.disks[host] = [DiskState::Healthy, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
+            run.volumes.disks[host] =
+                [DiskState::Healthy, DiskState::Full, DiskState::Failed][random.random_range(0..3)];
         }
         if run.volumes.disks[host] == DiskState::Failed && random.random_bool(0.5) {
             let claim = run.truth[CLAIM].map(|claim| run.memo.with_promotion(claim.text));

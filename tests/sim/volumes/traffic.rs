@@ -18,9 +18,9 @@ use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{self, PROMOTE, Volume};
 
 use crate::datapath::{Bug, DataPaths, LAN, has_agent, linked};
+use crate::scenarios::{create_object, submit_change, world};
 use crate::seeds::{number, planted_bugs_are_caught};
-use crate::stories::{submit_change, create_object, world};
-use crate::volumes::shelves::{NODES, FakeVolumes};
+use crate::volumes::fake_volumes::{FakeVolumes, NODES};
 use crate::world::World;
 
 const STEP_INTERVAL: Duration = Duration::from_millis(100);

@@ -147,7 +147,8 @@ pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
         return Err(BackupError::Version(char::from(*version)));
     }
     let header = read_chunk(&mut rest, || "its header".into())?;
-    let header: Header = serde_json::from_slice(header).map_err(|e| BackupError::Damaged(format!("its header: {e}")))?;
+    let header: Header =
+        serde_json::from_slice(header).map_err(|e| BackupError::Damaged(format!("its header: {e}")))?;
     let mut records = Vec::new();
     for number in 1..=header.records {
         let raw = read_chunk(&mut rest, || format!("record {number} of {}", header.records))?;

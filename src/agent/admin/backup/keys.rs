@@ -14,8 +14,8 @@ use skein_base::crypto::{EncryptionKey, KeyId};
 use skein_node::keys_in;
 use skein_state::store::SecretKeys;
 
-use crate::agent::admin::invite;
-use crate::agent::bootstrap::genesis;
+use crate::agent::admin::join_token;
+use crate::agent::bootstrap::node_identity;
 use crate::disk::identity::REGISTERS;
 use crate::disk::{DirFiles, registry};
 
@@ -34,7 +34,7 @@ pub struct WrappedKeys {
 
 /// Reads the key ring and Secret keys from a data directory.
 pub(crate) fn keys(dir: &Path) -> anyhow::Result<(Option<KeyRing>, SecretKeys)> {
-    let key = genesis::key_of(&invite::identity(dir)?.key)?;
+    let key = node_identity::key_of(&join_token::identity(dir)?.key)?;
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     Ok(keys_in(&registry::read(&files, REGISTERS)?.unwrap_or_default().registers, &key))
 }
@@ -60,7 +60,8 @@ pub(super) fn unwrap_keys(enclosed: &WrappedKeys, key_file: Option<&Path>) -> an
         }
     };
     let text = hex::decode(&enclosed.sealed).ok().and_then(|sealed| key.decrypt(LABEL, &sealed));
-    let text = text.with_context(|| format!("its Secrets need the key {}, but the given key is {}", enclosed.name, key.id()))?;
+    let text =
+        text.with_context(|| format!("its Secrets need the key {}, but the given key is {}", enclosed.name, key.id()))?;
     Ok(serde_json::from_slice(&text)?)
 }
 
@@ -76,5 +77,6 @@ fn read(file: &Path) -> anyhow::Result<EncryptionKey> {
     let bytes = std::fs::read(file).with_context(|| file.display().to_string())?;
     let digits: Vec<u8> = bytes.into_iter().filter(u8::is_ascii_graphic).collect();
     let key = hex::decode(digits).ok().and_then(|key| key.try_into().ok());
-    key.map(EncryptionKey).with_context(|| format!("{} is not a backup key: expected 64 hexadecimal digits", file.display()))
+    key.map(EncryptionKey)
+        .with_context(|| format!("{} is not a backup key: expected 64 hexadecimal digits", file.display()))
 }

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 
 use skein_auth::trust::ring::{KeyEnvelope, digest};
-use skein_auth::trust::{Members, KeyRing};
+use skein_auth::trust::{KeyRing, Members};
 use skein_base::features;
 use skein_base::ids::{NodeId, Term, Uid};
 use skein_object::{Key, kinds};
@@ -28,16 +28,16 @@ use skein_state::store::{self, Slot};
 
 use crate::config::Config;
 use crate::disk::identity::{REGISTERS, VOTE};
-use crate::disk::{DataDir, Files, DirFiles, Wal, Vote, read_concurrently, registry, sealed};
+use crate::disk::{DataDir, DirFiles, Files, Vote, Wal, checksummed, read_concurrently, registry};
 
 pub use file::{BackupError, Header};
 pub(crate) use keys::keys;
 pub use skein_volumes::backup::BackupDir;
 
-use crate::agent::bootstrap::{genesis, settings};
+use crate::agent::bootstrap::{component_config, node_identity};
 use crate::agent::host::clock;
 
-use super::invite;
+use super::join_token;
 
 /// Marker file that exists while a restore is in progress.
 const RESTORING: &str = "restoring";
@@ -61,14 +61,14 @@ pub struct BackupReport {
 /// # Errors
 /// Fails if no agent has ever run in the directory, the directory is unreadable, or the file cannot be written.
 pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<BackupReport> {
-    let identity = invite::identity(dir)?;
-    invite::ensure_not_worker(&identity)?;
+    let identity = join_token::identity(dir)?;
+    join_token::ensure_not_worker(&identity)?;
     let former = keys(dir)?.0.unwrap_or_default().seals;
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     let log = DirFiles::open(dir.join("log")).and_then(|files| read_concurrently(&files));
     let log = log.with_context(|| format!("failed to read the write-ahead log in {}", dir.display()))?;
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
-    let vote: Option<Vote> = sealed::read(&files, VOTE).unwrap_or_default();
+    let vote: Option<Vote> = checksummed::read(&files, VOTE).unwrap_or_default();
     let mut ring = keys(dir)?.0;
     if let Some(KeyRing { seals, .. }) = &mut ring {
         // A key may have been retired while the WAL was being read.
@@ -79,13 +79,14 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Backu
         bail!("--key would protect nothing: this cluster's Secrets are not encrypted yet (see `agent access ls`)");
     }
     let (records, objects) = live_records(&log.records);
-    let members = Members::of(genesis::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
+    let members =
+        Members::of(node_identity::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
     let header = Header {
         cluster: identity.cluster,
         node: identity.name,
         time: clock::now().wall.to_string(),
         version: env!("CARGO_PKG_VERSION").into(),
-        level: genesis::level_of(&registry.registers),
+        level: node_identity::level_of(&registry.registers),
         pods: identity.pods,
         services: identity.service_range,
         term: vote.and_then(|vote| vote.ballot).map_or(Term(0), |ballot| ballot.term),
@@ -104,7 +105,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Backu
 
 /// Returns the path of the socket on which a data directory's agent serves volume backups.
 pub fn socket(dir: &Path) -> PathBuf {
-    crate::agent::host::warden::runtime_dir(dir).join("volumes.sock")
+    crate::agent::host::pod_fencer::runtime_dir(dir).join("volumes.sock")
 }
 
 /// Drops superseded records from `log` and counts live objects by kind. Records that cannot be parsed are kept.
@@ -190,15 +191,17 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     files.sync_dir()?;
 
     let now = clock::now();
-    let genesis = genesis::create_cluster_after(&mut files, &config, header.term, now.wall)?;
+    let genesis = node_identity::create_cluster_after(&mut files, &config, header.term, now.wall)?;
     let address = std::net::Ipv4Addr::UNSPECIFIED;
-    let node = settings::node_config(&config, &genesis, address, Vec::new());
+    let node = component_config::node_config(&config, &genesis, address, Vec::new());
     let restored = store::restore(node.store, records, &header.names(), now);
     if restored.term > header.term {
-        genesis::create_cluster_after(&mut files, &config, restored.term, now.wall)?;
+        node_identity::create_cluster_after(&mut files, &config, restored.term, now.wall)?;
     }
-    if let Some(key_envelope) = ring.and_then(|ring| KeyEnvelope::encrypt(&ring, digest(&ring), &genesis.key, &genesis.node_id())) {
-        genesis::install_keys(&mut files, &genesis, &key_envelope)?;
+    if let Some(key_envelope) =
+        ring.and_then(|ring| KeyEnvelope::encrypt(&ring, digest(&ring), &genesis.key, &genesis.node_id()))
+    {
+        node_identity::install_keys(&mut files, &genesis, &key_envelope)?;
     }
     let (mut log, _) = Wal::open(dir.log_files()?)?;
     for records in restored.records.chunks(RESTORE_BATCH_RECORDS) {

@@ -9,7 +9,7 @@ use skein_object::{Key, kinds};
 use skein_state::store::{Author, Change, Store};
 
 use crate::agent::admin::history;
-use crate::agent::bootstrap::genesis::{self as founding, BootState};
+use crate::agent::bootstrap::node_identity::{self as founding, BootState};
 use crate::config::Settings;
 
 use super::*;
@@ -25,7 +25,7 @@ fn config(dir: &Path, name: &str) -> Config {
 }
 
 fn store_of(config: &Config, genesis: &BootState, records: Vec<Vec<u8>>) -> Store {
-    let node = settings::node_config(config, genesis, std::net::Ipv4Addr::LOCALHOST, Vec::new());
+    let node = component_config::node_config(config, genesis, std::net::Ipv4Addr::LOCALHOST, Vec::new());
     let (store, report) = Store::open(node.store, records, clock::now());
     assert!(report.refused.is_empty(), "{:?}", report.refused);
     store
@@ -86,7 +86,7 @@ fn restore_creates_new_cluster_with_same_objects() {
         [("configmaps", 1), ("namespaces", 1), ("secrets", 1)].map(|(k, n)| (k.into(), n)).into()
     );
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
-    let identity = invite::identity(old.path()).unwrap();
+    let identity = join_token::identity(old.path()).unwrap();
     let bytes = std::fs::read(&file).unwrap();
     let holds = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
     assert!(!holds(identity.key.as_bytes()) && !holds(&hex::decode(&identity.key).unwrap()));
@@ -153,14 +153,14 @@ fn damaged_backup_is_rejected_before_any_write() {
     assert_eq!(why(b"hello"), "not a backup file: create one with `agent backup`");
     assert_eq!(why(b"SKEINBK2"), "the backup has format 2, but this agent reads format 1: use a newer agent");
     let records = file::parse(&bytes).unwrap().0.records;
-    assert_eq!(
-        why(&bytes[..bytes.len() - 40]),
-        format!("the file is truncated within record {records} of {records}")
-    );
+    assert_eq!(why(&bytes[..bytes.len() - 40]), format!("the file is truncated within record {records} of {records}"));
     assert_eq!(why(&[&bytes[..], b"more"].concat()), "the file is damaged: 4 bytes follow its end");
     std::fs::write(&bad, &bytes[..bytes.len() / 2]).unwrap();
     let error = format!("{:#}", restore(config(&target, "m1"), &bad, None).unwrap_err());
-    assert!(error.starts_with(&format!("failed to load the backup {}: the file is truncated", bad.display())), "{error}");
+    assert!(
+        error.starts_with(&format!("failed to load the backup {}: the file is truncated", bad.display())),
+        "{error}"
+    );
     assert!(!target.exists());
 }
 

@@ -27,11 +27,11 @@ use skein_base::features;
 use skein_handle::Handle;
 use skein_io::safe_fs::ignore_not_found;
 
-use crate::agent::host::machine;
-use crate::agent::peer::wire;
+use crate::agent::host::host_info;
+use crate::agent::peer::json_codec;
 use crate::config::{AcceptBuilds, Config};
 
-use super::invite;
+use super::join_token;
 
 use signature::ReleaseKeys;
 
@@ -102,7 +102,7 @@ pub fn required_keys(config: &Config) -> anyhow::Result<Option<ReleaseKeys>> {
 pub enum UpgradeRequest {
     /// Only reports the status.
     #[serde(rename = "Tell")]
-Status,
+    Status,
     /// Starts the trial of a build. Its bytes follow the first response, and a second response follows them.
     Take(Offer),
     /// Installs the build that is on trial.
@@ -153,7 +153,7 @@ impl Upgrader {
     /// # Errors
     /// Returns any I/O error on the stream.
     pub async fn serve(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<()> {
-        let step = timeout(IDLE_TIMEOUT, wire::read(&mut stream)).await??;
+        let step = timeout(IDLE_TIMEOUT, json_codec::read(&mut stream)).await??;
         let done = match &step {
             UpgradeRequest::Status | UpgradeRequest::Keep => Ok(None),
             UpgradeRequest::Take(offer) => self.take(offer, &mut stream).await.map(Some),
@@ -162,7 +162,7 @@ impl Upgrader {
             Ok(_) => self.status().await,
             Err(why) => Err(format!("{why:#}")),
         };
-        wire::write(&mut stream, &answer).await?;
+        json_codec::write(&mut stream, &answer).await?;
         // Wait for the caller to receive the response before the mesh shuts down.
         timeout(IDLE_TIMEOUT, stream.read_u8()).await.ok();
         match (step, done) {
@@ -179,7 +179,7 @@ impl Upgrader {
             build: self.own.get_or_try_init(read).await.map_err(|why: anyhow::Error| why.to_string())?.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             on_trial: trial::is_on(),
-            ready: machine::is_ready(&self.handle.snapshot(), &self.node),
+            ready: host_info::is_ready(&self.handle.snapshot(), &self.node),
             failed: trial::failure().filter(|_| self.taking.try_lock().is_ok() && !self.trying.is_cancelled()),
         })
     }
@@ -191,7 +191,11 @@ impl Upgrader {
     ) -> anyhow::Result<tokio::sync::MutexGuard<'_, ()>> {
         let taking = self.taking.try_lock().ok().filter(|_| !trial::is_on() && !self.trying.is_cancelled());
         let taking = taking.context("another upgrade is under way")?;
-        ensure!(build.size <= MAX_BUILD_BYTES, "a build may have at most {MAX_BUILD_BYTES} bytes, but this one has {}", build.size);
+        ensure!(
+            build.size <= MAX_BUILD_BYTES,
+            "a build may have at most {MAX_BUILD_BYTES} bytes, but this one has {}",
+            build.size
+        );
         let unsigned = "it accepts only signed builds: upgrade to a version, or put FILE.minisig next to the file";
         ensure!(self.required_keys.is_none() || signature.is_some(), unsigned);
         let staged = trial::staged(&self.data)?;
@@ -199,11 +203,11 @@ impl Upgrader {
             ignore_not_found(std::fs::remove_file(&staged))?;
             let file = tokio::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&staged).await;
             let file = file.with_context(|| format!("failed to write {}", staged.display()))?;
-            wire::write(stream, &self.status().await).await?;
+            json_codec::write(stream, &self.status().await).await?;
             receive(stream, file, build).await?;
             // Verify the signature before running the build to query its level.
             self.check_signature(&staged, signature.clone().unwrap_or_default()).await?;
-            let (its, clusters) = (level_of(&staged).await?, invite::level(&self.data)?);
+            let (its, clusters) = (level_of(&staged).await?, join_token::level(&self.data)?);
             ensure!(its >= clusters, features::too_old(its, clusters));
             Ok(taking)
         };
@@ -264,8 +268,10 @@ async fn level_of(program: &Path) -> anyhow::Result<u32> {
                 let stderr = String::from_utf8_lossy(&done.stderr).lines().next().unwrap_or_default().to_owned();
                 let level = String::from_utf8_lossy(&done.stdout).trim().parse().ok().filter(|_| done.status.success());
                 return level.with_context(|| {
-                    format!("the build is not an agent that supports upgrades, or does not run on this machine: \
-                         {stderr:?}")
+                    format!(
+                        "the build is not an agent that supports upgrades, or does not run on this machine: \
+                         {stderr:?}"
+                    )
                 });
             }
         }
@@ -284,7 +290,8 @@ mod tests {
             Take(Build),
         }
         let build = Build { digest: "00".into(), size: 7, machine: "arm64".into() };
-        let new = serde_json::to_string(&UpgradeRequest::Take(Offer { build: build.clone(), signature: Some("s".into()) }));
+        let new =
+            serde_json::to_string(&UpgradeRequest::Take(Offer { build: build.clone(), signature: Some("s".into()) }));
         assert!(matches!(serde_json::from_str(&new.unwrap()), Ok(Released::Take(read)) if read == build));
         let old = serde_json::to_string(&Released::Take(build.clone())).unwrap();
         let read = serde_json::from_str(&old);

@@ -38,7 +38,9 @@ impl ReleaseKeys {
         );
         let read = |key: &str| {
             let loaded = PublicKey::from_base64(key).or_else(|_| PublicKey::from_file(key));
-            loaded.map_err(|why| anyhow!("release-key {key:?} is neither a minisign public key nor a file that contains one: {why}"))
+            loaded.map_err(|why| {
+                anyhow!("release-key {key:?} is neither a minisign public key nor a file that contains one: {why}")
+            })
         };
         keys.into_iter().map(read).collect::<Result<_, _>>().map(Self)
     }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, interval, sleep_until, timeout};
 
 use skein_base::features;
 
-use crate::agent::host::warden;
+use crate::agent::host::pod_fencer;
 
 const ROLE_VARIABLE: &str = "SKEIN_TRIAL";
 /// Maximum duration of a trial.
@@ -69,7 +69,7 @@ fn installed() -> io::Result<PathBuf> {
 /// # Errors
 /// Fails if the path of the running binary is unknown.
 pub fn staged(data: &Path) -> io::Result<PathBuf> {
-    let name = warden::runtime_dir(data).file_name().unwrap_or_default().display().to_string();
+    let name = pod_fencer::runtime_dir(data).file_name().unwrap_or_default().display().to_string();
     Ok(installed()?.with_file_name(format!(".{name}")))
 }
 

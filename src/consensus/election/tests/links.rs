@@ -41,7 +41,9 @@ fn watch(graph: u32) -> u64 {
 
 #[test]
 fn connected_majority_has_one_stable_leader() {
-    assert!((0..1024).step_by(41).filter(|graph| has_majority(*graph)).all(|graph| watch(graph) <= MAX_ELECTION_MILLIS));
+    assert!(
+        (0..1024).step_by(41).filter(|graph| has_majority(*graph)).all(|graph| watch(graph) <= MAX_ELECTION_MILLIS)
+    );
 }
 
 #[test]

@@ -1,11 +1,11 @@
 //! Election tests: exhaustive model checking, a simulator with fault injection, and scenarios.
 
 mod check;
+mod deletion;
 mod large;
-mod letting_go;
 mod links;
 mod recover;
+mod scenarios;
 mod sim;
-mod stories;
 mod wire;
 mod world;

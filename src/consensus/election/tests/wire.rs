@@ -4,7 +4,7 @@ use proptest::prelude::*;
 
 use skein_base::ids::Term;
 
-use crate::election::{MAX_VALUE, Message, Register, Registers, Stamp, AckedState, Voters, VotersId};
+use crate::election::{AckedState, MAX_VALUE, Message, Register, Registers, Stamp, Voters, VotersId};
 
 use super::world::{node, nodes};
 

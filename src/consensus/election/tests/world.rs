@@ -12,8 +12,8 @@ use skein_base::time::Mono;
 
 use crate::election::rule::Rule;
 use crate::election::{
-    Ballot, Election, Generation, Input, Message, Output, ProposalId, Register, Registers, Role, Stamp, Timing,
-    ProposalError, Voters,
+    Ballot, Election, Generation, Input, Message, Output, ProposalError, ProposalId, Register, Registers, Role, Stamp,
+    Timing, Voters,
 };
 
 /// Fault rates of the network and the disks.
@@ -175,7 +175,12 @@ impl World {
         let reachable = self.members.iter().filter(|peer| self.reaches(&node(n), peer)).copied().collect();
         self.input(
             node(n),
-            Input::Members { all: self.members.clone(), reachable, witnesses: self.witnesses.clone(), max_voters: self.max_voters },
+            Input::Members {
+                all: self.members.clone(),
+                reachable,
+                witnesses: self.witnesses.clone(),
+                max_voters: self.max_voters,
+            },
         );
     }
 
@@ -429,7 +434,10 @@ impl World {
     /// Returns whether there is a leader that is connected to a majority of the voters.
     pub fn leads_majority(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        self.machine(leader).ballot().voters.has_majority(|voter| *voter == node(leader) || self.reaches(&node(leader), voter))
+        self.machine(leader)
+            .ballot()
+            .voters
+            .has_majority(|voter| *voter == node(leader) || self.reaches(&node(leader), voter))
     }
 
     pub fn leader(&self) -> Option<u8> {

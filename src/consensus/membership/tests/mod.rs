@@ -4,8 +4,8 @@ use super::*;
 
 const TICK: Duration = Duration::from_millis(100);
 
-mod flock;
 mod seeds;
+mod sim;
 mod workers;
 
 fn id(n: u8) -> NodeId {

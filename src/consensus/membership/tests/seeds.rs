@@ -1,6 +1,6 @@
 //! Properties of the failure detector over many simulation seeds.
 
-use super::flock::{Flock, Stalls};
+use super::sim::{Flock, Stalls};
 use super::*;
 
 /// Kills one member. Returns the time until all others see it as unreachable, and as lost.

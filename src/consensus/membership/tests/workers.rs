@@ -1,6 +1,6 @@
 //! Failure detection in a large cluster in which most members are workers, whose rumors are not trusted.
 
-use super::flock::Flock;
+use super::sim::Flock;
 use super::*;
 
 const TRUSTED: usize = 3;
@@ -54,9 +54,7 @@ fn an_answer_clears_an_accusation_at_the_highest_incarnation() {
     sim.cut.clear();
     sim.run(ms(5_000));
     assert!(
-        (0..20)
-            .filter(|at| *at != 7)
-            .all(|at| sim.state(at, 7) == State::Alive && sim.state(7, at) == State::Alive)
+        (0..20).filter(|at| *at != 7).all(|at| sim.state(at, 7) == State::Alive && sim.state(7, at) == State::Alive)
     );
 }
 

@@ -6,12 +6,12 @@ use skein_object::NoteType::{Normal, Warning};
 use skein_object::Quantity;
 use skein_state::storage::class::Class;
 use skein_state::storage::disk::{self, StorageNode};
-use skein_state::storage::{self, Claim, VolumeBinding, VolumeKind, Volume, text};
+use skein_state::storage::{self, Claim, Volume, VolumeBinding, VolumeKind, text};
 use skein_state::store::Snapshot;
 
 use super::super::volumes::{plan_changes, plan_event};
 use super::super::{Plan, edit};
-use super::{BOUND_BY_CONTROLLER, BIND_COMPLETED};
+use super::{BIND_COMPLETED, BOUND_BY_CONTROLLER};
 
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const PROVISIONERS: [&str; 2] =
@@ -30,7 +30,8 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
     let node = claim.users(view).find(|(pod, _)| !pod.terminating).map(|(_, node)| node);
     let node = node.or(edit::annotation(&claim.object, SELECTED_NODE)).and_then(|node| StorageNode::of(view, node));
     let waits = node.is_none() && class.as_ref().is_some_and(Class::waits_for_consumer);
-    let is_suitable = |v: &Volume| v.is_reserved() || !waits && node.as_ref().is_none_or(|disk| v.allows_node(&disk.node));
+    let is_suitable =
+        |v: &Volume| v.is_reserved() || !waits && node.as_ref().is_none_or(|disk| v.allows_node(&disk.node));
     if let Some(volume) = claim.candidates(view).into_iter().find(is_suitable) {
         return bind(view, claim, &volume);
     }
@@ -52,7 +53,9 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
         None => Err("the class has no provisioner, and none of its volumes matches".into()),
         Some(VolumeKind::Foreign) => Ok(request_provisioning(claim, &class, node.as_ref())),
         Some(sort) => choose_primary(view, claim, &class, sort, node).map(|primary| match primary.filter(|_| !waits) {
-            Some(primary) => write_binding(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &primary)),
+            Some(primary) => {
+                write_binding(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &primary))
+            }
             None => waiting(claim),
         }),
     };
@@ -68,7 +71,8 @@ fn waiting(claim: &Claim) -> Plan {
 
 /// Binds a claim to the volume in its `spec.volumeName`.
 fn bind_by_name(view: &Snapshot, claim: &Claim, name: &str) -> Plan {
-    let is_taken = VolumeBinding::of(view, name).and_then(|binding| binding.claim).is_some_and(|uid| uid != claim.entry.uid);
+    let is_taken =
+        VolumeBinding::of(view, name).and_then(|binding| binding.claim).is_some_and(|uid| uid != claim.entry.uid);
     let (reason, message) = match Volume::named(view, name) {
         Some(volume) if volume.is_for(claim) && !is_taken => match claim.mismatch(&volume) {
             None => return bind(view, claim, &volume),
@@ -101,7 +105,9 @@ fn bind(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
             plan_changes([edit::update(&volume.entry, object)])
         }
         Some(binding) => write_binding(claim, &binding),
-        None if volume.kind() == VolumeKind::Foreign => write_binding(claim, &VolumeBinding::new(volume.name(), VolumeKind::Foreign, None, "")),
+        None if volume.kind() == VolumeKind::Foreign => {
+            write_binding(claim, &VolumeBinding::new(volume.name(), VolumeKind::Foreign, None, ""))
+        }
         // A volume binding that names the primary node is about to be written.
         None => Plan::default(),
     }

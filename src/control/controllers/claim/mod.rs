@@ -6,7 +6,7 @@ use skein_base::time::Now;
 use skein_object::NoteType::{Normal, Warning};
 use skein_object::{Key, Quantity, kinds};
 use skein_state::storage::disk::{self, StorageNode};
-use skein_state::storage::{self, CLAIM_PROTECTION, Claim, VolumeBinding, VolumeKind, Volume};
+use skein_state::storage::{self, CLAIM_PROTECTION, Claim, Volume, VolumeBinding, VolumeKind};
 use skein_state::store::{Entry, Snapshot};
 
 use super::volumes::{plan_changes, plan_event};
@@ -77,7 +77,9 @@ fn bound(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
 fn grow(view: &Snapshot, claim: &Claim, volume: &Volume) -> Plan {
     let requested = &claim.object["spec"]["resources"]["requests"]["storage"];
     if volume.kind() == VolumeKind::Local {
-        let Some(primary) = VolumeBinding::of(view, volume.name()).and_then(|binding| StorageNode::of(view, &binding.primary)) else {
+        let Some(primary) =
+            VolumeBinding::of(view, volume.name()).and_then(|binding| StorageNode::of(view, &binding.primary))
+        else {
             return Plan::default();
         };
         let max_size = disk::free(view, &primary.node).max(0).saturating_add(volume.size());

@@ -21,7 +21,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Note, NoteType};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 
-use super::{Plan, edit, note, is_namespace_active, owner};
+use super::{Plan, edit, is_namespace_active, note, owner};
 
 use runs::Run;
 

@@ -10,7 +10,7 @@ use skein_state::store::{Entry, Snapshot};
 use crate::controllers::revisions::POD_LABEL;
 use crate::controllers::{names, pod};
 
-use super::places::default_tolerations;
+use super::eligibility::default_tolerations;
 
 /// Annotation with the number of consecutive pods that terminated on the node before this one.
 pub const FAILURES: &str = "skein.dev/daemon-failures";

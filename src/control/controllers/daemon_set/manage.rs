@@ -9,7 +9,7 @@ use skein_object::time::KubeTime;
 use crate::controllers::pod;
 
 use super::create::FAILURES;
-use super::{DaemonPod, NodePods, DaemonSetSync};
+use super::{DaemonPod, DaemonSetSync, NodePods};
 
 /// Initial delay before replacing a pod whose predecessor also terminated. Doubles with each failure.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(1);

@@ -13,8 +13,8 @@
 //! older ready pod is kept. A rollout waits for a leader.
 
 mod create;
+mod eligibility;
 mod manage;
-mod places;
 mod rollout;
 mod status;
 
@@ -34,11 +34,11 @@ use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
 use super::revisions::{POD_LABEL, Revisions};
-use super::{BURST, Plan, edit, note, is_namespace_active, owner, pod};
+use super::{BURST, Plan, edit, is_namespace_active, note, owner, pod};
 
-use places::{NodeRequirements, NodeEligibility};
+use eligibility::{NodeEligibility, NodeRequirements};
 
-pub use places::{sets_of_binding, sets_of_node};
+pub use eligibility::{sets_of_binding, sets_of_node};
 
 /// Source component of this controller's Events.
 const COMPONENT: &str = "daemonset-controller";
@@ -149,7 +149,11 @@ fn pods(sites: &BTreeMap<String, NodePods>) -> impl Iterator<Item = &DaemonPod> 
 
 /// Groups the pods by node, including eligible nodes without pods. Also returns the unscheduled pods whose target node
 /// no longer exists.
-fn group_by_node(view: &Snapshot, needs: &NodeRequirements<'_>, pods: Vec<Arc<Entry>>) -> (BTreeMap<String, NodePods>, Vec<DaemonPod>) {
+fn group_by_node(
+    view: &Snapshot,
+    needs: &NodeRequirements<'_>,
+    pods: Vec<Arc<Entry>>,
+) -> (BTreeMap<String, NodePods>, Vec<DaemonPod>) {
     let fitting = needs.nodes().into_iter().map(|node| (node.key.name.clone(), needs.eligibility(node)));
     let mut sites: BTreeMap<String, NodePods> = fitting
         .filter(|(_, eligibility)| eligibility.should_run || eligibility.should_continue_running)

@@ -8,13 +8,14 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use crate::controllers::deployment::int_or_percent;
 use crate::controllers::pod;
 
-use super::{DaemonPod, NodePods, DaemonSetSync};
+use super::{DaemonPod, DaemonSetSync, NodePods};
 
 /// Resolves `maxSurge` and `maxUnavailable` for `nodes` nodes, rounding both up. If both are 0, `maxUnavailable`
 /// becomes 1 so that the rollout can progress.
 pub fn limits(spec: &DaemonSetSpec, nodes: i32) -> (usize, usize) {
     let rolling = spec.update_strategy.as_ref().and_then(|strategy| strategy.rolling_update.as_ref());
-    let number = |value: Option<&IntOrString>| value.map(|v| usize::try_from(int_or_percent(v, nodes, 99)).unwrap_or(0));
+    let number =
+        |value: Option<&IntOrString>| value.map(|v| usize::try_from(int_or_percent(v, nodes, 99)).unwrap_or(0));
     let surge = number(rolling.and_then(|r| r.max_surge.as_ref())).unwrap_or(0);
     let unavailable = number(rolling.and_then(|r| r.max_unavailable.as_ref())).unwrap_or(1);
     if surge == 0 && unavailable == 0 { (0, 1) } else { (surge, unavailable) }
@@ -31,7 +32,9 @@ pub fn roll(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
     let budget = if step.surges { surge } else { unavailable };
     // Each node with an update in progress uses one unit of the budget. Replacing an unavailable old pod is free.
     let (mut busy, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
-    for (name, site) in sites.iter().filter(|(_, site)| site.eligibility.is_settled && site.eligibility.should_continue_running) {
+    for (name, site) in
+        sites.iter().filter(|(_, site)| site.eligibility.is_settled && site.eligibility.should_continue_running)
+    {
         match stage(step, site) {
             Stage::Done => {}
             Stage::Busy => busy += 1,

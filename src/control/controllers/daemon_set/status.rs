@@ -9,7 +9,7 @@ use skein_state::store::{Change, Precondition};
 
 use crate::controllers::pod;
 
-use super::{NodePods, DaemonSetSync};
+use super::{DaemonSetSync, NodePods};
 
 /// Plans a status update if it changed, and a requeue for when the next pod passes `minReadySeconds`.
 pub fn count(step: &mut DaemonSetSync<'_>, set: &DaemonSet, sites: &BTreeMap<String, NodePods>, collisions: i32) {

@@ -15,13 +15,13 @@
 
 mod clean_up;
 mod conditions;
+mod params;
 mod progress;
 mod recreate;
 mod revision;
 mod rollout;
 mod scale;
 mod set;
-mod wanted;
 
 use std::sync::Arc;
 
@@ -33,13 +33,13 @@ use skein_object::{Key, Note, NoteType, Selector, hold, kinds};
 use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
-use super::{Plan, edit, note, is_namespace_active, owner};
+use super::{Plan, edit, is_namespace_active, note, owner};
 
 use conditions::{PROGRESSING, condition, set_condition};
+use params::DeploymentParams;
 use set::ReplicaSetState;
-use wanted::DeploymentParams;
 
-pub use wanted::int_or_percent;
+pub use params::int_or_percent;
 
 /// Source component of this controller's Events.
 const COMPONENT: &str = "deployment-controller";
@@ -131,7 +131,22 @@ impl<'a> DeploymentSync<'a> {
         let newest = revision::newest(&sets, template, &name);
         let (before, plan) = (status.clone(), Plan::default());
         let (edited, waits_for_leader) = (false, false);
-        Self { view, now, entry, wanted, sets, newest, name, hash, object, edited, waits_for_leader, before, status, plan }
+        Self {
+            view,
+            now,
+            entry,
+            wanted,
+            sets,
+            newest,
+            name,
+            hash,
+            object,
+            edited,
+            waits_for_leader,
+            before,
+            status,
+            plan,
+        }
     }
 
     fn run(mut self) -> Plan {

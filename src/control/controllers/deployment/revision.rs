@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 use skein_state::store::Entry;
 
 use super::super::{edit, names, owner};
+use super::params::DeploymentParams;
 use super::set::{DESIRED, MAX, ReplicaSetState};
-use super::wanted::DeploymentParams;
 
 /// Annotation with the revision number, on ReplicaSets and on the Deployment.
 pub const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -59,7 +59,13 @@ pub fn set_name(deployment: &str, hash: &str) -> String {
 }
 
 /// Builds the ReplicaSet of the Deployment's current template, with no replicas yet.
-pub fn new_set(entry: &Entry, deployment: &Value, wanted: &DeploymentParams, name: &str, hash: &str) -> ReplicaSetState {
+pub fn new_set(
+    entry: &Entry,
+    deployment: &Value,
+    wanted: &DeploymentParams,
+    name: &str,
+    hash: &str,
+) -> ReplicaSetState {
     let mut template = deployment["spec"]["template"].clone();
     template["metadata"]["labels"][HASH] = hash.into();
     let mut selector = deployment["spec"]["selector"].clone();

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 
 use super::DeploymentSync;
+use super::params::DeploymentParams;
 use super::set::{DESIRED, MAX, ReplicaSetState, sum};
-use super::wanted::DeploymentParams;
 
 impl DeploymentSync<'_> {
     /// Returns whether `spec.replicas` changed since an active set was last scaled. Under Recreate, multiple active

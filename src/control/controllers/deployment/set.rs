@@ -12,8 +12,8 @@ use skein_state::store::{Change, Entry, Snapshot};
 
 use super::super::node::Nodes;
 use super::super::{edit, pod};
+use super::params::DeploymentParams;
 use super::revision;
-use super::wanted::DeploymentParams;
 
 /// Annotation with the Deployment's `spec.replicas` when this set was last scaled. Distinguishes scaling from a
 /// rollout.

@@ -11,7 +11,7 @@ use skein_object::{Quantity, Selector, kinds};
 use skein_state::store::Snapshot;
 
 use super::target::{ScaleTarget, kind_of};
-use super::usage::{Calculation, Pods, MetricError, Proposal, amount, is_within_tolerance, format_amount, round_up};
+use super::usage::{Calculation, MetricError, Pods, Proposal, amount, format_amount, is_within_tolerance, round_up};
 
 /// Characters that are percent-encoded in a name.
 const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.');
@@ -101,7 +101,8 @@ impl<'a> Metric<'a> {
                 [target.spec_replicas, target.status_replicas, pods.ready()],
             )
         });
-        let Calculation { replicas, current } = found.map_err(|why| (self.reason, format!("unable to get {name}: {why}")))?;
+        let Calculation { replicas, current } =
+            found.map_err(|why| (self.reason, format!("unable to get {name}: {why}")))?;
         let mut status: Value = json!({"type": self.spec.type_, self.part: {"metric": self.id, "current": current}});
         if let Some(object) = &self.spec.object {
             status[self.part]["describedObject"] = json!(object.described_object);
@@ -120,7 +121,11 @@ fn segment(name: &str) -> Result<String, String> {
 }
 
 /// Computes replicas from one value for the whole workload, given its desired, existing and ready replica counts.
-fn replicas_for_total(sum: f64, goal: &MetricTarget, [wanted, existing, ready]: [i32; 3]) -> Result<Calculation, String> {
+fn replicas_for_total(
+    sum: f64,
+    goal: &MetricTarget,
+    [wanted, existing, ready]: [i32; 3],
+) -> Result<Calculation, String> {
     if let Some(each) = amount(goal.average_value.as_ref()) {
         let average = sum / f64::from(existing.max(1));
         let replicas = if existing > 0 && is_within_tolerance(average / each) { wanted } else { round_up(sum / each) };
@@ -129,7 +134,8 @@ fn replicas_for_total(sum: f64, goal: &MetricTarget, [wanted, existing, ready]: 
     let ratio =
         sum / amount(goal.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
     // No pod is ready while the first one starts, which must not scale the workload to zero.
-    let replicas = if wanted > 0 && is_within_tolerance(ratio) { wanted } else { round_up(ratio * f64::from(ready.max(1))) };
+    let replicas =
+        if wanted > 0 && is_within_tolerance(ratio) { wanted } else { round_up(ratio * f64::from(ready.max(1))) };
     Ok(Calculation { replicas, current: json!({"value": format_amount(sum)}) })
 }
 

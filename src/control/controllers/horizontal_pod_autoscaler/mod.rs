@@ -4,7 +4,7 @@
 //! [`plan`]. The replica calculation (`usage`, `adapters`) and the scaling behavior (`behavior`) follow upstream.
 
 mod adapters;
-mod pace;
+mod behavior;
 mod status;
 mod target;
 mod usage;
@@ -22,8 +22,8 @@ use skein_state::store::Snapshot;
 
 use super::{Plan, note};
 
-pub use adapters::{MetricResult, MetricQuery};
-pub use pace::ScaleHistory;
+pub use adapters::{MetricQuery, MetricResult};
+pub use behavior::ScaleHistory;
 
 use adapters::Metric;
 use status::StatusBuilder;
@@ -181,7 +181,14 @@ fn decide(
     };
     let message = format!("the HPA was able to successfully calculate a replica count from {}", known.name);
     status_builder.set_condition("ScalingActive", true, "ValidMetricFound", message);
-    let desired = memory.normalize(status_builder.now().mono, spec.behavior.as_ref(), current, known.replicas, (least, most), status_builder);
+    let desired = memory.normalize(
+        status_builder.now().mono,
+        spec.behavior.as_ref(),
+        current,
+        known.replicas,
+        (least, most),
+        status_builder,
+    );
     let reason =
         if desired > current { format!("{} above target", known.name) } else { "All metrics below target".into() };
     (desired, reason)

@@ -34,8 +34,11 @@ impl<'a> StatusBuilder<'a> {
         let mut all = self.new["conditions"].as_array().cloned().unwrap_or_default();
         let known = all.iter().position(|condition| condition["type"] == condition_type);
         // Take the transition time from the stored status, not from earlier in this reconcile.
-        let before =
-            self.old["conditions"].as_array().into_iter().flatten().find(|condition| condition["type"] == condition_type);
+        let before = self.old["conditions"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .find(|condition| condition["type"] == condition_type);
         let since =
             before.filter(|before| before["status"] == status).map(|before| before["lastTransitionTime"].clone());
         let since = since.unwrap_or_else(|| self.now.wall.to_string().into());

@@ -35,7 +35,13 @@ impl ScaleTarget {
         let selector =
             scale["status"]["selector"].as_str().filter(|text| !text.is_empty()).and_then(|text| text.parse().ok());
         let selector = selector.unwrap_or_else(Selector::nothing);
-        Ok(Self { entry: Arc::clone(entry), path, spec_replicas: count("spec"), status_replicas: count("status"), selector })
+        Ok(Self {
+            entry: Arc::clone(entry),
+            path,
+            spec_replicas: count("spec"),
+            status_replicas: count("status"),
+            selector,
+        })
     }
 
     pub fn namespace(&self) -> &str {

@@ -14,7 +14,7 @@ use skein_object::kinds::{HORIZONTAL_POD_AUTOSCALER, POD};
 use skein_object::{Key, Quantity};
 use skein_state::store::Entry;
 
-use super::pace::ScaleHistory;
+use super::behavior::ScaleHistory;
 use super::status::StatusBuilder;
 use super::usage::{Pods, propose};
 use super::{CollectedMetrics, PodUsage};
@@ -137,7 +137,14 @@ fn paced(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64,
     let (mut memory, entry, mut all) = (ScaleHistory::default(), scaler(), Vec::new());
     for (second, wanted) in wanted {
         let now = at(*second);
-        let next = memory.normalize(now.mono, behavior.as_ref(), current, *wanted, bounds, &mut StatusBuilder::of(&entry, now));
+        let next = memory.normalize(
+            now.mono,
+            behavior.as_ref(),
+            current,
+            *wanted,
+            bounds,
+            &mut StatusBuilder::of(&entry, now),
+        );
         if next != current {
             memory.record_change(now.mono, i64::from(next - current));
         }

@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use skein_object::{Key, NoteType, kinds};
 use skein_state::store::{Change, Entry};
 
-use crate::controllers::{BURST, names, is_namespace_active, pod as pods};
+use crate::controllers::{BURST, is_namespace_active, names, pod as pods};
 
 use super::attempts::{Attempt, INDEX, State};
 use super::limits::{self, Failures};
@@ -37,7 +37,11 @@ pub fn manage(sync: &mut Sync<'_>) {
         return;
     }
     let free: Vec<(Option<i32>, Option<Failures>)> = if limits::are_set(sync) {
-        limits::due_indexes(sync).into_iter().take(missing).map(|(index, failures)| (Some(index), Some(failures))).collect()
+        limits::due_indexes(sync)
+            .into_iter()
+            .take(missing)
+            .map(|(index, failures)| (Some(index), Some(failures)))
+            .collect()
     } else if let Some(wait) = backoff::remaining(&sync.attempts, sync.now.wall) {
         return sync.plan.requeue_after(wait);
     } else if sync.is_indexed() {

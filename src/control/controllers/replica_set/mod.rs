@@ -25,7 +25,7 @@ use skein_base::time::Now;
 use skein_object::{Key, Note, Selector, hold, kinds};
 use skein_state::store::{Change, Entry, Snapshot};
 
-use super::node::{Nodes, NodeCertainty};
+use super::node::{NodeCertainty, Nodes};
 use super::{BURST, Plan, is_namespace_active, owner, pod};
 
 /// Retry interval while the deletion of surplus pods is on hold.

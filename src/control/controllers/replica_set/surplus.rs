@@ -15,7 +15,7 @@ use skein_object::time::KubeTime;
 use skein_object::{NoteType, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
-use crate::controllers::node::{Nodes, NodeCertainty};
+use crate::controllers::node::{NodeCertainty, Nodes};
 use crate::controllers::{is_made_by_caretaker, note};
 
 use super::{Plan, Replica, component, create, pod};

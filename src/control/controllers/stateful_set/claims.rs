@@ -63,7 +63,8 @@ impl<'a> Claims<'a> {
         let new_owner = by_pod.or(self.deletes("whenDeleted").then_some(self.set));
         let claims = self.each(ordinal).filter_map(|(_, key)| self.view.get(&key));
         let ours = claims.filter(|claim| claim.controller.is_none_or(|uid| uid == pod.uid || uid == self.set.uid));
-        let wrong = ours.filter(|claim| !claim.terminating && claim.controller != new_owner.map(|new_owner| new_owner.uid));
+        let wrong =
+            ours.filter(|claim| !claim.terminating && claim.controller != new_owner.map(|new_owner| new_owner.uid));
         let updates = wrong.map(|claim| {
             let mut object = claim.value();
             let owners = &mut object["metadata"]["ownerReferences"];

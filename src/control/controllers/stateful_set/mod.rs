@@ -13,9 +13,9 @@
 mod claims;
 mod create;
 mod member;
+mod params;
 mod status;
 mod step;
-mod wanted;
 
 use k8s_openapi::api::apps::v1::StatefulSet;
 
@@ -30,8 +30,8 @@ use super::{Plan, note, owner};
 use claims::Claims;
 pub use claims::sets_of_claim;
 use member::{Members, ordinal};
+use params::StatefulSetParams;
 use step::StatefulSetSync;
-use wanted::StatefulSetParams;
 
 /// Source component of this controller's Events.
 const COMPONENT: &str = "statefulset-controller";

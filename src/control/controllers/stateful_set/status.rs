@@ -7,7 +7,7 @@ use skein_state::store::{Change, Entry, Precondition};
 use super::super::Plan;
 use super::super::revisions::{Revision, Revisions};
 use super::member::{Member, Members};
-use super::wanted::StatefulSetParams;
+use super::params::StatefulSetParams;
 
 /// Plans a status update if it changed. `current` is the revision that the rollout started from.
 pub fn count(

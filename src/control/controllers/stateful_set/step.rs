@@ -6,12 +6,12 @@ use std::time::Duration;
 use skein_object::NoteType;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
-use super::super::node::{Nodes, NodeCertainty};
+use super::super::node::{NodeCertainty, Nodes};
 use super::super::revisions::Revision;
-use super::super::{BURST, Plan, edit, note, is_namespace_active};
+use super::super::{BURST, Plan, edit, is_namespace_active, note};
 use super::claims::Claims;
 use super::member::{Member, Members};
-use super::wanted::StatefulSetParams;
+use super::params::StatefulSetParams;
 use super::{COMPONENT, create};
 
 /// Poll interval while waiting for rejoining nodes to sync.
@@ -42,7 +42,8 @@ impl StatefulSetSync<'_, '_> {
         }
         // Set the owners of the claims before any pod is deleted.
         let pods = self.members.numbered();
-        let owned = pods.flat_map(|(ordinal, pod)| self.claims.update_owners(&self.wanted.ordinals, ordinal, &pod.entry));
+        let owned =
+            pods.flat_map(|(ordinal, pod)| self.claims.update_owners(&self.wanted.ordinals, ordinal, &pod.entry));
         let owned: Vec<Change> = owned.take(BURST).collect();
         if !owned.is_empty() {
             self.plan.changes.extend(owned.into_iter().filter(|_| !self.leaderless));

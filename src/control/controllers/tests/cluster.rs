@@ -221,7 +221,11 @@ impl Cluster {
             assert!(plan.changes.is_empty(), "{controller:?} {key} was not triggered for {:#?}", plan.changes);
             // As upstream, these controllers repeat their Events on every reconcile.
             let may_emit_events = matches!(controller, Controller::CronJob | Controller::Claim | Controller::Volume);
-            assert!(may_emit_events || plan.notes.is_empty(), "{controller:?} {key} emits Events after converging: {:#?}", plan.notes);
+            assert!(
+                may_emit_events || plan.notes.is_empty(),
+                "{controller:?} {key} emits Events after converging: {:#?}",
+                plan.notes
+            );
             assert!(plan.unsigned.is_none(), "{key} was not triggered for its token");
         }
     }

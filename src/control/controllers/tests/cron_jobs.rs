@@ -6,7 +6,7 @@ use skein_base::time::Wall;
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation};
 
-use crate::controllers::{Controller, reconcile_as_caretaker, reconcile};
+use crate::controllers::{Controller, reconcile, reconcile_as_caretaker};
 
 use super::cluster::Cluster;
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation, RETURNING, UNREACHABLE};
 
-use crate::controllers::{Controller, affected, reconcile_as_caretaker, pod, reconcile};
+use crate::controllers::{Controller, affected, pod, reconcile, reconcile_as_caretaker};
 
 use super::cluster::Cluster;
 use super::objects::{ready, set_image};

@@ -145,7 +145,11 @@ fn suspended_job_has_no_pods_and_no_start_time() {
     assert_eq!(c.value(&key)["status"]["startTime"], c.now.wall.to_string());
     c.edit(&key, |job| job["spec"]["suspend"] = json!(true));
     c.settle();
-    assert_eq!((counts(&c, &key), c.entries(&kinds::POD).len()), ([0, 0, 0], 0), "pods stopped by the controller are not failures");
+    assert_eq!(
+        (counts(&c, &key), c.entries(&kinds::POD).len()),
+        ([0, 0, 0], 0),
+        "pods stopped by the controller are not failures"
+    );
     assert_eq!((c.messages("Suspended").len(), c.messages("Resumed").len()), (2, 1));
 }
 
@@ -257,7 +261,11 @@ fn index_over_backoff_limit_fails_and_others_continue() {
             "backoffLimit": 1_000});
         let key = start(&mut c, &spec);
         finish_index(&mut c, "1", "Failed", 1);
-        assert_eq!((of_index(&c, "1"), tracked(&c)), (None, 3), "the failed pod is kept until its count is carried over");
+        assert_eq!(
+            (of_index(&c, "1"), tracked(&c)),
+            (None, 3),
+            "the failed pod is kept until its count is carried over"
+        );
         // Other indexes are not delayed.
         finish_index(&mut c, "0", "Succeeded", 0);
         c.wait(10);

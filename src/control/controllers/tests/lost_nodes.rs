@@ -24,7 +24,8 @@ impl PartitionedNode {
         c.nodes.retain(|n| *n != node);
         let pods: Vec<Key> = c.truth.on_node(node).map(|e| e.key.clone()).collect();
         taint(c, node, json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]));
-        let statuses: Vec<(Key, Value)> = pods.iter().map(|key| (key.clone(), c.value(key)["status"].clone())).collect();
+        let statuses: Vec<(Key, Value)> =
+            pods.iter().map(|key| (key.clone(), c.value(key)["status"].clone())).collect();
         for (key, status) in &statuses {
             let mut status = status.clone();
             for condition in status["conditions"].as_array_mut().into_iter().flatten() {

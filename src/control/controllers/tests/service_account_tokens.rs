@@ -5,7 +5,7 @@ use serde_json::json;
 use skein_object::Key;
 use skein_state::store::Propagation;
 
-use crate::controllers::{Controller, reconcile_as_caretaker, reconcile};
+use crate::controllers::{Controller, reconcile, reconcile_as_caretaker};
 
 use super::cluster::Cluster;
 

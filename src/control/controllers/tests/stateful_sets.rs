@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation, RETURNING};
 
-use crate::controllers::{BURST, Controller, reconcile_as_caretaker, reconcile, refused};
+use crate::controllers::{BURST, Controller, reconcile, reconcile_as_caretaker, refused};
 
 use super::cluster::Cluster;
 use super::lost_nodes::{PartitionedNode, taint};

@@ -34,7 +34,8 @@ fn intolerant_pod_is_evicted_with_condition() {
     taint(&mut c, json!([{"key": "drain", "value": "now", "effect": "NoExecute"}]));
     c.settle_and(|c| {
         let reason = |pod: &Key| c.exists(pod).then(|| c.value(pod)["status"]["conditions"].to_string());
-        saw_condition.set(saw_condition.get() || reason(&plain).is_some_and(|text| text.contains("DeletionByTaintManager")));
+        saw_condition
+            .set(saw_condition.get() || reason(&plain).is_some_and(|text| text.contains("DeletionByTaintManager")));
     });
     assert!(saw_condition.get(), "the pod gets a disruption condition");
     assert!(!c.exists(&plain) && c.exists(&tough));

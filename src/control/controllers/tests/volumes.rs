@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
-use skein_state::storage::chores::{self, VolumeAction, LocalState};
-use skein_state::storage::{self, Claim, VolumeBinding, PROMOTE, Volume, copies, disk};
+use skein_state::storage::actions::{self, LocalState, VolumeAction};
+use skein_state::storage::{self, Claim, PROMOTE, Volume, VolumeBinding, disk, replicas};
 use skein_state::store::Propagation::Background;
 use skein_state::store::{UNREACHABLE, WatchEvent};
 
@@ -84,7 +84,8 @@ fn with_provisioned(mut c: Cluster, class: &str) -> (Cluster, Key, String) {
     let key = claim(&mut c, "data", "1Gi", json!({"storageClassName": class}));
     pod(&mut c, "db", "n1");
     let name = VolumeBinding::of_node(&c.view, "n1").next().unwrap().volume;
-    let Some(VolumeAction::Provision(binding, claim)) = chores::next(&c.view, "n1", &name, &LocalState::default()) else {
+    let Some(VolumeAction::Provision(binding, claim)) = actions::next(&c.view, "n1", &name, &LocalState::default())
+    else {
         panic!("n1 should provision the volume")
     };
     c.apply(Volume::provisioned(&binding, &claim, &claim.class(&c.view).unwrap())).unwrap();
@@ -99,7 +100,7 @@ fn data(c: &Cluster) -> Claim {
 
 fn report_sync(c: &mut Cluster, node: &str) {
     c.wait(1);
-    c.apply(copies::synced(&data(c), node, c.now.wall, "").unwrap()).unwrap();
+    c.apply(replicas::synced(&data(c), node, c.now.wall, "").unwrap()).unwrap();
     c.settle();
 }
 
@@ -245,7 +246,7 @@ fn replica_is_promoted_after_delay_and_stale_request_is_ignored() {
     let (mut c, key, name) = with_local();
     let annotations = json!({"skein.dev/copies": "1", "skein.dev/when-lost": "promote-after=10s", PROMOTE: "true"});
     c.edit(&key, |claim| json_patch::merge(&mut claim["metadata"]["annotations"], &annotations));
-    c.apply(copies::synced(&Claim::named(&c.view, "shop", "data").unwrap(), "n2", c.now.wall, "").unwrap()).unwrap();
+    c.apply(replicas::synced(&Claim::named(&c.view, "shop", "data").unwrap(), "n2", c.now.wall, "").unwrap()).unwrap();
     c.settle();
     let lost = json!([{"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": c.now.wall.to_string()}]);
     c.edit(&Key::cluster(&kinds::NODE, "n1"), |node| node["spec"]["taints"] = lost);
@@ -346,9 +347,9 @@ fn replicas_outlive_their_storage_class() {
     report_sync(&mut c, "n2");
     c.delete(&class, Background);
     c.settle();
-    let wanted = copies::wanted(&c.view, &data(&c), &VolumeBinding::of(&c.view, &name).unwrap(), c.now.wall);
+    let wanted = replicas::wanted(&c.view, &data(&c), &VolumeBinding::of(&c.view, &name).unwrap(), c.now.wall);
     assert_eq!(wanted, ["n2"]);
-    assert!(copies::surplus(&c.view, &data(&c), "n1", &wanted).is_empty());
+    assert!(replicas::surplus(&c.view, &data(&c), "n1", &wanted).is_empty());
 }
 
 #[test]
@@ -362,8 +363,8 @@ fn missing_replica_falls_back_to_older_one() {
     });
     c.edit(&key, |claim| claim["metadata"]["annotations"][PROMOTE] = "true".into());
     c.settle();
-    assert!(matches!(chores::next(&c.view, "n2", &name, &LocalState::default()), Some(VolumeAction::Decline)));
-    c.apply(copies::missing(&data(&c), "n2", c.now.wall).unwrap()).unwrap();
+    assert!(matches!(actions::next(&c.view, "n2", &name, &LocalState::default()), Some(VolumeAction::Decline)));
+    c.apply(replicas::missing(&data(&c), "n2", c.now.wall).unwrap()).unwrap();
     c.settle();
     assert_eq!(VolumeBinding::of(&c.view, &name).unwrap().to.as_deref(), Some("n3"));
 }
@@ -383,13 +384,13 @@ fn routine_sync_does_not_wake_other_nodes() {
         is_news(&mut c, &|c| c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into()))
     );
 
-    let grounds = chores::input_revisions(&c.view, &name);
+    let grounds = actions::input_revisions(&c.view, &name);
     claim(&mut c, "other", "1Gi", json!({}));
     c.settle();
-    assert_eq!(chores::input_revisions(&c.view, &name), grounds);
+    assert_eq!(actions::input_revisions(&c.view, &name), grounds);
     c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "1".into());
     c.settle();
-    assert_ne!(chores::input_revisions(&c.view, &name), grounds);
+    assert_ne!(actions::input_revisions(&c.view, &name), grounds);
 }
 
 #[test]
@@ -402,7 +403,7 @@ fn nfs_claim_gets_shared_directory_that_any_node_can_delete() {
         (&spec["nfs"], spec.get("nodeAffinity")),
         (&json!({"server": "nas", "path": format!("/export/{name}")}), None)
     );
-    let next_action = |c: &Cluster, node: &str| chores::next(&c.view, node, &name, &LocalState::default());
+    let next_action = |c: &Cluster, node: &str| actions::next(&c.view, node, &name, &LocalState::default());
     assert!(next_action(&c, "n1").is_none());
     // Deleting the directory does not need the node that created it.
     c.delete(&Key::new(&kinds::POD, "shop", "db"), Background);
@@ -435,7 +436,7 @@ fn foreign_data_is_set_aside_unless_snapshot_is_stale() {
     let (mut c, _, name) = with_local();
     let aside = |c: &Cluster, node: &str, generation: u32, may_be_foreign: bool| {
         let held = LocalState { generations: [generation].into(), may_be_foreign, ..LocalState::default() };
-        matches!(chores::next(&c.view, node, &name, &held), Some(VolumeAction::SetAside(it)) if it == generation)
+        matches!(actions::next(&c.view, node, &name, &held), Some(VolumeAction::SetAside(it)) if it == generation)
     };
     assert!(aside(&c, "n2", 0, true) && aside(&c, "n2", 1, true) && aside(&c, "n1", 2, true));
     assert!(!aside(&c, "n2", 1, false), "its view is behind its disk");
@@ -451,8 +452,8 @@ fn draft_volume_is_discarded_with_its_claim() {
     c.settle();
     let (uid, held) = (data(&c).entry.uid, LocalState { has_draft: true, ..LocalState::default() });
     let mut view = c.view.clone();
-    assert!(chores::next(&view, "n1", &format!("pvc-{uid}"), &held).is_none());
+    assert!(actions::next(&view, "n1", &format!("pvc-{uid}"), &held).is_none());
     view.publish(&key, None, view.revision().next());
     view.set_gone(uid, false);
-    assert!(matches!(chores::next(&view, "n1", &format!("pvc-{uid}"), &held), Some(VolumeAction::Discard)));
+    assert!(matches!(actions::next(&view, "n1", &format!("pvc-{uid}"), &held), Some(VolumeAction::Discard)));
 }

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use skein_base::time::Wall;
 use skein_object::NoteType::Warning;
-use skein_state::storage::copies::{self, ReplicaStatus};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::{self, StorageNode};
-use skein_state::storage::{Claim, VolumeBinding, PROMOTE};
+use skein_state::storage::replicas::{self, ReplicaStatus};
+use skein_state::storage::{Claim, PROMOTE, VolumeBinding};
 use skein_state::store::Snapshot;
 
 use super::super::volumes::{plan_changes, plan_event};
@@ -32,12 +32,19 @@ pub struct Outage {
 
 impl Outage {
     /// Returns the outage of a volume's primary node, if there is one.
-    pub fn of(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, primary: Option<&StorageNode>, now: Wall) -> Option<Self> {
+    pub fn of(
+        view: &Snapshot,
+        binding: &VolumeBinding,
+        claim: &Claim,
+        primary: Option<&StorageNode>,
+        now: Wall,
+    ) -> Option<Self> {
         let after = |since: Option<Wall>| Some(since? + claim.replica_policy(view).promote_after?);
         let Some(primary) = primary else {
             // A live machine recreates its Node. Once it is presumed dead, there is nothing to wait for.
             let gone = disk::presumed_alive_until(view, &binding.primary);
-            let (state, due) = ((gone <= now).then_some("is lost"), claim.replica_policy(view).promote_after.map(|_| gone));
+            let (state, due) =
+                ((gone <= now).then_some("is lost"), claim.replica_policy(view).promote_after.map(|_| gone));
             return Some(Self { state, due, changes_at: Some(gone), can_hand_over: false });
         };
         if !primary.is_reachable() {
@@ -57,7 +64,8 @@ impl Outage {
             None if primary.runtime_failure().is_some() => None,
             None => return None,
         };
-        let can_hand_over = primary.log_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
+        let can_hand_over =
+            primary.log_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
         Some(Self { state, due, changes_at: None, can_hand_over })
     }
 }
@@ -67,8 +75,9 @@ pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: 
     let is_wanted = request(claim).is_some() || outage.due.is_some_and(|due| due <= now);
     let to = is_wanted.then(|| best_replica(view, binding, claim)).flatten().map(|(node, _)| node);
     let is_asked = binding.forced && binding.to == to;
-    (to.is_some() || binding.forced)
-        .then(|| plan_changes((!is_asked).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write())))
+    (to.is_some() || binding.forced).then(|| {
+        plan_changes((!is_asked).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write()))
+    })
 }
 
 /// Plans an Event that lists the user's options, and a requeue for the next change of the outage.
@@ -102,9 +111,11 @@ fn request(claim: &Claim) -> Option<&str> {
 /// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
 fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Option<(String, Wall)> {
     let request = request(claim);
-    let is_meant = |copy: &ReplicaStatus| copy.node != binding.primary && request.is_none_or(|it| it == "true" || it == copy.node);
-    let ranked = copies::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
-        let is_idle = StorageNode::of(view, &copy.node).filter(StorageNode::can_take_volumes)?.runtime_failure().is_some();
+    let is_meant =
+        |copy: &ReplicaStatus| copy.node != binding.primary && request.is_none_or(|it| it == "true" || it == copy.node);
+    let ranked = replicas::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
+        let is_idle =
+            StorageNode::of(view, &copy.node).filter(StorageNode::can_take_volumes)?.runtime_failure().is_some();
         (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.as_of?))
     });
     ranked.min_by_key(|(rank, ..)| *rank).map(|(_, node, of)| (node, of))

@@ -3,7 +3,7 @@
 
 mod attach;
 mod failover;
-mod home;
+mod migration;
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use skein_base::time::{Now, Wall};
 use skein_object::Key;
 use skein_object::NoteType::Warning;
 use skein_state::storage::disk::{self, StorageNode};
-use skein_state::storage::{self, Claim, VolumeBinding, VolumeKind, VOLUME_PROTECTION, Volume, text};
+use skein_state::storage::{self, Claim, VOLUME_PROTECTION, Volume, VolumeBinding, VolumeKind, text};
 use skein_state::store::{Change, Snapshot};
 
 use super::volumes::{plan_changes, plan_event};
@@ -20,7 +20,10 @@ use super::{Plan, edit};
 /// Reconciles the volume or volume binding at `key`, one step at a time.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     if VolumeBinding::is_key(key) {
-        let alone = view.get(key).and_then(VolumeBinding::read).filter(|binding| Volume::named(view, &binding.volume).is_none());
+        let alone = view
+            .get(key)
+            .and_then(VolumeBinding::read)
+            .filter(|binding| Volume::named(view, &binding.volume).is_none());
         return plan_changes(alone.and_then(|binding| delete_orphaned_binding(view, &binding)));
     }
     let binding = VolumeBinding::of(view, &key.name);
@@ -33,7 +36,9 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         .or_else(|| sync_object(view, &volume, binding.as_ref(), now.wall));
     match (change, binding, claim) {
         (Some(change), ..) => plan_changes([change]),
-        (None, Some(binding), Some(claim)) if binding.kind == VolumeKind::Local => home::next(view, &binding, &claim, now.wall),
+        (None, Some(binding), Some(claim)) if binding.kind == VolumeKind::Local => {
+            migration::next(view, &binding, &claim, now.wall)
+        }
         (None, Some(binding), None) if binding.kind == VolumeKind::Local && volume.should_delete(view) => {
             await_erasure(view, &volume, &binding, now.wall)
         }
@@ -65,7 +70,8 @@ fn await_erasure(view: &Snapshot, volume: &Volume, binding: &VolumeBinding, now:
 fn delete_orphaned_binding(view: &Snapshot, binding: &VolumeBinding) -> Option<Change> {
     // A leader that has not received the Node may be missing the volume too. The claim would then get a second, empty
     // volume.
-    let is_primary_gone = view.is_complete() && binding.kind != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
+    let is_primary_gone =
+        view.is_complete() && binding.kind != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
     binding.end().filter(|_| binding.claim.is_none() || is_abandoned(view, binding) || is_primary_gone)
 }
 
@@ -75,24 +81,31 @@ fn is_abandoned(view: &Snapshot, binding: &VolumeBinding) -> bool {
     binding.claim.is_some_and(|uid| view.is_gone(uid) || Claim::by_uid(view, uid).is_some_and(has_another))
 }
 
-fn sync_binding(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>, claim: Option<&Claim>) -> Option<Change> {
+fn sync_binding(
+    view: &Snapshot,
+    volume: &Volume,
+    binding: Option<&VolumeBinding>,
+    claim: Option<&Claim>,
+) -> Option<Change> {
     let own = claim.filter(|claim| claim.volume_name().is_none_or(|name| name == volume.name())).map(|c| c.entry.uid);
     let Some(binding) = binding else {
         let binding = match volume.kind() {
             VolumeKind::Local => volume.recorded_binding()?,
-            VolumeKind::Nfs => VolumeBinding::new(volume.name(), VolumeKind::Nfs, None, StorageNode::eligible(view).next()?.name()),
+            VolumeKind::Nfs => {
+                VolumeBinding::new(volume.name(), VolumeKind::Nfs, None, StorageNode::eligible(view).next()?.name())
+            }
             VolumeKind::Foreign => return None,
         };
         return Some(VolumeBinding { claim: own, ..binding }.write());
     };
-    let is_given_away = binding.claim.and_then(|uid| Claim::by_uid(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
+    let is_given_away =
+        binding.claim.and_then(|uid| Claim::by_uid(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
     let is_free = binding.claim.is_none() || is_abandoned(view, binding) || is_given_away;
     match binding.kind {
         VolumeKind::Foreign if is_free => binding.end(),
         VolumeKind::Nfs if StorageNode::of(view, &binding.primary).is_none() => binding.end(),
-        _ => {
-            (is_free && binding.claim != own).then(|| VolumeBinding { claim: own, to: None, forced: false, ..binding.clone() }.write())
-        }
+        _ => (is_free && binding.claim != own)
+            .then(|| VolumeBinding { claim: own, to: None, forced: false, ..binding.clone() }.write()),
     }
 }
 
@@ -119,7 +132,8 @@ fn sync_object(view: &Snapshot, volume: &Volume, binding: Option<&VolumeBinding>
     if let Some(binding) = binding.filter(|binding| binding.kind == VolumeKind::Local) {
         Volume::record_binding(&mut object, binding);
     }
-    let is_bound = volume.entry.phase.as_deref() == Some("Bound") || binding.is_some_and(|binding| binding.claim.is_some());
+    let is_bound =
+        volume.entry.phase.as_deref() == Some("Bound") || binding.is_some_and(|binding| binding.claim.is_some());
     let exists = |node: &str| StorageNode::of(view, node).is_some() || disk::presumed_alive_until(view, node) > now;
     let awaits_primary = volume.should_delete(view) && binding.is_some_and(|binding| exists(&binding.primary));
     if !volume.entry.terminating {

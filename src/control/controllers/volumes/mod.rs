@@ -1,6 +1,6 @@
 //! Helpers shared by the claim and volume controllers. The data model and the per-node actions are in `storage`.
 
-pub mod wakes;
+pub mod watches;
 
 use std::time::Duration;
 
@@ -21,5 +21,9 @@ pub fn plan_changes(changes: impl IntoIterator<Item = Change>) -> Plan {
 
 /// Returns a plan that records an Event and requeues, so that it repeats while its cause persists.
 pub fn plan_event(about: &Entry, kind: NoteType, reason: &'static str, message: impl Into<String>) -> Plan {
-    Plan { notes: vec![note(about, kind, COMPONENT, reason, message.into())], requeue: Some(EVENT_REPEAT_INTERVAL), ..Plan::default() }
+    Plan {
+        notes: vec![note(about, kind, COMPONENT, reason, message.into())],
+        requeue: Some(EVENT_REPEAT_INTERVAL),
+        ..Plan::default()
+    }
 }

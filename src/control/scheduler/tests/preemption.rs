@@ -75,9 +75,17 @@ fn budgets_are_respected_where_possible() {
     cluster.bound("web1", "n2", labels("web", ranked(7, "2")));
     cluster.bound("web2", "n2", labels("web", ranked(7, "2")));
     assert_eq!(chosen(&cluster, ranked(9, "2")).map(|(node, victims)| (node, victims.len())), Ok(("n1".into(), 1)));
-    assert_eq!(chosen(&cluster, ranked(9, "4")), on("n2", &sorted(&cluster, "web")), "the budget allows only one of two");
+    assert_eq!(
+        chosen(&cluster, ranked(9, "4")),
+        on("n2", &sorted(&cluster, "web")),
+        "the budget allows only one of two"
+    );
     cluster.node("n2", json!({"unschedulable": true}));
-    assert_eq!(chosen(&cluster, ranked(9, "4")), on("n1", &sorted(&cluster, "db")), "the budget is violated as a last resort");
+    assert_eq!(
+        chosen(&cluster, ranked(9, "4")),
+        on("n1", &sorted(&cluster, "db")),
+        "the budget is violated as a last resort"
+    );
 }
 
 /// Returns the equivalent pods of `app` in victim order.

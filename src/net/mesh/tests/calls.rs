@@ -10,7 +10,7 @@ use skein_io::{Call, Calls};
 
 use crate::mesh::Event;
 
-use super::world::{Node, TEST_TIMEOUT, pair};
+use super::fixtures::{Node, TEST_TIMEOUT, pair};
 
 fn target() -> Call {
     Call::Tcp("10.240.0.2:80".parse().unwrap())

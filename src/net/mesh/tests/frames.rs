@@ -9,7 +9,7 @@ use skein_base::transport::Lane;
 
 use crate::mesh::{Event, limits};
 
-use super::world::{Node, directory, free, name, pair};
+use super::fixtures::{Node, directory, free, name, pair};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn members_connect_and_exchange_frames_on_both_lanes() {

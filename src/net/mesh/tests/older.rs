@@ -13,7 +13,7 @@ use tokio::time::timeout;
 
 use crate::mesh::{identity, transport};
 
-use super::world::{TEST_TIMEOUT, key};
+use super::fixtures::{TEST_TIMEOUT, key};
 
 type Built = Boxed<(PeerId, StreamMuxerBox)>;
 

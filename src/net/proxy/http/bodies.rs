@@ -13,8 +13,8 @@ use hyper::{Response, StatusCode};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use super::lines::PooledConn;
 use super::log::RequestRecord;
+use super::pool::PooledConn;
 
 /// Maximum body size of a mirrored request, in bytes. Larger requests are not mirrored.
 const MAX_MIRROR_BYTES: usize = 1 << 20;
@@ -143,7 +143,10 @@ impl ResponseBody {
 
     pub fn of(body: Incoming, conn: PooledConn, deadline: Option<Instant>, idle_timeout: Option<Duration>) -> Self {
         let deadline = deadline.map(|at| Box::pin(sleep_until(at)));
-        Self { backend: Some(Box::new(Backend { conn, body, deadline, idle_timeout, idle_timer: None })), ..Self::default() }
+        Self {
+            backend: Some(Box::new(Backend { conn, body, deadline, idle_timeout, idle_timer: None })),
+            ..Self::default()
+        }
     }
 }
 
@@ -156,7 +159,8 @@ impl Backend {
         if self.idle_timer.is_none() {
             self.idle_timer = self.idle_timeout.map(|idle_timeout| Box::pin(sleep(idle_timeout)));
         }
-        let is_late = self.deadline.iter_mut().chain(&mut self.idle_timer).any(|timer| timer.as_mut().poll(cx).is_ready());
+        let is_late =
+            self.deadline.iter_mut().chain(&mut self.idle_timer).any(|timer| timer.as_mut().poll(cx).is_ready());
         if is_late { Poll::Ready(Some(Err(io::ErrorKind::TimedOut.into()))) } else { Poll::Pending }
     }
 }

@@ -23,7 +23,7 @@ use skein_routing::routes::{Backends, Listen};
 
 use crate::proxy::access::Client;
 use crate::proxy::dial::dial;
-use crate::proxy::guide::by_rule;
+use crate::proxy::dispatch::by_rule;
 use crate::proxy::shared::{Shared, lock};
 
 use super::exchange;
@@ -87,7 +87,13 @@ pub(in crate::proxy) async fn serve(
 }
 
 /// Forwards a connection according to a TLSRoute.
-async fn forward_tls_route(greeted: TlsAccepted, name: &str, client: Client, listen: Listen, shared: &Shared) -> io::Result<()> {
+async fn forward_tls_route(
+    greeted: TlsAccepted,
+    name: &str,
+    client: Client,
+    listen: Listen,
+    shared: &Shared,
+) -> io::Result<()> {
     let found = shared
         .access
         .routes()

@@ -11,11 +11,11 @@ use hyper::upgrade::OnUpgrade;
 use hyper::{Request, Response, StatusCode, Version};
 use hyper_util::rt::TokioIo;
 
-use skein_routing::http::{CHALLENGE_PATH, pick_weighted, normalize};
+use skein_routing::http::{CHALLENGE_PATH, normalize, pick_weighted};
 
 use crate::proxy::shared::lock;
 
-use super::bodies::{ResponseBody, RequestBody};
+use super::bodies::{RequestBody, ResponseBody};
 use super::connection::Connection;
 use super::filters::{self, FilterChain};
 use super::log::RequestRecord;
@@ -27,7 +27,8 @@ pub(super) async fn handle(connection: Arc<Connection>, request: Request<Incomin
         request.headers().get(CONTENT_TYPE).is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
     let outcome = route(&mut record, request).await;
     record.status = outcome.as_ref().map_or_else(|status| *status, |response| response.status().as_u16());
-    let is_last = matches!(outcome, Err(400)) || record.status != 101 && record.connection.shared.stopping.is_cancelled();
+    let is_last =
+        matches!(outcome, Err(400)) || record.status != 101 && record.connection.shared.stopping.is_cancelled();
     let mut response = outcome.unwrap_or_else(|status| error_response(status, is_grpc));
     if is_last && version != Version::HTTP_2 {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
@@ -59,9 +60,9 @@ async fn route(record: &mut RequestRecord, request: Request<Incoming>) -> Result
     let share = pick_weighted(&rule.backends, if rule.backends.len() > 1 { rand::random() } else { 0 });
     let steps = [&rule.filters[..], share.map_or(&[], |share| &share.filters)];
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
-    let mut chain = FilterChain { record, route_match, host: &host, path: &path, head, body: RequestBody::of(body), origin: None };
-    let own =
-        if steps.iter().all(|filters| filters.is_empty()) { None } else { Box::pin(chain.run(steps)).await? };
+    let mut chain =
+        FilterChain { record, route_match, host: &host, path: &path, head, body: RequestBody::of(body), origin: None };
+    let own = if steps.iter().all(|filters| filters.is_empty()) { None } else { Box::pin(chain.run(steps)).await? };
     let FilterChain { head, body, origin, .. } = chain;
     let mut response = match own {
         Some(response) => response,

@@ -13,10 +13,10 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use tokio::sync::{Semaphore, oneshot};
 
 use skein_routing::http::{
-    Auth, CHALLENGE_PATH, RouteMatch, Cors, Filter, PathRewrite, Redirect, Rule, Upstream, VARIABLES, normalize,
+    Auth, CHALLENGE_PATH, Cors, Filter, PathRewrite, Redirect, RouteMatch, Rule, Upstream, VARIABLES, normalize,
 };
 
-use super::bodies::{ResponseBody, RequestBody};
+use super::bodies::{RequestBody, ResponseBody};
 use super::log::RequestRecord;
 use super::{headers, upstream};
 
@@ -97,8 +97,10 @@ impl FilterChain<'_> {
 
     /// Returns the path and the query.
     fn target(&self, new: Option<&PathRewrite>) -> String {
-        let mut target = new
-            .map_or_else(|| self.record.uri.path().to_owned(), |new| self.route_match.rewritten(self.record.uri.path(), new));
+        let mut target = new.map_or_else(
+            || self.record.uri.path().to_owned(),
+            |new| self.route_match.rewritten(self.record.uri.path(), new),
+        );
         if let Some(query) = self.record.uri.query().filter(|_| !new.is_some_and(PathRewrite::drops_query)) {
             target.extend([if target.contains('?') { "&" } else { "?" }, query]);
         }
@@ -150,7 +152,8 @@ impl FilterChain<'_> {
             .filter(|origin| origin.to_str().is_ok_and(|origin| cors.allows(origin)));
         let method =
             requested.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| self.head.method == Method::OPTIONS)?;
-        let allowed = |list: &str, requested: Option<&HeaderValue>| if list == "*" { requested.cloned() } else { filled(list) };
+        let allowed =
+            |list: &str, requested: Option<&HeaderValue>| if list == "*" { requested.cloned() } else { filled(list) };
         let granted = [
             (header::ACCESS_CONTROL_ALLOW_METHODS, allowed(&cors.methods, Some(method))),
             (
@@ -167,7 +170,10 @@ impl FilterChain<'_> {
     }
 
     async fn authorize(&mut self, auth: &Auth) -> Outcome {
-        let (rule, head) = (Rule { request_timeout: Some(SUBREQUEST_TIMEOUT), ..Rule::default() }, self.auth_request(auth).ok_or(500_u16)?);
+        let (rule, head) = (
+            Rule { request_timeout: Some(SUBREQUEST_TIMEOUT), ..Rule::default() },
+            self.auth_request(auth).ok_or(500_u16)?,
+        );
         // Many servers treat underscores in header names as dashes.
         let is_vouched = |name: &HeaderName| {
             auth.headers
@@ -178,14 +184,18 @@ impl FilterChain<'_> {
             self.head.headers.remove(forged);
         }
         let refusals = &self.record.connection.shared.gateway.refusals;
-        let verdict = upstream::send(&self.record.connection, &auth.to, &rule, head, RequestBody::Buffered(Bytes::new()))
-            .await
-            .map_err(|error| if refusals.record(&self.record.route, &error) { 503_u16 } else { 500 })?;
+        let verdict =
+            upstream::send(&self.record.connection, &auth.to, &rule, head, RequestBody::Buffered(Bytes::new()))
+                .await
+                .map_err(|error| if refusals.record(&self.record.route, &error) { 503_u16 } else { 500 })?;
         let auth_headers = verdict.headers();
         let mut response = match (verdict.status().as_u16(), &auth.sign_in) {
             (200..300, _) => {
                 self.head.headers.extend(
-                    auth_headers.iter().filter(|(name, _)| is_vouched(name)).map(|(name, value)| (name.clone(), value.clone())),
+                    auth_headers
+                        .iter()
+                        .filter(|(name, _)| is_vouched(name))
+                        .map(|(name, value)| (name.clone(), value.clone())),
                 );
                 return Ok(None);
             }
@@ -193,7 +203,8 @@ impl FilterChain<'_> {
             (status @ (401 | 403), _) => ResponseBody::local(status, ""),
             _ => return Err(500),
         };
-        let passed = auth_headers.iter().filter(|(name, _)| [header::WWW_AUTHENTICATE, header::SET_COOKIE].contains(name));
+        let passed =
+            auth_headers.iter().filter(|(name, _)| [header::WWW_AUTHENTICATE, header::SET_COOKIE].contains(name));
         response.headers_mut().extend(passed.map(|(name, value)| (name.clone(), value.clone())));
         Ok(Some(response))
     }
@@ -228,9 +239,10 @@ impl FilterChain<'_> {
         }
         let (connection, head) = (Arc::clone(&self.record.connection), self.head.clone());
         tokio::spawn(tokio::time::timeout(SUBREQUEST_TIMEOUT, async move {
-            let mut response = upstream::send(&connection, &to, &Rule::default(), head, RequestBody::Buffered(body.await.ok()?))
-                .await
-                .ok()?;
+            let mut response =
+                upstream::send(&connection, &to, &Rule::default(), head, RequestBody::Buffered(body.await.ok()?))
+                    .await
+                    .ok()?;
             while let Some(Ok(_)) = response.frame().await {}
             Some(permit)
         }));

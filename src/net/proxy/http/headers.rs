@@ -8,7 +8,7 @@ use hyper::header::{
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Method, Version};
 
-use skein_routing::http::{RequestInfo, HeaderEdit};
+use skein_routing::http::{HeaderEdit, RequestInfo};
 
 use super::connection::Connection;
 

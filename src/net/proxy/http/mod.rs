@@ -8,8 +8,8 @@ mod connection;
 mod exchange;
 mod filters;
 mod headers;
-mod lines;
 mod log;
+mod pool;
 mod resolve;
 mod tls;
 mod trust;
@@ -25,7 +25,7 @@ pub use trust::system_roots;
 /// Gateway state shared between requests.
 pub(super) struct Gateway {
     pub refusals: resolve::Refusals,
-    pool: lines::Pool,
+    pool: pool::Pool,
     certificates: tls::Certificates,
     connectors: trust::Connectors,
     log: Option<std::sync::Arc<log::Log>>,

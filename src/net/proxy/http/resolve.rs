@@ -116,7 +116,7 @@ impl Refusals {
 mod tests {
     use std::sync::Arc;
 
-    use skein_routing::http::{GatewayPort, GatewayConfig};
+    use skein_routing::http::{GatewayConfig, GatewayPort};
     use skein_routing::machine::Machine;
 
     use super::*;
@@ -130,7 +130,10 @@ mod tests {
             ..Machine::default()
         };
         let ports = [Listen::Node { protocol, port: 443 }, Listen::Outer { protocol, address: at("192.0.2.241:443") }];
-        let web = GatewayConfig { ports: ports.map(|listen| (listen, GatewayPort::default())).into(), ..GatewayConfig::default() };
+        let web = GatewayConfig {
+            ports: ports.map(|listen| (listen, GatewayPort::default())).into(),
+            ..GatewayConfig::default()
+        };
         let mut routes = Routes { machine: Arc::new(machine), web: Arc::new(web), ..Routes::default() };
         routes.listeners.insert(Listen::Outer { protocol, address: at("203.0.113.5:80") }, Arc::default());
         let [pods, own, services] =

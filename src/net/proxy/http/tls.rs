@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
 
 use skein_io::Stream;
-use skein_routing::http::{GatewayPort, Mode, TlsPair, Site, GatewayConfig};
+use skein_routing::http::{GatewayConfig, GatewayPort, Mode, Site, TlsPair};
 use skein_routing::routes::Listen;
 
 use crate::proxy::shared::{Shared, lock};
@@ -35,7 +35,11 @@ pub(super) enum TlsAccepted {
 }
 
 /// Reads the ClientHello and returns the SNI name with the terminated or passthrough connection.
-pub(super) async fn accept(mut stream: TcpStream, listen: Listen, shared: &Shared) -> io::Result<(String, TlsAccepted)> {
+pub(super) async fn accept(
+    mut stream: TcpStream,
+    listen: Listen,
+    shared: &Shared,
+) -> io::Result<(String, TlsAccepted)> {
     let (accepted, read) = read_client_hello(&mut stream).await?;
     let web = Arc::clone(&shared.access.routes().web);
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();

@@ -17,7 +17,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 
 use skein_io::Stream;
-use skein_routing::http::{Roots, BackendTls, Upstream, GatewayConfig};
+use skein_routing::http::{BackendTls, GatewayConfig, Roots, Upstream};
 
 use crate::proxy::shared::lock;
 
@@ -56,8 +56,11 @@ impl Connectors {
 fn config(verifier: BackendVerifier, h2: bool) -> Arc<ClientConfig> {
     let (provider, verifier) = (Arc::new(ring::default_provider()), Arc::new(verifier));
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let mut config =
-        builder.expect("ring supports TLS 1.2 and 1.3").dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth();
+    let mut config = builder
+        .expect("ring supports TLS 1.2 and 1.3")
+        .dangerous()
+        .with_custom_certificate_verifier(verifier)
+        .with_no_client_auth();
     config.alpn_protocols.extend(h2.then(|| b"h2".to_vec()));
     Arc::new(config)
 }
@@ -178,9 +181,11 @@ mod tests {
             (&own, "b.test", 2029, false),
             (&own, "a.test", 2031, false),
         ] {
-            let verifier =
-                BackendVerifier::of(&BackendTls { name: name.into(), alt_names: Vec::new(), roots: Roots::Given("own".into()) }, &web)
-                    .unwrap();
+            let verifier = BackendVerifier::of(
+                &BackendTls { name: name.into(), alt_names: Vec::new(), roots: Roots::Given("own".into()) },
+                &web,
+            )
+            .unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
             let verdict = verifier.verify_server_cert(shown.der(), &[], &name.try_into().unwrap(), &[], now);
             assert_eq!(verdict.is_ok(), expected, "{name} in {year}");

@@ -22,10 +22,10 @@ use crate::proxy::shared::Shared;
 use crate::proxy::target::Pick;
 use crate::proxy::tcp::prepare;
 
-use super::bodies::{ResponseBody, Progress, RequestBody};
+use super::bodies::{Progress, RequestBody, ResponseBody};
 use super::connection::{BUFFER_BYTES, Connection};
 use super::headers::HOPS;
-use super::lines::{Key, PooledConn, BackendConn};
+use super::pool::{BackendConn, Key, PooledConn};
 use super::resolve;
 
 /// Number of retries for idempotent requests if the route sets none.
@@ -63,8 +63,11 @@ pub(super) async fn send(
     }
     set_target(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
     loop {
-        let again =
-            if let (1.., RequestBody::Buffered(bytes)) = (left, &body) { Some((head.clone(), bytes.clone())) } else { None };
+        let again = if let (1.., RequestBody::Buffered(bytes)) = (left, &body) {
+            Some((head.clone(), bytes.clone()))
+        } else {
+            None
+        };
         let until = deadline.into_iter().chain(rule.attempt_timeout.map(|attempt| Instant::now() + attempt)).min();
         let connected = until.into_iter().chain(rule.connect_timeout.map(|connect| Instant::now() + connect)).min();
         // Dial errors are not retried: the dial has already tried all endpoints.
@@ -126,8 +129,9 @@ async fn attempt(
     };
     let mut response = conn.send(request);
     let outcome = loop {
-        let quiet =
-            idle_timeout.map(|idle_timeout| Instant::now() + idle_timeout).filter(|quiet| until.is_none_or(|until| *quiet < until));
+        let quiet = idle_timeout
+            .map(|idle_timeout| Instant::now() + idle_timeout)
+            .filter(|quiet| until.is_none_or(|until| *quiet < until));
         match within(quiet.or(until), &mut response).await {
             // A backend that is still receiving the body is not idle.
             Err(error) if error.kind() == ErrorKind::TimedOut && quiet.is_some() && is(|p| &p.moved) => {}
@@ -150,7 +154,9 @@ async fn attempt(
 
 /// Picks an endpoint and returns a pooled connection to it, or else the pick for dialling.
 fn pooled(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<PooledConn, Option<Pick>> {
-    let (Connection { shared, client, .. }, BackendAddress::Service(listen)) = (connection, &to.place) else { return Err(None) };
+    let (Connection { shared, client, .. }, BackendAddress::Service(listen)) = (connection, &to.place) else {
+        return Err(None);
+    };
     let pick = shared.target(*listen).and_then(|target| target.pick(*client.from.ip(), &[])).ok_or(None)?;
     let key = (pick.address, to.clone());
     match shared
@@ -178,7 +184,8 @@ async fn connect(
         BackendAddress::Service(listen) => *listen,
         BackendAddress::Named(host, port) | BackendAddress::Published(host, port) => {
             let address =
-                resolve::outside(&shared.access, host, *port, matches!(to.place, BackendAddress::Published(..))).await?;
+                resolve::outside(&shared.access, host, *port, matches!(to.place, BackendAddress::Published(..)))
+                    .await?;
             return outside(connection, (address, to), repeatable).await;
         }
         BackendAddress::Cluster(name, port) => {
@@ -212,7 +219,8 @@ async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repea
     if let Some(conn) = shared.gateway.pool.take(&key, repeatable) {
         return Ok(PooledConn::new(conn, key, None, false, Some(shared)));
     }
-    let stream = timeout(shared.config.dial_timeout, shared.access.tcp(client.identity, key.0)).await?.inspect(prepare)?;
+    let stream =
+        timeout(shared.config.dial_timeout, shared.access.tcp(client.identity, key.0)).await?.inspect(prepare)?;
     Ok(PooledConn::new(open(shared, Box::new(stream), &key.1).await?, key, None, true, Some(shared)))
 }
 

@@ -20,7 +20,7 @@ use skein_state::storage::VolumeBinding;
 use skein_state::store::{Entry, Snapshot};
 
 use crate::Node;
-use crate::office::holders;
+use crate::leader::holders;
 
 use super::leases::record::{self, Record};
 

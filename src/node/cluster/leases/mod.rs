@@ -14,8 +14,8 @@
 //! Leases stored as documents before the cluster's level included [`Feature::Leases`] are migrated by the leader, which
 //! then removes the documents.
 
-mod decide;
-mod keep;
+mod maintain;
+mod propose;
 pub mod record;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,14 +29,14 @@ use skein_base::ids::NodeId;
 use skein_base::time::{Mono, Now};
 use skein_consensus::election::{ProposalId, Stamp};
 use skein_object::{Key, json, kinds};
-use skein_state::store::{QuorumEffect, Change, Committed, QuorumWrite, Rejected, Store, class};
+use skein_state::store::{Change, Committed, QuorumEffect, QuorumWrite, Rejected, Store, class};
 
 use crate::Node;
 use crate::cluster::Cluster;
 use crate::ledger::{Ledger, Waiter};
 use crate::message::Message;
 
-use decide::LeaseRequester;
+use propose::LeaseRequester;
 use record::{LeaseWrite, MAX_LEASE_BYTES, Record, Refusal, Version, register_of};
 
 /// Timeout for a write to be committed and visible on this node.
@@ -147,7 +147,8 @@ impl Node {
                 self.cluster.leases.last_id += 1;
                 let id = self.cluster.leases.last_id;
                 let until = now.mono + WRITE_TIMEOUT;
-                let pending = PendingLeaseWrite { key, creates, leader, until, waiter, outcome, result_version, decided: None };
+                let pending =
+                    PendingLeaseWrite { key, creates, leader, until, waiter, outcome, result_version, decided: None };
                 self.cluster.leases.pending.insert(id, pending);
                 if leader == self.ledger.store.node_id() {
                     self.submit_lease_write(now, LeaseRequester::Local(id), write);
@@ -161,7 +162,9 @@ impl Node {
 
     /// Handles the leader's response.
     pub(crate) fn on_lease_response(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
-        let Some(pending) = self.cluster.leases.pending.get_mut(&id).filter(|pending| pending.leader == from) else { return };
+        let Some(pending) = self.cluster.leases.pending.get_mut(&id).filter(|pending| pending.leader == from) else {
+            return;
+        };
         match answer {
             Ok(stamp) => pending.decided = pending.decided.or(Some(stamp)),
             Err(refusal) if pending.decided.is_none() => self.refuse_lease(now, id, refusal),
@@ -213,8 +216,12 @@ impl Node {
         for id in done {
             let Some(pending) = self.cluster.leases.pending.remove(&id) else { continue };
             let shown = self.cluster.leases.shown.get(&register_of(&pending.key)).map(|(_, version)| *version);
-            let entry =
-                self.ledger.store.snapshot().get(&pending.key).filter(|_| pending.result_version.is_some() && shown == pending.result_version);
+            let entry = self
+                .ledger
+                .store
+                .snapshot()
+                .get(&pending.key)
+                .filter(|_| pending.result_version.is_some() && shown == pending.result_version);
             // Never return a later write by another client: the caller would mistake it for its own.
             let committed = entry.map(|entry| Committed { entry: Arc::clone(entry), removed: false });
             self.notify_committed(now, pending.waiter, committed.unwrap_or(pending.outcome));
@@ -227,7 +234,8 @@ impl Node {
         self.cluster.leases.is_starting = now.mono < until;
         let leader = self.cluster.leadership.leader(self.ledger.store.node_id());
         let lost = |pending: &PendingLeaseWrite| {
-            pending.until <= now.mono || pending.decided.is_none() && leader.is_some_and(|leader| leader != pending.leader)
+            pending.until <= now.mono
+                || pending.decided.is_none() && leader.is_some_and(|leader| leader != pending.leader)
         };
         let lost: Vec<u64> =
             self.cluster.leases.pending.iter().filter(|(_, pending)| lost(pending)).map(|(id, _)| *id).collect();

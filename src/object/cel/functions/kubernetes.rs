@@ -8,7 +8,7 @@ use ipnet::IpNet;
 
 use crate::Quantity;
 
-use super::super::budget::{EvalResult, EvalError, no_overload};
+use super::super::budget::{EvalError, EvalResult, no_overload};
 use super::super::url::Url;
 use super::super::value::Val;
 use super::count;
@@ -139,7 +139,8 @@ fn call_on_cidr<'a>(name: &str, network: IpNet, args: &[Val<'a>]) -> EvalResult<
         ("prefixLength", []) => count(network.prefix_len().into()),
         ("containsIP", [Val::Address(address)]) => Val::Bool(network.contains(address)),
         ("containsIP", [Val::Text(text)]) => {
-            let address: IpAddr = text.parse().map_err(|_| EvalError::Error(format!("invalid IP address: {:?}", &**text)))?;
+            let address: IpAddr =
+                text.parse().map_err(|_| EvalError::Error(format!("invalid IP address: {:?}", &**text)))?;
             Val::Bool(network.contains(&address))
         }
         ("containsCIDR", [Val::Network(other)]) => Val::Bool(network.contains(other)),

@@ -2,9 +2,9 @@
 
 use std::cmp::Ordering;
 
-use super::super::budget::{EvalResult, EvalError, no_overload};
+use super::super::budget::{EvalError, EvalResult, no_overload};
+use super::super::eval::Evaluator;
 use super::super::expr::Op;
-use super::super::run::Evaluator;
 use super::super::value::{List, Val, compare, values_equal};
 use super::{arithmetic, count};
 

@@ -3,16 +3,16 @@
 mod kubernetes;
 mod lists;
 mod numbers;
-mod texts;
+mod strings;
 
-use super::budget::{EvalResult, EvalError};
+use super::budget::{EvalError, EvalResult};
+use super::eval::Evaluator;
 use super::expr::{Call, Expr};
-use super::run::Evaluator;
 use super::time;
 use super::value::Val;
 
 pub use numbers::arithmetic;
-pub use texts::display;
+pub use strings::display;
 
 /// Supported functions: name, whether it is a method, and the minimum and maximum number of arguments.
 const FUNCTIONS: &[(&str, bool, usize, usize)] = &[
@@ -156,9 +156,8 @@ pub enum FunctionSupport {
 
 /// Looks up a function by name, call style and number of arguments.
 pub fn lookup(name: &str, method: bool, args: usize) -> FunctionSupport {
-    let fits = |(n, m, min, max): &(&str, bool, usize, usize)| {
-        *n == name && *m == method && (*min..=*max).contains(&args)
-    };
+    let fits =
+        |(n, m, min, max): &(&str, bool, usize, usize)| *n == name && *m == method && (*min..=*max).contains(&args);
     match () {
         () if FUNCTIONS.iter().any(fits) => FunctionSupport::Supported,
         () if UNSUPPORTED.contains(&name) => FunctionSupport::Unsupported,
@@ -195,7 +194,7 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, call: &'a Call) -> EvalResult<'a> {
         return Ok(found);
     }
     match values.first() {
-        Some(Val::Text(_)) => texts::call(run, &call.name, &values),
+        Some(Val::Text(_)) => strings::call(run, &call.name, &values),
         Some(Val::List(_)) => lists::call(run, &call.name, &values),
         _ => kubernetes::call(&call.name, &values),
     }
@@ -216,7 +215,7 @@ fn call_generic<'a>(name: &str, values: &[Val<'a>]) -> Result<Option<Val<'a>>, E
             None => return Err("optional.none() dereference".into()),
         },
         ("int" | "uint" | "double" | "bool", [value]) => numbers::convert(name, value)?,
-        ("string", [value]) => Val::text(texts::string(value)?),
+        ("string", [value]) => Val::text(strings::string(value)?),
         ("bytes", [Val::Text(text)]) => Val::Bytes(text.as_bytes().into()),
         ("bytes", [Val::Bytes(bytes)]) => Val::Bytes(bytes.clone()),
         ("size", [Val::Bytes(bytes)]) => count(bytes.len()),

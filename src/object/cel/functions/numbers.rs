@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use jiff::{SignedDuration, Timestamp};
 
-use super::super::budget::{EvalResult, EvalError, no_overload};
+use super::super::budget::{EvalError, EvalResult, no_overload};
 use super::super::expr::Op;
 use super::super::value::{List, Val, double};
 
@@ -95,11 +95,7 @@ pub fn convert<'a>(name: &str, value: &Val<'a>) -> EvalResult<'a> {
         ("uint", Val::Int(number)) => u64::try_from(*number).map(Val::Uint).map_err(|_| range()),
         #[allow(clippy::cast_possible_truncation, reason = "the match guard checks the range")]
         ("int", Val::Double(number)) if number.abs() < 9.2e18 => Ok(Val::Int(*number as i64)),
-        #[allow(
-            clippy::cast_possible_truncation,
-            clippy::cast_sign_loss,
-            reason = "the match guard checks the range"
-        )]
+        #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the match guard checks the range")]
         ("uint", Val::Double(number)) if (0.0..1.8e19).contains(number) => Ok(Val::Uint(*number as u64)),
         ("int" | "uint", Val::Double(_)) => Err(range()),
         ("double", _) => double(value).map(Val::Double).map_or_else(no_overload, Ok),

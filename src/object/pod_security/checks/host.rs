@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Violation, Pod, containers, plural, quoted, setters, text};
+use super::{Pod, Violation, containers, plural, quoted, setters, text};
 
 pub(super) fn namespaces(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let shared = ["hostNetwork", "hostPID", "hostIPC"].into_iter().filter(|field| pod.spec[*field] == true);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Violation, Pod, containers, setters, text};
+use super::{Pod, Violation, containers, setters, text};
 
 /// Capabilities that the baseline level allows adding, because containers have them by default.
 const DEFAULT_CAPABILITIES: [&str; 13] = [
@@ -51,7 +51,8 @@ fn must_not_add(bad: &[&str], capabilities: &BTreeSet<&str>) -> String {
 
 pub(super) fn added_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let (bad, capabilities) = added(pod, &DEFAULT_CAPABILITIES);
-    (!bad.is_empty()).then(|| Violation { reason: "non-default capabilities", detail: must_not_add(&bad, &capabilities) })
+    (!bad.is_empty())
+        .then(|| Violation { reason: "non-default capabilities", detail: must_not_add(&bad, &capabilities) })
 }
 
 pub(super) fn kept_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {

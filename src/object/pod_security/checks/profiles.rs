@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::sysctl;
 
-use super::{Violation, Pod, containers, plural, quoted, setters, text};
+use super::{Pod, Violation, containers, plural, quoted, setters, text};
 
 /// Allowed SELinux types, each with the minor version that first allows it.
 const SE_LINUX_TYPES: [(&str, u64); 5] =
@@ -137,8 +137,9 @@ pub(super) fn seccomp_given(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let unset = pod.containers_that(|container| !is_given(pod.spec) && !is_given(container));
     (!unset.is_empty()).then(|| {
         let subjects = containers(&unset);
-        let detail =
-            format!(r#"pod or {subjects} must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost""#);
+        let detail = format!(
+            r#"pod or {subjects} must set securityContext.seccompProfile.type to "RuntimeDefault" or "Localhost""#
+        );
         Violation { reason: "seccompProfile", detail }
     })
 }

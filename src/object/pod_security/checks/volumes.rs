@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::{Violation, Pod, plural, quoted, text};
+use super::{Pod, Violation, plural, quoted, text};
 
 const ALLOWED: [&str; 9] = [
     "configMap",

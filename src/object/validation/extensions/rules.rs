@@ -58,7 +58,11 @@ impl Checker<'_> {
             self.level(&place.child("additionalProperties"), inner, StaticType::Of(inner), uncorrelatable);
         }
         if let Some(inner) = &schema.items {
-            let uncorrelatable = if matches!(schema.list, ListType::Map(_)) { uncorrelatable } else { Some(uncorrelatable.unwrap_or(&place.path)) };
+            let uncorrelatable = if matches!(schema.list, ListType::Map(_)) {
+                uncorrelatable
+            } else {
+                Some(uncorrelatable.unwrap_or(&place.path))
+            };
             self.level(&place.child("items"), inner, StaticType::Of(inner), uncorrelatable);
         }
         for (inner, also) in schema.rules.all_of.iter().zip(place.child("allOf").items()) {

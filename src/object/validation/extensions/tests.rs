@@ -242,10 +242,8 @@ fn unsupported_rules_cause_a_warning() {
     assert!(faults.is_empty());
     assert_eq!(
         warnings,
-        [
-            "spec.validation.openAPIV3Schema: x-kubernetes-validations rules that use \"isSemver\" are stored but \
-             not enforced"
-        ]
+        ["spec.validation.openAPIV3Schema: x-kubernetes-validations rules that use \"isSemver\" are stored but \
+             not enforced"]
     );
 }
 
@@ -256,7 +254,8 @@ fn crd_update_checks_only_new_rules() {
         crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["x-kubernetes-validations"] = json!([{"rule": rule}]);
         crd
     };
-    let edited =
-        |old: &str, new: &str| validation::on_client_update(&kinds::CUSTOM_RESOURCE_DEFINITION, &with(new), &with(old)).len();
+    let edited = |old: &str, new: &str| {
+        validation::on_client_update(&kinds::CUSTOM_RESOURCE_DEFINITION, &with(new), &with(old)).len()
+    };
     assert_eq!((edited("self.x", "self.x"), edited("true", "self.x"), edited("self.x", "true")), (0, 1, 0));
 }

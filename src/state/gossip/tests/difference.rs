@@ -58,7 +58,10 @@ fn many_differences_cost_a_few_hundred_bytes_each() {
     world.input(1, Input::Exchange(world.nodes[0].id));
     let took = world.settle(ms(2_000));
     let overhead = (world.bytes - raws) / records;
-    println!("1,000 differences in 100,000 records: {took:?}, {overhead} bytes a difference in overhead, {:?}", world.sent);
+    println!(
+        "1,000 differences in 100,000 records: {took:?}, {overhead} bytes a difference in overhead, {:?}",
+        world.sent
+    );
     assert!(overhead < 500, "{overhead} bytes a difference, {:?}", world.sent);
 }
 

@@ -3,6 +3,6 @@
 mod chaos;
 mod difference;
 mod hostile;
+mod scenarios;
 mod spread;
-mod stories;
 pub mod world;

@@ -12,7 +12,7 @@ use crate::gossip::message::SessionStep;
 use crate::gossip::*;
 use crate::store::record::{Draft, RecordWriter};
 
-use super::world::{TestRecords, TICK, ms};
+use super::world::{TICK, TestRecords, ms};
 
 const DISK_LATENCY: Duration = Duration::from_millis(5);
 const NANOS_PER_BYTE: u64 = 80;

@@ -96,7 +96,8 @@ pub struct LinkFaults {
     pub jitter: Duration,
 }
 
-pub const NO_FAULTS: LinkFaults = LinkFaults { lost: 0, duplicated: 0, delay: Duration::from_millis(1), jitter: Duration::ZERO };
+pub const NO_FAULTS: LinkFaults =
+    LinkFaults { lost: 0, duplicated: 0, delay: Duration::from_millis(1), jitter: Duration::ZERO };
 
 enum Event {
     Message(usize, usize, Vec<u8>),

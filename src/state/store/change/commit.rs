@@ -11,8 +11,10 @@ use crate::store::class::{self, Class};
 use crate::store::conflicts::materialize;
 use crate::store::document::{Chunk, Document, Leaves, LocalChange, leaves};
 use crate::store::epoch::Serial;
-use crate::store::parts::{Birth, StoredChange, DeletionMark, Object, Register, Slot, Stamp, observation, render, to_json};
-use crate::store::record::{Body, Attribution, Draft, Record};
+use crate::store::parts::{
+    Birth, DeletionMark, Object, Register, Slot, Stamp, StoredChange, observation, render, to_json,
+};
+use crate::store::record::{Attribution, Body, Draft, Record};
 use crate::store::state::{Receipt, Store, entry_of};
 use crate::store::tombstones::Tombstone;
 use crate::store::view::{Entry, PublishAction};
@@ -112,9 +114,9 @@ impl Store {
             self.register_birth(uid, &after.birth.clone());
         }
         self.reallocate(uid, &key, Some(&after));
-        let changes_intent = writes
-            .iter()
-            .any(|write| !matches!(write, Write::Decide(Slot::Status | Slot::CaretakerStatus, ..) | Write::ClientStatus(..)));
+        let changes_intent = writes.iter().any(|write| {
+            !matches!(write, Write::Decide(Slot::Status | Slot::CaretakerStatus, ..) | Write::ClientStatus(..))
+        });
         let durable = !writes.is_empty();
         for write in writes {
             self.write(uid, is_new, &mut after, write);
@@ -126,7 +128,9 @@ impl Store {
             self.observe(uid, value);
         }
         if durable {
-            Receipt::Pending(self.queue_publish(&key, PublishAction::Parts { uid, parts: Box::new(after), changes_intent }))
+            Receipt::Pending(
+                self.queue_publish(&key, PublishAction::Parts { uid, parts: Box::new(after), changes_intent }),
+            )
         } else {
             self.publish_now(&key, uid)
         }

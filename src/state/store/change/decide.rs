@@ -10,7 +10,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::class::{self, StatusClass};
 use crate::store::parts::{
-    StatusLayer, Object, Register, Slot, Stamp, ClientField, by_part, joined, added_parts, observation, render, to_json,
+    ClientField, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, joined, observation, render, to_json,
 };
 use crate::store::record::{Body, MAX_FIELDS, Record};
 use crate::store::state::Store;
@@ -177,13 +177,22 @@ impl Store {
     }
 
     /// Plans writes to client status fields; `None` clears a field. Returns whether `fields` is non-empty.
-    pub(in crate::store) fn plan_client_fields(&self, plan: &mut Plan, fields: BTreeMap<String, Option<Arc<[u8]>>>) -> bool {
+    pub(in crate::store) fn plan_client_fields(
+        &self,
+        plan: &mut Plan,
+        fields: BTreeMap<String, Option<Arc<[u8]>>>,
+    ) -> bool {
         if fields.is_empty() {
             return false;
         }
         let old = &plan.after.client_status;
         // Outrank the existing stamps, so that an acknowledged write is visible even if another node's clock is ahead.
-        let known = fields.keys().filter_map(|part| old.get(part)).map(|client_status| client_status.stamp.major).max().unwrap_or(0);
+        let known = fields
+            .keys()
+            .filter_map(|part| old.get(part))
+            .map(|client_status| client_status.stamp.major)
+            .max()
+            .unwrap_or(0);
         let major = self.clock.time(self.now.wall).max(known.saturating_add(1));
         let stamp = Stamp { major, minor: 0, author: self.record_writer.node };
         let client_status = Arc::make_mut(&mut plan.after.client_status);

@@ -18,17 +18,17 @@
 mod allocate;
 mod commit;
 mod decide;
-mod decided;
 mod delete;
 mod plan;
+mod quorum;
 mod request;
 mod shared_status;
 pub(super) mod uid;
 
 pub(super) use allocate::Allocations;
-pub(super) use decided::QuorumObjects;
-pub use decided::{QuorumEffect, QuorumWrite};
 pub use plan::MAX_OBJECT_BYTES;
 pub(super) use plan::check_size;
+pub(super) use quorum::QuorumObjects;
+pub use quorum::{QuorumEffect, QuorumWrite};
 pub use request::{Author, Change, Committed, DeleteOptions, Precondition, Propagation, Rejected};
 pub use uid::has_random_uid;

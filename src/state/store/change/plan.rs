@@ -129,7 +129,8 @@ impl Store {
         let mut intent = intent_of(key.kind, object);
         self.encrypt(&key, None, &mut intent)?;
         let origin = uid::origin(&key, &intent, namespace);
-        let incarnation = origin.map_or(0, |origin| self.tombstones.next_incarnation(&key, origin, self.batches.floor()));
+        let incarnation =
+            origin.map_or(0, |origin| self.tombstones.next_incarnation(&key, origin, self.batches.floor()));
         let uid = origin.map_or(fresh, |origin| uid::of_incarnation(origin, incarnation));
         if *key.kind == kinds::SERVICE {
             self.allocations.complete(&key, uid, &mut intent, None)?;
@@ -228,7 +229,8 @@ impl Store {
         let held: BTreeSet<String> = found.working.finalizers(old).into_iter().collect();
         let requested = new.get("metadata").and_then(|meta| meta["finalizers"].as_array());
         let requested = requested.into_iter().flatten().filter_map(Value::as_str);
-        let added: Vec<String> = requested.filter(|name| !held.contains(*name)).map(|name| format!("{name:?}")).collect();
+        let added: Vec<String> =
+            requested.filter(|name| !held.contains(*name)).map(|name| format!("{name:?}")).collect();
         if added.is_empty() {
             return Ok(());
         }

@@ -42,7 +42,11 @@ impl Store {
 
     /// Plans to clear the status fields added by clients. Returns whether there are any.
     pub(super) fn clear_client_fields(&self, plan: &mut Plan) -> bool {
-        let client_status = plan.after.client_status.iter().filter(|(part, client_status)| client_status.value.is_some() && is_field(part));
+        let client_status = plan
+            .after
+            .client_status
+            .iter()
+            .filter(|(part, client_status)| client_status.value.is_some() && is_field(part));
         let fields = client_status.map(|(part, _)| (part.clone(), None)).collect();
         self.plan_client_fields(plan, fields)
     }
@@ -53,7 +57,11 @@ impl Store {
 pub(super) fn without_clients_conditions(found: &Object, mut given: Fields) -> Fields {
     let is_from_client = |condition: &Value| {
         let part = part_of_condition(condition["type"].as_str().unwrap_or_default());
-        let value = found.published.iter().chain([&found.working]).filter_map(|parts| parts.client_status.get(&part)?.value.as_ref());
+        let value = found
+            .published
+            .iter()
+            .chain([&found.working])
+            .filter_map(|parts| parts.client_status.get(&part)?.value.as_ref());
         value.filter_map(|json| serde_json::from_slice::<Value>(json).ok()).any(|value| value == *condition)
     };
     if !found.working.client_status.is_empty() {

@@ -12,10 +12,10 @@
 
 pub mod displaced;
 mod notices;
-mod order;
 mod repair;
+mod resolve;
 
 pub(super) use notices::Notices;
-pub(super) use order::Unresolved;
-pub use order::Resolution;
 pub(super) use repair::materialize;
+pub use resolve::Resolution;
+pub(super) use resolve::Unresolved;

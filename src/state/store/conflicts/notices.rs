@@ -6,7 +6,7 @@
 use skein_base::ids::Uid;
 use skein_object::{Key, Note, NoteType, kinds};
 
-use crate::store::document::{Actor, Chunk, Document, Leaf, FieldConflict, Segment, Shape, parse};
+use crate::store::document::{Actor, Chunk, Document, FieldConflict, Leaf, Segment, Shape, parse};
 use crate::store::record::Record;
 use crate::store::state::Store;
 
@@ -53,13 +53,19 @@ impl Store {
         }
         let ours = self.own_actors(uid);
         let reported = before.0.conflicts();
-        let conflicts = after.0.conflicts().into_iter().filter(|lost_edit| ours.contains(&lost_edit.loser) && !reported.contains(lost_edit));
-        let overridden = conflicts.map(|lost_edit| (lost_edit.path.clone(), "MergeConflict", conflict(key, &lost_edit)));
+        let conflicts = after
+            .0
+            .conflicts()
+            .into_iter()
+            .filter(|lost_edit| ours.contains(&lost_edit.loser) && !reported.contains(lost_edit));
+        let overridden =
+            conflicts.map(|lost_edit| (lost_edit.path.clone(), "MergeConflict", conflict(key, &lost_edit)));
         let shape = self.shape(key);
         let dropped = after.1.dropped.difference(&before.1.dropped);
         let dropped = dropped.filter(|path| after.0.author(path).is_some_and(|author| ours.contains(&author)));
         let dropped = dropped.map(|path| (path.clone(), "MergeRepaired", stray(shape, path, after.0)));
-        let mut losses: Vec<_> = overridden.filter(|(path, ..)| !is_order(path)).chain(dropped).take(MAX_LOSSES).collect();
+        let mut losses: Vec<_> =
+            overridden.filter(|(path, ..)| !is_order(path)).chain(dropped).take(MAX_LOSSES).collect();
         if after.1.fallback.is_some() && before.1.fallback.is_none() && self.lost_to_fallback(uid, after.1) {
             let message = format!(
                 "concurrent changes merge into an invalid {}: the last writer's version is kept, and this node's \
@@ -77,7 +83,8 @@ impl Store {
     fn own_actors(&self, uid: Uid) -> Vec<Actor> {
         let mut actors = vec![self.actor()];
         for kept in self.objects.get(&uid).map(|object| &*object.changes).unwrap_or_default() {
-            let ours = Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|r| r.author == self.record_writer.node);
+            let ours =
+                Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|r| r.author == self.record_writer.node);
             if let (true, Ok(chunk)) = (ours, Chunk::read(kept.in_document())) {
                 actors.push(chunk.actor());
             }
@@ -89,7 +96,8 @@ impl Store {
     fn lost_to_fallback(&self, uid: Uid, settled: &Repaired) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
         let last = object.changes.iter().rfind(|kept| {
-            Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|record| record.author == self.record_writer.node)
+            Record::read(std::sync::Arc::clone(&kept.record))
+                .is_ok_and(|record| record.author == self.record_writer.node)
         });
         last.is_some_and(|kept| Some(kept.hash) != settled.fallback)
     }

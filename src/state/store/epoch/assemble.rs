@@ -9,7 +9,7 @@ use crate::store::document::{Chunk, Document, Hash, Leaves};
 use crate::store::intake::{Rank, earlier_birth, evict, evicted, named};
 use crate::store::parts::{Birth, StoredChange, spec_changes};
 
-use super::decision::{Epoch, Coverage};
+use super::decision::{Coverage, Epoch};
 use super::images::{ChangeRecord, ImageBuilder, ImageError};
 
 /// An object's history, assembled from its records.

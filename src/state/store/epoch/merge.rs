@@ -10,13 +10,13 @@ use skein_base::ids::{NodeId, Uid};
 use crate::store::conflicts::materialize;
 use crate::store::document::{Chunk, DocumentError};
 use crate::store::intake::{MergeError, Merged};
-use crate::store::parts::{StoredChange, Object, Parts, to_json};
+use crate::store::parts::{Object, Parts, StoredChange, to_json};
 use crate::store::record::Record;
 use crate::store::state::Store;
 
 use super::assemble::assemble;
-use super::begin::compute_base;
-use super::decision::{Epoch, Coverage, MAX_EPOCH, Serial};
+use super::base::compute_base;
+use super::decision::{Coverage, Epoch, MAX_EPOCH, Serial};
 use super::images::{ChangeRecord, ImageError};
 
 /// The way an incoming change fits into an object's history.
@@ -141,7 +141,8 @@ impl Store {
     /// Returns whether a decision covers records that this node has not written yet. If it were adopted, this node's
     /// future changes would be ignored as already covered.
     fn covers_unwritten(&self, epoch: &Epoch) -> bool {
-        let (node, run, next) = (self.record_writer.node, self.record_writer.incarnation, self.record_writer.peek_seq());
+        let (node, run, next) =
+            (self.record_writer.node, self.record_writer.incarnation, self.record_writer.peek_seq());
         let clock = &epoch.decision.clock;
         let mut runs = clock.runs.range((node, run)..=(node, u64::MAX));
         runs.any(|((_, of), (seq, _))| *of > run || *seq >= next) || clock.ended.get(&node).is_some_and(|at| *at >= run)
@@ -239,7 +240,8 @@ fn place_current(object: &Object, found: &ChangeRecord) -> Placement {
     }
     let mut expected: BTreeSet<Serial> = BTreeSet::new();
     for parent in found.chunk.parents() {
-        let records: Vec<Serial> = object.changes.iter().filter(|kept| kept.hash == parent).map(StoredChange::serial).collect();
+        let records: Vec<Serial> =
+            object.changes.iter().filter(|kept| kept.hash == parent).map(StoredChange::serial).collect();
         match object.epoch.as_ref().filter(|epoch| epoch.begins_with(parent)) {
             Some(epoch) => expected.extend(&epoch.decision.heads),
             None if records.is_empty() => return Placement::Waits,

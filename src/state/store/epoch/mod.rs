@@ -21,16 +21,16 @@
 //! - Base changes and images are functions of signed records, so every node computes the same bytes.
 
 mod assemble;
-mod begin;
-mod cut;
+mod base;
+mod compact;
 mod decision;
 mod images;
 mod merge;
 mod pending;
 
 pub(super) use assemble::assemble;
-pub use cut::CompactionCandidate;
-pub use decision::{VectorClock, EpochDecision, Epoch, Coverage, MAX_EPOCH, MAX_RUNS, EpochName, Serial};
+pub use compact::CompactionCandidate;
+pub use decision::{Coverage, Epoch, EpochDecision, EpochName, MAX_EPOCH, MAX_RUNS, Serial, VectorClock};
 pub(super) use images::{ChangeRecord, ImageError};
 pub(super) use merge::Placement;
 pub(super) use pending::EpochState;

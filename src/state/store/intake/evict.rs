@@ -124,10 +124,11 @@ impl Store {
         let (evicted, stored): (Vec<StoredChange>, Vec<StoredChange>) =
             std::mem::take(&mut object.changes).into_iter().partition(|stored| gone.contains(&stored.hash));
         object.changes = stored;
-        let births = object.changes.iter().filter_map(|stored| match Record::read(Arc::clone(&stored.record)).ok()?.body {
-            Body::Change { birth, .. } => birth,
-            _ => None,
-        });
+        let births =
+            object.changes.iter().filter_map(|stored| match Record::read(Arc::clone(&stored.record)).ok()?.body {
+                Body::Change { birth, .. } => birth,
+                _ => None,
+            });
         let epoch = object.epoch.as_ref();
         let decided = epoch.map_or(0, |epoch| epoch.decision.generation);
         let births = births.chain(instead.cloned()).chain(epoch.map(|epoch| epoch.birth.clone()));

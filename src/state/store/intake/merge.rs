@@ -19,7 +19,7 @@ use skein_object::Key;
 use crate::store::conflicts::materialize;
 use crate::store::document::DocumentError;
 use crate::store::epoch::{ChangeRecord, Placement};
-use crate::store::parts::{Birth, DeletionMark, Object, Parts, Register, Slot, Stamp, ClientField, to_json};
+use crate::store::parts::{Birth, ClientField, DeletionMark, Object, Parts, Register, Slot, Stamp, to_json};
 use crate::store::record::{Body, Record, Verified, bounds};
 use crate::store::state::Store;
 use crate::store::tombstones::Tombstone;
@@ -109,8 +109,10 @@ impl Store {
             && merged != Ok(Merged::Known)
             && record.incarnation >= self.record_writer.incarnation
         {
-            tracing::warn!("received an unknown record from this node's current run; the machine may have been restored from \
-                 a snapshot while running");
+            tracing::warn!(
+                "received an unknown record from this node's current run; the machine may have been restored from \
+                 a snapshot while running"
+            );
             self.start_new_run(record.incarnation);
         }
         let merged = merged?;
@@ -311,7 +313,10 @@ impl Store {
                 object.working.gone = true;
                 object.pending += 1;
             }
-            self.queue_publish_detached(&key, PublishAction::Parts { uid, parts: Box::new(after), changes_intent: true });
+            self.queue_publish_detached(
+                &key,
+                PublishAction::Parts { uid, parts: Box::new(after), changes_intent: true },
+            );
         }
         Merged::New
     }

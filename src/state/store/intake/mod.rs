@@ -24,7 +24,7 @@ mod waiting;
 
 pub(super) use evict::{Rank, evicted};
 pub use merge::{MergeError, Merged};
-pub(super) use merge::{earlier_birth, merge_mark, merge_client_status};
+pub(super) use merge::{earlier_birth, merge_client_status, merge_mark};
 pub(super) use quarantine::Quarantine;
 pub use quarantine::Quarantined;
 pub(super) use rename::named;

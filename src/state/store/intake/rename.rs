@@ -31,9 +31,9 @@ fn rank(uid: Uid, birth: &Birth) -> Rank<'_> {
 /// Returns whether `uid` is derived from `birth`, as far as that can be checked from the birth alone.
 fn derives(uid: Uid, birth: &Birth) -> bool {
     let named = uid::origin(&birth.key, &Map::new(), birth.namespace);
-    birth
-        .origin
-        .is_some_and(|origin| uid::of_incarnation(origin, birth.incarnation) == uid && named.is_none_or(|named| named == origin))
+    birth.origin.is_some_and(|origin| {
+        uid::of_incarnation(origin, birth.incarnation) == uid && named.is_none_or(|named| named == origin)
+    })
 }
 
 /// Returns the winning birth, and the hashes of the changes that give the uid a different name.

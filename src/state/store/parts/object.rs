@@ -14,7 +14,7 @@ use crate::store::document::Hash;
 use crate::store::epoch::{Epoch, Serial};
 use crate::store::record::Record;
 
-use super::register::{Register, Slot, ClientField};
+use super::register::{ClientField, Register, Slot};
 use super::small::SmallMap;
 
 /// An object's creation metadata, called its *birth*. If one uid has two births, the earlier one wins.

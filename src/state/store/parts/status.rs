@@ -13,7 +13,7 @@ use skein_object::{Kind, custom, kinds};
 use crate::store::class;
 
 use super::object::Parts;
-use super::register::{Register, ClientField};
+use super::register::{ClientField, Register};
 use super::small::SmallMap;
 
 type Fields = Map<String, Value>;
@@ -62,7 +62,8 @@ pub fn compose(
     {
         apply_client_overrides(parts.birth.key.kind, &client_fields(&parts.client_status), status);
     }
-    if let Some(status) = status.as_mut().filter(|_| *parts.birth.key.kind == kinds::SERVICE && wanted(StatusLayer::Client))
+    if let Some(status) =
+        status.as_mut().filter(|_| *parts.birth.key.kind == kinds::SERVICE && wanted(StatusLayer::Client))
         && intent.get("spec").is_some_and(|spec| spec["type"] != "LoadBalancer")
     {
         clear_load_balancer(status);
@@ -120,7 +121,9 @@ pub fn added_parts(
     let adds = |(part, value): (String, Value)| {
         let value = match above.get(&part) {
             None => Some(value).filter(|value| others.get(&part) != Some(value)),
-            Some(above) => client_override(parts.birth.key.kind, &part, value, above).filter(|_| own == StatusLayer::Client),
+            Some(above) => {
+                client_override(parts.birth.key.kind, &part, value, above).filter(|_| own == StatusLayer::Client)
+            }
         };
         Some((part, value?))
     };

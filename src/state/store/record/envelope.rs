@@ -19,7 +19,7 @@ use crate::store::epoch::{EpochDecision, EpochName, Serial};
 use crate::store::parts::{Birth, DeletionMark, Slot};
 use crate::store::tombstones::Watermark;
 
-use super::credit::Attribution;
+use super::attribution::Attribution;
 use super::wire;
 
 /// Maximum size of a record, in bytes.

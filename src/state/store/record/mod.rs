@@ -10,14 +10,14 @@
 //! - Parsing checks only the record itself. `trust` decides whether the author is a member, and `intake` whether the
 //!   record fits its object.
 
+mod attribution;
 pub(super) mod bounds;
-mod credit;
 mod envelope;
 mod outbox;
 mod wire;
 
+pub use attribution::Attribution;
 pub(super) use bounds::{MAX_FIELDS, MAX_FINALIZERS};
-pub use credit::Attribution;
 pub use envelope::{Body, Draft, MAX_RECORD_BYTES, Record, RecordError, RecordId, RecordWriter, Verified};
 pub(super) use envelope::{CONTEXT, of_cbor, to_cbor};
 pub(super) use outbox::Outbox;

@@ -12,11 +12,11 @@ use skein_object::custom::{self, KindNames};
 use skein_object::{Key, Kind, kinds};
 
 use crate::store::class::{self, Class};
-use crate::store::epoch::{VectorClock, EpochDecision, EpochName, Serial};
+use crate::store::epoch::{EpochDecision, EpochName, Serial, VectorClock};
 use crate::store::parts::{Birth, DeletionMark, Slot};
 use crate::store::tombstones::Watermark;
 
-use super::credit::{Attribution, AttributionBody};
+use super::attribution::{Attribution, AttributionBody};
 use super::envelope::{Body, Draft, RecordError, RecordId, of_cbor, to_cbor};
 
 /// The record kind of a document change.

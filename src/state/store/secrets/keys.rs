@@ -58,7 +58,9 @@ impl SecretKeys {
     pub(super) fn granted(&self, id: &str, secret: &Key) -> Option<EncryptionKey> {
         let name = Self::name_of(secret);
         let cluster_key = self.cluster.iter().find(|encryption_key| encryption_key.id() == id);
-        cluster_key.map(|encryption_key| encryption_key.derive(&name)).or_else(|| self.named.get(id)?.get(&name).copied())
+        cluster_key
+            .map(|encryption_key| encryption_key.derive(&name))
+            .or_else(|| self.named.get(id)?.get(&name).copied())
     }
 
     /// Returns a Secret's key for the cluster key `id`, either granted directly or unwrapped from the Secret.
@@ -83,14 +85,21 @@ impl SecretKeys {
         if secret.remove(ENCRYPTED_FIELD).is_none() {
             return true;
         }
-        let open =
-            |(label, value): (String, &mut String)| self.decrypt_value(parts, &label, value).map(|plaintext| *value = plaintext);
+        let open = |(label, value): (String, &mut String)| {
+            self.decrypt_value(parts, &label, value).map(|plaintext| *value = plaintext)
+        };
         text::values(secret, false).into_iter().map(open).filter(Option::is_none).count() == 0
     }
 
     /// Encrypts a Secret's intent in place. An unchanged value keeps its ciphertext, so it is not an edit that could
     /// conflict with another. Returns `false` if a required key is missing.
-    pub(super) fn encrypt(&self, key: &Key, before: Option<&Object>, now: Wall, intent: &mut Map<String, Value>) -> bool {
+    pub(super) fn encrypt(
+        &self,
+        key: &Key,
+        before: Option<&Object>,
+        now: Wall,
+        intent: &mut Map<String, Value>,
+    ) -> bool {
         intent.remove(ENCRYPTED_FIELD);
         let mut old = before.map(|object| object.working.intent()).unwrap_or_default();
         let mark = old.get(ENCRYPTED_FIELD).and_then(Value::as_u64);

@@ -30,8 +30,8 @@ use super::epoch::CompactionCandidate;
 use super::parts::{Object, Parts, render, to_json};
 use super::state::Store;
 
-pub use keys::SecretKeys;
 pub(super) use keys::ENCRYPTED_FIELD;
+pub use keys::SecretKeys;
 
 /// The work that a Secret needs before an old cluster key can be destroyed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

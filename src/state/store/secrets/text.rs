@@ -19,7 +19,8 @@ use crate::store::displaced;
 const PREFIX: &str = "sealed:";
 const ANNOTATION_PREFIX: &str = "skein-encrypted:";
 /// Annotations that contain copies of the Secret's values.
-const MIRROR_ANNOTATIONS: [&str; 2] = ["kubectl.kubernetes.io/last-applied-configuration", "skein.dev/displaced-metadata"];
+const MIRROR_ANNOTATIONS: [&str; 2] =
+    ["kubectl.kubernetes.io/last-applied-configuration", "skein.dev/displaced-metadata"];
 /// Annotations that stay in plaintext, because the store reads them on nodes that lack the key.
 const CLEAR: [&str; 1] = [displaced::UID];
 /// The format byte. `BYTES` means that the value was base64 and was decoded to save space; `TEXT` means that it is

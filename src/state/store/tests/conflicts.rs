@@ -153,7 +153,11 @@ fn unrepairable_merge_falls_back_to_one_branch() {
     });
     let notes = sync_with_notes(&mut a, &mut b);
     let containers = a.get(&key).unwrap()["spec"]["template"]["spec"]["containers"].clone();
-    assert_eq!(containers.as_array().unwrap().len(), 1, "each side removed the container that the other kept: {containers}");
+    assert_eq!(
+        containers.as_array().unwrap().len(),
+        1,
+        "each side removed the container that the other kept: {containers}"
+    );
     assert_valid(&a, &key);
     let reported: Vec<_> = notes.iter().map(|n| n.reason).collect();
     assert_eq!(reported, ["MergeRefused"], "{notes:?}");

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::super::document::{Actor, Document, Leaf};
-use super::super::epoch::{VectorClock, EpochDecision, MAX_EPOCH, Serial};
+use super::super::epoch::{EpochDecision, MAX_EPOCH, Serial, VectorClock};
 use super::super::record::{Body, Draft, Record, RecordId, RecordWriter};
 use super::merge::pair;
 use super::*;

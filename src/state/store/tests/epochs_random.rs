@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::epochs::{converge, send_missing, assert_converged, set};
+use super::epochs::{assert_converged, converge, send_missing, set};
 use super::*;
 
 /// One step of a random scenario.
@@ -200,7 +200,7 @@ proptest! {
 /// change must not also cover the waiting one.
 #[test]
 fn waiting_change_is_not_covered_by_authors_next_one() {
-    use Step::{Crash, Compact, Edit, Note};
+    use Step::{Compact, Crash, Edit, Note};
     let steps = vec![
         Edit { node: 2 },
         Compact { node: 2 },

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::epochs::{converge, send_missing, ids, assert_converged};
+use super::epochs::{assert_converged, converge, ids, send_missing};
 use super::*;
 
 /// The number of compaction checks per simulated day. A real leader checks every minute.

@@ -100,7 +100,8 @@ impl History {
     fn note(&mut self) {
         let leader = self.random.random_range(0..self.replicas.len());
         let objects = &self.replicas[leader].rig.store.objects;
-        self.noted = (leader, objects.iter().filter_map(|(uid, object)| CompactionCandidate::of(*uid, object)).collect());
+        self.noted =
+            (leader, objects.iter().filter_map(|(uid, object)| CompactionCandidate::of(*uid, object)).collect());
     }
 
     /// Has the leader compact a recorded history, whatever was written since the last full sync. The others learn of it

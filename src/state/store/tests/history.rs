@@ -8,7 +8,7 @@ use minicbor::Encoder;
 use skein_object::Key;
 
 use super::super::record::{Body, Draft, Record, RecordWriter};
-use super::super::{UndoError, Attribution, Edit, restore, undo};
+use super::super::{Attribution, Edit, UndoError, restore, undo};
 use super::*;
 
 const ANN: &str = "ann";

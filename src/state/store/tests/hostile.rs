@@ -229,7 +229,8 @@ fn too_deeply_nested_value_is_refused() {
     let uid = rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).uid;
     for depth in [100, 101, 120, 127, 128, 100_000] {
         let value = format!("{}{}", "{\"a\":".repeat(depth - 1) + "{", "}".repeat(depth));
-        let status = faulty.record_writer.write(Draft::Register(uid, Slot::Status, (depth as u64, 1), value.as_bytes()));
+        let status =
+            faulty.record_writer.write(Draft::Register(uid, Slot::Status, (depth as u64, 1), value.as_bytes()));
         assert_eq!(rig.merge(&status).is_ok(), depth <= 100, "{depth}");
         let client_field = [("condition/Ready".to_owned(), Some(Arc::from(value.as_bytes())))];
         let reported = faulty.record_writer.write(Draft::Told(uid, depth as u64, &client_field));
@@ -358,7 +359,12 @@ fn malformed_objects_never_cause_a_panic() {
                 rig.merge(&record_writer.write(Draft::Register(uid, slot, stamp, value))).unwrap();
             }
             let client_field = |part: &str| (part.to_owned(), Some(Arc::from(value)));
-            let fields = [client_field("field/conditions"), client_field("condition/Ready"), client_field("field/phase"), client_field("odd")];
+            let fields = [
+                client_field("field/conditions"),
+                client_field("condition/Ready"),
+                client_field("field/phase"),
+                client_field("odd"),
+            ];
             rig.merge(&record_writer.write(Draft::Told(uid, stamp.0, &fields))).unwrap();
             if i % 4 == 0 {
                 let finalizers = ["x".to_owned()].into();

@@ -108,7 +108,11 @@ fn keyed_lists_merge_by_element_and_keep_their_order() {
     let base = flatten(shape, &list(&["b", "a"]));
     let mut merged = flatten(shape, &list(&["c", "b", "a"]));
     leaves::apply(&mut merged, diff(&base, &flatten(shape, &list(&["b"]))));
-    assert_eq!(inflate(shape, &merged), list(&["b", "c"]), "a was removed; c was added and is missing from the winning order");
+    assert_eq!(
+        inflate(shape, &merged),
+        list(&["b", "c"]),
+        "a was removed; c was added and is missing from the winning order"
+    );
     let gone = "/spec/template/spec/containers#\"a\"/image".to_owned();
     merged.insert(gone, Leaf::Text("edited".into()));
     assert_eq!(inflate(shape, &merged), list(&["b", "c"]), "a container of which one leaf is left is gone");

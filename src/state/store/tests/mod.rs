@@ -15,7 +15,6 @@ mod epochs_random;
 mod epochs_size;
 mod histories;
 mod history;
-mod horizon;
 mod hostile;
 mod intent;
 mod leaves;
@@ -29,6 +28,7 @@ mod size;
 mod speed;
 mod status;
 mod tickets;
+mod watermark;
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -21,7 +21,11 @@ fn secret(name: &str, data: &Value) -> Value {
 }
 
 fn keys(cluster_keys: &[EncryptionKey]) -> SecretKeys {
-    SecretKeys { cluster: cluster_keys.to_vec(), current: cluster_keys.last().map(EncryptionKey::id), ..SecretKeys::default() }
+    SecretKeys {
+        cluster: cluster_keys.to_vec(),
+        current: cluster_keys.last().map(EncryptionKey::id),
+        ..SecretKeys::default()
+    }
 }
 
 fn give_keys(rig: &mut Rig, cluster_keys: &[EncryptionKey]) {

@@ -96,7 +96,11 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
     assert_eq!(published_status(&rig, &key)["conditions"], json!([condition("Ready", "False")]));
     rig.crash();
     rig.flush();
-    assert_eq!(published_status(&rig, &key)["conditions"], json!([condition("Ready", "False")]), "the condition stays cleared after a restart");
+    assert_eq!(
+        published_status(&rig, &key)["conditions"],
+        json!([condition("Ready", "False")]),
+        "the condition stays cleared after a restart"
+    );
 }
 
 #[test]
@@ -193,7 +197,10 @@ fn client_keeps_its_condition_when_controller_writes_it_back() {
     rig.try_as(Author::Client, with(1, "True")).unwrap();
     rig.try_as(Author::Leader, with(2, "False")).unwrap();
     rig.flush();
-    assert_eq!(published_status(&rig, &key), json!({"replicas": 2, "conditions": [{"type": "Audited", "status": "True"}]}));
+    assert_eq!(
+        published_status(&rig, &key),
+        json!({"replicas": 2, "conditions": [{"type": "Audited", "status": "True"}]})
+    );
     rig.done(status(&key, json!({"replicas": 2}))).unwrap();
     assert_eq!(published_status(&rig, &key), json!({"replicas": 2}));
 }

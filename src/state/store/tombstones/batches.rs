@@ -7,7 +7,7 @@ use skein_base::ids::{PersistId, Uid};
 
 use crate::store::record::{Draft, RecordId};
 
-use super::horizon::{Watermark, WatermarkProgress};
+use super::watermark::{Watermark, WatermarkProgress};
 
 /// A batch whose number is more than this far ahead of the known watermark is ignored.
 const MAX_AHEAD: u64 = 64;

@@ -24,8 +24,8 @@ use crate::store::record::{Draft, RecordId};
 use crate::store::state::Store;
 
 use super::batches::DueWork;
-use super::horizon::{Watermark, WatermarkProgress};
-use super::kept::Tombstone;
+use super::table::Tombstone;
+use super::watermark::{Watermark, WatermarkProgress};
 
 /// Maximum number of tombstones in a batch. The rest wait for the next one.
 pub const MAX_BATCH_TOMBSTONES: usize = 100_000;

@@ -16,14 +16,14 @@
 
 mod batches;
 mod collect;
-mod horizon;
-mod kept;
 mod manifests;
 mod rejoin;
+mod table;
+mod watermark;
 
 pub(super) use batches::GcState;
 pub(super) use collect::MAX_BATCH_TOMBSTONES;
-pub use horizon::{Watermark, WatermarkProgress, RETAINED_WATERMARKS};
-pub(super) use kept::{Tombstone, Tombstones};
 pub(super) use manifests::Manifests;
 pub use rejoin::{Displaced, DisplacedKind};
+pub(super) use table::{Tombstone, Tombstones};
+pub use watermark::{RETAINED_WATERMARKS, Watermark, WatermarkProgress};

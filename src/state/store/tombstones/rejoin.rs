@@ -12,7 +12,7 @@ use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Now;
 use skein_object::Key;
 
-use crate::store::epoch::{Epoch, Coverage, Serial};
+use crate::store::epoch::{Coverage, Epoch, Serial};
 use crate::store::intake::WaitQueue;
 use crate::store::parts::{Object, observation, render};
 use crate::store::peers::{visit_documents, visit_parts};
@@ -191,7 +191,8 @@ impl LocalOnly<'_> {
         if has_intent_change && !object.working.gone {
             let key = object.working.birth.key.clone();
             let how = if is_created { DisplacedKind::Made } else { DisplacedKind::Changed };
-            let object = plain(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
+            let object =
+                plain(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
             self.displaced.push(Displaced { key, how, object });
         }
         self.forgotten.len() > before

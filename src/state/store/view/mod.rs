@@ -16,11 +16,11 @@
 mod ephemeral;
 mod facets;
 mod projections;
+mod publish;
+mod publish_queue;
 mod reach;
 mod revision;
-mod show;
 pub mod snapshot;
-mod steps;
 mod tallies;
 mod unsaved;
 mod visits;
@@ -28,9 +28,9 @@ mod watch_history;
 
 pub(super) use ephemeral::Ephemerals;
 pub(super) use projections::Projections;
+pub(super) use publish_queue::{PublishAction, PublishQueue};
 pub use reach::{NODE_UNREACHABLE, RETURNING, Reach, UNREACHABLE};
 pub(super) use reach::{Reachability, strip_taints};
 pub(super) use revision::Revisions;
 pub use snapshot::{Entry, Snapshot, TooOld, WatchEvent};
-pub(super) use steps::{PublishQueue, PublishAction};
 pub use visits::visits;

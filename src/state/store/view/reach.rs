@@ -73,7 +73,10 @@ impl ReachState {
             Reach::Returning => vec![taint(RETURNING, "NoSchedule", self.since)],
             Reach::Unreachable => vec![taint(UNREACHABLE, "NoSchedule", self.unreachable_since)],
             Reach::Lost => {
-                vec![taint(UNREACHABLE, "NoSchedule", self.unreachable_since), taint(UNREACHABLE, "NoExecute", self.since)]
+                vec![
+                    taint(UNREACHABLE, "NoSchedule", self.unreachable_since),
+                    taint(UNREACHABLE, "NoExecute", self.since),
+                ]
             }
         }
     }

@@ -356,7 +356,8 @@ impl Snapshot {
         if selector.is_nothing() {
             return Vec::new();
         }
-        let labels: Vec<u64> = selector.required_labels().map(|(name, value)| Facet::Label(name, value).hash()).collect();
+        let labels: Vec<u64> =
+            selector.required_labels().map(|(name, value)| Facet::Label(name, value).hash()).collect();
         let matches = |entry: &&Arc<Entry>| selector.matches(&entry.labels);
         match self.facets.of_all(&labels, kind, namespace) {
             Some(keys) => keys.into_iter().filter_map(|key| self.get(key)).filter(matches).collect(),
@@ -413,8 +414,11 @@ impl Snapshot {
         if let Some(entry) = new.as_mut().and_then(Arc::get_mut) {
             // Pods of one workload are adjacent in key order and have the same labels.
             let neighbor = old.as_ref().or_else(|| self.objects.get_prev(key).map(|(_, entry)| entry));
-            entry.labels =
-                neighbor.map(|neighbor| &neighbor.labels).filter(|l| **l == entry.labels).unwrap_or(&entry.labels).clone();
+            entry.labels = neighbor
+                .map(|neighbor| &neighbor.labels)
+                .filter(|l| **l == entry.labels)
+                .unwrap_or(&entry.labels)
+                .clone();
         }
         // Most events only change the status, which needs no index update.
         if old.as_ref().map(indexed) != new.as_ref().map(indexed) {

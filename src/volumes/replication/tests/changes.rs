@@ -1,7 +1,7 @@
 //! The optimizations that shorten the freeze miss no change.
 
 use super::super::index::key;
-use super::super::item::{IndexEntry, Stamp};
+use super::super::metadata::{IndexEntry, Stamp};
 use super::*;
 
 /// Longer than the ctime granularity, after which a stamp is trusted.

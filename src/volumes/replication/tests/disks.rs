@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::super::item::Attributes;
+use super::super::metadata::Attributes;
 use super::*;
 
 #[test]
@@ -14,7 +14,8 @@ fn unsupported_op_is_rejected_before_touching_the_replica() {
     for odd in [FileOp::SetAttributes(Attributes { extended, ..Attributes::default() }), FileOp::Resize(u64::MAX)] {
         let steps =
             [FileOp::Write(0, b"two".to_vec().into()), odd].map(|step| Message::Op(b"./file".to_vec().into(), step));
-        let frames: Vec<_> = steps.iter().chain(&[Message::EndPass, Message::Commit(1)]).flat_map(Message::frame).collect();
+        let frames: Vec<_> =
+            steps.iter().chain(&[Message::EndPass, Message::Commit(1)]).flat_map(Message::frame).collect();
         let message = receive(&pair.to, &frames).0.unwrap_err().to_string();
         assert!(message.starts_with("\"./file\": the replica's disk cannot hold"), "{message}");
         pair.to.recover().unwrap();

@@ -1,7 +1,7 @@
 //! Compatibility with format 1, whose frames and journals must keep their meaning. The golden files are in
 //! `tests/golden/copies-1`.
 
-use super::super::item::{Attributes, IndexEntry, Stamp};
+use super::super::metadata::{Attributes, IndexEntry, Stamp};
 use super::*;
 
 fn golden(name: &str) -> Vec<u8> {
@@ -32,7 +32,8 @@ fn journal() -> Vec<Message> {
 
 /// The contents of the golden file `talk`: all other messages.
 fn control_messages() -> Vec<Message> {
-    let item = IndexEntry { kind: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
+    let item =
+        IndexEntry { kind: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
     let has = [None, Some(7)].map(|job| Message::Hello(job, None));
     has.into_iter()
@@ -99,8 +100,10 @@ fn a_journal_that_an_earlier_build_has_left_is_applied() {
 
 #[test]
 fn a_later_format_is_refused_and_left_as_it_is() {
-    let (pair, refusal) =
-        (interrupted(r#"{"round":8,"version":2}"#), "the replica has format 2, but this build supports only 1; upgrade this node");
+    let (pair, refusal) = (
+        interrupted(r#"{"round":8,"version":2}"#),
+        "the replica has format 2, but this build supports only 1; upgrade this node",
+    );
     let before = listing(&pair.to.0);
     assert_eq!(pair.run(&no_freeze).unwrap_err().to_string(), refusal);
     assert_eq!(listing(&pair.to.0), before);

@@ -18,9 +18,9 @@ use rand::{Rng as _, RngExt as _, SeedableRng as _};
 use rustix::fs::XattrFlags;
 
 use super::apply::Tree;
-use super::item::EntryKind;
-use super::scan::{ScanMode, Scan};
-use super::wire::{Message, FileOp};
+use super::metadata::EntryKind;
+use super::scan::{Scan, ScanMode};
+use super::wire::{FileOp, Message};
 use super::*;
 
 struct Pair {
@@ -228,7 +228,12 @@ fn no_op_escapes_the_replica() {
     symlink(pair.from.join("own"), pair.to.data().join("file")).unwrap();
     let (before, mut tree) = (listing(&pair.from), Tree::open(&pair.to.data()).unwrap());
     for path in ["./../../from/own", "./folder/own", pair.from.join("own").to_str().unwrap(), "./..", "own"] {
-        for op in [FileOp::Remove, FileOp::Resize(0), FileOp::Create(EntryKind::Dir), FileOp::SetAttributes(Default::default())] {
+        for op in [
+            FileOp::Remove,
+            FileOp::Resize(0),
+            FileOp::Create(EntryKind::Dir),
+            FileOp::SetAttributes(Default::default()),
+        ] {
             tree.apply(path.as_bytes(), &op).unwrap_err();
         }
         tree.apply(b"./link", &FileOp::Create(EntryKind::Link(path.as_bytes().to_vec().into()))).unwrap_err();

@@ -5,17 +5,19 @@ use serde_json::Value;
 use skein_auth::trust::grant::{self, GrantMessage};
 use skein_auth::trust::recovery::Recovery;
 use skein_auth::trust::ring::PrivateKeyPem;
-use skein_auth::trust::{Credential, Declined, Member, Removal, KeyRing};
+use skein_auth::trust::{Credential, Declined, KeyRing, Member, Removal};
 use skein_base::ids::Term;
 use skein_base::time::Wall;
-use skein_consensus::election::{self, Register, Registers, Stamp, AckedState, Voters};
+use skein_consensus::election::{self, AckedState, Register, Registers, Stamp, Voters};
 use skein_consensus::membership::{self, Rumour};
 use skein_node::leases::record;
-use skein_node::message::{LeaderRequest, Heartbeat, SlotReport, LeaseWrite, RunLease, Message, Refusal, ProgressReport};
-use skein_node::{ForwardedWrite, CaRotation};
+use skein_node::message::{
+    Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RunLease, SlotReport,
+};
+use skein_node::{CaRotation, ForwardedWrite};
 use skein_object::hold::Slot;
-use skein_state::gossip::{self, VersionVector, Origin, Part, Records, SessionId, SessionStep};
-use skein_state::store::{WatermarkProgress, Range};
+use skein_state::gossip::{self, Origin, Part, Records, SessionId, SessionStep, VersionVector};
+use skein_state::store::{Range, WatermarkProgress};
 
 use crate::guard::forging::batch;
 use crate::guard::hostile::*;
@@ -56,15 +58,22 @@ impl Attacker {
             MessageKind::Standing => {
                 let progress =
                     WatermarkProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
-                let lie = Message::Progress { report: ProgressReport { progress, blank: self.chance(0.3) }, ask: self.chance(0.5) };
+                let lie = Message::Progress {
+                    report: ProgressReport { progress, blank: self.chance(0.3) },
+                    ask: self.chance(0.5),
+                };
                 // A high floor would block the worker's own records, so usually follow up with the truth.
-                let truth = self.chance(0.9).then_some(Message::Progress { report: ProgressReport::default(), ask: false });
+                let truth =
+                    self.chance(0.9).then_some(Message::Progress { report: ProgressReport::default(), ask: false });
                 [lie].into_iter().chain(truth).collect()
             }
             MessageKind::Ask => {
                 let request =
                     json!({"token": "", "id": self.member(world), "name": "n99", "level": skein_base::features::LEVEL});
-                vec![Message::Request { id, ask: LeaderRequest::Join(serde_json::from_value(request).expect("a request")) }]
+                vec![Message::Request {
+                    id,
+                    ask: LeaderRequest::Join(serde_json::from_value(request).expect("a request")),
+                }]
             }
             MessageKind::Answer => vec![Message::Response { id: number, answer: Err(Declined::permanent("no")) }],
             MessageKind::LeaseAsk => vec![Message::LeaseRequest { id, write: self.lease_write(world) }],

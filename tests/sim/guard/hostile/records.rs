@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use skein_state::store::epoch::{VectorClock, EpochDecision, Serial};
+use skein_state::store::epoch::{EpochDecision, Serial, VectorClock};
 use skein_state::store::record::{Body, Draft, RecordWriter};
-use skein_state::store::{Author, Birth, Change, DeleteOptions, Watermark, DeletionMark, Precondition, RecordId, Slot};
+use skein_state::store::{Author, Birth, Change, DeleteOptions, DeletionMark, Precondition, RecordId, Slot, Watermark};
 
 use crate::guard::forging::{admin_binding, forge, record_writer_of, verified};
 use crate::guard::hostile::*;
@@ -94,12 +94,13 @@ impl Attacker {
                 let slots: Vec<Slot> = (0..=u8::MAX).filter_map(Slot::of).collect();
                 record_writer.write(Draft::Register(uid, self.pick(&slots), (number, self.number()), &value))
             }
-            RecordKind::Told => {
-                record_writer.write(Draft::Told(uid, number, &[("field/phase".into(), Some(b"\"Failed\"".as_slice().into()))]))
-            }
-            RecordKind::Mark => {
-                record_writer.write(Draft::Mark(uid, &DeletionMark { at: 0, grace: Some(0), finalizers: BTreeSet::new() }))
-            }
+            RecordKind::Told => record_writer.write(Draft::Told(
+                uid,
+                number,
+                &[("field/phase".into(), Some(b"\"Failed\"".as_slice().into()))],
+            )),
+            RecordKind::Mark => record_writer
+                .write(Draft::Mark(uid, &DeletionMark { at: 0, grace: Some(0), finalizers: BTreeSet::new() })),
             RecordKind::Tombstone if self.chance(0.5) => record_writer.write(Draft::Tombstone(uid, &birth)),
             RecordKind::Tombstone => record_writer.write(Draft::Displaced(uid, &birth)),
             RecordKind::Ceiling => record_writer.write(Draft::Ceiling(number)),
@@ -107,7 +108,9 @@ impl Attacker {
             RecordKind::Unreadable => record_writer.write(Draft::Event(uid, &pod("other"), number, Some(&value))),
             RecordKind::Sealed => record_writer.write(Draft::Sealed(number, &[uid])),
             RecordKind::Acked => record_writer.write(Draft::Acked(number, &Watermark::default())),
-            RecordKind::Forgotten => record_writer.write(Draft::Forgotten(&[uid], &[RecordId::of(&self.held_record().raw)])),
+            RecordKind::Forgotten => {
+                record_writer.write(Draft::Forgotten(&[uid], &[RecordId::of(&self.held_record().raw)]))
+            }
             RecordKind::Manifest => record_writer.write(Draft::Manifest(self.member(world), &[])),
             RecordKind::Event => self.event(world, record_writer),
         }

@@ -11,11 +11,11 @@ use rand::rngs::StdRng;
 use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
 
-use crate::election::lead::Leader;
+use crate::election::leader::Leader;
 use crate::election::machine::{Follower, RoleState};
-use crate::election::pace::AdaptiveTimeout;
 use crate::election::recall::Recall;
 use crate::election::tests::world::{node, nodes};
+use crate::election::timeout::AdaptiveTimeout;
 use crate::election::{
     Ballot, Election, Input, MAX_VOTERS, Message, Output, ProposalId, Register, Registers, Role, Stamp, Timing, Voters,
 };
@@ -130,7 +130,12 @@ impl Local {
     }
 
     /// Applies an event. Returns `None` if the event is impossible or has no effect.
-    pub fn step(mut self, event: Event, message: Option<(NodeId, Message)>, bounds: &Bounds) -> Option<(Self, Effects)> {
+    pub fn step(
+        mut self,
+        event: Event,
+        message: Option<(NodeId, Message)>,
+        bounds: &Bounds,
+    ) -> Option<(Self, Effects)> {
         let mut step = Effects::default();
         match event {
             Event::Receive(_) => {

@@ -9,7 +9,7 @@
 
 mod cluster;
 mod local;
-mod table;
+mod mutants;
 
 use stateright::{Checker, HasDiscoveries, Model};
 

@@ -1,0 +1,107 @@
+//! Cleanup for `agent uninstall`: removes everything that an agent has created on the host.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, anyhow, ensure};
+
+use skein_io::safe_fs::ignore_not_found;
+use skein_net::firewall::{Firewall, firewalld};
+use skein_runtime::docker;
+
+use crate::agent::bootstrap::{component_config, node_identity};
+use crate::agent::host::{clock, pod_fencer, routes};
+use crate::agent::peer::address_book::AddressBook;
+use crate::config::Config;
+use crate::disk::DataDir;
+use crate::disk::identity::IDENTITY;
+
+use super::removal;
+
+/// The files in a data directory that do not belong to the cluster. Only known names are deleted, because the directory
+/// may hold unrelated files.
+const FILES: [&str; 5] = [removal::FILE, "joining", "audit.log", "audit.log.1", "lock"];
+const DIRS: [&str; 2] = ["pods", "pulled"];
+const REMOVAL_MESSAGE: &str = "this machine is being uninstalled";
+/// Maximum time for the data path to notice that its node is gone.
+const DATA_PATH_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Checks that this machine has no other members in its cluster.
+///
+/// # Errors
+/// Fails if it does.
+pub fn ensure_no_peers(config: &Config) -> anyhow::Result<()> {
+    let has_others = AddressBook::read(&config.data).is_some_and(|places| !places.others.is_empty());
+    ensure!(
+        !has_others,
+        "this machine is a member of a cluster: drain it and run `agent leave` first, or pass --force"
+    );
+    Ok(())
+}
+
+/// Removes pods, links, firewall rules and the data directory, except for volumes. With `force`, continues even if
+/// Docker does not respond.
+///
+/// # Errors
+/// Fails if an agent is running or something cannot be removed.
+pub async fn clean_up(mut config: Config, force: bool) -> anyhow::Result<()> {
+    let has = |name| config.data.join(name).exists();
+    let (is_member, was_member) = (has(IDENTITY), has(removal::FILE));
+    if is_member || was_member {
+        let dir = DataDir::open(&config.data)?;
+        if is_member {
+            node_identity::adopt(&dir.files()?, &mut config)?;
+            clean_up_member(&config, &dir, force).await?;
+        } else {
+            // The pods stopped when the node left, but their images remain.
+            docker::remove_leftovers(&config.docker, &config.data).await.map_err(|why| anyhow!(why))?;
+            removal::wipe(&config.data, REMOVAL_MESSAGE)?;
+            wait_for_data_path_exit().await;
+        }
+        for name in DIRS {
+            ignore_not_found(std::fs::remove_dir_all(config.data.join(name)))
+                .with_context(|| format!("failed to delete {name}"))?;
+        }
+        for name in FILES {
+            ignore_not_found(std::fs::remove_file(config.data.join(name)))?;
+        }
+    }
+    firewalld::untrust().await;
+    pod_fencer::clean_up(&config.data);
+    let plugins = ["plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
+    for dir in
+        plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &component_config::SOCKET_DIR.into()])
+    {
+        // Fails harmlessly unless the directory is empty.
+        std::fs::remove_dir(dir).ok();
+    }
+    Ok(())
+}
+
+async fn clean_up_member(config: &Config, dir: &DataDir, force: bool) -> anyhow::Result<()> {
+    let genesis = node_identity::load(&mut dir.files()?, config, clock::now().wall)?;
+    let pods = component_config::docker_config(config, &genesis);
+    docker::remove_all(&pods, force || genesis.identity.witness)
+        .await
+        .map_err(|why| anyhow!("{why}; pass --force to continue without Docker"))?;
+    let setup = component_config::data_path(config, &genesis)?;
+    removal::wipe(&config.data, REMOVAL_MESSAGE)?;
+    wait_for_data_path_exit().await;
+    // A killed data path leaves these links behind.
+    for link in [&setup.firewall.link, &setup.firewall.tunnel] {
+        skein_io::iptables::revoke_forwarding(link).await.ok();
+    }
+    Firewall::new(setup.firewall).remove().await;
+    routes::set_main_table_rules(config, &genesis, false).await;
+    Ok(())
+}
+
+/// Waits for the data path to exit. Its tunnel device disappears with the process, and it leaves its cgroup shortly
+/// after.
+async fn wait_for_data_path_exit() {
+    let is_tunnel = |link: nix::ifaddrs::InterfaceAddress| link.interface_name.starts_with("skt");
+    let (end, mut is_there) = (Instant::now() + DATA_PATH_EXIT_TIMEOUT, true);
+    while is_there && Instant::now() < end {
+        is_there = nix::ifaddrs::getifaddrs().is_ok_and(|mut links| links.any(is_tunnel));
+        tokio::time::sleep(Duration::from_millis(300)).await;
+    }
+}

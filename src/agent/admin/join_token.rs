@@ -1,0 +1,199 @@
+//! `agent token create`: issues a join token from the data directory, without involving the agent.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+
+use skein_auth::trust::{Invitation, Members, Role, Token, TokenId, admission, member};
+use skein_base::features::Feature;
+use skein_base::ids::NodeId;
+use skein_consensus::election::Registers;
+
+use crate::agent::bootstrap::node_identity;
+use crate::agent::host::clock;
+use crate::agent::peer::address_book::AddressBook;
+use crate::disk::identity::{IDENTITY, REGISTERS};
+use crate::disk::{DirFiles, Identity, checksummed, registry};
+
+/// Creates a token that is valid for `ttl`, optionally restricted to machines in the range `from` and to the node name
+/// `name`.
+///
+/// # Errors
+/// Fails if no agent has run in the data directory or it is unreadable.
+pub fn create(
+    dir: &Path,
+    ttl: Duration,
+    role: Role,
+    from: Option<ipnet::Ipv4Net>,
+    name: Option<&str>,
+) -> anyhow::Result<String> {
+    let (identity, places) = (identity(dir)?, AddressBook::read(dir));
+    ensure_not_worker(&identity)?;
+    let Some(places) = places else { bail!(no_agent_message(dir)) };
+    let (members, mut addresses) = (members(dir)?, places.all());
+    // A token holds only a few addresses, so put workers, which cannot admit nodes, last.
+    addresses.sort_by_key(|address| places.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
+    if addresses.is_empty() {
+        bail!("this host has no address yet at which another machine could reach it: connect it to the network first");
+    }
+    if !clock::is_set() {
+        bail!(
+            "the clock is not set (it reads {}): set it first, because a token has an expiry date",
+            clock::now().wall
+        );
+    }
+    let key = node_identity::key_of(&identity.key)?;
+    let token = Token {
+        cluster: node_identity::cluster_of(&identity)?,
+        issuer: NodeId(key.verifying_key().to_bytes()),
+        id: TokenId(rand::random()),
+        expires: clock::now().wall + ttl,
+        addresses,
+        role,
+        from: from.filter(|from| from.prefix_len() > 0).map(|from| from.trunc()),
+    };
+    if !Feature::JoinProofs.is_enabled(level(dir)?) {
+        let needed = Feature::JoinProofs.level();
+        anyhow::ensure!(name.is_none(), "--name needs feature level {needed}: upgrade all members first");
+        return Ok(token.text(&key));
+    }
+    if let Some(name) = name {
+        admission::check_name(name)?;
+    }
+    // Only the first few members are pinned, so prefer those at the token's addresses.
+    let mut pinned: Vec<NodeId> = members.trusted().map(|member| member.id).collect();
+    let rank = |id: &NodeId| token.addresses.iter().position(|address| places.owners.get(address) == Some(id));
+    pinned.sort_by_cached_key(|id| rank(id).unwrap_or(usize::MAX));
+    Ok(Invitation::issue(&token, name, &pinned, &key))
+}
+
+/// Reads the cluster's members from a data directory.
+///
+/// # Errors
+/// See [`create`].
+pub fn members(dir: &Path) -> anyhow::Result<Members> {
+    let (cluster, registers) = (node_identity::cluster_of(&identity(dir)?)?, registers(dir)?);
+    let records = registers.iter().filter(|(name, _)| name.starts_with(member::REGISTERS));
+    Ok(Members::of(cluster, records.map(|(_, register)| register.value.as_slice())))
+}
+
+/// Checks that the data directory belongs to a trusted member.
+///
+/// # Errors
+/// Fails if the node is a worker or has been removed.
+pub fn ensure_trusted(dir: &Path) -> anyhow::Result<()> {
+    if let Some(message) = super::removal::read(dir) {
+        bail!(message);
+    }
+    identity(dir).map_or(Ok(()), |identity| ensure_not_worker(&identity))
+}
+
+pub(crate) fn ensure_not_worker(identity: &Identity) -> anyhow::Result<()> {
+    let is_worker = node_identity::role_of(identity) == Role::Worker;
+    anyhow::ensure!(
+        !is_worker,
+        "node {} is a worker and cannot administer the cluster: run this on a node that is not a worker",
+        identity.name
+    );
+    Ok(())
+}
+
+/// Returns the id of the cluster that a data directory belongs to.
+///
+/// # Errors
+/// See [`create`].
+pub fn cluster(dir: &Path) -> anyhow::Result<String> {
+    Ok(identity(dir)?.cluster)
+}
+
+/// Returns the cluster's feature level, as last known to the node in a data directory.
+///
+/// # Errors
+/// See [`create`].
+pub fn level(dir: &Path) -> anyhow::Result<u32> {
+    identity(dir)?;
+    Ok(node_identity::level_of(&registers(dir)?))
+}
+
+fn registers(dir: &Path) -> anyhow::Result<Registers> {
+    let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
+    let registry = registry::read(&files, REGISTERS).with_context(|| dir.display().to_string())?;
+    Ok(registry.unwrap_or_default().registers)
+}
+
+/// Reads the identity from a data directory.
+///
+/// # Errors
+/// See [`create`].
+pub(crate) fn identity(dir: &Path) -> anyhow::Result<Identity> {
+    // Opening the files would create the directory.
+    if !dir.exists() {
+        bail!(no_agent_message(dir));
+    }
+    if let Some(message) = super::removal::read(dir) {
+        bail!(message);
+    }
+    let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
+    let identity = checksummed::read(&files, IDENTITY).with_context(|| dir.display().to_string())?;
+    identity.with_context(|| no_agent_message(dir))
+}
+
+fn no_agent_message(dir: &Path) -> String {
+    format!(
+        "no agent has started with the data directory {}: start it first (agent up), or pass its directory with \
+         --data",
+        dir.display()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::config::Settings;
+
+    use super::*;
+
+    #[test]
+    fn fails_for_dir_without_agent() {
+        let dir = tempfile::tempdir().unwrap();
+        let missing = dir.path().join("x");
+        assert!(
+            create(&missing, Duration::from_secs(1), Role::Voter, None, None)
+                .unwrap_err()
+                .to_string()
+                .contains("no agent has started")
+        );
+        assert!(!missing.exists());
+        assert!(
+            create(dir.path(), Duration::from_secs(1), Role::Voter, None, None)
+                .unwrap_err()
+                .to_string()
+                .contains("no agent has started")
+        );
+    }
+
+    #[test]
+    fn token_contains_identity_and_addresses() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut files = DirFiles::open(dir.path().to_owned()).unwrap();
+        let config = Settings::default().complete("n1").unwrap();
+        let genesis = node_identity::load(&mut files, &config, clock::now().wall).unwrap();
+        std::fs::write(dir.path().join("addresses"), r#"{"own":"192.0.2.1:7443","others":["192.0.2.2:7443"]}"#)
+            .unwrap();
+        let text = create(dir.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap();
+        let token = Token::parse(&text).unwrap();
+        assert_eq!((token.cluster, token.issuer), (genesis.cluster, genesis.node_id()));
+        assert_eq!(token.addresses.len(), 2);
+        assert!(token.expires > clock::now().wall);
+        let named = create(dir.path(), Duration::from_secs(60), Role::Worker, None, Some("till"));
+        assert!(named.unwrap_err().to_string().contains("--name needs feature level 8"));
+        assert_eq!(cluster(dir.path()).unwrap(), genesis.cluster.to_string());
+        std::fs::write(dir.path().join("addresses"), r#"{"own":"127.0.0.1:0","others":[]}"#).unwrap();
+        assert!(
+            create(dir.path(), Duration::from_secs(60), Role::Voter, None, None)
+                .unwrap_err()
+                .to_string()
+                .contains("no address yet")
+        );
+    }
+}

@@ -1,0 +1,95 @@
+//! Removal of this machine from its cluster: detects it, then deletes all cluster data except volumes.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{sleep, timeout};
+
+use skein_auth::trust::TrustState;
+use skein_base::ids::NodeId;
+use skein_io::Call;
+use skein_io::safe_fs::ignore_not_found;
+use skein_net::mesh::{Directory, Mesh};
+use skein_node::Input;
+use skein_node::message::Message;
+
+use crate::agent::bootstrap::join_handshake;
+use crate::agent::pki::admin_kubeconfig;
+use crate::agent::replace_file;
+
+/// The file that holds the removal message. Without it, the next start would create a new cluster.
+pub const FILE: &str = "removed";
+/// Name prefixes of the files in the data directory that belong to the cluster.
+const CLUSTER_FILE_PREFIXES: [&str; 9] = [
+    "identity",
+    "vote",
+    "registers",
+    "certificates",
+    "kubeconfig",
+    "addresses",
+    "displaced-",
+    "damage",
+    crate::agent::driver::grant_file::FILE,
+];
+/// Interval between removal queries to disconnected members, and the timeout of each.
+const QUERY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Asks disconnected members, round-robin, whether this node has been removed. They never connect to a removed node on
+/// their own.
+pub(crate) async fn poll(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>, node: mpsc::Sender<Input>) {
+    for attempt in 0_usize.. {
+        sleep(QUERY_INTERVAL).await;
+        let members = Arc::clone(&directory.borrow());
+        let disconnected: Vec<_> = members.iter().filter(|(id, _)| !mesh.is_up(id)).collect();
+        let Some(&(&from, peer)) = disconnected.get(attempt % disconnected.len().max(1)) else { continue };
+        let Ok((_, stream)) = mesh.call_address(&peer.addresses, Some(from), Call::Join, QUERY_INTERVAL).await else {
+            continue;
+        };
+        if let Ok(Ok(records)) = timeout(QUERY_INTERVAL, join_handshake::read_removal(stream)).await
+            && !records.is_empty()
+        {
+            node.send(Input::Received { from, messages: vec![Message::Members(records)] }).await.ok();
+        }
+    }
+}
+
+/// Returns the removal message if node `me` has been removed.
+pub(crate) fn message(trust_state: &TrustState, me: &NodeId) -> Option<String> {
+    let (member, removal) = trust_state.members.removal(me)?;
+    let by = trust_state.members.current_or_removed(&removal.by).map_or("its leader", |leader| &leader.name);
+    Some(format!(
+        "node {} was removed from its cluster at {} by {by}: to rejoin, run `agent join` with a new token",
+        member.name, removal.at
+    ))
+}
+
+/// Reads the removal message from a data directory.
+pub fn read(dir: &Path) -> Option<String> {
+    std::fs::read_to_string(dir.join(FILE)).ok()
+}
+
+/// Durably writes the removal message, then deletes the cluster's keys and state.
+pub(crate) fn wipe(dir: &Path, message: &str) -> anyhow::Result<()> {
+    let wiped = || {
+        replace_file(&dir.join(FILE), message.as_bytes())?;
+        std::fs::File::open(dir.join(FILE))?.sync_all()?;
+        std::fs::File::open(dir)?.sync_all()?;
+        ignore_not_found(std::fs::remove_dir_all(dir.join("log")))?;
+        ignore_not_found(std::fs::remove_file(admin_kubeconfig::volatile_path(dir)))?;
+        for entry in std::fs::read_dir(dir)? {
+            let entry = entry?;
+            if CLUSTER_FILE_PREFIXES
+                .iter()
+                .any(|name| entry.file_name().as_encoded_bytes().starts_with(name.as_bytes()))
+                && (entry.file_type()?.is_file() || entry.file_name() == "kubeconfig")
+            {
+                std::fs::remove_file(entry.path())?;
+            }
+        }
+        std::fs::File::open(dir)?.sync_all()
+    };
+    wiped().with_context(|| format!("{message}; failed to delete its keys in {}", dir.display()))
+}

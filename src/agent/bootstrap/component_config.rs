@@ -1,0 +1,194 @@
+//! Builds each component's configuration from the agent's settings and the node's identity.
+
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use skein_api as api;
+use skein_auth::trust::Issuer;
+use skein_kubelet as kubelet;
+use skein_net::{datapath, firewall, proxy};
+use skein_node as node;
+use skein_routing as routing;
+use skein_runtime::docker;
+use skein_state::store;
+use skein_volumes as volumes;
+
+use crate::agent::host::open_files::FileBudgets;
+use crate::agent::host::pod_fencer::{self, DeadlineFile};
+use crate::agent::host::{address, host_info};
+use crate::config::{Config, DOMAIN, NODE_PORTS};
+
+use super::node_identity::BootState;
+use super::preflight;
+
+/// Maximum time a replaced data path keeps serving its existing connections.
+const DRAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
+/// The directory of the data paths' sockets.
+pub(crate) const SOCKET_DIR: &str = "/run/skein-traffic";
+/// Kubernetes' default limit of pods per node.
+const MAX_PODS: u32 = 110;
+/// Interval at which the GC watermark advances, if there is garbage to collect.
+const GC_INTERVAL: std::time::Duration = std::time::Duration::from_secs(86_400);
+/// Number of tombstones that triggers an early collection while all members are reachable. Each takes 1 KB of memory,
+/// which adds up when objects are created and deleted by the thousand.
+const EARLY_GC_TOMBSTONES: usize = 2_000;
+
+/// Builds the node's configuration. `seeds` are addresses to try for members whose address is unknown.
+pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seeds: Vec<SocketAddrV4>) -> node::Config {
+    let address = config.address.unwrap_or_else(|| address::of_node(address, genesis.identity.pod_range));
+    let store = store::Config {
+        node: genesis.node_id(),
+        key: genesis.key.clone(),
+        tag: genesis.identity.tag,
+        incarnation: genesis.vote.incarnation,
+        seed: rand::random(),
+        service_range: config.services,
+        reserved_addresses: vec![config.dns_address(), config.api_address()],
+        node_ports: NODE_PORTS.0..=NODE_PORTS.1,
+        list_keys: skein_object::schema::list_map_keys,
+    };
+    let kubelet = kubelet::Config {
+        node: config.node_name.clone(),
+        pod_range: genesis.identity.pod_range,
+        host_address: address,
+        dns: config.dns_address(),
+        cluster_domain: DOMAIN.into(),
+        upstream_dns: host_info::resolv_conf(config.dns_address()),
+        max_pods: if genesis.identity.witness { 0 } else { MAX_PODS },
+        version: api::git_version(),
+        port: config.api_port,
+        machine: host_info::names(),
+        issuer: Some(Issuer::new(genesis.key.clone())),
+        options: config.kubelet.clone(),
+    };
+    node::Config {
+        name: config.node_name.clone(),
+        address,
+        api_port: config.api_port,
+        api_address: config.api_address(),
+        pod_range: genesis.identity.pod_range,
+        cluster: genesis.cluster,
+        settings: genesis.settings.clone(),
+        mesh_port: config.mesh_port,
+        ballot: genesis.vote.ballot.clone().unwrap_or_default(),
+        registers: genesis.registers.clone(),
+        watermark: GC_INTERVAL,
+        tombstones: EARLY_GC_TOMBSTONES,
+        leases: DeadlineFile::new(&config.data).read(),
+        seeds,
+        level: crate::agent::admin::upgrade::trial::level(),
+        witness: genesis.identity.witness,
+        pod_security: config.pod_security,
+        dir: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
+        ca_certificate: genesis.identity.authority.clone(),
+        store,
+        kubelet,
+        routing: routing::Config {
+            node: config.node_name.clone(),
+            cluster_domain: DOMAIN.into(),
+            service_range: config.services,
+        },
+    }
+}
+
+/// Returns a short id for naming this node's host resources. Several agents may share a host.
+fn tag(genesis: &BootState) -> String {
+    hex::encode(&genesis.node_id().0[..4])
+}
+
+pub(crate) fn docker_config(config: &Config, genesis: &BootState) -> docker::Config {
+    docker::Config {
+        socket: config.docker.clone(),
+        dir: config.data.clone(),
+        node: hex::encode(genesis.node_id().0),
+        bridge: format!("{}b{}", preflight::OWN_LINK_PREFIX, tag(genesis)),
+        pod_range: genesis.identity.pod_range,
+        pids_limit: config.pids_limit.or_else(host_info::default_pids_limit),
+    }
+}
+
+pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
+    let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
+    volumes::Config {
+        node: config.node_name.clone(),
+        dir: absolute(&config.volumes),
+        bandwidth: config.copy_bandwidth,
+        kubelet: absolute(&config.kubelet_dir),
+        socket: crate::agent::admin::backup::socket(&config.data),
+    }
+}
+
+/// Builds the configuration of the proxy's network namespace.
+fn namespace_config(config: &Config, genesis: &BootState) -> proxy::NamespaceConfig {
+    proxy::NamespaceConfig {
+        link: format!("{}v{}", preflight::OWN_LINK_PREFIX, tag(genesis)),
+        network: link_network(genesis),
+        service_range: config.services,
+        pods: config.pods,
+        own_pods: genesis.identity.pod_range,
+    }
+}
+
+fn proxy_config(config: &Config, genesis: &BootState) -> proxy::Config {
+    let FileBudgets { connections, flows, exits, .. } = FileBudgets::now();
+    proxy::Config {
+        connections,
+        flows,
+        exits,
+        drain: DRAIN_TIMEOUT,
+        reserved: vec![config.api_port, config.mesh_port],
+        node: config.node_name.clone(),
+        pods: config.pods,
+        own_pods: genesis.identity.pod_range,
+        ..proxy::Config::default()
+    }
+}
+
+pub(crate) fn data_path(config: &Config, genesis: &BootState) -> std::io::Result<datapath::Setup> {
+    let namespace = namespace_config(config, genesis);
+    // Named after the network namespace and Service range, which only one data path can own, so that a node finds a
+    // conflicting one left by another node.
+    let network = std::fs::metadata("/proc/thread-self/ns/net")?.ino();
+    Ok(datapath::Setup {
+        key: genesis.key.to_bytes(),
+        identity: std::path::absolute(config.data.join(crate::disk::identity::IDENTITY))?,
+        socket: format!("{SOCKET_DIR}/{network}-{}", config.services.network()).into(),
+        domain: DOMAIN.into(),
+        firewall: firewall::Config {
+            table: format!("skein-{}", tag(genesis)),
+            bridge: docker_config(config, genesis).bridge,
+            link: namespace.link.clone(),
+            proxy: namespace.inside_address(),
+            tunnel: format!("{}t{}", preflight::OWN_LINK_PREFIX, tag(genesis)),
+            pods: config.pods,
+            own_pods: genesis.identity.pod_range,
+            services: config.services,
+            dns: config.dns_address(),
+            mesh_port: Some(config.mesh_port),
+        },
+        namespace,
+        proxy: proxy::Config { access_log: access_log(config)?, ..proxy_config(config, genesis) },
+        log_json: config.log_json,
+    })
+}
+
+/// Returns the access log's path. The default is under `/run`, because a line per request would wear out an SD card.
+fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
+    match &config.access_log {
+        Some(off) if off.as_os_str() == "off" => Ok(None),
+        Some(file) => std::path::absolute(file).map(Some),
+        None => {
+            let dir = pod_fencer::runtime_dir(&config.data);
+            std::fs::create_dir_all(&dir).map(|()| Some(dir.join("access.log")))
+        }
+    }
+}
+
+/// Returns a /30 in 169.254.0.0/16 for the link to the proxy's namespace. It is derived from the node id, so that
+/// agents on one host get different ones.
+pub(crate) fn link_network(genesis: &BootState) -> ipnet::Ipv4Net {
+    let id = genesis.node_id().0;
+    let third = 64 + id[4] % 128;
+    ipnet::Ipv4Net::new(Ipv4Addr::new(169, 254, third, id[5] & 0xfc), 30).expect("30 is a prefix length")
+}

@@ -1,0 +1,234 @@
+//! Serves calls from other agents over the mesh: traffic, logs, sessions, volumes, certificates and joins.
+
+use std::future::Future;
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use skein_api::Relay;
+use skein_base::ids::NodeId;
+use skein_handle::Handle;
+use skein_io::{Call, Containers, Stream, VolumeOp};
+use skein_net::datapath::DataPathClient;
+use skein_state::storage::VolumeBinding;
+use skein_volumes::VolumeManager;
+
+use crate::agent::admin::upgrade::Upgrader;
+use crate::agent::bootstrap::join_handshake::JoinServer;
+use crate::agent::pki::cluster_ca::CaProvider;
+use crate::agent::pki::node_certs;
+
+use super::address_book::AddressBook;
+use super::api_relay::{MAX_RELAYED, RelayServer};
+use super::{logs, sessions, usage};
+
+/// Maximum number of container logs streamed to other nodes at once.
+const MAX_LOG_STREAMS: usize = 256;
+/// Maximum number of open sessions from other nodes.
+const MAX_SESSIONS: usize = 256;
+/// Maximum number of concurrent volume syncs from other nodes. Each uses a thread.
+const MAX_VOLUME_SYNCS: usize = 16;
+/// Maximum number of concurrent calls of other kinds. Joins have a separate limit of the same size.
+const MAX_OTHER_CALLS: usize = 16;
+/// Timeout for usage, signing and join calls. An unknown peer's connection lives no longer than this either.
+const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Dispatches incoming mesh calls to local services. Cheap to clone.
+#[derive(Clone)]
+pub struct CallServer(Arc<Inner>);
+
+/// The local services that other nodes may call.
+pub struct LocalServices {
+    /// Forwards traffic to local pods.
+    pub exit: DataPathClient,
+    /// The container runtime.
+    pub containers: Arc<dyn Containers>,
+    /// The volume manager; `None` on a witness.
+    pub volume_manager: Option<Arc<VolumeManager>>,
+    /// The handle to the node's event loop.
+    pub handle: Handle,
+    /// The API server for relayed requests; `None` on a worker.
+    pub api: Option<RelayServer>,
+    /// Receives new builds.
+    pub upgrader: Arc<Upgrader>,
+}
+
+struct Inner {
+    exit: DataPathClient,
+    containers: Arc<dyn Containers>,
+    volume_manager: Option<Arc<VolumeManager>>,
+    sync_permits: Arc<Semaphore>,
+    ca_provider: CaProvider,
+    handle: Handle,
+    api: Option<RelayServer>,
+    upgrader: Arc<Upgrader>,
+    relay_permits: Arc<Semaphore>,
+    join_permits: Arc<Semaphore>,
+    join_server: JoinServer,
+    places: watch::Receiver<AddressBook>,
+    log_permits: Arc<Semaphore>,
+    session_permits: Arc<Semaphore>,
+    other_permits: Arc<Semaphore>,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+impl CallServer {
+    /// Creates a server that runs calls on `tasks` until `shutdown`. It signs certificates only if this node holds the
+    /// CA key.
+    pub fn new(
+        LocalServices { exit, containers, volume_manager, handle, api, upgrader }: LocalServices,
+        ca_provider: CaProvider,
+        join_server: JoinServer,
+        places: watch::Receiver<AddressBook>,
+        tasks: TaskTracker,
+        shutdown: CancellationToken,
+    ) -> Self {
+        let permits = |count| Arc::new(Semaphore::new(count));
+        let (log_permits, session_permits, other_permits) =
+            (permits(MAX_LOG_STREAMS), permits(MAX_SESSIONS), permits(MAX_OTHER_CALLS));
+        Self(Arc::new(Inner {
+            exit,
+            containers,
+            volume_manager,
+            sync_permits: permits(MAX_VOLUME_SYNCS),
+            ca_provider,
+            handle,
+            api,
+            upgrader,
+            relay_permits: permits(MAX_RELAYED),
+            join_permits: permits(MAX_OTHER_CALLS),
+            join_server,
+            places,
+            log_permits,
+            session_permits,
+            other_permits,
+            tasks,
+            shutdown,
+        }))
+    }
+
+    /// Hands an incoming tunnel connection to the data path.
+    pub fn accept_tunnel(&self, socket: tokio::net::TcpStream) {
+        self.0.exit.tunnel_conn(socket);
+    }
+
+    /// Serves a call in its own task. A call that cannot be served is dropped, which the caller sees as a closed
+    /// stream.
+    pub fn serve(&self, from: NodeId, address: Option<IpAddr>, call: Call, stream: Stream) {
+        let inner = Arc::clone(&self.0);
+        if !self.allows(&from, &call) {
+            return;
+        }
+        match call {
+            Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence => {
+                inner.exit.call(from, call, stream);
+            }
+            Call::Log { container, options } => {
+                self.spawn(&self.0.log_permits, async move {
+                    logs::serve(&*inner.containers, &container, options, stream).await
+                });
+            }
+            Call::Session(session) => {
+                self.spawn(&self.0.session_permits, async move {
+                    sessions::serve(&*inner.containers, session, stream).await
+                });
+            }
+            Call::Volume { volume, primary, generation, volume_op } => self.spawn(&self.0.sync_permits, async move {
+                let volume_manager = inner.volume_manager.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+                volume_manager.serve(&volume, (&primary, generation), volume_op, stream).await
+            }),
+            Call::Usage => self.spawn(&self.0.other_permits, async move {
+                timeout(CALL_TIMEOUT, usage::serve(&*inner.containers, stream)).await?
+            }),
+            Call::Sign => self.spawn(&self.0.other_permits, async move {
+                timeout(CALL_TIMEOUT, node_certs::serve(inner.ca_provider.signer().as_deref(), &from, stream)).await?
+            }),
+            Call::Api => self.spawn(&self.0.relay_permits, async move {
+                let worker = inner.handle.trust_state().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
+                inner.api.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(Relay { worker, address }, stream).await
+            }),
+            Call::Upgrade => self.spawn(&self.0.other_permits, async move { inner.upgrader.serve(stream).await }),
+            Call::Join => self.spawn(&self.0.join_permits, async move {
+                let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
+                let addresses = inner.places.borrow().all();
+                timeout(CALL_TIMEOUT, inner.join_server.serve(from, addresses, stream)).await?
+            }),
+        }
+    }
+
+    /// Returns whether `from` may make `call`. A worker's forbidden call is reported on its Node.
+    fn allows(&self, from: &NodeId, call: &Call) -> bool {
+        let trust_state = self.0.handle.trust_state();
+        if trust_state.members.is_trusted(from) || *call == Call::Join {
+            return true;
+        }
+        let Some(worker) = trust_state.members.get(from) else { return false };
+        let Some(what) = forbidden(&self.0.handle.snapshot(), &worker.name, call) else { return true };
+        self.0.handle.report_forbidden_call(*from, what);
+        false
+    }
+
+    fn spawn(&self, permits: &Arc<Semaphore>, work: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
+            return tracing::warn!("too many concurrent calls from other nodes; dropping one");
+        };
+        let shutdown = self.0.shutdown.clone();
+        self.0.tasks.spawn(async move {
+            if let Some(Err(error)) = shutdown.run_until_cancelled(work).await {
+                tracing::debug!(%error, "a call from another node ended early");
+            }
+            drop(permit);
+        });
+    }
+}
+
+/// Returns a description of `call` if `worker` is not allowed to make it.
+fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
+    match call {
+        Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
+        Call::Volume { volume_op: VolumeOp::Send, .. } => Some("read volumes of other nodes"),
+        Call::Volume { volume, primary, .. }
+            if primary == worker
+                && VolumeBinding::of(view, volume).is_some_and(|binding| binding.primary == worker) =>
+        {
+            None
+        }
+        Call::Volume { .. } => Some("write or delete copies of volumes that are not its own"),
+        Call::Log { .. } => Some("read logs on other nodes"),
+        Call::Session(_) => Some("enter containers on other nodes"),
+        Call::Usage => Some("ask what other nodes use"),
+        Call::Upgrade => Some("upgrade other nodes"),
+        Call::Sign => Some("have certificates signed"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn worker_may_call_for_traffic_but_not_node_access() {
+        let view = skein_state::store::Snapshot::default();
+        let volume = |volume_op| Call::Volume { volume: "pvc-1".into(), primary: "w".into(), generation: 0, volume_op };
+        let log = Call::Log { container: "c".into(), options: Default::default() };
+        for call in [
+            log,
+            Call::Upgrade,
+            Call::Usage,
+            Call::Sign,
+            volume(VolumeOp::Send),
+            volume(VolumeOp::Receive),
+            volume(VolumeOp::Discard),
+        ] {
+            assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");
+        }
+        assert_eq!([Call::Packets, Call::Api].map(|call| forbidden(&view, "w", &call)), [None; 2]);
+    }
+}

@@ -1,0 +1,174 @@
+//! Writes networking status to the cluster: this node's settings and errors, wake-ups for workloads that have traffic,
+//! and, on the leader, the `StatusPlan`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt, stream};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use skein_base::ids::Uid;
+use skein_handle::Handle;
+use skein_net::proxy::ApplyErrors;
+use skein_node::leads;
+use skein_object::{Key, Note, kinds};
+use skein_routing::reader::Reader;
+use skein_routing::status::{self, warning};
+use skein_routing::{self as routing, members};
+use skein_state::store::{Change, Entry, Snapshot};
+
+use crate::agent::host::clock;
+use crate::config::Config;
+
+/// Delay before retrying a refused change.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which Events that still apply are repeated. Events expire after an hour.
+const EVENT_REPEAT_INTERVAL: Duration = Duration::from_secs(45 * 60);
+/// Maximum number of changes waiting for the disk at once.
+const MAX_CONCURRENT_COMMITS: usize = 16;
+/// Maximum number of unavailable ports reported on a Node.
+const MAX_CLOSED_PORTS: usize = 64;
+
+pub struct StatusWriter {
+    /// Whether the data path has a tunnel, and its current errors.
+    pub(super) state: watch::Sender<(Option<bool>, ApplyErrors)>,
+    pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
+    handle: Handle,
+    node: String,
+    settings: [(&'static str, String); 3],
+}
+
+impl StatusWriter {
+    pub fn new(handle: Handle, config: &Config, is_trusted: bool) -> Self {
+        let settings = [
+            (members::LAN_ADDRESSES, config.lan_addresses.clone()),
+            (members::ACME, config.acme.clone().unwrap_or_default()),
+            (
+                members::CLOUD_PROVIDER,
+                if config.kubelet.external_cloud && is_trusted { "external" } else { "" }.to_owned(),
+            ),
+        ];
+        Self {
+            state: watch::Sender::default(),
+            demand: watch::Sender::default(),
+            handle,
+            node: config.node_name.clone(),
+            settings,
+        }
+    }
+
+    /// Runs until the event loop stops.
+    pub async fn run(self: Arc<Self>) {
+        tokio::select! {
+            _ = self.update_node() => {}
+            _ = self.wake() => {}
+            _ = self.lead() => {}
+            _ = super::cluster_settings::store(&self.handle, &self.node) => {}
+        }
+    }
+
+    async fn update_node(&self) -> Option<()> {
+        let (mut state, mut events) = (self.state.subscribe(), RecentEvents::default());
+        let key = Key::cluster(&kinds::NODE, &self.node);
+        loop {
+            let ((tunnel, errors), node) =
+                (state.borrow_and_update().clone(), self.handle.snapshot().get(&key).cloned());
+            let mut wait = EVENT_REPEAT_INTERVAL;
+            if let (Some(node), Some(tunnel)) = (&node, tunnel) {
+                let closed: Vec<_> =
+                    errors.closed.iter().take(MAX_CLOSED_PORTS).map(|(listen, _)| listen.to_string()).collect();
+                let carries = if tunnel { "trunks,packets" } else { "trunks" };
+                let takes = (members::DATA_PATH, format!("{carries},{}", members::FENCING));
+                let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
+                events.sync(
+                    &self.handle,
+                    [error_events(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat(),
+                );
+                if !self.commit(members::annotate(node, &all).into_iter().collect()).await {
+                    wait = RETRY_INTERVAL;
+                }
+            }
+            let differs =
+                |view: &Snapshot| view.get(&key).map(|node| node.revision) != node.as_ref().map(|node| node.revision);
+            tokio::select! {
+                changed = self.handle.wait_until(differs) => drop(changed?),
+                _ = state.changed() => {}
+                () = sleep(wait) => {}
+            }
+        }
+    }
+
+    async fn wake(&self) -> Option<()> {
+        loop {
+            self.demand.subscribe().wait_for(|services| !services.is_empty()).await.ok()?;
+            for (namespace, name) in self.demand.send_replace(BTreeSet::new()) {
+                let (changes, _) = Reader::track(&self.handle.snapshot(), |reader| {
+                    routing::sleep::used(reader, &namespace, &name, clock::now().wall)
+                });
+                // No retry is needed: the data path reports a waiting client again.
+                self.commit(changes).await;
+            }
+        }
+    }
+
+    async fn lead(&self) -> Option<()> {
+        let mut events = RecentEvents::default();
+        loop {
+            let view = self.handle.wait_until(|view| leads(view, &self.node)).await?;
+            let (began, now) = (Instant::now(), clock::now().wall);
+            let plan = move || Reader::track(&view, |reader| status::plan(reader, now));
+            let (duties, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
+            let rest = began.elapsed() * 4;
+            events.sync(&self.handle, duties.notes);
+            let due = duties.requeue_at.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
+            let wait = if self.commit(duties.changes).await { due } else { RETRY_INTERVAL };
+            sleep(rest).await;
+            timeout(wait, self.handle.wait_until(|view| read.is_stale(view))).await.ok();
+        }
+    }
+
+    /// Commits the changes and returns whether all succeeded.
+    async fn commit(&self, changes: Vec<Change>) -> bool {
+        let answers = stream::iter(changes)
+            .map(|change| self.handle.commit(change, false))
+            .buffer_unordered(MAX_CONCURRENT_COMMITS);
+        let refusals = answers.filter_map(|answer| std::future::ready(answer.err()));
+        refusals.map(|why| tracing::debug!(%why, "failed to commit a change; will retry")).count().await == 0
+    }
+}
+
+fn error_events(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
+    let closed = errors.closed.iter().take(MAX_CLOSED_PORTS);
+    let closed =
+        closed.map(|(listen, why)| warning(node, "PortUnavailable", format!("failed to open {listen}: {why}")));
+    closed.chain(errors.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
+}
+
+/// Returns an Event for each Ingress whose backend or `auth-url` the data path has refused to dial.
+fn refusals(view: &Snapshot, errors: &ApplyErrors) -> Vec<Note> {
+    let note = |(source, why): (&String, &String)| {
+        let (namespace, name) = source.strip_prefix("Ingress ")?.split_once('/')?;
+        Some(warning(view.get(&Key::new(&kinds::INGRESS, namespace, name))?, "BackendNotPermitted", why.clone()))
+    };
+    errors.refused.iter().filter_map(note).collect()
+}
+
+/// The Events recorded so far and their times, for deduplication.
+#[derive(Default)]
+struct RecentEvents(BTreeMap<(Uid, String), Instant>);
+
+impl RecentEvents {
+    /// Records those `notes` that are new or due for a repeat, and forgets Events that no longer apply.
+    fn sync(&mut self, handle: &Handle, notes: Vec<Note>) {
+        let before = std::mem::take(&mut self.0);
+        for note in notes {
+            let key = (note.uid, note.message.clone());
+            let known = before.get(&key).copied().filter(|at| at.elapsed() < EVENT_REPEAT_INTERVAL);
+            if self.0.insert(key, known.unwrap_or_else(Instant::now)).or(known).is_none() {
+                handle.note(note);
+            }
+        }
+    }
+}

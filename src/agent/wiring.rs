@@ -1,0 +1,461 @@
+//! Creates all components of the agent and wires them together.
+//!
+//! ```text
+//!   mesh ──events──> frame reader ──inputs──> driver (node) ──effects──> mesh, disk, runtime, inbox
+//!                        └──calls──> call server ──> data path, containers, certificates, join server ──joins──> driver
+//!   address, directory (watched) ──> driver, certificates, admin kubeconfig, address book (for tokens)
+//! ```
+
+use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddrV4};
+use std::sync::Arc;
+
+use anyhow::{Context as _, anyhow};
+use tokio::net::TcpListener;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use skein_api as api;
+use skein_auth::trust::{Issuer, JoinRequest, Role};
+use skein_certificates::{CertIssuer, publish_api_names};
+use skein_control::controllers::Unsigned;
+use skein_handle::{self as handle, Handle};
+use skein_io::{Calls, Containers};
+use skein_kubelet::action::Observation;
+use skein_net::datapath::DataPathClient;
+use skein_net::firewall::firewalld;
+use skein_net::mesh::{self, Directory, Mesh};
+use skein_node::Node;
+use skein_runtime::{Docker, NoopRuntime, Runtime};
+use skein_volumes::{Mounter, VolumeManager};
+
+use crate::config::Config;
+use crate::disk::{DataDir, DirFiles, VoteWriter, Wal, WalWriter};
+
+use super::admin::upgrade::{self, Upgrader};
+use super::admin::{admin_socket, removal};
+use super::bootstrap::component_config;
+use super::bootstrap::join_handshake::JoinServer;
+use super::bootstrap::node_identity::{self, BootState};
+use super::driver::damage::DamageReport;
+use super::driver::displaced::DisplacedFiles;
+use super::driver::frame_reader::{self, PeerInputs};
+use super::driver::watchdog::Watchdog;
+use super::driver::{Driver, JoinResult, ShutdownSignals};
+use super::host::open_files::FileBudgets;
+use super::host::pod_fencer::DeadlineFile;
+use super::host::{address, clock, host_info, static_pods};
+use super::peer::address_book::{self, AddressBook};
+use super::peer::api_relay;
+use super::peer::call_server::{CallServer, LocalServices};
+use super::peer::cluster_containers::ClusterContainers;
+use super::pki::admin_kubeconfig::KubeconfigWriter;
+use super::pki::cluster_ca::{self, CaProvider};
+use super::pki::csr_signer;
+use super::pki::node_certs::{NodeCertManager, extra_names};
+use super::pki::token_secrets::{self, TokenSecretWriter};
+use super::traffic::{RouteFeed, StatusWriter};
+use super::{log_startup, notify_systemd};
+
+/// Capacity of the queue of runtime observations for the event loop.
+const OBSERVATION_QUEUE_CAPACITY: usize = 1_024;
+/// Capacity of the queue of disk reports for the event loop.
+const REPORT_QUEUE_CAPACITY: usize = 64;
+/// Capacity of the queue of join requests.
+const JOIN_QUEUE_CAPACITY: usize = 16;
+
+/// The inputs shared by all components during startup.
+pub struct StartupContext<'a> {
+    /// The agent's settings.
+    pub config: &'a Config,
+    /// The node's identity and election state.
+    pub boot: &'a BootState,
+    /// The data directory.
+    pub dir: &'a DataDir,
+    /// Tracks all spawned tasks.
+    pub tasks: &'a TaskTracker,
+    /// The signals that coordinate the steps before shutdown.
+    pub stop_signals: &'a ShutdownSignals,
+    /// Stops the tasks when cancelled.
+    pub shutdown: &'a CancellationToken,
+}
+
+/// Watch channels shared by several components.
+struct Watched {
+    address: watch::Sender<Ipv4Addr>,
+    directory: watch::Sender<Arc<Directory>>,
+    places: watch::Sender<AddressBook>,
+}
+
+type Pods = (Arc<dyn Runtime>, Arc<dyn Containers>, Option<Arc<VolumeManager>>);
+type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<JoinResult>)>;
+
+/// Starts all tasks and returns the handle to the node. The API is served on `listener`.
+///
+/// # Errors
+/// Fails if a component cannot start.
+pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
+    let (address, seeds) = startup.find_addresses();
+    log_startup(startup.config, startup.boot, address);
+    let (node, log, damage) = startup.open_node(address, seeds)?;
+    let (handle, inbox) = handle::channel(node.snapshot().clone());
+    inbox.trust_state.send_replace(node.trust_state());
+    let (identity, ca_key) = (&startup.boot.identity, startup.boot.authority_key());
+    let ca_provider =
+        CaProvider::new(startup.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
+    let (observer, observations) = mpsc::channel(OBSERVATION_QUEUE_CAPACITY);
+
+    let own = address::to_dial(address, startup.config.mesh_port, startup.config.address);
+    let watched = Watched {
+        address: watch::Sender::new(address),
+        directory: watch::Sender::default(),
+        places: watch::Sender::new(AddressBook::of(own, &Directory::default())),
+    };
+    let (events_in, events) = mpsc::channel(frame_reader::EVENT_QUEUE_CAPACITY);
+    let mesh = startup.start_mesh(events_in).await?;
+    let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
+    let (exit, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
+    let (runtime, local, volume_manager) =
+        startup.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
+    let reach = ClusterContainers {
+        node: startup.config.node_name.clone(),
+        local: Arc::clone(&local),
+        calls: Arc::clone(&calls),
+    };
+    let api = startup.api(&handle, Arc::new(reach))?;
+    let relays = api::Relays::default();
+    if startup.is_trusted() {
+        let certificates = startup.certificates(ca_provider.clone(), calls, &watched)?;
+        startup.serve_api(listener, &handle, Arc::clone(&api), certificates, relays.clone(), &watched).await?;
+    } else {
+        startup.until_shutdown(api_relay::run(listener, handle.clone(), calls));
+    }
+
+    let (joins_in, joins) = mpsc::channel(JOIN_QUEUE_CAPACITY);
+    let (urgent_in, urgent) = mpsc::channel(frame_reader::URGENT_QUEUE_CAPACITY);
+    let (bulk_in, bulk) = mpsc::channel(frame_reader::BULK_QUEUE_CAPACITY);
+    let at = SocketAddrV4::new(startup.config.listen, startup.config.api_port);
+    let at = startup.is_trusted().then(|| api_relay::RelayServer::new(at, relays));
+    let (dir, name) = (startup.dir.path().to_owned(), startup.config.node_name.clone());
+    let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), startup.stop_signals.upgrade_trial.clone());
+    let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(startup.config)?));
+    let local = LocalServices {
+        exit,
+        containers: local,
+        volume_manager,
+        handle: handle.clone(),
+        api: at,
+        upgrader: Arc::clone(&upgrader),
+    };
+    let call_server = startup.call_server(local, ca_provider.clone(), joins_in, &watched);
+    startup.until_shutdown(removal::poll(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
+    startup.until_shutdown(cluster_ca::sync_identity(handle.clone(), startup.files()?, identity.clone(), ca_key));
+    let calls = Arc::new(mesh.clone());
+    let admin_server = admin_socket::AdminServer {
+        node: name,
+        handle: handle.clone(),
+        ca_provider: ca_provider.clone(),
+        calls,
+        upgrader,
+        feed,
+    };
+    startup.until_shutdown(admin_server.serve(dir));
+    startup.until_shutdown(firewalld::trust([startup.config.api_port, startup.config.mesh_port]));
+    let inlets = PeerInputs { urgent: urgent_in, bulk: bulk_in };
+    startup.tasks.spawn(frame_reader::run(
+        events,
+        inlets,
+        call_server,
+        startup.tasks.clone(),
+        startup.shutdown.clone(),
+    ));
+
+    let (reporter, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
+    let vote_reporter = reporter.clone();
+    // Sending only fails at shutdown, when nothing waits for the report.
+    let writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
+    let (vote, registers) = (startup.boot.vote.clone(), startup.boot.registers.clone());
+    let (files, owed) = (startup.files()?, startup.boot.vote_unsaved);
+    let votes =
+        VoteWriter::spawn(files, vote, registers, owed, move |report| drop(vote_reporter.blocking_send(report)));
+    let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
+    startup.watch(watched);
+    let (resolver_in, resolver) = watch::channel(host_info::resolv_conf(startup.config.dns_address()));
+    startup.tasks.spawn(host_info::follow_resolver(
+        startup.config.dns_address(),
+        resolver_in,
+        startup.shutdown.clone(),
+    ));
+    let driver = Driver {
+        node,
+        inbox,
+        displaced_files: DisplacedFiles::new(startup.dir.path().to_owned()),
+        data: startup.dir.path().to_owned(),
+        writer,
+        votes,
+        damage,
+        disk_errors: BTreeMap::new(),
+        reports,
+        observations,
+        runtime,
+        deadlines: DeadlineFile::new(startup.dir.path()),
+        mesh,
+        urgent,
+        bulk,
+        joins,
+        address,
+        pods: startup.boot.identity.pod_range,
+        resolver,
+        directory,
+        api,
+        reviews: JoinSet::new(),
+        unsigned: startup.start_token_writer(&handle, ca_provider),
+        watchdog: Watchdog::default(),
+    };
+    startup.tasks.spawn(driver.run(startup.stop_signals.clone(), startup.shutdown.clone()));
+    let (name, dir) = (startup.config.node_name.clone(), startup.config.static_pods.clone());
+    startup.tasks.spawn(static_pods::reconcile(handle.clone(), name, dir, startup.shutdown.clone()));
+    notify_systemd(&handle, startup.config.node_name.clone(), startup.tasks, startup.shutdown);
+    Ok(handle)
+}
+
+impl StartupContext<'_> {
+    fn is_trusted(&self) -> bool {
+        node_identity::role_of(&self.boot.identity) != Role::Worker
+    }
+
+    fn files(&self) -> anyhow::Result<DirFiles> {
+        Ok(self.dir.files()?)
+    }
+
+    /// Returns this host's address and the seed addresses of members.
+    fn find_addresses(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
+        let places = AddressBook::read(self.dir.path());
+        let (last, seen) = places.map_or((None, Vec::new()), |places| (Some(*places.own.ip()), places.others));
+        let seeds = self.seeds(&seen);
+        let found = address::find(self.config.address, &seeds, last);
+        if found.is_none() {
+            address::warn_no_address(self.config.api_port);
+        }
+        (found.unwrap_or(address::NO_ADDRESS), seeds)
+    }
+
+    fn open_node(
+        &self,
+        address: Ipv4Addr,
+        seeds: Vec<SocketAddrV4>,
+    ) -> anyhow::Result<(Node, Wal<DirFiles>, DamageReport)> {
+        let (log, mut recovered) = Wal::open(self.dir.log_files()?).context("failed to read the write-ahead log")?;
+        let config = component_config::node_config(self.config, self.boot, address, seeds);
+        let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
+        if let Some(envelope) = super::driver::grant_file::load(&self.files()?) {
+            node.load_grant(clock::now(), &envelope);
+        }
+        let damage = DamageReport::note(self.dir.path(), &recovered, &report, clock::now().wall);
+        if !damage.lines().is_empty() {
+            node.lost_records(damage.lines().to_vec());
+        }
+        tracing::info!(objects = node.snapshot().all().count(), "state loaded");
+        Ok((node, log, damage))
+    }
+
+    /// Returns the seed addresses: where members were last seen, then those used for joining.
+    fn seeds(&self, seen: &[SocketAddrV4]) -> Vec<SocketAddrV4> {
+        let joined_by = self.boot.identity.seeds.iter().filter(|seed| !seen.contains(seed));
+        seen.iter().chain(joined_by).copied().collect()
+    }
+
+    /// Starts the container runtime and the volume manager.
+    fn start_runtime(
+        &self,
+        observer: mpsc::Sender<Observation>,
+        handle: &Handle,
+        calls: Arc<dyn Calls>,
+        feed: Arc<RouteFeed>,
+    ) -> Pods {
+        if self.boot.identity.witness {
+            tracing::info!("running as a witness: this node votes but runs no pods");
+            let nothing = Arc::new(NoopRuntime::new(&observer));
+            return (Arc::clone(&nothing) as _, nothing, None);
+        }
+        let config = component_config::docker_config(self.config, self.boot);
+        let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
+        docker.wait_for(feed);
+        self.tasks.spawn(Arc::clone(&docker).run());
+        self.tasks.spawn(Arc::clone(&docker).report_gauges());
+        let config = component_config::volumes_config(self.config);
+        let mounter = Arc::new(Mounter::new(&config));
+        docker.set_mounter(Arc::clone(&mounter) as _);
+        let volume_manager = Arc::new(VolumeManager::new(
+            config,
+            self.boot.cluster,
+            handle.clone(),
+            calls,
+            Arc::clone(&docker) as _,
+            || clock::now().wall,
+        ));
+        self.tasks.spawn(Arc::clone(&volume_manager).run(mounter, self.shutdown.clone()));
+        (Arc::clone(&docker) as _, docker, Some(volume_manager))
+    }
+
+    async fn start_mesh(&self, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {
+        let listen = SocketAddrV4::new(self.config.listen, self.config.mesh_port);
+        let config = mesh::Config { key: self.boot.key.clone(), listen, discover: true };
+        let mesh = Mesh::start(config, Directory::new(), events, self.shutdown.clone()).await;
+        mesh.map_err(|error| anyhow!("{error}: stop the program that uses it, or choose another port with --mesh-port"))
+    }
+
+    /// Attaches to the data path, starting it if necessary. Returns the connection to it and the feed that configures
+    /// it.
+    async fn start_traffic(
+        &self,
+        handle: &Handle,
+        calls: Arc<dyn Calls>,
+        ca_provider: CaProvider,
+        watched: &Watched,
+    ) -> anyhow::Result<(DataPathClient, Arc<RouteFeed>)> {
+        let door = DataPathClient::new(component_config::data_path(self.config, self.boot)?);
+        let attached = door.attach().await?;
+        let (members, own_pods) = (watched.directory.subscribe(), self.boot.identity.pod_range);
+        let feed = Arc::new(RouteFeed::new(handle.clone(), members, self.config, own_pods));
+        let status_writer = Arc::new(StatusWriter::new(handle.clone(), self.config, self.is_trusted()));
+        self.until_shutdown(door.clone().relay_calls(calls)?);
+        self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&status_writer)));
+        self.until_shutdown(status_writer.run());
+        let (handle, node) = (handle.clone(), self.config.node_name.clone());
+        if self.is_trusted() {
+            let (given, name) = (self.config.api_names.clone(), node.clone());
+            self.until_shutdown(publish_api_names(handle.clone(), node.clone(), move |view| {
+                extra_names(&given, view, &name)
+            }));
+        }
+        let authority = Box::new(move || ca_provider.public_signer());
+        self.until_shutdown(CertIssuer { handle, node, authority, clock: || clock::now().wall }.run());
+        Ok((door, feed))
+    }
+
+    fn until_shutdown(&self, work: impl Future<Output: Send> + Send + 'static) {
+        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(work));
+    }
+
+    fn certificates(
+        &self,
+        ca_provider: CaProvider,
+        calls: Arc<dyn Calls>,
+        watched: &Watched,
+    ) -> anyhow::Result<NodeCertManager> {
+        let node = (self.boot.node_id(), self.config.node_name.clone(), self.config.api_address());
+        Ok(NodeCertManager::open(
+            node,
+            ca_provider,
+            calls,
+            watched.directory.subscribe(),
+            Box::new(self.files()?),
+            self.boot.at_rest(),
+        ))
+    }
+
+    fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
+        let tokens = api::Tokens { issuer: Issuer::new(self.boot.key.clone()), trust_state: handle.trust_states() };
+        let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
+        api = api.with_tokens(tokens).with_dir(self.dir.path());
+        if self.config.audit_log > 0 {
+            let limit = u64::from(self.config.audit_log) << 20;
+            api = api.with_audit(api::Audit::open(self.dir.path(), limit)?);
+        }
+        Ok(Arc::new(api))
+    }
+
+    /// Starts the API server and the tasks that maintain its certificate and the kubeconfig.
+    async fn serve_api(
+        &self,
+        listener: TcpListener,
+        handle: &Handle,
+        api: Arc<api::Api>,
+        mut certificates: NodeCertManager,
+        relays: api::Relays,
+        watched: &Watched,
+    ) -> anyhow::Result<()> {
+        let ca = &self.boot.identity.authority;
+        let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
+        certificates.extra_names = Box::new(move || extra_names(&given, &seen.snapshot(), &name));
+        self.tasks.spawn(csr_signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
+        let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
+        self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
+
+        let address = *watched.address.borrow();
+        // A node that has no CA key and no stored certificate asks its peers once they connect.
+        let first = certificates.refresh(address).await;
+        let access = KubeconfigWriter {
+            dir: self.dir.path().to_owned(),
+            node: (self.config.node_name.clone(), self.config.api_port),
+            handle: handle.clone(),
+            in_memory: self.boot.at_rest().is_on,
+        };
+        if let Err(error) = access.prepare() {
+            tracing::warn!(%error, "failed to move the kubeconfig; will retry on the next write");
+        }
+        let admin = certificates.admin.borrow().clone();
+        match (first, admin) {
+            (Err(reason), None) if certificates.keyholder.signer().is_some() => return Err(anyhow!(reason)),
+            (_, Some(admin)) => {
+                if let Err(error) = access.write(&admin, &access.contexts(&handle.snapshot(), address)) {
+                    // The write is retried on the next change.
+                    tracing::warn!("{error:#}");
+                }
+            }
+            (_, None) => tracing::info!("waiting for a member to sign the API certificate"),
+        }
+        let admin = certificates.admin.subscribe();
+        let watch = || watched.address.subscribe();
+        self.tasks.spawn(access.run(admin, watch(), handle.snapshots(), self.shutdown.clone()));
+        self.tasks.spawn(certificates.run(watch(), handle.trust_states(), self.shutdown.clone()));
+        Ok(())
+    }
+
+    /// Starts the task that fills service account token Secrets, and returns its request queue.
+    fn start_token_writer(&self, handle: &Handle, ca_provider: CaProvider) -> mpsc::Sender<Unsigned> {
+        let token_writer = TokenSecretWriter {
+            handle: handle.clone(),
+            issuer: Issuer::new(self.boot.key.clone()),
+            keyholder: ca_provider,
+        };
+        let (wanted_in, wanted) = mpsc::channel(token_secrets::QUEUE_CAPACITY);
+        self.tasks.spawn(token_writer.run(wanted, self.shutdown.clone()));
+        wanted_in
+    }
+
+    fn call_server(
+        &self,
+        local: LocalServices,
+        ca_provider: CaProvider,
+        joins: Joins,
+        watched: &Watched,
+    ) -> CallServer {
+        let identity = &self.boot.identity;
+        let join_server = JoinServer {
+            chain: identity.chain.clone(),
+            settings: self.boot.settings.clone(),
+            authority: identity.authority.clone(),
+            authority_key: self.boot.authority_key(),
+            trust_state: local.handle.trust_states(),
+            joins,
+        };
+        let places = watched.places.subscribe();
+        CallServer::new(local, ca_provider, join_server, places, self.tasks.clone(), self.shutdown.clone())
+    }
+
+    /// Starts the tasks that poll this host's address and store the address book.
+    fn watch(&self, watched: Watched) {
+        let Watched { address, directory, places } = watched;
+        let known = places.subscribe();
+        let dir = self.dir.path().to_owned();
+        let (here, directory) = (address.subscribe(), directory.subscribe());
+        let own = (self.config.address, self.config.mesh_port);
+        self.tasks.spawn(address_book::maintain(dir, own, here, directory, places, self.shutdown.clone()));
+        let (given, api) = (self.config.address, self.config.api_port);
+        self.tasks.spawn(address::follow(given, api, known, address, self.shutdown.clone()));
+    }
+}

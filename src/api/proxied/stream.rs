@@ -1,0 +1,138 @@
+//! Byte streams to proxy backends.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
+use tokio_rustls::TlsConnector;
+
+use skein_io::{Frame, MAX_CHUNK_BYTES, SessionChannel, Stream};
+
+/// Adapts a port-forward session to a byte stream.
+pub fn from_session(mut talk: SessionChannel) -> Stream {
+    let (here, there) = duplex(2 * MAX_CHUNK_BYTES);
+    tokio::spawn(async move {
+        let (mut reader, mut writer) = split(there);
+        let up = async {
+            let mut piece = BytesMut::with_capacity(MAX_CHUNK_BYTES);
+            while reader.read_buf(&mut piece).await.is_ok_and(|n| n > 0) {
+                if talk.tx.send(Frame::Input(piece.split().freeze())).await.is_err() {
+                    break;
+                }
+                piece.reserve(MAX_CHUNK_BYTES);
+            }
+            let _ = talk.tx.send(Frame::InputEnd).await;
+            // Half-close: the other side may keep sending.
+            std::future::pending::<()>().await;
+        };
+        let down = async {
+            while let Some(frame) = talk.rx.recv().await {
+                match frame {
+                    Frame::Output(bytes) if writer.write_all(&bytes).await.is_err() => break,
+                    Frame::Ended(_) => break,
+                    _ => {}
+                }
+            }
+            let _ = writer.shutdown().await;
+        };
+        tokio::select! {
+            () = up => {}
+            () = down => {}
+        }
+    });
+    Box::new(here)
+}
+
+/// Performs a TLS handshake without verifying the server's certificate. Upstream does the same: the backend is reached
+/// by a cluster address, which its certificate need not name.
+///
+/// # Errors
+/// Fails if the handshake does.
+pub async fn tls_unverified(stream: Stream) -> io::Result<Stream> {
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .map_err(io::Error::other)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(AcceptAnyCert(provider)))
+        .with_no_client_auth();
+    let name = ServerName::try_from("skein.invalid").map_err(io::Error::other)?;
+    Ok(Box::new(TlsConnector::from(Arc::new(config)).connect(name, stream).await?))
+}
+
+/// Accepts any server that has the key of its certificate.
+#[derive(Debug)]
+struct AcceptAnyCert(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for AcceptAnyCert {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, cert, dss, &self.0.signature_verification_algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, cert, dss, &self.0.signature_verification_algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_io::{SessionEnd, session_pair};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn bytes_flow_both_ways_until_eof() {
+        let (here, mut there) = session_pair();
+        let mut stream = from_session(here);
+        stream.write_all(b"question").await.unwrap();
+        assert_eq!(there.rx.recv().await, Some(Frame::Input("question".into())));
+        there.tx.send(Frame::Output("answer".into())).await.unwrap();
+        there.tx.send(Frame::Ended(SessionEnd::Exit(0))).await.unwrap();
+        let mut received = String::new();
+        stream.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "answer");
+    }
+
+    #[tokio::test]
+    async fn half_closed_stream_still_receives() {
+        let (here, mut there) = session_pair();
+        let mut stream = from_session(here);
+        stream.shutdown().await.unwrap();
+        assert_eq!(there.rx.recv().await, Some(Frame::InputEnd));
+        there.tx.send(Frame::Output("late".into())).await.unwrap();
+        drop(there);
+        let mut received = String::new();
+        stream.read_to_string(&mut received).await.unwrap();
+        assert_eq!(received, "late");
+    }
+}

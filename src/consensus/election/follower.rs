@@ -1,0 +1,160 @@
+//! The follower role: handles heartbeats and register writes, and detects a missing leader.
+
+use skein_base::ids::{NodeId, Term};
+
+use super::machine::{Election, Follower, RoleState};
+use super::message::Message;
+use super::register::{CommitDelta, Registers, newest};
+use super::rule::Rule;
+use super::voters::Voters;
+use super::{Output, ProposalError};
+
+/// Prefixes of the registers that CLI commands read from the data directory: the feature level, and members and their
+/// removals. A new value is saved as committed at once, because an idle cluster has no next save.
+const READ_FROM_DISK: [&str; 2] = ["features/", "member/"];
+
+impl Election {
+    /// Becomes a follower without a leader. Pending proposals fail as lost.
+    pub(super) fn step_down(&mut self) {
+        self.retiring = false;
+        let deadline = Some(self.now + self.follower_timeout(None));
+        let was = std::mem::replace(&mut self.state, RoleState::Follower(Follower { deadline, ..Follower::default() }));
+        if let RoleState::Leader(leader) = was {
+            for id in leader.proposals() {
+                self.emit(Output::Decided { id, result: Err(ProposalError::Lost) });
+            }
+        }
+    }
+
+    /// Accepts `leader` as the leader of `term` and resets the election timer. Returns whether its message should be
+    /// processed.
+    fn accept_leader(&mut self, leader: NodeId, term: Term) -> bool {
+        let other = match &self.state {
+            RoleState::Leader(_) => true,
+            RoleState::Follower(follower) => follower.leader.is_some_and(|known| known != leader),
+            _ => false,
+        };
+        if other || term != self.ballot.term {
+            // A term cannot have two leaders. One of them is lying, and there is no reason to prefer the second.
+            return false;
+        }
+        if let RoleState::Follower(Follower { leader: Some(_), heard: Some(heard), gone: false, .. }) = self.state {
+            self.timeout.record_silence(self.now, self.now.since(heard));
+        }
+        let deadline = Some(self.now + self.follower_timeout(Some(&leader)));
+        self.state =
+            RoleState::Follower(Follower { leader: Some(leader), heard: Some(self.now), gone: false, deadline });
+        true
+    }
+
+    pub(super) fn on_heartbeat(&mut self, from: NodeId, term: Term, voters: Voters, commit: u64) {
+        if !voters.members.contains(&from) || voters.term != term || !self.accept_leader(from, term) {
+            return;
+        }
+        self.learn(commit);
+        // Adopt a voter set only after the registers that were committed when it was chosen, including the voters'
+        // membership records. Otherwise this node could restart with voters that it does not know.
+        let informed = commit == 0 || self.registers.seq(term) >= commit;
+        if informed && voters.id() > self.ballot.voters.id() {
+            self.ballot.voters = voters;
+            self.saver.ballot_changed();
+        }
+        self.ack(from);
+    }
+
+    /// Accepts register writes that follow without a gap. The first write of a term replaces the whole state.
+    pub(super) fn on_write(&mut self, from: NodeId, term: Term, after: u64, upto: u64, registers: Registers) {
+        let numbered = |seq: u64| seq > after && seq <= upto;
+        let is_valid = registers.values().all(|register| register.stamp.term == term && numbered(register.stamp.seq));
+        if !is_valid || newest(&registers).seq != upto || !self.accept_leader(from, term) {
+            return;
+        }
+        let mine = self.registers.seq(term);
+        if after == 0 && mine == 0 {
+            self.registers.replace(registers);
+            self.saver.registers_changed();
+        } else if mine > 0 && after <= mine && upto > mine {
+            self.registers.extend(registers);
+            self.saver.registers_changed();
+        }
+        self.ack(from);
+    }
+
+    /// Applies the leader's commit index.
+    fn learn(&mut self, commit: u64) {
+        let own = self.registers.seq(self.ballot.term) > 0 || !self.obeys(Rule::OwnState);
+        if commit == 0 || !own {
+            return;
+        }
+        if let Some(learnt) = self.registers.learn(commit) {
+            self.emit_committed(learnt);
+        }
+    }
+
+    /// Emits the newly committed registers. A changed value needs no save of its own: the value is already on disk,
+    /// only not the fact that it is committed.
+    pub(super) fn emit_committed(&mut self, CommitDelta { new, keys_changed }: CommitDelta) {
+        let is_read_from_disk = |key: &String| READ_FROM_DISK.iter().any(|prefix| key.starts_with(prefix));
+        if keys_changed || new.is_empty() || new.keys().any(is_read_from_disk) {
+            self.saver.registers_changed();
+        } else {
+            self.saver.knowledge_changed();
+        }
+        if !new.is_empty() {
+            self.emit(Output::Committed(new));
+        }
+    }
+
+    fn ack(&mut self, leader: NodeId) {
+        let (term, seat) = (self.ballot.term, self.ballot.seat);
+        let ack = Message::Ack { term, voters: self.ballot.voters.id(), held: self.registers.stamp(), seat };
+        self.send(leader, ack);
+    }
+
+    /// Handles the death of a peer's agent. If it was the leader, the election starts before the timeout.
+    pub(super) fn gone(&mut self, peer: NodeId) {
+        self.timeout.died(peer);
+        let soon = self.now + self.leader_gone_timeout(&peer);
+        if let RoleState::Follower(follower) = &mut self.state
+            && follower.leader == Some(peer)
+            && !follower.gone
+        {
+            follower.gone = true;
+            follower.deadline = follower.deadline.map(|deadline| deadline.min(soon));
+        }
+        if let RoleState::Leader(leader) = &mut self.state
+            && let Some(peer) = leader.peers.get_mut(&peer)
+        {
+            peer.gone = true;
+            peer.transfer = None;
+        }
+    }
+
+    /// Handles the election timeout: a voter starts a pre-vote, and a learner only forgets the leader.
+    pub(super) fn tick_follower(&mut self) {
+        let RoleState::Follower(follower) = &self.state else { return };
+        if follower.deadline.is_some_and(|deadline| self.now < deadline) {
+            return;
+        }
+        if let (Some(leader), Some(heard), false) = (follower.leader, follower.heard, follower.gone) {
+            self.timeout.on_leader_timeout(self.now, leader, heard);
+        }
+        match self.votes() {
+            true if self.has_recalled() => self.start_pre_vote(),
+            true => {}
+            false => self.step_down(),
+        }
+    }
+
+    /// Returns whether a leader was heard from too recently to need another. The limit is a little below the election
+    /// timeout, so that a node that has timed out is not refused just because this node got the last heartbeat later.
+    pub(super) fn has_live_leader(&self) -> bool {
+        match &self.state {
+            RoleState::Leader(_) => true,
+            RoleState::Follower(Follower { heard: Some(heard), gone: false, .. }) => {
+                self.now.since(*heard) < self.election_timeout() * 3 / 4
+            }
+            _ => false,
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Reconfiguration and leadership transfer. The leader changes the voter set one voter at a time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
+
+use super::leader::Leader;
+use super::machine::{Election, RoleState};
+use super::message::Message;
+use super::rule::Rule;
+use super::voters::wanted;
+
+/// Time for which a voter may be silent before another member replaces it. A node that is only restarted or moved
+/// should keep its vote.
+const REPLACE_AFTER: Duration = Duration::from_secs(120);
+/// Time that the target of a leadership transfer has before another is tried.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
+
+impl Election {
+    /// Adds or removes one voter if the set should change and the current one is settled.
+    pub(super) fn change_voters(&mut self) {
+        let RoleState::Leader(leader) = &self.state else { return };
+        if !leader.established || !self.members.contains(&self.me) || !self.is_settled(leader) {
+            return;
+        }
+        if let Some(leaving) = self.voter_to_remove(leader) {
+            self.ballot.voters.remove(&leaving);
+        } else if let Some((coming, seat)) = self.voter_to_add(leader) {
+            self.ballot.voters.add(coming, seat);
+        } else {
+            return;
+        }
+        self.ballot.voters.version += 1;
+        self.saver.ballot_changed();
+        self.send_heartbeats();
+    }
+
+    /// Returns whether the voter set may change: a majority holds exactly this configuration, stamped with this term,
+    /// and all writes of this term. Then no majority of an older configuration can elect a leader, and every majority
+    /// of the next one has all committed writes.
+    fn is_settled(&self, leader: &Leader) -> bool {
+        let (term, id) = (self.ballot.term, self.ballot.voters.id());
+        let durable = self.saver.durable();
+        let own = durable.term == term && durable.voters == id && durable.held == self.registers.stamp();
+        let settled = |voter: &NodeId| match self.voter(leader, voter) {
+            Some(peer) => peer.voters == id && peer.seq(term) == leader.seq,
+            None => *voter == self.me && own,
+        };
+        own && id.term == term && (!self.obeys(Rule::SettledFirst) || self.ballot.voters.has_majority(settled))
+    }
+
+    /// Returns the voter to remove, in this order: one that is no longer a member or has lost its hard state; a surplus
+    /// one, preferably unreachable; or, if a replacement is ready, one that has long been silent or is a second choice.
+    /// The leader never removes itself.
+    fn voter_to_remove(&self, leader: &Leader) -> Option<NodeId> {
+        let voters = &self.ballot.voters.members;
+        let others = || voters.iter().filter(|voter| **voter != self.me).copied();
+        let left = |voter: &NodeId| leader.peers.contains_key(voter) && self.voter(leader, voter).is_none();
+        if let Some(gone) = others().find(|voter| !self.members.contains(voter) || left(voter)) {
+            return Some(gone);
+        }
+        let wanted = self.wanted();
+        if voters.len() > wanted {
+            let removal_priority =
+                |voter: &NodeId| (!self.reachable.contains(voter), self.is_second_choice(voter), *voter);
+            return others().max_by_key(removal_priority);
+        }
+        let is_absent = |voter: &NodeId| {
+            !self.reachable.contains(voter)
+                && leader.peers.get(voter).is_some_and(|peer| self.now.since(peer.heard) >= REPLACE_AFTER)
+        };
+        if voters.len() < wanted {
+            return None;
+        }
+        let absent = others().find(is_absent).filter(|_| self.ready(leader).next().is_some());
+        let is_better = |node: &NodeId| !self.is_second_choice(node);
+        absent.or_else(|| others().rfind(|voter| !is_better(voter) && self.ready(leader).any(is_better)))
+    }
+
+    /// Lists the members that could become voters: they are reachable and fully caught up.
+    fn ready<'a>(&'a self, leader: &'a Leader) -> impl Iterator<Item = &'a NodeId> {
+        let is_ready = |node: &&NodeId| {
+            !self.ballot.voters.members.contains(*node)
+                && !self.workers.contains(*node)
+                && leader.peers.get(*node).is_some_and(|peer| self.is_ready(leader, peer))
+        };
+        self.reachable.intersection(&self.members).filter(is_ready)
+    }
+
+    /// Returns the member to add, with its voter incarnation. It must be reachable and caught up. An odd set grows only
+    /// if a second member can follow: an even set tolerates no more failures, and needs a larger quorum.
+    fn voter_to_add(&self, leader: &Leader) -> Option<(NodeId, u64)> {
+        let voters = &self.ballot.voters.members;
+        if voters.len() >= self.wanted() {
+            return None;
+        }
+        let ready: Vec<&NodeId> = self.ready(leader).collect();
+        let first = *ready.iter().min_by_key(|node| (self.is_second_choice(node), **node))?;
+        let seat = leader.peers.get(first)?.seat.unwrap_or_default();
+        (voters.len().is_multiple_of(2) || ready.len() > 1 || self.retiring && voters.len() == 1)
+            .then_some((*first, seat))
+    }
+
+    fn wanted(&self) -> usize {
+        let wanted = wanted(self.members.difference(&self.workers).count(), self.max_voters);
+        if self.retiring { wanted.max(2) } else { wanted }
+    }
+
+    /// Returns whether other nodes are preferred as voters. A witness exists to make an even number of voters odd.
+    fn is_second_choice(&self, node: &NodeId) -> bool {
+        let others = self.members.difference(&self.witnesses).filter(|node| !self.workers.contains(node)).count();
+        self.witnesses.contains(node) != others.is_multiple_of(2)
+    }
+
+    /// Returns whether a member is ready to vote: it has this configuration and all registers on disk.
+    fn is_ready(&self, leader: &Leader, peer: &super::leader::Peer) -> bool {
+        peer.voters == self.ballot.voters.id() && peer.seq(self.ballot.term) == leader.seq
+    }
+
+    /// Transfers leadership if this node is retiring or no longer a member. The next leader then removes it from the
+    /// voters.
+    pub(super) fn hand_over(&mut self) {
+        if self.retiring || !self.members.is_empty() && !self.members.contains(&self.me) {
+            self.resign();
+        }
+    }
+
+    /// Asks a caught-up voter to take over: first the one heard from most recently and, if that fails, each in turn.
+    pub(super) fn resign(&mut self) {
+        let (now, term) = (self.now, self.ballot.term);
+        let RoleState::Leader(leader) = &self.state else { return };
+        let heard = |voter: &NodeId| {
+            let peer = leader.peers.get(voter).filter(|peer| self.is_ready(leader, peer))?;
+            self.members.contains(voter).then_some((*voter, peer.heard))
+        };
+        let ready: BTreeMap<NodeId, Mono> = self.ballot.voters.members.iter().filter_map(heard).collect();
+        let next = match leader.transfer_target {
+            Some((last, at)) if ready.contains_key(&last) && now.since(at) < TRANSFER_TIMEOUT => Some(last),
+            Some((last, _)) => ready.keys().find(|voter| **voter > last).or_else(|| ready.keys().next()).copied(),
+            None => ready.iter().max_by_key(|(_, heard)| **heard).map(|(voter, _)| *voter),
+        };
+        let Some(next) = next.filter(|_| leader.established) else { return };
+        if let RoleState::Leader(leader) = &mut self.state
+            && leader.transfer_target.is_none_or(|(last, at)| last != next || now.since(at) >= TRANSFER_TIMEOUT)
+        {
+            leader.transfer_target = Some((next, now));
+        }
+        self.send(next, Message::HandOver { term });
+    }
+}

@@ -1,0 +1,168 @@
+//! SWIM's suspicion mechanism: the incarnation, accusers and resulting state of one member of a large cluster.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use skein_base::ids::NodeId;
+use skein_base::time::Mono;
+
+use super::message::{MAX_ACCUSERS, Rumour};
+use super::{Config, REFUSAL_TTL, State};
+
+/// Time that a suspect has to refute, by number of accusers. A lone accuser may itself be the unhealthy node, so it
+/// counts for less (Lifeguard).
+const SUSPICION_TIMEOUTS: [Duration; MAX_ACCUSERS] =
+    [Duration::from_millis(4_000), Duration::from_millis(2_500), Duration::from_millis(1_200)];
+
+/// The gossiped state of one member.
+#[derive(Clone, Debug)]
+pub(super) struct MemberRecord {
+    /// The last reported state.
+    pub state: State,
+    incarnation: u64,
+    accusers: BTreeSet<NodeId>,
+    /// The time at which the member was first suspected in this incarnation.
+    accused: Option<Mono>,
+    /// The time at which the member became unreachable.
+    unreachable: Option<Mono>,
+    /// The time at which its host last refused a connection from this node, in this incarnation.
+    refused: Option<Mono>,
+    /// The time of the last change to this record.
+    updated: Option<Mono>,
+}
+
+impl MemberRecord {
+    /// Creates the record of an unsuspected member.
+    pub fn alive() -> Self {
+        Self {
+            state: State::Alive,
+            incarnation: 0,
+            accusers: BTreeSet::new(),
+            accused: None,
+            unreachable: None,
+            refused: None,
+            updated: None,
+        }
+    }
+
+    /// Creates the record of a member that this node has itself found silent. `refused` is the time of the last refused
+    /// connection.
+    pub fn silent(me: NodeId, state: State, since: Mono, refused: Option<Mono>, config: &Config) -> Self {
+        let unreachable = (state != State::Alive).then(|| since + config.unreachable);
+        Self { state, accusers: [me].into(), accused: Some(since), unreachable, refused, ..Self::alive() }
+    }
+
+    /// Returns whether no node suspects the member.
+    pub fn is_unsuspected(&self) -> bool {
+        self.accusers.is_empty()
+    }
+
+    /// Returns the rumor to gossip about the member.
+    pub fn rumour(&self, about: NodeId) -> Rumour {
+        Rumour { about, incarnation: self.incarnation, accusers: self.accusers.iter().copied().collect() }
+    }
+
+    /// Returns whether `rumour` suspects an incarnation that the member has already left.
+    pub fn is_stale(&self, rumour: &Rumour) -> bool {
+        rumour.incarnation < self.incarnation && !rumour.accusers.is_empty()
+    }
+
+    /// Merges a rumor. Returns whether it contained anything new.
+    pub fn merge(&mut self, now: Mono, rumour: &Rumour) -> bool {
+        if rumour.incarnation < self.incarnation {
+            return false;
+        }
+        let newer = rumour.incarnation > self.incarnation;
+        if newer {
+            (self.incarnation, self.accused, self.unreachable) = (rumour.incarnation, None, None);
+            self.refused = None;
+            self.accusers.clear();
+        }
+        let before = self.accusers.len();
+        for accuser in &rumour.accusers {
+            self.add(now, *accuser);
+        }
+        let new = newer || self.accusers.len() > before;
+        if new {
+            self.updated = Some(now);
+        }
+        new
+    }
+
+    /// Adds an accuser. Returns whether it is new.
+    pub fn accuse(&mut self, now: Mono, accuser: NodeId) -> bool {
+        let new = self.add(now, accuser);
+        if new {
+            self.updated = Some(now);
+        }
+        new
+    }
+
+    /// Returns whether a probe by `me` could change this record if `rumour` is true.
+    pub fn is_questioned_by(&self, rumour: &Rumour, me: NodeId) -> bool {
+        if rumour.accusers.is_empty() {
+            !self.is_unsuspected()
+        } else {
+            self.accusers.len() < MAX_ACCUSERS && !self.accusers.contains(&me)
+        }
+    }
+
+    /// Clears all suspicions because the member has acked a probe from this node.
+    pub fn clear_suspicion(&mut self) {
+        if !self.is_unsuspected() {
+            (self.accused, self.unreachable, self.refused) = (None, None, None);
+            self.accusers.clear();
+        }
+    }
+
+    /// Records that the member's host refused a connection.
+    pub fn refused(&mut self, now: Mono) {
+        self.refused = Some(now);
+    }
+
+    fn add(&mut self, now: Mono, accuser: NodeId) -> bool {
+        let new = self.accusers.len() < MAX_ACCUSERS && self.accusers.insert(accuser);
+        if new {
+            self.accused.get_or_insert(now);
+        }
+        new
+    }
+
+    /// Applies the timeouts. Returns the new state if it has changed.
+    pub fn update_state(&mut self, now: Mono, config: &Config) -> Option<State> {
+        let count = if config.local_health { self.accusers.len().min(MAX_ACCUSERS) } else { MAX_ACCUSERS };
+        let refuses = self.refused.is_some_and(|at| now.since(at) < REFUSAL_TTL);
+        // If connections are refused, there is no agent that could refute.
+        let late = self
+            .accused
+            .is_some_and(|since| refuses || now.since(since) >= SUSPICION_TIMEOUTS[count.saturating_sub(1)]);
+        if late {
+            self.unreachable.get_or_insert(now);
+        }
+        let lost_timeout = match self.state {
+            State::Alive | State::Unreachable if refuses => config.grace.saturating_sub(config.unreachable),
+            _ => config.lost,
+        };
+        let state = match self.unreachable {
+            Some(since) if now.since(since) >= lost_timeout => State::Lost,
+            Some(_) => State::Unreachable,
+            None => State::Alive,
+        };
+        let before = std::mem::replace(&mut self.state, state);
+        (before != state).then_some(state)
+    }
+
+    /// Returns the time of the last change if the record should be gossiped: while the member is suspected, and for
+    /// `ttl` after the last change.
+    pub fn gossip_time(&self, now: Mono, ttl: Duration) -> Option<Mono> {
+        let updated_at = self.updated.or(self.accused)?;
+        (!self.is_unsuspected() || now.since(updated_at) < ttl).then_some(updated_at)
+    }
+
+    /// Moves all timers forward by `missed`, the time for which this node was stalled.
+    pub fn shift(&mut self, missed: Duration) {
+        self.accused = self.accused.map(|since| since + missed);
+        self.unreachable = self.unreachable.map(|since| since + missed);
+        self.refused = self.refused.map(|at| at + missed);
+    }
+}

@@ -1,0 +1,257 @@
+//! Resolves a pod's persistent volumes: claims, NFS shares and CSI volumes. This happens once per sandbox.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
+use serde_json::{Value, json};
+
+use skein_state::storage::disk::StorageNode;
+use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, drivers, items, text};
+use skein_state::store::Snapshot;
+
+use super::action::{VolumeSource, VolumeSpec};
+use super::env::secret;
+use super::volumes::fs_group;
+
+/// A map from names to string values.
+pub type StringMap = BTreeMap<String, String>;
+
+/// The location of a volume that outlives its pod.
+#[derive(Clone, Debug, PartialEq)]
+pub enum PersistentSource {
+    /// A built-in volume whose primary is this node.
+    Local {
+        /// The volume's name.
+        volume: String,
+        /// The volume generation from its binding.
+        generation: u32,
+    },
+    /// A directory created by the node's administrator (a `local` PersistentVolume).
+    Dir(String),
+    /// A directory on an NFS server.
+    Nfs(NfsShare),
+    /// A volume mounted by a CSI driver.
+    Csi(Box<CsiVolume>),
+}
+
+/// A directory on an NFS server.
+#[derive(Clone, Debug, PartialEq)]
+pub struct NfsShare {
+    /// The server's name or address.
+    pub server: String,
+    /// The exported path.
+    pub path: String,
+    /// Mount options.
+    pub options: Vec<String>,
+}
+
+impl NfsShare {
+    /// Reads `server`, `path` and `readOnly`, and a list of options.
+    pub fn of(nfs: &Value, options: &Value) -> Self {
+        let options = items(options).map(text).chain((nfs["readOnly"] == true).then_some("ro"));
+        Self {
+            server: text(&nfs["server"]).into(),
+            path: text(&nfs["path"]).into(),
+            options: options.map(Into::into).collect(),
+        }
+    }
+}
+
+/// The volume parameters passed to a CSI driver.
+#[derive(Clone, Default, PartialEq)]
+pub struct CsiVolume {
+    /// The driver's name.
+    pub driver: String,
+    /// The driver's ID for the volume.
+    pub handle: String,
+    /// Whether this is an inline ephemeral volume, which is not staged.
+    pub inline: bool,
+    /// The volume's first access mode.
+    pub mode: String,
+    /// The file system type.
+    pub fs_type: String,
+    /// Mount options.
+    pub options: Vec<String>,
+    /// Whether the volume is read-only.
+    pub read_only: bool,
+    /// The volume attributes, plus pod information if the driver sets `podInfoOnMount`.
+    pub context: StringMap,
+    /// The attachment metadata (CSI `publish_context`).
+    pub attached: StringMap,
+    /// Secret data for `NodeStageVolume`.
+    pub stage_secret: StringMap,
+    /// Secret data for `NodePublishVolume`.
+    pub publish_secret: StringMap,
+}
+
+/// Omits the secrets, because steps are logged.
+impl std::fmt::Debug for CsiVolume {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Csi").field("driver", &self.driver).field("handle", &self.handle).finish_non_exhaustive()
+    }
+}
+
+/// Returns whether a volume is a claim, a generic ephemeral volume, an NFS share or a CSI volume.
+pub(super) fn is_persistent(volume: &PodVolume) -> bool {
+    volume.persistent_volume_claim.is_some()
+        || volume.ephemeral.is_some()
+        || volume.nfs.is_some()
+        || volume.csi.is_some()
+}
+
+/// Returns whether the volume is a claim with `readOnly` set.
+pub(super) fn is_read_only(volume: &PodVolume) -> bool {
+    volume.persistent_volume_claim.as_ref().is_some_and(|claim| claim.read_only == Some(true))
+}
+
+/// Resolves all persistent volumes of a pod on `node`.
+///
+/// # Errors
+/// Returns the `FailedMount` message for the first volume that is not ready.
+pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, String> {
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_persistent(volume));
+    let found = volumes.map(|volume| {
+        let found = Finder { view, node, pod, volume }.find();
+        found.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))
+    });
+    found.collect()
+}
+
+struct Finder<'a> {
+    view: &'a Snapshot,
+    node: &'a str,
+    pod: &'a Pod,
+    volume: &'a PodVolume,
+}
+
+impl Finder<'_> {
+    fn find(&self) -> Result<VolumeSpec, String> {
+        let Some(claim) = Claim::for_pod_volume(self.view, self.pod, self.volume)? else {
+            return self.of_source(&json!(self.volume), None);
+        };
+        let key = &claim.entry.key;
+        let volume =
+            claim.volume(self.view).ok_or_else(|| format!("PVC {}/{} is not bound", key.namespace, key.name))?;
+        let mut others =
+            claim.users(self.view).filter(|(pod, _)| Some(&pod.key.name) != self.pod.metadata.name.as_ref());
+        if claim.has_mode("ReadWriteOncePod") && others.any(|(pod, _)| pod.phase.as_deref() == Some("Running")) {
+            return Err("volume uses the ReadWriteOncePod access mode and is already in use by another pod".into());
+        }
+        if volume.object["spec"]["volumeMode"] == "Block" {
+            return Err("volumeMode Block is not supported".into());
+        }
+        if volume.kind() == VolumeKind::Local {
+            return self.local(volume.name());
+        }
+        if !StorageNode::of(self.view, self.node).is_some_and(|disk| volume.allows_node(&disk.node)) {
+            return Err(format!("the node affinity of volume {} does not allow node {}", volume.name(), self.node));
+        }
+        self.of_source(&volume.object["spec"], Some(&volume))
+    }
+
+    fn local(&self, name: &str) -> Result<VolumeSpec, String> {
+        let binding = VolumeBinding::of(self.view, name)
+            .ok_or_else(|| format!("no leader has assigned volume {name} to a node yet"))?;
+        match binding.to {
+            Some(to) => Err(format!("volume {name} is moving from node {} to node {to}", binding.primary)),
+            None if binding.primary != self.node => {
+                Err(format!("volume {name} is on node {}, and only pods on that node can mount it", binding.primary))
+            }
+            None => {
+                Ok(self.spec(PersistentSource::Local { volume: binding.volume, generation: binding.generation }, true))
+            }
+        }
+    }
+
+    /// Resolves `spec`: the PersistentVolume's spec, or the pod's inline volume if `volume` is `None`.
+    fn of_source(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {
+        if let Some(host) = spec.get("hostPath") {
+            let source = VolumeSource::Host { path: text(&host["path"]).into(), kind: text(&host["type"]).into() };
+            Ok(VolumeSpec { name: self.volume.name.clone(), source, group: None })
+        } else if let Some(local) = spec.get("local") {
+            Ok(self.spec(PersistentSource::Dir(text(&local["path"]).into()), true))
+        } else if let Some(nfs) = spec.get("nfs") {
+            Ok(self.spec(PersistentSource::Nfs(NfsShare::of(nfs, &spec["mountOptions"])), false))
+        } else if spec["csi"].is_object() {
+            self.csi(spec, volume)
+        } else {
+            Err("unsupported PersistentVolume type: only hostPath, local, nfs and csi are supported".into())
+        }
+    }
+
+    /// Builds the volume spec. `owned` selects whether the pod's `fsGroup` owns the volume.
+    fn spec(&self, source: PersistentSource, owned: bool) -> VolumeSpec {
+        let context = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
+        let trusts_root =
+            context.and_then(|context| context.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
+        let group = fs_group(self.pod).filter(|_| owned && !is_read_only(self.volume));
+        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Persistent { source, trusts_root }, group }
+    }
+
+    fn csi(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {
+        let (source, meta) = (&spec["csi"], &self.pod.metadata);
+        let name = text(&source["driver"]);
+        let driver = drivers::spec(self.view, name);
+        // Without this check, anyone who can create a pod could mount any of the driver's volumes through its
+        // attributes.
+        if volume.is_none() && !items(&driver["volumeLifecycleModes"]).any(|mode| mode == "Ephemeral") {
+            return Err(format!("volume mode \"Ephemeral\" not supported by driver {name}"));
+        }
+        let own_handle = || format!("csi-{}-{}", meta.uid.as_deref().unwrap_or_default(), self.volume.name);
+        let mut csi = CsiVolume {
+            driver: name.into(),
+            handle: source["volumeHandle"].as_str().map_or_else(own_handle, Into::into),
+            inline: volume.is_none(),
+            mode: spec["accessModes"][0].as_str().unwrap_or("ReadWriteOnce").into(),
+            fs_type: text(&source["fsType"]).into(),
+            options: items(&spec["mountOptions"]).map(|option| text(option).into()).collect(),
+            read_only: source["readOnly"] == true || is_read_only(self.volume),
+            context: string_map(&source["volumeAttributes"]),
+            attached: volume.map_or(Ok(StringMap::new()), |volume| self.attached(volume))?,
+            stage_secret: self.secret(&source["nodeStageSecretRef"])?,
+            publish_secret: self.secret(&source["nodePublishSecretRef"])?,
+        };
+        if driver["podInfoOnMount"] == true {
+            let account = self.pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_ref());
+            let info = json!({"pod.name": meta.name, "pod.namespace": meta.namespace, "pod.uid": meta.uid,
+                "serviceAccount.name": account, "ephemeral": csi.inline.to_string()});
+            csi.context.extend(
+                string_map(&info).into_iter().map(|(name, value)| (format!("csi.storage.k8s.io/{name}"), value)),
+            );
+        }
+        let owned = !csi.read_only
+            && match text(&driver["fsGroupPolicy"]) {
+                "None" => false,
+                "File" => true,
+                _ => !csi.fs_type.is_empty() && csi.mode.starts_with("ReadWriteOnce"),
+            };
+        Ok(self.spec(PersistentSource::Csi(Box::new(csi)), owned))
+    }
+
+    fn attached(&self, volume: &Volume) -> Result<StringMap, String> {
+        let Some(key) = drivers::attachment(self.view, volume, self.node) else { return Ok(StringMap::new()) };
+        let entry = self.view.get(&key).filter(|entry| !entry.terminating);
+        let status = entry.map(|entry| entry.value()["status"].take()).unwrap_or_default();
+        if status["attached"] == true {
+            return Ok(string_map(&status["attachmentMetadata"]));
+        }
+        let why = status["attachError"]["message"].as_str().unwrap_or("waiting for its driver");
+        Err(format!("volume {} is not attached to node {}: {why}", volume.name(), self.node))
+    }
+
+    fn secret(&self, reference: &Value) -> Result<StringMap, String> {
+        let Some(name) = reference["name"].as_str() else { return Ok(StringMap::new()) };
+        let namespace = reference["namespace"].as_str().or(self.pod.metadata.namespace.as_deref()).unwrap_or_default();
+        let found = secret(self.view, namespace, name)?.ok_or_else(|| format!("secret {name:?} not found"))?;
+        Ok(found
+            .data
+            .into_iter()
+            .flatten()
+            .map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into()))
+            .collect())
+    }
+}
+
+fn string_map(map: &Value) -> StringMap {
+    map.as_object().into_iter().flatten().map(|(name, value)| (name.clone(), text(value).into())).collect()
+}

@@ -1,0 +1,90 @@
+//! Deletes stale UDP conntrack entries whose destination no rule leads to any more. A client that keeps sending keeps
+//! its entry alive and would talk to a deleted pod forever.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::net::{IpAddr, SocketAddrV4, UdpSocket};
+
+use futures_util::StreamExt;
+use netlink_packet_netfilter::conntrack::{
+    self, ConntrackAttribute as Attribute, ConntrackMessage, IPTuple, ProtoTuple, Tuple,
+};
+use netlink_packet_netfilter::{NetfilterHeader, NetfilterMessage, NetfilterMessageInner, NetfilterProtoFamily};
+use rtnetlink::packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use rtnetlink::sys::{SocketAddr, protocols::NETLINK_NETFILTER};
+use tokio_util::task::AbortOnDropHandle;
+
+use skein_base::transport::Protocol;
+use skein_routing::routes::Listen;
+
+use super::table::DnatTarget;
+
+type DnatRules = BTreeMap<Listen, DnatTarget>;
+
+pub(super) async fn delete_stale(before: &DnatRules, now: &DnatRules) {
+    let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
+    let changed =
+        all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));
+    let changed: Vec<_> = changed.map(|listen| (listen.parts().1, now.get(listen))).collect();
+    let is_stale = |destination: SocketAddrV4, reply_source: SocketAddrV4| {
+        changed.iter().any(|(at, target)| {
+            let is_own = || {
+                at.ip().is_unspecified()
+                    && at.port() == destination.port()
+                    && UdpSocket::bind((*destination.ip(), 0)).is_ok()
+            };
+            target.map_or(destination != reply_source, |target| !target.to.contains(&reply_source))
+                && (*at == destination || is_own())
+        })
+    };
+    if !changed.is_empty()
+        && let Err(error) = delete_matching(is_stale).await
+    {
+        tracing::warn!(%error, "failed to delete stale conntrack entries; UDP flows may still go to deleted pods");
+    }
+}
+
+async fn delete_matching(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+    let (connection, kernel, _) = rtnetlink::proto::new_connection::<NetfilterMessage>(NETLINK_NETFILTER)?;
+    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+    let request_fn = |message: ConntrackMessage, flags| {
+        let mut request = NetlinkMessage::from(NetfilterMessage::new(
+            NetfilterHeader::new(NetfilterProtoFamily::IPv4, 0, 0),
+            message,
+        ));
+        request.header.flags = NLM_F_REQUEST | flags;
+        kernel.request(request, SocketAddr::new(0, 0)).map_err(|error| io::Error::other(error.to_string()))
+    };
+    let (mut all, mut stale) = (request_fn(ConntrackMessage::Get(Vec::new()), NLM_F_DUMP)?, Vec::new());
+    while let Some(NetlinkPayload::InnerMessage(message)) = all.next().await.map(|message| message.payload) {
+        if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(flow)) = message.inner
+            && let [Attribute::CtaTupleOrig(there), Attribute::CtaTupleReply(back), ..] = &*flow
+            && let (Some((_, destination)), Some((reply_source, _))) = (udp_addresses(there), udp_addresses(back))
+            && is_stale(destination, reply_source)
+        {
+            stale.push(Attribute::CtaTupleOrig(there.clone()));
+        }
+    }
+    for flow in stale {
+        // The entry may already have expired.
+        request_fn(ConntrackMessage::Delete(vec![flow]), NLM_F_ACK)?.next().await;
+    }
+    Ok(())
+}
+
+/// Returns the source and destination of a UDP tuple, relying on the kernel's attribute order.
+fn udp_addresses(tuple: &[Tuple]) -> Option<(SocketAddrV4, SocketAddrV4)> {
+    let [Tuple::Ip(addresses), Tuple::Proto(ports), ..] = tuple else { return None };
+    let [IPTuple::SourceAddress(IpAddr::V4(from)), IPTuple::DestinationAddress(IpAddr::V4(to))] = **addresses else {
+        return None;
+    };
+    let [
+        ProtoTuple::Protocol(conntrack::Protocol::Udp),
+        ProtoTuple::SourcePort(source),
+        ProtoTuple::DestinationPort(port),
+    ] = **ports
+    else {
+        return None;
+    };
+    Some((SocketAddrV4::new(from, source), SocketAddrV4::new(to, port)))
+}

@@ -1,0 +1,57 @@
+//! Decides how to handle a client that has connected to a listener.
+
+use std::sync::Arc;
+
+use skein_routing::http::{BackendAddress, Mode, Rule, Upstream, pick_weighted};
+use skein_routing::policy::GATEWAY;
+use skein_routing::routes::{Backends, Listen};
+
+use super::access::Client;
+use super::shared::Shared;
+use super::target::Target;
+
+pub(super) enum Disposition {
+    /// Forward to an endpoint on behalf of this client.
+    Service(Arc<Target>, Client),
+    /// Report the number of local endpoints.
+    Health(Arc<Backends>),
+    /// Hand over to the gateway. The flag indicates TLS.
+    Web(bool),
+}
+
+/// Returns the handling of `client` on `listen`, or `None` to reject it.
+pub(super) fn dispatch(shared: &Shared, listen: Listen, client: Client) -> Option<Disposition> {
+    let (routes, own) = (shared.access.routes(), shared.config.own_pods);
+    if let Some(backends) = routes.backends(listen) {
+        let is_admitted = |ranges: &Vec<ipnet::Ipv4Net>| ranges.iter().any(|range| range.contains(&client.identity));
+        if client.identity != own.network() && !backends.sources.as_ref().is_none_or(is_admitted) {
+            return None;
+        }
+        if backends.health {
+            return Some(Disposition::Health(Arc::clone(backends)));
+        }
+        let listen = backends.inside.filter(|_| own.contains(&client.identity)).unwrap_or(listen);
+        return Some(Disposition::Service(shared.target(listen)?, client));
+    }
+    let (entrance, protocol) = (routes.web.port(listen)?, listen.parts().0);
+    let gateway = std::net::SocketAddrV4::new(GATEWAY, client.to.port());
+    shared
+        .access
+        .check(protocol, client.identity, gateway)
+        .or_else(|_| shared.access.check(protocol, client.identity, client.to))
+        .ok()?;
+    if entrance.tls || entrance.sites("").all(|site| site.mode == Mode::Http) {
+        return Some(Disposition::Web(entrance.tls));
+    }
+    Some(Disposition::Service(
+        by_rule(shared, routes.web.stream(listen, "")?)?.0,
+        Client { identity: GATEWAY, ..client },
+    ))
+}
+
+/// Picks the Service for a stream from the rule's weighted backends.
+pub(super) fn by_rule<'a>(shared: &Shared, rule: &'a Rule) -> Option<(Arc<Target>, &'a Upstream)> {
+    let upstream = pick_weighted(&rule.backends, rand::random())?.to.as_ref().ok()?;
+    let BackendAddress::Service(listen) = upstream.place else { return None };
+    Some((shared.target(listen)?, upstream))
+}

@@ -1,0 +1,163 @@
+//! Record dissemination: drives the gossip protocol, and holds back local records until they are durable.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use skein_base::ids::{NodeId, PersistId};
+use skein_base::time::{Mono, Now};
+use skein_state::gossip::{Gossip, Input, Origin, Output, RecordSet, VersionVector};
+use skein_state::store::{Index, PARTS, Range, RecordId, Store, Sum, Verified};
+
+use crate::ledger::Ledger;
+use crate::message::Message;
+
+use super::Cluster;
+use super::shadow::Shadow;
+
+/// Time after a change in which the batch numbers go with every probe and ack, since some may be lost. After that they
+/// are sent once per [`RESEND_INTERVAL`].
+const EAGER_PERIOD: Duration = Duration::from_secs(2);
+const RESEND_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The gossip state, and the local records that wait for the disk.
+pub(super) struct Dissemination {
+    gossip: Gossip,
+    me: Origin,
+    seed: u64,
+    /// Local records whose batch is not durable yet.
+    held: VecDeque<(PersistId, Vec<Verified>)>,
+    /// The batch numbers, and the time of their last change.
+    numbers: (VersionVector, Mono),
+    /// The time at which the numbers were last sent to each peer.
+    sent: BTreeMap<NodeId, Mono>,
+}
+
+/// The record set used for anti-entropy: the store's, or the staged one during a full resync.
+struct LocalRecords<'a>(&'a Store, Option<&'a Shadow>);
+
+impl LocalRecords<'_> {
+    fn index(&self) -> &Index {
+        self.1.map_or_else(|| self.0.held(), Shadow::index)
+    }
+}
+
+impl RecordSet for LocalRecords<'_> {
+    fn sum(&self) -> Sum {
+        self.index().sum()
+    }
+
+    fn sums(&self, range: Range) -> [Sum; PARTS] {
+        self.index().sums(range)
+    }
+
+    fn ids(&self, range: Range) -> Vec<RecordId> {
+        self.index().ids(range).copied().collect()
+    }
+
+    fn has(&self, id: &RecordId) -> bool {
+        self.index().get(id).is_some()
+    }
+
+    fn removed(&self) -> &[u64; 256] {
+        self.index().removed()
+    }
+
+    fn records(&self, ids: &BTreeSet<RecordId>) -> Vec<Arc<[u8]>> {
+        // A node in a full resync serves no records.
+        if self.1.is_some() { Vec::new() } else { self.0.records_of(ids) }
+    }
+}
+
+impl Dissemination {
+    pub fn new(me: Origin, seed: u64) -> Self {
+        Self {
+            gossip: Gossip::new(me, seed),
+            me,
+            seed,
+            held: VecDeque::new(),
+            numbers: Default::default(),
+            sent: BTreeMap::new(),
+        }
+    }
+
+    /// Restarts gossip as a later incarnation. Retained batches and held-back records are never sent.
+    pub fn restart(&mut self, incarnation: u64) {
+        self.me.incarnation = incarnation.max(self.me.incarnation);
+        self.gossip = Gossip::new(self.me, self.seed);
+        self.held.clear();
+    }
+
+    /// Drops the batches retained for pulls, and the anti-entropy sessions in progress.
+    pub fn forget_batches(&mut self) {
+        self.gossip.forget_batches();
+    }
+
+    /// Returns this node's batch numbers for all origins, or none if `peer` has received them often enough. Otherwise
+    /// they would make up most of an idle cluster's traffic.
+    pub fn numbers_for(&mut self, now: Mono, peer: NodeId) -> VersionVector {
+        if *self.gossip.numbers() != self.numbers.0 {
+            self.numbers = (self.gossip.numbers().clone(), now);
+        }
+        if self
+            .sent
+            .get(&peer)
+            .is_some_and(|at| *at > self.numbers.1 + EAGER_PERIOD && now.since(*at) < RESEND_INTERVAL)
+        {
+            return VersionVector::new();
+        }
+        self.sent.insert(peer, now);
+        self.numbers.0.clone()
+    }
+
+    /// Drops the state of all peers not in `peers`.
+    pub fn retain(&mut self, peers: &BTreeSet<NodeId>) {
+        self.sent.retain(|peer, _| peers.contains(peer));
+    }
+}
+
+impl Cluster {
+    /// Passes an input to the gossip protocol and executes its outputs.
+    pub fn gossip(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
+        let outputs = self.dissemination.gossip.handle(
+            now.mono,
+            input,
+            &LocalRecords(&ledger.store, self.watermarks.shadow.as_ref()),
+        );
+        for output in outputs {
+            match output {
+                Output::Send { to, message } => ledger.out.send(to, Message::Gossip(message)),
+                Output::Deliver { from, records, source } => self.merge_queue.push_records(from, records, source),
+                Output::Exchanged { peer, began } => self.merge_queue.push_session_end(peer, began),
+            }
+        }
+    }
+
+    /// Publishes new local records, or holds them back until they are durable.
+    pub fn publish_new_records(&mut self, now: Now, ledger: &mut Ledger) {
+        let mut at_once = Vec::new();
+        for news in ledger.store.take_news() {
+            self.partitions.note_own_records(&ledger.store, &news.records);
+            match news.after {
+                Some(batch) if batch > ledger.durable => self.dissemination.held.push_back((batch, news.records)),
+                _ => at_once.extend(news.records),
+            }
+        }
+        self.publish(now, ledger, at_once);
+    }
+
+    /// Publishes the held-back records up to the batch `durable`.
+    pub fn publish_durable(&mut self, now: Now, ledger: &mut Ledger, durable: PersistId) {
+        let mut records = Vec::new();
+        while self.dissemination.held.front().is_some_and(|(batch, _)| *batch <= durable) {
+            records.extend(self.dissemination.held.pop_front().into_iter().flat_map(|(_, records)| records));
+        }
+        self.publish(now, ledger, records);
+    }
+
+    fn publish(&mut self, now: Now, ledger: &mut Ledger, records: Vec<Verified>) {
+        if !records.is_empty() && self.watermarks.shadow.is_none() {
+            self.gossip(now, ledger, Input::Publish(records));
+        }
+    }
+}

@@ -1,0 +1,486 @@
+//! The scheduling queue: tracks pending pods, runs the scheduler on them and commits the bindings.
+//!
+//! Each iteration handles the highest-priority pods first. New pods are tried at once. Unschedulable pods are retried
+//! periodically, and after any change that may let them fit. Pods with equal requirements are tried once for all and
+//! notified once, so thousands of pending pods cost little.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Bound;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node as NodeObject, Pod};
+use serde_json::{Value, json};
+
+use skein_base::time::{Mono, Now};
+use skein_control::scheduler::{self, Rank, View};
+use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::storage::{self, disk};
+use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
+
+use crate::cluster::{ActingAs, Cluster};
+use crate::ledger::{Ledger, Waiter};
+use crate::slice::Slice;
+
+use super::LeaderTasks;
+use super::preemption::{end_nomination, nominated};
+
+/// Maximum interval between retries of an unschedulable pod.
+const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Delay before retrying a pod that another node may have bound.
+const DEFER_INTERVAL: Duration = Duration::from_millis(200);
+/// Interval at which a pod's `FailedScheduling` Event is repeated for an unchanged reason.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(300);
+/// Maximum number of pods per second whose reason is updated. A briefly absent node changes the reason of every pod.
+const MAX_UPDATES_PER_SEC: u32 = 50;
+/// Number of pods that a new leader scans per step to find the pending ones.
+const SCAN_BATCH: usize = 512;
+
+/// A pod's position in the queue.
+type QueuePosition = (Rank, Key);
+
+/// The queue of unscheduled pods.
+#[derive(Default)]
+pub(super) struct Placement {
+    /// The rank of each pending pod. It is fixed as long as the pod keeps its UID.
+    ranks: BTreeMap<Key, Rank>,
+    /// The last pod visited, while the initial scan for pending pods runs.
+    search: Option<Key>,
+    /// Pods to try now.
+    fresh: BTreeSet<QueuePosition>,
+    /// Pods that another node may have bound, and the time of their next attempt.
+    deferred: (BTreeSet<QueuePosition>, Mono),
+    /// Unschedulable pods.
+    stuck: BTreeMap<QueuePosition, StuckPod>,
+    /// The last pod tried, while a pass over the unschedulable pods runs.
+    round: Option<Bound<QueuePosition>>,
+    /// Whether a change may have made unschedulable pods fit.
+    again: bool,
+    /// Deadline for the next pass over the unschedulable pods.
+    next_round: Mono,
+    /// Start of the current one-second window, and the number of reason updates in it.
+    corrected: (Mono, u32),
+    /// Bindings that are not visible yet. Until they are, the snapshot shows capacity that is already taken.
+    bindings: usize,
+    /// The scheduler's cache of nodes and bound pods, built on first use.
+    view: Option<View>,
+}
+
+/// An unschedulable pod.
+struct StuckPod {
+    /// A hash of the pod's requirements, if they alone decide where it fits.
+    needs: Option<u64>,
+    /// A hash of the last reported reason.
+    reason_hash: u64,
+    /// The time of the last report.
+    at: Mono,
+}
+
+/// The context for scheduling pods in one iteration.
+pub(super) struct SchedulingCycle {
+    pub acting_as: ActingAs,
+    pub view: View,
+    /// Failure reason hashes by requirements hash, valid until the next pod is placed.
+    misfits: BTreeMap<u64, u64>,
+    /// Whether preemption is allowed.
+    pub preempts: bool,
+}
+
+/// The result of a failed scheduling attempt.
+struct SchedulingFailure {
+    reason: String,
+    /// A hash of the pod's requirements, if they alone decide where it fits.
+    needs: Option<u64>,
+    /// The node nominated by preemption.
+    node: Option<String>,
+    /// Whether that differs from the node in the pod's status.
+    moved: bool,
+}
+
+impl Placement {
+    /// Starts a scan for all pending pods.
+    pub fn start(&mut self) {
+        self.clear();
+        self.search = Some(Key::new(&kinds::POD, "", ""));
+    }
+
+    /// Continues the scan. Returns whether it is complete; until then the highest-priority pod may be missing.
+    fn find_more(&mut self, view: &Snapshot) -> bool {
+        let Some(last) = self.search.take() else { return true };
+        let pods = view.all_after(Some(&last)).take_while(|entry| entry.key.kind == &kinds::POD);
+        let pods: Vec<_> = pods.take(SCAN_BATCH).collect();
+        pods.iter().filter(|pod| is_pending(pod)).for_each(|pod| self.enqueue(pod));
+        self.search = pods.get(SCAN_BATCH - 1).map(|pod| pod.key.clone());
+        self.search.is_none()
+    }
+
+    /// Clears the queue when this node steps down.
+    pub fn clear(&mut self) {
+        *self = Self { bindings: self.bindings, ..Self::default() };
+    }
+
+    /// Counts a binding, or the deletion of a preempted pod, that is not visible yet.
+    pub fn begin_binding(&mut self) {
+        self.bindings += 1;
+    }
+
+    /// Records that a binding has become visible.
+    pub fn binding_shown(&mut self) {
+        self.bindings -= 1;
+    }
+
+    /// Lists the pending pods, untried ones first.
+    pub fn waiting(&self) -> impl Iterator<Item = &Key> {
+        self.fresh.iter().chain(&self.deferred.0).chain(self.stuck.keys()).map(|(_, key)| key)
+    }
+
+    /// Calls `query` with the scheduler's cache, refreshed from `snapshot`.
+    pub fn with_view<T>(&mut self, snapshot: &Snapshot, query: impl FnOnce(&View) -> T) -> T {
+        let view = self.view.get_or_insert_with(|| View::of(snapshot));
+        view.refresh(snapshot);
+        let answer = query(view);
+        view.release_snapshot();
+        answer
+    }
+
+    /// Tracks pending pods, and changes that may let unschedulable ones fit.
+    pub fn on_event(&mut self, event: &WatchEvent) {
+        if let Some(view) = &mut self.view {
+            view.notice(event);
+        }
+        let key = event.key();
+        if key.kind == &kinds::POD {
+            let is_same = event.old.as_ref().map(|old| old.uid) == event.new.as_ref().map(|new| new.uid);
+            match event.new.as_ref().filter(|pod| is_pending(pod)) {
+                None => self.forget(key),
+                Some(pod) if !is_same || !self.was_tried(key) => {
+                    self.forget(key);
+                    self.enqueue(pod);
+                }
+                Some(_) => {}
+            }
+        }
+        self.again |= may_free_capacity(event);
+    }
+
+    /// Queues a pod for an immediate attempt.
+    fn enqueue(&mut self, pod: &Entry) {
+        let rank = Rank::of(pod);
+        self.ranks.insert(pod.key.clone(), rank);
+        self.fresh.insert((rank, pod.key.clone()));
+    }
+
+    fn position_of(&self, key: &Key) -> QueuePosition {
+        (self.ranks.get(key).copied().unwrap_or_default(), key.clone())
+    }
+
+    fn was_tried(&self, key: &Key) -> bool {
+        let position = self.position_of(key);
+        self.stuck.contains_key(&position) || self.deferred.0.contains(&position)
+    }
+
+    fn forget(&mut self, key: &Key) {
+        let position = self.position_of(key);
+        self.ranks.remove(key);
+        self.fresh.remove(&position);
+        self.deferred.0.remove(&position);
+        self.stuck.remove(&position);
+    }
+
+    /// Returns whether more pods are due than fit into the last iteration.
+    pub fn has_more(&self) -> bool {
+        self.bindings == 0 && (self.search.is_some() || !self.fresh.is_empty() || self.round.is_some())
+    }
+
+    /// Takes up to `limit` pods to try in this iteration, in order of rank.
+    fn take_due(&mut self, now: Mono, limit: usize) -> Vec<Key> {
+        if now >= self.deferred.1 {
+            self.fresh.append(&mut self.deferred.0);
+        }
+        let mut due: Vec<QueuePosition> = std::iter::from_fn(|| self.fresh.pop_first()).take(limit).collect();
+        if self.round.is_none() && (std::mem::take(&mut self.again) || now >= self.next_round) {
+            self.next_round = now + RETRY_INTERVAL;
+            self.round = Some(Bound::Unbounded);
+        }
+        if let Some(from) = self.round.take() {
+            let capacity = limit - due.len();
+            let stuck = self.stuck.range((from.clone(), Bound::Unbounded)).take(capacity);
+            let more: Vec<QueuePosition> = stuck.map(|(position, _)| position.clone()).collect();
+            if more.len() == capacity {
+                self.round = Some(more.last().map_or(from, |last| Bound::Excluded(last.clone())));
+            }
+            due.extend(more);
+        }
+        due.sort_unstable();
+        due.into_iter().map(|(_, key)| key).collect()
+    }
+
+    fn defer(&mut self, key: &Key, now: Mono) {
+        if self.deferred.0.is_empty() {
+            self.deferred.1 = now + DEFER_INTERVAL;
+        }
+        let position = self.position_of(key);
+        self.stuck.remove(&position);
+        self.deferred.0.insert(position);
+    }
+
+    fn has_corrections_left(&self, now: Mono) -> bool {
+        self.corrected.1 < MAX_UPDATES_PER_SEC || now.since(self.corrected.0) >= Duration::from_secs(1)
+    }
+
+    /// Returns whether the rate limit allows updating a pod's reason now.
+    fn may_correct(&mut self, now: Mono) -> bool {
+        if now.since(self.corrected.0) >= Duration::from_secs(1) {
+            self.corrected = (now, 0);
+        }
+        self.corrected.1 += 1;
+        self.corrected.1 <= MAX_UPDATES_PER_SEC
+    }
+}
+
+/// Returns whether a pod is unscheduled and needs a node.
+fn is_pending(pod: &Entry) -> bool {
+    pod.node.is_none() && !pod.terminating && !finished(pod)
+}
+
+fn finished(pod: &Entry) -> bool {
+    matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
+}
+
+/// Returns whether `event` may make a pod schedulable: a node was added or changed, a pod went away, or a claim was
+/// bound.
+fn may_free_capacity(event: &WatchEvent) -> bool {
+    match (event.key().kind, &event.old, &event.new) {
+        (kind, None, Some(_)) if kind == &kinds::NODE => true,
+        (kind, Some(old), Some(new)) if kind == &kinds::NODE => offer(old) != offer(new),
+        (kind, Some(old), None) if kind == &kinds::POD => old.node.is_some(),
+        (kind, Some(old), Some(new)) if kind == &kinds::POD => !finished(old) && finished(new),
+        _ => storage::concerns(event),
+    }
+}
+
+/// Returns the parts of a Node that determine which pods fit.
+fn offer(node: &Entry) -> impl PartialEq + use<> {
+    let NodeObject { metadata, spec, status } = node.typed().unwrap_or_default();
+    let status = status.unwrap_or_default();
+    let conditions: Vec<_> = status.conditions.into_iter().flatten().map(|c| (c.type_, c.status)).collect();
+    let disk = metadata.annotations.and_then(|mut all| all.remove(disk::CAPACITY));
+    (metadata.labels, spec, status.allocatable, conditions, disk)
+}
+
+impl LeaderTasks {
+    /// Tries to schedule the pods that are due.
+    pub fn place_pods(
+        &mut self,
+        now: Now,
+        ledger: &mut Ledger,
+        cluster: &mut Cluster,
+        slice: &mut Slice,
+        acting_as: ActingAs,
+    ) {
+        if self.placement.bindings > 0 || !self.placement.find_more(ledger.store.snapshot()) {
+            return;
+        }
+        let due = self.placement.take_due(now.mono, slice.remaining());
+        slice.spend(due.len());
+        if due.is_empty() {
+            return;
+        }
+        let snapshot = ledger.store.snapshot();
+        let mut view = self.placement.view.take().unwrap_or_else(|| View::of(snapshot));
+        view.refresh(snapshot);
+        view.set_cautious(acting_as == ActingAs::Caretaker);
+        let returns = cluster.rejoin_barrier.is_paused() || cluster.is_anyone_returning();
+        let preempts = acting_as == ActingAs::Leader && !returns;
+        let mut cycle = SchedulingCycle { acting_as, view, misfits: BTreeMap::new(), preempts };
+        for key in due {
+            let known = self.placement.stuck.get(&self.placement.position_of(&key));
+            if known.is_some_and(|stuck| {
+                let found = stuck.needs.and_then(|needs| cycle.misfits.get(&needs));
+                let has_no_news = found
+                    .is_some_and(|found| *found == stuck.reason_hash || !self.placement.has_corrections_left(now.mono));
+                has_no_news && now.mono.since(stuck.at) < REMINDER_INTERVAL
+            }) {
+                continue;
+            }
+            let Some(entry) = ledger.store.snapshot().get(&key).cloned() else {
+                self.placement.forget(&key);
+                continue;
+            };
+            if cluster.rejoin_barrier.allows(ledger.store.snapshot(), &key)
+                && cluster.may_bind(now, ledger, acting_as, &entry)
+            {
+                self.place(now, ledger, &mut cycle, &entry);
+            } else {
+                self.placement.defer(&key, now.mono);
+            }
+        }
+        cycle.view.release_snapshot();
+        self.placement.view = Some(cycle.view);
+    }
+
+    fn place(&mut self, now: Now, ledger: &mut Ledger, cycle: &mut SchedulingCycle, entry: &Entry) {
+        let Some(pod) = entry.typed::<Pod>() else { return };
+        if !scheduler::is_waiting(&pod) {
+            // The pod is gated or belongs to another scheduler. It is queued again when it changes.
+            return self.placement.forget(&entry.key);
+        }
+        match scheduler::schedule(&cycle.view, &pod) {
+            Ok(node) => {
+                cycle.misfits.clear();
+                if self.bind(now, ledger, cycle.acting_as, entry, &node) {
+                    cycle.view.assume(entry, &node);
+                    if nominated(&pod).is_some() {
+                        end_nomination(now, ledger, cycle.acting_as, entry);
+                    }
+                }
+            }
+            Err(mut why) => {
+                let node = self.try_preemption(now, ledger, cycle, &pod, &mut why);
+                let reason = why.to_string();
+                // Do not cache the result: each pod with the same requirements needs its own preemption.
+                let needs = if node.is_none() { scheduler::equivalence_hash(&cycle.view, &pod) } else { None };
+                cycle.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
+                let moved = node != nominated(&pod);
+                self.report_unschedulable(
+                    now,
+                    ledger,
+                    cycle.acting_as,
+                    entry,
+                    SchedulingFailure { reason, needs, node, moved },
+                );
+            }
+        }
+    }
+
+    /// Binds a pod to a node. Returns whether the store accepted the binding.
+    fn bind(&mut self, now: Now, ledger: &mut Ledger, acting_as: ActingAs, entry: &Entry, node: &str) -> bool {
+        let key = entry.key.clone();
+        let message = format!("Successfully assigned {}/{} to {node}", key.namespace, key.name);
+        let change = Change::Bind { key: key.clone(), when: Precondition::same(entry), node: node.to_owned() };
+        self.placement.begin_binding();
+        match ledger.commit(now, acting_as.author(), None, change, Waiter::Binding) {
+            Ok(shown) => {
+                if shown.is_some() {
+                    self.binding_shown();
+                }
+                self.placement.forget(&key);
+                ledger.note(now, &note(entry, NoteType::Normal, "Scheduled", message));
+                true
+            }
+            Err(rejected) => {
+                self.placement.bindings -= 1;
+                self.placement.defer(&key, now.mono);
+                tracing::debug!(%key, %rejected, "failed to bind a pod");
+                false
+            }
+        }
+    }
+
+    /// Reports why a pod is unschedulable, unless that is already reported.
+    fn report_unschedulable(
+        &mut self,
+        now: Now,
+        ledger: &mut Ledger,
+        acting_as: ActingAs,
+        entry: &Entry,
+        verdict: SchedulingFailure,
+    ) {
+        let SchedulingFailure { reason, needs, node, moved } = verdict;
+        let reason_hash = hash(&reason);
+        let position = self.placement.position_of(&entry.key);
+        let before = self.placement.stuck.get_mut(&position);
+        let is_first = before.is_none();
+        if let Some(before) = before {
+            before.needs = needs;
+            let is_new = before.reason_hash != reason_hash;
+            let is_due = now.mono.since(before.at) >= REMINDER_INTERVAL;
+            if !(is_due || moved || is_new && self.placement.may_correct(now.mono)) {
+                return;
+            }
+        }
+        let status = &entry.value()["status"];
+        let (condition, known) = unschedulable(status, &reason, now);
+        // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
+        let is_correction = is_first && !known && !moved && status["conditions"][0]["reason"] == "Unschedulable";
+        let has_to_wait = is_correction && !self.placement.may_correct(now.mono);
+        self.placement
+            .stuck
+            .insert(position, StuckPod { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
+        if has_to_wait {
+            return;
+        }
+        if !known || moved {
+            // Write only the scheduler's own fields: the store overlays them on those of other writers, which may have
+            // changed.
+            let mut status = json!({"conditions": [condition]});
+            if let Some(node) = node {
+                status["nominatedNodeName"] = node.into();
+            }
+            let change = Change::Status { key: entry.key.clone(), status, when: Precondition::same(entry) };
+            if let Err(rejected) = ledger.write(now, acting_as.author(), change) {
+                tracing::debug!(key = %entry.key, %rejected, "failed to update the pod's status");
+            }
+        }
+        // A new leader need not repeat its predecessor's Event.
+        if !(known && is_first) {
+            ledger.note(now, &note(entry, NoteType::Warning, "FailedScheduling", reason));
+        }
+    }
+}
+
+/// Returns the `PodScheduled` condition of an unschedulable pod, and whether `status` already has it. A changed reason
+/// is not a transition.
+fn unschedulable(status: &Value, reason: &str, now: Now) -> (Value, bool) {
+    let conditions = status["conditions"].as_array();
+    let existing = conditions.into_iter().flatten().find(|c| c["type"] == "PodScheduled" && c["status"] == "False");
+    if let Some(existing) = existing.filter(|existing| existing["message"] == reason) {
+        return (existing.clone(), true);
+    }
+    let since = existing.and_then(|existing| existing["lastTransitionTime"].as_str());
+    let condition = json!({
+        "type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": reason, "lastProbeTime": null,
+        "lastTransitionTime": since.map_or_else(|| now.wall.to_string(), str::to_owned),
+    });
+    (condition, false)
+}
+
+fn hash(text: &str) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    text.hash(&mut hasher);
+    hasher.finish()
+}
+
+pub(super) fn note(entry: &Entry, kind: NoteType, reason: &'static str, message: String) -> Note {
+    Note {
+        regarding: entry.key.clone(),
+        uid: entry.uid,
+        field_path: String::new(),
+        kind,
+        reason,
+        message,
+        component: "default-scheduler",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_base::time::Wall;
+
+    use super::*;
+
+    #[test]
+    fn changed_reason_keeps_the_transition_time() {
+        let at = |seconds| Now { mono: Mono::default(), wall: Wall::from_secs(seconds) };
+        let status = |condition: &Value| json!({"conditions": [{"type": "example.com/gate", "status": "False", "message": "no room"}, condition]});
+        let (first, known) = unschedulable(&status(&Value::Null), "no room", at(1));
+        assert_eq!((&first["lastTransitionTime"], known), (&json!("1970-01-01T00:00:01Z"), false));
+        assert_eq!(unschedulable(&status(&first), "no room", at(2)), (first.clone(), true));
+        let (second, known) = unschedulable(&status(&first), "cordoned", at(2));
+        assert!(!known, "the reason has changed");
+        assert_eq!(
+            (&second["message"], &second["lastTransitionTime"]),
+            (&json!("cordoned"), &first["lastTransitionTime"])
+        );
+    }
+}

@@ -1,0 +1,152 @@
+//! Maintains the built-in objects: the system namespaces, this node's Node and Lease, and the `kubernetes` Service.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use skein_base::ids::Uid;
+use skein_base::time::{Mono, Now};
+use skein_object::time::KubeTime;
+use skein_object::{Key, kinds, write};
+use skein_state::storage::VolumeBinding;
+use skein_state::store::class::NODE_LEASES;
+use skein_state::store::{Author, Change, Precondition, Store};
+
+use crate::cluster::{Cluster, MESH_ADDRESS};
+use crate::host::Machine;
+use crate::ledger::Ledger;
+
+use super::pod_security::PodSecurityState;
+
+/// Namespaces that are created if they are missing.
+pub const NAMESPACES: [&str; 4] = ["default", NODE_LEASES, "kube-public", "kube-system"];
+
+/// Interval at which the built-in objects are reconciled and the node Leases renewed, as the kubelet does.
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Retry interval while a change is in flight.
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The timer for reconciling the built-in objects.
+#[derive(Default)]
+pub(crate) struct Upkeep {
+    next: Mono,
+}
+
+impl Upkeep {
+    /// Makes the upkeep due on the next tick.
+    pub fn soon(&mut self) {
+        self.next = Mono::default();
+    }
+
+    /// Returns whether the upkeep is due.
+    pub(super) fn is_due(&self, now: Mono) -> bool {
+        now >= self.next
+    }
+
+    /// Creates the missing objects and renews the node Leases.
+    pub(super) fn run(
+        &mut self,
+        now: Now,
+        ledger: &mut Ledger,
+        cluster: &mut Cluster,
+        machine: &Machine,
+        pod_security: &mut PodSecurityState,
+    ) {
+        self.next = now.mono + UPKEEP_INTERVAL;
+        cluster.publish_leader(now, ledger);
+        let me = ledger.store.node_id();
+        if cluster.peers.members.removal(&me).is_some() {
+            return;
+        }
+        if !may_bootstrap(&ledger.store, cluster) || cluster.peers.is_too_old(&ledger.store) {
+            // The first anti-entropy session brings the cluster's existing objects.
+            self.next = now.mono + RETRY_INTERVAL;
+            return;
+        }
+        let is_trusted = ledger.forwarded_writes.is_none();
+        for name in NAMESPACES.into_iter().filter(|_| is_trusted) {
+            ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), pod_security.first_labels(name));
+        }
+        let node = machine.node_object(ledger.store.node_id(), &ledger.name);
+        let key = Key::cluster(&kinds::NODE, &ledger.name);
+        ensure(now, ledger, &key, node);
+        if is_trusted {
+            ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
+        }
+        let result = publish_mesh_address(now, ledger, machine);
+        let is_synced = cluster.leadership.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
+        if pod_security.raise_default(now, ledger, is_synced) || !result {
+            self.next = now.mono + RETRY_INTERVAL;
+        }
+        for member in cluster.peers.reachable(ledger.store.node_id()) {
+            renew_lease(now, &mut ledger.store, &member.name);
+        }
+    }
+}
+
+/// Returns whether this node may create the built-in objects: it is the only member, or it has received the cluster's.
+fn may_bootstrap(store: &Store, cluster: &Cluster) -> bool {
+    let sole = cluster.peers.members.iter().all(|member| member.id == store.node_id());
+    sole || store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, "default")).is_some()
+}
+
+/// Updates the annotation through which other members find this node. Returns whether it is correct or about to be.
+fn publish_mesh_address(now: Now, ledger: &mut Ledger, machine: &Machine) -> bool {
+    let key = Key::cluster(&kinds::NODE, &ledger.name);
+    let Some(entry) = ledger.store.snapshot().get(&key) else { return true };
+    // While the host has no address of its own, the last one is the best guess.
+    let Some(address) = machine.mesh_address() else { return true };
+    let mut object = entry.value();
+    if object["metadata"]["annotations"][MESH_ADDRESS] == address.as_str() {
+        return true;
+    }
+    object["metadata"]["annotations"][MESH_ADDRESS] = address.into();
+    let change = Change::Update { key: key.clone(), object, when: Precondition::same(entry) };
+    let result = ledger.write(now, Author::Client, change);
+    if let Err(rejected) = &result {
+        // Another write to the Node is in flight. The next pass checks again.
+        tracing::debug!(%key, %rejected, "failed to publish the mesh address; will retry");
+    }
+    result.is_ok()
+}
+
+fn ensure(now: Now, ledger: &mut Ledger, key: &Key, mut object: Value) {
+    if ledger.store.snapshot().get(key).is_some() {
+        return;
+    }
+    object["apiVersion"] = key.kind.api_version().into();
+    object["kind"] = key.kind.kind.into();
+    object["metadata"]["name"] = key.name.clone().into();
+    let written = match write::create_value(key.kind, &key.namespace, object) {
+        Ok(written) => written,
+        Err(error) => return tracing::error!(%key, %error, "failed to build a built-in object"),
+    };
+    let change = Change::Create { key: key.clone(), object: written.object };
+    if let Err(rejected) = ledger.write(now, Author::Leader, change) {
+        // The object or its namespace is already being created. The next pass checks again.
+        tracing::debug!(%key, %rejected, "failed to create a built-in object; will retry");
+    }
+}
+
+fn renew_lease(now: Now, store: &mut Store, name: &str) {
+    let node = store.snapshot().get(&Key::cluster(&kinds::NODE, name));
+    // After `kubectl delete node` only the lease shows that the machine with a volume is alive.
+    if node.is_none() && VolumeBinding::of_node(store.snapshot(), name).next().is_none() {
+        return;
+    }
+    let mut lease = json!({
+        "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
+        "metadata": {
+            "name": name, "namespace": NODE_LEASES,
+            "uid": Uid::derived(&[b"lease", node.map_or(name.as_bytes(), |node| &node.uid.0[..])]),
+            "creationTimestamp": node.map_or_else(|| now.wall.to_string().into(), |node| node.value()["metadata"]["creationTimestamp"].take()),
+        },
+        "spec": {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": now.wall.micro_time()},
+    });
+    if let Some(node) = node {
+        lease["metadata"]["ownerReferences"] =
+            json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid}]);
+    }
+    store.project(now, &Key::new(&kinds::LEASE, NODE_LEASES, name), Some(lease));
+}

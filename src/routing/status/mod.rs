@@ -1,0 +1,146 @@
+//! Leader only: assigns load balancer addresses, writes traffic statuses and creates the built-in classes.
+//!
+//! This is not a controller in the registry. One route's status depends on all other routes, so everything is computed
+//! at once, off the event loop. Statuses are written as a client, because a leader's writes would hide those of other
+//! load balancer and gateway controllers.
+
+mod services;
+mod web;
+
+use std::net::Ipv4Addr;
+
+use serde_json::{Value, json};
+
+use skein_base::time::Wall;
+use skein_object::{Key, Note, NoteType};
+use skein_state::store::{Change, Entry, Precondition};
+
+use super::addresses::{self, Allocation};
+use super::http::{self, Condition};
+use super::members::{self, Member};
+use super::reader::{Object, Reader, items};
+use super::routes::Listen;
+use super::{certificates, settings, sleep};
+
+/// Maximum number of node addresses in a status, as limited by the Gateway API.
+const MAX_STATUS_ADDRESSES: usize = 16;
+
+/// The writes and Events computed by [`plan`].
+#[derive(Debug)]
+pub struct StatusPlan {
+    /// Changes to apply, at most one per object.
+    pub changes: Vec<Change>,
+    /// All Events that currently apply.
+    pub notes: Vec<Note>,
+    /// Time at which to recompute even if nothing has changed.
+    pub requeue_at: Option<Wall>,
+    pub(super) now: Wall,
+}
+
+/// Compares the desired statuses with the snapshot. Yields no changes once they have converged.
+pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
+    let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), requeue_at: None, now };
+    let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
+    plan.notes = certificates::plan(reader, std::mem::take(&mut report.cert_requests)).1;
+    plan.notes.extend(settings::warnings(reader));
+    let balanced = services::managed(reader, &members);
+    let requests: Vec<_> =
+        balanced.iter().map(services::address_request).chain(web::address_requests(&report)).collect();
+    let mut results = requests.iter().zip(addresses::allocate(&requests, &members));
+    for (service, (request, allocation)) in balanced.iter().zip(&mut results) {
+        if allocation == Ok(Allocation::Nodes) {
+            web::yield_ports(&mut report, request);
+        }
+        services::write_status(reader, &mut plan, service, &members, (request, allocation));
+    }
+    web::write_statuses(&mut plan, report, &members, results);
+    web::ensure_classes(reader, &mut plan);
+    sleep::plan(reader, &mut plan);
+    plan
+}
+
+/// Builds a warning Event about an object.
+pub fn warning(about: &Entry, reason: &'static str, message: String) -> Note {
+    let (regarding, uid) = (about.key.clone(), about.uid);
+    Note {
+        regarding,
+        uid,
+        field_path: String::new(),
+        kind: NoteType::Warning,
+        reason,
+        message,
+        component: "skein-traffic",
+    }
+}
+
+/// Builds the change that creates `object`, filling in its type and name from `key`.
+pub fn creation(key: Key, mut object: Value) -> Change {
+    object["apiVersion"] = key.kind.api_version().into();
+    object["kind"] = key.kind.kind.into();
+    object["metadata"]["name"] = key.name.clone().into();
+    if key.kind.namespaced {
+        object["metadata"]["namespace"] = key.namespace.clone().into();
+    }
+    Change::Create { key, object }
+}
+
+impl StatusPlan {
+    pub(super) fn warn(&mut self, about: &Entry, reason: &'static str, message: String) {
+        self.notes.push(warning(about, reason, message));
+    }
+
+    /// Sets `fields` in the object's status, if they differ.
+    fn set_status<const N: usize>(&mut self, object: &Object, fields: [(&str, Value); N]) {
+        let before = &object.value["status"];
+        let mut status = Value::Object(before.as_object().cloned().unwrap_or_default());
+        fields.into_iter().for_each(|(name, value)| status[name] = value);
+        if status != *before {
+            let (key, when) = (object.entry.key.clone(), Precondition::unchanged(&object.entry));
+            self.changes.push(Change::Status { key, status, when });
+        }
+    }
+
+    /// Builds a condition list in the store's sort order. Keeps other controllers' conditions, whose types have a
+    /// domain prefix.
+    fn conditions(&self, object: &Object, before: &Value, conditions: &[Condition]) -> Value {
+        let written = conditions.iter().map(|Condition { name, holds, reason, message }| {
+            let status = if *holds { "True" } else { "False" };
+            let same = items(before).find(|old| old["type"] == *name && old["status"] == status);
+            let since = same.map_or_else(|| self.now.to_string().into(), |old| old["lastTransitionTime"].clone());
+            let mut condition = json!({"type": name, "status": status, "reason": reason, "message": message, "lastTransitionTime": since});
+            if let Some(generation) = object.value["metadata"].get("generation") {
+                condition["observedGeneration"] = generation.clone();
+            }
+            condition
+        });
+        let is_foreign = |name: &str| name.contains('/') && conditions.iter().all(|ours| ours.name != name);
+        let mut all: Vec<_> =
+            items(before).filter(|old| old["type"].as_str().is_some_and(is_foreign)).cloned().collect();
+        all.extend(written);
+        all.sort_by_key(|condition| condition["type"].as_str().map(str::to_owned));
+        all.into()
+    }
+}
+
+/// Returns the client-facing addresses of an allocation, and a message listing nodes that cannot open one of `ports`.
+fn reachable_addresses<'a>(
+    allocation: Allocation,
+    ports: &[Listen],
+    members: impl Iterator<Item = &'a Member>,
+) -> (Vec<Ipv4Addr>, Option<String>) {
+    if let Allocation::Lan(address) = allocation {
+        return (vec![address], None);
+    }
+    let (mut open, mut closed) = (Vec::new(), Vec::new());
+    for member in members.filter(|member| member.serves()) {
+        let taken: Vec<_> = ports.iter().filter(|port| member.cannot_open(**port)).collect();
+        open.extend((taken.is_empty() || taken.len() < ports.len()).then_some(member.address));
+        closed.extend(taken.iter().map(|port| format!("{port} is taken on node {}", member.name)));
+    }
+    open.truncate(MAX_STATUS_ADDRESSES);
+    closed.truncate(MAX_STATUS_ADDRESSES);
+    (open, (!closed.is_empty()).then(|| closed.join("; ")))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,106 @@
+//! Status of Services of type LoadBalancer.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use skein_base::transport::Protocol;
+use skein_object::{Selector, kinds};
+use skein_state::store::class::BALANCED;
+
+use crate::addresses::{AddressRequest, Allocation, ON_NODES};
+use crate::http::Condition;
+use crate::members::{CLOUD_PROVIDER, Member};
+use crate::reader::{Object, Reader, items, number, text};
+use crate::routes::Listen;
+use crate::slices::SERVICE_NAME;
+
+use super::{StatusPlan, reachable_addresses};
+
+/// The `loadBalancerClass` of the built-in load balancer.
+const CLASS: &str = "skein.dev/lan";
+/// Accepted annotation prefixes: Skein's own and MetalLB's, which most bare-metal manifests use.
+const PREFIXES: [&str; 3] = ["skein.dev", "metallb.io", "metallb.universe.tf"];
+
+/// Lists the Services handled by the built-in load balancer, excluding those with an address from another one.
+pub fn managed(reader: &Reader, members: &[Member]) -> Vec<Object> {
+    let has_cloud = members.iter().any(|member| member.annotation(CLOUD_PROVIDER).is_some());
+    let mut all = reader.tied(&kinds::SERVICE, "LoadBalancer");
+    all.retain(|service| match service.spec()["loadBalancerClass"].as_str() {
+        Some(class) => class == CLASS,
+        None => !has_cloud && (reason(service).is_some() || ingress_points(service)[0].is_null()),
+    });
+    all
+}
+
+fn reason(service: &Object) -> Option<&str> {
+    items(&service.value["status"]["conditions"]).find(|condition| condition["type"] == BALANCED)?["reason"].as_str()
+}
+
+fn ingress_points(service: &Object) -> &Value {
+    &service.value["status"]["loadBalancer"]["ingress"]
+}
+
+pub fn address_request(service: &Object) -> AddressRequest {
+    let spec = service.spec();
+    let annotation = |name| PREFIXES.iter().find_map(|prefix| service.annotation(&format!("{prefix}/{name}")));
+    let listed = annotation("loadBalancerIPs").and_then(|all| all.split(',').find(|address| !address.contains(':')));
+    let port = |port: &Value| {
+        Some(Listen::Node { protocol: Protocol::of(port["protocol"].as_str())?, port: number(&port["port"])? })
+    };
+    AddressRequest {
+        owner: service.title(),
+        ports: items(&spec["ports"]).filter_map(port).collect(),
+        requested: listed
+            .or(spec["loadBalancerIP"].as_str())
+            .map(str::trim)
+            .filter(|a| !a.is_empty())
+            .map(str::to_owned),
+        current: match reason(service) {
+            Some(ON_NODES) => Some(Allocation::Nodes),
+            _ => text(&ingress_points(service)[0]["ip"]).parse().ok().map(Allocation::Lan),
+        },
+        sharing: annotation("allow-shared-ip").map(str::to_owned),
+        needs_pods: (spec["externalTrafficPolicy"] == "Local")
+            .then(|| format!("{} {}", service.namespace(), spec["selector"])),
+        is_web: false,
+    }
+}
+
+pub fn write_status(
+    reader: &Reader,
+    plan: &mut StatusPlan,
+    service: &Object,
+    members: &[Member],
+    (request, allocation): (&AddressRequest, Result<Allocation, String>),
+) {
+    let (reason, (addresses, problem)) = match allocation {
+        Err(why) => ("AllocationFailed", (Vec::new(), Some(why))),
+        Ok(Allocation::Lan(address)) => ("LanAddress", (vec![address], None)),
+        Ok(Allocation::Nodes) => {
+            let with_pods = request.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
+            let has_pods = |member: &Member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name));
+            let members = members.iter().filter(|member| request.accepts(member) && has_pods(member));
+            (ON_NODES, reachable_addresses(Allocation::Nodes, &request.ports, members))
+        }
+    };
+    if let Some(why) = &problem {
+        plan.warn(&service.entry, "SyncLoadBalancerFailed", why.clone());
+    }
+    let condition =
+        Condition { name: BALANCED, holds: !addresses.is_empty(), reason, message: problem.unwrap_or_default() };
+    let conditions = plan.conditions(service, &service.value["status"]["conditions"], &[condition]);
+    let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
+    let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
+    plan.set_status(service, [("loadBalancer", balancer), ("conditions", conditions)]);
+}
+
+fn nodes_with_pods(reader: &Reader, service: &Object) -> BTreeSet<String> {
+    let (own, mut nodes) = (Selector::of_labels([(SERVICE_NAME, &service.entry.key.name)]), BTreeSet::new());
+    for slice in reader.any(&kinds::ENDPOINT_SLICE).selected(&kinds::ENDPOINT_SLICE, Some(service.namespace()), &own) {
+        let slice = slice.value();
+        let ready = items(&slice["endpoints"]).filter(|endpoint| endpoint["conditions"]["ready"] != false);
+        nodes.extend(ready.map(|endpoint| text(&endpoint["nodeName"]).to_owned()));
+    }
+    nodes
+}

@@ -1,0 +1,40 @@
+//! Mounts a pod's persistent volumes before its sandbox is created, and unmounts them when the pod is cleaned up.
+
+use skein_io::safe_fs;
+use skein_kubelet::action::{PodRef, VolumeSource, VolumeSpec};
+use skein_kubelet::persistent::PersistentSource;
+
+use super::error::Error;
+use super::volumes::failed;
+use super::{Engine, blocking};
+
+impl Engine {
+    /// Mounts the persistent volumes among `volumes`. Errors are `FailedMount` messages.
+    pub(super) async fn mount_persistent(&self, pod: &PodRef, volumes: &[VolumeSpec]) -> Result<(), String> {
+        for volume in volumes {
+            let mounted = self.mount_one(pod, volume).await;
+            mounted.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))?;
+        }
+        Ok(())
+    }
+
+    async fn mount_one(&self, pod: &PodRef, volume: &VolumeSpec) -> Result<(), Error> {
+        let VolumeSource::Persistent { source: data, trusts_root } = volume.source.clone() else { return Ok(()) };
+        let mounts =
+            self.mounter.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
+        let dir = self.dir(pod.uid);
+        mounts.mount(pod.uid, &data, &dir.persistent_path(&volume.name)?).await.map_err(Error::Files)?;
+        if matches!(data, PersistentSource::Local { .. }) {
+            dir.mark_managed(&volume.name)?;
+        }
+        let Some(group) = volume.group else { return Ok(()) };
+        let path = dir.volume(&volume.name)?;
+        blocking(move || safe_fs::apply_fs_group(&path, group, trusts_root).map_err(failed("set the group of", &path)))
+            .await
+    }
+
+    pub(super) async fn unmount_persistent(&self, pod: &PodRef) -> Result<(), Error> {
+        let Some(mounts) = self.mounter.get() else { return Ok(()) };
+        mounts.unmount(&self.dir(pod.uid).persistent()).await.map_err(Error::Files)
+    }
+}

@@ -1,0 +1,184 @@
+//! Replica placement and status.
+//!
+//! A volume's primary node reports each replica in a claim condition. `CopyOn-n2` is true once the replica on `n2` is
+//! complete, and its `lastProbeTime` is the point in time that the replica reflects.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use skein_base::ids::Uid;
+use skein_base::time::Wall;
+use skein_object::time::KubeTime;
+
+use crate::store::{Change, Entry, Snapshot, WatchEvent};
+
+use super::disk::{self, StorageNode};
+use super::{Claim, VolumeBinding, items, text, update_status};
+
+/// The start of the message of a sync that failed because the pod could not be frozen, which is no fault of the replica.
+pub const FREEZE_FAILED: &str = "failed to freeze the pod";
+/// The condition reason of a replica whose syncs fail.
+pub const BEHIND: &str = "Behind";
+const COPY_ON: &str = "CopyOn-";
+const MISSING: &str = "Missing";
+/// Time to wait for a lost node before its replica is recreated elsewhere.
+const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The reported status of one replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaStatus {
+    /// The node that holds the replica.
+    pub node: String,
+    /// The point in time that the replica reflects; `None` until it is complete.
+    pub as_of: Option<Wall>,
+    /// Whether the last sync succeeded.
+    pub is_healthy: bool,
+    /// Whether its node was asked to promote the replica and did not find it.
+    pub is_missing: bool,
+    /// Whether its syncs fail for a cause that would also fail a final sync.
+    pub is_failing: bool,
+}
+
+/// Lists the replicas in a claim's conditions, newest first.
+pub fn known(claim: &Claim) -> Vec<ReplicaStatus> {
+    from_json(&claim.object)
+}
+
+/// Lists the replicas of a claim given as JSON, newest first.
+pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
+    let read = |condition: &Value| {
+        let node = text(&condition["type"]).strip_prefix(COPY_ON)?.to_owned();
+        let as_of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
+        let reason = text(&condition["reason"]);
+        let is_failing = reason == BEHIND && !text(&condition["message"]).contains(FREEZE_FAILED);
+        Some(ReplicaStatus { node, as_of, is_healthy: reason == "Copied", is_missing: reason == MISSING, is_failing })
+    };
+    let mut all: Vec<ReplicaStatus> = items(&claim["status"]["conditions"]).filter_map(read).collect();
+    all.sort_by_key(|replica| std::cmp::Reverse(replica.as_of));
+    all
+}
+
+/// Returns the nodes that should hold a replica: current holders first, then new ones. Volumes with the same namespace
+/// and primary prefer the same nodes, so that a pod with several finds them together.
+pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
+    let (policy, primary) = (claim.replica_policy(view), binding.primary.as_str());
+    let suits = |disk: &StorageNode| disk.name() != primary && policy.node_selector.matches(&disk.entry.labels);
+    let mut have = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
+    // The previous primary has a replica too, even if it has not reported it yet.
+    have.extend(binding.handed_over_by.clone().filter(|former| !have.contains(former)));
+    let have = have.iter().filter_map(|node| StorageNode::of(view, node));
+    let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
+    let mut have: Vec<StorageNode> = have.collect();
+    have.sort_by_key(|disk| !disk.is_reachable());
+    if have.len() < policy.replicas {
+        let is_new = |disk: &StorageNode| have.iter().all(|has| has.name() != disk.name());
+        let mut others: Vec<StorageNode> =
+            StorageNode::eligible(view).filter(|disk| suits(disk) && is_new(disk)).collect();
+        others.sort_by_cached_key(|disk| {
+            Uid::derived(&[&claim.entry.key.namespace, primary, disk.name()].map(str::as_bytes))
+        });
+        have.extend(
+            others.into_iter().filter(|disk| disk::free(view, &disk.node) >= claim.size()).take(policy.replicas),
+        );
+    }
+    have.iter().take(policy.replicas).map(|disk| disk.name().to_owned()).collect()
+}
+
+/// Returns the nodes whose replicas can be deleted. None is deleted until the desired number of other replicas is
+/// healthy.
+pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String]) -> Vec<String> {
+    let (kept, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
+    let enough = kept.iter().filter(|replica| replica.is_healthy).count() >= claim.replica_policy(view).replicas;
+    others.into_iter().map(|replica| replica.node).filter(|node| enough || node == primary).collect()
+}
+
+/// Returns the change that reports a successful sync and the point in time that it reflects.
+pub fn synced(claim: &Claim, node: &str, as_of: Wall, message: &str) -> Option<Change> {
+    set_replica_condition(claim, node, Some(as_of), "Copied", message, as_of)
+}
+
+/// Returns the change that reports why a replica is not being updated.
+pub fn behind(claim: &Claim, node: &str, reason: &str, message: &str, now: Wall) -> Option<Change> {
+    let as_of = known(claim).into_iter().find(|replica| replica.node == node).and_then(|replica| replica.as_of);
+    set_replica_condition(claim, node, as_of, reason, message, now)
+}
+
+/// Returns the change that reports that a node's replica is in its first sync and not yet usable.
+pub fn syncing(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
+    set_replica_condition(claim, node, None, "Copying", "the first sync is in progress", now)
+}
+
+/// Returns the change that reports that a node cannot find the replica it should promote. The timestamp is kept, since
+/// the disk may just not be mounted yet.
+pub fn missing(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
+    behind(claim, node, MISSING, &format!("node {node} finds no complete replica on its disk"), now)
+}
+
+/// Returns the change that removes a node's replica condition.
+pub fn dropped(claim: &Claim, node: &str) -> Option<Change> {
+    set(claim, &format!("{COPY_ON}{node}"), None, Wall::default())
+}
+
+/// Returns the change that removes all replica conditions. Those of a restored claim describe the old cluster.
+pub fn all_dropped(claim: &Claim) -> Option<Change> {
+    let mut status = claim.object["status"].clone();
+    status.get_mut("conditions")?.as_array_mut()?.retain(|condition| !text(&condition["type"]).starts_with(COPY_ON));
+    (status != claim.object["status"]).then(|| update_status(&claim.entry, status))
+}
+
+/// Returns whether a claim has the named condition.
+pub fn has(claim: &Claim, name: &str) -> bool {
+    items(&claim.object["status"]["conditions"]).any(|condition| condition["type"] == name)
+}
+
+/// Returns whether a claim update only reports another sync. Each replicated volume causes two of those a minute, which
+/// should not wake every node.
+pub(super) fn is_routine(event: &WatchEvent) -> bool {
+    let gist = |entry: &Entry| {
+        let mut claim = entry.value();
+        (claim["metadata"]["resourceVersion"], claim["metadata"]["managedFields"]) = (Value::Null, Value::Null);
+        let brief = |one: &Value| if text(&one["type"]).starts_with(COPY_ON) { &one["status"] } else { one }.clone();
+        let conditions = items(&claim["status"]["conditions"]).map(|one| (text(&one["type"]).to_owned(), brief(one)));
+        claim["status"]["conditions"] = Value::Object(conditions.collect());
+        claim
+    };
+    event.old.as_deref().zip(event.new.as_deref()).is_some_and(|(old, new)| gist(old) == gist(new))
+}
+
+fn set_replica_condition(
+    claim: &Claim,
+    node: &str,
+    as_of: Option<Wall>,
+    reason: &str,
+    message: &str,
+    now: Wall,
+) -> Option<Change> {
+    let mut condition = json!({"status": "False", "reason": reason, "message": message});
+    if let Some(as_of) = as_of {
+        (condition["status"], condition["lastProbeTime"]) = ("True".into(), as_of.to_string().into());
+    }
+    set(claim, &format!("{COPY_ON}{node}"), Some(condition), now)
+}
+
+/// Returns the change that sets or removes a claim condition; `None` if nothing changes.
+pub(super) fn set(claim: &Claim, name: &str, mut new: Option<Value>, now: Wall) -> Option<Change> {
+    let mut status = claim.object["status"].clone();
+    let (old, others): (Vec<_>, Vec<_>) = items(&status["conditions"]).cloned().partition(|c| c["type"] == name);
+    if let Some(new) = &mut new {
+        let since =
+            old.first().filter(|old| old["status"] == new["status"]).map(|old| old["lastTransitionTime"].clone());
+        if new["lastTransitionTime"].is_null() {
+            new["lastTransitionTime"] = since.unwrap_or_else(|| now.to_string().into());
+        }
+        new["type"] = name.into();
+    }
+    if old.first() == new.as_ref() {
+        return None;
+    }
+    status.as_object_mut()?.remove("conditions");
+    if new.is_some() || !others.is_empty() {
+        status["conditions"] = others.into_iter().chain(new).collect();
+    }
+    Some(update_status(&claim.entry, status))
+}

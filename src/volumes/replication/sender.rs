@@ -1,0 +1,173 @@
+//! The sending end of a sync.
+
+use std::io::{self, BufReader, BufWriter, Seek as _, Write};
+use std::net::Shutdown;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use cap_std::fs::Dir;
+use nix::sys::socket::{MsgFlags, recv};
+
+use skein_io::safe_fs;
+
+use super::digests::DirDigests;
+use super::index::{Index, Rows, temp_file};
+use super::replica::Replica;
+use super::scan::{Scan, ScanMode};
+use super::wire::{Message, check_version, invalid_message, refusal};
+
+/// Maximum number of live passes before the writers are frozen.
+const MAX_LIVE_PASSES: usize = 3;
+/// After a pass shorter than this, another live pass would not shorten the freeze.
+const SHORT_PASS: Duration = Duration::from_secs(2);
+
+/// A callback that freezes all writers of the directory.
+pub type Freeze<'a> = &'a dyn Fn() -> io::Result<Thaw>;
+/// A callback that thaws the writers. Returns the duration of the freeze, or an error if it did not hold throughout.
+pub type Thaw = Box<dyn FnOnce() -> io::Result<Duration>>;
+
+/// A no-op [`Freeze`] for a directory without writers.
+pub fn no_freeze() -> io::Result<Thaw> {
+    Ok(Box::new(|| Ok(Duration::ZERO)))
+}
+
+/// The result of a sync.
+#[derive(Clone, Copy, Debug)]
+pub struct SyncReport {
+    /// The point in time that the replica reflects.
+    pub as_of: Instant,
+    /// Whether the replica had to be changed.
+    pub changed: bool,
+    /// Bytes that were sent.
+    pub sent: u64,
+    /// The duration of the freeze.
+    pub frozen: Duration,
+}
+
+/// The parameters of one sync.
+pub struct SyncJob<'a> {
+    /// The source directory.
+    pub dir: &'a Path,
+    /// The directory for temporary files, ideally on the same file system.
+    pub spool: &'a Path,
+    /// The index of the replica.
+    pub index: &'a Index,
+    /// Freezes the writers. Called at most once.
+    pub freeze: Freeze<'a>,
+}
+
+impl SyncJob<'_> {
+    /// Runs the sync against a [`Replica::receive`] at the other end of `stream`.
+    ///
+    /// # Errors
+    /// Fails if either end fails.
+    pub fn send(&self, mut stream: &UnixStream) -> io::Result<SyncReport> {
+        let done = self.index.with(|rows| self.run_protocol(rows, stream));
+        if let Err(error) = &done {
+            // Do not block: the receiver may itself be blocked in a write.
+            stream.set_nonblocking(true).and_then(|()| stream.write_all(&refusal(&error.to_string()))).ok();
+        }
+        stream.shutdown(Shutdown::Both).ok();
+        done
+    }
+
+    /// Runs the sync to a replica on this machine.
+    pub fn copy(&self, to: &Replica) -> io::Result<SyncReport> {
+        let (here, there) = UnixStream::pair()?;
+        std::thread::scope(|scope| {
+            scope.spawn(move || to.receive(&there));
+            self.send(&here)
+        })
+    }
+
+    fn run_protocol(&self, rows: &mut Rows<'_>, stream: &UnixStream) -> io::Result<SyncReport> {
+        let root = safe_fs::open_root(self.dir)?;
+        let previous = refresh_index(rows, stream)?;
+        let mut out = BufWriter::with_capacity(64 << 10, CountingWriter { stream, bytes: 0 });
+        let mut report = SyncReport { as_of: Instant::now(), changed: false, sent: 0, frozen: Duration::ZERO };
+        for pass in 1.. {
+            report.as_of = Instant::now();
+            let scanned = Scan::new(rows, &mut out, ScanMode::Live).run(&root)?;
+            report.changed |= scanned.ops > 0;
+            out.write_all(&Message::EndPass.frame())?;
+            if !scanned.touched {
+                break;
+            }
+            if pass == MAX_LIVE_PASSES || report.as_of.elapsed() < SHORT_PASS {
+                self.frozen_pass(rows, (&root, &scanned.digests), &mut out, &mut report)?;
+                break;
+            }
+        }
+        // Fail if the source directory was deleted manually, rather than emptying the replica too.
+        std::fs::metadata(self.dir)?;
+        let sync_id = previous.filter(|_| !report.changed).unwrap_or_else(rand::random);
+        out.write_all(&Message::Commit(sync_id).frame())?;
+        out.flush()?;
+        let (Message::Done, _) = Message::read(&mut BufReader::new(stream))? else { return Err(invalid_message()) };
+        if rows.get(&[])? != sync_id.to_be_bytes() {
+            rows.set(&[], &sync_id.to_be_bytes())?;
+        }
+        Ok(SyncReport { sent: out.get_ref().bytes, ..report })
+    }
+
+    /// Runs the frozen pass. Its output is spooled to a file, so that the writers do not wait for the network.
+    fn frozen_pass(
+        &self,
+        rows: &mut Rows<'_>,
+        (root, digests): (&Dir, &DirDigests),
+        out: &mut impl Write,
+        report: &mut SyncReport,
+    ) -> io::Result<()> {
+        let mut spool = BufWriter::new(temp_file(self.spool)?);
+        let thaw = (self.freeze)()?;
+        report.as_of = Instant::now();
+        let scanned =
+            Scan::new(rows, &mut spool, ScanMode::Frozen(self.spool)).run_skipping(root, digests.unchanged(root));
+        report.frozen = thaw()?;
+        let (scanned, mut spool) = (scanned?, spool.into_inner()?);
+        spool.rewind()?;
+        io::copy(&mut spool, out)?;
+        report.changed |= Scan::new(rows, out, ScanMode::Live).finish(scanned)? > 0;
+        out.write_all(&Message::EndPass.frame())
+    }
+}
+
+/// Ensures that the index matches the replica, rebuilding it if needed. Returns the replica's sync ID.
+fn refresh_index(rows: &mut Rows<'_>, mut stream: &UnixStream) -> io::Result<Option<u64>> {
+    let mut input = BufReader::new(stream);
+    let (Message::Hello(previous, version), _) = Message::read(&mut input)? else { return Err(invalid_message()) };
+    check_version(version)?;
+    if previous.map(|sync_id| sync_id.to_be_bytes().to_vec()) == Some(rows.get(&[])?) {
+        return Ok(previous);
+    }
+    rows.clear(b".")?;
+    stream.write_all(&Message::Describe.frame())?;
+    loop {
+        match Message::read(&mut input)?.0 {
+            Message::Row(key, value) => rows.set(&key, &value)?,
+            Message::Done => return Ok(previous),
+            _ => return Err(invalid_message()),
+        }
+    }
+}
+
+/// A writer that counts bytes and fails as soon as the receiver sends anything, which can only be an error.
+struct CountingWriter<'a> {
+    stream: &'a UnixStream,
+    bytes: u64,
+}
+
+impl Write for CountingWriter<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if recv(self.stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT).is_ok() {
+            return Message::read(&mut BufReader::new(self.stream)).and(Err(invalid_message()));
+        }
+        self.stream.write(bytes).inspect(|written| self.bytes += *written as u64)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}

@@ -1,0 +1,377 @@
+//! The volume worker, which executes the actions of one volume sequentially.
+
+use std::io::{self, Error, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use skein_base::ids::Revision;
+use skein_kubelet::persistent::NfsShare;
+use skein_object::NoteType::{self, Normal, Warning};
+use skein_object::Quantity;
+use skein_state::storage::actions::{self, VolumeAction};
+use skein_state::storage::damage::{self, Cause};
+use skein_state::storage::disk::StorageNode;
+use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas, snapshots};
+use skein_state::store::{Change, Entry};
+
+use super::manager::{POLL_INTERVAL, VolumeManager};
+use super::nfs::TempMount;
+use super::replicator::Replicator;
+use super::volume_dir::VolumeDir;
+use super::{quota, run_detached};
+
+/// Poll interval while waiting for containers to exit. Also the initial backoff.
+const SHORT_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Maximum backoff after a failure.
+const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// Runtime downtime after which the volume counts as damaged. A Docker restart takes less.
+const RUNTIME_GRACE: Duration = Duration::from_secs(10);
+
+/// The task that manages one volume on this node.
+pub struct VolumeWorker {
+    volume_manager: Arc<VolumeManager>,
+    name: String,
+    volume_dir: VolumeDir,
+    replicator: Replicator,
+    /// The generation and size for which the quota was set.
+    limited: Option<(u32, i64)>,
+    /// The earliest time to retry snapshots after a failure.
+    snapshots_at: Instant,
+    /// The time at which the container runtime was first seen to be down.
+    runtime_down_since: Option<Instant>,
+}
+
+impl VolumeWorker {
+    pub fn new(volume_manager: Arc<VolumeManager>, name: String, volume_dir: VolumeDir) -> Self {
+        Self {
+            volume_manager,
+            name,
+            volume_dir,
+            replicator: Replicator::default(),
+            limited: None,
+            snapshots_at: Instant::now(),
+            runtime_down_since: None,
+        }
+    }
+
+    /// Runs until there is nothing to do and the node holds no data of the volume.
+    pub async fn run(mut self) {
+        let (mut changes, mut backoff) = (self.volume_manager.changes.subscribe(), SHORT_POLL_INTERVAL);
+        loop {
+            let revisions = self.input_revisions();
+            match self.step().await {
+                Ok(None) => return,
+                Ok(Some(wait)) => {
+                    backoff = SHORT_POLL_INTERVAL;
+                    let own_change =
+                        async { while changes.changed().await.is_ok() && self.input_revisions() == revisions {} };
+                    timeout(wait, own_change).await.ok();
+                }
+                Err((reason, error)) => {
+                    // Do not report the first failure: another node may just not have seen the latest change yet.
+                    if backoff > SHORT_POLL_INTERVAL {
+                        self.emit_event(
+                            Warning,
+                            reason,
+                            format!("On node {}: {error}", self.volume_manager.config.node),
+                        );
+                    }
+                    sleep(backoff).await;
+                    backoff = MAX_BACKOFF.min(backoff * 2);
+                }
+            }
+        }
+    }
+
+    fn input_revisions(&self) -> Vec<Revision> {
+        actions::input_revisions(&self.volume_manager.handle.snapshot(), &self.name)
+    }
+
+    /// Executes the next action. Returns the maximum time until the next check.
+    async fn step(&mut self) -> Result<Option<Duration>, (&'static str, Error)> {
+        let _lock = self.volume_manager.locks.lock(&self.name).await;
+        let cluster = self.volume_manager.cluster;
+        let read_state = move |volume_dir: &VolumeDir| {
+            let may_be_foreign = volume_dir.belongs_to(cluster) != Some(true);
+            Ok((actions::LocalState { may_be_foreign, ..volume_dir.local_state()? }, volume_dir.0.exists()))
+        };
+        let (local, is_here) = match self.with_dir(read_state).await {
+            Ok(found) => found,
+            // Treat an unreadable disk as holding no usable data.
+            Err(_) => (actions::LocalState::default(), true),
+        };
+        let volume_action =
+            actions::next(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node, &self.name, &local);
+        if !matches!(
+            volume_action,
+            Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::ReportMissing(_))
+        ) {
+            self.runtime_down_since = None;
+            self.volume_manager.set_damaged(&self.name, false).await;
+        }
+        let Some(volume_action) = volume_action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
+        if local.may_be_foreign
+            && matches!(
+                volume_action,
+                VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::Promote(_)
+            )
+        {
+            let volume_dir = self.volume_dir.clone();
+            tokio::task::spawn_blocking(move || volume_dir.assign_to(cluster)).await.ok();
+        }
+        let reason = match volume_action {
+            VolumeAction::Provision(..) => "ProvisioningFailed",
+            VolumeAction::Erase(..) | VolumeAction::Discard => "VolumeFailedDelete",
+            VolumeAction::Maintain(..) | VolumeAction::ReportMissing(_) => "VolumeFailed",
+            _ => "MoveFailed",
+        };
+        self.execute(volume_action).await.map(Some).map_err(|error| (reason, error))
+    }
+
+    async fn execute(&mut self, volume_action: VolumeAction) -> io::Result<Duration> {
+        if let VolumeAction::HandOver(binding, _) = &volume_action
+            && !self.check_health(binding).await?
+        {
+            return Ok(POLL_INTERVAL);
+        }
+        let given_up = match &volume_action {
+            VolumeAction::HandOver(binding, _) | VolumeAction::Erase(binding, _) => Some(binding.generation),
+            VolumeAction::Demote(generation) | VolumeAction::SetAside(generation) => Some(*generation),
+            _ => None,
+        };
+        if let Some(generation) = given_up
+            && self.volume_manager.writers.is_in_use(self.volume_dir.data(generation)).await.map_err(Error::other)?
+        {
+            return Ok(SHORT_POLL_INTERVAL);
+        }
+        if !matches!(volume_action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..)) {
+            self.replicator = Replicator::default();
+        }
+        match volume_action {
+            VolumeAction::Maintain(binding, volume) => return self.maintain(&binding, &volume).await,
+            VolumeAction::ReportMissing(binding) => return self.check_health(&binding).await.map(|_| POLL_INTERVAL),
+            VolumeAction::Provision(binding, claim) => self.provision(&binding, &claim).await?,
+            VolumeAction::HandOver(binding, to) => self.hand_over(&binding, &to).await?,
+            VolumeAction::TakeOver(binding) => self.take_over(&binding).await?,
+            VolumeAction::Decline => return self.decline().await.map(|()| POLL_INTERVAL),
+            VolumeAction::Promote(generation) => {
+                self.with_dir(move |volume_dir| volume_dir.promote(&volume_dir.replica(), generation)).await?
+            }
+            VolumeAction::Demote(generation) => self.demote(generation).await?,
+            VolumeAction::SetAside(generation) => self.set_aside(generation).await?,
+            VolumeAction::Erase(binding, volume) => self.erase(&binding, &volume).await?,
+            VolumeAction::Discard => self.with_dir(VolumeDir::discard_replica).await?,
+        }
+        Ok(SHORT_POLL_INTERVAL)
+    }
+
+    async fn provision(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
+        let view = self.volume_manager.handle.snapshot();
+        let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
+        let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.kind));
+        drop(view);
+        if binding.kind == VolumeKind::Nfs {
+            let (share, name) = (NfsShare::of(&class.0["parameters"], &class.0["mountOptions"]), self.name.clone());
+            run_detached(move || TempMount::new(&share)?.create(&name)).await?;
+        } else if !self.volume_dir.data(0).exists() {
+            let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::prepare_new).await?);
+            if let Some(source) = source {
+                let (_lock, from) =
+                    (self.volume_manager.locks.lock(&source.name).await, self.volume_manager.volume_dir(&source.name)?);
+                let dir = source.generation.map_or_else(|| from.replica().data(), |generation| from.data(generation));
+                self.volume_manager.sync_local(dir, new.clone()).await?;
+            }
+            self.with_dir(move |volume_dir| volume_dir.promote(&new, 0)).await?;
+        }
+        if self.volume_manager.commit(Volume::provisioned(binding, claim, &class)).await? {
+            self.emit_event(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
+        }
+        Ok(())
+    }
+
+    async fn maintain(&mut self, binding: &VolumeBinding, volume: &Volume) -> io::Result<Duration> {
+        let is_healthy = self.check_health(binding).await?;
+        let Some(claim) = self.claim().filter(|_| is_healthy) else { return Ok(POLL_INTERVAL) };
+        let (generation, size) = (binding.generation, volume.size());
+        if self.limited.replace((generation, size)) != Some((generation, size)) {
+            let claim_name = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
+            if let Err(why) =
+                self.with_dir(move |volume_dir| quota::limit(&volume_dir.data(generation), size.unsigned_abs())).await
+            {
+                let (dir, size) = (self.volume_dir.data(generation), Quantity::binary(size));
+                self.emit_event(
+                    Normal,
+                    "SizeNotEnforced",
+                    format!("{} on node {} can grow beyond {size}: {why}", dir.display(), binding.primary),
+                );
+            }
+            self.with_dir(move |volume_dir| volume_dir.label(&claim_name)).await?;
+        }
+        if self.snapshots_at <= Instant::now() {
+            let wanted = snapshots::pending(&self.volume_manager.handle.snapshot(), &claim);
+            for snapshot in wanted {
+                if let Err(why) = self.snapshot(binding, volume, &snapshot).await {
+                    self.snapshots_at = Instant::now() + POLL_INTERVAL;
+                    self.volume_manager.commit(snapshots::failed(&snapshot, &why.to_string())).await?;
+                }
+            }
+        }
+        Ok(POLL_INTERVAL.min(self.replicator.reconcile(&self.volume_manager, &self.volume_dir, binding, &claim).await?))
+    }
+
+    /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
+    async fn check_health(&mut self, &VolumeBinding { generation, .. }: &VolumeBinding) -> io::Result<bool> {
+        let fault =
+            self.with_dir(move |volume_dir| Ok(volume_dir.fault(generation))).await?.map(|why| (Cause::Volume, why));
+        let is_healthy = fault.is_none();
+        let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
+        let (volume_manager, fault) = (&self.volume_manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
+        volume_manager.set_damaged(&self.name, fault.is_some()).await;
+        self.report(|claim| damage::report(claim, &volume_manager.config.node, fault, (volume_manager.clock)()))
+            .await?;
+        Ok(is_healthy)
+    }
+
+    /// Returns why the container runtime is down, once that has lasted for [`RUNTIME_GRACE`].
+    fn runtime_fault(&mut self) -> Option<String> {
+        let (me, disk) = (
+            &self.volume_manager.config.node,
+            StorageNode::of(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node),
+        );
+        let why = disk.as_ref().and_then(StorageNode::runtime_failure);
+        self.runtime_down_since = why.map(|_| self.runtime_down_since.unwrap_or_else(Instant::now));
+        // A restart of the agent must not restart the wait of `promote-after`.
+        let is_reported = || self.claim().is_some_and(|claim| damage::reported(&claim, me).is_some());
+        let is_persistent = self.runtime_down_since?.elapsed() >= RUNTIME_GRACE || is_reported();
+        why.filter(|_| is_persistent).map(|why| format!("the {why}"))
+    }
+
+    async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
+        let (volume_manager, name) = (&self.volume_manager, snapshots::content_name(snapshot));
+        let (_lock, replica) = (volume_manager.locks.lock(&name).await, volume_manager.volume_dir(&name)?.replica());
+        let create = snapshots::create_content(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
+        volume_manager.commit(create.map_err(Error::other)?).await?;
+        if replica.state().is_none() {
+            volume_manager.sync_local(self.volume_dir.data(binding.generation), replica).await?;
+        }
+        let content = snapshots::content(&volume_manager.handle.snapshot(), snapshot).cloned();
+        for change in content
+            .map(|content| snapshots::taken(snapshot, &content, volume.size(), (volume_manager.clock)()))
+            .into_iter()
+            .flatten()
+        {
+            if !volume_manager.commit(change).await? {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    async fn hand_over(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
+        self.replicator.sync(&self.volume_manager, &self.volume_dir, binding, to).await?;
+        if self.volume_manager.commit(binding.hand_over(to)).await? {
+            self.emit_event(
+                Normal,
+                "Moved",
+                format!("The volume has moved from node {} to node {to}, with no data lost", binding.primary),
+            );
+        }
+        Ok(())
+    }
+
+    async fn take_over(&self, binding: &VolumeBinding) -> io::Result<()> {
+        let me = &self.volume_manager.config.node;
+        let local =
+            self.with_dir(|volume_dir| volume_dir.replica().recover().and_then(|()| volume_dir.local_state())).await?;
+        if local.replica.is_some_and(|replica| replica.is_restored) {
+            self.report(replicas::all_dropped).await?;
+        }
+        if self.volume_manager.commit(binding.take_over(me)).await? {
+            self.emit_event(
+                Warning,
+                "Promoted",
+                format!("The replica on node {me} has replaced the volume on node {}", binding.primary),
+            );
+        }
+        Ok(())
+    }
+
+    async fn decline(&self) -> io::Result<()> {
+        self.report(|claim| replicas::missing(claim, &self.volume_manager.config.node, (self.volume_manager.clock)()))
+            .await
+    }
+
+    async fn demote(&self, generation: u32) -> io::Result<()> {
+        let (me, now) = (&self.volume_manager.config.node, (self.volume_manager.clock)());
+        let of = Volume::named(&self.volume_manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
+        match self.with_dir(move |volume_dir| volume_dir.demote(generation, of)).await {
+            Ok(()) => {
+                self.report(|claim| replicas::synced(claim, me, now, "this node was the primary until then")).await
+            }
+            // All data was handed over, and a disk too full for the replica's label could not receive a sync either.
+            Err(error) if error.kind() == ErrorKind::StorageFull => {
+                self.with_dir(move |volume_dir| volume_dir.erase_handed_over(generation)).await
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn set_aside(&self, generation: u32) -> io::Result<()> {
+        let kept = self.with_dir(move |volume_dir| volume_dir.set_aside(generation)).await?;
+        let (me, kept) = (&self.volume_manager.config.node, kept.display());
+        let message = format!(
+            "The data on node {me} may be newer than the replica that replaced it: it is kept there in {kept} \
+             until you delete it"
+        );
+        self.emit_event(Warning, "NewerDataKept", message);
+        // A restored claim may still list a replica on this node that no longer exists.
+        if self.volume_dir.replica().state().is_none() {
+            self.report(|claim| replicas::dropped(claim, me)).await?;
+        }
+        Ok(())
+    }
+
+    async fn erase(&self, binding: &VolumeBinding, volume: &Volume) -> io::Result<()> {
+        if binding.kind == VolumeKind::Nfs {
+            let (spec, name) = (&volume.object["spec"], self.name.clone());
+            let share = NfsShare::of(&spec["nfs"], &spec["mountOptions"]);
+            let above = share
+                .path
+                .strip_suffix(&name)
+                .ok_or_else(|| Error::other("the NFS path does not end with the volume's name"))?;
+            let share = NfsShare { path: above.to_owned(), ..share };
+            run_detached(move || TempMount::new(&share)?.erase(&name)).await?;
+        } else {
+            self.with_dir(VolumeDir::erase).await?;
+        }
+        self.volume_manager.write(|view| actions::erased(&Volume::named(view, &self.name)?)).await
+    }
+
+    async fn with_dir<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&VolumeDir) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let volume_dir = self.volume_dir.clone();
+        run_detached(move || work(&volume_dir)).await
+    }
+
+    fn claim(&self) -> Option<Claim> {
+        let view = self.volume_manager.handle.snapshot();
+        Claim::by_uid(&view, VolumeBinding::of(&view, &self.name)?.claim?)
+    }
+
+    async fn report(&self, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
+        self.volume_manager.write(|_| plan(&self.claim()?)).await
+    }
+
+    /// Emits an Event on the claim, or on the volume if it has no claim.
+    fn emit_event(&self, kind: NoteType, reason: &'static str, message: String) {
+        let volume = || Some(Volume::named(&self.volume_manager.handle.snapshot(), &self.name)?.entry);
+        match self.claim().map(|claim| claim.entry).or_else(volume) {
+            Some(about) => self.volume_manager.emit_event(&about, kind, reason, message),
+            None => tracing::warn!(volume = ?self.name, reason, said = ?message, "volume"),
+        }
+    }
+}

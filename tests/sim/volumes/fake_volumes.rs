@@ -1,0 +1,251 @@
+//! Three in-memory disks on which the actions for one volume are executed.
+
+use std::collections::BTreeMap;
+
+use skein_base::time::Wall;
+use skein_object::kinds;
+use skein_state::storage::actions::{self, LocalReplica, LocalState, VolumeAction};
+use skein_state::storage::damage::{self, Cause};
+use skein_state::storage::{Claim, Volume, replicas};
+use skein_state::store::{Change, Snapshot};
+
+pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
+
+/// The contents of a directory. Each write has a number and goes to one directory, so the last write identifies its
+/// whole history.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Content {
+    writes: usize,
+    last: usize,
+}
+
+/// The state of a disk for volumes.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub enum DiskState {
+    #[default]
+    Healthy,
+    /// Readable, but rejects writes and syncs.
+    Full,
+    /// Rejects all operations.
+    Failed,
+}
+
+/// A volume action, with every change that a volume manager may request for it.
+#[derive(Clone, Copy)]
+pub enum Task<C> {
+    Rest,
+    Make(Option<C>),
+    Tend { generation: u32, dropped: Option<C>, copied: [Option<C>; 3], behind: [Option<C>; 3] },
+    Give { generation: u32, to: usize, given: C, behind: Option<C> },
+    Ask(C),
+    Promote(u32),
+    Demote(u32),
+    SetAside(u32),
+    Lose,
+}
+
+impl<C> Task<C> {
+    /// Computes a host's next action. `keep` converts each change to the caller's representation. `fault` is the fault
+    /// that the host detects on the volume, and `now` the time of detection.
+    pub fn of(
+        view: &Snapshot,
+        host: usize,
+        held: &LocalState,
+        (fault, now): (Option<Cause>, Wall),
+        mut keep: impl FnMut(Change) -> C,
+    ) -> Self {
+        let (Some(claim), me) = (claim(view), NODES[host]) else { return Self::Rest };
+        let volume_action = actions::next(view, me, &format!("pvc-{}", claim.entry.uid), held);
+        if matches!(volume_action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..))) {
+            match damage::report(&claim, me, fault.map(|cause| (cause, "it fails")), now) {
+                Some(change) => return Self::Ask(keep(change)),
+                None if fault == Some(Cause::Volume) => return Self::Rest,
+                None => {}
+            }
+        }
+        let behind = |node: &str| replicas::behind(&claim, node, replicas::BEHIND, "its disk takes nothing", Wall(0));
+        match volume_action {
+            None => Self::Rest,
+            Some(VolumeAction::Provision(binding, claim)) => {
+                Self::Make(claim.class(view).map(|class| keep(Volume::provisioned(&binding, &claim, &class))))
+            }
+            Some(VolumeAction::Maintain(binding, _)) => Self::Tend {
+                generation: binding.generation,
+                dropped: replicas::dropped(&claim, me).map(&mut keep),
+                copied: NODES
+                    .map(|node| (node != me).then(|| replicas::synced(&claim, node, Wall(0), ""))?.map(&mut keep)),
+                behind: NODES.map(|node| (node != me).then(|| behind(node))?.map(&mut keep)),
+            },
+            Some(VolumeAction::HandOver(binding, to)) => {
+                let (given, to) =
+                    (keep(binding.hand_over(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
+                Self::Give { generation: binding.generation, to, given, behind: behind(NODES[to]).map(keep) }
+            }
+            Some(VolumeAction::TakeOver(binding)) => Self::Ask(keep(binding.take_over(me))),
+            Some(VolumeAction::Decline) => {
+                replicas::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask)
+            }
+            Some(VolumeAction::Promote(generation)) => Self::Promote(generation),
+            Some(VolumeAction::Demote(generation)) => Self::Demote(generation),
+            Some(VolumeAction::SetAside(generation)) => Self::SetAside(generation),
+            Some(VolumeAction::ReportMissing(_) | VolumeAction::Erase(..) | VolumeAction::Discard) => Self::Lose,
+        }
+    }
+}
+
+fn claim(view: &Snapshot) -> Option<Claim> {
+    Claim::by_uid(view, view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next()?.uid)
+}
+
+/// Returns whether a host accepts a sync from the host `from` at the given generation.
+pub fn accepts(view: &Snapshot, held: &LocalState, from: usize, generation: u32) -> bool {
+    let claim = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, None).next();
+    claim.is_some_and(|claim| {
+        actions::accepts(view, &format!("pvc-{}", claim.uid), held, NODES[from], generation).is_ok()
+    })
+}
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct FakeVolumes {
+    volumes: [BTreeMap<u32, Content>; 3],
+    replicas: [Option<Content>; 3],
+    writes: usize,
+    /// The initial contents of each generation, and the final contents of those that were handed over.
+    begun: BTreeMap<u32, Content>,
+    ended: BTreeMap<u32, Content>,
+    pub set_aside: usize,
+    pub disks: [DiskState; 3],
+    /// Number of syncs that a disk has rejected.
+    pub refused: usize,
+}
+
+impl FakeVolumes {
+    pub fn write(&mut self, host: usize) {
+        if self.disks[host] != DiskState::Healthy {
+            return;
+        }
+        self.writes += 1;
+        let content = self.volumes[host].values_mut().next().expect("the writer has the volume");
+        *content = Content { writes: content.writes + 1, last: self.writes };
+    }
+
+    pub fn has_all(&self, host: usize) -> bool {
+        self.volumes[host].values().any(|content| content.writes == self.writes)
+    }
+
+    /// Returns the fault that a host detects on its disk.
+    pub fn fault(&self, host: usize) -> Option<Cause> {
+        (self.disks[host] == DiskState::Failed).then_some(Cause::Volume)
+    }
+
+    pub fn moves(&self) -> usize {
+        self.ended.len()
+    }
+
+    pub fn held(&self, host: usize) -> LocalState {
+        let replica =
+            self.replicas[host].as_ref().map(|_| LocalReplica { is_complete: true, ..LocalReplica::default() });
+        LocalState { generations: self.volumes[host].keys().copied().collect(), replica, ..LocalState::default() }
+    }
+
+    /// Executes a host's next action, with `other` as the reachable peer. Returns the change that it requests.
+    pub fn step(
+        &mut self,
+        views: &[Snapshot; 3],
+        host: usize,
+        other: Option<usize>,
+        runs: bool,
+    ) -> Result<Option<Change>, String> {
+        self.step_with_fault(views, host, other, runs, (None, Wall(0)))
+    }
+
+    /// Like [`Self::step`], on a host that detects a volume fault at the given time.
+    pub fn step_with_fault(
+        &mut self,
+        views: &[Snapshot; 3],
+        host: usize,
+        other: Option<usize>,
+        runs: bool,
+        fault: (Option<Cause>, Wall),
+    ) -> Result<Option<Change>, String> {
+        let task = Task::of(&views[host], host, &self.held(host), fault, |change| change);
+        self.work(task, host, other, runs, |to, held, generation| accepts(&views[to], held, host, generation))
+    }
+
+    /// Executes `task`, with the decisions supplied by the caller.
+    pub fn work<C>(
+        &mut self,
+        task: Task<C>,
+        host: usize,
+        other: Option<usize>,
+        runs: bool,
+        mut accepts: impl FnMut(usize, &LocalState, u32) -> bool,
+    ) -> Result<Option<C>, String> {
+        let mut sync = |this: &mut Self, to: usize, generation: u32| {
+            let is_taken = accepts(to, &this.held(to), generation);
+            if is_taken {
+                this.replicas[to] = Some(this.volumes[host][&generation]);
+            }
+            is_taken
+        };
+        let disks = self.disks;
+        let refuses = |to: &usize| disks[*to] != DiskState::Healthy;
+        match task {
+            Task::Tend { mut behind, dropped: None, .. } if other.as_ref().is_some_and(refuses) => {
+                self.refused += 1;
+                return Ok(other.and_then(|other| behind[other].take()));
+            }
+            Task::Give { to, behind, .. } if !runs && refuses(&to) => {
+                self.refused += 1;
+                return Ok(behind);
+            }
+            Task::Make(_) | Task::Promote(_) | Task::Demote(_) | Task::SetAside(_)
+                if disks[host] == DiskState::Failed =>
+            {
+                return Ok(None);
+            }
+            Task::Make(made) => {
+                if self.volumes[host].is_empty() {
+                    self.begin(host, 0, Content::default())?;
+                }
+                return Ok(made);
+            }
+            Task::Tend { generation, dropped, mut copied, .. } => {
+                let sent = other.filter(|other| !refuses(other) && sync(self, *other, generation));
+                return Ok(dropped.or_else(|| copied[sent?].take()));
+            }
+            Task::Give { generation, to, given, .. } if !runs => {
+                return Ok((other == Some(to) && sync(self, to, generation)).then_some(given));
+            }
+            Task::Ask(change) => return Ok(Some(change)),
+            Task::Promote(generation) => {
+                let content = self.replicas[host].take().expect("it has a copy");
+                self.begin(host, generation, content)?;
+            }
+            Task::Demote(generation) if !runs => {
+                self.replicas[host] = self.volumes[host].remove(&generation);
+                self.ended.extend(self.replicas[host].map(|content| (generation, content)));
+            }
+            Task::SetAside(generation) if !runs => {
+                self.set_aside += self.volumes[host].remove(&generation).iter().count();
+            }
+            Task::Lose => return Err(format!("{} has lost the volume", NODES[host])),
+            _ => return Ok(None),
+        }
+        match self
+            .ended
+            .iter()
+            .find(|(generation, was)| self.begun.get(&(*generation + 1)).is_some_and(|is| is != *was))
+        {
+            Some((generation, _)) => Err(format!("writes of generation {generation} are lost")),
+            None => Ok(None),
+        }
+    }
+
+    fn begin(&mut self, host: usize, generation: u32, content: Content) -> Result<(), String> {
+        self.volumes[host].insert(generation, content);
+        self.begun
+            .insert(generation, content)
+            .map_or(Ok(()), |_| Err(format!("two primaries in generation {generation}")))
+    }
+}

@@ -14,7 +14,8 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Kind, Note, NoteType, kinds, write};
 use skein_routing::certificates::{self, Failure, NAME, Order, OrderState};
 use skein_routing::reader::Reader;
-use skein_routing::status::{creation, warning};
+use skein_routing::status::warning;
+use skein_state::storage;
 use skein_state::store::{Change, Precondition};
 
 use super::acme;
@@ -158,7 +159,7 @@ impl CertIssuer {
         let mut change = match entry {
             Some(entry) if entry.value() == object => return Ok(()),
             Some(entry) => Change::Update { key, object, when: Precondition::unchanged(&entry) },
-            None => creation(key, object),
+            None => storage::create(key, object),
         };
         if let Change::Create { key, object } = &mut change {
             *object =

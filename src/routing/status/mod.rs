@@ -73,17 +73,6 @@ pub fn warning(about: &Entry, reason: &'static str, message: String) -> Note {
     }
 }
 
-/// Builds the change that creates `object`, filling in its type and name from `key`.
-pub fn creation(key: Key, mut object: Value) -> Change {
-    object["apiVersion"] = key.kind.api_version().into();
-    object["kind"] = key.kind.kind.into();
-    object["metadata"]["name"] = key.name.clone().into();
-    if key.kind.namespaced {
-        object["metadata"]["namespace"] = key.namespace.clone().into();
-    }
-    Change::Create { key, object }
-}
-
 impl StatusPlan {
     pub(super) fn warn(&mut self, about: &Entry, reason: &'static str, message: String) {
         self.notes.push(warning(about, reason, message));

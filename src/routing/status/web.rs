@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use skein_base::transport::Protocol;
 use skein_object::{Key, gateway, kinds};
+use skein_state::storage;
 
 use crate::addresses::{AddressRequest, Allocation};
 use crate::http::{self, CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report};
@@ -11,7 +12,7 @@ use crate::members::Member;
 use crate::reader::{Object, Reader, items};
 use crate::routes::Listen;
 
-use super::{StatusPlan, creation, reachable_addresses, warning};
+use super::{StatusPlan, reachable_addresses, warning};
 
 const INGRESS_PORTS: [Listen; 2] =
     [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];
@@ -34,14 +35,14 @@ pub fn ensure_classes(reader: &Reader, plan: &mut StatusPlan) {
         let is_default = http::default_class(reader).is_none().to_string();
         let class =
             json!({"metadata": {"annotations": {DEFAULT_CLASS: is_default}}, "spec": {"controller": CONTROLLER}});
-        plan.changes.push(creation(Key::cluster(&kinds::INGRESS_CLASS, CLASS), class));
+        plan.changes.push(storage::create(Key::cluster(&kinds::INGRESS_CLASS, CLASS), class));
     }
     let kind = gateway::kind("GatewayClass");
     // A terminating CRD waits until all its objects are gone.
     let is_terminating =
         reader.get(&kinds::CUSTOM_RESOURCE_DEFINITION, "", &kind.to_string()).is_some_and(|d| d.terminating);
     if reader.get(kind, "", CLASS).is_none() && !is_terminating {
-        plan.changes.push(creation(Key::cluster(kind, CLASS), json!({"spec": {"controllerName": CONTROLLER}})));
+        plan.changes.push(storage::create(Key::cluster(kind, CLASS), json!({"spec": {"controllerName": CONTROLLER}})));
     }
 }
 

@@ -5,6 +5,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use skein_io::cgroup::hierarchies;
+
 const ROOT: &str = "/sys/fs/cgroup";
 
 /// Cumulative CPU time in nanoseconds and current memory usage in bytes.
@@ -39,11 +41,11 @@ fn read(root: &Path, table: &str, container: &str) -> Option<Counters> {
 /// Returns a container's own cgroup in the hierarchy of `controller`, or in the v2 hierarchy for `""`. The main process
 /// may have moved to a child cgroup.
 pub fn cgroup_path(table: &str, controller: &str, container: &str) -> Option<PathBuf> {
-    let path = table.lines().find_map(|line| {
-        let (controllers, path) = line.split_once(':')?.1.split_once(":/")?;
-        controllers.split(',').any(|name| name == controller).then_some(path)
-    })?;
-    let own = Path::new(path).ancestors().filter(|above| above.to_string_lossy().contains(container)).last();
+    let (_, path) = hierarchies(table).find(|(names, _)| names.split(',').any(|name| name == controller))?;
+    let own = Path::new(path.strip_prefix('/')?)
+        .ancestors()
+        .filter(|above| above.to_string_lossy().contains(container))
+        .last();
     own.map(Path::to_owned)
 }
 

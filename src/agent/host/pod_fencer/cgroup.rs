@@ -11,6 +11,7 @@ use nix::sys::signal::{Signal, kill as send};
 use nix::unistd::Pid;
 
 use skein_base::ids::Uid;
+use skein_io::cgroup::hierarchies;
 use skein_runtime::cgroup_parents;
 
 const ROOT: &str = "/sys/fs/cgroup";
@@ -38,15 +39,6 @@ pub fn leave_unit(name: &str) -> std::io::Result<()> {
         }
     }
     result
-}
-
-/// Parses `/proc/PID/cgroup` into hierarchy names (empty for cgroup v2) and the process's path in each.
-fn hierarchies(table: &str) -> impl Iterator<Item = (&str, &str)> {
-    table.lines().filter_map(|line| {
-        let (_, rest) = line.split_once(':')?;
-        let (names, path) = rest.split_once(':')?;
-        Some((names.strip_prefix("name=").unwrap_or(names), path))
-    })
 }
 
 /// Kills all processes of a pod and returns their number.
@@ -95,16 +87,4 @@ fn processes(dir: &Path) -> Vec<i32> {
     let below = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
     found.extend(below.filter(|path| path.is_dir()).flat_map(|path| processes(&path)));
     found
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn all_hierarchies_of_a_process_are_read() {
-        let table = "8:cpu,cpuacct:/system.slice/skein.service\n1:name=systemd:/a:b\n0::/system.slice/skein.service\n";
-        let unit = "/system.slice/skein.service";
-        assert_eq!(hierarchies(table).collect::<Vec<_>>(), [("cpu,cpuacct", unit), ("systemd", "/a:b"), ("", unit)]);
-    }
 }

@@ -5,6 +5,7 @@
 pub mod cgroup;
 pub mod iptables;
 pub mod safe_fs;
+pub mod tls;
 
 mod call;
 mod logs;

@@ -54,7 +54,7 @@ use super::peer::cluster_containers::ClusterContainers;
 use super::pki::admin_kubeconfig::KubeconfigWriter;
 use super::pki::cluster_ca::{self, CaProvider};
 use super::pki::csr_signer;
-use super::pki::node_certs::{NodeCertManager, extra_names};
+use super::pki::node_certs::{NodeCertManager, extra_names, name_changes};
 use super::pki::token_secrets::{self, TokenSecretWriter};
 use super::traffic::{RouteFeed, StatusWriter};
 use super::{log_startup, notify_systemd};
@@ -386,6 +386,8 @@ impl StartupContext<'_> {
         self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
 
         let address = *watched.address.borrow();
+        // Subscribed before the first certificate is issued, so that no change is missed.
+        let name_changes = name_changes(handle, &self.config.node_name);
         // A node that has no CA key and no stored certificate asks its peers once they connect.
         let first = certificates.refresh(address).await;
         let access = KubeconfigWriter {
@@ -411,7 +413,7 @@ impl StartupContext<'_> {
         let admin = certificates.admin.subscribe();
         let watch = || watched.address.subscribe();
         self.tasks.spawn(access.run(admin, watch(), handle.snapshots(), self.shutdown.clone()));
-        self.tasks.spawn(certificates.run(watch(), handle.trust_states(), self.shutdown.clone()));
+        self.tasks.spawn(certificates.run(watch(), handle.trust_states(), name_changes, self.shutdown.clone()));
         Ok(())
     }
 

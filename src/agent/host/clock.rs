@@ -6,7 +6,10 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, UNIX_EPOCH};
 
+use futures_util::StreamExt as _;
+use futures_util::stream::{self, BoxStream};
 use nix::time::{ClockId, clock_gettime, clock_settime};
+use tokio::sync::Notify;
 
 use skein_base::time::{Mono, Now, Wall};
 
@@ -15,6 +18,8 @@ const EPOCH: Wall = Wall(1_735_689_600_000_000);
 
 /// Offset in microseconds that is added to an unset wall clock when setting it fails.
 static OFFSET_MICROS: AtomicI64 = AtomicI64::new(0);
+/// Notified whenever the agent corrects its wall clock.
+static CORRECTED: Notify = Notify::const_new();
 /// `Some` while the wall clock is an estimate.
 static GUESS: Mutex<Option<Guess>> = Mutex::new(None);
 /// Period after the first report during which members' times are accepted. A member whose clock goes wrong later must
@@ -79,7 +84,14 @@ pub fn is_guessed() -> bool {
 fn set(time: Wall) -> i64 {
     let is_done = clock_settime(ClockId::CLOCK_REALTIME, time.since(Wall(0)).into()).is_ok();
     OFFSET_MICROS.store(if is_done { 0 } else { time.0.saturating_sub(host().0) }, Ordering::Relaxed);
+    CORRECTED.notify_one();
     boot_time()
+}
+
+/// Returns a stream with an item after each correction by this module, even one that the kernel refused to apply. There
+/// can be only one subscriber.
+pub fn corrections() -> BoxStream<'static, ()> {
+    stream::repeat(()).then(|()| CORRECTED.notified()).boxed()
 }
 
 fn boot_time() -> i64 {

@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{StreamExt as _, stream};
 use rcgen::{KeyPair, SubjectPublicKeyInfo};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -21,11 +22,13 @@ use skein_auth::trust::ca::ADMIN_LIFETIME;
 use skein_auth::trust::{Ca, Credential, TrustError, TrustState};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
+use skein_handle::Handle;
 use skein_io::{Call, Calls, Stream};
 use skein_net::mesh::Directory;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
+use crate::agent::host::changes::{self, Changes};
 use crate::agent::host::{clock, routes};
 use crate::agent::peer::json_codec;
 use crate::config;
@@ -47,8 +50,6 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 const MAX_NAMES: usize = 128;
 /// Maximum number of names and addresses that older builds will sign.
 const LEGACY_MAX_NAMES: usize = 16;
-/// Interval between checks for new host names and addresses.
-const NAME_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// The Node annotation that lists extra names for its API server.
 const API_NAMES: &str = "skein.dev/api-names";
 
@@ -287,9 +288,8 @@ impl NodeCertManager {
 
     /// Waits until the host has a name that the certificate lacks, or the certificate needs renewal (for example after
     /// a clock jump).
-    async fn wait_until_stale(&self, address: Ipv4Addr) {
-        loop {
-            sleep(NAME_CHECK_INTERVAL).await;
+    async fn wait_until_stale(&self, address: Ipv4Addr, changes: &mut Changes) {
+        while changes.next().await.is_some() {
             let (names, addresses) = self.wanted(address);
             if !self
                 .kept
@@ -299,6 +299,7 @@ impl NodeCertManager {
                 return;
             }
         }
+        std::future::pending().await
     }
 
     fn publish(&self, kept: &NodeCerts) -> Result<(), String> {
@@ -337,6 +338,7 @@ impl NodeCertManager {
         mut self,
         mut address: watch::Receiver<Ipv4Addr>,
         mut trust_states: watch::Receiver<Arc<TrustState>>,
+        mut changes: Changes,
         shutdown: CancellationToken,
     ) {
         let mut has_warned = false;
@@ -357,7 +359,7 @@ impl NodeCertManager {
                 };
                 tokio::select! {
                     () = sleep(pause) => {}
-                    () = self.wait_until_stale(here) => {}
+                    () = self.wait_until_stale(here, &mut changes) => {}
                     changed = trust_states.changed() => if changed.is_err() { return },
                     changed = address.changed() => if changed.is_err() { return },
                 }
@@ -385,6 +387,17 @@ pub fn extra_names(given: &[String], view: &Snapshot, node: &str) -> Vec<String>
     let local = format!("{}.local", host.split('.').next().unwrap_or_default());
     let names = given.iter().map(String::as_str).chain(annotated).chain([&*host, &*local]).map(str::to_ascii_lowercase);
     names.chain(routes::addresses().iter().map(IpAddr::to_string)).collect()
+}
+
+/// Subscribes to everything that can outdate the certificate of `node`: the inputs of [`extra_names`], and the clock.
+pub fn name_changes(handle: &Handle, node: &str) -> Changes {
+    let start = (handle.clone(), Key::cluster(&kinds::NODE, node), None);
+    let node_updates = stream::unfold(start, |(handle, key, seen)| async move {
+        let revision = |view: &Snapshot| view.get(&key).map(|node| node.revision);
+        let current = revision(&handle.wait_until(|view| revision(view) != seen).await?);
+        Some(((), (handle, key, current)))
+    });
+    stream::select(node_updates, changes::all()).boxed()
 }
 
 fn names(node: &str) -> Vec<String> {

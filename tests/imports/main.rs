@@ -1,0 +1,154 @@
+//! Architecture rules that the compiler cannot check. The workspace already keeps the crates in layers.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot read the sources should fail")]
+
+mod comments;
+mod cycles;
+mod sources;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+
+use sources::{identifier, paths_used, root, shipped_sources};
+
+/// The crates that make decisions and do no I/O.
+const SANS_IO: &[&str] = &["base", "object", "consensus", "state", "auth", "control", "kubelet", "routing", "node"];
+
+/// What sans-IO code must not name: clocks, sockets, files, threads, locks and processes.
+const IMPURE_STD: &[&str] = &[
+    "std::fs",
+    "std::net::Tcp",
+    "std::net::Udp",
+    "std::process",
+    "std::thread",
+    "Instant::now",
+    "SystemTime",
+    "Mutex",
+    "RwLock",
+];
+
+/// Dependencies that take long to build or define a protocol, each with the only crate that ships it.
+const CONFINED: &[(&str, &str)] = &[("automerge", "state"), ("libp2p", "net"), ("bollard", "runtime"), ("axum", "api")];
+
+/// The modules of crates that have several layers, each with the sibling modules that it may import.
+const MODULES: &[(&str, &[&str])] = &[
+    ("consensus/election", &[]),
+    ("consensus/membership", &[]),
+    ("state/store", &[]),
+    ("state/gossip", &["store"]),
+    ("state/storage", &["store"]),
+    ("auth/trust", &[]),
+    ("auth/authorization", &["trust"]),
+    ("control/controllers", &[]),
+    ("control/scheduler", &[]),
+    ("net/mesh", &[]),
+    ("net/dns", &[]),
+    ("net/firewall", &[]),
+    ("net/proxy", &["firewall"]),
+    ("volumes/replication", &[]),
+    ("disk", &[]),
+];
+
+/// The directories of the store, each with the fields of `Store` that its methods may use.
+const STORE_FIELDS: &[(&str, &str)] = &[
+    (
+        "change",
+        "names clock documents allocations decided unresolved tombstones batches snapshot revisions publish_queue \
+         projections reachability",
+    ),
+    ("conflicts", "names allocations unresolved notices tombstones snapshot"),
+    ("epoch", "documents waiting quarantine epochs notices"),
+    (
+        "intake",
+        "clock documents outbox waiting quarantine epochs tombstones batches held snapshot publish_queue is_worker",
+    ),
+    ("secrets", "keys snapshot"),
+    ("peers", "unknown_records outbox tombstones batches manifests news held revisions ephemerals"),
+    ("tombstones", "documents outbox waiting quarantine tombstones batches manifests news held snapshot publish_queue"),
+    (
+        "view",
+        "names clock outbox decided tombstones batches news snapshot revisions publish_queue ephemerals projections \
+         reachability",
+    ),
+];
+/// The fields that every directory may use.
+const COMMON_STORE_FIELDS: &[&str] = &["now", "objects", "record_writer"];
+
+/// Returns the `[dependencies]` of the crate in `src/NAME`, or of the root crate for `..`.
+fn dependencies(name: &str) -> Vec<String> {
+    let manifest = fs::read_to_string(root().join("src").join(name).join("Cargo.toml")).unwrap();
+    let table = manifest.split_once("\n[dependencies]\n").unwrap().1.split("\n[").next().unwrap();
+    table.lines().filter_map(|line| Some(line.split_once(['.', ' '])?.0.to_owned())).collect()
+}
+
+#[test]
+fn sans_io_crates_depend_on_no_io_crate() {
+    for name in SANS_IO {
+        for dependency in dependencies(name) {
+            let is_io = match dependency.strip_prefix("skein-") {
+                Some(member) => !SANS_IO.contains(&member),
+                None => ["tokio", "hyper", "nix", "rustix", "socket2"].iter().any(|io| dependency.starts_with(io)),
+            };
+            assert!(!is_io, "skein-{name} depends on {dependency}");
+        }
+    }
+}
+
+#[test]
+fn sans_io_crates_use_no_io_of_the_standard_library() {
+    let mut found = Vec::new();
+    for (path, code) in SANS_IO.iter().flat_map(|name| shipped_sources(name)) {
+        found.extend(IMPURE_STD.iter().filter(|name| code.contains(**name)).map(|name| format!("{path}: {name}")));
+    }
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn heavy_dependencies_stay_in_one_crate() {
+    let directories = fs::read_dir(root().join("src")).unwrap().map(|entry| entry.unwrap());
+    let members = directories.filter(|entry| entry.path().join("Cargo.toml").exists());
+    let crates: Vec<_> = members.map(|entry| entry.file_name().into_string().unwrap()).chain(["..".into()]).collect();
+    for (dependency, owner) in CONFINED {
+        let users: Vec<_> = crates.iter().filter(|name| dependencies(name).iter().any(|d| d == dependency)).collect();
+        assert_eq!(users, [owner], "crates that depend on {dependency}");
+    }
+}
+
+#[test]
+fn modules_import_only_the_siblings_below_them() {
+    let mut found = Vec::new();
+    for (module, allowed) in MODULES {
+        let own = module.rsplit('/').next().unwrap();
+        for (path, code) in shipped_sources(module) {
+            let inline = code.split("crate::").skip(1).filter_map(identifier);
+            let used = paths_used(&code).into_iter().filter_map(|path| identifier(path.strip_prefix("crate::")?));
+            let forbidden = inline.chain(used).filter(|name| name != own && !allowed.contains(&name.as_str()));
+            found.extend(forbidden.map(|name| format!("{path} imports {name}")));
+        }
+    }
+    assert!(found.is_empty(), "{found:#?}");
+}
+
+#[test]
+fn store_directories_use_only_their_own_fields() {
+    let mut used: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    for (path, code) in shipped_sources("state/store") {
+        let directory = path.rsplit('/').nth(1).unwrap();
+        for methods in code.split("\nimpl Store {").skip(1).filter(|_| directory != "store") {
+            let fields = fields_used(methods.split("\n}").next().unwrap());
+            let fields = fields.filter(|field| !COMMON_STORE_FIELDS.contains(&field.as_str()));
+            used.entry(directory.to_owned()).or_default().extend(fields);
+        }
+    }
+    let allowed =
+        |(directory, fields): &(&str, &str)| ((*directory).into(), fields.split(' ').map(Into::into).collect());
+    assert_eq!(used, STORE_FIELDS.iter().map(allowed).collect());
+}
+
+/// Returns the names that follow `self.` and are not called.
+fn fields_used(code: &str) -> impl Iterator<Item = String> {
+    code.split("self").skip(1).filter_map(|rest| {
+        let rest = rest.trim_start().strip_prefix('.')?;
+        identifier(rest).filter(|name| !rest[name.len()..].starts_with('('))
+    })
+}

@@ -4,6 +4,7 @@
 
 pub mod cgroup;
 pub mod iptables;
+pub mod readiness;
 pub mod safe_fs;
 pub mod tls;
 

@@ -10,7 +10,8 @@ use nix::sys::time::TimeSpec;
 use nix::sys::timerfd::{ClockId, Expiration, TimerFd, TimerFlags, TimerSetTimeFlags};
 use rtnetlink::MulticastGroup;
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
+
+use skein_io::readiness;
 
 use super::clock;
 
@@ -34,7 +35,7 @@ fn addresses() -> io::Result<Changes> {
 
 /// The kernel raises `POLLPRI` on this file when the hostname is set.
 fn hostname() -> io::Result<Changes> {
-    let file = AsyncFd::with_interest(File::open("/proc/sys/kernel/hostname")?, Interest::PRIORITY)?;
+    let file = readiness::register(File::open("/proc/sys/kernel/hostname")?.into(), Interest::PRIORITY)?;
     let changes = stream::unfold(file, |file| async {
         file.ready(Interest::PRIORITY).await.ok()?.clear_ready();
         Some(((), file))
@@ -48,7 +49,7 @@ fn clock_steps() -> io::Result<Changes> {
     let flags = TimerSetTimeFlags::TFD_TIMER_ABSTIME | TimerSetTimeFlags::TFD_TIMER_CANCEL_ON_SET;
     // The time of expiry does not matter: the timer keeps reporting steps after it.
     timer.set(Expiration::OneShot(TimeSpec::new(i32::MAX.into(), 0)), flags)?;
-    let timer = AsyncFd::with_interest(File::from(timer.as_fd().try_clone_to_owned()?), Interest::READABLE)?;
+    let timer = readiness::register(timer.as_fd().try_clone_to_owned()?, Interest::READABLE)?;
     let changes = stream::unfold(timer, |timer| async {
         timer.readable().await.ok()?.clear_ready();
         // The read fails with ECANCELED, and rearms the notification.

@@ -20,12 +20,12 @@ use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use skein_io::readiness;
 use skein_routing::Routes;
 use skein_routing::fence::Freshness;
 use skein_routing::lan::{AddressElection, Claim, Fitness, LanAction, LanEvent, MacAddress as Mac};
 
 use super::shared::{LogLimiter, lock};
-use super::sockets::register_readable;
 use super::target::now;
 
 /// Interval at which the host's interfaces are rescanned.
@@ -71,7 +71,7 @@ impl Lan {
         while routes.wait_for(|routes| !routes.lan().is_empty()).await.is_ok() {
             let socket =
                 Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(i32::from(ETHER_TYPE.to_be()).into()))?;
-            let socket = register_readable(socket.into())?;
+            let socket = readiness::register(socket.into(), Interest::READABLE)?;
             loop {
                 let current = Arc::clone(&routes.borrow());
                 let (all, links, fitness) = (current.lan(), links(), current.lan_fitness(freshness()));

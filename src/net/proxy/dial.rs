@@ -94,7 +94,7 @@ pub(super) async fn dial(
             }
             Err(error) => {
                 shared.log_limiter.log("endpoints", || {
-                    tracing::warn!(service = target.backends().service, "failed to connect to any endpoint")
+                    tracing::warn!(service = target.backends().service, "failed to connect to any endpoint");
                 });
                 return Err(error);
             }

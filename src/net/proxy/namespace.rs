@@ -14,10 +14,9 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::{mpsc, oneshot};
 
-use skein_io::iptables::FirewallError;
+use skein_io::iptables::{self, FirewallError};
 
 use crate::firewall::{self, redirect};
-use skein_io::iptables;
 
 use super::link::Links;
 

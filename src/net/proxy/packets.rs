@@ -20,11 +20,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::codec::LengthDelimitedCodec;
 
-use skein_io::{Call, Calls, Stream};
+use skein_io::{Call, Calls, Stream, readiness};
 use skein_routing::Routes;
 
 use super::link::Links;
-use super::sockets::register_readable;
 
 /// The size of a `virtio_net_hdr`.
 const HEADER_BYTES: usize = 10;
@@ -61,7 +60,7 @@ impl Tunnel {
                 device.as_fd().try_clone_to_owned()?
             }
         };
-        Ok(Self { device: register_readable(device)?, index: links.up(name).await?, own_pods })
+        Ok(Self { device: readiness::register(device, Interest::READABLE)?, index: links.up(name).await?, own_pods })
     }
 
     /// Keeps host routes into the device for the pod CIDRs of all nodes that accept packets.

@@ -1,14 +1,10 @@
 //! Listening sockets. A process hands them over to its successor, so that no client is refused in between.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::net::{Ipv4Addr, SocketAddrV4, UdpSocket};
 use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex};
-
-use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 
 use skein_base::transport::Protocol;
 use skein_routing::routes::Listen;
@@ -74,13 +70,6 @@ impl Sockets {
         };
         namespace.within(move || bind(protocol, inside)).await?
     }
-}
-
-/// Registers a device or raw socket with the runtime for read readiness.
-#[allow(unsafe_code)]
-pub(super) fn register_readable(file: OwnedFd) -> io::Result<AsyncFd<File>> {
-    // SAFETY: the file owns its descriptor, which is never taken out or replaced.
-    Ok(unsafe { AsyncFd::register_with_interest(file.into(), Interest::READABLE) }?)
 }
 
 /// Returns whether `address` belongs to this host. Binding is no test, since a host may allow non-local binds.

@@ -194,7 +194,7 @@ pub enum Effect {
     /// Runs a pod action in the container runtime.
     Act(Box<Action>),
     /// Runs a machine-wide task in the container runtime.
-    VolumeAction(HostAction),
+    HostAction(HostAction),
     /// Sets the deadlines at which pods' remaining containers are killed, before any later effect runs. The list is
     /// complete: other pods have no deadline.
     Deadlines(BTreeMap<Uid, Mono>),

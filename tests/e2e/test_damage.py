@@ -195,7 +195,7 @@ class Story(unittest.TestCase):
         self.assertIn("No space left", eventually("the status to say so", n1.disk)[0])
         conditions = n1.ask("GET", "/api/v1/nodes/n1")[1]["status"]["conditions"]
         self.assertEqual([c["status"] for c in conditions if c["type"] == "DiskPressure"], ["True"])
-        self.assertEqual(n1.logged().count("going on from memory"), 1)
+        self.assertEqual(n1.logged().count("running from memory"), 1)
         self.recovers(n1, lambda: filler.truncate(0))
 
     def recovers(self, n1, relieve):

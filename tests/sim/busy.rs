@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use rand::RngExt;
+use serde_json::json;
 
 use skein_base::ids::Term;
+use skein_object::{Key, kinds};
 
-use crate::quiet::{pass, pods, with_pods};
-use crate::world::World;
+use crate::quiet::{create, leader, pass, pods, wait, with_pods};
+use crate::world::{Bug, World};
 
 fn term(world: &World) -> Option<Term> {
     world.hosts.iter().filter_map(|host| host.node.as_ref()?.leads()).max()
@@ -31,6 +33,37 @@ fn slow(seed: u64, seconds: u64) -> u64 {
         assert_eq!(pods(&world, host), before, "seed {seed}, as n{} shows it", host + 1);
     }
     term(&world).expect("a leader exists").0 - started
+}
+
+/// Has a slow leader create and schedule many pods, so that every iteration writes to its disk. Returns the number of
+/// leader changes until all of them exist.
+fn backlogged(seed: u64, bug: Option<Bug>) -> u64 {
+    const REPLICAS: usize = 300;
+    let mut world = with_pods(seed, 3);
+    world.plan.bug = bug;
+    let (first, started) = (leader(&world).expect("a leader exists"), term(&world).expect("a leader exists").0);
+    world.hosts[first].iteration_time = Duration::from_millis(20);
+    let labels = json!({"app": "backlog"});
+    let pod = json!({"nodeSelector": {"no": "node"}, "containers": [{"name": "main", "image": "app:1"}]});
+    let template = json!({"metadata": {"labels": labels}, "spec": pod});
+    let spec = json!({"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template});
+    let expected = pods(&world, first).len() + REPLICAS;
+    create(&mut world, &Key::new(&kinds::REPLICA_SET, "default", "backlog"), json!({"spec": spec}));
+    wait(&mut world, 120_000, |world| world.hosts[first].view.list(&kinds::POD, None).count() >= expected);
+    pass(&mut world, 10_000);
+    term(&world).expect("a leader exists").0 - started
+}
+
+#[test]
+fn backlogged_leader_keeps_sending_heartbeats() {
+    for seed in 1..=2 {
+        assert_eq!(backlogged(seed, None), 0, "seed {seed}");
+    }
+}
+
+#[test]
+fn leader_that_starves_its_timer_is_replaced() {
+    assert_ne!(backlogged(1, Some(Bug::StrictPriorities)), 0);
 }
 
 #[test]

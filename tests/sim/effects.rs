@@ -92,14 +92,14 @@ impl World {
                     self.schedule(WEBHOOK_LATENCY, SimEvent::Reviewed(index, self.hosts[index].incarnation, review));
                 }
                 Effect::Measure(survey) => self.schedule(WEBHOOK_LATENCY, SimEvent::Measured(index, survey)),
-                Effect::VolumeAction(HostAction::Kill(pod, containers)) => {
+                Effect::HostAction(HostAction::Kill(pod, containers)) => {
                     let host = &mut self.hosts[index];
                     let now = host.clock(self.now);
                     containers.iter().for_each(|id| host.docker.kill(now, id));
                     self.deliver(index, Input::Observed(Observation::Pod { pod, event: PodEvent::Killed }))?;
                 }
                 // Simulated machines never run out of resources, and no Secret waits for a token.
-                Effect::VolumeAction(_) | Effect::Sign(_) => {}
+                Effect::HostAction(_) | Effect::Sign(_) => {}
                 Effect::Done { done, .. } => self.hosts[index].done = Some(done),
                 // The simulator has no mesh or API authentication, and nothing reads obsolete log records.
                 Effect::TrustState(_) | Effect::Scrub => {}

@@ -10,6 +10,7 @@ use skein_consensus::election::{Ballot, Stamp};
 use skein_kubelet::fake::Knobs;
 use skein_node::Node;
 
+use crate::event_loop::EventLoop;
 use crate::host::Host;
 use crate::network::Direction;
 use crate::world::{Bug, SimEvent, World};
@@ -154,6 +155,7 @@ impl World {
         let host = &mut self.hosts[index];
         host.node = None;
         host.stalled = None;
+        host.event_loop = EventLoop::default();
         self.trace.count("agent crashes");
         self.trace.line(now, format!("{} crashes", host.name()));
         host.peers.clear();

@@ -17,6 +17,7 @@ use skein_routing::Routes;
 use skein_state::store::Snapshot;
 
 use crate::config;
+use crate::event_loop::EventLoop;
 use crate::users::Users;
 
 /// The wall clock at the start of a run.
@@ -59,6 +60,9 @@ pub struct Host {
     pub deadlines: BTreeMap<Uid, Mono>,
     /// The inputs queued while the agent is stalled.
     pub stalled: Option<Vec<Input>>,
+    pub event_loop: EventLoop,
+    /// The virtual time that each iteration of the event loop takes. Zero, except on hosts that a scenario overloads.
+    pub iteration_time: Duration,
     /// Time of the last message sent, and the longest gap between messages.
     pub last_sent: Duration,
     pub longest_silence: Duration,
@@ -130,6 +134,8 @@ impl Host {
             level: skein_base::features::LEVEL,
             deadlines: BTreeMap::new(),
             stalled: None,
+            event_loop: EventLoop::default(),
+            iteration_time: Duration::ZERO,
             last_sent: Duration::ZERO,
             longest_silence: Duration::ZERO,
             witness: false,

@@ -24,6 +24,7 @@ mod disk_io;
 mod disks;
 mod effects;
 mod epochs;
+mod event_loop;
 mod faults;
 mod frames;
 mod guard;

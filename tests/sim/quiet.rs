@@ -34,16 +34,17 @@ pub fn with_pods(seed: u64, count: usize) -> World {
     let template = json!({"metadata": {"labels": labels}, "spec": {
         "containers": [{"name": "main", "image": "app:1"}]}});
     let spec = json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": template});
-    make(&mut world, &Key::new(&kinds::DEPLOYMENT, "default", APP), json!({"spec": spec}));
+    create(&mut world, &Key::new(&kinds::DEPLOYMENT, "default", APP), json!({"spec": spec}));
     let spec = json!({"selector": labels, "ports": [{"port": 80}]});
-    make(&mut world, &Key::new(&kinds::SERVICE, "default", APP), json!({"spec": spec}));
+    create(&mut world, &Key::new(&kinds::SERVICE, "default", APP), json!({"spec": spec}));
     wait(&mut world, 30_000, |world| in_full_service(world, 2 * count));
     // Let the remaining startup writes replicate.
     pass(&mut world, 10_000);
     world
 }
 
-fn make(world: &mut World, key: &Key, mut object: Value) {
+/// Creates an object through the first host.
+pub fn create(world: &mut World, key: &Key, mut object: Value) {
     object["apiVersion"] = key.kind.api_version().into();
     object["kind"] = key.kind.kind.into();
     object["metadata"] = json!({"name": key.name, "namespace": key.namespace});

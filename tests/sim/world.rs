@@ -79,6 +79,8 @@ pub enum Bug {
     IdleFencer,
     /// The ceiling of resourceVersions does not reach the disk, and the wall clock stands still.
     ForgottenCeiling,
+    /// The event loop forgets which source it served last, so that the disk always goes first.
+    StrictPriorities,
 }
 
 /// A scheduled event.
@@ -92,6 +94,8 @@ pub enum SimEvent {
     Links,
     /// A stalled agent resumes.
     Wake(usize),
+    /// An iteration of an agent's event loop ends, unless that run of the agent has ended.
+    IterationDone(usize, u64),
     Fencers,
     PeriodicCheck,
     User,
@@ -344,6 +348,7 @@ impl World {
             }
             SimEvent::Frame(frame) => return self.arrive(*frame),
             SimEvent::Links => return self.poll_links(),
+            SimEvent::IterationDone(host, incarnation) => return self.finish_iteration(host, incarnation),
             SimEvent::Wake(host) => return self.wake(host),
             SimEvent::Fencers => {
                 self.schedule(FENCER_INTERVAL, SimEvent::Fencers);
@@ -403,8 +408,9 @@ impl World {
     /// Returns the name of the violated invariant and the details.
     pub fn deliver(&mut self, index: usize, input: Input) -> Result<(), String> {
         let host = &mut self.hosts[index];
-        let now = host.clock(self.now);
-        let Some(node) = &mut host.node else { return Ok(()) };
+        if host.node.is_none() {
+            return Ok(());
+        }
         if let Some(queued) = &mut host.stalled {
             // Missed ticks are not queued.
             if !matches!(input, Input::Tick) {
@@ -412,12 +418,8 @@ impl World {
             }
             return Ok(());
         }
-        let effects = node.handle(now, input);
-        self.execute(index, effects)?;
-        if self.hosts[index].node.as_ref().is_some_and(Node::has_work) {
-            return self.deliver(index, Input::Continue);
-        }
-        Ok(())
+        host.event_loop.push(input);
+        self.run_event_loop(index)
     }
 
     /// Records a host's current snapshot, if recording is enabled.
@@ -445,11 +447,9 @@ impl World {
 
     /// Resumes a stalled agent.
     pub fn wake(&mut self, index: usize) -> Result<(), String> {
-        let queued = self.hosts[index].stalled.take().into_iter().flatten();
-        for input in queued.collect::<Vec<_>>() {
-            self.deliver(index, input)?;
-        }
-        Ok(())
+        let host = &mut self.hosts[index];
+        host.stalled.take().into_iter().flatten().for_each(|input| host.event_loop.push(input));
+        self.run_event_loop(index)
     }
 
     /// Starts a host's agent from its disk, if the host is a member and no agent is running.

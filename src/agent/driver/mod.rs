@@ -1,13 +1,18 @@
-//! Drives the node: one task owns it, feeds it inputs in order of urgency and executes its outputs.
+//! The event loop: one task owns the [`Node`], feeds it inputs and executes its effects.
+//!
+//! The loop never waits for the disk, Docker or a socket. [`skein_node::input_order`] decides which input comes next.
 
+mod callers;
 pub mod damage;
 pub mod displaced;
 pub mod frame_reader;
 pub(crate) mod graceful_shutdown;
 pub mod grant_file;
+mod inputs;
 pub(crate) mod watchdog;
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
 use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,188 +22,143 @@ use bytes::Bytes;
 use ipnet::Ipv4Net;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use skein_api::Api;
 use skein_auth::trust::{Admission, Declined, JoinRequest};
-use skein_base::ids::RequestId;
 use skein_base::time::Now;
 use skein_control::controllers::Unsigned;
-use skein_handle::{Answer, Inbox, PendingRequest, RecoveryRequest};
+use skein_handle::Inbox;
 use skein_kubelet::action::{DnsSpec, Observation};
 use skein_net::mesh::{Directory, Mesh, Peer};
-use skein_node::io::TICK;
-use skein_node::message::{Message, frames};
-use skein_node::{Effect, Input, Node, Order, OrderResult};
+use skein_node::message::frames;
+use skein_node::{Effect, Input, Node};
 use skein_runtime::Runtime;
 
 use crate::disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
 
+use super::host::clock;
 use super::host::pod_fencer::DeadlineFile;
-use super::host::{address, clock};
 
+use callers::Callers;
 use damage::DamageReport;
 use displaced::DisplacedFiles;
+use inputs::Inputs;
 use watchdog::Watchdog;
 
-/// A turn of the loop longer than this is worth a word in the log.
+/// An iteration that takes longer than this is logged as a warning.
 const SLOW_ITERATION_WARN: Duration = Duration::from_millis(100);
-/// And one longer than this for those who ask for details.
+/// An iteration that takes longer than this is logged at debug level.
 const SLOW_ITERATION_DEBUG: Duration = Duration::from_millis(20);
 
-/// What answers one that asks to be admitted.
+/// The response to a [`JoinRequest`].
 pub type JoinResult = Result<Admission, Declined>;
 
-/// Everything the loop is connected to.
+/// The node, and everything that its event loop is connected to.
 pub struct Driver {
-    /// The machine.
+    /// The state machine.
     pub node: Node,
-    /// Where requests come from and snapshots and routes go.
+    /// Receives requests, and publishes snapshots and routes.
     pub inbox: Inbox,
-    /// What only this node held when it came back after too long.
+    /// Saves objects that only this node held when it rejoined after too long an absence.
     pub displaced_files: DisplacedFiles,
-    /// The data directory, where a worker's key grant goes.
+    /// The data directory, which stores a worker's key grant.
     pub data: PathBuf,
-    /// Where records go.
+    /// Appends records to the WAL.
     pub writer: WalWriter,
-    /// Where ballots and registers go.
+    /// Saves the ballot and the quorum registers.
     pub votes: VoteWriter,
-    /// What those two say.
+    /// Reports from `writer` and `votes`.
     pub reports: mpsc::Receiver<DiskReport>,
-    /// What the log has lost.
+    /// The records that a damaged WAL has lost.
     pub damage: DamageReport,
-    /// What of the disk cannot be written, and why.
+    /// The current error of each writer that is failing.
     pub disk_errors: BTreeMap<WriterKind, String>,
-    /// What the runtime says.
+    /// Observations from the container runtime.
     pub observations: mpsc::Receiver<Observation>,
-    /// Where actions go.
+    /// Executes the kubelet's actions.
     pub runtime: Arc<dyn Runtime>,
-    /// Where the deadlines of pods go that must never run twice.
+    /// Passes run-lease deadlines to the pod fencer.
     pub deadlines: DeadlineFile,
-    /// Where frames go.
+    /// Sends frames to other members.
     pub mesh: Mesh,
-    /// What members say that is small and urgent, and who comes and goes.
+    /// Control-lane messages and connection events.
     pub urgent: mpsc::Receiver<Input>,
-    /// Records that members send.
+    /// Bulk-lane messages, mostly records.
     pub bulk: mpsc::Receiver<Input>,
-    /// Who asks to be admitted, and where the verdict goes.
+    /// Join requests, each with its reply channel.
     pub joins: mpsc::Receiver<(JoinRequest, oneshot::Sender<JoinResult>)>,
     /// This host's address.
     pub address: watch::Receiver<Ipv4Addr>,
-    /// Where this node's pods are.
+    /// This node's pod CIDR.
     pub pods: Ipv4Net,
-    /// Where this host asks for names.
+    /// This host's DNS configuration.
     pub resolver: watch::Receiver<DnsSpec>,
-    /// Where the other members are, for whoever else wants to know.
+    /// Publishes the addresses of the other members.
     pub directory: watch::Sender<Arc<Directory>>,
-    /// Who asks admission webhooks.
+    /// Calls admission webhooks and metrics adapters.
     pub api: Arc<Api>,
-    /// What they are being asked, and other work whose result is an input.
+    /// Background tasks, such as webhook calls, whose results are inputs.
     pub reviews: JoinSet<Input>,
-    /// Who signs the tokens of Secrets.
+    /// The queue of the task that signs service account tokens for Secrets.
     pub unsigned: mpsc::Sender<Unsigned>,
-    /// Who is told that the loop turns.
+    /// Restarts the agent if the loop hangs.
     pub watchdog: Watchdog,
 }
 
-/// How an agent that stops leaves its office first, and before that has its pods stop if the machine does.
+/// Coordinates a graceful stop. Pods stop first if the host is shutting down, and then a leader steps down.
 #[derive(Clone, Debug, Default)]
 pub struct ShutdownSignals {
-    /// Says that the machine is being shut down.
+    /// Fires when the host is shutting down.
     pub host_shutdown: CancellationToken,
-    /// How long its pods may take to stop then.
+    /// The time that pods get to stop in a host shutdown.
     pub grace: Duration,
-    /// Says that they have.
+    /// Fires when the pods have stopped for a host shutdown.
     pub pods_stopped: CancellationToken,
-    /// Says that it is a member no more, and then that nothing is left of its pods.
+    /// Fires when this node has been removed from the cluster.
     pub removed: CancellationToken,
-    /// See there.
+    /// Fires when a removed node has also deleted its pods.
     pub retired: CancellationToken,
-    /// Says that another build is to be tried.
+    /// Fires when the agent should restart to try a new build.
     pub upgrade_trial: CancellationToken,
-    /// Says that it is about to stop.
+    /// Fires when the agent is about to stop.
     pub stop_requested: CancellationToken,
-    /// Says that others do not wait for it.
+    /// Fires when this node has no leadership left to transfer.
     pub stepped_down: CancellationToken,
 }
 
 impl Driver {
-    /// Runs until `shutdown`, then writes what waits.
+    /// Runs until `shutdown`, then flushes the pending writes.
     pub async fn run(mut self, signals: ShutdownSignals, shutdown: CancellationToken) {
         let (mut host_shutdown, mut leaving) = (false, false);
-        let mut callers = Callers::default();
-        let mut tick = tokio::time::interval(TICK);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let (mut inputs, mut callers) = (Inputs::new(&self), Callers::default());
         let outputs = self.node.start(clock::now());
         self.execute(outputs, &mut callers);
-        // Whether the last turn was of records that peers sent in bulk: who asks something comes after each such turn.
-        let mut bulky = false;
-        // Whether the disk has just had a turn. Each turn of a leader with much to do writes something, and the disk has it before the
-        // next: if its reports always came first, no beat would go out until all is done.
-        let mut reported = false;
         if let Err(error) = self.watchdog.watch(shutdown.clone()) {
-            tracing::warn!(%error, "nobody watches whether the node's loop turns");
+            tracing::warn!(%error, "failed to start the event loop watchdog");
         }
         loop {
             self.watchdog.tick();
-            // Durability first, since others wait for it; then what members say of being alive and of leading; then
-            // what happened here; then what is asked.
-            let stop_requested = if std::mem::take(&mut bulky) { self.inbox.requests.try_recv().ok() } else { None };
             let input = tokio::select! {
-                           biased;
-                           Some(letter) = std::future::ready(stop_requested) => callers.on_request(letter),
-                           () = shutdown.cancelled() => break,
-                           () = signals.host_shutdown.cancelled(), if !host_shutdown => {
-                               host_shutdown = true;
-                               Input::Shutdown(signals.grace)
-                           }
-                           () = signals.stop_requested.cancelled(), if !leaving => {
-                               leaving = true;
-                               Input::Leave
-                           }
-                           Some(report) = self.reports.recv(), if !reported => {
-                               reported = true;
-                               let Some(input) = self.on_disk_report(report) else { continue };
-                               input
-                           }
-                           Some(input) = self.urgent.recv() => {
-            self.adopt_peer_clock(&input);
-            input
-            }
-                           Some(observation) = self.observations.recv() => Input::Observed(observation),
-                           _ = tick.tick() => Input::Tick,
-                           () = std::future::ready(()), if reported => {
-                               reported = false;
-                               continue;
-                           }
-                           Ok(()) = self.address.changed() => {
-                               Input::Address(address::of_node(*self.address.borrow_and_update(), self.pods))
-                           }
-                           Ok(()) = self.resolver.changed() => Input::Resolver(self.resolver.borrow_and_update().clone()),
-                           () = std::future::ready(()), if self.node.is_busy() => {
-                               bulky = true;
-                               Input::Continue
-                           }
-                           Some(input) = self.bulk.recv() => {
-                               bulky = true;
-                               input
-                           }
-                           Some(Ok(input)) = self.reviews.join_next() => input,
-                           Some(join) = self.joins.recv() => callers.on_join(join),
-                           Some(recovery) = self.inbox.recoveries.recv() => callers.on_recovery(recovery),
-                           Some(order) = self.inbox.orders.recv() => callers.on_order(order),
-                           Some(note) = self.inbox.notes.recv() => note,
-                           Some(letter) = self.inbox.requests.recv() => callers.on_request(letter),
-                           () = std::future::ready(()), if self.node.has_work() => Input::Continue,
-                       };
+                biased;
+                () = shutdown.cancelled() => break,
+                () = signals.host_shutdown.cancelled(), if !host_shutdown => {
+                    host_shutdown = true;
+                    Input::Shutdown(signals.grace)
+                }
+                () = signals.stop_requested.cancelled(), if !leaving => {
+                    leaving = true;
+                    Input::Leave
+                }
+                input = poll_fn(|cx| inputs.poll(cx, &mut self, &mut callers)) => input,
+            };
             let now = clock::now();
             let outputs = self.node.handle(now, input);
             let took = clock::now().mono.since(now.mono);
             if took > SLOW_ITERATION_WARN {
-                tracing::warn!(milliseconds = took.as_millis(), "a turn of the node was slow");
+                tracing::warn!(milliseconds = took.as_millis(), "slow event loop iteration");
             } else if took > SLOW_ITERATION_DEBUG {
-                tracing::debug!(milliseconds = took.as_millis(), "a turn of the node was slow");
+                tracing::debug!(milliseconds = took.as_millis(), "slow event loop iteration");
             }
             self.node.record_iteration(took);
             self.execute(outputs, &mut callers);
@@ -216,71 +176,33 @@ impl Driver {
             }
             self.check_damage(now);
             if self.node.has_work() || self.node.is_busy() {
-                // The task that was woken last waits for this very thread, and no other can take it: it may be what sends the beats.
+                // Tokio keeps the task that was woken last in this thread's LIFO slot, where no other thread can steal it.
+                // That may be the task that sends heartbeats.
                 tokio::task::yield_now().await;
             }
         }
-        // The threads end only when all of it is on disk.
+        // Dropping the writers blocks until everything is on disk.
         tokio::task::spawn_blocking(move || drop((self.votes, self.writer))).await.ok();
     }
 
-    fn adopt_peer_clock(&self, input: &Input) {
-        if let Input::Received { from, messages } = input
-            && clock::is_guessed()
-            && self.node.trust_state().members.is_trusted(from)
-        {
-            for message in messages {
-                if let Message::Clock(time) = message {
-                    clock::on_peer_time(*time);
-                }
-            }
-        }
-    }
-
-    fn on_disk_report(&mut self, report: DiskReport) -> Option<Input> {
-        match report {
-            DiskReport::Persisted(id) => return Some(Input::Persisted(id)),
-            DiskReport::Saved(id) => return Some(Input::Saved(id)),
-            DiskReport::CompactionNeeded => self.writer.write(WalJob::Compact(self.node.records())),
-            DiskReport::Failed(place, message) => {
-                tracing::error!("{message}: going on from memory, and refusing writes");
-                self.disk_errors.insert(place, message);
-                return Some(self.disk_input());
-            }
-            DiskReport::Recovered(place) => {
-                self.disk_errors.remove(&place);
-                self.displaced_files.retry();
-                if self.disk_errors.is_empty() {
-                    tracing::info!("the disk can be written again");
-                }
-                return Some(self.disk_input());
-            }
-        }
-        None
-    }
-
-    fn disk_input(&self) -> Input {
-        Input::Disk { error: self.disk_errors.values().next().cloned() }
-    }
-
-    /// Ends the time of doubt after a damage: once the node has all, or somebody has given up what is lost.
+    /// Ends the recovery from a damaged WAL, once the node has all records again or an operator has accepted the loss.
     fn check_damage(&mut self, now: Now) {
         if self.damage.lines().is_empty() {
             return;
         }
         if self.damage.is_loss_accepted(now.mono) {
-            tracing::info!("the file {} is gone: what was lost is given up", damage::FILE);
+            tracing::info!("the file {} was deleted; accepting the data loss", damage::FILE);
             self.node.clear_data_loss(now);
         }
         if self.node.is_complete() {
-            // Without the damaged pieces, which else would be found again at the next start.
+            // Compaction drops the damaged segments, which the next start would otherwise find again.
             self.writer.write(WalJob::Compact(self.node.records()));
             self.damage.clear();
         }
     }
 
     fn execute(&mut self, effects: Vec<Effect>, callers: &mut Callers) {
-        // The runtime waits until what is published is in force, so it hears last.
+        // Actions go last, because the runtime waits for the published routes to take effect.
         let (actions, others): (Vec<_>, Vec<_>) =
             effects.into_iter().partition(|effect| matches!(effect, Effect::Act(_)));
         for effect in others.into_iter().chain(actions) {
@@ -297,21 +219,19 @@ impl Driver {
                 Effect::Publish(snapshot) => drop(self.inbox.snapshot.send_replace(snapshot)),
                 Effect::Answer { id, result } => callers.answer(id, result),
                 Effect::Partitions(partitions) => drop(self.inbox.partitions.send_replace(partitions)),
-                Effect::TrustState(roll) => {
-                    self.mesh.set_slow(roll.slow);
-                    self.inbox.trust_state.send_replace(roll);
+                Effect::TrustState(trust_state) => {
+                    self.mesh.set_slow(trust_state.slow);
+                    self.inbox.trust_state.send_replace(trust_state);
                 }
                 Effect::SaveGrant(envelope) => {
                     let data = self.data.clone();
                     self.reviews.spawn_blocking(move || grant_file::save(&data, &envelope));
                 }
                 Effect::Scrub => self.writer.write(WalJob::Compact(self.node.records())),
-                Effect::Done { id, done: stepped_down } => {
-                    drop(callers.ordering.remove(&id).map(|caller| caller.send(stepped_down)))
-                }
+                Effect::Done { id, done } => callers.answer_order(id, done),
                 Effect::Route(routes) => drop(self.inbox.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
-                Effect::VolumeAction(volume_action) => self.runtime.act_on_host(volume_action),
+                Effect::HostAction(action) => self.runtime.act_on_host(action),
                 Effect::Peers(peers) => {
                     let peer = |(name, addresses)| Peer { name, addresses };
                     let directory = Arc::new(peers.into_iter().map(|(id, p)| (id, peer(p))).collect::<Directory>());
@@ -327,72 +247,11 @@ impl Driver {
                     let api = Arc::clone(&self.api);
                     self.reviews.spawn(async move { Input::Measured(api.collect_metrics(survey).await) });
                 }
-                // One that finds no room is asked for again.
+                // If the queue is full, the controller asks again later.
                 Effect::Sign(unsigned) => drop(self.unsigned.try_send(unsigned)),
                 Effect::Admit { id, result } => callers.answer_join(id, result),
                 Effect::Recovered { id, result } => callers.answer_recovery(id, result),
             }
-        }
-    }
-}
-
-/// Who waits for an answer.
-#[derive(Default)]
-struct Callers {
-    next: RequestId,
-    waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
-    joining: BTreeMap<RequestId, oneshot::Sender<JoinResult>>,
-    recovering: BTreeMap<RequestId, oneshot::Sender<Result<String, String>>>,
-    ordering: BTreeMap<RequestId, oneshot::Sender<OrderResult>>,
-}
-
-impl Callers {
-    fn next_id(&mut self) -> RequestId {
-        let id = self.next;
-        self.next = id.next();
-        id
-    }
-
-    fn on_request(&mut self, (request, answer): PendingRequest) -> Input {
-        let id = self.next_id();
-        self.waiting.insert(id, answer);
-        Input::Request { id, request }
-    }
-
-    fn on_join(&mut self, (request, reply): (JoinRequest, oneshot::Sender<JoinResult>)) -> Input {
-        let id = self.next_id();
-        self.joining.insert(id, reply);
-        Input::Join { id, request }
-    }
-
-    fn on_recovery(&mut self, (force, answer): RecoveryRequest) -> Input {
-        let id = self.next_id();
-        self.recovering.insert(id, answer);
-        Input::Recover { id, force }
-    }
-
-    fn on_order(&mut self, (order, stepped_down): (Order, oneshot::Sender<OrderResult>)) -> Input {
-        let id = self.next_id();
-        self.ordering.insert(id, stepped_down);
-        Input::Order { id, order: Box::new(order) }
-    }
-
-    fn answer_recovery(&mut self, id: RequestId, result: Result<String, String>) {
-        if let Some(caller) = self.recovering.remove(&id) {
-            let _ = caller.send(result);
-        }
-    }
-
-    fn answer(&mut self, id: RequestId, result: Answer) {
-        if let Some(caller) = self.waiting.remove(&id) {
-            // One who has gone away meanwhile needs no answer.
-            let _ = caller.send(result);
-        }
-    }
-
-    fn answer_join(&mut self, id: RequestId, result: JoinResult) {
-        if let Some(caller) = self.joining.remove(&id) {
-            let _ = caller.send(result);
         }
     }
 }

@@ -45,7 +45,7 @@ impl Host {
         for output in outputs {
             match output {
                 Output::Act(action) => ledger.out.push(Effect::Act(Box::new(action))),
-                Output::Host(volume_action) => ledger.out.push(Effect::VolumeAction(volume_action)),
+                Output::Host(action) => ledger.out.push(Effect::HostAction(action)),
                 Output::Status { key, uid, status } => set_status(now, ledger, key, Some(uid), status),
                 Output::NodeStatus(status) => {
                     let key = Key::cluster(&kinds::NODE, &ledger.name);

@@ -1,0 +1,89 @@
+//! A simulated agent's event loop: input queues, served by the same [`InputOrder`] as in the real agent.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use skein_base::transport::Lane;
+use skein_node::Input;
+use skein_node::input_order::{Backlog, InputOrder, Source};
+
+use crate::world::{Bug, SimEvent, World};
+
+/// The state of one run of an agent's event loop.
+#[derive(Default)]
+pub struct EventLoop {
+    order: InputOrder,
+    queues: BTreeMap<Source, VecDeque<Input>>,
+    /// Whether an iteration is in progress, so that new inputs have to wait.
+    is_running: bool,
+}
+
+impl EventLoop {
+    pub fn push(&mut self, input: Input) {
+        let source = source_of(&input);
+        let queue = self.queues.entry(source).or_default();
+        // The timer skips missed ticks.
+        if source != Source::Timer || queue.is_empty() {
+            queue.push_back(input);
+        }
+    }
+}
+
+impl World {
+    /// Handles a host's queued inputs, until none is left or an iteration takes time.
+    ///
+    /// # Errors
+    /// Returns the name of the violated invariant and the details.
+    pub fn run_event_loop(&mut self, index: usize) -> Result<(), String> {
+        loop {
+            let host = &mut self.hosts[index];
+            let (now, event_loop) = (host.clock(self.now), &mut host.event_loop);
+            let is_blocked = event_loop.is_running || host.stalled.is_some();
+            let Some(node) = host.node.as_mut().filter(|_| !is_blocked) else { return Ok(()) };
+            if self.plan.bug == Some(Bug::StrictPriorities) {
+                event_loop.order = InputOrder::default();
+            }
+            let poll = |source| event_loop.queues.get_mut(&source)?.pop_front();
+            let Some(input) = event_loop.order.next(Backlog::of(node), poll) else { return Ok(()) };
+            event_loop.is_running = true;
+            let effects = node.handle(now, input);
+            let (time, incarnation) = (host.iteration_time, host.incarnation);
+            self.execute(index, effects)?;
+            if !time.is_zero() {
+                self.schedule(time, SimEvent::IterationDone(index, incarnation));
+                return Ok(());
+            }
+            self.hosts[index].event_loop.is_running = false;
+        }
+    }
+
+    /// Ends an iteration that took time, unless the agent has been restarted since.
+    pub fn finish_iteration(&mut self, index: usize, incarnation: u64) -> Result<(), String> {
+        let host = &mut self.hosts[index];
+        let Some(node) = host.node.as_mut().filter(|_| host.incarnation == incarnation) else { return Ok(()) };
+        node.record_iteration(host.iteration_time);
+        host.event_loop.is_running = false;
+        self.run_event_loop(index)
+    }
+}
+
+/// Returns the queue through which the real agent receives `input`.
+fn source_of(input: &Input) -> Source {
+    match input {
+        Input::Persisted(_) | Input::Saved(_) | Input::Disk { .. } => Source::Disk,
+        Input::Received { messages, .. } if messages.iter().any(|message| message.lane() == Lane::Bulk) => Source::Bulk,
+        Input::Received { .. } | Input::Connected(_) | Input::Gone { .. } | Input::Refused(_) => Source::Control,
+        // The agent takes these signals ahead of all queues.
+        Input::Shutdown(_) | Input::Leave => Source::Control,
+        Input::Observed(_) => Source::Runtime,
+        Input::Tick => Source::Timer,
+        Input::Address(_) | Input::Resolver(_) => Source::Host,
+        Input::GrantSaved { .. } | Input::Reviewed { .. } | Input::Measured(_) | Input::Continue => Source::Tasks,
+        Input::Join { .. }
+        | Input::Recover { .. }
+        | Input::Order { .. }
+        | Input::Note(_)
+        | Input::DamagedVolumes(_)
+        | Input::CallDenied { .. } => Source::Admin,
+        Input::Request { .. } => Source::Requests,
+    }
+}

@@ -50,13 +50,13 @@ impl Filter {
         kind: &'static Kind,
         namespace: Option<&'a str>,
     ) -> impl Iterator<Item = &'a Arc<Entry>> + 'a {
-        let candidates = self.from_index(snapshot, kind, namespace);
+        let candidates = self.indexed_candidates(snapshot, kind, namespace);
         let all = candidates.is_none().then(|| snapshot.list(kind, namespace));
         candidates.into_iter().flatten().chain(all.into_iter().flatten()).filter(|entry| self.matches(entry))
     }
 
     /// Returns the candidates from an index, if one applies.
-    fn from_index<'a>(
+    fn indexed_candidates<'a>(
         &'a self,
         snapshot: &'a Snapshot,
         kind: &'static Kind,

@@ -62,10 +62,10 @@ impl ReplicaPolicy {
             "copies" => self.replicas = text.parse().ok().filter(|n| *n <= 4).ok_or("must be a number from 0 to 4")?,
             "copy-every" => {
                 self.sync_interval =
-                    parse_interval(text).ok_or("must be a duration of 1s or more, such as 30s or 1h")?
+                    parse_interval(text).ok_or("must be a duration of 1s or more, such as 30s or 1h")?;
             }
             "copies-on" => {
-                self.node_selector = text.parse().map_err(|_| "must be a label selector, such as site=shop-12")?
+                self.node_selector = text.parse().map_err(|_| "must be a label selector, such as site=shop-12")?;
             }
             "when-lost" if text == "wait" => self.promote_after = None,
             "when-lost" => {

@@ -157,7 +157,7 @@ impl VolumeWorker {
             VolumeAction::TakeOver(binding) => self.take_over(&binding).await?,
             VolumeAction::Decline => return self.decline().await.map(|()| POLL_INTERVAL),
             VolumeAction::Promote(generation) => {
-                self.with_dir(move |volume_dir| volume_dir.promote(&volume_dir.replica(), generation)).await?
+                self.with_dir(move |volume_dir| volume_dir.promote(&volume_dir.replica(), generation)).await?;
             }
             VolumeAction::Demote(generation) => self.demote(generation).await?,
             VolumeAction::SetAside(generation) => self.set_aside(generation).await?,

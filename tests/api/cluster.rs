@@ -291,7 +291,7 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                 | Effect::Scrub
                 | Effect::SaveGrant(_)
                 | Effect::Done { .. }
-                | Effect::VolumeAction(_)
+                | Effect::HostAction(_)
                 | Effect::Deadlines(_)
                 | Effect::Displaced { .. }
                 | Effect::Partitions(_)

@@ -43,7 +43,7 @@ impl Request<'_> {
     }
 
     /// Converts an object to the request's version, or to a Scale for that subresource.
-    fn to_request_version(&self, part: Part, object: &Value) -> Value {
+    fn in_request_version(&self, part: Part, object: &Value) -> Value {
         match part {
             _ if object.is_null() => Value::Null,
             Part::Scale => self.renderer.rules().scale(object),
@@ -167,7 +167,7 @@ impl Request<'_> {
         decode: impl Fn(&[u8]) -> Result<Written, WriteError>,
     ) -> Result<Written, Status> {
         let (mut new, old) =
-            (self.to_request_version(proposed.part, &first.object), self.to_request_version(proposed.part, current));
+            (self.in_request_version(proposed.part, &first.object), self.to_request_version(proposed.part, current));
         self.api.apply_limit_defaults(proposed, &mut new);
         let mut mutated = self.api.mutate(proposed, Objects { new: &new, old: &old }).await?;
         // Containers added by webhooks need LimitRange defaults too.
@@ -193,8 +193,8 @@ impl Request<'_> {
         self.api.check_growth(proposed, &written.object, current)?;
         if self.api.has_validators(proposed) {
             let (new, old) = (
-                self.to_request_version(proposed.part, &written.object),
-                self.to_request_version(proposed.part, current),
+                self.in_request_version(proposed.part, &written.object),
+                self.in_request_version(proposed.part, current),
             );
             written.warnings.extend(self.api.validate(proposed, Objects { new: &new, old: &old }).await?);
         }

@@ -13,13 +13,13 @@ use tokio::io::AsyncReadExt;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 
+use skein_io::iptables;
 use skein_routing::fence::Fence;
 use skein_routing::lan::AddressElection;
 use skein_routing::routes::Listen;
 
 use crate::firewall::Firewall;
 use crate::proxy::{Lan, Namespace, NamespaceError, Sockets, Tunnel};
-use skein_io::iptables;
 
 use super::fencer::Fencer;
 use super::wire::{Hello, Setup, receive, receive_file, send, send_file};

@@ -204,7 +204,7 @@ impl Process {
                     process.dispatch_call(&weak, from, &call, Box::new(stream));
                 })),
                 Hello::TakeOver(_) if self.session.reporter.is_attached() => {
-                    drop(send(&mut stream, &HandoverReply::Refused).await)
+                    drop(send(&mut stream, &HandoverReply::Refused).await);
                 }
                 Hello::TakeOver(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
                     if host_resources.hand_over(stream).await.is_ok() {

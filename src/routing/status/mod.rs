@@ -12,7 +12,7 @@ use std::net::Ipv4Addr;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
-use skein_object::{Key, Note, NoteType};
+use skein_object::{Note, NoteType};
 use skein_state::store::{Change, Entry, Precondition};
 
 use super::addresses::{self, Allocation};

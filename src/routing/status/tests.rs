@@ -180,7 +180,7 @@ fn cluster_ca_certificate_covering_api_name_is_replaced() {
         let mut view = secured(host, json!({"skein.dev/certificate": "cluster"}));
         assert_eq!(order(&view).unwrap().renews, None, "new certificates come from the gateway CA");
         issue(&mut view, None);
-        remove(&mut view, &Key::cluster(&skein_object::kinds::NODE, "n1"));
+        remove(&mut view, &skein_object::Key::cluster(&skein_object::kinds::NODE, "n1"));
         show(&mut view, node(2, annotations));
         let order = order(&view).unwrap();
         assert_eq!(order.exposes.as_deref(), exposed, "{host}");

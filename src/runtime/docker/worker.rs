@@ -173,7 +173,7 @@ where
         match attempt().await {
             Ok(done) => return done,
             Err(error) => {
-                tracing::warn!(pod = %pod.name, namespace = %pod.namespace, %error, "failed to {what}; retrying")
+                tracing::warn!(pod = %pod.name, namespace = %pod.namespace, %error, "failed to {what}; retrying");
             }
         }
         tokio::time::sleep(wait).await;

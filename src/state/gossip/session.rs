@@ -156,7 +156,7 @@ impl Session {
         self.heard = cx.now;
         match step {
             SessionStep::Reply { buckets, numbers } if self.is_initiator => {
-                self.compare(peer, buckets.as_ref(), numbers, cx)
+                self.compare(peer, buckets.as_ref(), numbers, cx);
             }
             SessionStep::Probes { rest, probes } if matches!(self.stage, Stage::Search(_)) => {
                 self.descend(peer, &probes, rest, cx);

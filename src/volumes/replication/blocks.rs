@@ -83,7 +83,7 @@ impl Segment {
             let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK_BYTES)], start + at as u64);
             match run[0] {
                 Some(true) => {
-                    ops.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment")))
+                    ops.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment")));
                 }
                 Some(false) => ops.push(FileOp::Write(offset, piece.to_vec().into())),
                 None => {}

@@ -6,5 +6,5 @@
 pub mod files;
 #[path = "../../../../src/disk/frame.rs"]
 mod frame;
-#[path = "../../../../src/disk/log.rs"]
-pub mod log;
+#[path = "../../../../src/disk/wal.rs"]
+pub mod wal;

@@ -13,8 +13,8 @@ mod disk;
 use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use disk::files::FolderFiles;
-use disk::log::Log;
+use disk::files::DirFiles;
+use disk::wal::Wal;
 use fjall::{KeyspaceCreateOptions, PersistMode};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -35,7 +35,7 @@ trait Engine {
     fn read(&mut self) -> usize;
 }
 
-struct Ours(Log<FolderFiles>, PathBuf);
+struct Ours(Wal<DirFiles>, PathBuf);
 
 impl Engine for Ours {
     fn write(&mut self, records: &[(Vec<u8>, Vec<u8>)]) {
@@ -49,8 +49,8 @@ impl Engine for Ours {
     }
 
     fn read(&mut self) -> usize {
-        let files = FolderFiles::open(self.1.clone()).expect("opens");
-        Log::open(files).expect("opens").1.records.iter().map(Vec::len).sum()
+        let files = DirFiles::open(self.1.clone()).expect("opens");
+        Wal::open(files).expect("opens").1.records.iter().map(Vec::len).sum()
     }
 }
 
@@ -115,7 +115,7 @@ impl Engine for Sqlite {
 
 fn open(engine: &str, folder: &Path) -> Box<dyn Engine> {
     match engine {
-        "log" => Box::new(Ours(Log::open(FolderFiles::open(folder.into()).expect("opens")).expect("opens").0, folder.into())),
+        "log" => Box::new(Ours(Wal::open(DirFiles::open(folder.into()).expect("opens")).expect("opens").0, folder.into())),
         "redb" => Box::new(Redb(redb::Database::create(folder.join("redb")).expect("opens"))),
         "fjall" => {
             let database = fjall::Database::builder(folder).open().expect("opens");

@@ -20,7 +20,7 @@ END_TO_END = {
     "clients": ["clients/clients"],
     "e2e": [
         "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access",
-        "e2e/fencing", "e2e/volume_faults", "e2e/backup", "e2e/recover", "e2e/damage",
+        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/backup", "e2e/recover", "e2e/damage",
     ],
 }
 GATE = [*END_TO_END, *INTEGRATION, "unit", "lint"]

@@ -281,7 +281,7 @@ struct DataDirArgs {
 /// and 3 if this machine has been removed from its cluster.
 pub fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
-    agent::host::nss::choose();
+    agent::host::nss::use_builtin_resolvers();
     let cli = Cli::parse();
     let result = match cli.command {
         Command::Up { settings, log_json } => up(settings, None, log_json, cli.config),

@@ -47,6 +47,7 @@ pub fn message_name(message: &Message) -> String {
         Message::Membership(message, _) => first_word(&format!("{message:?}")),
         Message::ElectionOf(_, message) => format!("ElectionOf{}", first_word(&format!("{message:?}"))),
         Message::Recovery(_) => "Recovery".into(),
+        Message::Election(election::Message::Heartbeat { .. }) => "ElectionBeat".into(),
         Message::Election(message) => format!("Election{}", first_word(&format!("{message:?}"))),
         Message::Gossip(_) => {
             let inner = text.strip_prefix("Gossip(").unwrap_or(&text);

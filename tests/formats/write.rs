@@ -288,25 +288,24 @@ fn member_records(genesis: &BootState) -> Vec<Vec<u8>> {
 }
 
 fn elections(genesis: &BootState) -> Vec<Message> {
-    use election::Message as Said;
     let (term, held) = (Term(3), Stamp { term: Term(3), seq: 4 });
     let voters = Voters { term, version: 2, members: [genesis.node_id()].into(), ..Voters::default() };
     let id = VotersId { term, version: 2 };
     let registers: Registers = genesis.registers.clone();
     let all = [
-        ProgressReport::PreVote { term, voters: voters.clone() },
-        ProgressReport::PreVoted { term },
-        ProgressReport::Vote { term, voters: voters.clone() },
-        ProgressReport::Voted { term, held, seat: 0 },
-        ProgressReport::Heartbeat { term, voters, commit: 4 },
-        ProgressReport::Ack { term, voters: id, held, seat: 0 },
-        ProgressReport::Read { term },
-        ProgressReport::Held { term, registers: registers.clone() },
-        ProgressReport::Write { term, after: 1, upto: 4, registers },
-        ProgressReport::Newer { term },
-        ProgressReport::HandOver { term },
+        election::Message::PreVote { term, voters: voters.clone() },
+        election::Message::PreVoted { term },
+        election::Message::Vote { term, voters: voters.clone() },
+        election::Message::Voted { term, held, seat: 0 },
+        election::Message::Heartbeat { term, voters, commit: 4 },
+        election::Message::Ack { term, voters: id, held, seat: 0 },
+        election::Message::Read { term },
+        election::Message::Held { term, registers: registers.clone() },
+        election::Message::Write { term, after: 1, upto: 4, registers },
+        election::Message::Newer { term },
+        election::Message::HandOver { term },
     ];
-    let later = Message::ElectionOf(1 << 24, ProgressReport::Newer { term });
+    let later = Message::ElectionOf(1 << 24, election::Message::Newer { term });
     all.into_iter().map(Message::Election).chain([later]).collect()
 }
 

@@ -167,7 +167,7 @@ impl Request<'_> {
         decode: impl Fn(&[u8]) -> Result<Written, WriteError>,
     ) -> Result<Written, Status> {
         let (mut new, old) =
-            (self.in_request_version(proposed.part, &first.object), self.to_request_version(proposed.part, current));
+            (self.in_request_version(proposed.part, &first.object), self.in_request_version(proposed.part, current));
         self.api.apply_limit_defaults(proposed, &mut new);
         let mut mutated = self.api.mutate(proposed, Objects { new: &new, old: &old }).await?;
         // Containers added by webhooks need LimitRange defaults too.

@@ -55,7 +55,7 @@ impl Attacker {
                 let kind = self.pick(GossipKind::ALL);
                 self.gossip(world, kind)
             }
-            MessageKind::Standing => {
+            MessageKind::Progress => {
                 let progress =
                     WatermarkProgress { acked: number, floor: self.pick(&[0, 0, 0, number]), cleared: self.number() };
                 let lie = Message::Progress {
@@ -67,7 +67,7 @@ impl Attacker {
                     self.chance(0.9).then_some(Message::Progress { report: ProgressReport::default(), ask: false });
                 [lie].into_iter().chain(truth).collect()
             }
-            MessageKind::Ask => {
+            MessageKind::Request => {
                 let request =
                     json!({"token": "", "id": self.member(world), "name": "n99", "level": skein_base::features::LEVEL});
                 vec![Message::Request {
@@ -75,9 +75,9 @@ impl Attacker {
                     ask: LeaderRequest::Join(serde_json::from_value(request).expect("a request")),
                 }]
             }
-            MessageKind::Answer => vec![Message::Response { id: number, answer: Err(Declined::permanent("no")) }],
-            MessageKind::LeaseAsk => vec![Message::LeaseRequest { id, write: self.lease_write(world) }],
-            MessageKind::LeaseAnswer => {
+            MessageKind::Response => vec![Message::Response { id: number, answer: Err(Declined::permanent("no")) }],
+            MessageKind::LeaseRequest => vec![Message::LeaseRequest { id, write: self.lease_write(world) }],
+            MessageKind::LeaseResponse => {
                 let answer = self.pick(&[Ok(Stamp { term, seq: number }), Err(Refusal::Stale)]);
                 vec![Message::LeaseResponse { id: number, answer }]
             }
@@ -222,14 +222,14 @@ impl Attacker {
                 lost: self.chance(0.5).then_some(succession),
             },
             OrderKind::Revoke => Order::Revoke("0".into()),
-            OrderKind::Bar => Order::RevokeUser("skein-admin".into()),
+            OrderKind::RevokeUser => Order::RevokeUser("skein-admin".into()),
             OrderKind::Seen => {
                 let (issued, expires) = (Wall(0), Wall(i64::MAX / 2));
                 Order::Seen(Credential { serial: "07".into(), user: "skein-admin".into(), node: None, issued, expires })
             }
-            OrderKind::Entrust => Order::ImportCa { certificate: "own".into(), key },
-            OrderKind::Succeed => Order::RotateCa { succession, overlap: Duration::ZERO },
-            OrderKind::Turn => Order::RotateKey,
+            OrderKind::ImportCa => Order::ImportCa { certificate: "own".into(), key },
+            OrderKind::RotateCa => Order::RotateCa { succession, overlap: Duration::ZERO },
+            OrderKind::RotateKey => Order::RotateKey,
             OrderKind::Pace => Order::Pace { slow: true },
             OrderKind::ForwardedWrite => Order::ForwardedWrite(self.forwarded_write(world)),
         };

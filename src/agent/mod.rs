@@ -48,7 +48,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum time for tasks to finish after a shutdown signal.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the agent until SIGTERM, SIGINT or SIGPWR. With a `ticket`, first joins that cluster unless the machine is
+/// Runs the agent until SIGTERM, SIGINT or SIGPWR. With `join_options`, first joins that cluster unless the machine is
 /// already a member.
 ///
 /// # Errors
@@ -109,7 +109,7 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
 #[error("{0}")]
 pub struct Removed(String);
 
-/// Waits for the startup prerequisites and opens the data directory. With a `ticket`, joins the cluster unless the
+/// Waits for the startup prerequisites and opens the data directory. With `join_options`, joins the cluster unless the
 /// machine is already a member.
 ///
 /// # Errors

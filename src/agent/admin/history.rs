@@ -120,7 +120,7 @@ pub fn read(dir: &Path, key: &Key) -> anyhow::Result<History> {
     Ok(History { object: key.to_string(), cut, changes: edits.iter().map(change).collect() })
 }
 
-/// Returns `shown`, the object as the API serves it, with one change reverted.
+/// Returns `current`, the object as the API serves it, with one change reverted.
 ///
 /// # Errors
 /// As [`read`]. Also fails if the change cannot be reverted.

@@ -180,7 +180,7 @@ pub fn load(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<BootSt
     load_with_recovery(files, config, wall, &|_| None)
 }
 
-/// Like [`load`], but can recover a cluster's first node that has lost its ballot and registers. `traces` returns the
+/// Like [`load`], but can recover a cluster's first node that has lost its ballot and registers. `evidence` returns the
 /// evidence from the WAL, or `None` if other nodes have written records too.
 ///
 /// # Errors
@@ -549,7 +549,7 @@ fn locked(key: &SigningKey, place: KeyPlace) -> Result<String, BootstrapError> {
 /// Unlocks and decodes the key stored in an identity.
 ///
 /// # Errors
-/// Returns [`BootstrapError::Locked`] if it cannot be unlocked, or [`BootstrapError::Lacks`] if it is malformed.
+/// Returns [`BootstrapError::Locked`] if it cannot be unlocked, or [`BootstrapError::Missing`] if it is malformed.
 pub fn key_of(kept: &str) -> Result<SigningKey, BootstrapError> {
     let seed = key_store::unlock(kept).map_err(|why| BootstrapError::Locked("unlocked here", why))?;
     let mut bytes = [0; 32];
@@ -560,7 +560,7 @@ pub fn key_of(kept: &str) -> Result<SigningKey, BootstrapError> {
 /// Returns the cluster id of an identity.
 ///
 /// # Errors
-/// Returns [`BootstrapError::Lacks`] if the id is malformed.
+/// Returns [`BootstrapError::Missing`] if the id is malformed.
 pub fn cluster_of(identity: &Identity) -> Result<ClusterId, BootstrapError> {
     let mut bytes = [0; 32];
     hex::decode_to_slice(&identity.cluster, &mut bytes).map_err(|_| BootstrapError::Lacks("cluster"))?;

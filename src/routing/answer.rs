@@ -113,7 +113,7 @@ pub fn answer(routes: &Routes, domain: &str, question: &Question) -> Answer {
     }
 }
 
-/// Returns the part of `name` that lies before `domain`, empty for the domain itself; `None` outside of it.
+/// Returns the part of `name` before `domain`: empty for the domain itself, `None` if `name` is outside the domain.
 fn labels_within<'a>(name: &'a str, domain: &str) -> Option<&'a str> {
     match name.strip_suffix(domain)? {
         "" => Some(""),

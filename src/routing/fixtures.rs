@@ -40,7 +40,7 @@ pub(super) fn remove(view: &mut Snapshot, key: &Key) -> Arc<WatchEvent> {
     view.publish(key, None, revision).expect("object exists")
 }
 
-/// Returns the uid that [`show`] assigns to `key`.
+/// Returns the uid that `upsert` assigns to `key`.
 pub(super) fn uid(key: &Key) -> Uid {
     Uid::derived(&[key.to_string().as_bytes()])
 }
@@ -160,7 +160,7 @@ pub(super) fn named(view: &Snapshot, name: &str) -> Value {
     view.all().find(|entry| entry.key.name == name).expect("object exists").value()
 }
 
-/// Returns the next revision. It keeps the tag, because the snapshot could not list the changes since otherwise.
+/// Returns the next revision. It keeps the tag, or the snapshot could not list the changes since an earlier revision.
 fn next(view: &Snapshot) -> Revision {
     Revision(view.revision().0 + (1 << 16))
 }

@@ -157,8 +157,8 @@ impl IngressPath<'_> {
         }
     }
 
-    /// Returns the extra match that a guard covers besides `test`: in ingress-nginx, an `ImplementationSpecific`
-    /// `/admin` also matches `/adminer`.
+    /// Returns the extra match that a guard covers besides the path's own matcher: in ingress-nginx, an
+    /// `ImplementationSpecific` `/admin` also matches `/adminer`.
     pub fn text_prefix(&self, test: &Matcher) -> Option<Matcher> {
         let is_open_ended = self.path?["pathType"] != "Prefix" && !self.written()?.ends_with('/');
         match test {

@@ -19,7 +19,7 @@ pub struct TlsPair {
 
 impl std::fmt::Debug for TlsPair {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pair").finish_non_exhaustive()
+        f.debug_struct("TlsPair").finish_non_exhaustive()
     }
 }
 

@@ -54,9 +54,9 @@ fn unchanged_parts_are_shared() {
     show_all(&mut view, api());
     let config = Config::of("n1");
     let mut router = Router::new(config.clone());
-    let before = router.update(&view).expect("there is something to show");
+    let before = router.update(&view).expect("the first update should yield routes");
     show_all(&mut view, pod("web-1", "10.240.0.5"));
-    let after = router.update(&view).expect("an endpoint more");
+    let after = router.update(&view).expect("a new endpoint should change the routes");
     let again = routes(&view, &config, &before);
     for after in [&*after, &again] {
         assert!(Arc::ptr_eq(backends(&before, "shop/api:81"), backends(after, "shop/api:81")));
@@ -113,7 +113,7 @@ fn a_pods_node_is_known_by_its_range() {
         assert_eq!(routes.node_of(address.into()), expected, "{address:?}");
     }
     remove(&mut view, &Key::new(&kinds::NODE, "", "n2"));
-    assert_eq!(router.update(&view).expect("one is gone").node_of([10, 240, 1, 9].into()), None);
+    assert_eq!(router.update(&view).expect("removing a node should change the routes").node_of([10, 240, 1, 9].into()), None);
 }
 
 #[test]

@@ -108,7 +108,7 @@ pub struct RegistryAuth {
 /// Omits the password, because steps are logged.
 impl std::fmt::Debug for RegistryAuth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+        f.debug_struct("RegistryAuth").field("user", &self.user).finish_non_exhaustive()
     }
 }
 

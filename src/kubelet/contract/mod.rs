@@ -238,7 +238,7 @@ fn finished_pod_releases_address_and_keeps_containers(driver: &mut dyn Driver) {
     let exit = pod.exited(&id);
     for _ in 0..2 {
         pod.act(PodStep::RemoveSandbox);
-        pod.expect("SandboxEnded", |e| (*e == PodEvent::SandboxRemoved).then_some(()));
+        pod.expect("SandboxRemoved", |e| (*e == PodEvent::SandboxRemoved).then_some(()));
     }
     let finished = pod.plan.clone();
 

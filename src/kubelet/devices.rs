@@ -29,7 +29,7 @@ pub struct Device {
 pub enum DevicePart {
     /// A device file, or a directory of device files.
     Path(String),
-    /// A GPU, written `gpu:ID_BYTES`. Equivalent to Docker's `--gpus device=ID`.
+    /// A GPU, written `gpu:ID`. Equivalent to Docker's `--gpus device=ID`.
     Gpu(String),
 }
 

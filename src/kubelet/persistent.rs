@@ -87,7 +87,7 @@ pub struct CsiVolume {
 /// Omits the secrets, because steps are logged.
 impl std::fmt::Debug for CsiVolume {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Csi").field("driver", &self.driver).field("handle", &self.handle).finish_non_exhaustive()
+        f.debug_struct("CsiVolume").field("driver", &self.driver).field("handle", &self.handle).finish_non_exhaustive()
     }
 }
 

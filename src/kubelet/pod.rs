@@ -419,7 +419,7 @@ impl Worker {
         cx.out.push(Output::Act(Action { pod: self.pod.clone(), step }));
     }
 
-    /// Completes and returns the in-flight step if it matches `is`.
+    /// Completes and returns the in-flight step if it satisfies the predicate.
     pub fn complete_step(&mut self, is: impl Fn(&PendingStep) -> bool) -> Option<PendingStep> {
         let in_flight = self.in_flight.take_if(|u| is(&u.pending))?;
         self.dirty = true;

@@ -13,7 +13,7 @@ use crate::agent::bootstrap::node_identity::SoleAuthor;
 use crate::agent::replace_file;
 use crate::disk::{DataDir, Recovered, read_concurrently};
 
-/// The report's file name in the data directory. It has one line per damaged piece.
+/// The report's file name in the data directory. It has one line per damaged range.
 pub const FILE: &str = "damage";
 /// Interval between checks for whether the operator has deleted the file.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);

@@ -68,7 +68,7 @@ pub struct Driver {
     pub writer: WalWriter,
     /// Saves the ballot and the quorum registers.
     pub votes: VoteWriter,
-    /// Reports from `writer` and `votes`.
+    /// Reports from `wal_writer` and `vote_writer`.
     pub reports: mpsc::Receiver<DiskReport>,
     /// The records that a damaged WAL has lost.
     pub damage: DamageReport,

@@ -61,7 +61,7 @@ impl AddressBook {
     }
 }
 
-/// Updates `places` and the file whenever this host's address or the mesh directory changes.
+/// Updates `address_book` and the file whenever this host's address or the mesh directory changes.
 pub async fn maintain(
     dir: PathBuf,
     (given, mesh_port): (Option<Ipv4Addr>, u16),

@@ -1,4 +1,4 @@
-//! Run-lease enforcement for at-most-once pods (`object::hold`), which must never run twice.
+//! Run-lease enforcement for at-most-once pods (`skein_object::hold`), which must never run twice.
 //!
 //! Such a pod starts only while this node holds a *run-lease* for it, and is stopped when the lease expires. If the
 //! agent is too slow or has died, the pod fencer (process `skein-warden`) kills the pod instead.

@@ -1,7 +1,7 @@
 //! Container logs of any node: local ones from Docker, remote ones through that node's agent.
 //!
 //! Wire format: each frame is a four-byte big-endian length followed by that many bytes, the first of which is
-//! [`CHUNK_BYTES`] or [`ERROR`]. The first frame, which may be empty, is sent once the log is open.
+//! [`CHUNK`] or [`ERROR`]. The first frame, which may be empty, is sent once the log is open.
 
 use std::io;
 use std::time::Duration;

@@ -29,7 +29,7 @@ pub struct TokenSecretWriter {
 }
 
 impl TokenSecretWriter {
-    /// Fills each Secret received on `wanted`, until `shutdown`.
+    /// Fills each Secret received on `requests`, until `shutdown`.
     pub async fn run(self, mut wanted: mpsc::Receiver<Unsigned>, shutdown: CancellationToken) {
         let filling = async {
             while let Some(unsigned) = wanted.recv().await {

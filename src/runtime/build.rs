@@ -1,4 +1,4 @@
-//! Builds the pause program that holds a pod's namespaces; the agent carries it inside.
+//! Builds the pause program that holds a pod's namespaces. It is embedded in the agent's binary.
 
 use std::env;
 use std::path::Path;
@@ -12,7 +12,7 @@ fn main() {
     let mut compile = cc::Build::new().get_compiler().to_command();
     compile.args(["-Os", "-g0", "-static", "-s", "-o"]).arg(&program).arg(source);
     if ["x86_64", "aarch64", "arm"].contains(&env::var("CARGO_CFG_TARGET_ARCH").unwrap_or_default().as_str()) {
-        // Thumb code keeps its frame in the register that names a system call.
+        // Thumb code keeps its frame pointer in the register that holds the system call number.
         compile.args(["-DBARE", "-nostdlib", "-fno-stack-protector", "-fomit-frame-pointer", "-fno-pie"]);
     }
     match compile.status() {

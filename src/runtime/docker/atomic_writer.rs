@@ -294,7 +294,7 @@ mod tests {
                 symlink(host, volume.join(DATA)).unwrap();
             }),
             ("the next link", |volume, host| symlink(host, volume.join(NEXT)).unwrap()),
-            ("folders to come", |volume, host| {
+            ("future data directories", |volume, host| {
                 (1..9).for_each(|n| symlink(host, volume.join(format!("..{n}"))).unwrap());
             }),
             ("a file", |volume, host| {

@@ -152,7 +152,7 @@ enum Command {
         file: Option<PathBuf>,
         /// Write the state and all nodes' local volumes to this directory or to nfs://SERVER/PATH; later runs copy only
         /// changes
-        #[arg(long, value_name = "FOLDER|URL")]
+        #[arg(long, value_name = "DIR|URL")]
         volumes: Option<PathBuf>,
         /// Encrypt the backup's Secrets with this key file, which is created if missing. Store it apart from the backup
         #[arg(long, value_name = "FILE")]
@@ -234,7 +234,7 @@ enum Command {
         #[command(subcommand)]
         command: access::Command,
         /// The agent's data directory [default: /var/lib/skein]
-        #[arg(long, global = true, env = "SKEIN_DATA", value_name = "FOLDER")]
+        #[arg(long, global = true, env = "SKEIN_DATA", value_name = "DIR")]
         data: Option<PathBuf>,
     },
     /// Show or set how often members probe each other
@@ -252,7 +252,7 @@ enum Command {
         #[command(subcommand)]
         command: settings::Command,
         /// The agent's data directory [default: /var/lib/skein]
-        #[arg(long, global = true, env = "SKEIN_DATA", value_name = "FOLDER")]
+        #[arg(long, global = true, env = "SKEIN_DATA", value_name = "DIR")]
         data: Option<PathBuf>,
     },
     /// Recover from the permanent loss of a majority of voters
@@ -273,7 +273,7 @@ enum Command {
 #[derive(clap::Args)]
 struct DataDirArgs {
     /// The agent's data directory [default: /var/lib/skein]
-    #[arg(long, env = "SKEIN_DATA", value_name = "FOLDER")]
+    #[arg(long, env = "SKEIN_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
 }
 

@@ -2,7 +2,7 @@
 //! validation, and the predicates that decide whether a pod fits a node.
 //!
 //! Objects are raw JSON here, so that no field is lost. Their structure comes from the upstream schema, never from
-//! handwritten structs. This module is sans-IO: it must not read a clock or generate random numbers.
+//! handwritten structs. This crate is sans-IO: it must not read a clock or generate random numbers.
 
 pub mod json;
 pub mod key;

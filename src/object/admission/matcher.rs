@@ -108,7 +108,7 @@ impl RequestMatcher {
     }
 
     /// Returns the version in which a matching request is presented: `kind` itself or, with `matchPolicy: Equivalent`,
-    /// the first match in `forms`. Does not depend on the object's contents.
+    /// the first match in `versions`. Does not depend on the object's contents.
     pub fn matching_version(
         &self,
         operation: Operation,
@@ -123,8 +123,8 @@ impl RequestMatcher {
         if self.equivalent { forms.into_iter().find(|form| wants(form)) } else { None }
     }
 
-    /// Returns whether the object of a request in version `form` is selected. `namespace` supplies the labels of its
-    /// namespace.
+    /// Returns whether the object of a request in the given `version` is selected. `namespace` supplies the labels of
+    /// its namespace.
     ///
     /// # Errors
     /// [`MatchError`] if the rules match and no selector rules the object out.

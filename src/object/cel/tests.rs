@@ -17,7 +17,7 @@ fn eval_with_schema(text: &str, object: &Value, schema: Option<&Schema>) -> Resu
     match program.run(&[("self", Val::of(object, schema))], &mut budget) {
         Ok(value) => Ok(functions::display(&value)),
         Err(EvalError::Error(why)) => Err(why),
-        Err(EvalError::Cost) => Err("too much".into()),
+        Err(EvalError::Cost) => Err("cost limit exceeded".into()),
     }
 }
 
@@ -206,7 +206,7 @@ fn evaluation_stops_when_budget_is_exhausted() {
         "self.l.map(x, self.t.matches('(a+)+' + string(x))).size()",
         "self.l.map(x, self.l).map(y, self.l.map(x, self.l)).size() > 0 && self.l.all(x, self.l.map(y, self.l) == self.l.map(y, self.l))",
     ] {
-        assert_eq!(eval(text, &object), Err("too much".into()), "{text}");
+        assert_eq!(eval(text, &object), Err("cost limit exceeded".into()), "{text}");
     }
 }
 

@@ -99,7 +99,7 @@ impl Rule {
     }
 }
 
-/// Runs the schema's CEL rules on `object`; `old` is its previous state. `faults` are the schema validation errors,
+/// Runs the schema's CEL rules on `object`; `old` is its previous state. `errors` are the schema validation errors,
 /// some of which prevent rules from running.
 pub fn validate_rules(object: &Value, old: Option<&Value>, schema: &Schema, errors: &[Cause]) -> Vec<Cause> {
     use CauseReason::{

@@ -1,7 +1,7 @@
 //! The parsed structural schema (`openAPIV3Schema`) of a CRD.
 //!
-//! Parsing is lenient. CRDs are validated on write (`object::validation`), and one that arrives by another route must
-//! not cause a crash.
+//! Parsing is lenient. CRDs are validated on write (see the `validation` module), and one that arrives by another route
+//! must not cause a crash.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;

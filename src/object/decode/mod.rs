@@ -115,10 +115,10 @@ pub fn decode_with(
     Ok(Decoded { object, warnings })
 }
 
-/// Applies `validation` to the unknown and duplicate fields in `faults`, and returns the warnings.
+/// Applies `validation` to the unknown and duplicate fields in `field_errors`, and returns the warnings.
 ///
 /// # Errors
-/// All of `faults` in one message, if validation is strict.
+/// All of `field_errors` in one message, if validation is strict.
 pub fn apply_field_validation(faults: Vec<String>, validation: FieldValidation) -> Result<Vec<String>, String> {
     match validation {
         FieldValidation::Strict if !faults.is_empty() => Err(format!("strict decoding error: {}", faults.join(", "))),

@@ -1,8 +1,8 @@
 //! The registry of built-in kinds. Adding a kind is mostly a matter of editing `kinds/table.rs`.
 //!
 //! A kind may be served in several forms, such as the two versions of HorizontalPodAutoscaler and the two groups of
-//! Event. One is the *stored* kind, which keys, the store and controllers use. The others are *views* of it
-//! (`object::view`), which only the API layer sees.
+//! Event. One is the *stored* kind, which keys, the store and controllers use. The others are *views* of it (see the
+//! `view` module), which only the API layer sees.
 
 mod table;
 
@@ -79,7 +79,7 @@ pub enum Subresource {
 pub const CUSTOM: &str = "dev.skein.CustomObject";
 
 impl Kind {
-    /// Returns whether the kind is defined by a CRD (`object::custom`) rather than built in.
+    /// Returns whether the kind is defined by a CRD (see the `custom` module) rather than built in.
     pub fn is_custom(&self) -> bool {
         self.definition == CUSTOM
     }
@@ -193,7 +193,7 @@ mod tests {
     fn docs_list_the_inert_kinds() {
         let docs = include_str!("../../docs/kinds.md");
         let list = docs.split_once("with the table of kinds. -->").expect("the list is marked").1;
-        let list = list.split_once(".\n").expect("it ends with a full stop").0;
+        let list = list.split_once(".\n").expect("the list ends with a full stop").0;
         let documented: Vec<&str> = list.split(',').map(str::trim).collect();
         let mut inert: Vec<&str> = KINDS.iter().filter(|kind| kind.is_inert).map(|kind| kind.kind).collect();
         inert.sort_unstable();

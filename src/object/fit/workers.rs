@@ -16,14 +16,15 @@ pub const WORKER_TOLERATION: &str = "skein.dev/worker";
 
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// Returns whether `node` is a worker. Users also put [`WORKER_ROLE`] on trusted nodes, for the column `ROLES` of kubectl.
+/// Returns whether `node` is a worker. [`WORKER_ROLE`] alone is not enough, because users also put it on trusted nodes
+/// for kubectl's `ROLES` column.
 pub fn is_worker(node: &Node) -> bool {
     let labels = labels_of(node);
     labels.contains_key(WORKER_ROLE) && !labels.contains_key(MEMBER_ROLE)
 }
 
-/// Returns whether a pod that matches the worker `node` asks for it: by [`WORKER_TOLERATION`], by selecting [`WORKER_ROLE`], or by
-/// naming the node.
+/// Returns whether a pod that matches the worker `node` opts in to it: with [`WORKER_TOLERATION`], by selecting
+/// [`WORKER_ROLE`], or by naming the node.
 pub fn asks_for_worker(spec: &PodSpec, node: &Node) -> bool {
     let names_it = |requirement: &NodeSelectorRequirement| {
         matches!(

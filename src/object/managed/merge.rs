@@ -55,8 +55,8 @@ fn list(place: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
     out
 }
 
-/// Returns `value` without the paths in `gone` and their contents. Containers left empty are removed too, because the
-/// schema's types do not distinguish empty from absent.
+/// Returns `value` without the paths in `removed` and their contents. Containers left empty are removed too, because
+/// the schema's types do not distinguish empty from absent.
 pub fn remove(place: Topology<'_>, value: &Value, gone: &FieldSet) -> Value {
     match value {
         Value::Object(members) if place.is_granular(value) => {

@@ -105,8 +105,8 @@ impl FieldSet {
         out
     }
 
-    /// Returns the set plus those prefixes of its paths for which `also` is true. `also` gets the parent's state, which
-    /// `step` derives from `place`, and the last element of the prefix.
+    /// Returns the set plus those prefixes of its paths for which `include` is true. `include` gets the parent's state,
+    /// which `step` derives from `state`, and the last element of the prefix.
     #[must_use]
     pub fn with_prefixes<P: Copy>(
         &self,

@@ -149,7 +149,7 @@ fn heading(partition: &Partition) -> String {
     }
 }
 
-/// Lists the displaced files in the data directory; see docs/forgetting.md.
+/// Lists the displaced files in the data directory; see docs/compaction.md.
 fn displaced(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());

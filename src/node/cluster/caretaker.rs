@@ -10,9 +10,9 @@
 //! included. Two nodes with different views may both act. Their decisions merge like any other write: the higher round
 //! wins, and surplus pods are deleted.
 //!
-//! *Scope.* The caretaker runs the controllers and the scheduler within `controllers::look_after`. Its decisions go to
-//! separate registers, which a leader's override. It binds only pods that a caretaker created or that appeared here
-//! after the leader went silent. Any other pod may already be bound on the other side.
+//! *Scope.* The caretaker runs the scheduler, and the controllers through `controllers::reconcile_as_caretaker`. Its
+//! decisions go to separate registers, over which a leader's take precedence. It binds only pods that a caretaker
+//! created or that appeared here after the leader went silent. Any other pod may already be bound on the other side.
 //!
 //! *Lost members.* A side that reaches at least half of the members declares the others lost as a leader would. A
 //! smaller side waits [`MINORITY_GRACE_PERIOD`] longer. So does any side for a member not heard from since this agent
@@ -224,7 +224,7 @@ impl Cluster {
         unheard.is_empty()
     }
 
-    /// Returns whether an unreachable member must not be declared lost yet. `many` is true if this node reaches at
+    /// Returns whether an unreachable member must not be declared lost yet. `sees_half` is true if this node reaches at
     /// least half of the members.
     pub(super) fn is_in_grace_period(&self, now: Now, peer: &NodeId, many: bool) -> bool {
         if self.leadership.is_leader() {

@@ -27,7 +27,7 @@ pub(super) struct Dissemination {
     seed: u64,
     /// Local records whose batch is not durable yet.
     held: VecDeque<(PersistId, Vec<Verified>)>,
-    /// The batch numbers, and the time of their last change.
+    /// The version vector of batch numbers, and the time of its last change.
     numbers: (VersionVector, Mono),
     /// The time at which the numbers were last sent to each peer.
     sent: BTreeMap<NodeId, Mono>,

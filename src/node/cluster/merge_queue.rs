@@ -209,7 +209,7 @@ impl Cluster {
     }
 
     /// Checks that the author was allowed to write `record`. Returns `None` if it should be merged, otherwise its
-    /// outcome. `is_held` is true if it came from an anti-entropy session.
+    /// outcome. `is_from_session` is true if it came from an anti-entropy session.
     fn check_author(
         &mut self,
         now: Now,

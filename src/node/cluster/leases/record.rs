@@ -64,7 +64,7 @@ pub enum Refusal {
     NotLeader,
     /// The registers are full.
     NoRoom,
-    /// The write exceeds the limit named in the message. An older build reads this as [`Refusal::NoRoom`].
+    /// The write exceeds the limit named in the message. An older build reads this as [`Refusal::RegistersFull`].
     OverBudget(String),
     /// The namespace has too many queued writes. An older build reads this as [`Refusal::NotLeader`].
     QueueFull(String),

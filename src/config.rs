@@ -75,7 +75,7 @@ pub enum AcceptBuilds {
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Settings {
     /// Directory for all persistent state [default: /var/lib/skein]
-    #[arg(long, env = "SKEIN_DATA", value_name = "FOLDER")]
+    #[arg(long, env = "SKEIN_DATA", value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// This node's name [default: the hostname]
     #[arg(long, env = "SKEIN_NODE_NAME", value_name = "NAME")]
@@ -147,16 +147,16 @@ pub struct Settings {
     #[serde(default, deserialize_with = "lenient::number")]
     pub shutdown_grace: Option<u32>,
     /// Directory of static pod manifests, which this machine runs on its own
-    #[arg(long, env = "SKEIN_STATIC_PODS", value_name = "FOLDER")]
+    #[arg(long, env = "SKEIN_STATIC_PODS", value_name = "DIR")]
     pub static_pods: Option<PathBuf>,
     /// Directory for volumes, their replicas and snapshots [default: volumes, in the data directory]
-    #[arg(long, env = "SKEIN_VOLUMES", value_name = "FOLDER")]
+    #[arg(long, env = "SKEIN_VOLUMES", value_name = "DIR")]
     pub volumes: Option<PathBuf>,
     /// Maximum bytes per second that this node sends for volume replication; 0 for no limit [default: 20Mi]
     #[arg(long, env = "SKEIN_COPY_BANDWIDTH", value_name = "SIZE")]
     pub copy_bandwidth: Option<String>,
     /// Directory in which CSI drivers register and mount volumes [default: /var/lib/kubelet]
-    #[arg(long, env = "SKEIN_KUBELET_DIR", value_name = "FOLDER")]
+    #[arg(long, env = "SKEIN_KUBELET_DIR", value_name = "DIR")]
     pub kubelet_dir: Option<PathBuf>,
     /// Unused LAN addresses for load balancers and gateways, such as 192.0.2.240-192.0.2.250 [default: the nodes'
     /// addresses]

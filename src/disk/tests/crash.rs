@@ -82,7 +82,7 @@ fn check(files: &MemoryFiles, run: &Run, what: &str) {
     assert_eq!(again.damage, [], "{what}, the second time");
     // A record duplicated after a failed sync may now appear only once.
     let lost = recovered.records.iter().filter(|record| !again.records.contains(record)).count();
-    assert!(lost == 0 && again.records.last() == Some(&last), "{what}: {lost} records that were shown are lost");
+    assert!(lost == 0 && again.records.last() == Some(&last), "{what}: {lost} records that were recovered before are lost");
 }
 
 /// Checks recovery after every possible power cut, and returns the number of crashes tried.

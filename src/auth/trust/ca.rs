@@ -225,7 +225,7 @@ impl Ca {
 
 impl std::fmt::Debug for Ca {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Authority").field("pem", &self.pem).finish_non_exhaustive()
+        f.debug_struct("Ca").field("pem", &self.pem).finish_non_exhaustive()
     }
 }
 

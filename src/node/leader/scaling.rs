@@ -1,8 +1,8 @@
 //! Collects metrics for HorizontalPodAutoscalers, and reconciles each autoscaler once per collection.
 //!
 //! Nodes measure their own pods, so the API layer queries them. All autoscalers' queries go out as one
-//! [`Effect::Measure`] and come back as [`Input::CollectedMetrics`](crate::Input::CollectedMetrics). The result is lost if the
-//! agent exits.
+//! [`Effect::Measure`] and come back as [`Input::Measured`](crate::Input::Measured). The result is lost if the agent
+//! exits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

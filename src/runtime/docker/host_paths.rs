@@ -57,9 +57,9 @@ pub fn pin(path: &Path, target: &Path, data_dir: &Path) -> Result<(), Error> {
         .map_err(|errno| failed("mount", path)(errno.into()))
 }
 
-/// Returns the Docker propagation mode for a path: host to container, or `both_ways`. Docker rejects both on a private
-/// host mount, as is usual without systemd. In that case a host-to-container mount falls back to no propagation, and
-/// for `both_ways` the path is made shared.
+/// Returns the Docker propagation mode for a path: host to container, or bidirectional. Docker rejects both on a
+/// private host mount, as is usual without systemd. In that case a host-to-container mount falls back to no
+/// propagation, and for a bidirectional one the path is made shared.
 pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
     let id = locate(&open(path)?)?.mount;
     let found = table()?.into_iter().find(|mount| mount.id == id);

@@ -89,12 +89,12 @@ impl StorageNode {
         self.condition("Ready")?.message.as_deref().filter(|message| message.starts_with(RUNTIME_DOWN))
     }
 
-    /// Returns the message of its condition [`VOLUMES_DAMAGED`].
+    /// Returns the message of the node's [`VOLUMES_DAMAGED`] condition.
     pub fn damaged_volumes(&self) -> Option<&str> {
         self.condition(VOLUMES_DAMAGED)?.message.as_deref()
     }
 
-    /// Returns whether its status says that it cannot use a volume.
+    /// Returns whether the node's status lists `volume` as unusable.
     pub fn lists_as_damaged(&self, volume: &str) -> bool {
         self.damaged_volumes().is_some_and(|names| names.split(", ").any(|name| name == volume))
     }

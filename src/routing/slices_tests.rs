@@ -121,7 +121,7 @@ fn named_target_ports_are_looked_up_in_each_pod() {
     }
     assert_eq!(seen.len(), 3);
     let names: std::collections::BTreeSet<_> = slices.iter().map(|s| s["metadata"]["name"].to_string()).collect();
-    assert_eq!(names.len(), 3, "each slice has a name of its own");
+    assert_eq!(names.len(), 3, "slice names should be unique");
 }
 
 #[test]

@@ -218,7 +218,7 @@ impl Namespace {
         let lo = inside.up("lo").await.map_err(addressing)?;
 
         let routing = |e| network(format!("routing {service_range} to link {link}"), e);
-        let everything = Ipv4Net::new(Ipv4Addr::UNSPECIFIED, 0).expect("a prefix of 0 is a prefix");
+        let everything = Ipv4Net::new(Ipv4Addr::UNSPECIFIED, 0).expect("0 is a valid prefix length");
         inside.route_via(everything, here, inner).await.map_err(routing)?;
         inside.route_local(*service_range, lo).await.map_err(routing)?;
         host.route_via(*service_range, there, outer).await.map_err(|e| match e.raw_os_error() {

@@ -211,8 +211,8 @@ impl Shared {
         lock(&self.clients)
     }
 
-    /// Acquires a flow slot for a listener that already `has` that many flows. Each listener leaves an eighth of what
-    /// it could take to the others, since none can evict another's flows.
+    /// Acquires a flow slot for a listener that already has `held` flows. Each listener leaves an eighth of what it
+    /// could take to the others, since none can evict another's flows.
     pub(super) fn flow(&self, has: usize) -> Option<OwnedSemaphorePermit> {
         let is_modest = has < 7 * self.flows.available_permits();
         Arc::clone(&self.flows).try_acquire_owned().ok().filter(|_| is_modest)

@@ -91,17 +91,17 @@ async fn last_successful_server_is_tried_first() {
     forwarder.forward(&packet(), &question(), false).await.expect("an answer");
     let start = Instant::now();
     forwarder.forward(&packet(), &question(), false).await.expect("an answer");
-    assert!(start.elapsed() < UPSTREAM_TIMEOUT, "the silent one was waited for again");
+    assert!(start.elapsed() < UPSTREAM_TIMEOUT, "the unresponsive server should not be tried first");
 }
 
 #[tokio::test]
 async fn without_an_answer_there_is_an_error() {
     assert!(matches!(forwarded(vec![]).await, Err(ForwardError::NoServer)));
     assert!(matches!(forwarded(vec![server(silent).await]).await, Err(ForwardError::Silent(..))));
-    let answer = forwarded(vec![server(failing).await]).await.expect("the failure is handed on");
+    let answer = forwarded(vec![server(failing).await]).await.expect("SERVFAIL should be passed on");
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
     let own = SocketAddr::from((Ipv4Addr::new(10, 96, 0, 10), 53));
-    assert!(matches!(forwarded(vec![own]).await, Err(ForwardError::NoServer)), "never ourselves");
+    assert!(matches!(forwarded(vec![own]).await, Err(ForwardError::NoServer)), "the server's own address must be skipped");
 }
 
 #[tokio::test]
@@ -160,7 +160,7 @@ async fn identical_queries_are_limited_and_released() {
 
 #[tokio::test]
 async fn resolv_conf_is_parsed_without_own_address() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a temporary directory");
     let file = dir.path().join("resolv.conf");
     let text = "# by hand\nsearch lan\nnameserver 10.96.0.10\nnameserver 192.0.2.53\n nameserver\t2001:db8::53 \n\
         nameserver fe80::1%eth0\nnameserver\noptions ndots:5\nnameserver 192.0.2.54\nnameserver 192.0.2.55\n";

@@ -48,12 +48,12 @@ fn kernel_and_proxy_agree_on_policy_even_after_flush() {
                 ..Policy::default()
             };
             assert_eq!(policy.allows(Protocol::Tcp, client.address, to), allowed);
-            firewall.apply(Rules { policy: Arc::new(policy), ..Rules::default() }).await.expect("nft takes it");
+            firewall.apply(Rules { policy: Arc::new(policy), ..Rules::default() }).await.expect("nft accepts the rules");
             run("ip link set br0 type bridge nf_call_iptables 1");
             let reached =
                 client.within(move || TcpStream::connect_timeout(&to.into(), Duration::from_millis(500)).is_ok());
             assert_eq!(reached, allowed, "{peers} {ports:?} {is_known}");
-            run(&format!("nft {} table inet test", flushes.next().expect("it has no end")));
+            run(&format!("nft {} table inet test", flushes.next().expect("the cycle is endless")));
             firewall.recheck().await;
         }
     });
@@ -64,7 +64,7 @@ fn legacy_iptables_rules_are_removed() {
     machine(|| async {
         run("iptables -w 5 -t nat -I POSTROUTING -s 10.240.0.0/16 ! -d 10.240.0.0/12 ! -o br0 -j MASQUERADE");
         run("iptables -w 5 -t nat -I POSTROUTING -s 10.240.0.0/16 -d 10.96.0.0/16 -j RETURN");
-        firewall().apply(Rules::default()).await.expect("nft takes it");
+        firewall().apply(Rules::default()).await.expect("nft accepts the rules");
         assert_eq!(run("iptables -w 5 -t nat -S POSTROUTING"), "-P POSTROUTING ACCEPT");
     });
 }
@@ -77,7 +77,7 @@ fn kernel_vips_are_capped_but_node_ports_are_kept() {
         let listeners =
             (1..=1_000).map(|port| tcp(vip(1, port))).chain([Listen::Node { protocol: Protocol::Tcp, port: 30_080 }]);
         let rules = Rules { dnat: listeners.map(|listen| (listen, target.clone())).collect(), ..Rules::default() };
-        firewall().apply(rules).await.expect("nft takes it");
+        firewall().apply(rules).await.expect("nft accepts the rules");
         let listeners = run("nft list chain inet test places");
         assert_eq!((listeners.matches("goto").count(), listeners.contains("30080")), (257, true));
     });

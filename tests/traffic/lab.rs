@@ -77,7 +77,7 @@ impl Pod {
         let (thread_in, thread) = mpsc::channel();
         std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("these tests require root");
-            thread_in.send(nix::unistd::gettid()).expect("the machine waits");
+            thread_in.send(nix::unistd::gettid()).expect("the receiver is waiting");
             while let Ok(job) = inbox.recv() {
                 job();
             }
@@ -99,7 +99,7 @@ impl Pod {
     /// Runs `job` in the pod's network namespace and blocks until it returns.
     pub fn within<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (answer_in, answer) = mpsc::channel();
-        self.jobs.send(Box::new(move || drop(answer_in.send(job())))).expect("the pod's thread lives");
+        self.jobs.send(Box::new(move || drop(answer_in.send(job())))).expect("the pod's thread is running");
         tokio::task::block_in_place(|| answer.recv().expect("the job in the pod failed"))
     }
 
@@ -107,11 +107,11 @@ impl Pod {
     pub fn resolv_conf(&self, text: &'static str) {
         self.within(move || {
             mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)
-                .expect("a mount namespace of its own");
+                .expect("mounts are made private");
             let file = tempfile::NamedTempFile::new().expect("a file");
             std::fs::write(file.path(), text).expect("write succeeds");
             mount(Some(file.path()), "/etc/resolv.conf", None::<&str>, MsFlags::MS_BIND, None::<&str>)
-                .expect("it is mounted");
+                .expect("the bind mount succeeds");
         });
     }
 
@@ -193,7 +193,7 @@ pub fn greet_and_echo(mut stream: TcpStream, name: &str) {
 /// Echoes until end of stream.
 pub fn mirror(mut stream: TcpStream, _: &str) {
     let mut back = stream.try_clone().expect("clone succeeds");
-    std::io::copy(&mut stream, &mut back).expect("it is copied");
+    std::io::copy(&mut stream, &mut back).expect("copy succeeds");
 }
 
 /// Sends 20 MB to a [`mirror`], half-closes, and asserts that everything comes back.
@@ -206,8 +206,8 @@ pub fn assert_round_trip(address: SocketAddrV4) {
         writer.shutdown(Shutdown::Write).expect("the client finishes");
     });
     let mut received = Vec::new();
-    stream.read_to_end(&mut received).expect("it comes back");
-    sender.join().expect("all is sent");
+    stream.read_to_end(&mut received).expect("the data is echoed");
+    sender.join().expect("the sender finishes");
     assert!(sent == received, "{} bytes of {} came back", received.len(), sent.len());
 }
 

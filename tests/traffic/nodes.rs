@@ -58,7 +58,7 @@ fn pods_of_this_node_and_addresses_outside_of_the_pod_range_are_dialled_directly
         open(vip(2, 80));
         assert_eq!(blocking(|| fetch(vip(1, 80))).expect("an answer"), "10.240.0.5");
         assert_eq!(blocking(|| fetch(vip(2, 80))).expect("an answer"), "host");
-        assert_eq!(calls.load(Ordering::SeqCst), 0, "the mesh was not asked");
+        assert_eq!(calls.load(Ordering::SeqCst), 0, "the mesh should not be used");
     });
 }
 
@@ -83,7 +83,7 @@ fn slow_node_is_hedged_and_disconnected_node_is_skipped() {
                 assert!(start.elapsed() < Duration::from_millis(limit_ms), "{last}: {:?}", start.elapsed());
             }
         }
-        let error = blocking(|| fetch(vip(4, 80))).expect_err("nobody answers");
+        let error = blocking(|| fetch(vip(4, 80))).expect_err("no endpoint is reachable");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     });
 }
@@ -181,7 +181,7 @@ fn aborted_stream_resets_connection() {
         let (mut stream, name) = blocking(|| call(vip(1, 80))).expect("a connection");
         assert_eq!(name, "10.240.0.5");
         abort.cancel();
-        let error = blocking(|| stream.read(&mut [0; 9])).expect_err("it is cut off");
+        let error = blocking(|| stream.read(&mut [0; 9])).expect_err("the connection is reset");
         assert_eq!(error.kind(), ErrorKind::ConnectionReset);
     });
 }
@@ -262,11 +262,11 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
             assert_eq!(answer, "hello");
             // A closed port, a disconnected node and an unassigned address: each is accepted and then reset.
             for nobody in [[10, 241, 0, 6], [10, 241, 1, 6], [10, 242, 0, 6]] {
-                let error = fetch(SocketAddrV4::new(nobody.into(), 8081)).expect_err("nobody is there");
+                let error = fetch(SocketAddrV4::new(nobody.into(), 8081)).expect_err("the address is unreachable");
                 assert_eq!(error.kind(), ErrorKind::ConnectionReset);
             }
             // UDP only works through Services.
-            let error = udp_request(far(6, 8080), "?").expect_err("they are refused");
+            let error = udp_request(far(6, 8080), "?").expect_err("UDP is refused");
             assert!(error.raw_os_error().is_some_and(|e| e == nix::libc::EHOSTUNREACH), "{error}");
         };
         eventually("the routes are known", || call(far(6, 8080)).is_ok());

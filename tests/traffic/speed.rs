@@ -104,7 +104,7 @@ fn requests(address: &SocketAddrV4, header: &str) -> f64 {
 /// Returns the CPU time that the processes have used, in seconds.
 fn cpu(pids: &[String]) -> f64 {
     let of = |pid: &String| {
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("the process is running");
         let fields: Vec<f64> =
             stat.split(") ").nth(1).expect("a name").split(' ').map(|f| f.parse().unwrap_or(0.0)).collect();
         (fields[11] + fields[12]) / 100.0
@@ -139,7 +139,7 @@ fn compare(what: &str, pids: [&[String]; 2], measure: impl Fn(usize) -> f64) {
 fn compare_with_haproxy() {
     machine(|| async {
         let (client, pod) = (Pod::new(5), Pod::new(6));
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a temporary directory");
         let path = |name: &str| dir.path().join(name).display().to_string();
         let pem = path("both.pem");
         run(&format!(
@@ -174,7 +174,7 @@ fn compare_with_haproxy() {
         eventually("both answer", || {
             try_run(&format!("curl -sf -m 2 http://{} && curl -sf -m 2 http://{}", vip(1, 80), vip(2, 80))).0
         });
-        let pids = ["pid1", "pid2"].map(|name| std::fs::read_to_string(path(name)).expect("it runs").trim().to_owned());
+        let pids = ["pid1", "pid2"].map(|name| std::fs::read_to_string(path(name)).expect("the pid file exists").trim().to_owned());
         let only = std::env::var("ONLY").unwrap_or_default();
         client.within(move || {
             let (own, gateway) = ([std::process::id().to_string()], |port| SocketAddrV4::new(GATEWAY, port));

@@ -82,7 +82,7 @@ fn busy_port_is_retried_without_blocking_others() {
         let local = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
         open(local(30081));
         open(vip(1, 80));
-        assert_eq!(blocking(|| fetch(local(30080))).expect("somebody answers"), "host");
+        assert_eq!(blocking(|| fetch(local(30080))).expect("the host's server answers"), "host");
         drop(taken);
         eventually("the port is ours", || fetch(local(30080)).is_ok_and(|name| name == "10.240.0.5"));
     });
@@ -194,7 +194,7 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
             blocking(|| {
                 kept.write_all(text).expect("send succeeds");
                 let mut answer = vec![0; text.len()];
-                kept.read_exact(&mut answer).expect("it comes back");
+                kept.read_exact(&mut answer).expect("the data is echoed");
                 assert_eq!(answer, text);
             });
         };
@@ -313,13 +313,13 @@ fn clients_beyond_limit_wait() {
         blocking(|| {
             let first = call(vip(1, 80)).expect("one");
             let _second = call(vip(1, 80)).expect("two");
-            let mut third = TcpStream::connect(vip(1, 80)).expect("the kernel takes it in");
+            let mut third = TcpStream::connect(vip(1, 80)).expect("the kernel's backlog accepts it");
             third.set_read_timeout(Some(Duration::from_millis(300))).expect("socket option is set");
-            let error = third.read(&mut [0; 64]).expect_err("not its turn yet");
+            let error = third.read(&mut [0; 64]).expect_err("the third client should wait");
             assert_eq!(error.kind(), ErrorKind::WouldBlock);
             drop(first);
             third.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
-            assert!(third.read(&mut [0; 64]).expect("its turn") > 0);
+            assert!(third.read(&mut [0; 64]).expect("the third client is served") > 0);
         });
     });
 }
@@ -337,7 +337,7 @@ fn one_client_cannot_use_all_connections() {
             assert!(held.len() < 8, "the next one is reset");
             b.within(|| call(vip(1, 80)).map(drop)).expect("another client is served");
             drop(held);
-            eventually("there is room again", || call(vip(1, 80)).is_ok());
+            eventually("a slot is free again", || call(vip(1, 80)).is_ok());
         });
     });
 }
@@ -376,11 +376,11 @@ fn shutdown_drains_then_aborts_connections() {
         eventually("the port is closed", || call(vip(1, 80)).is_err());
         blocking(|| {
             stream.write_all(b"bye").expect("send succeeds");
-            assert_eq!(stream.read(&mut [0; 64]).expect("it comes back"), 3);
+            assert_eq!(stream.read(&mut [0; 64]).expect("the data is echoed"), 3);
         });
         traffic.running.await.expect("the proxy ends");
         assert!(start.elapsed() >= drain);
-        let end = blocking(|| stream.read(&mut [0; 64])).expect_err("it is cut off");
+        let end = blocking(|| stream.read(&mut [0; 64])).expect_err("the connection is reset");
         assert_eq!(end.kind(), ErrorKind::ConnectionReset);
     });
 }
@@ -403,7 +403,7 @@ fn leftovers_are_replaced_and_close_cleans_up() {
         run("iptables -w 5 -F FORWARD");
         traffic.namespace.permit().await.expect("permitted");
         traffic.namespace.permit().await.expect("permitted");
-        assert_eq!(rules(), "2", "put back, and once");
+        assert_eq!(rules(), "2", "the rules should be restored exactly once");
 
         traffic.shutdown.cancel();
         traffic.running.await.expect("the proxy ends");

@@ -68,7 +68,7 @@ fn finished_stream_is_delivered_and_unfinished_one_fails() {
         let (mut streams, tunnel_conns) = (serve().await, tunnel_conns(2, 1));
         for finishes in [true, false] {
             let (mut near, mut far) =
-                (call(&tunnel_conns).await.expect("a trunk"), streams.recv().await.expect("a call"));
+                (call(&tunnel_conns).await.expect("a tunnel connection"), streams.recv().await.expect("a call"));
             tokio::spawn(async move {
                 near.read_u8().await?;
                 near.write_all(&vec![7; 5_000_000]).await?;

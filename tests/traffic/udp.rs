@@ -70,7 +70,7 @@ fn client_keeps_endpoint_until_it_is_removed() {
             }
             let others: Vec<_> = pods.iter().filter(|pod| pod.address.to_string() != first).map(at).collect();
             traffic.route(&[(listen, &others)]);
-            eventually("it moved on", || exchange() != first);
+            eventually("the flow uses another endpoint", || exchange() != first);
             traffic.route(&[(listen, &[])]);
             // A datagram that arrives while the port is closing is silently lost.
             eventually("the port is closed", || is_refused(vip(1, 53)));
@@ -151,7 +151,7 @@ fn flood_evicts_no_other_client_and_spares_other_services() {
         let before = blocking(seen_as);
         flooder.within(|| (0..50).for_each(|_| drop(udp_request(vip(1, 53), "?").expect("an answer"))));
         assert_eq!(blocking(seen_as), before);
-        blocking(|| udp_request(vip(2, 53), "?")).expect("the other Service has room");
+        blocking(|| udp_request(vip(2, 53), "?")).expect("the other Service has a free flow slot");
     });
 }
 
@@ -173,6 +173,6 @@ fn idle_flows_expire_and_large_datagrams_are_intact() {
             let mut buffer = vec![0; 65_536];
             socket.recv(&mut buffer)
         };
-        eventually("there is room again", || patient().is_ok_and(|length| length == 40_000 + "10.240.0.5 ".len()));
+        eventually("the flow slot is free again", || patient().is_ok_and(|length| length == 40_000 + "10.240.0.5 ".len()));
     });
 }

@@ -45,7 +45,7 @@ pub struct PrivateKeyPem(pub String);
 
 impl std::fmt::Debug for PrivateKeyPem {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Private(..)")
+        f.write_str("PrivateKeyPem(..)")
     }
 }
 

@@ -114,7 +114,7 @@ pub enum BadJwt {
 }
 
 impl Claims {
-    /// Creates the claims of a token issued by `issuer` at `now`. A `life` of `None` means no expiry, which only a
+    /// Creates the claims of a token issued by `issuer` at `now`. A `lifetime` of `None` means no expiry, which only a
     /// token bound to a Secret may have.
     pub fn new(
         issuer: NodeId,

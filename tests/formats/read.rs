@@ -268,7 +268,7 @@ fn level_3_messages_decode() {
         assert!(
             matches!(read("Beat")[..], [Message::Heartbeat(heartbeat)] if (heartbeat.term, heartbeat.count) == (Term(3), 40))
         );
-        let Message::Progress { report, ask: true } = read("Standing")[0] else { panic!("a standing") };
+        let Message::Progress { report, ask: true } = read("Standing")[0] else { panic!("a Progress message") };
         let standing = report.progress;
         assert_eq!((standing.acked, standing.floor, standing.cleared, report.blank), (3, 2, 1, false));
         let Message::Members(records) = &read("Members")[0] else { panic!("records") };
@@ -281,7 +281,7 @@ fn level_4_messages_decode() {
     for level in LEVELS.into_iter().filter(|level| *level > 3) {
         let read = |name: &str| decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
         let (slot, pod) = (hold::Slot("d/0".into()), Uid([4; 16]));
-        let Message::Held { run: 3, held } = &read("Held")[0] else { panic!("what a node holds") };
+        let Message::Held { run: 3, held } = &read("Held")[0] else { panic!("a Held message") };
         assert!(held.number == 7 && held.complete && held.names(&slot, pod));
         let Message::Leased { term: Term(3), run: 3, number: 7, leased } = &read("Leased")[0] else { panic!("leases") };
         assert_eq!(leased[..], [RunLease { slot, pod, millis: 14_900 }]);

@@ -142,7 +142,7 @@ pub fn name(event: &Event) -> String {
     match event {
         Event::Connected { peer } => format!("Connected {peer:?}"),
         Event::Gone { peer, reset } => format!("Gone {peer:?} reset={reset}"),
-        Event::TunnelConn(_) => "Trunk".into(),
+        Event::TunnelConn(_) => "TunnelConn".into(),
         Event::Refused { peer } => format!("Refused {peer:?}"),
         Event::Frame { from, frame, .. } => format!("Frame of {} bytes from {from:?}", frame.len()),
         Event::Call { from, call, .. } => format!("Call {call:?} from {from:?}"),

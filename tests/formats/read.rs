@@ -293,7 +293,7 @@ fn level_4_messages_decode() {
             read("LeaseAnswer")[..],
             [Message::LeaseResponse { id: 5, answer: Ok(Stamp { seq: 9, .. }) }]
         ));
-        let Message::ElectionOf(generation, _) = read("ElectionOfNewer")[0] else { panic!("of a generation") };
+        let Message::ElectionOf(generation, _) = read("ElectionOfNewer")[0] else { panic!("an ElectionOf message") };
         assert_eq!(generation, 1 << 24);
         let Message::Recovery(raw) = &read("Recovery")[0] else { panic!("a recovery") };
         let files = DirFiles::open(corpus(level).join("data")).unwrap();

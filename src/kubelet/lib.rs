@@ -135,7 +135,7 @@ pub struct Machine {
 pub struct DiskHealth {
     /// The write error, if the disk is not writable.
     pub error: Option<String>,
-    /// One message per piece of lost data.
+    /// One message per lost record.
     pub lost: Vec<String>,
 }
 

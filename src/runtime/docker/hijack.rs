@@ -1,7 +1,7 @@
 //! Hijacked daemon connections, which carry a process's stdio.
 //!
-//! bollard can open them too, but it tells raw terminal output from Docker's frames by the first byte, so some terminal
-//! output breaks it.
+//! bollard can open them too, but it distinguishes raw terminal output from Docker's frames by the first byte, so some
+//! terminal output breaks it.
 
 use std::io::Cursor;
 

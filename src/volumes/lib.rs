@@ -1,5 +1,5 @@
-//! The node's volume I/O layer. It executes the actions from `storage::actions` on disk, runs syncs for replicas,
-//! snapshots and backups, and mounts local, NFS and CSI volumes for pods.
+//! The node's volume I/O layer. It executes the actions from `skein_state::storage::actions` on disk, runs syncs for
+//! replicas, snapshots and backups, and mounts local, NFS and CSI volumes for pods.
 //!
 //! ```text
 //! snapshots -> VolumeManager -> one VolumeWorker per volume -> VolumeDir, transfer (syncs) -> changes, Events

@@ -40,12 +40,12 @@ impl Volume {
         Self { entry: Arc::clone(entry), object: entry.value() }
     }
 
-    /// Returns its name.
+    /// Returns the volume's name.
     pub fn name(&self) -> &str {
         &self.entry.key.name
     }
 
-    /// Returns its capacity in bytes.
+    /// Returns the volume's capacity in bytes.
     pub fn size(&self) -> i64 {
         bytes(&self.object["spec"]["capacity"]["storage"])
     }

@@ -146,7 +146,7 @@ impl Drivers {
     }
 }
 
-/// Builds the volume capability. `counts_writers` is whether the driver supports `SINGLE_NODE_MULTI_WRITER`.
+/// Builds the volume capability. The flag is whether the driver supports `SINGLE_NODE_MULTI_WRITER`.
 fn access(csi: &CsiVolume, counts_writers: bool) -> Access {
     let value = match &*csi.mode {
         "ReadOnlyMany" => 3,

@@ -184,7 +184,7 @@ impl VolumeManager {
         Ok(replica)
     }
 
-    /// Sends one sync of the volume, and aborts it if its binding stops satisfying `holds`.
+    /// Sends one sync of the volume, and aborts it if its binding stops satisfying the predicate.
     async fn send(
         &self,
         binding: &VolumeBinding,
@@ -288,7 +288,7 @@ impl VolumeManager {
         }
     }
 
-    /// Waits until the volume's binding no longer satisfies `holds`.
+    /// Waits until the volume's binding no longer satisfies the predicate.
     async fn wait_while(&self, binding: &VolumeBinding, holds: impl Fn(&VolumeBinding) -> bool) {
         let mut changes = self.changes.subscribe();
         while self.holds(binding, &holds) && changes.changed().await.is_ok() {}

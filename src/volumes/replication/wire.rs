@@ -65,7 +65,7 @@ pub enum FileOp {
 
 impl Message {
     pub fn frame(&self) -> Vec<u8> {
-        framed(&lz4_flex::compress_prepend_size(&minicbor::to_vec(self).expect("a vector takes any number of bytes")))
+        framed(&lz4_flex::compress_prepend_size(&minicbor::to_vec(self).expect("encoding to a Vec cannot fail")))
     }
 
     /// Reads the next message and returns it with its raw frame. `Failed` becomes an error.

@@ -95,7 +95,7 @@ pub fn socket(dir: &Path) -> PathBuf {
     dir.join("docker.sock")
 }
 
-/// Starts a dockerd below `folder` and waits until it answers.
+/// Starts a dockerd in `dir`, prefixed by the `wrapper` command, and waits until it responds.
 pub fn start_daemon(dir: &Path, through: &[&str]) -> Child {
     let child = spawn_daemon(dir, through);
     assert!(await_daemon(dir), "dockerd does not answer:\n{}", log_tail(dir));

@@ -30,7 +30,7 @@ fn translate_addresses() {
         "pods": "10.240.0.0/12", "own_pods": "10.240.7.0/24", "services": "10.96.0.0/16", "dns": "10.96.0.10"});
     let mut firewall = skein_net::firewall::Firewall::new(serde_json::from_value(config).expect("a configuration"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(firewall.apply(skein_net::firewall::Rules::default())).expect("nft takes it");
+    runtime.block_on(firewall.apply(skein_net::firewall::Rules::default())).expect("nft accepts the rules");
 }
 
 fn pods_reach_each_other_the_host_and_the_world(driver: &mut DockerDriver) {
@@ -158,7 +158,7 @@ fn serve_peer_address(namespace: Option<&'static str>, port: u16) {
     let (ready_in, ready) = std::sync::mpsc::channel();
     within(namespace, move || {
         let listener = TcpListener::bind(("0.0.0.0", port)).expect("the port is free");
-        ready_in.send(()).expect("somebody waits");
+        ready_in.send(()).expect("the receiver is waiting");
         for stream in listener.incoming() {
             let mut stream = stream.expect("a connection");
             let peer = stream.peer_addr().expect("a peer").ip().to_string();

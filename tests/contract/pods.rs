@@ -233,7 +233,7 @@ fn only_logs_are_left_of_a_finished_pod(driver: &mut DockerDriver) {
     assert_eq!(pod.exited(&id).code, 0);
     assert!(pod.driver.leftovers().len() > 4, "{:?}", pod.driver.leftovers());
     pod.act(PodStep::RemoveSandbox);
-    pod.expect("SandboxEnded", |e| (*e == PodEvent::SandboxRemoved).then_some(()));
+    pod.expect("SandboxRemoved", |e| (*e == PodEvent::SandboxRemoved).then_some(()));
     let left = pod.driver.leftovers();
     assert!(matches!(&left[..], [container, _dir] if container.contains("k8s_work_over")), "{left:?}");
     assert_eq!(log(pod.driver, &id, LogOptions::default()).as_deref(), Ok("done\n"));

@@ -23,7 +23,7 @@ pub(super) struct ScaleTarget {
 }
 
 impl ScaleTarget {
-    /// Resolves the reference `named`, or returns an error message.
+    /// Resolves `reference`, or returns an error message.
     pub fn of(view: &Snapshot, namespace: &str, named: &CrossVersionObjectReference) -> Result<Self, String> {
         let kind = kind_of(view, named)?;
         let entry = view.get(&Key::new(kind, namespace, named.name.as_str()));

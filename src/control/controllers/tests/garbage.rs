@@ -175,7 +175,7 @@ fn dependent_that_starts_blocking_is_deleted() {
     let child = c.create(child);
     c.delete(&a, Propagation::Foreground);
     c.settle();
-    assert!(c.exists(&a) && c.exists(&child), "the owner waits for the one, not for the other");
+    assert!(c.exists(&a) && c.exists(&child), "the owner waits only for the blocking dependent");
     c.edit(&child, |c| c["metadata"]["ownerReferences"][0]["blockOwnerDeletion"] = true.into());
     c.settle();
     assert!(c.exists(&a) && !c.exists(&child));

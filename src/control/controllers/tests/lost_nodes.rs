@@ -151,7 +151,7 @@ fn originals_are_kept_after_heal_and_deletion_waits_for_sync() {
         assert!(c.pod_names().len() > 3);
         away.back(&mut c);
         c.settle();
-        assert_eq!(c.pod_names(), all, "seed {seed}: only substitutes were stopped");
+        assert_eq!(c.pod_names(), all, "seed {seed}: only replacements were stopped");
         assert_eq!((counts(&c, &set), counts(&c, &key)), ((3, 3, 3), (3, 3, 3)));
     }
 }

@@ -102,7 +102,7 @@ fn deleted_pod_is_replaced_immediately_under_new_name() {
         assert_eq!(slots(&c), ["0", "1", "2"]);
         seen.extend(c.pod_names());
     }
-    assert_eq!(seen.len(), 13, "no name came twice");
+    assert_eq!(seen.len(), 13, "pod names are never reused");
 }
 
 #[test]

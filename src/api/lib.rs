@@ -1,27 +1,29 @@
 //! The Kubernetes API server: discovery, verbs, watches, tables, logs and sessions over HTTPS.
 //!
 //! Reads are served from the latest snapshot, writes go through the inbox of the node's event loop, and a watch is a
-//! cursor into the snapshot history. The module keeps no cluster state of its own, so all connections agree and a
+//! cursor into the snapshot history. The crate keeps no cluster state of its own, so all connections agree and a
 //! restart loses nothing.
 //!
 //! - [`Server`] handles TLS and connections. [`Api`] handles single requests, with or without TLS.
 //! - A path is parsed into a [`routes::Route`], and a method and a route select a verb.
 //! - Every error is a [`status::Status`]. No other part of the crate deals with the API's HTTP codes.
 //!
-//! The submodules form layers, and each imports only from lower ones:
+//! The modules form layers, and each imports only from lower ones:
 //!
 //! ```text
-//! server                                                           connections
-//! dispatch                                                         request routing
-//! verbs, classes, pod_security, quota                              operations on objects
-//! admission, forward, impersonate, sessions
-//! authorize, logs, metrics, proxied, websocket                     handlers that need an Api
-//! state                                                            Api and Call
+//! server                                                    connections
+//! dispatch                                                  request routing
+//! verbs, classes, pod_security, quota                       operations on objects
+//! admission, metrics
+//! adapters
+//! forward, impersonate, outbound, sessions
+//! authorize, logs, proxied, websocket                       handlers that need an Api
+//! state                                                     Api and Call
 //! audit, watch
-//! request_info, discovery, openapi, present                        responses and their parts
-//! respond, auth, body, filter, routes, table
-//! authenticate, charges, containers, lists, negotiate, params, errors, socket
-//! clock, crds, hooks, conn_limits, relays, status, tls, unstored, version    basic types
+//! discovery, openapi, present, request_info, revocation     responses and their parts
+//! auth, body, filter, respond, routes, table
+//! authenticate, charges, containers, errors, lists, negotiate, params, socket
+//! clock, conn_limits, crds, hooks, relays, status, tls, unstored, version    basic types
 //! ```
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]

@@ -53,7 +53,7 @@ impl Cluster {
                 object["status"] = status;
                 self.show(&key, Some(object));
             }
-            Change::Whole { .. } => unreachable!("controllers write one or the other"),
+            Change::Whole { .. } => unreachable!("controllers write spec or status, never both"),
             Change::Bind { node, .. } => {
                 object["spec"]["nodeName"] = node.into();
                 self.show(&key, Some(object));

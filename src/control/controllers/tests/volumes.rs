@@ -205,7 +205,7 @@ fn unreplicated_claim_is_not_treated_as_deleted() {
     let volume = Volume::named(&view, &name).unwrap();
     assert!(!volume.should_delete(&view));
     view.set_gone(uid, true);
-    assert!(!volume.should_delete(&view), "an older one has its name");
+    assert!(!volume.should_delete(&view), "the claim was only displaced by an older one");
     view.set_gone(uid, false);
     assert!(volume.should_delete(&view));
 }

@@ -157,7 +157,7 @@ mod tests {
         assert_eq!((open(&many), many[1_399].ended.is_cancelled()), (50, false), "half of the shared pool");
         let others: Vec<_> = (3..100).map(|n| limiter.admit(at(&format!("192.0.2.{n}")))).collect();
         assert_eq!((open(&others), open(&many)), (97, 2), "the busiest address is evicted first");
-        assert!(!first.ended.is_cancelled(), "one of one address stays");
+        assert!(!first.ended.is_cancelled(), "an address with a single connection keeps it");
     }
 
     #[test]

@@ -99,7 +99,7 @@ impl Api {
         reach.matching_version(operation, kind, subresource, versions.map(|version| version.kind))
     }
 
-    /// Returns whether the object, in the version `form`, and its namespace match the selectors of `reach`.
+    /// Returns whether the object, in the version `form`, and its namespace match the selectors of `matcher`.
     pub(super) fn selects(
         &self,
         reach: &RequestMatcher,

@@ -196,7 +196,7 @@ impl Writer {
     }
 }
 
-/// Encodes a data frame of at most [`skein_handle::PIECE`] bytes. `fin` closes the server's half of the stream.
+/// Encodes a data frame of at most `MAX_CHUNK_BYTES` bytes. `fin` closes the server's half of the stream.
 pub fn data(stream: u32, bytes: &[u8], fin: bool) -> Bytes {
     frame(stream, u8::from(fin), bytes)
 }

@@ -111,7 +111,7 @@ pub fn selector(value: &Value) -> String {
     if terms.is_empty() { NONE.to_owned() } else { terms.join(",") }
 }
 
-/// Formats the first `shown` items as `a,b,c + 2 more...`, or `<unset>` if there are none.
+/// Formats the first `max_shown` items as `a,b,c + 2 more...`, or `<unset>` if there are none.
 pub fn some_of(list: &[String], shown: usize) -> String {
     let text = list[..list.len().min(shown)].join(",");
     match list.len() {

@@ -45,7 +45,7 @@ struct Cluster {
     shutdown: CancellationToken,
 }
 
-/// Fake logs that echo the request.
+/// Fake containers. Their logs echo the request.
 pub(super) struct FakeLogs;
 
 impl Logs for FakeLogs {

@@ -78,7 +78,7 @@ async fn mark_disrupted(api: &Api, pod: &Entry) -> Result<Option<Arc<Entry>>, St
 }
 
 fn read(key: &Key, bytes: &[u8], media: &str) -> Result<Value, Status> {
-    let shape = schema::definition("io.k8s.api.policy.v1.Eviction").expect("the schema has it; a test evicts");
+    let shape = schema::definition("io.k8s.api.policy.v1.Eviction").expect("the schema defines Eviction");
     let target = Target { group: "policy", version: "v1", kind: "Eviction", shape };
     let read = decode::decode(&target, bytes, media, FieldValidation::Ignore);
     let eviction = read.map_err(|bad| match bad {

@@ -184,7 +184,7 @@ async fn every_endpoint_requires_exactly_its_own_permission() {
             }
         }
         cluster.role("key", &other).await;
-        assert_eq!(cluster.send_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong thing");
+        assert_eq!(cluster.send_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong resource");
         cluster.role("key", &endpoint.rule).await;
         let (code, answer) = cluster.send_as(Some(&jane()), plain()).await;
         assert!(code != 401 && code != 403, "{name}: {code} {answer}");
@@ -342,7 +342,7 @@ async fn pod_bound_token_is_invalid_after_pod_deletion() {
         let request = Request::get("/apis").header("authorization", format!("Bearer {token}"));
         cluster.send_as(None, request.body(Body::empty()).unwrap()).await.0
     };
-    assert_eq!(ask().await, 403, "known, and without rights");
+    assert_eq!(ask().await, 403, "authenticated but not authorized");
     cluster.delete(&format!("{PODS}/web"), &json!({"gracePeriodSeconds": 0})).await;
     assert_eq!(ask().await, 401);
 }
@@ -455,7 +455,7 @@ async fn approving_and_signing_require_signer_permission() {
         "verbs": ["approve"]});
     cluster.role("approver", &json!([approval, signers])).await;
     assert_eq!(decide("approval", approved).await.0, 200);
-    assert_eq!(decide("status", json!({"certificate": "LS0tLS0="})).await.0, 403, "to approve is not to sign");
+    assert_eq!(decide("status", json!({"certificate": "LS0tLS0="})).await.0, 403, "approve permission does not allow signing");
 }
 
 #[tokio::test]

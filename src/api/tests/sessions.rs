@@ -117,7 +117,7 @@ async fn open(cluster: &Cluster, path: &str, protocols: &'static str) -> Result<
 async fn all(socket: &mut Socket) -> Vec<(u8, String)> {
     let mut messages = Vec::new();
     while let Some(message) = socket.next().await {
-        match message.expect("the end is a close") {
+        match message.expect("the session ends with a Close frame") {
             Message::Binary(bytes) => messages.push((bytes[0], String::from_utf8_lossy(&bytes[1..]).into_owned())),
             Message::Close(_) => break,
             other => panic!("{other:?}"),

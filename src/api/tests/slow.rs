@@ -75,7 +75,7 @@ async fn stalled_watch_is_closed_and_buffers_nothing() {
         cluster.large_map("a", round).await;
         (round, most) = (round + 1, most.max(watcher.waiting()));
     }
-    assert!(watcher.is_ended(), "cut off after {round} events");
+    assert!(watcher.is_ended(), "the watch is still open after {round} events");
     assert!(most <= HISTORY_PER_KIND, "{most} lines were held");
     assert_eq!(watcher.waiting(), 1, "only the error line remains");
     drop(watcher);
@@ -85,11 +85,11 @@ async fn stalled_watch_is_closed_and_buffers_nothing() {
         let mut piece = vec![0; 1 << 16];
         while !rest.ends_with(b"0\r\n\r\n") {
             let count = slow.read(&mut piece).await.unwrap();
-            assert!(count > 0, "ends as it should");
+            assert!(count > 0, "the stream ended without a final chunk");
             rest.extend_from_slice(&piece[..count]);
         }
     });
-    read.await.expect("the end");
+    read.await.expect("the response ends in time");
     let tail = String::from_utf8_lossy(&rest[rest.len().saturating_sub(600)..]).into_owned();
     assert!(tail.contains(r#""type":"ERROR""#) && tail.contains("\"code\":410"), "{tail}");
 }

@@ -49,8 +49,8 @@ pub struct Charge {
 }
 
 impl Charge {
-    /// Returns the usage that this charge still reserves, given the object's visible cost, or `None` in `shown` if it
-    /// is not visible.
+    /// Returns the usage that this charge still reserves. `visible` is the object's cost as this node sees it, or
+    /// `None` if the object is not visible yet.
     pub fn outstanding(&self, shown: Option<&Cost>) -> Option<Resources> {
         match (self.grows, shown) {
             (false, None) => Some(self.cost.usage.clone()),

@@ -1,5 +1,5 @@
 //! The write path for server-side apply: merges the applied configuration into the live object and records field
-//! ownership (`object::managed`).
+//! ownership (see the `managed` module).
 
 use serde_json::{Value, json};
 

@@ -82,7 +82,7 @@ fn add_claim(world: &mut World, namespace: &str, name: &str) -> Key {
 }
 
 fn phase(world: &World, key: &Key) -> String {
-    let object = world.hosts[0].view.get(key).expect("it exists").value();
+    let object = world.hosts[0].view.get(key).expect("object exists").value();
     object["status"]["phase"].as_str().unwrap_or_default().to_owned()
 }
 
@@ -221,7 +221,7 @@ fn certificate_flood_delays_no_command_and_spares_other_users() {
     pass(&mut world, 5);
     give(&mut world, seen("other", 200));
     pass(&mut world, 2);
-    let listed = world.hosts[host].node.as_ref().expect("it runs").trust_state().credentials.0.clone();
+    let listed = world.hosts[host].node.as_ref().expect("the agent is running").trust_state().credentials.0.clone();
     assert!((40..70).contains(&listed.len()), "{}", listed.len());
     assert!(listed.keys().any(|name| name.ends_with(&format!("{:032x}", 200))));
 }
@@ -287,7 +287,7 @@ fn workers_come_and_go(count: u16) {
     for n in count..2 * count {
         admit_worker(&mut world, n);
     }
-    let members = world.hosts[0].node.as_ref().expect("it runs").trust_state().members.clone();
+    let members = world.hosts[0].node.as_ref().expect("the agent is running").trust_state().members.clone();
     assert_eq!([members.workers().count(), members.removed().count()], [usize::from(count); 2]);
     let own = world.hosts[0].disk.registers.iter().filter(|(name, _)| !name.contains("lease/"));
     let bytes: usize = own.map(|(name, register)| OVERHEAD + name.len() + register.value.len()).sum();

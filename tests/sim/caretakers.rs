@@ -76,12 +76,12 @@ fn either_of_two_nodes_continues_alone() {
         kill(&mut world, 1 - survivor);
         pass(&mut world, 20);
         let name = format!("n{}", survivor + 1);
-        assert_eq!(ready(&world, survivor, "web"), [&*name, &*name], "what the other ran is replaced");
+        assert_eq!(ready(&world, survivor, "web"), [&*name, &*name], "the lost node's pod should be replaced");
         apply(&mut world, survivor, "new", 3);
         edit(&mut world, survivor, "web", |object| object["spec"]["replicas"] = 4.into());
         pass(&mut world, 10);
-        assert_eq!(ready(&world, survivor, "new").len(), 3, "it takes work");
-        assert_eq!(ready(&world, survivor, "web").len(), 4, "and scales");
+        assert_eq!(ready(&world, survivor, "new").len(), 3, "the caretaker should schedule new pods");
+        assert_eq!(ready(&world, survivor, "web").len(), 4, "the caretaker should scale up");
         assert_eq!(counted(&world, survivor, "web"), 4);
 
         world.bring_back(1 - survivor).expect("invariants hold");
@@ -107,7 +107,7 @@ fn dead_agent_on_live_host_gets_thirty_seconds() {
             world.crash(dead).expect("invariants hold");
             world.keep_down(dead);
             pass(&mut world, 3);
-            assert_eq!(ready(&world, other, "web").len(), hosts - 1, "it is out of routing at once");
+            assert_eq!(ready(&world, other, "web").len(), hosts - 1, "its pod should be unready immediately");
             pass(&mut world, seconds - 3);
             let replaced = ready(&world, other, "web").len() == hosts;
             assert_eq!(replaced, seconds == 40, "after {seconds} s of {hosts}");
@@ -131,7 +131,7 @@ fn minority_schedules_new_pods_at_once_and_replaces_lost_ones_late() {
     apply(&mut world, alone, "new", 2);
     pass(&mut world, 10);
     assert_eq!(ready(&world, alone, "new"), [&*name, &*name]);
-    assert_eq!(ready(&world, alone, "web"), [&*name], "the others may well be alive");
+    assert_eq!(ready(&world, alone, "web"), [&*name], "pods on the other side should not be replaced yet");
     pass(&mut world, 50);
     assert_eq!(ready(&world, alone, "web"), [&*name, &*name, &*name]);
     world.heal();
@@ -159,13 +159,13 @@ fn caretaker_stops_deciding_once_it_follows_a_leader() {
         world.run_until(world.now + Duration::from_millis(10)).expect("invariants hold");
         let follows = world.hosts[left].view.get(&lease).is_some();
         let decides = world.hosts[left].node.as_ref().is_some_and(Node::is_caretaker);
-        assert!(!(follows && decides), "else it replaces what the leader stops");
+        assert!(!(follows && decides), "a caretaker that follows a leader would replace the pods that it stops");
         was_caretaker |= decides;
         // The node may learn of the leader indirectly before connecting to it, which is retried every second.
         idle += u32::from(!follows && !decides);
     }
     assert!(was_caretaker && world.hosts[left].view.get(&lease).is_some());
-    assert!(idle <= 100, "nobody decides for {idle}0 ms");
+    assert!(idle <= 100, "neither leader nor caretaker for {idle}0 ms");
 }
 
 #[test]
@@ -235,5 +235,5 @@ fn caretaker_does_not_bind_pods_that_leader_may_have_bound() {
     world.heal();
     pass(&mut world, 20);
     assert!(node(&world, "early").is_some());
-    assert_eq!(node(&world, "late"), Some(format!("n{}", alone + 1)), "it stays where it runs");
+    assert_eq!(node(&world, "late"), Some(format!("n{}", alone + 1)), "the pod should stay on its node");
 }

@@ -39,7 +39,7 @@ fn pods(world: &World, host: usize) -> Vec<(String, String, bool)> {
 
 fn on(world: &World, host: usize, node: usize) -> String {
     let name = format!("n{}", node + 1);
-    pods(world, host).into_iter().find(|(node, ..)| *node == name).expect("it has one").1
+    pods(world, host).into_iter().find(|(node, ..)| *node == name).expect("the node has a daemon pod").1
 }
 
 fn delete(world: &mut World, host: usize, name: &str) {

@@ -103,7 +103,7 @@ impl DataPaths {
             (Machine::of(reader, host.name()), Writers::of(reader, host.name()), writers::generations(reader))
         };
         let ((mut machine, writers, generations), _) = Reader::track(&host.view, compute);
-        machine.pool = LAN.ip().to_string().parse().expect("it is a range");
+        machine.pool = LAN.ip().to_string().parse().expect("valid address range");
         let (machine, writers, generations) = (Arc::new(machine), Arc::new(writers), Arc::new(generations));
         let mut routes = Routes { machine, writers, generations, ..Routes::clone(&host.routes) };
         let others = (0..world.hosts.len()).filter(|other| linked(world, index, *other));

@@ -29,8 +29,8 @@ impl World {
         let over = |pod: &Uid| host.deadlines.get(pod).is_some_and(|until| *until <= now.mono);
         let pods: Vec<Uid> = host.docker.running().filter(over).collect();
         for pod in pods {
-            self.trace.count("killed by the warden");
-            self.trace.line(self.now, format!("n{}: the lease of {pod} is over", index + 1));
+            self.trace.count("killed by the pod fencer");
+            self.trace.line(self.now, format!("n{}: the lease of {pod} has expired", index + 1));
             self.hosts[index].docker.kill_pod(now, pod);
         }
     }
@@ -158,7 +158,7 @@ impl World {
         }
         let fresh = view.events_since(&kinds::EVENT, host.newest).into_iter().flatten();
         for _ in fresh.filter(|event| event.old.is_none() && event.new.as_ref().is_some_and(|e| is_merge_conflict(e))) {
-            self.trace.count("lost edits told");
+            self.trace.count("merge conflicts reported");
         }
         invariants::on_publish(self.now, host, &self.ledger, &view, leads)
             .map_err(|b| format!("{b}, on n{}", index + 1))?;

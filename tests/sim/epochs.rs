@@ -30,7 +30,7 @@ fn ask(world: &mut World, host: usize, number: u64, change: Change) {
 /// Returns the number of changes that a host stores for the object, and its epoch.
 fn held(world: &World, host: usize) -> (usize, u64) {
     let uid = world.hosts[host].view.get(&key()).expect("the object").uid;
-    let node = world.hosts[host].node.as_ref().expect("its agent");
+    let node = world.hosts[host].node.as_ref().expect("the agent is running");
     let records = node.records().into_iter().filter_map(|raw| Record::read(raw).ok());
     let (mut changes, mut epoch) = (0, 1);
     for record in records.filter(|record| record.body.uid() == Some(uid)) {

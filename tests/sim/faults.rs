@@ -44,7 +44,7 @@ impl World {
             7..=8 => self.kill_container(host),
             9 => self.slow_disk(host),
             10..=12 => self.cut("links cut", &[(host, self.other(host)), (self.other(host), host)], 25_000),
-            13..=14 => self.cut("one way cut", &[(host, self.other(host))], 15_000),
+            13..=14 => self.cut("one-way partitions", &[(host, self.other(host))], 15_000),
             15..=17 => self.partition(),
             18 => self.lose_ballot(host)?,
             19 => self.burst("frames lost", 300),
@@ -325,7 +325,7 @@ impl World {
 
     /// Stops all faults and restarts everything that is down.
     pub fn stop_faults(&mut self) -> Result<(), String> {
-        self.line("-- calm --");
+        self.line("-- faults stopped --");
         self.faults_enabled = false;
         self.network.heal_all();
         for index in 0..self.hosts.len() {

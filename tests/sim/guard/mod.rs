@@ -49,7 +49,7 @@ fn pod(name: &str) -> Key {
 }
 
 fn node(world: &World, host: usize) -> &Node {
-    world.hosts[host].node.as_ref().expect("it runs")
+    world.hosts[host].node.as_ref().expect("the agent is running")
 }
 
 fn leader(world: &World) -> usize {

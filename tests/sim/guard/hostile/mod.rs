@@ -69,7 +69,7 @@ impl Attacker {
     }
 
     fn pick<T: Clone>(&mut self, among: &[T]) -> T {
-        among.choose(&mut self.random).expect("there is a choice").clone()
+        among.choose(&mut self.random).expect("the list is not empty").clone()
     }
 
     fn chance(&mut self, probability: f64) -> bool {

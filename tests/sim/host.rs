@@ -194,7 +194,7 @@ impl Host {
     pub fn join(&mut self, admission: &Admission) {
         self.member = Member::read(&admission.member).ok();
         let register = |raw: &Vec<u8>| {
-            let member = Member::read(Member::record_in(raw)).expect("the leader admits with good records");
+            let member = Member::read(Member::record_in(raw)).expect("the admission has valid member records");
             (Member::register(&member.id), Register { stamp: Stamp::default(), value: raw.clone() })
         };
         self.disk.store(None, Some(admission.members.iter().map(register).collect()));

@@ -48,7 +48,7 @@ fn make_pod(world: &mut World, host: usize) -> Key {
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "wanted"},
         "spec": {"containers": [{"name": "app", "image": "app:1"}]},
     });
-    let object = write::create_value(key.kind, &key.namespace, manifest).expect("a good manifest").object;
+    let object = write::create_value(key.kind, &key.namespace, manifest).expect("valid manifest").object;
     let change = Change::Create { key: key.clone(), object };
     let request = Request { change, dry_run: false, user: None };
     world.deliver(host, Input::Request { id: RequestId(u64::MAX), request }).expect("invariants hold");
@@ -104,7 +104,7 @@ fn leader_stays_when_all_disks_are_full() {
     pass(&mut world, 10_000);
     let before = term(&world);
     pass(&mut world, 30_000);
-    assert!(before.is_some() && term(&world) == before, "nobody can take over from it");
+    assert!(before.is_some() && term(&world) == before, "no other node can take over");
 }
 
 #[test]

@@ -207,7 +207,7 @@ impl Contest {
         let Some(n) = self.candidates.iter().position(|c| c.pending.is_some_and(|(request, ..)| request == id)) else {
             return Ok(());
         };
-        let (_, sent, releases) = self.candidates[n].pending.take().expect("it was found by it");
+        let (_, sent, releases) = self.candidates[n].pending.take().expect("the candidate has a pending request");
         match result {
             Ok(_) if releases => self.count("releases"),
             Ok(committed) => self.holds(n, host, sent, committed)?,
@@ -264,7 +264,7 @@ fn contest(seed: u64, skip_version_check: bool) -> Result<BTreeMap<&'static str,
     let before = writes(&contest);
     contest.run(Duration::from_secs(20))?;
     if writes(&contest) < before + 5 {
-        return Err(format!("nobody holds the Lease in the calm: {:?}", contest.counts));
+        return Err(format!("nobody holds the Lease after faults stopped: {:?}", contest.counts));
     }
     Ok(contest.counts)
 }
@@ -423,7 +423,7 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
         let request = Request { change, dry_run: false, user: None };
         calm.world
             .deliver(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request })
-            .expect("it goes on");
+            .expect("invariants hold");
     }
     calm.pass(3);
     let heard = std::mem::take(&mut calm.world.responses);
@@ -449,7 +449,7 @@ fn minority_rejects_writes_and_majority_survives_leader_crash() {
     let alone = calm.hold(third, "a", "alone");
     assert!(matches!(alone, Err(Rejected::NoLeader { .. })), "{alone:?}");
     let alone = calm.hold(next, "a", "alone-too");
-    assert!(matches!(alone, Err(Rejected::NoLeader { .. })), "one of three is none: {alone:?}");
+    assert!(matches!(alone, Err(Rejected::NoLeader { .. })), "one of three is no majority: {alone:?}");
     assert_eq!(calm.shown(third, "a").expect("it is read")["spec"]["holderIdentity"], "through-another");
     calm.world.heal();
     calm.pass(5);
@@ -507,9 +507,9 @@ fn oversized_leases_are_rejected_and_namespace_budget_is_enforced() {
     let created = outcomes.iter().take_while(|outcome| outcome.is_ok()).count();
     assert_eq!(created, 8, "eight Leases of 15 kB fit into a namespace's 128 KiB");
     assert!(outcomes[created..].iter().all(|outcome| matches!(outcome, Err(Rejected::NoSpace { .. }))));
-    calm.hold(1, "l0", "b").expect("what is there can be renewed");
+    calm.hold(1, "l0", "b").expect("an existing Lease can be renewed");
     calm.delete(1, "l1").expect("delete succeeds");
-    calm.create(2, "l1", &json!({"annotations": {"x": "y".repeat(15_000)}})).expect("there is room again");
+    calm.create(2, "l1", &json!({"annotations": {"x": "y".repeat(15_000)}})).expect("the deletion freed space");
 }
 
 #[test]
@@ -517,7 +517,7 @@ fn documents_migrate_to_registers_unchanged() {
     let mut calm = QuietCluster::new(3);
     calm.create(0, "old", &json!({"labels": {"app": "x"}})).expect("create succeeds");
     calm.create(1, "gone", &json!({})).expect("create succeeds");
-    calm.delete(1, "gone").expect("it goes at once");
+    calm.delete(1, "gone").expect("delete succeeds");
     calm.pass(2);
     let before = calm.shown(2, "old").expect("it is everywhere");
     for host in 0..3 {

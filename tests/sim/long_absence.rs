@@ -52,7 +52,7 @@ impl Absence {
 
     fn create(&mut self, host: usize, name: &str) {
         let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {"k": "0"}});
-        let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("a good object");
+        let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object");
         self.submit(host, Change::Create { key: key(name), object: written.object });
     }
 
@@ -104,7 +104,7 @@ fn tombstone_pressure_advances_watermark_only_with_all_nodes_present() {
     scenario.world.network.heal(partition);
     scenario.run(60);
     let watermark = scenario.watermark(2);
-    assert_eq!((watermark.number, watermark.floor), (2, 2), "all are there again: {watermark:?}");
+    assert_eq!((watermark.number, watermark.floor), (2, 2), "all nodes are back: {watermark:?}");
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn sleep_past_the_watermark(seed: u64) {
     assert!(watermark.floor > 5, "the watermark advanced without the offline node: {watermark:?}");
 
     scenario.world.start_agent(sleeper).expect("start succeeds");
-    assert!(scenario.get(sleeper, "old-5").is_some(), "it does not know yet");
+    assert!(scenario.get(sleeper, "old-5").is_some(), "the node has not learned of the deletions yet");
     // Kill the node as soon as it learns of the watermark. It must still know it after the restart.
     while scenario.watermark(sleeper).floor == 0 {
         let soon = scenario.world.now + Duration::from_millis(10);

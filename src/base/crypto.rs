@@ -38,7 +38,7 @@ impl EncryptionKey {
         hex::encode(&blake3::derive_key("skein name of a key 1", &self.0)[..8])
     }
 
-    /// Encrypts `text`, with `label` as associated data. Decryption requires the same `label`.
+    /// Encrypts `plaintext`, with `label` as associated data. Decryption requires the same `label`.
     pub fn encrypt(&self, label: &str, text: &[u8]) -> Vec<u8> {
         let ciphertext = self.cipher().encrypt(&Nonce::default(), Payload { msg: text, aad: label.as_bytes() });
         ciphertext.expect("plaintext is below the cipher's 64 GiB limit")

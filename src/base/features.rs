@@ -81,7 +81,8 @@ impl Feature {
     }
 }
 
-/// Decodes the cluster's level from the value of [`REGISTER`]. Returns [`FIRST`] if the value is missing or invalid.
+/// Decodes the cluster's level from the value of [`REGISTER`]. Returns `FIRST_LEVEL` if the value is missing or
+/// invalid.
 pub fn of(register: Option<&[u8]>) -> u32 {
     register.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(FIRST)
 }

@@ -122,8 +122,8 @@ pub struct ScaledClock {
 }
 
 impl ScaledClock {
-    /// Returns the scaled time. The clock is taken to have run `times` times slower than real time since the previous
-    /// call.
+    /// Returns the scaled time. The clock is taken to have run `slowdown` times slower than real time since the
+    /// previous call.
     pub fn at(&mut self, now: Mono, times: u32) -> Mono {
         let passed = self.last.map_or(Duration::ZERO, |last| now.since(last));
         self.last = self.last.max(Some(now));

@@ -54,7 +54,7 @@ fn leader_crash_during_preemption_evicts_no_extra_pod() {
     world.crash(lead).expect("invariants hold");
     wait(&mut world, 60_000, |world| running(world, other, "high").len() == 1);
     pass(&mut world, 20);
-    assert_eq!(gone(&world), 1, "nobody else had to go");
+    assert_eq!(gone(&world), 1, "only one pod should be preempted");
 }
 
 #[test]

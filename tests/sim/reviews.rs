@@ -11,7 +11,7 @@ use crate::world::World;
 
 fn make(world: &mut World, host: usize, kind: &'static Kind, namespace: &str, object: Value) {
     let name = object["metadata"]["name"].as_str().expect("a name").to_owned();
-    let object = write::create_value(kind, namespace, object).expect("a good manifest").object;
+    let object = write::create_value(kind, namespace, object).expect("valid manifest").object;
     submit_change(world, host, Change::Create { key: Key::new(kind, namespace, name), object });
 }
 
@@ -75,7 +75,7 @@ fn denied_pod_is_reported_and_retried_with_backoff() {
     assert_eq!(summary.len(), 1, "{summary:?}");
     assert_eq!(summary[0].0, "Error creating: admission webhook \"looks.test.dev\" denied the request: no");
     let calls = world.counts()["reviews"];
-    assert!((9..=60).contains(&calls), "{calls} questions in a minute");
+    assert!((9..=60).contains(&calls), "{calls} webhook calls in a minute");
     world.webhook = |change| Some(Ok(change));
     pass(&mut world, 60);
     assert_eq!(pods(&world, 0).len(), 3, "pods are created once the webhook allows them");
@@ -87,7 +87,7 @@ fn unresponsive_webhook_times_out() {
     world.webhook = |_| None;
     ask_for_pods(&mut world);
     pass(&mut world, 50);
-    assert_eq!(world.counts()["reviews"], 3, "nothing is asked twice meanwhile");
+    assert_eq!(world.counts()["reviews"], 3, "pending reviews should not be repeated");
     world.webhook = |change| Some(Ok(change));
     pass(&mut world, 30);
     assert_eq!(pods(&world, 0).len(), 3);
@@ -107,6 +107,6 @@ fn review_result_for_former_leader_is_ignored() {
     world.deliver(before, skein_node::Input::Leave).expect("invariants hold");
     pass(&mut world, 30);
     assert_ne!(leader(&world), Some(before));
-    assert_eq!(pods(&world, before).len(), 3, "those of the next leader, and no more");
+    assert_eq!(pods(&world, before).len(), 3, "only the next leader's pods should exist");
     assert_eq!(world.counts()["reviews"], 6);
 }

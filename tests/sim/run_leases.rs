@@ -66,7 +66,7 @@ fn follower_with_a_pod(world: &World) -> usize {
         .iter()
         .map(|(_, host)| *host)
         .find(|host| *host != leader)
-        .expect("there are more pods than one host takes")
+        .expect("some follower runs a pod")
 }
 
 fn edit(world: &mut World, host: usize, edit: impl FnOnce(&mut serde_json::Value)) {
@@ -240,6 +240,6 @@ fn recreated_bare_pod_waits_for_predecessor() {
     let uid = world.hosts[elsewhere].view.get(&key).expect("it is there again").uid;
     assert!(
         running(&world).iter().any(|(pod, host)| *pod == uid && *host != first_host),
-        "it runs once the first cannot"
+        "the new pod should run once the old one's lease has expired"
     );
 }

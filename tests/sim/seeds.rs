@@ -27,7 +27,8 @@ pub fn check_all_seeds(settings: &str, default_seeds: u64, counted: &[&str], mut
         let outcome = run(seed);
         if let Err(broken) = outcome.result {
             panic!(
-                "seed {seed}: {broken}\nreplay: {settings}SKEIN_SEED={seed} cargo test --test flock replay -- --nocapture"
+                "seed {seed}: {broken}\nreplay: {settings}SKEIN_SEED={seed} cargo test --test sim replay -- \
+                 --nocapture"
             );
         }
         for (what, n) in outcome.counts {

@@ -142,7 +142,7 @@ fn conflicting_replica_counts_converge() {
     pass(&mut world, 20);
     resize(&mut world, alone, 5);
     pass(&mut world, 20);
-    assert_eq!(pods(&world, alone).len(), SIZE, "no pod is made without a leader");
+    assert_eq!(pods(&world, alone).len(), SIZE, "no pod is created without a leader");
     world.heal();
     pass(&mut world, 60);
     let names: Vec<String> = (0..5).map(|n| format!("db-{n}")).collect();

@@ -41,7 +41,7 @@ fn long_one_frame_in_twenty_lost_moves_no_pod_in_a_day() {
     lossy(1, 86_400);
 }
 
-/// Repeatedly stalls one of five nodes for up to `longest` milliseconds.
+/// Repeatedly stalls one of five nodes for up to `max_stall_ms` milliseconds.
 fn stalling(seed: u64, longest: u64, seconds: u64) {
     let mut world = with_pods(seed, 5);
     let before = pods(&world, 0);

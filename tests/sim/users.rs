@@ -157,7 +157,7 @@ fn pick_key(random: &mut StdRng, prefix: &str) -> Key {
 fn create(key: &Key, n: i64) -> Change {
     let mut object = if key.kind == &kinds::DEPLOYMENT { deployment(&key.name) } else { config_map(&key.name) };
     set(key, &mut object, n);
-    let written = write::create_value(key.kind, &key.namespace, object).expect("the users' manifests are good");
+    let written = write::create_value(key.kind, &key.namespace, object).expect("valid manifest");
     Change::Create { key: key.clone(), object: written.object }
 }
 

@@ -219,7 +219,7 @@ impl FakeVolumes {
             }
             Task::Ask(change) => return Ok(Some(change)),
             Task::Promote(generation) => {
-                let content = self.replicas[host].take().expect("it has a copy");
+                let content = self.replicas[host].take().expect("the host has a replica");
                 self.begin(host, generation, content)?;
             }
             Task::Demote(generation) if !runs => {

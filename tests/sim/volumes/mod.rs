@@ -111,7 +111,7 @@ fn volume_pins_pod_with_or_without_leader() {
     scenario.pass(30, Some(primary));
     scenario.world.lose_power(primary).expect("invariants hold");
     let host = &mut scenario.world.hosts[primary];
-    let pod = host.docker.running().next().expect("it has run on");
+    let pod = host.docker.running().next().expect("the pod is still running");
     host.docker.kill_pod(host.clock(scenario.world.now), pod);
     assert_eq!(scenario.writers(), [0; 0]);
     scenario.pass(90, Some(primary));

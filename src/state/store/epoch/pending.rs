@@ -39,7 +39,7 @@ impl EpochState {
         self.images = None;
     }
 
-    /// Drops the cached images unless `is_written` returns `true` for their object.
+    /// Drops the cached images unless `is_active` returns `true` for their object.
     pub fn keep_images_if(&mut self, is_written: impl FnOnce(Uid) -> bool) {
         self.images.take_if(|images| !is_written(images.uid));
     }

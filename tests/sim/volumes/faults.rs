@@ -102,7 +102,7 @@ fn promote_after_leaves_a_node_whose_disk_has_failed() {
         scenario.pass(1, None);
         scenario.fail_disk(primary);
         scenario.pass(18, None);
-        assert!(scenario.is_damaged(user, primary) && scenario.writers() == [primary], "home {primary}");
+        assert!(scenario.is_damaged(user, primary) && scenario.writers() == [primary], "primary {primary}");
         scenario.overlap = if partition == "hold" { 0 } else { 4 };
         scenario.pass(45, None);
         scenario.assert_left(user, primary);

@@ -231,7 +231,7 @@ impl Memo {
     pub fn binding(&mut self, text: TextId) -> &VolumeBinding {
         self.bindings
             .entry(text)
-            .or_insert_with(|| VolumeBinding::read(&self.texts.entries[text as usize]).expect("it is a deed"))
+            .or_insert_with(|| VolumeBinding::read(&self.texts.entries[text as usize]).expect("valid volume binding"))
     }
 }
 

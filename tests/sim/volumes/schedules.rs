@@ -169,7 +169,7 @@ fn check_schedules(memo: &mut Memo, seeds: u64) {
     let runs = (0..seeds).map(|seed| run(memo, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
         runs.fold((0, 0), |(moves, kept), volumes| (moves + volumes.moves(), kept + volumes.set_aside));
-    println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} answers", memo.count());
+    println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} cached results", memo.count());
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
 }
 

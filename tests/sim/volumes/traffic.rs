@@ -208,7 +208,7 @@ fn address_leaves_node_whose_log_is_unwritable() {
     let user = (holder + 1) % 3;
     run.world.fill_disk(holder, true).expect("invariants hold");
     run.pass(12).expect("invariants hold");
-    assert_eq!(run.paths.holder, Some(holder), "it serves as well as any");
+    assert_eq!(run.paths.holder, Some(holder), "the holder should keep the address");
     let key = Key::new(&kinds::POD, "default", "db-0");
     submit_change(&mut run.world, user, skein_state::store::Change::Delete { key, options: Default::default() });
     run.pass(5).expect("invariants hold");

@@ -141,8 +141,8 @@ fn fields(before: &Leaves, after: &Leaves) -> Vec<FieldEdit> {
     paths.into_iter().filter(|path| format_path(path) != MANAGED_FIELDS).map(field).collect()
 }
 
-/// Reverts the change called `name` in `shown`, the object as the API serves it. `edits` is the object's history. With
-/// `force`, also reverts fields that a later change has modified.
+/// Reverts the change called `name` in `object_json`, the object as the API serves it. `edits` is the object's history.
+/// With `force`, also reverts fields that a later change has modified.
 ///
 /// # Errors
 /// [`UndoError`] if the change is unknown or cannot be reverted.

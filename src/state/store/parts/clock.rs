@@ -21,7 +21,7 @@ impl HybridClock {
         self.0 = self.0.max(time);
     }
 
-    /// Advances the clock to a peer's timestamp, limited to `MAX_PULL_MICROS` ahead of `now`.
+    /// Advances the clock to a peer's timestamp, limited to `MAX_DRIFT_MICROS` ahead of `now`.
     pub fn observe(&mut self, time: u64, now: Wall) {
         self.advance(time.min(micros(now).saturating_add(MAX_PULL_MICROS)));
     }

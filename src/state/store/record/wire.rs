@@ -254,7 +254,7 @@ struct EventBody<'a> {
     object: Option<&'a [u8]>,
 }
 
-/// Encodes a draft as the record kind and body of the record `serial`. `credit` is used only for changes.
+/// Encodes a draft as the record kind and body of the record `serial`. `attribution` is used only for changes.
 pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Attribution, serial: Serial) -> (u8, Vec<u8>) {
     match draft {
         Draft::Change { uid, birth, spec, chunk, base, parents } => {

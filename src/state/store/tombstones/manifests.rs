@@ -39,7 +39,7 @@ impl Manifests {
         is_new
     }
 
-    /// Lists their records.
+    /// Lists the manifests' records.
     pub fn records(&self) -> impl Iterator<Item = &Arc<[u8]>> {
         self.0.values().map(|manifest| &manifest.record)
     }
@@ -79,7 +79,7 @@ impl Store {
         Merged::New
     }
 
-    /// Drops the records that `counts` rejects and that no object depends on: waiting records and manifests. Returns
+    /// Drops the records that `accepts` rejects and that no object depends on: waiting records and manifests. Returns
     /// whether objects have rejected records too, which requires [`Store::disown`].
     pub fn drop_unused(&mut self, counts: impl Fn(&Record) -> bool) -> bool {
         self.waiting.retain(&counts);

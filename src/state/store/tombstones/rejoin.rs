@@ -77,7 +77,7 @@ impl Store {
         displaced
     }
 
-    /// Discards the records that `counts` rejects, and everything that depends on them. Returns the discarded changes
+    /// Discards the records that `accepts` rejects, and everything that depends on them. Returns the discarded changes
     /// to intent, or `None` if no record was rejected.
     pub fn disown(&mut self, now: Now, counts: impl Fn(&Record) -> bool) -> Option<Vec<Displaced>> {
         self.waiting.retain(&counts);

@@ -69,7 +69,7 @@ impl Tombstones {
     }
 
     /// Drops a collected tombstone. Also drops its origin's counter if the latest incarnation has neither an object nor
-    /// a tombstone. `lives` returns whether an object exists.
+    /// a tombstone. `exists` returns whether an object exists.
     pub fn drop_collected(&mut self, uid: Uid, lives: impl Fn(Uid) -> bool) -> Option<Tombstone> {
         let tombstone = self.by_uid.remove(&uid)?;
         if let Some(origin) = tombstone.birth.origin {

@@ -132,7 +132,7 @@ mod tests {
             watermark = watermark.advanced(n - 1, id(n));
         }
         assert_eq!(Watermark::of_bytes(&watermark.to_bytes()), Some(watermark.clone()));
-        assert!(watermark.to_bytes().len() < 3_000, "it is written to every disk");
+        assert!(watermark.to_bytes().len() < 3_000, "the watermark must stay small: it is written to every disk");
         assert_eq!((watermark.number, watermark.floor, watermark.cleared), (200, 170, 140));
         assert_eq!((watermark.batch(105), watermark.batch(104)), (Some(id(105)), None));
         assert_eq!(Watermark::of_bytes(b"\xff"), None);

@@ -151,7 +151,7 @@ mod tests {
         (1..=61).for_each(|n| show(&mut snapshot, &CONFIG_MAP, n, 1_000_000));
         assert_eq!(events(&snapshot, &CONFIG_MAP).len(), 4);
         assert!(snapshot.events_since(&CONFIG_MAP, at(56)).is_err(), "list again");
-        assert_eq!(snapshot.events_since(&CONFIG_MAP, at(57)).expect("there").count(), 4);
+        assert_eq!(snapshot.events_since(&CONFIG_MAP, at(57)).expect("the events are retained").count(), 4);
         (62..=63).for_each(|n| show(&mut snapshot, &CONFIG_MAP, n, 9_000_000));
         assert_eq!(events(&snapshot, &CONFIG_MAP).len(), 1);
         assert_eq!(snapshot.last_change(&CONFIG_MAP), at(63));

@@ -70,7 +70,7 @@ impl Node {
 mod tests {
     use super::*;
 
-    /// Runs iterations in which each unit of work takes `piece`. Returns the longest one after the budget has
+    /// Runs iterations in which each unit of work takes `unit_cost`. Returns the longest one after the budget has
     /// converged.
     fn settled(piece: Duration) -> Duration {
         let mut slice = Slice::default();
@@ -94,7 +94,7 @@ mod tests {
             let longest = settled(Duration::from_micros(micros));
             assert!(
                 longest > TARGET_ITERATION / 4 && longest <= TARGET_ITERATION * 3 / 2,
-                "{micros} us a piece: {longest:?}"
+                "{micros} us per unit of work: {longest:?}"
             );
         }
     }

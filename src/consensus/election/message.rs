@@ -252,7 +252,7 @@ impl Message {
             Self::Recall { held, .. } => check_stamp(*held),
             Self::Recalled { acked, registers, .. } => {
                 let AckedState { term, voters, held, .. } = acked.unwrap_or_default();
-                within("told", term.0.max(voters.term.0).max(voters.version))?;
+                within("acked", term.0.max(voters.term.0).max(voters.version))?;
                 check_stamp(held).and_then(|()| check_registers(registers))
             }
             Self::Write { after, upto, registers, .. } => {

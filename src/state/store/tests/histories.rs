@@ -115,7 +115,7 @@ impl History {
         let rig = &mut self.replicas[*leader].rig;
         if rig.store.compact(rig.now, at) {
             rig.flush();
-            self.count("histories cut");
+            self.count("histories compacted");
         }
     }
 
@@ -214,10 +214,10 @@ impl History {
         let key = Key::cluster(&kinds::NAMESPACE, "extra");
         let rig = &self.replicas[at].rig;
         match rig.get(&key) {
-            None => self.done(at, "namespaces made", Author::Client, create(namespace("extra"))),
+            None => self.done(at, "namespaces created", Author::Client, create(namespace("extra"))),
             // This replica sees the namespace as empty, but others may not.
             Some(_) if rig.store.snapshot().all().all(|e| e.key.namespace != "extra") => {
-                self.done(at, "namespaces ended", Author::Leader, remove(&key));
+                self.done(at, "namespaces deleted", Author::Leader, remove(&key));
             }
             Some(_) => {}
         }
@@ -227,7 +227,7 @@ impl History {
         let object = write::create_value(key.kind, &key.namespace, fresh(key, &mut self.random)).unwrap().object;
         let existed_before =
             self.replicas[at].rig.store.tombstones.iter().any(|(_, tombstone)| tombstone.birth.key == *key);
-        self.done(at, if existed_before { "made again" } else { "made" }, Author::Client, create(object));
+        self.done(at, if existed_before { "created again" } else { "created" }, Author::Client, create(object));
     }
 
     fn delete(&mut self, at: usize, key: &Key) {
@@ -452,22 +452,22 @@ fn histories(seeds: std::ops::Range<u64>) -> Counts {
             *counts.entry(what).or_default() += n;
         }
     }
-    let written = ["made", "made again", "patched", "deleted", "statuses", "finalizers changed"];
+    let written = ["created", "created again", "patched", "deleted", "statuses", "finalizers changed"];
     println!("{counts:?}; {} writes", written.iter().filter_map(|what| counts.get(what)).sum::<u64>());
     counts
 }
 
 fn assert_all_happened(counts: &Counts) {
     let expected = [
-        "made",
-        "made again",
+        "created",
+        "created again",
         "patched",
         "refused",
         "deleted",
         "statuses",
         "finalizers changed",
-        "namespaces made",
-        "namespaces ended",
+        "namespaces created",
+        "namespaces deleted",
         "records merged",
         "records merged twice",
         "records that waited",
@@ -475,7 +475,7 @@ fn assert_all_happened(counts: &Counts) {
         "MergeRepaired",
         "Displaced",
         "AllocationMoved",
-        "histories cut",
+        "histories compacted",
         "histories with late changes",
     ];
     for what in expected {

@@ -84,7 +84,7 @@ impl AdaptiveTimeout {
         self.given_up = None;
     }
 
-    /// Returns the election timeout, which is at least `least`.
+    /// Returns the election timeout, which is at least `min`.
     pub fn get(&self, least: Duration) -> Duration {
         let [this, before] = self.longest;
         least.max(this.max(before) * 3 / 2)

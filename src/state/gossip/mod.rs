@@ -290,7 +290,7 @@ impl Gossip {
         }
     }
 
-    /// Picks random peers to forward a batch to, excluding those in `but`.
+    /// Picks random peers to forward a batch to, other than those in `exclude`.
     fn random_peers(&mut self, but: &[NodeId]) -> Vec<NodeId> {
         let others = self.connected.iter().filter(|peer| !but.contains(peer)).copied();
         others.sample(&mut self.random, FANOUT)
@@ -340,7 +340,7 @@ impl Gossip {
         }
     }
 
-    /// Runs `go` on the sessions, then applies the version vectors of those that completed.
+    /// Runs `action` on the sessions, then applies the version vectors of those that completed.
     fn exchange(
         &mut self,
         now: Mono,

@@ -255,7 +255,7 @@ mod tests {
         let mut log = BatchLog::new(1, at(0));
         log.peer_has(B, u64::MAX);
         assert_eq!(log.repair(at(0), None, |_| false), None);
-        assert_eq!(log.repair(at(300), None, |_| true), None, "an exchange is going on");
+        assert_eq!(log.repair(at(300), None, |_| true), None, "an anti-entropy session is running");
         assert_eq!(log.repair(at(300), None, |_| false), Some(GapRepair::Exchange(B)));
     }
 

@@ -302,7 +302,7 @@ mod tests {
         let all = |logs: &BatchLogs| logs.logs.values().map(BatchLog::kept_bytes).sum::<usize>();
         assert!(logs.kept_bytes == all(&logs) && all(&logs) <= MAX_TOTAL_BYTES, "{}", all(&logs));
         assert!(all(&logs) > MAX_TOTAL_BYTES - (64 << 10), "{}", all(&logs));
-        assert!(!kept(&logs, me, 8), "the oldest went first");
+        assert!(!kept(&logs, me, 8), "the oldest batches are dropped first");
         assert!(kept(&logs, Origin { node: node(999), incarnation: 1 }, 30));
         // A new run's batches replace those of the previous run.
         logs.log(Mono::default(), Origin { node: node(999), incarnation: 2 }, &connected).unwrap();

@@ -46,10 +46,10 @@ pub enum Violation {
 
 /// The name of each invariant, with its violation.
 pub const INVARIANTS: [(&str, Violation); 4] = [
-    ("one leader a term", Violation::TwoLeaders),
-    ("one value of a decision", Violation::TwoValues),
-    ("a leader has what was decided", Violation::DecisionLost),
-    ("what is in effect stays", Violation::WentBack),
+    ("one leader per term", Violation::TwoLeaders),
+    ("one value per decision", Violation::TwoValues),
+    ("a leader has all committed writes", Violation::DecisionLost),
+    ("the committed state is monotonic", Violation::WentBack),
 ];
 
 /// A cluster state, as indexes into [`Memo`].
@@ -263,7 +263,7 @@ impl Model for Cluster {
             Property::always(INVARIANTS[1].0, |_, state: &State| state.violation != Some(INVARIANTS[1].1)),
             Property::always(INVARIANTS[2].0, |_, state: &State| state.violation != Some(INVARIANTS[2].1)),
             Property::always(INVARIANTS[3].0, |_, state: &State| state.violation != Some(INVARIANTS[3].1)),
-            Property::sometimes("something is decided", |_, state: &State| state.value != 0),
+            Property::sometimes("a value is committed", |_, state: &State| state.value != 0),
         ]
     }
 }

@@ -23,20 +23,20 @@ type Row = (Rule, &'static str, Bounds);
 
 /// Mutants that are caught at once.
 const QUICK: [Row; 5] = [
-    (Rule::VoteOnce, "one leader a term", STEADY),
-    (Rule::VoteMajority, "one leader a term", STEADY),
-    (Rule::StepDown, "one leader a term", TWO_ELECTIONS),
-    (Rule::SaveFirst, "one leader a term", SLOW_DISK),
-    (Rule::WriteMajority, "a leader has what was decided", TWO_ELECTIONS),
+    (Rule::VoteOnce, "one leader per term", STEADY),
+    (Rule::VoteMajority, "one leader per term", STEADY),
+    (Rule::StepDown, "one leader per term", TWO_ELECTIONS),
+    (Rule::SaveFirst, "one leader per term", SLOW_DISK),
+    (Rule::WriteMajority, "a leader has all committed writes", TWO_ELECTIONS),
 ];
 
 /// Mutants that take a million states to catch.
 const EXPENSIVE: [Row; 5] = [
-    (Rule::NewerVoters, "a leader has what was decided", Bounds { crashes: 1, ..TWO_ELECTIONS }),
-    (Rule::ReadMajority, "a leader has what was decided", TWO_ELECTIONS),
-    (Rule::AcksOfTerm, "a leader has what was decided", TWO_ELECTIONS),
-    (Rule::OwnState, "a leader has what was decided", TWO_ELECTIONS),
-    (Rule::SettledFirst, "a leader has what was decided", SHRINKING),
+    (Rule::NewerVoters, "a leader has all committed writes", Bounds { crashes: 1, ..TWO_ELECTIONS }),
+    (Rule::ReadMajority, "a leader has all committed writes", TWO_ELECTIONS),
+    (Rule::AcksOfTerm, "a leader has all committed writes", TWO_ELECTIONS),
+    (Rule::OwnState, "a leader has all committed writes", TWO_ELECTIONS),
+    (Rule::SettledFirst, "a leader has all committed writes", SHRINKING),
 ];
 
 /// Disables a rule. Returns the violated invariant and the length of the counterexample.

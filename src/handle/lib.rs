@@ -1,4 +1,5 @@
-//! The one door to the node's loop: a bounded mailbox in, a watchable Snapshot and Routes out.
+//! The handle to the node's event loop. Requests go in through bounded channels; snapshots, routes and other state come
+//! out through watch channels.
 
 #![allow(clippy::disallowed_methods)]
 
@@ -15,24 +16,24 @@ use skein_object::Note;
 use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
 
-/// How many requests may wait for the loop before callers wait to hand theirs in.
+/// Number of requests that can be queued for the event loop before callers block.
 pub const REQUEST_QUEUE_LEN: usize = 256;
 
-/// The same for orders.
+/// Number of orders that can be queued for the event loop before callers block.
 const ORDER_QUEUE_LEN: usize = 16;
-/// How long [`Handle::wait_until`] looks away after a change that was not the one waited for.
+/// The delay before [`Handle::wait_until`] checks again after a snapshot that did not match.
 const RECHECK_DELAY: Duration = Duration::from_millis(20);
 
-/// What answers a request.
+/// The result of a write request.
 pub type Answer = Result<Committed, Rejected>;
 
-/// A request and where its answer goes.
+/// A write request and the channel for its result.
 pub type PendingRequest = (Request, oneshot::Sender<Answer>);
 
-/// Whether to recover by force, and where the answer goes.
+/// A recovery request: the `force` flag and the channel for the result.
 pub type RecoveryRequest = (bool, oneshot::Sender<Result<String, String>>);
 
-/// A door to the node's loop. Cheap to clone.
+/// A handle to the node's event loop. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Handle {
     requests: mpsc::Sender<PendingRequest>,
@@ -45,28 +46,28 @@ pub struct Handle {
     partitions: watch::Receiver<Arc<Vec<Partition>>>,
 }
 
-/// The loop's side of the door.
+/// The event loop's ends of the channels behind a [`Handle`].
 #[derive(Debug)]
 pub struct Inbox {
-    /// Requests come out here.
+    /// Receives write requests.
     pub requests: mpsc::Receiver<PendingRequest>,
-    /// Who wants a new generation of the cluster.
+    /// Receives requests to start a new cluster generation.
     pub recoveries: mpsc::Receiver<RecoveryRequest>,
-    /// What users are to be told, which needs no answer.
+    /// Receives Events and other reports that need no response.
     pub notes: mpsc::Receiver<Input>,
-    /// What the leader is to be asked for.
+    /// Receives orders for the leader.
     pub orders: mpsc::Receiver<(Order, oneshot::Sender<OrderResult>)>,
-    /// Who is who goes in here.
+    /// Publishes the trust state.
     pub trust_state: watch::Sender<Arc<TrustState>>,
-    /// Snapshots go in here.
+    /// Publishes snapshots.
     pub snapshot: watch::Sender<Snapshot>,
-    /// Routes go in here.
+    /// Publishes routes.
     pub routes: watch::Sender<Arc<Routes>>,
-    /// What is known of partitions goes in here.
+    /// Publishes the partition history.
     pub partitions: watch::Sender<Arc<Vec<Partition>>>,
 }
 
-/// Makes a door that shows `snapshot` first.
+/// Creates a [`Handle`] and its [`Inbox`], with `snapshot` as the initial snapshot.
 pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
     let (requests_in, requests) = mpsc::channel(REQUEST_QUEUE_LEN);
     let (recoveries_in, recoveries) = mpsc::channel(1);
@@ -102,18 +103,20 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
 }
 
 impl Handle {
-    /// Returns the cluster as it is shown now.
+    /// Returns the latest published snapshot.
     pub fn snapshot(&self) -> Snapshot {
         self.snapshot.borrow().clone()
     }
 
-    /// Returns a receiver that wakes with every new snapshot.
+    /// Returns a receiver that is notified of every new snapshot.
     pub fn snapshots(&self) -> watch::Receiver<Snapshot> {
         self.snapshot.clone()
     }
 
-    /// Waits for a snapshot of which something holds; `None` when the node's loop has ended. For tasks that wait for what is rare: a
-    /// busy node shows thousands of snapshots a second, and waking every task for each costs more than making them.
+    /// Waits for a snapshot that satisfies `predicate`. Returns `None` if the event loop has stopped.
+    ///
+    /// Meant for rare conditions, and may skip snapshots: a busy node publishes thousands per second, and waking every
+    /// task for each costs more than building them.
     pub async fn wait_until(&self, mut predicate: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
         let (mut views, mut was_woken) = (self.snapshots(), false);
         loop {
@@ -127,60 +130,61 @@ impl Handle {
         }
     }
 
-    /// Returns a receiver that wakes with every new set of routes.
+    /// Returns a receiver that is notified of every new set of routes.
     pub fn routes(&self) -> watch::Receiver<Arc<Routes>> {
         self.routes.clone()
     }
 
-    /// Returns who is who.
+    /// Returns the current trust state.
     pub fn trust_state(&self) -> Arc<TrustState> {
         Arc::clone(&self.trust_state.borrow())
     }
 
-    /// Returns a receiver that wakes when that changes.
+    /// Returns a receiver that is notified when the trust state changes.
     pub fn trust_states(&self) -> watch::Receiver<Arc<TrustState>> {
         let mut trust_states = self.trust_state.clone();
         trust_states.mark_unchanged();
         trust_states
     }
 
-    /// Asks the leader for something.
+    /// Sends an order to the leader and waits for the result.
     ///
     /// # Errors
-    /// Why it is not done, and whether to ask again may help.
+    /// Returns the reason the order was declined, and whether a retry may succeed.
     pub async fn order(&self, order: Order) -> OrderResult {
         let (done_in, done) = oneshot::channel();
         self.orders.send((order, done_in)).await.ok();
         done.await.unwrap_or_else(|_| Err(Declined::transient("the agent is shutting down")))
     }
 
-    /// Does so without waiting. What finds no room is dropped.
+    /// Sends an order to the leader without waiting. The order is dropped if the queue is full.
     pub fn try_order(&self, order: Order) {
         self.orders.try_send((order, oneshot::channel().0)).ok();
     }
 
-    /// Returns what is known of partitions: the last few, the newest last.
+    /// Returns the most recent network partitions, newest last.
     pub fn partitions(&self) -> Arc<Vec<Partition>> {
         self.partitions.borrow().clone()
     }
 
-    /// Makes a change and waits until it is durable and shown.
+    /// Commits a change and waits until it is durable and published.
     ///
     /// # Errors
-    /// [`Rejected`] says why not; [`Rejected::Stale`] means that reading again and retrying may succeed.
+    /// Returns [`Rejected`] with the reason. After [`Rejected::Stale`], reading the object again and retrying may
+    /// succeed.
     pub async fn commit(&self, change: Change, dry_run: bool) -> Answer {
         self.request(Request { change, dry_run, user: None }).await
     }
 
-    /// Makes a change that `user` asks for, whose name goes into the object's history.
+    /// Commits a change on behalf of `user`, whose name is recorded in the object's history.
     ///
     /// # Errors
-    /// As [`Handle::commit`].
+    /// Same as [`Handle::commit`].
     pub async fn commit_for(&self, user: &str, change: Change, dry_run: bool) -> Answer {
         self.request(Request { change, dry_run, user: Some(user.to_owned()) }).await
     }
 
-    /// Tells users something in an Event. What finds no room is dropped.
+    /// Emits a Kubernetes Event. The Event is dropped if the queue is full.
     pub fn note(&self, note: Note) {
         self.notes.try_send(Input::Note(note)).ok();
     }
@@ -190,15 +194,16 @@ impl Handle {
         self.notes.send(Input::DamagedVolumes(volumes)).await.ok();
     }
 
-    /// Tells users in an Event of a call that a worker may not make.
+    /// Emits an Event about a call that a worker is not allowed to make.
     pub fn report_forbidden_call(&self, worker: NodeId, what: &'static str) {
         self.notes.try_send(Input::CallDenied { worker, what }).ok();
     }
 
-    /// Makes this node the first voter of a new generation of the cluster. Returns what has been done and what is given up.
+    /// Makes this node the first voter of a new cluster generation. Returns a description of what was done and what is
+    /// lost.
     ///
     /// # Errors
-    /// One sentence: it would do harm (`force` overrules that), or cannot be done.
+    /// Returns a message if recovery is impossible, or if it is unsafe and `force` is not set.
     pub async fn recover(&self, force: bool) -> Result<String, String> {
         let stopping = |_| "the agent is shutting down".to_owned();
         let (answer_in, answer) = oneshot::channel();
@@ -235,7 +240,7 @@ mod tests {
             }
         };
         assert!(tokio::join!(waiting, showing).0.is_some());
-        assert!(checks < 100, "{checks} looks");
+        assert!(checks < 100, "{checks} checks");
         drop(door);
         assert!(handle.wait_until(|_| false).await.is_none());
     }

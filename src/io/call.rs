@@ -10,95 +10,98 @@ use skein_base::transport::Protocol;
 
 use crate::{LogOptions, Session};
 
-/// A stream of bytes both ways.
+/// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
 
-/// A stream to something on another node.
+/// A stream to an endpoint on another node.
 pub type Stream = Box<dyn Duplex>;
 
-/// Opens streams to other members' agents. The mesh lends it to proxy, logs and others.
+/// Opens streams to other members' agents. Implemented by the mesh, and used by the proxy, log streaming and others.
 pub trait Calls: Send + Sync {
-    /// Calls the agent of a node. The stream says nothing about what is called: the far agent sends its first byte
-    /// when it has it, since a stream that is open says nothing about a pod there.
+    /// Opens a stream to the agent on `node`. Success does not mean that the call's target, such as a pod, is
+    /// reachable: the remote agent confirms that by sending its first byte.
     ///
     /// # Errors
-    /// The node is no member, or there is no connection to it just now.
+    /// Fails if the node is not a member or is not currently connected.
     fn call(&self, node: &str, call: Call) -> BoxFuture<'static, std::io::Result<Stream>>;
 }
 
-/// For what one agent calls another. The first frame of every stream, as JSON.
+/// The purpose of a stream between two agents. Sent as JSON in the first frame of every stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Call {
-    /// Bytes to and from a pod's TCP port. The far agent sends one byte, 0x01, after its dial succeeded, and closes the
-    /// stream if it did not; then both sides send pieces, each with its length before it (two bytes, big-endian). Length
-    /// 0 says that the sender has finished; a stream that ends without it was reset.
+    /// A connection to a pod's TCP port. The remote agent sends one byte, 0x01, once it has connected, and closes the
+    /// stream if it cannot. Both sides then send chunks, each with a length prefix (two bytes, big-endian). Length 0
+    /// means that the sender has finished; a stream that ends without it was reset.
     Tcp(SocketAddrV4),
-    /// Datagrams to and from a pod's UDP port, each with its length before it (two bytes, big-endian), after the
-    /// same first byte.
+    /// Datagrams to and from a pod's UDP port, each with a length prefix (two bytes, big-endian). Starts with the same
+    /// confirmation byte as `Tcp`.
     Udp(SocketAddrV4),
-    /// One of those two in a client's name. The first byte is 0x02 if a policy keeps that client out.
+    /// A `Tcp` or `Udp` call on behalf of a client. The first byte is 0x02 if a network policy denies that client.
     For {
-        /// Who asks.
+        /// The client's address.
         client: Ipv4Addr,
-        /// Which of the two.
+        /// The transport protocol.
         protocol: Protocol,
-        /// The pod's port.
+        /// The pod's address and port.
         to: SocketAddrV4,
     },
-    /// Packets for the far node's pods, one way. Each: four bytes of length, big-endian, a `virtio_net_hdr`, the packet.
+    /// A one-way stream of packets for the remote node's pods. Each has a length prefix (four bytes, big-endian) and a
+    /// `virtio_net_hdr`.
     Packets,
-    /// Fencing between data paths: queries one way and answers the other, each as JSON after its
-    /// length (four bytes, big-endian).
+    /// Fencing between data paths: queries in one direction and responses in the other, each as JSON with a length
+    /// prefix (four bytes, big-endian).
     Fence,
-    /// A container's log. Frames: four bytes of length, big-endian, then so many bytes, of which the first is 0 (a piece
-    /// follows) or 1 (an error follows, in one sentence, and ends it).
+    /// A container's log. Each frame has a length prefix (four bytes, big-endian). Its first byte is 0 for a chunk of
+    /// the log, or 1 for an error message that ends the stream.
     Log {
         /// The container's id.
         container: String,
-        /// Which part.
+        /// The part of the log to read.
         options: LogOptions,
     },
-    /// A session in a container or with a port of a pod. Frames both ways: four bytes of length, big-endian, then so many
-    /// bytes, of which the first is the frame's kind. The far agent's first frame comes when it has begun, if need be
-    /// an output without content.
+    /// An exec, attach or port-forward session. Frames in both directions have a length prefix (four bytes,
+    /// big-endian), and their first byte is the frame's kind. The remote agent sends its first frame once the session
+    /// has started, an empty output frame if necessary.
     Session(Session),
-    /// What the node and its containers use. One JSON document back: a [`Usage`](crate::Usage) or a sentence why not.
+    /// The resource usage of the node and its containers. The response is one JSON document: a [`Usage`](crate::Usage)
+    /// or an error message.
     Usage,
-    /// A certificate is asked for, by a member that does not hold the authority's key. One JSON document each way.
+    /// A certificate signing request from a member that does not hold the CA key. One JSON document in each direction.
     Sign,
-    /// A stranger asks to be admitted; the one call that is open to strangers. One JSON document each way.
+    /// A request to join the cluster, and the only call that a non-member may make. One JSON document in each
+    /// direction.
     Join,
-    /// A client of a worker's API port: its bytes, TLS and all, both ways.
+    /// A client connection to a worker's API port, forwarded byte for byte, including TLS.
     Api,
     /// A step of `agent upgrade`.
     Upgrade,
-    /// Something about a local volume.
+    /// An operation on a local volume.
     Volume {
-        /// Its name.
+        /// The volume's name.
         volume: String,
-        /// The node that has it, as far as the caller knows.
+        /// The volume's primary node, as known to the caller.
         #[serde(rename = "home")]
         primary: String,
-        /// How many have had it before.
+        /// The volume's generation: the number of previous primary nodes.
         #[serde(rename = "tenure")]
         generation: u32,
-        /// What the far agent is to do.
+        /// The operation that the remote agent should perform.
         #[serde(rename = "errand")]
         volume_op: VolumeOp,
     },
 }
 
-/// What an agent is asked to do about a volume.
+/// An operation on a volume, requested by another agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeOp {
-    /// Take a round for its copy: the frames of `copies`, both ways.
+    /// Receives a sync into the local replica. Both directions carry `replication` frames.
     Receive,
-    /// Send one, for a backup.
+    /// Sends a sync to the caller, for a backup.
     Send,
-    /// Delete its copy, then send one byte, 0x01.
+    /// Deletes the local replica, then sends one byte, 0x01.
     Discard,
 }

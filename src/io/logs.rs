@@ -5,29 +5,29 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use serde::{Deserialize, Serialize};
 
-/// Reads containers' logs, wherever the container is.
+/// Reads the logs of containers on any node.
 pub trait Logs: Send + Sync {
     /// Opens the log of a container on a node.
     ///
     /// # Errors
-    /// One sentence: the container or its log is not there, or the node or its runtime does not answer.
+    /// Returns a message if the container or its log does not exist, or the node or its runtime does not respond.
     fn open(&self, node: &str, container: &str, options: LogOptions) -> BoxFuture<'static, Result<LogStream, String>>;
 }
 
-/// Pieces of a log; an error ends it.
+/// A stream of log chunks. An error ends the stream.
 pub type LogStream = BoxStream<'static, Result<Bytes, String>>;
 
-/// Which part of a log.
+/// Options that select the part of a log to read, as in Kubernetes' `PodLogOptions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogOptions {
-    /// Go on with what is written from now on.
+    /// Whether to keep streaming new output.
     pub follow: bool,
-    /// Only the last so many lines.
+    /// The number of lines to return from the end of the log.
     pub tail_lines: Option<u64>,
-    /// Only lines written at or after this time, in seconds since the Unix epoch.
+    /// The time of the earliest line to return, in seconds since the Unix epoch.
     pub since: Option<i64>,
-    /// Begin each line with its time in RFC 3339.
+    /// Whether to prefix each line with its RFC 3339 timestamp.
     pub timestamps: bool,
-    /// At most so many bytes.
+    /// Maximum number of bytes to return.
     pub limit_bytes: Option<u64>,
 }

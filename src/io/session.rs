@@ -1,45 +1,46 @@
-//! Sessions: a command in a container, a container's own terminal, or a port of a pod, while somebody talks to it.
+//! Interactive sessions with containers: exec, attach and port forwarding.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
-/// How many frames wait on each way of a session before the speaker waits.
+/// Number of frames queued in each direction of a session before the sender blocks.
 pub const QUEUE_LEN: usize = 16;
-/// The most bytes of one frame that travel in one piece.
+/// Maximum number of bytes that are read at once for one frame.
 pub const MAX_CHUNK_BYTES: usize = 32 * 1024;
 
-/// Opens sessions in containers, wherever they run.
+/// Opens sessions with containers on any node.
 pub trait Sessions: Send + Sync {
-    /// Opens a session on a node; it lasts until either side drops its [`SessionChannel`].
+    /// Opens a session on a node. It lasts until either side drops its [`SessionChannel`].
     ///
     /// # Errors
-    /// One sentence: the container does not run there, nobody listens at the port, the node or its runtime does not answer.
+    /// Returns a message if the container is not running there, nothing listens on the port, or the node or its runtime
+    /// does not respond.
     fn start_session(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>>;
 }
 
-/// With what somebody wants to talk.
+/// The target of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Session {
-    /// A command that is started in a container.
+    /// Runs a command in a container.
     Exec {
         /// The container's id.
         container: String,
         /// The command and its arguments.
         command: Vec<String>,
-        /// What of it is wanted.
+        /// The streams to attach.
         streams: Streams,
     },
-    /// A container's first process.
+    /// Attaches to a container's main process.
     Attach {
         /// The container's id.
         container: String,
-        /// What of it is wanted.
+        /// The streams to attach.
         streams: Streams,
     },
-    /// A TCP port within a pod, on its loopback interface.
+    /// Connects to a TCP port on a pod's loopback interface.
     Forward {
         /// The id of any running container of the pod.
         container: String,
@@ -48,56 +49,56 @@ pub enum Session {
     },
 }
 
-/// Which streams of a process are wanted.
+/// The standard streams of a process that a session attaches to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Streams {
-    /// What is said goes to its standard input.
+    /// Whether input is passed to standard input.
     pub stdin: bool,
-    /// Its standard output is told.
+    /// Whether standard output is returned.
     pub stdout: bool,
-    /// Its standard error is told; with a terminal there is none of its own.
+    /// Whether standard error is returned. A process with a terminal has no separate standard error.
     pub stderr: bool,
-    /// It has a terminal.
+    /// Whether the process has a terminal.
     pub tty: bool,
 }
 
-/// What is said in a session.
+/// A message in a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
-    /// To the process, or the port.
+    /// Data for the process or the port.
     Input(Bytes),
-    /// No more input comes.
+    /// The end of the input.
     InputEnd,
     /// The terminal's new size in characters: columns, then rows.
     Resize(u16, u16),
-    /// From standard output, the terminal, or the port.
+    /// Data from standard output, the terminal or the port.
     Output(Bytes),
-    /// From standard error.
+    /// Data from standard error.
     Error(Bytes),
-    /// How it ended; nothing comes after it. A session that ends without was cut off.
+    /// The session's outcome, and its last frame. A session that closes without it was interrupted.
     Ended(SessionEnd),
 }
 
-/// How a session ended.
+/// The outcome of a session.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SessionEnd {
-    /// The process ended with this code; 0 also for a connection that ended, or if nothing is known.
+    /// The process exited with this code. The code is 0 for a closed connection, or if it is unknown.
     Exit(i64),
-    /// It could not be begun or went wrong, in one sentence.
+    /// The session failed to start or failed later, with this error message.
     Failed(String),
 }
 
 /// One side of a session.
 #[derive(Debug)]
 pub struct SessionChannel {
-    /// To the other side. Dropped: this side has gone.
+    /// Sends frames to the other side. Dropping it signals that this side has disconnected.
     pub tx: mpsc::Sender<Frame>,
-    /// From the other side. At its end the other side has gone.
+    /// Receives frames from the other side. Closes when the other side disconnects.
     pub rx: mpsc::Receiver<Frame>,
 }
 
-/// Makes the two sides of a session.
+/// Creates the two connected sides of a session.
 pub fn session_pair() -> (SessionChannel, SessionChannel) {
     let (one, other) = (mpsc::channel(QUEUE_LEN), mpsc::channel(QUEUE_LEN));
     (SessionChannel { tx: one.0, rx: other.1 }, SessionChannel { tx: other.0, rx: one.1 })

@@ -1,4 +1,4 @@
-//! What nodes and containers use just now.
+//! Current resource usage of nodes and containers.
 
 use std::time::Duration;
 
@@ -7,50 +7,50 @@ use serde::{Deserialize, Serialize};
 
 use skein_base::time::Wall;
 
-/// Measures nodes and their containers.
+/// Measures the resource usage of nodes and their containers.
 pub trait Meters: Send + Sync {
-    /// Measures a node and what runs on it. It takes a second or more if nobody has asked for minutes, since use is what
-    /// lies between two looks.
+    /// Returns the usage of a node and its containers. Usage is the difference between two samples, so this takes a
+    /// second or more if there has been no request for minutes.
     ///
     /// # Errors
-    /// One sentence: the node or its runtime does not answer, or measures nothing.
+    /// Returns a message if the node or its runtime does not respond, or provides no metrics.
     fn usage(&self, node: &str) -> BoxFuture<'static, Result<Usage, String>> {
-        let message = format!("node {node} measures nothing");
+        let message = format!("node {node} provides no resource metrics");
         Box::pin(async move { Err(message) })
     }
 }
 
-/// What a node used, on average over a window.
+/// A node's resource usage, averaged over a time window.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
-    /// When the window ended.
+    /// The end of the window.
     pub at: Wall,
-    /// How long it was.
+    /// The length of the window.
     pub window: Duration,
-    /// What the machine used.
+    /// The usage of the whole machine.
     pub node: ResourceUsage,
-    /// What each container that runs used.
+    /// The usage of each running container.
     pub containers: Vec<ContainerUsage>,
 }
 
-/// What a container used.
+/// A container's resource usage.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ContainerUsage {
-    /// Its pod's namespace.
+    /// The pod's namespace.
     pub namespace: String,
-    /// Its pod.
+    /// The pod's name.
     pub pod: String,
-    /// Its name in the pod.
+    /// The container's name within the pod.
     pub name: String,
-    /// What it used.
+    /// The container's CPU and memory usage.
     pub amounts: ResourceUsage,
 }
 
-/// Processor and memory.
+/// CPU and memory usage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResourceUsage {
-    /// Billionths of a core.
+    /// CPU usage, in billionths of a core.
     pub nano_cores: u64,
-    /// Bytes that cannot be taken back at once: without the page cache that nobody has used for a while.
+    /// The memory working set in bytes, which excludes the inactive page cache.
     pub bytes: u64,
 }

@@ -23,7 +23,7 @@ fn find_violation(broken: Broken) -> Option<(&'static str, usize)> {
     let rules = Rules { servers: 4, terms: 4, versions: 4, earlier: false, broken };
     let checker = rules.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SEARCH_TIMEOUT).spawn_bfs().join();
     let found = checker.discoveries();
-    let names = ["one leader a term", "one configuration a name"];
+    let names = ["one leader per term", "one voter set per configuration ID"];
     let (name, path) = names.into_iter().find_map(|name| Some((name, found.get(name)?)))?;
     Some((name, path.clone().into_actions().len()))
 }

@@ -184,15 +184,15 @@ impl Model for Rules {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("one leader a term", |rules: &Self, state: &State| {
+            Property::always("one leader per term", |rules: &Self, state: &State| {
                 let servers = state.servers(rules.servers);
                 pairs(&servers).all(|(a, b)| !(a.primary && b.primary && a.term == b.term))
             }),
-            Property::always("one configuration a name", |rules: &Self, state: &State| {
+            Property::always("one voter set per configuration ID", |rules: &Self, state: &State| {
                 let servers = state.servers(rules.servers);
                 pairs(&servers).all(|(a, b)| a.config_id() != b.config_id() || a.config == b.config)
             }),
-            Property::sometimes("two terms are led at once", |rules: &Self, state: &State| {
+            Property::sometimes("two leaders of different terms coexist", |rules: &Self, state: &State| {
                 let servers = state.servers(rules.servers);
                 pairs(&servers).any(|(a, b)| a.primary && b.primary)
             }),

@@ -1,8 +1,8 @@
 //! Golden-file tests: scripted scenarios of one node, written as commands and their expected output.
 //!
 //! ```text
-//! cargo test --test scripts               compares the output
-//! UPDATE=1 cargo test --test scripts      writes the output into the scripts; review the diff
+//! cargo test --test scenarios               compares the output
+//! UPDATE=1 cargo test --test scenarios      writes the output into the scripts; review the diff
 //! ```
 //!
 //! A script consists of blocks: a command, `---`, its output and a blank line. Indented lines continue the command with

@@ -64,7 +64,7 @@ fn long_pods_are_placed_by_the_thousand() {
         let (mut view, mut places) = (View::of(&snapshot), BTreeSet::new());
         let began = Instant::now();
         for (entry, pod) in waiting.iter().zip(&pods) {
-            let node = schedule(&view, pod).expect("there is room");
+            let node = schedule(&view, pod).expect("the pod fits");
             view.assume(entry, &node);
             places.insert((entry.controller, node));
         }

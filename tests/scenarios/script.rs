@@ -43,7 +43,7 @@ pub fn check(path: &Path) {
         return fs::write(path, written.join("\n") + "\n").expect("the script can be written");
     }
     if let Some(wrong) = wrong {
-        panic!("{}:\n{wrong}\nUPDATE=1 cargo test --test scripts rewrites it", path.display());
+        panic!("{}:\n{wrong}\nUPDATE=1 cargo test --test scenarios rewrites it", path.display());
     }
 }
 

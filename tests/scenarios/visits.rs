@@ -58,7 +58,7 @@ impl Crowd {
     }
 
     fn update(&mut self, kind: &'static Kind, name: &str, how: impl FnOnce(&mut Value)) {
-        let entry = self.machine.view().get(&Key::new(kind, "default", name)).cloned().expect("it is there");
+        let entry = self.machine.view().get(&Key::new(kind, "default", name)).cloned().expect("the object exists");
         let mut object = entry.value();
         how(&mut object);
         self.request(Change::Update { key: entry.key.clone(), object, when: Precondition::unchanged(&entry) });
@@ -97,7 +97,7 @@ fn costs(sets: usize) -> Vec<(&'static str, u64)> {
     let running = |crowd: &Crowd| {
         crowd.machine.view().on_node("n1").filter(|pod| pod.phase.as_deref() == Some("Running")).count()
     };
-    let mut costs = vec![("five seconds of nothing", crowd.cost(|_| {}))];
+    let mut costs = vec![("five idle seconds", crowd.cost(|_| {}))];
     costs.push((
         "a Deployment up to its running pod",
         crowd.cost(|crowd| {
@@ -129,14 +129,14 @@ fn costs(sets: usize) -> Vec<(&'static str, u64)> {
     costs.push((
         "a node's label",
         crowd.cost(|crowd| {
-            let entry = crowd.machine.view().get(&node).cloned().expect("it is there");
+            let entry = crowd.machine.view().get(&node).cloned().expect("the node exists");
             let mut object = entry.value();
             object["metadata"]["labels"]["colour"] = "red".into();
             crowd.request(Change::Update { key: node.clone(), object, when: Precondition::unchanged(&entry) });
         }),
     ));
     costs.push((
-        "the end of a pod",
+        "a pod's deletion",
         crowd.cost(|crowd| {
             let key = crowd.machine.view().on_node("n1").next().expect("one runs").key.clone();
             crowd.request(Change::Delete { key, options: skein_state::store::DeleteOptions::default() });
@@ -176,7 +176,7 @@ fn new_leader_updates_unschedulable_reasons_gradually() {
         crowd.create(&kinds::POD, &format!("p{n}"), json!({"spec": spec}));
     }
     crowd.machine.run(Duration::from_secs(1));
-    let node = crowd.machine.view().get(&Key::cluster(&kinds::NODE, "n1")).cloned().expect("it is there");
+    let node = crowd.machine.view().get(&Key::cluster(&kinds::NODE, "n1")).cloned().expect("the node exists");
     let mut object = node.value();
     object["spec"]["unschedulable"] = true.into();
     crowd.request(Change::Update { key: node.key.clone(), object, when: Precondition::unchanged(&node) });

@@ -40,11 +40,11 @@ impl Bench {
         let written = write::create_value(key.kind, &key.namespace, object).expect("it is valid");
         self.request(Change::Create { key: key.clone(), object: written.object });
         self.machine.run(Duration::from_millis(100));
-        assert!(self.machine.view().get(key).is_some(), "{key} is there");
+        assert!(self.machine.view().get(key).is_some(), "{key} was not created");
     }
 
     fn update(&mut self, key: &Key, how: impl FnOnce(&mut Value)) {
-        let entry = self.machine.view().get(key).cloned().expect("it is there");
+        let entry = self.machine.view().get(key).cloned().expect("the object exists");
         let mut object = entry.value();
         how(&mut object);
         self.request(Change::Update { key: key.clone(), object, when: Precondition::unchanged(&entry) });
@@ -110,7 +110,7 @@ fn failing_disk_rejects_writes_and_sets_disk_pressure() {
         Change::Create { key: Key::new(&kinds::CONFIG_MAP, "default", name), object }
     };
     let pressure = |bench: &Bench| {
-        let node = bench.machine.view().get(&Key::cluster(&kinds::NODE, "n1")).expect("it is there").value();
+        let node = bench.machine.view().get(&Key::cluster(&kinds::NODE, "n1")).expect("the node exists").value();
         let conditions = node["status"]["conditions"].as_array().cloned().unwrap_or_default();
         conditions.into_iter().find(|c| c["type"] == "DiskPressure").map(|c| c["status"].clone())
     };

@@ -42,7 +42,7 @@ impl Oracle {
     pub fn published(&mut self, view: &Snapshot) -> Result<(), Violation> {
         let now = view.revision().0;
         if now < self.newest {
-            return Err(format!("versions go back: {now} is shown after {}", self.newest));
+            return Err(format!("versions go back: {now} is published after {}", self.newest));
         }
         self.newest = now;
         let entries: Vec<Arc<Entry>> = view.list(&CONFIG_MAP, None).cloned().collect();
@@ -107,7 +107,7 @@ impl Oracle {
 
     /// Returns the currently published objects.
     pub fn now(&self) -> &Objects {
-        self.shown.values().next_back().expect("a process shows something first")
+        self.shown.values().next_back().expect("a process has published a snapshot")
     }
 }
 

@@ -185,7 +185,7 @@ impl Watcher {
         while let Some(session) = &mut self.session {
             if let Some(end) = session.rest.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = session.rest.drain(..=end).collect();
-                let line: Value = serde_json::from_slice(&line).map_err(|e| format!("a line is no JSON: {e}"))?;
+                let line: Value = serde_json::from_slice(&line).map_err(|e| format!("a watch line is not valid JSON: {e}"))?;
                 count += 1;
                 let is_event = line["type"] != "ERROR" && line["type"] != "BOOKMARK";
                 match if is_event { delivery() } else { Delivery::Intact } {
@@ -204,7 +204,7 @@ impl Watcher {
             // Nothing more can become ready: all other tasks have already run in this step.
             match tokio::task::unconstrained(session.stream.next()).now_or_never() {
                 Some(Some(chunk)) => session.rest.extend_from_slice(&chunk.map_err(|e| e.to_string())?),
-                Some(None) if session.must_expire => return Err("an unknown version ends in silence".into()),
+                Some(None) if session.must_expire => return Err("a watch from an unknown version ended without an error".into()),
                 Some(None) => self.hang_up(),
                 None => {
                     late.take().map_or(Ok(()), |late| self.take(oracle, &late))?;
@@ -223,7 +223,7 @@ impl Watcher {
             return Err(format!("the unknown version {} is accepted", self.at));
         }
         if session.initial {
-            return Err("the end of what was there is not told".into());
+            return Err("the bookmark that ends the initial events is missing".into());
         }
         let missed = |(version, object): &(&u64, &Value)| !self.seen.contains(version) && self.scope.has(object);
         if let Some((_, object)) = oracle.after(self.base).find(missed) {
@@ -241,9 +241,9 @@ impl Watcher {
             Some(shown) if self.scope.of(shown) == self.held => Ok(()),
             Some(shown) => {
                 let (held, shown) = (&self.held, self.scope.of(shown));
-                Err(format!("{what} of {:?} is not what was shown: {held:?}, not {shown:?}", self.scope))
+                Err(format!("{what} of {:?} differs from the published snapshot: {held:?}, not {shown:?}", self.scope))
             }
-            None => Err(format!("{what} has the version {}, at which nothing was shown", self.at)),
+            None => Err(format!("{what} has the version {}, at which no snapshot was published", self.at)),
         }
     }
 
@@ -295,7 +295,7 @@ pub async fn get(api: &Api, path: &str) -> Result<Value, Violation> {
     let response = api.handle_as(request, Some(&admin())).await;
     let code = response.status();
     let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
-    let value = serde_json::from_slice(&bytes).map_err(|e| format!("{path} answers no JSON: {e}"))?;
+    let value = serde_json::from_slice(&bytes).map_err(|e| format!("{path} did not return JSON: {e}"))?;
     if code == 200 || code == 404 { Ok(value) } else { Err(format!("{path} answers {value}")) }
 }
 

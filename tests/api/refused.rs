@@ -14,7 +14,7 @@ const CONTAINER: &str = "/spec/template/spec/containers/0";
 fn with(pointer: &str, value: Value) -> Value {
     let mut object = deployment("bad", 1);
     let (parent, name) = pointer.rsplit_once('/').expect("a pointer");
-    object.pointer_mut(parent).expect("it is there")[name] = value;
+    object.pointer_mut(parent).expect("the parent field exists")[name] = value;
     object
 }
 

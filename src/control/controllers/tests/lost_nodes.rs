@@ -120,7 +120,7 @@ fn lost_pods_are_kept_uncounted_and_replaced_by_slot() {
         c.settle();
         away.lost(&mut c);
         c.settle();
-        assert_eq!((counts(&c, &set), counts(&c, &key)), ((3, 3, 3), (3, 3, 3)), "exact on this side");
+        assert_eq!((counts(&c, &set), counts(&c, &key)), ((3, 3, 3), (3, 3, 3)), "lost pods are not counted");
         assert_eq!(rollout_status(&c.value(&key)), Ok(true));
         assert_eq!(on(&c, "n2"), lost, "bound as before");
         assert!(!lost.iter().any(|name| is_marked(&c, name)));

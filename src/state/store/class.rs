@@ -6,7 +6,7 @@
 //! | a Pod's `spec.nodeName` set by Bind | decision | the leader's or the caretaker's register |
 //! | status written by the leader | decision | the leader's register |
 //! | status written by a caretaker | decision | the caretaker's register, valid until the leader's changes |
-//! | a Lease | quorum decision | a quorum register (`node::leases`), published by `change::quorum` |
+//! | a Lease | quorum decision | a quorum register (`skein_node::cluster::leases`), published by `change::quorum` |
 //! | a Lease's spec, below feature level 4 | decision | the leader's register |
 //! | Pod or Node status written by its kubelet | observation | one register per (uid, node) |
 //! | status written by a client; any status of quotas, claims and volumes | client status | one register per field or condition type |

@@ -22,7 +22,7 @@ pub enum Author {
     Caretaker,
 }
 
-/// A request to change one object. Its payload has already been defaulted and validated by `object::write`.
+/// A request to change one object. Its payload has already been defaulted and validated by `skein_object::write`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
     /// Creates an object. The store assigns the uid, creation time and similar fields. `status` is kept only if the

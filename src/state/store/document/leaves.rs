@@ -21,7 +21,7 @@ pub const MAX_DEPTH: usize = 100;
 pub const MAX_KEYS: usize = 2_048;
 
 /// Looks up the merge keys of the list at a path, or returns `None` if it has none. The path consists of field names
-/// only, without list elements. Implemented by `object::schema::list_map_keys`.
+/// only, without list elements. Implemented by `skein_object::schema::list_map_keys`.
 pub type ListKeys = fn(&Kind, &[&str]) -> Option<&'static [String]>;
 
 /// The value of a leaf.

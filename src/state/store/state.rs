@@ -88,7 +88,7 @@ pub struct News {
 
 /// One node's replica of the cluster state.
 ///
-/// Each field belongs to one submodule, which alone knows its internals. `tests/imports.rs` lists which other
+/// Each field belongs to one submodule, which alone knows its internals. `tests/imports/main.rs` lists which other
 /// submodules may use it.
 #[derive(Debug)]
 pub struct Store {

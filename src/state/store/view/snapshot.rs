@@ -28,7 +28,7 @@ pub struct Entry {
     pub uid: Uid,
     /// `metadata.resourceVersion`.
     pub revision: Revision,
-    /// The whole object as compact JSON in canonical order, as written by `object::json`.
+    /// The whole object as compact JSON in canonical order, as written by `skein_object::json`.
     pub json: Arc<[u8]>,
     /// `metadata.labels`. Shared with the preceding object in key order if they are equal.
     pub labels: Arc<BTreeMap<String, String>>,

@@ -1,5 +1,9 @@
 //! Measures the memory used by objects. Run it manually, optimized and alone in its process:
-//! `CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test --lib store::tests::size -- --ignored --nocapture --test-threads=1`.
+//!
+//! ```text
+//! CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test -p skein-state --lib store::tests::size -- --ignored --nocapture --test-threads=1
+//! ```
+//!
 //! `SKEIN_OBJECTS` sets the number of objects.
 
 use skein_base::ids::Uid;

@@ -1,5 +1,8 @@
 //! Micro-benchmarks of the store. Run them manually, optimized:
-//! `CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test --lib store::tests::speed -- --ignored --nocapture`.
+//!
+//! ```text
+//! CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test -p skein-state --lib store::tests::speed -- --ignored --nocapture
+//! ```
 #![allow(clippy::disallowed_methods)]
 
 use std::time::Instant;

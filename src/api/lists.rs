@@ -54,12 +54,12 @@ pub struct Token {
     start: String,
 }
 
-const FORM: &str = "meta.k8s.io/v1";
+const TOKEN_VERSION: &str = "meta.k8s.io/v1";
 
 impl Token {
     /// Creates the token for a list at `revision` whose last returned item is `last`.
     pub fn new(revision: Revision, last: &Key) -> Self {
-        Self { v: FORM.into(), rv: revision, start: format!("{}/{}", last.namespace, last.name) }
+        Self { v: TOKEN_VERSION.into(), rv: revision, start: format!("{}/{}", last.namespace, last.name) }
     }
 
     /// Decodes a token.
@@ -70,7 +70,7 @@ impl Token {
         let bad = |why: &str| Status::bad_request(format!("continue key is not valid: {why}"));
         let json = URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).map_err(|e| bad(&e.to_string()))?;
         let token: Self = serde_json::from_slice(&json).map_err(|e| bad(&e.to_string()))?;
-        if token.v != FORM {
+        if token.v != TOKEN_VERSION {
             return Err(bad(&format!("server does not recognize this encoded version {:?}", token.v)));
         }
         token.start.contains('/').then_some(token).ok_or_else(|| bad("the start key is malformed"))

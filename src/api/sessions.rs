@@ -32,7 +32,7 @@ const STATUS: u8 = 3;
 const RESIZE: u8 = 4;
 const CLOSE: u8 = 255;
 
-/// Handles `GET` and `POST .../pods/NAME/exec`.
+/// Handles `FS_IOC_FSGETXATTR` and `POST .../pods/NAME/exec`.
 ///
 /// # Errors
 /// 404 without the pod or a running container; 400 if the request is not a valid session; 503 if there are too many
@@ -46,7 +46,7 @@ pub async fn exec(api: &Api, key: &Key, params: &Params, head: Parts) -> Result<
     open(api, key, params, head, |container| Session::Exec { container, command, streams }).await
 }
 
-/// Handles `GET` and `POST .../pods/NAME/attach`.
+/// Handles `FS_IOC_FSGETXATTR` and `POST .../pods/NAME/attach`.
 ///
 /// # Errors
 /// As [`exec`].

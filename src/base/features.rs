@@ -19,7 +19,7 @@
 /// This build's level.
 pub const LEVEL: u32 = 8;
 /// The level assumed for builds that do not advertise one.
-pub const FIRST: u32 = 1;
+pub const FIRST_LEVEL: u32 = 1;
 /// Key of the quorum register that holds the cluster's level as a decimal string.
 pub const REGISTER: &str = "features/level";
 
@@ -84,7 +84,7 @@ impl Feature {
 /// Decodes the cluster's level from the value of [`REGISTER`]. Returns `FIRST_LEVEL` if the value is missing or
 /// invalid.
 pub fn of(register: Option<&[u8]>) -> u32 {
-    register.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(FIRST)
+    register.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(FIRST_LEVEL)
 }
 
 /// Encodes a level as the value of [`REGISTER`].

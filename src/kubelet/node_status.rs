@@ -12,7 +12,7 @@ use skein_base::ids::Revision;
 use skein_base::time::Now;
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
-use skein_state::storage::disk::{LOG_UNWRITABLE, RUNTIME_DOWN, VOLUMES_DAMAGED};
+use skein_state::storage::disk::{WAL_UNWRITABLE, RUNTIME_DOWN, VOLUMES_DAMAGED};
 use skein_state::store::Snapshot;
 
 use super::action::RuntimeInfo;
@@ -207,7 +207,7 @@ impl NodeReport {
             _ => ("True", "KubeletReady", "kubelet is posting ready status".into()),
         };
         let pressure = match &self.disk.error {
-            Some(why) => ("DiskPressure", "True", LOG_UNWRITABLE, why.clone()),
+            Some(why) => ("DiskPressure", "True", WAL_UNWRITABLE, why.clone()),
             None if self.gauged.pressure.1 => {
                 ("DiskPressure", "True", "KubeletHasDiskPressure", "kubelet has disk pressure".into())
             }

@@ -203,17 +203,17 @@ const VERSION: u8 = 1;
 const MEMBERSHIP: u8 = 1;
 const ELECTION: u8 = 2;
 const GOSSIP: u8 = 3;
-const ASK_JOIN: u8 = 4;
-const ANSWER: u8 = 5;
-const REFUSAL: u8 = 6;
+const JOIN_REQUEST: u8 = 4;
+const JOIN_ADMITTED: u8 = 5;
+const JOIN_DECLINED: u8 = 6;
 const LEVEL: u8 = 20;
 const MEMBERS: u8 = 21;
 const HEARTBEAT: u8 = 22;
 const PROGRESS: u8 = 16;
 const ELECTION_OF: u8 = 40;
 const RECOVERY: u8 = 41;
-const LEASE_ASK: u8 = 32;
-const LEASE_ANSWER: u8 = 33;
+const LEASE_REQUEST: u8 = 32;
+const LEASE_RESPONSE: u8 = 33;
 const HELD: u8 = 30;
 const LEASED: u8 = 31;
 const VOUCH: u8 = 34;
@@ -360,14 +360,14 @@ impl Message {
             Self::Vouch { term, at } => (VOUCH, run_leases::encode_vouch(*term, *at)),
             Self::Vouched { term, at } => (VOUCHED, run_leases::encode_vouch(*term, *at)),
             Self::Progress { report, ask } => (PROGRESS, encode_progress(*report, *ask)),
-            Self::LeaseRequest { id, write } => (LEASE_ASK, record::encode_request(*id, write)),
-            Self::LeaseResponse { id, answer } => (LEASE_ANSWER, record::encode_response(*id, answer)),
+            Self::LeaseRequest { id, write } => (LEASE_REQUEST, record::encode_request(*id, write)),
+            Self::LeaseResponse { id, answer } => (LEASE_RESPONSE, record::encode_response(*id, answer)),
             Self::Order { id, order } => (ORDER, numbered(*id, order)),
             Self::Done { id, done } => (DONE, numbered(*id, done)),
             Self::Grant(message) => (GRANT, skein_auth::trust::ring::json(message)),
-            Self::Request { id, ask: LeaderRequest::Join(request) } => (ASK_JOIN, numbered(*id, request)),
-            Self::Response { id, answer: Ok(admission) } => (ANSWER, numbered(*id, admission)),
-            Self::Response { id, answer: Err(declined) } => (REFUSAL, numbered(*id, declined)),
+            Self::Request { id, ask: LeaderRequest::Join(request) } => (JOIN_REQUEST, numbered(*id, request)),
+            Self::Response { id, answer: Ok(admission) } => (JOIN_ADMITTED, numbered(*id, admission)),
+            Self::Response { id, answer: Err(declined) } => (JOIN_DECLINED, numbered(*id, declined)),
         }
     }
 
@@ -403,11 +403,11 @@ impl Message {
                 let (report, ask) = decode_progress(bytes).map_err(bad)?;
                 Self::Progress { report, ask }
             }
-            LEASE_ASK => {
+            LEASE_REQUEST => {
                 let (id, write) = record::decode_request(bytes).map_err(bad)?;
                 Self::LeaseRequest { id, write }
             }
-            LEASE_ANSWER => {
+            LEASE_RESPONSE => {
                 let (id, answer) = record::decode_response(bytes).map_err(bad)?;
                 Self::LeaseResponse { id, answer }
             }
@@ -430,15 +430,15 @@ impl Message {
             ORDER => read_numbered(bytes).map(|(id, order)| Self::Order { id, order })?,
             DONE => read_numbered(bytes).map(|(id, done)| Self::Done { id, done })?,
             GRANT => Self::Grant(serde_json::from_slice(bytes).map_err(bad)?),
-            ASK_JOIN => {
+            JOIN_REQUEST => {
                 let (id, request) = read_numbered(bytes)?;
                 Self::Request { id, ask: LeaderRequest::Join(request) }
             }
-            ANSWER => {
+            JOIN_ADMITTED => {
                 let (id, admission) = read_numbered(bytes)?;
                 Self::Response { id, answer: Ok(admission) }
             }
-            REFUSAL => {
+            JOIN_DECLINED => {
                 let (id, declined) = read_numbered(bytes)?;
                 Self::Response { id, answer: Err(declined) }
             }

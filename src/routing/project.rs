@@ -9,7 +9,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint as SliceEndpoint, EndpointSlice};
 use skein_base::ids::Uid;
 use skein_base::transport::Protocol;
 use skein_object::Key;
-use skein_state::store::class::BALANCED;
+use skein_state::store::class::LOAD_BALANCER_CONDITION;
 
 use super::router::Config;
 use super::routes::{Backends, Endpoint, Listen, Name};
@@ -100,7 +100,7 @@ impl View<'_> {
         let status = self.service.status.as_ref().filter(|_| self.spec.type_.as_deref() == Some("LoadBalancer"));
         let Some(status) = status else { return listeners };
         let mut conditions = status.conditions.iter().flatten();
-        let balanced = if conditions.any(|c| c.type_ == BALANCED && c.reason == addresses::ON_NODES) {
+        let balanced = if conditions.any(|c| c.type_ == LOAD_BALANCER_CONDITION && c.reason == addresses::ON_NODES) {
             vec![Listen::Node { protocol, port: at.port() }]
         } else {
             let points = status.load_balancer.iter().flat_map(|balancer| balancer.ingress.iter().flatten());

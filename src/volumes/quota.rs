@@ -16,8 +16,8 @@ use rustix::ioctl::{Getter, Opcode, Setter, ioctl, opcode};
 
 /// `struct fsxattr`. The flags are the first field, the project ID the fourth.
 type Attributes = [u32; 7];
-const GET: Opcode = opcode::read::<Attributes>(b'X', 31);
-const SET: Opcode = opcode::write::<Attributes>(b'X', 32);
+const FS_IOC_FSGETXATTR: Opcode = opcode::read::<Attributes>(b'X', 31);
+const FS_IOC_FSSETXATTR: Opcode = opcode::write::<Attributes>(b'X', 32);
 const FS_XFLAG_PROJINHERIT: u32 = 0x200;
 
 const PRJQUOTA: u32 = 2;
@@ -36,7 +36,7 @@ pub fn make_project(dir: &Path) -> io::Result<()> {
     // Reduce modulo a prime, because XFS puts the allocation group in the upper bits of the inode number.
     attributes[3] = FIRST_PROJECT_ID + u32::try_from(number % 1_073_741_789).expect("the remainder fits in 32 bits");
     // SAFETY: this call reads a `struct fsxattr`.
-    unsafe { ioctl(&opened, Setter::<SET, Attributes>::new(attributes)) }?;
+    unsafe { ioctl(&opened, Setter::<FS_IOC_FSSETXATTR, Attributes>::new(attributes)) }?;
     limit(dir, 0)
 }
 
@@ -66,7 +66,7 @@ fn enforcing(dir: &Path) -> io::Result<File> {
 
 fn attributes(opened: &File) -> io::Result<Attributes> {
     // SAFETY: this call writes a `struct fsxattr`.
-    Ok(unsafe { ioctl(opened, Getter::<GET, Attributes>::new()) }?)
+    Ok(unsafe { ioctl(opened, Getter::<FS_IOC_FSGETXATTR, Attributes>::new()) }?)
 }
 
 /// # Safety

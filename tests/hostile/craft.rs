@@ -7,11 +7,11 @@ use skein_state::store::record::{Body, Record};
 
 use crate::member::{FAULTY, id, key};
 
-const SIGNATURE: usize = 64;
+const SIGNATURE_BYTES: usize = 64;
 
 /// Returns a record without its signature.
 pub fn envelope(record: &[u8]) -> &[u8] {
-    &record[..record.len() - SIGNATURE]
+    &record[..record.len() - SIGNATURE_BYTES]
 }
 
 /// Signs an envelope as the faulty member.

@@ -23,7 +23,7 @@ impl World {
         if self.plan.bug == Some(Bug::WrongClock) {
             messages.retain(|message| !matches!(message, Message::Clock(_)));
         }
-        if self.hosts[index].level == skein_base::features::FIRST {
+        if self.hosts[index].level == skein_base::features::FIRST_LEVEL {
             // Builds at the first feature level do not send levels.
             messages.retain(|message| !matches!(message, Message::Level(_)));
         }

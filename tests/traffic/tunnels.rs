@@ -18,19 +18,19 @@ use skein_routing::Routes;
 
 use crate::lab::{IMMEDIATE_TIMEOUT, machine, run};
 
-const AT: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7443);
+const LISTEN_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 7443);
 
 /// Creates the tunnel connections of the node with key `own`, which knows the key `other` as member `far`.
 fn tunnel_conns(own: u8, other: u8) -> Arc<TunnelConns> {
     let tunnel_conns = TunnelConns::new(&SigningKey::from([own; 32])).expect("a key");
     let other = NodeId(SigningKey::from([other; 32]).verifying_key().to_bytes());
-    tunnel_conns.set_directory(Arc::new([(other, Peer { name: "far".into(), addresses: vec![AT] })].into()));
+    tunnel_conns.set_directory(Arc::new([(other, Peer { name: "far".into(), addresses: vec![LISTEN_ADDRESS] })].into()));
     Arc::new(tunnel_conns)
 }
 
 /// Serves node 2 as node 1, and returns each stream after writing its first byte.
 async fn serve() -> mpsc::Receiver<Stream> {
-    let (listener, (called, streams)) = (TcpListener::bind(AT).await.expect("the port"), mpsc::channel(8));
+    let (listener, (called, streams)) = (TcpListener::bind(LISTEN_ADDRESS).await.expect("the port"), mpsc::channel(8));
     let greet = move |_, _, mut stream: Stream| {
         let called = called.clone();
         tokio::spawn(async move { stream.write_u8(1).await.is_ok() && called.send(stream).await.is_ok() });

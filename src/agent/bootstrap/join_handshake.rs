@@ -69,7 +69,7 @@ struct Application {
 }
 
 fn first_level() -> u32 {
-    features::FIRST
+    features::FIRST_LEVEL
 }
 
 /// The member's response to an `Application`.

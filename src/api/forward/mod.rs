@@ -23,7 +23,7 @@ use target::Target;
 const SPDY: &str = "SPDY/3.1+portforward.k8s.io";
 const CHANNELS: &str = "v4.channel.k8s.io";
 
-/// Handles `GET` and `POST .../pods/NAME/portforward`.
+/// Handles `FS_IOC_FSGETXATTR` and `POST .../pods/NAME/portforward`.
 ///
 /// # Errors
 /// 404 if the pod does not exist; 400 if it is not running or the request is not a valid upgrade; 503 if there are too

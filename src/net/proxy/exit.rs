@@ -222,10 +222,10 @@ mod tests {
 
     #[tokio::test]
     async fn a_caller_cannot_name_a_client_of_another_node() {
-        const FRIEND: [u8; 4] = [127, 240, 3, 9];
+        const ADMITTED: [u8; 4] = [127, 240, 3, 9];
         // The target's node, the target itself, and a pod of a third node.
-        for forged in [[127, 240, 1, 0], [127, 240, 1, 3], FRIEND] {
-            assert_eq!(call(forged, FRIEND).await, FORBIDDEN, "{forged:?}");
+        for forged in [[127, 240, 1, 0], [127, 240, 1, 3], ADMITTED] {
+            assert_eq!(call(forged, ADMITTED).await, FORBIDDEN, "{forged:?}");
         }
         let dns = [127, 96, 0, 10];
         assert_eq!(call(dns, dns).await, FORBIDDEN);

@@ -47,7 +47,7 @@ impl Levels {
             _ => None,
         });
         let alive = messages.iter().any(|message| matches!(message, Message::Membership(..)));
-        if let Some(level) = reported.or(alive.then_some(features::FIRST)) {
+        if let Some(level) = reported.or(alive.then_some(features::FIRST_LEVEL)) {
             self.reported.insert(from, level);
         }
         let theirs = self.reported.get(&from).copied();

@@ -8,7 +8,7 @@ use super::message::Reader;
 use super::wire::Fields;
 
 /// Definition name of a CRD's schema.
-const EXTENSIONS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
+const JSON_SCHEMA_PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 
 /// Decodes a message that has a special JSON form. Returns `None` for an ordinary message.
 pub fn read(reader: &mut Reader, definition: &str, message: &[u8]) -> Option<Result<Raw, String>> {
@@ -86,9 +86,9 @@ fn either(reader: &mut Reader, message: &[u8], definition: &str) -> Result<Raw, 
     for field in Fields::of(message) {
         match (field?, definition.rsplit("Or").next()) {
             ((1, wire), Some("Bool")) => flag = wire.int()? != 0,
-            ((2, wire), Some("Bool")) | ((1, wire), _) => schema = Some(reader.object(EXTENSIONS, wire.bytes()?)?),
+            ((2, wire), Some("Bool")) | ((1, wire), _) => schema = Some(reader.object(JSON_SCHEMA_PROPS, wire.bytes()?)?),
             ((2, wire), Some("StringArray")) => list.push(Raw::String(wire.text()?.to_owned())),
-            ((2, wire), _) => list.push(reader.object(EXTENSIONS, wire.bytes()?)?),
+            ((2, wire), _) => list.push(reader.object(JSON_SCHEMA_PROPS, wire.bytes()?)?),
             _ => {}
         }
         reader.spend(1)?;

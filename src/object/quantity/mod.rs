@@ -222,9 +222,9 @@ fn scaled(mantissa: i128, scale: i64) -> Option<i128> {
 /// Handles numbers with more digits than fit in 128 bits. Excess fraction digits only round up, and a large integer
 /// part is capped.
 fn long_nanos(whole: &str, fraction: &str, suffix: &Suffix) -> i128 {
-    const KEPT: usize = 12;
-    let (kept, lost) = fraction.split_at(fraction.len().min(KEPT));
-    if whole.len() > 2 * UNCAPPED_DIGITS - KEPT {
+    const MAX_FRACTION_DIGITS: usize = 12;
+    let (kept, lost) = fraction.split_at(fraction.len().min(MAX_FRACTION_DIGITS));
+    if whole.len() > 2 * UNCAPPED_DIGITS - MAX_FRACTION_DIGITS {
         return CAP;
     }
     let kept = if lost.is_empty() { kept.to_owned() } else { format!("{kept}1") };

@@ -27,12 +27,12 @@ pub const SUFFIX_LENGTH: usize = 5;
 /// Generates a name suffix from the caller's random number. The alphabet cannot spell words
 /// (`k8s.io/apimachinery/pkg/util/rand`).
 pub fn suffix(mut random: u64) -> String {
-    const LETTERS: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-    let base = LETTERS.len() as u64;
+    const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
+    let base = ALPHABET.len() as u64;
     let mut letter = || {
         let at = random % base;
         random /= base;
-        char::from(LETTERS[usize::try_from(at).expect("an alphabet index fits in usize")])
+        char::from(ALPHABET[usize::try_from(at).expect("an alphabet index fits in usize")])
     };
     (0..SUFFIX_LENGTH).map(|_| letter()).collect()
 }

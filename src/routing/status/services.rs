@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use skein_base::transport::Protocol;
 use skein_object::{Selector, kinds};
-use skein_state::store::class::BALANCED;
+use skein_state::store::class::LOAD_BALANCER_CONDITION;
 
 use crate::addresses::{AddressRequest, Allocation, ON_NODES};
 use crate::http::Condition;
@@ -34,7 +34,7 @@ pub fn managed(reader: &Reader, members: &[Member]) -> Vec<Object> {
 }
 
 fn reason(service: &Object) -> Option<&str> {
-    items(&service.value["status"]["conditions"]).find(|condition| condition["type"] == BALANCED)?["reason"].as_str()
+    items(&service.value["status"]["conditions"]).find(|condition| condition["type"] == LOAD_BALANCER_CONDITION)?["reason"].as_str()
 }
 
 fn ingress_points(service: &Object) -> &Value {
@@ -88,7 +88,7 @@ pub fn write_status(
         plan.warn(&service.entry, "SyncLoadBalancerFailed", why.clone());
     }
     let condition =
-        Condition { name: BALANCED, holds: !addresses.is_empty(), reason, message: problem.unwrap_or_default() };
+        Condition { name: LOAD_BALANCER_CONDITION, holds: !addresses.is_empty(), reason, message: problem.unwrap_or_default() };
     let conditions = plan.conditions(service, &service.value["status"]["conditions"], &[condition]);
     let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
     let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };

@@ -19,11 +19,11 @@ pub const PRIMARY: &str = "skein.dev/home";
 
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "skein-deed-";
-const SORT: &str = "deed";
+const KIND_LABEL: &str = "deed";
 const CLAIM: &str = "claim";
 const TO: &str = "to";
 const FORCED: &str = "forced";
-const GIVEN_BY: &str = "given-by";
+const HANDED_OVER_BY: &str = "given-by";
 
 /// The kind of a volume, which determines who creates and deletes its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -127,7 +127,7 @@ impl VolumeBinding {
     /// Parses a Lease; `None` if it is not a binding.
     pub fn read(entry: &Arc<Entry>) -> Option<Self> {
         let label = |name: &str| entry.labels.get(name).cloned();
-        let word = label(SORT).filter(|_| Self::is_key(&entry.key))?;
+        let word = label(KIND_LABEL).filter(|_| Self::is_key(&entry.key))?;
         let spec = entry.value()["spec"].take();
         Some(Self {
             volume: spec["holderIdentity"].as_str()?.to_owned(),
@@ -139,7 +139,7 @@ impl VolumeBinding {
             generation: spec["leaseTransitions"].as_u64().unwrap_or_default().try_into().ok()?,
             to: label(TO),
             forced: label(FORCED).is_some(),
-            handed_over_by: label(GIVEN_BY),
+            handed_over_by: label(HANDED_OVER_BY),
             entry: Some(Arc::clone(entry)),
         })
     }
@@ -147,12 +147,12 @@ impl VolumeBinding {
     /// Returns the change that stores the binding, on condition that it is unchanged since it was read.
     pub fn write(&self) -> Change {
         let labels = [
-            (SORT, Some(self.kind.label().to_owned())),
+            (KIND_LABEL, Some(self.kind.label().to_owned())),
             (CLAIM, self.claim.map(|uid| uid.to_string())),
             (PRIMARY, Some(self.primary.clone()).filter(|primary| !primary.is_empty())),
             (TO, self.to.clone()),
             (FORCED, self.forced.then(|| "true".to_owned())),
-            (GIVEN_BY, self.handed_over_by.clone()),
+            (HANDED_OVER_BY, self.handed_over_by.clone()),
         ];
         let mut object = self.entry.as_ref().map_or(Value::Null, |entry| entry.value());
         object["metadata"]["labels"] = labels.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();

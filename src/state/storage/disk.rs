@@ -18,7 +18,7 @@ use super::{Claim, Volume, VolumeBinding, VolumeKind, update};
 /// The Node annotation that holds the size of its volume disk. A node without it hosts no volumes.
 pub const CAPACITY: &str = "skein.dev/volume-capacity";
 /// The reason of the Node condition `DiskPressure` while the node cannot write its WAL.
-pub const LOG_UNWRITABLE: &str = "DataDiskUnwritable";
+pub const WAL_UNWRITABLE: &str = "DataDiskUnwritable";
 /// The start of the message of the Node condition `Ready` while the container runtime does not answer.
 pub const RUNTIME_DOWN: &str = "container runtime is down";
 /// The Node condition whose message lists the volumes that cannot be used there, separated by ", ". Absent while there are none.
@@ -81,7 +81,7 @@ impl StorageNode {
     /// Returns the error if the node cannot write its WAL. It then applies no cluster changes, and its own changes do
     /// not propagate.
     pub fn log_failure(&self) -> Option<&str> {
-        self.condition("DiskPressure").filter(|it| it.reason.as_deref() == Some(LOG_UNWRITABLE))?.message.as_deref()
+        self.condition("DiskPressure").filter(|it| it.reason.as_deref() == Some(WAL_UNWRITABLE))?.message.as_deref()
     }
 
     /// Returns the error if the node's container runtime is down.

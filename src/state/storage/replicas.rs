@@ -20,7 +20,7 @@ use super::{Claim, VolumeBinding, items, text, update_status};
 pub const FREEZE_FAILED: &str = "failed to freeze the pod";
 /// The condition reason of a replica whose syncs fail.
 pub const BEHIND: &str = "Behind";
-const COPY_ON: &str = "CopyOn-";
+const REPLICA_CONDITION_PREFIX: &str = "CopyOn-";
 const MISSING: &str = "Missing";
 /// Time to wait for a lost node before its replica is recreated elsewhere.
 const LOST_NODE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -48,7 +48,7 @@ pub fn known(claim: &Claim) -> Vec<ReplicaStatus> {
 /// Lists the replicas of a claim given as JSON, newest first.
 pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
     let read = |condition: &Value| {
-        let node = text(&condition["type"]).strip_prefix(COPY_ON)?.to_owned();
+        let node = text(&condition["type"]).strip_prefix(REPLICA_CONDITION_PREFIX)?.to_owned();
         let as_of = serde_json::from_value(condition["lastProbeTime"].clone()).ok().map(|time| Wall::of(&time));
         let reason = text(&condition["reason"]);
         let is_failing = reason == BEHIND && !text(&condition["message"]).contains(FREEZE_FAILED);
@@ -117,13 +117,13 @@ pub fn missing(claim: &Claim, node: &str, now: Wall) -> Option<Change> {
 
 /// Returns the change that removes a node's replica condition.
 pub fn dropped(claim: &Claim, node: &str) -> Option<Change> {
-    set(claim, &format!("{COPY_ON}{node}"), None, Wall::default())
+    set(claim, &format!("{REPLICA_CONDITION_PREFIX}{node}"), None, Wall::default())
 }
 
 /// Returns the change that removes all replica conditions. Those of a restored claim describe the old cluster.
 pub fn all_dropped(claim: &Claim) -> Option<Change> {
     let mut status = claim.object["status"].clone();
-    status.get_mut("conditions")?.as_array_mut()?.retain(|condition| !text(&condition["type"]).starts_with(COPY_ON));
+    status.get_mut("conditions")?.as_array_mut()?.retain(|condition| !text(&condition["type"]).starts_with(REPLICA_CONDITION_PREFIX));
     (status != claim.object["status"]).then(|| update_status(&claim.entry, status))
 }
 
@@ -138,7 +138,7 @@ pub(super) fn is_routine(event: &WatchEvent) -> bool {
     let gist = |entry: &Entry| {
         let mut claim = entry.value();
         (claim["metadata"]["resourceVersion"], claim["metadata"]["managedFields"]) = (Value::Null, Value::Null);
-        let brief = |one: &Value| if text(&one["type"]).starts_with(COPY_ON) { &one["status"] } else { one }.clone();
+        let brief = |one: &Value| if text(&one["type"]).starts_with(REPLICA_CONDITION_PREFIX) { &one["status"] } else { one }.clone();
         let conditions = items(&claim["status"]["conditions"]).map(|one| (text(&one["type"]).to_owned(), brief(one)));
         claim["status"]["conditions"] = Value::Object(conditions.collect());
         claim
@@ -158,7 +158,7 @@ fn set_replica_condition(
     if let Some(as_of) = as_of {
         (condition["status"], condition["lastProbeTime"]) = ("True".into(), as_of.to_string().into());
     }
-    set(claim, &format!("{COPY_ON}{node}"), Some(condition), now)
+    set(claim, &format!("{REPLICA_CONDITION_PREFIX}{node}"), Some(condition), now)
 }
 
 /// Returns the change that sets or removes a claim condition; `None` if nothing changes.

@@ -34,7 +34,7 @@ pub const COMPUTED_BY: &str = "skein.dev/computed-by";
 /// The value of [`COMPUTED_BY`], and of [`MANAGED_BY`] on computed Endpoints.
 pub const MANAGER: &str = "skein.dev";
 /// The Service condition maintained by the built-in load balancer.
-pub const BALANCED: &str = "skein.dev/LoadBalancer";
+pub const LOAD_BALANCER_CONDITION: &str = "skein.dev/LoadBalancer";
 
 /// The ConfigMap that holds the CA certificate in every namespace.
 pub const ROOT_CA: &str = "kube-root-ca.crt";
@@ -176,7 +176,7 @@ pub fn is_set(path: &[&str]) -> bool {
 /// Returns whether objects of this kind have `metadata.generation`.
 pub fn has_generation(kind: &Kind) -> bool {
     // The kinds whose upstream strategy increments the generation. For some, everything but metadata counts as spec.
-    const COUNTED: [&Kind; 17] = [
+    const WITH_GENERATION: [&Kind; 17] = [
         &kinds::POD,
         &kinds::REPLICATION_CONTROLLER,
         &kinds::DAEMON_SET,
@@ -195,7 +195,7 @@ pub fn has_generation(kind: &Kind) -> bool {
         &kinds::VALIDATING_ADMISSION_POLICY_BINDING,
         &kinds::VALIDATING_WEBHOOK_CONFIGURATION,
     ];
-    kind.is_custom() || COUNTED.contains(&kind)
+    kind.is_custom() || WITH_GENERATION.contains(&kind)
 }
 
 /// Returns whether objects of this kind represent external data. If such an object loses its name to an older one, it

@@ -4,13 +4,13 @@ use skein_base::ids::Term;
 
 use crate::election::{Register, Registers, Stamp, settle, settled};
 
-use super::world::{FINE, World, nodes};
+use super::world::{HEALTHY, World, nodes};
 
 const KEY: &str = "lease/a";
 
 /// Returns three voters, all of which except `absent` have seen a register created and deleted.
 fn with_deleted_register(seed: u64, absent: Option<u8>) -> (World, u8) {
-    let mut world = World::settled(seed, FINE, 3);
+    let mut world = World::settled(seed, HEALTHY, 3);
     world.run(2000);
     let leader = world.leader().expect("there is a leader");
     world.propose(leader, KEY);
@@ -63,7 +63,7 @@ fn deleted_register_is_dropped_by_the_next_leader_and_never_returns() {
 
 #[test]
 fn register_update_takes_one_save_and_survives_a_crash() {
-    let mut world = World::new(5, FINE);
+    let mut world = World::new(5, HEALTHY);
     world.start(1);
     world.run(100);
     world.propose(1, KEY);

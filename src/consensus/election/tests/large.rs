@@ -2,7 +2,7 @@
 
 use crate::election::{Ballot, Input, MAX_ALL, MAX_VALUE, Registers};
 
-use super::world::{FINE, World, node};
+use super::world::{HEALTHY, World, node};
 
 fn large_messages(world: &World) -> u64 {
     world.count.get("large").copied().unwrap_or_default()
@@ -18,7 +18,7 @@ fn fill(world: &mut World, leader: u8, count: usize) {
 
 /// Returns three voters that hold 2.5 MiB, which take `delay` milliseconds to send.
 fn loaded(seed: u64, delay: u64) -> (World, u8) {
-    let mut world = World::settled(seed, FINE, 3);
+    let mut world = World::settled(seed, HEALTHY, 3);
     world.run(2000);
     let leader = world.leader().unwrap();
     world.nodes.get_mut(&node(leader)).unwrap().machine.as_mut().unwrap().allow_large_state();
@@ -34,7 +34,7 @@ fn holds_all(world: &World, n: u8) -> bool {
 
 #[test]
 fn a_full_state_refuses_growth_but_takes_rewrites_and_deletions() {
-    let mut world = World::settled(1, FINE, 3);
+    let mut world = World::settled(1, HEALTHY, 3);
     world.run(2000);
     let leader = world.leader().unwrap();
     fill(&mut world, leader, 17);
@@ -87,7 +87,7 @@ fn members_that_do_not_vote_get_the_state_a_few_at_a_time() {
 #[test]
 fn a_new_term_of_the_same_leader_drops_tombstones() {
     for voters in [1, 3] {
-        let mut world = World::settled(1, FINE, voters);
+        let mut world = World::settled(1, HEALTHY, voters);
         world.run(2000);
         let leader = world.leader().unwrap();
         for key in ["kept", "gone"] {

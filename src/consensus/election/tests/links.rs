@@ -1,6 +1,6 @@
 //! Partial partitions: whenever a majority is still connected, it gets a leader and keeps it.
 
-use super::world::{FINE, World, node};
+use super::world::{HEALTHY, World, node};
 
 const NODES: u8 = 5;
 /// Time limit for electing a leader, in milliseconds.
@@ -20,7 +20,7 @@ fn has_majority(graph: u32) -> bool {
 /// Cuts the links of a healthy cluster down to `graph` and observes it for a minute. Returns the milliseconds until
 /// there is a leader.
 fn watch(graph: u32) -> u64 {
-    let mut world = World::settled(u64::from(graph), FINE, NODES);
+    let mut world = World::settled(u64::from(graph), HEALTHY, NODES);
     world.run(3000);
     for (n, (a, b)) in links().into_iter().enumerate() {
         if graph >> n & 1 == 0 {

@@ -1,11 +1,11 @@
 //! Tests of recovery into a new generation after most voters are permanently lost.
 
-use super::world::{FINE, World, nodes};
+use super::world::{HEALTHY, World, nodes};
 
 /// Builds five members with three voters, two of which are lost. Returns the world, the remaining voter and the lost
 /// ones.
 fn without_quorum(seed: u64) -> (World, u8, [u8; 2]) {
-    let mut world = World::settled(seed, FINE, 3);
+    let mut world = World::settled(seed, HEALTHY, 3);
     world.run(2000);
     for n in 4..=5 {
         assert!(world.join(n));
@@ -54,7 +54,7 @@ fn survivor_leads_and_others_become_voters() {
 #[test]
 fn partitioned_majority_yields_to_the_new_generation() {
     for seed in 0..30 {
-        let mut world = World::settled(seed, FINE, 5);
+        let mut world = World::settled(seed, HEALTHY, 5);
         world.run(2000);
         let others: Vec<u8> = (1..=5).filter(|n| Some(*n) != world.leader()).collect();
         let left = others[seed as usize % 4];

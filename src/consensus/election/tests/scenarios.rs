@@ -8,11 +8,11 @@ use skein_base::time::Mono;
 use crate::election::rule::Rule;
 use crate::election::{Election, Input, Message, Output, ProposalError, ProposalId, Role, Timing};
 
-use super::world::{FINE, Faults, World, node, nodes};
+use super::world::{HEALTHY, Faults, World, node, nodes};
 
 #[test]
 fn a_sole_voter_leads_after_its_own_saves() {
-    let mut world = World::new(1, FINE);
+    let mut world = World::new(1, HEALTHY);
     world.start(1);
     world.run(25);
     assert_eq!(world.leading(), [(Term(2), 1)]);
@@ -25,7 +25,7 @@ fn a_sole_voter_leads_after_its_own_saves() {
 #[test]
 fn one_grows_to_three() {
     for members in 2..=5 {
-        let mut world = World::new(7, FINE);
+        let mut world = World::new(7, HEALTHY);
         world.max_voters = 5;
         world.start(1);
         world.run(50);
@@ -42,7 +42,7 @@ fn one_grows_to_three() {
 fn a_witness_votes_where_it_makes_the_number_odd() {
     for (others, votes) in [(2, true), (3, false), (6, true)] {
         for witness in 2..=others + 1 {
-            let mut world = World::new(7, FINE);
+            let mut world = World::new(7, HEALTHY);
             world.max_voters = 5;
             world.witnesses = nodes([witness]);
             world.start(1);
@@ -67,7 +67,7 @@ fn a_witness_votes_where_it_makes_the_number_odd() {
 
 #[test]
 fn removed_member_stops_voting() {
-    let mut world = World::settled(3, FINE, 3);
+    let mut world = World::settled(3, HEALTHY, 3);
     world.run(2000);
     let leader = world.leader().unwrap();
     let gone = (1..=3).find(|n| *n != leader).unwrap();
@@ -80,7 +80,7 @@ fn removed_member_stops_voting() {
 #[test]
 fn a_voter_that_is_gone_for_good_is_replaced() {
     for voters in [3, 5] {
-        let mut world = World::settled(3, FINE, voters);
+        let mut world = World::settled(3, HEALTHY, voters);
         world.run(2000);
         for n in voters + 1..=voters + 2 {
             assert!(world.join(n));
@@ -109,7 +109,7 @@ fn a_voter_that_is_gone_for_good_is_replaced() {
 
 #[test]
 fn voter_is_not_removed_without_a_replacement() {
-    let mut world = World::settled(3, FINE, 5);
+    let mut world = World::settled(3, HEALTHY, 5);
     world.run(2000);
     let leader = world.leader().unwrap();
     let gone = (1..=5).find(|n| *n != leader).unwrap();
@@ -128,7 +128,7 @@ fn resigning_leader_is_replaced_at_once() {
 
 /// Returns the milliseconds without a leader when the leader resigns.
 fn hand_over(seed: u64) -> u64 {
-    let mut world = World::settled(seed, FINE, 5);
+    let mut world = World::settled(seed, HEALTHY, 5);
     world.run(3000 + seed * 7);
     let leader = world.leader().expect("there is a leader");
     world.input(node(leader), Input::Resign);
@@ -140,7 +140,7 @@ fn hand_over(seed: u64) -> u64 {
 
 #[test]
 fn leader_without_a_successor_stays() {
-    let mut world = World::new(1, FINE);
+    let mut world = World::new(1, HEALTHY);
     world.start(1);
     world.run(50);
     let before = world.leading();
@@ -165,7 +165,7 @@ fn a_killed_leader_is_replaced_in_time() {
 #[test]
 #[ignore = "long: a thousand kills"]
 fn long_a_killed_leader_of_five_voters_is_replaced_in_time() {
-    for faults in [FINE, Faults { lost: 5, delay: 20, disk: 30, ..FINE }] {
+    for faults in [HEALTHY, Faults { lost: 5, delay: 20, disk: 30, ..HEALTHY }] {
         let mut times: Vec<u64> = (0..1000).map(|seed| time_to_next_with(seed, 5, false, faults)).collect();
         times.sort_unstable();
         let (median, high, worst) = (times[500], times[990], times[999]);
@@ -176,7 +176,7 @@ fn long_a_killed_leader_of_five_voters_is_replaced_in_time() {
 
 /// Runs five voters on a network that loses one message in twenty. Returns the number of leader changes.
 fn changes_on_a_bad_network(seconds: u64) -> u64 {
-    let mut world = World::settled(7, Faults { lost: 5, delay: 20, disk: 30, ..FINE }, 5);
+    let mut world = World::settled(7, Faults { lost: 5, delay: 20, disk: 30, ..HEALTHY }, 5);
     world.run(5000);
     let before = world.count["leaders"];
     world.run(seconds * 1000);
@@ -197,7 +197,7 @@ fn long_message_loss_rarely_changes_the_leader_in_a_day() {
 }
 
 fn time_to_next(seed: u64, voters: u8, reset: bool) -> u64 {
-    time_to_next_with(seed, voters, reset, FINE)
+    time_to_next_with(seed, voters, reset, HEALTHY)
 }
 
 fn time_to_next_with(seed: u64, voters: u8, reset: bool, faults: Faults) -> u64 {
@@ -219,7 +219,7 @@ fn time_to_next_with(seed: u64, voters: u8, reset: bool, faults: Faults) -> u64 
 
 #[test]
 fn a_returning_node_raises_no_term() {
-    let mut world = World::settled(5, FINE, 3);
+    let mut world = World::settled(5, HEALTHY, 3);
     world.run(2000);
     let before = world.leading();
     let away = (1..=3).find(|n| *n != before[0].1).unwrap();
@@ -232,7 +232,7 @@ fn a_returning_node_raises_no_term() {
 
 #[test]
 fn a_leader_without_a_majority_steps_down_and_loses_its_proposals() {
-    let mut world = World::settled(5, FINE, 3);
+    let mut world = World::settled(5, HEALTHY, 3);
     world.run(2000);
     let leader = world.leader().unwrap();
     world.isolate(&nodes([leader]));
@@ -253,7 +253,7 @@ fn follower_rejects_proposals() {
 
 #[test]
 fn a_joiner_without_a_ballot_neither_votes_nor_campaigns() {
-    let mut world = World::settled(5, FINE, 3);
+    let mut world = World::settled(5, HEALTHY, 3);
     let registers = Default::default();
     world.add(4, crate::election::Ballot::default(), registers);
     world.start(4);
@@ -265,7 +265,7 @@ fn a_joiner_without_a_ballot_neither_votes_nor_campaigns() {
 
 #[test]
 fn a_leader_that_leaves_hands_over() {
-    let mut world = World::settled(5, FINE, 3);
+    let mut world = World::settled(5, HEALTHY, 3);
     world.run(2000);
     let leader = world.leader().unwrap();
     world.members.remove(&node(leader));
@@ -275,7 +275,7 @@ fn a_leader_that_leaves_hands_over() {
 
 /// Rolls back, or with `lose` wipes, the disk of the only follower that has a committed write. Then kills the leader.
 fn lose_follower_state(lose: bool, broken: Option<Rule>) -> World {
-    let mut world = World::settled(5, FINE, 3);
+    let mut world = World::settled(5, HEALTHY, 3);
     world.broken = broken;
     world.run(2000);
     let leader = world.leader().unwrap();
@@ -327,7 +327,7 @@ fn undetected_disk_rollback_loses_a_committed_write() {
 
 #[test]
 fn sole_voter_with_a_rolled_back_disk_skips_used_terms() {
-    let mut world = World::new(7, FINE);
+    let mut world = World::new(7, HEALTHY);
     world.start(1);
     world.run(50);
     assert!(world.join(2));
@@ -347,7 +347,7 @@ fn sole_voter_with_a_rolled_back_disk_skips_used_terms() {
 
 #[test]
 fn former_sole_voter_with_a_rolled_back_disk_does_not_lead() {
-    let mut world = World::new(7, FINE);
+    let mut world = World::new(7, HEALTHY);
     world.start(1);
     world.run(50);
     world.join(2);
@@ -367,7 +367,7 @@ fn former_sole_voter_with_a_rolled_back_disk_does_not_lead() {
 #[test]
 fn unanswered_rollback_check_does_not_block_elections() {
     // Like a node of the previous release, which does not know the request.
-    let mut world = World::settled(5, FINE, 3);
+    let mut world = World::settled(5, HEALTHY, 3);
     world.run(2000);
     for n in 1..=3 {
         world.crash(n);

@@ -7,14 +7,14 @@ use rand::RngExt;
 
 use crate::election::rule::Rule;
 
-use super::world::{FINE, Faults, ROUGH, World, node};
+use super::world::{HEALTHY, Faults, FAULTY, World, node};
 
 /// Delays so long that a voter campaigns before it hears of another candidate.
-const LONG_DELAYS: Faults = Faults { delay: 300, ..ROUGH };
+const LONG_DELAYS: Faults = Faults { delay: 300, ..FAULTY };
 
 /// Runs one simulation: up to five members, random faults, then a fault-free period.
 fn run(seed: u64, broken: Option<Rule>) -> World {
-    let mut world = World::new(seed, if broken == Some(Rule::VoteOnce) { LONG_DELAYS } else { ROUGH });
+    let mut world = World::new(seed, if broken == Some(Rule::VoteOnce) { LONG_DELAYS } else { FAULTY });
     world.broken = broken;
     world.max_voters = if seed.is_multiple_of(3) { 5 } else { 3 };
     world.start(1);
@@ -71,15 +71,15 @@ fn act(world: &mut World, forgets: bool) {
 /// respond in time.
 fn restore(world: &mut World, n: u8) {
     world.cut.clear();
-    world.faults = FINE;
+    world.faults = HEALTHY;
     world.restore(n);
     world.start(n);
     world.run(200);
-    world.faults = ROUGH;
+    world.faults = FAULTY;
 }
 
 fn heal(world: &mut World) {
-    world.faults = FINE;
+    world.faults = HEALTHY;
     world.cut.clear();
     let members = world.nodes.len() as u8;
     for n in 1..=members {

@@ -27,8 +27,8 @@ pub struct Faults {
     pub disk: u64,
 }
 
-pub const FINE: Faults = Faults { lost: 0, doubled: 0, delay: 2, disk: 5 };
-pub const ROUGH: Faults = Faults { lost: 15, doubled: 10, delay: 60, disk: 40 };
+pub const HEALTHY: Faults = Faults { lost: 0, doubled: 0, delay: 2, disk: 5 };
+pub const FAULTY: Faults = Faults { lost: 15, doubled: 10, delay: 60, disk: 40 };
 
 #[derive(Debug)]
 enum Event {

@@ -18,12 +18,12 @@ const FOREGROUND: &str = "foregroundDeletion";
 /// The finalizer that keeps an owner until its dependents are orphaned.
 const ORPHAN: &str = "orphan";
 /// System namespaces, which cannot be deleted.
-const IMMORTAL: &[&str] = &["default", "kube-system", "kube-public"];
+const PROTECTED_NAMESPACES: &[&str] = &["default", "kube-system", "kube-public"];
 
 impl Store {
     pub(super) fn plan_delete(&self, key: Key, options: &DeleteOptions) -> Result<Planned, Rejected> {
         let (uid, found) = self.find(&key, &options.when)?;
-        if *key.kind == kinds::NAMESPACE && IMMORTAL.contains(&&*key.name) {
+        if *key.kind == kinds::NAMESPACE && PROTECTED_NAMESPACES.contains(&&*key.name) {
             return Err(Rejected::Forbidden { key, message: "this namespace may not be deleted".into() });
         }
         let intent = found.working.intent();

@@ -4,7 +4,7 @@
 use skein_base::time::Wall;
 
 /// Maximum distance by which a peer's timestamp can advance this clock beyond local time, in microseconds.
-const MAX_PULL_MICROS: u64 = 60_000_000;
+const MAX_DRIFT_MICROS: u64 = 60_000_000;
 
 /// A hybrid logical clock: the highest known timestamp, in microseconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,7 +23,7 @@ impl HybridClock {
 
     /// Advances the clock to a peer's timestamp, limited to `MAX_DRIFT_MICROS` ahead of `now`.
     pub fn observe(&mut self, time: u64, now: Wall) {
-        self.advance(time.min(micros(now).saturating_add(MAX_PULL_MICROS)));
+        self.advance(time.min(micros(now).saturating_add(MAX_DRIFT_MICROS)));
     }
 }
 

@@ -194,7 +194,7 @@ fn client_fields(client: &SmallMap<String, ClientField>) -> Value {
 fn clear_load_balancer(status: &mut Fields) {
     status.insert("loadBalancer".into(), json!({}));
     if let Some(Value::Array(conditions)) = status.get_mut("conditions") {
-        conditions.retain(|condition| condition["type"] != class::BALANCED);
+        conditions.retain(|condition| condition["type"] != class::LOAD_BALANCER_CONDITION);
         if conditions.is_empty() {
             status.remove("conditions");
         }

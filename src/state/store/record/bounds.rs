@@ -9,9 +9,9 @@ use crate::store::tombstones::MAX_BATCH_TOMBSTONES;
 use super::envelope::{Body, Record};
 
 /// Maximum length of an object's name in bytes, as upstream.
-pub const MAX_NAME: usize = 253;
+pub const MAX_NAME_BYTES: usize = 253;
 /// Maximum length of a namespace's name in bytes, as upstream.
-pub const MAX_NAMESPACE: usize = 63;
+pub const MAX_NAMESPACE_BYTES: usize = 63;
 /// Maximum number of status fields and conditions in one record.
 pub const MAX_FIELDS: usize = 4_096;
 /// Maximum number of finalizers on an object.
@@ -65,11 +65,11 @@ fn check_birth(birth: &Birth) -> Result<(), &'static str> {
 fn check_key(namespace: &str, name: &str, namespaced: bool) -> Result<(), &'static str> {
     let segment =
         |text: &str| !text.contains(|c: char| c == '/' || c == '%' || c.is_control()) && text != "." && text != "..";
-    if name.is_empty() || name.len() > MAX_NAME || !segment(name) {
+    if name.is_empty() || name.len() > MAX_NAME_BYTES || !segment(name) {
         return Err("invalid object name");
     }
     let label = |text: &str| text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
-    if namespaced == namespace.is_empty() || namespace.len() > MAX_NAMESPACE || !label(namespace) {
+    if namespaced == namespace.is_empty() || namespace.len() > MAX_NAMESPACE_BYTES || !label(namespace) {
         return Err("invalid namespace");
     }
     Ok(())

@@ -22,7 +22,7 @@ const ANNOTATION_PREFIX: &str = "skein-encrypted:";
 const MIRROR_ANNOTATIONS: [&str; 2] =
     ["kubectl.kubernetes.io/last-applied-configuration", "skein.dev/displaced-metadata"];
 /// Annotations that stay in plaintext, because the store reads them on nodes that lack the key.
-const CLEAR: [&str; 1] = [displaced::UID];
+const PLAINTEXT_ANNOTATIONS: [&str; 1] = [displaced::UID];
 /// The format byte. `BYTES` means that the value was base64 and was decoded to save space; `TEXT` means that it is
 /// stored as is.
 const BYTES: u8 = 0;
@@ -52,7 +52,7 @@ pub(super) fn values(secret: &mut Map<String, Value>, all_annotations: bool) -> 
             _ => None,
         };
         for (name, value) in
-            map.into_iter().flatten().filter(|(name, _)| part == "data" || !CLEAR.contains(&name.as_str()))
+            map.into_iter().flatten().filter(|(name, _)| part == "data" || !PLAINTEXT_ANNOTATIONS.contains(&name.as_str()))
         {
             let label = format!("{part}/{name}");
             if let Value::String(text) = value

@@ -38,15 +38,15 @@ fn client_values_for_server_managed_fields_are_ignored() {
 
 #[test]
 fn creator_may_choose_an_unused_random_uid() {
-    const DRAWN: &str = "11111111-1111-4111-8111-111111111111";
+    const CHOSEN_UID: &str = "11111111-1111-4111-8111-111111111111";
     let mut rig = Rig::new(1);
     let drawn = |name: &str| {
         let mut object = pod(name);
-        object["metadata"]["uid"] = DRAWN.into();
+        object["metadata"]["uid"] = CHOSEN_UID.into();
         object
     };
-    assert_eq!(rig.create(drawn("a"))["metadata"]["uid"], DRAWN);
-    assert_ne!(rig.create(drawn("b"))["metadata"]["uid"], DRAWN);
+    assert_eq!(rig.create(drawn("a"))["metadata"]["uid"], CHOSEN_UID);
+    assert_ne!(rig.create(drawn("b"))["metadata"]["uid"], CHOSEN_UID);
 }
 
 #[test]

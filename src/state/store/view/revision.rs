@@ -12,10 +12,10 @@ use skein_base::ids::{PersistId, Revision};
 use skein_base::time::Wall;
 
 /// The number of revisions that one ceiling reserves: one per millisecond for an hour.
-pub const BLOCK: u64 = 3_600_000;
+pub const RESERVATION_SIZE: u64 = 3_600_000;
 
 /// The part of a reservation that the clock may not consume, so that a burst of changes always has revisions available.
-const SPARE: u64 = BLOCK / 4;
+const BURST_RESERVE: u64 = RESERVATION_SIZE / 4;
 
 /// 2025-01-01T00:00:00Z in milliseconds since the Unix epoch.
 const EPOCH_MILLIS: i64 = 1_735_689_600_000;
@@ -63,16 +63,16 @@ impl Revisions {
     /// If the ceiling is reached. Check [`Revisions::has`] first.
     pub fn next(&mut self, now: Wall) -> Revision {
         assert!(self.has(1), "a revision above the ceiling would be published");
-        self.last = (self.last + 1).max(millis(now).min(self.ceiling.saturating_sub(SPARE)));
+        self.last = (self.last + 1).max(millis(now).min(self.ceiling.saturating_sub(BURST_RESERVE)));
         self.last()
     }
 
     /// Returns the new ceiling to persist so that `count` more revisions are available, or `None` if enough are left.
     pub fn wanted(&mut self, now: Wall, count: u64) -> Option<u64> {
-        if self.requested.saturating_sub(self.last) >= BLOCK / 2 + count {
+        if self.requested.saturating_sub(self.last) >= RESERVATION_SIZE / 2 + count {
             return None;
         }
-        self.requested = self.last.max(millis(now)) + BLOCK + count;
+        self.requested = self.last.max(millis(now)) + RESERVATION_SIZE + count;
         Some(self.requested)
     }
 
@@ -116,15 +116,15 @@ mod tests {
         let mut r = Revisions::new(7, 0, None);
         assert!(!r.has(1));
         let ceiling = r.wanted(at(5_000), 0).unwrap();
-        assert_eq!(ceiling, 5_000 + BLOCK);
+        assert_eq!(ceiling, 5_000 + RESERVATION_SIZE);
         r.reserved(ceiling);
         assert_eq!(r.next(at(5_000)), Revision((5_000 << 16) | 7));
         assert_eq!(r.next(at(5_000)), Revision((5_001 << 16) | 7));
         assert_eq!(r.next(at(1)), Revision((5_002 << 16) | 7));
-        let leap = ceiling - SPARE;
+        let leap = ceiling - BURST_RESERVE;
         assert_eq!(r.next(at(i64::from(u32::MAX))), Revision((leap << 16) | 7));
         assert_eq!(r.next(at(i64::from(u32::MAX))), Revision(((leap + 1) << 16) | 7));
-        assert!(r.has(SPARE - 1) && !r.has(SPARE));
+        assert!(r.has(BURST_RESERVE - 1) && !r.has(BURST_RESERVE));
     }
 
     #[test]
@@ -134,8 +134,8 @@ mod tests {
         r.reserved(ceiling);
         r.next(at(10));
         assert_eq!(r.wanted(at(10), 5), None);
-        r.next(at(10 + BLOCK as i64 / 2 + 1));
-        assert!(r.wanted(at(10 + BLOCK as i64 / 2), 0).is_some());
+        r.next(at(10 + RESERVATION_SIZE as i64 / 2 + 1));
+        assert!(r.wanted(at(10 + RESERVATION_SIZE as i64 / 2), 0).is_some());
     }
 
     #[test]

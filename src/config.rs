@@ -50,7 +50,7 @@ pub const DOMAIN: &str = "cluster.local";
 /// The store for a machine's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum KeyPlace {
+pub enum KeyStorage {
     /// In the `identity` file
     File,
     /// In a systemd credential that only this installation can decrypt
@@ -88,7 +88,7 @@ pub struct Settings {
     pub listen: Option<Ipv4Addr>,
     /// Store for this machine's key; an existing key is moved [default: unchanged, or file for a new key]
     #[arg(long, env = "SKEIN_KEY_IN", value_name = "PLACE")]
-    pub key_in: Option<KeyPlace>,
+    pub key_in: Option<KeyStorage>,
     /// Builds that this node accepts from `agent upgrade` [default: any]
     #[arg(long, env = "SKEIN_ACCEPT_BUILDS", value_name = "WHICH")]
     pub accept_builds: Option<AcceptBuilds>,
@@ -187,7 +187,7 @@ pub struct Config {
     /// The address on which the API and the mesh listen. The unspecified address means all.
     pub listen: Ipv4Addr,
     /// The store to move this machine's key to, if any.
-    pub key_in: Option<KeyPlace>,
+    pub key_in: Option<KeyStorage>,
     /// The builds that this node accepts.
     pub accept_builds: AcceptBuilds,
     /// Public keys of releases, or their files; empty for the built-in keys.

@@ -12,12 +12,12 @@ use skein_object::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, ROLE, SERVI
 
 use super::request_info::RequestInfo;
 use super::routes::subresource_name;
-use super::state::{Api, Indexed};
+use super::state::{Api, CachedRules};
 use super::status::{Details, Status};
 
 impl Api {
     /// Returns the current RBAC rules, rebuilt only if roles or bindings have changed.
-    pub(super) fn rules(&self) -> Arc<Indexed> {
+    pub(super) fn rules(&self) -> Arc<CachedRules> {
         let view = self.handle.snapshot();
         let versions = Versions::of(&view);
         if let Some(known) = self.rules.load_full().filter(|known| known.0 == versions) {

@@ -63,11 +63,11 @@ pub struct Api {
     /// The agent's data directory, which pods must not access.
     pub(super) dir: PathBuf,
     /// Cache of the RBAC rules.
-    pub(super) rules: ArcSwapOption<Indexed>,
+    pub(super) rules: ArcSwapOption<CachedRules>,
 }
 
 /// The RBAC rules and the versions they were built from.
-pub(super) type Indexed = (Versions, Rules);
+pub(super) type CachedRules = (Versions, Rules);
 
 /// A request, apart from its route.
 pub(super) struct Call {

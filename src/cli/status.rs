@@ -46,8 +46,8 @@ struct Report {
     leader: String,
     /// The caretaker (acting leader without a quorum) on this side of a partition; empty if there is none.
     caretaker: String,
-    nodes: Vec<NodeLine>,
-    pods: Pods,
+    nodes: Vec<NodeStatus>,
+    pods: PodCounts,
     /// Number of members' records refused in the last hour, according to Events.
     refused: u64,
     /// The displaced files in the data directory, with data that only this node held when it rejoined too late.
@@ -57,7 +57,7 @@ struct Report {
 }
 
 #[derive(Debug, Serialize)]
-struct NodeLine {
+struct NodeStatus {
     name: String,
     ready: bool,
     reason: String,
@@ -72,7 +72,7 @@ struct NodeLine {
 }
 
 #[derive(Debug, Default, Serialize)]
-struct Pods {
+struct PodCounts {
     total: usize,
     running: usize,
     ready: usize,
@@ -120,7 +120,7 @@ fn print(report: &Report) {
             println!("Clock    {} {}", node.name, paint(&node.clock, 31));
         }
     }
-    let Pods { total, running, ready, failed } = report.pods;
+    let PodCounts { total, running, ready, failed } = report.pods;
     let failed = if failed > 0 { paint(&format!(", {failed} failed"), 31) } else { String::new() };
     println!("Pods     {total}: {running} running, {ready} ready{failed}");
     if report.refused > 0 {
@@ -193,11 +193,11 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-fn node_line(node: &Value) -> NodeLine {
+fn node_line(node: &Value) -> NodeStatus {
     let status = &node["status"];
     let ready = condition(node, "Ready");
     let address = status["addresses"].as_array().and_then(|a| a.iter().find(|a| a["type"] == "InternalIP"));
-    NodeLine {
+    NodeStatus {
         name: text(&node["metadata"]["name"]),
         ready: ready.is_some_and(|c| c["status"] == "True"),
         reason: ready.map_or_else(|| "it has not reported yet".into(), |c| text(&c["message"])),
@@ -230,8 +230,8 @@ fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {
     object["status"]["conditions"].as_array()?.iter().find(|c| c["type"] == kind)
 }
 
-fn count<'a>(pods: impl Iterator<Item = &'a Value>) -> Pods {
-    pods.fold(Pods::default(), |mut sum, pod| {
+fn count<'a>(pods: impl Iterator<Item = &'a Value>) -> PodCounts {
+    pods.fold(PodCounts::default(), |mut sum, pod| {
         sum.total += 1;
         sum.running += usize::from(pod["status"]["phase"] == "Running");
         sum.failed += usize::from(pod["status"]["phase"] == "Failed");

@@ -25,10 +25,10 @@ const ORDER_QUEUE_LEN: usize = 16;
 const RECHECK_DELAY: Duration = Duration::from_millis(20);
 
 /// The result of a write request.
-pub type Answer = Result<Committed, Rejected>;
+pub type CommitResult = Result<Committed, Rejected>;
 
 /// A write request and the channel for its result.
-pub type PendingRequest = (Request, oneshot::Sender<Answer>);
+pub type PendingRequest = (Request, oneshot::Sender<CommitResult>);
 
 /// A recovery request: the `force` flag and the channel for the result.
 pub type RecoveryRequest = (bool, oneshot::Sender<Result<String, String>>);
@@ -172,7 +172,7 @@ impl Handle {
     /// # Errors
     /// Returns [`Rejected`] with the reason. After [`Rejected::Stale`], reading the object again and retrying may
     /// succeed.
-    pub async fn commit(&self, change: Change, dry_run: bool) -> Answer {
+    pub async fn commit(&self, change: Change, dry_run: bool) -> CommitResult {
         self.request(Request { change, dry_run, user: None }).await
     }
 
@@ -180,7 +180,7 @@ impl Handle {
     ///
     /// # Errors
     /// Same as [`Handle::commit`].
-    pub async fn commit_for(&self, user: &str, change: Change, dry_run: bool) -> Answer {
+    pub async fn commit_for(&self, user: &str, change: Change, dry_run: bool) -> CommitResult {
         self.request(Request { change, dry_run, user: Some(user.to_owned()) }).await
     }
 
@@ -211,7 +211,7 @@ impl Handle {
         answer.await.map_err(|error| stopping(error.to_string()))?
     }
 
-    async fn request(&self, request: Request) -> Answer {
+    async fn request(&self, request: Request) -> CommitResult {
         let stopping = || Rejected::Unavailable { message: "the agent is shutting down".into() };
         let (answer_in, answer) = oneshot::channel();
         self.requests.send((request, answer_in)).await.map_err(|_| stopping())?;

@@ -65,12 +65,12 @@ pub(super) struct NodeReport {
     pub network: Option<String>,
     /// Whether the machine is being shut down.
     pub shutting_down: bool,
-    gauged: Gauged,
+    gauged: ReportedGauges,
 }
 
 /// The part of the runtime's gauges that appears in the status.
 #[derive(Debug, Default, PartialEq)]
-struct Gauged {
+struct ReportedGauges {
     /// Whether there is memory pressure and disk pressure, in that order.
     pressure: (bool, bool),
     /// The size of the disk.
@@ -98,7 +98,7 @@ impl NodeReport {
         // change is persisted.
         let rounded = |kib: u64| kib & (u64::MAX << kib.max(1).ilog2().saturating_sub(8));
         let storage = gauges.volumes.map(|space| Quantity(format!("{}Ki", rounded(space.capacity / 1024))));
-        let gauged = Gauged { pressure, storage, images: images.collect() };
+        let gauged = ReportedGauges { pressure, storage, images: images.collect() };
         self.stale |= gauged != self.gauged;
         self.gauged = gauged;
     }
@@ -150,7 +150,7 @@ impl NodeReport {
         let node: Option<Node> = view.get(&Key::cluster(&kinds::NODE, config.node.as_str())).and_then(|e| e.typed());
         let status = node.and_then(|n| n.status).unwrap_or_default();
         self.transitions = Some(Transitions::of_node(&status));
-        if self.gauged == Gauged::default() {
+        if self.gauged == ReportedGauges::default() {
             // Otherwise a pod that requests storage would be rejected until the first gauges arrive.
             self.gauged.storage = status.capacity.as_ref().and_then(|capacity| capacity.get(STORAGE).cloned());
             self.gauged.images = status.images.clone().unwrap_or_default();

@@ -111,20 +111,20 @@ pub(super) fn is_read_only(volume: &PodVolume) -> bool {
 pub fn find(view: &Snapshot, node: &str, pod: &Pod) -> Result<Vec<VolumeSpec>, String> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).filter(|volume| is_persistent(volume));
     let found = volumes.map(|volume| {
-        let found = Finder { view, node, pod, volume }.find();
+        let found = VolumeResolver { view, node, pod, volume }.find();
         found.map_err(|why| format!("MountVolume.SetUp failed for volume {:?} : {why}", volume.name))
     });
     found.collect()
 }
 
-struct Finder<'a> {
+struct VolumeResolver<'a> {
     view: &'a Snapshot,
     node: &'a str,
     pod: &'a Pod,
     volume: &'a PodVolume,
 }
 
-impl Finder<'_> {
+impl VolumeResolver<'_> {
     fn find(&self) -> Result<VolumeSpec, String> {
         let Some(claim) = Claim::for_pod_volume(self.view, self.pod, self.volume)? else {
             return self.of_source(&json!(self.volume), None);

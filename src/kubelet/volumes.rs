@@ -120,7 +120,7 @@ fn source(
     mint: &mut TokenMinter<'_>,
     volume: &Volume,
 ) -> Result<VolumeSource, String> {
-    let files = Files { view, subject };
+    let files = FileResolver { view, subject };
     if let Some(v) = &volume.empty_dir {
         let limit: Option<Quantity> = v.size_limit.as_ref().and_then(|q| q.0.parse().ok());
         let limit = limit.and_then(|q| u64::try_from(q.value()).ok()).filter(|bytes| *bytes > 0);
@@ -163,12 +163,12 @@ fn kind_of(volume: &Volume) -> String {
     keys.find(|key| key != "name").unwrap_or_else(|| "emptyDir".into())
 }
 
-struct Files<'a> {
+struct FileResolver<'a> {
     view: &'a Snapshot,
     subject: &'a DownwardApi<'a>,
 }
 
-impl Files<'_> {
+impl FileResolver<'_> {
     fn namespace(&self) -> &str {
         self.subject.pod.metadata.namespace.as_deref().unwrap_or_default()
     }

@@ -98,7 +98,7 @@ type Workload = (Arc<Entry>, BTreeMap<String, String>);
 /// Lists the workloads of a namespace. Only their labels are parsed, since few of them scale to zero.
 fn workloads(reader: &Reader, namespace: &str) -> Vec<Workload> {
     #[derive(Deserialize)]
-    struct Lean {
+    struct PartialWorkload {
         spec: Spec,
     }
     #[derive(Deserialize)]
@@ -115,7 +115,7 @@ fn workloads(reader: &Reader, namespace: &str) -> Vec<Workload> {
     }
     let kinds = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].into_iter();
     let all = kinds.flat_map(|kind| reader.any(kind).list(kind, Some(namespace)));
-    all.filter_map(|entry| Some((Arc::clone(entry), entry.typed::<Lean>()?.spec.template.metadata.labels))).collect()
+    all.filter_map(|entry| Some((Arc::clone(entry), entry.typed::<PartialWorkload>()?.spec.template.metadata.labels))).collect()
 }
 
 /// Returns the workloads whose pods `service` selects.

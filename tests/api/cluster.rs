@@ -16,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api::Api;
 use skein_base::ids::RequestId;
-use skein_handle::{Answer, Inbox, channel};
+use skein_handle::{CommitResult, Inbox, channel};
 use skein_io::{
     ContainerUsage, LogOptions, LogStream, Logs, Meters, ResourceUsage, Session, SessionChannel, Sessions, Usage,
 };
@@ -237,7 +237,7 @@ fn serve(machine: &Arc<Mutex<Machine>>, load: &Load) -> (Arc<Api>, JoinHandle<()
 
 /// Runs the event loop, as the agent's driver does.
 async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
-    let mut waiting: BTreeMap<RequestId, oneshot::Sender<Answer>> = BTreeMap::new();
+    let mut waiting: BTreeMap<RequestId, oneshot::Sender<CommitResult>> = BTreeMap::new();
     let mut next = RequestId::default();
     let mut reviews = JoinSet::new();
     let mut tick = tokio::time::interval(Duration::from_millis(1));

@@ -74,7 +74,7 @@ fn data_dir(dir: &Path) -> BootState {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
     let mut genesis = node_identity::load(&mut files, &config, WALL).unwrap();
-    node_identity::joining_key(&mut files, genesis.cluster, skein::config::KeyPlace::File).unwrap();
+    node_identity::joining_key(&mut files, genesis.cluster, skein::config::KeyStorage::File).unwrap();
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());

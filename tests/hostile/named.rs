@@ -17,7 +17,7 @@ use crate::member::{actor, made_up};
 use crate::victim::{MAX_FRAME_CPU_TIME, Victim, resident};
 
 /// A named frame and its lane.
-type Named = (&'static str, Lane, Vec<u8>);
+type NamedInput = (&'static str, Lane, Vec<u8>);
 
 #[test]
 #[ignore = "run by other tests in a separate process"]
@@ -44,8 +44,8 @@ fn child() {
     }
 }
 
-fn all() -> Vec<Named> {
-    let mut all: Vec<Named> = Vec::new();
+fn all() -> Vec<NamedInput> {
+    let mut all: Vec<NamedInput> = Vec::new();
     let mut bulk = |name, frame| all.push((name, Lane::Bulk, frame));
     for (n, (name, chunk)) in chunks().into_iter().enumerate() {
         let n = n as u64;

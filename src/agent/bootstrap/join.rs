@@ -14,7 +14,7 @@ use skein_io::Call;
 use skein_net::mesh::{self, Directory, Mesh};
 
 use crate::agent::host::{address, routes};
-use crate::config::{Config, KeyPlace};
+use crate::config::{Config, KeyStorage};
 use crate::disk::DataDir;
 
 use super::join_handshake::{Admitted, JoinClient, JoinError, format_failures};
@@ -62,7 +62,7 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
     }
     preflight::role(config, token.role)?;
     address::wait_for_route(&token.addresses).await;
-    let key_in = config.key_in.unwrap_or(KeyPlace::File);
+    let key_in = config.key_in.unwrap_or(KeyStorage::File);
     let key = node_identity::joining_key(&mut files, token.cluster, key_in)?;
     let name = invitation.name.as_ref().unwrap_or(&config.node_name);
     let applicant = JoinClient { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };

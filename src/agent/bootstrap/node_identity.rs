@@ -20,7 +20,7 @@ use skein_consensus::election::{Ballot, Register, Registers, Stamp, Voters};
 
 use crate::agent::pki::at_rest::{AtRest, CA_KEY};
 use crate::agent::pki::key_store;
-use crate::config::{Config, KeyPlace};
+use crate::config::{Config, KeyStorage};
 use crate::disk::identity::{IDENTITY, JOINING, REGISTERS, REGISTERS_COPY, VOTE};
 use crate::disk::{Files, Identity, Joining, Registry, Vote, checksummed, files, registry};
 
@@ -224,7 +224,7 @@ pub fn load_with_recovery(
 
 /// Moves the machine key to `place`, if given, and encrypts or decrypts the CA key to match. Returns whether anything
 /// changed.
-fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyPlace>) -> Result<bool, BootstrapError> {
+fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyStorage>) -> Result<bool, BootstrapError> {
     let before = (identity.key.clone(), identity.authority_key.clone());
     if let Some(place) = place.filter(|place| *place != key_store::place_of(&identity.key)) {
         identity.key = locked(key, place)?;
@@ -339,7 +339,7 @@ pub struct Joined {
     /// The node's key.
     pub key: SigningKey,
     /// The store for the node's key.
-    pub key_in: KeyPlace,
+    pub key_in: KeyStorage,
     /// The leader's response.
     pub admission: Admission,
     /// The CA certificate, in PEM.
@@ -394,7 +394,7 @@ pub fn save_membership(files: &mut dyn Files, cluster: ClusterId, joined: Joined
 ///
 /// # Errors
 /// Fails if the key cannot be read or stored.
-pub fn joining_key(files: &mut dyn Files, cluster: ClusterId, place: KeyPlace) -> Result<SigningKey, BootstrapError> {
+pub fn joining_key(files: &mut dyn Files, cluster: ClusterId, place: KeyStorage) -> Result<SigningKey, BootstrapError> {
     let key = match checksummed::read::<Joining>(files, JOINING) {
         Ok(Some(draft)) if draft.cluster == cluster.to_string() => key_of(&draft.key)?,
         // A key from a damaged file or from an attempt to join another cluster is unknown to this cluster.
@@ -542,7 +542,7 @@ fn id_of(key: &SigningKey) -> NodeId {
     NodeId(key.verifying_key().to_bytes())
 }
 
-fn locked(key: &SigningKey, place: KeyPlace) -> Result<String, BootstrapError> {
+fn locked(key: &SigningKey, place: KeyStorage) -> Result<String, BootstrapError> {
     key_store::lock(&hex::encode(key.to_bytes()), place).map_err(|why| BootstrapError::Locked("locked", why))
 }
 

@@ -28,7 +28,7 @@ fn members(genesis: &BootState) -> Members {
 /// Joins a new machine to the cluster of `first` and returns its files.
 fn join(first: &BootState, name: &str) -> MemoryFiles {
     let mut files = MemoryFiles::default();
-    let key = joining_key(&mut files, first.cluster, KeyPlace::File).unwrap();
+    let key = joining_key(&mut files, first.cluster, KeyStorage::File).unwrap();
     let token = Token {
         cluster: first.cluster,
         issuer: first.node_id(),
@@ -46,7 +46,7 @@ fn join(first: &BootState, name: &str) -> MemoryFiles {
     let authority = first.identity.authority.clone();
     let seeds = vec!["192.0.2.1:7443".parse().unwrap()];
     let joined =
-        Joined { key, key_in: KeyPlace::File, admission, authority, authority_key: None, witness: false, seeds };
+        Joined { key, key_in: KeyStorage::File, admission, authority, authority_key: None, witness: false, seeds };
     assert_eq!(save_membership(&mut files, first.cluster, joined).unwrap().tag, 2);
     files
 }
@@ -233,10 +233,10 @@ fn joined_node_stays_non_voter_across_restarts() {
 fn retried_join_reuses_key() {
     let (here, there) = (ClusterId([1; 32]), ClusterId([2; 32]));
     let mut files = MemoryFiles::default();
-    let key = joining_key(&mut files, here, KeyPlace::File).unwrap();
+    let key = joining_key(&mut files, here, KeyStorage::File).unwrap();
     files.crash(0);
-    assert_eq!(joining_key(&mut files, here, KeyPlace::File).unwrap().to_bytes(), key.to_bytes());
-    assert_ne!(joining_key(&mut files, there, KeyPlace::File).unwrap().to_bytes(), key.to_bytes());
+    assert_eq!(joining_key(&mut files, here, KeyStorage::File).unwrap().to_bytes(), key.to_bytes());
+    assert_ne!(joining_key(&mut files, there, KeyStorage::File).unwrap().to_bytes(), key.to_bytes());
 }
 
 #[test]
@@ -245,11 +245,11 @@ fn rejects_admission_for_another_machine() {
     let record = first.registers.values().next().unwrap().value.clone();
     let admission = Admission { member: record.clone(), members: vec![record], settings: first.settings.clone() };
     let mut files = MemoryFiles::default();
-    let key = joining_key(&mut files, first.cluster, KeyPlace::File).unwrap();
+    let key = joining_key(&mut files, first.cluster, KeyStorage::File).unwrap();
     let authority = first.identity.authority.clone();
     let joined = Joined {
         key,
-        key_in: KeyPlace::File,
+        key_in: KeyStorage::File,
         admission,
         authority,
         authority_key: None,
@@ -317,7 +317,7 @@ fn the_ca_key_is_encrypted_while_the_machines_key_is_in_a_credential() {
     identity.key = "host:credential".into();
     assert!(protect_keys(&mut identity, &key, None).unwrap());
     assert!(!serde_json::to_string(&identity).unwrap().contains("PRIVATE KEY"));
-    assert!(!protect_keys(&mut identity, &key, Some(KeyPlace::Host)).unwrap());
-    assert!(protect_keys(&mut identity, &key, Some(KeyPlace::File)).unwrap());
+    assert!(!protect_keys(&mut identity, &key, Some(KeyStorage::Host)).unwrap());
+    assert!(protect_keys(&mut identity, &key, Some(KeyStorage::File)).unwrap());
     assert_eq!(identity.authority_key, clear);
 }

@@ -6,7 +6,7 @@ use tokio::sync::oneshot;
 
 use skein_auth::trust::JoinRequest;
 use skein_base::ids::RequestId;
-use skein_handle::{Answer, PendingRequest, RecoveryRequest};
+use skein_handle::{CommitResult, PendingRequest, RecoveryRequest};
 use skein_node::{Input, Order, OrderResult};
 
 use super::JoinResult;
@@ -15,7 +15,7 @@ use super::JoinResult;
 #[derive(Default)]
 pub(super) struct Callers {
     next: RequestId,
-    waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
+    waiting: BTreeMap<RequestId, oneshot::Sender<CommitResult>>,
     joining: BTreeMap<RequestId, oneshot::Sender<JoinResult>>,
     recovering: BTreeMap<RequestId, oneshot::Sender<Result<String, String>>>,
     ordering: BTreeMap<RequestId, oneshot::Sender<OrderResult>>,
@@ -58,7 +58,7 @@ impl Callers {
         }
     }
 
-    pub fn answer(&mut self, id: RequestId, result: Answer) {
+    pub fn answer(&mut self, id: RequestId, result: CommitResult) {
         if let Some(caller) = self.waiting.remove(&id) {
             // The caller may have given up in the meantime.
             let _ = caller.send(result);

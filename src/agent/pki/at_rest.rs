@@ -4,7 +4,7 @@ use ed25519_dalek::SigningKey;
 
 use skein_base::crypto::EncryptionKey;
 
-use crate::config::KeyPlace;
+use crate::config::KeyStorage;
 use crate::disk::Identity;
 
 use super::key_store;
@@ -24,10 +24,10 @@ pub struct AtRest {
 
 impl AtRest {
     /// Creates the cipher of a machine whose key is kept in `place`.
-    pub fn new(machine: &SigningKey, place: KeyPlace) -> Self {
+    pub fn new(machine: &SigningKey, place: KeyStorage) -> Self {
         Self {
             key: EncryptionKey(blake3::derive_key("skein at rest 1", machine.as_bytes())),
-            is_on: place != KeyPlace::File,
+            is_on: place != KeyStorage::File,
         }
     }
 

@@ -3,17 +3,17 @@
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::config::KeyPlace;
+use crate::config::KeyStorage;
 
-const STORES: [(KeyPlace, &str, &str); 2] = [(KeyPlace::Host, "host:", "host"), (KeyPlace::Tpm, "tpm:", "tpm2")];
+const STORES: [(KeyStorage, &str, &str); 2] = [(KeyStorage::Host, "host:", "host"), (KeyStorage::Tpm, "tpm:", "tpm2")];
 
 /// Returns the key store that the identity's `key` field refers to.
-pub fn place_of(stored: &str) -> KeyPlace {
-    STORES.into_iter().find(|(_, prefix, _)| stored.starts_with(prefix)).map_or(KeyPlace::File, |(place, ..)| place)
+pub fn place_of(stored: &str) -> KeyStorage {
+    STORES.into_iter().find(|(_, prefix, _)| stored.starts_with(prefix)).map_or(KeyStorage::File, |(place, ..)| place)
 }
 
 /// Converts a hexadecimal key into the value of the identity's `key` field for `place`.
-pub fn lock(seed: &str, place: KeyPlace) -> Result<String, String> {
+pub fn lock(seed: &str, place: KeyStorage) -> Result<String, String> {
     let Some((_, prefix, with)) = STORES.into_iter().find(|(known, ..)| *known == place) else {
         return Ok(seed.into());
     };

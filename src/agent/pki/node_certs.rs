@@ -418,7 +418,7 @@ mod tests {
     use skein_auth::trust::fixtures::{cluster, id, key, signed_member};
     use skein_net::mesh::Peer;
 
-    use crate::config::KeyPlace;
+    use crate::config::KeyStorage;
     use crate::disk::MemoryFiles;
 
     use super::*;
@@ -444,7 +444,7 @@ mod tests {
     }
 
     fn certificates(own: Option<&Ca>, far: Option<Arc<Ca>>, files: &MemoryFiles) -> NodeCertManager {
-        stored_with(AtRest::new(&key(2), KeyPlace::File), own, far, files)
+        stored_with(AtRest::new(&key(2), KeyStorage::File), own, far, files)
     }
 
     fn stored_with(at_rest: AtRest, own: Option<&Ca>, far: Option<Arc<Ca>>, files: &MemoryFiles) -> NodeCertManager {
@@ -503,7 +503,7 @@ mod tests {
         let mut first = certificates(Some(&authority()), None, &files);
         first.refresh(here()).await.unwrap();
         let admin = first.kept.map(|kept| kept.admin);
-        for (place, is_clear) in [(KeyPlace::Host, false), (KeyPlace::File, true), (KeyPlace::Tpm, false)] {
+        for (place, is_clear) in [(KeyStorage::Host, false), (KeyStorage::File, true), (KeyStorage::Tpm, false)] {
             let opened = stored_with(AtRest::new(&key(2), place), None, None, &files);
             assert_eq!(opened.kept.map(|kept| kept.admin), admin);
             assert_eq!(String::from_utf8_lossy(&files.read(FILE).unwrap()).contains("PRIVATE KEY"), is_clear);
@@ -513,7 +513,7 @@ mod tests {
                 "the clear form matches the released format"
             );
         }
-        assert!(stored_with(AtRest::new(&key(3), KeyPlace::Host), None, None, &files).kept.is_none());
+        assert!(stored_with(AtRest::new(&key(3), KeyStorage::Host), None, None, &files).kept.is_none());
     }
 
     #[test]

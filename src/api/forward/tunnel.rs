@@ -154,7 +154,7 @@ mod tests {
     use skein_object::Key;
     use skein_object::kinds::POD;
 
-    use crate::tests::FakeLogs;
+    use crate::tests::FakeContainers;
 
     use super::*;
 
@@ -184,7 +184,7 @@ mod tests {
     #[tokio::test]
     async fn broken_connection_does_not_fail_session() {
         let target = Target {
-            containers: Arc::new(FakeLogs),
+            containers: Arc::new(FakeContainers),
             pod: Key::new(&POD, "default", "web"),
             uid: "u".into(),
             node: "n1".into(),

@@ -5,7 +5,7 @@ use crate::Audit;
 use super::*;
 
 fn audited(handle: Handle, dir: &std::path::Path) -> Api {
-    Api::new(handle, Arc::new(FakeLogs), CancellationToken::new()).with_audit(Audit::open(dir, 400_000).unwrap())
+    Api::new(handle, Arc::new(FakeContainers), CancellationToken::new()).with_audit(Audit::open(dir, 400_000).unwrap())
 }
 
 fn events(dir: &std::path::Path) -> Vec<Value> {

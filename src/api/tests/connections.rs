@@ -29,12 +29,12 @@ use crate::clock::now;
 use crate::{Config, MAX_BODY, Server, Tls, serve};
 
 use super::sessions::with_pod;
-use super::{Cluster, FakeLogs, MAPS, PODS};
+use super::{Cluster, FakeContainers, MAPS, PODS};
 
 const NAME: &str = "kubernetes";
 
 /// A running server and its CA.
-pub(super) struct Served {
+pub(super) struct TestServer {
     pub(super) cluster: Cluster,
     address: std::net::SocketAddr,
     authority: Ca,
@@ -50,16 +50,16 @@ struct Client<'a> {
     signed_by: Option<&'a Ca>,
 }
 
-async fn served() -> Served {
+async fn served() -> TestServer {
     serving(Cluster::new().await).await
 }
 
-pub(super) async fn serving(cluster: Cluster) -> Served {
+pub(super) async fn serving(cluster: Cluster) -> TestServer {
     serving_many(cluster, usize::MAX).await
 }
 
 /// Starts a server with a limit of `max_connections`.
-async fn serving_many(cluster: Cluster, max_connections: usize) -> Served {
+async fn serving_many(cluster: Cluster, max_connections: usize) -> TestServer {
     let authority = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
     let key = KeyPair::generate().unwrap();
     let chain = authority.server(&key, &[NAME.into()], &["127.0.0.1".parse().unwrap()], now()).unwrap();
@@ -69,10 +69,10 @@ async fn serving_many(cluster: Cluster, max_connections: usize) -> Served {
     let server = Server::new(Arc::clone(&cluster.api), &tls).unwrap().with_max_connections(max_connections);
     let shutdown = cluster.shutdown.clone();
     let server = tokio::spawn(async move { server.run(listener, shutdown).await });
-    Served { server, cluster, address, authority }
+    TestServer { server, cluster, address, authority }
 }
 
-impl Served {
+impl TestServer {
     /// Connects as admin over HTTP/1.1 and sends a GET. The caller reads the response.
     pub(super) async fn send_get(&self, path: &str) -> TlsStream<TcpStream> {
         let client = Client { alpn: &[], signed_by: Some(&self.authority), ..ANONYMOUS };
@@ -260,7 +260,7 @@ async fn invalid_certificates_give_clear_error() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let tls = Tls { chain: "rubbish".into(), key: "rubbish".into(), client_ca: "rubbish".into() };
     let cluster = Cluster::new().await;
-    let served = serve(Config { listener, tls }, cluster.handle.clone(), Arc::new(FakeLogs), cluster.shutdown.clone());
+    let served = serve(Config { listener, tls }, cluster.handle.clone(), Arc::new(FakeContainers), cluster.shutdown.clone());
     assert_eq!(
         served.await.unwrap_err().to_string(),
         "failed to load the API server's certificates: no certificate in the PEM text"

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use skein_base::ids::{Revision, Uid};
-use skein_handle::{Answer, Inbox};
+use skein_handle::{CommitResult, Inbox};
 use skein_node::Request;
 use skein_object::Key;
 use skein_object::kinds::NAMESPACE;
@@ -39,7 +39,7 @@ pub async fn run(mut door: Inbox) {
     }
 }
 
-fn apply(snapshot: &mut Snapshot, request: &Request) -> Answer {
+fn apply(snapshot: &mut Snapshot, request: &Request) -> CommitResult {
     let key = request.change.key().clone();
     let found = || snapshot.get(&key).cloned().ok_or_else(|| Rejected::NotFound { key: key.clone() });
     match &request.change {

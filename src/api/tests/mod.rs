@@ -46,9 +46,9 @@ struct Cluster {
 }
 
 /// Fake containers. Their logs echo the request.
-pub(super) struct FakeLogs;
+pub(super) struct FakeContainers;
 
-impl Logs for FakeLogs {
+impl Logs for FakeContainers {
     fn open(&self, _node: &str, container: &str, options: LogOptions) -> BoxFuture<'static, Result<LogStream, String>> {
         let first = Ok(Bytes::from(format!("{container} {:?}\n", options.tail_lines)));
         let first = futures_util::stream::iter([first]);
@@ -57,13 +57,13 @@ impl Logs for FakeLogs {
     }
 }
 
-impl Meters for FakeLogs {
+impl Meters for FakeContainers {
     fn usage(&self, node: &str) -> BoxFuture<'static, Result<Usage, String>> {
         futures_util::future::ready(metrics::usage(node)).boxed()
     }
 }
 
-impl Sessions for FakeLogs {
+impl Sessions for FakeContainers {
     fn start_session(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
         sessions::begin(node, session)
     }
@@ -89,7 +89,7 @@ impl Cluster {
         let (handle, door) = channel(fake::empty());
         tokio::spawn(fake::run(door));
         let shutdown = CancellationToken::new();
-        let api = Api::with_stall_timeout(handle.clone(), Arc::new(FakeLogs), shutdown.clone(), stall_timeout);
+        let api = Api::with_stall_timeout(handle.clone(), Arc::new(FakeContainers), shutdown.clone(), stall_timeout);
         let api = Arc::new(
             api.with_tokens(Tokens { issuer: issuer(), trust_state: tokio::sync::watch::channel(Arc::default()).1 }),
         );

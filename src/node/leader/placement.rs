@@ -51,7 +51,7 @@ pub(super) struct Placement {
     /// Pods that another node may have bound, and the time of their next attempt.
     deferred: (BTreeSet<QueuePosition>, Mono),
     /// Unschedulable pods.
-    stuck: BTreeMap<QueuePosition, StuckPod>,
+    stuck: BTreeMap<QueuePosition, UnschedulablePod>,
     /// The last pod tried, while a pass over the unschedulable pods runs.
     round: Option<Bound<QueuePosition>>,
     /// Whether a change may have made unschedulable pods fit.
@@ -67,7 +67,7 @@ pub(super) struct Placement {
 }
 
 /// An unschedulable pod.
-struct StuckPod {
+struct UnschedulablePod {
     /// A hash of the pod's requirements, if they alone decide where it fits.
     needs: Option<u64>,
     /// A hash of the last reported reason.
@@ -406,7 +406,7 @@ impl LeaderTasks {
         let has_to_wait = is_correction && !self.placement.may_correct(now.mono);
         self.placement
             .stuck
-            .insert(position, StuckPod { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
+            .insert(position, UnschedulablePod { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
         if has_to_wait {
             return;
         }

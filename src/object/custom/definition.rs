@@ -123,7 +123,7 @@ impl Definition {
     pub fn names_only(json: &[u8]) -> Option<Self> {
         /// The fields to parse. The rest of a CRD, which may be large, is skipped.
         #[derive(serde::Deserialize)]
-        struct Heading {
+        struct Header {
             metadata: Value,
             spec: Spec,
         }
@@ -132,7 +132,7 @@ impl Definition {
             group: Value,
             names: Value,
         }
-        let Heading { metadata, spec: Spec { group, names } } = serde_json::from_slice(json).ok()?;
+        let Header { metadata, spec: Spec { group, names } } = serde_json::from_slice(json).ok()?;
         Self::of(&json!({"metadata": metadata, "spec": {"group": group, "names": names}}))
     }
 

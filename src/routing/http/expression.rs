@@ -41,7 +41,7 @@ fn is_literal(c: char) -> bool {
     c.is_ascii_alphanumeric() || "/_-".contains(c)
 }
 
-/// Splits `P(?!X)S` into `PS`, which a path must match, and `PX`, which it must not. This is exact if `P` has a fixed
+/// Splits `P(?!X)S` into `PS`, which a path must match, and `PX`, which it must not. This is exact if `PodCase` has a fixed
 /// length and is matched exactly once, and it keeps matching linear in the path length.
 fn split_lookaheads(path: &str) -> Option<(Pattern, Pattern)> {
     let (head, _) = path.split_once("(?!")?;

@@ -65,7 +65,7 @@ impl<'a> Peer<'a> {
     /// Returns `None` if the pod has no address of its own. A finished pod has released its address.
     fn of(entry: &'a Entry) -> Option<Self> {
         #[derive(Deserialize)]
-        struct Lean {
+        struct PartialPod {
             status: Status,
         }
         #[derive(Deserialize)]
@@ -75,7 +75,7 @@ impl<'a> Peer<'a> {
             #[serde(rename = "hostIP")]
             host: Option<Ipv4Addr>,
         }
-        let Status { pod, host } = entry.typed::<Lean>()?.status;
+        let Status { pod, host } = entry.typed::<PartialPod>()?.status;
         let ended = matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"));
         (!ended && host != Some(pod)).then_some(Self { address: pod, entry: Some(entry) })
     }

@@ -26,7 +26,7 @@ use skein_kubelet::persistent::CsiVolume;
 
 use super::locks::Locks;
 
-use wire::{Access, Capabilities, Mount, Number, Publish, Stage, Undo, call};
+use wire::{VolumeCapability, Capabilities, Mount, Number, PublishRequest, StageRequest, UnpublishRequest, call};
 
 /// Capabilities of a driver's node service.
 const STAGE_UNSTAGE_VOLUME: i64 = 1;
@@ -104,11 +104,11 @@ impl Drivers {
             record.staging.as_deref().map(text).unwrap_or_default(),
         );
         let publish =
-            Publish { volume, attached, staging, target: text(&record.target), access, read_only, secrets, context };
+            PublishRequest { volume, attached, staging, target: text(&record.target), access, read_only, secrets, context };
         if let Some((users, own)) = record.user() {
-            let Publish { volume, attached, staging, access, context, .. } = publish.clone();
+            let PublishRequest { volume, attached, staging, access, context, .. } = publish.clone();
             create_private(Path::new(&staging)).and(create_private(&users)).and_then(|()| fs::write(own, ""))?;
-            let stage = Stage { volume, attached, staging, access, secrets: csi.stage_secret.clone(), context };
+            let stage = StageRequest { volume, attached, staging, access, secrets: csi.stage_secret.clone(), context };
             call::<_, ()>(&socket, "/csi.v1.Node/NodeStageVolume", stage).await?;
         }
         create_private(record.target.parent().expect("the target has a parent directory"))?;
@@ -131,7 +131,7 @@ impl Drivers {
 
     async fn undo(&self, record: &Published) -> io::Result<()> {
         let (socket, _lock) = (self.socket(&record.driver)?, self.locks.lock(&record.handle).await);
-        let undo = |path: &Path| Undo { volume: record.handle.clone(), path: text(path) };
+        let undo = |path: &Path| UnpublishRequest { volume: record.handle.clone(), path: text(path) };
         // Remove only empty directories, so that no data is lost if the driver did not unmount.
         let tidy = |path: &Path, levels| path.ancestors().take(levels).for_each(|dir| drop(fs::remove_dir(dir)));
         call::<_, ()>(&socket, "/csi.v1.Node/NodeUnpublishVolume", undo(&record.target)).await?;
@@ -147,7 +147,7 @@ impl Drivers {
 }
 
 /// Builds the volume capability. The flag is whether the driver supports `SINGLE_NODE_MULTI_WRITER`.
-fn access(csi: &CsiVolume, counts_writers: bool) -> Access {
+fn access(csi: &CsiVolume, counts_writers: bool) -> VolumeCapability {
     let value = match &*csi.mode {
         "ReadOnlyMany" => 3,
         "ReadWriteMany" => 5,
@@ -155,7 +155,7 @@ fn access(csi: &CsiVolume, counts_writers: bool) -> Access {
         _ if counts_writers => 7,
         _ => 1,
     };
-    Access {
+    VolumeCapability {
         mount: Some(Mount { fs_type: csi.fs_type.clone(), flags: csi.options.clone() }),
         mode: Some(Number { value }),
     }

@@ -16,7 +16,7 @@ use skein_state::storage::drivers::{self, Driver};
 use skein_state::storage::{self, Claim};
 
 use super::super::manager::{POLL_INTERVAL, VolumeManager};
-use super::wire::{Expand, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
+use super::wire::{ExpandRequest, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
 use super::{Drivers, text};
 
 /// Poll interval for the plugin registry directory, if it exists.
@@ -78,7 +78,7 @@ impl Drivers {
             let (path, size) = (text(&self.target(pod, driver, handle)), Some(Number { value: volume.size() }));
             let grown = async {
                 let (_lock, expand) =
-                    (self.locks.lock(handle).await, Expand { volume: handle.into(), path, size, staging });
+                    (self.locks.lock(handle).await, ExpandRequest { volume: handle.into(), path, size, staging });
                 call::<_, ()>(&self.socket(driver)?, "/csi.v1.Node/NodeExpandVolume", expand).await?;
                 volume_manager
                     .write(|view| Some(drivers::expanded(&Claim::by_uid(view, claim.entry.uid)?, &volume)))

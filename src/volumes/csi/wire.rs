@@ -109,7 +109,7 @@ pub struct Number {
 
 /// `VolumeCapability`.
 #[derive(Clone, PartialEq, Message)]
-pub struct Access {
+pub struct VolumeCapability {
     #[prost(message, tag = "2")]
     pub mount: Option<Mount>,
     #[prost(message, tag = "3")]
@@ -127,7 +127,7 @@ pub struct Mount {
 
 /// `NodeStageVolumeRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub struct Stage {
+pub struct StageRequest {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -135,7 +135,7 @@ pub struct Stage {
     #[prost(string, tag = "3")]
     pub staging: String,
     #[prost(message, tag = "4")]
-    pub access: Option<Access>,
+    pub access: Option<VolumeCapability>,
     #[prost(btree_map = "string, string", tag = "5")]
     pub secrets: StringMap,
     #[prost(btree_map = "string, string", tag = "6")]
@@ -144,7 +144,7 @@ pub struct Stage {
 
 /// `NodePublishVolumeRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub struct Publish {
+pub struct PublishRequest {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(btree_map = "string, string", tag = "2")]
@@ -154,7 +154,7 @@ pub struct Publish {
     #[prost(string, tag = "4")]
     pub target: String,
     #[prost(message, tag = "5")]
-    pub access: Option<Access>,
+    pub access: Option<VolumeCapability>,
     #[prost(bool, tag = "6")]
     pub read_only: bool,
     #[prost(btree_map = "string, string", tag = "7")]
@@ -165,7 +165,7 @@ pub struct Publish {
 
 /// `NodeUnpublishVolumeRequest` and `NodeUnstageVolumeRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub struct Undo {
+pub struct UnpublishRequest {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(string, tag = "2")]
@@ -174,7 +174,7 @@ pub struct Undo {
 
 /// `NodeExpandVolumeRequest`.
 #[derive(Clone, PartialEq, Message)]
-pub struct Expand {
+pub struct ExpandRequest {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(string, tag = "2")]

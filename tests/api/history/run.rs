@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_api::Api;
 use skein_base::ids::RequestId;
-use skein_handle::{Answer, Inbox, channel};
+use skein_handle::{CommitResult, Inbox, channel};
 use skein_node::{Effect, Input};
 use skein_state::store::snapshot::HISTORY_PER_KIND;
 
@@ -63,7 +63,7 @@ pub struct Run {
     machine: Machine,
     api: Arc<Api>,
     door: Inbox,
-    waiting: BTreeMap<RequestId, oneshot::Sender<Answer>>,
+    waiting: BTreeMap<RequestId, oneshot::Sender<CommitResult>>,
     next: RequestId,
     oracle: Oracle,
     watchers: Vec<Watcher>,

@@ -1,11 +1,11 @@
 //! Properties of the failure detector over many simulation seeds.
 
-use super::sim::{Flock, Stalls};
+use super::sim::{SimCluster, Stalls};
 use super::*;
 
 /// Kills one member. Returns the time until all others see it as unreachable, and as lost.
 fn death(count: usize, seed: u64) -> (Duration, Duration) {
-    let mut sim = Flock::new(count, seed, 10, Config::default());
+    let mut sim = SimCluster::new(count, seed, 10, Config::default());
     sim.run(ms(5_000 + seed * 37 % 400));
     let (died, dead) = (sim.now, seed as usize % count);
     sim.kill(dead);
@@ -57,7 +57,7 @@ fn long_death_is_detected_in_three_seconds_or_five_with_swim() {
 /// unreachable. No stall is long enough to make a member lost.
 fn false_deaths(count: usize, seed: u64, long: (u64, u64), time: Duration, local_health: bool) -> usize {
     let stalling = count.div_ceil(10);
-    let mut sim = Flock::new(count, seed, 10, Config { local_health, ..Config::default() });
+    let mut sim = SimCluster::new(count, seed, 10, Config { local_health, ..Config::default() });
     sim.run(ms(2_000));
     for at in 0..stalling {
         sim.stalls(at, Stalls { every: (10, 1_000), long });
@@ -103,7 +103,7 @@ fn long_local_health_prevents_false_positives() {
 #[test]
 fn a_member_behind_one_bad_link_is_degraded_and_not_lost_while_two_others_reach_it() {
     for ways in [&[(0, 1)][..], &[(0, 1), (1, 0)]] {
-        let mut few = Flock::new(5, 1, 10, Config::default());
+        let mut few = SimCluster::new(5, 1, 10, Config::default());
         few.cut.extend(ways);
         few.run(ms(120_000));
         assert_eq!((few.state(0, 1), few.state(1, 0)), (State::Unreachable, State::Unreachable));
@@ -116,7 +116,7 @@ fn a_member_behind_one_bad_link_is_degraded_and_not_lost_while_two_others_reach_
         few.run(ms(1_000));
         assert_eq!((few.state(0, 1), few.state(2, 1)), (State::Alive, State::Alive));
 
-        let mut many = Flock::new(40, 1, 10, Config::default());
+        let mut many = SimCluster::new(40, 1, 10, Config::default());
         many.cut.extend(ways);
         many.run(ms(120_000));
         assert_eq!(many.changes, []);
@@ -126,7 +126,7 @@ fn a_member_behind_one_bad_link_is_degraded_and_not_lost_while_two_others_reach_
 #[test]
 fn flapping_link_is_avoided_until_stable() {
     // A connection that loses half of its packets behaves like this: nothing for seconds, then everything again.
-    let mut few = Flock::new(5, 1, 10, Config::default());
+    let mut few = SimCluster::new(5, 1, 10, Config::default());
     for _ in 0..40 {
         few.cut.insert((0, 1));
         few.run(ms(4_000));
@@ -140,7 +140,7 @@ fn flapping_link_is_avoided_until_stable() {
 
 #[test]
 fn partitioned_halves_lose_each_other_and_recover_quickly() {
-    let mut sim = Flock::new(40, 7, 10, Config::default());
+    let mut sim = SimCluster::new(40, 7, 10, Config::default());
     let across = |a: &usize, b: &usize| (*a < 25) != (*b < 25);
     sim.run(ms(3_000));
     sim.cut = (0..40).flat_map(|a| (0..40).map(move |b| (a, b))).filter(|(a, b)| across(a, b)).collect();
@@ -162,7 +162,7 @@ fn partitioned_halves_lose_each_other_and_recover_quickly() {
 
 /// Runs a cluster that loses one message in twenty. No member may be declared lost.
 fn lossy(count: usize, seed: u64, time: Duration) {
-    let mut sim = Flock::new(count, seed, 50, Config::default());
+    let mut sim = SimCluster::new(count, seed, 50, Config::default());
     sim.run(time);
     let lost = sim.changes.iter().filter(|(_, _, _, state)| *state == State::Lost).count();
     let unreachable = sim.changes.iter().filter(|(_, _, _, state)| *state == State::Unreachable).count();
@@ -189,7 +189,7 @@ fn long_one_message_in_twenty_lost_moves_no_pod_in_a_day() {
 #[test]
 fn simulation_is_deterministic() {
     let run = || {
-        let mut sim = Flock::new(30, 3, 50, Config::default());
+        let mut sim = SimCluster::new(30, 3, 50, Config::default());
         sim.stalls(0, Stalls { every: (300, 3_000), long: (100, 5_000) });
         sim.kill(5);
         sim.run(ms(20_000));

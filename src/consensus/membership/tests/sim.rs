@@ -38,7 +38,7 @@ struct Member {
     stalls: Option<Stalls>,
 }
 
-pub struct Flock {
+pub struct SimCluster {
     pub now: Mono,
     members: Vec<Member>,
     places: BTreeMap<NodeId, usize>,
@@ -54,7 +54,7 @@ pub struct Flock {
     pub sent: usize,
 }
 
-impl Flock {
+impl SimCluster {
     pub fn new(count: usize, seed: u64, lost: u32, config: Config) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let now = Mono(START);

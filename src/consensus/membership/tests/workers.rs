@@ -1,12 +1,12 @@
 //! Failure detection in a large cluster in which most members are workers, whose rumors are not trusted.
 
-use super::sim::Flock;
+use super::sim::SimCluster;
 use super::*;
 
 const TRUSTED: usize = 3;
 
-fn cluster(count: usize, seed: u64) -> Flock {
-    let mut sim = Flock::new(count, seed, 0, Config::default());
+fn cluster(count: usize, seed: u64) -> SimCluster {
+    let mut sim = SimCluster::new(count, seed, 0, Config::default());
     sim.set_workers(TRUSTED);
     sim.run(ms(2_000));
     sim

@@ -239,7 +239,7 @@ fn becoming_available_needs_no_event() {
 
 /// A pod in the deletion order table.
 #[derive(Clone, Copy)]
-struct P {
+struct PodCase {
     node: Option<&'static str>,
     phase: &'static str,
     ready: Option<u32>,
@@ -248,10 +248,10 @@ struct P {
     created: u32,
 }
 
-const GOOD: P = P { node: Some("n1"), phase: "Running", ready: Some(10), cost: 0, restarts: 0, created: 10 };
+const GOOD: PodCase = PodCase { node: Some("n1"), phase: "Running", ready: Some(10), cost: 0, restarts: 0, created: 10 };
 
 /// Returns whether scaling down deletes `first` rather than `second`, in either creation order.
-fn deleted_first(first: P, second: P) -> bool {
+fn deleted_first(first: PodCase, second: PodCase) -> bool {
     let mut ways = BTreeSet::new();
     for (one, other, expected) in [(first, second, "p0"), (second, first, "p1")] {
         let mut c = Cluster::new(1);
@@ -294,17 +294,17 @@ fn deleted_first(first: P, second: P) -> bool {
 #[test]
 fn surplus_is_deleted_in_upstream_order() {
     let cases = [
-        ("unscheduled before scheduled", P { node: None, ..GOOD }, GOOD),
-        ("pending before unknown", P { phase: "Pending", ..GOOD }, P { phase: "Unknown", ..GOOD }),
-        ("unknown before running", P { phase: "Unknown", ..GOOD }, GOOD),
-        ("not ready before ready", P { ready: None, ..GOOD }, GOOD),
-        ("low cost before high cost", P { cost: -5, ..GOOD }, P { cost: 5, ..GOOD }),
-        ("doubled up before alone", P { node: Some("n2"), ..GOOD }, GOOD),
-        ("newly ready before long ready", P { ready: Some(20), ..GOOD }, GOOD),
-        ("often restarted before never", P { restarts: 3, ..GOOD }, GOOD),
-        ("new before old", P { created: 20, ..GOOD }, GOOD),
-        ("readiness beats cost", P { ready: None, cost: 9, ..GOOD }, GOOD),
-        ("cost beats co-location", P { cost: -1, ..GOOD }, P { node: Some("n2"), ..GOOD }),
+        ("unscheduled before scheduled", PodCase { node: None, ..GOOD }, GOOD),
+        ("pending before unknown", PodCase { phase: "Pending", ..GOOD }, PodCase { phase: "Unknown", ..GOOD }),
+        ("unknown before running", PodCase { phase: "Unknown", ..GOOD }, GOOD),
+        ("not ready before ready", PodCase { ready: None, ..GOOD }, GOOD),
+        ("low cost before high cost", PodCase { cost: -5, ..GOOD }, PodCase { cost: 5, ..GOOD }),
+        ("doubled up before alone", PodCase { node: Some("n2"), ..GOOD }, GOOD),
+        ("newly ready before long ready", PodCase { ready: Some(20), ..GOOD }, GOOD),
+        ("often restarted before never", PodCase { restarts: 3, ..GOOD }, GOOD),
+        ("new before old", PodCase { created: 20, ..GOOD }, GOOD),
+        ("readiness beats cost", PodCase { ready: None, cost: 9, ..GOOD }, GOOD),
+        ("cost beats co-location", PodCase { cost: -1, ..GOOD }, PodCase { node: Some("n2"), ..GOOD }),
     ];
     for (what, first, second) in cases {
         assert!(deleted_first(first, second), "{what}");

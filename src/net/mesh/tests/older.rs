@@ -15,10 +15,10 @@ use crate::mesh::{identity, transport};
 
 use super::fixtures::{TEST_TIMEOUT, key};
 
-type Built = Boxed<(PeerId, StreamMuxerBox)>;
+type BoxedTransport = Boxed<(PeerId, StreamMuxerBox)>;
 
 /// Builds the transport used up to feature level 5.
-fn older(key: &Keypair) -> Built {
+fn older(key: &Keypair) -> BoxedTransport {
     tcp::tokio::Transport::default()
         .upgrade(Version::V1Lazy)
         .authenticate(noise::Config::new(key).unwrap())
@@ -27,7 +27,7 @@ fn older(key: &Keypair) -> Built {
 }
 
 /// Connects two transports and returns the peer that each one sees.
-async fn meet(mut listener: Built, mut dialer: Built) -> [PeerId; 2] {
+async fn meet(mut listener: BoxedTransport, mut dialer: BoxedTransport) -> [PeerId; 2] {
     listener.listen_on(ListenerId::next(), "/ip4/127.0.0.1/tcp/0".parse().unwrap()).unwrap();
     let address = loop {
         if let TransportEvent::NewAddress { listen_addr, .. } = listener.select_next_some().await {

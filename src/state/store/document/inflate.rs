@@ -24,7 +24,7 @@ pub fn inflate(shape: Shape, leaves: &Leaves) -> Value {
             root.insert(&segments, leaf);
         }
     }
-    let mut build = Build { shape, path: Vec::new(), depth: 0 };
+    let mut build = Builder { shape, path: Vec::new(), depth: 0 };
     Value::Object(build.map(&root.keys))
 }
 
@@ -47,13 +47,13 @@ impl<'a> Node<'a> {
     }
 }
 
-struct Build {
+struct Builder {
     shape: Shape,
     path: Vec<String>,
     depth: usize,
 }
 
-impl Build {
+impl Builder {
     fn value(&mut self, node: &Node<'_>) -> Option<Value> {
         let own = node.leaf.and_then(|leaf| self.leaf(leaf));
         if let Some(Value::Object(base)) = &own

@@ -50,7 +50,7 @@ fn published(count: usize, bytes: usize) -> Vec<Message> {
     let value: Option<Arc<[u8]>> = Some(vec![7; bytes].into());
     let fields = [("field".to_owned(), value)];
     let mut record =
-        || Verified::read(record_writer.write(Draft::Told(skein_base::ids::Uid([1; 16]), 1, &fields))).unwrap();
+        || Verified::read(record_writer.write(Draft::ClientStatus(skein_base::ids::Uid([1; 16]), 1, &fields))).unwrap();
     let mut machine = gossip::Gossip::new(gossip::Origin { node: me, incarnation: 1 }, 1);
     let peer = NodeId([255; 32]);
     let now = Mono::default();

@@ -363,7 +363,7 @@ fn gossip_messages() -> Vec<gossip::Message> {
         if round == 0 {
             for n in 0..count {
                 for (machine, held, record_writer) in &mut machines[n..=n] {
-                    let raw = record_writer.write(Draft::Told(Uid([1; 16]), n as u64, &[]));
+                    let raw = record_writer.write(Draft::ClientStatus(Uid([1; 16]), n as u64, &[]));
                     held.0.insert(&raw);
                     machine.handle(at, gossip::Input::Publish(vec![Verified::read(raw).unwrap()]), held);
                 }
@@ -374,8 +374,8 @@ fn gossip_messages() -> Vec<gossip::Message> {
         if round == 200 {
             // Announce records that no member has.
             let numbers = [(NodeId([77; 32]), (1, 3))].into();
-            inputs.push((0, gossip::Input::Heard { from: id(1), numbers }));
-            let raw = machines[2].2.write(Draft::Told(Uid([1; 16]), 100, &[]));
+            inputs.push((0, gossip::Input::PeerVersions { from: id(1), numbers }));
+            let raw = machines[2].2.write(Draft::ClientStatus(Uid([1; 16]), 100, &[]));
             inputs.push((2, gossip::Input::Publish(vec![Verified::read(raw).unwrap()])));
         }
         inputs.extend((0..count).map(|n| (n, gossip::Input::Tick)));

@@ -92,7 +92,7 @@ pub fn level_of(registers: &Registers) -> u32 {
 pub enum BootstrapError {
     /// A file cannot be read or written, or is damaged.
     #[error(transparent)]
-    Sealed(#[from] checksummed::FileError),
+    File(#[from] checksummed::FileError),
     /// A certificate or key is invalid.
     #[error(transparent)]
     Trust(#[from] skein_auth::trust::TrustError),
@@ -101,13 +101,13 @@ pub enum BootstrapError {
     Key(#[from] rcgen::Error),
     /// The identity file lacks a valid key, cluster id or membership record.
     #[error("file identity is damaged: it holds no {0}")]
-    Lacks(&'static str),
+    Missing(&'static str),
     /// The key was locked on another machine, or cannot be locked on this one.
     #[error("this machine's key cannot be {0}: {1}")]
     Locked(&'static str, String),
     /// A file left by an earlier attempt to join or create a cluster cannot be removed.
     #[error("file {JOINING}: {0}")]
-    Draft(std::io::Error),
+    StaleFile(std::io::Error),
     /// The cluster's response has no membership record for this node.
     #[error("the cluster's response has no membership record for this machine")]
     NoMembership,
@@ -232,7 +232,7 @@ fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyStor
     let at_rest = AtRest::of(identity, key);
     // The build that a failed upgrade trial rolls back to cannot read the encrypted form.
     if let Some(stored) = identity.authority_key.as_mut().filter(|_| !crate::agent::admin::upgrade::trial::is_on()) {
-        *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(BootstrapError::Lacks("CA key"))?);
+        *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(BootstrapError::Missing("CA key"))?);
     }
     Ok(before.0 != identity.key || before.1 != identity.authority_key)
 }
@@ -272,7 +272,7 @@ fn create_cluster(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<
     };
     protect_keys(&mut identity, &key, config.key_in)?;
     // An existing vote is left over from an interrupted attempt to create a cluster.
-    files::remove_if_exists(files, VOTE).map_err(BootstrapError::Draft)?;
+    files::remove_if_exists(files, VOTE).map_err(BootstrapError::StaleFile)?;
     checksummed::write(files, IDENTITY, &identity)?;
     Ok(identity)
 }
@@ -385,7 +385,7 @@ pub fn save_membership(files: &mut dyn Files, cluster: ClusterId, joined: Joined
     checksummed::write(files, VOTE, &Vote { ballot: Some(Ballot::default()), ..Vote::default() })?;
     // Writing the identity is the commit point: the directory now belongs to a member.
     checksummed::write(files, IDENTITY, &identity)?;
-    files::remove_if_exists(files, JOINING).map_err(BootstrapError::Draft)?;
+    files::remove_if_exists(files, JOINING).map_err(BootstrapError::StaleFile)?;
     Ok(member)
 }
 
@@ -553,7 +553,7 @@ fn locked(key: &SigningKey, place: KeyStorage) -> Result<String, BootstrapError>
 pub fn key_of(kept: &str) -> Result<SigningKey, BootstrapError> {
     let seed = key_store::unlock(kept).map_err(|why| BootstrapError::Locked("unlocked here", why))?;
     let mut bytes = [0; 32];
-    hex::decode_to_slice(seed, &mut bytes).map_err(|_| BootstrapError::Lacks("key"))?;
+    hex::decode_to_slice(seed, &mut bytes).map_err(|_| BootstrapError::Missing("key"))?;
     Ok(SigningKey::from_bytes(&bytes))
 }
 
@@ -563,7 +563,7 @@ pub fn key_of(kept: &str) -> Result<SigningKey, BootstrapError> {
 /// Returns [`BootstrapError::Missing`] if the id is malformed.
 pub fn cluster_of(identity: &Identity) -> Result<ClusterId, BootstrapError> {
     let mut bytes = [0; 32];
-    hex::decode_to_slice(&identity.cluster, &mut bytes).map_err(|_| BootstrapError::Lacks("cluster"))?;
+    hex::decode_to_slice(&identity.cluster, &mut bytes).map_err(|_| BootstrapError::Missing("cluster"))?;
     Ok(ClusterId(bytes))
 }
 

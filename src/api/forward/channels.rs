@@ -91,7 +91,7 @@ async fn forward_port(
         let _ = out.send(first).await;
     }
     let carried = target.forward(port, input_rx, &out, |bytes| message(channel, bytes)).await;
-    if let Err(ForwardError::Unreached(why) | ForwardError::Broken(why)) = carried {
+    if let Err(ForwardError::Unreachable(why) | ForwardError::Broken(why)) = carried {
         let _ = out.send(message(channel + 1, why.as_bytes())).await;
     }
 }

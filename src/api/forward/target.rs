@@ -25,7 +25,7 @@ pub struct Target {
 #[derive(Debug, PartialEq, Eq)]
 pub enum ForwardError {
     /// The connection failed: nothing listens on the port, or the pod or its node is gone.
-    Unreached(String),
+    Unreachable(String),
     /// The connection broke.
     Broken(String),
 }
@@ -64,7 +64,7 @@ impl Target {
     ) -> Result<(), ForwardError> {
         let session = Session::Forward { container: self.container.clone(), port };
         let begun = self.containers.start_session(&self.node, session).await;
-        let SessionChannel { tx, mut rx } = begun.map_err(|why| ForwardError::Unreached(self.failed(port, &why)))?;
+        let SessionChannel { tx, mut rx } = begun.map_err(|why| ForwardError::Unreachable(self.failed(port, &why)))?;
         let up = async {
             while let Some(frame) = input.recv().await {
                 if tx.send(frame).await.is_err() {

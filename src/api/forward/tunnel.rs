@@ -125,7 +125,7 @@ impl Session<'_> {
             let failed = match port.parse() {
                 Ok(port) => {
                     match target.forward(port, input_rx, &out, |bytes| spdy::data(stream, bytes, false)).await {
-                        Err(ForwardError::Unreached(why)) => why,
+                        Err(ForwardError::Unreachable(why)) => why,
                         // kubectl aborts the whole session on any error message. A broken connection, such as one reset
                         // by the server, says nothing about the next one, so just close it.
                         Err(ForwardError::Broken(why)) => {

@@ -72,7 +72,8 @@ pub enum CredentialEntry {
         revoked: bool,
     },
     /// The revocation of all of a user's certificates issued up to a point in time.
-    Barred {
+    #[serde(rename = "barred")]
+UserRevoked {
         /// The user name.
         user: String,
         /// Certificates issued at or before this time are revoked.
@@ -85,7 +86,7 @@ impl CredentialEntry {
     pub fn register(&self) -> String {
         match self {
             Self::Seen { credential, .. } => of_serial(&credential.serial),
-            Self::Barred { user, .. } => of_user(user),
+            Self::UserRevoked { user, .. } => of_user(user),
         }
     }
 
@@ -96,7 +97,7 @@ impl CredentialEntry {
                 credential.expires.max(*used + ADMIN_LIFETIME)
             }
             Self::Seen { credential, .. } => credential.expires,
-            Self::Barred { at, .. } => *at + LEAF_LIFETIME + ADMIN_LIFETIME,
+            Self::UserRevoked { at, .. } => *at + LEAF_LIFETIME + ADMIN_LIFETIME,
         }
     }
 }
@@ -108,7 +109,7 @@ pub struct Credentials(pub BTreeMap<String, CredentialEntry>);
 impl Credentials {
     /// Returns the time until which a certificate is valid, or `None` if it is revoked.
     pub fn valid_until(&self, credential: &Credential) -> Option<Wall> {
-        if matches!(self.0.get(&of_user(&credential.user)), Some(CredentialEntry::Barred { at, .. }) if credential.issued <= *at)
+        if matches!(self.0.get(&of_user(&credential.user)), Some(CredentialEntry::UserRevoked { at, .. }) if credential.issued <= *at)
         {
             return None;
         }

@@ -55,22 +55,22 @@ pub enum PreemptionError {
     Never,
     /// The pod's earlier victims are still terminating.
     #[error("not eligible due to a terminating pod on the nominated node.")]
-    Awaited,
+    VictimsTerminating,
     /// Pods that are already terminating will free enough resources.
     #[error("not eligible due to terminating pods that leave enough room.")]
-    Leaving,
+    PodsTerminating,
     /// A node is unreachable and may return at any moment.
     #[error("not eligible while it is not known whether a node is lost.")]
-    InDoubt,
+    NodeUnreachable,
     /// Preemption would not help on any node.
     #[error("{0}")]
-    Useless(Unschedulable),
+    NoCandidates(Unschedulable),
 }
 
 impl PreemptionError {
     /// Returns whether the pod keeps its nomination.
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Awaited | Self::Leaving | Self::InDoubt)
+        matches!(self, Self::VictimsTerminating | Self::PodsTerminating | Self::NodeUnreachable)
     }
 }
 
@@ -83,10 +83,10 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, PreemptionError
         return Err(PreemptionError::Never);
     }
     if view.is_in_doubt() {
-        return Err(PreemptionError::InDoubt);
+        return Err(PreemptionError::NodeUnreachable);
     }
     if is_awaited(view, pod) {
-        return Err(PreemptionError::Awaited);
+        return Err(PreemptionError::VictimsTerminating);
     }
     let all = view.nodes().len();
     let (nodes, mut reasons) = candidates(view, pod);
@@ -105,9 +105,9 @@ pub fn preempt(view: &mut View, pod: &Pod) -> Result<Preemption, PreemptionError
             break;
         }
     }
-    let none = || PreemptionError::Useless(Unschedulable { nodes: all, reasons, preemption: None });
+    let none = || PreemptionError::NoCandidates(Unschedulable { nodes: all, reasons, preemption: None });
     let Candidate { node, victims, .. } = best.ok_or_else(none)?;
-    if victims.is_empty() { Err(PreemptionError::Leaving) } else { Ok(Preemption { node, victims }) }
+    if victims.is_empty() { Err(PreemptionError::PodsTerminating) } else { Ok(Preemption { node, victims }) }
 }
 
 /// Returns the candidate nodes for preemption, and the counted reasons for excluding the others.

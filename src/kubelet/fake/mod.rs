@@ -68,7 +68,7 @@ enum Scheduled {
     /// Reports a full listing.
     List,
     /// Reports that the daemon is down.
-    Lost,
+    Down,
     /// A container exits by itself.
     Exit {
         id: String,
@@ -247,11 +247,11 @@ impl FakeRuntime {
             Scheduled::List if self.up && self.agent_alive => {
                 self.ready.push_back(Observation::Listed { pods: self.daemon.list(), info: Self::info() });
             }
-            Scheduled::Lost if !self.up && self.agent_alive => {
+            Scheduled::Down if !self.up && self.agent_alive => {
                 let message = "Cannot connect to the Docker daemon at unix:///var/run/docker.sock".into();
                 self.ready.push_back(Observation::Down { message });
             }
-            Scheduled::List | Scheduled::Lost => {}
+            Scheduled::List | Scheduled::Down => {}
         }
     }
 

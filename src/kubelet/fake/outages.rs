@@ -32,7 +32,7 @@ impl FakeRuntime {
         }
         self.now = now;
         self.agent_alive = true;
-        let due = if self.up { Scheduled::List } else { Scheduled::Lost };
+        let due = if self.up { Scheduled::List } else { Scheduled::Down };
         let at = self.soon(self.knobs.quick);
         self.at(at, due);
     }
@@ -46,7 +46,7 @@ impl FakeRuntime {
             self.kill_all();
         }
         let at = self.soon(self.knobs.quick);
-        self.at(at, Scheduled::Lost);
+        self.at(at, Scheduled::Down);
     }
 
     /// Brings the daemon back.

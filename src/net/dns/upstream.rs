@@ -44,7 +44,7 @@ pub(super) enum ForwardError {
     #[error("DNS forwarding loop; check the host's resolv.conf")]
     Loop,
     #[error("no answer from server {0}: {1}")]
-    Silent(SocketAddr, io::Error),
+    NoAnswer(SocketAddr, io::Error),
 }
 
 /// Sends queries to upstream servers.
@@ -92,7 +92,7 @@ impl Forwarder {
                     outcome = Ok(answer);
                     break;
                 }
-                Err(error) if outcome.is_err() => outcome = Err(ForwardError::Silent(server, error)),
+                Err(error) if outcome.is_err() => outcome = Err(ForwardError::NoAnswer(server, error)),
                 Err(_) => {}
             }
         }
@@ -109,7 +109,7 @@ impl Forwarder {
         let mut edns = Edns::new();
         edns.set_max_payload(EDNS_PAYLOAD);
         query.set_edns(edns);
-        let unreadable = |e: String| ForwardError::Silent((Ipv4Addr::UNSPECIFIED, 0).into(), io::Error::other(e));
+        let unreadable = |e: String| ForwardError::NoAnswer((Ipv4Addr::UNSPECIFIED, 0).into(), io::Error::other(e));
         let packet = query.to_vec().map_err(|e| unreadable(e.to_string()))?;
         for stream in [false, true] {
             let answer = self.forward(&packet, question, stream).await?;

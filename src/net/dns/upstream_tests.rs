@@ -97,7 +97,7 @@ async fn last_successful_server_is_tried_first() {
 #[tokio::test]
 async fn without_an_answer_there_is_an_error() {
     assert!(matches!(forwarded(vec![]).await, Err(ForwardError::NoServer)));
-    assert!(matches!(forwarded(vec![server(silent).await]).await, Err(ForwardError::Silent(..))));
+    assert!(matches!(forwarded(vec![server(silent).await]).await, Err(ForwardError::NoAnswer(..))));
     let answer = forwarded(vec![server(failing).await]).await.expect("SERVFAIL should be passed on");
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
     let own = SocketAddr::from((Ipv4Addr::new(10, 96, 0, 10), 53));
@@ -155,7 +155,7 @@ async fn identical_queries_are_limited_and_released() {
     let loops = ends.iter().filter(|end| matches!(end, Err(ForwardError::Loop))).count();
     assert_eq!(loops, 10);
     assert!(forwarder.open.lock().expect("not poisoned").is_empty());
-    assert!(matches!(forwarder.forward(&query, &question, false).await, Err(ForwardError::Silent(..))));
+    assert!(matches!(forwarder.forward(&query, &question, false).await, Err(ForwardError::NoAnswer(..))));
 }
 
 #[tokio::test]

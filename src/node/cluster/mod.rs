@@ -196,7 +196,7 @@ impl Node {
                     self.cluster.peers.mark_heard(&from);
                     self.drive_membership(now, membership::Input::Received { from, message });
                     if self.cluster.watermarks.shadow.is_none() {
-                        self.cluster.gossip(now, &mut self.ledger, gossip::Input::Heard { from, numbers });
+                        self.cluster.gossip(now, &mut self.ledger, gossip::Input::PeerVersions { from, numbers });
                     }
                 }
                 Message::Election(message) => self.on_election_message(now, from, 0, message),

@@ -63,6 +63,6 @@ fn list(displaced: &[Displaced]) -> Value {
     let items: Vec<&Value> = displaced.iter().filter(|d| d.how != DisplacedKind::Deleted).map(|d| &d.object).collect();
     json!({
         "apiVersion": "v1", "kind": "List", "items": items,
-        "madeHere": names(DisplacedKind::Made), "changedHere": names(DisplacedKind::Changed), "deletedHere": names(DisplacedKind::Deleted),
+        "madeHere": names(DisplacedKind::Created), "changedHere": names(DisplacedKind::Changed), "deletedHere": names(DisplacedKind::Deleted),
     })
 }

@@ -253,7 +253,7 @@ impl Cluster {
     pub(super) fn disconnected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         self.set_connected(now, ledger, peer, None);
         self.watermarks.not_connected(peer);
-        self.gossip(now, ledger, gossip::Input::Gone(peer));
+        self.gossip(now, ledger, gossip::Input::Disconnected(peer));
     }
 
     /// Handles a completed anti-entropy session. Returns whether the peer's state has replaced this node's.

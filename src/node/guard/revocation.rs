@@ -93,7 +93,7 @@ impl Node {
             _ => None,
         });
         let at = issued_at.fold(now.wall, Ord::max);
-        Ok((write(&CredentialEntry::Barred { user, at }), text))
+        Ok((write(&CredentialEntry::UserRevoked { user, at }), text))
     }
 
     /// Returns the writes that delete the entries of expired certificates.

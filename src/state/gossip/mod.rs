@@ -102,7 +102,7 @@ pub enum Input {
     /// A member has connected.
     Connected(NodeId),
     /// A member has disconnected.
-    Gone(NodeId),
+    Disconnected(NodeId),
     /// A message from a member.
     Received {
         /// The sender.
@@ -111,7 +111,7 @@ pub enum Input {
         message: Message,
     },
     /// A member's version vector, piggybacked on a probe.
-    Heard {
+    PeerVersions {
         /// The sender.
         from: NodeId,
         /// The batches that the sender has.
@@ -240,16 +240,16 @@ impl Gossip {
                 self.connected.insert(peer);
                 self.exchange(now, holdings, &mut out, |exchanges, cx| exchanges.connected(peer, cx));
             }
-            Input::Gone(peer) => {
+            Input::Disconnected(peer) => {
                 self.connected.remove(&peer);
                 self.logs.gone(peer);
                 self.exchanges.gone(peer);
             }
             Input::Received { from, message } => self.received(now, from, message, holdings, &mut out),
-            Input::Heard { from, numbers } if self.connected.contains(&from) => {
+            Input::PeerVersions { from, numbers } if self.connected.contains(&from) => {
                 self.logs.heard(now, from, &numbers, &self.connected);
             }
-            Input::Heard { .. } => {}
+            Input::PeerVersions { .. } => {}
             Input::Publish(records) => self.publish(&records, &mut out),
             Input::Accepted(relay) => self.relay(&relay, &mut out),
             Input::Refused(id) => self.refused.add(id),

@@ -68,7 +68,7 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
         }
         for (part, field) in object.working.client_status.iter().filter(|_| !pod) {
             let fields = [(part.clone(), field.value.clone())];
-            restored.records.push(record_writer.write(Draft::Told(*uid, field.stamp.major, &fields)).to_vec());
+            restored.records.push(record_writer.write(Draft::ClientStatus(*uid, field.stamp.major, &fields)).to_vec());
         }
         restored.kept.push(key);
     }

@@ -33,11 +33,11 @@ pub enum DiskState {
 /// A volume action, with every change that a volume manager may request for it.
 #[derive(Clone, Copy)]
 pub enum Task<C> {
-    Rest,
-    Make(Option<C>),
-    Tend { generation: u32, dropped: Option<C>, copied: [Option<C>; 3], behind: [Option<C>; 3] },
-    Give { generation: u32, to: usize, given: C, behind: Option<C> },
-    Ask(C),
+    Idle,
+    Provision(Option<C>),
+    Maintain { generation: u32, dropped: Option<C>, copied: [Option<C>; 3], behind: [Option<C>; 3] },
+    HandOver { generation: u32, to: usize, given: C, behind: Option<C> },
+    Request(C),
     Promote(u32),
     Demote(u32),
     SetAside(u32),
@@ -54,22 +54,22 @@ impl<C> Task<C> {
         (fault, now): (Option<Cause>, Wall),
         mut keep: impl FnMut(Change) -> C,
     ) -> Self {
-        let (Some(claim), me) = (claim(view), NODES[host]) else { return Self::Rest };
+        let (Some(claim), me) = (claim(view), NODES[host]) else { return Self::Idle };
         let volume_action = actions::next(view, me, &format!("pvc-{}", claim.entry.uid), held);
         if matches!(volume_action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..))) {
             match damage::report(&claim, me, fault.map(|cause| (cause, "it fails")), now) {
-                Some(change) => return Self::Ask(keep(change)),
-                None if fault == Some(Cause::Volume) => return Self::Rest,
+                Some(change) => return Self::Request(keep(change)),
+                None if fault == Some(Cause::Volume) => return Self::Idle,
                 None => {}
             }
         }
         let behind = |node: &str| replicas::behind(&claim, node, replicas::BEHIND, "its disk takes nothing", Wall(0));
         match volume_action {
-            None => Self::Rest,
+            None => Self::Idle,
             Some(VolumeAction::Provision(binding, claim)) => {
-                Self::Make(claim.class(view).map(|class| keep(Volume::provisioned(&binding, &claim, &class))))
+                Self::Provision(claim.class(view).map(|class| keep(Volume::provisioned(&binding, &claim, &class))))
             }
-            Some(VolumeAction::Maintain(binding, _)) => Self::Tend {
+            Some(VolumeAction::Maintain(binding, _)) => Self::Maintain {
                 generation: binding.generation,
                 dropped: replicas::dropped(&claim, me).map(&mut keep),
                 copied: NODES
@@ -79,11 +79,11 @@ impl<C> Task<C> {
             Some(VolumeAction::HandOver(binding, to)) => {
                 let (given, to) =
                     (keep(binding.hand_over(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
-                Self::Give { generation: binding.generation, to, given, behind: behind(NODES[to]).map(keep) }
+                Self::HandOver { generation: binding.generation, to, given, behind: behind(NODES[to]).map(keep) }
             }
-            Some(VolumeAction::TakeOver(binding)) => Self::Ask(keep(binding.take_over(me))),
+            Some(VolumeAction::TakeOver(binding)) => Self::Request(keep(binding.take_over(me))),
             Some(VolumeAction::Decline) => {
-                replicas::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Rest, Self::Ask)
+                replicas::missing(&claim, me, Wall(0)).map(keep).map_or(Self::Idle, Self::Request)
             }
             Some(VolumeAction::Promote(generation)) => Self::Promote(generation),
             Some(VolumeAction::Demote(generation)) => Self::Demote(generation),
@@ -191,33 +191,33 @@ impl FakeVolumes {
         let disks = self.disks;
         let refuses = |to: &usize| disks[*to] != DiskState::Healthy;
         match task {
-            Task::Tend { mut behind, dropped: None, .. } if other.as_ref().is_some_and(refuses) => {
+            Task::Maintain { mut behind, dropped: None, .. } if other.as_ref().is_some_and(refuses) => {
                 self.refused += 1;
                 return Ok(other.and_then(|other| behind[other].take()));
             }
-            Task::Give { to, behind, .. } if !runs && refuses(&to) => {
+            Task::HandOver { to, behind, .. } if !runs && refuses(&to) => {
                 self.refused += 1;
                 return Ok(behind);
             }
-            Task::Make(_) | Task::Promote(_) | Task::Demote(_) | Task::SetAside(_)
+            Task::Provision(_) | Task::Promote(_) | Task::Demote(_) | Task::SetAside(_)
                 if disks[host] == DiskState::Failed =>
             {
                 return Ok(None);
             }
-            Task::Make(made) => {
+            Task::Provision(made) => {
                 if self.volumes[host].is_empty() {
                     self.begin(host, 0, Content::default())?;
                 }
                 return Ok(made);
             }
-            Task::Tend { generation, dropped, mut copied, .. } => {
+            Task::Maintain { generation, dropped, mut copied, .. } => {
                 let sent = other.filter(|other| !refuses(other) && sync(self, *other, generation));
                 return Ok(dropped.or_else(|| copied[sent?].take()));
             }
-            Task::Give { generation, to, given, .. } if !runs => {
+            Task::HandOver { generation, to, given, .. } if !runs => {
                 return Ok((other == Some(to) && sync(self, to, generation)).then_some(given));
             }
-            Task::Ask(change) => return Ok(Some(change)),
+            Task::Request(change) => return Ok(Some(change)),
             Task::Promote(generation) => {
                 let content = self.replicas[host].take().expect("the host has a replica");
                 self.begin(host, generation, content)?;

@@ -55,7 +55,7 @@ pub struct Cluster {
 enum Move {
     Reconcile(Controller, Key),
     Pod(Key),
-    Show,
+    CatchUp,
 }
 
 impl Cluster {
@@ -191,7 +191,7 @@ impl Cluster {
                 self.apply_plan(controller, &key, plan);
             }
             Move::Pod(key) => self.move_pod(&key),
-            Move::Show => self.catch_up(),
+            Move::CatchUp => self.catch_up(),
         }
         true
     }
@@ -253,7 +253,7 @@ impl Cluster {
         let free = |key: &&(Controller, Key)| self.blocked.get(*key).is_none_or(|r| *r <= self.view.revision());
         let mut moves: Vec<Move> =
             self.queue.iter().filter(free).map(|(c, k)| Move::Reconcile(*c, k.clone())).collect();
-        moves.extend(self.pending.front().map(|_| Move::Show));
+        moves.extend(self.pending.front().map(|_| Move::CatchUp));
         if self.kubelets {
             let pods = self.truth.list(&kinds::POD, None).filter(|e| self.has_kubelet_work(e));
             moves.extend(pods.map(|e| Move::Pod(e.key.clone())));

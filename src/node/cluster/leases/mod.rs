@@ -181,7 +181,7 @@ impl Node {
             Refusal::NotLeader => no_leader(&key, NO_LEADER_MESSAGE),
             Refusal::QueueFull(message) => Rejected::NoLeader { key, message },
             Refusal::OverBudget(message) => Rejected::NoSpace { key, message },
-            Refusal::NoRoom => {
+            Refusal::RegistersFull => {
                 let most = record::MAX_TOTAL_LEASE_BYTES;
                 let message = format!("all Leases together may have {most} bytes, and there is no room for more");
                 Rejected::NoSpace { key, message }

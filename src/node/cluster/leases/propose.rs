@@ -92,7 +92,7 @@ impl Node {
             Ok(()) => Ok(stamp),
             Err(ProposalError::NotLeader) => Err(Refusal::NotLeader),
             Err(ProposalError::Lost) => Err(Refusal::Unknown),
-            Err(ProposalError::OutOfBounds) => Err(Refusal::NoRoom),
+            Err(ProposalError::OutOfBounds) => Err(Refusal::RegistersFull),
         };
         self.answer_lease(now, requester, answer);
         while !self.cluster.leases.proposed.contains_key(&key) {

@@ -63,7 +63,7 @@ pub enum Refusal {
     /// The recipient is not the leader, or is overloaded. Nothing was written.
     NotLeader,
     /// The registers are full.
-    NoRoom,
+    RegistersFull,
     /// The write exceeds the limit named in the message. An older build reads this as [`Refusal::RegistersFull`].
     OverBudget(String),
     /// The namespace has too many queued writes. An older build reads this as [`Refusal::NotLeader`].
@@ -217,7 +217,7 @@ pub fn encode_response(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
         Ok(_) => 0,
         Err(Refusal::Stale) => 1,
         Err(Refusal::NotLeader | Refusal::QueueFull(_)) => 2,
-        Err(Refusal::NoRoom | Refusal::OverBudget(_)) => 3,
+        Err(Refusal::RegistersFull | Refusal::OverBudget(_)) => 3,
         Err(Refusal::Unknown) => 4,
         Err(Refusal::Malformed) => 5,
     };
@@ -239,7 +239,7 @@ pub fn decode_response(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), mi
         0 => Ok(Stamp { term: Term(term), seq }),
         1 => Err(Refusal::Stale),
         2 => Err(message.map_or(Refusal::NotLeader, Refusal::QueueFull)),
-        3 => Err(message.map_or(Refusal::NoRoom, Refusal::OverBudget)),
+        3 => Err(message.map_or(Refusal::RegistersFull, Refusal::OverBudget)),
         5 => Err(Refusal::Malformed),
         // An unknown code from a newer leader could mean anything.
         _ => Err(Refusal::Unknown),

@@ -70,7 +70,7 @@ fn mutated_bytes_neither_panic_nor_stop_a_node() {
             }
             if let Ok(numbers) = numbers_of_bytes(&bytes) {
                 let from = world.nodes[0].id;
-                world.input(2, Input::Heard { from, numbers });
+                world.input(2, Input::PeerVersions { from, numbers });
             }
         }
         world.input(2, Input::Tick);
@@ -91,7 +91,7 @@ fn false_version_vectors_cost_little() {
     for n in 0..600_u64 {
         let made_up = (0..40_u8).map(|k| (NodeId([k; 32]), (n, u64::MAX - u64::from(k))));
         let numbers = made_up.chain([(victim, (1, u64::MAX))]).collect();
-        world.input(2, Input::Heard { from: liar, numbers });
+        world.input(2, Input::PeerVersions { from: liar, numbers });
         world.run(TICK);
     }
     assert!(world.nodes[2].gossip.numbers().len() <= 17);

@@ -19,7 +19,7 @@ const NANOS_PER_BYTE: u64 = 80;
 
 enum Event {
     Arrives { from: usize, to: usize, message: Message },
-    Heard { from: usize, to: usize, numbers: VersionVector },
+    PeerVersions { from: usize, to: usize, numbers: VersionVector },
 }
 
 struct Member {
@@ -167,9 +167,9 @@ impl Cluster {
                         let from = self.members[from].id;
                         self.input(to, Input::Received { from, message });
                     }
-                    Event::Heard { from, to, numbers } => {
+                    Event::PeerVersions { from, to, numbers } => {
                         let from = self.members[from].id;
-                        self.input(to, Input::Heard { from, numbers });
+                        self.input(to, Input::PeerVersions { from, numbers });
                     }
                 }
             }
@@ -186,7 +186,7 @@ impl Cluster {
                 if to != at && !self.random.random_ratio(1, 100) {
                     let numbers = self.members[at].gossip.numbers().clone();
                     let arrives = self.now + self.link(at, to);
-                    self.post(arrives, Event::Heard { from: at, to, numbers });
+                    self.post(arrives, Event::PeerVersions { from: at, to, numbers });
                 }
             }
         }
@@ -199,7 +199,7 @@ impl Cluster {
         let mut records = Vec::new();
         for _ in 0..count {
             let fields = [("field".to_owned(), Some(Arc::from(vec![7; 800])))];
-            let raw = record_writer.write(Draft::Told(Uid(self.random.random()), 1, &fields));
+            let raw = record_writer.write(Draft::ClientStatus(Uid(self.random.random()), 1, &fields));
             let record = Verified::read(raw).unwrap();
             self.members[at].held.insert(self.now, &record.record().raw);
             self.writes.insert(record.id(), (self.now, record.clone()));

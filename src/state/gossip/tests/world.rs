@@ -101,7 +101,7 @@ pub const NO_FAULTS: LinkFaults =
 
 enum Event {
     Message(usize, usize, Vec<u8>),
-    Numbers(usize, usize, Vec<u8>),
+    PeerVersions(usize, usize, Vec<u8>),
 }
 
 pub struct World {
@@ -180,8 +180,8 @@ impl World {
 
     pub fn disconnect(&mut self, a: usize, b: usize) {
         if self.links.remove(&(a.min(b), a.max(b))).is_some() {
-            self.input(a, Input::Gone(self.nodes[b].id));
-            self.input(b, Input::Gone(self.nodes[a].id));
+            self.input(a, Input::Disconnected(self.nodes[b].id));
+            self.input(b, Input::Disconnected(self.nodes[a].id));
         }
     }
 
@@ -206,7 +206,7 @@ impl World {
         let write = |_| {
             let value: Arc<[u8]> = vec![7; bytes].into();
             let fields = [("field".to_owned(), Some(value))];
-            let raw = node.record_writer.write(Draft::Told(Uid::derived(&[b"object"]), 1, &fields));
+            let raw = node.record_writer.write(Draft::ClientStatus(Uid::derived(&[b"object"]), 1, &fields));
             node.held.insert(now, &raw);
             Verified::read(raw).unwrap()
         };
@@ -315,7 +315,7 @@ impl World {
                 for (from, to) in [(a, b), (b, a)] {
                     let numbers = numbers_to_bytes(self.nodes[from].gossip.numbers());
                     self.bytes += numbers.len();
-                    self.post(from, to, || Event::Numbers(from, to, numbers.clone()));
+                    self.post(from, to, || Event::PeerVersions(from, to, numbers.clone()));
                 }
             }
         }
@@ -323,14 +323,14 @@ impl World {
 
     fn deliver(&mut self) {
         let Some((_, (link, event))) = self.queue.pop_first() else { return };
-        let (Event::Message(from, to, bytes) | Event::Numbers(from, to, bytes)) = &event;
+        let (Event::Message(from, to, bytes) | Event::PeerVersions(from, to, bytes)) = &event;
         if self.links.get(&(*from.min(to), *from.max(to))) != Some(&link) {
             return;
         }
         let id = self.nodes[*from].id;
         let input = match event {
             Event::Message(..) => Input::Received { from: id, message: Message::of_bytes(bytes).unwrap() },
-            Event::Numbers(..) => Input::Heard { from: id, numbers: numbers_of_bytes(bytes).unwrap() },
+            Event::PeerVersions(..) => Input::PeerVersions { from: id, numbers: numbers_of_bytes(bytes).unwrap() },
         };
         self.input(*to, input);
     }

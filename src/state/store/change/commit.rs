@@ -217,7 +217,7 @@ impl Store {
             }
             Write::ClientStatus(stamp, fields) => {
                 self.clock.advance(stamp.major);
-                let record = self.record_writer.write(Draft::Told(uid, stamp.major, &fields));
+                let record = self.record_writer.write(Draft::ClientStatus(uid, stamp.major, &fields));
                 let client_status = Arc::make_mut(&mut after.client_status);
                 for (part, _) in fields {
                     if let Some(client_status) = client_status.get_mut(&part) {

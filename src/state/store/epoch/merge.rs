@@ -24,7 +24,7 @@ pub(in crate::store) enum Placement {
     /// The current epoch already covers the change.
     Known,
     /// A dependency has not arrived yet.
-    Waits,
+    Waiting,
     /// The document already has this change from a different record. Both records are stored.
     Duplicate,
     /// The change belongs to the current epoch and applies as it is.
@@ -46,13 +46,13 @@ impl Store {
         let Some(object) = self.objects.get(&uid) else {
             // The object is unknown, so only its first change can be applied.
             let first = found.base.is_none() && found.chunk.parents().next().is_none();
-            return Ok(if first { Placement::Current } else { Placement::Waits });
+            return Ok(if first { Placement::Current } else { Placement::Waiting });
         };
         let epoch = object.epoch.clone();
         if found.base == epoch.as_ref().map(|epoch| epoch.name) {
             return Ok(place_current(object, found));
         }
-        let Some(epoch) = epoch.filter(|epoch| found.base < Some(epoch.name)) else { return Ok(Placement::Waits) };
+        let Some(epoch) = epoch.filter(|epoch| found.base < Some(epoch.name)) else { return Ok(Placement::Waiting) };
         match epoch.coverage(found.serial) {
             Coverage::Covered => return Ok(Placement::Known),
             Coverage::TooLate => return Err(self.too_late(uid, found.serial.author)),
@@ -60,7 +60,7 @@ impl Store {
         }
         match self.epochs.images(uid, epoch, &object.changes).image(found) {
             Ok(image) => Ok(Placement::Late(Box::new(image))),
-            Err(ImageError::Missing) => Ok(Placement::Waits),
+            Err(ImageError::Missing) => Ok(Placement::Waiting),
             Err(ImageError::TooLate) => Err(self.too_late(uid, found.serial.author)),
             Err(ImageError::Unreadable) => {
                 let source = DocumentError::Unreadable("unreadable operation".into());
@@ -244,15 +244,15 @@ fn place_current(object: &Object, found: &ChangeRecord) -> Placement {
             object.changes.iter().filter(|kept| kept.hash == parent).map(StoredChange::serial).collect();
         match object.epoch.as_ref().filter(|epoch| epoch.begins_with(parent)) {
             Some(epoch) => expected.extend(&epoch.decision.heads),
-            None if records.is_empty() => return Placement::Waits,
+            None if records.is_empty() => return Placement::Waiting,
             None => {}
         }
         let is_listed = |serial: &Serial| found.parents.as_ref().is_none_or(|parents| parents.contains(serial));
         if !records.is_empty() && !records.iter().any(is_listed) {
-            return Placement::Waits;
+            return Placement::Waiting;
         }
         expected.extend(records);
     }
     let is_accurate = found.parents.iter().flatten().all(|parent| expected.contains(parent));
-    if is_accurate { Placement::Current } else { Placement::Waits }
+    if is_accurate { Placement::Current } else { Placement::Waiting }
 }

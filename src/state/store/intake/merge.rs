@@ -207,16 +207,16 @@ impl Store {
             let (known, given) = (object.working.birth.key.clone(), birth.key.clone());
             match self.try_rename(uid, &found, birth) {
                 RenameOutcome::Refused => return Err(MergeError::Name { uid, known, given }),
-                RenameOutcome::Waits => {
+                RenameOutcome::Waiting => {
                     self.waiting.push(uid, record);
                     return Ok(Merged::Waiting { uid });
                 }
-                RenameOutcome::Taken => {}
+                RenameOutcome::Renamed => {}
             }
         }
         let image = match self.place(uid, &found)? {
             Placement::Known => return Ok(Merged::Known),
-            Placement::Waits => {
+            Placement::Waiting => {
                 self.waiting.push(uid, record);
                 return Ok(Merged::Waiting { uid });
             }

@@ -48,27 +48,27 @@ pub(super) enum RenameOutcome {
     /// The object keeps its name.
     Refused,
     /// A dependency of the change has not arrived yet.
-    Waits,
+    Waiting,
     /// The object takes the new name, and its intent is reset.
-    Taken,
+    Renamed,
 }
 
 impl Store {
     /// Handles a change that gives an object a different name.
     pub(super) fn try_rename(&mut self, uid: Uid, found: &ChangeRecord, birth: &Birth) -> RenameOutcome {
-        let (Some(object), chunk) = (self.objects.get(&uid), &found.chunk) else { return RenameOutcome::Taken };
+        let (Some(object), chunk) = (self.objects.get(&uid), &found.chunk) else { return RenameOutcome::Renamed };
         if !self.has_better_name(uid, birth) || found.base.is_some() {
             return RenameOutcome::Refused;
         }
         if !chunk.parents().all(|parent| object.changes.iter().any(|kept| kept.hash == parent)) {
-            return RenameOutcome::Waits;
+            return RenameOutcome::Waiting;
         }
         // A change that depends on changes it would evict would be evicted with them.
         if chunk.parents().next().is_some() || Document::default().merged(chunk.clone()).is_err() {
             return RenameOutcome::Refused;
         }
         self.rename(uid, birth);
-        RenameOutcome::Taken
+        RenameOutcome::Renamed
     }
 
     /// Returns whether `birth` wins over the object's current one.

@@ -271,7 +271,7 @@ pub enum Draft<'a> {
     /// See [`Body::Register`].
     Register(Uid, Slot, (u64, u64), &'a [u8]),
     /// Status fields written by a client. See [`Body::Told`].
-    Told(Uid, u64, &'a [(String, Option<Arc<[u8]>>)]),
+    ClientStatus(Uid, u64, &'a [(String, Option<Arc<[u8]>>)]),
     /// See [`Body::Mark`].
     Mark(Uid, &'a DeletionMark),
     /// See [`Body::Tombstone`].
@@ -281,7 +281,7 @@ pub enum Draft<'a> {
     /// See [`Body::Ceiling`].
     Ceiling(u64),
     /// A tombstone batch for garbage collection. See [`Body::Sealed`].
-    Sealed(u64, &'a [Uid]),
+    GcBatch(u64, &'a [Uid]),
     /// See [`Body::Acked`].
     Acked(u64, &'a Watermark),
     /// See [`Body::Forgotten`].

@@ -267,7 +267,7 @@ pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Attribution, serial: S
         Draft::Register(uid, slot, (major, minor), value) => {
             (2, to_cbor(&RegisterBody { uid: uid.0, slot: slot.number(), major, minor, value }))
         }
-        Draft::Told(uid, time, fields) => {
+        Draft::ClientStatus(uid, time, fields) => {
             let field = |(field, value): &(String, Option<Arc<[u8]>>)| ClientFieldBody {
                 field: field.clone(),
                 value: value.as_ref().map(|v| v.to_vec()),
@@ -290,7 +290,7 @@ pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Attribution, serial: S
             let (namespace, name) = (key.namespace.clone(), key.name.clone());
             (7, to_cbor(&EventBody { uid: uid.0, group, plural, namespace, name, time, object }))
         }
-        Draft::Sealed(number, uids) => {
+        Draft::GcBatch(number, uids) => {
             (16, to_cbor(&GcBatchBody { number, uids: uids.iter().flat_map(|uid| uid.0).collect() }))
         }
         Draft::Manifest(member, ids) => {

@@ -210,7 +210,7 @@ enum Op {
     Update(u8, u8),
     Delete(u8),
     Bind(u8),
-    See(u8, u8),
+    Observe(u8, u8),
     Take,
     Persist,
     Crash,
@@ -223,7 +223,7 @@ fn any_op() -> impl Strategy<Value = Op> {
         3 => (name(), any::<u8>()).prop_map(|(n, v)| Op::Update(n, v)),
         2 => name().prop_map(Op::Delete),
         1 => name().prop_map(Op::Bind),
-        2 => (name(), any::<u8>()).prop_map(|(n, v)| Op::See(n, v)),
+        2 => (name(), any::<u8>()).prop_map(|(n, v)| Op::Observe(n, v)),
         3 => Just(Op::Take),
         3 => Just(Op::Persist),
         1 => Just(Op::Crash),
@@ -252,7 +252,7 @@ proptest! {
                 }
                 Op::Delete(n) => rig.try_as(Author::Client, delete(&key(n))),
                 Op::Bind(n) => rig.try_as(Author::Leader, bind(&key(n), "n1")),
-                Op::See(n, v) => rig.try_as(Author::Kubelet, status(&key(n), json!({"phase": "Running", "v": v}))),
+                Op::Observe(n, v) => rig.try_as(Author::Kubelet, status(&key(n), json!({"phase": "Running", "v": v}))),
                 Op::Take => {
                     if rig.in_flight.is_none() {
                         rig.in_flight = rig.store.take_batch();

@@ -233,7 +233,7 @@ fn too_deeply_nested_value_is_refused() {
             faulty.record_writer.write(Draft::Register(uid, Slot::Status, (depth as u64, 1), value.as_bytes()));
         assert_eq!(rig.merge(&status).is_ok(), depth <= 100, "{depth}");
         let client_field = [("condition/Ready".to_owned(), Some(Arc::from(value.as_bytes())))];
-        let reported = faulty.record_writer.write(Draft::Told(uid, depth as u64, &client_field));
+        let reported = faulty.record_writer.write(Draft::ClientStatus(uid, depth as u64, &client_field));
         assert_eq!(rig.merge(&reported).is_ok(), depth <= 100, "{depth}");
         rig.flush();
         rig.entry(&Key::cluster(&kinds::NAMESPACE, "shop")).value();
@@ -365,7 +365,7 @@ fn malformed_objects_never_cause_a_panic() {
                 client_field("field/phase"),
                 client_field("odd"),
             ];
-            rig.merge(&record_writer.write(Draft::Told(uid, stamp.0, &fields))).unwrap();
+            rig.merge(&record_writer.write(Draft::ClientStatus(uid, stamp.0, &fields))).unwrap();
             if i % 4 == 0 {
                 let finalizers = ["x".to_owned()].into();
                 let mark = DeletionMark { at: i64::MIN, grace: Some(i64::MIN), finalizers };
@@ -418,7 +418,7 @@ fn conflicting_names_for_one_uid_converge_in_any_order() {
         .map(|(n, (chunk, birth))| if n < 2 { faulty.sign(uid, birth, &chunk) } else { other.sign(uid, birth, &chunk) })
         .collect();
     let fields = [("conditions/Seen".to_owned(), Some(Arc::from(&br#"{"type":"Seen","status":"True"}"#[..])))];
-    records.push(other.record_writer.write(Draft::Told(uid, 9, &fields)).to_vec());
+    records.push(other.record_writer.write(Draft::ClientStatus(uid, 9, &fields)).to_vec());
     let mut outcomes = BTreeSet::new();
     for flush in [true, false] {
         for order in permutations(records.len()) {

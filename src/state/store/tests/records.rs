@@ -35,7 +35,7 @@ fn gc_records_round_trip() {
     let watermark = Watermark::default().advanced(0, ids[0]);
     let mut record_writer = record_writer();
     let read = |raw| Record::read(raw).unwrap().body;
-    assert_eq!(read(record_writer.write(Draft::Sealed(7, &uids))), Body::Sealed { number: 7, uids: uids.to_vec() });
+    assert_eq!(read(record_writer.write(Draft::GcBatch(7, &uids))), Body::Sealed { number: 7, uids: uids.to_vec() });
     assert_eq!(read(record_writer.write(Draft::Acked(7, &watermark))), Body::Acked { number: 7, watermark });
     let forgotten = Body::Forgotten { uids: uids.to_vec(), batches: ids.to_vec() };
     assert_eq!(read(record_writer.write(Draft::Forgotten(&uids, &ids))), forgotten);

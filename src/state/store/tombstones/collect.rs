@@ -113,7 +113,7 @@ impl Store {
         if uids.is_empty() {
             return None;
         }
-        let record = self.record_writer.write(Draft::Sealed(number, &uids));
+        let record = self.record_writer.write(Draft::GcBatch(number, &uids));
         let id = RecordId::of(&record);
         self.batches.insert(number, uids, Arc::clone(&record));
         self.save_and_announce(record);

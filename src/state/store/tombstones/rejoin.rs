@@ -38,7 +38,7 @@ pub struct Displaced {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DisplacedKind {
     /// The object was created.
-    Made,
+    Created,
     /// The object's intent was modified.
     Changed,
     /// The object was deleted.
@@ -190,7 +190,7 @@ impl LocalOnly<'_> {
         }
         if has_intent_change && !object.working.gone {
             let key = object.working.birth.key.clone();
-            let how = if is_created { DisplacedKind::Made } else { DisplacedKind::Changed };
+            let how = if is_created { DisplacedKind::Created } else { DisplacedKind::Changed };
             let object =
                 plain(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
             self.displaced.push(Displaced { key, how, object });

@@ -94,7 +94,7 @@ impl Attacker {
                 let slots: Vec<Slot> = (0..=u8::MAX).filter_map(Slot::of).collect();
                 record_writer.write(Draft::Register(uid, self.pick(&slots), (number, self.number()), &value))
             }
-            RecordKind::Told => record_writer.write(Draft::Told(
+            RecordKind::Told => record_writer.write(Draft::ClientStatus(
                 uid,
                 number,
                 &[("field/phase".into(), Some(b"\"Failed\"".as_slice().into()))],
@@ -106,7 +106,7 @@ impl Attacker {
             RecordKind::Ceiling => record_writer.write(Draft::Ceiling(number)),
             // An Event record with the key of another kind of object.
             RecordKind::Unreadable => record_writer.write(Draft::Event(uid, &pod("other"), number, Some(&value))),
-            RecordKind::Sealed => record_writer.write(Draft::Sealed(number, &[uid])),
+            RecordKind::Sealed => record_writer.write(Draft::GcBatch(number, &[uid])),
             RecordKind::Acked => record_writer.write(Draft::Acked(number, &Watermark::default())),
             RecordKind::Forgotten => {
                 record_writer.write(Draft::Forgotten(&[uid], &[RecordId::of(&self.held_record().raw)]))

@@ -40,16 +40,16 @@ pub struct Bounds {
 pub enum Violation {
     TwoLeaders,
     TwoValues,
-    DecisionLost,
-    WentBack,
+    CommitLost,
+    CommitRegressed,
 }
 
 /// The name of each invariant, with its violation.
 pub const INVARIANTS: [(&str, Violation); 4] = [
     ("one leader per term", Violation::TwoLeaders),
     ("one value per decision", Violation::TwoValues),
-    ("a leader has all committed writes", Violation::DecisionLost),
-    ("the committed state is monotonic", Violation::WentBack),
+    ("a leader has all committed writes", Violation::CommitLost),
+    ("the committed state is monotonic", Violation::CommitRegressed),
 ];
 
 /// A cluster state, as indexes into [`Memo`].
@@ -210,10 +210,10 @@ impl State {
             self.value = *value;
         }
         if outcome.established.is_some_and(|known| self.value != 0 && known != Some(self.value)) {
-            self.violation = self.violation.or(Some(Violation::DecisionLost));
+            self.violation = self.violation.or(Some(Violation::CommitLost));
         }
         if outcome.regressed {
-            self.violation = self.violation.or(Some(Violation::WentBack));
+            self.violation = self.violation.or(Some(Violation::CommitRegressed));
         }
     }
 }

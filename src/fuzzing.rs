@@ -25,7 +25,7 @@ pub type Target = fn(&[u8]);
 pub const TARGETS: [(&str, Target); 23] = [
     ("frame", frame),
     ("gossip", |bytes| reencode(gossip::Message::of_bytes(bytes).ok(), gossip::Message::to_bytes)),
-    ("numbers", |bytes| reencode(gossip::numbers_of_bytes(bytes).ok(), gossip::numbers_to_bytes)),
+    ("numbers", |bytes| reencode(gossip::decode_version_vector(bytes).ok(), gossip::encode_version_vector)),
     ("membership", |bytes| reencode(membership::Message::of_bytes(bytes).ok(), membership::Message::to_bytes)),
     ("election", |bytes| reencode(election::Message::of_bytes(bytes).ok(), election::Message::to_bytes)),
     ("record", |bytes| drop(store::record::Record::read(bytes))),
@@ -44,7 +44,7 @@ pub const TARGETS: [(&str, Target); 23] = [
     ("journal", |bytes| _ = registry::fuzz(bytes)),
     ("json", |bytes| create(bytes, "application/json")),
     ("yaml", |bytes| create(bytes, "application/yaml")),
-    ("protobuf", message),
+    ("protobuf", create_protobuf),
     ("patch", patch),
     ("selector", selector),
     ("quantity", quantity),
@@ -115,7 +115,7 @@ fn create(bytes: &[u8], media: &str) {
 
 /// Parses the bytes as a protobuf POST body, and again wrapped in a valid envelope so that the fuzzer need not guess
 /// one.
-fn message(bytes: &[u8]) {
+fn create_protobuf(bytes: &[u8]) {
     create(bytes, protobuf::MEDIA_TYPE);
     let Some((which, message)) = bytes.split_first() else { return };
     let mut body = vec![*which];

@@ -198,7 +198,7 @@ fn listen_error(port: u16, error: &std::io::Error, setting: &str) -> anyhow::Err
 fn check_feature_level(genesis: &BootState) -> anyhow::Result<()> {
     let level = genesis.level();
     if level > features::LEVEL {
-        bail!("this agent cannot be part of its cluster: {}", features::too_old(features::LEVEL, level));
+        bail!("this agent cannot be part of its cluster: {}", features::too_old_message(features::LEVEL, level));
     }
     Ok(())
 }

@@ -102,7 +102,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let (node, log, damage) = startup.open_node(address, seeds)?;
     let (handle, inbox) = handle::channel(node.snapshot().clone());
     inbox.trust_state.send_replace(node.trust_state());
-    let (identity, ca_key) = (&startup.boot.identity, startup.boot.authority_key());
+    let (identity, ca_key) = (&startup.boot.identity, startup.boot.ca_key());
     let ca_provider =
         CaProvider::new(startup.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
     let (observer, observations) = mpsc::channel(OBSERVATION_QUEUE_CAPACITY);
@@ -253,7 +253,7 @@ impl StartupContext<'_> {
         if let Some(envelope) = super::driver::grant_file::load(&self.files()?) {
             node.load_grant(clock::now(), &envelope);
         }
-        let damage = DamageReport::note(self.dir.path(), &recovered, &report, clock::now().wall);
+        let damage = DamageReport::load(self.dir.path(), &recovered, &report, clock::now().wall);
         if !damage.lines().is_empty() {
             node.lost_records(damage.lines().to_vec());
         }
@@ -282,7 +282,7 @@ impl StartupContext<'_> {
         }
         let config = component_config::docker_config(self.config, self.boot);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
-        docker.wait_for(feed);
+        docker.set_traffic(feed);
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).report_gauges());
         let config = component_config::volumes_config(self.config);
@@ -360,7 +360,7 @@ impl StartupContext<'_> {
     fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
         let tokens = api::Tokens { issuer: Issuer::new(self.boot.key.clone()), trust_state: handle.trust_states() };
         let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
-        api = api.with_tokens(tokens).with_dir(self.dir.path());
+        api = api.with_tokens(tokens).with_data_dir(self.dir.path());
         if self.config.audit_log > 0 {
             let limit = u64::from(self.config.audit_log) << 20;
             api = api.with_audit(api::Audit::open(self.dir.path(), limit)?);
@@ -441,7 +441,7 @@ impl StartupContext<'_> {
             chain: identity.chain.clone(),
             settings: self.boot.settings.clone(),
             authority: identity.authority.clone(),
-            authority_key: self.boot.authority_key(),
+            authority_key: self.boot.ca_key(),
             trust_state: local.handle.trust_states(),
             joins,
         };

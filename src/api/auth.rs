@@ -64,7 +64,7 @@ impl Verifier {
         if !trust_state.is_valid(&credential, now) {
             return Err("the certificate has expired or is revoked".into());
         }
-        let trusted = trust_state.authorities().map(|all| verifier_for(&all.trusted_pem(now), &self.provider));
+        let trusted = trust_state.ca_bundle().map(|all| verifier_for(&all.trusted_pem(now), &self.provider));
         let verifier = trusted.transpose().map_err(|e| e.to_string())?.unwrap_or_else(|| Arc::clone(&self.first));
         // The trust state has already checked validity, which may extend past the certificate's expiry.
         let at = UnixTime::since_unix_epoch(now.min(credential.expires).since(Wall(0)));

@@ -53,7 +53,7 @@ impl Api {
     ///
     /// # Errors
     /// 403 on escalation; 404 if a binding references a missing role.
-    pub(super) fn may_grant(
+    pub(super) fn check_escalation(
         &self,
         user: &User,
         key: &Key,
@@ -64,10 +64,10 @@ impl Api {
             return Ok(());
         }
         if *key.kind == CERTIFICATE_SIGNING_REQUEST {
-            return self.may_certify(user, key, before, after);
+            return self.check_signer_rights(user, key, before, after);
         }
         if *key.kind == SERVICE {
-            return self.may_add_external_ips(user, key, before, after);
+            return self.check_external_ips(user, key, before, after);
         }
         if key.kind.group != ROLE.group {
             return Ok(());
@@ -85,7 +85,7 @@ impl Api {
 impl Api {
     /// Applies upstream's `DenyServiceExternalIPs`, since an external IP intercepts all pod and node traffic to that
     /// address. Users who may create `services/externalips` in all namespaces, such as `cluster-admin`, are exempt.
-    fn may_add_external_ips(
+    fn check_external_ips(
         &self,
         user: &User,
         key: &Key,
@@ -109,7 +109,7 @@ impl Api {
     }
 
     /// Checks that `user` may approve or sign a CSR for its signer, which is a separate permission on `signers`.
-    fn may_certify(&self, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Status> {
+    fn check_signer_rights(&self, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Status> {
         let signer = after["spec"]["signerName"].as_str().unwrap_or_default();
         let domain = format!("{}/*", signer.split('/').next().unwrap_or_default());
         let changed = |field: &str| before.is_some_and(|before| before["status"][field] != after["status"][field]);
@@ -136,7 +136,7 @@ fn is_session(info: &RequestInfo) -> bool {
 /// Builds the 403 for a denied request.
 pub(super) fn refused(user: &User, info: &RequestInfo, reason: &str) -> Status {
     let attributes = info.attributes();
-    let mut text = attributes.refusal(&user.name);
+    let mut text = attributes.denial_message(&user.name);
     if !reason.is_empty() {
         text = format!("{text}: {reason}");
     }

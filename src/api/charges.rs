@@ -72,14 +72,14 @@ impl QuotaUsage {
     }
 
     fn add(&mut self, cost: &Cost, more: &Resources) {
-        for (quota, _, used) in self.0.iter_mut().filter(|(quota, ..)| quota.counts(cost.class.as_ref())) {
+        for (quota, _, used) in self.0.iter_mut().filter(|(quota, ..)| quota.matches_class(cost.class.as_ref())) {
             quota.add(used, more);
         }
     }
 
     /// Adds the request to the usage, or fails if it would exceed a quota.
-    fn take(&mut self, request: &QuotaRequest) -> Result<(), Status> {
-        let mut quotas = self.0.iter().filter(|(quota, ..)| quota.counts(request.cost.class.as_ref()));
+    fn try_reserve(&mut self, request: &QuotaRequest) -> Result<(), Status> {
+        let mut quotas = self.0.iter().filter(|(quota, ..)| quota.matches_class(request.cost.class.as_ref()));
         if let Some(why) = quotas.find_map(|(quota, _, used)| quota.exceeded(&request.increase, used)) {
             return Err(Status::forbidden(&request.key, &why));
         }
@@ -111,7 +111,7 @@ fn outstanding(view: &Snapshot, charge: &Charge) -> Option<Resources> {
 pub fn check_quota(view: &Snapshot, request: &QuotaRequest) -> Result<(), Status> {
     let ledger = view.get(&ledger_of(&request.key.namespace)).map(|lease| Ledger::of(&lease.value(), now()));
     let others = ledger.iter().flat_map(|ledger| &ledger.0).filter(|charge| charge.uid != request.uid);
-    QuotaUsage::of(view, &request.key.namespace, others).take(request)
+    QuotaUsage::of(view, &request.key.namespace, others).try_reserve(request)
 }
 
 type ReserveResult = Result<(), Status>;
@@ -182,7 +182,7 @@ impl Charges {
     }
 
     /// Cancels the charge of an object that was not created.
-    pub fn discharge(&self, handle: &Handle, namespace: &str, uid: Uid) {
+    pub fn cancel_charge(&self, handle: &Handle, namespace: &str, uid: Uid) {
         lock(&self.queue(handle, namespace).cancelled).insert(uid);
     }
 
@@ -210,7 +210,7 @@ impl NamespaceQueue {
             let charges = self.charges(state, &view, namespace);
             let others = charges.0.iter().chain(&state.own).filter(|charge| !retried.contains(&charge.uid));
             let mut usage = QuotaUsage::of(&view, namespace, others);
-            let results: Vec<ReserveResult> = waiting.iter().map(|(request, _)| usage.take(request)).collect();
+            let results: Vec<ReserveResult> = waiting.iter().map(|(request, _)| usage.try_reserve(request)).collect();
             let granted: Vec<Charge> = waiting
                 .iter()
                 .zip(&results)

@@ -39,7 +39,7 @@ struct LimiterState {
 }
 
 impl LimiterState {
-    fn leave(&mut self, from: IpAddr, seq: u64) -> Option<CancellationToken> {
+    fn remove(&mut self, from: IpAddr, seq: u64) -> Option<CancellationToken> {
         let of_address = self.unauthenticated.get_mut(&from)?;
         let left = of_address.remove(&seq);
         if of_address.is_empty() {
@@ -76,7 +76,7 @@ impl ConnLimiter {
             of_address.keys().next().filter(|_| of_address.len() > self.max_unauthenticated.div_ceil(2)).copied();
         let full = state.unauthenticated.values().map(BTreeMap::len).sum::<usize>() > self.max_unauthenticated;
         let goes = oldest.map(|seq| (from, seq)).or_else(|| state.next_to_evict().filter(|_| full));
-        if let Some(gone) = goes.and_then(|(from, seq)| state.leave(from, seq)) {
+        if let Some(gone) = goes.and_then(|(from, seq)| state.remove(from, seq)) {
             gone.cancel();
             state.leaving += 1;
         }
@@ -85,7 +85,7 @@ impl ConnLimiter {
     }
 
     /// Waits until at most `MAX_CLOSING` evicted connections are still open.
-    pub async fn settled(&self) {
+    pub async fn wait_for_evicted(&self) {
         while self.lock_state().leaving > MAX_CLOSING {
             self.gone.notified().await;
         }
@@ -119,7 +119,7 @@ impl ConnPermit {
     /// Moves the connection to the authenticated pool, if that has room.
     pub fn promote(&self) {
         let mut state = self.limiter.lock_state();
-        if state.authenticated < self.limiter.max_authenticated && state.leave(self.from, self.seq).is_some() {
+        if state.authenticated < self.limiter.max_authenticated && state.remove(self.from, self.seq).is_some() {
             state.authenticated += 1;
         }
     }
@@ -131,7 +131,7 @@ impl Drop for ConnPermit {
         if self.ended.is_cancelled() {
             state.leaving -= 1;
             self.limiter.gone.notify_one();
-        } else if state.leave(self.from, self.seq).is_none() {
+        } else if state.remove(self.from, self.seq).is_none() {
             state.authenticated -= 1;
         }
     }

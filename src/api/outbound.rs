@@ -34,7 +34,7 @@ pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Re
 /// Performs a TLS handshake, verifying `host` against the PEM certificates in `ca_bundle`.
 pub async fn verified(stream: Stream, host: &str, ca_bundle: &[u8]) -> Result<Stream, String> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
-    let tls = TlsConnector::from(Arc::new(trusting(ca_bundle)?));
+    let tls = TlsConnector::from(Arc::new(client_config(ca_bundle)?));
     Ok(Box::new(tls.connect(name, stream).await.map_err(|e| format!("tls: failed to verify certificate: {e}"))?))
 }
 
@@ -59,7 +59,7 @@ pub fn successful((status, body): (StatusCode, Vec<u8>)) -> Result<Vec<u8>, Stri
 }
 
 /// Builds a TLS client config that trusts `ca_bundle`.
-fn trusting(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
+fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(ca_bundle) {
         let certificate = certificate.map_err(|e| format!("caBundle: {e}"))?;

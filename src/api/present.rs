@@ -64,7 +64,7 @@ impl Renderer {
     }
 
     /// Returns whether the kind's CRD is terminating, so that no more objects can be created.
-    pub fn is_closed(&self) -> bool {
+    pub fn is_crd_terminating(&self) -> bool {
         self.version.as_ref().is_some_and(|version| version.terminating)
     }
 

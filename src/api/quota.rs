@@ -80,7 +80,7 @@ impl Api {
         let increase = cost.increase_over(&before);
         let quotas = view.list(&RESOURCE_QUOTA, Some(&proposed.key.namespace));
         let quotas = quotas.filter_map(|entry| Some(Quota::of(entry.typed::<ResourceQuota>()?)));
-        let concerned: Vec<Quota> = quotas.filter(|quota| quota.counts(cost.class.as_ref())).collect();
+        let concerned: Vec<Quota> = quotas.filter(|quota| quota.matches_class(cost.class.as_ref())).collect();
         if *kind == POD
             && let Some(why) = concerned.iter().find_map(|quota| quota.missing_resources(objects.new))
         {
@@ -100,7 +100,7 @@ impl Api {
             true => Some(Uid::derived(&[b"charge", key.to_string().as_bytes()])),
             false => objects.old["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok()),
         };
-        let uid = known.map_or_else(fresh, Ok)?;
+        let uid = known.map_or_else(random_uid, Ok)?;
         let request = QuotaRequest { key: proposed.key.clone(), uid, by_key, cost, increase, grows };
         if proposed.dry_run {
             return check_quota(&view, &request).map(|()| None);
@@ -110,14 +110,14 @@ impl Api {
     }
 
     /// Cancels the charge of an object that was not created.
-    pub(super) fn discharge(&self, key: &Key, object: &Value) {
+    pub(super) fn cancel_charge(&self, key: &Key, object: &Value) {
         if let Some(uid) = object["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok()) {
-            self.charges.discharge(&self.handle, &key.namespace, uid);
+            self.charges.cancel_charge(&self.handle, &key.namespace, uid);
         }
     }
 }
 
-fn fresh() -> Result<Uid, Status> {
+fn random_uid() -> Result<Uid, Status> {
     let mut bytes = [0; 16];
     SysRng.try_fill_bytes(&mut bytes).map_err(Status::internal)?;
     Ok(Uid::random(bytes))

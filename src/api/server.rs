@@ -137,7 +137,7 @@ impl Server {
                     let permit = server.limiter.admit(from.ip());
                     tasks.spawn(Arc::clone(&server).connection(stream, from, relay, permit, shutdown.clone()));
                     // Evicted connections still hold file descriptors, so let them close before accepting many more.
-                    let _ = tokio::time::timeout(ACCEPT_BACKOFF, server.limiter.settled()).await;
+                    let _ = tokio::time::timeout(ACCEPT_BACKOFF, server.limiter.wait_for_evicted()).await;
                 }
                 Err(error) => {
                     // Usually out of file descriptors. Retrying immediately would spin.

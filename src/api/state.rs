@@ -128,7 +128,7 @@ impl Api {
 
     /// Sets the agent's data directory.
     #[must_use]
-    pub fn with_dir(mut self, dir: &Path) -> Self {
+    pub fn with_data_dir(mut self, dir: &Path) -> Self {
         self.dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
         self
     }

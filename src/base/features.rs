@@ -83,16 +83,16 @@ impl Feature {
 
 /// Decodes the cluster's level from the value of [`REGISTER`]. Returns `FIRST_LEVEL` if the value is missing or
 /// invalid.
-pub fn of(register: Option<&[u8]>) -> u32 {
+pub fn decode_level(register: Option<&[u8]>) -> u32 {
     register.and_then(|value| std::str::from_utf8(value).ok()?.parse().ok()).unwrap_or(FIRST_LEVEL)
 }
 
 /// Encodes a level as the value of [`REGISTER`].
-pub fn write(level: u32) -> Vec<u8> {
+pub fn encode_level(level: u32) -> Vec<u8> {
     level.to_string().into_bytes()
 }
 
 /// Returns the error message for an agent whose level is below the cluster's.
-pub fn too_old(agent: u32, cluster: u32) -> String {
+pub fn too_old_message(agent: u32, cluster: u32) -> String {
     format!("its feature level is {agent}, below the cluster's {cluster}: use a newer version of the agent")
 }

@@ -31,7 +31,7 @@ pub(super) async fn obtain(cert_issuer: &CertIssuer, server: &str, hosts: &[Stri
         // Many home networks have only one of ports 80 and 443 open.
         for (name, kind) in [("HTTP-01", ChallengeType::Http01), ("TLS-ALPN-01", ChallengeType::TlsAlpn01)] {
             let mut order = new_order(cert_issuer, server, client.clone(), &names).await?;
-            match prove(cert_issuer, &mut order, &kind).await {
+            match solve_challenges(cert_issuer, &mut order, &kind).await {
                 Ok(()) => return finish(order, hosts).await,
                 Err(why) => refusals.push(format!("{name}: {why}")),
             }
@@ -72,7 +72,7 @@ async fn new_order(
     Ok(account.new_order(&NewOrder::new(names)).await?)
 }
 
-async fn prove(cert_issuer: &CertIssuer, order: &mut Order, kind: &ChallengeType) -> Result<(), Error> {
+async fn solve_challenges(cert_issuer: &CertIssuer, order: &mut Order, kind: &ChallengeType) -> Result<(), Error> {
     let (mut answers, mut all) = (BTreeMap::new(), order.authorizations());
     while let Some(mut authorization) = all.next().await.transpose()? {
         if authorization.status != AuthorizationStatus::Valid {

@@ -177,7 +177,7 @@ async fn report(kubeconfig: &str, cluster: String, level: u32) -> anyhow::Result
         server: client.server,
         version: text(&version["gitVersion"]),
         level,
-        nodes: items(&nodes).map(node_line).collect(),
+        nodes: items(&nodes).map(node_status).collect(),
         pods: count(items(&pods)),
         refused: items(&refusals).map(|event| event["count"].as_u64().unwrap_or(1)).sum(),
         displaced: Vec::new(),
@@ -193,7 +193,7 @@ fn text(value: &Value) -> String {
     value.as_str().unwrap_or_default().to_owned()
 }
 
-fn node_line(node: &Value) -> NodeStatus {
+fn node_status(node: &Value) -> NodeStatus {
     let status = &node["status"];
     let ready = condition(node, "Ready");
     let address = status["addresses"].as_array().and_then(|a| a.iter().find(|a| a["type"] == "InternalIP"));
@@ -250,7 +250,7 @@ mod tests {
         let node = json!({"metadata": {"name": "n1"}, "status": {"conditions": [
             {"type": "Ready", "status": "False", "message": "container runtime is down"},
             {"type": "ClockSkewed", "status": "True", "message": "its clock is 2 h behind"}]}});
-        let line = node_line(&node);
+        let line = node_status(&node);
         assert!(!line.ready);
         assert_eq!(line.clock, "its clock is 2 h behind");
         assert_eq!((line.reason.as_str(), line.reach), ("container runtime is down", "Reachable"));

@@ -173,7 +173,7 @@ impl Node<'_> {
             .await
             .unwrap_or_else(|late| Err(late.into()))
             .context("failed to send the build")?;
-        timeout(STALL_TIMEOUT, answer(&mut stream)).await.context("it does not answer")??;
+        timeout(STALL_TIMEOUT, read_status(&mut stream)).await.context("it does not answer")??;
         drop(stream);
         let is_healthy = |now: &UpgradeStatus| now.build == *build && (now.ready || !before.ready);
         self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_healthy(now) && now.on_trial).await?;
@@ -210,7 +210,7 @@ impl Node<'_> {
         let exchange = async {
             let (_, mut stream) = admin_socket::send(self.dir, &AdminCommand::Upgrade(self.name.clone())).await?;
             json_codec::write(&mut stream, step).await?;
-            Ok((answer(&mut stream).await?, stream))
+            Ok((read_status(&mut stream).await?, stream))
         };
         timeout(RESPONSE_TIMEOUT, exchange).await.context("it does not answer")?
     }
@@ -224,7 +224,7 @@ async fn send(file: &Path, stream: &mut UnixStream) -> std::io::Result<()> {
     Ok(())
 }
 
-async fn answer(stream: &mut UnixStream) -> anyhow::Result<UpgradeStatus> {
+async fn read_status(stream: &mut UnixStream) -> anyhow::Result<UpgradeStatus> {
     let answer: Result<UpgradeStatus, String> = json_codec::read(stream).await.context("it does not answer")?;
     answer.map_err(|why| anyhow!(why.replace(char::is_control, " ")))
 }

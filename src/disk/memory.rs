@@ -199,7 +199,7 @@ impl NameChange {
 
 impl Disk {
     /// Counts one operation. Returns its result, and whether it may still have an effect.
-    fn spend(&mut self) -> (io::Result<()>, bool) {
+    fn count_operation(&mut self) -> (io::Result<()>, bool) {
         let number = self.done;
         self.done += 1;
         let full = || Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device"));
@@ -219,7 +219,7 @@ impl Disk {
         }
     }
 
-    fn named(&mut self, name: &str) -> io::Result<&mut Contents> {
+    fn contents_mut(&mut self, name: &str) -> io::Result<&mut Contents> {
         let inode = self.live.get(name).ok_or(io::ErrorKind::NotFound)?;
         Ok(self.files.get_mut(inode).expect("every name has its file"))
     }
@@ -236,12 +236,12 @@ impl Files for MemoryFiles {
     }
 
     fn read(&self, name: &str) -> io::Result<Vec<u8>> {
-        Ok(self.disk().named(name)?.live.clone())
+        Ok(self.disk().contents_mut(name)?.live.clone())
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut disk = self.disk();
-        let (spent, counts) = disk.spend();
+        let (spent, counts) = disk.count_operation();
         if !counts {
             return spent;
         }
@@ -253,14 +253,14 @@ impl Files for MemoryFiles {
         }
         let written = if spent.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
         disk.written += written.len() as u64;
-        disk.named(name)?.live.extend_from_slice(written);
+        disk.contents_mut(name)?.live.extend_from_slice(written);
         spent
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
         let mut disk = self.disk();
-        let (spent, counts) = disk.spend();
-        let contents = disk.named(name)?;
+        let (spent, counts) = disk.count_operation();
+        let contents = disk.contents_mut(name)?;
         match (&spent, counts) {
             (_, false) => {}
             (Ok(()), true) => {
@@ -275,7 +275,7 @@ impl Files for MemoryFiles {
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {
         let mut disk = self.disk();
-        disk.spend().0?;
+        disk.count_operation().0?;
         let inode = *disk.live.get(from).ok_or(io::ErrorKind::NotFound)?;
         disk.rename(NameChange::Moved(from.to_owned(), to.to_owned(), inode));
         Ok(())
@@ -284,17 +284,17 @@ impl Files for MemoryFiles {
     fn remove(&mut self, name: &str) -> io::Result<()> {
         let mut disk = self.disk();
         // Removing works on a full disk too.
-        if !disk.spend().1 {
+        if !disk.count_operation().1 {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        disk.named(name)?;
+        disk.contents_mut(name)?;
         disk.rename(NameChange::Removed(name.to_owned()));
         Ok(())
     }
 
     fn sync_dir(&mut self) -> io::Result<()> {
         let mut disk = self.disk();
-        disk.spend().0?;
+        disk.count_operation().0?;
         disk.durable = disk.live.clone();
         disk.renames.clear();
         Ok(())

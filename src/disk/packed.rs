@@ -62,7 +62,7 @@ fn should_pack(registers: &Registers) -> bool {
     // A node that has just joined has only uncommitted registers.
     let uncommitted = || registers.iter().find(|(name, _)| election::settled_name(name) == Some(features::REGISTER));
     let level = registers.get(features::REGISTER).or_else(|| uncommitted().map(|(_, register)| register));
-    let is_allowed = Feature::VolumeBindings.is_enabled(features::of(level.map(|register| register.value.as_slice())));
+    let is_allowed = Feature::VolumeBindings.is_enabled(features::decode_level(level.map(|register| register.value.as_slice())));
     // Below that level, the committed and uncommitted Leases together cannot be this large.
     bytes > 2 * MAX_ALL || is_allowed && bytes > MAX_PLAIN_BYTES
 }
@@ -85,7 +85,7 @@ mod tests {
     fn registry(levels: &[(&str, u32)], leases: usize) -> Registry {
         let register = |value| Register { stamp: Stamp::default(), value };
         let leases = (0..leases).map(|n| (format!("lease/kube-system/skein-deed-{n:020}"), register(vec![b'x'; 410])));
-        let levels = levels.iter().map(|(name, level)| ((*name).to_owned(), register(features::write(*level))));
+        let levels = levels.iter().map(|(name, level)| ((*name).to_owned(), register(features::encode_level(*level))));
         Registry { voters: Voters::default(), registers: leases.chain(levels).collect() }
     }
 

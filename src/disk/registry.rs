@@ -86,7 +86,7 @@ impl RegistryWriter {
         let journal = self.journal.take();
         let keys = |registry: &Registry| registry.registers.get(KEYS).map(|register| register.value.clone());
         let has_rotated = keys(&self.durable) != keys(registry);
-        let save = catch_up(&mut self.durable, registry);
+        let save = apply_and_diff(&mut self.durable, registry);
         self.journal = Some(match (journal, save) {
             (Some(journal), Some(save)) if journal.bytes < journal.max_bytes && !has_rotated => {
                 journal.append(files, &save)?
@@ -138,7 +138,7 @@ fn checksum(before: u32, payload: &[u8]) -> u32 {
 
 /// Updates `before` to equal `now` without copying all registers, and returns the change. Returns `None`, leaving
 /// `before` partly updated, if a journal cannot express it because registers were removed or the voters changed.
-fn catch_up(before: &mut Registry, now: &Registry) -> Option<JournalEntry> {
+fn apply_and_diff(before: &mut Registry, now: &Registry) -> Option<JournalEntry> {
     if before.voters != now.voters {
         return None;
     }

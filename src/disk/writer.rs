@@ -155,7 +155,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
     fn run(mut self, inbox: &Receiver<WalJob>) {
         loop {
             match self.next(inbox) {
-                Ok(job) => self.take(job),
+                Ok(job) => self.enqueue(job),
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
                     self.due = self.last.map(|_| Instant::now());
@@ -164,7 +164,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
                 }
             }
             while let Ok(job) = inbox.try_recv() {
-                self.take(job);
+                self.enqueue(job);
             }
             self.flush();
         }
@@ -177,7 +177,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         }
     }
 
-    pub(super) fn take(&mut self, job: WalJob) {
+    pub(super) fn enqueue(&mut self, job: WalJob) {
         match job {
             WalJob::Append { id, records, urgent } => {
                 self.buffer(records);
@@ -346,7 +346,7 @@ mod tests {
         files.fail_after(0);
         let large = |id: u64| WalJob::Append { id: PersistId(id), records: vec![vec![7; 1 << 20]], urgent: true };
         for id in 1..100 {
-            state.take(large(id));
+            state.enqueue(large(id));
             state.flush();
             assert!(
                 state.bytes <= MAX_BACKLOG_BYTES + (1 << 20) && state.unsynced.len() <= 17,
@@ -365,18 +365,18 @@ mod tests {
         assert_eq!(seen.try_recv(), Ok(DiskReport::CompactionNeeded));
         let alive = || WalJob::Compact(vec![b"all".as_slice().into(), b"alive".as_slice().into()]);
         files.fail_after(0);
-        state.take(alive());
+        state.enqueue(alive());
         state.flush();
         assert!(seen.try_recv().is_err(), "nothing is durable: {:?}", records(&files));
         files.repair();
         state.make_due();
         state.flush();
         assert_eq!(seen.try_recv(), Ok(DiskReport::CompactionNeeded), "requested again");
-        state.take(alive());
+        state.enqueue(alive());
         state.flush();
         assert_eq!(seen.try_recv(), Ok(DiskReport::Persisted(PersistId(99))));
         assert_eq!(seen.try_recv(), Ok(DiskReport::Recovered(WriterKind::Log)));
-        state.take(append(100, true));
+        state.enqueue(append(100, true));
         state.flush();
         files.crash(0);
         assert_eq!(records(&files), ["all", "alive", "100"]);

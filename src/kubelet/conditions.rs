@@ -30,7 +30,7 @@ impl Transitions {
     }
 
     /// Retains only the conditions for which the predicate returns `true`.
-    pub fn keep(&mut self, is_there: impl Fn(&str) -> bool) {
+    pub fn retain(&mut self, is_there: impl Fn(&str) -> bool) {
         self.0.retain(|name, _| is_there(name));
     }
 

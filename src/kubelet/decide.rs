@@ -36,7 +36,7 @@ impl Worker {
             self.failure = Some(("DeadlineExceeded", DEADLINE_EXCEEDED.into()));
             self.note(cx, Normal, "DeadlineExceeded", DEADLINE_EXCEEDED);
         } else {
-            self.wake(cx.now.mono + until(end, cx.now));
+            self.wake(cx.now.mono + time_until(end, cx.now));
         }
     }
 
@@ -316,7 +316,7 @@ impl Worker {
                 slot.problem = Some(("CreateContainerConfigError", message));
                 slot.retry.fail(cx.now.mono);
                 // The fix may be a new image, so check the image again.
-                slot.puller.forget();
+                slot.puller.reset();
                 if let Some(at) = slot.retry.pending(cx.now.mono) {
                     self.wake(at);
                 }
@@ -379,6 +379,6 @@ impl Worker {
     }
 }
 
-fn until(at: Wall, now: Now) -> Duration {
+fn time_until(at: Wall, now: Now) -> Duration {
     Duration::from_micros(u64::try_from(at.0.saturating_sub(now.wall.0)).unwrap_or_default())
 }

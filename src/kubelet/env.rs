@@ -28,7 +28,7 @@ impl Env {
         let links = subject.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
         let mut env = Self { own: Vec::new(), services: services(view, namespace, links) };
         for source in container.env_from.iter().flatten() {
-            for (name, value) in imported(view, namespace, source)? {
+            for (name, value) in env_from(view, namespace, source)? {
                 env.set(name, value);
             }
         }
@@ -143,7 +143,7 @@ pub(super) fn require<T>(object: Option<T>, optional: bool, kind: &str, name: &s
     if object.is_none() && !optional { Err(format!("{kind} {name:?} not found")) } else { Ok(object) }
 }
 
-fn imported(view: &Snapshot, namespace: &str, source: &EnvFromSource) -> Result<Vec<(String, String)>, String> {
+fn env_from(view: &Snapshot, namespace: &str, source: &EnvFromSource) -> Result<Vec<(String, String)>, String> {
     let prefix = source.prefix.as_deref().unwrap_or_default();
     let mut out = Vec::new();
     if let Some(r) = &source.config_map_ref {

@@ -77,7 +77,7 @@ impl Worker {
     }
 
     /// Records that all of the pod's processes are gone, and allows its object to be deleted.
-    pub fn fenced(&mut self, cx: &mut Context<'_>) {
+    pub fn on_fenced(&mut self, cx: &mut Context<'_>) {
         if self.teardown.is_none() {
             return;
         }

@@ -66,7 +66,7 @@ impl Worker {
         let Some(i) = self.slots.iter().position(target) else { return };
         self.dirty = true;
         match id.probe {
-            ProbeKind::PostStart => self.post_started(cx, i, ok),
+            ProbeKind::PostStart => self.finish_post_start(cx, i, ok),
             ProbeKind::PreStop => {
                 if let Some(run) = self.slots[i].running_mut() {
                     run.pre_stop = Hook::Done;
@@ -107,12 +107,12 @@ impl Worker {
     pub fn post_start(&mut self, cx: &mut Context<'_>, i: usize) {
         let hook = self.slots[i].container.lifecycle.as_ref().and_then(|l| l.post_start.clone());
         let state = match hook {
-            Some(hook) => self.launch(cx, i, ProbeKind::PostStart, &hook, cx.now.mono + POST_START_TIMEOUT),
+            Some(hook) => self.start_hook(cx, i, ProbeKind::PostStart, &hook, cx.now.mono + POST_START_TIMEOUT),
             None => Some(Hook::Done),
         };
         match (state, self.slots[i].running_mut()) {
             (Some(state), Some(run)) => run.post_start = state,
-            (None, _) => self.post_started(cx, i, false),
+            (None, _) => self.finish_post_start(cx, i, false),
             _ => {}
         }
     }
@@ -126,13 +126,13 @@ impl Worker {
         let Some(Hook::Until(at)) = self.slots[i].running().map(|run| run.post_start) else { return };
         if at <= cx.now.mono {
             // Only a sleep hook normally ends by timer. A command that reaches the timeout counts as successful too.
-            self.post_started(cx, i, true);
+            self.finish_post_start(cx, i, true);
         } else {
             self.wake(at);
         }
     }
 
-    fn post_started(&mut self, cx: &mut Context<'_>, i: usize, ok: bool) {
+    fn finish_post_start(&mut self, cx: &mut Context<'_>, i: usize, ok: bool) {
         let deadline = cx.now.mono + self.grace();
         let slot = &mut self.slots[i];
         let name = slot.name().to_owned();
@@ -152,7 +152,7 @@ impl Worker {
         };
         let mut state = self.slots[i].running().map_or(Hook::Done, |run| run.pre_stop);
         if state == Hook::Idle {
-            let launched = self.launch(cx, i, ProbeKind::PreStop, &hook, deadline);
+            let launched = self.start_hook(cx, i, ProbeKind::PreStop, &hook, deadline);
             if launched.is_none() {
                 let name = self.slots[i].name().to_owned();
                 self.note_on(cx, &name, Warning, "FailedPreStopHook", "PreStopHook failed");
@@ -172,7 +172,7 @@ impl Worker {
     }
 
     /// Starts a hook that must finish by `limit`. Returns `None` if it cannot be started.
-    fn launch(
+    fn start_hook(
         &self,
         cx: &mut Context<'_>,
         i: usize,

@@ -110,7 +110,7 @@ impl Puller {
     }
 
     /// Resets the state, so that the next start checks the image again.
-    pub fn forget(&mut self) {
+    pub fn reset(&mut self) {
         self.stage = Stage::Unchecked;
     }
 

@@ -136,14 +136,14 @@ fn security(of: &Pod, spec: &PodSpec, container: &Container, image_user: Option<
     // An image may name a group too.
     let image_user = image_user.and_then(|u| u.split(':').next()).filter(|u| !u.is_empty()).unwrap_or("0");
     if own.run_as_non_root.or(pod.run_as_non_root) == Some(true)
-        && let Some(problem) = root_problem(user, image_user)
+        && let Some(problem) = verify_non_root(user, image_user)
     {
         return Err(format!("{problem} (pod: {:?}, container: {})", full_name(of), container.name));
     }
     let capabilities = own.capabilities.clone().unwrap_or_default();
     let seccomp = own.seccomp_profile.clone().or(pod.seccomp_profile);
     let armor = |of: Option<AppArmorProfile>| of.map(|of| profile(&of.type_, of.localhost_profile));
-    let apparmor = armor(own.app_armor_profile.clone()).or_else(|| annotated(of, container));
+    let apparmor = armor(own.app_armor_profile.clone()).or_else(|| apparmor_from_annotation(of, container));
     Ok(SecuritySpec {
         user: match (user, group) {
             (Some(user), Some(group)) => Some(format!("{user}:{group}")),
@@ -173,7 +173,7 @@ fn profile(kind: &str, name: Option<String>) -> Profile {
 }
 
 /// Reads a container's AppArmor profile from the annotation used before Kubernetes 1.30.
-fn annotated(pod: &Pod, container: &Container) -> Option<Profile> {
+fn apparmor_from_annotation(pod: &Pod, container: &Container) -> Option<Profile> {
     let key = format!("container.apparmor.security.beta.kubernetes.io/{}", container.name);
     Some(match pod.metadata.annotations.as_ref()?.get(&key)?.as_str() {
         "unconfined" => Profile::Unconfined,
@@ -182,7 +182,7 @@ fn annotated(pod: &Pod, container: &Container) -> Option<Profile> {
 }
 
 /// Returns the error for a `runAsNonRoot` container that may run as root (upstream's `verifyRunAsNonRoot`).
-fn root_problem(user: Option<i64>, image_user: &str) -> Option<String> {
+fn verify_non_root(user: Option<i64>, image_user: &str) -> Option<String> {
     match (user, image_user.parse::<i64>()) {
         (Some(0), _) => Some("container's runAsUser breaks non-root policy".into()),
         (None, Ok(0)) => Some("container has runAsNonRoot and image will run as root".into()),

@@ -253,7 +253,7 @@ impl Kubelet {
 
     /// Returns whether the machine is shutting down and nothing is left that can be stopped.
     pub fn has_shut_down(&self) -> bool {
-        self.shutdown.is_some() && (self.runtime != RuntimeState::Up || !self.workers.values().any(Worker::runs))
+        self.shutdown.is_some() && (self.runtime != RuntimeState::Up || !self.workers.values().any(Worker::is_running))
     }
 
     /// Returns whether all pods are cleaned up, or the runtime is down so that none can be.
@@ -426,7 +426,7 @@ impl Kubelet {
         for worker in self.workers.values_mut().filter(|w| up || w.is_alive()) {
             if worker.dirty || worker.due.is_some_and(|due| due <= now.mono) {
                 let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
-                if up { worker.advance(&mut cx) } else { worker.watch(&mut cx) }
+                if up { worker.advance(&mut cx) } else { worker.advance_during_outage(&mut cx) }
             }
             // A worker that marked itself dirty runs again on the next tick.
             let due = if worker.dirty { Some(now.mono) } else { worker.due };

@@ -227,7 +227,7 @@ impl NodeReport {
                 "kubelet has sufficient memory available".into(),
             ),
         };
-        let lost = lost(&self.disk.lost).map(|what| (DATA_LOST, "True", "RecordsLost", what));
+        let lost = lost_records_message(&self.disk.lost).map(|what| (DATA_LOST, "True", "RecordsLost", what));
         let clock = self.clock.clone().map(|what| (CLOCK_SKEWED, "True", "DisagreesWithMembers", what));
         let network = self.network.clone().map(|what| (NETWORK_UNAVAILABLE, "True", "NoFreeAddress", what));
         let damaged = Vec::from_iter(self.damaged_volumes.iter().map(String::as_str)).join(", ");
@@ -257,7 +257,7 @@ impl NodeReport {
 }
 
 /// Joins the lost-record messages, up to `MAX_LOST_LISTED`.
-fn lost(all: &[String]) -> Option<String> {
+fn lost_records_message(all: &[String]) -> Option<String> {
     let shown: Vec<&str> = all.iter().take(MAX_LOST_LISTED).map(String::as_str).collect();
     let more = all.len().saturating_sub(MAX_LOST_LISTED);
     let rest = if more > 0 { format!("; and {more} more") } else { String::new() };
@@ -318,12 +318,12 @@ mod tests {
         let mut view = world::view(&[]);
         let first = report.publish(world::at(5), &view, &config, &RuntimeState::Up).unwrap();
         let mut node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
-        world::show(&mut view, node.clone());
+        world::insert(&mut view, node.clone());
         let again = report.publish(world::at(6), &view, &config, &RuntimeState::Up).unwrap();
         assert_eq!(again["conditions"][3]["lastTransitionTime"], first["conditions"][3]["lastTransitionTime"]);
         assert_eq!(report.publish(world::at(7), &view, &config, &RuntimeState::Up), None);
         node["status"] = again;
-        world::show(&mut view, node);
+        world::insert(&mut view, node);
         assert_eq!(report.publish(world::at(8), &view, &config, &RuntimeState::Up), None);
     }
 

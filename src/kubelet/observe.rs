@@ -69,7 +69,7 @@ impl Worker {
                 self.container_failed(cx, &name, attempt, created, &message);
             }
             PodEvent::ContainerExited { name, id, exit } => self.container_exited(cx, &name, &id, exit),
-            PodEvent::ContainerResized(result) => self.resized(cx, result),
+            PodEvent::ContainerResized(result) => self.on_resized(cx, result),
             PodEvent::ContainerRemoved { id } => self.container_removed(cx, &id),
             PodEvent::VolumesWritten => {
                 if let Some(PendingStep::Volumes(volumes)) =
@@ -80,10 +80,10 @@ impl Worker {
                 }
             }
             PodEvent::Probed { id, ok, message } => self.on_probe_result(cx, &id, ok, &message),
-            PodEvent::Killed => self.fenced(cx),
+            PodEvent::Killed => self.on_fenced(cx),
             PodEvent::PodRemoved => {
                 if self.complete_step(|d| matches!(d, PendingStep::RemovePod { .. })).is_some() {
-                    self.removed(cx);
+                    self.on_pod_removed(cx);
                 }
             }
         }
@@ -206,7 +206,7 @@ impl Worker {
         } else {
             slot.problem = Some(("CreateContainerError", message.to_owned()));
             slot.retry.fail(cx.now.mono);
-            slot.puller.forget();
+            slot.puller.reset();
         }
         self.note_on(cx, name, Warning, "Failed", format!("Error: {message}"));
     }
@@ -237,7 +237,7 @@ impl Worker {
         }
     }
 
-    fn removed(&mut self, cx: &mut Context<'_>) {
+    fn on_pod_removed(&mut self, cx: &mut Context<'_>) {
         cx.addresses.release(self.pod.uid);
         self.sandbox = None;
         self.address = None;

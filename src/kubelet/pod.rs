@@ -194,7 +194,7 @@ impl Worker {
         if self.revision != Some(entry.revision) {
             self.revision = Some(entry.revision);
             if !self.known {
-                self.learn_slot(&entry.value());
+                self.read_slot(&entry.value());
                 self.volumes.claims.clone_from(&entry.ties);
             }
             if let Some(pod) = entry.typed::<Pod>() {
@@ -227,7 +227,7 @@ impl Worker {
         let first = self.object.is_none();
         let status = pod.status.clone().unwrap_or_default();
         if first {
-            self.seed(status.clone());
+            self.restore_status(status.clone());
         }
         if status.phase.as_deref() == Some("Failed") && self.holds_resources() {
             self.failure = Some(("Failed", "A client has set the pod's phase to Failed".into()));
@@ -255,7 +255,7 @@ impl Worker {
         }
     }
 
-    fn seed(&mut self, status: PodStatus) {
+    fn restore_status(&mut self, status: PodStatus) {
         self.transitions = Transitions::of(&status);
         if status.phase.is_some() {
             self.published = Some(status.clone());
@@ -393,7 +393,7 @@ impl Worker {
 
     /// Runs the worker while the runtime is down: network probes continue and their results are published. Everything
     /// else waits for the listing that follows the outage.
-    pub fn watch(&mut self, cx: &mut Context<'_>) {
+    pub fn advance_during_outage(&mut self, cx: &mut Context<'_>) {
         self.dirty = false;
         self.due = None;
         self.probe(cx);

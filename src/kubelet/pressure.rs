@@ -49,7 +49,7 @@ struct Signal {
 }
 
 impl Signal {
-    fn read(&mut self, now: Mono, threshold: u64, available: u64) {
+    fn update(&mut self, now: Mono, threshold: u64, available: u64) {
         self.shortage = (available < threshold).then_some(Shortage { threshold, available });
         self.active =
             self.shortage.is_some() || now < self.hold_until || self.active && available < threshold + threshold / 10;
@@ -70,11 +70,11 @@ impl Pressure {
         gauges: &Gauges,
         workers: &BTreeMap<Uid, Worker>,
     ) -> Vec<HostAction> {
-        self.memory.read(now.mono, options.min_free_memory, gauges.memory.unwrap_or(u64::MAX));
+        self.memory.update(now.mono, options.min_free_memory, gauges.memory.unwrap_or(u64::MAX));
         for (signal, space) in self.disks.iter_mut().zip([gauges.volumes, gauges.containers]) {
             let (threshold, available) =
                 space.map_or((0, 0), |space| (disk_threshold(options, space), space.available));
-            signal.read(now.mono, threshold, available);
+            signal.update(now.mono, threshold, available);
         }
         let running = || workers.values().filter(|worker| worker.is_alive() && worker.holds_resources());
         let mut actions = Vec::new();

@@ -27,7 +27,7 @@ pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Ve
         }
     }
     found.retain(|(scope, _)| matches_image(scope, image));
-    found.sort_by_key(|(scope, _)| Reverse(parts(scope).1.len()));
+    found.sort_by_key(|(scope, _)| Reverse(split_scope(scope).1.len()));
     (found.into_iter().map(|(_, login)| login).collect(), missing)
 }
 
@@ -39,10 +39,10 @@ fn entries(secret: &Secret) -> Option<Vec<(String, RegistryAuth)>> {
         "kubernetes.io/dockercfg" => read(".dockercfg")?,
         _ => return None,
     };
-    Some(all.as_object()?.iter().filter_map(|(scope, entry)| Some((scope.clone(), login(entry)?))).collect())
+    Some(all.as_object()?.iter().filter_map(|(scope, entry)| Some((scope.clone(), parse_auth(entry)?))).collect())
 }
 
-fn login(entry: &Value) -> Option<RegistryAuth> {
+fn parse_auth(entry: &Value) -> Option<RegistryAuth> {
     let Some(both) = entry["auth"].as_str().filter(|both| !both.is_empty()) else {
         return Some(RegistryAuth {
             user: entry["username"].as_str()?.into(),
@@ -56,7 +56,7 @@ fn login(entry: &Value) -> Option<RegistryAuth> {
 }
 
 /// Splits a scope, which may be a registry API URL, into registry and path.
-fn parts(scope: &str) -> (&str, &str) {
+fn split_scope(scope: &str) -> (&str, &str) {
     let scope = scope.split_once("://").map_or(scope, |(_, rest)| rest);
     let (registry, path) = scope.split_once('/').unwrap_or((scope, ""));
     let path = ["v1/", "v2/"].iter().find_map(|api| path.strip_prefix(api)).unwrap_or(path);
@@ -73,7 +73,7 @@ fn matches_image(scope: &str, image: &str) -> bool {
     let is_host =
         |first: &str| first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase);
     let (registry, path) = image.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or((HUB[0], image));
-    let (pattern, prefix) = parts(scope);
+    let (pattern, prefix) = split_scope(scope);
     let [(pattern, wanted), (host, port)] =
         [pattern, canonical(registry)].map(|at| at.split_once(':').unwrap_or((at, "")));
     let matches = |(pattern, part): (&str, &str)| match pattern.split_once('*') {

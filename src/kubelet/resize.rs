@@ -105,7 +105,7 @@ impl Worker {
 
     /// Handles the result of a resize. Allocations do not change while a step is in flight, so the result applies to
     /// the slot's current resources.
-    pub fn resized(&mut self, cx: &mut Context<'_>, result: Result<(), String>) {
+    pub fn on_resized(&mut self, cx: &mut Context<'_>, result: Result<(), String>) {
         let Some(PendingStep::Resize { id }) = self.complete_step(|d| matches!(d, PendingStep::Resize { .. })) else {
             return;
         };

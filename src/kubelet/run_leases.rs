@@ -89,7 +89,7 @@ impl Kubelet {
 
 impl Worker {
     /// Reads the pod's slot, which never changes.
-    pub(super) fn learn_slot(&mut self, pod: &serde_json::Value) {
+    pub(super) fn read_slot(&mut self, pod: &serde_json::Value) {
         self.known = true;
         self.slot = self.slot.take().or_else(|| hold::slot(pod));
     }

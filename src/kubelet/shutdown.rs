@@ -30,7 +30,7 @@ impl Shutdown {
 
     /// Stops the ordinary pods, then the critical ones once the ordinary pods have exited or run out of time.
     pub fn advance(self, cx: &mut Context<'_>, workers: &mut BTreeMap<Uid, Worker>) {
-        let others_run = workers.values().any(|w| !w.is_critical() && w.runs()) && cx.now.mono < self.ordinary;
+        let others_run = workers.values().any(|w| !w.is_critical() && w.is_running()) && cx.now.mono < self.ordinary;
         let begun = |w: &Worker| w.halted || w.is_inactive() || w.teardown.is_some();
         for worker in workers.values_mut().filter(|w| !(begun(w) || others_run && w.is_critical())) {
             let deadline = if worker.is_critical() { self.critical } else { self.ordinary };
@@ -47,7 +47,7 @@ impl Shutdown {
 
 impl Worker {
     /// Returns whether a container of the pod is running or starting.
-    pub fn runs(&self) -> bool {
+    pub fn is_running(&self) -> bool {
         let starting = matches!(self.in_flight.as_ref().map(|u| &u.pending), Some(PendingStep::Start { .. }));
         starting || self.slots.iter().any(|s| s.running().is_some())
     }

@@ -279,7 +279,7 @@ impl ContainerSlot {
         self.restart = RestartMode::ByPolicy;
         self.problem = None;
         self.retry.succeed();
-        self.puller.forget();
+        self.puller.reset();
     }
 
     /// Records the exit of the latest run.

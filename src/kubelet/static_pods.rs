@@ -93,7 +93,7 @@ mod tests {
         let mut view = world::view(&[json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}})]);
         let Some(Change::Create { key, object }) = planned(&view, Some(POD)) else { panic!("the pod was not created") };
         assert_eq!(key, Key::new(&kinds::POD, "default", "dns-n1"));
-        world::show(&mut view, object);
+        world::insert(&mut view, object);
         assert_eq!(planned(&view, Some(POD)), None);
         assert_eq!(planned(&view, Some(&POD.replace("image", "imgae"))), None);
         assert!(matches!(planned(&view, Some(&POD.replace("web:1", "web:2"))), Some(Change::Delete { .. })));

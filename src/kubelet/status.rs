@@ -84,7 +84,7 @@ impl Worker {
     fn status(&mut self, cx: &Context<'_>, pod: &Pod) -> PodStatus {
         let start_time = *self.start_time.get_or_insert(cx.now.wall);
         if let Some((reason, message)) = self.failure.as_ref().filter(|_| !self.admitted) {
-            return refused(pod, start_time, reason, message);
+            return rejected_status(pod, start_time, reason, message);
         }
         let (mut init, mut main, mut debug) = (Vec::new(), Vec::new(), Vec::new());
         for i in 0..self.slots.len() {
@@ -129,7 +129,7 @@ impl Worker {
         let mains = || self.slots.iter().filter(|s| s.role == Role::Main);
         let ran = mains().any(|s| s.run.is_some());
         let failed = |s: &ContainerSlot| s.ended().is_some_and(|end| end.state.exit_code != 0);
-        if !self.runs() {
+        if !self.is_running() {
             if self.failure.is_some() {
                 return "Failed";
             }
@@ -166,7 +166,7 @@ impl Worker {
             (Some((run, None)), _) => (running(run.started), past),
             (Some((_, Some(end))), Some(waiting)) => (waiting, Some(end.state.clone())),
             (Some((_, Some(end))), None) => (ended(end.state.clone()), past),
-            (None, waiting) => (waiting.unwrap_or_else(|| idle(has_init)), past),
+            (None, waiting) => (waiting.unwrap_or_else(|| initial_wait_state(has_init)), past),
         };
         let started = slot.started();
         let status = ContainerStatus {
@@ -202,7 +202,7 @@ impl Worker {
         };
         let initialized = self.initialized_problem(phase);
         let unready = ended.map(|reason| (reason.to_owned(), None)).or_else(|| self.unready());
-        let gates = unready.clone().or_else(|| closed_gate(pod));
+        let gates = unready.clone().or_else(|| unmet_readiness_gate(pod));
         // The attach controller keeps the disks of a finished pod attached while this is true.
         let has_mounts = || pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()).any(is_persistent);
         let sandbox = if ended.is_none() { self.sandbox.is_some() } else { self.sandboxed && has_mounts() };
@@ -235,7 +235,7 @@ impl Worker {
         if let Some((_, message)) = self.failure.clone().filter(|_| self.evicted) {
             out.push(self.condition(cx, TARGET, true, Some(("TerminationByKubelet".into(), Some(message)))));
         }
-        self.transitions.keep(|name| out.iter().any(|condition| condition.type_ == name));
+        self.transitions.retain(|name| out.iter().any(|condition| condition.type_ == name));
         let is_own = |name: &str| OWN_CONDITIONS.contains(&name) || self.evicted && name == TARGET;
         out.extend(known.filter(|c| !is_own(&c.type_)).cloned());
         out
@@ -296,7 +296,7 @@ impl Worker {
 
 /// Returns the status of a rejected pod. As upstream, it has no container statuses: `kubectl get` would show them in
 /// place of the reason.
-fn refused(pod: &Pod, start_time: Wall, reason: &str, message: &str) -> PodStatus {
+fn rejected_status(pod: &Pod, start_time: Wall, reason: &str, message: &str) -> PodStatus {
     let known = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let others = known.filter(|condition| !OWN_CONDITIONS[..4].contains(&condition.type_.as_str()));
     PodStatus {
@@ -315,7 +315,7 @@ fn names<'a>(slots: impl Iterator<Item = &'a ContainerSlot>) -> String {
 }
 
 /// Returns the reason and message if a readiness gate is not satisfied.
-fn closed_gate(pod: &Pod) -> Option<(String, Option<String>)> {
+fn unmet_readiness_gate(pod: &Pod) -> Option<(String, Option<String>)> {
     let gates = pod.spec.iter().flat_map(|s| s.readiness_gates.iter().flatten());
     let status = |name: &str| {
         let mut known = pod.status.iter().flat_map(|s| s.conditions.iter().flatten());
@@ -361,10 +361,10 @@ fn waiting(
     if let Some((reason, message)) = &slot.problem {
         return Some((wait_state(reason, Some(message.clone())), None));
     }
-    slot.run.is_none().then(|| (idle(has_init), None))
+    slot.run.is_none().then(|| (initial_wait_state(has_init), None))
 }
 
-fn idle(has_init: bool) -> ContainerState {
+fn initial_wait_state(has_init: bool) -> ContainerState {
     wait_state(if has_init { "PodInitializing" } else { "ContainerCreating" }, None)
 }
 

@@ -80,7 +80,7 @@ impl Worker {
         };
         // Hooks run concurrently with the in-flight step.
         let hooked = self.slots.iter().any(|s| s.running().is_some_and(|r| r.pre_stop != Hook::Idle));
-        let settled = forced || self.pre_stops(cx, teardown.deadline);
+        let settled = forced || self.run_pre_stop_hooks(cx, teardown.deadline);
         if wait || !settled {
             return;
         }
@@ -93,7 +93,7 @@ impl Worker {
         self.begin(cx, pending, PodStep::RemovePod { grace });
     }
 
-    fn pre_stops(&mut self, cx: &mut Context<'_>, deadline: Mono) -> bool {
+    fn run_pre_stop_hooks(&mut self, cx: &mut Context<'_>, deadline: Mono) -> bool {
         let mut settled = true;
         for i in 0..self.slots.len() {
             if self.slots[i].running().is_some() {

@@ -206,7 +206,7 @@ impl FileResolver<'_> {
                 (None, Some(resource)) => self.subject.resource(resource, None)?,
                 (None, None) => String::new(),
             };
-            Ok(FileSpec { path: item.path.clone(), bytes: text.into_bytes(), mode: bits(item.mode, mode) })
+            Ok(FileSpec { path: item.path.clone(), bytes: text.into_bytes(), mode: mode_bits(item.mode, mode) })
         };
         items.unwrap_or_default().iter().map(file).collect()
     }
@@ -225,7 +225,7 @@ impl FileResolver<'_> {
             self.of_pod(s.items.as_deref(), mode)
         } else if let Some(s) = &source.service_account_token {
             let token = mint.token(self.view, self.subject.pod, s)?;
-            Ok(vec![FileSpec { path: s.path.clone(), bytes: token.into_bytes(), mode: bits(None, mode) }])
+            Ok(vec![FileSpec { path: s.path.clone(), bytes: token.into_bytes(), mode: mode_bits(None, mode) }])
         } else {
             Err("projected source clusterTrustBundle is not supported".to_owned())
         }
@@ -246,14 +246,14 @@ fn pick(
     kind: &str,
 ) -> Result<Vec<FileSpec>, String> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
-        let file = |(k, v): (&String, &Vec<u8>)| FileSpec { path: k.clone(), bytes: v.clone(), mode: bits(None, mode) };
+        let file = |(k, v): (&String, &Vec<u8>)| FileSpec { path: k.clone(), bytes: v.clone(), mode: mode_bits(None, mode) };
         return Ok(data.iter().map(file).collect());
     };
     let mut out = Vec::new();
     for item in items {
         match data.get(&item.key) {
             Some(bytes) => {
-                out.push(FileSpec { path: item.path.clone(), bytes: bytes.clone(), mode: bits(item.mode, mode) });
+                out.push(FileSpec { path: item.path.clone(), bytes: bytes.clone(), mode: mode_bits(item.mode, mode) });
             }
             None if optional => {}
             None => return Err(format!("references non-existent {kind} key: {}", item.key)),
@@ -262,7 +262,7 @@ fn pick(
     Ok(out)
 }
 
-fn bits(own: Option<i32>, default: Option<i32>) -> u32 {
+fn mode_bits(own: Option<i32>, default: Option<i32>) -> u32 {
     u32::try_from(own.or(default).unwrap_or(DEFAULT_MODE)).unwrap_or_default() & 0o777
 }
 

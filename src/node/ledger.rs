@@ -116,19 +116,19 @@ impl Ledger {
     }
 
     /// Takes the next batch for the disk, if there is one.
-    pub fn batch(&mut self) -> Option<Effect> {
+    pub fn take_batch(&mut self) -> Option<Effect> {
         let batch = self.store.take_batch()?;
         self.taken = batch.id;
         Some(Effect::Persist { id: batch.id, records: batch.records, urgent: batch.urgent })
     }
 
     /// Forces the snapshot to be published even though its revision is unchanged.
-    pub fn publish_again(&mut self) {
+    pub fn force_publish(&mut self) {
         self.published = Revision(0);
     }
 
     /// Returns the effect that publishes the snapshot, unless it is already published.
-    pub fn publication(&mut self) -> Option<Effect> {
+    pub fn take_publish_effect(&mut self) -> Option<Effect> {
         let view = self.store.snapshot();
         (view.revision() != self.published).then(|| {
             self.published = view.revision();

@@ -195,7 +195,7 @@ impl Node {
         let now = self.agreed_time(now);
         self.slice.begin();
         match input {
-            Input::Request { id, request } => self.request(now, id, request),
+            Input::Request { id, request } => self.handle_request(now, id, request),
             Input::Persisted(id) => {
                 for (ticket, committed) in self.ledger.store.persisted(id) {
                     if let Some(waiter) = self.ledger.take_waiter(ticket) {
@@ -222,7 +222,7 @@ impl Node {
             Input::Shutdown(time) => self.host.wake(now, &mut self.ledger, kubelet::Input::Shutdown(time)),
             Input::Leave => self.leave(now),
             Input::Recover { id, force } => self.recover(now, id, force),
-            Input::Order { id, order } => self.order(now, id, *order),
+            Input::Order { id, order } => self.submit_order(now, id, *order),
             Input::Reviewed { id, result } => self.reviewed(now, id, result),
             Input::Measured(measured) => self.measured(now, measured),
             Input::Note(note) => self.ledger.note(now, &note),
@@ -370,8 +370,8 @@ impl Node {
         self.cluster.publish_new_records(now, &mut self.ledger);
         self.cluster.watermarks.broadcast_progress(now, &mut self.ledger, false);
         let mut effects = self.cluster.watermarks.take_displaced();
-        effects.extend(self.ledger.batch());
-        effects.extend(self.ledger.publication());
+        effects.extend(self.ledger.take_batch());
+        effects.extend(self.ledger.take_publish_effect());
         effects.extend(self.host.deadlines());
         effects.extend(self.ledger.out.take());
         effects

@@ -148,7 +148,7 @@ pub struct SlotReport {
 
 impl SlotReport {
     /// Returns whether the report lists `pod` for `slot`.
-    pub fn names(&self, slot: &Slot, pod: Uid) -> bool {
+    pub fn contains(&self, slot: &Slot, pod: Uid) -> bool {
         self.slots.iter().any(|(s, p)| s == slot && *p == pod)
     }
 }
@@ -335,7 +335,7 @@ impl Message {
     fn to_bytes(&self) -> (u8, Vec<u8>) {
         match self {
             Self::Membership(message, numbers) => {
-                (MEMBERSHIP, pair(&message.to_bytes(), &gossip::numbers_to_bytes(numbers)))
+                (MEMBERSHIP, pair(&message.to_bytes(), &gossip::encode_version_vector(numbers)))
             }
             Self::Election(message) => (ELECTION, election::Message::to_bytes(message)),
             Self::ElectionOf(generation, message) => {
@@ -379,7 +379,7 @@ impl Message {
             MEMBERSHIP => {
                 let (message, numbers) = read_pair(bytes).map_err(bad)?;
                 let message = membership::Message::of_bytes(message).map_err(bad)?;
-                Self::Membership(message, gossip::numbers_of_bytes(numbers).map_err(bad)?)
+                Self::Membership(message, gossip::decode_version_vector(numbers).map_err(bad)?)
             }
             ELECTION => Self::Election(election::Message::of_bytes(bytes).map_err(bad)?),
             ELECTION_OF => {

@@ -59,7 +59,7 @@ impl Recorder {
 impl Ledger {
     /// Records `note` as an Event.
     pub(super) fn note(&mut self, now: Now, note: &Note) {
-        let known = identity(note);
+        let known = fingerprint_of(note);
         let folded = self.recorder.events.get(&known).and_then(|(key, _)| {
             let entry = self.store.snapshot().get(key)?;
             Some(Change::Update {
@@ -68,7 +68,7 @@ impl Ledger {
                 when: Precondition::default(),
             })
         });
-        let change = folded.unwrap_or_else(|| self.first(now, note, known));
+        let change = folded.unwrap_or_else(|| self.create_event(now, note, known));
         if let Err(rejected) = self.write(now, Author::Leader, change) {
             tracing::debug!(%rejected, "failed to record an Event");
         }
@@ -95,7 +95,7 @@ impl Ledger {
         self.note(now, &Note { regarding, uid, field_path: String::new(), kind, reason, message, component });
     }
 
-    fn first(&mut self, now: Now, note: &Note, known: Uid) -> Change {
+    fn create_event(&mut self, now: Now, note: &Note, known: Uid) -> Change {
         self.recorder.counter += 1;
         let namespace = if note.regarding.namespace.is_empty() { "default" } else { &note.regarding.namespace };
         // Named as upstream does: the object's name plus a unique number.
@@ -108,7 +108,7 @@ impl Ledger {
 }
 
 /// Returns the fingerprint shared by all identical notes about the same object.
-fn identity(note: &Note) -> Uid {
+fn fingerprint_of(note: &Note) -> Uid {
     let (message, field) = (note.message.as_bytes(), note.field_path.as_bytes());
     Uid::derived(&[&note.uid.0, note.reason.as_bytes(), message, field, note.component.as_bytes()])
 }

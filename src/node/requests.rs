@@ -8,7 +8,7 @@ use super::ledger::Waiter;
 use super::{Node, Request, leases};
 
 impl Node {
-    pub(super) fn request(&mut self, now: Now, id: RequestId, request: Request) {
+    pub(super) fn handle_request(&mut self, now: Now, id: RequestId, request: Request) {
         if self.cluster.peers.is_too_old(&self.ledger.store) {
             let message = "this node was away for too long and is resyncing the cluster's state: try again".into();
             return self.ledger.out.answer(id, Err(Rejected::Unavailable { message }));
@@ -80,8 +80,8 @@ impl Node {
     pub(super) fn notify_committed(&mut self, now: Now, waiter: Waiter, committed: Committed) {
         match waiter {
             Waiter::Request(id) => self.ledger.out.answer(id, Ok(committed)),
-            Waiter::Work(work) => self.leader_tasks.work.change_shown(&work, now.mono),
-            Waiter::Binding => self.leader_tasks.binding_shown(),
+            Waiter::Work(work) => self.leader_tasks.work.on_change_visible(&work, now.mono),
+            Waiter::Binding => self.leader_tasks.on_binding_visible(),
             Waiter::Nobody => {}
         }
     }

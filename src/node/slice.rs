@@ -72,7 +72,7 @@ mod tests {
 
     /// Runs iterations in which each unit of work takes `unit_cost`. Returns the longest one after the budget has
     /// converged.
-    fn settled(piece: Duration) -> Duration {
+    fn converged_iteration_time(piece: Duration) -> Duration {
         let mut slice = Slice::default();
         let mut longest = Duration::ZERO;
         for turn in 0..200 {
@@ -91,7 +91,7 @@ mod tests {
     #[test]
     fn iteration_time_is_independent_of_machine_speed() {
         for micros in [100, 300, 1_000, 3_000] {
-            let longest = settled(Duration::from_micros(micros));
+            let longest = converged_iteration_time(Duration::from_micros(micros));
             assert!(
                 longest > TARGET_ITERATION / 4 && longest <= TARGET_ITERATION * 3 / 2,
                 "{micros} us per unit of work: {longest:?}"
@@ -101,6 +101,6 @@ mod tests {
 
     #[test]
     fn minimum_work_is_done_on_any_machine() {
-        assert_eq!(settled(Duration::from_secs(1)), Duration::from_secs(MIN_BUDGET as u64));
+        assert_eq!(converged_iteration_time(Duration::from_secs(1)), Duration::from_secs(MIN_BUDGET as u64));
     }
 }

@@ -55,7 +55,7 @@ pub fn built_in(name: &str) -> Option<Value> {
 ///
 /// # Errors
 /// The reason the pod is forbidden: a class does not exist, or the pod's values conflict with it.
-pub fn fill(pod: &mut Value, classes: &Classes<'_>) -> Result<(), String> {
+pub fn admit(pod: &mut Value, classes: &Classes<'_>) -> Result<(), String> {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return Ok(()) };
     priority(spec, classes)?;
     runtime(spec, classes)
@@ -176,8 +176,8 @@ mod tests {
         };
         let priorities = || all.to_vec();
         let mut pod = json!({ "spec": spec });
-        fill(&mut pod, &Classes { named: &named, priorities: &priorities })?;
-        let again = fill(&mut pod.clone(), &Classes { named: &named, priorities: &priorities });
+        admit(&mut pod, &Classes { named: &named, priorities: &priorities })?;
+        let again = admit(&mut pod.clone(), &Classes { named: &named, priorities: &priorities });
         assert_eq!(again, Ok(()), "an admitted pod must pass admission again");
         Ok(pod["spec"].take())
     }

@@ -18,7 +18,7 @@ use super::status;
 pub(super) const CREATED: &str = "2025-11-23T07:25:30Z";
 
 /// Inserts or updates `object` in `view`, as the store would.
-pub(super) fn show(view: &mut Snapshot, mut object: Value) -> Arc<WatchEvent> {
+pub(super) fn upsert(view: &mut Snapshot, mut object: Value) -> Arc<WatchEvent> {
     let key = Key::of(&object).unwrap_or_else(|| {
         let meta = &object["metadata"];
         Key::new(gateway::kind(text(&object["kind"])), text(&meta["namespace"]), text(&meta["name"]))
@@ -49,7 +49,7 @@ pub(super) fn uid(key: &Key) -> Uid {
 pub(super) fn view(objects: impl IntoIterator<Item = Value>) -> Snapshot {
     let mut view = Snapshot::starting_at(Revision(1));
     for object in objects {
-        show(&mut view, object);
+        upsert(&mut view, object);
     }
     view
 }
@@ -140,7 +140,7 @@ pub(super) fn apply_change(view: &mut Snapshot, change: Change) {
         }
         other => panic!("{other:?}"),
     };
-    show(view, object);
+    upsert(view, object);
 }
 
 /// Applies the leader's status plan at time `seconds` until it converges. Returns the remaining Event messages.

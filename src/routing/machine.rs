@@ -57,7 +57,7 @@ impl Machine {
             visible_nodes: members.iter().filter(|member| member.is_reachable).count(),
             is_log_unwritable: reader
                 .get(&kinds::NODE, "", node)
-                .is_some_and(|own| StorageNode::read(own).is_some_and(|disk| disk.log_failure().is_some())),
+                .is_some_and(|own| StorageNode::read(own).is_some_and(|disk| disk.wal_failure().is_some())),
             fencing_peers: peers
                 .clone()
                 .filter(|member| member.annotation(DATA_PATH).is_some_and(|takes| takes.contains(FENCING)))

@@ -74,7 +74,7 @@ fn endpoints(subset: &Value) -> BTreeMap<&'static str, Vec<Value>> {
 
 #[cfg(test)]
 mod tests {
-    use crate::fixtures::{service, service_key, show, view};
+    use crate::fixtures::{service, service_key, upsert, view};
     use crate::{affected, endpoint_slices};
 
     use super::*;
@@ -85,14 +85,14 @@ mod tests {
         let mut written = json!({"apiVersion": "v1", "kind": "Endpoints", "metadata": {"name": "nas", "namespace": key.namespace},
             "subsets": [{"addresses": [{"ip": "192.0.2.7"}, {"ip": "127.0.0.1"}], "notReadyAddresses": [{"ip": "192.0.2.8"}],
                 "ports": [{"port": 8080}]}]});
-        let event = show(&mut view, written.clone());
+        let event = upsert(&mut view, written.clone());
         assert_eq!(affected(&view, &event), std::slice::from_ref(&key));
         let [slice] = &endpoint_slices(&view, &key)[..] else { panic!("expected exactly one slice") };
         let endpoint = |ip: &str, ready: bool| json!({"addresses": [ip], "conditions": {"ready": ready}});
         assert_eq!(slice["endpoints"], json!([endpoint("192.0.2.7", true), endpoint("192.0.2.8", false)]));
         assert_eq!(slice["ports"], json!([{"name": "", "port": 8080}]));
         written["metadata"]["labels"] = json!({SKIP: "true"});
-        show(&mut view, written);
+        upsert(&mut view, written);
         assert!(endpoint_slices(&view, &key).is_empty());
     }
 }

@@ -45,7 +45,7 @@ mod tests {
 
     use skein_base::transport::Protocol;
 
-    use crate::fixtures::{node, pod, service_key, show, view, web, yaml_object};
+    use crate::fixtures::{node, pod, service_key, upsert, view, web, yaml_object};
     use crate::policy::Policy;
     use crate::reader::Reader;
     use crate::{affected, endpoint_slices};
@@ -61,7 +61,7 @@ mod tests {
         let mut on_host = on_n2("c", "192.0.2.2");
         on_host["spec"]["hostNetwork"] = true.into();
         let mut view = view([web(), on_n2("a", "10.240.2.5"), on_n2("b", "10.240.1.5"), on_host]);
-        let registered = show(&mut view, node(2, json!({})));
+        let registered = upsert(&mut view, node(2, json!({})));
         let slices = endpoint_slices(&view, &service_key("web"));
         let addresses: Vec<_> = slices[0]["endpoints"].as_array().unwrap().iter().map(|e| &e["addresses"][0]).collect();
         assert_eq!(addresses, ["10.240.2.5", "192.0.2.2"]);

@@ -29,7 +29,7 @@ pub(super) struct ServiceRoutes {
 }
 
 /// Projects a Service and its slices for a node in `zone`.
-pub(super) fn part(
+pub(super) fn service_routes(
     config: &Config,
     zone: Option<&str>,
     key: &Key,

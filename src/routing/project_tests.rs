@@ -12,7 +12,7 @@ fn routed(objects: impl IntoIterator<Item = Value>) -> Routes {
     let mut view = view(objects);
     let services: Vec<_> = view.list(&skein_object::kinds::SERVICE, None).map(|e| e.key.clone()).collect();
     for slice in services.iter().flat_map(|key| endpoint_slices(&view, key)).collect::<Vec<_>>() {
-        fixtures::show(&mut view, slice);
+        fixtures::upsert(&mut view, slice);
     }
     routes(&view, &Config::of("n1"), &Routes::default())
 }

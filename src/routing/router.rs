@@ -14,7 +14,7 @@ use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot};
 
 use super::pod_address::range_of;
-use super::project::{ServiceRoutes, part};
+use super::project::{ServiceRoutes, service_routes};
 use super::routes::{Backends, Listen, Name, Routes};
 use super::slices::{SERVICE_NAME, zone_of};
 
@@ -101,7 +101,7 @@ impl Router {
         let mut routes = Routes::clone(&self.routes);
         let mut is_new = false;
         for key in stale.iter().filter(|key| *key.kind != kinds::NODE) {
-            let part = self.part(view, key);
+            let part = self.service_routes(view, key);
             let key = Arc::new(key.clone());
             is_new |= self.listeners.replace(&key, part.listeners, &mut routes.listeners);
             is_new |= self.names.replace(&key, part.names, &mut routes.names);
@@ -126,7 +126,7 @@ impl Router {
     }
 
     /// Returns the contribution of a Service or Namespace, which is empty if it was deleted.
-    fn part(&self, view: &Snapshot, key: &Key) -> ServiceRoutes {
+    fn service_routes(&self, view: &Snapshot, key: &Key) -> ServiceRoutes {
         let Some(entry) = view.get(key) else { return ServiceRoutes::default() };
         if *key.kind == kinds::NAMESPACE {
             let name = format!("{}.svc.{}", key.name, self.config.cluster_domain);
@@ -140,7 +140,7 @@ impl Router {
         let slices: Vec<EndpointSlice> = slices.into_iter().filter_map(|slice| slice.typed()).collect();
         entry
             .typed::<Service>()
-            .map(|service| part(&self.config, self.zone.as_deref(), key, &service, &slices))
+            .map(|service| service_routes(&self.config, self.zone.as_deref(), key, &service, &slices))
             .unwrap_or_default()
     }
 }

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::fixtures::{self, namespace, pod, remove, service, service_key, show, view, web};
+use crate::fixtures::{self, namespace, pod, remove, service, service_key, upsert, view, web};
 use crate::routes::{Backends, Listen};
 use crate::{affected, endpoint_slices};
 
@@ -14,12 +14,12 @@ fn backends<'a>(routes: &'a Routes, service: &str) -> &'a Arc<Backends> {
 }
 
 /// Inserts an object and recomputes the affected slices, as the store does.
-fn show_all(view: &mut Snapshot, object: Value) {
-    let event = show(view, object);
+fn upsert_and_project(view: &mut Snapshot, object: Value) {
+    let event = upsert(view, object);
     project_slices(view, &affected(view, &event));
 }
 
-fn remove_all(view: &mut Snapshot, key: &Key) {
+fn remove_and_project(view: &mut Snapshot, key: &Key) {
     let event = remove(view, key);
     project_slices(view, &affected(view, &event));
 }
@@ -37,7 +37,7 @@ fn project_slices(view: &mut Snapshot, services: &[Key]) {
             remove(view, &key);
         }
         for slice in new {
-            show(view, slice);
+            upsert(view, slice);
         }
     }
 }
@@ -50,12 +50,12 @@ fn api() -> Value {
 #[test]
 fn unchanged_parts_are_shared() {
     let mut view = view([]);
-    show_all(&mut view, web());
-    show_all(&mut view, api());
+    upsert_and_project(&mut view, web());
+    upsert_and_project(&mut view, api());
     let config = Config::of("n1");
     let mut router = Router::new(config.clone());
     let before = router.update(&view).expect("the first update should yield routes");
-    show_all(&mut view, pod("web-1", "10.240.0.5"));
+    upsert_and_project(&mut view, pod("web-1", "10.240.0.5"));
     let after = router.update(&view).expect("a new endpoint should change the routes");
     let again = routes(&view, &config, &before);
     for after in [&*after, &again] {
@@ -70,16 +70,16 @@ fn unchanged_parts_are_shared() {
 #[test]
 fn unchanged_routes_yield_no_update() {
     let mut view = view([]);
-    show_all(&mut view, web());
-    show_all(&mut view, pod("web-1", "10.240.0.5"));
+    upsert_and_project(&mut view, web());
+    upsert_and_project(&mut view, pod("web-1", "10.240.0.5"));
     let mut router = Router::new(Config::of("n1"));
     assert!(router.update(&view).is_some());
     assert!(router.update(&view).is_none());
     let mut labelled = web();
     labelled["metadata"]["labels"]["team"] = json!("ducks");
-    show_all(&mut view, labelled);
+    upsert_and_project(&mut view, labelled);
     assert!(router.update(&view).is_none(), "labels do not affect routes");
-    remove_all(&mut view, &service_key("web"));
+    remove_and_project(&mut view, &service_key("web"));
     let gone = router.update(&view).expect("the service is gone");
     assert_eq!(*gone, Routes::default());
 }
@@ -122,9 +122,9 @@ fn the_same_name_in_two_namespaces_is_two_services() {
     other["metadata"]["namespace"] = json!("test");
     other["spec"]["clusterIP"] = json!("10.96.7.9");
     let mut view = view([]);
-    show_all(&mut view, web());
-    show_all(&mut view, other);
-    show_all(&mut view, pod("web-1", "10.240.0.5"));
+    upsert_and_project(&mut view, web());
+    upsert_and_project(&mut view, other);
+    upsert_and_project(&mut view, pod("web-1", "10.240.0.5"));
     let mut router = Router::new(Config::of("n1"));
     let routes = router.update(&view).expect("routes");
     assert_eq!(backends(&routes, "shop/web:http").endpoints.len(), 1);
@@ -164,20 +164,20 @@ fn apply(view: &mut Snapshot, step: &Step) {
                 1 => fixtures::unready(object),
                 _ => fixtures::terminating(object),
             };
-            show_all(view, object);
+            upsert_and_project(view, object);
         }
-        Step::PodGone(n) if view.get(&pod_key(n)).is_some() => remove_all(view, &pod_key(n)),
+        Step::PodGone(n) if view.get(&pod_key(n)).is_some() => remove_and_project(view, &pod_key(n)),
         Step::Service { service: n, app, shape } => {
             let address = format!("10.96.7.{}", if *shape == 1 { 1 } else { n + 5 });
             let address = if *shape == 2 { "None".to_owned() } else { address };
             let spec = json!({"clusterIP": address, "selector": {"app": format!("app-{app}")},
                 "ports": [{"name": "http", "port": 80, "targetPort": 8080}]});
-            show_all(view, service(&format!("svc-{n}"), spec));
+            upsert_and_project(view, service(&format!("svc-{n}"), spec));
         }
         Step::ServiceGone(n) if view.get(&service_key(&format!("svc-{n}"))).is_some() => {
-            remove_all(view, &service_key(&format!("svc-{n}")));
+            remove_and_project(view, &service_key(&format!("svc-{n}")));
         }
-        Step::Namespace(n) => show_all(view, namespace(&format!("ns-{n}"))),
+        Step::Namespace(n) => upsert_and_project(view, namespace(&format!("ns-{n}"))),
         _ => {}
     }
 }

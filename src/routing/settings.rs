@@ -153,7 +153,7 @@ mod tests {
     use skein_object::Key;
     use skein_state::store::Snapshot;
 
-    use crate::fixtures::{apply_change, named, namespace, node, remove, settle, show, view};
+    use crate::fixtures::{apply_change, named, namespace, node, remove, settle, upsert, view};
 
     use super::*;
 
@@ -177,7 +177,7 @@ mod tests {
     fn annotate(view: &mut Snapshot, setting: Setting, value: Option<&str>) {
         let mut object = named(view, NAMESPACE);
         json_patch::merge(&mut object, &json!({"metadata": {"annotations": {setting.annotation(): value}}}));
-        show(view, object);
+        upsert(view, object);
     }
 
     #[test]
@@ -197,8 +197,8 @@ mod tests {
         let mut view = cluster([json!({LAN_ADDRESSES: "192.0.2.10"}), json!({LAN_ADDRESSES: "192.0.2.20"})]);
         store(&mut view);
         assert_eq!(in_force(&view, Setting::LanAddresses), "192.0.2.20,192.0.2.10");
-        show(&mut view, node(1, json!({LAN_ADDRESSES: "192.0.2.11"})));
-        show(&mut view, node(2, json!({})));
+        upsert(&mut view, node(1, json!({LAN_ADDRESSES: "192.0.2.11"})));
+        upsert(&mut view, node(2, json!({})));
         store(&mut view);
         assert_eq!(in_force(&view, Setting::LanAddresses), "192.0.2.20,192.0.2.11");
     }

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::fixtures::{CREATED, pod, remove, service, service_key, show, terminating, uid, unready, view, web};
+use crate::fixtures::{CREATED, pod, remove, service, service_key, upsert, terminating, uid, unready, view, web};
 
 use super::*;
 
@@ -221,7 +221,7 @@ fn only_relevant_pod_changes_affect_slices() {
     ];
     for (what, after, want) in table {
         let mut view = view([web(), other(), base()]);
-        let event = show(&mut view, after);
+        let event = upsert(&mut view, after);
         let seen: Vec<_> = affected(&view, &event).into_iter().map(|k| k.name).collect();
         assert_eq!(seen, want, "{what}");
     }
@@ -230,7 +230,7 @@ fn only_relevant_pod_changes_affect_slices() {
 #[test]
 fn pod_and_service_lifecycle_affects_slices() {
     let mut view = view([web()]);
-    let come = show(&mut view, pod("web-1", "10.240.0.5"));
+    let come = upsert(&mut view, pod("web-1", "10.240.0.5"));
     assert_eq!(affected(&view, &come), [service_key("web")]);
     let go = remove(&mut view, &Key::new(&kinds::POD, "shop", "web-1"));
     assert_eq!(affected(&view, &go), [service_key("web")]);
@@ -238,7 +238,7 @@ fn pod_and_service_lifecycle_affects_slices() {
     assert_eq!(affected(&view, &gone), [service_key("web")]);
     let mut elsewhere = pod("web-1", "10.240.0.5");
     elsewhere["metadata"]["namespace"] = json!("elsewhere");
-    show(&mut view, web());
-    let event = show(&mut view, elsewhere);
+    upsert(&mut view, web());
+    let event = upsert(&mut view, elsewhere);
     assert_eq!(affected(&view, &event), []);
 }

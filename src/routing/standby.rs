@@ -13,7 +13,7 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{NODE_UNREACHABLE, Snapshot, UNREACHABLE};
 
-use super::project::part;
+use super::project::service_routes;
 use super::reader::mentions;
 use super::router::Config;
 use super::routes::{Backends, Name, Routes};
@@ -77,7 +77,7 @@ impl Standby {
                 endpoint.conditions.get_or_insert_default().ready = Some(connected.contains(&node));
             }
         }
-        let part = part(&self.config, zone_of(view, &self.config.node).as_deref(), key, &service, &slices);
+        let part = service_routes(&self.config, zone_of(view, &self.config.node).as_deref(), key, &service, &slices);
         let mut is_filled = false;
         for (listen, backends) in part.listeners {
             if routes.listeners.get(&listen).is_some_and(|known| is_empty(known) && known.service == backends.service) {
@@ -124,12 +124,12 @@ fn standby_node(view: &Snapshot, namespace: &str, endpoint: &Endpoint) -> Option
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::fixtures::{node, pod, service_key, show, terminating, unready, view, web};
+    use crate::fixtures::{node, pod, service_key, upsert, terminating, unready, view, web};
     use crate::{endpoint_slices, routes};
 
     use super::*;
 
-    fn silenced(mut pod: Value) -> Value {
+    fn on_unreachable_node(mut pod: Value) -> Value {
         pod["status"]["conditions"][0] = json!({"type": "Ready", "status": "False", "reason": NODE_UNREACHABLE});
         pod
     }
@@ -140,7 +140,7 @@ mod tests {
         silent["spec"]["taints"] = json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]);
         let mut view = view([silent, service].into_iter().chain(pods));
         for slice in endpoint_slices(&view, &service_key("web")) {
-            show(&mut view, slice);
+            upsert(&mut view, slice);
         }
         let mut routes = routes(&view, &Config::of("n2"), &Routes::default());
         let connected = connected.iter().map(|node| (*node).to_owned()).collect();
@@ -156,20 +156,20 @@ mod tests {
 
     #[test]
     fn the_only_pod_is_used_while_its_data_path_is_connected() {
-        let only = || vec![silenced(pod("a", "10.240.1.2"))];
+        let only = || vec![on_unreachable_node(pod("a", "10.240.1.2"))];
         assert_eq!(endpoints(only(), &["n1"]), (vec!["10.240.1.2".into()], true));
         assert_eq!(endpoints(only(), &["n3"]), (Vec::new(), true));
     }
 
     #[test]
     fn ready_pod_takes_precedence() {
-        let pods = vec![silenced(pod("a", "10.240.1.2")), pod("b", "10.240.1.3")];
+        let pods = vec![on_unreachable_node(pod("a", "10.240.1.2")), pod("b", "10.240.1.3")];
         assert_eq!(endpoints(pods, &["n1"]), (vec!["10.240.1.3".into()], false));
     }
 
     #[test]
     fn a_pod_that_was_unready_or_is_deleted_is_not_used() {
-        let pods = vec![unready(pod("a", "10.240.1.2")), terminating(silenced(pod("b", "10.240.1.3")))];
+        let pods = vec![unready(pod("a", "10.240.1.2")), terminating(on_unreachable_node(pod("b", "10.240.1.3")))];
         assert_eq!(endpoints(pods, &["n1"]), (Vec::new(), false));
     }
 
@@ -177,7 +177,7 @@ mod tests {
     fn a_headless_service_keeps_its_name() {
         let mut service = web();
         service["spec"] = json!({"clusterIP": "None", "selector": {"app": "web"}});
-        let routes = routed(service, vec![silenced(pod("a", "10.240.1.2"))], &["n1"]);
+        let routes = routed(service, vec![on_unreachable_node(pod("a", "10.240.1.2"))], &["n1"]);
         assert_eq!(*routes.names["web.shop.svc.cluster.local"], Name::Addresses(vec![[10, 240, 1, 2].into()]));
     }
 }

@@ -128,7 +128,7 @@ mod tests {
 
     use skein_state::store::Snapshot;
 
-    use crate::fixtures::{apply_change, pod, show, view};
+    use crate::fixtures::{apply_change, pod, upsert, view};
 
     use super::*;
 
@@ -146,10 +146,10 @@ mod tests {
         VolumeBinding { generation, ..VolumeBinding::new("pvc-1", VolumeKind::Local, None, primary) }
     }
 
-    fn show_volume(view: &mut Snapshot, binding: &VolumeBinding) {
+    fn upsert_volume(view: &mut Snapshot, binding: &VolumeBinding) {
         let mut volume = json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "pvc-1"}});
         Volume::record_binding(&mut volume, binding);
-        show(view, volume);
+        upsert(view, volume);
     }
 
     fn generation(view: &Snapshot) -> Option<u32> {
@@ -168,7 +168,7 @@ mod tests {
     #[test]
     fn the_newer_of_binding_and_volume_counts() {
         let mut view = cluster();
-        show_volume(&mut view, &binding("n1", 2));
+        upsert_volume(&mut view, &binding("n1", 2));
         assert_eq!(generation(&view), Some(2));
         apply_change(&mut view, binding("n2", 1).write());
         assert_eq!(generation(&view), Some(2));
@@ -180,7 +180,7 @@ mod tests {
     fn only_volumes_that_have_moved_are_listed() {
         let mut view = cluster();
         for (generation, listed) in [(0, None), (1, Some(1))] {
-            show_volume(&mut view, &binding("n2", generation));
+            upsert_volume(&mut view, &binding("n2", generation));
             assert_eq!(Reader::track(&view, generations).0.get("pvc-1").copied(), listed);
         }
     }

@@ -199,6 +199,6 @@ impl VolumeManager {
 fn has_storage_changes(view: &Snapshot, since: Revision) -> bool {
     view.kinds().filter(|kind| view.last_change(kind) > since).any(|kind| {
         let Ok(mut events) = view.events_since(kind, since) else { return true };
-        events.any(|event| storage::concerns(event) || *kind == kinds::NODE && event.old.is_none())
+        events.any(|event| storage::is_storage_event(event) || *kind == kinds::NODE && event.old.is_none())
     })
 }

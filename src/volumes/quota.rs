@@ -29,20 +29,20 @@ const FS_QUOTA_PDQ_ENFD: u16 = 1 << 5;
 const FIRST_PROJECT_ID: u32 = 1 << 30;
 
 /// Assigns an empty directory its own project, with no limit.
-pub fn make_project(dir: &Path) -> io::Result<()> {
-    let opened = enforcing(dir)?;
+pub fn create_project(dir: &Path) -> io::Result<()> {
+    let opened = open_if_enforced(dir)?;
     let (mut attributes, number) = (attributes(&opened)?, opened.metadata()?.ino());
     attributes[0] |= FS_XFLAG_PROJINHERIT;
     // Reduce modulo a prime, because XFS puts the allocation group in the upper bits of the inode number.
     attributes[3] = FIRST_PROJECT_ID + u32::try_from(number % 1_073_741_789).expect("the remainder fits in 32 bits");
     // SAFETY: this call reads a `struct fsxattr`.
     unsafe { ioctl(&opened, Setter::<FS_IOC_FSSETXATTR, Attributes>::new(attributes)) }?;
-    limit(dir, 0)
+    set_limit(dir, 0)
 }
 
 /// Sets a directory's size limit in bytes; 0 for no limit.
-pub fn limit(dir: &Path, bytes: u64) -> io::Result<()> {
-    let opened = enforcing(dir)?;
+pub fn set_limit(dir: &Path, bytes: u64) -> io::Result<()> {
+    let opened = open_if_enforced(dir)?;
     let project = Some(attributes(&opened)?[3]).filter(|project| *project >= FIRST_PROJECT_ID);
     let project = project
         .ok_or_else(|| io::Error::other("its directory was created before the file system had project quotas"))?;
@@ -50,14 +50,14 @@ pub fn limit(dir: &Path, bytes: u64) -> io::Result<()> {
     let none: libc::dqblk = unsafe { std::mem::zeroed() };
     let mut limits = libc::dqblk { dqb_bhardlimit: bytes.div_ceil(1_024), dqb_valid: libc::QIF_BLIMITS, ..none };
     // SAFETY: this command reads a `struct dqblk`.
-    unsafe { control(&opened, Q_SETQUOTA, project, &mut limits) }
+    unsafe { quotactl(&opened, Q_SETQUOTA, project, &mut limits) }
 }
 
 /// Opens a directory if its file system enforces project quotas.
-fn enforcing(dir: &Path) -> io::Result<File> {
+fn open_if_enforced(dir: &Path) -> io::Result<File> {
     let (opened, mut state) = (File::open(dir)?, [0_u16; 64]);
     // SAFETY: this command writes a `struct fs_quota_stat`, 80 bytes at most, with the flags in the third and fourth.
-    let result = unsafe { control(&opened, Q_XGETQSTAT, 0, &mut state) };
+    let result = unsafe { quotactl(&opened, Q_XGETQSTAT, 0, &mut state) };
     let enforces = result.is_ok() && state[1] & FS_QUOTA_PDQ_ENFD != 0;
     enforces
         .then_some(opened)
@@ -71,7 +71,7 @@ fn attributes(opened: &File) -> io::Result<Attributes> {
 
 /// # Safety
 /// `T` must be what `command` reads or writes.
-unsafe fn control<T>(opened: &File, command: u32, project: u32, data: &mut T) -> io::Result<()> {
+unsafe fn quotactl<T>(opened: &File, command: u32, project: u32, data: &mut T) -> io::Result<()> {
     let (descriptor, data) = (opened.as_raw_fd(), std::ptr::from_mut(data));
     // SAFETY: the caller guarantees that `T` matches `command`.
     let done = unsafe { libc::syscall(libc::SYS_quotactl_fd, descriptor, command << 8 | PRJQUOTA, project, data) };

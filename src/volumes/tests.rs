@@ -26,9 +26,9 @@ fn kernel_holds_a_volume_to_its_size_which_can_grow() {
             let file = fs::File::create(volume_dir.data(0).join("below/file")).unwrap();
             Command::new("head").args(["-c", size, "/dev/zero"]).uid(1).stdout(file).output().unwrap().status.success()
         };
-        quota::limit(&volume_dir.data(0), 2 << 20).unwrap();
+        quota::set_limit(&volume_dir.data(0), 2 << 20).unwrap();
         assert_eq!([takes("1M"), takes("3M")], [true, false], "{disk}");
-        quota::limit(&volume_dir.data(0), 4 << 20).unwrap();
+        quota::set_limit(&volume_dir.data(0), 4 << 20).unwrap();
         assert_eq!([takes("3M"), takes("5M")], [true, false], "{disk}");
         volume_dir.demote(0, None).and_then(|()| volume_dir.erase()).unwrap();
         assert!(!volume_dir.0.exists());

@@ -53,7 +53,7 @@ impl VolumeManager {
         let _permit = self.acquire_permit(binding, node).await;
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
         let holds = |now: &VolumeBinding| is_unchanged(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
-        if !self.holds(binding, &holds) {
+        if !self.binding_satisfies(binding, &holds) {
             return Err(Error::other("the volume is about to move"));
         }
         let stream = self.call(binding, node, VolumeOp::Receive).await?;
@@ -291,10 +291,10 @@ impl VolumeManager {
     /// Waits until the volume's binding no longer satisfies the predicate.
     async fn wait_while(&self, binding: &VolumeBinding, holds: impl Fn(&VolumeBinding) -> bool) {
         let mut changes = self.changes.subscribe();
-        while self.holds(binding, &holds) && changes.changed().await.is_ok() {}
+        while self.binding_satisfies(binding, &holds) && changes.changed().await.is_ok() {}
     }
 
-    fn holds(&self, binding: &VolumeBinding, holds: &impl Fn(&VolumeBinding) -> bool) -> bool {
+    fn binding_satisfies(&self, binding: &VolumeBinding, holds: &impl Fn(&VolumeBinding) -> bool) -> bool {
         VolumeBinding::of(&self.handle.snapshot(), &binding.volume).is_some_and(|now| holds(&now))
     }
 }

@@ -135,7 +135,7 @@ impl VolumeDir {
     pub fn demote(&self, generation: u32, of: Option<Uid>) -> io::Result<()> {
         self.delete(|name| name.starts_with("index-") || name == "copy")?;
         // Remove the quota, since the volume may be expanded while this is its replica.
-        quota::limit(&self.data(generation), 0).ok();
+        quota::set_limit(&self.data(generation), 0).ok();
         self.replica().adopt(&self.data(generation))?;
         self.prepare_replica(of).map(drop)
     }
@@ -199,7 +199,7 @@ impl VolumeDir {
     }
 
     /// Writes the claim's name to the `claim` file.
-    pub fn label(&self, claim: &str) -> io::Result<()> {
+    pub fn write_claim_name(&self, claim: &str) -> io::Result<()> {
         let (path, line) = (self.0.join("claim"), format!("{claim}\n"));
         if fs::read_to_string(&path).is_ok_and(|known| known == line) { Ok(()) } else { fs::write(path, line) }
     }
@@ -227,7 +227,7 @@ impl VolumeDir {
 /// they were created.
 fn prepared(replica: Replica) -> io::Result<Replica> {
     if replica.prepare()? {
-        quota::make_project(&replica.data()).ok();
+        quota::create_project(&replica.data()).ok();
     }
     Ok(replica)
 }

@@ -198,7 +198,7 @@ impl VolumeWorker {
         if self.limited.replace((generation, size)) != Some((generation, size)) {
             let claim_name = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
             if let Err(why) =
-                self.with_dir(move |volume_dir| quota::limit(&volume_dir.data(generation), size.unsigned_abs())).await
+                self.with_dir(move |volume_dir| quota::set_limit(&volume_dir.data(generation), size.unsigned_abs())).await
             {
                 let (dir, size) = (self.volume_dir.data(generation), Quantity::binary(size));
                 self.emit_event(
@@ -207,7 +207,7 @@ impl VolumeWorker {
                     format!("{} on node {} can grow beyond {size}: {why}", dir.display(), binding.primary),
                 );
             }
-            self.with_dir(move |volume_dir| volume_dir.label(&claim_name)).await?;
+            self.with_dir(move |volume_dir| volume_dir.write_claim_name(&claim_name)).await?;
         }
         if self.snapshots_at <= Instant::now() {
             let wanted = snapshots::pending(&self.volume_manager.handle.snapshot(), &claim);

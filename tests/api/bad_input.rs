@@ -102,7 +102,7 @@ async fn refuse_all(cluster: &Cluster) {
     for BadRequest { method, path, media, body, code, names } in inputs() {
         let start = String::from_utf8_lossy(&body[..body.len().min(90)]).into_owned();
         let request = Request::builder().method(method.clone()).uri(&path).header("content-type", media);
-        let response = cluster.answer(request.body(Body::from(body)).expect("a request")).await;
+        let response = cluster.request(request.body(Body::from(body)).expect("a request")).await;
         let found = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
         let answer = String::from_utf8_lossy(&bytes[..bytes.len().min(2_000)]).into_owned();

@@ -91,7 +91,7 @@ impl Cluster {
     }
 
     /// Sends a request as administrator.
-    pub async fn answer(&self, request: Request<Body>) -> Response<Body> {
+    pub async fn request(&self, request: Request<Body>) -> Response<Body> {
         self.api.handle_as(request, Some(&admin())).await
     }
 
@@ -99,7 +99,7 @@ impl Cluster {
     pub async fn send(&self, method: Method, path: &str, media: &str, body: &Value) -> (u16, Value) {
         let body = if body.is_null() { Body::empty() } else { Body::from(body.to_string()) };
         let request = Request::builder().method(method).uri(path).header("content-type", media);
-        let response = self.answer(request.body(body).expect("a request")).await;
+        let response = self.request(request.body(body).expect("a request")).await;
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
         (code, serde_json::from_slice(&bytes).expect("a JSON document"))
@@ -257,10 +257,10 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
             Some((request, answer)) => {
                 next = next.next();
                 waiting.insert(next, answer);
-                machine.give(Input::Request { id: next, request });
+                machine.handle(Input::Request { id: next, request });
             }
             None => match reviewed {
-                Some(input) => machine.give(input),
+                Some(input) => machine.handle(input),
                 None => machine.run(TIME_STEP),
             },
         }
@@ -285,7 +285,7 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                     next = next.next();
                     let request =
                         node::Request { change: unsigned.filled("signed", "authority"), dry_run: false, user: None };
-                    machine.give(Input::Request { id: next, request });
+                    machine.handle(Input::Request { id: next, request });
                 }
                 Effect::Send { .. }
                 | Effect::Scrub

@@ -48,8 +48,8 @@ fn messages(status: &Value) -> Vec<String> {
         .collect()
 }
 
-async fn text(cluster: &Cluster, request: Request<Body>) -> (u16, Vec<String>, Value) {
-    let response = cluster.answer(request).await;
+async fn send_with_warnings(cluster: &Cluster, request: Request<Body>) -> (u16, Vec<String>, Value) {
+    let response = cluster.request(request).await;
     let code = response.status().as_u16();
     let warnings =
         response.headers().get_all("warning").iter().map(|w| w.to_str().unwrap_or_default().to_owned()).collect();
@@ -83,7 +83,7 @@ async fn a_kind_is_served_as_soon_as_it_is_defined() {
 
     let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let request = Request::get("/apis").header("accept", accept).body(Body::empty()).unwrap();
-    let (_, _, aggregated) = text(&cluster, request).await;
+    let (_, _, aggregated) = send_with_warnings(&cluster, request).await;
     let item = aggregated["items"].as_array().unwrap().iter().find(|i| i["metadata"]["name"] == "example.com").unwrap();
     assert_eq!(item["versions"][0]["resources"][0]["resource"], "widgets");
     assert_eq!(item["versions"][1]["version"], "v1beta1");
@@ -165,7 +165,7 @@ async fn unknown_fields_are_refused_warned_of_or_dropped() {
     let post = async |validation: &str, first: &Value| {
         let path = format!("{WIDGETS}?fieldValidation={validation}");
         let request = Request::post(path).header("content-type", "application/json");
-        text(&cluster, request.body(Body::from(first.to_string())).unwrap()).await
+        send_with_warnings(&cluster, request.body(Body::from(first.to_string())).unwrap()).await
     };
     let (code, _, status) = post("Strict", &first).await;
     assert_eq!(code, 400);
@@ -237,7 +237,7 @@ async fn every_version_shows_every_object() {
     let cluster = with_first().await;
     let beta = FIRST.replace("/v1/", "/v1beta1/");
     let request = Request::get(&beta).body(Body::empty()).unwrap();
-    let (code, warnings, object) = text(&cluster, request).await;
+    let (code, warnings, object) = send_with_warnings(&cluster, request).await;
     assert_eq!(
         (code, &object["apiVersion"], &object["spec"]["color"]),
         (200, &json!("example.com/v1beta1"), &json!("green"))
@@ -301,7 +301,7 @@ async fn object_lifecycle_appears_in_its_watch() {
     let (code, gone) = cluster.delete(FIRST).await;
     assert_eq!((code, &gone["status"]), (200, &json!("Success")));
     cluster.until_gone(FIRST).await;
-    let events = watch.life_of("first").await;
+    let events = watch.events_until_deleted("first").await;
     assert_lifecycle(&events);
     assert!(events.iter().all(|e| e["object"]["apiVersion"] == "example.com/v1"));
 }
@@ -331,7 +331,7 @@ async fn lists_are_selected_paged_and_printed() {
 
     let table = async |path: &str| {
         let request = Request::get(path).header("accept", "application/json;as=Table;v=v1;g=meta.k8s.io");
-        text(&cluster, request.body(Body::empty()).unwrap()).await.2
+        send_with_warnings(&cluster, request.body(Body::empty()).unwrap()).await.2
     };
     let widgets = table(WIDGETS).await;
     let columns: Vec<_> =
@@ -342,7 +342,7 @@ async fn lists_are_selected_paged_and_printed() {
     let definitions = table(DEFINITIONS).await;
     assert_eq!(definitions["columnDefinitions"][1]["name"], "Created At");
     let request = Request::get(FIRST).header("accept", "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io");
-    let (_, _, partial) = text(&cluster, request.body(Body::empty()).unwrap()).await;
+    let (_, _, partial) = send_with_warnings(&cluster, request.body(Body::empty()).unwrap()).await;
     assert_eq!((&partial["kind"], partial.get("spec")), (&json!("PartialObjectMetadata"), None));
 }
 
@@ -530,7 +530,7 @@ async fn invalid_rules_are_rejected_and_unsupported_ones_warn() {
     assert!(code == 422 && reported[0].starts_with(&format!("{at}: {why}")), "{reported:?}");
     let semantic = with_rules(&json!([{"rule": "isSemver(self.color)"}]));
     let request = Request::post(DEFINITIONS).header("content-type", "application/json");
-    let (code, warnings, _) = text(&cluster, request.body(Body::from(semantic.to_string())).unwrap()).await;
+    let (code, warnings, _) = send_with_warnings(&cluster, request.body(Body::from(semantic.to_string())).unwrap()).await;
     assert_eq!(code, 201);
     assert!(warnings[0].contains("are stored but not enforced"), "{warnings:?}");
     cluster.create(WIDGETS, &fixture().1).await;

@@ -67,7 +67,7 @@ async fn evict(cluster: &Cluster, pod: &str, options: &Value) -> (u16, Value) {
 }
 
 /// Runs two pods under a disruption budget that requires one, and returns their names.
-async fn guarded(cluster: &Cluster) -> Vec<String> {
+async fn pods_under_budget(cluster: &Cluster) -> Vec<String> {
     cluster.create("/apis/apps/v1/namespaces/default/deployments", &deployment("web", 2)).await;
     let selector = json!({"matchLabels": {"app": "web"}});
     let budget = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "web"},
@@ -86,7 +86,7 @@ async fn until_allowed(cluster: &Cluster) {
 #[tokio::test]
 async fn disruption_budget_limits_evictions() {
     let cluster = Cluster::new().await;
-    let pods = guarded(&cluster).await;
+    let pods = pods_under_budget(&cluster).await;
     assert_eq!(evict(&cluster, &pods[0], &json!({"dryRun": ["All"]})).await.0, 201);
     let (code, status) = evict(&cluster, &pods[0], &json!({})).await;
     assert_eq!((code, &status["status"], &status["code"]), (201, &json!("Success"), &json!(201)));
@@ -106,7 +106,7 @@ async fn disruption_budget_limits_evictions() {
 #[tokio::test]
 async fn two_evictions_at_once_do_not_both_spend_the_last_disruption() {
     let cluster = Cluster::new().await;
-    let pods = guarded(&cluster).await;
+    let pods = pods_under_budget(&cluster).await;
     let none = json!({});
     let (one, other) = tokio::join!(evict(&cluster, &pods[0], &none), evict(&cluster, &pods[1], &none));
     let mut codes = [one.0, other.0];
@@ -117,7 +117,7 @@ async fn two_evictions_at_once_do_not_both_spend_the_last_disruption() {
 #[tokio::test]
 async fn eviction_fails_with_two_budgets_and_succeeds_with_none() {
     let cluster = Cluster::new().await;
-    let pods = guarded(&cluster).await;
+    let pods = pods_under_budget(&cluster).await;
     let all = json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": "all"},
         "spec": {"maxUnavailable": 0, "selector": {}}});
     let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
@@ -139,7 +139,7 @@ async fn a_kind_on_which_nothing_acts_is_stored_with_a_warning() {
         let request = Request::post(path).header("content-type", "application/json").body(Body::from(body.to_string()));
         let cluster = &cluster;
         async move {
-            let response = cluster.answer(request.expect("it is well-formed")).await;
+            let response = cluster.request(request.expect("it is well-formed")).await;
             assert_eq!(response.status(), 201);
             response.headers().get("warning").map(|value| value.to_str().expect("text").to_owned())
         }

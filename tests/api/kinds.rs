@@ -242,7 +242,7 @@ async fn check_lifecycle(cluster: &Cluster, kind: &'static Kind) {
     assert!(!names(&cluster.get(&all).await.1).contains(&name), "{kind}");
     assert_eq!(cluster.delete(&one).await.0, 404, "{kind}");
 
-    let events = watch.life_of(name).await;
+    let events = watch.events_until_deleted(name).await;
     assert_lifecycle(&events);
     let mut seen: Vec<&Value> = events.iter().filter_map(|event| event["object"].pointer(field)).collect();
     seen.dedup();
@@ -300,7 +300,7 @@ async fn projected_objects_are_recreated_after_deletion() {
             assert_eq!(after.pointer(content), before.pointer(content), "{after}");
             uids.insert(0, after["metadata"]["uid"].clone());
             assert_ne!(uids[0], uids[1]);
-            let events = watch.life_of(name).await;
+            let events = watch.events_until_deleted(name).await;
             assert_eq!(events.last().unwrap()["object"]["metadata"]["uid"], uids[1]);
             let next = watch.next().await;
             assert_eq!((&next["type"], &next["object"]["metadata"]["uid"]), (&json!("ADDED"), &uids[0]));

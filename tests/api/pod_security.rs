@@ -34,9 +34,9 @@ fn on_host(name: &str) -> Value {
 }
 
 /// Sends a POST request, and returns the status code and the warnings.
-async fn warned(cluster: &Cluster, path: &str, object: &Value) -> (u16, Vec<String>) {
+async fn post_with_warnings(cluster: &Cluster, path: &str, object: &Value) -> (u16, Vec<String>) {
     let request = Request::post(path).header("content-type", "application/json").body(Body::from(object.to_string()));
-    let response = cluster.answer(request.expect("a request")).await;
+    let response = cluster.request(request.expect("a request")).await;
     let warnings = response.headers().get_all("warning").iter();
     let warnings = warnings.map(|text| text.to_str().expect("a text").replace('\\', "")).collect();
     (response.status().as_u16(), warnings)
@@ -69,7 +69,7 @@ async fn pod_violating_the_enforced_level_is_rejected() {
     let message = status["message"].as_str().unwrap_or_default();
     assert!(code == 403 && message.contains("container \"sh\" must set"), "{status}");
     let other = "/api/v1/namespaces/default/pods";
-    assert_eq!(warned(&cluster, other, &on_host("free")).await, (201, vec![]), "without labels every pod is admitted");
+    assert_eq!(post_with_warnings(&cluster, other, &on_host("free")).await, (201, vec![]), "without labels every pod is admitted");
 }
 
 #[tokio::test]
@@ -77,8 +77,8 @@ async fn warn_level_admits_with_a_warning() {
     let cluster = Cluster::new().await;
     shop(&cluster, &[("warn", "baseline")]).await;
     let warning = "299 - \"would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)\"";
-    assert_eq!(warned(&cluster, &path("/api/v1", "pods"), &on_host("a")).await, (201, vec![warning.to_owned()]));
-    assert_eq!(warned(&cluster, &path("/api/v1", "pods"), &pod("b")).await, (201, vec![]));
+    assert_eq!(post_with_warnings(&cluster, &path("/api/v1", "pods"), &on_host("a")).await, (201, vec![warning.to_owned()]));
+    assert_eq!(post_with_warnings(&cluster, &path("/api/v1", "pods"), &pod("b")).await, (201, vec![]));
 }
 
 #[tokio::test]
@@ -89,7 +89,7 @@ async fn controller_pods_are_rejected_but_their_templates_are_admitted() {
     web["spec"]["template"]["spec"]["hostPID"] = true.into();
     let would = "299 - \"would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)\"";
     let deployments = path("/apis/apps/v1", "deployments");
-    assert_eq!(warned(&cluster, &deployments, &web).await, (201, vec![would.to_owned()]));
+    assert_eq!(post_with_warnings(&cluster, &deployments, &web).await, (201, vec![would.to_owned()]));
     let events = path("/api/v1", "events?fieldSelector=reason=FailedCreate");
     let reported = cluster.until(&events, |events| events["items"][0]["message"].is_string()).await;
     let message = reported["items"][0]["message"].as_str().unwrap_or_default();
@@ -112,7 +112,7 @@ async fn labels_are_validated_and_existing_pods_cause_warnings() {
         |value: &str| json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": value}}}).to_string();
     let set = async |value: &str| {
         let request = Request::patch("/api/v1/namespaces/shop").header("content-type", "application/merge-patch+json");
-        cluster.answer(request.body(Body::from(label(value))).expect("a request")).await
+        cluster.request(request.body(Body::from(label(value))).expect("a request")).await
     };
     assert_eq!(set("strict").await.status(), 422);
     let (code, status) = cluster

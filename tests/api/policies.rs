@@ -71,7 +71,7 @@ async fn policy_can_warn_and_skips_unmatched_conditions() {
     ] {
         let map = json!({"metadata": {"name": name}});
         let request = Request::post(MAPS).header("content-type", "application/json").body(Body::from(map.to_string()));
-        let response = cluster.answer(request.expect("a request")).await;
+        let response = cluster.request(request.expect("a request")).await;
         let reported = response.headers().get("warning").map(|text| text.to_str().expect("a text"));
         assert_eq!((response.status().as_u16(), reported), (201, warning));
     }

@@ -22,7 +22,7 @@ fn pod(name: &str, class: &str, cpu: &str) -> Value {
         "containers": [{"name": "app", "image": "app:1", "resources": resources}]}})
 }
 
-async fn refused(cluster: &Cluster, path: &str, object: &Value) -> (u16, String) {
+async fn post_for_error(cluster: &Cluster, path: &str, object: &Value) -> (u16, String) {
     let (code, status) = cluster.post(path, object).await;
     (code, status["message"].as_str().unwrap_or_default().to_owned())
 }
@@ -46,13 +46,13 @@ async fn pods_get_values_from_their_classes() {
     second["globalDefault"] = true.into();
     let why = "priorityclasses.scheduling.k8s.io \"second\" is forbidden: PriorityClass usual is already marked as \
         default. Only one default can exist";
-    assert_eq!(refused(&cluster, CLASSES, &second).await, (403, why.to_owned()));
+    assert_eq!(post_for_error(&cluster, CLASSES, &second).await, (403, why.to_owned()));
     usual["description"] = "for all".into();
     assert_eq!(cluster.put(&format!("{CLASSES}/usual"), &usual).await.0, 200);
     let created = cluster.create(PODS, &pod("usual", "", "0")).await;
     assert_eq!((&created["spec"]["priority"], &created["spec"]["priorityClassName"]), (&json!(5), &json!("usual")));
     let why = "pods \"none\" is forbidden: no PriorityClass with name none was found";
-    assert_eq!(refused(&cluster, PODS, &pod("none", "none", "0")).await, (403, why.to_owned()));
+    assert_eq!(post_for_error(&cluster, PODS, &pod("none", "none", "0")).await, (403, why.to_owned()));
 
     cluster
         .create(
@@ -65,7 +65,7 @@ async fn pods_get_values_from_their_classes() {
     assert_eq!(cluster.create(PODS, &dear).await["spec"]["overhead"], json!({"cpu": "10m"}));
     dear["spec"]["runtimeClassName"] = "none".into();
     let why = "pods \"dear\" is forbidden: pod rejected: RuntimeClass \"none\" not found";
-    assert_eq!(refused(&cluster, PODS, &dear).await, (403, why.to_owned()));
+    assert_eq!(post_for_error(&cluster, PODS, &dear).await, (403, why.to_owned()));
 }
 
 #[tokio::test]

@@ -28,7 +28,7 @@ pub async fn started() -> Cluster {
 }
 
 /// Waits until the quota reports this usage.
-async fn used(cluster: &Cluster, used: &Value) {
+async fn until_used(cluster: &Cluster, used: &Value) {
     cluster.until(&format!("{QUOTAS}/few"), |quota| quota["status"]["used"] == *used).await;
 }
 
@@ -36,7 +36,7 @@ async fn used(cluster: &Cluster, used: &Value) {
 async fn quota_is_never_exceeded_and_deletion_frees_it_at_once() {
     let cluster = started().await;
     cluster.create(QUOTAS, &quota(&json!({"pods": "3", "requests.cpu": "1"}))).await;
-    used(&cluster, &json!({"pods": "0", "requests.cpu": "0"})).await;
+    until_used(&cluster, &json!({"pods": "0", "requests.cpu": "0"})).await;
 
     let (code, status) = cluster.post(PODS, &pod("silent", &json!({}))).await;
     let text = "pods \"silent\" is forbidden: failed quota: few: must specify requests.cpu for: main";
@@ -54,7 +54,7 @@ async fn quota_is_never_exceeded_and_deletion_frees_it_at_once() {
     let created: Vec<&Value> = answers.iter().filter(|(code, _)| *code == 201).map(|(_, pod)| pod).collect();
     assert_eq!(created.len(), 3, "{answers:?}");
     assert!(answers.iter().all(|(code, _)| [201, 403].contains(code)));
-    used(&cluster, &json!({"pods": "3", "requests.cpu": "300m"})).await;
+    until_used(&cluster, &json!({"pods": "3", "requests.cpu": "300m"})).await;
     // A dry run gets the same response.
     assert_eq!(cluster.post(&format!("{PODS}?dryRun=All"), &pod("dry", &requests("100m"))).await.0, 403);
 
@@ -63,14 +63,14 @@ async fn quota_is_never_exceeded_and_deletion_frees_it_at_once() {
     cluster.delete(&format!("{PODS}/{name}?gracePeriodSeconds=0")).await;
     cluster.until_gone(&format!("{PODS}/{name}")).await;
     cluster.create(PODS, &pod("next", &requests("100m"))).await;
-    used(&cluster, &json!({"pods": "3", "requests.cpu": "300m"})).await;
+    until_used(&cluster, &json!({"pods": "3", "requests.cpu": "300m"})).await;
 }
 
 #[tokio::test]
 async fn client_written_status_is_shown_until_recomputed() {
     let cluster = started().await;
     cluster.create(QUOTAS, &quota(&json!({"pods": "3"}))).await;
-    used(&cluster, &json!({"pods": "0"})).await;
+    until_used(&cluster, &json!({"pods": "0"})).await;
     let status = json!({"status": {"hard": {"pods": "7"}}});
     let (code, patched) = cluster.patch("merge", &format!("{QUOTAS}/few/status"), &status).await;
     assert_eq!((code, &patched["status"]["hard"]["pods"]), (200, &json!("7")));
@@ -88,7 +88,7 @@ async fn controller_pods_are_counted_and_the_owner_reports_rejections() {
     let message = reported["items"][0]["message"].as_str().unwrap_or_default();
     let end = "is forbidden: exceeded quota: few, requested: pods=1, used: pods=2, limited: pods=2";
     assert!(message.starts_with("Error creating: pods \"web-") && message.ends_with(end), "{message}");
-    used(&cluster, &json!({"pods": "2", "count/replicasets.apps": "1"})).await;
+    until_used(&cluster, &json!({"pods": "2", "count/replicasets.apps": "1"})).await;
     let more = json!({"spec": {"hard": {"pods": "10"}}});
     assert_eq!(cluster.patch("merge", &format!("{QUOTAS}/few"), &more).await.0, 200);
     cluster.until(&format!("{DEPLOYMENTS}/web"), |web| web["status"]["readyReplicas"] == 4).await;
@@ -116,7 +116,7 @@ async fn concurrent_cron_jobs_do_not_exceed_the_quota() {
     let message = reported["items"][0]["message"].as_str().unwrap_or_default();
     assert!(message.contains("is forbidden: exceeded quota: few, requested: count/jobs.batch=1"), "{message}");
     cluster.until(JOBS, |jobs| jobs["items"].as_array().map(Vec::len) == Some(2)).await;
-    used(&cluster, &json!({"count/jobs.batch": "2"})).await;
+    until_used(&cluster, &json!({"count/jobs.batch": "2"})).await;
 }
 
 #[tokio::test]
@@ -129,7 +129,7 @@ async fn stateful_set_continues_when_the_quota_is_raised() {
     cluster.create(SETS, &set).await;
     let events = "/api/v1/namespaces/default/events?fieldSelector=reason=FailedCreate";
     cluster.until(events, |events| events["items"][0]["message"].is_string()).await;
-    used(&cluster, &json!({"pods": "1"})).await;
+    until_used(&cluster, &json!({"pods": "1"})).await;
     let more = json!({"spec": {"hard": {"pods": "2"}}});
     assert_eq!(cluster.patch("merge", &format!("{QUOTAS}/few"), &more).await.0, 200);
     cluster.until(&format!("{SETS}/db"), |set| set["status"]["readyReplicas"] == 2).await;
@@ -151,7 +151,7 @@ async fn service_update_that_uses_more_quota_is_charged() {
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert_eq!(cluster.patch("merge", &format!("{SERVICES}/a"), &label).await.0, 200, "the update uses no more quota");
     // `kubernetes` is the third.
-    used(&cluster, &json!({"services": "3", "services.nodeports": "1"})).await;
+    until_used(&cluster, &json!({"services": "3", "services.nodeports": "1"})).await;
     assert_eq!(cluster.post(SERVICES, &service("c")).await.0, 403);
 }
 
@@ -189,5 +189,5 @@ async fn limit_range_defaults_are_applied_before_validation() {
         created["items"][0]["spec"]["containers"][0]["resources"], resources,
         "controllers' pods get the defaults too"
     );
-    used(&cluster, &json!({"limits.cpu": "1"})).await;
+    until_used(&cluster, &json!({"limits.cpu": "1"})).await;
 }

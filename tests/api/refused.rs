@@ -170,7 +170,7 @@ async fn expensive_bodies_are_rejected_cheaply() {
     let before = resident();
     for (what, path, media, body, named) in bad {
         let request = Request::post(path).header("content-type", media).body(Body::from(body)).unwrap();
-        let response = cluster.answer(request).await;
+        let response = cluster.request(request).await;
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
         assert!((400..500).contains(&code), "{what}: {code}");

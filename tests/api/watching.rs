@@ -26,7 +26,7 @@ impl Watch {
     /// Starts a watch of a collection at `revision`.
     pub async fn from(cluster: &Cluster, collection: &str, revision: u64) -> Self {
         let path = format!("{collection}?watch=true&resourceVersion={revision}");
-        let response = cluster.answer(Request::get(path).body(Body::empty()).expect("a request")).await;
+        let response = cluster.request(Request::get(path).body(Body::empty()).expect("a request")).await;
         assert_eq!(response.status(), 200);
         Self { stream: response.into_body().into_data_stream(), rest: Vec::new() }
     }
@@ -45,7 +45,7 @@ impl Watch {
     }
 
     /// Returns the events about an object, up to its deletion.
-    pub async fn life_of(&mut self, name: &str) -> Vec<Value> {
+    pub async fn events_until_deleted(&mut self, name: &str) -> Vec<Value> {
         let mut events = Vec::new();
         while events.last().is_none_or(|event: &Value| event["type"] != "DELETED") {
             let event = self.next().await;
@@ -77,7 +77,7 @@ async fn pod_lifecycle_is_seen_step_by_step() {
     let list = cluster.until(pods, |list| condition(&list["items"][0], "Ready") == "True").await;
     let name = list["items"][0]["metadata"]["name"].as_str().unwrap();
     cluster.delete(&format!("{deployments}/web")).await;
-    let events = watch.life_of(name).await;
+    let events = watch.events_until_deleted(name).await;
     assert_lifecycle(&events);
     let mut seen: Vec<&str> = Vec::new();
     for event in &events {

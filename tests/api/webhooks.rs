@@ -131,7 +131,7 @@ async fn validating_webhook_denies_with_upstream_messages() {
     cluster.create(VALIDATING, &configuration("judges", &[server.hook("judge.test.dev")])).await;
     let request =
         Request::post(MAPS).header("content-type", "application/json").body(Body::from(map("good").to_string()));
-    let response = cluster.answer(request.expect("a request")).await;
+    let response = cluster.request(request.expect("a request")).await;
     assert_eq!(response.status(), 201);
     assert_eq!(response.headers()["warning"], r#"299 - "mind the gap""#);
     let requests = server.take_requests();
@@ -188,7 +188,7 @@ async fn collection_deletion_returns_each_warning_once() {
     }
     cluster.create(VALIDATING, &configuration("judges", &[server.hook("judge.test.dev")])).await;
     let request = Request::delete(format!("{MAPS}?labelSelector=goes%3Dyes")).body(Body::empty());
-    let response = cluster.answer(request.expect("a request")).await;
+    let response = cluster.request(request.expect("a request")).await;
     assert_eq!(response.status(), 200);
     let reported = response.headers().get_all("warning").iter().map(|text| text.to_str().expect("a text").to_owned());
     let of = |name: &str| format!("299 - \"{name} was dear to somebody\"");
@@ -205,7 +205,7 @@ async fn eviction_returns_webhook_warnings() {
     cluster.create(VALIDATING, &configuration("judges", &[hook])).await;
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "dear"}});
     let request = Request::post(format!("{PODS}/dear/eviction")).header("content-type", "application/json");
-    let response = cluster.answer(request.body(Body::from(eviction.to_string())).expect("a request")).await;
+    let response = cluster.request(request.body(Body::from(eviction.to_string())).expect("a request")).await;
     assert_eq!(response.status(), 201);
     assert_eq!(response.headers()["warning"], r#"299 - "it was dear to somebody""#);
 }

@@ -29,7 +29,7 @@ impl TestHost {
         let name = format!("skc{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
         let dir = tempfile::Builder::new().prefix("skc").tempdir().expect("a temporary directory");
         let mut host = Self { name, dir, daemon: None };
-        host.make_network();
+        host.create_network();
         host.daemon = Some(start_daemon(host.dir.path(), &["nsenter", &host.enter()]));
         host
     }
@@ -38,7 +38,7 @@ impl TestHost {
         format!("--net=/run/netns/{}", self.name)
     }
 
-    fn make_network(&self) {
+    fn create_network(&self) {
         let (n, out) = (&self.name, format!("{}-out", self.name));
         let (here, there) = ADDRESSES;
         ip(&format!("netns add {n}"));

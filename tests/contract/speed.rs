@@ -20,8 +20,8 @@ const ROUNDS: usize = 20;
 pub fn compare(driver: &mut DockerDriver) {
     let (mut ours, mut by_hand, mut reached) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..=ROUNDS {
-        let (started, served) = by_runtime(driver, round);
-        let hand = start_by_hand(driver, round);
+        let (started, served) = start_via_runtime(driver, round);
+        let hand = start_directly(driver, round);
         // The first round warms up: the pause image, the bridge, the page cache.
         if round > 0 {
             ours.push(started);
@@ -38,7 +38,7 @@ pub fn compare(driver: &mut DockerDriver) {
     assert!(ratio <= 1.2, "the runtime adds too much");
 }
 
-fn by_runtime(driver: &mut DockerDriver, round: usize) -> (Duration, Duration) {
+fn start_via_runtime(driver: &mut DockerDriver, round: usize) -> (Duration, Duration) {
     let mut pod = Pod::new(driver, &format!("speed-{round}"));
     let began = Instant::now();
     pod.sandbox();
@@ -54,7 +54,7 @@ fn by_runtime(driver: &mut DockerDriver, round: usize) -> (Duration, Duration) {
     (started, served)
 }
 
-fn start_by_hand(driver: &mut DockerDriver, round: usize) -> Duration {
+fn start_directly(driver: &mut DockerDriver, round: usize) -> Duration {
     let taken = host::with_docker(&host::socket(&driver.dir), async |docker| {
         let name = |what: &str| CreateContainerOptionsBuilder::default().name(&format!("{what}-{round}")).build();
         let labels = HashMap::from([("by".to_owned(), "hand".to_owned())]);

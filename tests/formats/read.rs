@@ -283,7 +283,7 @@ fn level_4_messages_decode() {
         let read = |name: &str| decode(&fs::read(corpus(level).join("frames").join(name)).unwrap()).unwrap();
         let (slot, pod) = (hold::Slot("d/0".into()), Uid([4; 16]));
         let Message::Held { run: 3, held } = &read("Held")[0] else { panic!("a Held message") };
-        assert!(held.number == 7 && held.complete && held.names(&slot, pod));
+        assert!(held.number == 7 && held.complete && held.contains(&slot, pod));
         let Message::Leased { term: Term(3), run: 3, number: 7, leased } = &read("Leased")[0] else { panic!("leases") };
         assert_eq!(leased[..], [RunLease { slot, pod, millis: 14_900 }]);
         assert!(matches!(read("Vouch")[..], [Message::Vouch { term: Term(3), at: 1_234_567 }]));

@@ -84,7 +84,7 @@ fn data_dir(dir: &Path) -> BootState {
     let member = members.admit(&genesis.settings, &request, genesis.node_id(), WALL).unwrap().sign(&genesis.key);
     let stamp = Stamp { term: Term(3), seq: 2 };
     genesis.registers.insert(trust::Member::register(&id), Register { stamp, value: member });
-    let level = Register { stamp: Stamp { term: Term(3), seq: 3 }, value: features::write(features::LEVEL) };
+    let level = Register { stamp: Stamp { term: Term(3), seq: 3 }, value: features::encode_level(features::LEVEL) };
     genesis.registers.insert(features::REGISTER.into(), level);
     let seal = EncryptionKey([5; 32]);
     let ring = KeyRing { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };

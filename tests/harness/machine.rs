@@ -98,13 +98,13 @@ impl Machine {
     }
 
     /// Passes an input to the agent, if it is running.
-    pub fn give(&mut self, input: Input) {
+    pub fn handle(&mut self, input: Input) {
         let now = self.clock();
         let Some(agent) = &mut self.agent else { return };
         let outputs = agent.node.handle(now, input);
         self.execute(outputs.into_iter());
         if self.agent.as_ref().is_some_and(|agent| agent.node.has_work()) {
-            self.give(Input::Continue);
+            self.handle(Input::Continue);
         }
     }
 
@@ -120,12 +120,12 @@ impl Machine {
             Next::Synced(id) => self.synced(id),
             Next::Docker => {
                 for observation in self.docker.poll(self.clock()) {
-                    self.give(Input::Observed(observation));
+                    self.handle(Input::Observed(observation));
                 }
             }
             Next::Tick => {
                 self.next_tick = at + TICK;
-                self.give(Input::Tick);
+                self.handle(Input::Tick);
             }
         }
         true
@@ -189,7 +189,7 @@ impl Machine {
             agent.limit = COMPACT_BYTES.max(agent.log.bytes() * 4);
         }
         agent.unsynced = None;
-        self.give(Input::Persisted(id));
+        self.handle(Input::Persisted(id));
     }
 
     fn execute(&mut self, effects: impl Iterator<Item = Effect>) {
@@ -205,7 +205,7 @@ impl Machine {
                         self.ledger.save(&mut self.votes, &registry).expect("memory can be written");
                         self.registers = Some(registry.registers);
                     }
-                    self.give(Input::Saved(id));
+                    self.handle(Input::Saved(id));
                 }
                 other => self.effects.push((self.now, other)),
             }

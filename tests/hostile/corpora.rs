@@ -46,11 +46,11 @@ fn child() {
         let mut slowest = Duration::ZERO;
         for number in 0..each {
             let mutant = mutant(&inputs, &mut random);
-            let before = crate::victim::cpu();
+            let before = crate::victim::thread_cpu_time();
             if std::panic::catch_unwind(|| run(target, &mutant)).is_err() {
                 panic!("{target}, mutant {number}: {}", hex::encode(&mutant));
             }
-            let took = crate::victim::cpu() - before;
+            let took = crate::victim::thread_cpu_time() - before;
             assert!(took < 2 * MAX_FRAME_CPU_TIME, "{target}, mutant {number} took {took:?}: {}", hex::encode(&mutant));
             slowest = slowest.max(took);
         }
@@ -131,7 +131,7 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("gossip", gossip),
         (
             "numbers",
-            vec![skein_state::gossip::numbers_to_bytes(&[(member::id(1), (1, 7)), (member::id(2), (3, 9))].into())],
+            vec![skein_state::gossip::encode_version_vector(&[(member::id(1), (1, 7)), (member::id(2), (3, 9))].into())],
         ),
         (
             "membership",

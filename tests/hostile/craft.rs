@@ -33,19 +33,19 @@ pub fn with_chunk(record: &[u8], other: &[u8]) -> Vec<u8> {
     let at = chunk.as_ptr() as usize - record.as_ptr() as usize;
     let envelope = envelope(record);
     // The chunk is in the body, which is the envelope's last field. Both have a length prefix that must be updated.
-    let (before, behind) = (&envelope[..at - head(chunk.len()).len()], &envelope[at + chunk.len()..]);
+    let (before, behind) = (&envelope[..at - cbor_header(chunk.len()).len()], &envelope[at + chunk.len()..]);
     let begins = |body_at: &usize| {
-        let head = head(envelope.len() - body_at);
+        let head = cbor_header(envelope.len() - body_at);
         envelope[..*body_at].ends_with(&head)
     };
     let body_at = (1..before.len()).find(begins).unwrap();
-    let prefix = &envelope[..body_at - head(envelope.len() - body_at).len()];
-    let body = [&envelope[body_at..before.len()], &head(other.len()), other, behind].concat();
-    sign(&[prefix, &head(body.len()), &body].concat())
+    let prefix = &envelope[..body_at - cbor_header(envelope.len() - body_at).len()];
+    let body = [&envelope[body_at..before.len()], &cbor_header(other.len()), other, behind].concat();
+    sign(&[prefix, &cbor_header(body.len()), &body].concat())
 }
 
 /// Returns the CBOR header for a byte string of this length.
-fn head(length: usize) -> Vec<u8> {
+fn cbor_header(length: usize) -> Vec<u8> {
     let mut encoder = Encoder::new(Vec::new());
     encoder.bytes_len(length as u64).unwrap();
     encoder.into_writer()

@@ -23,7 +23,7 @@ use std::process::Command;
 const MAX_ADDRESS_SPACE_KIB: usize = 1 << 20;
 
 /// Runs one of this binary's ignored tests in a subprocess and prints its output.
-fn in_a_bounded_process(test: &str, frames: usize) {
+fn run_in_subprocess(test: &str, frames: usize) {
     let me = std::env::current_exe().unwrap();
     let command =
         format!("ulimit -v {MAX_ADDRESS_SPACE_KIB} && exec {} {test} --exact --ignored --nocapture", me.display());
@@ -48,27 +48,27 @@ fn corpus(target: &str) -> PathBuf {
 
 #[test]
 fn thirty_thousand_mutated_frames_do_no_harm() {
-    in_a_bounded_process("mutants::child", 30_000);
+    run_in_subprocess("mutants::child", 30_000);
 }
 
 #[test]
 #[ignore = "long: a million frames"]
 fn long_a_million_mutated_frames_do_no_harm() {
-    in_a_bounded_process("mutants::child", 1_000_000);
+    run_in_subprocess("mutants::child", 1_000_000);
 }
 
 #[test]
 fn mutants_of_every_corpus_do_no_harm() {
-    in_a_bounded_process("corpora::child", 300);
+    run_in_subprocess("corpora::child", 300);
 }
 
 #[test]
 #[ignore = "long: four million mutants"]
 fn long_millions_of_mutants_of_every_corpus_do_no_harm() {
-    in_a_bounded_process("corpora::child", 200_000);
+    run_in_subprocess("corpora::child", 200_000);
 }
 
 #[test]
 fn known_harmful_inputs_do_no_harm() {
-    in_a_bounded_process("named::child", 0);
+    run_in_subprocess("named::child", 0);
 }

@@ -137,6 +137,6 @@ fn event(n: u32) -> Value {
 }
 
 /// Returns the uid of an object that the faulty member makes up.
-pub fn made_up(n: u64) -> Uid {
+pub fn fake_uid(n: u64) -> Uid {
     Uid::derived(&[b"made up", &n.to_be_bytes()])
 }

@@ -9,7 +9,7 @@ use skein_state::store::record::{Body, Record};
 
 use crate::craft::{batch, chunk, envelope, sign, with_chunk};
 use crate::member;
-use crate::victim::{MAX_FRAME_CPU_TIME, Victim, resident};
+use crate::victim::{MAX_FRAME_CPU_TIME, Victim, resident_kib};
 
 /// The number of frames after which the node restarts and the faulty member starts a new run.
 const FRAMES_PER_RUN: usize = 10_000;
@@ -47,14 +47,14 @@ fn child() {
             base[..half].iter().for_each(|record| victim.frame(Lane::Bulk, &batch(1, std::slice::from_ref(record))));
         }
         if n == FRAMES_PER_RUN.min(frames / 2) {
-            floor = resident();
+            floor = resident_kib();
         }
         let frame = mutant(&base, n as u64 + 2, &mut random, &mut stages);
         victim.frame(Lane::Bulk, &frame);
     }
-    let grown = resident().saturating_sub(floor);
+    let grown = resident_kib().saturating_sub(floor);
     let report = victim.restart(true);
-    println!("{stages:?}\n{:?}\ngrown by {grown} KiB to {} KiB", victim.counts, resident());
+    println!("{stages:?}\n{:?}\ngrown by {grown} KiB to {} KiB", victim.counts, resident_kib());
     println!("{} objects live", report.objects);
     assert_eq!(report.refused, [], "all live records load on restart");
     assert!(stages.reached * 2 >= stages.frames, "at least half reach a decoder");

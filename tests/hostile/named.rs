@@ -13,8 +13,8 @@ use skein_node::message::MAX_FRAME_BYTES;
 use skein_state::store::fuzzing::{self, chunk_of};
 
 use crate::craft::{batch, birth, body, frame, leb, record, signed_leb};
-use crate::member::{actor, made_up};
-use crate::victim::{MAX_FRAME_CPU_TIME, Victim, resident};
+use crate::member::{actor, fake_uid};
+use crate::victim::{MAX_FRAME_CPU_TIME, Victim, resident_kib};
 
 /// A named frame and its lane.
 type NamedInput = (&'static str, Lane, Vec<u8>);
@@ -25,11 +25,11 @@ fn child() {
     let mut victim = Victim::new();
     let mut worst: BTreeMap<&str, (usize, Duration)> = BTreeMap::new();
     for (name, lane, frame) in all() {
-        let before = resident();
+        let before = resident_kib();
         (victim.counts.slowest_iteration, victim.counts.slowest_decode) = Default::default();
         victim.frame(lane, &frame);
         let (turn, decode) = (victim.counts.slowest_iteration, victim.counts.slowest_decode);
-        let grown = resident().saturating_sub(before);
+        let grown = resident_kib().saturating_sub(before);
         let (count, longest) = worst.entry(name).or_default();
         (*count, *longest) = (*count + 1, (*longest).max(turn).max(decode));
         assert!(turn < MAX_FRAME_CPU_TIME && decode < MAX_FRAME_CPU_TIME, "{name}");
@@ -49,12 +49,12 @@ fn all() -> Vec<NamedInput> {
     let mut bulk = |name, frame| all.push((name, Lane::Bulk, frame));
     for (n, (name, chunk)) in chunks().into_iter().enumerate() {
         let n = n as u64;
-        bulk(name, batch(10 + n, &[birth(1_000 + n, made_up(n).0, &format!("made-up-{n}"), &chunk)]));
+        bulk(name, batch(10 + n, &[birth(1_000 + n, fake_uid(n).0, &format!("made-up-{n}"), &chunk)]));
     }
     for (n, (name, record)) in records().into_iter().enumerate() {
         bulk(name, batch(100 + n as u64, &[record]));
     }
-    for message in absurd() {
+    for message in oversized_length_messages() {
         bulk("an anti-entropy message with an absurd count", frame(&[(3, message)]));
     }
     bulk("a batch with the maximum number of records", batch(200, &vec![vec![7; 80]; 2_048]));
@@ -66,7 +66,7 @@ fn all() -> Vec<NamedInput> {
         all.push(("a request with deeply nested JSON", lane, frame(&[(kind, deep("["))])));
         all.push(("a request with deeply nested JSON", lane, frame(&[(kind, deep("{\"a\":"))])));
     }
-    for message in absurd() {
+    for message in oversized_length_messages() {
         all.push(("an election message with an absurd count", Lane::Control, frame(&[(2, message.clone())])));
         all.push(("a probe with an absurd count", Lane::Control, frame(&[(1, message)])));
     }
@@ -76,7 +76,7 @@ fn all() -> Vec<NamedInput> {
 }
 
 /// Returns messages of every kind with a list, map or byte string that claims a length of about 2^63.
-fn absurd() -> Vec<Vec<u8>> {
+fn oversized_length_messages() -> Vec<Vec<u8>> {
     let mut all = Vec::new();
     let huge = [0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff];
     for kind in 0..12_u8 {
@@ -197,7 +197,7 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         e.into_writer()
     };
     // The object created by the "no columns" chunk above, which is accepted.
-    let known = made_up(9).0;
+    let known = fake_uid(9).0;
     let deep = |depth: usize| format!("{}{}", "{\"a\":".repeat(depth - 1) + "{", "}".repeat(depth)).into_bytes();
     let client_status = |fields: u64| {
         let mut e = Encoder::new(Vec::new());
@@ -221,9 +221,9 @@ fn records() -> Vec<(&'static str, Vec<u8>)> {
         ("a hundred thousand fields", record(4, 3, &client_status(100_000))),
         ("an absurd count of fields", record(5, 3, &client_status(1 << 62))),
         ("unknown fields nested a million deep", record(6, 1, &nested)),
-        ("a name of a megabyte", birth(7, made_up(70).0, &"x".repeat(1 << 20), &chunk)),
-        ("a name with a slash", birth(8, made_up(71).0, "../../etc", &chunk)),
-        ("an empty name", birth(9, made_up(72).0, "", &chunk)),
+        ("a name of a megabyte", birth(7, fake_uid(70).0, &"x".repeat(1 << 20), &chunk)),
+        ("a name with a slash", birth(8, fake_uid(71).0, "../../etc", &chunk)),
+        ("an empty name", birth(9, fake_uid(72).0, "", &chunk)),
         ("an empty body", record(10, 1, b"")),
         ("a body of noise", record(11, 2, &[0xff; 4_096])),
         ("a record of almost the maximum size", record(12, 1, &vec![0; (4 << 20) - 200])),

@@ -47,12 +47,12 @@ pub struct Counts {
 }
 
 /// Returns the CPU time used by this thread.
-pub fn cpu() -> Duration {
+pub fn thread_cpu_time() -> Duration {
     clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()
 }
 
 /// Returns the resident memory of this process, in KiB.
-pub fn resident() -> u64 {
+pub fn resident_kib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
@@ -82,9 +82,9 @@ impl Victim {
         self.counts.frames += 1;
         self.now =
             Now { mono: self.now.mono + Duration::from_millis(1), wall: self.now.wall + Duration::from_millis(1) };
-        let before = cpu();
+        let before = thread_cpu_time();
         let decoded = decode_on(lane, &Bytes::copy_from_slice(frame));
-        self.counts.slowest_decode = self.counts.slowest_decode.max(cpu() - before);
+        self.counts.slowest_decode = self.counts.slowest_decode.max(thread_cpu_time() - before);
         if let Ok(messages) = decoded {
             self.counts.decoded += 1;
             self.counts.messages += messages.len() as u64;
@@ -107,21 +107,21 @@ impl Victim {
     fn run_input(&mut self, input: Input) {
         let mut inputs = vec![input];
         while let Some(input) = inputs.pop() {
-            let before = cpu();
+            let before = thread_cpu_time();
             let effects = self.node.handle(self.now, input);
-            self.counts.slowest_iteration = self.counts.slowest_iteration.max(cpu() - before);
+            self.counts.slowest_iteration = self.counts.slowest_iteration.max(thread_cpu_time() - before);
             self.counts.iterations += 1;
-            inputs.extend(self.carry_out(effects));
+            inputs.extend(self.apply_effects(effects));
         }
     }
 
     fn execute(&mut self, effects: Vec<Effect>) {
-        for input in self.carry_out(effects) {
+        for input in self.apply_effects(effects) {
             self.run_input(input);
         }
     }
 
-    fn carry_out(&mut self, effects: Vec<Effect>) -> Vec<Input> {
+    fn apply_effects(&mut self, effects: Vec<Effect>) -> Vec<Input> {
         let mut inputs = Vec::new();
         for effect in effects {
             match effect {
@@ -149,7 +149,7 @@ impl Victim {
             let records: Vec<Vec<u8>> = self.node.records().iter().map(|record| record.to_vec()).collect();
             self.disk.set_len(0).unwrap();
             self.counts.persisted -= records.len() as u64;
-            self.carry_out(vec![Effect::Persist { id: skein_base::ids::PersistId::default(), records, urgent: true }]);
+            self.apply_effects(vec![Effect::Persist { id: skein_base::ids::PersistId::default(), records, urgent: true }]);
         }
         self.disk.seek(SeekFrom::Start(0)).unwrap();
         let mut reader = BufReader::new(&self.disk);

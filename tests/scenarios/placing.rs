@@ -19,7 +19,7 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 const REPLICAS: usize = 10;
 const PLACED: usize = 3_000;
 
-fn show(snapshot: &mut Snapshot, mut object: Value) -> Arc<Entry> {
+fn publish(snapshot: &mut Snapshot, mut object: Value) -> Arc<Entry> {
     let (key, revision) = (Key::of(&object).expect("it has a name"), snapshot.revision().next());
     object["metadata"]["uid"] = json!(Uid::derived(&[key.name.as_bytes()]));
     let entry = Arc::new(Entry::of(key.clone(), revision, &object));
@@ -57,9 +57,9 @@ fn long_pods_are_placed_by_the_thousand() {
     for (nodes, there) in [(100, 600), (5_000, 30_000)] {
         let mut snapshot = Snapshot::default();
         for object in (0..nodes).map(node).chain((0..there).map(|n| pod(n, Some(n % nodes)))) {
-            show(&mut snapshot, object);
+            publish(&mut snapshot, object);
         }
-        let waiting: Vec<_> = (there..there + PLACED).map(|n| show(&mut snapshot, pod(n, None))).collect();
+        let waiting: Vec<_> = (there..there + PLACED).map(|n| publish(&mut snapshot, pod(n, None))).collect();
         let pods: Vec<Pod> = waiting.iter().filter_map(|entry| entry.typed()).collect();
         let (mut view, mut places) = (View::of(&snapshot), BTreeSet::new());
         let began = Instant::now();

@@ -33,7 +33,7 @@ impl Bench {
 
     fn request(&mut self, change: Change) {
         self.next = self.next.next();
-        self.machine.give(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
+        self.machine.handle(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
     }
 
     pub fn create(&mut self, key: &Key, object: Value) {
@@ -118,13 +118,13 @@ fn failing_disk_rejects_writes_and_sets_disk_pressure() {
     answers(&mut bench);
     // One write is in flight when the disk fails, and one comes later.
     bench.request(map("on-its-way"));
-    bench.machine.give(Input::Disk { error: Some("it is full".into()) });
+    bench.machine.handle(Input::Disk { error: Some("it is full".into()) });
     bench.request(map("later"));
     let refused = answers(&mut bench);
     let full = |r: &Result<(), Rejected>| matches!(r, Err(Rejected::Unavailable { message }) if message.contains("it is full"));
     assert!(refused.len() == 2 && refused.iter().all(full), "{refused:?}");
     assert_eq!(pressure(&bench), Some("True".into()));
-    bench.machine.give(Input::Disk { error: None });
+    bench.machine.handle(Input::Disk { error: None });
     bench.request(map("afterwards"));
     bench.machine.run(Duration::from_secs(3));
     assert_eq!(answers(&mut bench).len(), 1);

@@ -266,7 +266,7 @@ fn admit_worker(world: &mut World, n: u16) -> String {
 }
 
 /// Fills the budgets of Leases and bindings, then admits `count` workers, removes them, and admits as many again.
-fn workers_come_and_go(count: u16) {
+fn admit_and_remove_workers(count: u16) {
     let mut world = world(1);
     let tenants: Vec<String> = (0..44).map(|n| format!("tenant-{n}")).collect();
     add_namespaces(&mut world, &tenants.iter().map(String::as_str).collect::<Vec<_>>());
@@ -297,13 +297,13 @@ fn workers_come_and_go(count: u16) {
 
 #[test]
 fn full_budgets_block_no_join_and_no_removal() {
-    workers_come_and_go(2);
+    admit_and_remove_workers(2);
 }
 
 #[test]
 #[ignore = "long: 400 joins and 200 removals"]
 fn long_two_hundred_workers_and_as_many_removals_fit_beside_full_budgets() {
-    workers_come_and_go(200);
+    admit_and_remove_workers(200);
 }
 
 /// Checks that `count` bindings survive a new leader, new voters, a full restart and a recovery.

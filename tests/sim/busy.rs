@@ -17,7 +17,7 @@ fn term(world: &World) -> Option<Term> {
 
 /// Randomly stalls the hosts' event loops for up to two seconds at a time, for `seconds`. Returns the number of leader
 /// changes.
-fn slow(seed: u64, seconds: u64) -> u64 {
+fn leader_changes_under_stalls(seed: u64, seconds: u64) -> u64 {
     let mut world = with_pods(seed, 3);
     let (before, started) = (pods(&world, 0), term(&world).expect("a leader exists").0);
     let end = world.now + Duration::from_secs(seconds);
@@ -37,7 +37,7 @@ fn slow(seed: u64, seconds: u64) -> u64 {
 
 /// Has a slow leader create and schedule many pods, so that every iteration writes to its disk. Returns the number of
 /// leader changes until all of them exist.
-fn backlogged(seed: u64, bug: Option<Bug>) -> u64 {
+fn leader_changes_under_backlog(seed: u64, bug: Option<Bug>) -> u64 {
     const REPLICAS: usize = 300;
     let mut world = with_pods(seed, 3);
     world.plan.bug = bug;
@@ -57,19 +57,19 @@ fn backlogged(seed: u64, bug: Option<Bug>) -> u64 {
 #[test]
 fn backlogged_leader_keeps_sending_heartbeats() {
     for seed in 1..=2 {
-        assert_eq!(backlogged(seed, None), 0, "seed {seed}");
+        assert_eq!(leader_changes_under_backlog(seed, None), 0, "seed {seed}");
     }
 }
 
 #[test]
 fn leader_that_starves_its_timer_is_replaced() {
-    assert_ne!(backlogged(1, Some(Bug::StrictPriorities)), 0);
+    assert_ne!(leader_changes_under_backlog(1, Some(Bug::StrictPriorities)), 0);
 }
 
 #[test]
 fn busy_leader_stays_leader() {
     for seed in 1..=3 {
-        let changes = slow(seed, 150);
+        let changes = leader_changes_under_stalls(seed, 150);
         println!("3 nodes with stalls of up to 2 s for 150 s: {changes} changes of leader");
         assert!(changes <= 1, "seed {seed}: {changes} changes");
     }
@@ -79,7 +79,7 @@ fn busy_leader_stays_leader() {
 #[ignore = "long: an hour, ten times"]
 fn long_busy_leader_stays_leader_for_an_hour() {
     for seed in 1..=10 {
-        let changes = slow(seed, 3_600);
+        let changes = leader_changes_under_stalls(seed, 3_600);
         assert!(changes <= 1, "seed {seed}: {changes} changes");
     }
 }

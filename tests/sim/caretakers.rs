@@ -62,7 +62,7 @@ fn ready(world: &World, host: usize, app: &str) -> Vec<String> {
     nodes
 }
 
-fn counted(world: &World, host: usize, app: &str) -> serde_json::Value {
+fn ready_replicas(world: &World, host: usize, app: &str) -> serde_json::Value {
     world.hosts[host].view.get(&deployment(app)).expect("object exists").value()["status"]["readyReplicas"].clone()
 }
 
@@ -82,13 +82,13 @@ fn either_of_two_nodes_continues_alone() {
         pass(&mut world, 10);
         assert_eq!(ready(&world, survivor, "new").len(), 3, "the caretaker should schedule new pods");
         assert_eq!(ready(&world, survivor, "web").len(), 4, "the caretaker should scale up");
-        assert_eq!(counted(&world, survivor, "web"), 4);
+        assert_eq!(ready_replicas(&world, survivor, "web"), 4);
 
         world.bring_back(1 - survivor).expect("invariants hold");
         pass(&mut world, 30);
         for host in [0, 1] {
             assert_eq!((ready(&world, host, "web").len(), ready(&world, host, "new").len()), (4, 3));
-            assert_eq!((counted(&world, host, "web"), counted(&world, host, "new")), (4.into(), 3.into()));
+            assert_eq!((ready_replicas(&world, host, "web"), ready_replicas(&world, host, "new")), (4.into(), 3.into()));
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::world::{Bug, SimEvent, World};
 impl World {
     pub fn user(&mut self) -> Result<(), String> {
         if self.plan.bug == Some(Bug::TidyUser) {
-            self.tidy_up()?;
+            self.delete_displaced_copy()?;
         }
         if !self.faults_enabled || self.idle {
             return Ok(());
@@ -52,7 +52,7 @@ impl World {
     }
 
     /// Deletes the copy of an object that was displaced in a name conflict.
-    fn tidy_up(&mut self) -> Result<(), String> {
+    fn delete_displaced_copy(&mut self) -> Result<(), String> {
         let Some(index) = self.hosts.iter().position(|host| host.node.is_some()) else { return Ok(()) };
         let mut entries = self.hosts[index].view.list(&kinds::CONFIG_MAP, None);
         let copy = entries.find(|entry| entry.labels.contains_key(displaced::LABEL)).map(|copy| copy.key.clone());
@@ -95,7 +95,7 @@ impl World {
         self.deliver(contact, Input::Join { id: RequestId(index as u64), request })
     }
 
-    pub fn admitted(&mut self, id: RequestId, result: Result<Admission, Declined>) -> Result<(), String> {
+    pub fn on_admission(&mut self, id: RequestId, result: Result<Admission, Declined>) -> Result<(), String> {
         let index = usize::try_from(id.0).expect("few hosts");
         // A test may admit members that have no simulated host.
         if self.hosts.get(index).is_none_or(|host| host.member.is_some()) {

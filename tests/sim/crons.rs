@@ -70,7 +70,7 @@ fn each_run_is_created_once_across_leader_changes() {
 
 /// Returns the fraction of a core that the simulation uses per simulated second.
 #[allow(clippy::disallowed_methods, reason = "measures the simulator's real run time")]
-fn share(world: &mut World) -> f64 {
+fn cpu_share(world: &mut World) -> f64 {
     pass_minute(world, 5_000);
     let start = Instant::now();
     pass(world, 180);
@@ -81,11 +81,11 @@ fn share(world: &mut World) -> f64 {
 #[ignore = "long: a thousand CronJobs for some minutes"]
 fn long_a_thousand_cron_jobs_cost_less_than_a_twentieth_of_a_core() {
     let mut world = world(1);
-    let idle = share(&mut world);
+    let idle = cpu_share(&mut world);
     for n in 0..1_000 {
         apply(&mut world, &format!("tidy-{n}"));
     }
-    let busy = share(&mut world);
+    let busy = cpu_share(&mut world);
     println!(
         "a node alone: {:.2} % of a core; with 1,000 CronJobs of a run a minute {:.2} %",
         idle * 100.0,

@@ -37,7 +37,7 @@ fn pods(world: &World, host: usize) -> Vec<(String, String, bool)> {
     pods
 }
 
-fn on(world: &World, host: usize, node: usize) -> String {
+fn pod_on(world: &World, host: usize, node: usize) -> String {
     let name = format!("n{}", node + 1);
     pods(world, host).into_iter().find(|(node, ..)| *node == name).expect("the node has a daemon pod").1
 }
@@ -56,16 +56,16 @@ fn partitioned_node_keeps_its_daemon_and_has_one_after_healing() {
     assert!(pods(&world, 0).iter().all(|(.., ready)| *ready));
     let alone = (leader(&world) + 1) % 3;
     let other = (alone + 1) % 3;
-    let before = on(&world, alone, alone);
+    let before = pod_on(&world, alone, alone);
 
     world.isolate(alone);
     pass(&mut world, 15);
-    assert_eq!(on(&world, alone, alone), before);
+    assert_eq!(pod_on(&world, alone, alone), before);
     // Users on both sides delete the pod. Only its own side can replace it.
     delete(&mut world, alone, &before);
     delete(&mut world, other, &before);
     pass(&mut world, 15);
-    let substitute = on(&world, alone, alone);
+    let substitute = pod_on(&world, alone, alone);
     assert_ne!(substitute, before);
     assert!(
         pods(&world, alone).iter().any(|(_, name, ready)| *name == substitute && *ready),
@@ -76,7 +76,7 @@ fn partitioned_node_keeps_its_daemon_and_has_one_after_healing() {
     object["spec"]["template"]["metadata"]["labels"]["tier"] = "gold".into();
     submit_change(&mut world, other, Change::Update { key: key(), object, when: Precondition::default() });
     pass(&mut world, 20);
-    assert_eq!(on(&world, alone, alone), substitute);
+    assert_eq!(pod_on(&world, alone, alone), substitute);
 
     world.heal();
     pass(&mut world, 40);

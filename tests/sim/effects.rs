@@ -69,7 +69,7 @@ impl World {
                     }
                 }
                 Effect::Displaced { text, .. } => {
-                    invariants::spurious::too_late(&self.hosts)?;
+                    invariants::spurious::behind_watermark(&self.hosts)?;
                     self.hosts[index].displaced.push(text);
                 }
                 Effect::Deadlines(deadlines) => self.hosts[index].deadlines = deadlines,
@@ -103,7 +103,7 @@ impl World {
                 Effect::Done { done, .. } => self.hosts[index].done = Some(done),
                 // The simulator has no mesh or API authentication, and nothing reads obsolete log records.
                 Effect::TrustState(_) | Effect::Scrub => {}
-                Effect::Admit { id, result } => self.admitted(id, result)?,
+                Effect::Admit { id, result } => self.on_admission(id, result)?,
                 Effect::Recovered { result, .. } => self.line(format!("n{} recovers: {result:?}", index + 1)),
             }
         }

@@ -22,13 +22,13 @@ fn key() -> Key {
     Key::new(&kinds::CONFIG_MAP, "default", "busy")
 }
 
-fn ask(world: &mut World, host: usize, number: u64, change: Change) {
+fn submit(world: &mut World, host: usize, number: u64, change: Change) {
     let request = Request { change, dry_run: false, user: None };
     world.deliver(host, Input::Request { id: RequestId((1 << 40) + number), request }).expect("invariants hold");
 }
 
 /// Returns the number of changes that a host stores for the object, and its epoch.
-fn held(world: &World, host: usize) -> (usize, u64) {
+fn history_size(world: &World, host: usize) -> (usize, u64) {
     let uid = world.hosts[host].view.get(&key()).expect("the object").uid;
     let node = world.hosts[host].node.as_ref().expect("the agent is running");
     let records = node.records().into_iter().filter_map(|raw| Record::read(raw).ok());
@@ -55,24 +55,24 @@ fn long_history_is_compacted_and_idle_cluster_is_not() {
     pass(&mut world, Duration::from_secs(20));
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "busy", "namespace": "default"},
         "data": {"n0": "-", "n1": "-", "n2": "-"}});
-    ask(&mut world, 0, 0, Change::Create { key: key(), object });
+    submit(&mut world, 0, 0, Change::Create { key: key(), object });
     pass(&mut world, Duration::from_secs(2));
     for n in 1..=300_u64 {
         let host = usize::try_from(n % 3).expect("a host");
         let mut object = world.hosts[host].view.get(&key()).expect("the object").value();
         object["data"][format!("n{host}")] = n.to_string().into();
-        ask(&mut world, host, n, Change::Update { key: key(), object, when: Precondition::default() });
+        submit(&mut world, host, n, Change::Update { key: key(), object, when: Precondition::default() });
         pass(&mut world, Duration::from_millis(500));
     }
     pass(&mut world, Duration::from_secs(150));
     for host in 0..3 {
-        let (changes, epoch) = held(&world, host);
+        let (changes, epoch) = history_size(&world, host);
         assert!(epoch > 2 && changes < 200, "n{}: {changes} changes in epoch {epoch}", host + 1);
         assert_eq!(data(&world, host), json!({"n0": "300", "n1": "298", "n2": "299"}));
     }
-    let before: Vec<_> = (0..3).map(|host| held(&world, host)).collect();
+    let before: Vec<_> = (0..3).map(|host| history_size(&world, host)).collect();
     pass(&mut world, Duration::from_secs(300));
-    assert_eq!((0..3).map(|host| held(&world, host)).collect::<Vec<_>>(), before);
+    assert_eq!((0..3).map(|host| history_size(&world, host)).collect::<Vec<_>>(), before);
     // A restarted node has the same data.
     world.crash(1).expect("invariants hold");
     pass(&mut world, Duration::from_secs(30));

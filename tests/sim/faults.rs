@@ -43,8 +43,8 @@ impl World {
             5..=6 => self.stop_docker(host),
             7..=8 => self.kill_container(host),
             9 => self.slow_disk(host),
-            10..=12 => self.cut("links cut", &[(host, self.other(host)), (self.other(host), host)], 25_000),
-            13..=14 => self.cut("one-way partitions", &[(host, self.other(host))], 15_000),
+            10..=12 => self.block_links("links cut", &[(host, self.other(host)), (self.other(host), host)], 25_000),
+            13..=14 => self.block_links("one-way partitions", &[(host, self.other(host))], 15_000),
             15..=17 => self.partition(),
             18 => self.lose_ballot(host)?,
             19 => self.burst("frames lost", 300),
@@ -87,7 +87,7 @@ impl World {
         (host + 1) % self.hosts.len()
     }
 
-    fn cut(&mut self, what: &'static str, directions: &[Direction], longest: u64) {
+    fn block_links(&mut self, what: &'static str, directions: &[Direction], longest: u64) {
         self.trace.count(what);
         self.line(format!("{what}: {directions:?}"));
         let cut = self.network.partition(directions.iter().copied().collect());
@@ -108,7 +108,7 @@ impl World {
             return;
         }
         let pairs = one.iter().flat_map(|a| other.iter().flat_map(move |b| [(*a, *b), (*b, *a)]));
-        self.cut("partitions", &pairs.collect::<Vec<_>>(), 30_000);
+        self.block_links("partitions", &pairs.collect::<Vec<_>>(), 30_000);
     }
 
     fn burst(&mut self, what: &'static str, max_permille: u32) {
@@ -184,7 +184,7 @@ impl World {
         host.docker.kill_agent(clock);
         let pause = self.outage(10, 15_000);
         let changes = self.network.crashed(index);
-        self.connections(changes)?;
+        self.report_link_events(changes)?;
         Ok(pause)
     }
 
@@ -332,7 +332,7 @@ impl World {
             self.wake(index)?;
             let host = &mut self.hosts[index];
             host.disk.slow = false;
-            host.docker.tune(Knobs::default());
+            host.docker.set_knobs(Knobs::default());
             self.docker_back(index);
             self.start_agent(index)?;
         }

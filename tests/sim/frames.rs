@@ -45,7 +45,7 @@ impl World {
         self.schedule(delay, SimEvent::Frame(Box::new(frame)));
     }
 
-    pub fn arrive(&mut self, mut frame: Frame) -> Result<(), String> {
+    pub fn receive_frame(&mut self, mut frame: Frame) -> Result<(), String> {
         self.note_frame(&frame);
         if !self.network.delivers(&frame) {
             return Ok(());
@@ -83,12 +83,12 @@ impl World {
         let knows = |a: usize, b: usize| hosts[a].node.is_some() && hosts[a].peers.contains(&hosts[b].id());
         let wanted = |(a, b)| knows(a, b) && knows(b, a);
         let changes = self.network.poll(self.now, &mut self.random, hosts.len(), wanted);
-        self.connections(changes)?;
-        self.refuse()
+        self.report_link_events(changes)?;
+        self.refuse_connections()
     }
 
     /// A host whose agent is dead refuses connections. A host without power does not respond.
-    fn refuse(&mut self) -> Result<(), String> {
+    fn refuse_connections(&mut self) -> Result<(), String> {
         let hosts = &self.hosts;
         let dead = |b: &usize| hosts[*b].node.is_none() && !hosts[*b].powered_off;
         let directions = (0..hosts.len()).filter(dead).flat_map(|b| (0..hosts.len()).map(move |a| (a, b)));
@@ -103,7 +103,7 @@ impl World {
     }
 
     /// Reports connection changes to the agents.
-    pub fn connections(&mut self, changes: Vec<network::LinkEvent>) -> Result<(), String> {
+    pub fn report_link_events(&mut self, changes: Vec<network::LinkEvent>) -> Result<(), String> {
         for change in changes {
             self.line(format!("{change:?}"));
             match change {

@@ -104,10 +104,10 @@ fn wanted(world: &World, app: &str) -> usize {
 }
 
 /// Creates a cluster of `count` hosts without faults.
-fn calm(seed: u64, count: usize) -> World {
+fn quiet_world(seed: u64, count: usize) -> World {
     let mut world = World::of(seed, SimConfig::default(), count);
     world.faults_enabled = false;
-    world.hosts.iter_mut().for_each(|host| host.docker.tune(Knobs::default()));
+    world.hosts.iter_mut().for_each(|host| host.docker.set_knobs(Knobs::default()));
     pass(&mut world, 20);
     world
 }
@@ -116,7 +116,7 @@ fn calm(seed: u64, count: usize) -> World {
 fn heal(seed: u64) -> Cost {
     let mut random = StdRng::seed_from_u64(seed);
     let count = random.random_range(3..=5);
-    let mut world = calm(seed, count);
+    let mut world = quiet_world(seed, count);
     let old: Vec<String> = (0..4).map(|n| format!("old-{n}")).collect();
     for name in &old {
         apply(&mut world, 0, name, random.random_range(2..=5));
@@ -198,7 +198,7 @@ fn heal_creates_no_extra_pod_and_stops_no_wanted_pod() {
 #[test]
 fn new_workloads_do_not_wait_for_returning_nodes() {
     for seed in 0..6 {
-        let mut world = calm(seed, 5);
+        let mut world = quiet_world(seed, 5);
         apply(&mut world, 0, "old", 5);
         pass(&mut world, 10);
         let leads = leader(&world).expect("a leader exists");

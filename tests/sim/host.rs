@@ -168,12 +168,12 @@ impl Host {
     }
 
     /// Returns the current error of the wall clock, in microseconds.
-    pub fn error(&self, now: Duration) -> i64 {
+    pub fn clock_error(&self, now: Duration) -> i64 {
         self.clock(now).wall.0 - (WALL + now).0
     }
 
     /// Returns the simulated time at, or just after, which the monotonic clock reads `mono`.
-    pub fn moment(&self, mono: Mono) -> Duration {
+    pub fn sim_time_of(&self, mono: Mono) -> Duration {
         if self.drift.0 == 0 {
             return mono.0;
         }

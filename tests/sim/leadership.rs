@@ -42,7 +42,7 @@ fn term(world: &World) -> Option<skein_base::ids::Term> {
 }
 
 /// Creates a pod as a user on `host`.
-fn make_pod(world: &mut World, host: usize) -> Key {
+fn create_pod(world: &mut World, host: usize) -> Key {
     let key = Key::new(&kinds::POD, "default", "wanted");
     let manifest = json!({
         "apiVersion": "v1", "kind": "Pod", "metadata": {"name": "wanted"},
@@ -61,7 +61,7 @@ fn leader_with_hung_disk_steps_down() {
     let before = leader(&world).expect("a leader exists");
     world.hosts[before].disk.full = true;
     let other = (before + 1) % 3;
-    let pod = make_pod(&mut world, other);
+    let pod = create_pod(&mut world, other);
     pass(&mut world, 4_000);
     assert_eq!(leader(&world), Some(before), "the leader gets a grace period");
     pass(&mut world, 8_000);

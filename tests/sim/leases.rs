@@ -347,7 +347,7 @@ impl QuietCluster {
         self.submit(host, Change::Create { key: key(name), object: written.object })
     }
 
-    fn shown(&self, host: usize, name: &str) -> Option<Value> {
+    fn get(&self, host: usize, name: &str) -> Option<Value> {
         Some(self.world.hosts[host].view.get(&key(name))?.value())
     }
 
@@ -377,15 +377,15 @@ fn lease_is_readable_and_writable_on_any_node() {
     let mut calm = QuietCluster::new(skein_base::features::LEVEL);
     let created =
         calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
-    assert!(calm.shown(1, "a").is_some(), "an acknowledged write is visible");
+    assert!(calm.get(1, "a").is_some(), "an acknowledged write is visible");
     calm.pass(1);
-    let entries: Vec<Value> = (0..3).map(|host| calm.shown(host, "a").expect("it is everywhere")).collect();
+    let entries: Vec<Value> = (0..3).map(|host| calm.get(host, "a").expect("it is everywhere")).collect();
     for host in 0..3 {
         calm.hold(host, "a", &format!("h{host}")).expect("it is renewed");
         calm.pass(1);
     }
     for (host, before) in entries.iter().enumerate() {
-        let now = calm.shown(host, "a").expect("object exists");
+        let now = calm.get(host, "a").expect("object exists");
         assert_eq!(now["spec"]["holderIdentity"], "h2");
         for field in ["uid", "creationTimestamp", "labels", "annotations"] {
             assert_eq!(meta(&now, field), meta(before, field), "{field}");
@@ -397,7 +397,7 @@ fn lease_is_readable_and_writable_on_any_node() {
     assert!(matches!(calm.create(2, "a", &json!({})), Err(Rejected::AlreadyExists { .. })));
     assert!(calm.delete(0, "a").expect("delete succeeds").removed);
     calm.pass(1);
-    assert!((0..3).all(|host| calm.shown(host, "a").is_none()));
+    assert!((0..3).all(|host| calm.get(host, "a").is_none()));
     assert!(matches!(calm.delete(1, "a"), Err(Rejected::NotFound { .. })));
     let again = calm.create(2, "a", &json!({})).expect("the name is free");
     assert_ne!(again.entry.uid, created.entry.uid);
@@ -450,13 +450,13 @@ fn minority_rejects_writes_and_majority_survives_leader_crash() {
     assert!(matches!(alone, Err(Rejected::NoLeader { .. })), "{alone:?}");
     let alone = calm.hold(next, "a", "alone-too");
     assert!(matches!(alone, Err(Rejected::NoLeader { .. })), "one of three is no majority: {alone:?}");
-    assert_eq!(calm.shown(third, "a").expect("it is read")["spec"]["holderIdentity"], "through-another");
+    assert_eq!(calm.get(third, "a").expect("it is read")["spec"]["holderIdentity"], "through-another");
     calm.world.heal();
     calm.pass(5);
     calm.hold(third, "a", "healed").expect("write succeeds");
     calm.world.bring_back(former).expect("invariants hold");
     calm.pass(10);
-    assert!((0..3).all(|host| calm.shown(host, "a").expect("object exists")["spec"]["holderIdentity"] == "healed"));
+    assert!((0..3).all(|host| calm.get(host, "a").expect("object exists")["spec"]["holderIdentity"] == "healed"));
 }
 
 #[test]
@@ -479,7 +479,7 @@ fn finalizers_owners_and_namespaces_hold_for_leases_too() {
     calm.create(1, "owned", &json!({"ownerReferences": reference})).expect("create succeeds");
     calm.submit(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");
     calm.pass(10);
-    assert!((0..3).all(|host| calm.shown(host, "owned").is_none()));
+    assert!((0..3).all(|host| calm.get(host, "owned").is_none()));
     // A Lease is deleted with its namespace.
     let shop = Key::cluster(&kinds::NAMESPACE, "shop");
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
@@ -519,7 +519,7 @@ fn documents_migrate_to_registers_unchanged() {
     calm.create(1, "gone", &json!({})).expect("create succeeds");
     calm.delete(1, "gone").expect("delete succeeds");
     calm.pass(2);
-    let before = calm.shown(2, "old").expect("it is everywhere");
+    let before = calm.get(2, "old").expect("it is everywhere");
     for host in 0..3 {
         calm.world.crash(host).expect("invariants hold");
         calm.world.hosts[host].level = skein_base::features::LEVEL;
@@ -529,15 +529,15 @@ fn documents_migrate_to_registers_unchanged() {
     for host in 0..3 {
         let disk = &calm.world.hosts[host].disk.registers;
         assert!(disk.keys().any(|name| name.ends_with("lease/default/old")), "it is a register on n{}", host + 1);
-        let now = calm.shown(host, "old").expect("object exists");
+        let now = calm.get(host, "old").expect("object exists");
         for field in ["uid", "creationTimestamp", "labels", "name"] {
             assert_eq!(meta(&now, field), meta(&before, field), "{field}");
         }
         assert_eq!(now["spec"], before["spec"]);
-        assert!(calm.shown(host, "gone").is_none());
+        assert!(calm.get(host, "gone").is_none());
     }
     calm.hold(2, "old", "b").expect("write succeeds");
     assert!(calm.delete(0, "old").expect("delete succeeds").removed);
     calm.pass(10);
-    assert!((0..3).all(|host| calm.shown(host, "old").is_none()), "nothing of the document is left");
+    assert!((0..3).all(|host| calm.get(host, "old").is_none()), "nothing of the document is left");
 }

@@ -110,11 +110,11 @@ fn tombstone_pressure_advances_watermark_only_with_all_nodes_present() {
 #[test]
 fn node_offline_past_watermark_resurrects_nothing() {
     for seed in 0..3 {
-        sleep_past_the_watermark(seed);
+        stay_offline_past_watermark(seed);
     }
 }
 
-fn sleep_past_the_watermark(seed: u64) {
+fn stay_offline_past_watermark(seed: u64) {
     let mut scenario = Absence::new(seed);
     scenario.run(20);
     let count = scenario.world.hosts.len();

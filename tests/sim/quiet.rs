@@ -26,7 +26,7 @@ pub fn with_pods(seed: u64, count: usize) -> World {
     let mut world = World::of(seed, SimConfig::default(), count);
     world.faults_enabled = false;
     for host in &mut world.hosts {
-        host.docker.tune(Knobs::default());
+        host.docker.set_knobs(Knobs::default());
     }
     pass(&mut world, 15_000);
     let replicas = 2 * count;

@@ -122,7 +122,7 @@ impl World {
             next.iter().any(|a| next.iter().any(|c| a < c && !open(*a, *c)))
         };
         let any = |state: &dyn Fn(&Host) -> bool| hosts.iter().any(state);
-        let wrong = |host: &Host| host.error(self.now).abs() > WRONG_CLOCK_MICROS;
+        let wrong = |host: &Host| host.clock_error(self.now).abs() > WRONG_CLOCK_MICROS;
         let states = [
             ("all agents down", members > 0 && running == 0),
             ("most agents down", members > 1 && 0 < running && 2 * running < members),

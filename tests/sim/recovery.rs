@@ -24,7 +24,7 @@ fn generations(world: &World) -> Vec<u64> {
     world.hosts.iter().filter_map(|host| host.node.as_ref().map(Node::generation)).collect()
 }
 
-fn ask(world: &mut World, host: usize, change: Change) {
+fn submit(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
     world.deliver(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
@@ -42,12 +42,12 @@ fn apply(world: &mut World, host: usize, replicas: u32) {
     match world.hosts[host].view.get(&web()).cloned() {
         None => {
             let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
-            ask(world, host, Change::Create { key: web(), object: written.object });
+            submit(world, host, Change::Create { key: web(), object: written.object });
         }
         Some(entry) => {
             let mut object = entry.value();
             object["spec"]["replicas"] = replicas.into();
-            ask(world, host, Change::Update { key: web(), object, when: Precondition::default() });
+            submit(world, host, Change::Update { key: web(), object, when: Precondition::default() });
         }
     }
 }

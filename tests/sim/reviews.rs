@@ -9,25 +9,25 @@ use skein_state::store::{Change, Entry};
 use crate::scenarios::{pass, submit_change, world};
 use crate::world::World;
 
-fn make(world: &mut World, host: usize, kind: &'static Kind, namespace: &str, object: Value) {
+fn create(world: &mut World, host: usize, kind: &'static Kind, namespace: &str, object: Value) {
     let name = object["metadata"]["name"].as_str().expect("a name").to_owned();
     let object = write::create_value(kind, namespace, object).expect("valid manifest").object;
     submit_change(world, host, Change::Create { key: Key::new(kind, namespace, name), object });
 }
 
 /// Registers a webhook for new pods, and creates a ReplicaSet of three.
-fn ask_for_pods(world: &mut World) {
+fn create_reviewed_pods(world: &mut World) {
     let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"]});
     let hook = json!({"name": "looks.test.dev", "admissionReviewVersions": ["v1"], "sideEffects": "None", "rules": [rule],
         "clientConfig": {"url": "https://test.dev"}});
     let configuration = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "MutatingWebhookConfiguration",
         "metadata": {"name": "looks"}, "webhooks": [hook]});
-    make(world, 0, &kinds::MUTATING_WEBHOOK_CONFIGURATION, "", configuration);
+    create(world, 0, &kinds::MUTATING_WEBHOOK_CONFIGURATION, "", configuration);
     pass(world, 2);
     let set = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "metadata": {"name": "web"},
         "spec": {"replicas": 3, "selector": {"matchLabels": {"app": "web"}}, "template": {
             "metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "main", "image": "app:1"}]}}}});
-    make(world, 0, &kinds::REPLICA_SET, "default", set);
+    create(world, 0, &kinds::REPLICA_SET, "default", set);
 }
 
 fn pods(world: &World, host: usize) -> Vec<Value> {
@@ -53,7 +53,7 @@ fn webhook_mutation_is_applied_without_extra_pods() {
         object["metadata"]["labels"]["seen"] = "yes".into();
         Some(Ok(Change::Create { key, object }))
     };
-    ask_for_pods(&mut world);
+    create_reviewed_pods(&mut world);
     pass(&mut world, 1);
     assert!(pods(&world, 1).is_empty(), "the webhook has not answered yet");
     pass(&mut world, 20);
@@ -68,7 +68,7 @@ fn webhook_mutation_is_applied_without_extra_pods() {
 fn denied_pod_is_reported_and_retried_with_backoff() {
     let mut world = world(1);
     world.webhook = |_| Some(Err("admission webhook \"looks.test.dev\" denied the request: no".into()));
-    ask_for_pods(&mut world);
+    create_reviewed_pods(&mut world);
     pass(&mut world, 60);
     assert!(pods(&world, 0).is_empty());
     let summary = refusals(&world, 0);
@@ -85,7 +85,7 @@ fn denied_pod_is_reported_and_retried_with_backoff() {
 fn unresponsive_webhook_times_out() {
     let mut world = world(1);
     world.webhook = |_| None;
-    ask_for_pods(&mut world);
+    create_reviewed_pods(&mut world);
     pass(&mut world, 50);
     assert_eq!(world.counts()["reviews"], 3, "pending reviews should not be repeated");
     world.webhook = |change| Some(Ok(change));
@@ -97,7 +97,7 @@ fn unresponsive_webhook_times_out() {
 #[test]
 fn review_result_for_former_leader_is_ignored() {
     let mut world = world(3);
-    ask_for_pods(&mut world);
+    create_reviewed_pods(&mut world);
     pass(&mut world, 1);
     let leader = |world: &World| world.hosts.iter().position(|h| h.node.as_ref().is_some_and(|n| n.leads().is_some()));
     let before = leader(&world).expect("a leader exists");

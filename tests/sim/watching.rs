@@ -99,7 +99,7 @@ impl HostApi {
     /// Closes all watches after the agent has stopped.
     fn close(&mut self) {
         self.api = None;
-        self.watchers.iter_mut().for_each(Watcher::hang_up);
+        self.watchers.iter_mut().for_each(Watcher::disconnect);
     }
 }
 
@@ -137,7 +137,7 @@ impl Scenario {
         while self.world.now < end {
             if self.world.now >= next {
                 self.world.heal();
-                if self.depose()? {
+                if self.disturb_leader()? {
                     next = self.world.now + Duration::from_millis(self.random.random_range(5_000..9_000));
                 }
             }
@@ -148,7 +148,7 @@ impl Scenario {
         }
         self.world.stop_faults()?;
         self.pass(Duration::from_secs(10)).await?;
-        self.agree().await
+        self.catch_up().await
     }
 
     fn count(&mut self, what: &'static str) {
@@ -156,7 +156,7 @@ impl Scenario {
     }
 
     /// Crashes, stalls or partitions the leader. Returns whether there was one to disturb.
-    fn depose(&mut self) -> Result<bool, Violation> {
+    fn disturb_leader(&mut self) -> Result<bool, Violation> {
         // Skip a stalled leader: the end of its stall would also end the pause.
         let leader = leader(&self.world).filter(|leader| self.world.hosts[*leader].stalled.is_none());
         let Some(leader) = leader else { return Ok(false) };
@@ -275,10 +275,10 @@ impl Scenario {
                 let watcher = &mut self.apis[host].watchers[which];
                 if !watcher.is_watching() {
                     if self.random.random_bool(0.2) {
-                        self.begin(host, which).await?;
+                        self.start_watch(host, which).await?;
                     }
                 } else if self.random.random_bool(0.03) {
-                    watcher.hang_up();
+                    watcher.disconnect();
                 } else if self.random.random_bool(0.02) {
                     watcher.asleep = self.random.random_range(1..30);
                 }
@@ -288,7 +288,7 @@ impl Scenario {
     }
 
     /// Lists, or resumes a watch from its last version.
-    async fn begin(&mut self, host: usize, which: usize) -> Result<(), Violation> {
+    async fn start_watch(&mut self, host: usize, which: usize) -> Result<(), Violation> {
         let other = self.random.random_range(0..self.apis.len());
         let elsewhere = self.apis[other].watchers[which].at();
         let (moves, limit) = (self.random.random_bool(0.1), self.random.random_range(0..4));
@@ -326,14 +326,14 @@ impl Scenario {
     }
 
     /// Continues until every watcher has caught up.
-    async fn agree(&mut self) -> Result<(), Violation> {
+    async fn catch_up(&mut self) -> Result<(), Violation> {
         // A watcher that must relist needs three rounds, and more if it switches nodes.
         for _ in 0..20 {
             for host in 0..self.apis.len() {
                 for which in 0..SCOPES.len() {
                     self.apis[host].watchers[which].asleep = 0;
                     if !self.apis[host].watchers[which].is_watching() {
-                        self.begin(host, which).await?;
+                        self.start_watch(host, which).await?;
                     }
                 }
             }

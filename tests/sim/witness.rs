@@ -26,7 +26,7 @@ fn world() -> World {
     world
 }
 
-fn ask(world: &mut World, host: usize, change: Change) {
+fn submit(world: &mut World, host: usize, change: Change) {
     let request = Request { change, dry_run: false, user: None };
     world.deliver(host, Input::Request { id: RequestId(1 << 40), request }).expect("invariants hold");
 }
@@ -41,7 +41,7 @@ fn apply(world: &mut World, host: usize, name: &str, replicas: u32) {
                 "containers": [{"name": "main", "image": "app:1"}]}}},
     });
     let written = write::create_value(&kinds::DEPLOYMENT, "default", object).expect("valid object");
-    ask(world, host, Change::Create { key: Key::new(&kinds::DEPLOYMENT, "default", name), object: written.object });
+    submit(world, host, Change::Create { key: Key::new(&kinds::DEPLOYMENT, "default", name), object: written.object });
 }
 
 fn is_ready(value: &serde_json::Value) -> bool {

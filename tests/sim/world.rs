@@ -304,7 +304,7 @@ impl World {
     /// Processes the next event.
     fn step(&mut self, end: Duration) -> Result<ControlFlow<()>, String> {
         let dockers =
-            self.hosts.iter().enumerate().filter_map(|(i, h)| Some((h.moment(h.docker.next_due()?).max(self.now), i)));
+            self.hosts.iter().enumerate().filter_map(|(i, h)| Some((h.sim_time_of(h.docker.next_due()?).max(self.now), i)));
         let docker = dockers.min();
         let other = self.due.keys().next().map(|(at, _)| *at);
         let next = [docker.map(|(at, _)| at), other].into_iter().flatten().min().unwrap_or(end);
@@ -346,7 +346,7 @@ impl World {
                     return self.deliver(index, Input::GrantSaved { is_durable });
                 }
             }
-            SimEvent::Frame(frame) => return self.arrive(*frame),
+            SimEvent::Frame(frame) => return self.receive_frame(*frame),
             SimEvent::Links => return self.poll_links(),
             SimEvent::IterationDone(host, incarnation) => return self.finish_iteration(host, incarnation),
             SimEvent::Wake(host) => return self.wake(host),

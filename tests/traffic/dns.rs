@@ -47,7 +47,7 @@ async fn serve(traffic: &Traffic, upstreams: Vec<SocketAddr>) {
 }
 
 /// Starts an upstream server on the host that serves `example.com`.
-async fn outside() -> SocketAddr {
+async fn start_upstream() -> SocketAddr {
     let tcp = TcpListener::bind("127.0.0.1:0").await.expect("a socket");
     let address = tcp.local_addr().expect("an address");
     let udp = UdpSocket::bind(address).await.expect("the same port");
@@ -82,7 +82,7 @@ fn dig_is_answered_over_udp_and_tcp_by_host_and_pods() {
         let pod = Pod::new(5);
         let traffic = Traffic::start().await;
         traffic.set_routes(Routes { names: cluster().into(), ..Routes::default() });
-        serve(&traffic, vec![outside().await]).await;
+        serve(&traffic, vec![start_upstream().await]).await;
         let check = || {
             for transport in ["+notcp", "+tcp"] {
                 let short = |question: &str| short(&format!("{transport} {question}"));
@@ -111,7 +111,7 @@ fn long_answers_are_truncated_over_udp_and_complete_over_tcp() {
     machine(|| async {
         let traffic = Traffic::start().await;
         traffic.set_routes(Routes { names: cluster().into(), ..Routes::default() });
-        serve(&traffic, vec![outside().await]).await;
+        serve(&traffic, vec![start_upstream().await]).await;
         blocking(|| {
             for name in ["crowd.shop.svc.cluster.local", "many.example.com"] {
                 let truncated = dig(&format!("+ignore +bufsize=1232 {name}"));
@@ -139,7 +139,7 @@ fn a_pod_finds_services_by_their_short_names() {
         let backends = Backends { service: "shop/web:80".into(), endpoints, ..Backends::default() };
         let listeners = BTreeMap::from([(tcp(vip(1, 80)), Arc::new(backends))]);
         traffic.set_routes(Routes { listeners: listeners.into(), names: cluster().into(), ..Routes::default() });
-        serve(&traffic, vec![outside().await]).await;
+        serve(&traffic, vec![start_upstream().await]).await;
         client.resolv_conf(RESOLV_CONF);
         for name in ["web", "web.shop", "web.shop.svc", "web.shop.svc.cluster.local", "web.shop.svc.cluster.local."] {
             eventually("curl is answered", || {

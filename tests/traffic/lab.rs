@@ -295,7 +295,7 @@ pub fn namespace_config(link: &str) -> NamespaceConfig {
 }
 
 /// Returns the address under which node n1 knows the pod 10.240.0.`last` on node n2 or n3.
-pub fn far(last: u8, port: u16) -> SocketAddrV4 {
+pub fn remote_pod(last: u8, port: u16) -> SocketAddrV4 {
     SocketAddrV4::new(Ipv4Addr::new(10, 241, 0, last), port)
 }
 

@@ -12,7 +12,7 @@ use skein_net::proxy::Config;
 use skein_routing::Routes;
 
 use crate::lab::{
-    Mesh, Pod, TEST_TIMEOUT, Traffic, assert_round_trip, call, endpoint, eventually, far, fetch, greet, greet_and_echo,
+    Mesh, Pod, TEST_TIMEOUT, Traffic, assert_round_trip, call, endpoint, eventually, remote_pod, fetch, greet, greet_and_echo,
     machine, mirror, tcp, udp, udp_request, vip,
 };
 
@@ -22,7 +22,7 @@ async fn traffic(members: &[(&'static str, Duration)]) -> Traffic {
     Traffic::on(Config::default(), Mesh::of(members)).await
 }
 
-fn open(address: SocketAddrV4) {
+fn wait_until_open(address: SocketAddrV4) {
     eventually("the port is open", || TcpStream::connect(address).is_ok());
 }
 
@@ -32,8 +32,8 @@ fn a_service_reaches_pods_of_other_nodes() {
         let (client, a, b) = (Pod::new(5), Pod::new(6), Pod::new(7));
         let _servers = [a.serve(8080, greet), b.serve(8080, greet)];
         let traffic = traffic(&[("n2", NO_DELAY), ("n3", NO_DELAY)]).await;
-        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(6, 8080), "n2"), endpoint(far(7, 8080), "n3")])]);
-        open(vip(1, 80));
+        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(remote_pod(6, 8080), "n2"), endpoint(remote_pod(7, 8080), "n3")])]);
+        wait_until_open(vip(1, 80));
         let names: Vec<_> = client.within(|| (0..40).map(|_| fetch(vip(1, 80)).expect("an answer")).collect());
         for pod in [&a, &b] {
             assert!(names.contains(&pod.address.to_string()), "{names:?}");
@@ -55,7 +55,7 @@ fn pods_of_this_node_and_addresses_outside_of_the_pod_range_are_dialled_directly
             (tcp(vip(1, 80)), vec![endpoint(SocketAddrV4::new(a.address, 8080), "n1")]),
             (tcp(vip(2, 80)), vec![endpoint(on_host, "n2")]),
         ]);
-        open(vip(2, 80));
+        wait_until_open(vip(2, 80));
         assert_eq!(blocking(|| fetch(vip(1, 80))).expect("an answer"), "10.240.0.5");
         assert_eq!(blocking(|| fetch(vip(2, 80))).expect("an answer"), "host");
         assert_eq!(calls.load(Ordering::SeqCst), 0, "the mesh should not be used");
@@ -69,13 +69,13 @@ fn slow_node_is_hedged_and_disconnected_node_is_skipped() {
         let _server = a.serve(8080, greet);
         let traffic = traffic(&[("slow", TEST_TIMEOUT), ("n2", NO_DELAY)]).await;
         traffic.route_to(vec![
-            (tcp(vip(1, 80)), vec![endpoint(far(4, 8080), "slow"), endpoint(far(5, 8080), "n2")]),
-            (tcp(vip(2, 80)), vec![endpoint(far(4, 8080), "gone"), endpoint(far(5, 8080), "n2")]),
+            (tcp(vip(1, 80)), vec![endpoint(remote_pod(4, 8080), "slow"), endpoint(remote_pod(5, 8080), "n2")]),
+            (tcp(vip(2, 80)), vec![endpoint(remote_pod(4, 8080), "gone"), endpoint(remote_pod(5, 8080), "n2")]),
             // Nothing listens on port 8081.
-            (tcp(vip(3, 80)), vec![endpoint(far(5, 8081), "n2"), endpoint(far(5, 8080), "n2")]),
-            (tcp(vip(4, 80)), vec![endpoint(far(4, 8080), "gone"), endpoint(far(5, 8081), "n2")]),
+            (tcp(vip(3, 80)), vec![endpoint(remote_pod(5, 8081), "n2"), endpoint(remote_pod(5, 8080), "n2")]),
+            (tcp(vip(4, 80)), vec![endpoint(remote_pod(4, 8080), "gone"), endpoint(remote_pod(5, 8081), "n2")]),
         ]);
-        open(vip(4, 80));
+        wait_until_open(vip(4, 80));
         for (last, limit_ms) in [(1, 1_500), (2, 240), (3, 240)] {
             for _ in 0..20 {
                 let start = Instant::now();
@@ -94,8 +94,8 @@ fn client_data_is_held_until_pod_accepts() {
         let a = Pod::new(5);
         let _server = a.serve(8080, greet_and_echo);
         let traffic = traffic(&[("slow", Duration::from_millis(400))]).await;
-        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(5, 8080), "slow")])]);
-        open(vip(1, 80));
+        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(remote_pod(5, 8080), "slow")])]);
+        wait_until_open(vip(1, 80));
         blocking(|| {
             let mut stream = TcpStream::connect(vip(1, 80)).expect("a connection");
             stream.write_all(b"hello").expect("send succeeds");
@@ -129,9 +129,9 @@ fn half_close_and_reset_propagate_both_ways() {
         });
         let mesh = Mesh::of(&[("n2", NO_DELAY)]);
         let traffic = Traffic::on(Config::default(), mesh).await;
-        let to = |port| vec![endpoint(far(5, port), "n2")];
+        let to = |port| vec![endpoint(remote_pod(5, port), "n2")];
         traffic.route_to(vec![(tcp(vip(1, 80)), to(8080)), (tcp(vip(1, 81)), to(8081))]);
-        open(vip(1, 81));
+        wait_until_open(vip(1, 81));
         blocking(|| {
             let mut stream = TcpStream::connect(vip(1, 80)).expect("a connection");
             stream.write_all(&vec![7; 3_000_000]).expect("send succeeds");
@@ -176,8 +176,8 @@ fn aborted_stream_resets_connection() {
         let mesh = Mesh::of(&[("n2", NO_DELAY)]);
         let abort = mesh.abort.clone();
         let traffic = Traffic::on(Config { drain: Duration::from_millis(10), ..Config::default() }, mesh).await;
-        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(5, 8080), "n2")])]);
-        open(vip(1, 80));
+        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(remote_pod(5, 8080), "n2")])]);
+        wait_until_open(vip(1, 80));
         let (mut stream, name) = blocking(|| call(vip(1, 80))).expect("a connection");
         assert_eq!(name, "10.240.0.5");
         abort.cancel();
@@ -192,8 +192,8 @@ fn large_bidirectional_transfer_is_intact() {
         let a = Pod::new(5);
         let _server = a.serve(8080, mirror);
         let traffic = traffic(&[("n2", NO_DELAY)]).await;
-        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(far(5, 8080), "n2")])]);
-        open(vip(1, 80));
+        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(remote_pod(5, 8080), "n2")])]);
+        wait_until_open(vip(1, 80));
         blocking(|| assert_round_trip(vip(1, 80)));
     });
 }
@@ -207,11 +207,11 @@ fn udp_crosses_nodes_and_fails_over() {
         let mesh = Mesh::of(&[("n2", NO_DELAY), ("slow", TEST_TIMEOUT)]);
         let calls = mesh.calls.clone();
         let traffic = Traffic::on(Config { udp_idle: idle, ..Config::default() }, mesh).await;
-        let there = endpoint(far(5, 5353), "n2");
+        let there = endpoint(remote_pod(5, 5353), "n2");
         traffic.route_to(vec![
             (udp(vip(1, 53)), vec![there.clone()]),
-            (udp(vip(2, 53)), vec![endpoint(far(4, 5353), "gone"), there.clone()]),
-            (udp(vip(3, 53)), vec![endpoint(far(4, 5353), "slow"), there]),
+            (udp(vip(2, 53)), vec![endpoint(remote_pod(4, 5353), "gone"), there.clone()]),
+            (udp(vip(3, 53)), vec![endpoint(remote_pod(4, 5353), "slow"), there]),
         ]);
         eventually("the port is open", || udp_request(vip(3, 53), "?").is_ok());
         for n in 0..60 {
@@ -253,7 +253,7 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
         ]);
         traffic.set_routes(Routes { pod_ranges, ..Routes::default() });
         let check = || {
-            let (mut stream, name) = call(far(6, 8080)).expect("the pod answers");
+            let (mut stream, name) = call(remote_pod(6, 8080)).expect("the pod answers");
             assert_eq!(name, "10.240.0.6");
             stream.write_all(b"hello").expect("send succeeds");
             stream.shutdown(Shutdown::Write).expect("the client finishes");
@@ -266,10 +266,10 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
                 assert_eq!(error.kind(), ErrorKind::ConnectionReset);
             }
             // UDP only works through Services.
-            let error = udp_request(far(6, 8080), "?").expect_err("UDP is refused");
+            let error = udp_request(remote_pod(6, 8080), "?").expect_err("UDP is refused");
             assert!(error.raw_os_error().is_some_and(|e| e == nix::libc::EHOSTUNREACH), "{error}");
         };
-        eventually("the routes are known", || call(far(6, 8080)).is_ok());
+        eventually("the routes are known", || call(remote_pod(6, 8080)).is_ok());
         blocking(check);
         client.within(check);
     });

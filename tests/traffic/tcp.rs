@@ -23,7 +23,7 @@ fn at(pod: &Pod) -> SocketAddrV4 {
     SocketAddrV4::new(pod.address, 8080)
 }
 
-fn open(address: SocketAddrV4) {
+fn wait_until_open(address: SocketAddrV4) {
     eventually("the port is open", || fetch(address).is_ok());
 }
 
@@ -36,7 +36,7 @@ fn virtual_address_serves_host_and_pods_despite_host_listener() {
         let _server = a.serve(8080, greet);
         let traffic = Traffic::start().await;
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
-        open(vip(1, 80));
+        wait_until_open(vip(1, 80));
 
         assert_eq!(blocking(|| fetch(vip(1, 80))).expect("the host is answered"), "10.240.0.5");
         assert_eq!(b.within(|| fetch(vip(1, 80))).expect("a pod is answered"), "10.240.0.5");
@@ -59,7 +59,7 @@ fn a_node_port_answers_on_every_address_of_the_host() {
         let traffic = Traffic::start().await;
         traffic.route(&[(Listen::Node { protocol: Protocol::Tcp, port: 30080 }, &[at(&a)])]);
         let local = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 30080);
-        open(local);
+        wait_until_open(local);
         let bridge = SocketAddrV4::new(GATEWAY, 30080);
         assert_eq!(blocking(|| fetch(bridge)).expect("the host is answered"), "10.240.0.5");
         assert_eq!(b.within(move || fetch(bridge)).expect("a pod is answered"), "10.240.0.5");
@@ -80,8 +80,8 @@ fn busy_port_is_retried_without_blocking_others() {
         let endpoints: &[SocketAddrV4] = &[at(&a)];
         traffic.route(&[(node(30080), endpoints), (node(30081), endpoints), (tcp(vip(1, 80)), endpoints)]);
         let local = |port| SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
-        open(local(30081));
-        open(vip(1, 80));
+        wait_until_open(local(30081));
+        wait_until_open(vip(1, 80));
         assert_eq!(blocking(|| fetch(local(30080))).expect("the host's server answers"), "host");
         drop(taken);
         eventually("the port is ours", || fetch(local(30080)).is_ok_and(|name| name == "10.240.0.5"));
@@ -101,8 +101,8 @@ fn reserved_agent_ports_are_not_opened() {
         let outer = |address| Listen::Outer { protocol: Protocol::Tcp, address };
         let endpoints: &[SocketAddrV4] = &[at(&a)];
         traffic.route(&[tcp(vip(1, 6443)), node(6443), outer(bridge), outer(last)].map(|listen| (listen, endpoints)));
-        open(last);
-        open(vip(1, 6443));
+        wait_until_open(last);
+        wait_until_open(vip(1, 6443));
         blocking(|| [local, bridge].into_iter().for_each(|address| assert_refused(|| fetch(address))));
     });
 }
@@ -162,7 +162,7 @@ fn six_hundred_connections_spread_over_three() {
         let _servers = pods.each_ref().map(|pod| pod.serve(8080, greet));
         let traffic = Traffic::start().await;
         traffic.route(&[(tcp(vip(1, 80)), &pods.each_ref().map(at))]);
-        open(vip(1, 80));
+        wait_until_open(vip(1, 80));
         let counts = pods[0].within(|| {
             let mut counts = BTreeMap::<String, u32>::new();
             for _ in 0..600 {
@@ -220,7 +220,7 @@ fn failed_dial_is_retried_transparently() {
         pods[2].within(|| run("iptables -w 5 -A INPUT -p tcp --dport 8080 -j DROP"));
         let traffic = Traffic::start().await;
         traffic.route(&[(tcp(vip(1, 80)), &endpoints)]);
-        open(vip(1, 80));
+        wait_until_open(vip(1, 80));
         let mut second = Some(second);
         for n in 0..60 {
             if n == 20 {
@@ -243,7 +243,7 @@ fn when_no_endpoint_answers_the_connection_is_reset() {
         let server = a.serve(8080, greet);
         let traffic = Traffic::start().await;
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
-        open(vip(1, 80));
+        wait_until_open(vip(1, 80));
         drop(server);
         eventually("it is reset", || fetch(vip(1, 80)).is_err_and(|e| e.kind() == ErrorKind::ConnectionReset));
         let _again = a.serve(8080, greet);
@@ -353,7 +353,7 @@ fn session_affinity_keeps_endpoint() {
             Backends { service: "shop/web:80".into(), endpoints, affinity_seconds: Some(600), ..Backends::default() };
         let listeners = BTreeMap::from([(tcp(vip(1, 80)), Arc::new(backends))]);
         traffic.set_routes(Routes { listeners: listeners.into(), ..Routes::default() });
-        open(vip(1, 80));
+        wait_until_open(vip(1, 80));
         for pod in &pods {
             let names: Vec<_> = pod.within(|| (0..10).map(|_| fetch(vip(1, 80)).expect("an answer")).collect());
             assert!(names.iter().all(|name| *name == names[0]), "{names:?}");
@@ -396,13 +396,13 @@ fn leftovers_are_replaced_and_close_cleans_up() {
         run("ip route add 10.96.0.0/16 via 169.254.77.2 dev sk-test");
         let traffic = Traffic::start().await;
         traffic.route(&[(tcp(vip(1, 80)), &[at(&a)])]);
-        open(vip(1, 80));
+        wait_until_open(vip(1, 80));
         let rules = || run("iptables -w 5 -S FORWARD | grep -c sk-test || true");
         assert_eq!(rules(), "2");
         // Another program resets the firewall, and our rules are restored.
         run("iptables -w 5 -F FORWARD");
-        traffic.namespace.permit().await.expect("permitted");
-        traffic.namespace.permit().await.expect("permitted");
+        traffic.namespace.allow_forwarding().await.expect("permitted");
+        traffic.namespace.allow_forwarding().await.expect("permitted");
         assert_eq!(rules(), "2", "the rules should be restored exactly once");
 
         traffic.shutdown.cancel();
@@ -431,7 +431,7 @@ fn two_agents_share_a_machine_and_a_range_belongs_to_one() {
         let second = Namespace::open(other).await.expect("a second namespace");
         let listener = second.tcp(SocketAddrV4::new(Ipv4Addr::new(10, 97, 0, 1), 80)).await.expect("a port there");
         assert!(second.tcp(vip(1, 80)).await.is_err(), "the first one's addresses are not here");
-        open(vip(1, 80));
+        wait_until_open(vip(1, 80));
         let client = std::thread::spawn(|| TcpStream::connect("10.97.0.1:80").map(drop));
         listener.accept().await.expect("a client");
         blocking(|| client.join()).expect("no panic").expect("connected");

@@ -17,7 +17,7 @@ fn at(pod: &Pod) -> SocketAddrV4 {
     SocketAddrV4::new(pod.address, 5353)
 }
 
-fn open(address: SocketAddrV4) {
+fn wait_until_open(address: SocketAddrV4) {
     eventually("the port is open", || udp_request(address, "?").is_ok());
 }
 
@@ -30,7 +30,7 @@ fn virtual_address_serves_host_and_pods_despite_host_listener() {
         let traffic = Traffic::start().await;
         let node = Listen::Node { protocol: Protocol::Udp, port: 30053 };
         traffic.route(&[(udp(vip(1, 53)), &[at(&a)]), (node, &[at(&a)])]);
-        open(vip(1, 53));
+        wait_until_open(vip(1, 53));
         assert_eq!(blocking(|| udp_request(vip(1, 53), "host")).expect("the host is answered"), "10.240.0.5 host");
         assert_eq!(b.within(|| udp_request(vip(1, 53), "pod")).expect("a pod is answered"), "10.240.0.5 pod");
         assert_eq!(a.within(|| udp_request(vip(1, 53), "self")).expect("a pod reaches itself"), "10.240.0.5 self");
@@ -53,7 +53,7 @@ fn client_keeps_endpoint_until_it_is_removed() {
         let traffic = Traffic::start().await;
         let listen = udp(vip(1, 53));
         traffic.route(&[(listen, &pods.each_ref().map(at))]);
-        open(vip(1, 53));
+        wait_until_open(vip(1, 53));
         blocking(|| {
             let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
             socket.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
@@ -110,7 +110,7 @@ fn flows_are_bounded_and_oldest_is_evicted() {
         a.echo(5353);
         let traffic = Traffic::with(Config { flows: 4, ..Config::default() }).await;
         traffic.route(&[(udp(vip(1, 53)), &[at(&a)])]);
-        open(vip(1, 53));
+        wait_until_open(vip(1, 53));
         blocking(|| {
             let socket = || {
                 let socket = UdpSocket::bind("0.0.0.0:0").expect("a socket");
@@ -140,7 +140,7 @@ fn flood_evicts_no_other_client_and_spares_other_services() {
         });
         let traffic = Traffic::with(Config { flows: 16, ..Config::default() }).await;
         traffic.route(&[(udp(vip(1, 53)), &[to]), (udp(vip(2, 53)), &[to])]);
-        open(vip(1, 53));
+        wait_until_open(vip(1, 53));
         let quiet = UdpSocket::bind("0.0.0.0:0").expect("a socket");
         quiet.set_read_timeout(Some(TEST_TIMEOUT)).expect("socket option is set");
         let seen_as = || {
@@ -165,7 +165,7 @@ fn idle_flows_expire_and_large_datagrams_are_intact() {
         let endpoints: &[SocketAddrV4] = &[at(&a)];
         traffic.route(&[(udp(vip(1, 53)), endpoints), (udp(vip(2, 53)), endpoints)]);
         // The only flow slot belongs to another listener until that flow expires.
-        open(vip(1, 53));
+        wait_until_open(vip(1, 53));
         let patient = || {
             let socket = UdpSocket::bind("0.0.0.0:0")?;
             socket.set_read_timeout(Some(Duration::from_millis(50)))?;

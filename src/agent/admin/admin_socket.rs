@@ -216,7 +216,7 @@ fn members(trust_state: &TrustState, own: &str) -> String {
 fn list(trust_state: &TrustState, now: Wall) -> String {
     let mut rows = vec![["SERIAL", "USER", "FROM", "USED", "HOLDS UNTIL"].map(String::from)];
     let ca_issued =
-        trust_state.authorities().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
+        trust_state.ca_bundle().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
     for entry in trust_state.credentials.0.values() {
         let CredentialEntry::Seen { credential, used, .. } = entry else { continue };
         let from = credential
@@ -225,7 +225,7 @@ fn list(trust_state: &TrustState, now: Wall) -> String {
             .map_or("-", |member| &member.name);
         let former = ca_issued.filter(|ca_issued| credential.issued < *ca_issued);
         let overlap =
-            || trust_state.authorities().and_then(|all| all.former.first()).map_or(Wall(0), |(_, until)| *until);
+            || trust_state.ca_bundle().and_then(|all| all.former.first()).map_or(Wall(0), |(_, until)| *until);
         let until =
             match trust_state.valid_until(credential).map(|until| former.map_or(until, |_| until.min(overlap()))) {
                 Some(until) if now <= until => until.to_string(),

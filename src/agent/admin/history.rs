@@ -143,7 +143,7 @@ fn redacted_field(kind: &Kind, edit: &FieldEdit) -> Field {
     let field = edit.field();
     let open = *kind != kinds::SECRET || PUBLIC_SECRET_FIELDS.iter().any(|open| field.starts_with(open));
     let shown = |value: Option<Value>| value.map(|value| if open { value } else { HIDDEN.into() });
-    Field { old: shown(edit.was()), new: shown(edit.became()), field }
+    Field { old: shown(edit.old_value()), new: shown(edit.new_value()), field }
 }
 
 /// Returns the object's edits, by opening a store with only the records for `key`.

@@ -58,7 +58,7 @@ pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seed
         max_pods: if genesis.identity.witness { 0 } else { MAX_PODS },
         version: api::git_version(),
         port: config.api_port,
-        machine: host_info::names(),
+        machine: host_info::machine_ids(),
         issuer: Some(Issuer::new(genesis.key.clone())),
         options: config.kubelet.clone(),
     };

@@ -161,7 +161,7 @@ impl JoinServer {
             Ok(Err(declined)) => JoinResponse::Refused(declined),
             Ok(Ok(admission)) => {
                 // Once the CA key is in the key ring, it is delivered in a key envelope instead.
-                let authorities = self.trust_state.borrow().authorities().cloned();
+                let authorities = self.trust_state.borrow().ca_bundle().cloned();
                 let is_trusted = Member::read(&admission.member).is_ok_and(|member| member.role != Role::Worker);
                 let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= MAX_KEY_HOLDERS;
                 let authority_key = self.authority_key.clone().filter(|_| is_holder);

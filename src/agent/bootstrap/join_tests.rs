@@ -87,7 +87,7 @@ impl Cluster {
         let dir = tempfile::tempdir().unwrap();
         let mut files = DataDir::open(dir.path()).unwrap().files().unwrap();
         let genesis = node_identity::load(&mut files, &config(dir.path(), "n1"), clock::now().wall).unwrap();
-        set_register(dir.path(), features::REGISTER, features::write(features::LEVEL));
+        set_register(dir.path(), features::REGISTER, features::encode_level(features::LEVEL));
         Self::serve(dir, genesis).await
     }
 

@@ -63,7 +63,7 @@ impl BootState {
     }
 
     /// Returns the CA's key in PEM, while it is kept in the identity.
-    pub fn authority_key(&self) -> Option<String> {
+    pub fn ca_key(&self) -> Option<String> {
         self.at_rest().reveal(CA_KEY, self.identity.authority_key.as_ref()?)
     }
 
@@ -84,7 +84,7 @@ fn own_record(identity: &Identity) -> Option<Member> {
 
 /// Returns the cluster's feature level as stored in `registers`.
 pub fn level_of(registers: &Registers) -> u32 {
-    features::of(registers.get(features::REGISTER).map(|register| register.value.as_slice()))
+    features::decode_level(registers.get(features::REGISTER).map(|register| register.value.as_slice()))
 }
 
 /// An error loading or creating the node's identity.
@@ -202,7 +202,7 @@ pub fn load_with_recovery(
         checksummed::write(files, IDENTITY, &identity)?;
     }
     if identity.chain.is_empty() {
-        first_member(files, &mut identity, &key, config, wall, fresh)?;
+        register_first_member(files, &mut identity, &key, config, wall, fresh)?;
     }
     let mut registry = known_registry(files)?;
     if registry.is_none() && identity.chain.len() == 1 && !matches!(read_vote(files), Ok(Some(_))) {
@@ -227,11 +227,11 @@ pub fn load_with_recovery(
 fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyStorage>) -> Result<bool, BootstrapError> {
     let before = (identity.key.clone(), identity.authority_key.clone());
     if let Some(place) = place.filter(|place| *place != key_store::place_of(&identity.key)) {
-        identity.key = locked(key, place)?;
+        identity.key = lock_key(key, place)?;
     }
     let at_rest = AtRest::of(identity, key);
     // The build that a failed upgrade trial rolls back to cannot read the encrypted form.
-    if let Some(stored) = identity.authority_key.as_mut().filter(|_| !crate::agent::admin::upgrade::trial::is_on()) {
+    if let Some(stored) = identity.authority_key.as_mut().filter(|_| !crate::agent::admin::upgrade::trial::is_active()) {
         *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(BootstrapError::Missing("CA key"))?);
     }
     Ok(before.0 != identity.key || before.1 != identity.authority_key)
@@ -279,7 +279,7 @@ fn create_cluster(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<
 
 /// Registers the cluster's first node as a member. Also runs on the first start after upgrading from the single-node
 /// release.
-fn first_member(
+fn register_first_member(
     files: &mut dyn Files,
     identity: &mut Identity,
     key: &SigningKey,
@@ -401,7 +401,7 @@ pub fn joining_key(files: &mut dyn Files, cluster: ClusterId, place: KeyStorage)
         Ok(_) | Err(checksummed::FileError::Damaged { .. }) => SigningKey::from_bytes(&rand::random()),
         Err(error) => return Err(error.into()),
     };
-    let draft = Joining { key: locked(&key, place)?, cluster: cluster.to_string() };
+    let draft = Joining { key: lock_key(&key, place)?, cluster: cluster.to_string() };
     checksummed::write(files, JOINING, &draft)?;
     Ok(key)
 }
@@ -542,7 +542,7 @@ fn id_of(key: &SigningKey) -> NodeId {
     NodeId(key.verifying_key().to_bytes())
 }
 
-fn locked(key: &SigningKey, place: KeyStorage) -> Result<String, BootstrapError> {
+fn lock_key(key: &SigningKey, place: KeyStorage) -> Result<String, BootstrapError> {
     key_store::lock(&hex::encode(key.to_bytes()), place).map_err(|why| BootstrapError::Locked("locked", why))
 }
 

@@ -33,7 +33,7 @@ pub struct DamageReport {
 
 impl DamageReport {
     /// Loads the report, and appends and logs any damage found during this startup.
-    pub fn note(dir: &Path, recovered: &Recovered, report: &OpenReport, now: Wall) -> Self {
+    pub fn load(dir: &Path, recovered: &Recovered, report: &OpenReport, now: Wall) -> Self {
         let path = dir.join(FILE);
         let before = std::fs::read_to_string(&path).unwrap_or_default();
         let mut lines: Vec<String> = before.lines().map(str::to_owned).collect();
@@ -138,7 +138,7 @@ mod tests {
     #[test]
     fn damage_is_remembered_until_cleared() {
         let dir = tempfile::tempdir().unwrap();
-        let note = |recovered: &Recovered| DamageReport::note(dir.path(), recovered, &OpenReport::default(), Wall(0));
+        let note = |recovered: &Recovered| DamageReport::load(dir.path(), recovered, &OpenReport::default(), Wall(0));
         assert!(note(&Recovered::default()).lines().is_empty());
         assert!(!dir.path().join(FILE).exists());
         assert_eq!(note(&lost("a is damaged")).lines().len(), 1);
@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn deleting_the_file_accepts_the_loss() {
         let dir = tempfile::tempdir().unwrap();
-        let mut damage = DamageReport::note(dir.path(), &lost("a"), &OpenReport::default(), Wall(0));
+        let mut damage = DamageReport::load(dir.path(), &lost("a"), &OpenReport::default(), Wall(0));
         assert!(!damage.is_loss_accepted(Mono(POLL_INTERVAL)));
         std::fs::remove_file(dir.path().join(FILE)).unwrap();
         assert!(!damage.is_loss_accepted(Mono(POLL_INTERVAL)), "checks are rate limited");

@@ -15,7 +15,7 @@ use skein_state::store::Snapshot;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reads the machine id, system UUID and boot id. Missing values are empty.
-pub fn names() -> Machine {
+pub fn machine_ids() -> Machine {
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     Machine {
         machine_id: read("/etc/machine-id"),

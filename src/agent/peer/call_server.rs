@@ -116,7 +116,7 @@ impl CallServer {
 
     /// Hands an incoming tunnel connection to the data path.
     pub fn accept_tunnel(&self, socket: tokio::net::TcpStream) {
-        self.0.exit.tunnel_conn(socket);
+        self.0.exit.hand_over_tunnel_socket(socket);
     }
 
     /// Serves a call in its own task. A call that cannot be served is dropped, which the caller sees as a closed

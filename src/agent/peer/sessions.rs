@@ -229,7 +229,7 @@ mod tests {
         Session::Forward { container: "c".into(), port }
     }
 
-    async fn begin_on(node: &str, port: u16) -> Result<SessionChannel, String> {
+    async fn start_on(node: &str, port: u16) -> Result<SessionChannel, String> {
         let reach = ClusterContainers { node: "n1".into(), local: Arc::new(Echo), calls: Arc::new(FakeMesh) };
         reach.start_session(node, forward(port)).await
     }
@@ -237,7 +237,7 @@ mod tests {
     #[tokio::test]
     async fn forwards_frames_intact_and_in_order() {
         for node in ["n1", "n2"] {
-            let mut talk = begin_on(node, 80).await.unwrap();
+            let mut talk = start_on(node, 80).await.unwrap();
             let big = Bytes::from(vec![7; 3 * MAX_CHUNK_BYTES + 1]);
             talk.tx.send(Frame::Input(big.clone())).await.unwrap();
             talk.tx.send(Frame::Resize(80, 24)).await.unwrap();
@@ -261,14 +261,14 @@ mod tests {
     #[tokio::test]
     async fn start_failure_reports_reason() {
         for node in ["n1", "n2"] {
-            assert_eq!(begin_on(node, 81).await.err().as_deref(), Some("connection refused"));
+            assert_eq!(start_on(node, 81).await.err().as_deref(), Some("connection refused"));
         }
-        assert!(begin_on("n3", 80).await.unwrap_err().contains("node n3 does not answer"));
+        assert!(start_on("n3", 80).await.unwrap_err().contains("node n3 does not answer"));
     }
 
     #[tokio::test]
     async fn disconnect_ends_the_session() {
-        let mut talk = begin_on("n2", 80).await.unwrap();
+        let mut talk = start_on("n2", 80).await.unwrap();
         talk.tx.send(Frame::Input("vanish".into())).await.unwrap();
         let end = timeout(Duration::from_secs(5), talk.rx.recv()).await;
         assert_eq!(end.expect("in time"), None, "an interrupted session has no final status");

@@ -67,8 +67,8 @@ impl CaProvider {
     }
 
     /// Returns the certificates of the current CA and its predecessors.
-    pub fn authorities(&self) -> CaBundle {
-        self.trust_state().authorities().cloned().unwrap_or_else(|| CaBundle::first(self.0.first.clone()))
+    pub fn ca_bundle(&self) -> CaBundle {
+        self.trust_state().ca_bundle().cloned().unwrap_or_else(|| CaBundle::first(self.0.first.clone()))
     }
 
     /// Returns the signing CA, if this node has its key.
@@ -80,7 +80,7 @@ impl CaProvider {
         {
             *ready = (ring.serial, ring.signer().map(Arc::new));
         }
-        ready.1.clone().filter(|signer| trust_state.authorities().is_none_or(|all| all.current == signer.pem()))
+        ready.1.clone().filter(|signer| trust_state.ca_bundle().is_none_or(|all| all.current == signer.pem()))
     }
 
     /// Returns the signing CA if this node is one of the `MAX_SIGNERS` oldest trusted members, which sign for users and
@@ -90,7 +90,7 @@ impl CaProvider {
         let own = trust_state.members.get(&self.0.me)?;
         let older_members =
             trust_state.members.trusted().filter(|member| (member.joined, member.id) < (own.joined, own.id));
-        (older_members.count() < MAX_SIGNERS || trust_state.authorities().is_none()).then(|| self.signer()).flatten()
+        (older_members.count() < MAX_SIGNERS || trust_state.ca_bundle().is_none()).then(|| self.signer()).flatten()
     }
 
     /// Generates the next CA for a rotation.
@@ -104,7 +104,7 @@ impl CaProvider {
             None => (Ca::new(key, "skein", now)?, String::new()),
         };
         Ok(CaRotation {
-            after: self.authorities().current,
+            after: self.ca_bundle().current,
             certificate: next.pem().into(),
             key: PrivateKeyPem(next.key_pem()),
             bridge,
@@ -118,7 +118,7 @@ pub(crate) async fn sync_identity(handle: Handle, mut files: DirFiles, mut ident
     let mut trust_states = handle.trust_states();
     loop {
         let (trust_state, mut again) = (handle.trust_state(), false);
-        if let (Some(key), Some(_), None) = (&ca_key, &trust_state.ring, trust_state.authorities()) {
+        if let (Some(key), Some(_), None) = (&ca_key, &trust_state.ring, trust_state.ca_bundle()) {
             let order = Order::ImportCa { certificate: identity.authority.clone(), key: PrivateKeyPem(key.clone()) };
             again = handle.order(order).await.is_err();
         }

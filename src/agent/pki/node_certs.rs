@@ -96,7 +96,7 @@ impl NodeCerts {
     /// Returns whether the certificates are revoked, were signed by a former CA, or predate admin certificates that
     /// name their member.
     fn is_invalid(&self, trust_state: &TrustState, now: Wall) -> bool {
-        let Some(authorities) = trust_state.authorities() else { return false };
+        let Some(authorities) = trust_state.ca_bundle() else { return false };
         let admin = Credential::of_pem(&self.admin.certificate).filter(|admin| admin.node.is_some());
         self.authority.as_ref() != Some(&authorities.current)
             || !admin.is_some_and(|admin| trust_state.is_valid(&admin, now))
@@ -240,8 +240,8 @@ impl NodeCertManager {
     /// # Errors
     /// Returns a message if no member can sign right now. Existing certificates stay in use.
     pub async fn refresh(&mut self, address: Ipv4Addr) -> Result<(), String> {
-        let (names, addresses) = self.wanted(address);
-        let (now, authority) = (clock::now().wall, Some(self.keyholder.authorities().current));
+        let (names, addresses) = self.wanted_names(address);
+        let (now, authority) = (clock::now().wall, Some(self.keyholder.ca_bundle().current));
         if let Some(kept) = &self.kept {
             self.publish(kept)?;
             if kept.covers(&names, &addresses)
@@ -272,7 +272,7 @@ impl NodeCertManager {
         Ok(())
     }
 
-    fn wanted(&self, address: Ipv4Addr) -> (Vec<String>, Vec<IpAddr>) {
+    fn wanted_names(&self, address: Ipv4Addr) -> (Vec<String>, Vec<IpAddr>) {
         let (mut names, mut addresses) = (names(&self.node.1), addresses(address, self.node.2));
         let max_names = if self.keyholder.signer().is_some() { MAX_NAMES } else { LEGACY_MAX_NAMES };
         for name in (self.extra_names)() {
@@ -290,7 +290,7 @@ impl NodeCertManager {
     /// a clock jump).
     async fn wait_until_stale(&self, address: Ipv4Addr, changes: &mut Changes) {
         while changes.next().await.is_some() {
-            let (names, addresses) = self.wanted(address);
+            let (names, addresses) = self.wanted_names(address);
             if !self
                 .kept
                 .as_ref()
@@ -304,7 +304,7 @@ impl NodeCertManager {
 
     fn publish(&self, kept: &NodeCerts) -> Result<(), String> {
         self.api.set(&kept.server.certificate, &kept.server.key).map_err(|e| e.to_string())?;
-        let new = Some((kept.admin.clone(), self.keyholder.authorities().trusted_pem(clock::now().wall)));
+        let new = Some((kept.admin.clone(), self.keyholder.ca_bundle().trusted_pem(clock::now().wall)));
         self.admin.send_if_modified(|admin| std::mem::replace(admin, new.clone()) != new);
         Ok(())
     }
@@ -439,7 +439,7 @@ mod tests {
         }
     }
 
-    fn authority() -> Arc<Ca> {
+    fn new_ca() -> Arc<Ca> {
         Arc::new(Ca::new(KeyPair::generate().unwrap(), "skein", clock::now().wall).unwrap())
     }
 
@@ -465,19 +465,19 @@ mod tests {
         )
     }
 
-    fn here() -> Ipv4Addr {
+    fn host_ip() -> Ipv4Addr {
         Ipv4Addr::new(192, 0, 2, 2)
     }
 
     #[tokio::test]
     async fn member_without_ca_key_gets_remote_signature_and_stores_it() {
         let files = MemoryFiles::default();
-        let mut first = certificates(None, Some(authority()), &files);
-        first.refresh(here()).await.unwrap();
+        let mut first = certificates(None, Some(new_ca()), &files);
+        first.refresh(host_ip()).await.unwrap();
         let got = first.admin.borrow().clone().unwrap();
         // When partitioned, the node reuses its certificates after a restart but cannot get one for a new address.
         let mut again = certificates(None, None, &files);
-        again.refresh(here()).await.unwrap();
+        again.refresh(host_ip()).await.unwrap();
         assert_eq!(again.admin.borrow().clone(), Some(got.clone()));
         assert!(again.refresh(Ipv4Addr::new(192, 0, 2, 3)).await.unwrap_err().contains("n1"));
         assert_eq!(again.admin.borrow().clone(), Some(got));
@@ -486,8 +486,8 @@ mod tests {
     #[tokio::test]
     async fn renews_on_address_change_or_age() {
         let files = MemoryFiles::default();
-        let mut own = certificates(Some(&authority()), None, &files);
-        own.refresh(here()).await.unwrap();
+        let mut own = certificates(Some(&new_ca()), None, &files);
+        own.refresh(host_ip()).await.unwrap();
         let first = own.admin.borrow().clone();
         own.refresh(Ipv4Addr::new(192, 0, 2, 3)).await.unwrap();
         let second = own.admin.borrow().clone();
@@ -500,8 +500,8 @@ mod tests {
     #[tokio::test]
     async fn stored_keys_are_encrypted_unless_machine_key_is_in_file() {
         let files = MemoryFiles::default();
-        let mut first = certificates(Some(&authority()), None, &files);
-        first.refresh(here()).await.unwrap();
+        let mut first = certificates(Some(&new_ca()), None, &files);
+        first.refresh(host_ip()).await.unwrap();
         let admin = first.kept.map(|kept| kept.admin);
         for (place, is_clear) in [(KeyStorage::Host, false), (KeyStorage::File, true), (KeyStorage::Tpm, false)] {
             let opened = stored_with(AtRest::new(&key(2), place), None, None, &files);
@@ -518,7 +518,7 @@ mod tests {
 
     #[test]
     fn rejects_invalid_sign_requests() {
-        let ca = authority();
+        let ca = new_ca();
         let key = KeyPair::generate().unwrap().public_key_pem();
         let names = vec!["n1".to_owned()];
         let request = |server_key: &str, names: &[String]| SignRequest {

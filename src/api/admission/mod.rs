@@ -33,7 +33,7 @@ impl Api {
     /// Returns whether the rules of any mutating webhook match the request, ignoring the object's content.
     pub(super) fn has_mutators(&self, proposed: &ProposedWrite<'_>) -> bool {
         let hooks = self.hooks.current(&self.handle);
-        !proposed.is_exempt() && hooks.mutating.iter().any(|hook| self.form(&hook.matcher, proposed).is_some())
+        !proposed.is_exempt() && hooks.mutating.iter().any(|hook| self.matched_version(&hook.matcher, proposed).is_some())
     }
 
     /// Returns whether the rules of any validating webhook or policy match the request, ignoring the object's content.
@@ -41,7 +41,7 @@ impl Api {
         let hooks = self.hooks.current(&self.handle);
         let policies = hooks.policies.iter().map(|(policy, _)| &policy.matcher);
         let mut all = hooks.validating.iter().map(|hook| &hook.matcher).chain(policies);
-        !proposed.is_exempt() && all.any(|reach| self.form(reach, proposed).is_some())
+        !proposed.is_exempt() && all.any(|reach| self.matched_version(reach, proposed).is_some())
     }
 
     /// Calls the mutating webhooks.
@@ -107,7 +107,7 @@ impl Api {
         proposed: &ProposedWrite<'_>,
         objects: Objects<'_>,
     ) -> Result<Option<&'static Kind>, Status> {
-        let Some(form) = self.form(&hook.matcher, proposed) else { return Ok(None) };
+        let Some(form) = self.matched_version(&hook.matcher, proposed) else { return Ok(None) };
         match self.selects(&hook.matcher, proposed, objects, form) {
             Ok(is_selected) => Ok(is_selected.then_some(form)),
             Err(MatchError::NoNamespace) => Err(Status::not_found(&proposed.namespace())),

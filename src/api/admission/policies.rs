@@ -29,7 +29,7 @@ impl Api {
     ) -> Result<Vec<String>, Status> {
         let mut warnings = Vec::new();
         for (policy, bindings) in policies {
-            let Some(form) = self.form(&policy.matcher, proposed) else { continue };
+            let Some(form) = self.matched_version(&policy.matcher, proposed) else { continue };
             let by_policy = self.selects(&policy.matcher, proposed, objects, form);
             if by_policy == Ok(false) {
                 continue;
@@ -82,7 +82,7 @@ impl Api {
         form: &'static Kind,
     ) -> Result<bool, MatchError> {
         let Some(reach) = &binding.matcher else { return Ok(true) };
-        let form = if reach.has_no_rules() { Some(form) } else { self.form(reach, proposed) };
+        let form = if reach.has_no_rules() { Some(form) } else { self.matched_version(reach, proposed) };
         form.map_or(Ok(false), |form| self.selects(reach, proposed, objects, form))
     }
 

@@ -177,7 +177,7 @@ impl Writer {
         loop {
             match lines.recv_timeout(FLUSH_INTERVAL) {
                 Ok(line) => {
-                    self.take(&line);
+                    self.append_line(&line);
                     if self.buffer.len() < FLUSH_BYTES {
                         // Wait up to `FLUSH_INTERVAL` for more lines, to write them together.
                         self.gather(lines);
@@ -186,17 +186,17 @@ impl Writer {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
                     let rest = [lock(&self.refused).drain(), lock(&self.unprivileged).drain()].concat();
-                    rest.iter().for_each(|event| self.take(&line(event)));
+                    rest.iter().for_each(|event| self.append_line(&line(event)));
                     return self.flush();
                 }
             }
             let due = [lock(&self.refused).due(now()), lock(&self.unprivileged).due(now())].concat();
-            due.iter().for_each(|event| self.take(&line(event)));
+            due.iter().for_each(|event| self.append_line(&line(event)));
             self.flush();
         }
     }
 
-    fn take(&mut self, line: &str) {
+    fn append_line(&mut self, line: &str) {
         self.buffer.extend(line.as_bytes());
         self.buffer.push(b'\n');
     }
@@ -206,7 +206,7 @@ impl Writer {
         while self.buffer.len() < FLUSH_BYTES {
             let left = end.saturating_duration_since(std::time::Instant::now());
             match lines.recv_timeout(left) {
-                Ok(line) => self.take(&line),
+                Ok(line) => self.append_line(&line),
                 Err(_) => return,
             }
         }

@@ -40,7 +40,7 @@ pub fn resources(catalog: &Catalog, group: &str, version: &str) -> Option<Value>
     let mut all = Vec::new();
     for (definition, version) in catalog.in_version(group, version) {
         let mut entries = resource(version.kind);
-        name(&mut entries[0], "singularName", definition);
+        set_names(&mut entries[0], "singularName", definition);
         all.extend(entries);
     }
     let group_version = format!("{group}/{version}");
@@ -59,7 +59,7 @@ pub fn add_to_aggregated(document: &mut Value, catalog: &Catalog) {
                 let resources: Vec<Value> = kinds
                     .map(|(definition, version)| {
                         let mut resource = aggregated_resource(version.kind);
-                        name(&mut resource, "singularResource", definition);
+                        set_names(&mut resource, "singularResource", definition);
                         resource
                     })
                     .collect();
@@ -72,7 +72,7 @@ pub fn add_to_aggregated(document: &mut Value, catalog: &Catalog) {
 }
 
 /// Sets the singular name, short names and categories from the CRD.
-fn name(resource: &mut Value, singular: &str, definition: &Definition) {
+fn set_names(resource: &mut Value, singular: &str, definition: &Definition) {
     resource[singular] = json!(definition.singular);
     if !definition.short_names.is_empty() {
         resource["shortNames"] = json!(definition.short_names);

@@ -235,7 +235,7 @@ mod tests {
         control(SYN_STREAM, &[&stream.to_be_bytes()[..], &[0; 6], &packed].concat())
     }
 
-    fn packer() -> Compress {
+    fn compressor() -> Compress {
         let mut packer = Compress::new(Compression::default(), true);
         assert_eq!(packer.set_dictionary(&dictionary()).unwrap(), 0xe3c6_a7c2, "the checksum that SPDY/3 names");
         packer
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn frames_decode_at_any_message_boundary() {
-        let mut packer = packer();
+        let mut packer = compressor();
         let bytes = [
             open(&mut packer, 1, &[("Streamtype", "error"), ("port", "80"), ("requestid", "0")]),
             data(1, b"", true),
@@ -290,14 +290,14 @@ mod tests {
         let mut long = Reader::new();
         long.push(&[0, 0, 0, 1, 0, 0xff, 0xff, 0xff]);
         assert_eq!(long.next(), Err(ProtocolError("a frame is too long")));
-        let mut packer = packer();
+        let mut packer = compressor();
         let bomb = "x".repeat(MAX_HEADERS);
         let mut reader = Reader::new();
         let mut packed = Vec::with_capacity(1 << 16);
         packer.compress_vec(bomb.repeat(4).as_bytes(), &mut packed, FlushCompress::Sync).unwrap();
         reader.push(&control(SYN_STREAM, &[&[0; 10][..], &packed].concat()));
         assert_eq!(reader.next(), Err(ProtocolError("headers are too long")));
-        let good = open(&mut self::packer(), 1, &[("port", "80")]);
+        let good = open(&mut self::compressor(), 1, &[("port", "80")]);
         for at in 0..good.len() {
             for bit in 0..8 {
                 let mut bad = good.to_vec();

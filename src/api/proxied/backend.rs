@@ -206,7 +206,7 @@ mod tests {
         ])
     }
 
-    fn pod_way(port: u16) -> Transport {
+    fn via_pod(port: u16) -> Transport {
         Transport::Pod { node: "n2".into(), container: "c1".into(), port }
     }
 
@@ -229,10 +229,10 @@ mod tests {
         let find = |kind, name: &str| {
             find(&view, &Key::new(kind, "shop", name)).map(|backend| backend.transport).map_err(|s| s.message)
         };
-        assert_eq!(find(&POD, "web"), Ok(pod_way(8080)), "its first port");
-        assert_eq!(find(&POD, "web:9"), Ok(pod_way(9)));
+        assert_eq!(find(&POD, "web"), Ok(via_pod(8080)), "its first port");
+        assert_eq!(find(&POD, "web:9"), Ok(via_pod(9)));
         for name in ["web", "web:80", "web:http", "http:web:http"] {
-            assert_eq!(find(&SERVICE, name), Ok(pod_way(8080)), "{name}: the one that is ready");
+            assert_eq!(find(&SERVICE, name), Ok(via_pod(8080)), "{name}: the one that is ready");
         }
         assert_eq!(find(&SERVICE, "web:admin").unwrap_err(), "no endpoints available for service \"web\"");
         assert_eq!(find(&SERVICE, "web:x").unwrap_err(), "no service port \"x\" found for service \"web\"");

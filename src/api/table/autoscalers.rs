@@ -27,12 +27,12 @@ fn targets(metrics: &Value, current: &Value) -> String {
     if metrics.is_empty() {
         return NONE.to_owned();
     }
-    let all: Vec<String> = metrics.iter().enumerate().map(|(at, metric)| one(metric, &current[at])).collect();
+    let all: Vec<String> = metrics.iter().enumerate().map(|(at, metric)| format_metric(metric, &current[at])).collect();
     let shown = all[..all.len().min(MAX_SHOWN_METRICS)].join(", ");
     if all.len() > MAX_SHOWN_METRICS { format!("{shown} + {} more...", all.len() - MAX_SHOWN_METRICS) } else { shown }
 }
 
-fn one(metric: &Value, status: &Value) -> String {
+fn format_metric(metric: &Value, status: &Value) -> String {
     let (member, is_resource) = match metric["type"].as_str() {
         Some("Resource") => ("resource", true),
         Some("ContainerResource") => ("containerResource", true),

@@ -112,7 +112,7 @@ pub fn selector(value: &Value) -> String {
 }
 
 /// Formats the first `max_shown` items as `a,b,c + 2 more...`, or `<unset>` if there are none.
-pub fn some_of(list: &[String], shown: usize) -> String {
+pub fn truncated_list(list: &[String], shown: usize) -> String {
     let text = list[..list.len().min(shown)].join(",");
     match list.len() {
         0 => "<unset>".to_owned(),
@@ -183,8 +183,8 @@ mod tests {
     #[test]
     fn long_lists_are_truncated() {
         let list = |n: usize| (0..n).map(|i| i.to_string()).collect::<Vec<_>>();
-        assert_eq!(some_of(&list(0), 3), "<unset>");
-        assert_eq!(some_of(&list(3), 3), "0,1,2");
-        assert_eq!(some_of(&list(5), 3), "0,1,2 + 2 more...");
+        assert_eq!(truncated_list(&list(0), 3), "<unset>");
+        assert_eq!(truncated_list(&list(3), 3), "0,1,2");
+        assert_eq!(truncated_list(&list(5), 3), "0,1,2 + 2 more...");
     }
 }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 
-use super::format::{NONE, count, items, labels, or, some_of};
+use super::format::{NONE, count, items, labels, or, truncated_list};
 use super::printer::{AGE, NAME, Printer, age, name, text, wide};
 
 pub(super) const SERVICES: Printer = Printer {
@@ -91,8 +91,8 @@ fn endpoint_slice(object: &Value, now: Wall) -> Vec<Value> {
     vec![
         name(object),
         or(&object["addressType"], "").into(),
-        some_of(&ports, MAX_SHOWN).into(),
-        some_of(&addresses, MAX_SHOWN).into(),
+        truncated_list(&ports, MAX_SHOWN).into(),
+        truncated_list(&addresses, MAX_SHOWN).into(),
         age(object, now),
     ]
 }

@@ -26,7 +26,7 @@ struct Node {
 }
 
 impl Node {
-    fn show(&self, key: &Key, object: Option<&Value>) -> Option<Arc<Entry>> {
+    fn publish(&self, key: &Key, object: Option<&Value>) -> Option<Arc<Entry>> {
         let mut view = self.view.lock().unwrap();
         let revision = Revision(view.revision().0 + (1 << 16));
         let entry = object.map(|object| Arc::new(Entry::of(key.clone(), revision, object)));
@@ -40,7 +40,7 @@ impl Node {
 }
 
 /// Applies Lease writes in one order for both nodes, or rejects them if there is no leader.
-async fn decide(
+async fn serve_lease_writes(
     mut requests: tokio::sync::mpsc::Receiver<skein_handle::PendingRequest>,
     at: usize,
     nodes: Arc<[Node; 2]>,
@@ -64,7 +64,7 @@ async fn decide(
             _ => Err(Rejected::Stale { key }),
         };
         let result = result.map(|object| {
-            let shown = nodes.each_ref().map(|node| node.show(&ledger_of("shop"), Some(&object)).unwrap());
+            let shown = nodes.each_ref().map(|node| node.publish(&ledger_of("shop"), Some(&object)).unwrap());
             Committed { entry: Arc::clone(&shown[at]), removed: false }
         });
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -83,11 +83,11 @@ fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
     };
     let nodes = Arc::new([0, 1].map(node));
     for (at, receiver) in requests.into_iter().enumerate() {
-        tokio::spawn(decide(receiver, at, Arc::clone(&nodes), leads));
+        tokio::spawn(serve_lease_writes(receiver, at, Arc::clone(&nodes), leads));
     }
     let quota = json!({"metadata": {"name": "few", "uid": Uid([1; 16])}, "spec": {"hard": {"pods": pods.to_string()}}});
     for node in &*nodes {
-        node.show(&Key::new(&RESOURCE_QUOTA, "shop", "few"), Some(&quota));
+        node.publish(&Key::new(&RESOURCE_QUOTA, "shop", "few"), Some(&quota));
     }
     nodes
 }
@@ -104,9 +104,9 @@ async fn create_pod(nodes: &[Node; 2], at: usize, number: u8) -> bool {
         return false;
     }
     tokio::time::sleep(Duration::from_millis(u64::from(number % 7))).await;
-    nodes[at].show(&key, Some(&pod));
+    nodes[at].publish(&key, Some(&pod));
     tokio::time::sleep(Duration::from_millis(20)).await;
-    nodes[1 - at].show(&key, Some(&pod));
+    nodes[1 - at].publish(&key, Some(&pod));
     true
 }
 
@@ -119,7 +119,7 @@ async fn two_nodes_never_exceed_quota() {
     let gone = created.iter().position(|created| *created).unwrap();
     let gone = Key::new(&POD, "shop", format!("p{gone}"));
     assert!(!create_pod(&nodes, 0, 100).await);
-    nodes.iter().for_each(|node| drop(node.show(&gone, None)));
+    nodes.iter().for_each(|node| drop(node.publish(&gone, None)));
     assert!(create_pod(&nodes, 1, 101).await);
     assert!(!create_pod(&nodes, 0, 102).await);
 }
@@ -129,7 +129,7 @@ async fn without_leader_each_node_enforces_its_own_view() {
     let nodes = nodes(10, false);
     let lease = Key::new(&kinds::LEASE, "kube-node-lease", skein_node::CARETAKER);
     let caretaker = json!({"metadata": {"name": lease.name, "uid": Uid([2; 16])}});
-    nodes.iter().for_each(|node| drop(node.show(&lease, Some(&caretaker))));
+    nodes.iter().for_each(|node| drop(node.publish(&lease, Some(&caretaker))));
     let created = join_all((0..40).map(|n| create_pod(&nodes, 0, n))).await;
     assert_eq!(created.iter().filter(|created| **created).count(), 10, "one node alone does not exceed it either");
     assert!(!create_pod(&nodes, 1, 100).await, "the other node has seen the pods");

@@ -55,11 +55,11 @@ async fn served() -> TestServer {
 }
 
 pub(super) async fn serving(cluster: Cluster) -> TestServer {
-    serving_many(cluster, usize::MAX).await
+    serving_with_limit(cluster, usize::MAX).await
 }
 
 /// Starts a server with a limit of `max_connections`.
-async fn serving_many(cluster: Cluster, max_connections: usize) -> TestServer {
+async fn serving_with_limit(cluster: Cluster, max_connections: usize) -> TestServer {
     let authority = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
     let key = KeyPair::generate().unwrap();
     let chain = authority.server(&key, &[NAME.into()], &["127.0.0.1".parse().unwrap()], now()).unwrap();
@@ -195,7 +195,7 @@ async fn shutdown_ends_watches_cleanly() {
 
 #[tokio::test]
 async fn idle_unauthenticated_connections_do_not_block_clients() {
-    let served = serving_many(Cluster::new().await, 40).await;
+    let served = serving_with_limit(Cluster::new().await, 40).await;
     let ours = Client { signed_by: Some(&served.authority), ..ANONYMOUS };
     let mut watch = served.get(ours, &format!("{MAPS}?watch=true")).await;
     let mut idle = Vec::new();

@@ -56,45 +56,45 @@ fn apply(snapshot: &mut Snapshot, request: &Request) -> CommitResult {
                 object["metadata"]["uid"] = Uid::derived(&[&turn]).to_string().into();
             }
             object["metadata"]["creationTimestamp"] = "2025-11-23T07:25:30Z".into();
-            Ok(show(snapshot, &key, object))
+            Ok(publish(snapshot, &key, object))
         }
         Change::Update { object, when, .. } => {
-            holds(&*found()?, when)?;
-            Ok(show(snapshot, &key, object.clone()))
+            check_precondition(&*found()?, when)?;
+            Ok(publish(snapshot, &key, object.clone()))
         }
         Change::Status { status, when, .. } => {
             let entry = found()?;
-            holds(&entry, when)?;
+            check_precondition(&entry, when)?;
             let mut object = entry.value();
             object["status"] = status.clone();
-            Ok(show(snapshot, &key, object))
+            Ok(publish(snapshot, &key, object))
         }
         Change::Whole { object, status, when, .. } => {
-            holds(&*found()?, when)?;
+            check_precondition(&*found()?, when)?;
             let mut object = object.clone();
             object["status"] = status.clone();
-            Ok(show(snapshot, &key, object))
+            Ok(publish(snapshot, &key, object))
         }
         Change::Bind { node, when, .. } => {
             let entry = found()?;
-            holds(&entry, when)?;
+            check_precondition(&entry, when)?;
             let mut object = entry.value();
             object["spec"]["nodeName"] = node.clone().into();
-            Ok(show(snapshot, &key, object))
+            Ok(publish(snapshot, &key, object))
         }
         Change::Delete { options, .. } => {
             let entry = found()?;
-            holds(&entry, &options.when)?;
+            check_precondition(&entry, &options.when)?;
             let mut object = entry.value();
             if object["metadata"]["annotations"]["unsettled"].is_string() {
                 // Simulate an earlier accepted change that only now becomes visible.
                 object["metadata"]["annotations"] = Value::Null;
-                show(snapshot, &key, object);
+                publish(snapshot, &key, object);
                 return Err(Rejected::Stale { key });
             }
             if object["metadata"]["finalizers"].as_array().is_some_and(|f| !f.is_empty()) {
                 object["metadata"]["deletionTimestamp"] = "2025-11-23T07:26:30Z".into();
-                return Ok(show(snapshot, &key, object));
+                return Ok(publish(snapshot, &key, object));
             }
             Ok(remove(snapshot, &entry))
         }
@@ -102,7 +102,7 @@ fn apply(snapshot: &mut Snapshot, request: &Request) -> CommitResult {
     }
 }
 
-fn holds(entry: &Entry, when: &Precondition) -> Result<(), Rejected> {
+fn check_precondition(entry: &Entry, when: &Precondition) -> Result<(), Rejected> {
     let key = entry.key.clone();
     if let Some(given) = when.uid.filter(|uid| *uid != entry.uid) {
         return Err(Rejected::UidMismatch { key, given, found: entry.uid });
@@ -113,7 +113,7 @@ fn holds(entry: &Entry, when: &Precondition) -> Result<(), Rejected> {
     Ok(())
 }
 
-fn show(snapshot: &mut Snapshot, key: &Key, mut object: Value) -> Committed {
+fn publish(snapshot: &mut Snapshot, key: &Key, mut object: Value) -> Committed {
     if let Some(entry) = snapshot.get(key).filter(|e| e.value() == object) {
         return Committed { entry: Arc::clone(entry), removed: false };
     }

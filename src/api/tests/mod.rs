@@ -65,7 +65,7 @@ impl Meters for FakeContainers {
 
 impl Sessions for FakeContainers {
     fn start_session(&self, node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
-        sessions::begin(node, session)
+        sessions::start(node, session)
     }
 }
 
@@ -99,7 +99,7 @@ impl Cluster {
         cluster
     }
 
-    async fn answer(&self, request: Request<Body>) -> Response<Body> {
+    async fn call(&self, request: Request<Body>) -> Response<Body> {
         self.api.handle_as(request, Some(&admin())).await
     }
 
@@ -122,7 +122,7 @@ impl Cluster {
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
-        let response = self.answer(request.body(Body::from(body.to_owned())).unwrap()).await;
+        let response = self.call(request.body(Body::from(body.to_owned())).unwrap()).await;
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
         (code, String::from_utf8(bytes.to_vec()).unwrap())

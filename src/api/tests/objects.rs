@@ -92,7 +92,7 @@ async fn invalid_creates_get_upstream_errors() {
     assert_eq!(invalid["details"]["causes"][0]["reason"], "FieldValueInvalid");
 
     let request = Request::post(MAPS).header("content-type", "application/json");
-    let response = cluster.answer(request.body(Body::from(unknown.to_string())).unwrap()).await;
+    let response = cluster.call(request.body(Body::from(unknown.to_string())).unwrap()).await;
     assert_eq!(response.status(), 201);
     assert_eq!(response.headers()["warning"], r#"299 - "unknown field \"dta\"""#);
 }
@@ -351,7 +351,7 @@ async fn aggregated_discovery_sets_its_media_type() {
     let cluster = Cluster::new().await;
     let accept = "application/json;as=APIGroupDiscoveryList;v=v2;g=apidiscovery.k8s.io,application/json";
     let request = Request::get("/apis").header("accept", accept).body(Body::empty()).unwrap();
-    let response = cluster.answer(request).await;
+    let response = cluster.call(request).await;
     let media = response.headers()["content-type"].to_str().unwrap();
     assert_eq!(media, "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList");
     assert_eq!(cluster.get("/apis").await.1["kind"], "APIGroupList");
@@ -378,7 +378,7 @@ async fn log_uses_container_id_from_status() {
 
     // A followed log ends at shutdown.
     let follow = Request::get(format!("{log}?follow=true")).body(Body::empty()).unwrap();
-    let mut pieces = cluster.answer(follow).await.into_body().into_data_stream();
+    let mut pieces = cluster.call(follow).await.into_body().into_data_stream();
     assert_eq!(&*pieces.next().await.unwrap().unwrap(), b"abc None\n");
     cluster.shutdown.cancel();
     let end = tokio::time::timeout(std::time::Duration::from_secs(5), pieces.next());

@@ -21,7 +21,7 @@ const V4: &str = "v4.channel.k8s.io";
 /// Starts a fake session. A command prints its first argument and its session details, echoes its input until EOF, and
 /// exits with its second argument as the code. Port 80 echoes, port 82 resets the connection on the first input, and
 /// other ports refuse the connection.
-pub(super) fn begin(node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+pub(super) fn start(node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
     let node = node.to_owned();
     Box::pin(async move {
         let (first, code) = match session {
@@ -114,7 +114,7 @@ async fn open(cluster: &Cluster, path: &str, protocols: &'static str) -> Result<
 }
 
 /// Reads `(channel, text)` messages until the server closes.
-async fn all(socket: &mut Socket) -> Vec<(u8, String)> {
+async fn read_all(socket: &mut Socket) -> Vec<(u8, String)> {
     let mut messages = Vec::new();
     while let Some(message) = socket.next().await {
         match message.expect("the session ends with a Close frame") {
@@ -140,7 +140,7 @@ async fn exec_relays_streams_and_exit_code() {
     // The Python client sends input as text messages.
     socket.send(Message::Text("\0text".into())).await.unwrap();
     socket.send(binary(b"\xff\0")).await.unwrap();
-    let mut output = all(&mut socket).await;
+    let mut output = read_all(&mut socket).await;
     let (channel, status) = output.pop().unwrap();
     let status: Value = serde_json::from_str(&status).unwrap();
     let expected = [(1, "hello run-1 n2 tty=false"), (2, "warning"), (1, "80x24"), (1, "typed"), (1, "text")];
@@ -160,7 +160,7 @@ async fn input_after_exit_does_not_lose_output() {
     tokio::time::sleep(Duration::from_millis(100)).await;
     socket.send(binary(b"\0late")).await.unwrap();
     tokio::time::sleep(Duration::from_millis(100)).await;
-    let output = all(&mut socket).await;
+    let output = read_all(&mut socket).await;
     assert_eq!(output.iter().filter(|(channel, _)| *channel == 1).map(|(_, text)| text.len()).max(), Some(500_000));
     assert!(output.last().is_some_and(|(channel, status)| *channel == 3 && status.contains("Success")));
 }
@@ -170,11 +170,11 @@ async fn interrupted_session_reports_error() {
     let cluster = with_pod().await;
     let mut socket = open(&cluster, "web/exec?command=hello&stdin=1&stdout=1", V5).await.unwrap();
     socket.send(binary(b"\xff\0")).await.unwrap();
-    let (channel, status) = all(&mut socket).await.pop().unwrap();
+    let (channel, status) = read_all(&mut socket).await.pop().unwrap();
     assert_eq!(channel, 3);
     assert!(status.contains("the connection to node n2 was lost"), "{status}");
     let mut socket = open(&cluster, "web/exec?command=missing&stdout=1", V4).await.unwrap();
-    let (_, status) = all(&mut socket).await.pop().unwrap();
+    let (_, status) = read_all(&mut socket).await.pop().unwrap();
     assert!(
         status.contains("Internal error occurred: error executing command in container: no such command"),
         "{status}"

@@ -73,11 +73,11 @@ async fn stalled_watch_is_closed_and_buffers_nothing() {
     let (mut round, mut most) = (0, 0);
     while began.elapsed() < Duration::from_secs(30) && !watcher.is_ended() {
         cluster.large_map("a", round).await;
-        (round, most) = (round + 1, most.max(watcher.waiting()));
+        (round, most) = (round + 1, most.max(watcher.pending_len()));
     }
     assert!(watcher.is_ended(), "the watch is still open after {round} events");
     assert!(most <= HISTORY_PER_KIND, "{most} lines were held");
-    assert_eq!(watcher.waiting(), 1, "only the error line remains");
+    assert_eq!(watcher.pending_len(), 1, "only the error line remains");
     drop(watcher);
     // A client that finally reads gets the sent data, then the error, then the end of the stream.
     let mut rest = Vec::new();
@@ -127,7 +127,7 @@ async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() 
     );
     assert!(most < 200 << 20, "{most} bytes");
     tokio::time::sleep(Duration::from_secs(6)).await;
-    assert!(cluster.api.hub.all().iter().all(|watcher| watcher.is_ended() && watcher.waiting() <= 1));
+    assert!(cluster.api.hub.all().iter().all(|watcher| watcher.is_ended() && watcher.pending_len() <= 1));
     // Wait for the kernel's send timeout. Its probes can take a little longer.
     tokio::time::sleep(SEND_TIMEOUT * 2).await;
     assert_eq!(cluster.api.hub.all().len(), 0, "their connections are closed");

@@ -22,7 +22,7 @@ impl Lines {
 
     async fn accepting(cluster: &Cluster, query: &str, accept: &str) -> Self {
         let request = Request::get(format!("{MAPS}?watch=true&{query}")).header("accept", accept);
-        let response = cluster.answer(request.body(Body::empty()).unwrap()).await;
+        let response = cluster.call(request.body(Body::empty()).unwrap()).await;
         Self::reading(response)
     }
 

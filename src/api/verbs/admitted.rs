@@ -79,7 +79,7 @@ impl Request<'_> {
             written = self.mutate(&proposed, written, &Value::Null, decode).await?;
             self.api.classify(&proposed, &mut written.object)?;
         }
-        write::track_update(rules, None, &mut written.object, &self.options.by(Part::Spec));
+        write::track_update(rules, None, &mut written.object, &self.options.write_info(Part::Spec));
         // A webhook may have renamed it.
         let key = named(&written);
         let proposed = self.proposed(Operation::Create, &key, Part::Spec);
@@ -110,7 +110,7 @@ impl Request<'_> {
         // The status is a separate, frequently written register. Recording its field manager would rewrite the object
         // each time.
         if !part.is_status() {
-            write::track_update(rules, Some(current), &mut written.object, &self.options.by(part));
+            write::track_update(rules, Some(current), &mut written.object, &self.options.write_info(part));
         }
         self.validate(&proposed, &mut written, current).await?;
         Ok(written)

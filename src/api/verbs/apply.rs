@@ -30,7 +30,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         let message = "Required value: is required for apply patch";
         return Err(Status::missing_option("PatchOptions", "fieldManager", message));
     }
-    let how = ApplyOptions { part, validation: options.validation, by: options.by(part), force: params.flag("force") };
+    let how = ApplyOptions { part, validation: options.validation, by: options.write_info(part), force: params.flag("force") };
     let bytes = body::read(headers, call.body).await?;
     let shown_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
@@ -56,7 +56,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
             api.authorize(&call.identity, &RequestInfo::of_key("create", key))?;
         }
         let written = request.admit_apply(key, current.as_ref(), &bytes, how).await?;
-        api.may_grant(&call.identity, key, current.as_ref(), &written.object)?;
+        api.check_escalation(&call.identity, key, current.as_ref(), &written.object)?;
         if let (Some(entry), Some(revision)) = (entry, written.revision)
             && revision != entry.revision
         {

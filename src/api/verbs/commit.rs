@@ -26,7 +26,7 @@ const FEATURE_LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Rejects a create if the kind's CRD is terminating.
 pub fn check_creatable(renderer: &Renderer) -> Result<(), Status> {
-    if renderer.is_closed() { Err(Status::terminating_definition("create")) } else { Ok(()) }
+    if renderer.is_crd_terminating() { Err(Status::terminating_definition("create")) } else { Ok(()) }
 }
 
 /// Commits a create, retrying until all members can read the object. A new cluster briefly does not know its feature
@@ -42,7 +42,7 @@ pub async fn commit_new(api: &Api, user: &str, change: Change, dry_run: bool) ->
                 if answer.is_err()
                     && let Change::Create { key, object } = &change
                 {
-                    api.discharge(key, object);
+                    api.cancel_charge(key, object);
                 }
                 return answer;
             }

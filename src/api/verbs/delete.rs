@@ -79,7 +79,7 @@ impl Options {
     }
 
     /// Checks the client's preconditions against `entry` and converts to the store's options.
-    pub(super) fn against(&self, entry: &Entry) -> Result<DeleteOptions, Status> {
+    pub(super) fn check_preconditions(&self, entry: &Entry) -> Result<DeleteOptions, Status> {
         let mut when = Precondition::default();
         if let Some(uid) = &self.uid {
             if uid.parse::<Uid>() != Ok(entry.uid) {
@@ -94,7 +94,7 @@ impl Options {
         }
         if let Some(revision) = &self.revision {
             if *revision != entry.revision.to_string() {
-                return Err(self.moved(&entry.key, entry.revision));
+                return Err(self.revision_conflict(&entry.key, entry.revision));
             }
             when.revision = Some(entry.revision);
         }
@@ -108,7 +108,7 @@ impl Options {
         Self { revision: self.revision.as_ref().map(|_| changed.revision.to_string()), ..self.clone() }
     }
 
-    fn moved(&self, key: &Key, found: Revision) -> Status {
+    fn revision_conflict(&self, key: &Key, found: Revision) -> Status {
         let given = self.revision.as_deref().unwrap_or_default();
         let why = format!(
             "the ResourceVersion in the precondition ({given}) does not match the ResourceVersion in record ({found}). \
@@ -211,7 +211,7 @@ pub(super) async fn commit(
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
-        let mut deletion = options.against(entry)?;
+        let mut deletion = options.check_preconditions(entry)?;
         let reviewed = admit_delete(api, key, user, options.dry_run, &entry.value()).await?;
         if reviewed.is_some() {
             // Admission allowed the deletion of this revision, not of any later one.

@@ -47,7 +47,7 @@ pub async fn evict(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, S
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let pod = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
-        options.against(pod)?;
+        options.check_preconditions(pod)?;
         let spent = match budget(&snapshot, pod)? {
             Some(budget) if !may_bypass_budget(pod, budget) => {
                 spend(api, &snapshot, pod, budget, options.dry_run).await

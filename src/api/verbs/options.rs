@@ -54,7 +54,7 @@ impl Options {
     }
 
     /// Returns the `managedFields` attribution for a write of `part`.
-    pub fn by(&self, part: Part) -> WriteInfo<'_> {
+    pub fn write_info(&self, part: Part) -> WriteInfo<'_> {
         let now = Timestamp::from_microsecond(now().0).unwrap_or_default();
         WriteInfo { manager: &self.manager, subresource: part.subresource(), now }
     }

@@ -52,7 +52,7 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
         let name = written.object["metadata"]["name"].as_str().unwrap_or_default();
         let generated = attempt < MAX_NAME_ATTEMPTS && name.ends_with(&suffix);
         let key = Key::new(kind.stored(), namespace, name);
-        api.may_grant(&call.identity, &key, None, &written.object)?;
+        api.check_escalation(&call.identity, &key, None, &written.object)?;
         write::to_store(kind, &mut written.object);
         let change = Change::Create { key, object: written.object };
         match commit_new(api, &call.user, change, options.dry_run).await {
@@ -126,7 +126,7 @@ async fn modify(
         let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
         let before = renderer.value(entry);
         let written = request.admit_update(key, part, &before, &compute).await?;
-        api.may_grant(user, key, Some(&before), &written.object)?;
+        api.check_escalation(user, key, Some(&before), &written.object)?;
         if written.revision.is_some_and(|r| r != entry.revision) {
             break;
         }

@@ -34,7 +34,7 @@ impl Hub {
     }
 
     /// Registers a new watch.
-    pub fn begin(&self, scope: Scope, start: Start, mark_initial_end: bool) -> Arc<Watcher> {
+    pub fn register(&self, scope: Scope, start: Start, mark_initial_end: bool) -> Arc<Watcher> {
         let kind = scope.kind;
         let watcher = Arc::new(Watcher::new(scope, start, mark_initial_end, self.snapshots.clone()));
         let mut watchers = self.watchers();
@@ -78,7 +78,7 @@ impl Hub {
             watchers.retain(|watcher| {
                 let Some(watcher) = watcher.upgrade() else { return false };
                 let events = events.as_ref().map(|events| events.iter().map(|event| &***event));
-                watcher.notice(events, snapshot.revision());
+                watcher.notify(events, snapshot.revision());
                 true
             });
         }

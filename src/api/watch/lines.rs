@@ -22,7 +22,7 @@ pub enum EventType {
 }
 
 impl EventType {
-    fn word(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Added => "ADDED",
             Self::Modified => "MODIFIED",
@@ -43,7 +43,7 @@ impl Line {
     /// Appends the line to `out`. `columns` is whether a table includes its column definitions.
     pub(super) fn write(&self, out: &mut Vec<u8>, renderer: &Renderer, columns: bool) {
         let word = match self {
-            Self::Object { kind, .. } => kind.word(),
+            Self::Object { kind, .. } => kind.as_str(),
             Self::Bookmark { .. } => "BOOKMARK",
             Self::Error(_) => "ERROR",
         };
@@ -76,7 +76,7 @@ pub(super) fn initial<'a>(scope: &'a Scope, snapshot: &'a Snapshot) -> impl Iter
 /// stops matching is DELETED.
 pub(super) fn lines(scope: &Scope, snapshot: &Snapshot, cursor: Revision) -> Result<Vec<Line>, TooOld> {
     let events = snapshot.events_since(scope.kind, cursor)?;
-    Ok(events.filter(|event| is_in_namespace(scope, event)).flat_map(|event| step(scope, event)).collect())
+    Ok(events.filter(|event| is_in_namespace(scope, event)).flat_map(|event| lines_of_event(scope, event)).collect())
 }
 
 /// Returns whether an event of the scope's kind produces any line for it.
@@ -89,7 +89,7 @@ fn is_in_namespace(scope: &Scope, event: &WatchEvent) -> bool {
     scope.namespace.as_ref().is_none_or(|namespace| *namespace == event.key().namespace)
 }
 
-fn step(scope: &Scope, event: &WatchEvent) -> Vec<Line> {
+fn lines_of_event(scope: &Scope, event: &WatchEvent) -> Vec<Line> {
     let matching = |side: &Option<Arc<Entry>>| side.clone().filter(|e| scope.filter.matches(e));
     let line = |kind, entry| Line::Object { kind, entry, revision: event.revision };
     match (matching(&event.old), matching(&event.new)) {

@@ -78,7 +78,7 @@ impl Reader {
     fn new(hub: &Hub, scope: Scope, options: Options, renderer: Renderer, shutdown: CancellationToken) -> Self {
         let begin = Instant::now();
         Self {
-            watcher: hub.begin(scope, options.start, options.mark_initial_end),
+            watcher: hub.register(scope, options.start, options.mark_initial_end),
             renderer,
             shutdown,
             bookmarks: options.bookmarks,

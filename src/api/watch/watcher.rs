@@ -123,7 +123,7 @@ impl Watcher {
     }
 
     /// Notifies the watch of its kind's events up to `now`. `None` means that the history has been compacted.
-    pub fn notice<'a>(&self, mut events: Option<impl Iterator<Item = &'a WatchEvent>>, now: Revision) {
+    pub fn notify<'a>(&self, mut events: Option<impl Iterator<Item = &'a WatchEvent>>, now: Revision) {
         let mut state = self.state();
         if state.behind || state.ended {
             // The watch will read from its cursor anyway, or has ended.
@@ -159,7 +159,7 @@ impl Watcher {
 
     /// Returns the number of pending lines.
     #[cfg(test)]
-    pub fn waiting(&self) -> usize {
+    pub fn pending_len(&self) -> usize {
         self.state().pending.len()
     }
 }

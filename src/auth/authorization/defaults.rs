@@ -60,7 +60,7 @@ fn object(kind: &Kind, given: &Value) -> Value {
 /// Restores whatever `found` lacks of the default `wanted`: labels, annotations, rules, subjects and aggregation
 /// selectors. Additions are kept. Returns `None` if nothing is missing, [`AUTOUPDATE`] forbids it, or the `roleRef`
 /// differs.
-pub fn completed(found: &Value, wanted: &Value) -> Option<Value> {
+pub fn restore_missing(found: &Value, wanted: &Value) -> Option<Value> {
     if found["metadata"]["annotations"][AUTOUPDATE] == "false" || found.get("roleRef") != wanted.get("roleRef") {
         return None;
     }

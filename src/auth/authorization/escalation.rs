@@ -55,11 +55,11 @@ pub fn check(
 
 fn role(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), EscalationError> {
     let same = |field: &str| before.is_some_and(|before| before.get(field) == after.get(field));
-    if same("rules") && same("aggregationRule") || may(rules, user, key, "escalate", key.kind.plural, &key.name) {
+    if same("rules") && same("aggregationRule") || is_allowed(rules, user, key, "escalate", key.kind.plural, &key.name) {
         return Ok(());
     }
     let wanted: Vec<PolicyRule> = serde_json::from_value(after["rules"].clone()).unwrap_or_default();
-    confirm(rules, user, &key.namespace, &wanted)?;
+    check_covered(rules, user, &key.namespace, &wanted)?;
     if after["aggregationRule"].is_object() && !same("aggregationRule") {
         let all = || Some(vec!["*".to_owned()]);
         let verbs = vec!["*".to_owned()];
@@ -89,22 +89,22 @@ fn binding(
     }
     let Ok(reference) = serde_json::from_value::<RoleRef>(after["roleRef"].clone()) else { return Ok(()) };
     let resource = if reference.kind == "Role" { "roles" } else { "clusterroles" };
-    if may(rules, user, key, "bind", resource, &reference.name) {
+    if is_allowed(rules, user, key, "bind", resource, &reference.name) {
         return Ok(());
     }
     let Some(wanted) = rules.role(&key.namespace, &reference) else {
         return Err(EscalationError::NoRole { resource, name: reference.name });
     };
-    confirm(rules, user, &key.namespace, &wanted)
+    check_covered(rules, user, &key.namespace, &wanted)
 }
 
-fn may(rules: &Rules, user: &User, key: &Key, verb: &str, resource: &str, name: &str) -> bool {
+fn is_allowed(rules: &Rules, user: &User, key: &Key, verb: &str, resource: &str, name: &str) -> bool {
     let namespace = key.namespace.as_str();
     let attributes = Attributes { verb, group: GROUP, resource, namespace, name, ..Attributes::default() };
     rules.decide(user, &attributes).allowed
 }
 
-fn confirm(rules: &Rules, user: &User, namespace: &str, wanted: &[PolicyRule]) -> Result<(), EscalationError> {
+fn check_covered(rules: &Rules, user: &User, namespace: &str, wanted: &[PolicyRule]) -> Result<(), EscalationError> {
     let listed = rules.list(user, namespace);
     let missing = uncovered(&listed.rules, wanted);
     if missing.is_empty() {

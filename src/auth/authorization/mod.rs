@@ -53,7 +53,7 @@ impl Attributes<'_> {
 
     /// Formats the denial message as Kubernetes does: `User "jane" cannot list resource "pods" in API group "" in the
     /// namespace "shop"`.
-    pub fn refusal(&self, user: &str) -> String {
+    pub fn denial_message(&self, user: &str) -> String {
         if let Some(path) = self.path {
             return format!("User {user:?} cannot {} path {path:?}", self.verb);
         }

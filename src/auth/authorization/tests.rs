@@ -140,12 +140,12 @@ fn masters_need_no_rules_and_missing_role_is_reported() {
 fn denial_messages_match_upstream() {
     let list = attributes("list", "pods", "default", "");
     let words = r#"User "jane" cannot list resource "pods" in API group "" in the namespace "default""#;
-    assert_eq!(list.refusal("jane"), words);
+    assert_eq!(list.denial_message("jane"), words);
     let scale = Attributes { group: "apps", ..attributes("get", "deployments/scale", "", "web") };
     let words = r#"User "jane" cannot get resource "deployments/scale" in API group "apps" at the cluster scope"#;
-    assert_eq!(scale.refusal("jane"), words);
+    assert_eq!(scale.denial_message("jane"), words);
     let path = Attributes { verb: "get", path: Some("/api"), ..Attributes::default() };
-    assert_eq!(path.refusal("system:anonymous"), r#"User "system:anonymous" cannot get path "/api""#);
+    assert_eq!(path.denial_message("system:anonymous"), r#"User "system:anonymous" cannot get path "/api""#);
 }
 
 #[test]
@@ -185,18 +185,18 @@ fn defaults_let_anybody_see_the_version_and_users_discover() {
 #[test]
 fn default_is_restored_and_additions_are_kept() {
     let wanted = &defaults::all()[&Key::cluster(&CLUSTER_ROLE, "system:discovery")];
-    assert_eq!(defaults::completed(wanted, wanted), None);
+    assert_eq!(defaults::restore_missing(wanted, wanted), None);
     let mut found = wanted.clone();
     found["rules"] = json!([{"nonResourceURLs": ["/more"], "verbs": ["get"]}]);
-    let again = defaults::completed(&found, wanted).unwrap();
+    let again = defaults::restore_missing(&found, wanted).unwrap();
     assert_eq!(again["rules"].as_array().unwrap().len(), 2);
     assert_eq!(again["rules"][0], found["rules"][0]);
     found["metadata"]["annotations"][defaults::AUTOUPDATE] = "false".into();
-    assert_eq!(defaults::completed(&found, wanted), None);
+    assert_eq!(defaults::restore_missing(&found, wanted), None);
     let binding = &defaults::all()[&Key::cluster(&CLUSTER_ROLE_BINDING, "cluster-admin")];
     let mut emptied = binding.clone();
     emptied["subjects"] = json!([]);
-    assert_eq!(defaults::completed(&emptied, binding).as_ref(), Some(binding));
+    assert_eq!(defaults::restore_missing(&emptied, binding).as_ref(), Some(binding));
 }
 
 #[test]

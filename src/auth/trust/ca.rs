@@ -91,7 +91,7 @@ impl Ca {
     /// Fails if the key cannot sign or the time is out of range.
     pub fn new(key: KeyPair, cluster: &str, now: Wall) -> Result<Self, TrustError> {
         let params = ca_params(&key, cluster, now)?;
-        let pem = params.self_signed(&key).map_err(refused(|| format!("the CA of {cluster:?}")))?.pem();
+        let pem = params.self_signed(&key).map_err(certificate_error(|| format!("the CA of {cluster:?}")))?.pem();
         Ok(Self { issuer: Issuer::new(params, key), pem, bridges: String::new() })
     }
 
@@ -110,7 +110,7 @@ impl Ca {
 
     /// Sets the cross-signed certificates to append to server certificates.
     #[must_use]
-    pub fn with_bridges(self, bridges: &[String]) -> Self {
+    pub fn with_cross_signed(self, bridges: &[String]) -> Self {
         Self { bridges: bridges.concat(), ..self }
     }
 
@@ -119,9 +119,9 @@ impl Ca {
     /// # Errors
     /// Fails if the certificate or key is invalid, or they do not match.
     pub fn of_pem(certificate: &str, key: &str) -> Result<Self, TrustError> {
-        let key = KeyPair::from_pem(key).map_err(refused(|| "the CA key".into()))?;
+        let key = KeyPair::from_pem(key).map_err(certificate_error(|| "the CA key".into()))?;
         let public = key.subject_public_key_info();
-        let issuer = Issuer::from_ca_cert_pem(certificate, key).map_err(refused(|| "the CA certificate".into()))?;
+        let issuer = Issuer::from_ca_cert_pem(certificate, key).map_err(certificate_error(|| "the CA certificate".into()))?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|e| TrustError::Unreadable(e.to_string()))?;
         let parsed = parse_x509_certificate(&der).map_err(|e| TrustError::Unreadable(e.to_string()))?.1;
@@ -158,7 +158,7 @@ impl Ca {
         params.distinguished_name = name(common);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
         for host in names {
-            let host = host.as_str().try_into().map_err(refused(|| format!("the server name {host:?}")))?;
+            let host = host.as_str().try_into().map_err(certificate_error(|| format!("the server name {host:?}")))?;
             params.subject_alt_names.push(SanType::DnsName(host));
         }
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
@@ -219,7 +219,7 @@ impl Ca {
         key: &impl PublicKeyData,
         what: impl FnOnce() -> String,
     ) -> Result<String, TrustError> {
-        Ok(params.signed_by(key, &self.issuer).map_err(refused(what))?.pem())
+        Ok(params.signed_by(key, &self.issuer).map_err(certificate_error(what))?.pem())
     }
 }
 
@@ -247,8 +247,8 @@ fn leaf(
     lifetime: Duration,
 ) -> Result<CertificateParams, TrustError> {
     let mut params = CertificateParams::default();
-    params.not_before = moment(Wall(now.0.saturating_sub(micros(BACKDATED))))?;
-    params.not_after = moment(now + lifetime)?;
+    params.not_before = to_datetime(Wall(now.0.saturating_sub(micros(BACKDATED))))?;
+    params.not_after = to_datetime(now + lifetime)?;
     params.serial_number = Some(serial(key, common, now));
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.use_authority_key_identifier_extension = true;
@@ -272,7 +272,7 @@ fn name(common: &str) -> DistinguishedName {
     name
 }
 
-fn moment(wall: Wall) -> Result<OffsetDateTime, TrustError> {
+fn to_datetime(wall: Wall) -> Result<OffsetDateTime, TrustError> {
     OffsetDateTime::from_unix_timestamp(wall.0.div_euclid(1_000_000)).map_err(|_| TrustError::Time(wall))
 }
 
@@ -280,7 +280,7 @@ fn micros(d: Duration) -> i64 {
     i64::try_from(d.as_micros()).unwrap_or(i64::MAX)
 }
 
-fn refused(what: impl FnOnce() -> String) -> impl FnOnce(rcgen::Error) -> TrustError {
+fn certificate_error(what: impl FnOnce() -> String) -> impl FnOnce(rcgen::Error) -> TrustError {
     move |source| TrustError::Certificate { what: what(), source }
 }
 
@@ -296,13 +296,13 @@ mod tests {
         CertificateDer::from_pem_slice(pem.as_bytes()).unwrap()
     }
 
-    fn authority() -> Ca {
+    fn new_ca() -> Ca {
         Ca::new(KeyPair::generate().unwrap(), "skein", NOW).unwrap()
     }
 
     #[test]
     fn ca_is_valid_for_ten_years_and_may_sign() {
-        let ca = der(authority().pem());
+        let ca = der(new_ca().pem());
         let (_, ca) = parse_x509_certificate(&ca).unwrap();
         assert!(ca.is_ca());
         assert_eq!(ca.validity().not_before.timestamp(), NOW.0 / 1_000_000 - 3600);
@@ -313,7 +313,7 @@ mod tests {
 
     #[test]
     fn a_server_certificate_carries_names_and_addresses() {
-        let ca = authority();
+        let ca = new_ca();
         let names = ["n1".to_owned(), "kubernetes.default.svc".to_owned()];
         let pem = ca.server(&KeyPair::generate().unwrap(), &names, &["10.96.0.1".parse().unwrap()], NOW).unwrap();
         let (ca, leaf) = (der(ca.pem()), der(&pem));
@@ -336,7 +336,7 @@ mod tests {
 
     #[test]
     fn reloaded_ca_issues_under_the_same_name_and_key() {
-        let first = authority();
+        let first = new_ca();
         let again = Ca::of_pem(first.pem(), &first.key_pem()).unwrap();
         assert_eq!(again.pem(), first.pem());
         let pem = again.client(&KeyPair::generate().unwrap(), "admin", &[], NOW).unwrap();
@@ -349,7 +349,7 @@ mod tests {
 
     #[test]
     fn two_certificates_never_share_a_serial_number() {
-        let (ca, key) = (authority(), KeyPair::generate().unwrap());
+        let (ca, key) = (new_ca(), KeyPair::generate().unwrap());
         let one = der(&ca.client(&key, "admin", &[], NOW).unwrap());
         let two = der(&ca.client(&key, "admin", &[], Wall(NOW.0 + 1)).unwrap());
         let serial = |der: &CertificateDer<'_>| parse_x509_certificate(der).unwrap().1.tbs_certificate.serial.clone();
@@ -361,7 +361,7 @@ mod tests {
         assert!(Ca::of_pem("rubbish", "rubbish").is_err());
         let key = KeyPair::generate().unwrap();
         assert!(Ca::of_pem("rubbish", &key.serialize_pem()).is_err());
-        assert!(matches!(Ca::of_pem(authority().pem(), &key.serialize_pem()), Err(TrustError::ForeignKey)));
-        assert!(authority().server(&key, &["bücher".into()], &[], NOW).is_err());
+        assert!(matches!(Ca::of_pem(new_ca().pem(), &key.serialize_pem()), Err(TrustError::ForeignKey)));
+        assert!(new_ca().server(&key, &["bücher".into()], &[], NOW).is_err());
     }
 }

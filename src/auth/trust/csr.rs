@@ -64,7 +64,7 @@ mod tests {
 
     use super::*;
 
-    fn authority() -> Ca {
+    fn new_ca() -> Ca {
         Ca::new(KeyPair::generate().unwrap(), "test", Wall::from_secs(1_763_882_730)).unwrap()
     }
 
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn certificate_carries_requested_identity() {
         let read = SigningRequest::of_pem(request("jane", "cooks").as_bytes()).unwrap();
-        let pem = read.sign(&authority(), Some(Duration::from_secs(3600)), Wall::from_secs(1_763_882_730)).unwrap();
+        let pem = read.sign(&new_ca(), Some(Duration::from_secs(3600)), Wall::from_secs(1_763_882_730)).unwrap();
         let der = rustls_pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let user = User::of_der(&der).unwrap();
         assert_eq!((&*user.name, user.groups), ("jane", vec!["cooks".to_owned()]));
@@ -103,7 +103,7 @@ X2HruLYO5Irv/JVGvl/HMRp3gNz+ULsyvXg=
     #[test]
     fn signs_requests_from_other_tools() {
         let read = SigningRequest::of_pem(UNUSUAL.as_bytes()).unwrap();
-        let pem = read.sign(&authority(), None, Wall::from_secs(1_763_882_730)).unwrap();
+        let pem = read.sign(&new_ca(), None, Wall::from_secs(1_763_882_730)).unwrap();
         let der = rustls_pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         assert_eq!(User::of_der(&der).unwrap().groups, ["cooks", "waiters"]);
         let csr = CertificateSigningRequestDer::from_pem_slice(UNUSUAL.as_bytes()).unwrap();
@@ -125,7 +125,7 @@ X2HruLYO5Irv/JVGvl/HMRp3gNz+ULsyvXg=
     #[test]
     fn refuses_system_masters() {
         let read = SigningRequest::of_pem(request("jane", ADMINS).as_bytes()).unwrap();
-        let refused = read.sign(&authority(), None, Wall::from_secs(1_763_882_730));
+        let refused = read.sign(&new_ca(), None, Wall::from_secs(1_763_882_730));
         assert!(matches!(refused, Err(TrustError::Administrators)), "{refused:?}");
     }
 

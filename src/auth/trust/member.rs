@@ -132,7 +132,7 @@ impl Members {
                 break;
             }
             for (member, _) in valid {
-                table.keep(member);
+                table.insert_oldest(member);
             }
             waiting = rest;
         }
@@ -148,7 +148,7 @@ impl Members {
         member.is_founder() || self.is_trusted(&member.by) && member.by != member.id
     }
 
-    fn keep(&mut self, member: Member) {
+    fn insert_oldest(&mut self, member: Member) {
         let known = self.by_id.get(&member.id);
         // A later pass may find an older record for a known member, which then wins.
         if known.is_none_or(|known| !known.is_founder() && member.joined < known.joined) {

@@ -88,7 +88,7 @@ impl KeyRing {
     /// Returns the signing CA, if the ring has its key.
     pub fn signer(&self) -> Option<Ca> {
         let (authorities, key) = self.authority.as_ref()?;
-        Some(Ca::of_pem(&authorities.current, &key.0).ok()?.with_bridges(&authorities.bridges))
+        Some(Ca::of_pem(&authorities.current, &key.0).ok()?.with_cross_signed(&authorities.bridges))
     }
 }
 

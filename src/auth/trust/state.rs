@@ -31,7 +31,7 @@ pub struct TrustState {
 
 impl TrustState {
     /// Returns the CA certificates, or `None` while they exist only in each member's identity file.
-    pub fn authorities(&self) -> Option<&CaBundle> {
+    pub fn ca_bundle(&self) -> Option<&CaBundle> {
         self.summary.authorities.as_ref()
     }
 

@@ -51,7 +51,7 @@ impl Election {
         if !voters.members.contains(&from) || voters.term != term || !self.accept_leader(from, term) {
             return;
         }
-        self.learn(commit);
+        self.apply_commit_index(commit);
         // Adopt a voter set only after the registers that were committed when it was chosen, including the voters'
         // membership records. Otherwise this node could restart with voters that it does not know.
         let informed = commit == 0 || self.registers.seq(term) >= commit;
@@ -81,7 +81,7 @@ impl Election {
     }
 
     /// Applies the leader's commit index.
-    fn learn(&mut self, commit: u64) {
+    fn apply_commit_index(&mut self, commit: u64) {
         let own = self.registers.seq(self.ballot.term) > 0 || !self.obeys(Rule::OwnState);
         if commit == 0 || !own {
             return;
@@ -98,7 +98,7 @@ impl Election {
         if keys_changed || new.is_empty() || new.keys().any(is_read_from_disk) {
             self.saver.registers_changed();
         } else {
-            self.saver.knowledge_changed();
+            self.saver.commit_index_changed();
         }
         if !new.is_empty() {
             self.emit(Output::Committed(new));
@@ -112,7 +112,7 @@ impl Election {
     }
 
     /// Handles the death of a peer's agent. If it was the leader, the election starts before the timeout.
-    pub(super) fn gone(&mut self, peer: NodeId) {
+    pub(super) fn on_peer_gone(&mut self, peer: NodeId) {
         self.timeout.died(peer);
         let soon = self.now + self.leader_gone_timeout(&peer);
         if let RoleState::Follower(follower) = &mut self.state

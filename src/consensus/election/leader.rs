@@ -190,7 +190,7 @@ impl Election {
     }
 
     /// Records the state that a voter held when it voted.
-    pub(super) fn note_held(&mut self, from: NodeId, held: Stamp) {
+    pub(super) fn record_voter_state(&mut self, from: NodeId, held: Stamp) {
         let RoleState::Leader(leader) = &mut self.state else { return };
         if let Some(peer) = leader.peers.get_mut(&from) {
             peer.seat = Some(self.ballot.voters.seat(&from));
@@ -351,7 +351,7 @@ impl Election {
         }
         self.send_heartbeats();
         self.take_over();
-        self.hand_over();
+        self.transfer_if_retiring();
         self.change_voters();
     }
 }

@@ -147,7 +147,7 @@ impl Election {
         match input {
             Input::Received { from, message } => self.receive(from, message),
             Input::Saved(id) => self.saved(id),
-            Input::Gone(peer) => self.gone(peer),
+            Input::Gone(peer) => self.on_peer_gone(peer),
             Input::Members { all, reachable, witnesses, max_voters } => {
                 self.witnesses = witnesses;
                 self.members = all;
@@ -370,11 +370,11 @@ impl Election {
 
     /// Returns whether this node is a voter in the newest configuration that it knows.
     pub fn votes(&self) -> bool {
-        self.is_seated(&self.ballot.voters)
+        self.is_voter_in(&self.ballot.voters)
     }
 
     /// Returns whether this node, in its current voter incarnation, is a voter in `voters`.
-    pub(super) fn is_seated(&self, voters: &Voters) -> bool {
+    pub(super) fn is_voter_in(&self, voters: &Voters) -> bool {
         let own = voters.seat(&self.me) == self.ballot.seat || !self.obeys(Rule::OwnSeat);
         voters.members.contains(&self.me) && own
     }
@@ -385,7 +385,7 @@ impl Election {
     }
 
     /// Draws a random new voter incarnation.
-    pub(super) fn draw_seat(&mut self) -> u64 {
+    pub(super) fn random_seat(&mut self) -> u64 {
         self.rng.random_range(1..u64::MAX)
     }
 

@@ -123,7 +123,7 @@ impl Election {
         };
         let Some(acked) = acked.filter(|acked| is_rolled_back(*acked) && self.obeys(Rule::RecallFirst)) else { return };
         if !self.is_sole() || acked.voters.version > durable.voters.version {
-            self.leave_seat();
+            self.reset_seat();
         } else if acked.term > self.ballot.term {
             // No other node could add it as a voter again, so it continues above every term that it may have used.
             self.adopt_term(acked.term);
@@ -146,8 +146,8 @@ impl Election {
     }
 
     /// Takes a new voter incarnation, and so stops voting until a leader adds this node again.
-    fn leave_seat(&mut self) {
-        self.ballot.seat = self.draw_seat();
+    fn reset_seat(&mut self) {
+        self.ballot.seat = self.random_seat();
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
         self.peer_acks.clear();

@@ -10,7 +10,7 @@ use super::leader::Leader;
 use super::machine::{Election, RoleState};
 use super::message::Message;
 use super::rule::Rule;
-use super::voters::wanted;
+use super::voters::target_voter_count;
 
 /// Time for which a voter may be silent before another member replaces it. A node that is only restarted or moved
 /// should keep its vote.
@@ -61,7 +61,7 @@ impl Election {
         if let Some(gone) = others().find(|voter| !self.members.contains(voter) || left(voter)) {
             return Some(gone);
         }
-        let wanted = self.wanted();
+        let wanted = self.target_voter_count();
         if voters.len() > wanted {
             let removal_priority =
                 |voter: &NodeId| (!self.reachable.contains(voter), self.is_second_choice(voter), *voter);
@@ -74,13 +74,13 @@ impl Election {
         if voters.len() < wanted {
             return None;
         }
-        let absent = others().find(is_absent).filter(|_| self.ready(leader).next().is_some());
+        let absent = others().find(is_absent).filter(|_| self.ready_candidates(leader).next().is_some());
         let is_better = |node: &NodeId| !self.is_second_choice(node);
-        absent.or_else(|| others().rfind(|voter| !is_better(voter) && self.ready(leader).any(is_better)))
+        absent.or_else(|| others().rfind(|voter| !is_better(voter) && self.ready_candidates(leader).any(is_better)))
     }
 
     /// Lists the members that could become voters: they are reachable and fully caught up.
-    fn ready<'a>(&'a self, leader: &'a Leader) -> impl Iterator<Item = &'a NodeId> {
+    fn ready_candidates<'a>(&'a self, leader: &'a Leader) -> impl Iterator<Item = &'a NodeId> {
         let is_ready = |node: &&NodeId| {
             !self.ballot.voters.members.contains(*node)
                 && !self.workers.contains(*node)
@@ -93,18 +93,18 @@ impl Election {
     /// if a second member can follow: an even set tolerates no more failures, and needs a larger quorum.
     fn voter_to_add(&self, leader: &Leader) -> Option<(NodeId, u64)> {
         let voters = &self.ballot.voters.members;
-        if voters.len() >= self.wanted() {
+        if voters.len() >= self.target_voter_count() {
             return None;
         }
-        let ready: Vec<&NodeId> = self.ready(leader).collect();
+        let ready: Vec<&NodeId> = self.ready_candidates(leader).collect();
         let first = *ready.iter().min_by_key(|node| (self.is_second_choice(node), **node))?;
         let seat = leader.peers.get(first)?.seat.unwrap_or_default();
         (voters.len().is_multiple_of(2) || ready.len() > 1 || self.retiring && voters.len() == 1)
             .then_some((*first, seat))
     }
 
-    fn wanted(&self) -> usize {
-        let wanted = wanted(self.members.difference(&self.workers).count(), self.max_voters);
+    fn target_voter_count(&self) -> usize {
+        let wanted = target_voter_count(self.members.difference(&self.workers).count(), self.max_voters);
         if self.retiring { wanted.max(2) } else { wanted }
     }
 
@@ -121,7 +121,7 @@ impl Election {
 
     /// Transfers leadership if this node is retiring or no longer a member. The next leader then removes it from the
     /// voters.
-    pub(super) fn hand_over(&mut self) {
+    pub(super) fn transfer_if_retiring(&mut self) {
         if self.retiring || !self.members.is_empty() && !self.members.contains(&self.me) {
             self.resign();
         }

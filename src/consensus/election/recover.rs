@@ -41,7 +41,7 @@ impl Election {
 
     /// Returns the term with which to start a generation. `entropy` is an arbitrary number that keeps two concurrent
     /// recoveries from leading in the same terms.
-    pub fn next_generations_term(&self, entropy: u64) -> Term {
+    pub fn next_generation_term(&self, entropy: u64) -> Term {
         Term(self.ballot.term.0 + TERM_GAP + entropy % TERM_GAP)
     }
 

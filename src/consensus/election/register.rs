@@ -228,7 +228,7 @@ impl RegisterSet {
     /// Commits one write of the current state, and records the change in `delta`.
     fn commit(&mut self, key: &str, register: &Register, delta: &mut CommitDelta) {
         if key == TAKE_OVER {
-            return self.forget(register.stamp, delta);
+            return self.drop_omitted(register.stamp, delta);
         }
         let before = self.committed.insert(key.to_owned(), register.clone());
         delta.keys_changed |= before.is_none();
@@ -238,7 +238,7 @@ impl RegisterSet {
     }
 
     /// Drops the committed registers that the takeover has omitted.
-    fn forget(&mut self, stamp: Stamp, delta: &mut CommitDelta) {
+    fn drop_omitted(&mut self, stamp: Stamp, delta: &mut CommitDelta) {
         let all = &self.all;
         for (key, register) in self.committed.extract_if(.., |key, _| !all.contains_key(key)) {
             delta.keys_changed = true;

@@ -67,7 +67,7 @@ impl Saver {
 
     /// Records that only the commit index has changed. The next save includes it. If a crash loses it, the next leader
     /// restores it.
-    pub fn knowledge_changed(&mut self) {
+    pub fn commit_index_changed(&mut self) {
         self.knowledge_changed = true;
     }
 
@@ -103,7 +103,7 @@ impl Saver {
         if std::mem::take(&mut self.ballot_changed) {
             self.saving = Some(Durable { held: self.durable.held, ..state });
             if self.registers_changed {
-                self.wait_for_the_next();
+                self.defer_to_next_save();
             }
             return Some((SaveId(self.issued), true, false));
         }
@@ -114,7 +114,7 @@ impl Saver {
     }
 
     /// Makes the messages that depend on the registers wait for the next save, which will contain them.
-    fn wait_for_the_next(&mut self) {
+    fn defer_to_next_save(&mut self) {
         self.gate = self.issued + 1;
         for waiting in self.waiting.iter_mut().filter(|w| w.gate == self.issued && depends_on_registers(&w.message)) {
             waiting.gate = self.gate;

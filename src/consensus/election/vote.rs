@@ -124,7 +124,7 @@ impl Election {
         !self.ballot.voters.members.is_empty()
             && (voters.id() >= self.ballot.voters.id() || !self.obeys(Rule::NewerVoters))
             && voters.members.contains(candidate)
-            && self.is_seated(voters)
+            && self.is_voter_in(voters)
             && self.has_recalled()
     }
 
@@ -139,7 +139,7 @@ impl Election {
                 self.tally();
             }
             // A late vote reports its voter's state, which the takeover may be waiting for.
-            RoleState::Leader(_) => self.note_held(from, held),
+            RoleState::Leader(_) => self.record_voter_state(from, held),
             _ => {}
         }
     }

@@ -111,7 +111,7 @@ impl Voters {
 
 /// Returns the target number of voters: 1 for one or two members, otherwise the greatest odd number that exceeds
 /// neither `members` nor `max_voters`. An even set tolerates no more failures than the odd one below it.
-pub fn wanted(members: usize, max_voters: usize) -> usize {
+pub fn target_voter_count(members: usize, max_voters: usize) -> usize {
     match members.min(max_voters) {
         0..=2 => 1,
         n => n - (n + 1) % 2,
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn wanted_is_odd_and_bounded() {
-        let of = |max_voters: usize| (0..7).map(|members| wanted(members, max_voters)).collect::<Vec<_>>();
+        let of = |max_voters: usize| (0..7).map(|members| target_voter_count(members, max_voters)).collect::<Vec<_>>();
         assert_eq!(of(3), [1, 1, 1, 3, 3, 3, 3]);
         assert_eq!(of(5), [1, 1, 1, 3, 3, 5, 5]);
         assert_eq!(of(1), [1; 7]);

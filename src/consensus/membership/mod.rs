@@ -241,7 +241,7 @@ impl Membership {
                 let answer = Output::Send { to: from, message: Message::Ack(number) };
                 std::iter::once(answer).chain(self.swim.piggyback_for(now, from)).collect()
             }
-            Message::Ack(number) => self.answered(now, from, number),
+            Message::Ack(number) => self.on_ack(now, from, number),
             Message::Ask { number, about } if self.is_member(&from) && self.is_member(&about) => {
                 let probe = next_number(&mut self.probe, now);
                 self.relays.start(now, from, number, about, probe).into_iter().collect()
@@ -256,15 +256,15 @@ impl Membership {
         self.peers.contains_key(id) || self.swim.state(id).is_some()
     }
 
-    fn answered(&mut self, now: Mono, from: NodeId, number: u64) -> Vec<Output> {
-        if let Some(reply) = self.relays.answered(from, number) {
+    fn on_ack(&mut self, now: Mono, from: NodeId, number: u64) -> Vec<Output> {
+        if let Some(reply) = self.relays.on_ack(from, number) {
             return vec![reply];
         }
         let Some(peer) = self.peers.get_mut(&from) else {
-            self.swim.answered(from, number);
+            self.swim.on_ack(from, number);
             return Vec::new();
         };
-        peer.answered(number);
+        peer.on_ack(number);
         update_state(from, peer, now, &self.config).into_iter().collect()
     }
 

@@ -84,7 +84,7 @@ impl Peer {
     }
 
     /// Records an ack. An ack that matches no outstanding probe is ignored.
-    pub fn answered(&mut self, number: u64) {
+    pub fn on_ack(&mut self, number: u64) {
         if self.waiting.iter().any(|(waiting, _)| *waiting == number) {
             self.waiting.retain(|(waiting, _)| *waiting > number);
             self.silent_since = self.waiting.front().map(|(_, sent)| *sent);

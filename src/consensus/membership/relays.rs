@@ -40,7 +40,7 @@ impl Relays {
     }
 
     /// Handles an ack. Returns the reply to the requester if it answers a relayed probe.
-    pub fn answered(&mut self, from: NodeId, probe: u64) -> Option<Output> {
+    pub fn on_ack(&mut self, from: NodeId, probe: u64) -> Option<Output> {
         if self.waiting.get(&probe).is_none_or(|relay| relay.about != from) {
             return None;
         }

@@ -215,7 +215,7 @@ impl Swim {
     }
 
     /// Handles an ack. Returns whether it matches a probe from this node.
-    pub fn answered(&mut self, from: NodeId, number: u64) -> bool {
+    pub fn on_ack(&mut self, from: NodeId, number: u64) -> bool {
         let answered = self.probes.iter().any(|probe| probe.number == number && probe.peer == from);
         if answered {
             // Earlier probes to this member that were lost no longer matter.
@@ -270,7 +270,7 @@ impl Swim {
                     self.refute(now, from, &rumour, &mut out);
                 } else if is_accusation {
                     // This makes the sender probe, and the ack clears the suspicion.
-                    stale.push(self.own());
+                    stale.push(self.own_rumour());
                 }
                 continue;
             }
@@ -308,13 +308,13 @@ impl Swim {
             self.refuted = Some(now);
             self.degrade_health();
             let to = self.gossip_targets(&[from]);
-            out.extend(to.into_iter().map(|to| self.send_rumours(to, vec![self.own()])));
+            out.extend(to.into_iter().map(|to| self.send_rumours(to, vec![self.own_rumour()])));
         } else if rumour.incarnation > self.incarnation {
             // An incarnation from an earlier run of this node.
             self.incarnation = rumour.incarnation;
         }
         if accused {
-            out.push(self.send_rumours(from, vec![self.own()]));
+            out.push(self.send_rumours(from, vec![self.own_rumour()]));
         }
     }
 
@@ -324,7 +324,7 @@ impl Swim {
         }
     }
 
-    fn own(&self) -> Rumour {
+    fn own_rumour(&self) -> Rumour {
         Rumour { about: self.me, incarnation: self.incarnation, accusers: Vec::new() }
     }
 
@@ -349,7 +349,7 @@ impl Swim {
         let mut news: Vec<_> =
             records.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
         news.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
-        let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own());
+        let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own_rumour());
         let rest = news.iter().map(|(_, id, record)| record.rumour(*id));
         let rumours: Vec<Rumour> = own.into_iter().chain(rest).take(MAX_RUMOURS).collect();
         (!rumours.is_empty()).then(|| self.send_rumours(to, rumours))

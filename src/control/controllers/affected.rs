@@ -23,16 +23,16 @@ pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
         && before.uid != after.uid
     {
         // The object was deleted and another was created under the same name.
-        wake.after(&WatchEvent { new: None, ..event.clone() });
-        wake.after(&WatchEvent { old: None, ..event.clone() });
+        wake.handle_event(&WatchEvent { new: None, ..event.clone() });
+        wake.handle_event(&WatchEvent { old: None, ..event.clone() });
     } else {
-        wake.after(event);
+        wake.handle_event(event);
     }
     wake.keys.into_iter().collect()
 }
 
 /// Returns the keys to reconcile for an existing object. Used to fill the queue at startup and on becoming leader.
-pub fn concerned(entry: &Entry, view: &Snapshot) -> impl Iterator<Item = (Controller, Key)> + use<> {
+pub fn keys_for_entry(entry: &Entry, view: &Snapshot) -> impl Iterator<Item = (Controller, Key)> + use<> {
     let mut wake = Triggers { view, keys: BTreeSet::new() };
     wake.own(&entry.key);
     for row in ROWS {
@@ -66,7 +66,7 @@ impl Triggers<'_> {
         self.keys.insert((controller, key.clone()));
     }
 
-    fn after(&mut self, event: &WatchEvent) {
+    fn handle_event(&mut self, event: &WatchEvent) {
         let key = event.key();
         self.own(key);
         for entry in event.old.iter().chain(&event.new) {

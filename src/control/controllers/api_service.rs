@@ -79,7 +79,7 @@ fn required_objects() -> [(Key, Value); 4] {
 
 /// Returns the APIServices whose Service or Endpoints changed, or all of them if a required object was deleted. A
 /// cluster has only two or three.
-pub fn concerned(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+pub fn affected_keys(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let key = event.key();
     let lacks =
         event.new.is_none() && [METRICS_READER, SETTINGS_READER, &adapter::account().name].contains(&&*key.name);

@@ -26,7 +26,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
         }
         (Some(entry), wanted) if !entry.terminating => {
             let found = entry.value();
-            let completed = wanted.and_then(|wanted| defaults::completed(&found, wanted));
+            let completed = wanted.and_then(|wanted| defaults::restore_missing(&found, wanted));
             let object = aggregated(view, entry, completed.unwrap_or_else(|| found.clone()));
             if object != found {
                 let when = Precondition::unchanged(entry);

@@ -59,7 +59,7 @@ pub fn pods_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 
 /// Returns whether a node cannot write its WAL. Its kubelet still reports pod status, but cannot delete pods.
 fn cannot_write(node: &Arc<Entry>) -> bool {
-    StorageNode::read(node).is_some_and(|disk| disk.log_failure().is_some())
+    StorageNode::read(node).is_some_and(|disk| disk.wal_failure().is_some())
 }
 
 /// Returns whether the pod's status shows that it has stopped or never started.
@@ -116,5 +116,5 @@ fn clear_missing_node(entry: &Entry) -> Plan {
 /// Deletes the least recently changed finished pods beyond the threshold.
 fn trim(view: &Snapshot) -> Vec<Change> {
     let surplus = view.finished_pods().saturating_sub(MAX_FINISHED_PODS);
-    view.longest_finished().take(surplus.min(BURST)).flat_map(|e| force_delete(e)).collect()
+    view.finished_oldest_first().take(surplus.min(BURST)).flat_map(|e| force_delete(e)).collect()
 }

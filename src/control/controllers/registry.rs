@@ -382,7 +382,7 @@ pub const ROWS: &[Row] = &[
         account: "apiservice-controller",
         keys: Keys::Of(&[&kinds::API_SERVICE]),
         owns: None,
-        watches: &[Watch { kind: None, wakes: api_service::concerned }],
+        watches: &[Watch { kind: None, wakes: api_service::affected_keys }],
         reconcile: api_service::reconcile,
         refused: None,
         // Only a leader queries adapters.

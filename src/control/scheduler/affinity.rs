@@ -21,7 +21,7 @@ impl<'a> Domains<'a> {
         self.0.entry(key.to_owned()).or_default().extend(node.label(key));
     }
 
-    fn have(&self, node: &NodeView) -> bool {
+    fn contains(&self, node: &NodeView) -> bool {
         self.0.iter().any(|(key, values)| node.label(key).is_some_and(|value| values.contains(value)))
     }
 }
@@ -58,9 +58,9 @@ impl<'a> Affinity<'a> {
         };
         if !self.affinity.iter().all(is_beside) {
             Some(AFFINITY_MISMATCH)
-        } else if self.anti_affinity.have(node) {
+        } else if self.anti_affinity.contains(node) {
             Some("node(s) didn't match pod anti-affinity rules")
-        } else if self.existing_anti_affinity.have(node) {
+        } else if self.existing_anti_affinity.contains(node) {
             Some("node(s) didn't satisfy existing pods anti-affinity rules")
         } else {
             None

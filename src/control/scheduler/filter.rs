@@ -74,7 +74,7 @@ impl<'a> Filter<'a> {
             return misfits(&self.requirements, &node.node, &node.allocatable, &node.usage);
         }
         let mut usage = node.usage.clone();
-        kept.for_each(|kept| kept.count_in(&mut usage));
+        kept.for_each(|kept| kept.add_to(&mut usage));
         misfits(&self.requirements, &node.node, &node.allocatable, &usage)
     }
 }

@@ -170,7 +170,7 @@ struct RemovedPod {
 
 impl RemovedPod {
     /// Returns whether the pod is already terminating, regardless of this preemption.
-    fn leaves(&self) -> bool {
+    fn is_terminating(&self) -> bool {
         self.lifted.1.leaves
     }
 
@@ -195,7 +195,7 @@ fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, V
         return Err(why.into_iter().map(normalize_reason).collect());
     }
     charge_budgets(view, &mut absent);
-    absent.sort_by_key(|absent| (absent.leaves(), !absent.breaks_budget));
+    absent.sort_by_key(|absent| (absent.is_terminating(), !absent.breaks_budget));
     let mut gone = Vec::new();
     for absent in absent {
         let RemovedPod { entry, lifted, .. } = &absent;
@@ -206,7 +206,7 @@ fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, V
         }
     }
     gone.iter().for_each(|absent| view.restore(absent.entry.uid, absent.lifted.clone()));
-    gone.retain(|absent| !absent.leaves());
+    gone.retain(|absent| !absent.is_terminating());
     gone.sort_by_cached_key(RemovedPod::importance);
     let cost = cost(&gone);
     Ok(Candidate { node: node.to_owned(), victims: gone.into_iter().map(|absent| absent.entry).collect(), cost })
@@ -224,7 +224,7 @@ fn normalize_reason(reason: String) -> String {
 /// Marks the pods whose eviction would violate a disruption budget, assuming that the preceding pods are evicted too.
 fn charge_budgets(view: &View, absent: &mut [RemovedPod]) {
     let mut left: BTreeMap<Key, i32> = BTreeMap::new();
-    for pod in absent.iter_mut().filter(|pod| !pod.leaves()) {
+    for pod in absent.iter_mut().filter(|pod| !pod.is_terminating()) {
         for budget in view.budgets_of(&pod.entry) {
             let Some(PodDisruptionBudget { spec, status, .. }) = budget.typed() else { continue };
             let selector = spec.and_then(|spec| Selector::of_typed(&spec.selector?).ok());

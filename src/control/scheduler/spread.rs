@@ -79,13 +79,13 @@ impl<'a> Counted<'a> {
         let alike = |labels: &BTreeMap<String, String>| same.iter().all(|key| labels.get(*key) == own.labels.get(*key));
         let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
         for (node, pod) in view.pods(Some(&own.namespace), &selector) {
-            let is_counted = !pod.terminating && alike(&pod.labels) && counts_in(constraint, spec, node);
+            let is_counted = !pod.terminating && alike(&pod.labels) && is_node_eligible(constraint, spec, node);
             if let Some(domain) = node.label(&constraint.topology_key).filter(|_| is_counted) {
                 *counts.entry(domain).or_default() += 1;
             }
         }
         let has_empty = view.domains(&constraint.topology_key).any(|(domain, mut nodes)| {
-            !counts.contains_key(domain) && nodes.any(|node| counts_in(constraint, spec, node))
+            !counts.contains_key(domain) && nodes.any(|node| is_node_eligible(constraint, spec, node))
         });
         let enough = counts.len() >= usize::try_from(constraint.min_domains.unwrap_or(1)).unwrap_or_default();
         Self {
@@ -99,7 +99,7 @@ impl<'a> Counted<'a> {
 }
 
 /// Returns whether `node` counts for the constraint. By default, node affinity is honored and taints are ignored.
-fn counts_in(constraint: &TopologySpreadConstraint, spec: &PodSpec, node: &NodeView) -> bool {
+fn is_node_eligible(constraint: &TopologySpreadConstraint, spec: &PodSpec, node: &NodeView) -> bool {
     let honors = |policy: &Option<String>, default: bool| policy.as_deref().map_or(default, |p| p == "Honor");
     let fits = !honors(&constraint.node_affinity_policy, true) || fit::matches_node(spec, &node.node);
     let tolerated = || fit::untolerated(spec, &node.node, &["NoSchedule", "NoExecute"]).is_none();

@@ -37,7 +37,7 @@ impl Cluster {
     fn node(&mut self, name: &str, spec: Value) {
         let number: usize = name[1..].parse().unwrap();
         let zone = if number % 2 == 1 { "a" } else { "b" };
-        self.show(json!({"apiVersion": "v1", "kind": "Node",
+        self.publish(json!({"apiVersion": "v1", "kind": "Node",
             "metadata": {"name": name, "labels": {
                 "kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone}},
             "spec": spec,
@@ -45,7 +45,7 @@ impl Cluster {
                 "conditions": [{"type": "Ready", "status": "True"}]}}));
     }
 
-    fn show(&mut self, mut object: Value) {
+    fn publish(&mut self, mut object: Value) {
         let key = Key::of(&object).unwrap();
         // The low bits are the node's tag.
         self.revision += 1 << 16;
@@ -57,7 +57,7 @@ impl Cluster {
     /// Adds a pod that is bound to `node`.
     fn bound(&mut self, name: &str, node: &str, mut pod: Value) {
         pod["spec"]["nodeName"] = json!(node);
-        self.show(manifest(name, pod));
+        self.publish(manifest(name, pod));
     }
 
     fn place(&self, pod: Value) -> Result<String, String> {
@@ -203,7 +203,7 @@ fn three_replicas_spread_over_three_equal_nodes() {
             cluster.bound(&format!("old-{i}"), &node, owned_by("web"));
         }
         // In a rollout, the new pods spread among themselves, regardless of old pods behind the same Service.
-        cluster.show(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
+        cluster.publish(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"selector": {"app": "web"}}}));
         let mut view = View::of(&cluster.snapshot);
         assert_eq!(burst(&mut view, pods("next")), each, "seed {seed}: beside the old ones");
@@ -213,7 +213,7 @@ fn three_replicas_spread_over_three_equal_nodes() {
 }
 
 /// Gives n3 the taints that the store would project.
-fn away(cluster: &mut Cluster, taints: Value) {
+fn taint_n3(cluster: &mut Cluster, taints: Value) {
     cluster.node("n3", json!({ "taints": taints }));
 }
 
@@ -229,7 +229,7 @@ fn replacements_spread_over_remaining_nodes() {
         for (i, node) in ["n1", "n2", "n3", doubled].into_iter().enumerate() {
             cluster.bound(&format!("web-{i}"), node, owned_by("web"));
         }
-        away(&mut cluster, lost());
+        taint_n3(&mut cluster, lost());
         let missing = if doubled == "n3" { 2 } else { 1 };
         let substitutes = (0..missing).map(|i| typed(&format!("sub-{i}"), owned_by("web")));
         let mut placed = burst(&mut View::of(&cluster.snapshot), substitutes);
@@ -244,7 +244,7 @@ fn replacements_spread_over_remaining_nodes() {
 fn unreachable_or_rejoining_nodes_get_no_pods() {
     for key in ["node.kubernetes.io/unreachable", "skein.dev/returning"] {
         let mut cluster = Cluster::default();
-        away(&mut cluster, json!([{"key": key, "effect": "NoSchedule"}]));
+        taint_n3(&mut cluster, json!([{"key": key, "effect": "NoSchedule"}]));
         let words = format!("0/1 nodes are available: 1 node(s) had untolerated taint {{{key}: }}.");
         assert_eq!(cluster.place(json!({})), Err(words));
         cluster.node("n1", json!({}));
@@ -266,7 +266,7 @@ fn replicas_are_spread() {
     cluster.bound("a", "n1", labelled("web"));
     cluster.bound("b", "n2", requesting("1"));
     assert_eq!(cluster.place(labelled("web")), Ok("n1".into()));
-    cluster.show(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
+    cluster.publish(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
         "spec": {"selector": {"app": "web"}}}));
     assert_eq!(cluster.place(labelled("web")), Ok("n2".into()));
 }
@@ -366,7 +366,7 @@ fn preferred_affinity_between_pods_counts() {
                 "labelSelector": {"matchLabels": {"app": "db"}}}}]}}}})
     };
     let mut cluster = Cluster::of(2);
-    cluster.show(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "data"}}));
+    cluster.publish(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "data"}}));
     let mut db = labelled("db");
     db["metadata"]["namespace"] = json!("data");
     cluster.bound("db", "n1", db);
@@ -394,7 +394,7 @@ fn only_schedulable_pods_of_this_scheduler_are_queued() {
 fn queue_orders_by_priority_then_age() {
     let mut cluster = Cluster::default();
     for (name, created, priority) in [("young", "02", 0), ("old", "01", 0), ("urgent", "03", 9), ("idle", "01", -1)] {
-        cluster.show(manifest(
+        cluster.publish(manifest(
             name,
             json!({"metadata": {"creationTimestamp": format!("2025-01-{created}T00:00:00Z")},
                 "spec": {"priority": priority}}),
@@ -432,7 +432,7 @@ fn a_node_that_has_a_large_image_is_preferred() {
         let mut cluster = Cluster::of(3);
         let mut node = cluster.snapshot.get(&Key::cluster(&kinds::NODE, name)).unwrap().value();
         node["status"]["images"] = json!([{"names": ["db:latest"], "sizeBytes": 400 << 20}]);
-        cluster.show(node);
+        cluster.publish(node);
         let pod = json!({"spec": {"containers": [{"name": "c", "image": "docker.io/library/db"}]}});
         assert_eq!(cluster.place(pod).unwrap(), name);
     }

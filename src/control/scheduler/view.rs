@@ -102,7 +102,7 @@ pub(super) struct Reservation<'a> {
 }
 
 impl Reservation<'_> {
-    pub(super) fn count_in(&self, usage: &mut Usage) {
+    pub(super) fn add_to(&self, usage: &mut Usage) {
         usage.add(&self.taken.requests, &self.taken.ports);
     }
 }
@@ -204,15 +204,15 @@ impl View {
         if self.taken.get(&uid) == now.as_ref() {
             return;
         }
-        self.count_out(uid);
+        self.remove_placement(uid);
         if let Some(now) = now {
-            self.count_in(uid, now);
+            self.add_placement(uid, now);
         }
     }
 
     /// Removes a pod for a preemption dry run. Pass the result to [`View::restore`] to undo that.
     pub(super) fn remove_pod(&mut self, uid: Uid) -> Option<Placement> {
-        let lifted = self.count_out(uid)?;
+        let lifted = self.remove_placement(uid)?;
         self.removed.insert(uid);
         Some(lifted)
     }
@@ -220,10 +220,10 @@ impl View {
     /// Restores a pod removed by [`View::remove_pod`].
     pub(super) fn restore(&mut self, uid: Uid, lifted: Placement) {
         self.removed.remove(&uid);
-        self.count_in(uid, lifted);
+        self.add_placement(uid, lifted);
     }
 
-    fn count_out(&mut self, uid: Uid) -> Option<Placement> {
+    fn remove_placement(&mut self, uid: Uid) -> Option<Placement> {
         let (node, taken) = self.taken.remove(&uid)?;
         taken
             .anti_affinity
@@ -237,7 +237,7 @@ impl View {
             node.usage.remove(&taken.requests);
             node.scored.0 = node.scored.0.saturating_sub(taken.scored.0);
             node.scored.1 = node.scored.1.saturating_sub(taken.scored.1);
-            node.count_stay(&taken, false);
+            node.update_pod_counts(&taken, false);
             if !taken.ports.is_empty() {
                 let left = self.cluster.on_node(&node.name).filter_map(|pod| self.taken.get(&pod.uid));
                 node.usage.host_ports = left.flat_map(|(_, taken)| taken.ports.iter().cloned()).collect();
@@ -246,9 +246,9 @@ impl View {
         Some((node, taken))
     }
 
-    fn count_in(&mut self, uid: Uid, (name, taken): Placement) {
+    fn add_placement(&mut self, uid: Uid, (name, taken): Placement) {
         if let Some(node) = self.nodes.get_mut(&name) {
-            node.count_stay(&taken, true);
+            node.update_pod_counts(&taken, true);
             node.usage.add(&taken.requests, &taken.ports);
             node.scored = (node.scored.0.saturating_add(taken.scored.0), node.scored.1.saturating_add(taken.scored.1));
         }
@@ -287,8 +287,8 @@ impl View {
 
     /// Marks a preemption victim as terminating, before the snapshot shows it.
     pub fn assume_terminating(&mut self, pod: Uid) {
-        if let Some((node, taken)) = self.count_out(pod) {
-            self.count_in(pod, (node, PodInfo { leaves: true, ..taken }));
+        if let Some((node, taken)) = self.remove_placement(pod) {
+            self.add_placement(pod, (node, PodInfo { leaves: true, ..taken }));
             self.stale.1.insert(pod);
         }
     }
@@ -438,7 +438,7 @@ impl NodeView {
     }
 
     /// Updates `staying` or `leaving` for an added or removed pod.
-    fn count_stay(&mut self, pod: &PodInfo, is_added: bool) {
+    fn update_pod_counts(&mut self, pod: &PodInfo, is_added: bool) {
         let count = if pod.leaves { &mut self.leaving } else { self.staying.entry(pod.priority).or_default() };
         *count = if is_added { *count + 1 } else { *count - 1 };
         if *count == 0 && !pod.leaves {

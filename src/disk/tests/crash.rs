@@ -50,10 +50,10 @@ fn workload(files: &MemoryFiles) -> Run {
     for batch in 1..=8_u64 {
         let records: Vec<_> = (next + 1..=next + batch % 3 + 1).map(record).collect();
         next += records.len() as u64;
-        writer.take(WalJob::Append { id: PersistId(next), records, urgent: batch != 4 });
+        writer.enqueue(WalJob::Append { id: PersistId(next), records, urgent: batch != 4 });
         if batch == 3 || batch == 6 {
             // Compact while there are unwritten records.
-            writer.take(WalJob::Compact((1..=next).map(|n| record(n).into()).collect()));
+            writer.enqueue(WalJob::Compact((1..=next).map(|n| record(n).into()).collect()));
         }
         for _ in 0..3 {
             writer.flush();

@@ -38,7 +38,7 @@ fn segments(files: &MemoryFiles) -> Vec<(String, usize)> {
 }
 
 /// Asserts that no record is invented and that any loss is reported. Returns the number of lost records.
-fn is_sound(found: &Recovered, all: usize, what: &str) -> usize {
+fn assert_sound(found: &Recovered, all: usize, what: &str) -> usize {
     assert!(found.records.iter().all(|r| (0..all).any(|n| record(n) == *r)), "{what}: an invented record");
     let lost = (0..all).filter(|n| !found.records.contains(&record(*n))).count();
     assert!(lost == 0 || !found.damage.is_empty(), "{what}: {lost} records are lost but no damage is reported");
@@ -53,7 +53,7 @@ fn flipped_byte_loses_at_most_one_record_and_is_reported() {
         for offset in 0..length {
             let files = pristine.copy();
             assert!(files.damage(&name, offset));
-            let lost = is_sound(&open(&files), all, &format!("{name} at {offset}"));
+            let lost = assert_sound(&open(&files), all, &format!("{name} at {offset}"));
             assert!(lost <= 1, "{name} at {offset}: {lost} records are lost");
         }
     }
@@ -69,7 +69,7 @@ fn truncation_is_reported_unless_it_looks_torn() {
             assert!(files.truncate(&name, keep));
             let found = open(&files);
             if name != last {
-                is_sound(&found, all, &format!("{name} cut to {keep}"));
+                assert_sound(&found, all, &format!("{name} cut to {keep}"));
             }
             // The WAL stays usable: a later append is found at the next start.
             let (mut log, _) = Wal::open(files.clone()).expect("opens");
@@ -90,7 +90,7 @@ fn missing_segment_is_reported() {
         files.remove(&name).expect("was there");
         let found = open(&files);
         // Each run's last records were rewritten by the next run, so some segments are redundant.
-        if is_sound(&found, all, &name) > 0 {
+        if assert_sound(&found, all, &name) > 0 {
             assert!(found.damage.iter().any(|d| d.what.contains("missing")), "{found:?}");
             reported += 1;
         }

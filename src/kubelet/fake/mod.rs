@@ -88,7 +88,7 @@ enum Scheduled {
 
 impl Scheduled {
     /// Returns whether the event belongs to the agent and is lost when it dies.
-    fn is_agents(&self) -> bool {
+    fn dies_with_agent(&self) -> bool {
         !matches!(self, Self::Exit { .. } | Self::Vanish(_) | Self::SandboxDeath { .. })
     }
 }
@@ -110,7 +110,7 @@ impl FakeRuntime {
             faults: Faults::new(),
             now: Now::default(),
         };
-        fake.at(Mono::default(), Scheduled::List);
+        fake.schedule_at(Mono::default(), Scheduled::List);
         fake
     }
 
@@ -127,7 +127,7 @@ impl FakeRuntime {
     }
 
     /// Replaces the latency and fault settings.
-    pub fn tune(&mut self, knobs: Knobs) {
+    pub fn set_knobs(&mut self, knobs: Knobs) {
         self.knobs = knobs;
     }
 
@@ -136,8 +136,8 @@ impl FakeRuntime {
         self.now = now;
         let Action { pod, step } = action;
         if let PodStep::Probe(probe) = step {
-            let at = self.soon(self.knobs.quick);
-            return self.at(at, Scheduled::Probe(pod, probe));
+            let at = self.after_latency(self.knobs.quick);
+            return self.schedule_at(at, Scheduled::Probe(pod, probe));
         }
         let uid = pod.uid;
         if let PodStep::RemovePod { grace } = step {
@@ -159,16 +159,16 @@ impl FakeRuntime {
             }
             let ago = i64::try_from(now.mono.since(at).as_micros()).unwrap_or(i64::MAX);
             self.now = Now { mono: at, wall: Wall(now.wall.0.saturating_sub(ago)) };
-            self.happen(due, seq);
+            self.fire(due, seq);
         }
         self.now = now;
         let observations: Vec<Observation> = self.ready.drain(..).collect();
-        observations.iter().for_each(|observation| self.remember(observation));
+        observations.iter().for_each(|observation| self.record_reported(observation));
         observations
     }
 
     /// Records which attempts have been reported to the agent.
-    fn remember(&mut self, observation: &Observation) {
+    fn record_reported(&mut self, observation: &Observation) {
         match observation {
             Observation::Pod { pod, event: PodEvent::ContainerStarted { name, attempt, .. } } => {
                 self.daemon.reported.insert((pod.uid, name.clone(), *attempt));
@@ -229,20 +229,20 @@ impl FakeRuntime {
         }
     }
 
-    fn happen(&mut self, due: Scheduled, seq: u64) {
+    fn fire(&mut self, due: Scheduled, seq: u64) {
         match due {
             Scheduled::Step(uid) => self.step_done(uid, seq),
             Scheduled::Retry(uid) => self.begin(uid),
-            Scheduled::Probe(pod, probe) => self.probed(pod, probe),
+            Scheduled::Probe(pod, probe) => self.answer_probe(pod, probe),
             Scheduled::Deliver(observation) => self.ready.push_back(observation),
-            Scheduled::Exit { id, code, message } => self.exits(&id, code, &message),
+            Scheduled::Exit { id, code, message } => self.exit_container(&id, code, &message),
             Scheduled::Vanish(id) => {
-                self.fault("container vanished");
-                self.vanishes(&id);
+                self.count_fault("container vanished");
+                self.vanish_container(&id);
             }
             Scheduled::SandboxDeath { pod, id } => {
-                self.fault("sandbox died");
-                self.sandbox_dies(pod, &id);
+                self.count_fault("sandbox died");
+                self.kill_sandbox(pod, &id);
             }
             Scheduled::List if self.up && self.agent_alive => {
                 self.ready.push_back(Observation::Listed { pods: self.daemon.list(), info: Self::info() });
@@ -257,8 +257,8 @@ impl FakeRuntime {
 
     /// Schedules a listing, for a change that no event reports.
     fn relist(&mut self) {
-        let at = self.soon(self.knobs.quick);
-        self.at(at, Scheduled::List);
+        let at = self.after_latency(self.knobs.quick);
+        self.schedule_at(at, Scheduled::List);
     }
 
     /// Reports an unsolicited event if the daemon and the agent are up.
@@ -280,28 +280,28 @@ impl FakeRuntime {
         );
         let observation = Observation::Pod { pod, event };
         if repeatable && occurs(&mut self.rng, self.knobs.echo) {
-            self.fault("repeated report");
-            let at = self.soon(self.knobs.late);
-            self.at(at, Scheduled::Deliver(observation.clone()));
+            self.count_fault("repeated report");
+            let at = self.after_latency(self.knobs.late);
+            self.schedule_at(at, Scheduled::Deliver(observation.clone()));
         }
         self.ready.push_back(observation);
     }
 
-    fn fault(&mut self, name: &'static str) {
+    fn count_fault(&mut self, name: &'static str) {
         *self.faults.entry(name).or_default() += 1;
     }
 
     /// Returns the current time plus a random latency.
-    fn soon(&mut self, latency: Latency) -> Mono {
+    fn after_latency(&mut self, latency: Latency) -> Mono {
         self.now.mono + latency.draw(&mut self.rng)
     }
 
-    fn at(&mut self, at: Mono, due: Scheduled) {
+    fn schedule_at(&mut self, at: Mono, due: Scheduled) {
         self.seq += 1;
         self.due.insert((at, self.seq), due);
     }
 
-    fn wait(&self, latency: Duration) -> Mono {
+    fn after(&self, latency: Duration) -> Mono {
         self.now.mono + latency
     }
 }

@@ -13,7 +13,7 @@ impl FakeRuntime {
     /// running, but nothing is reported.
     pub fn kill_agent(&mut self, now: Now) {
         self.now = now;
-        self.fault("agent crash");
+        self.count_fault("agent crash");
         for queue in std::mem::take(&mut self.queues).into_values() {
             let Some((pod, step)) = queue.steps.into_iter().next() else { continue };
             if self.up && !queue.hanging && occurs(&mut self.rng, 500) {
@@ -21,7 +21,7 @@ impl FakeRuntime {
             }
         }
         self.ready.clear();
-        self.due.retain(|_, due| !due.is_agents());
+        self.due.retain(|_, due| !due.dies_with_agent());
         self.agent_alive = false;
     }
 
@@ -33,28 +33,28 @@ impl FakeRuntime {
         self.now = now;
         self.agent_alive = true;
         let due = if self.up { Scheduled::List } else { Scheduled::Down };
-        let at = self.soon(self.knobs.quick);
-        self.at(at, due);
+        let at = self.after_latency(self.knobs.quick);
+        self.schedule_at(at, due);
     }
 
     /// Stops the daemon. Containers keep running with `live_restore`, and are killed otherwise.
     pub fn stop_daemon(&mut self, now: Now, live_restore: bool) {
         self.now = now;
         self.up = false;
-        self.fault("daemon down");
+        self.count_fault("daemon down");
         if !live_restore {
             self.kill_all();
         }
-        let at = self.soon(self.knobs.quick);
-        self.at(at, Scheduled::Down);
+        let at = self.after_latency(self.knobs.quick);
+        self.schedule_at(at, Scheduled::Down);
     }
 
     /// Brings the daemon back.
     pub fn start_daemon(&mut self, now: Now) {
         self.now = now;
         self.up = true;
-        let at = self.soon(self.knobs.quick);
-        self.at(at, Scheduled::List);
+        let at = self.after_latency(self.knobs.quick);
+        self.schedule_at(at, Scheduled::List);
     }
 
     /// Kills a container or sandbox with SIGKILL, bypassing the runtime.
@@ -62,8 +62,8 @@ impl FakeRuntime {
         self.now = now;
         let sandbox = |p: &daemon::Pod| p.sandbox.as_ref().is_some_and(|s| s.id == id);
         match self.daemon.pods.values().find(|p| sandbox(p)).map(|p| p.pod.uid) {
-            Some(pod) => self.sandbox_dies(pod, id),
-            None => self.exits(id, 137, ""),
+            Some(pod) => self.kill_sandbox(pod, id),
+            None => self.exit_container(id, 137, ""),
         }
     }
 
@@ -86,16 +86,16 @@ impl FakeRuntime {
     /// Removes a container, bypassing the runtime. A listing follows.
     pub fn vanish(&mut self, now: Now, id: &str) {
         self.now = now;
-        self.vanishes(id);
+        self.vanish_container(id);
     }
 
-    pub(super) fn exits(&mut self, id: &str, code: i32, message: &str) {
+    pub(super) fn exit_container(&mut self, id: &str, code: i32, message: &str) {
         if let Some((pod, name, exit)) = self.daemon.exit(id, code, message, self.now.wall) {
             self.report_unsolicited(pod, PodEvent::ContainerExited { name, id: id.to_owned(), exit });
         }
     }
 
-    pub(super) fn vanishes(&mut self, id: &str) {
+    pub(super) fn vanish_container(&mut self, id: &str) {
         let uid = self.daemon.container(id).map(|(pod, _)| pod.uid);
         if let Some(pod) = uid.and_then(|uid| self.daemon.pods.get_mut(&uid)) {
             pod.containers.retain(|c| c.listed.id != id);
@@ -103,7 +103,7 @@ impl FakeRuntime {
         }
     }
 
-    pub(super) fn sandbox_dies(&mut self, pod: Uid, id: &str) {
+    pub(super) fn kill_sandbox(&mut self, pod: Uid, id: &str) {
         let Some(pod) = self.daemon.pods.get_mut(&pod) else { return };
         if pod.sandbox.take_if(|s| s.id == id).is_some() {
             let pod = pod.pod.clone();

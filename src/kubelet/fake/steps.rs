@@ -27,27 +27,27 @@ impl FakeRuntime {
         let mut hanging = false;
         let at = match &step {
             PodStep::CreateSandbox(_) | PodStep::StartContainer(_) if occurs(&mut self.rng, self.knobs.hang) => {
-                self.fault("hanging call");
+                self.count_fault("hanging call");
                 hanging = true;
-                self.wait(self.knobs.hang_for)
+                self.after(self.knobs.hang_for)
             }
-            PodStep::CreateSandbox(_) | PodStep::StartContainer(_) => self.soon(self.knobs.start),
+            PodStep::CreateSandbox(_) | PodStep::StartContainer(_) => self.after_latency(self.knobs.start),
             PodStep::PullImage { image, always, never, .. } if !never && (*always || !self.is_local(image)) => {
-                self.soon(self.knobs.pull)
+                self.after_latency(self.knobs.pull)
             }
             PodStep::StopContainer { id, grace, .. } => {
                 let ignores_term =
                     self.daemon.container(id).is_some_and(|(_, c)| c.is_running() && c.life == Life::IgnoreTerm);
-                let quick = self.soon(self.knobs.quick);
-                if ignores_term { self.wait(*grace) } else { quick }
+                let quick = self.after_latency(self.knobs.quick);
+                if ignores_term { self.after(*grace) } else { quick }
             }
             PodStep::RemovePod { grace } => {
                 let containers = self.daemon.pods.get(&uid).into_iter().flat_map(|p| &p.containers);
                 let ignores_term = containers.into_iter().any(|c| c.is_running() && c.life == Life::IgnoreTerm);
-                let quick = self.soon(self.knobs.quick);
-                if ignores_term { self.wait(*grace) } else { quick }
+                let quick = self.after_latency(self.knobs.quick);
+                if ignores_term { self.after(*grace) } else { quick }
             }
-            _ => self.soon(self.knobs.quick),
+            _ => self.after_latency(self.knobs.quick),
         };
         if let (true, Some((pod, step))) = (hanging && self.up, self.first(uid)) {
             // The step takes effect, but its success is never reported.
@@ -61,7 +61,7 @@ impl FakeRuntime {
     }
 
     fn schedule(&mut self, uid: Uid, at: Mono, hanging: bool) {
-        self.at(at, Scheduled::Step(uid));
+        self.schedule_at(at, Scheduled::Step(uid));
         let seq = self.seq;
         if let Some(queue) = self.queues.get_mut(&uid) {
             queue.until = Some((at, seq));
@@ -73,7 +73,7 @@ impl FakeRuntime {
     pub(super) fn expedite(&mut self, uid: Uid, grace: Duration) {
         let soonest = match self.in_flight(uid) {
             Some(PodStep::PullImage { .. }) => self.now.mono,
-            Some(PodStep::StopContainer { .. } | PodStep::RemovePod { .. }) => self.wait(grace),
+            Some(PodStep::StopContainer { .. } | PodStep::RemovePod { .. }) => self.after(grace),
             _ => return,
         };
         let until = self.queues.get(&uid).and_then(|q| q.until);
@@ -97,8 +97,8 @@ impl FakeRuntime {
                 | PodStep::RemovePod { .. }
         );
         if !self.up && must {
-            let at = self.wait(RETRY_INTERVAL);
-            return self.at(at, Scheduled::Retry(uid));
+            let at = self.after(RETRY_INTERVAL);
+            return self.schedule_at(at, Scheduled::Retry(uid));
         }
         let cut_short = matches!(step, PodStep::PullImage { .. }) && self.queues[&uid].steps.len() > 1;
         let events = if hanging {
@@ -109,7 +109,7 @@ impl FakeRuntime {
         } else if cut_short {
             vec![failure(&step, "the pull was cancelled because the pod is being removed")]
         } else if !must && occurs(&mut self.rng, self.knobs.fail) {
-            self.fault("failed step");
+            self.count_fault("failed step");
             vec![failure(&step, "something went wrong")]
         } else {
             self.execute(&pod, step)
@@ -171,8 +171,8 @@ impl FakeRuntime {
             exits.map(|((_, name, exit), id)| PodEvent::ContainerExited { name, id, exit }).collect();
         events.push(PodEvent::SandboxReady(sandbox));
         if occurs(&mut self.rng, self.knobs.sandbox_death) {
-            let at = self.soon(self.knobs.life);
-            self.at(at, Scheduled::SandboxDeath { pod: pod.uid, id });
+            let at = self.after_latency(self.knobs.life);
+            self.schedule_at(at, Scheduled::SandboxDeath { pod: pod.uid, id });
         }
         events
     }
@@ -251,15 +251,15 @@ impl FakeRuntime {
     fn schedule_exit(&mut self, id: &str, life: Life) {
         let id = id.to_owned();
         if let Life::Exit { after, code, message } = life {
-            let at = self.wait(after);
-            self.at(at, Scheduled::Exit { id, code, message });
+            let at = self.after(after);
+            self.schedule_at(at, Scheduled::Exit { id, code, message });
         } else if occurs(&mut self.rng, self.knobs.crash) {
-            self.fault("container crashed");
-            let at = self.soon(self.knobs.life);
-            self.at(at, Scheduled::Exit { id, code: 1, message: "crashed".into() });
+            self.count_fault("container crashed");
+            let at = self.after_latency(self.knobs.life);
+            self.schedule_at(at, Scheduled::Exit { id, code: 1, message: "crashed".into() });
         } else if occurs(&mut self.rng, self.knobs.vanish) {
-            let at = self.soon(self.knobs.life);
-            self.at(at, Scheduled::Vanish(id));
+            let at = self.after_latency(self.knobs.life);
+            self.schedule_at(at, Scheduled::Vanish(id));
         }
     }
 
@@ -274,8 +274,8 @@ impl FakeRuntime {
         };
         let ended: Vec<String> = pod.containers.iter().filter(come).map(|c| c.listed.id.clone()).collect();
         for id in ended {
-            let at = self.soon(self.knobs.quick);
-            self.at(at, Scheduled::Exit { id, code: 0, message: String::new() });
+            let at = self.after_latency(self.knobs.quick);
+            self.schedule_at(at, Scheduled::Exit { id, code: 0, message: String::new() });
         }
     }
 
@@ -302,9 +302,9 @@ impl FakeRuntime {
     }
 
     /// Answers a probe.
-    pub(super) fn probed(&mut self, pod: PodRef, probe: ProbeSpec) {
+    pub(super) fn answer_probe(&mut self, pod: PodRef, probe: ProbeSpec) {
         if !self.up && matches!(probe.handler, ProbeHandler::Exec { .. }) {
-            return self.not_run(pod, probe.id);
+            return self.exec_while_down(pod, probe.id);
         }
         let container = self.daemon.container(&probe.container).map(|(_, c)| c.clone());
         let running = container.filter(super::daemon::Container::is_running);
@@ -351,7 +351,7 @@ impl FakeRuntime {
     }
 
     /// Handles an exec while the daemon is down: a probe gets no result, and a hook fails.
-    fn not_run(&mut self, pod: PodRef, id: ProbeId) {
+    fn exec_while_down(&mut self, pod: PodRef, id: ProbeId) {
         if is_hook(id.probe) {
             let event = PodEvent::Probed { id, ok: false, message: NO_DAEMON.into() };
             self.ready.push_back(Observation::Pod { pod, event });

@@ -45,15 +45,15 @@ fn run_scenario(seed: u64) -> BTreeMap<&'static str, u64> {
             }
             4 if !alive.is_empty() => {
                 let name = alive.remove(rng.random_range(0..alive.len()));
-                drive.force(&name);
+                drive.force_delete(&name);
             }
             5 => {
-                drive.die();
+                drive.kill_agent();
                 if rng.random_bool(0.3) {
-                    drive.lose();
+                    drive.revert_statuses();
                     lost = true;
                 }
-                drive.crash(Duration::from_millis(rng.random_range(0..5_000)));
+                drive.restart_agent(Duration::from_millis(rng.random_range(0..5_000)));
             }
             6 if !down => {
                 drive.fake.stop_daemon(drive.now(), rng.random_bool(0.5));
@@ -63,7 +63,7 @@ fn run_scenario(seed: u64) -> BTreeMap<&'static str, u64> {
                 drive.fake.start_daemon(drive.now());
                 down = false;
             }
-            _ => drive.save(),
+            _ => drive.save_statuses(),
         }
         drive.run(Duration::from_millis(rng.random_range(0..10_000)));
         addresses_are_unique(&drive);
@@ -87,7 +87,7 @@ fn addresses_are_unique(drive: &Harness) {
 
 fn heal(drive: &mut Harness) {
     drive.fake.start_daemon(drive.now());
-    drive.fake.tune(Knobs::default());
+    drive.fake.set_knobs(Knobs::default());
     // Long enough for late crashes, hanging calls and the longest backoffs.
     drive.secs(1_500);
 }
@@ -151,7 +151,7 @@ fn same_seed_is_deterministic() {
             drive.pod(&format!("pod-{n}"), spec(true));
             drive.secs(20);
         }
-        drive.crash(Duration::from_secs(1));
+        drive.restart_agent(Duration::from_secs(1));
         drive.secs(60);
         (drive.actions, drive.statuses, drive.notes)
     };

@@ -34,7 +34,7 @@ fn devices_are_not_shared_even_after_agent_restart() {
     assert_eq!(drive.status("c")["reason"], "UnexpectedAdmissionError");
     drive.delete("a", 1);
     drive.secs(5);
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(5);
     assert_eq!(assigned(&mut drive, "d", &["containers"]), [one]);
 }

@@ -47,7 +47,7 @@ fn is_never_restarted() {
     drive.secs(60);
     assert_eq!(debug_status(&drive)["state"]["terminated"]["reason"], "Completed");
     assert_eq!(drive.status("web")["phase"], "Running");
-    drive.crash(Duration::from_secs(2));
+    drive.restart_agent(Duration::from_secs(2));
     drive.secs(10);
     assert_eq!(debug_status(&drive)["state"]["terminated"]["reason"], "Completed");
     let starts =

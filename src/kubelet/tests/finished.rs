@@ -9,7 +9,7 @@ use crate::fake::{Image, Life};
 
 use super::harness::{Harness, web};
 
-fn drive() -> Harness {
+fn setup() -> Harness {
     let mut drive = Harness::new();
     let life = Life::Exit { after: Duration::from_secs(2), code: 0, message: String::new() };
     drive.fake.set_image("work:1", Image { life, ..Image::default() });
@@ -33,7 +33,7 @@ fn assert_only_containers_remain(drive: &Harness, name: &str) {
 
 #[test]
 fn finished_pods_release_their_addresses() {
-    let mut drive = drive();
+    let mut drive = setup();
     for n in 0..300 {
         drive.pod(&format!("work-{n}"), work("Never"));
         drive.run(Duration::from_millis(200));
@@ -44,7 +44,7 @@ fn finished_pods_release_their_addresses() {
     }
     drive.clear();
     drive.secs(60);
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(60);
     assert_eq!((drive.steps().len(), drive.statuses.len()), (0, 0), "finished pods cause no further work");
     drive.pod("web", web());
@@ -55,18 +55,18 @@ fn finished_pods_release_their_addresses() {
 #[test]
 fn sandboxes_left_by_earlier_agent_are_removed() {
     for rebooted in [false, true] {
-        let mut drive = drive();
+        let mut drive = setup();
         drive.pod("done", work("Never"));
         drive.secs(1);
         assert!(drive.fake.listed()[0].sandbox.is_some());
-        drive.die();
+        drive.kill_agent();
         drive.secs(5);
         drive.edit("done", |pod| pod["status"]["phase"] = json!("Succeeded"));
         if rebooted {
             drive.fake.stop_daemon(drive.now(), false);
             drive.fake.start_daemon(drive.now());
         }
-        drive.crash(Duration::from_secs(1));
+        drive.restart_agent(Duration::from_secs(1));
         drive.secs(2);
         let pod = &drive.fake.listed()[0];
         assert_eq!((&pod.sandbox, pod.sandboxed, pod.containers.len()), (&None, false, 1), "rebooted: {rebooted}");
@@ -78,17 +78,17 @@ fn sandboxes_left_by_earlier_agent_are_removed() {
 
 #[test]
 fn pod_ip_is_restored_after_lost_status() {
-    let mut drive = drive();
+    let mut drive = setup();
     drive.pod("done", work("OnFailure"));
     drive.secs(1);
-    drive.save();
+    drive.save_statuses();
     drive.secs(5);
     let address = drive.status("done")["podIP"].clone();
     assert_only_containers_remain(&drive, "done");
-    drive.die();
-    drive.lose();
+    drive.kill_agent();
+    drive.revert_statuses();
     assert_eq!(drive.status("done")["phase"], "Running");
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(2);
     assert_only_containers_remain(&drive, "done");
     assert_eq!(drive.status("done")["podIP"], address);
@@ -97,7 +97,7 @@ fn pod_ip_is_restored_after_lost_status() {
 
 #[test]
 fn a_finished_pod_reports_when_its_volumes_are_unmounted() {
-    let mut drive = drive();
+    let mut drive = setup();
     let mut spec = work("Never");
     spec["volumes"] = json!([{"name": "data", "nfs": {"server": "nas.example", "path": "/"}}]);
     drive.pod("done", spec);
@@ -108,16 +108,16 @@ fn a_finished_pod_reports_when_its_volumes_are_unmounted() {
     assert_only_containers_remain(&drive, "done");
 
     // The agent died after the unmount, before the second status was stored.
-    drive.die();
+    drive.kill_agent();
     drive.edit("done", |pod| pod["status"]["conditions"][0]["status"] = json!("True"));
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(2);
     assert_only_containers_remain(&drive, "done");
 }
 
 #[test]
 fn a_pod_between_two_runs_keeps_its_sandbox() {
-    let mut drive = drive();
+    let mut drive = setup();
     drive.pod("again", work("Always"));
     drive.secs(2);
     let sandbox = drive.fake.listed()[0].sandbox.clone();
@@ -132,7 +132,7 @@ fn a_pod_between_two_runs_keeps_its_sandbox() {
 
 #[test]
 fn node_reports_address_exhaustion_while_it_lasts() {
-    let mut drive = drive();
+    let mut drive = setup();
     let unavailable = |drive: &Harness| {
         let conditions = drive.node.last().expect("a status")["conditions"].as_array().expect("conditions").clone();
         conditions.into_iter().find(|c| c["type"] == "NetworkUnavailable")

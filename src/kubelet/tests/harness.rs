@@ -66,7 +66,7 @@ impl Harness {
     }
 
     pub fn now(&self) -> Now {
-        world::moment(self.time)
+        world::at_offset(self.time)
     }
 
     /// Lets `time` pass.
@@ -140,7 +140,7 @@ impl Harness {
                 };
                 self.statuses.push((key.name, status.clone()));
                 object["status"] = status;
-                world::show(&mut self.view, object);
+                world::insert(&mut self.view, object);
                 true
             }
             Output::Finished { key, uid } => {
@@ -163,7 +163,7 @@ impl Harness {
 
     /// Adds or replaces an object in the snapshot.
     pub fn apply(&mut self, object: Value) {
-        world::show(&mut self.view, object);
+        world::insert(&mut self.view, object);
         self.handle(Input::Changed);
     }
 
@@ -192,7 +192,7 @@ impl Harness {
     }
 
     /// Force-deletes a pod.
-    pub fn force(&mut self, name: &str) {
+    pub fn force_delete(&mut self, name: &str) {
         self.remove_object(&key(name));
         self.handle(Input::Changed);
     }
@@ -233,8 +233,8 @@ impl Harness {
     }
 
     /// Kills the agent, and starts a new one `pause` later.
-    pub fn crash(&mut self, pause: Duration) {
-        self.die();
+    pub fn restart_agent(&mut self, pause: Duration) {
+        self.kill_agent();
         self.run(pause);
         self.dead = false;
         self.kubelet = Kubelet::new(self.kubelet.config.clone());
@@ -244,7 +244,7 @@ impl Harness {
     }
 
     /// Kills the agent.
-    pub fn die(&mut self) {
+    pub fn kill_agent(&mut self) {
         if !self.dead {
             self.dead = true;
             self.fake.kill_agent(self.now());
@@ -252,18 +252,18 @@ impl Harness {
     }
 
     /// Saves the statuses of all pods, as if they were persisted.
-    pub fn save(&mut self) {
+    pub fn save_statuses(&mut self) {
         let pods = self.view.on_node("n1").map(|e| (e.key.clone(), e.value()["status"].clone()));
         self.saved = pods.collect();
     }
 
     /// Reverts the statuses written since the last save, as a crash may.
-    pub fn lose(&mut self) {
+    pub fn revert_statuses(&mut self) {
         let keys: Vec<Key> = self.view.on_node("n1").map(|e| e.key.clone()).collect();
         for key in keys {
             let Some(mut object) = self.object(&key) else { continue };
             object["status"] = self.saved.get(&key).cloned().unwrap_or_default();
-            world::show(&mut self.view, object);
+            world::insert(&mut self.view, object);
         }
     }
 

@@ -265,7 +265,7 @@ fn admission_rejects_pods_that_do_not_fit() {
     assert_eq!((&b["containerStatuses"], &b["podIP"]), (&Value::Null, &Value::Null), "kubectl shows the reason");
     assert_eq!(drive.events("b"), [format!("OutOfcpu: {why}")]);
     drive.edit("a", |_| {});
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(2);
     assert_eq!(drive.status("a")["phase"], "Running", "a running pod is not admitted again");
     for name in ["c", "d", "e"] {

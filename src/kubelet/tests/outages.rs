@@ -39,7 +39,7 @@ fn a_new_agent_adopts_what_runs_and_does_nothing() {
     let before = drive.status("web");
     assert_eq!(before["containerStatuses"][0]["restartCount"], 1);
     assert_eq!(before["containerStatuses"][0]["ready"], true);
-    drive.crash(Duration::from_secs(60));
+    drive.restart_agent(Duration::from_secs(60));
     drive.secs(30);
     assert_eq!(drive.steps(), [] as [&PodStep; 0]);
     assert_eq!(drive.status("web"), before, "not a field has changed");
@@ -56,9 +56,9 @@ fn orphaned_pods_are_removed() {
     drive.pod("web", web());
     drive.pod("stays", web());
     drive.secs(3);
-    drive.die();
-    drive.force("web");
-    drive.crash(Duration::from_secs(1));
+    drive.kill_agent();
+    drive.force_delete("web");
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(3);
     let left: Vec<String> = drive.fake.listed().into_iter().map(|p| p.pod.name).collect();
     assert_eq!(left, ["stays"]);
@@ -70,10 +70,10 @@ fn container_that_died_while_agent_was_down_is_restarted() {
     drive.pod("web", web());
     drive.secs(2);
     let start = drive.status("web")["startTime"].clone();
-    drive.die();
+    drive.kill_agent();
     drive.secs(5);
     drive.fake.kill(drive.now(), &drive.id("web"));
-    drive.crash(Duration::from_secs(5));
+    drive.restart_agent(Duration::from_secs(5));
     drive.secs(2);
     let web = drive.container("web");
     assert_eq!(web["restartCount"], 1);
@@ -90,10 +90,10 @@ fn restart_counts_survive_containers_that_are_gone() {
         drive.fake.kill(drive.now(), &drive.id("web"));
         drive.secs(20);
     }
-    drive.die();
+    drive.kill_agent();
     let container = drive.id("web");
     drive.fake.vanish(drive.now(), &container);
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(20);
     let web = drive.container("web");
     assert_eq!(web["restartCount"], 3);
@@ -109,7 +109,7 @@ fn restart_counts_survive_failed_starts() {
     drive.secs(100);
     let before = drive.container("web");
     assert_eq!(before["state"]["waiting"]["reason"], "CrashLoopBackOff");
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(2);
     let web = drive.container("web");
     let count = |c: &serde_json::Value| c["restartCount"].as_i64().unwrap();
@@ -139,7 +139,7 @@ fn exit_reported_before_start_is_applied() {
     let mut drive = Harness::new();
     drive.pod("web", json!({"restartPolicy": "Never", "containers": [{"name": "web", "image": "web:1"}]}));
     drive.run(Duration::from_millis(310));
-    drive.fake.tune(Knobs { start: hour, ..Knobs::default() });
+    drive.fake.set_knobs(Knobs { start: hour, ..Knobs::default() });
     drive.secs(1);
     let pod = drive.actions[0].1.pod.clone();
     assert!(matches!(drive.steps().last(), Some(PodStep::StartContainer(_))));

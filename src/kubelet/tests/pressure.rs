@@ -18,7 +18,7 @@ fn evicted(drive: &Harness) -> Vec<&str> {
     drive.notes.iter().filter(|(_, note)| note.reason == "Evicted").map(|(_, note)| &*note.regarding.name).collect()
 }
 
-fn written(name: &str, container: u64, volume: u64) -> Observation {
+fn disk_usage(name: &str, container: u64, volume: u64) -> Observation {
     let files =
         DiskUsage { containers: [("web".into(), container * MI)].into(), volumes: [("v".into(), volume * MI)].into() };
     Observation::Measured(PodUsage::Disk([(world::uid(&key(name)), files)].into()))
@@ -88,9 +88,9 @@ fn pulled_images_are_collected_before_pods_are_evicted() {
     assert_eq!(left(&mut drive, 400), [HostAction::RemoveImages(vec!["old".into()])]);
     assert!(matches!(left(&mut drive, 400)[..], [HostAction::MeasureDisk(_)]));
     assert_eq!(condition(&drive, 1), "True");
-    drive.inject(written("web", 1, 500));
+    drive.inject(disk_usage("web", 1, 500));
     assert_eq!(evicted(&drive), [""; 0], "its volume is on another disk");
-    drive.inject(written("web", 500, 0));
+    drive.inject(disk_usage("web", 500, 0));
     assert_eq!(evicted(&drive), ["web"]);
 }
 
@@ -109,7 +109,7 @@ fn pod_over_its_storage_limit_is_evicted() {
         drive.secs(5);
         drive.inject(Observation::Gauged(Gauges::default()));
         assert!(matches!(&drive.host_actions[..], [HostAction::MeasureDisk(pods)] if pods.len() == 1));
-        drive.inject(written("web", container, volume));
+        drive.inject(disk_usage("web", container, volume));
         drive.secs(5);
         assert_eq!(drive.status("web")["message"], why);
     }

@@ -14,7 +14,7 @@ fn http() -> Value {
     json!({"httpGet": {"port": 80, "path": "/ok"}, "periodSeconds": 2, "failureThreshold": 2})
 }
 
-fn drive(healthy: bool) -> Harness {
+fn setup(healthy: bool) -> Harness {
     let mut drive = Harness::new();
     drive.fake.set_image("app:1", Image { healthy, ..Image::default() });
     drive
@@ -22,7 +22,7 @@ fn drive(healthy: bool) -> Harness {
 
 #[test]
 fn readiness_follows_probe_results() {
-    let mut drive = drive(false);
+    let mut drive = setup(false);
     drive.pod("web", probed("readinessProbe", &http()));
     drive.secs(5);
     assert_eq!(drive.status("web")["phase"], "Running");
@@ -40,7 +40,7 @@ fn readiness_follows_probe_results() {
 
 #[test]
 fn liveness_failure_restarts_and_emits_event() {
-    let mut drive = drive(true);
+    let mut drive = setup(true);
     let mut probe = http();
     probe["initialDelaySeconds"] = json!(3);
     drive.pod("web", probed("livenessProbe", &probe));
@@ -61,7 +61,7 @@ fn liveness_failure_restarts_and_emits_event() {
 
 #[test]
 fn a_startup_probe_gives_time_and_then_kills() {
-    let mut drive = drive(false);
+    let mut drive = setup(false);
     let mut spec =
         probed("startupProbe", &json!({"tcpSocket": {"port": 80}, "periodSeconds": 2, "failureThreshold": 5}));
     spec["containers"][0]["livenessProbe"] = http();
@@ -80,7 +80,7 @@ fn a_startup_probe_gives_time_and_then_kills() {
 
 #[test]
 fn grpc_probe_passes_when_serving() {
-    let mut drive = drive(false);
+    let mut drive = setup(false);
     let probe = json!({"grpc": {"port": 5000, "service": "db"}, "periodSeconds": 2, "failureThreshold": 1});
     drive.pod("web", probed("readinessProbe", &probe));
     drive.secs(5);
@@ -94,7 +94,7 @@ fn grpc_probe_passes_when_serving() {
 
 #[test]
 fn failed_and_errored_probes_give_different_events() {
-    let mut drive = drive(false);
+    let mut drive = setup(false);
     drive.pod("web", probed("readinessProbe", &json!({"exec": {"command": ["ok"]}, "periodSeconds": 2})));
     drive.pod("odd", probed("readinessProbe", &json!({"tcpSocket": {"port": "nope"}, "periodSeconds": 60})));
     drive.secs(3);

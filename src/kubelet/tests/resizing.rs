@@ -22,7 +22,7 @@ fn request_cpu(drive: &mut Harness, cpu: &Value) {
     drive.secs(5);
 }
 
-fn has(drive: &Harness) -> Value {
+fn cpu_and_restarts(drive: &Harness) -> Value {
     let status = drive.container("web");
     json!([status["resources"]["requests"]["cpu"], status["restartCount"]])
 }
@@ -32,7 +32,7 @@ fn resize_restarts_only_if_policy_requires() {
     for (policy, restarts) in [("NotRequired", 0), ("RestartContainer", 1)] {
         let mut drive = running(policy);
         request_cpu(&mut drive, &json!("500m"));
-        assert_eq!(has(&drive), json!(["500m", restarts]));
+        assert_eq!(cpu_and_restarts(&drive), json!(["500m", restarts]));
         let resizes = |step: &&PodStep| matches!(step, PodStep::ResizeContainer { resources, .. } if resources.cpu_shares == Some(512));
         assert_eq!(drive.steps().into_iter().filter(resizes).count(), 1 - restarts);
     }
@@ -45,12 +45,12 @@ fn deferred_resize_survives_agent_restart() {
     request_cpu(&mut drive, &json!("1000"));
     assert_eq!(drive.condition("web", "PodResizePending")["reason"], "Infeasible");
     request_cpu(&mut drive, &all);
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(5);
     assert_eq!(drive.condition("web", "PodResizePending")["reason"], "Deferred");
-    assert_eq!(has(&drive), json!(["1", 0]));
+    assert_eq!(cpu_and_restarts(&drive), json!(["1", 0]));
     drive.delete("other", 1);
     drive.secs(5);
-    assert_eq!(has(&drive), json!([all, 0]));
+    assert_eq!(cpu_and_restarts(&drive), json!([all, 0]));
     assert!(!drive.status("web").to_string().contains("PodResize"));
 }

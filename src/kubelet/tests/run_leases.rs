@@ -86,10 +86,10 @@ fn claims_are_incomplete_while_an_orphan_terminates() {
     pod(&mut drive, "db");
     lease(&mut drive, "db", 600);
     drive.secs(3);
-    drive.force("db");
+    drive.force_delete("db");
     let claims = drive.kubelet.claims().expect("the runtime has listed");
     assert!(claims.complete && claims.claims[0].active, "its slot is known");
-    drive.crash(Duration::from_millis(10));
+    drive.restart_agent(Duration::from_millis(10));
     assert_eq!(drive.kubelet.claims(), None, "the runtime has not listed");
     let mut seen = Vec::new();
     for _ in 0..500 {

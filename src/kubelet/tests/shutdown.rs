@@ -30,7 +30,7 @@ fn critical_pods_stop_last_and_only_replaceable_pods_fail() {
     assert!(drive.kubelet.has_shut_down());
     assert_eq!(drive.status("replica")["reason"], "Terminated");
 
-    drive.crash(Duration::from_secs(60));
+    drive.restart_agent(Duration::from_secs(60));
     drive.secs(15);
     assert_eq!(["static", "bare", "replica"].map(|name| drive.container(name)["ready"].clone()), [true, true, false]);
 }

@@ -45,7 +45,7 @@ fn force_deleted_pod_is_removed_immediately() {
     drive.fake.set_image("web:1", Image { life: Life::IgnoreTerm, ..Image::default() });
     drive.pod("web", web());
     drive.secs(2);
-    drive.force("web");
+    drive.force_delete("web");
     drive.secs(2);
     assert_eq!(drive.fake.listed(), []);
     assert_eq!(drive.finished, [""; 0], "the object is already deleted");
@@ -70,7 +70,7 @@ fn rebound_pod_is_stopped_and_its_object_left_alone() {
     assert_eq!(drive.fake.listed(), []);
     assert_eq!((drive.statuses.len(), drive.finished.len()), (0, 0));
     assert_eq!(drive.status("web"), json!({"phase": "Pending"}));
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(60);
     assert_eq!((drive.steps().len(), drive.statuses.len(), drive.finished.len()), (0, 0, 0));
 }
@@ -80,9 +80,9 @@ fn pod_rebound_while_agent_was_down_is_stopped() {
     let mut drive = Harness::new();
     drive.pod("web", web());
     drive.secs(2);
-    drive.die();
+    drive.kill_agent();
     drive.edit("web", |pod| pod["spec"]["nodeName"] = json!("n2"));
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(5);
     assert_eq!(drive.fake.listed(), []);
     assert_eq!((drive.statuses.len(), drive.finished.len()), (0, 0));
@@ -111,7 +111,7 @@ fn force_deletion_overrides_graceful_deletion() {
     drive.secs(2);
     drive.delete("web", 600);
     drive.secs(5);
-    drive.force("web");
+    drive.force_delete("web");
     drive.secs(2);
     assert_eq!(drive.fake.listed(), []);
 }
@@ -148,7 +148,7 @@ fn restarted_agent_resumes_termination() {
     drive.secs(2);
     drive.delete("web", 20);
     drive.secs(5);
-    drive.crash(Duration::from_secs(5));
+    drive.restart_agent(Duration::from_secs(5));
     drive.secs(8);
     assert_eq!(drive.finished, [""; 0]);
     drive.secs(4);
@@ -169,7 +169,7 @@ fn a_pod_past_its_deadline_fails() {
     assert_eq!((&status["phase"], &status["reason"]), (&json!("Failed"), &json!("DeadlineExceeded")));
     assert_eq!(status["message"], "Pod was active on the node longer than the specified deadline");
     drive.clear();
-    drive.crash(Duration::from_secs(1));
+    drive.restart_agent(Duration::from_secs(1));
     drive.secs(30);
     assert_eq!((drive.actions.len(), drive.statuses.len()), (0, 0), "a terminal pod stays terminal");
 }
@@ -178,7 +178,7 @@ fn a_pod_past_its_deadline_fails() {
 fn start_in_flight_at_deadline_is_awaited_and_reported() {
     let mut drive = Harness::new();
     let slow = Latency::fixed(Duration::from_secs(3));
-    drive.fake.tune(Knobs { start: slow, ..Knobs::default() });
+    drive.fake.set_knobs(Knobs { start: slow, ..Knobs::default() });
     let mut spec = web();
     spec["activeDeadlineSeconds"] = json!(5);
     spec["terminationGracePeriodSeconds"] = json!(1);

@@ -32,7 +32,7 @@ fn token(volumes: &[VolumeSpec], now: Wall) -> Claims {
     service_account::read(std::str::from_utf8(&files[0].bytes).unwrap(), |id| *id == issuer, now).unwrap()
 }
 
-fn first(drive: &Harness) -> Claims {
+fn initial_token(drive: &Harness) -> Claims {
     let volumes = drive.steps().into_iter().find_map(|step| match step {
         PodStep::CreateSandbox(spec) => Some(spec.volumes.clone()),
         _ => None,
@@ -40,7 +40,7 @@ fn first(drive: &Harness) -> Claims {
     token(&volumes.unwrap(), drive.now().wall)
 }
 
-fn written(drive: &Harness) -> Vec<Claims> {
+fn rewritten_tokens(drive: &Harness) -> Vec<Claims> {
     let volumes = drive.steps().into_iter().filter_map(|step| match step {
         PodStep::WriteVolumes(volumes) => Some(token(volumes, drive.now().wall)),
         _ => None,
@@ -59,7 +59,7 @@ fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
     drive.apply(account(1));
     drive.secs(1);
     assert_eq!(drive.status("web")["phase"], "Running");
-    let claims = first(&drive);
+    let claims = initial_token(&drive);
     assert_eq!(claims.user().name, "system:serviceaccount:default:default");
     assert_eq!(claims.kubernetes.pod.unwrap().name, "web");
     assert_eq!(claims.expires.unwrap() - claims.issued, i64::try_from(LIFETIME_SECS).unwrap());
@@ -71,12 +71,12 @@ fn token_is_renewed_at_four_fifths_of_its_lifetime() {
     drive.apply(account(1));
     drive.pod("web", pod_with_token());
     drive.secs(2);
-    let before = first(&drive);
+    let before = initial_token(&drive);
     drive.clear();
     drive.secs(LIFETIME_SECS * 4 / 5 - 10);
-    assert_eq!(written(&drive), []);
+    assert_eq!(rewritten_tokens(&drive), []);
     drive.secs(20);
-    let after = written(&drive);
+    let after = rewritten_tokens(&drive);
     assert_eq!(after.len(), 1);
     assert!(after[0].expires > before.expires && after[0].id != before.id);
     drive.clear();
@@ -96,8 +96,8 @@ fn token_is_reissued_only_when_account_is_recreated() {
     same["metadata"]["annotations"] = json!({"a": "b"});
     drive.apply(same);
     drive.secs(5);
-    assert_eq!(written(&drive), []);
+    assert_eq!(rewritten_tokens(&drive), []);
     drive.apply(account(2));
     drive.secs(5);
-    assert_eq!(written(&drive)[0].kubernetes.serviceaccount.uid, "00000000-0000-4000-8000-000000000002");
+    assert_eq!(rewritten_tokens(&drive)[0].kubernetes.serviceaccount.uid, "00000000-0000-4000-8000-000000000002");
 }

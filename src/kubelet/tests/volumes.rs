@@ -58,7 +58,7 @@ fn restarted_agent_rewrites_volume_files() {
     drive.apply(config("hello"));
     drive.pod("web", mounted());
     drive.secs(2);
-    drive.crash(std::time::Duration::from_secs(1));
+    drive.restart_agent(std::time::Duration::from_secs(1));
     drive.secs(5);
     assert!(matches!(drive.steps()[..], [PodStep::WriteVolumes(_)]), "{:?}", drive.actions);
 }

@@ -17,11 +17,11 @@ use crate::{Config, Machine, Options};
 
 /// Returns the time `secs` after the start of the test.
 pub fn at(secs: u64) -> Now {
-    moment(Duration::from_secs(secs))
+    at_offset(Duration::from_secs(secs))
 }
 
 /// Returns the time `after` the start of the test.
-pub fn moment(after: Duration) -> Now {
+pub fn at_offset(after: Duration) -> Now {
     Now { mono: Mono(Duration::from_secs(1_000_000) + after), wall: Wall::from_secs(1_763_882_730) + after }
 }
 
@@ -46,13 +46,13 @@ pub fn config() -> Config {
 pub fn view(objects: &[Value]) -> Snapshot {
     let mut view = Snapshot::starting_at(Revision(1));
     for object in objects {
-        show(&mut view, object.clone());
+        insert(&mut view, object.clone());
     }
     view
 }
 
 /// Adds `object` to the snapshot, assigning a UID and a revision.
-pub fn show(view: &mut Snapshot, mut object: Value) {
+pub fn insert(view: &mut Snapshot, mut object: Value) {
     let key = Key::of(&object).expect("a test names its objects");
     let revision = view.revision().next();
     let meta = &mut object["metadata"];

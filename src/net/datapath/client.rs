@@ -69,7 +69,7 @@ impl DataPathClient {
     }
 
     /// Hands over an accepted socket for a tunnel connection.
-    pub fn tunnel_conn(&self, socket: TcpStream) {
+    pub fn hand_over_tunnel_socket(&self, socket: TcpStream) {
         let client = self.clone();
         self.spawn(async move { send_file(&client.open(&Hello::TunnelConn).await?, &socket).await });
     }

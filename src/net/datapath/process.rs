@@ -198,7 +198,7 @@ impl Process {
                     drop(tokio::spawn(async move { process.session.run(stream).await }));
                 }
                 Hello::Attach(_) => drop(send(&mut stream, &false).await),
-                Hello::TunnelConn => drop(self.tasks.spawn(async move { process.tunnel_conn(stream, weak).await })),
+                Hello::TunnelConn => drop(self.tasks.spawn(async move { process.serve_tunnel_conn(stream, weak).await })),
                 Hello::Call(from, call) => drop(tokio::spawn(async move {
                     process.serving.cancelled().await;
                     process.dispatch_call(&weak, from, &call, Box::new(stream));
@@ -241,7 +241,7 @@ impl Process {
         !is_gone && self.serving.is_cancelled()
     }
 
-    async fn tunnel_conn(&self, agent: UnixStream, host_resources: Weak<HostResources>) -> io::Result<()> {
+    async fn serve_tunnel_conn(&self, agent: UnixStream, host_resources: Weak<HostResources>) -> io::Result<()> {
         let socket = TcpStream::from_std(receive_file(&agent).await?.into())?;
         drop(agent);
         self.serving.cancelled().await;

@@ -78,8 +78,8 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
     let mut parts = vec![
         chain("prerouting", ["type nat hook prerouting priority -101".into(), "jump places".into()]),
         chain("output", ["type nat hook output priority -101".into(), "jump places".into()]),
-        chain("postrouting", sources(config, rules)),
-        chain("places", places(config, rules)),
+        chain("postrouting", snat_rules(config, rules)),
+        chain("places", listener_dispatch_rules(config, rules)),
         chain("forward", forward(config, rules)),
     ];
     parts.extend(
@@ -105,7 +105,7 @@ fn set<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
     (!items.is_empty()).then(|| format!("{{ {} }}", items.join(", ")))
 }
 
-fn sources(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Config, rules: &Rules) -> Vec<String> {
+fn snat_rules(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Config, rules: &Rules) -> Vec<String> {
     let (stand_ins, first) =
         (format!("{}/{}", stand_in(pods.network()), pods.prefix_len().max(8)), pods.network().octets()[0]);
     let ends: BTreeSet<_> = rules.dnat.values().flat_map(|target| &target.to).map(SocketAddrV4::ip).collect();
@@ -125,7 +125,7 @@ fn sources(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Confi
     lines
 }
 
-fn places(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
+fn listener_dispatch_rules(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
     let (mut certain, mut any) = (BTreeMap::new(), Vec::new());
     for (n, (protocol, at)) in rules.dnat.keys().map(|listen| listen.parts()).enumerate() {
         let rest = format!("{} . {} : goto place{n}", protocol.number(), at.port());

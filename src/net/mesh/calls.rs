@@ -23,7 +23,7 @@ use super::{Event, limits};
 /// Fails if the connection has closed or has too many open calls.
 pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
     let busy = || io::Error::new(io::ErrorKind::QuotaExceeded, "too many calls to this node are open");
-    let head = head_of(call)?;
+    let head = encode_header(call)?;
     let slot = link.reserve_outbound().ok_or_else(busy)?;
     let mut stream = link.open(Purpose::Call).await?.compat();
     stream.write_all(&head).await?;
@@ -31,7 +31,7 @@ pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
     Ok(Box::new(CallStream { stream, link: link.clone(), _slot: slot, broken: None }))
 }
 
-fn head_of(call: &Call) -> io::Result<Vec<u8>> {
+fn encode_header(call: &Call) -> io::Result<Vec<u8>> {
     let json = serde_json::to_vec(call)?;
     if json.len() > limits::MAX_CALL_HEADER_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "the call header is too long"));
@@ -44,7 +44,7 @@ fn head_of(call: &Call) -> io::Result<Vec<u8>> {
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
     let (from, address) = (link.node, link.address);
     let mut stream = CallStream { stream: stream.compat(), link, _slot: slot, broken: None };
-    let head = tokio::time::timeout(limits::CALL_HEADER_TIMEOUT, read_head(&mut stream)).await;
+    let head = tokio::time::timeout(limits::CALL_HEADER_TIMEOUT, read_header(&mut stream)).await;
     match head.unwrap_or_else(|late| Err(late.into())) {
         Ok(call) if stream.link.member.load().is_some() || matches!(call, Call::Join) => {
             let stream = Box::new(stream);
@@ -55,7 +55,7 @@ pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mps
     }
 }
 
-async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Call> {
+async fn read_header(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Call> {
     let length = usize::from(stream.read_u16().await?);
     if length > limits::MAX_CALL_HEADER_BYTES {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the call header is too long"));
@@ -113,9 +113,9 @@ mod tests {
     #[tokio::test]
     async fn headers_round_trip_and_malformed_ones_are_refused() {
         let call = Call::Tcp("10.240.1.2:80".parse().unwrap());
-        assert_eq!(read_head(&mut head_of(&call).unwrap().as_slice()).await.unwrap(), call);
+        assert_eq!(read_header(&mut encode_header(&call).unwrap().as_slice()).await.unwrap(), call);
         for bytes in [&[0xff, 0xff, 1][..], &[0, 2, b'{', b'}'], &[0, 9, b'"'], &[]] {
-            assert!(read_head(&mut &*bytes).await.is_err());
+            assert!(read_header(&mut &*bytes).await.is_err());
         }
     }
 }

@@ -35,7 +35,7 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> InboundConnectionUpgrad
 
     fn upgrade_inbound(self, io: C, info: Self::Info) -> Self::Future {
         let io = Shared::new(io);
-        over(self.0.upgrade_inbound(io.clone(), info), io)
+        wrap_muxer(self.0.upgrade_inbound(io.clone(), info), io)
     }
 }
 
@@ -46,11 +46,11 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 
     fn upgrade_outbound(self, io: C, info: Self::Info) -> Self::Future {
         let io = Shared::new(io);
-        over(self.0.upgrade_outbound(io.clone(), info), io)
+        wrap_muxer(self.0.upgrade_outbound(io.clone(), info), io)
     }
 }
 
-fn over<C>(muxer: Ready<io::Result<yamux::Muxer<Shared<C>>>>, io: Shared<C>) -> Ready<io::Result<CoalescingMuxer<C>>> {
+fn wrap_muxer<C>(muxer: Ready<io::Result<yamux::Muxer<Shared<C>>>>, io: Shared<C>) -> Ready<io::Result<CoalescingMuxer<C>>> {
     future::ready(muxer.into_inner().map(|muxer| CoalescingMuxer { muxer, io }))
 }
 
@@ -113,7 +113,7 @@ pub(super) struct CoalescingMuxer<C> {
 
 impl<C: AsyncRead + AsyncWrite + Unpin + 'static> CoalescingMuxer<C> {
     /// Polls the muxer, then flushes. If the flush is pending, this task is woken when the connection can take more.
-    fn work<T>(
+    fn poll_and_flush<T>(
         &mut self,
         cx: &mut Context<'_>,
         work: impl FnOnce(Pin<&mut yamux::Muxer<Shared<C>>>, &mut Context<'_>) -> Poll<Result<T, yamux::Error>>,
@@ -131,7 +131,7 @@ impl<C: AsyncRead + AsyncWrite + Unpin + 'static> StreamMuxer for CoalescingMuxe
     type Error = MuxerError;
 
     fn poll_inbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<yamux::Stream, MuxerError>> {
-        self.work(cx, StreamMuxer::poll_inbound)
+        self.poll_and_flush(cx, StreamMuxer::poll_inbound)
     }
 
     fn poll_outbound(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<yamux::Stream, MuxerError>> {
@@ -146,6 +146,6 @@ impl<C: AsyncRead + AsyncWrite + Unpin + 'static> StreamMuxer for CoalescingMuxe
     }
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<StreamMuxerEvent, MuxerError>> {
-        self.work(cx, StreamMuxer::poll)
+        self.poll_and_flush(cx, StreamMuxer::poll)
     }
 }

@@ -39,7 +39,7 @@ pub(super) fn accept(listener: &UdpSocket) -> io::Result<(SocketAddrV4, Ipv4Addr
 }
 
 /// Replies to a client from the address that it sent to, since it accepts no other source.
-pub(super) async fn answer(listener: &UdpSocket, client: Client, datagram: &[u8]) {
+pub(super) async fn reply(listener: &UdpSocket, client: Client, datagram: &[u8]) {
     let ipi_spec_dst = in_addr { s_addr: client.to.ip().to_bits().to_be() };
     let (info, to) =
         (in_pktinfo { ipi_ifindex: 0, ipi_spec_dst, ipi_addr: in_addr { s_addr: 0 } }, SockaddrIn::from(client.from));

@@ -141,7 +141,7 @@ async fn race(
                     return Ok((pick, server));
                 }
                 Some((pick, Err(error))) => {
-                    refused(&pick, &error);
+                    record_failure(&pick, &error);
                     last = error;
                 }
             },
@@ -187,7 +187,7 @@ pub(super) async fn call(
     }
 }
 
-pub(super) fn refused(pick: &Pick, error: &io::Error) {
+pub(super) fn record_failure(pick: &Pick, error: &io::Error) {
     tracing::debug!(endpoint = %pick.address, node = pick.node, %error, "dial failed");
     // Local resource exhaustion and policy denials say nothing about the endpoint's health.
     if !is_shortage(error) && !matches!(error.kind(), io::ErrorKind::AddrNotAvailable | io::ErrorKind::PermissionDenied)

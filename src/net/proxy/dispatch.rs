@@ -44,13 +44,13 @@ pub(super) fn dispatch(shared: &Shared, listen: Listen, client: Client) -> Optio
         return Some(Disposition::Web(entrance.tls));
     }
     Some(Disposition::Service(
-        by_rule(shared, routes.web.stream(listen, "")?)?.0,
+        target_for_rule(shared, routes.web.stream(listen, "")?)?.0,
         Client { identity: GATEWAY, ..client },
     ))
 }
 
 /// Picks the Service for a stream from the rule's weighted backends.
-pub(super) fn by_rule<'a>(shared: &Shared, rule: &'a Rule) -> Option<(Arc<Target>, &'a Upstream)> {
+pub(super) fn target_for_rule<'a>(shared: &Shared, rule: &'a Rule) -> Option<(Arc<Target>, &'a Upstream)> {
     let upstream = pick_weighted(&rule.backends, rand::random())?.to.as_ref().ok()?;
     let BackendAddress::Service(listen) = upstream.place else { return None };
     Some((shared.target(listen)?, upstream))

@@ -12,7 +12,7 @@ use skein_io::Stream;
 
 use super::access::Client;
 use super::datagrams::{self, IdleTimer};
-use super::dial::{call, refused};
+use super::dial::{call, record_failure};
 use super::shared::Shared;
 use super::target::Pick;
 
@@ -72,7 +72,7 @@ impl LocalFlow {
             if let Some(datagram) = received {
                 pick.succeeded();
                 idle_timer.touch();
-                datagrams::answer(listener, *client, &datagram).await;
+                datagrams::reply(listener, *client, &datagram).await;
             }
             tokio::task::consume_budget().await;
         }
@@ -93,12 +93,12 @@ impl RemoteFlow {
         let node = pick.node.as_deref().unwrap_or_default();
         let dialled = call(&self.shared, node, Protocol::Udp, self.answers.client.identity, pick.address);
         let dialled = timeout(self.shared.config.hedge_delay, dialled).await.unwrap_or_else(|late| Err(late.into()));
-        let Ok(stream) = dialled.inspect_err(|error| refused(pick, error)) else {
+        let Ok(stream) = dialled.inspect_err(|error| record_failure(pick, error)) else {
             return self.undelivered();
         };
         let Self { mut inbox, answers, .. } = self;
         tokio::select! {
-            ended = exchange(stream, &mut inbox, &answers) => {
+            ended = forward_over_stream(stream, &mut inbox, &answers) => {
                 if let Err(error) = ended {
                     tracing::debug!(endpoint = %answers.pick.address, %error, "a flow ended early");
                     answers.pick.failed();
@@ -115,7 +115,7 @@ impl RemoteFlow {
     }
 }
 
-async fn exchange(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: &ReplyPath) -> io::Result<()> {
+async fn forward_over_stream(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: &ReplyPath) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let there = async {
         while let Some(datagram) = inbox.recv().await {
@@ -128,7 +128,7 @@ async fn exchange(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: 
             let datagram = datagrams::read(&mut reader).await?;
             answers.pick.succeeded();
             answers.idle_timer.touch();
-            datagrams::answer(&answers.listener, answers.client, &datagram).await;
+            datagrams::reply(&answers.listener, answers.client, &datagram).await;
         }
     };
     tokio::select! {

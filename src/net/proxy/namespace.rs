@@ -107,7 +107,7 @@ impl Namespace {
             );
         }
         forward_packets().map_err(|e| network("net.ipv4.ip_forward", e))?;
-        match namespace.permit().await {
+        match namespace.allow_forwarding().await {
             Err(FirewallError::Missing(error)) => {
                 tracing::warn!(%error, "iptables is missing; the host must let pods reach virtual addresses");
             }
@@ -179,7 +179,7 @@ impl Namespace {
     ///
     /// # Errors
     /// Returns a [`FirewallError`] if iptables is missing or fails.
-    pub async fn permit(&self) -> Result<(), FirewallError> {
+    pub async fn allow_forwarding(&self) -> Result<(), FirewallError> {
         iptables::allow_forwarding(&self.config.link).await
     }
 

@@ -173,7 +173,7 @@ impl Proxy {
 
     async fn housekeeping(&mut self) {
         // Missing iptables was already logged when the namespace was opened.
-        if let Err(error @ FirewallError::Refused { .. }) = self.namespace.permit().await {
+        if let Err(error @ FirewallError::Refused { .. }) = self.namespace.allow_forwarding().await {
             tracing::warn!(%error, "failed to add the FORWARD rules; pods may be unable to reach virtual addresses");
         }
         if let Some(firewall) = &mut self.firewall {

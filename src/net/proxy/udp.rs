@@ -15,7 +15,7 @@ use skein_routing::routes::Listen;
 
 use super::access::Client;
 use super::datagrams::{self, IdleTimer};
-use super::dial::refused;
+use super::dial::record_failure;
 use super::dispatch::{Disposition, dispatch};
 use super::flow::{FlowSender, LocalFlow, RemoteFlow, ReplyPath, is_sent};
 use super::shared::Shared;
@@ -121,7 +121,7 @@ impl Listener {
                     return self.start_local(client, server, pick, permit);
                 }
                 Ok(_) => pick.failed(),
-                Err(error) => refused(&pick, &error),
+                Err(error) => record_failure(&pick, &error),
             }
         }
     }

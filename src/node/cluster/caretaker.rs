@@ -148,7 +148,7 @@ impl CaretakerState {
     }
 
     fn has_leader(&self, now: Mono) -> bool {
-        now.since(self.last_heartbeat) < self.pace.stretch(LEADER_TIMEOUT)
+        now.since(self.last_heartbeat) < self.pace.scale(LEADER_TIMEOUT)
     }
 
     fn record_heartbeat(&mut self, heartbeat: Heartbeat, now: Mono) {
@@ -269,7 +269,7 @@ impl Node {
 
     fn become_caretaker(&mut self, now: Now) {
         let round = self.ledger.store.caretaker_round().saturating_add(1);
-        let side = self.cluster.peers.side(&self.ledger.store);
+        let side = self.cluster.peers.reachable_names(&self.ledger.store);
         tracing::warn!(round, nodes = side, "no leader is reachable; this node is caretaker");
         self.cluster.caretaker.acting_since = Some(now.mono);
         self.ledger.round = round;

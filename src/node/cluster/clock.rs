@@ -71,7 +71,7 @@ impl Clock {
     /// Records a member's current wall time.
     pub fn record_sample(&mut self, from: NodeId, wall: Wall, now: Now) {
         let samples = self.peers.entry(from).or_default();
-        let zero = zero(now, wall);
+        let zero = offset_of(now, wall);
         match samples.offsets.back_mut() {
             Some((at, quickest)) if now.mono.since(*at) < SAMPLE_INTERVAL => *quickest = zero.max(*quickest),
             _ => samples.offsets.push_back((now.mono, zero)),
@@ -85,7 +85,7 @@ impl Clock {
 
     /// Returns the time to use, given the reading of the local clocks.
     pub fn agreed(&mut self, now: Now) -> Now {
-        let own = zero(now, now.wall);
+        let own = offset_of(now, now.wall);
         if now.mono >= self.next_check || own.saturating_sub(self.own).saturating_abs() >= MIN_STEP_MICROS {
             self.own = own;
             self.last_check = now.mono;
@@ -128,7 +128,7 @@ impl Clock {
 }
 
 /// Returns the offset of `wall`: its reading when the monotonic clock was zero.
-fn zero(now: Now, wall: Wall) -> i64 {
+fn offset_of(now: Now, wall: Wall) -> i64 {
     wall.0.saturating_sub(i64::try_from(now.mono.0.as_micros()).unwrap_or(i64::MAX))
 }
 

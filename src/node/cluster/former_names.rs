@@ -120,7 +120,7 @@ mod tests {
     }
 
     /// Requests to join as `name` in a cluster from which n2 was removed.
-    fn ask(view: &Snapshot, role: Role, name: &str, is_assigned: bool) -> Result<(), Declined> {
+    fn try_join(view: &Snapshot, role: Role, name: &str, is_assigned: bool) -> Result<(), Declined> {
         let removal =
             Removal { at: Wall(1), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));
         let members = Members::of(cluster(), [&signed_member(1, 1)[..], &removal]);
@@ -136,8 +136,8 @@ mod tests {
     #[test]
     fn data_that_is_labelled_with_a_former_name_reserves_it() {
         let view = view(&kinds::PERSISTENT_VOLUME, "kept", json!({"metadata": {"labels": {PRIMARY: "n2"}}}));
-        assert!(ask(&view, Role::Worker, "n2", false).is_err());
-        assert!(ask(&view, Role::Worker, "n2", true).is_ok());
+        assert!(try_join(&view, Role::Worker, "n2", false).is_err());
+        assert!(try_join(&view, Role::Worker, "n2", true).is_ok());
     }
 
     fn affinity(operator: &str) -> Value {
@@ -157,10 +157,10 @@ mod tests {
             (&kinds::PERSISTENT_VOLUME_CLAIM, json!({"metadata": {"annotations": replicas_on}})),
         ] {
             let view = view(kind, "till", object);
-            let refused = ask(&view, Role::Worker, "n2", false).unwrap_err();
+            let refused = try_join(&view, Role::Worker, "n2", false).unwrap_err();
             assert!(!refused.retryable && refused.reason.contains("till") && refused.reason.contains("--name n2"));
-            assert_eq!(ask(&view, Role::Worker, "n2", true), Ok(()));
-            assert_eq!(ask(&view, Role::Voter, "n2", false), Ok(()));
+            assert_eq!(try_join(&view, Role::Worker, "n2", true), Ok(()));
+            assert_eq!(try_join(&view, Role::Voter, "n2", false), Ok(()));
         }
     }
 
@@ -172,13 +172,13 @@ mod tests {
             (&kinds::POD, json!({"spec": {"nodeName": "new"}}), "new"),
             (&kinds::PERSISTENT_VOLUME, affinity("NotIn"), "n2"),
         ] {
-            assert_eq!(ask(&view(kind, "till", object), Role::Worker, name, false), Ok(()));
+            assert_eq!(try_join(&view(kind, "till", object), Role::Worker, name, false), Ok(()));
         }
     }
 
     #[test]
     fn a_worker_waits_until_the_former_node_object_is_deleted() {
         let view = view(&kinds::NODE, "n2", json!({}));
-        assert!(ask(&view, Role::Worker, "n2", false).unwrap_err().retryable);
+        assert!(try_join(&view, Role::Worker, "n2", false).unwrap_err().retryable);
     }
 }

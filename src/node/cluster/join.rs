@@ -106,7 +106,7 @@ impl Cluster {
             (_, Some(leader)) if leader == me => {
                 let least = self.levels.required(self.leadership.level());
                 if request.level < least {
-                    let reason = features::too_old(request.level, least);
+                    let reason = features::too_old_message(request.level, least);
                     let refused = Declined::permanent(format!("this machine cannot join: {reason}"));
                     respond(&mut ledger.out, requester, Err(refused));
                     return false;

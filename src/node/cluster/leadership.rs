@@ -149,7 +149,7 @@ impl Leadership {
 
     /// Returns the cluster's feature level.
     pub fn level(&self) -> u32 {
-        features::of(self.registers().get(features::REGISTER).map(|register| register.value.as_slice()))
+        features::decode_level(self.registers().get(features::REGISTER).map(|register| register.value.as_slice()))
     }
 
     /// Returns whether all current and future members support `feature`.
@@ -171,12 +171,12 @@ impl Leadership {
     }
 
     /// Records that this node has become the leader.
-    pub(super) fn begin(&mut self, now: Mono) {
+    pub(super) fn mark_leader(&mut self, now: Mono) {
         self.since = Some(now);
     }
 
     /// Records that this node is not the leader. Returns whether it was until now.
-    pub(super) fn end(&mut self) -> bool {
+    pub(super) fn clear_leader(&mut self) -> bool {
         self.since.take().is_some()
     }
 

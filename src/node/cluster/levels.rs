@@ -54,7 +54,7 @@ impl Levels {
         let refused = theirs.filter(|theirs| *theirs < ours);
         match refused {
             Some(theirs) if self.refused.insert(from) => {
-                let (node, reason) = (peers.name_of(&from), features::too_old(theirs, ours));
+                let (node, reason) = (peers.name_of(&from), features::too_old_message(theirs, ours));
                 tracing::error!(node, "ignoring a member: {reason}");
             }
             Some(_) => {}
@@ -85,7 +85,7 @@ impl Levels {
         tracing::info!(level = lowest, "raising the cluster's feature level");
         let id = leading.next_proposal_id();
         self.deciding = Some((id, lowest));
-        let (key, value) = (features::REGISTER.to_owned(), features::write(lowest));
+        let (key, value) = (features::REGISTER.to_owned(), features::encode_level(lowest));
         Some(election::Input::Propose { id, key, value })
     }
 }

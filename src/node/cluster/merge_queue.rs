@@ -184,7 +184,7 @@ impl Cluster {
                 return Outcome::Accepted;
             }
         }
-        let act = self.partitions.read(record.record());
+        let act = self.partitions.effect_of(record.record());
         let is_durable = needs_durability(&record);
         match ledger.store.merge(now, record) {
             Ok(merged) => {
@@ -223,7 +223,7 @@ impl Cluster {
             tracing::debug!(%author, "rejected a record from a non-member");
             return Some(Outcome::Rejected);
         };
-        if let Some(why) = removals::void_because(members, |id| ledger.store.manifest(id), record) {
+        if let Some(why) = removals::void_reason(members, |id| ledger.store.manifest(id), record) {
             // A manifest left over from a retried removal is not misbehavior.
             if !matches!(record.body, Body::Manifest { .. }) {
                 ledger.store.refuse(record, why);

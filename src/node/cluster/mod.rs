@@ -220,7 +220,7 @@ impl Node {
                 Message::LeaseResponse { id, answer } => self.on_lease_response(now, from, id, answer),
                 Message::Order { id, order } => self.on_peer_order(now, from, id, *order),
                 Message::Done { id, done } => self.on_order_response(now, id, done),
-                Message::Grant(message) => self.grant_message(now, from, message),
+                Message::Grant(message) => self.on_grant_message(now, from, message),
                 // Already handled by the compatibility check above.
                 Message::Level(_) => {}
                 Message::Heartbeat(heartbeat) => self.cluster.on_leader_heartbeat(now, heartbeat),
@@ -233,7 +233,7 @@ impl Node {
                 Message::Held { run, held } => self.on_slot_report(now, from, run, held),
                 Message::Leased { term, run, number, leased } => self.on_run_leases(now, term, run, number, &leased),
                 Message::Vouch { term, at } => self.on_vouch_request(from, term, at),
-                Message::Vouched { term, at } => self.vouched(now, from, term, at),
+                Message::Vouched { term, at } => self.on_vouched(now, from, term, at),
             }
         }
     }
@@ -288,7 +288,7 @@ impl Node {
     pub(super) fn refresh_directory(&mut self) {
         if self.cluster.peers.refresh_directory(&mut self.ledger) {
             // A new member has no node Lease yet.
-            self.leader_tasks.upkeep.soon();
+            self.leader_tasks.upkeep.request_soon();
         }
     }
 
@@ -346,7 +346,7 @@ impl Node {
                 tracing::info!(term = term.0, "elected");
                 self.cluster.leadership.recovered(&mut self.ledger.out);
                 self.ledger.term = self.ledger.term.max(term);
-                self.cluster.leadership.begin(now.mono);
+                self.cluster.leadership.mark_leader(now.mono);
                 self.cluster.caretaker.resign();
                 self.ledger.round = 0;
                 self.leader_tasks.start(now, &mut self.ledger, &self.cluster);
@@ -355,7 +355,7 @@ impl Node {
             }
             Role::Follower { term, leader } => {
                 self.ledger.term = self.ledger.term.max(term);
-                if self.cluster.leadership.end() {
+                if self.cluster.leadership.clear_leader() {
                     tracing::info!(term = term.0, "stepped down as leader");
                     self.step_down(now);
                 }

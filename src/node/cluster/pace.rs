@@ -27,7 +27,7 @@ impl Default for Pace {
 }
 
 impl Pace {
-    pub fn stretch(self, time: Duration) -> Duration {
+    pub fn scale(self, time: Duration) -> Duration {
         time * self.rest
     }
 }

@@ -83,7 +83,7 @@ impl Names {
     /// Counts one name.
     pub fn add(&mut self, name: String) {
         self.count += 1;
-        remember(&mut self.first, name);
+        push_example(&mut self.first, name);
     }
 }
 
@@ -106,7 +106,7 @@ impl ChangeCounts {
             ChangeKind::Changed => self.changed += 1,
             ChangeKind::Deleted => self.deleted += 1,
         }
-        remember(&mut self.first, name);
+        push_example(&mut self.first, name);
     }
 
     fn summary(&self) -> String {
@@ -117,7 +117,7 @@ impl ChangeCounts {
         }
         let more = if self.more { " and more" } else { "" };
         let total = self.made + self.changed + self.deleted;
-        format!("objects {}{more}{}", some.join(", "), named(&self.first, total))
+        format!("objects {}{more}{}", some.join(", "), format_examples(&self.first, total))
     }
 }
 
@@ -128,7 +128,7 @@ impl Partition {
             "" => String::new(),
             name => format!("; caretaker of this side: {name}"),
         };
-        let sides = format!("{} | {}", list(&self.here), list(&self.there));
+        let sides = format!("{} | {}", format_list(&self.here), format_list(&self.there));
         let head = match &self.healed {
             Some(healed) => format!("{sides}: apart for {} s until {healed}{caretaker}", self.seconds),
             None => format!("{sides}: apart since {}{caretaker}", self.since),
@@ -146,7 +146,7 @@ impl Partition {
         ];
         let categories = categories.iter().filter(|(names, _)| names.count > 0);
         lines.extend(
-            categories.map(|(names, what)| format!("{what}: {}{}", names.count, named(&names.first, names.count))),
+            categories.map(|(names, what)| format!("{what}: {}{}", names.count, format_examples(&names.first, names.count))),
         );
         lines.extend(self.pods.summary());
         lines
@@ -161,7 +161,7 @@ impl Pods {
             some => Some(format!("{all} made {side}, {some} of them by a caretaker")),
         };
         let Names { count, first } = &self.stopped;
-        let stopped = (*count > 0).then(|| format!("{count} surplus stopped{}", named(first, *count)));
+        let stopped = (*count > 0).then(|| format!("{count} surplus stopped{}", format_examples(first, *count)));
         let words = [made(self.made_here, "here"), made(self.made_there, "there"), stopped];
         let words: Vec<String> = words.into_iter().flatten().collect();
         (!words.is_empty()).then(|| format!("pods: {}", words.join("; ")))
@@ -174,13 +174,13 @@ pub fn name(key: &Key) -> String {
     format!("{} {}{slash}{}", key.kind.singular, key.namespace, key.name)
 }
 
-fn remember(first: &mut Vec<String>, name: String) {
+fn push_example(first: &mut Vec<String>, name: String) {
     if first.len() < MAX_LISTED && !first.contains(&name) {
         first.push(name);
     }
 }
 
-fn named(first: &[String], count: u64) -> String {
+fn format_examples(first: &[String], count: u64) -> String {
     if first.is_empty() {
         return String::new();
     }
@@ -189,7 +189,7 @@ fn named(first: &[String], count: u64) -> String {
     format!(" ({}{more})", first.join(", "))
 }
 
-fn list(names: &[String]) -> String {
+fn format_list(names: &[String]) -> String {
     let shown = names.iter().take(MAX_LISTED).cloned().collect::<Vec<_>>().join(", ");
     if names.len() > MAX_LISTED { format!("{shown} and {} more", names.len() - MAX_LISTED) } else { shown }
 }

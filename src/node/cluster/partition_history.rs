@@ -127,7 +127,7 @@ impl PartitionHistory {
 
     /// Records that a member is lost. `here` lists the reachable members, and `is_reporter` says whether this node
     /// reports for them.
-    pub fn lost(&mut self, id: &NodeId, here: Vec<String>, is_reporter: bool) {
+    pub fn on_lost(&mut self, id: &NodeId, here: Vec<String>, is_reporter: bool) {
         let Some(open) = &mut self.open else { return };
         if let Some(away) = open.away.get_mut(id) {
             away.lost = true;
@@ -169,7 +169,7 @@ impl PartitionHistory {
     }
 
     /// Returns the effect of a record if it belongs to the current partition.
-    pub fn read(&self, record: &Record) -> Option<RecordEffect> {
+    pub fn effect_of(&self, record: &Record) -> Option<RecordEffect> {
         let open = self.open.as_ref()?;
         let act = RecordEffect::of(record)?;
         let counts = match open.away.get(&act.author) {
@@ -358,7 +358,7 @@ impl PartitionHistory {
     /// Counts records that this node wrote.
     pub(super) fn note_own_records(&mut self, store: &Store, records: &[Verified]) {
         for record in records {
-            if let Some(act) = self.read(record.record()) {
+            if let Some(act) = self.effect_of(record.record()) {
                 self.note_effect(store, act);
             }
         }
@@ -378,7 +378,7 @@ impl PartitionHistory {
         self.on_unreachable(now, peer, peers.name_of(&peer));
         let here: Vec<(NodeId, String)> = peers.reachable(me).map(|m| (m.id, m.name.clone())).collect();
         let is_reporter = here.iter().map(|(id, _)| *id).min() == Some(me);
-        self.lost(&peer, here.into_iter().map(|(_, name)| name).collect(), is_reporter);
+        self.on_lost(&peer, here.into_iter().map(|(_, name)| name).collect(), is_reporter);
     }
 
     /// Publishes changes to the history, and reports a partition that has healed.

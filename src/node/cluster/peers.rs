@@ -174,7 +174,7 @@ impl Peers {
     }
 
     /// Returns the names of the reachable members, including this node.
-    pub(super) fn side(&self, store: &Store) -> String {
+    pub(super) fn reachable_names(&self, store: &Store) -> String {
         self.reachable(store.node_id()).map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ")
     }
 

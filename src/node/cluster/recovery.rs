@@ -83,7 +83,7 @@ impl Leadership {
         if in_bulk { out.send_bulk(to, message) } else { out.send(to, message) }
     }
 
-    fn prove_generation(&self, out: &mut Outbox, to: NodeId) {
+    fn send_generation_proof(&self, out: &mut Outbox, to: NodeId) {
         let proof = self.registers().get(RECOVERY).map(|register| register.value.clone());
         out.send(to, Message::Recovery(proof.unwrap_or_default()));
     }
@@ -104,7 +104,7 @@ impl Node {
         let recovery = Recovery {
             cluster: self.cluster.peers.cluster,
             generation: next_generation(election.generation(), entropy),
-            term: election.next_generations_term(entropy),
+            term: election.next_generation_term(entropy),
             by: me,
             at: now.wall,
         };
@@ -129,7 +129,7 @@ impl Node {
         if generation == self.cluster.leadership.election.generation() {
             self.elect(now, election::Input::Received { from, message });
         } else {
-            self.cluster.leadership.prove_generation(&mut self.ledger.out, from);
+            self.cluster.leadership.send_generation_proof(&mut self.ledger.out, from);
         }
     }
 
@@ -149,9 +149,9 @@ impl Node {
                 self.start_generation(now, &recovery, proof.to_vec());
             }
             Some(recovery) if recovery.generation < own => {
-                self.cluster.leadership.prove_generation(&mut self.ledger.out, from);
+                self.cluster.leadership.send_generation_proof(&mut self.ledger.out, from);
             }
-            None if proof.is_empty() && own > 0 => self.cluster.leadership.prove_generation(&mut self.ledger.out, from),
+            None if proof.is_empty() && own > 0 => self.cluster.leadership.send_generation_proof(&mut self.ledger.out, from),
             // Do not answer a proof that cannot be verified: the peer could not verify the reply either.
             _ => {}
         }

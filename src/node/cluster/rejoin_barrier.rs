@@ -64,7 +64,7 @@ impl RejoinBarrier {
     }
 
     /// Returns whether the barrier is up or may have to go up.
-    fn is_alert(&self, now: Mono) -> bool {
+    fn is_active_or_expected(&self, now: Mono) -> bool {
         self.since.is_some() || self.sign.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT)
     }
 
@@ -123,7 +123,7 @@ impl Cluster {
     pub fn update_rejoin_barrier(&mut self, now: Now) {
         // Avoid scanning a long member list: a return always starts with a sign, unless this node has just taken over.
         let is_new = self.acting_since().is_some_and(|since| now.mono.since(since) < STRAGGLER_TIMEOUT);
-        let is_active = self.acting_as().is_some() && (is_new || self.rejoin_barrier.is_alert(now.mono));
+        let is_active = self.acting_as().is_some() && (is_new || self.rejoin_barrier.is_active_or_expected(now.mono));
         let unsynced = is_active && self.is_anyone_returning();
         let missing = is_active && self.peers.any_unreachable();
         self.rejoin_barrier.update(now.mono, unsynced, missing);
@@ -139,7 +139,7 @@ mod tests {
     }
 
     /// Updates the barrier every 100 ms over `times`. Returns the paused time in milliseconds.
-    fn waited(returns: &mut RejoinBarrier, times: std::ops::Range<u64>, unsynced: bool, missing: bool) -> u64 {
+    fn paused_millis(returns: &mut RejoinBarrier, times: std::ops::Range<u64>, unsynced: bool, missing: bool) -> u64 {
         let mut waited = 0;
         for millis in times.step_by(100) {
             returns.update(at(millis), unsynced, missing);
@@ -151,20 +151,20 @@ mod tests {
     #[test]
     fn pauses_until_synced_and_waits_for_stragglers() {
         let mut returns = RejoinBarrier::new(at(0));
-        assert_eq!(waited(&mut returns, 0..10_000, false, true), 0, "no member has returned");
+        assert_eq!(paused_millis(&mut returns, 0..10_000, false, true), 0, "no member has returned");
         returns.note_return(at(10_000));
-        assert_eq!(waited(&mut returns, 10_000..11_000, true, true), 1_000);
-        assert_eq!(waited(&mut returns, 11_000..20_000, false, true), 1_500);
+        assert_eq!(paused_millis(&mut returns, 10_000..11_000, true, true), 1_000);
+        assert_eq!(paused_millis(&mut returns, 11_000..20_000, false, true), 1_500);
         returns.note_return(at(20_000));
-        assert_eq!(waited(&mut returns, 20_000..20_300, true, false), 300);
-        assert_eq!(waited(&mut returns, 20_300..30_000, false, false), 0, "all members are synced");
+        assert_eq!(paused_millis(&mut returns, 20_000..20_300, true, false), 300);
+        assert_eq!(paused_millis(&mut returns, 20_300..30_000, false, false), 0, "all members are synced");
     }
 
     #[test]
     fn member_that_never_syncs_causes_bounded_pauses() {
         let mut returns = RejoinBarrier::new(at(0));
-        assert_eq!(waited(&mut returns, 0..20_000, true, false), 6_000);
-        let hour = waited(&mut returns, 20_000..3_620_000, true, false);
+        assert_eq!(paused_millis(&mut returns, 0..20_000, true, false), 6_000);
+        let hour = paused_millis(&mut returns, 20_000..3_620_000, true, false);
         assert!((300_000..=360_000).contains(&hour), "{hour} ms of an hour");
     }
 }

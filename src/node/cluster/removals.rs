@@ -39,7 +39,7 @@ pub(super) struct RemovalReview {
 }
 
 /// Returns the reason if a removal voids `record`. `manifest` looks up the record IDs that a manifest lists.
-pub(super) fn void_because<'a>(
+pub(super) fn void_reason<'a>(
     members: &Members,
     manifest: impl Fn(RecordId) -> Option<&'a BTreeSet<RecordId>>,
     record: &Record,
@@ -63,10 +63,10 @@ pub(super) fn void_because<'a>(
 
 /// Returns a predicate for valid records. It owns a copy of the manifests, so the store can be mutated while it is in
 /// use.
-pub(super) fn counts<'a>(members: &'a Members, store: &Store) -> impl Fn(&Record) -> bool + use<'a> {
+pub(super) fn validity_filter<'a>(members: &'a Members, store: &Store) -> impl Fn(&Record) -> bool + use<'a> {
     let named = members.removed().filter_map(|(_, removal)| removal.manifest.map(RecordId));
     let manifests: BTreeMap<_, _> = named.filter_map(|id| Some((id, store.manifest(id)?.clone()))).collect();
-    move |record| void_because(members, |id| manifests.get(&id), record).is_none()
+    move |record| void_reason(members, |id| manifests.get(&id), record).is_none()
 }
 
 impl Cluster {
@@ -83,7 +83,7 @@ impl Cluster {
     /// allow.
     pub fn discard_lost_records(&mut self, now: Now, ledger: &mut Ledger) {
         let members = self.peers.members.clone();
-        self.disown(now, ledger, |record| {
+        self.discard_records(now, ledger, |record| {
             members.removal(&record.author).is_none_or(|(_, it)| it.keeps_record(record.incarnation, record.seq))
         });
     }
@@ -103,7 +103,7 @@ impl Cluster {
         let known: Vec<_> = members.removed().map(|(member, removal)| (member.id, is_held(removal))).collect();
         if known != self.removal_review.searched {
             self.removal_review.searched = known;
-            let counts = counts(members, &ledger.store);
+            let counts = validity_filter(members, &ledger.store);
             if ledger.store.drop_unused(counts) {
                 self.removal_review.found.get_or_insert(now.mono);
             }
@@ -117,14 +117,14 @@ impl Cluster {
         if has_caught_up || now.mono.since(found) >= if can_catch_up { CATCH_UP_TIMEOUT } else { EXCHANGE_TIMEOUT } {
             self.removal_review.found = None;
             let members = members.clone();
-            let counts = counts(&members, &ledger.store);
-            self.disown(now, ledger, counts);
+            let counts = validity_filter(&members, &ledger.store);
+            self.discard_records(now, ledger, counts);
         } else if let Some(peer) = others.into_iter().find(|id| behind.contains(id)) {
             self.exchange_soon(now, ledger, peer);
         }
     }
 
-    fn disown(&mut self, now: Now, ledger: &mut Ledger, counts: impl Fn(&Record) -> bool) {
+    fn discard_records(&mut self, now: Now, ledger: &mut Ledger, counts: impl Fn(&Record) -> bool) {
         if let Some(displaced) = ledger.store.disown(now, counts) {
             let why = "This node has discarded the records that it received from a lost machine";
             self.watermarks.displace(now, ledger, &displaced, why);

@@ -107,7 +107,7 @@ impl Watermarks {
     }
 
     /// Handles a lost connection. The member's next message may come from a new run.
-    fn not_connected(&mut self, peer: NodeId) {
+    fn on_disconnected(&mut self, peer: NodeId) {
         self.connected.remove(&peer);
         if let Some(peer_state) = self.reported.get_mut(&peer) {
             // Its ack stays valid for the leader's count, but it must report again before its records are accepted.
@@ -124,7 +124,7 @@ impl Watermarks {
         let report = self.own_report(&ledger.store);
         let (before, at) = self.sent;
         let due =
-            report.progress != WatermarkProgress::default() && now.mono.since(at) >= self.pace.stretch(RESEND_INTERVAL);
+            report.progress != WatermarkProgress::default() && now.mono.since(at) >= self.pace.scale(RESEND_INTERVAL);
         if !force && report == before && !due {
             return;
         }
@@ -252,7 +252,7 @@ impl Cluster {
     /// Handles a closed connection.
     pub(super) fn disconnected(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         self.set_connected(now, ledger, peer, None);
-        self.watermarks.not_connected(peer);
+        self.watermarks.on_disconnected(peer);
         self.gossip(now, ledger, gossip::Input::Disconnected(peer));
     }
 
@@ -293,7 +293,7 @@ impl Cluster {
     fn rejoin(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         let Some(shadow) = self.watermarks.shadow.take() else { return };
         // Some records may have arrived before the removal or the manifest that voids them.
-        let (mut records, counts) = (shadow.into_records(), removals::counts(&self.peers.members, &ledger.store));
+        let (mut records, counts) = (shadow.into_records(), removals::validity_filter(&self.peers.members, &ledger.store));
         records.retain(move |record| counts(record.record()));
         let displaced = ledger.store.rejoin(now, records);
         tracing::warn!(

@@ -72,7 +72,7 @@ impl Node {
             self.guard.rotation.restart(now.mono);
             self.guard.granting = Granting::default();
             for (requester, _) in std::mem::take(&mut self.guard.executor.queue) {
-                self.answer_order(requester, Err(no_leader()));
+                self.respond_to_order(requester, Err(no_leader()));
             }
             return;
         }
@@ -84,7 +84,7 @@ impl Node {
         if ring.serial < self.guard.trust_state.summary.serial {
             // Distributing a replacement for a ring that this node cannot decrypt would make all Secrets unreadable.
             if let Some((requester, _)) = self.guard.executor.queue.pop_front() {
-                self.answer_order(requester, Err(Declined::transient("the leader lacks the cluster's keys")));
+                self.respond_to_order(requester, Err(Declined::transient("the leader lacks the cluster's keys")));
             }
             return self.elect(now, election::Input::Resign);
         }
@@ -95,7 +95,7 @@ impl Node {
                     self.guard.executor.answer = Some((requester, text));
                     (writes, Writes::new())
                 }
-                verdict => return self.answer_order(requester, verdict.map(|(_, text)| text)),
+                verdict => return self.respond_to_order(requester, verdict.map(|(_, text)| text)),
             },
             None if now.mono < self.guard.executor.backoff_until => return,
             None => (self.background_writes(now, ring.clone()), self.due_worker_registers(now, &ring)),
@@ -192,7 +192,7 @@ impl Node {
         self.update_trust_state(now);
         if let Some((requester, text)) = answer {
             let done = failed.map_or(Ok(text), |why| Err(Declined::transient(format!("failed to commit: {why}"))));
-            self.answer_order(requester, done);
+            self.respond_to_order(requester, done);
         }
     }
 }

@@ -46,7 +46,7 @@ impl OrderForwarder {
 
 impl Node {
     /// Handles an order from a local client.
-    pub(crate) fn order(&mut self, now: Now, request: RequestId, order: Order) {
+    pub(crate) fn submit_order(&mut self, now: Now, request: RequestId, order: Order) {
         let me = self.ledger.store.node_id();
         match self.cluster.leadership.leader(me) {
             Some(leader) if leader == me => self.enqueue_order(now, OrderRequester::Local(request), order),
@@ -55,7 +55,7 @@ impl Node {
                 self.guard.forwarder.open.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
                 self.ledger.out.send(leader, Message::Order { id, order: Box::new(order) });
             }
-            None => self.answer_order(OrderRequester::Local(request), Err(no_leader())),
+            None => self.respond_to_order(OrderRequester::Local(request), Err(no_leader())),
         }
     }
 
@@ -64,17 +64,17 @@ impl Node {
         let Some(member) = self.cluster.peers.members.get(&from).cloned() else { return };
         let requester = OrderRequester::Remote(from, id);
         match order {
-            _ if !self.cluster.leadership.is_leader() => self.answer_order(requester, Err(no_leader())),
+            _ if !self.cluster.leadership.is_leader() => self.respond_to_order(requester, Err(no_leader())),
             Order::ForwardedWrite(forwarded_write) => {
                 let done = self.on_forwarded_write(now, &member, forwarded_write);
-                self.answer_order(requester, done);
+                self.respond_to_order(requester, done);
             }
             Order::Remove { ref node, lost: None } if *node == member.name => self.enqueue_order(now, requester, order),
             _ if self.cluster.peers.members.is_trusted(&from) => self.enqueue_order(now, requester, order),
             _ => {
                 let why = "a worker may not change members, keys or certificates";
                 self.cluster.penalize(now, &mut self.ledger, from, why);
-                self.answer_order(requester, Err(Declined::permanent(why)));
+                self.respond_to_order(requester, Err(Declined::permanent(why)));
             }
         }
     }
@@ -106,15 +106,15 @@ impl Node {
             let (needed, level) = (Feature::Guard.level(), self.level());
             let why =
                 format!("this requires feature level {needed} and the cluster's is {level}: upgrade all members first");
-            return self.answer_order(requester, Err(Declined::transient(why)));
+            return self.respond_to_order(requester, Err(Declined::transient(why)));
         }
         match self.guard.executor.enqueue(requester, order) {
             Ok(()) => self.execute_next(now),
-            Err(declined) => self.answer_order(requester, Err(declined)),
+            Err(declined) => self.respond_to_order(requester, Err(declined)),
         }
     }
 
-    pub(super) fn answer_order(&mut self, requester: OrderRequester, done: OrderResult) {
+    pub(super) fn respond_to_order(&mut self, requester: OrderRequester, done: OrderResult) {
         match requester {
             OrderRequester::Local(id) => self.ledger.out.push(Effect::Done { id, done }),
             OrderRequester::Remote(to, id) => self.ledger.out.send(to, Message::Done { id, done }),
@@ -124,7 +124,7 @@ impl Node {
     /// Handles the leader's response to an order from this node.
     pub(crate) fn on_order_response(&mut self, now: Now, id: u64, done: OrderResult) {
         match self.guard.forwarder.open.remove(&id) {
-            Some((request, _)) => self.answer_order(OrderRequester::Local(request), done),
+            Some((request, _)) => self.respond_to_order(OrderRequester::Local(request), done),
             None => self.on_forwarded_response(now, id, done),
         }
     }
@@ -132,7 +132,7 @@ impl Node {
     pub(super) fn expire_orders(&mut self, now: Now) {
         let late: Vec<_> = self.guard.forwarder.open.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
         for (_, (request, _)) in late {
-            self.answer_order(OrderRequester::Local(request), Err(Declined::transient("the leader does not answer")));
+            self.respond_to_order(OrderRequester::Local(request), Err(Declined::transient("the leader does not answer")));
         }
     }
 }

@@ -84,7 +84,7 @@ impl ForwardedWrites {
                 return Err(Rejected::Stale { key });
             }
             (Change::Update { object, .. }, Some(current)) => {
-                ForwardedWrite::Edit(current.uid, difference(&current.value(), object))
+                ForwardedWrite::Edit(current.uid, merge_patch(&current.value(), object))
             }
             (Change::Status { status, .. }, Some(current)) => {
                 ForwardedWrite::Report(current.uid, digest(&current.value()["status"]), status)
@@ -100,13 +100,13 @@ impl ForwardedWrites {
 }
 
 /// Returns the JSON merge patch that turns `from` into `to`.
-fn difference(from: &Value, to: Value) -> Value {
+fn merge_patch(from: &Value, to: Value) -> Value {
     match (from.as_object(), to) {
         (Some(from), Value::Object(to)) => {
             let mut patch: Map<_, _> =
                 from.keys().filter(|name| !to.contains_key(*name)).map(|name| (name.clone(), Value::Null)).collect();
             for (name, value) in to.into_iter().filter(|(name, value)| from.get(name) != Some(value)) {
-                let value = difference(from.get(&name).unwrap_or(&Value::Null), value);
+                let value = merge_patch(from.get(&name).unwrap_or(&Value::Null), value);
                 patch.insert(name, value);
             }
             Value::Object(patch)

@@ -107,7 +107,7 @@ impl Granting {
                 worker.inputs = Some((inputs, ring.clone()));
             }
             if !worker.is_logged {
-                let (leader, legacy) = (NodeId(cx.key.verifying_key().to_bytes()), named_in(cx.registers, &member.id));
+                let (leader, legacy) = (NodeId(cx.key.verifying_key().to_bytes()), secrets_in_register(cx.registers, &member.id));
                 let changes = grant_log::append(cx.view, &leader, member, worker.secrets.iter().chain(&legacy));
                 worker.is_logged = changes.is_empty();
                 self.changed |= worker.is_logged;
@@ -124,7 +124,7 @@ impl Granting {
     }
 
     /// Notes which grant a worker has on its disk.
-    pub fn stored(&mut self, worker: NodeId, digest: Option<String>) {
+    pub fn on_stored(&mut self, worker: NodeId, digest: Option<String>) {
         let worker = self.workers.entry(worker).or_default();
         self.changed |= worker.stored.is_none() && digest.is_some();
         worker.stored = digest;
@@ -188,7 +188,7 @@ impl Worker {
 }
 
 /// Returns the Secrets that a worker's register names. A leader of an older build logs them nowhere else.
-pub(super) fn named_in(registers: &Registers, worker: &NodeId) -> BTreeSet<String> {
+pub(super) fn secrets_in_register(registers: &Registers, worker: &NodeId) -> BTreeSet<String> {
     let envelope =
         registers.get(&KeyEnvelope::register(worker)).and_then(|register| KeyEnvelope::read(&register.value));
     envelope.map(|envelope| envelope.secrets).unwrap_or_default()

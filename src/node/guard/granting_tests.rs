@@ -49,7 +49,7 @@ impl Rig {
         }
     }
 
-    fn show(&mut self, key: &Key, mut object: Value) {
+    fn publish(&mut self, key: &Key, mut object: Value) {
         let revision = Revision(self.view.revision().0 + 1);
         object["metadata"]["uid"] = json!(Uid::derived(&[key.to_string().as_bytes()]));
         self.view.publish(key, Some(Arc::new(Entry::of(key.clone(), revision, &object))), revision);
@@ -58,7 +58,7 @@ impl Rig {
     fn add_secrets(&mut self, prefix: &str, count: usize) -> Vec<String> {
         let names: Vec<String> = (0..count).map(|n| format!("{prefix}-{n}")).collect();
         for name in &names {
-            self.show(&Key::new(&kinds::SECRET, "shop", name), json!({}));
+            self.publish(&Key::new(&kinds::SECRET, "shop", name), json!({}));
         }
         names
     }
@@ -72,7 +72,7 @@ impl Rig {
             "spec": {"nodeName": node, "containers": [{"name": "main", "envFrom": sources}]},
             "status": {"phase": phase},
         });
-        self.show(&Key::new(&kinds::POD, "shop", name), pod);
+        self.publish(&Key::new(&kinds::POD, "shop", name), pod);
     }
 
     /// Polls once every 100 ms.
@@ -86,7 +86,7 @@ impl Rig {
                 match output {
                     Output::Log(Change::Create { key, object } | Change::Update { key, object, .. }) => {
                         if self.disk_works {
-                            self.show(&key, object);
+                            self.publish(&key, object);
                         }
                     }
                     Output::Log(other) => panic!("the grant log only grows: {other:?}"),
@@ -106,7 +106,7 @@ impl Rig {
         assert!(grant.values().flat_map(BTreeMap::keys).all(|name| logged.contains(name)), "logged before granted");
         self.held.insert(to, grant);
         if self.workers_answer {
-            self.granting.stored(to, Some(envelope.digest.clone()));
+            self.granting.on_stored(to, Some(envelope.digest.clone()));
         }
     }
 
@@ -171,7 +171,7 @@ fn nothing_is_granted_until_it_is_logged_and_a_grant_is_repeated_until_it_is_sto
     rig.workers_answer = true;
     rig.run(1_000);
     assert!(rig.sent == 5 && rig.granting.has_migrated(&rig.workers[0].id));
-    rig.granting.stored(rig.workers[0].id, None);
+    rig.granting.on_stored(rig.workers[0].id, None);
     rig.run(1);
     assert_eq!(rig.sent, 6, "the worker has lost its grant file");
 }

@@ -14,7 +14,7 @@ use crate::message::Message;
 use crate::{Effect, Node};
 
 use super::grant_log;
-use super::granting::{Context, Output, named_in};
+use super::granting::{Context, Output, secrets_in_register};
 
 /// Interval at which a worker reports its stored grant to the same leader again, in case the message was lost.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
@@ -50,7 +50,7 @@ impl Node {
     }
 
     /// Handles a [`GrantMessage`] of a member.
-    pub(crate) fn grant_message(&mut self, now: Now, from: NodeId, message: GrantMessage) {
+    pub(crate) fn on_grant_message(&mut self, now: Now, from: NodeId, message: GrantMessage) {
         let (me, members) = (self.ledger.store.node_id(), &self.cluster.peers.members);
         match message {
             GrantMessage::Grant(_) if !members.is_trusted(&from) => {
@@ -59,18 +59,18 @@ impl Node {
             // A grant from a former leader may be stale, and the new leader sends its own.
             GrantMessage::Grant(envelope) => {
                 if self.ledger.forwarded_writes.is_some() && self.cluster.leadership.leader(me) == Some(from) {
-                    self.take_grant(now, envelope);
+                    self.accept_grant(now, envelope);
                 }
             }
             GrantMessage::Stored(digest) => {
                 if self.cluster.leadership.is_leader() && !members.is_trusted(&from) {
-                    self.guard.granting.stored(from, digest.map(|digest| digest.chars().take(64).collect()));
+                    self.guard.granting.on_stored(from, digest.map(|digest| digest.chars().take(64).collect()));
                 }
             }
         }
     }
 
-    fn take_grant(&mut self, now: Now, envelope: KeyEnvelope) {
+    fn accept_grant(&mut self, now: Now, envelope: KeyEnvelope) {
         let Some(keys) = grant::decrypt(&envelope, &self.guard.key) else {
             return tracing::warn!("failed to decrypt the leader's key grant");
         };
@@ -146,7 +146,7 @@ impl Node {
 
     /// Copies the names in a worker's register to its grant log, before the register is deleted.
     pub(super) fn log_register(&mut self, now: Now, worker: &Member) {
-        let (store, names) = (&self.ledger.store, named_in(self.cluster.leadership.registers(), &worker.id));
+        let (store, names) = (&self.ledger.store, secrets_in_register(self.cluster.leadership.registers(), &worker.id));
         for change in grant_log::append(store.snapshot(), &store.node_id(), worker, &names) {
             self.write_grant_log(now, change);
         }

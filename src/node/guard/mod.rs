@@ -196,7 +196,7 @@ impl Node {
     /// Publishes the trust state to all modules.
     pub(super) fn publish_trust_state(&mut self, now: Now) {
         let trust_state = self.trust_state();
-        if let Some(authorities) = trust_state.authorities() {
+        if let Some(authorities) = trust_state.ca_bundle() {
             self.host.set_ca_certificate(now, &mut self.ledger, authorities.trusted_pem(now.wall));
         }
         let lost = trust_state.members.removed().filter(|(_, removal)| removal.lost.is_some()).count();

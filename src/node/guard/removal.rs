@@ -16,7 +16,7 @@ use skein_state::store::{Author, Entry, SecretKeys, Snapshot};
 use crate::Node;
 
 use super::execute::{OrderPlan, rotate_ca};
-use super::granting::named_in;
+use super::granting::secrets_in_register;
 use super::{CaRotation, Writes, grant_log};
 
 /// Maximum number of Secrets named in the Event about a worker's removal.
@@ -53,7 +53,7 @@ impl Node {
         let removal = self.cluster.removal_of(now, &mut self.ledger, member.id, lost.is_some());
         let is_lost = lost.is_some();
         let text = self.removal_report(&member, is_lost);
-        let held = self.held_in_brief(&member);
+        let held = self.held_secrets_suffix(&member);
         self.log_register(now, &member);
         if let Some(succession) = lost.filter(|_| member.role != Role::Worker) {
             rotate_ca(&mut ring, succession, Duration::ZERO, now)?;
@@ -83,7 +83,7 @@ impl Node {
         is_lost: bool,
     ) -> (Writes, String) {
         let mut lines = vec![format!("node {} was removed at {at}", worker.name)];
-        lines.extend(self.still_on_the_old_key(worker).filter(|_| is_lost));
+        lines.extend(self.stale_key_warning(worker).filter(|_| is_lost));
         lines.push(grant_log::report(&self.held_by(worker), Some(&worker.id), is_lost));
         (if is_lost { self.replace_key_now(now, ring, None) } else { Writes::new() }, lines.join("\n"))
     }
@@ -128,7 +128,7 @@ impl Node {
                 volumes.join(", ")
             ));
         }
-        lines.extend(self.still_on_the_old_key(member).filter(|_| is_lost));
+        lines.extend(self.stale_key_warning(member).filter(|_| is_lost));
         if member.role == Role::Worker {
             lines.push(grant_log::report(&self.held_by(member), Some(&member.id), is_lost));
         } else if is_lost {
@@ -146,14 +146,14 @@ impl Node {
     /// Returns the Secrets whose keys a worker was ever granted.
     fn held_by(&self, worker: &Member) -> BTreeSet<String> {
         let mut held = grant_log::read(self.ledger.store.snapshot(), &worker.id);
-        held.extend(named_in(self.cluster.leadership.registers(), &worker.id));
+        held.extend(secrets_in_register(self.cluster.leadership.registers(), &worker.id));
         // A user may have deleted the log.
         held.extend(self.guard.granting.selected(&worker.id).cloned());
         held
     }
 
     /// Returns the suffix of the removal Event: the first few Secrets that the member was granted, if any.
-    fn held_in_brief(&self, member: &Member) -> String {
+    fn held_secrets_suffix(&self, member: &Member) -> String {
         let held = self.held_by(member);
         let first = held.iter().take(MAX_SECRETS_IN_EVENT).map(String::as_str).collect::<Vec<_>>().join(", ");
         match held.len() {
@@ -164,7 +164,7 @@ impl Node {
     }
 
     /// Returns a warning that names the trusted members that cannot receive the new key now, if there are any.
-    fn still_on_the_old_key(&self, removed: &Member) -> Option<String> {
+    fn stale_key_warning(&self, removed: &Member) -> Option<String> {
         let (me, peers) = (self.ledger.store.node_id(), &self.cluster.peers);
         let silent = peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.is_alive(&it.id));
         let silent = silent.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");

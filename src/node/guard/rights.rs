@@ -61,14 +61,14 @@ pub(super) fn authorize(
             let options = DeleteOptions { when: Precondition::same(entry), grace_seconds: Some(0), propagation: None };
             return Ok(Some((Author::Kubelet, Change::Delete { key: entry.key.clone(), options })));
         }
-        ForwardedWrite::Edit(..) | ForwardedWrite::Delete(_) if is_doomed_volume(view, name, entry) => {
+        ForwardedWrite::Edit(..) | ForwardedWrite::Delete(_) if is_volume_to_delete(view, name, entry) => {
             return Ok(actions::erased(&Volume::read(entry)).map(|change| (Author::Client, change)));
         }
-        ForwardedWrite::Edit(..) if sleepers(view, entry).next().is_some() => {
+        ForwardedWrite::Edit(..) if wake_services(view, entry).next().is_some() => {
             let woken = |service: String| {
                 Reader::track(view, |reader| sleep::used(reader, &entry.key.namespace, &service, now)).0
             };
-            let change = sleepers(view, entry).flat_map(woken).find(|change| *change.key() == entry.key);
+            let change = wake_services(view, entry).flat_map(woken).find(|change| *change.key() == entry.key);
             return Ok(change.map(|change| (Author::Client, change)));
         }
         ForwardedWrite::Edit(_, patch) => ("change", edit(view, name, entry, &patch)),
@@ -176,7 +176,7 @@ fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
     }
 }
 
-fn is_doomed_volume(view: &Snapshot, worker: &str, entry: &std::sync::Arc<Entry>) -> bool {
+fn is_volume_to_delete(view: &Snapshot, worker: &str, entry: &std::sync::Arc<Entry>) -> bool {
     *entry.key.kind == kinds::PERSISTENT_VOLUME
         && VolumeBinding::of(view, &entry.key.name).is_some_and(|binding| binding.primary == worker)
         && Volume::read(entry).should_delete(view)
@@ -193,7 +193,7 @@ fn snapshots_at(view: &Snapshot, worker: &str) -> Vec<(std::sync::Arc<Entry>, Cl
 }
 
 /// Lists the Services through which a workload can be woken. Any of their clients may trigger that.
-fn sleepers(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String> + use<> {
+fn wake_services(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String> + use<> {
     let is_workload = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].contains(&entry.key.kind);
     let services = view.list(&kinds::SERVICE, Some(&entry.key.namespace)).filter(|_| is_workload);
     let names: Vec<_> =

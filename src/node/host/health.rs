@@ -94,7 +94,7 @@ impl DiskHealth {
         now.since(since) < CATCH_UP_TIMEOUT
     }
 
-    fn show(&self, kubelet: &mut Kubelet) {
+    fn report_to(&self, kubelet: &mut Kubelet) {
         kubelet.set_disk(kubelet::DiskHealth { error: self.error.clone(), lost: self.lost.clone() });
     }
 }
@@ -105,14 +105,14 @@ impl Host {
     pub(super) fn lost_records(&mut self, store: &mut Store, lost: Vec<String>) {
         store.mark_records_lost();
         self.health.lost = lost;
-        self.health.show(&mut self.kubelet);
+        self.health.report_to(&mut self.kubelet);
     }
 
     /// Clears the data loss state, because the records were recovered or an operator accepted the loss.
     pub(super) fn clear_data_loss(&mut self, now: Now, ledger: &mut Ledger) {
         self.health.lost.clear();
         ledger.store.clear_records_lost();
-        self.health.show(&mut self.kubelet);
+        self.health.report_to(&mut self.kubelet);
         self.wake(now, ledger, kubelet::Input::Changed);
     }
 
@@ -120,7 +120,7 @@ impl Host {
     /// meantime and must be fetched now.
     pub fn disk_changed(&mut self, now: Now, ledger: &mut Ledger, error: Option<String>) -> bool {
         self.health.error = error;
-        self.health.show(&mut self.kubelet);
+        self.health.report_to(&mut self.kubelet);
         self.wake(now, ledger, kubelet::Input::Changed);
         if let Err(refused) = self.health.check(&ledger.name) {
             let why = format!("{refused}; earlier requests may still take effect once the disk is writable again");

@@ -133,7 +133,7 @@ impl Host {
 
     /// Returns the run number and the slot report for the leader, if one is due. `is_holder` says whether the leader
     /// may be waiting for a report even though this node holds nothing.
-    pub(super) fn claim(
+    pub(super) fn due_slot_report(
         &mut self,
         now: Now,
         ledger: &mut Ledger,
@@ -155,7 +155,7 @@ impl Host {
     }
 
     /// Applies the leases that the leader granted in response to a request.
-    pub fn leased(&mut self, now: Now, ledger: &mut Ledger, run: u64, number: u64, leased: &[RunLease]) {
+    pub fn on_leases_granted(&mut self, now: Now, ledger: &mut Ledger, run: u64, number: u64, leased: &[RunLease]) {
         if run == self.run_leases.run && self.run_leases.accept(number, leased) {
             self.leases_changed(now, ledger);
         }

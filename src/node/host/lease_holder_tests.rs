@@ -20,7 +20,7 @@ fn all(claims: &[SlotClaim]) -> SlotClaims {
 fn lease_starts_at_the_request_and_two_thirds_are_used() {
     let mut holding = LeaseHolder::default();
     let held = holding.request(at(0), &all(&[claim("d/0", 1, true)]));
-    assert!(held.complete && held.names(&Slot("d/0".into()), Uid([1; 16])));
+    assert!(held.complete && held.contains(&Slot("d/0".into()), Uid([1; 16])));
     assert!(holding.is_missing_lease(at(0)));
     assert!(holding.accept(held.number, &[leased("d/0", 1, 15_000)]));
     assert_eq!(holding.leases[&Uid([1; 16])], at(10));

@@ -27,7 +27,7 @@ pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool 
         };
         return here(&event.old) || here(&event.new);
     }
-    if storage::concerns(event) {
+    if storage::is_storage_event(event) {
         return view.on_node(name).any(|pod| !pod.ties.is_empty() && pod.phase.as_deref() == Some("Pending"));
     }
     // Namespaced objects matter only to the pods in that namespace.

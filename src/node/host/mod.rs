@@ -75,7 +75,7 @@ impl Host {
 
     /// Recomputes all projections of the snapshot.
     pub fn resync(&mut self, now: Now, ledger: &mut Ledger) {
-        self.traffic.start(ledger.store.snapshot());
+        self.traffic.mark_all_stale(ledger.store.snapshot());
         self.root_ca.publish_all(now, &mut ledger.store);
     }
 
@@ -127,7 +127,7 @@ impl Host {
 
     /// Recomputes everything that depends on the host's address.
     fn on_address_changed(&mut self, now: Now, ledger: &mut Ledger) {
-        self.traffic.start(ledger.store.snapshot());
+        self.traffic.mark_all_stale(ledger.store.snapshot());
         self.wake(now, ledger, kubelet::Input::Changed);
     }
 
@@ -217,7 +217,7 @@ impl Node {
         self.enforce_run_leases(now);
         let me = self.ledger.store.node_id();
         let is_holder = || holders(self.cluster.leadership.registers()).any(|(_, holder)| holder.node() == me);
-        let Some((run, held)) = self.host.claim(now, &mut self.ledger, is_holder) else { return };
+        let Some((run, held)) = self.host.due_slot_report(now, &mut self.ledger, is_holder) else { return };
         match self.cluster.leadership.leader(me) {
             Some(leader) if leader == me => self.on_slot_report(now, me, run, held),
             Some(leader) => self.ledger.out.send(leader, Message::Held { run, held }),
@@ -229,7 +229,7 @@ impl Node {
     /// the slot to another node.
     pub(super) fn on_run_leases(&mut self, now: Now, term: Term, run: u64, number: u64, leased: &[RunLease]) {
         if term >= self.cluster.leadership.term() {
-            self.host.leased(now, &mut self.ledger, run, number, leased);
+            self.host.on_leases_granted(now, &mut self.ledger, run, number, leased);
         }
     }
 }

@@ -37,7 +37,7 @@ impl Traffic {
     }
 
     /// Marks every Service as stale.
-    pub fn start(&mut self, view: &Snapshot) {
+    pub fn mark_all_stale(&mut self, view: &Snapshot) {
         self.stale.extend(view.list(&kinds::SERVICE, None).map(|e| e.key.clone()));
         self.stale.extend(self.slices.keys().cloned());
         self.routes_stale = true;

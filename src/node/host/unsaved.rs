@@ -34,8 +34,8 @@ impl Host {
             kind => may_erase && (*kind == kinds::PERSISTENT_VOLUME || kind.group == snapshots::GROUP),
         };
         if ledger.store.attach_unsaved(wanted) {
-            ledger.publish_again();
-            self.traffic.start(ledger.store.snapshot());
+            ledger.force_publish();
+            self.traffic.mark_all_stale(ledger.store.snapshot());
             self.wake(now, ledger, kubelet::Input::Changed);
         }
     }

@@ -73,7 +73,7 @@ impl Reviews {
         }
         let now = SOURCES.map(|kind| view.last_change(kind));
         if now != self.read {
-            (self.read, self.reaches) = (now, read(view));
+            (self.read, self.reaches) = (now, read_matchers(view));
         }
         let namespace = || Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, &*key.namespace))?.labels));
         let wants = |reach: &RequestMatcher| {
@@ -93,7 +93,7 @@ fn is_limited(view: &Snapshot, key: &Key) -> bool {
     quota::is_counted(key.kind) && view.tally(&key.namespace).is_some() || limits::applies_to(key.kind) && has_range()
 }
 
-fn read(view: &Snapshot) -> Vec<RequestMatcher> {
+fn read_matchers(view: &Snapshot) -> Vec<RequestMatcher> {
     let all = SOURCES.into_iter().flat_map(|kind| view.list(kind, None)).map(|entry| entry.value());
     let reaches = all.flat_map(|object| match object["webhooks"].as_array() {
         Some(hooks) => hooks.iter().map(RequestMatcher::of).collect(),
@@ -138,7 +138,7 @@ impl LeaderTasks {
     /// Drops all reviews in flight when this node becomes the leader or steps down.
     pub(super) fn forget_reviews(&mut self, now: Now, ledger: &mut Ledger) {
         for (_, PendingReview { work, .. }) in std::mem::take(&mut self.reviews.pending) {
-            self.work.change_shown(&work, now.mono);
+            self.work.on_change_visible(&work, now.mono);
             self.reviews.plans.entry(work.clone()).and_modify(|held| held.notes.clear());
             self.finish_review(now, ledger, &work);
         }

@@ -61,7 +61,7 @@ impl TombstoneGc {
     }
 
     /// Proposes dropping the tombstones that all members are done with, if there are any.
-    fn collection(&mut self, store: &Store, cluster: &mut Cluster) -> Option<election::Input> {
+    fn propose_collection(&mut self, store: &Store, cluster: &mut Cluster) -> Option<election::Input> {
         let me = store.node_id();
         let progress_of =
             |id: &NodeId| if *id == me { store.watermark_progress() } else { cluster.watermarks.progress_of(id) };
@@ -167,6 +167,6 @@ impl LeaderTasks {
             return None;
         }
         let idle = self.work.is_done(now.mono);
-        self.gc.collection(store, cluster).or_else(|| self.gc.advance(now, store, cluster, idle))
+        self.gc.propose_collection(store, cluster).or_else(|| self.gc.advance(now, store, cluster, idle))
     }
 }

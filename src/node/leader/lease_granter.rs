@@ -108,7 +108,7 @@ impl LeaseGranter {
 
     /// Returns whether the holder's node has reported that it does not run the pod.
     fn has_ended(&self, slot: &Slot, holder: Holder) -> bool {
-        self.reports.get(&holder.node()).is_some_and(|(_, held)| held.complete && !held.names(slot, holder.pod()))
+        self.reports.get(&holder.node()).is_some_and(|(_, held)| held.complete && !held.contains(slot, holder.pod()))
     }
 
     /// Returns whether every lease for `slot` has expired, given that this node has led `since` then.
@@ -123,7 +123,7 @@ impl LeaseGranter {
     }
 
     /// Returns whether `wanted` should become the holder: its pod exists, and the former holder cannot be running.
-    fn may_give(&self, now: Mono, cluster: &Cluster, view: &Snapshot, slot: &Slot, wanted: Holder) -> bool {
+    fn may_assign(&self, now: Mono, cluster: &Cluster, view: &Snapshot, slot: &Slot, wanted: Holder) -> bool {
         holder_of(cluster.leadership.registers(), slot) != Some(wanted)
             && !self.is_deciding(slot)
             && is_bound(view, slot, wanted.pod(), &cluster.peers.name_of(&wanted.node()))
@@ -255,16 +255,16 @@ impl Node {
         }
         let slots = held.slots.clone();
         if self.leader_tasks.lease_granter.record_report(from, run, held) {
-            self.give_slots(now, from, slots);
-            self.give_leases(now, from);
+            self.assign_slots(now, from, slots);
+            self.send_leases(now, from);
         }
     }
 
     /// Proposes holders for the requested slots that are free.
-    fn give_slots(&mut self, now: Now, node: NodeId, slots: Vec<(Slot, Uid)>) {
+    fn assign_slots(&mut self, now: Now, node: NodeId, slots: Vec<(Slot, Uid)>) {
         for (slot, pod) in slots {
             let (view, wanted) = (self.ledger.store.snapshot(), Holder::new(pod, node));
-            if !self.leader_tasks.lease_granter.may_give(now.mono, &self.cluster, view, &slot, wanted) {
+            if !self.leader_tasks.lease_granter.may_assign(now.mono, &self.cluster, view, &slot, wanted) {
                 continue;
             }
             let Some(key) = view.by_uid(pod).map(|pod| pod.key.clone()) else { continue };
@@ -292,12 +292,12 @@ impl Node {
         {
             // The former holder's lease has ended, and the new holder has none yet.
             self.leader_tasks.lease_granter.granted.remove(&slot);
-            self.give_leases(now, holder.node());
+            self.send_leases(now, holder.node());
         }
     }
 
     /// Sends `node` the leases for the slots that it holds.
-    fn give_leases(&mut self, now: Now, node: NodeId) {
+    fn send_leases(&mut self, now: Now, node: NodeId) {
         let Some(term) = self.leads() else { return };
         let me = self.ledger.store.node_id();
         let given = self.leader_tasks.lease_granter.leases(
@@ -333,7 +333,7 @@ impl Node {
     }
 
     /// Records a voter's confirmation.
-    pub(crate) fn vouched(&mut self, now: Now, from: NodeId, term: Term, at: u64) {
+    pub(crate) fn on_vouched(&mut self, now: Now, from: NodeId, term: Term, at: u64) {
         let at = Mono(Duration::from_micros(at));
         if self.leads() != Some(term) || at > now.mono {
             return;

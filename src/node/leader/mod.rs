@@ -114,8 +114,8 @@ impl LeaderTasks {
     }
 
     /// Records that a pod's binding has become visible.
-    pub fn binding_shown(&mut self) {
-        self.placement.binding_shown();
+    pub fn on_binding_visible(&mut self) {
+        self.placement.on_binding_visible();
         self.self_check.reset();
     }
 }

@@ -105,7 +105,7 @@ impl Placement {
     }
 
     /// Continues the scan. Returns whether it is complete; until then the highest-priority pod may be missing.
-    fn find_more(&mut self, view: &Snapshot) -> bool {
+    fn continue_scan(&mut self, view: &Snapshot) -> bool {
         let Some(last) = self.search.take() else { return true };
         let pods = view.all_after(Some(&last)).take_while(|entry| entry.key.kind == &kinds::POD);
         let pods: Vec<_> = pods.take(SCAN_BATCH).collect();
@@ -125,7 +125,7 @@ impl Placement {
     }
 
     /// Records that a binding has become visible.
-    pub fn binding_shown(&mut self) {
+    pub fn on_binding_visible(&mut self) {
         self.bindings -= 1;
     }
 
@@ -224,12 +224,12 @@ impl Placement {
         self.deferred.0.insert(position);
     }
 
-    fn has_corrections_left(&self, now: Mono) -> bool {
+    fn has_updates_left(&self, now: Mono) -> bool {
         self.corrected.1 < MAX_UPDATES_PER_SEC || now.since(self.corrected.0) >= Duration::from_secs(1)
     }
 
     /// Returns whether the rate limit allows updating a pod's reason now.
-    fn may_correct(&mut self, now: Mono) -> bool {
+    fn may_update_reason(&mut self, now: Mono) -> bool {
         if now.since(self.corrected.0) >= Duration::from_secs(1) {
             self.corrected = (now, 0);
         }
@@ -252,15 +252,15 @@ fn finished(pod: &Entry) -> bool {
 fn may_free_capacity(event: &WatchEvent) -> bool {
     match (event.key().kind, &event.old, &event.new) {
         (kind, None, Some(_)) if kind == &kinds::NODE => true,
-        (kind, Some(old), Some(new)) if kind == &kinds::NODE => offer(old) != offer(new),
+        (kind, Some(old), Some(new)) if kind == &kinds::NODE => scheduling_inputs(old) != scheduling_inputs(new),
         (kind, Some(old), None) if kind == &kinds::POD => old.node.is_some(),
         (kind, Some(old), Some(new)) if kind == &kinds::POD => !finished(old) && finished(new),
-        _ => storage::concerns(event),
+        _ => storage::is_storage_event(event),
     }
 }
 
 /// Returns the parts of a Node that determine which pods fit.
-fn offer(node: &Entry) -> impl PartialEq + use<> {
+fn scheduling_inputs(node: &Entry) -> impl PartialEq + use<> {
     let NodeObject { metadata, spec, status } = node.typed().unwrap_or_default();
     let status = status.unwrap_or_default();
     let conditions: Vec<_> = status.conditions.into_iter().flatten().map(|c| (c.type_, c.status)).collect();
@@ -278,7 +278,7 @@ impl LeaderTasks {
         slice: &mut Slice,
         acting_as: ActingAs,
     ) {
-        if self.placement.bindings > 0 || !self.placement.find_more(ledger.store.snapshot()) {
+        if self.placement.bindings > 0 || !self.placement.continue_scan(ledger.store.snapshot()) {
             return;
         }
         let due = self.placement.take_due(now.mono, slice.remaining());
@@ -298,7 +298,7 @@ impl LeaderTasks {
             if known.is_some_and(|stuck| {
                 let found = stuck.needs.and_then(|needs| cycle.misfits.get(&needs));
                 let has_no_news = found
-                    .is_some_and(|found| *found == stuck.reason_hash || !self.placement.has_corrections_left(now.mono));
+                    .is_some_and(|found| *found == stuck.reason_hash || !self.placement.has_updates_left(now.mono));
                 has_no_news && now.mono.since(stuck.at) < REMINDER_INTERVAL
             }) {
                 continue;
@@ -362,7 +362,7 @@ impl LeaderTasks {
         match ledger.commit(now, acting_as.author(), None, change, Waiter::Binding) {
             Ok(shown) => {
                 if shown.is_some() {
-                    self.binding_shown();
+                    self.on_binding_visible();
                 }
                 self.placement.forget(&key);
                 ledger.note(now, &note(entry, NoteType::Normal, "Scheduled", message));
@@ -395,15 +395,15 @@ impl LeaderTasks {
             before.needs = needs;
             let is_new = before.reason_hash != reason_hash;
             let is_due = now.mono.since(before.at) >= REMINDER_INTERVAL;
-            if !(is_due || moved || is_new && self.placement.may_correct(now.mono)) {
+            if !(is_due || moved || is_new && self.placement.may_update_reason(now.mono)) {
                 return;
             }
         }
         let status = &entry.value()["status"];
-        let (condition, known) = unschedulable(status, &reason, now);
+        let (condition, known) = unschedulable_condition(status, &reason, now);
         // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
         let is_correction = is_first && !known && !moved && status["conditions"][0]["reason"] == "Unschedulable";
-        let has_to_wait = is_correction && !self.placement.may_correct(now.mono);
+        let has_to_wait = is_correction && !self.placement.may_update_reason(now.mono);
         self.placement
             .stuck
             .insert(position, UnschedulablePod { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
@@ -431,7 +431,7 @@ impl LeaderTasks {
 
 /// Returns the `PodScheduled` condition of an unschedulable pod, and whether `status` already has it. A changed reason
 /// is not a transition.
-fn unschedulable(status: &Value, reason: &str, now: Now) -> (Value, bool) {
+fn unschedulable_condition(status: &Value, reason: &str, now: Now) -> (Value, bool) {
     let conditions = status["conditions"].as_array();
     let existing = conditions.into_iter().flatten().find(|c| c["type"] == "PodScheduled" && c["status"] == "False");
     if let Some(existing) = existing.filter(|existing| existing["message"] == reason) {
@@ -473,10 +473,10 @@ mod tests {
     fn changed_reason_keeps_the_transition_time() {
         let at = |seconds| Now { mono: Mono::default(), wall: Wall::from_secs(seconds) };
         let status = |condition: &Value| json!({"conditions": [{"type": "example.com/gate", "status": "False", "message": "no room"}, condition]});
-        let (first, known) = unschedulable(&status(&Value::Null), "no room", at(1));
+        let (first, known) = unschedulable_condition(&status(&Value::Null), "no room", at(1));
         assert_eq!((&first["lastTransitionTime"], known), (&json!("1970-01-01T00:00:01Z"), false));
-        assert_eq!(unschedulable(&status(&first), "no room", at(2)), (first.clone(), true));
-        let (second, known) = unschedulable(&status(&first), "cordoned", at(2));
+        assert_eq!(unschedulable_condition(&status(&first), "no room", at(2)), (first.clone(), true));
+        let (second, known) = unschedulable_condition(&status(&first), "cordoned", at(2));
         assert!(!known, "the reason has changed");
         assert_eq!(
             (&second["message"], &second["lastTransitionTime"]),

@@ -40,12 +40,12 @@ impl PodSecurityState {
             return None;
         }
         let labels = |name: &str| Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, name))?.labels));
-        let verdict = Rules::of(&key.namespace, labels).on_pod(object, &Value::Null, &self.dir);
+        let verdict = Rules::of(&key.namespace, labels).check_pod(object, &Value::Null, &self.dir);
         verdict.refused.map(|why| format!("pods {:?} is forbidden: {why}", key.name))
     }
 
     /// Returns the initial object, with its labels, for a built-in namespace.
-    pub fn first_labels(&self, namespace: &str) -> Value {
+    pub fn initial_namespace(&self, namespace: &str) -> Value {
         match self.wanted.filter(|level| namespace == SYSTEM && *level > Level::Privileged) {
             Some(level) => json!({"metadata": {"labels": {(DEFAULT): level.to_string()}}}),
             None => json!({}),
@@ -91,7 +91,7 @@ impl PodSecurityState {
 ///
 /// # Errors
 /// The reason why the pod is forbidden, in the words that a client would get.
-pub(super) fn classified(view: &Snapshot, change: Change) -> Result<Change, String> {
+pub(super) fn apply_classes(view: &Snapshot, change: Change) -> Result<Change, String> {
     let Change::Create { key, mut object } = change else { return Ok(change) };
     if *key.kind == POD {
         classify(view, &mut object).map_err(|why| format!("pods {:?} is forbidden: {why}", key.name))?;
@@ -107,7 +107,7 @@ pub(super) fn classified(view: &Snapshot, change: Change) -> Result<Change, Stri
 pub fn classify(view: &Snapshot, pod: &mut Value) -> Result<(), String> {
     let named = |kind: &'static Kind, name: &str| Some(view.get(&Key::cluster(kind, name))?.value());
     let priorities = || view.list(&PRIORITY_CLASS, None).map(|class| class.value()).collect();
-    classes::fill(pod, &Classes { named: &named, priorities: &priorities })
+    classes::admit(pod, &Classes { named: &named, priorities: &priorities })
 }
 
 impl Node {

@@ -70,7 +70,7 @@ impl LeaderTasks {
         match ledger.commit(now, Author::Leader, None, change, Waiter::Binding) {
             Ok(shown) => {
                 if shown.is_some() {
-                    self.binding_shown();
+                    self.on_binding_visible();
                 }
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();
                 let message = format!("Preempted by pod {uid} on node {node}");
@@ -78,7 +78,7 @@ impl LeaderTasks {
                 tracing::info!(%key, node, "preempted for a more important pod");
             }
             Err(rejected) => {
-                self.placement.binding_shown();
+                self.placement.on_binding_visible();
                 tracing::debug!(%key, %rejected, "failed to preempt a pod");
             }
         }

@@ -74,7 +74,7 @@ impl SelfCheck {
 
 impl LeaderTasks {
     /// Lists unscheduled pods that fit on a node.
-    fn fitting(&mut self, store: &Store) -> Vec<Key> {
+    fn schedulable_pods(&mut self, store: &Store) -> Vec<Key> {
         let view = store.snapshot();
         let waiting = self.placement.waiting().take(MAX_PODS_CHECKED).filter_map(|key| view.get(key)?.typed::<Pod>());
         let waiting: Vec<Pod> = waiting.filter(scheduler::is_waiting).collect();
@@ -122,7 +122,7 @@ impl Node {
         if self.must_catch_up(now) {
             return self.leader_tasks.self_check.reset();
         }
-        let fitting = self.leader_tasks.fitting(&self.ledger.store);
+        let fitting = self.leader_tasks.schedulable_pods(&self.ledger.store);
         if let Some(pod) = self.leader_tasks.self_check.find_overdue(now.mono, &fitting) {
             tracing::warn!(%pod, "failed to schedule a pod that fits; transferring leadership");
             self.elect(now, election::Input::Resign);

@@ -26,7 +26,7 @@ impl Sweep {
         }
         let batch: Vec<_> = view.all_after(self.last.as_ref()).take(BATCH_SIZE).collect();
         self.last = Some(batch.last()?.key.clone());
-        Some(batch.into_iter().flat_map(|entry| controllers::concerned(entry, view)).collect())
+        Some(batch.into_iter().flat_map(|entry| controllers::keys_for_entry(entry, view)).collect())
     }
 }
 

@@ -35,7 +35,7 @@ pub(crate) struct Upkeep {
 
 impl Upkeep {
     /// Makes the upkeep due on the next tick.
-    pub fn soon(&mut self) {
+    pub fn request_soon(&mut self) {
         self.next = Mono::default();
     }
 
@@ -66,7 +66,7 @@ impl Upkeep {
         }
         let is_trusted = ledger.forwarded_writes.is_none();
         for name in NAMESPACES.into_iter().filter(|_| is_trusted) {
-            ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), pod_security.first_labels(name));
+            ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), pod_security.initial_namespace(name));
         }
         let node = machine.node_object(ledger.store.node_id(), &ledger.name);
         let key = Key::cluster(&kinds::NODE, &ledger.name);

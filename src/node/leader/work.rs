@@ -14,7 +14,7 @@ use crate::io::{Effect, TICK};
 use crate::ledger::Ledger;
 use crate::{Node, slice};
 
-use super::pod_security::classified;
+use super::pod_security::apply_classes;
 use super::queue::Queue;
 use super::sweep::Sweep;
 
@@ -90,7 +90,7 @@ impl WorkQueue {
     }
 
     /// Records that a change made by `work` has become visible.
-    pub fn change_shown(&mut self, work: &Work, now: Mono) {
+    pub fn on_change_visible(&mut self, work: &Work, now: Mono) {
         let Some(busy) = self.busy.get_mut(work) else { return };
         busy.changes -= 1;
         if busy.changes == 0 {
@@ -106,7 +106,7 @@ impl WorkQueue {
         if let Some(busy) = self.busy.get_mut(work) {
             busy.again = Some(busy.again.map_or(again, |at| at.max(again)));
         }
-        self.change_shown(work, now);
+        self.on_change_visible(work, now);
     }
 
     /// Returns whether no key is due and all changes are visible.
@@ -223,7 +223,7 @@ impl Node {
         let change = if acting_as == ActingAs::Caretaker { mark_caretaker_pod(change) } else { change };
         tracing::debug!(node = self.ledger.name, ?acting_as, controller = ?work.0, key = %work.1, about = %change.key(), "change");
         let view = self.ledger.store.snapshot();
-        let complete = complete(change.clone()).and_then(|complete| classified(view, complete));
+        let complete = default_and_validate(change.clone()).and_then(|complete| apply_classes(view, complete));
         let complete = complete.map_err(|why| (change.clone(), Some(why)))?;
         let done = self.check_kind(&complete).map_err(reason);
         let done = done.and_then(|()| {
@@ -253,7 +253,7 @@ impl WorkQueue {
         if let Some(note) = why.and_then(|why| controllers::refused(work.0, view, &work.1, change, &why)) {
             ledger.note(now, &note);
         }
-        self.change_shown(work, now.mono);
+        self.on_change_visible(work, now.mono);
     }
 
     /// Finishes the submission of a plan. The key can be reconciled again once no change is outstanding.
@@ -305,7 +305,7 @@ pub(super) fn reason(rejected: Rejected) -> Option<String> {
 }
 
 /// Defaults and validates an object created by a controller, on the same write path as clients' objects.
-fn complete(change: Change) -> Result<Change, String> {
+fn default_and_validate(change: Change) -> Result<Change, String> {
     match change {
         Change::Create { key, object } => {
             let written = write::create_value(key.kind, &key.namespace, object).map_err(|e| e.to_string())?;

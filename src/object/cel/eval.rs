@@ -162,12 +162,12 @@ impl<'a> Evaluator<'a, '_> {
             Op::LessOrEqual => ordered(std::cmp::Ordering::is_le),
             Op::Greater => ordered(std::cmp::Ordering::is_gt),
             Op::GreaterOrEqual => ordered(std::cmp::Ordering::is_ge),
-            Op::In => self.within(&left, &right),
+            Op::In => self.eval_in(&left, &right),
             _ => functions::arithmetic(op, &left, &right),
         }
     }
 
-    fn within(&mut self, item: &Val<'a>, of: &Val<'a>) -> EvalResult<'a> {
+    fn eval_in(&mut self, item: &Val<'a>, of: &Val<'a>) -> EvalResult<'a> {
         match of {
             Val::List(list) => {
                 self.budget.spend((1 + item.weight()).saturating_mul(list.len() as u64))?;

@@ -28,7 +28,7 @@ pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {
         }
     };
     let mut rest = call.args.split_off(names).into_iter();
-    let names = call.args.into_iter().map(|arg| named(call.at, arg)).collect::<Result<Vec<_>, _>>()?;
+    let names = call.args.into_iter().map(|arg| variable_name(call.at, arg)).collect::<Result<Vec<_>, _>>()?;
     let filter = if filtered { rest.next() } else { None };
     let body = rest.next().ok_or((call.at, "a body is missing".to_owned()))?;
     Ok(Expr::Loop(Box::new(Comprehension { kind, over: target, names, filter, body })))
@@ -48,13 +48,13 @@ fn has(mut call: Call) -> Result<Expr, SyntaxError> {
 fn bind(call: Call, target: Option<Expr>, how: Binding) -> Result<Expr, SyntaxError> {
     let (at, mut args) = (call.at, call.args.into_iter());
     let missing = || (at, "an argument is missing".to_owned());
-    let name = named(at, args.next().ok_or_else(missing)?)?;
+    let name = variable_name(at, args.next().ok_or_else(missing)?)?;
     let value = target.or_else(|| args.next()).ok_or_else(missing)?;
     let body = args.next().ok_or_else(missing)?;
     Ok(Expr::Bind(Box::new(Bind { name, value, body, how })))
 }
 
-fn named(at: usize, arg: Expr) -> Result<String, SyntaxError> {
+fn variable_name(at: usize, arg: Expr) -> Result<String, SyntaxError> {
     match arg {
         Expr::Name(name) => Ok(name.name),
         _ => Err((at, "argument must be a simple name".into())),

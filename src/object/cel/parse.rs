@@ -311,7 +311,7 @@ mod tests {
     use super::*;
 
     /// Formats an expression with parentheses around each binary operation.
-    fn shape(expr: &Expr) -> String {
+    fn format_expr(expr: &Expr) -> String {
         let all = |all: &[Expr], sign: &str| all.iter().map(shape).collect::<Vec<_>>().join(sign);
         match expr {
             Expr::Literal(Literal::Int(number)) => number.to_string(),
@@ -348,7 +348,7 @@ mod tests {
             ("a.map(x, x.b, x)", "Map(x of a: x)"),
             ("-9223372036854775808", "-9223372036854775808"),
         ] {
-            assert_eq!(shape(&parse(text).unwrap()), expected, "{text}");
+            assert_eq!(format_expr(&parse(text).unwrap()), expected, "{text}");
         }
     }
 

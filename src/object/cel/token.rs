@@ -226,7 +226,7 @@ fn push(c: char, found: &mut Vec<u8>) {
 mod tests {
     use super::*;
 
-    fn words(text: &str) -> Vec<TokenKind> {
+    fn token_kinds(text: &str) -> Vec<TokenKind> {
         let mut words: Vec<_> = tokens(text).unwrap().into_iter().map(|token| token.kind).collect();
         assert_eq!(words.pop(), Some(TokenKind::End));
         words
@@ -236,11 +236,11 @@ mod tests {
     fn input_is_split_into_tokens() {
         let name = |text: &str| TokenKind::Name(text.into());
         assert_eq!(
-            words("a.b<=1 // c"),
+            token_kinds("a.b<=1 // c"),
             [name("a"), TokenKind::Punct("."), name("b"), TokenKind::Punct("<="), TokenKind::Int(1)]
         );
         assert_eq!(
-            words("0x1F 2u 1.5 .5 2e3"),
+            token_kinds("0x1F 2u 1.5 .5 2e3"),
             [
                 TokenKind::Int(31),
                 TokenKind::Uint(2),
@@ -251,10 +251,10 @@ mod tests {
         );
         let text = |text: &str| TokenKind::Text(text.into());
         assert_eq!(
-            words(r#"'a\'b' "\u00e9\x41\101" r'\d' """a"b""""#),
+            token_kinds(r#"'a\'b' "\u00e9\x41\101" r'\d' """a"b""""#),
             [text("a'b"), text("\u{e9}AA"), text("\\d"), text("a\"b")]
         );
-        assert_eq!(words(r"b'\xff' rb'\x'"), [TokenKind::Bytes(vec![255]), TokenKind::Bytes(b"\\x".to_vec())]);
+        assert_eq!(token_kinds(r"b'\xff' rb'\x'"), [TokenKind::Bytes(vec![255]), TokenKind::Bytes(b"\\x".to_vec())]);
     }
 
     #[test]

@@ -58,16 +58,16 @@ impl Fields {
             return None;
         }
         let mut at = (after.div_euclid(60) + 1) * 60;
-        let last = zone.clock(at)?.year() + MAX_SEARCH_YEARS;
+        let last = zone.local_time(at)?.year() + MAX_SEARCH_YEARS;
         loop {
-            let clock = zone.clock(at)?;
+            let clock = zone.local_time(at)?;
             let (day, minute) = (clock.date(), i64::from(clock.minute()));
             let next = match () {
                 () if clock.year() > last => return None,
                 () if !has(self.months, clock.month()) => {
-                    zone.start(day.first_of_month().checked_add(1.month()).ok()?)?
+                    zone.start_of_day(day.first_of_month().checked_add(1.month()).ok()?)?
                 }
-                () if !self.matches_day(day) => zone.start(day.tomorrow().ok()?)?,
+                () if !self.matches_day(day) => zone.start_of_day(day.tomorrow().ok()?)?,
                 () if !has(self.hours, clock.hour()) => at + (60 - minute) * 60,
                 () if !has(self.minutes, clock.minute()) => at + self.until_minute(minute) * 60,
                 () => return Some(at),

@@ -9,7 +9,7 @@ fn at(text: &str) -> Wall {
 fn next_times(schedule: &str, zone: &str, after: &str, count: usize) -> Vec<String> {
     let (schedule, zone) = (Schedule::parse(schedule).unwrap(), Zone::find(zone).unwrap());
     let next = |after: &Wall| schedule.next(&zone, *after);
-    std::iter::successors(next(&at(after)), next).take(count).map(|at| zone.write(at)).collect()
+    std::iter::successors(next(&at(after)), next).take(count).map(|at| zone.format_time(at)).collect()
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl Zone {
     }
 
     /// Formats a time as RFC 3339 with this zone's offset.
-    pub fn write(&self, at: Wall) -> String {
+    pub fn format_time(&self, at: Wall) -> String {
         let at = at.time().0;
         let offset = self.0.to_offset(at);
         // Go writes `Z` for any zero offset, such as London in winter.
@@ -32,12 +32,12 @@ impl Zone {
     }
 
     /// Returns the local date and time at the Unix time `at`, in seconds.
-    pub(super) fn clock(&self, at: i64) -> Option<DateTime> {
+    pub(super) fn local_time(&self, at: i64) -> Option<DateTime> {
         Some(self.0.to_datetime(Timestamp::from_second(at).ok()?))
     }
 
     /// Returns the Unix time at which `day` starts, which is later than 00:00 if midnight is skipped.
-    pub(super) fn start(&self, day: Date) -> Option<i64> {
+    pub(super) fn start_of_day(&self, day: Date) -> Option<i64> {
         Some(self.0.to_timestamp(day.at(0, 0, 0, 0)).ok()?.as_second())
     }
 }

@@ -160,12 +160,12 @@ impl Parser<'_> {
             }
             let path = self.steps()?;
             self.depth -= 1;
-            self.spaces();
+            self.skip_spaces();
             let condition = match self.compare() {
                 Some(compare) => Some((compare, self.literal()?)),
                 None => None,
             };
-            self.spaces();
+            self.skip_spaces();
             if !self.take(")") {
                 return Err("unterminated filter".into());
             }
@@ -184,7 +184,7 @@ impl Parser<'_> {
         if self.take("]") { Ok(step) } else { Err("unterminated array".into()) }
     }
 
-    fn spaces(&mut self) {
+    fn skip_spaces(&mut self) {
         self.rest = self.rest.trim_start();
     }
 
@@ -201,7 +201,7 @@ impl Parser<'_> {
     }
 
     fn literal(&mut self) -> Result<Value, String> {
-        self.spaces();
+        self.skip_spaces();
         if let Some(quote) = self.rest.chars().next().filter(|c| ['\'', '"'].contains(c)) {
             let (text, rest) = self.rest[1..].split_once(quote).ok_or("unterminated quoted string")?;
             self.rest = rest;

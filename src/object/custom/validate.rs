@@ -3,7 +3,7 @@
 use serde_json::{Map, Value};
 
 use crate::schema::ListType;
-use crate::validation::{Cause, CauseReason, shown};
+use crate::validation::{Cause, CauseReason, display_value};
 
 use super::formats;
 use super::schema::{Range, Schema, Type, ValueValidations};
@@ -48,7 +48,7 @@ fn type_name(value: &Value) -> &'static str {
     }
 }
 
-fn is_of(value: &Value, kind: Type) -> bool {
+fn has_type(value: &Value, kind: Type) -> bool {
     match kind {
         Type::Number => value.is_number(),
         other => type_name(value) == other.name(),
@@ -85,7 +85,7 @@ impl SchemaValidator {
         if schema.int_or_string && !matches!(type_name(value), "integer" | "string") {
             return self.mismatch(path, "integer,string", type_name(value));
         }
-        if let Some(kind) = schema.kind.filter(|kind| !is_of(value, *kind)) {
+        if let Some(kind) = schema.kind.filter(|kind| !has_type(value, *kind)) {
             return self.mismatch(path, kind.name(), type_name(value));
         }
         let rules = &schema.rules;
@@ -94,7 +94,7 @@ impl SchemaValidator {
                 .iter()
                 .map(|v| v.as_str().map_or_else(|| format!("{:?}", v.to_string()), |s| format!("{s:?}")))
                 .collect();
-            let message = format!("Unsupported value: {}: supported values: {}", shown(value), allowed.join(", "));
+            let message = format!("Unsupported value: {}: supported values: {}", display_value(value), allowed.join(", "));
             self.add(CauseReason::FieldValueNotSupported, path, message);
         }
         match value {
@@ -108,7 +108,7 @@ impl SchemaValidator {
     }
 
     fn text(&mut self, rules: &ValueValidations, path: &str, text: &str) {
-        let value = shown(&text.into());
+        let value = display_value(&text.into());
         let length = text.chars().count() as u64;
         if rules.length.min.is_some_and(|min| length < min) {
             let min = rules.length.min.unwrap_or_default();
@@ -268,7 +268,7 @@ impl SchemaValidator {
                 for (at, this) in keys.iter().enumerate() {
                     let Some(value) = this.as_ref().filter(|_| keys[..at].contains(this)) else { continue };
                     let message =
-                        format!("Duplicate value: {}", if value.is_object() { go_object(value) } else { shown(value) });
+                        format!("Duplicate value: {}", if value.is_object() { go_object(value) } else { display_value(value) });
                     self.add(CauseReason::FieldValueDuplicate, &format!("{path}[{at}]"), message);
                 }
                 if let Some(inner) = schema.items.as_deref() {
@@ -314,7 +314,7 @@ impl SchemaValidator {
 /// Writes an object of scalars as Go's `%#v` does.
 fn go_object(value: &Value) -> String {
     let members = value.as_object().into_iter().flatten();
-    let members: Vec<_> = members.map(|(k, v)| format!("{k:?}:{}", shown(v))).collect();
+    let members: Vec<_> = members.map(|(k, v)| format!("{k:?}:{}", display_value(v))).collect();
     format!("map[string]interface {{}}{{{}}}", members.join(", "))
 }
 

@@ -146,7 +146,7 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
         "application/yaml" | "application/x-yaml" | "text/yaml" => {
             Raw::yaml(body).map_err(|e| unrecognized(format!("error converting YAML to JSON: yaml: {e}")))?
         }
-        protobuf::MEDIA_TYPE if &*target.shape.name != kinds::CUSTOM => message(target, body).map_err(unrecognized)?,
+        protobuf::MEDIA_TYPE if &*target.shape.name != kinds::CUSTOM => read_protobuf(target, body).map_err(unrecognized)?,
         _ => return Err(DecodeError::MediaType(UNKNOWN_FORMAT.into())),
     };
     match raw {
@@ -159,7 +159,7 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
 }
 
 /// Parses a protobuf body. If it has another kind than `target`, only its `apiVersion` and `kind` are returned.
-fn message(target: &Target, body: &[u8]) -> Result<Raw, String> {
+fn read_protobuf(target: &Target, body: &[u8]) -> Result<Raw, String> {
     let envelope = Envelope::open(body)?;
     if !envelope.kind.is_empty() && envelope.kind != target.kind {
         return Ok(envelope.type_meta());

@@ -44,13 +44,13 @@ fn service(new: &mut Value, old: &Value) {
     if kind != "ExternalName" && was != "ExternalName" {
         addresses(spec, old);
     }
-    if with_node_ports(&kind) && with_node_ports(was) {
+    if has_node_ports(&kind) && has_node_ports(was) {
         node_ports(spec, old);
     }
     drop_type_dependent_fields(spec, &kind, old, was);
 }
 
-fn with_node_ports(kind: &str) -> bool {
+fn has_node_ports(kind: &str) -> bool {
     kind == "NodePort" || kind == "LoadBalancer"
 }
 
@@ -72,8 +72,8 @@ fn addresses(spec: &mut Members, old: &Value) {
 /// Removes fields that only the previous Service type used, unless the update also changed them (upstream's
 /// `dropTypeDependentFields`), so that patching only `type` works.
 fn drop_type_dependent_fields(spec: &mut Members, kind: &str, old: &Value, was: &str) {
-    if with_node_ports(was)
-        && !with_node_ports(kind)
+    if has_node_ports(was)
+        && !has_node_ports(kind)
         && node_ports_of(spec.get("ports")) == node_ports_of(old.get("ports"))
     {
         each(spec, "ports").for_each(|port| drop(port.remove("nodePort")));
@@ -88,7 +88,7 @@ fn drop_type_dependent_fields(spec: &mut Members, kind: &str, old: &Value, was: 
     if spec.get("externalTrafficPolicy").is_none_or(|policy| policy != "Local") {
         gone.push("healthCheckNodePort");
     }
-    if with_node_ports(was) && !with_node_ports(kind) {
+    if has_node_ports(was) && !has_node_ports(kind) {
         gone.push("externalTrafficPolicy");
     }
     for name in gone {

@@ -112,8 +112,8 @@ pub fn qos_class(pod: &Value) -> &'static str {
     let lists = ["containers", "initContainers"].map(|list| pod["spec"][list].as_array());
     let (mut any, mut guaranteed) = (false, true);
     for container in lists.into_iter().flatten().flatten() {
-        let limits = compute(&container["resources"]["limits"]);
-        let requests = compute(&container["resources"]["requests"]);
+        let limits = compute_resources(&container["resources"]["limits"]);
+        let requests = compute_resources(&container["resources"]["requests"]);
         any |= !limits.is_empty() || !requests.is_empty();
         guaranteed &= limits.len() == 2 && requests.iter().all(|(name, amount)| limits[name] == *amount);
     }
@@ -124,7 +124,7 @@ pub fn qos_class(pod: &Value) -> &'static str {
     }
 }
 
-fn compute(list: &Value) -> BTreeMap<&'static str, Quantity> {
+fn compute_resources(list: &Value) -> BTreeMap<&'static str, Quantity> {
     let amount = |name: &'static str| Quantity::of(&list[name]).ok().filter(|q| !q.is_zero()).map(|q| (name, q));
     ["cpu", "memory"].into_iter().filter_map(amount).collect()
 }

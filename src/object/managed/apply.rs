@@ -123,7 +123,7 @@ impl ApplyContext<'_> {
         if !force && !conflicts.is_empty() {
             return Err(conflicts);
         }
-        self.managers.take(&me, &written.union(&changes.removed));
+        self.managers.take_ownership(&me, &written.union(&changes.removed));
         self.managers.set(&me, &version, mine, !changes.is_same(), self.by.now);
         Ok(Applied { object, managed: self.managers.into_json() })
     }

@@ -107,7 +107,7 @@ impl Managers {
     }
 
     /// Removes `fields` from all managers except `manager`.
-    pub fn take(&mut self, manager: &Manager, fields: &FieldSet) {
+    pub fn take_ownership(&mut self, manager: &Manager, fields: &FieldSet) {
         for (_, owned) in self.0.iter_mut().filter(|(other, _)| *other != manager) {
             owned.fields = owned.fields.difference(fields);
         }

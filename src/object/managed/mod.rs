@@ -71,7 +71,7 @@ pub fn track_update(
     let written = changes.written();
     let api_version = kind.api_version();
     let me = Manager::new(Operation::Update, by.manager, &api_version, by.subresource);
-    managers.take(&me, &written.clone().union(&changes.removed));
+    managers.take_ownership(&me, &written.clone().union(&changes.removed));
     let before = managers.get(&me).map(|owned| owned.fields.difference(&changes.removed)).unwrap_or_default();
     let mine = before.union(&ownable(kind, by.subresource, &written));
     managers.set(&me, &api_version, mine, !changes.is_same(), by.now);

@@ -50,7 +50,7 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
             Subresource::Exec | Subresource::Attach | Subresource::PortForward => {
                 vec![("get", connect("Get", &target)), ("post", connect("Post", &target))]
             }
-            Subresource::Proxy => METHODS.iter().map(|method| (*method, connect(&capital(method), &target))).collect(),
+            Subresource::Proxy => METHODS.iter().map(|method| (*method, connect(&capitalize(method), &target))).collect(),
             Subresource::Status
             | Subresource::Scale
             | Subresource::Approval
@@ -83,8 +83,8 @@ struct OperationTarget<'a> {
 impl OperationTarget<'_> {
     /// Builds an operation ID, such as `readAppsV1NamespacedDeploymentStatus`.
     fn id(&self, verb: &str, what: &str) -> String {
-        let group: String = self.group_words().map(capital).collect();
-        let version = capital(self.kind.version);
+        let group: String = self.group_words().map(capitalize).collect();
+        let version = capitalize(self.kind.version);
         format!("{verb}{group}{version}{what}{}{}{}", self.scope, self.kind.kind, self.part)
     }
 
@@ -97,7 +97,7 @@ impl OperationTarget<'_> {
     /// Returns the fields common to all operations. The caller adds the rest.
     fn operation(&self, action: &str, id: &str, description: &str) -> Map<String, Value> {
         let words = self.group_words().enumerate();
-        let group: String = words.map(|(at, word)| if at == 0 { word.to_owned() } else { capital(word) }).collect();
+        let group: String = words.map(|(at, word)| if at == 0 { word.to_owned() } else { capitalize(word) }).collect();
         let tag = format!("{group}_{}", self.kind.version);
         let (group, version, kind) = match self.shape {
             SCALE => ("autoscaling", "v1", "Scale"),
@@ -126,7 +126,7 @@ impl OperationTarget<'_> {
     }
 }
 
-fn capital(word: &str) -> String {
+fn capitalize(word: &str) -> String {
     let mut letters = word.chars();
     letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
 }

@@ -43,7 +43,7 @@ pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError
         check(&value, operation, &mut copied)?;
         patch_unsafe(&mut value, std::slice::from_ref(operation)).map_err(|e| inapplicable(operation, &e.kind))?;
     }
-    let resource_version = operations.iter().rev().find_map(set_version);
+    let resource_version = operations.iter().rev().find_map(resource_version_of);
     Ok(Patched { shown: value.to_string(), value, field_errors: faults, resource_version })
 }
 
@@ -133,7 +133,7 @@ fn field_errors(patch: &Raw) -> Vec<String> {
 }
 
 /// Returns the `resourceVersion` that an operation sets or tests. Either acts as a precondition.
-fn set_version(operation: &PatchOperation) -> Option<String> {
+fn resource_version_of(operation: &PatchOperation) -> Option<String> {
     let (path, value) = match operation {
         PatchOperation::Add(op) => (&op.path, &op.value),
         PatchOperation::Replace(op) => (&op.path, &op.value),

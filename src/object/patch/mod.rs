@@ -76,14 +76,14 @@ pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Str
         PatchType::Merge => {
             let raw = object(patch).map_err(|why| PatchError::Malformed(format!("error decoding patch: {why}")))?;
             let (field_errors, patch) = (raw.duplicates(), raw.into_value());
-            let resource_version = set_version(&patch);
+            let resource_version = resource_version_of(&patch);
             let value = merge::merge(current.clone(), patch);
             Ok(Patched { shown: value.to_string(), value, field_errors, resource_version })
         }
         PatchType::Strategic => {
             let raw = object(patch).map_err(PatchError::Malformed)?;
             let (field_errors, patch) = (raw.duplicates(), raw.into_value());
-            let (resource_version, shown) = (set_version(&patch), go_value(&patch));
+            let (resource_version, shown) = (resource_version_of(&patch), go_value(&patch));
             let value = strategic::apply(current.clone(), patch, shape)?;
             Ok(Patched { value, field_errors, resource_version, shown })
         }
@@ -105,7 +105,7 @@ fn object(patch: &[u8]) -> Result<Raw, String> {
     }
 }
 
-fn set_version(patch: &Value) -> Option<String> {
+fn resource_version_of(patch: &Value) -> Option<String> {
     patch["metadata"]["resourceVersion"].as_str().map(str::to_owned)
 }
 

@@ -88,8 +88,8 @@ impl Rules {
     }
 
     /// Evaluates a pod on creation (`old` is null) or update. `dir` is the agent's data directory.
-    pub fn on_pod(&self, pod: &Value, old: &Value, dir: &Path) -> Verdict {
-        let mut verdict = self.on_standards(pod, old);
+    pub fn check_pod(&self, pod: &Value, old: &Value, dir: &Path) -> Verdict {
+        let mut verdict = self.check_pod_standards(pod, old);
         // Volumes are immutable, so check them only on creation.
         if verdict.refused.is_none() && old.is_null() && !self.allows_data_dir {
             verdict.refused = data_dir::check_volumes(&pod["spec"], dir);
@@ -97,7 +97,7 @@ impl Rules {
         verdict
     }
 
-    fn on_standards(&self, pod: &Value, old: &Value) -> Verdict {
+    fn check_pod_standards(&self, pod: &Value, old: &Value) -> Verdict {
         let modes = [self.policy.enforce, self.policy.audit, self.policy.warn];
         if self.bad.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
             let enforced = Standard::latest(Level::Privileged).to_string();
@@ -110,8 +110,8 @@ impl Rules {
     }
 
     /// Evaluates a pod template.
-    pub fn on_template(&self, template: &Value, dir: &Path) -> Verdict {
-        let mut verdict = self.standards_of_template(template);
+    pub fn check_template(&self, template: &Value, dir: &Path) -> Verdict {
+        let mut verdict = self.check_template_standards(template);
         if !self.allows_data_dir {
             let shown = data_dir::check_volumes(&template["spec"], dir);
             verdict.warnings.extend(shown.map(|why| format!("its pods will be refused: {why}")));
@@ -119,7 +119,7 @@ impl Rules {
         verdict
     }
 
-    fn standards_of_template(&self, template: &Value) -> Verdict {
+    fn check_template_standards(&self, template: &Value) -> Verdict {
         let modes = [self.policy.audit, self.policy.warn];
         if self.bad.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
             return Verdict::default();

@@ -30,12 +30,12 @@ fn with_host_network() -> Value {
 #[test]
 fn pod_is_rejected_audited_and_warned_about() {
     let why = "PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
-    let refused = rules(&[("enforce", "baseline")], None).on_pod(&with_host_network(), &Value::Null, data_dir());
+    let refused = rules(&[("enforce", "baseline")], None).check_pod(&with_host_network(), &Value::Null, data_dir());
     assert_eq!(refused.refused, Some(format!("violates {why}")));
     assert_eq!(refused.warnings, Vec::<String>::new(), "a rejected pod gets no warning");
     assert_eq!(refused.audit_annotations, [(ENFORCE_POLICY_ANNOTATION, "baseline:latest".to_owned())]);
 
-    let warned = rules(&[("warn", "baseline"), ("audit", "baseline")], None).on_pod(
+    let warned = rules(&[("warn", "baseline"), ("audit", "baseline")], None).check_pod(
         &with_host_network(),
         &Value::Null,
         data_dir(),
@@ -47,7 +47,7 @@ fn pod_is_rejected_audited_and_warned_about() {
         [(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned()), (AUDIT_VIOLATIONS_ANNOTATION, would)]
     );
 
-    let free = rules(&[], None).on_pod(&with_host_network(), &Value::Null, data_dir());
+    let free = rules(&[], None).check_pod(&with_host_network(), &Value::Null, data_dir());
     assert_eq!(
         free,
         Verdict {
@@ -60,7 +60,7 @@ fn pod_is_rejected_audited_and_warned_about() {
 #[test]
 fn templates_are_admitted_with_warnings() {
     let enforced = rules(&[("enforce", "baseline")], None);
-    let verdict = enforced.on_template(&with_host_network(), data_dir());
+    let verdict = enforced.check_template(&with_host_network(), data_dir());
     let why = "would violate PodSecurity \"baseline:latest\": host namespaces (hostNetwork=true)";
     assert_eq!((verdict.refused, verdict.warnings), (None, vec![why.to_owned()]));
     let object = json!({"spec": {"template": 1, "jobTemplate": {"spec": {"template": {"a": 1}}}}, "template": {}});
@@ -76,7 +76,7 @@ fn only_container_or_image_changes_are_reevaluated() {
         let mut new = old.clone();
         let (parent, name) = pointer.rsplit_once('/').unwrap();
         new.pointer_mut(parent).unwrap()[name] = value;
-        rules.on_pod(&new, &old, data_dir()).refused.is_some()
+        rules.check_pod(&new, &old, data_dir()).refused.is_some()
     };
     assert!(!refuses("/metadata/labels", json!({"a": "b"})));
     assert!(!refuses("/spec/activeDeadlineSeconds", json!(5)));

@@ -184,7 +184,7 @@ fn field_numbers_agree_with_the_schema() {
         for field in fields.iter().filter(|f| &*f.name != INLINE && &*f.name != WRAPPED) {
             let place = format!("{name}.{}", field.name);
             let known = shape.field(&field.name).unwrap_or_else(|| panic!("{place} is not in the schema"));
-            assert!(fits(field, &known.shape), "{place}: {field:?} is {:?} in the schema", known.shape);
+            assert!(field_matches_shape(field, &known.shape), "{place}: {field:?} is {:?} in the schema", known.shape);
             checked += 1;
         }
         for field in fields.iter().filter(|f| &*f.name == INLINE) {
@@ -199,15 +199,15 @@ fn field_numbers_agree_with_the_schema() {
     }
 }
 
-fn fits(field: &Field, shape: &Shape) -> bool {
+fn field_matches_shape(field: &Field, shape: &Shape) -> bool {
     match (field.cardinality, shape) {
-        (Cardinality::List, Shape::List(inner)) | (Cardinality::Map, Shape::Map(inner)) => holds(&field.kind, inner),
-        (Cardinality::Once, shape) => holds(&field.kind, shape),
+        (Cardinality::List, Shape::List(inner)) | (Cardinality::Map, Shape::Map(inner)) => kind_matches_shape(&field.kind, inner),
+        (Cardinality::Once, shape) => kind_matches_shape(&field.kind, shape),
         _ => false,
     }
 }
 
-fn holds(kind: &Kind, shape: &Shape) -> bool {
+fn kind_matches_shape(kind: &Kind, shape: &Shape) -> bool {
     match (kind, shape) {
         (Kind::Text, Shape::String)
         | (Kind::Bytes, Shape::Bytes)

@@ -19,7 +19,7 @@ pub fn read(reader: &mut Reader, definition: &str, message: &[u8]) -> Option<Res
         "IntOrString" => Some(int_or_string(reader, message)),
         "FieldsV1" | "RawExtension" | "JSON" => Some(inner_json(reader, message)),
         "JSONSchemaPropsOrArray" | "JSONSchemaPropsOrBool" | "JSONSchemaPropsOrStringArray" => {
-            Some(either(reader, message, definition))
+            Some(schema_union(reader, message, definition))
         }
         _ => None,
     }
@@ -81,7 +81,7 @@ fn inner_json(reader: &mut Reader, message: &[u8]) -> Result<Raw, String> {
 }
 
 /// Decodes a `JSONSchemaPropsOr*` union into whichever alternative is set.
-fn either(reader: &mut Reader, message: &[u8], definition: &str) -> Result<Raw, String> {
+fn schema_union(reader: &mut Reader, message: &[u8], definition: &str) -> Result<Raw, String> {
     let (mut schema, mut flag, mut list) = (None, true, Vec::new());
     for field in Fields::of(message) {
         match (field?, definition.rsplit("Or").next()) {

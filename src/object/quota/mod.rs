@@ -59,14 +59,14 @@ impl Quota {
     }
 
     /// Returns whether the quota's scopes match `class`. `None` stands for all objects other than pods.
-    pub fn counts(&self, class: Option<&Class>) -> bool {
+    pub fn matches_class(&self, class: Option<&Class>) -> bool {
         self.scopes.iter().all(|scope| class.is_some_and(|class| class.is_in(scope)))
     }
 
     /// Returns the usage of each limited resource according to `tally`.
     pub fn used(&self, tally: &Tally, now: Wall) -> Resources {
         let mut used: Resources = self.hard.keys().map(|name| (name.clone(), super::Quantity::ZERO)).collect();
-        for (class, sum) in tally.classes().filter(|(class, _)| self.counts(*class)) {
+        for (class, sum) in tally.classes().filter(|(class, _)| self.matches_class(*class)) {
             let is_over = class.is_some_and(|class| class.is_expired(now));
             self.add(&mut used, sum.iter().filter(|(name, _)| !is_over || *name == PODS));
         }

@@ -98,8 +98,8 @@ fn scopes_select_pods() {
     ];
     for (spec, of_pods, of_others) in table {
         let quota = quota(&spec);
-        assert_eq!(pods.each_ref().map(|class| quota.counts(Some(class))), of_pods, "{spec}");
-        assert_eq!(quota.counts(None), of_others, "{spec}");
+        assert_eq!(pods.each_ref().map(|class| quota.matches_class(Some(class))), of_pods, "{spec}");
+        assert_eq!(quota.matches_class(None), of_others, "{spec}");
     }
 }
 

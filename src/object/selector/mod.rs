@@ -192,12 +192,12 @@ impl Requirement {
             Operator::DoesNotExist => value.is_none(),
             Operator::Equals | Operator::DoubleEquals | Operator::In => value.is_some_and(|v| self.values.contains(v)),
             Operator::NotEquals | Operator::NotIn => value.is_none_or(|v| !self.values.contains(v)),
-            Operator::GreaterThan => self.compares(value).is_some_and(|(label, bound)| label > bound),
-            Operator::LessThan => self.compares(value).is_some_and(|(label, bound)| label < bound),
+            Operator::GreaterThan => self.numeric_operands(value).is_some_and(|(label, bound)| label > bound),
+            Operator::LessThan => self.numeric_operands(value).is_some_and(|(label, bound)| label < bound),
         }
     }
 
-    fn compares(&self, value: Option<&String>) -> Option<(i64, i64)> {
+    fn numeric_operands(&self, value: Option<&String>) -> Option<(i64, i64)> {
         Some((value?.parse().ok()?, self.values.first()?.parse().ok()?))
     }
 }

@@ -92,7 +92,7 @@ pub(super) fn daemon_set_rolling_update(root: &Field<'_>, causes: &mut Causes) {
     match (amount(&unavailable), amount(&surge)) {
         (0, 0) => causes.required(&unavailable, "cannot be 0 when maxSurge is 0"),
         (0, _) | (_, 0) => {}
-        _ => causes.invalid_as(&surge, &shown(&surge), "may not be set when maxUnavailable is non-zero"),
+        _ => causes.invalid_as(&surge, &go_int_or_string(&surge), "may not be set when maxUnavailable is non-zero"),
     }
 }
 
@@ -246,7 +246,7 @@ fn rolling_update(rolling: &Field<'_>, causes: &mut Causes) {
     number_or_percent(&unavailable, causes);
     number_or_percent(&surge, causes);
     if amount(&unavailable) == 0 && amount(&surge) == 0 {
-        causes.invalid_as(&unavailable, &shown(&unavailable), "may not be 0 when `maxSurge` is 0");
+        causes.invalid_as(&unavailable, &go_int_or_string(&unavailable), "may not be 0 when `maxSurge` is 0");
     }
     at_most_100_percent(&unavailable, causes);
 }
@@ -254,14 +254,14 @@ fn rolling_update(rolling: &Field<'_>, causes: &mut Causes) {
 /// Checks that a percentage is at most 100%.
 pub(super) fn at_most_100_percent(share: &Field<'_>, causes: &mut Causes) {
     if names::percent_value(share.text()).is_some_and(|percent| percent > 100) {
-        causes.invalid_as(share, &shown(share), "must not be greater than 100%");
+        causes.invalid_as(share, &go_int_or_string(share), "must not be greater than 100%");
     }
 }
 
 pub(super) fn number_or_percent(field: &Field<'_>, causes: &mut Causes) {
     if field.value.is_string() {
         for error in names::percent(field.text()) {
-            causes.invalid_as(field, &shown(field), &error);
+            causes.invalid_as(field, &go_int_or_string(field), &error);
         }
     } else {
         causes.not_negative(field);
@@ -277,7 +277,7 @@ pub(super) fn amount(field: &Field<'_>) -> i64 {
 }
 
 /// Formats a number or percentage like Go's `%#v` of an `IntOrString`.
-pub(super) fn shown(field: &Field<'_>) -> String {
+pub(super) fn go_int_or_string(field: &Field<'_>) -> String {
     let (kind, number, text) = match field.value {
         Value::String(text) => (1, 0, text.as_str()),
         _ => (0, field.number().unwrap_or_default(), ""),

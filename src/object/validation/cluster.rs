@@ -183,7 +183,7 @@ mod tests {
     use crate::validation::{on_create, on_status, on_update};
     use crate::{Kind, kinds};
 
-    fn faults(kind: &'static Kind, mut object: Value) -> Vec<String> {
+    fn errors(kind: &'static Kind, mut object: Value) -> Vec<String> {
         object["metadata"] = json!({"name": "x"});
         if kind.namespaced {
             object["metadata"]["namespace"] = json!("shop");
@@ -257,10 +257,10 @@ mod tests {
             (&kinds::SERVICE_ACCOUNT, json!({}), &[]),
         ];
         for (kind, object, messages) in table {
-            assert_eq!(faults(kind, object.clone()), messages, "{object}");
+            assert_eq!(errors(kind, object.clone()), messages, "{object}");
         }
         let slice = json!({"addressType": "IPv4", "endpoints": vec![json!({"addresses": ["1.2.3.4"]}); 1_001]});
-        assert_eq!(faults(&kinds::ENDPOINT_SLICE, slice), ["endpoints: Too many: 1001: must have at most 1000 items"]);
+        assert_eq!(errors(&kinds::ENDPOINT_SLICE, slice), ["endpoints: Too many: 1001: must have at most 1000 items"]);
     }
 
     #[test]

@@ -15,14 +15,14 @@ pub(super) fn config_map(root: &Field<'_>, causes: &mut Causes) {
     let (data, binary) = (root.child("data"), root.child("binaryData"));
     let mut size = 0;
     for (key, value) in data.entries() {
-        key_of(key, &value, causes);
+        check_key(key, &value, causes);
         if binary.has(key) {
             causes.invalid_as(&value, &quoted(key), "duplicate of key present in binaryData");
         }
         size += value.text().len();
     }
     for (key, value) in binary.entries() {
-        key_of(key, &value, causes);
+        check_key(key, &value, causes);
         size += decoded_len(&value);
     }
     if size > MAX_DATA_BYTES {
@@ -35,7 +35,7 @@ pub(super) fn secret(root: &Field<'_>, causes: &mut Causes) {
     let data = root.child("data");
     let mut size = 0;
     for (key, value) in data.entries() {
-        key_of(key, &value, causes);
+        check_key(key, &value, causes);
         size += decoded_len(&value);
     }
     if size > MAX_DATA_BYTES {
@@ -80,7 +80,7 @@ fn json_text(value: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn key_of(key: &str, value: &Field<'_>, causes: &mut Causes) {
+fn check_key(key: &str, value: &Field<'_>, causes: &mut Causes) {
     for fault in names::config_key(key) {
         causes.invalid_as(value, &quoted(key), &fault);
     }
@@ -115,7 +115,7 @@ mod tests {
     use crate::validation::{on_create, on_update};
     use crate::{Kind, kinds};
 
-    fn faults(kind: &'static Kind, mut object: Value) -> Vec<String> {
+    fn errors(kind: &'static Kind, mut object: Value) -> Vec<String> {
         object["metadata"] = json!({"name": "x", "namespace": "shop"});
         on_create(kind, &object).iter().map(ToString::to_string).collect()
     }
@@ -156,7 +156,7 @@ mod tests {
             ),
         ];
         for (kind, object, messages) in table {
-            assert_eq!(faults(kind, object), messages);
+            assert_eq!(errors(kind, object), messages);
         }
     }
 

@@ -168,7 +168,7 @@ impl Causes {
     }
 
     pub(super) fn invalid(&mut self, field: &Field<'_>, detail: &str) {
-        self.invalid_as(field, &shown(field.value), detail);
+        self.invalid_as(field, &display_value(field.value), detail);
     }
 
     /// Like [`Causes::invalid`], with the preformatted `value` in the message.
@@ -178,14 +178,14 @@ impl Causes {
 
     /// Adds an invalid-value error for each message returned by a check in `names`.
     pub(super) fn invalid_each(&mut self, field: &Field<'_>, faults: Vec<String>) {
-        let value = if field.is_set() { shown(field.value) } else { quoted("") };
+        let value = if field.is_set() { display_value(field.value) } else { quoted("") };
         for fault in faults {
             self.invalid_as(field, &value, &fault);
         }
     }
 
     pub(super) fn duplicate(&mut self, field: &Field<'_>) {
-        self.duplicate_as(field, &shown(field.value), "");
+        self.duplicate_as(field, &display_value(field.value), "");
     }
 
     /// Like [`Causes::duplicate`], with the preformatted `value` in the message.
@@ -200,7 +200,7 @@ impl Causes {
     pub(super) fn not_supported(&mut self, field: &Field<'_>, supported: &[&str]) {
         let supported: Vec<_> = supported.iter().map(|s| quoted(s)).collect();
         let detail = format!("supported values: {}", supported.join(", "));
-        let value = if field.is_set() { shown(field.value) } else { quoted("") };
+        let value = if field.is_set() { display_value(field.value) } else { quoted("") };
         self.add(CauseReason::FieldValueNotSupported, field, "Unsupported value", Some(&value), &detail);
     }
 
@@ -262,7 +262,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Formats a value for an error message: strings quoted, anything else as JSON.
-pub(crate) fn shown(value: &Value) -> String {
+pub(crate) fn display_value(value: &Value) -> String {
     match value {
         Value::String(text) => quoted(text),
         other => other.to_string(),
@@ -295,14 +295,14 @@ pub(super) fn quoted(text: &str) -> String {
 /// Formats a string map like Go's `%#v`, which is how upstream shows labels.
 pub(super) fn go_map(map: &Value) -> String {
     let entries = map.as_object().into_iter().flatten();
-    let entries: Vec<_> = entries.map(|(k, v)| format!("{}:{}", quoted(k), shown(v))).collect();
+    let entries: Vec<_> = entries.map(|(k, v)| format!("{}:{}", quoted(k), display_value(v))).collect();
     if map.is_null() { "map[string]string(nil)".into() } else { format!("map[string]string{{{}}}", entries.join(", ")) }
 }
 
 /// Formats a string list like Go's `%#v`.
 pub(super) fn go_list(list: &Value) -> String {
     match list.as_array() {
-        Some(texts) => format!("[]string{{{}}}", texts.iter().map(shown).collect::<Vec<_>>().join(", ")),
+        Some(texts) => format!("[]string{{{}}}", texts.iter().map(display_value).collect::<Vec<_>>().join(", ")),
         None => "[]string(nil)".into(),
     }
 }

@@ -115,7 +115,7 @@ pub(super) fn partition(root: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks that a pod's slot is unchanged, so that a running pod is never attributed to another slot.
-pub(super) fn slot_is_kept(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+pub(super) fn slot_is_immutable(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("metadata").child("annotations"), old.child("metadata").child("annotations"));
     let holds = |annotations: &Field<'_>| annotations.key(hold::PARTITION).text() == hold::HOLD;
     let kept: &[&str] = if holds(&old) { &[hold::PARTITION, hold::SLOT, hold::SLOT_OF] } else { &[] };

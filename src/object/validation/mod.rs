@@ -23,7 +23,7 @@ mod webhooks;
 
 use serde_json::Value;
 
-pub(crate) use field::shown;
+pub(crate) use field::display_value;
 pub use field::{Cause, CauseReason};
 
 use super::adapter::{self, Server};

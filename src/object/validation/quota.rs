@@ -235,7 +235,7 @@ mod tests {
     use crate::validation::{on_client_create, on_client_update, on_update};
     use crate::{Kind, kinds};
 
-    fn faults(kind: &'static Kind, spec: &Value) -> Vec<String> {
+    fn errors(kind: &'static Kind, spec: &Value) -> Vec<String> {
         on_client_create(kind, &json!({"metadata": {"name": "x"}, "spec": spec}))
             .iter()
             .map(ToString::to_string)
@@ -246,7 +246,7 @@ mod tests {
     fn quota_resources_and_scopes_are_checked() {
         let good = json!({"hard": {"pods": "1", "requests.nvidia.com/gpu": "2", "count/widgets.example.com": "3",
             "gold.storageclass.storage.k8s.io/requests.storage": "5Gi", "services.nodeports": "0"}});
-        assert_eq!(faults(&kinds::RESOURCE_QUOTA, &good), Vec::<String>::new());
+        assert_eq!(errors(&kinds::RESOURCE_QUOTA, &good), Vec::<String>::new());
         let table = [
             (
                 json!({"hard": {"pods": "-1"}}),
@@ -269,11 +269,11 @@ mod tests {
             ),
         ];
         for (spec, text) in table {
-            assert_eq!(faults(&kinds::RESOURCE_QUOTA, &spec), [text], "{spec}");
+            assert_eq!(errors(&kinds::RESOURCE_QUOTA, &spec), [text], "{spec}");
         }
         let messages = ["must be a standard resource type or fully qualified", "must be a standard resource for quota"];
         let messages = messages.map(|why| format!("spec.hard[podz]: Invalid value: \"podz\": {why}"));
-        assert_eq!(faults(&kinds::RESOURCE_QUOTA, &json!({"hard": {"podz": "1"}})), messages);
+        assert_eq!(errors(&kinds::RESOURCE_QUOTA, &json!({"hard": {"podz": "1"}})), messages);
         let [old, new] = ["BestEffort", "Terminating"].map(|scope| json!({"spec": {"scopes": [scope]}}));
         assert_eq!(on_client_update(&kinds::RESOURCE_QUOTA, &old, &old), []);
         let messages = on_client_update(&kinds::RESOURCE_QUOTA, &new, &old);
@@ -297,7 +297,7 @@ mod tests {
         let items = |item: Value| json!({"limits": [item]});
         let good = json!({"type": "Container", "min": {"cpu": "1"}, "max": {"cpu": "4"}, "default": {"cpu": "3"},
             "defaultRequest": {"cpu": "2"}, "maxLimitRequestRatio": {"cpu": "4"}});
-        assert_eq!(faults(&kinds::LIMIT_RANGE, &items(good)), Vec::<String>::new());
+        assert_eq!(errors(&kinds::LIMIT_RANGE, &items(good)), Vec::<String>::new());
         let table = [
             (
                 json!({"type": "Pod", "min": {"cpu": "2"}, "max": {"cpu": "1"}}),
@@ -335,7 +335,7 @@ mod tests {
             ),
         ];
         for (item, text) in table {
-            assert_eq!(faults(&kinds::LIMIT_RANGE, &items(item)), [text]);
+            assert_eq!(errors(&kinds::LIMIT_RANGE, &items(item)), [text]);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Client-only validation and warnings for StatefulSets.
 
-use super::apps::{amount, at_most_100_percent, number_or_percent, shown};
+use super::apps::{amount, at_most_100_percent, number_or_percent, go_int_or_string};
 use super::field::{Causes, Field};
 use super::meta;
 
@@ -20,7 +20,7 @@ pub(super) fn client_rules(root: &Field<'_>, causes: &mut Causes) {
     if unavailable.is_set() {
         number_or_percent(&unavailable, causes);
         if amount(&unavailable) == 0 {
-            causes.invalid_as(&unavailable, &shown(&unavailable), "cannot be 0");
+            causes.invalid_as(&unavailable, &go_int_or_string(&unavailable), "cannot be 0");
         }
         at_most_100_percent(&unavailable, causes);
     }
@@ -48,7 +48,7 @@ mod tests {
     use crate::validation::{on_client_create, warnings};
     use crate::{defaults, kinds};
 
-    fn faults(spec: &Value) -> Vec<String> {
+    fn errors(spec: &Value) -> Vec<String> {
         let mut set = json!({"apiVersion": "apps/v1", "kind": "StatefulSet", "metadata": {"name": "db", "namespace": "shop"},
             "spec": {"selector": {"matchLabels": {"app": "db"}}, "template": {"metadata": {"labels": {"app": "db"}},
                 "spec": {"containers": [{"name": "db", "image": "postgres"}]}}}});
@@ -86,10 +86,10 @@ mod tests {
             (json!({"revisionHistoryLimit": -1}), &[]),
         ];
         for (spec, messages) in table {
-            assert_eq!(faults(spec), *messages, "{spec}");
+            assert_eq!(errors(spec), *messages, "{spec}");
         }
         let on_delete = json!({"updateStrategy": {"type": "OnDelete", "rollingUpdate": {"partition": 1}}});
-        let messages = faults(&on_delete);
+        let messages = errors(&on_delete);
         assert!(
             messages.len() == 1 && messages[0].ends_with("only allowed for updateStrategy 'RollingUpdate'"),
             "{messages:?}"

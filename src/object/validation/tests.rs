@@ -17,7 +17,7 @@ fn defaulted(kind: &'static Kind, mut object: Value) -> Value {
     object
 }
 
-fn faults(kind: &'static Kind, object: Value) -> Vec<String> {
+fn errors(kind: &'static Kind, object: Value) -> Vec<String> {
     let object = defaulted(kind, object);
     let causes = on_create(kind, &object).into_iter().chain(on_client_create(kind, &object));
     causes.map(|cause| cause.to_string()).collect()
@@ -38,7 +38,7 @@ fn template(restart: &str) -> Value {
 #[test]
 fn job_errors_match_upstream() {
     let never = template("Never");
-    assert_eq!(faults(&kinds::JOB, json!({"spec": {"template": never}})), Vec::<String>::new());
+    assert_eq!(errors(&kinds::JOB, json!({"spec": {"template": never}})), Vec::<String>::new());
     for (spec, messages) in [
         (
             json!({"template": template("Always")}),
@@ -65,7 +65,7 @@ fn job_errors_match_upstream() {
             "spec.template.spec.restartPolicy: Invalid value: \"OnFailure\": only \"Never\" is supported when podFailurePolicy is specified",
         ),
     ] {
-        assert_eq!(faults(&kinds::JOB, json!({"spec": spec})), [messages]);
+        assert_eq!(errors(&kinds::JOB, json!({"spec": spec})), [messages]);
     }
     let rule = |rule: Value| json!({"successPolicy": {"rules": [rule]}});
     for (more, messages) in [
@@ -98,7 +98,7 @@ fn job_errors_match_upstream() {
         let mut spec = json!({"template": never, "completions": 5, "parallelism": 1, "completionMode": "Indexed"});
         json_patch::merge(&mut spec, &more);
         let expected: &[&str] = if messages.is_empty() { &[] } else { &[messages] };
-        assert_eq!(faults(&kinds::JOB, json!({"spec": spec})), expected);
+        assert_eq!(errors(&kinds::JOB, json!({"spec": spec})), expected);
     }
     let job = json!({"spec": {"template": never, "suspend": true}});
     let image = |job: &mut Value| job["spec"]["template"]["spec"]["containers"][0]["image"] = json!("other");
@@ -117,14 +117,14 @@ fn job_errors_match_upstream() {
 #[test]
 fn cron_job_errors_match_upstream() {
     let with = |schedule: &str| json!({"spec": {"schedule": schedule, "jobTemplate": {"spec": {"template": template("Never")}}}});
-    assert_eq!(faults(&kinds::CRON_JOB, with("*/5 * * * *")), Vec::<String>::new());
+    assert_eq!(errors(&kinds::CRON_JOB, with("*/5 * * * *")), Vec::<String>::new());
     let messages = ["spec.schedule: Invalid value: \"* * *\": expected exactly 5 fields, found 3: [* * *]"];
-    assert_eq!(faults(&kinds::CRON_JOB, with("* * *")), messages);
-    assert_eq!(faults(&kinds::CRON_JOB, with("")), ["spec.schedule: Required value"]);
+    assert_eq!(errors(&kinds::CRON_JOB, with("* * *")), messages);
+    assert_eq!(errors(&kinds::CRON_JOB, with("")), ["spec.schedule: Required value"]);
     let messages = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
     let schedule = "TZ=UTC 0 * * * *";
     assert_eq!(
-        faults(&kinds::CRON_JOB, with(schedule)),
+        errors(&kinds::CRON_JOB, with(schedule)),
         [format!("spec.schedule: Invalid value: {schedule:?}: {messages}")]
     );
     let explicit = "timeZone must be an explicit time zone as defined in https://www.iana.org/time-zones";
@@ -141,7 +141,7 @@ fn cron_job_errors_match_upstream() {
         job["spec"]["timeZone"] = zone.into();
         let messages: Vec<_> =
             messages.iter().map(|why| format!("spec.timeZone: Invalid value: {zone:?}: {why}")).collect();
-        assert_eq!(faults(&kinds::CRON_JOB, job), messages);
+        assert_eq!(errors(&kinds::CRON_JOB, job), messages);
     }
 }
 
@@ -150,8 +150,8 @@ fn workload_errors_match_upstream() {
     let labels = json!({"matchLabels": {"a": "b"}});
     let spec = json!({"spec": {"selector": labels, "serviceName": "s", "template": template("Always")}});
     for kind in [&kinds::DAEMON_SET, &kinds::STATEFUL_SET] {
-        assert_eq!(faults(kind, spec.clone()), Vec::<String>::new());
-        assert_eq!(faults(kind, json!({"spec": {"template": template("Always")}}))[0], "spec.selector: Required value");
+        assert_eq!(errors(kind, spec.clone()), Vec::<String>::new());
+        assert_eq!(errors(kind, json!({"spec": {"template": template("Always")}}))[0], "spec.selector: Required value");
     }
     let forbidden = update_errors(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["serviceName"] = json!("t"));
     assert!(forbidden[0].starts_with("spec: Forbidden: updates to statefulset spec for fields other than 'replicas',"));
@@ -162,11 +162,11 @@ fn workload_errors_match_upstream() {
     let labels = |set: &mut Value| set["spec"]["selector"]["matchLabels"] = json!({"c": "d"});
     assert!(update_errors(&kinds::DAEMON_SET, &spec, labels)[0].ends_with("field is immutable"));
     let wrong = json!({"spec": {"selector": {"a": "c"}, "template": template("Always")}});
-    assert_eq!(faults(&kinds::REPLICATION_CONTROLLER, wrong).len(), 1);
+    assert_eq!(errors(&kinds::REPLICATION_CONTROLLER, wrong).len(), 1);
     let mut brief = json!({"spec": {"selector": {"a": "b"}, "template": template("Never")}});
     brief["spec"]["template"]["spec"]["activeDeadlineSeconds"] = 5.into();
     assert_eq!(
-        faults(&kinds::REPLICATION_CONTROLLER, brief.clone()),
+        errors(&kinds::REPLICATION_CONTROLLER, brief.clone()),
         [
             "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\"",
             "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in ReplicationController is not Supported",
@@ -186,7 +186,7 @@ fn daemon_set_uses_either_surge_or_unavailable() {
             json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": unavailable, "maxSurge": surge}});
         let selector = json!({"matchLabels": {"a": "b"}});
         let spec = json!({"selector": selector, "template": template("Always"), "updateStrategy": strategy});
-        faults(&kinds::DAEMON_SET, json!({ "spec": spec }))
+        errors(&kinds::DAEMON_SET, json!({ "spec": spec }))
     };
     let at = |field: &str, messages: &str| vec![format!("spec.updateStrategy.rollingUpdate.{field}: {messages}")];
     assert_eq!(rolling(json!("30%"), json!(0)), Vec::<String>::new());
@@ -270,7 +270,7 @@ fn policy_errors_match_upstream() {
             ],
         ),
     ] {
-        assert_eq!(faults(kind, object), messages, "{kind}");
+        assert_eq!(errors(kind, object), messages, "{kind}");
     }
     let messages = update_errors(&kinds::ROLE_BINDING, &binding, |b| b["roleRef"]["name"] = json!("other"));
     let shown = format!(
@@ -340,7 +340,7 @@ fn storage_and_network_errors_match_upstream() {
             &["spec.ingress[0].from[0]: Required value: must specify a peer"],
         ),
     ] {
-        assert_eq!(faults(kind, object), messages, "{kind}");
+        assert_eq!(errors(kind, object), messages, "{kind}");
     }
     assert_eq!(
         update_errors(&kinds::PERSISTENT_VOLUME_CLAIM, &claim, |c| c["spec"]["volumeName"] = json!("v")),

@@ -68,7 +68,7 @@ pub fn apply<'a>(
         managed::apply(key.kind, rules.schema(), live, current.is_none(), &config, &options.by, options.force);
     let Applied { mut object, managed } = applied.map_err(|e| to_write_error(key, e))?;
     if options.by.manager == managed::KUBECTL && options.part == Part::Spec {
-        renew_last_applied(&mut object, specified);
+        update_last_applied(&mut object, specified);
     }
     let mut object = match current {
         // The Scale has already been converted to fields of the object.
@@ -87,7 +87,7 @@ pub fn apply<'a>(
 
 /// Updates the `last-applied-configuration` annotation, if present, to this apply's configuration. Otherwise a later
 /// client-side `kubectl apply` would remove fields that now belong to other managers.
-fn renew_last_applied(object: &mut Value, mut specified: Value) {
+fn update_last_applied(object: &mut Value, mut specified: Value) {
     /// Maximum size of annotations, in bytes.
     const MAX_ANNOTATIONS_BYTES: usize = 256 * 1024;
     let Some(annotations) = object["metadata"].get_mut("annotations").and_then(Value::as_object_mut) else { return };

@@ -142,14 +142,14 @@ impl<'a> Backends<'a> {
             ));
         }
         upstream.h2 |= kind == "GRPCRoute";
-        let [of_port, of_all] = [&*port, ""].map(|section| self.trust((namespace, name, section), gateways));
+        let [of_port, of_all] = [&*port, ""].map(|section| self.backend_tls((namespace, name, section), gateways));
         upstream.tls = of_port.or(of_all).transpose().map_err(|(_, why)| ("UnsupportedProtocol", why))?.map(Box::new);
         Ok(upstream)
     }
 
     /// Returns the TLS settings of the oldest policy that targets a Service section, and records the status of every
     /// such policy.
-    fn trust(
+    fn backend_tls(
         &mut self,
         (namespace, name, section): (&str, &str, &str),
         gateways: &[&Object],
@@ -160,7 +160,7 @@ impl<'a> Backends<'a> {
             if !items(&object.spec()["targetRefs"]).any(is_meant) {
                 continue;
             }
-            let trust = known.get_or_insert_with(|| trust(self.reader, object, &mut self.authorities)).clone();
+            let trust = known.get_or_insert_with(|| parse_backend_tls(self.reader, object, &mut self.authorities)).clone();
             let accepted = match (&first, &trust) {
                 (Some(_), _) => Err(("Conflicted", format!("an older policy targets Service {namespace}/{name}"))),
                 (None, Err((_, why))) => Err(("NoValidCACertificate", why.clone())),
@@ -181,7 +181,7 @@ impl<'a> Backends<'a> {
     }
 }
 
-fn trust(
+fn parse_backend_tls(
     reader: &Reader,
     policy: &Object,
     authorities: &mut BTreeMap<String, String>,

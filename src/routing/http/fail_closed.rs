@@ -14,7 +14,7 @@ use super::rule::{Filter, Rule};
 impl IngressCompiler<'_, '_> {
     /// Responds with 503 to everything a rule might have matched, at the precedence that the rule would have had.
     pub(super) fn close_path(&mut self, ingress: &Object, annotations: &Annotations, entry: &IngressPath, why: &str) {
-        let test = entry.test(annotations).unwrap_or_else(|_| entry.widest_test());
+        let test = entry.matcher(annotations).unwrap_or_else(|_| entry.widest_matcher());
         self.close(ingress, entry.host, entry.text_prefix(&test).into_iter().chain([test]), why);
     }
 

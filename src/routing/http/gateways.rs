@@ -115,7 +115,7 @@ fn is_tls(listener: &Value) -> bool {
 }
 
 /// Checks that no other listener of the same Gateway conflicts with this one.
-fn distinct(spec: &Value, gateway: &Object) -> Result<(), Rejection> {
+fn check_conflicts(spec: &Value, gateway: &Object) -> Result<(), Rejection> {
     let is_beside = |o: &&Value| {
         o["name"] != spec["name"]
             && o["port"] == spec["port"]
@@ -159,7 +159,7 @@ impl Listener {
                     "UnsupportedProtocol",
                     format!("{} is not one of HTTP, HTTPS, TLS, TCP or UDP", spec["protocol"]),
                 )),
-                _ => distinct(spec, gateway),
+                _ => check_conflicts(spec, gateway),
             },
             secured: Ok(()),
             resolved: unknown.map_or(Ok(()), |named| {

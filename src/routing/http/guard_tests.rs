@@ -155,7 +155,7 @@ fn a_rewrite_keeps_the_escapes_of_what_it_captures() {
     ] {
         assert_eq!(Compiled::of([ingress("a", path, &[("rewrite-target", "/$1")])]).get(requested), expected, "{path}");
     }
-    let prefix = RouteMatch::of(0, path::test("/café", false).unwrap());
+    let prefix = RouteMatch::of(0, path::matcher("/café", false).unwrap());
     assert_eq!(prefix.rewritten("/café/a%2Fb", &PathRewrite::Prefix("/x".into())), "/x/a%2Fb");
 }
 

@@ -149,11 +149,11 @@ impl IngressPath<'_> {
     }
 
     /// Compiles the path.
-    pub fn test(&self, annotations: &Annotations) -> Result<Matcher, String> {
+    pub fn matcher(&self, annotations: &Annotations) -> Result<Matcher, String> {
         match self.written() {
             None => Ok(Matcher::Rest),
             Some(path) if annotations.is_pattern(path) && !self.is_exact() => expression::compile(path),
-            Some(path) => path::test(path, self.is_exact()),
+            Some(path) => path::matcher(path, self.is_exact()),
         }
     }
 
@@ -168,7 +168,7 @@ impl IngressPath<'_> {
     }
 
     /// Returns a matcher for everything that the path might match under any ingress controller.
-    pub fn widest_test(&self) -> Matcher {
+    pub fn widest_matcher(&self) -> Matcher {
         self.written().map_or(Matcher::Rest, |path| Matcher::Begins(expression::literal_prefix(path), path.len() - 1))
     }
 }
@@ -276,7 +276,7 @@ impl IngressCompiler<'_, '_> {
         entry: &IngressPath,
         claims: bool,
     ) -> Result<(), String> {
-        let share = self.share(ingress, annotations, &entry.backend["service"]);
+        let share = self.weighted_backend(ingress, annotations, &entry.backend["service"]);
         let name = [ingress.namespace(), entry.host, entry.written().unwrap_or_default()].map(str::to_owned);
         let dropped = |compiler: &mut Self, why: String| {
             if annotations.is_guarded() {
@@ -299,13 +299,13 @@ impl IngressCompiler<'_, '_> {
             let share = WeightedBackend { filters: own.cloned().collect(), ..share };
             return self.canary(entry.host, &main, share, canary);
         }
-        let test = entry.test(annotations).map_err(|why| dropped(self, why))?;
+        let test = entry.matcher(annotations).map_err(|why| dropped(self, why))?;
         if let (Matcher::Prefix(_), Some(path)) = (&test, entry.written())
             && annotations.is_guarded()
             && expression::looks_like_regex(path)
         {
             let why = format!("the path {path:?} looks like an expression, but use-regex is not set");
-            self.close(ingress, entry.host, [entry.widest_test()], &why);
+            self.close(ingress, entry.host, [entry.widest_matcher()], &why);
         }
         let mut rule = Rule { source: ingress.title(), backends: vec![share], ..annotations.rule.clone() };
         rule.filters.retain(|filter| !matches!(filter, Filter::Path(_)) || annotations.rewrites(entry.written()));
@@ -333,7 +333,7 @@ impl IngressCompiler<'_, '_> {
         self.closed_hosts.get(ingress.namespace())?.get(host)
     }
 
-    fn share(&mut self, ingress: &Object, annotations: &Annotations, service: &Value) -> WeightedBackend {
+    fn weighted_backend(&mut self, ingress: &Object, annotations: &Annotations, service: &Value) -> WeightedBackend {
         let port = service["port"].get("name").filter(|name| *name != "").unwrap_or(&service["port"]["number"]);
         let found = match service["name"].as_str() {
             Some(name) => self.builder.backends.service(ingress.namespace(), name, port, Protocol::Tcp),

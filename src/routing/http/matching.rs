@@ -205,7 +205,7 @@ pub struct Paths {
 
 impl Paths {
     /// Iterates over all matches.
-    pub(super) fn choices(&self) -> impl Iterator<Item = &RouteMatch> {
+    pub(super) fn all_matches(&self) -> impl Iterator<Item = &RouteMatch> {
         let literals = [&self.exact, &self.prefixes, &self.text_prefixes].into_iter().flat_map(BTreeMap::values);
         literals.chain([&self.patterns, &self.rest]).flatten()
     }

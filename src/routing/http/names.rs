@@ -43,7 +43,7 @@ impl Builder<'_> {
         let mut host = host.to_owned();
         for _ in 0..MAX_ALIASES {
             host = host.trim_end_matches('.').to_ascii_lowercase();
-            let Some((key, name)) = self.service_named(&host)? else { return self.outside(host, port, purpose) };
+            let Some((key, name)) = self.service_named(&host)? else { return self.resolve_external(host, port, purpose) };
             let entry = self.reader.get(&kinds::SERVICE, &key.namespace, &key.name);
             let spec = entry.map(|entry| entry.value()["spec"].take()).unwrap_or_default();
             if key.namespace != namespace {
@@ -132,7 +132,7 @@ impl Builder<'_> {
     }
 
     /// Rejects IP literals early that the data path would reject on the first request.
-    fn outside(&mut self, host: String, port: u16, purpose: Purpose) -> Result<BackendAddress, String> {
+    fn resolve_external(&mut self, host: String, port: u16, purpose: Purpose) -> Result<BackendAddress, String> {
         if let Ok(address) = host.parse::<Ipv4Addr>() {
             let is_node = self.members().iter().any(|member| member.address == address);
             let is_pod = self.members().iter().any(|member| member.pods.is_some_and(|pods| pods.contains(&address)));

@@ -34,7 +34,7 @@ fn normalized_chars(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
 }
 
 /// Builds the matcher for a path from a manifest.
-pub(super) fn test(path: &str, exact: bool) -> Result<Matcher, String> {
+pub(super) fn matcher(path: &str, exact: bool) -> Result<Matcher, String> {
     let plain = normalize(path).filter(|path| path.starts_with('/'));
     let plain = plain.ok_or_else(|| format!("the path {path:?} must start with / and contain no . or .. segments"))?;
     let path = canonical(&plain);

@@ -33,7 +33,7 @@ pub(super) fn compile(
         builder.web.rules.push(parser.rule(spec)?);
         let any = spec["matches"][0].is_null().then_some(&Value::Null);
         for wanted in items(&spec["matches"]).chain(any) {
-            let choice = choice(route.entry.key.kind.kind, rule, wanted)?;
+            let choice = route_match(route.entry.key.kind.kind, rule, wanted)?;
             budget = budget
                 .checked_sub(choice.size())
                 .ok_or("the route has too many matches for its hostnames and listeners; split it")?;
@@ -67,7 +67,7 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
     };
     let (mut choices, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies);
     for wanted in matches {
-        let choice = choice(kind, rule, wanted).unwrap_or_else(|_| widest(wanted));
+        let choice = route_match(kind, rule, wanted).unwrap_or_else(|_| widest(wanted));
         let Some(left) = budget.checked_sub(choice.size()) else {
             choices = vec![widest(&Value::Null)];
             break;
@@ -82,13 +82,13 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
     choices
 }
 
-fn choice(kind: &str, rule: usize, wanted: &Value) -> Result<RouteMatch, String> {
+fn route_match(kind: &str, rule: usize, wanted: &Value) -> Result<RouteMatch, String> {
     let value = wanted["path"]["value"].as_str().unwrap_or("/");
     let path = match (kind, text(&wanted["path"]["type"])) {
         ("HTTPRoute", "RegularExpression") => {
             Matcher::Pattern(Pattern::whole(&canonical_expression(value))?, value.len())
         }
-        ("HTTPRoute", how) => path::test(value, how == "Exact")?,
+        ("HTTPRoute", how) => path::matcher(value, how == "Exact")?,
         ("GRPCRoute", _) => grpc_matcher(&wanted["method"])?,
         _ => Matcher::Rest,
     };
@@ -108,9 +108,9 @@ fn grpc_matcher(wanted: &Value) -> Result<Matcher, String> {
     };
     match (wanted["service"].as_str(), wanted["method"].as_str()) {
         (service, method) if wanted["type"] == "RegularExpression" => pattern(service, method),
-        (Some(service), Some(method)) => path::test(&format!("/{service}/{method}"), true),
+        (Some(service), Some(method)) => path::matcher(&format!("/{service}/{method}"), true),
         (None, Some(method)) => pattern(None, Some(&regex::escape(method))),
-        (service, None) => path::test(&format!("/{}", service.unwrap_or_default()), false),
+        (service, None) => path::matcher(&format!("/{}", service.unwrap_or_default()), false),
     }
 }
 

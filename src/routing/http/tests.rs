@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_base::transport::Protocol;
 use skein_state::store::Snapshot;
 
-use crate::fixtures::{named, node, settle, show, view, web, yaml_object};
+use crate::fixtures::{named, node, settle, upsert, view, web, yaml_object};
 use crate::members::LAN_ADDRESSES;
 use crate::reader::{Reader, items, text};
 use crate::routes::Listen;
@@ -81,7 +81,7 @@ fn match_precedence() {
         ("a.b.example", ""),
     ];
     for (n, (host, wanted)) in ladder.iter().enumerate() {
-        show(&mut view, route(&n.to_string(), &format!("hostnames: [{host}], rules: [{{matches: [{{{wanted}}}]}}]")));
+        upsert(&mut view, route(&n.to_string(), &format!("hostnames: [{host}], rules: [{{matches: [{{{wanted}}}]}}]")));
         assert_eq!(served_by(&view, None, "a.b.example", "/x/yz?q=1"), n.to_string());
     }
     assert_eq!(["/x", "/xy", "/x/yz/", "/X"].map(|path| served_by(&view, None, "example", path)), ["4", "3", "5", "3"]);
@@ -142,7 +142,7 @@ fn cross_namespace_needs_grant_and_foreign_status_is_kept() {
         (grant("web"), "NotAllowedByListeners"),
         (gateway("{name: http, port: 80, protocol: HTTP, allowedRoutes: {namespaces: {from: All}}}"), ""),
     ] {
-        show(&mut view, change);
+        upsert(&mut view, change);
         settle(&mut view, 0);
         let parents = &named(&view, "r")["status"]["parents"];
         assert_eq!((text(&parents[0]["controllerName"]), &*faults(&parents[1])), ("another", expected));
@@ -201,7 +201,7 @@ fn a_default_backend_takes_other_hosts_unless_an_ingress_without_rules_does() {
     let mut view = cluster([ingress("a"), ingress("b")]);
     assert_eq!(settle(&mut view, 0), Vec::<String>::new());
     assert_eq!(["b.test", "c.test"].map(|host| served_by(&view, None, host, "/")), ["b", "a"]);
-    show(&mut view, yaml_object("Ingress", "rest", backend));
+    upsert(&mut view, yaml_object("Ingress", "rest", backend));
     assert_eq!(["b.test", "c.test"].map(|host| served_by(&view, None, host, "/")), ["b", "rest"]);
 }
 
@@ -289,7 +289,7 @@ fn oldest_backend_policy_wins_and_bundles_are_deduplicated() {
         ("kind: ConfigMap, name: lost", "NoValidCACertificate InvalidCACertificateRef", 0),
         ("kind: Bucket, name: ca", "NoValidCACertificate InvalidKind", 0),
     ] {
-        show(&mut view, policy("older", to));
+        upsert(&mut view, policy("older", to));
         settle(&mut view, 0);
         assert_eq!(
             ["older", "younger"].map(|name| faults(&named(&view, name)["status"]["ancestors"][0])),

@@ -2,7 +2,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use crate::fixtures::{namespace, node, pod, show, view, yaml_object};
+use crate::fixtures::{namespace, node, pod, upsert, view, yaml_object};
 use crate::reader::Reader;
 use crate::routes::{Backends, Endpoint, Listen, Routes};
 
@@ -30,7 +30,7 @@ fn policy_of(number: u8, specs: &[&str]) -> Policy {
         pod("other", "10.240.2.3", "n2", "bank"),
     ]);
     for (n, spec) in specs.iter().enumerate() {
-        show(
+        upsert(
             &mut view,
             yaml_object("NetworkPolicy", &n.to_string(), &format!("podSelector: {{matchLabels: {{app: db}}}}, {spec}")),
         );

@@ -2,7 +2,7 @@ use skein_state::store::Snapshot;
 
 use crate::addresses::Pool;
 use crate::certificates::{Failure, OrderState};
-use crate::fixtures::{apply_change, named, node, pod, remove, service_key, settle, show, view, yaml_object};
+use crate::fixtures::{apply_change, named, node, pod, remove, service_key, settle, upsert, view, yaml_object};
 use crate::members::{ACME, CLOUD_PROVIDER, LAN_ADDRESSES};
 use crate::reader::text;
 
@@ -31,7 +31,7 @@ fn addresses_are_kept_shared_and_reassigned() {
         balancer("c", 81, requested),
         balancer("d", 80, "loadBalancerIP: x"),
     ] {
-        show(&mut view, late);
+        upsert(&mut view, late);
     }
     let warnings = [
         "a: all addresses in --lan-addresses are taken",
@@ -80,10 +80,10 @@ fn parses_and_rejects_ranges() {
 fn unread_objects_do_not_trigger_recompute() {
     let mut view = view([node(1, json!({}))]);
     let (_, mut read) = Reader::track(&view, |reader| plan(reader, Wall(0)));
-    show(&mut view, pod("a", "10.240.1.2"));
-    show(&mut view, yaml_object("Service", "plain", ""));
+    upsert(&mut view, pod("a", "10.240.1.2"));
+    upsert(&mut view, yaml_object("Service", "plain", ""));
     assert!(!read.is_stale(&view));
-    show(&mut view, balancer("plain", 80, ""));
+    upsert(&mut view, balancer("plain", 80, ""));
     assert!(read.is_stale(&view));
 }
 
@@ -149,13 +149,13 @@ fn renews_after_two_thirds_unless_user_owned() {
     let chain = format!("\u{feff}{}", params.self_signed(&key).unwrap().pem().replace('\n', "\r\n"));
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
     order(&view).unwrap().fill(&mut secret, &http::TlsPair { chain, key: key.serialize_pem() }, None);
-    show(&mut view, secret.clone());
+    upsert(&mut view, secret.clone());
     assert_eq!(order(&view).unwrap().due.to_string(), "2030-01-21T00:00:00Z");
     secret["metadata"]["annotations"]["cert-manager.io/certificate-name"] = "s".into();
-    show(&mut view, secret.clone());
+    upsert(&mut view, secret.clone());
     assert!(order(&view).is_none());
     secret["metadata"]["annotations"] = json!({});
-    show(&mut view, secret);
+    upsert(&mut view, secret);
     assert!(order(&view).is_none());
 }
 
@@ -165,7 +165,7 @@ fn issue(view: &mut Snapshot, gateway_ca: Option<&str>) {
     let pair = http::TlsPair { chain: issued.cert.pem(), key: issued.signing_key.serialize_pem() };
     let mut secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"}});
     order(view).unwrap().fill(&mut secret, &pair, gateway_ca);
-    show(view, secret);
+    upsert(view, secret);
 }
 
 #[test]
@@ -181,7 +181,7 @@ fn cluster_ca_certificate_covering_api_name_is_replaced() {
         assert_eq!(order(&view).unwrap().renews, None, "new certificates come from the gateway CA");
         issue(&mut view, None);
         remove(&mut view, &skein_object::Key::cluster(&skein_object::kinds::NODE, "n1"));
-        show(&mut view, node(2, annotations));
+        upsert(&mut view, node(2, annotations));
         let order = order(&view).unwrap();
         assert_eq!(order.exposes.as_deref(), exposed, "{host}");
         assert_eq!([order.renews.is_none(), order.due == Wall(0)], [exposed.is_some(); 2], "{host}");
@@ -195,7 +195,7 @@ fn certificates_of_a_former_gateway_ca_are_replaced() {
     // "one" and "two" in Base64.
     for (ca, is_due) in [("b25l", false), ("dHdv", true)] {
         let metadata = json!({"namespace": "kube-system", "name": certificates::GATEWAY_CA});
-        show(&mut view, json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"tls.crt": ca}}));
+        upsert(&mut view, json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"tls.crt": ca}}));
         let order = order(&view).unwrap();
         assert_eq!((order.due == Wall(0), order.renews), (is_due, None));
     }
@@ -209,7 +209,7 @@ fn failed_orders_back_off_and_honor_retry_after() {
         let failure = Failure { why: "too many".into(), reached, not_before: Some(Wall::from_secs(not_before)) };
         state.close(&order(&view).unwrap(), Some(&failure), Wall(0));
         state.write(&mut map);
-        show(&mut view, map.clone());
+        upsert(&mut view, map.clone());
         assert_eq!(order(&view).unwrap().due, Wall::from_secs(due));
     }
     assert!(settle(&mut view, 0)[0].ends_with("for a.example.org: too many; next try at 1970-01-07T22:40:00Z"));

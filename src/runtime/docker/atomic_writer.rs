@@ -31,7 +31,7 @@ pub fn write(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), 
     let files = by_path(files)?;
     let dir = safe_fs::open_root(path).map_err(failed("open", path))?;
     let volume = Volume { path, dir, group };
-    if !volume.holds(&files) {
+    if !volume.is_up_to_date(&files) {
         volume.replace(&files).map_err(failed("write the files of", path))?;
     }
     volume.link_names(&files).map_err(failed("link the files of", path))?;
@@ -71,7 +71,7 @@ struct Volume<'a> {
 impl Volume<'_> {
     /// Returns whether the volume already holds exactly these files. An identical rewrite must not trigger file
     /// watchers.
-    fn holds(&self, files: &Files<'_>) -> bool {
+    fn is_up_to_date(&self, files: &Files<'_>) -> bool {
         let mut dirs = BTreeMap::from([(PathBuf::from(DATA), BTreeSet::new())]);
         for part in files.keys().flat_map(|path| path.ancestors()) {
             if let (Some(above), Some(name)) = (part.parent(), part.file_name()) {

@@ -296,7 +296,7 @@ impl Client {
     }
 
     /// Sets the size of a command's terminal, in characters.
-    pub async fn resize_command(&self, id: &str, columns: u16, rows: u16) -> Result<(), Error> {
+    pub async fn resize_exec(&self, id: &str, columns: u16, rows: u16) -> Result<(), Error> {
         let size = bollard::exec::ResizeExecOptions { height: rows, width: columns };
         self.call("resize a terminal", READ_TIMEOUT, self.docker.resize_exec(id, size)).await
     }

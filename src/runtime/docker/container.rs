@@ -164,8 +164,8 @@ impl Engine {
             if is_free("/etc/hosts") {
                 binds.push(body::bind(&dir.hosts(), "/etc/hosts", false));
             }
-            if is_free("/etc/resolv.conf") && dir.resolver().exists() {
-                binds.push(body::bind(&dir.resolver(), "/etc/resolv.conf", spec.security.read_only_root));
+            if is_free("/etc/resolv.conf") && dir.resolv_conf().exists() {
+                binds.push(body::bind(&dir.resolv_conf(), "/etc/resolv.conf", spec.security.read_only_root));
             }
             let message = dir.create_message(&spec.name, spec.attempt)?;
             if is_free(&spec.termination_message_path) {
@@ -240,7 +240,7 @@ impl Engine {
     pub(super) async fn stop_container(&self, pod: &PodRef, id: String, name: String, grace: Duration) -> PodEvent {
         worker::retry_forever("stop a container", pod, || async {
             let client = self.client()?;
-            let gone = || PodEvent::ContainerExited { name: name.clone(), id: id.clone(), exit: lost() };
+            let gone = || PodEvent::ContainerExited { name: name.clone(), id: id.clone(), exit: lost_exit() };
             match client.stop(&id, grace).await {
                 Err(error) if error.is_missing() => return Ok(gone()),
                 other => other?,
@@ -334,7 +334,7 @@ fn raise_oom_score(body: &mut ContainerCreateBody) -> bool {
 }
 
 /// Returns the exit status for a container that no longer exists.
-fn lost() -> Exit {
+fn lost_exit() -> Exit {
     let message = "The container could not be located when it was stopped".into();
     Exit { code: 137, finished: now(), message, ..Exit::default() }
 }

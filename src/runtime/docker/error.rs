@@ -60,7 +60,7 @@ impl Error {
             E::JsonDataError { message, .. } => Self::InvalidResponse(message),
             E::JsonSerdeError { err } => Self::InvalidResponse(err.to_string()),
             E::APIVersionParseError {} => Self::InvalidResponse("the API version cannot be parsed".into()),
-            other => unreachable(innermost(&other)),
+            other => unreachable(root_cause(&other)),
         }
     }
 
@@ -82,7 +82,7 @@ impl Error {
 
 /// Returns the message of the root cause. In a chain such as "client error: connection error: permission denied", only
 /// the last part is useful.
-fn innermost(error: &bollard::errors::Error) -> String {
+fn root_cause(error: &bollard::errors::Error) -> String {
     let mut cause = error.source();
     let mut text = match error {
         bollard::errors::Error::IOError { err } => reason(err),

@@ -22,7 +22,7 @@ use crate::{Frozen, Writers};
 use super::cgroup::{FreezerFile, ThawGuard};
 use super::container::state_of;
 use super::error::Error;
-use super::sandbox::{is_sandbox, seems_to_run};
+use super::sandbox::{is_sandbox, is_listed_running};
 use super::volumes::failed;
 use super::{Docker, Engine, body, lock, worker};
 
@@ -39,7 +39,7 @@ impl Writers for Docker {
     fn freeze(&self, dir: PathBuf) -> BoxFuture<'_, Result<Frozen, String>> {
         let ((frozen_in, frozen), (release, released)) = (oneshot::channel(), oneshot::channel());
         // Not cancelled at shutdown, which would leave the pod frozen.
-        let held = self.engine.tasks.spawn(hold(Arc::clone(&self.engine), dir, frozen_in, released));
+        let held = self.engine.tasks.spawn(hold_frozen(Arc::clone(&self.engine), dir, frozen_in, released));
         let thaw: Frozen = Box::pin(async move {
             drop(release);
             held.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
@@ -48,7 +48,7 @@ impl Writers for Docker {
     }
 }
 
-async fn hold(
+async fn hold_frozen(
     engine: Arc<Engine>,
     dir: PathBuf,
     frozen: oneshot::Sender<()>,
@@ -130,7 +130,7 @@ impl Engine {
         let is_killed = |pod: &Uid| lock(&self.pods).get(pod).is_some_and(|known| known.is_killed);
         for pod in pods.filter(has).filter(|pod| !is_killed(pod)).collect::<Vec<_>>() {
             let labels = [body::node_label(&self.config.node), format!("{}={pod}", labels::POD_UID)];
-            running.extend(self.client()?.list(&labels).await?.into_iter().filter(seems_to_run));
+            running.extend(self.client()?.list(&labels).await?.into_iter().filter(is_listed_running));
         }
         Ok(running)
     }

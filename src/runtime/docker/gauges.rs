@@ -29,7 +29,7 @@ pub async fn run(engine: &Engine) {
         }
         let (own, daemons, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());
         let read = move || {
-            Ok(Gauges { memory: usage::available_memory(), volumes: space(&own), containers: space(&daemons), images })
+            Ok(Gauges { memory: usage::available_memory(), volumes: fs_stats(&own), containers: fs_stats(&daemons), images })
         };
         if let Ok(gauges) = blocking(read).await {
             engine.reporter.send(Observation::Gauged(gauges)).await;
@@ -38,7 +38,7 @@ pub async fn run(engine: &Engine) {
 }
 
 #[allow(clippy::useless_conversion, reason = "the fields are 32 bits wide on some targets")]
-fn space(path: &Path) -> Option<FsStats> {
+fn fs_stats(path: &Path) -> Option<FsStats> {
     let found = nix::sys::statvfs::statvfs(path).ok()?;
     let bytes = |blocks| u64::from(blocks).saturating_mul(found.fragment_size().into());
     // A file system without a fixed inode count reports zero inodes.

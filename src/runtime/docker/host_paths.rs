@@ -62,7 +62,7 @@ pub fn pin(path: &Path, target: &Path, data_dir: &Path) -> Result<(), Error> {
 /// propagation, and for a bidirectional one the path is made shared.
 pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
     let id = locate(&open(path)?)?.mount;
-    let found = table()?.into_iter().find(|mount| mount.id == id);
+    let found = mount_table()?.into_iter().find(|mount| mount.id == id);
     if !both_ways {
         let follows = found.is_some_and(|mount| mount.is_shared || mount.is_slave);
         return Ok(if follows { Propagation::RSLAVE } else { Propagation::RPRIVATE });
@@ -102,7 +102,7 @@ fn fd_path(opened: &File) -> PathBuf {
 
 /// Returns whether the opened path is the data directory, is inside it, or contains it.
 fn exposes(opened: &File, data_dir: &Path) -> Result<bool, Error> {
-    let (table, location) = (table()?, locate(opened)?);
+    let (table, location) = (mount_table()?, locate(opened)?);
     // A mount in another namespace, such as a container's, cannot be checked from here and is refused.
     let is_known = table.iter().any(|mount| mount.id == location.mount);
     Ok(!is_known
@@ -110,7 +110,7 @@ fn exposes(opened: &File, data_dir: &Path) -> Result<bool, Error> {
 }
 
 fn is_within(opened: &File, data_dir: &Path) -> Result<bool, Error> {
-    let (table, location) = (table()?, locate(opened)?);
+    let (table, location) = (mount_table()?, locate(opened)?);
     Ok(aliases(&table, &self::locate(&open(data_dir)?)?).iter().any(|target| location.path.starts_with(target)))
 }
 
@@ -122,13 +122,13 @@ fn locate(opened: &File) -> Result<Location, Error> {
     Ok(Location { mount, path: fs::read_link(&link).map_err(failed("read", &link))? })
 }
 
-fn table() -> Result<Vec<Mount>, Error> {
+fn mount_table() -> Result<Vec<Mount>, Error> {
     let path = Path::new("/proc/self/mountinfo");
-    Ok(read(&fs::read_to_string(path).map_err(failed("read", path))?))
+    Ok(parse_mountinfo(&fs::read_to_string(path).map_err(failed("read", path))?))
 }
 
 /// Parses the mount table (`man 5 proc_pid_mountinfo`).
-fn read(text: &str) -> Vec<Mount> {
+fn parse_mountinfo(text: &str) -> Vec<Mount> {
     let line = |line: &str| {
         let mut fields = line.split(' ');
         let (id, device) = (fields.next()?.parse().ok()?, fields.nth(1)?.to_owned());
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_dir_is_found_wherever_it_is_mounted() {
-        let table = read(
+        let table = parse_mountinfo(
             "21 1 8:1 / / rw - ext4 /dev/sda1 rw\n\
              22 21 8:2 / /data rw shared:1 - ext4 /dev/sdb1 rw\n\
              23 21 8:2 /skein/pods /srv/part\\040two rw - ext4 /dev/sdb1 rw\n\

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use skein_kubelet::action::PodRef;
 
-use super::sandbox::seems_to_run;
+use super::sandbox::is_listed_running;
 use super::{Engine, blocking, volumes};
 
 impl Engine {
@@ -18,7 +18,7 @@ impl Engine {
         // If the daemon is unavailable, retry after the pod's next step.
         let Ok(client) = self.client() else { return };
         let Ok(there) = client.list(&self.labels_of(pod)).await else { return };
-        let mounts = there.iter().filter(|c| seems_to_run(c)).flat_map(|c| c.mounts.iter().flatten());
+        let mounts = there.iter().filter(|c| is_listed_running(c)).flat_map(|c| c.mounts.iter().flatten());
         let seen: Vec<PathBuf> = mounts.filter_map(|m| fs::canonicalize(m.source.as_ref()?).ok()).collect();
         for path in found.into_iter().filter(|path| !seen.contains(path)) {
             if let Err(error) = blocking(move || volumes::delete(&path)).await {

@@ -31,13 +31,13 @@ impl Lines {
     }
 
     /// Returns the part of a chunk to output.
-    pub fn take(&mut self, piece: LogOutput, now: Wall) -> Bytes {
+    pub fn decode(&mut self, piece: LogOutput, now: Wall) -> Bytes {
         let state = &mut self.streams[usize::from(matches!(piece, LogOutput::StdErr { .. }))];
         // Terminal output is unframed and arrives up to the end of a line.
         let max_len = if matches!(piece, LogOutput::Console { .. }) { MAX_CHUNK_BYTES } else { usize::MAX };
         let (piece, mut shown) = (piece.into_bytes(), Vec::new());
         let mut rest = &piece[..];
-        while let Some((time, length)) = stamp(rest) {
+        while let Some((time, length)) = parse_timestamp(rest) {
             let (whole, more) = rest.split_at(length.saturating_add(max_len).min(rest.len()));
             if !state.repeats(time, now) {
                 shown.extend(if self.with_times && !state.is_within_a_line { whole } else { &whole[length..] });
@@ -64,7 +64,7 @@ impl StreamState {
 }
 
 /// Parses a chunk's leading timestamp and returns it with its length.
-fn stamp(piece: &[u8]) -> Option<(jiff::Timestamp, usize)> {
+fn parse_timestamp(piece: &[u8]) -> Option<(jiff::Timestamp, usize)> {
     let end = piece.iter().take(MAX_TIMESTAMP_BYTES).position(|byte| *byte == b' ')?;
     Some((str::from_utf8(&piece[..end]).ok()?.parse().ok()?, end + 1))
 }
@@ -80,7 +80,7 @@ mod tests {
     fn read(with_times: bool, now: i64, pieces: &[(u8, &str)]) -> String {
         let mut lines = Lines::new(with_times);
         let take = |(second, text): &(u8, &str)| {
-            lines.take(LogOutput::StdOut { message: at(*second, text).into() }, Wall::from_secs(now))
+            lines.decode(LogOutput::StdOut { message: at(*second, text).into() }, Wall::from_secs(now))
         };
         String::from_utf8(pieces.iter().flat_map(take).collect()).unwrap()
     }
@@ -90,7 +90,7 @@ mod tests {
         assert_eq!(read(true, 9, &[(1, "a"), (1, "b\n"), (2, "\n")]), at(1, "ab\n") + &at(2, "\n"));
         let long = "x".repeat(MAX_CHUNK_BYTES);
         let message = (at(1, &long) + &at(1, "y\n")).into();
-        assert_eq!(Lines::new(false).take(LogOutput::Console { message }, Wall(0)), long + "y\n");
+        assert_eq!(Lines::new(false).decode(LogOutput::Console { message }, Wall(0)), long + "y\n");
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub fn open(
         }
         let mut lines = Lines::new(options.timestamps);
         let pieces = client.logs(&container, query(LogOptions { timestamps: true, ..options }));
-        let pieces = pieces.map_ok(move |piece| lines.take(piece, super::now())).map_err(|e| e.to_string());
+        let pieces = pieces.map_ok(move |piece| lines.decode(piece, super::now())).map_err(|e| e.to_string());
         let pieces = pieces.try_filter(|piece| std::future::ready(!piece.is_empty()));
         Ok(limited(pieces, options.limit_bytes).boxed())
     })

@@ -28,13 +28,13 @@ pub async fn disk(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
     let mut all = BTreeMap::new();
     for pod in pods {
         let dir = engine.dir(pod.uid).volumes();
-        let volumes = blocking(move || Ok(of_volumes(&dir))).await.unwrap_or_default();
-        all.insert(pod.uid, DiskUsage { volumes, containers: of_containers(engine, &pod).await.unwrap_or_default() });
+        let volumes = blocking(move || Ok(volume_sizes(&dir))).await.unwrap_or_default();
+        all.insert(pod.uid, DiskUsage { volumes, containers: container_sizes(engine, &pod).await.unwrap_or_default() });
     }
     PodUsage::Disk(all)
 }
 
-async fn of_containers(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<String, u64>, Error> {
+async fn container_sizes(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<String, u64>, Error> {
     let (client, mut sizes) = (engine.client()?, BTreeMap::new());
     for id in client.list(&engine.labels_of(pod)).await?.into_iter().filter_map(|container| container.id) {
         let found = client.inspect_with_size(&id).await?;
@@ -51,7 +51,7 @@ async fn of_containers(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<String,
 
 /// Sums the disk usage of each subdirectory, staying on one file system. Symlinks are not followed, so host paths do
 /// not count.
-fn of_volumes(dir: &Path) -> BTreeMap<String, u64> {
+fn volume_sizes(dir: &Path) -> BTreeMap<String, u64> {
     let (mut sizes, mut linked, mut volume) = (BTreeMap::new(), BTreeSet::new(), String::new());
     for entry in WalkDir::new(dir).min_depth(1).same_file_system(true).into_iter().flatten() {
         if entry.depth() == 1 {
@@ -78,6 +78,6 @@ mod tests {
         fs::hard_link(at("data/file"), at("data/same")).unwrap();
         fs::File::create(at("data/sparse")).unwrap().set_len(1 << 30).unwrap();
         std::os::unix::fs::symlink(at("data"), at("host")).unwrap();
-        assert_eq!(of_volumes(dir.path()), [("data".to_owned(), 1 << 20)].into());
+        assert_eq!(volume_sizes(dir.path()), [("data".to_owned(), 1 << 20)].into());
     }
 }

@@ -147,7 +147,7 @@ impl Docker {
     }
 
     /// Makes container starts and stops wait until `traffic` has settled.
-    pub fn wait_for(&self, traffic: Arc<dyn Traffic>) {
+    pub fn set_traffic(&self, traffic: Arc<dyn Traffic>) {
         self.engine.traffic.get_or_init(|| traffic);
     }
 
@@ -185,7 +185,7 @@ impl Logs for Docker {
 
 impl Sessions for Docker {
     fn start_session(&self, _node: &str, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
-        sessions::begin(self.engine.clone(), session)
+        sessions::start(self.engine.clone(), session)
     }
 }
 

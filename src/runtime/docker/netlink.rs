@@ -64,7 +64,7 @@ impl Netlink {
     }
 
     /// Passes the bridge's internal traffic through netfilter, regardless of the host's setting for other bridges.
-    pub async fn filter(&self, name: &str) -> Result<(), NetworkError> {
+    pub async fn enable_netfilter(&self, name: &str) -> Result<(), NetworkError> {
         let bridge = LinkBridge::new(name).nf_call_iptables(true).nf_call_ip6tables(true).build();
         self.handle.link().change(bridge).execute().await.map_err(failed(format!("enable netfilter on bridge {name}")))
     }

@@ -59,7 +59,7 @@ impl Network {
     /// Ensures that the bridge is up with its address, that IP forwarding is on, and that the firewall accepts pod
     /// traffic. Docker sets the FORWARD policy to DROP on every start, so this runs after each connect.
     pub async fn ensure(&self) -> Result<(), NetworkError> {
-        forward_packets()?;
+        enable_ip_forwarding()?;
         self.ensure_bridge(&Netlink::open()?).await?;
         Ok(allow_forwarding(&self.bridge).await?)
     }
@@ -119,7 +119,7 @@ impl Network {
             None => netlink.add_bridge(&self.bridge, &mac_of(self.gateway())).await?,
         };
         netlink.set_only_address(index, self.gateway(), self.pods.prefix_len()).await?;
-        netlink.filter(&self.bridge).await?;
+        netlink.enable_netfilter(&self.bridge).await?;
         netlink.set_up(index).await?;
         Ok(index)
     }
@@ -163,7 +163,7 @@ fn mac_of(address: Ipv4Addr) -> Vec<u8> {
     [&[0x0a, 0x58], address.octets().as_slice()].concat()
 }
 
-fn forward_packets() -> Result<(), NetworkError> {
+fn enable_ip_forwarding() -> Result<(), NetworkError> {
     let path = "/proc/sys/net/ipv4/ip_forward";
     let failed = |e: io::Error| refused("enable IP forwarding", super::error::reason(&e));
     if std::fs::read_to_string(path).map_err(failed)?.trim() != "1" {

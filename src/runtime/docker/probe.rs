@@ -75,7 +75,7 @@ async fn try_once(engine: &Engine, spec: &ProbeSpec) -> Result<String, Failure> 
 async fn tcp(host: &str, port: u16, limit: Duration) -> Result<String, String> {
     match timeout(limit, dial(host, port)).await {
         Ok(dialled) => dialled.map(|_| String::new()),
-        Err(_) => Err(format!("dial tcp {}: i/o timeout", joined(host, port))),
+        Err(_) => Err(format!("dial tcp {}: i/o timeout", join_host_port(host, port))),
     }
 }
 
@@ -97,7 +97,7 @@ async fn exec(engine: &Engine, container: &str, command: &[String], limit: Durat
 
 /// Opens a TCP connection. Errors use Go's wording.
 pub async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
-    let to = joined(host, port);
+    let to = join_host_port(host, port);
     let bare = host.trim_start_matches('[').trim_end_matches(']');
     let addresses = lookup_host((bare, port)).await.map_err(|_| format!("dial tcp: lookup {host}: no such host"))?;
     let mut last = format!("dial tcp: lookup {host}: no such host");
@@ -117,7 +117,7 @@ async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
 }
 
 /// Host and port as Go joins them: brackets around IPv6.
-pub fn joined(host: &str, port: u16) -> String {
+pub fn join_host_port(host: &str, port: u16) -> String {
     if host.contains(':') && !host.starts_with('[') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
@@ -184,8 +184,8 @@ mod tests {
 
     #[test]
     fn hosts_and_ports_are_joined_as_go_does() {
-        assert_eq!(joined("10.0.0.1", 80), "10.0.0.1:80");
-        assert_eq!(joined("::1", 80), "[::1]:80");
-        assert_eq!(joined("[::1]", 80), "[::1]:80");
+        assert_eq!(join_host_port("10.0.0.1", 80), "10.0.0.1:80");
+        assert_eq!(join_host_port("::1", 80), "[::1]:80");
+        assert_eq!(join_host_port("[::1]", 80), "[::1]:80");
     }
 }

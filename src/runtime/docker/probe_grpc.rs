@@ -11,7 +11,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::probe::{dial, joined};
+use super::probe::{dial, join_host_port};
 use super::probe_http::AGENT;
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";
@@ -45,7 +45,7 @@ const CODES: [&str; 17] = [
 /// Checks the health of `service` at `host` and `port`, and succeeds if it is `SERVING`. Retries connecting until
 /// `limit` expires.
 pub async fn check(host: &str, port: u16, service: &str, limit: Duration) -> Result<String, String> {
-    let address = joined(host, port);
+    let address = join_host_port(host, port);
     let end = Instant::now() + limit;
     let unconnected =
         || format!("timeout: failed to connect service {address:?} within {limit:?}: context deadline exceeded");
@@ -206,7 +206,7 @@ mod tests {
         http_body_util::StreamBody::new(futures_util::stream::iter(frames.into_iter().map(Ok).collect::<Vec<_>>()))
     }
 
-    fn ending(code: &str, message: &str) -> HeaderMap {
+    fn status_trailers(code: &str, message: &str) -> HeaderMap {
         let pair =
             |name: &'static str, value: &str| (hyper::header::HeaderName::from_static(name), value.parse().unwrap());
         [pair("grpc-status", code), pair("grpc-message", message)].into_iter().collect()
@@ -227,7 +227,7 @@ mod tests {
             }
             b"\x0a\x03old" => {
                 let mut answer = Response::new(body(vec![]));
-                answer.headers_mut().extend(ending("12", "unknown service grpc.health.v1.Health"));
+                answer.headers_mut().extend(status_trailers("12", "unknown service grpc.health.v1.Health"));
                 return Ok(answer);
             }
             b"\x0a\x03web" => {
@@ -236,11 +236,11 @@ mod tests {
                 return Ok(answer);
             }
             _ => {
-                return Ok(Response::new(body(vec![Frame::trailers(ending("5", "unknown service %C3%BC"))])));
+                return Ok(Response::new(body(vec![Frame::trailers(status_trailers("5", "unknown service %C3%BC"))])));
             }
         };
         let message = Bytes::from(vec![0, 0, 0, 0, 2, 8, status]);
-        Ok(Response::new(body(vec![Frame::data(message), Frame::trailers(ending("0", ""))])))
+        Ok(Response::new(body(vec![Frame::data(message), Frame::trailers(status_trailers("0", ""))])))
     }
 
     async fn serve() -> u16 {

@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use skein_io::tls::insecure_client_config;
 
-use super::probe::{dial, joined};
+use super::probe::{dial, join_host_port};
 
 /// Maximum number of redirects, as in Go's client.
 const MAX_REDIRECTS: usize = 10;
@@ -40,7 +40,7 @@ pub struct Url {
 impl fmt::Display for Url {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let scheme = if self.https { "https" } else { "http" };
-        write!(f, "{scheme}://{}{}", joined(&self.host, self.port), self.target())
+        write!(f, "{scheme}://{}{}", join_host_port(&self.host, self.port), self.target())
     }
 }
 
@@ -206,7 +206,7 @@ fn request(url: &Url, headers: &[(String, String)]) -> Result<Request<Empty<Byte
             map.append(name, value);
         }
     }
-    let host = HeaderValue::from_str(&joined(&url.host, url.port)).map_err(|e| e.to_string())?;
+    let host = HeaderValue::from_str(&join_host_port(&url.host, url.port)).map_err(|e| e.to_string())?;
     map.entry(HOST).or_insert(host);
     map.entry(USER_AGENT).or_insert(HeaderValue::from_static(AGENT));
     map.entry(ACCEPT).or_insert(HeaderValue::from_static("*/*"));

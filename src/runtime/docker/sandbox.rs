@@ -84,7 +84,7 @@ impl Engine {
             self.with_pod(pod.uid, |known| known.sandbox = None);
             self.remove(client, pod, &id).await?;
         }
-        let orphans = containers.iter().filter(|c| seems_to_run(c)).filter_map(|c| c.id.as_deref());
+        let orphans = containers.iter().filter(|c| is_listed_running(c)).filter_map(|c| c.id.as_deref());
         join_all(orphans.map(|id| client.stop(id, Duration::ZERO))).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         Ok(None)
     }
@@ -174,7 +174,7 @@ impl Engine {
         let client = self.client()?;
         let (sandboxes, containers): (Vec<_>, Vec<_>) =
             client.list(&self.labels_of(pod)).await?.into_iter().partition(is_sandbox);
-        let running = containers.iter().filter(|c| seems_to_run(c));
+        let running = containers.iter().filter(|c| is_listed_running(c));
         join_all(running.map(|container| self.stop_and_report(&client, pod, container, grace))).await;
         self.unmount_persistent(pod).await?;
         let _permit = self.removals.acquire().await.expect("the semaphore is never closed");
@@ -211,7 +211,7 @@ pub(super) fn is_sandbox(container: &ContainerSummary) -> bool {
     label(container, labels::TYPE) == Some(body::SANDBOX)
 }
 
-pub(super) fn seems_to_run(container: &ContainerSummary) -> bool {
+pub(super) fn is_listed_running(container: &ContainerSummary) -> bool {
     use ContainerSummaryStateEnum as State;
     matches!(container.state, Some(State::RUNNING | State::PAUSED | State::RESTARTING | State::STOPPING))
 }

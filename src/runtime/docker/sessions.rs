@@ -30,7 +30,7 @@ const EXIT_CODE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Opens a session with a container managed by this node.
-pub fn begin(engine: Arc<Engine>, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
+pub fn start(engine: Arc<Engine>, session: Session) -> BoxFuture<'static, Result<SessionChannel, String>> {
     Box::pin(async move {
         match session {
             Session::Exec { container, command, streams } => exec(&engine, &container, command, streams).await,
@@ -89,7 +89,7 @@ enum Process {
 impl Process {
     async fn resize(&self, columns: u16, rows: u16) {
         let done = match self {
-            Self::Command(client, id) => client.resize_command(id, columns, rows).await,
+            Self::Command(client, id) => client.resize_exec(id, columns, rows).await,
             Self::Main { client, container, .. } => client.resize(container, columns, rows).await,
         };
         // A process that has just exited has no terminal.
@@ -145,12 +145,12 @@ async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel,
     };
     tokio::select! {
         _ = forward_output => {}
-        () = feed(streams.stdin.then_some(writer), rx, &process) => {}
+        () = forward_input(streams.stdin.then_some(writer), rx, &process) => {}
     }
 }
 
 /// Forwards the client's input and resize requests until it disconnects.
-async fn feed(mut input: Option<OwnedWriteHalf>, mut hear: mpsc::Receiver<Frame>, process: &Process) {
+async fn forward_input(mut input: Option<OwnedWriteHalf>, mut hear: mpsc::Receiver<Frame>, process: &Process) {
     while let Some(frame) = hear.recv().await {
         match frame {
             Frame::Input(bytes) => {

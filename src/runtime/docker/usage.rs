@@ -111,11 +111,11 @@ async fn sample(engine: &Engine) -> Result<Sample, String> {
 
 fn machine() -> std::io::Result<Counters> {
     let (stat, meminfo) = (std::fs::read_to_string("/proc/stat")?, std::fs::read_to_string("/proc/meminfo")?);
-    Ok(Counters { cpu: busy(&stat), memory: unavailable(&meminfo) })
+    Ok(Counters { cpu: busy_nanos(&stat), memory: unavailable(&meminfo) })
 }
 
 /// Reads from `/proc/stat` how long all processors together have been busy, in nanoseconds.
-fn busy(stat: &str) -> u64 {
+fn busy_nanos(stat: &str) -> u64 {
     let line = stat.lines().find(|line| line.starts_with("cpu ")).unwrap_or_default();
     let ticks: Vec<u64> = line.split_whitespace().skip(1).map(|n| n.parse().unwrap_or_default()).collect();
     // user, nice, system, idle, iowait, irq, softirq, steal. Guest time is included in user time.
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn the_kernels_counts_are_read() {
         let stat = "cpu  100 1 20 3000 40 5 6 7 80 9\ncpu0 1 1 1 1 1 1 1 1 1 1\n";
-        assert_eq!(busy(stat), (100 + 1 + 20 + 5 + 6 + 7) * 10_000_000);
+        assert_eq!(busy_nanos(stat), (100 + 1 + 20 + 5 + 6 + 7) * 10_000_000);
         let meminfo = "MemTotal:        1000 kB\nMemFree:          10 kB\nMemAvailable:     400 kB\n";
         assert_eq!(unavailable(meminfo), 600 * 1024);
         assert!(machine().unwrap().memory > 0, "this machine uses some");

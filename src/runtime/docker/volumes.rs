@@ -43,7 +43,7 @@ impl PodDir {
     }
 
     /// The containers' /etc/resolv.conf. Missing for a sandbox created by an older agent, where Docker wrote that file.
-    pub fn resolver(&self) -> PathBuf {
+    pub fn resolv_conf(&self) -> PathBuf {
         self.0.join("resolv.conf")
     }
 
@@ -75,9 +75,9 @@ impl PodDir {
     /// Creates the pod's /etc/hosts, resolv.conf and volumes. Keeps the contents of an existing `emptyDir`.
     pub fn prepare(&self, spec: &SandboxSpec) -> Result<(), Error> {
         fs::create_dir_all(&self.0).map_err(failed("create", &self.0))?;
-        for (path, text) in [(self.hosts(), hosts_file(spec)), (self.resolver(), resolver_file(&spec.dns))] {
+        for (path, text) in [(self.hosts(), hosts_file(spec)), (self.resolv_conf(), resolv_conf_contents(&spec.dns))] {
             fs::write(&path, text).map_err(failed("write", &path))?;
-            mode(&path, 0o644)?;
+            set_mode(&path, 0o644)?;
         }
         self.write_volumes(&spec.volumes)
     }
@@ -87,7 +87,7 @@ impl PodDir {
         for volume in volumes {
             let path = self.volume_path("volumes", &volume.name)?;
             match &volume.source {
-                VolumeSource::Empty { memory, limit } => empty(&path, *memory, *limit, volume.group)?,
+                VolumeSource::Empty { memory, limit } => create_empty_dir(&path, *memory, *limit, volume.group)?,
                 VolumeSource::Files { files, secret: false } => write_files(&path, files, volume.group)?,
                 VolumeSource::Files { files, secret: true } => {
                     let memory = self.0.join("secrets");
@@ -170,7 +170,7 @@ impl PodDir {
         }
         fs::write(&path, "").map_err(failed("write", &path))?;
         // The container may run as any user.
-        mode(&path, 0o666)?;
+        set_mode(&path, 0o666)?;
         Ok(path)
     }
 
@@ -245,17 +245,17 @@ pub fn failed<'a>(what: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error 
 fn create_dir(path: &Path, bits: u32, group: Option<u32>) -> Result<(), Error> {
     fs::create_dir_all(path).map_err(failed("create", path))?;
     if group.is_none() {
-        return mode(path, bits);
+        return set_mode(path, bits);
     }
     chown(path, None, group).map_err(failed("set the group of", path))?;
-    mode(path, bits | 0o2000)
+    set_mode(path, bits | 0o2000)
 }
 
-fn mode(path: &Path, bits: u32) -> Result<(), Error> {
+fn set_mode(path: &Path, bits: u32) -> Result<(), Error> {
     fs::set_permissions(path, fs::Permissions::from_mode(bits)).map_err(failed("set permissions of", path))
 }
 
-fn empty(path: &Path, memory: bool, limit: Option<u64>, group: Option<u32>) -> Result<(), Error> {
+fn create_empty_dir(path: &Path, memory: bool, limit: Option<u64>, group: Option<u32>) -> Result<(), Error> {
     if memory {
         fs::create_dir_all(path).map_err(failed("create", path))?;
         mounts::mount_tmpfs(path, limit)?;
@@ -292,7 +292,7 @@ fn host_path(path: &Path, kind: &str) -> Result<(), Error> {
         "DirectoryOrCreate" if found.is_none() => create_dir(path, 0o755, None),
         "FileOrCreate" if found.is_none() => {
             fs::File::create(path).map_err(failed("create", path))?;
-            mode(path, 0o644)
+            set_mode(path, 0o644)
         }
         "Directory" | "DirectoryOrCreate" if !is(fs::FileType::is_dir) => fails("directory"),
         "File" | "FileOrCreate" if !is(fs::FileType::is_file) => fails("file"),
@@ -304,7 +304,7 @@ fn host_path(path: &Path, kind: &str) -> Result<(), Error> {
     }
 }
 
-fn resolver_file(dns: &DnsSpec) -> String {
+fn resolv_conf_contents(dns: &DnsSpec) -> String {
     let servers = dns.servers.iter().map(|server| ("nameserver", server.clone()));
     let lines =
         [("search", dns.searches.join(" "))].into_iter().chain(servers).chain([("options", dns.options.join(" "))]);
@@ -512,6 +512,6 @@ mod tests {
             searches: vec![],
             options: vec!["ndots:5".into(), "a\nb".into()],
         };
-        assert_eq!(resolver_file(&dns), "nameserver 10.96.0.10\noptions ndots:5 a b\n");
+        assert_eq!(resolv_conf_contents(&dns), "nameserver 10.96.0.10\noptions ndots:5 a b\n");
     }
 }

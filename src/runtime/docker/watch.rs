@@ -160,7 +160,7 @@ impl Session<'_> {
         let _order = engine.reporter.order.lock().await;
         let phases = engine.phases(client).await?;
         let pods = engine.pods(client, phases.keys().cloned().collect()).await?;
-        remember(engine, &pods);
+        track_listing(engine, &pods);
         self.seen = phases;
         self.listed = true;
         self.outage.mark_up(&self.info.version);
@@ -173,22 +173,22 @@ impl Session<'_> {
         let Some(pod) = pod_from(|name| attributes.get(name).map(String::as_str)) else { return };
         let is_sandbox = attributes.get(labels::TYPE).is_some_and(|t| t == body::SANDBOX);
         match event.action.as_deref() {
-            Some("create") => self.appeared(&pod, id, Phase::Created),
-            Some("start") => self.appeared(&pod, id, Phase::Running),
+            Some("create") => self.on_appeared(&pod, id, Phase::Created),
+            Some("start") => self.on_appeared(&pod, id, Phase::Running),
             Some("die") => {
                 self.seen.insert(id.clone(), Phase::Exited);
-                self.died(&pod, &id, is_sandbox).await;
+                self.on_died(&pod, &id, is_sandbox).await;
             }
             Some("destroy" | "remove") => {
                 self.seen.remove(&id);
-                self.vanished(&pod, &id);
+                self.on_vanished(&pod, &id);
             }
             _ => {}
         }
     }
 
     /// Requests a listing if no worker created the container (a timed-out call did), or if it was restarted externally.
-    fn appeared(&mut self, pod: &PodRef, id: String, phase: Phase) {
+    fn on_appeared(&mut self, pod: &PodRef, id: String, phase: Phase) {
         let known = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
             known.ended.remove(&id);
             known.busy || known.tracked.contains(&id)
@@ -199,7 +199,7 @@ impl Session<'_> {
         }
     }
 
-    async fn died(&self, pod: &PodRef, id: &str, is_sandbox: bool) {
+    async fn on_died(&self, pod: &PodRef, id: &str, is_sandbox: bool) {
         let engine = self.engine;
         let should_report = match lock(&engine.pods).get_mut(&pod.uid) {
             None => false,
@@ -219,7 +219,7 @@ impl Session<'_> {
     }
 
     /// Requests a listing if the container was removed externally.
-    fn vanished(&self, pod: &PodRef, id: &str) {
+    fn on_vanished(&self, pod: &PodRef, id: &str) {
         let removed_externally = lock(&self.engine.pods).get_mut(&pod.uid).is_some_and(|known| {
             known.ended.remove(id);
             !known.removing && known.tracked.contains(id)
@@ -231,7 +231,7 @@ impl Session<'_> {
 }
 
 /// Updates the tracked state from a listing. A pod whose worker is busy keeps its sandbox ID.
-fn remember(engine: &Engine, pods: &[ListedPod]) {
+fn track_listing(engine: &Engine, pods: &[ListedPod]) {
     let mut known = lock(&engine.pods);
     known.retain(|uid, pod| pod.busy || pods.iter().any(|p| p.pod.uid == *uid));
     for listed in pods {

@@ -41,7 +41,7 @@ pub struct PodState {
 
 impl PodState {
     /// Resets the state after removal, keeping any queued steps.
-    fn forget(&mut self) {
+    fn reset(&mut self) {
         let queue = std::mem::take(&mut self.queue);
         *self = Self { queue, busy: self.busy, gone: true, ..Self::default() };
     }
@@ -134,7 +134,7 @@ async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
         }
         PodStep::RemovePod { grace } => {
             engine.remove_pod(pod, grace).await;
-            engine.with_pod(pod.uid, PodState::forget);
+            engine.with_pod(pod.uid, PodState::reset);
             PodEvent::PodRemoved
         }
         // Probes run concurrently; `act` never queues one.

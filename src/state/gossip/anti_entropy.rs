@@ -122,7 +122,7 @@ impl AntiEntropy {
     }
 
     /// Handles a disconnect. A pending request stays pending.
-    pub fn gone(&mut self, peer: NodeId) {
+    pub fn disconnected(&mut self, peer: NodeId) {
         if let Some(state) = self.peers.get_mut(&peer) {
             state.connected = false;
             state.session = None;
@@ -164,7 +164,7 @@ impl AntiEntropy {
     /// Aborts stuck sessions and starts those that are due.
     pub fn tick(&mut self, cx: &mut Context<'_>) {
         for state in self.peers.values_mut() {
-            if state.session.take_if(|session| session.is_stuck(cx.now)).is_some_and(|s| s.outcome().is_none()) {
+            if state.session.take_if(|session| session.is_timed_out(cx.now)).is_some_and(|s| s.outcome().is_none()) {
                 let wait = state.failures.fail(cx.now) + jitter(&mut self.random, BUSY_RETRY_DELAY);
                 state.retry(cx.now, cx.now + wait);
             }
@@ -215,7 +215,7 @@ impl AntiEntropy {
             {
                 state.newest = id;
                 state.they_began = Some(cx.now);
-                state.session = Some(Session::answer(id, from, fingerprint, numbers, cx));
+                state.session = Some(Session::accept(id, from, fingerprint, numbers, cx));
             }
             return;
         }

@@ -90,7 +90,7 @@ impl BatchLog {
     }
 
     /// Retains a batch for pulls, and drops the oldest ones beyond `MAX_RETAINED_BATCHES` or `max_bytes`.
-    pub fn keep(&mut self, number: u64, raws: &RawRecords, max_bytes: usize) {
+    pub fn retain(&mut self, number: u64, raws: &RawRecords, max_bytes: usize) {
         self.kept_bytes += bytes(raws);
         if let Some(former) = self.kept.insert(number, Arc::clone(raws)) {
             self.kept_bytes -= bytes(&former);
@@ -102,12 +102,12 @@ impl BatchLog {
     }
 
     /// Returns the total size of the retained batches, in bytes.
-    pub fn kept_bytes(&self) -> usize {
+    pub fn retained_bytes(&self) -> usize {
         self.kept_bytes
     }
 
     /// Drops a retained batch.
-    pub fn drop_kept(&mut self, number: u64) {
+    pub fn drop_retained(&mut self, number: u64) {
         if let Some(raws) = self.kept.remove(&number) {
             self.kept_bytes -= bytes(&raws);
         }
@@ -119,13 +119,13 @@ impl BatchLog {
     }
 
     /// Drops all retained batches.
-    pub fn forget_kept(&mut self) {
+    pub fn clear_retained(&mut self) {
         self.kept.clear();
         self.kept_bytes = 0;
     }
 
     /// Returns a retained batch.
-    pub fn kept(&self, number: u64) -> Option<&RawRecords> {
+    pub fn retained(&self, number: u64) -> Option<&RawRecords> {
         self.kept.get(&number)
     }
 
@@ -263,16 +263,16 @@ mod tests {
     fn only_the_newest_batches_are_kept() {
         let mut log = BatchLog::new(1, at(0));
         let small: RawRecords = [Arc::from([0; 10].as_slice())].into();
-        (1..=300).for_each(|n| log.keep(n, &small, 1 << 20));
-        assert!(log.kept(44).is_none() && log.kept(45).is_some());
+        (1..=300).for_each(|n| log.retain(n, &small, 1 << 20));
+        assert!(log.retained(44).is_none() && log.retained(45).is_some());
         assert_eq!(log.kept_bytes, 2_560);
         let large: RawRecords = [Arc::from([0; 600 << 10].as_slice())].into();
-        log.keep(301, &large, 1 << 20);
-        log.keep(302, &large, 1 << 20);
-        assert!(log.kept(301).is_none() && log.kept(302).is_some());
+        log.retain(301, &large, 1 << 20);
+        log.retain(302, &large, 1 << 20);
+        assert!(log.retained(301).is_none() && log.retained(302).is_some());
         assert_eq!(log.kept.len(), 1);
         let huge: RawRecords = [Arc::from(vec![0; 2 << 20])].into();
-        log.keep(303, &huge, 1 << 20);
+        log.retain(303, &huge, 1 << 20);
         assert_eq!((log.kept.len(), log.kept_bytes), (0, 0));
     }
 }

@@ -79,24 +79,24 @@ impl BatchLogs {
         let own = self.logs.get_mut(&self.me.node).expect("a node's own log is never dropped");
         let number = own.upto() + 1;
         own.take(number);
-        self.keep(self.me.node, number, raws);
+        self.retain(self.me.node, number, raws);
         self.advertise(self.me.node);
         (self.me, number)
     }
 
     /// Retains a batch, and drops the oldest ones while the total limits are exceeded.
-    fn keep(&mut self, node: NodeId, number: u64, raws: &RawRecords) {
+    fn retain(&mut self, node: NodeId, number: u64, raws: &RawRecords) {
         let Some(log) = self.logs.get_mut(&node) else { return };
-        let before = log.kept_bytes();
-        log.keep(number, raws, MAX_ORIGIN_BYTES);
-        self.kept_bytes = self.kept_bytes + log.kept_bytes() - before;
+        let before = log.retained_bytes();
+        log.retain(number, raws, MAX_ORIGIN_BYTES);
+        self.kept_bytes = self.kept_bytes + log.retained_bytes() - before;
         self.kept.push_back((node, number));
         while self.kept_bytes > MAX_TOTAL_BYTES || self.kept.len() > MAX_RETAINED_BATCHES * self.logs.len() {
             let Some((node, number)) = self.kept.pop_front() else { break };
             let Some(log) = self.logs.get_mut(&node) else { continue };
-            let before = log.kept_bytes();
-            log.drop_kept(number);
-            self.kept_bytes = self.kept_bytes + log.kept_bytes() - before;
+            let before = log.retained_bytes();
+            log.drop_retained(number);
+            self.kept_bytes = self.kept_bytes + log.retained_bytes() - before;
         }
     }
 
@@ -136,12 +136,12 @@ impl BatchLogs {
     pub fn accept(&mut self, origin: Origin, number: u64, raws: &RawRecords) -> bool {
         let log = self.logs.get(&origin.node).filter(|log| log.incarnation == origin.incarnation);
         let Some(is_remembered) = log.map(|log| log.has(number)) else { return false };
-        self.keep(origin.node, number, raws);
+        self.retain(origin.node, number, raws);
         is_remembered
     }
 
     /// Records the version vector of a connected peer.
-    pub fn heard(&mut self, now: Mono, from: NodeId, numbers: &VersionVector, connected: &BTreeSet<NodeId>) {
+    pub fn on_version_vector(&mut self, now: Mono, from: NodeId, numbers: &VersionVector, connected: &BTreeSet<NodeId>) {
         for (node, (incarnation, number)) in numbers {
             let origin = Origin { node: *node, incarnation: *incarnation };
             if let Some(log) = self.log(now, origin, connected) {
@@ -162,12 +162,12 @@ impl BatchLogs {
     }
 
     /// Drops the batches retained for pulls.
-    pub fn forget_kept(&mut self) {
-        self.logs.values_mut().for_each(BatchLog::forget_kept);
+    pub fn clear_retained(&mut self) {
+        self.logs.values_mut().for_each(BatchLog::clear_retained);
     }
 
     /// Forgets what a disconnected peer has reported.
-    pub fn gone(&mut self, peer: NodeId) {
+    pub fn disconnected(&mut self, peer: NodeId) {
         self.logs.values_mut().for_each(|log| log.forget(&peer));
     }
 
@@ -176,7 +176,7 @@ impl BatchLogs {
         let log = self.logs.get(&origin.node).filter(|log| log.incarnation == origin.incarnation);
         let (mut batches, mut bytes, mut count) = (Vec::new(), 0, 0);
         for number in numbers.iter().take(MAX_PULL_BATCHES) {
-            let Some(raws) = log.and_then(|log| log.kept(*number)) else { continue };
+            let Some(raws) = log.and_then(|log| log.retained(*number)) else { continue };
             (bytes, count) = (bytes + batch_log::bytes(raws), count + raws.len());
             if !batches.is_empty() && (bytes > MAX_FRAME_BYTES || count > MAX_FRAME_RECORDS) {
                 break;
@@ -231,7 +231,7 @@ impl BatchLogs {
         }
         if known != Some(origin.incarnation) {
             let former = self.logs.insert(origin.node, BatchLog::new(origin.incarnation, now));
-            self.kept_bytes -= former.map_or(0, |log| log.kept_bytes());
+            self.kept_bytes -= former.map_or(0, |log| log.retained_bytes());
             self.stop_advertising(origin.node);
         }
         let log = self.logs.get_mut(&origin.node)?;
@@ -244,7 +244,7 @@ impl BatchLogs {
         let others = self.logs.iter().filter(|(node, _)| **node != self.me.node && !connected.contains(*node));
         let oldest = *others.min_by_key(|(_, log)| log.heard)?.0;
         let former = self.logs.remove(&oldest);
-        self.kept_bytes -= former.map_or(0, |log| log.kept_bytes());
+        self.kept_bytes -= former.map_or(0, |log| log.retained_bytes());
         self.stop_advertising(oldest);
         Some(())
     }
@@ -281,7 +281,7 @@ mod tests {
         NodeId(id)
     }
 
-    fn kept(logs: &BatchLogs, origin: Origin, number: u64) -> bool {
+    fn is_retained(logs: &BatchLogs, origin: Origin, number: u64) -> bool {
         matches!(logs.answer(origin, &[number]), Message::Batches { .. })
     }
 
@@ -294,21 +294,21 @@ mod tests {
         for number in 1..=8 {
             assert_eq!(logs.publish(&raws(32 << 10)), (me, number));
         }
-        assert!((1..=8).all(|number| kept(&logs, me, number)));
+        assert!((1..=8).all(|number| is_retained(&logs, me, number)));
         for n in &connected {
             logs.log(Mono::default(), Origin { node: *n, incarnation: 1 }, &connected).unwrap();
-            (1..=30).for_each(|number| logs.keep(*n, number, &raws(1 << 10)));
+            (1..=30).for_each(|number| logs.retain(*n, number, &raws(1 << 10)));
         }
-        let all = |logs: &BatchLogs| logs.logs.values().map(BatchLog::kept_bytes).sum::<usize>();
+        let all = |logs: &BatchLogs| logs.logs.values().map(BatchLog::retained_bytes).sum::<usize>();
         assert!(logs.kept_bytes == all(&logs) && all(&logs) <= MAX_TOTAL_BYTES, "{}", all(&logs));
         assert!(all(&logs) > MAX_TOTAL_BYTES - (64 << 10), "{}", all(&logs));
-        assert!(!kept(&logs, me, 8), "the oldest batches are dropped first");
-        assert!(kept(&logs, Origin { node: node(999), incarnation: 1 }, 30));
+        assert!(!is_retained(&logs, me, 8), "the oldest batches are dropped first");
+        assert!(is_retained(&logs, Origin { node: node(999), incarnation: 1 }, 30));
         // A new run's batches replace those of the previous run.
         logs.log(Mono::default(), Origin { node: node(999), incarnation: 2 }, &connected).unwrap();
         assert_eq!(logs.kept_bytes, all(&logs));
         // The number of batches is bounded too.
-        (0..600_000_u64).for_each(|n| logs.keep(node(2), n, &raws(1)));
+        (0..600_000_u64).for_each(|n| logs.retain(node(2), n, &raws(1)));
         assert!(logs.kept.len() <= MAX_RETAINED_BATCHES * 1_000 && logs.kept_bytes == all(&logs));
     }
 }

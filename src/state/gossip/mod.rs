@@ -81,7 +81,7 @@ use refused::{KnownRecords, RefusedIds};
 use session::Context;
 
 pub use message::{Batch, Malformed, Message, Part, Records, SessionId, SessionStep};
-pub use wire::{numbers_of_bytes, numbers_to_bytes};
+pub use wire::{decode_version_vector, encode_version_vector};
 
 /// One run of a node: the source of a numbered sequence of batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -242,12 +242,12 @@ impl Gossip {
             }
             Input::Disconnected(peer) => {
                 self.connected.remove(&peer);
-                self.logs.gone(peer);
-                self.exchanges.gone(peer);
+                self.logs.disconnected(peer);
+                self.exchanges.disconnected(peer);
             }
             Input::Received { from, message } => self.received(now, from, message, holdings, &mut out),
             Input::PeerVersions { from, numbers } if self.connected.contains(&from) => {
-                self.logs.heard(now, from, &numbers, &self.connected);
+                self.logs.on_version_vector(now, from, &numbers, &self.connected);
             }
             Input::PeerVersions { .. } => {}
             Input::Publish(records) => self.publish(&records, &mut out),
@@ -264,7 +264,7 @@ impl Gossip {
     /// Drops the batches retained for pulls and aborts running sessions, because their records may have been collected
     /// by now. Peers fall back to a new anti-entropy session.
     pub fn forget_batches(&mut self) {
-        self.logs.forget_kept();
+        self.logs.clear_retained();
         self.exchanges.interrupt();
     }
 

@@ -93,7 +93,7 @@ impl Session {
     }
 
     /// Accepts a session as the responder.
-    pub fn answer(
+    pub fn accept(
         id: SessionId,
         peer: NodeId,
         fingerprint: Fingerprint,
@@ -147,7 +147,7 @@ impl Session {
     }
 
     /// Returns whether the session has timed out.
-    pub fn is_stuck(&self, now: Mono) -> bool {
+    pub fn is_timed_out(&self, now: Mono) -> bool {
         now.since(self.heard) > IDLE_TIMEOUT || now.since(self.began) > SESSION_TIMEOUT
     }
 
@@ -161,21 +161,21 @@ impl Session {
             SessionStep::Probes { rest, probes } if matches!(self.stage, Stage::Search(_)) => {
                 self.descend(peer, &probes, rest, cx);
             }
-            SessionStep::Probes { probes, .. } if self.takes_ids() => self.probed(peer, &probes, cx),
-            SessionStep::Ids { part, mask, rest, ids } if self.takes_ids() && self.list.take(part, &[], &ids) => {
-                self.listed(peer, &mask.ranges(), rest, cx);
+            SessionStep::Probes { probes, .. } if self.expects_ids() => self.on_probes(peer, &probes, cx),
+            SessionStep::Ids { part, mask, rest, ids } if self.expects_ids() && self.list.take(part, &[], &ids) => {
+                self.on_id_list(peer, &mask.ranges(), rest, cx);
             }
             SessionStep::Listed { part, rest, ranges, ids }
-                if self.takes_ids() && self.list.take(part, &ranges, &ids) =>
+                if self.expects_ids() && self.list.take(part, &ranges, &ids) =>
             {
                 let mut ranges = std::mem::take(&mut self.list.ranges);
                 ranges.sort_unstable();
                 // Reject overlapping ranges, or a short list could make this node enumerate the same ids many times.
                 if ranges.is_sorted_by(|one, next| one.ends().end() < next.ends().start()) {
-                    self.listed(peer, &ranges, rest, cx);
+                    self.on_id_list(peer, &ranges, rest, cx);
                 }
             }
-            SessionStep::Want { part, ids } if self.takes_wants() && self.list.take(part, &[], &ids) => {
+            SessionStep::Want { part, ids } if self.expects_wants() && self.list.take(part, &[], &ids) => {
                 let wanted = std::mem::take(&mut self.list.ids);
                 self.send_records(peer, &wanted, false, cx);
             }
@@ -192,11 +192,11 @@ impl Session {
         }
     }
 
-    fn takes_ids(&self) -> bool {
+    fn expects_ids(&self) -> bool {
         matches!(self.stage, Stage::Ids | Stage::Probed)
     }
 
-    fn takes_wants(&self) -> bool {
+    fn expects_wants(&self) -> bool {
         self.is_initiator && matches!(self.stage, Stage::Records) && self.outgoing.is_none()
     }
 
@@ -210,7 +210,7 @@ impl Session {
         self.search(peer, RangeSearch::new(&found, cx.holdings), cx);
         if found.is_empty() {
             self.outgoing = Some(Outgoing::default());
-            self.received(false);
+            self.finish_receiving(false);
         }
     }
 
@@ -248,7 +248,7 @@ impl Session {
     }
 
     /// Responder: finds the probed subranges that differ, and replies with their subrange sums.
-    fn probed(&mut self, peer: NodeId, probes: &[Probe], cx: &mut Context<'_>) {
+    fn on_probes(&mut self, peer: NodeId, probes: &[Probe], cx: &mut Context<'_>) {
         self.stage = Stage::Probed;
         if let Some(watch) = &mut self.watch {
             watch.add(probes.iter().map(|probe| probe.range));
@@ -262,13 +262,13 @@ impl Session {
 
     /// Responder: given the complete id list, requests the records that it lacks and sends those that the initiator
     /// lacks.
-    fn listed(&mut self, peer: NodeId, ranges: &[Range], rest: bool, cx: &mut Context<'_>) {
+    fn on_id_list(&mut self, peer: NodeId, ranges: &[Range], rest: bool, cx: &mut Context<'_>) {
         let theirs = std::mem::take(&mut self.list.ids);
         self.rest = rest;
         self.stage = Stage::Records;
         if ranges.is_empty() {
             self.outgoing = Some(Outgoing::default());
-            self.received(false);
+            self.finish_receiving(false);
             return;
         }
         let held = |range: &Range| cx.holdings.ids(*range);
@@ -286,7 +286,7 @@ impl Session {
         });
         self.send_records(peer, &surplus, saw_removal, cx);
         if want.is_empty() {
-            self.received(false);
+            self.finish_receiving(false);
         }
     }
 
@@ -320,11 +320,11 @@ impl Session {
         }
         self.send(peer, SessionStep::Ack { number: part.number }, cx);
         if complete {
-            self.received(self.rest);
+            self.finish_receiving(self.rest);
         }
     }
 
-    fn received(&mut self, partial: bool) {
+    fn finish_receiving(&mut self, partial: bool) {
         let partial = partial || self.rest;
         self.outcome.get_or_insert(if partial { Outcome::Partial } else { Outcome::Complete });
     }

@@ -12,7 +12,7 @@ use super::message::Malformed;
 const MAX_ORIGINS: u64 = 64;
 
 /// Encodes a version vector.
-pub fn numbers_to_bytes(vector: &VersionVector) -> Vec<u8> {
+pub fn encode_version_vector(vector: &VersionVector) -> Vec<u8> {
     let mut encoder = Encoder::new(Vec::new());
     numbers::encode(vector, &mut encoder, &mut ()).expect("writing to a Vec cannot fail");
     encoder.into_writer()
@@ -22,7 +22,7 @@ pub fn numbers_to_bytes(vector: &VersionVector) -> Vec<u8> {
 ///
 /// # Errors
 /// [`Malformed`] if the bytes are invalid or list too many origins.
-pub fn numbers_of_bytes(bytes: &[u8]) -> Result<VersionVector, Malformed> {
+pub fn decode_version_vector(bytes: &[u8]) -> Result<VersionVector, Malformed> {
     numbers::decode(&mut Decoder::new(bytes), &mut ()).map_err(|e| Malformed(e.to_string()))
 }
 

@@ -164,7 +164,7 @@ impl VolumeBinding {
     }
 
     /// Returns the change that deletes the binding.
-    pub fn end(&self) -> Option<Change> {
+    pub fn delete_change(&self) -> Option<Change> {
         self.entry.as_deref().map(delete)
     }
 

@@ -51,7 +51,7 @@ pub struct Damage {
 ///
 /// A node that cannot write cannot clear the condition either, so in that case its Node status must confirm the damage.
 pub fn of(claim: &Claim, primary: &StorageNode, volume: &str) -> Option<Damage> {
-    reported(claim, primary.name()).filter(|_| primary.log_failure().is_none() || primary.lists_as_damaged(volume))
+    reported(claim, primary.name()).filter(|_| primary.wal_failure().is_none() || primary.lists_as_damaged(volume))
 }
 
 /// Reads the condition if it is about `node`. After a promotion it is still about the former node for a moment.
@@ -75,7 +75,7 @@ pub fn report(claim: &Claim, node: &str, fault: Option<(Cause, &str)>, now: Wall
 /// Returns the change with which the leader reports damage for a primary that cannot write, or withdraws such a report.
 pub fn relay(claim: &Claim, primary: &StorageNode, volume: &str, now: Wall) -> Option<Change> {
     if primary.lists_as_damaged(volume) {
-        let failure = primary.log_failure().filter(|_| reported(claim, primary.name()).is_none())?;
+        let failure = primary.wal_failure().filter(|_| reported(claim, primary.name()).is_none())?;
         report(claim, primary.name(), Some((Cause::Node, &format!("the volume cannot be used, and {failure}"))), now)
     } else {
         condition(claim).filter(|condition| condition["reason"] == Cause::Node.reason())?;

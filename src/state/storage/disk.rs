@@ -50,7 +50,7 @@ impl StorageNode {
         let all = view.list(&kinds::NODE, None).filter_map(Self::read);
         all.filter(|disk| {
             let is_plain = !disk.is_cordoned() && disk.taints().all(|t| t.effect == "PreferNoSchedule");
-            capacity(&disk.node) > 0 && is_plain && disk.log_failure().is_none()
+            capacity(&disk.node) > 0 && is_plain && disk.wal_failure().is_none()
         })
     }
 
@@ -75,12 +75,12 @@ impl StorageNode {
 
     /// Returns whether the node can learn that it has become a volume's primary.
     pub fn can_take_volumes(&self) -> bool {
-        self.is_reachable() && self.log_failure().is_none()
+        self.is_reachable() && self.wal_failure().is_none()
     }
 
     /// Returns the error if the node cannot write its WAL. It then applies no cluster changes, and its own changes do
     /// not propagate.
-    pub fn log_failure(&self) -> Option<&str> {
+    pub fn wal_failure(&self) -> Option<&str> {
         self.condition("DiskPressure").filter(|it| it.reason.as_deref() == Some(WAL_UNWRITABLE))?.message.as_deref()
     }
 

@@ -64,10 +64,10 @@ pub fn protect(object: &mut Value, finalizer: &str) {
 }
 
 /// Returns whether an event may affect a volume's location or whether it can be mounted.
-pub fn concerns(event: &WatchEvent) -> bool {
+pub fn is_storage_event(event: &WatchEvent) -> bool {
     let kind = event.key().kind;
     *kind == kinds::PERSISTENT_VOLUME
-        || *kind == kinds::PERSISTENT_VOLUME_CLAIM && !replicas::is_routine(event)
+        || *kind == kinds::PERSISTENT_VOLUME_CLAIM && !replicas::is_routine_sync(event)
         || [kinds::STORAGE_CLASS.group, snapshots::GROUP].contains(&kind.group)
         || VolumeBinding::is_key(event.key())
 }

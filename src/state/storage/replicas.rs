@@ -134,7 +134,7 @@ pub fn has(claim: &Claim, name: &str) -> bool {
 
 /// Returns whether a claim update only reports another sync. Each replicated volume causes two of those a minute, which
 /// should not wake every node.
-pub(super) fn is_routine(event: &WatchEvent) -> bool {
+pub(super) fn is_routine_sync(event: &WatchEvent) -> bool {
     let gist = |entry: &Entry| {
         let mut claim = entry.value();
         (claim["metadata"]["resourceVersion"], claim["metadata"]["managedFields"]) = (Value::Null, Value::Null);

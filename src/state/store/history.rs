@@ -85,12 +85,12 @@ impl FieldEdit {
     }
 
     /// Returns the value before the change, or `None` if the field was absent.
-    pub fn was(&self) -> Option<Value> {
+    pub fn old_value(&self) -> Option<Value> {
         self.before.as_ref().map(value)
     }
 
     /// Returns the value after the change, or `None` if the field was removed.
-    pub fn became(&self) -> Option<Value> {
+    pub fn new_value(&self) -> Option<Value> {
         self.after.as_ref().map(value)
     }
 

@@ -261,7 +261,7 @@ impl Store {
             }
             Body::Mark { mark, .. } => {
                 merge_mark(parts, mark);
-                object.keep_mark(mark.clone(), Arc::clone(&record.raw));
+                object.add_mark(mark.clone(), Arc::clone(&record.raw));
             }
             _ => {}
         }

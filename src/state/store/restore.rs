@@ -55,11 +55,11 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
         }
         match &object.epoch {
             Some(epoch) => restored.records.push(fresh_epoch(&mut record_writer, &store, *uid, object, epoch)),
-            None => object.changes.iter().for_each(|kept| restored.take(&mut record_writer, &kept.record, names)),
+            None => object.changes.iter().for_each(|kept| restored.push_re_signed(&mut record_writer, &kept.record, names)),
         }
         let pod = *key.kind == kinds::POD;
         for mark in &object.marks {
-            restored.take(&mut record_writer, &mark.record, names);
+            restored.push_re_signed(&mut record_writer, &mark.record, names);
         }
         for (slot, register) in object.working.registers.iter().filter(|_| !pod) {
             let stamp = (register.stamp.major, register.stamp.minor);
@@ -76,7 +76,7 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
 }
 
 impl Restored {
-    fn take(&mut self, record_writer: &mut RecordWriter, raw: &std::sync::Arc<[u8]>, names: &BTreeMap<NodeId, String>) {
+    fn push_re_signed(&mut self, record_writer: &mut RecordWriter, raw: &std::sync::Arc<[u8]>, names: &BTreeMap<NodeId, String>) {
         let Ok(record) = Record::read(raw.clone()) else { return };
         self.records.push(record_writer.re_sign(&record, names.get(&record.author).map(String::as_str)).to_vec());
     }

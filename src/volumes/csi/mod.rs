@@ -53,7 +53,7 @@ struct Published {
 
 impl Published {
     /// Returns the directory with one reference file per user of the staged volume, and this publication's file.
-    fn user(&self) -> Option<(PathBuf, PathBuf)> {
+    fn ref_paths(&self) -> Option<(PathBuf, PathBuf)> {
         let users = self.staging.as_ref()?.with_file_name("users");
         Some((users.clone(), users.join(hash(&text(&self.target)))))
     }
@@ -105,7 +105,7 @@ impl Drivers {
         );
         let publish =
             PublishRequest { volume, attached, staging, target: text(&record.target), access, read_only, secrets, context };
-        if let Some((users, own)) = record.user() {
+        if let Some((users, own)) = record.ref_paths() {
             let PublishRequest { volume, attached, staging, access, context, .. } = publish.clone();
             create_private(Path::new(&staging)).and(create_private(&users)).and_then(|()| fs::write(own, ""))?;
             let stage = StageRequest { volume, attached, staging, access, secrets: csi.stage_secret.clone(), context };
@@ -122,21 +122,21 @@ impl Drivers {
         for file in files.filter(|path| path.extension() == Some("csi".as_ref())) {
             // A truncated record means that power failed while it was written, so the mounts are gone too.
             if let Ok(record) = serde_json::from_slice(&fs::read(&file)?) {
-                self.undo(&record).await?;
+                self.unpublish_one(&record).await?;
             }
             fs::remove_file(file)?;
         }
         Ok(())
     }
 
-    async fn undo(&self, record: &Published) -> io::Result<()> {
+    async fn unpublish_one(&self, record: &Published) -> io::Result<()> {
         let (socket, _lock) = (self.socket(&record.driver)?, self.locks.lock(&record.handle).await);
         let undo = |path: &Path| UnpublishRequest { volume: record.handle.clone(), path: text(path) };
         // Remove only empty directories, so that no data is lost if the driver did not unmount.
         let tidy = |path: &Path, levels| path.ancestors().take(levels).for_each(|dir| drop(fs::remove_dir(dir)));
         call::<_, ()>(&socket, "/csi.v1.Node/NodeUnpublishVolume", undo(&record.target)).await?;
         tidy(&record.target, 5);
-        let Some(((users, own), staging)) = record.user().zip(record.staging.as_ref()) else { return Ok(()) };
+        let Some(((users, own), staging)) = record.ref_paths().zip(record.staging.as_ref()) else { return Ok(()) };
         ignore_not_found(fs::remove_file(own))?;
         if ignore_not_found(fs::remove_dir(users)).is_ok() {
             call::<_, ()>(&socket, "/csi.v1.Node/NodeUnstageVolume", undo(staging)).await?;

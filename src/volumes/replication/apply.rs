@@ -74,7 +74,7 @@ impl Tree {
             FileOp::Clear(offset, length) => clear(self.file(path)?, *offset, *length),
             FileOp::SetAttributes(attributes) => attributes.write(&self.find(path)?.1),
             FileOp::Remove => self.remove(&self.find(path)?.1),
-            FileOp::Create(shape) => self.make(&self.find(path)?.1, shape),
+            FileOp::Create(shape) => self.create_entry(&self.find(path)?.1, shape),
         }
     }
 
@@ -114,7 +114,7 @@ impl Tree {
         }
     }
 
-    fn make(&mut self, dest: &Path, shape: &EntryKind) -> io::Result<()> {
+    fn create_entry(&mut self, dest: &Path, shape: &EntryKind) -> io::Result<()> {
         self.remove(dest)?;
         match shape {
             EntryKind::Dir => fs::create_dir(dest),

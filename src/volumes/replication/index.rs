@@ -81,12 +81,12 @@ impl Rows<'_> {
             .map_err(Error::other)
     }
 
-    pub fn item(&self, key: &[u8]) -> io::Result<Option<IndexEntry>> {
+    pub fn entry(&self, key: &[u8]) -> io::Result<Option<IndexEntry>> {
         let row = self.table.get(key).map_err(Error::other)?;
         row.map(|row| minicbor::decode(row.value()).map_err(Error::other)).transpose()
     }
 
-    pub fn set_item(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
+    pub fn set_entry(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
         self.set(key, &minicbor::to_vec(item).map_err(Error::other)?)
     }
 
@@ -102,7 +102,7 @@ impl Rows<'_> {
     }
 
     /// Visits all rows.
-    pub fn each(&self, mut take: impl FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
+    pub fn for_each(&self, mut take: impl FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut rows = self.table.iter().map_err(Error::other)?;
         rows.try_for_each(|row| row.map_err(Error::other).and_then(|(key, value)| take(key.value(), value.value())))
     }

@@ -250,7 +250,7 @@ impl Replica {
     fn describe(&self, mut out: impl Write) -> io::Result<()> {
         Index::temporary(&self.0)?.with(|rows| {
             Scan::new(rows, &mut io::sink(), ScanMode::Describe).run(&safe_fs::open_root(&self.data())?)?;
-            rows.each(|key, value| out.write_all(&Message::Row(key.to_vec().into(), value.to_vec().into()).frame()))
+            rows.for_each(|key, value| out.write_all(&Message::Row(key.to_vec().into(), value.to_vec().into()).frame()))
         })?;
         out.write_all(&Message::Done.frame())?;
         out.flush()

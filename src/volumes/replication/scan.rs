@@ -143,7 +143,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     /// Returns the metadata if a further change would be visible in it.
     fn scan_dir_attributes(&mut self, dir: &Dir, path: &[u8], is_changed: bool) -> io::Result<Option<Metadata>> {
         let (fd_path, key) = (safe_fs::fd_path(dir).join("."), key(path, b"."));
-        let (found, known) = (fs::metadata(&fd_path)?, self.rows.item(&key)?);
+        let (found, known) = (fs::metadata(&fd_path)?, self.rows.entry(&key)?);
         if !is_changed && known.as_ref().is_some_and(|known| known.is_unchanged(&found)) {
             return Ok(Some(found));
         }
@@ -159,7 +159,7 @@ impl<'a, 'r> Scan<'a, 'r> {
     /// a hard-linked file, whose first path depends on other directories.
     fn scan_entry(&mut self, dir: &Dir, parent: &[u8], name: &[u8], found: &Metadata) -> io::Result<bool> {
         let (key, path) = (key(parent, name), [parent, b"/", name].concat());
-        let known = self.rows.item(&key)?;
+        let known = self.rows.entry(&key)?;
         let number = (found.is_file() && found.nlink() > 1).then(|| (found.dev(), found.ino()));
         let kind = if found.is_dir() {
             self.dirs.push(path.clone());
@@ -251,7 +251,7 @@ impl<'a, 'r> Scan<'a, 'r> {
 
     fn record(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
         self.result.touched = true;
-        self.rows.set_item(key, item)
+        self.rows.set_entry(key, item)
     }
 
     fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()> {

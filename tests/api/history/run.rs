@@ -138,7 +138,7 @@ impl Run {
             while let Ok((request, answer)) = self.door.requests.try_recv() {
                 self.next = self.next.next();
                 self.waiting.insert(self.next, answer);
-                self.machine.give(Input::Request { id: self.next, request });
+                self.machine.handle(Input::Request { id: self.next, request });
             }
             self.execute()?;
         }
@@ -237,7 +237,7 @@ impl Run {
             match choice {
                 0..4 => {
                     self.count("watches broken off");
-                    self.watchers[which].hang_up();
+                    self.watchers[which].disconnect();
                 }
                 4..7 => self.watchers[which].asleep = self.random.random_range(1..30),
                 _ => {}
@@ -324,7 +324,7 @@ impl Run {
         // Responses sent before the crash count even if they are not checked yet.
         self.check_responses()?;
         for watcher in &mut self.watchers {
-            watcher.hang_up();
+            watcher.disconnect();
         }
         let (handle, door) = channel(self.machine.view());
         self.api = Arc::new(Api::new(handle, Arc::new(NoLogs), CancellationToken::new()));

@@ -111,7 +111,7 @@ impl Watcher {
     }
 
     /// Ends the watch, from the client's side or because the server has stopped.
-    pub fn hang_up(&mut self) {
+    pub fn disconnect(&mut self) {
         // A partial initial list is useless.
         self.unlisted |= self.session.take().is_some_and(|session| session.initial);
     }
@@ -190,24 +190,24 @@ impl Watcher {
                 let is_event = line["type"] != "ERROR" && line["type"] != "BOOKMARK";
                 match if is_event { delivery() } else { Delivery::Intact } {
                     Delivery::Lost => continue,
-                    Delivery::Twice => self.take(oracle, &line)?,
+                    Delivery::Twice => self.apply_event(oracle, &line)?,
                     Delivery::Late if late.is_none() => {
                         late = Some(line);
                         continue;
                     }
                     Delivery::Late | Delivery::Intact => {}
                 }
-                self.take(oracle, &line)?;
-                late.take().map_or(Ok(()), |late| self.take(oracle, &late))?;
+                self.apply_event(oracle, &line)?;
+                late.take().map_or(Ok(()), |late| self.apply_event(oracle, &late))?;
                 continue;
             }
             // Nothing more can become ready: all other tasks have already run in this step.
             match tokio::task::unconstrained(session.stream.next()).now_or_never() {
                 Some(Some(chunk)) => session.rest.extend_from_slice(&chunk.map_err(|e| e.to_string())?),
                 Some(None) if session.must_expire => return Err("a watch from an unknown version ended without an error".into()),
-                Some(None) => self.hang_up(),
+                Some(None) => self.disconnect(),
                 None => {
-                    late.take().map_or(Ok(()), |late| self.take(oracle, &late))?;
+                    late.take().map_or(Ok(()), |late| self.apply_event(oracle, &late))?;
                     self.caught_up(oracle)?;
                     break;
                 }
@@ -247,7 +247,7 @@ impl Watcher {
         }
     }
 
-    fn take(&mut self, oracle: &mut Oracle, line: &Value) -> Result<(), Violation> {
+    fn apply_event(&mut self, oracle: &mut Oracle, line: &Value) -> Result<(), Violation> {
         let Some(session) = &mut self.session else { return Ok(()) };
         let object = &line["object"];
         if line["type"] == "ERROR" {

@@ -41,7 +41,7 @@ fn create(key: Key, mut object: Value) -> Change {
     Change::Create { object: write::create_value(key.kind, &key.namespace, object).expect("valid object").object, key }
 }
 
-fn ordered(order: Order) -> Message {
+fn order_message(order: Order) -> Message {
     Message::Order { id: 1, order: Box::new(order) }
 }
 
@@ -60,7 +60,7 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
     let spy = json!({"spec": {"nodeName": "n4", "containers": [{"name": "c", "image": "app:1", "envFrom": [{"secretRef": {"name": "other"}}]}]}});
     let label = json!({"metadata": {"labels": {"kubernetes.io/hostname": "n1"}}});
     let (forwarded_write, signs) =
-        (|forwarded_write| ordered(Order::ForwardedWrite(forwarded_write)), "a worker signs nothing but");
+        (|forwarded_write| order_message(Order::ForwardedWrite(forwarded_write)), "a worker signs nothing but");
     let (by_client, failed) = (|change| signed(world, Author::Client, change), json!({"phase": "Failed"}));
     let (term, voters) = (Term(99), world.hosts[0].disk.ballot.voters.clone());
     let request = JoinRequest {
@@ -118,8 +118,8 @@ fn attempts(world: &World) -> Vec<(Message, &'static str)> {
         ),
         (forwarded_write(ForwardedWrite::Delete(uid(&pod("other")))), "may not delete"),
         (forwarded_write(ForwardedWrite::Report(uid(&another), String::new(), json!({}))), "may not report on"),
-        (ordered(Order::Remove { node: "n2".into(), lost: None }), "may not change members"),
-        (ordered(Order::RevokeUser("skein-admin".into())), "may not change members"),
+        (order_message(Order::Remove { node: "n2".into(), lost: None }), "may not change members"),
+        (order_message(Order::RevokeUser("skein-admin".into())), "may not change members"),
         (Message::Request { id: 1, ask: LeaderRequest::Join(request) }, "may not forward join requests"),
         (Message::Election(election::Message::Vote { term, voters }), "may not vote or lead"),
         (Message::Election(election::Message::Write { term, after: 0, upto: 1, registers }), "may not vote or lead"),
@@ -188,7 +188,7 @@ fn worker_cannot_add_or_remove_members() {
 fn flooding_worker_is_disconnected_for_a_minute() {
     let mut world = world(3);
     let (leader, worker) = (leader(&world), world.hosts[WORKER].id());
-    (0..100).for_each(|_| send_from_worker(&mut world, leader, ordered(Order::RotateKey)));
+    (0..100).for_each(|_| send_from_worker(&mut world, leader, order_message(Order::RotateKey)));
     create_object(&mut world, leader, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));
     pass(&mut world, 1);
     assert!(!world.hosts[leader].peers.contains(&worker) && secret_value(&world, (leader + 1) % 3, "new").is_some());

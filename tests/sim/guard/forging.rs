@@ -23,7 +23,7 @@ pub(super) fn cluster(seed: u64, count: usize, workers: &[usize], level: u32) ->
     let mut world = World::of(seed, SimConfig::default(), count);
     world.faults_enabled = false;
     for (index, host) in world.hosts.iter_mut().enumerate() {
-        host.docker.tune(Knobs::default());
+        host.docker.set_knobs(Knobs::default());
         host.level = level;
         if workers.contains(&index) {
             host.role = Role::Worker;
@@ -126,7 +126,7 @@ pub(super) fn remove(world: &mut World, host: usize, lost: bool) {
     order(world, 0, &removal).expect("it is removed");
 }
 
-fn showing(world: &World, key: &Key, hosts: &[usize]) -> Vec<usize> {
+fn hosts_with(world: &World, key: &Key, hosts: &[usize]) -> Vec<usize> {
     hosts.iter().copied().filter(|host| world.hosts[*host].view.get(key).is_some()).collect()
 }
 
@@ -137,11 +137,11 @@ fn a_removed_worker_writes_no_object_through_another_worker() {
     let records = forge(&world, WORKER, vec![admin_binding()]);
     send_records(&mut world, ACCOMPLICE, 0, records.clone());
     pass(&mut world, 15);
-    assert_eq!(showing(&world, &admin_key(), &[0, 1, 2, ACCOMPLICE]), [0; 0]);
+    assert_eq!(hosts_with(&world, &admin_key(), &[0, 1, 2, ACCOMPLICE]), [0; 0]);
     // A member with an older build relays records unchecked.
     send_records(&mut world, 1, 2, records);
     pass(&mut world, 5);
-    assert_eq!(showing(&world, &admin_key(), &[0, 1, 2, ACCOMPLICE]), [0; 0]);
+    assert_eq!(hosts_with(&world, &admin_key(), &[0, 1, 2, ACCOMPLICE]), [0; 0]);
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn a_removed_voters_key_writes_no_object_through_a_worker() {
         let records = backdated_binding(&world, 2);
         send_records(&mut world, ACCOMPLICE, 0, records);
         pass(&mut world, 15);
-        assert_eq!(showing(&world, &admin_key(), &[0, 1, WORKER, ACCOMPLICE]), [0; 0], "lost: {lost}");
+        assert_eq!(hosts_with(&world, &admin_key(), &[0, 1, WORKER, ACCOMPLICE]), [0; 0], "lost: {lost}");
     }
 }
 
@@ -183,17 +183,17 @@ fn backdated_record_of_lost_voter_is_displaced_and_does_not_spread() {
     let records = backdated_binding(&world, 5);
     send_records(&mut world, 5, 4, records);
     pass(&mut world, 2);
-    assert_eq!(showing(&world, &admin_key(), &[0, 1, 2, 3, 4]), [4]);
+    assert_eq!(hosts_with(&world, &admin_key(), &[0, 1, 2, 3, 4]), [4]);
     // After a restart, the manifest of valid records is reloaded from disk.
     world.lose_power(1).expect("invariants hold");
     world.start_agent(1).expect("invariants hold");
     world.heal();
     for _ in 0..40 {
         pass(&mut world, 1);
-        assert_eq!(showing(&world, &admin_key(), &[0, 1, 2]), [0; 0]);
+        assert_eq!(hosts_with(&world, &admin_key(), &[0, 1, 2]), [0; 0]);
     }
-    assert_eq!(showing(&world, &admin_key(), &[3, 4]), [0; 0]);
-    assert_eq!(showing(&world, &honest, &[0, 1, 2, 3, 4]).len(), 5);
+    assert_eq!(hosts_with(&world, &admin_key(), &[3, 4]), [0; 0]);
+    assert_eq!(hosts_with(&world, &honest, &[0, 1, 2, 3, 4]).len(), 5);
     assert!(String::from_utf8_lossy(&world.hosts[4].displaced.concat()).contains("planted"));
 }
 
@@ -208,7 +208,7 @@ fn a_member_that_missed_a_lost_voters_records_gets_them_after_the_removal() {
         remove(&mut world, 2, true);
         world.heal();
         pass(&mut world, 20);
-        assert_eq!(showing(&world, &honest, &[0, 1, WORKER, ACCOMPLICE]).len(), 4, "level {level}");
+        assert_eq!(hosts_with(&world, &honest, &[0, 1, WORKER, ACCOMPLICE]).len(), 4, "level {level}");
         assert!(world.hosts[ACCOMPLICE].displaced.is_empty(), "level {level}");
         let is_list = |raw| matches!(Record::read(raw).expect("a record").body, Body::Manifest { .. });
         assert_eq!(node(&world, ACCOMPLICE).records().into_iter().any(is_list), level > 7, "level {level}");
@@ -231,7 +231,7 @@ fn revisions(world: &World) -> Vec<String> {
 }
 
 /// Creates the Deployment `web` on n1 and the claim `data`, which is bound to the volume `data`.
-pub(super) fn make_workload(world: &mut World) -> [Key; 2] {
+pub(super) fn create_workload(world: &mut World) -> [Key; 2] {
     let web = Key::new(&kinds::DEPLOYMENT, "default", "web");
     let spec =
         json!({"nodeSelector": {"kubernetes.io/hostname": "n1"}, "containers": [{"name": "c", "image": "app:1"}]});
@@ -252,7 +252,7 @@ pub(super) fn make_workload(world: &mut World) -> [Key; 2] {
 #[test]
 fn an_event_with_the_uid_of_another_object_changes_nothing() {
     let mut world = five(6);
-    let [web, claim] = make_workload(&mut world);
+    let [web, claim] = create_workload(&mut world);
     let (before, running) = (revisions(&world), world.hosts[0].docker.running().count());
     let event = Key::new(&kinds::EVENT, "default", "impostor");
     for victim in [pod("other"), web, claim] {
@@ -311,8 +311,8 @@ fn an_event_does_not_keep_a_namespace_from_being_deleted() {
     send_event(&mut world, &event, Uid([7; 16]), Some(&object));
     submit_change(&mut world, 0, Change::Delete { key: namespace.clone(), options: DeleteOptions::default() });
     pass(&mut world, 10);
-    assert_eq!(showing(&world, &namespace, &[0, 1, 2]), [0; 0]);
-    assert_eq!(showing(&world, &event, &[0, 1, 2]), [0; 0]);
+    assert_eq!(hosts_with(&world, &namespace, &[0, 1, 2]), [0; 0]);
+    assert_eq!(hosts_with(&world, &event, &[0, 1, 2]), [0; 0]);
 }
 
 #[test]
@@ -329,7 +329,7 @@ fn a_status_or_event_that_clients_could_not_decode_is_refused() {
     let event = Key::new(&kinds::EVENT, "default", "odd");
     send_event(&mut world, &event, Uid([7; 16]), Some(&json!({"count": "many"})));
     assert_eq!(revisions(&world), before);
-    assert_eq!(showing(&world, &event, &[0, 1, 2]), [0; 0]);
+    assert_eq!(hosts_with(&world, &event, &[0, 1, 2]), [0; 0]);
     assert!(has_event(&world, 0, "PodStatus"));
 }
 
@@ -343,7 +343,7 @@ fn worker_batch_numbers_do_not_mask_authors_batches() {
     let key = Key::new(&kinds::CONFIG_MAP, "default", "prompt");
     create_object(&mut world, 1, &key, json!({}));
     pass(&mut world, 1);
-    assert_eq!(showing(&world, &key, &[0, 1, 2]), [0, 1, 2]);
+    assert_eq!(hosts_with(&world, &key, &[0, 1, 2]), [0, 1, 2]);
 }
 
 #[test]
@@ -378,5 +378,5 @@ fn a_worker_cannot_bring_back_a_binding_whose_tombstone_is_collected() {
     assert!(!world.hosts[1].view.is_gone(uid), "its tombstone is collected");
     send_records(&mut world, WORKER, 1, kept);
     pass(&mut world, 15);
-    assert_eq!(showing(&world, &admin_key(), &[0, 1, 2]), [0; 0]);
+    assert_eq!(hosts_with(&world, &admin_key(), &[0, 1, 2]), [0; 0]);
 }

@@ -89,7 +89,7 @@ fn has_register(world: &World) -> bool {
     world.hosts[leader(world)].disk.registers.get(&name).is_some_and(|register| !register.value.is_empty())
 }
 
-fn stop_for_good(world: &mut World, host: usize) {
+fn power_off(world: &mut World, host: usize) {
     world.lose_power(host).expect("no violation");
     world.keep_down(host);
 }
@@ -112,7 +112,7 @@ fn at_level_7_an_envelope_that_does_not_fit_blocks_neither_removal_nor_rotation(
     let mut world = empty_world(1, 7);
     run_on_worker(&mut world, "small", 1);
     run_on_worker(&mut world, "a-pod-with-very-many-secrets", 300);
-    stop_for_good(&mut world, 2);
+    power_off(&mut world, 2);
     pass(&mut world, 10);
     order(&mut world, 0, &remove(2, true)).unwrap();
     rotate(&mut world);
@@ -125,7 +125,7 @@ fn a_pod_with_300_secrets_runs_on_a_worker_and_blocks_nothing() {
     let mut world = empty_world(2, LEVEL);
     run_on_worker(&mut world, "a-pod-with-very-many-secrets", 300);
     assert!(runs(&world, "a-pod-with-very-many-secrets") && !has_register(&world));
-    stop_for_good(&mut world, 2);
+    power_off(&mut world, 2);
     pass(&mut world, 10);
     order(&mut world, 0, &remove(2, true)).unwrap();
     rotate(&mut world);
@@ -172,7 +172,7 @@ fn rotation_revokes_unneeded_secrets_and_removal_lists_them() {
         assert_eq!(secret_value(&world, WORKER, "past-0"), None, "a later pod must not start with the old value");
 
         let first = leader(&world);
-        stop_for_good(&mut world, first);
+        power_off(&mut world, first);
         pass(&mut world, 10);
         for _ in 0..2 {
             let report = order(&mut world, (first + 1) % 3, &remove(WORKER, true)).unwrap();
@@ -206,7 +206,7 @@ fn lost_voters_keys_decrypt_nothing_new_while_another_voter_is_off() {
         create_object(&mut world, 0, &secret("changed"), json!({"data": {"word": SECRET_VALUE}}));
         pass(&mut world, 2);
         let (off, lost) = (3, 4);
-        [off, lost].into_iter().for_each(|host| stop_for_good(&mut world, host));
+        [off, lost].into_iter().for_each(|host| power_off(&mut world, host));
         pass(&mut world, 10);
         let report = order(&mut world, 0, &remove(lost, true)).unwrap();
         create_object(&mut world, 1, &secret("new"), json!({"data": {"word": SECRET_VALUE}}));

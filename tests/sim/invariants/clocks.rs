@@ -21,11 +21,11 @@ const NAME: &str = "skewed clocks follow the cluster";
 
 /// Checks all hosts, which must all have heard from each other.
 pub fn check(now: Duration, hosts: &[Host]) -> Result<(), String> {
-    let mut errors: Vec<i64> = hosts.iter().map(|host| host.error(now)).collect();
+    let mut errors: Vec<i64> = hosts.iter().map(|host| host.clock_error(now)).collect();
     errors.sort_unstable();
     let median = errors[errors.len() / 2];
     for host in hosts {
-        let off = (host.error(now) - median).abs();
+        let off = (host.clock_error(now) - median).abs();
         let reports_skew = reports_clock_skew(host);
         if (off > WRONG_CLOCK_MICROS && !reports_skew) || (off < TOLERATED_SKEW_MICROS && reports_skew) {
             return Err(format!("{NAME}: {} is {off} us off, and says so: {reports_skew}", host.name()));

@@ -14,14 +14,14 @@ pub fn check(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
         for (uid, key) in &ledger.created {
             let shown = host.view.by_uid(*uid).is_some();
-            let kept = ledger.displaced.contains_key(uid) && copy(&host.view, key, *uid);
+            let kept = ledger.displaced.contains_key(uid) && has_copy_of(&host.view, key, *uid);
             if !shown && !kept && !ledger.delete_requested.contains(uid) {
                 return Err(format!("{NAME}: {key} of uid {uid} is nowhere on {}", host.name()));
             }
         }
         let users = |key: &Key| *key.kind == kinds::CONFIG_MAP || *key.kind == kinds::DEPLOYMENT;
         for (uid, key) in ledger.displaced.iter().filter(|(_, key)| users(key)) {
-            if !copy(&host.view, key, *uid) {
+            if !has_copy_of(&host.view, key, *uid) {
                 return Err(format!("{NAME}: {} has no copy of {key} of uid {uid}", host.name()));
             }
         }
@@ -29,7 +29,7 @@ pub fn check(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     Ok(())
 }
 
-fn copy(view: &Snapshot, key: &Key, uid: skein_base::ids::Uid) -> bool {
+fn has_copy_of(view: &Snapshot, key: &Key, uid: skein_base::ids::Uid) -> bool {
     let at = displaced::copy_key(key, uid, &key.namespace);
     view.get(&at).is_some_and(|copy| copy.value()["metadata"]["annotations"][displaced::UID] == uid.to_string())
 }

@@ -13,9 +13,9 @@ pub const NAME: &str = "all hosts show the same";
 
 pub fn check(hosts: &[Host]) -> Result<(), String> {
     let Some((first, others)) = hosts.split_first() else { return Ok(()) };
-    let known = shown(first);
+    let known = served_objects(first);
     for other in others {
-        let found = shown(other);
+        let found = served_objects(other);
         let names = (first.name(), other.name());
         if let Some((key, value)) = known.iter().find(|(key, value)| found.get(*key) != Some(*value)) {
             let found = found.get(key).map_or("nothing".into(), ToString::to_string);
@@ -28,7 +28,7 @@ pub fn check(hosts: &[Host]) -> Result<(), String> {
     Ok(())
 }
 
-fn shown(host: &Host) -> BTreeMap<&Key, Value> {
+fn served_objects(host: &Host) -> BTreeMap<&Key, Value> {
     let entries = host.view.all().filter(|entry| {
         let managed_by = manager(|label| entry.labels.get(label).map(String::as_str));
         *entry.key.kind != kinds::EVENT && !is_projection(&entry.key, managed_by)

@@ -45,11 +45,11 @@ pub fn check(now: Duration, ledger: &Ledger, me: NodeId, before: &Snapshot, afte
         }
         let shares = |pod: &&Arc<Entry>| !pod.terminating && slot(&pod.value()) == slot(&value);
         let siblings: Vec<_> = after.controlled_by(set, &kinds::POD).filter(shares).collect();
-        let age = born(ledger, old);
-        let elder = siblings.iter().any(|pod| born(ledger, pod) <= age && is_ready(&pod.value()));
+        let age = first_seen(ledger, old);
+        let elder = siblings.iter().any(|pod| first_seen(ledger, pod) <= age && is_ready(&pod.value()));
         // The leader ignores lost pods, so it never deletes another pod in favour of one.
         let counts = |pod: &Arc<Entry>| !crate::effects::is_lost(pod) && !ledger.misdated.contains(&pod.uid);
-        let younger = siblings.iter().find(|pod| born(ledger, pod) > age + Duration::from_secs(2) && counts(pod));
+        let younger = siblings.iter().find(|pod| first_seen(ledger, pod) > age + Duration::from_secs(2) && counts(pod));
         if let (false, Some(younger)) = (elder, younger) {
             return Err(format!("{NAME}: {} on {:?} goes, {} stays", old.key, old.node, younger.key));
         }
@@ -63,6 +63,6 @@ pub fn is_ready(pod: &Value) -> bool {
     conditions.is_some_and(|all| all.iter().any(|c| c["type"] == "Ready" && c["status"] == "True"))
 }
 
-fn born(ledger: &Ledger, pod: &Entry) -> Duration {
+fn first_seen(ledger: &Ledger, pod: &Entry) -> Duration {
     ledger.first_seen.get(&pod.uid).copied().unwrap_or_default()
 }

@@ -19,7 +19,7 @@ pub fn webhooks(view: &Snapshot) -> Result<(), String> {
 }
 
 /// Checks a cluster in which one host was found to be behind the GC watermark.
-pub fn too_late(hosts: &[Host]) -> Result<(), String> {
+pub fn behind_watermark(hosts: &[Host]) -> Result<(), String> {
     if hosts.len() > 1 {
         Ok(())
     } else {

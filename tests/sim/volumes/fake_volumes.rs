@@ -138,7 +138,7 @@ impl FakeVolumes {
         (self.disks[host] == DiskState::Failed).then_some(Cause::Volume)
     }
 
-    pub fn moves(&self) -> usize {
+    pub fn move_count(&self) -> usize {
         self.ended.len()
     }
 
@@ -169,11 +169,11 @@ impl FakeVolumes {
         fault: (Option<Cause>, Wall),
     ) -> Result<Option<Change>, String> {
         let task = Task::of(&views[host], host, &self.held(host), fault, |change| change);
-        self.work(task, host, other, runs, |to, held, generation| accepts(&views[to], held, host, generation))
+        self.execute(task, host, other, runs, |to, held, generation| accepts(&views[to], held, host, generation))
     }
 
     /// Executes `task`, with the decisions supplied by the caller.
-    pub fn work<C>(
+    pub fn execute<C>(
         &mut self,
         task: Task<C>,
         host: usize,

@@ -65,7 +65,7 @@ impl Texts {
         Uid::derived(&[&index.to_be_bytes()])
     }
 
-    fn number(&mut self, index: usize, mut object: Value) -> TextId {
+    fn intern(&mut self, index: usize, mut object: Value) -> TextId {
         object["metadata"]["uid"] = json!(Self::uid(index));
         let entry = Entry::of(self.keys[index].clone(), Revision(1), &object);
         *self.numbers.entry(entry.json.clone()).or_insert_with(|| {
@@ -106,7 +106,7 @@ impl Texts {
             Change::Delete { options, .. } => (None, condition(options.when)),
             other => panic!("schedules do not support {other:?}"),
         };
-        Write { index, text: object.map(|object| self.number(index, object)), condition }
+        Write { index, text: object.map(|object| self.intern(index, object)), condition }
     }
 }
 
@@ -224,7 +224,7 @@ impl Memo {
         *self.promoted_claims.entry(claim).or_insert_with(|| {
             let mut object = self.texts.entries[claim as usize].value();
             object["metadata"]["annotations"][PROMOTE] = "true".into();
-            self.texts.number(CLAIM, object)
+            self.texts.intern(CLAIM, object)
         })
     }
 

@@ -104,7 +104,7 @@ impl<'a> Run<'a> {
         let hasty = hasty.map(|binding| memo.binding(binding.text).generation);
         let runs = self.running[host].is_some_and(|(_, generation)| hasty != Some(generation));
         let task = memo.task(view_key(&views[host]), host, &volumes.held(host), volumes.fault(host));
-        let pending = volumes.work(task, host, Some(other), runs, |to, held, generation| {
+        let pending = volumes.execute(task, host, Some(other), runs, |to, held, generation| {
             memo.accepts(view_key(&views[to]), held, host, generation)
         })?;
         self.pending[host] = pending.map(|write| (write, views[host][write.index]));
@@ -168,7 +168,7 @@ fn run_on_disks(memo: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: bool) 
 fn check_schedules(memo: &mut Memo, seeds: u64) {
     let runs = (0..seeds).map(|seed| run(memo, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
-        runs.fold((0, 0), |(moves, kept), volumes| (moves + volumes.moves(), kept + volumes.set_aside));
+        runs.fold((0, 0), |(moves, kept), volumes| (moves + volumes.move_count(), kept + volumes.set_aside));
     println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} cached results", memo.count());
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
 }
@@ -193,7 +193,7 @@ fn check_schedules_with_disk_faults(memo: &mut Memo, seeds: u64) {
     let mut counts = [0; 3];
     for seed in 0..seeds {
         let volumes = run_on_disks(memo, seed, None, true).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
-        let more = [volumes.moves(), volumes.refused, volumes.set_aside];
+        let more = [volumes.move_count(), volumes.refused, volumes.set_aside];
         counts = std::array::from_fn(|index| counts[index] + more[index] as u64);
     }
     assert!(counts.iter().all(|count| *count > seeds / 20), "moves, refused syncs, promotions: {counts:?}");

@@ -179,7 +179,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.dir.join(STATE));
     let (header, records) = file::read(&state).with_context(named)?;
     if header.level > features::LEVEL {
-        let message = features::too_old(features::LEVEL, header.level);
+        let message = features::too_old_message(features::LEVEL, header.level);
         bail!("{}: {message}", named());
     }
     let ring = header.keys.as_ref().map(|enclosed| keys::unwrap_keys(enclosed, key)).transpose().with_context(named)?;

@@ -39,7 +39,7 @@ fn flush(store: &mut Store, log: &mut Wal<DirFiles>) {
     }
 }
 
-fn settings_map() -> Key {
+fn settings_key() -> Key {
     Key::new(&kinds::CONFIG_MAP, "shop", "settings")
 }
 
@@ -60,12 +60,12 @@ fn cluster() -> TempDir {
     let (mut log, _) = Wal::open(data.log_files().unwrap()).unwrap();
     let mut store = store_of(&config, &genesis, Vec::new());
     create_object(&mut store, &Key::cluster(&kinds::NAMESPACE, "shop"), json!({}));
-    create_object(&mut store, &settings_map(), json!({"data": {"colour": "red"}}));
+    create_object(&mut store, &settings_key(), json!({"data": {"colour": "red"}}));
     create_object(&mut store, &Key::new(&kinds::SECRET, "shop", "password"), json!({"data": {"word": "c2VzYW1l"}}));
     flush(&mut store, &mut log);
-    let mut object = store.snapshot().get(&settings_map()).unwrap().value();
+    let mut object = store.snapshot().get(&settings_key()).unwrap().value();
     object["data"]["colour"] = "blue".into();
-    let change = Change::Update { key: settings_map(), object, when: store::Precondition::default() };
+    let change = Change::Update { key: settings_key(), object, when: store::Precondition::default() };
     store.commit_for(clock::now(), Author::Client, Some("ann".into()), Term(1), change).unwrap();
     flush(&mut store, &mut log);
     dir
@@ -110,7 +110,7 @@ fn restore_creates_new_cluster_with_same_objects() {
     let (_, recovered) = Wal::open(data.log_files().unwrap()).unwrap();
     let store = store_of(&wanted, &genesis, recovered.records);
     assert_eq!(store.snapshot().all().count(), 3);
-    assert_eq!(store.snapshot().get(&settings_map()).unwrap().value()["data"]["colour"], "blue");
+    assert_eq!(store.snapshot().get(&settings_key()).unwrap().value()["data"]["colour"], "blue");
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn history_survives_restore_and_hides_secrets() {
     let (file, _) = backup(&old);
     restore(config(&fresh.path().join("data"), "m1"), &file, None).unwrap();
     for dir in [old.path().to_owned(), fresh.path().join("data")] {
-        let recorded = history::read(&dir, &settings_map()).unwrap();
+        let recorded = history::read(&dir, &settings_key()).unwrap();
         let last = recorded.changes.last().unwrap();
         assert_eq!((last.user.as_str(), last.node.as_str(), recorded.changes.len()), ("ann", "n1", 2));
         let field = &last.fields[0];
@@ -181,7 +181,7 @@ fn restore_rejects_non_empty_dir_and_conflicting_ranges() {
     let newer = Header { level: features::LEVEL + 1, ..report.header };
     file::write(&file, &Header { records: 0, ..newer }, &[]).unwrap();
     let error = restore(config(&target, "m1"), &file, None).unwrap_err().to_string();
-    assert!(error.contains(&features::too_old(features::LEVEL, features::LEVEL + 1)), "{error}");
+    assert!(error.contains(&features::too_old_message(features::LEVEL, features::LEVEL + 1)), "{error}");
     assert!(!target.exists());
     let data = DataDir::open(&target).unwrap();
     data.files().unwrap().append(RESTORING, b"").unwrap();

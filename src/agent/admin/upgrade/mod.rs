@@ -156,7 +156,7 @@ impl Upgrader {
         let step = timeout(IDLE_TIMEOUT, json_codec::read(&mut stream)).await??;
         let done = match &step {
             UpgradeRequest::Status | UpgradeRequest::Keep => Ok(None),
-            UpgradeRequest::Take(offer) => self.take(offer, &mut stream).await.map(Some),
+            UpgradeRequest::Take(offer) => self.receive_offer(offer, &mut stream).await.map(Some),
         };
         let answer = match &done {
             Ok(_) => self.status().await,
@@ -178,18 +178,18 @@ impl Upgrader {
         Ok(UpgradeStatus {
             build: self.own.get_or_try_init(read).await.map_err(|why: anyhow::Error| why.to_string())?.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
-            on_trial: trial::is_on(),
+            on_trial: trial::is_active(),
             ready: host_info::is_ready(&self.handle.snapshot(), &self.node),
             failed: trial::failure().filter(|_| self.taking.try_lock().is_ok() && !self.trying.is_cancelled()),
         })
     }
 
-    async fn take(
+    async fn receive_offer(
         &self,
         Offer { build, signature }: &Offer,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> anyhow::Result<tokio::sync::MutexGuard<'_, ()>> {
-        let taking = self.taking.try_lock().ok().filter(|_| !trial::is_on() && !self.trying.is_cancelled());
+        let taking = self.taking.try_lock().ok().filter(|_| !trial::is_active() && !self.trying.is_cancelled());
         let taking = taking.context("another upgrade is under way")?;
         ensure!(
             build.size <= MAX_BUILD_BYTES,
@@ -208,7 +208,7 @@ impl Upgrader {
             // Verify the signature before running the build to query its level.
             self.check_signature(&staged, signature.clone().unwrap_or_default()).await?;
             let (its, clusters) = (level_of(&staged).await?, join_token::level(&self.data)?);
-            ensure!(its >= clusters, features::too_old(its, clusters));
+            ensure!(its >= clusters, features::too_old_message(its, clusters));
             Ok(taking)
         };
         taken.await.inspect_err(|_| drop(std::fs::remove_file(&staged)))

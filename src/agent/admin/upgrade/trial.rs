@@ -35,7 +35,7 @@ fn role_value(role: &str) -> Option<String> {
 }
 
 /// Returns whether this process is a build on trial.
-pub fn is_on() -> bool {
+pub fn is_active() -> bool {
     role_value("run").is_some()
 }
 
@@ -52,7 +52,7 @@ pub fn failure() -> Option<String> {
 
 /// Signals the parent to install this build.
 pub(super) fn keep() {
-    if is_on() {
+    if is_active() {
         kill(getppid(), Signal::SIGUSR1).ok();
     }
 }
@@ -96,7 +96,7 @@ pub fn begin(data: &Path) -> io::Error {
 /// # Errors
 /// Fails if the parent cannot re-execute as an agent.
 pub fn run_role() -> io::Result<bool> {
-    if is_on() {
+    if is_active() {
         nix::sys::prctl::set_pdeathsig(Signal::SIGINT)?;
     }
     let Some(staged) = role_value("watch").map(PathBuf::from) else { return Ok(false) };

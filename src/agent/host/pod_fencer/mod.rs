@@ -192,7 +192,7 @@ fn boot_id() -> String {
 mod tests {
     use super::*;
 
-    fn board(dir: &Path, boot: &str) -> DeadlineFile {
+    fn deadline_file(dir: &Path, boot: &str) -> DeadlineFile {
         DeadlineFile { dir: dir.to_owned(), boot: boot.to_owned(), child: None, last_error: None }
     }
 
@@ -202,9 +202,9 @@ mod tests {
         // Hold the lock so that no fencer is started.
         let _other = lock(dir.path()).unwrap().unwrap();
         let deadlines = BTreeMap::from([(Uid([7; 16]), Mono(Duration::from_micros(12_345_678)))]);
-        board(dir.path(), "a").write(&deadlines);
-        assert_eq!(board(dir.path(), "a").read(), deadlines);
-        assert_eq!(board(dir.path(), "b").read(), BTreeMap::new());
+        deadline_file(dir.path(), "a").write(&deadlines);
+        assert_eq!(deadline_file(dir.path(), "a").read(), deadlines);
+        assert_eq!(deadline_file(dir.path(), "b").read(), BTreeMap::new());
     }
 
     #[test]

@@ -19,7 +19,7 @@ fn has_majority(graph: u32) -> bool {
 
 /// Cuts the links of a healthy cluster down to `graph` and observes it for a minute. Returns the milliseconds until
 /// there is a leader.
-fn watch(graph: u32) -> u64 {
+fn time_to_stable_leader(graph: u32) -> u64 {
     let mut world = World::settled(u64::from(graph), HEALTHY, NODES);
     world.run(3000);
     for (n, (a, b)) in links().into_iter().enumerate() {
@@ -42,7 +42,7 @@ fn watch(graph: u32) -> u64 {
 #[test]
 fn connected_majority_has_one_stable_leader() {
     assert!(
-        (0..1024).step_by(41).filter(|graph| has_majority(*graph)).all(|graph| watch(graph) <= MAX_ELECTION_MILLIS)
+        (0..1024).step_by(41).filter(|graph| has_majority(*graph)).all(|graph| time_to_stable_leader(graph) <= MAX_ELECTION_MILLIS)
     );
 }
 
@@ -51,5 +51,5 @@ fn connected_majority_has_one_stable_leader() {
 fn long_every_connected_majority_has_one_stable_leader() {
     let graphs: Vec<u32> = (0..1024).filter(|graph| has_majority(*graph)).collect();
     println!("{} of 1,024 graphs have a connected majority", graphs.len());
-    println!("a leader is elected after {:?} ms at the latest", graphs.into_iter().map(watch).max());
+    println!("a leader is elected after {:?} ms at the latest", graphs.into_iter().map(time_to_stable_leader).max());
 }

@@ -153,7 +153,7 @@ fn leader_without_a_successor_stays() {
 fn a_killed_leader_is_replaced_in_time() {
     for voters in [3, 5] {
         for reset in [false, true] {
-            let mut times: Vec<u64> = (0..100).map(|seed| time_to_next(seed, voters, reset)).collect();
+            let mut times: Vec<u64> = (0..100).map(|seed| failover_millis(seed, voters, reset)).collect();
             times.sort_unstable();
             println!("{voters} voters, reset {reset}: median {} ms, worst {} ms", times[50], times[99]);
             let (median, worst) = if reset { (60, 100) } else { (420, 900) };
@@ -166,7 +166,7 @@ fn a_killed_leader_is_replaced_in_time() {
 #[ignore = "long: a thousand kills"]
 fn long_a_killed_leader_of_five_voters_is_replaced_in_time() {
     for faults in [HEALTHY, Faults { lost: 5, delay: 20, disk: 30, ..HEALTHY }] {
-        let mut times: Vec<u64> = (0..1000).map(|seed| time_to_next_with(seed, 5, false, faults)).collect();
+        let mut times: Vec<u64> = (0..1000).map(|seed| failover_millis_with(seed, 5, false, faults)).collect();
         times.sort_unstable();
         let (median, high, worst) = (times[500], times[990], times[999]);
         println!("5 voters, {} % lost: median {median} ms, p99 {high} ms, worst {worst} ms", faults.lost);
@@ -196,11 +196,11 @@ fn long_message_loss_rarely_changes_the_leader_in_a_day() {
     assert!(changes <= 5, "{changes}");
 }
 
-fn time_to_next(seed: u64, voters: u8, reset: bool) -> u64 {
-    time_to_next_with(seed, voters, reset, HEALTHY)
+fn failover_millis(seed: u64, voters: u8, reset: bool) -> u64 {
+    failover_millis_with(seed, voters, reset, HEALTHY)
 }
 
-fn time_to_next_with(seed: u64, voters: u8, reset: bool, faults: Faults) -> u64 {
+fn failover_millis_with(seed: u64, voters: u8, reset: bool, faults: Faults) -> u64 {
     let mut world = World::settled(seed, faults, voters);
     world.run(3000 + seed * 7);
     let leader = world.leader().expect("there is a leader");
@@ -281,7 +281,7 @@ fn lose_follower_state(lose: bool, broken: Option<Rule>) -> World {
     let leader = world.leader().unwrap();
     let mut others = (1..=3).filter(|n| *n != leader);
     let (forgetful, cut_off) = (others.next().unwrap(), others.next().unwrap());
-    world.copy(forgetful);
+    world.back_up(forgetful);
     world.isolate(&nodes([cut_off]));
     world.propose(leader, "key");
     world.run(500);
@@ -331,7 +331,7 @@ fn sole_voter_with_a_rolled_back_disk_skips_used_terms() {
     world.start(1);
     world.run(50);
     assert!(world.join(2));
-    world.copy(1);
+    world.back_up(1);
     world.run(1000);
     for _ in 0..5 {
         world.crash(1);
@@ -352,7 +352,7 @@ fn former_sole_voter_with_a_rolled_back_disk_does_not_lead() {
     world.run(50);
     world.join(2);
     world.run(1000);
-    world.copy(1);
+    world.back_up(1);
     world.join(3);
     world.run(2000);
     assert_eq!(world.machine(1).ballot().voters.members.len(), 3);

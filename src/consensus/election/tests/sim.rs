@@ -56,7 +56,7 @@ fn act(world: &mut World, forgets: bool) {
             world.lose_ballot(any, all);
             world.start(any);
         }
-        56..60 if forgets => world.copy(any),
+        56..60 if forgets => world.back_up(any),
         60..64 if forgets && world.can_spare(any) && world.leader_knows(any) => restore(world, any),
         52..90 if world.is_up(any) => {
             let at = if world.rng.random_range(0..4) == 0 { any } else { world.leader().unwrap_or(any) };
@@ -92,7 +92,7 @@ fn heal(world: &mut World) {
     assert_eq!(leading.len(), 1, "there is exactly one leader");
     let leader = leading[0].1;
     let voters = &world.machine(leader).ballot().voters;
-    assert_eq!(voters.members.len(), crate::election::voters::wanted(usize::from(members), world.max_voters), "voters");
+    assert_eq!(voters.members.len(), crate::election::voters::target_voter_count(usize::from(members), world.max_voters), "voters");
     for n in 1..=members {
         assert_eq!(world.machine(n).committed(), world.machine(leader).committed(), "of node {n}");
         assert_eq!(&world.machine(n).ballot().voters, voters, "of node {n}");

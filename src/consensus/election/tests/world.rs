@@ -163,7 +163,7 @@ impl World {
         self.input(node(n), Input::Tick);
         // Agents do not tick in phase.
         let phase = self.rng.random_range(1..=100);
-        self.later(n, phase, Event::Tick);
+        self.schedule(n, phase, Event::Tick);
     }
 
     pub fn crash(&mut self, n: u8) {
@@ -189,7 +189,7 @@ impl World {
         up && !self.cut.contains(&(*from, *to)) && !self.cut.contains(&(*to, *from))
     }
 
-    fn later(&mut self, n: u8, delay: u64, event: Event) {
+    fn schedule(&mut self, n: u8, delay: u64, event: Event) {
         let run = self.nodes[&node(n)].run;
         self.number += 1;
         self.queue.insert((self.now + delay, self.number), (node(n), run, event));
@@ -227,7 +227,7 @@ impl World {
             Event::Message { from, generation, .. }
                 if generation != self.nodes[&to].machine.as_ref().unwrap().generation() =>
             {
-                self.prove(from, to);
+                self.sync_generations(from, to);
             }
             Event::Message { from, bytes, .. } => {
                 let message = Message::of_bytes(&bytes).unwrap();
@@ -235,7 +235,7 @@ impl World {
             }
             _ if node.run != run => {}
             Event::Tick => {
-                self.later(to.0[0], 100, Event::Tick);
+                self.schedule(to.0[0], 100, Event::Tick);
                 self.update_members(to.0[0]);
                 self.input(to, Input::Tick);
             }
@@ -274,8 +274,8 @@ impl World {
                 let at = self.nodes.get_mut(&from).unwrap();
                 let free = at.disk_free.max(self.now) - self.now;
                 at.disk_free = self.now + free + second;
-                self.later(from.0[0], free + first, Event::Write { ballot, registers: None, done: None });
-                self.later(from.0[0], free + second, Event::Write { ballot: None, registers, done: Some(id) });
+                self.schedule(from.0[0], free + first, Event::Write { ballot, registers: None, done: None });
+                self.schedule(from.0[0], free + second, Event::Write { ballot: None, registers, done: Some(id) });
             }
             Output::Role(Role::Leader(term)) => {
                 *self.count.entry("leaders").or_default() += 1;
@@ -291,7 +291,7 @@ impl World {
                     assert!(was.is_none_or(|was| was == register.value), "{key} has two values of one stamp");
                 }
             }
-            Output::Decided { id, result } => self.decided(from, id, result),
+            Output::Decided { id, result } => self.on_decided(from, id, result),
         }
     }
 
@@ -313,7 +313,7 @@ impl World {
         *self.count.entry(["lost", "sent", "doubled"][times]).or_default() += 1;
         for _ in 0..times {
             let delay = self.rng.random_range(1..=self.faults.delay.max(1));
-            self.later(to.0[0], delay + slowness, Event::Message { from, generation, bytes: message.to_bytes() });
+            self.schedule(to.0[0], delay + slowness, Event::Message { from, generation, bytes: message.to_bytes() });
         }
     }
 
@@ -340,7 +340,7 @@ impl World {
         self.value_of(key, stamp).is_some_and(|decided| number(value) > number(&decided))
     }
 
-    fn decided(&mut self, by: NodeId, id: ProposalId, result: Result<(), ProposalError>) {
+    fn on_decided(&mut self, by: NodeId, id: ProposalId, result: Result<(), ProposalError>) {
         let (key, value) = self.proposals.remove(&id.0).expect("answered once");
         match result {
             Ok(()) => {
@@ -387,7 +387,7 @@ impl World {
     /// Starts a new generation at node `n`, as an operator would. Writes that it does not know are discarded.
     pub fn recover(&mut self, n: u8) {
         let machine = self.machine(n);
-        let (known, term) = (machine.generation(), machine.next_generations_term(u64::from(n) << 10));
+        let (known, term) = (machine.generation(), machine.next_generation_term(u64::from(n) << 10));
         let number = ((known >> 24) + 1) << 24 | u64::from(n);
         let generation = Generation { number, term, first: node(n), proof: vec![n] };
         self.generations.insert(number, generation.clone());
@@ -407,7 +407,7 @@ impl World {
     }
 
     /// Handles contact between two generations: passes the newer one to the node that is behind.
-    fn prove(&mut self, a: NodeId, b: NodeId) {
+    fn sync_generations(&mut self, a: NodeId, b: NodeId) {
         let of = |n: &NodeId| self.nodes[n].machine.as_ref().map(Election::generation);
         let (Some(first), Some(second)) = (of(&a), of(&b)) else { return };
         let behind = if first < second { a } else { b };
@@ -464,7 +464,7 @@ impl World {
     }
 
     /// Copies a node's disk, for [`World::restore`].
-    pub fn copy(&mut self, n: u8) {
+    pub fn back_up(&mut self, n: u8) {
         let at = self.nodes.get_mut(&node(n)).unwrap();
         at.copy = Some((at.ballot.clone(), at.registers.clone()));
     }

@@ -55,11 +55,11 @@ impl Rig {
             let outputs = self.machine.handle(self.now, Input::Tick);
             let probes = outputs.iter().filter(|o| matches!(o, Output::Send { .. })).count();
             self.probes.push(probes);
-            self.take(outputs);
+            self.process_outputs(outputs);
         }
     }
 
-    fn take(&mut self, outputs: Vec<Output>) {
+    fn process_outputs(&mut self, outputs: Vec<Output>) {
         for output in outputs {
             match output {
                 Output::Send { to, message: Message::Probe(number) } if self.answering.contains(&to) => {
@@ -76,7 +76,7 @@ impl Rig {
 
     fn receive(&mut self, from: NodeId, message: Message) {
         let outputs = self.machine.handle(self.now, Input::Received { from, message });
-        self.take(outputs);
+        self.process_outputs(outputs);
     }
 }
 
@@ -102,7 +102,7 @@ fn refuse(rig: &mut Rig, refusing: &[u8], seconds: u64) {
     for _ in 0..seconds {
         for peer in refusing {
             let outputs = rig.machine.handle(rig.now, Input::Refused(id(*peer)));
-            rig.take(outputs);
+            rig.process_outputs(outputs);
         }
         rig.run(ms(1_000));
     }
@@ -237,7 +237,7 @@ fn slow_node_still_detects_failures() {
     for _ in 0..60 {
         rig.now = rig.now + ms(1_100);
         let outputs = rig.machine.handle(rig.now, Input::Tick);
-        rig.take(outputs);
+        rig.process_outputs(outputs);
     }
     assert_eq!(rig.machine.state(&id(1)), State::Lost);
 }
@@ -303,7 +303,7 @@ fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
         rig.now = rig.now + TICK;
         for output in rig.machine.handle(rig.now, Input::Tick) {
             let Output::Send { to, message: Message::Ask { number, about } } = output else {
-                rig.take(vec![output]);
+                rig.process_outputs(vec![output]);
                 continue;
             };
             assert_eq!(about, id(7));

@@ -4,7 +4,7 @@ use super::sim::{SimCluster, Stalls};
 use super::*;
 
 /// Kills one member. Returns the time until all others see it as unreachable, and as lost.
-fn death(count: usize, seed: u64) -> (Duration, Duration) {
+fn detection_times(count: usize, seed: u64) -> (Duration, Duration) {
     let mut sim = SimCluster::new(count, seed, 10, Config::default());
     sim.run(ms(5_000 + seed * 37 % 400));
     let (died, dead) = (sim.now, seed as usize % count);
@@ -22,8 +22,8 @@ fn death(count: usize, seed: u64) -> (Duration, Duration) {
     (times[0], times[1])
 }
 
-fn deaths(count: usize, seeds: u64, limit: Duration) {
-    let mut times: Vec<(Duration, Duration)> = (0..seeds).map(|seed| death(count, seed)).collect();
+fn check_detection_times(count: usize, seeds: u64, limit: Duration) {
+    let mut times: Vec<(Duration, Duration)> = (0..seeds).map(|seed| detection_times(count, seed)).collect();
     times.sort_unstable();
     let at = |share: usize| times[(times.len() - 1) * share / 100];
     println!(
@@ -39,23 +39,23 @@ fn deaths(count: usize, seeds: u64, limit: Duration) {
 #[test]
 fn death_is_detected_in_three_seconds_or_five_with_swim() {
     for count in [3, 5, 10] {
-        deaths(count, 20, ms(3_000));
+        check_detection_times(count, 20, ms(3_000));
     }
-    deaths(100, 3, ms(5_000));
+    check_detection_times(100, 3, ms(5_000));
 }
 
 #[test]
 #[ignore = "long: a thousand seeds a size"]
 fn long_death_is_detected_in_three_seconds_or_five_with_swim() {
     for count in 3..=10 {
-        deaths(count, 1_000, ms(3_000));
+        check_detection_times(count, 1_000, ms(3_000));
     }
-    deaths(100, 1_000, ms(5_000));
+    check_detection_times(100, 1_000, ms(5_000));
 }
 
 /// Runs a cluster in which every tenth member stalls. Returns how often any node saw a member that never stalled as
 /// unreachable. No stall is long enough to make a member lost.
-fn false_deaths(count: usize, seed: u64, long: (u64, u64), time: Duration, local_health: bool) -> usize {
+fn false_positives(count: usize, seed: u64, long: (u64, u64), time: Duration, local_health: bool) -> usize {
     let stalling = count.div_ceil(10);
     let mut sim = SimCluster::new(count, seed, 10, Config { local_health, ..Config::default() });
     sim.run(ms(2_000));
@@ -71,7 +71,7 @@ fn false_deaths(count: usize, seed: u64, long: (u64, u64), time: Duration, local
 /// Returns the false positives over many seeds: with stalls up to 1.5 s, up to 5 s, and up to 5 s without local health.
 fn stalls(count: usize, seeds: u64, time: Duration) -> [usize; 3] {
     let deaths = [(1_500, true), (5_000, true), (5_000, false)]
-        .map(|(long, health)| (0..seeds).map(|seed| false_deaths(count, seed, (100, long), time, health)).sum());
+        .map(|(long, health)| (0..seeds).map(|seed| false_positives(count, seed, (100, long), time, health)).sum());
     println!(
         "{count} members, a tenth stalls, {seeds} seeds of {time:?}: no pod moved; false positives among healthy \
          members: {} with stalls to 1.5 s; to 5 s {}, without local health {}",

@@ -78,17 +78,17 @@ impl SimCluster {
         for at in 0..count {
             let others = ids.iter().filter(|id| **id != ids[at]).copied().collect();
             sim.input(at, Input::Members(others));
-            let first = sim.draw((0, 99));
-            sim.post(sim.now + first, at, Event::Tick);
+            let first = sim.random_duration((0, 99));
+            sim.schedule(sim.now + first, at, Event::Tick);
         }
         sim
     }
 
-    fn draw(&mut self, (least, most): (u64, u64)) -> Duration {
+    fn random_duration(&mut self, (least, most): (u64, u64)) -> Duration {
         ms(self.random.random_range(least..=most))
     }
 
-    fn post(&mut self, when: Mono, at: usize, event: Event) {
+    fn schedule(&mut self, when: Mono, at: usize, event: Event) {
         self.serial += 1;
         self.queue.insert((when, self.serial), (at, event));
     }
@@ -113,8 +113,8 @@ impl SimCluster {
     /// Makes a member stall periodically from now on.
     pub fn stalls(&mut self, at: usize, stalls: Stalls) {
         self.members[at].stalls = Some(stalls);
-        let wait = self.draw((0, stalls.every.1));
-        self.post(self.now + wait, at, Event::Stalls);
+        let wait = self.random_duration((0, stalls.every.1));
+        self.schedule(self.now + wait, at, Event::Stalls);
     }
 
     pub fn state(&self, at: usize, of: usize) -> State {
@@ -127,13 +127,13 @@ impl SimCluster {
             self.now = next.key().0;
             let (at, event) = next.remove();
             if !self.members[at].dead {
-                self.happens(at, event);
+                self.handle_event(at, event);
             }
         }
         self.now = until;
     }
 
-    fn happens(&mut self, at: usize, event: Event) {
+    fn handle_event(&mut self, at: usize, event: Event) {
         match event {
             Event::Arrives { from, message } if self.members[at].stalled.is_some() => {
                 self.members[at].waiting.push((from, message));
@@ -143,13 +143,13 @@ impl SimCluster {
                 if self.members[at].stalled.is_none() {
                     self.input(at, Input::Tick);
                 }
-                self.post(self.now + TICK, at, Event::Tick);
+                self.schedule(self.now + TICK, at, Event::Tick);
             }
             Event::Stalls => {
                 let Some(stalls) = self.members[at].stalls else { return };
                 self.members[at].stalled = Some(self.now);
-                let long = self.draw(stalls.long);
-                self.post(self.now + long, at, Event::Wakes);
+                let long = self.random_duration(stalls.long);
+                self.schedule(self.now + long, at, Event::Wakes);
             }
             Event::Wakes => {
                 self.members[at].stalled = None;
@@ -158,8 +158,8 @@ impl SimCluster {
                     self.received(at, from, message);
                 }
                 if let Some(stalls) = self.members[at].stalls {
-                    let wait = self.draw(stalls.every);
-                    self.post(self.now + wait, at, Event::Stalls);
+                    let wait = self.random_duration(stalls.every);
+                    self.schedule(self.now + wait, at, Event::Stalls);
                 }
             }
         }
@@ -189,6 +189,6 @@ impl SimCluster {
         let message = Message::of_bytes(&message.to_bytes()).expect("the message round-trips");
         let hash = (from.min(to) * 7_919 + from.max(to) * 104_729) as u64 % 19_000;
         let arrives = self.now + Duration::from_micros(1_000 + hash);
-        self.post(arrives, to, Event::Arrives { from, message });
+        self.schedule(arrives, to, Event::Arrives { from, message });
     }
 }

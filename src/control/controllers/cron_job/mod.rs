@@ -157,7 +157,7 @@ impl Sync<'_> {
             self.warn("TooFrequent", format!("schedule {:?} asks for too many runs: {why}", self.spec.schedule));
         }
         self.record_event(NoteType::Normal, "SuccessfulCreate", format!("Created job {}", key.name));
-        let object = job(&self.entry.value()["spec"]["jobTemplate"], self.entry, &key, zone.write(due.at));
+        let object = job(&self.entry.value()["spec"]["jobTemplate"], self.entry, &key, zone.format_time(due.at));
         self.plan.changes.push(Change::Create { key, object });
     }
 

@@ -132,14 +132,14 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         }
     }
     if !leaderless || edit::annotation(&object, hold::PARTITION) == Some(hold::RUN) {
-        rollout::roll(&mut step, &sites);
+        rollout::rolling_update(&mut step, &sites);
     }
     if !leaderless {
         let live: BTreeSet<&String> = pods(&sites).filter_map(|daemon| daemon.entry.labels.get(POD_LABEL)).collect();
         let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(0);
         step.plan.changes.extend(revisions.surplus(limit, |revision| live.contains(&revision.hash)));
     }
-    status::count(&mut step, &set, &sites, revisions.collisions);
+    status::update_status(&mut step, &set, &sites, revisions.collisions);
     step.plan
 }
 

@@ -22,7 +22,7 @@ pub fn limits(spec: &DaemonSetSpec, nodes: i32) -> (usize, usize) {
 }
 
 /// Advances the rollout by one step on the reachable nodes.
-pub fn roll(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
+pub fn rolling_update(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
     let strategy = step.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
     if strategy == Some("OnDelete") {
         return;

@@ -12,7 +12,7 @@ use crate::controllers::pod;
 use super::{DaemonSetSync, NodePods};
 
 /// Plans a status update if it changed, and a requeue for when the next pod passes `minReadySeconds`.
-pub fn count(step: &mut DaemonSetSync<'_>, set: &DaemonSet, sites: &BTreeMap<String, NodePods>, collisions: i32) {
+pub fn update_status(step: &mut DaemonSetSync<'_>, set: &DaemonSet, sites: &BTreeMap<String, NodePods>, collisions: i32) {
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
     for site in sites.values() {
         let best = site.pods.first();

@@ -162,7 +162,7 @@ impl<'a> DeploymentSync<'a> {
                 }
                 self.calculate_status()
             } else if self.wanted.rolling {
-                self.roll();
+                self.rolling_update();
                 self.rollout_status()
             } else {
                 self.recreate();

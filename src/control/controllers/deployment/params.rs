@@ -105,7 +105,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn wanted(spec: &Value) -> DeploymentParams {
+    fn params_of(spec: &Value) -> DeploymentParams {
         let mut full = json!({"selector": {}, "template": {}});
         full.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
         DeploymentParams::of(&serde_json::from_value(full).unwrap())
@@ -125,7 +125,7 @@ mod tests {
             (0, json!("25%"), json!("25%"), (0, 0)),
         ];
         for (replicas, surge, unavailable, expected) in cases {
-            let w = wanted(&json!({"replicas": replicas, "strategy": {"type": "RollingUpdate",
+            let w = params_of(&json!({"replicas": replicas, "strategy": {"type": "RollingUpdate",
                 "rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}}}));
             assert_eq!((w.surge, w.unavailable), expected, "{replicas} {surge} {unavailable}");
         }
@@ -133,28 +133,28 @@ mod tests {
 
     #[test]
     fn recreate_has_no_surge_or_unavailable() {
-        let w = wanted(&json!({"replicas": 4, "strategy": {"type": "Recreate"}}));
+        let w = params_of(&json!({"replicas": 4, "strategy": {"type": "Recreate"}}));
         assert_eq!((w.rolling, w.surge, w.unavailable), (false, 0, 0));
     }
 
     #[test]
     fn exactly_one_workload_has_no_surge() {
         for (replicas, unavailable) in [(0, 0), (1, 1), (10, 2)] {
-            let mut w = wanted(&json!({"replicas": replicas}));
+            let mut w = params_of(&json!({"replicas": replicas}));
             w.disable_surge();
             assert_eq!((w.surge, w.unavailable), (0, unavailable), "{replicas}");
         }
-        let mut w = wanted(&json!({"replicas": 4, "strategy": {"type": "Recreate"}}));
+        let mut w = params_of(&json!({"replicas": 4, "strategy": {"type": "Recreate"}}));
         w.disable_surge();
         assert_eq!((w.surge, w.unavailable), (0, 0));
     }
 
     #[test]
     fn missing_fields_get_upstream_defaults() {
-        let w = wanted(&json!({}));
+        let w = params_of(&json!({}));
         assert_eq!((w.replicas, w.rolling, w.surge, w.unavailable), (1, true, 1, 0));
         assert_eq!((w.deadline, w.history), (Some(Duration::from_secs(600)), Some(10)));
-        let w = wanted(&json!({"progressDeadlineSeconds": i32::MAX, "revisionHistoryLimit": 0}));
+        let w = params_of(&json!({"progressDeadlineSeconds": i32::MAX, "revisionHistoryLimit": 0}));
         assert_eq!((w.deadline, w.history), (None, Some(0)));
     }
 }

@@ -5,7 +5,7 @@ use super::set::sum;
 
 impl DeploymentSync<'_> {
     /// Advances by one step: scales up the newest set, or else scales down the older sets, or else cleans up old sets.
-    pub fn roll(&mut self) {
+    pub fn rolling_update(&mut self) {
         let Some(newest) = self.ensure_newest() else { return };
         if !self.grow_newest(newest) && !self.shrink_older(newest) && self.was_complete() {
             self.clean_up();

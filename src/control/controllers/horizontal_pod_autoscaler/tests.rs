@@ -132,7 +132,7 @@ fn scaler() -> Entry {
 }
 
 /// Feeds in recommendations at the given seconds and returns the replica count after each.
-fn paced(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64, i32)]) -> Vec<i32> {
+fn replicas_over_time(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64, i32)]) -> Vec<i32> {
     let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior.clone()).unwrap();
     let (mut memory, entry, mut all) = (ScaleHistory::default(), scaler(), Vec::new());
     for (second, wanted) in wanted {
@@ -157,11 +157,11 @@ fn paced(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64,
 #[test]
 fn default_behavior_scales_up_at_once_and_down_after_five_minutes() {
     let none = Value::Null;
-    assert_eq!(paced(&none, 1, (1, 100), &[(0, 50), (10, 50), (15, 50), (30, 50)]), [5, 5, 10, 20]);
-    assert_eq!(paced(&none, 2, (1, 3), &[(0, 50)]), [3]);
+    assert_eq!(replicas_over_time(&none, 1, (1, 100), &[(0, 50), (10, 50), (15, 50), (30, 50)]), [5, 5, 10, 20]);
+    assert_eq!(replicas_over_time(&none, 2, (1, 3), &[(0, 50)]), [3]);
     let quiet = [(0, 10), (10, 2), (299, 2), (310, 2), (311, 2), (400, 2)];
-    assert_eq!(paced(&none, 10, (1, 100), &quiet), [10, 10, 10, 2, 2, 2]);
-    assert_eq!(paced(&none, 10, (3, 100), &[(0, 2), (400, 2)]), [10, 3]);
+    assert_eq!(replicas_over_time(&none, 10, (1, 100), &quiet), [10, 10, 10, 2, 2, 2]);
+    assert_eq!(replicas_over_time(&none, 10, (3, 100), &[(0, 2), (400, 2)]), [10, 3]);
 }
 
 #[test]
@@ -172,7 +172,7 @@ fn behavior_limits_scaling_rate() {
         "scaleDown": {"stabilizationWindowSeconds": 0, "policies": [{"type": "Percent", "value": 10, "periodSeconds": 60}]},
     });
     let moments = [(0, 20), (20, 20), (30, 20), (40, 20), (100, 20), (110, 1), (120, 1), (180, 1)];
-    assert_eq!(paced(&slow, 10, (1, 100), &moments), [10, 10, 12, 12, 14, 10, 10, 9]);
+    assert_eq!(replicas_over_time(&slow, 10, (1, 100), &moments), [10, 10, 12, 12, 14, 10, 10, 9]);
     let never = json!({"scaleDown": {"selectPolicy": "Disabled", "stabilizationWindowSeconds": 0}});
-    assert_eq!(paced(&never, 10, (1, 100), &[(0, 1), (400, 1)]), [10, 10]);
+    assert_eq!(replicas_over_time(&never, 10, (1, 100), &[(0, 1), (400, 1)]), [10, 10]);
 }

@@ -36,7 +36,7 @@ pub fn manage(sync: &mut Sync<'_>) {
     if missing == 0 || !is_namespace_active(sync.view, &sync.entry.key.namespace) {
         return;
     }
-    let free: Vec<(Option<i32>, Option<Failures>)> = if limits::are_set(sync) {
+    let free: Vec<(Option<i32>, Option<Failures>)> = if limits::is_per_index(sync) {
         limits::due_indexes(sync)
             .into_iter()
             .take(missing)

@@ -46,7 +46,7 @@ impl Failures {
 }
 
 /// Returns whether the Job uses `backoffLimitPerIndex`.
-pub fn are_set(sync: &Sync<'_>) -> bool {
+pub fn is_per_index(sync: &Sync<'_>) -> bool {
     sync.is_indexed() && sync.spec.backoff_limit_per_index.is_some()
 }
 
@@ -66,7 +66,7 @@ pub fn mark_failed_indexes(sync: &mut Sync<'_>) {
 
 /// Returns the failed pods whose counts have not yet been carried over to a replacement.
 pub fn awaiting_replacement(sync: &Sync<'_>) -> BTreeSet<Uid> {
-    if !are_set(sync) || verdict::is_decided(&sync.status) {
+    if !is_per_index(sync) || verdict::is_decided(&sync.status) {
         return BTreeSet::new();
     }
     let newest = newest(sync).into_iter().filter(|(index, last)| !sync.is_done(*index) && last.state == State::Failed);

@@ -267,7 +267,7 @@ impl Sync<'_> {
         if self.is_indexed() {
             self.status.succeeded = Some(number(self.completed.len()));
             self.status.completed_indexes = Some(indexes::write(&self.completed)).filter(|text| !text.is_empty());
-            self.status.failed_indexes = limits::are_set(self).then(|| indexes::write(&self.failed_indexes));
+            self.status.failed_indexes = limits::is_per_index(self).then(|| indexes::write(&self.failed_indexes));
         }
         for total in [&mut self.status.succeeded, &mut self.status.failed] {
             *total = total.filter(|n| *n > 0);

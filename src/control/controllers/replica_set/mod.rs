@@ -95,7 +95,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         let doomed = surplus::choose(view, entry, &replicas, &lost, wanted, leaderless);
         surplus::delete(&mut plan, entry, doomed.into_iter().take(BURST));
     }
-    status::count(&mut plan, view, entry, &set, &replicas, counted < wanted, now);
+    status::update_status(&mut plan, view, entry, &set, &replicas, counted < wanted, now);
     plan
 }
 

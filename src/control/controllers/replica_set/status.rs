@@ -18,7 +18,7 @@ const MAX_FAILURE_AGE: Duration = Duration::from_secs(60);
 
 /// Plans a status update if it changed, and a requeue for when the next pod passes `minReadySeconds`. `short` is
 /// whether pods are missing.
-pub fn count(
+pub fn update_status(
     plan: &mut Plan,
     view: &Snapshot,
     entry: &Entry,

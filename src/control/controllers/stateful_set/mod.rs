@@ -91,7 +91,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
             plan.changes.extend(revisions.surplus(limit, |revision| live(&revision.name)));
         }
     }
-    status::count(&mut plan, entry, &wanted, &before, &members, &revisions, current);
+    status::update_status(&mut plan, entry, &wanted, &before, &members, &revisions, current);
     plan
 }
 

@@ -70,23 +70,23 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn wanted(spec: Value) -> StatefulSetParams {
+    fn params_of(spec: Value) -> StatefulSetParams {
         StatefulSetParams::of(Some(1), &serde_json::from_value(spec).unwrap())
     }
 
     #[test]
     fn missing_fields_get_upstream_defaults() {
-        let w = wanted(json!({}));
+        let w = params_of(json!({}));
         assert_eq!((w.ordinals, w.ordered, w.rolling, w.partition), (0..1, true, true, 0));
         assert_eq!((w.min_ready, w.unavailable, w.history), (Duration::ZERO, None, Some(10)));
     }
 
     #[test]
     fn ordinals_and_the_partition_count_from_the_start() {
-        let w = wanted(json!({"replicas": 3, "ordinals": {"start": 5},
+        let w = params_of(json!({"replicas": 3, "ordinals": {"start": 5},
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}}));
         assert_eq!((w.ordinals, w.partition), (5..8, 7));
-        let most = wanted(json!({"replicas": i32::MAX, "ordinals": {"start": i32::MAX}}));
+        let most = params_of(json!({"replicas": i32::MAX, "ordinals": {"start": i32::MAX}}));
         assert_eq!(most.ordinals.end, 2 * u64::from(i32::MAX.unsigned_abs()));
     }
 
@@ -96,7 +96,7 @@ mod tests {
             [(json!(2), 5, 2), (json!("50%"), 5, 2), (json!("10%"), 5, 1), (json!(0), 5, 1)]
         {
             let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": most}});
-            let w = wanted(json!({"replicas": replicas, "updateStrategy": strategy}));
+            let w = params_of(json!({"replicas": replicas, "updateStrategy": strategy}));
             assert_eq!(w.unavailable, Some(expected), "{most} of {replicas}");
         }
     }

@@ -10,7 +10,7 @@ use super::member::{Member, Members};
 use super::params::StatefulSetParams;
 
 /// Plans a status update if it changed. `current` is the revision that the rollout started from.
-pub fn count(
+pub fn update_status(
     plan: &mut Plan,
     set: &Entry,
     wanted: &StatefulSetParams,

@@ -53,13 +53,13 @@ impl StatefulSetSync<'_, '_> {
             if !wanted.ordered || wanted.ordinals.clone().all(is_available) {
                 self.scale_down();
             }
-        } else if self.fill() && self.scale_down() && self.wanted.rolling {
+        } else if self.ensure_pods() && self.scale_down() && self.wanted.rolling {
             self.update();
         }
     }
 
     /// Ensures that each ordinal has a pod. Returns whether the step may continue.
-    fn fill(&mut self) -> bool {
+    fn ensure_pods(&mut self) -> bool {
         let (members, wanted) = (self.members, self.wanted);
         let is_open = is_namespace_active(self.view, &self.entry.key.namespace);
         let mut missing = 0;
@@ -68,7 +68,7 @@ impl StatefulSetSync<'_, '_> {
                 self.claim(ordinal);
             }
             let goes_on = match members.get(ordinal) {
-                Some(member) => self.keep(ordinal, member),
+                Some(member) => self.sync_pod(ordinal, member),
                 None => {
                     missing += 1;
                     if is_open {
@@ -86,7 +86,7 @@ impl StatefulSetSync<'_, '_> {
 
     /// Replaces a pod that has finished, or is lost and cannot be running. Returns whether the pod needs no further
     /// waiting.
-    fn keep(&mut self, ordinal: u64, member: &Member) -> bool {
+    fn sync_pod(&mut self, ordinal: u64, member: &Member) -> bool {
         if member.is_replaceable {
             self.delete(member, Some(0));
         } else if member.entry.terminating {
@@ -131,7 +131,7 @@ impl StatefulSetSync<'_, '_> {
         let (members, wanted) = (self.members, self.wanted);
         let ordinals = wanted.partition.max(wanted.ordinals.start)..wanted.ordinals.end;
         if let Some(most) = wanted.unavailable {
-            return self.update_some(ordinals, most);
+            return self.update_in_batches(ordinals, most);
         }
         for ordinal in ordinals.rev() {
             match members.get(ordinal) {
@@ -142,7 +142,7 @@ impl StatefulSetSync<'_, '_> {
         }
     }
 
-    fn update_some(&mut self, ordinals: Range<u64>, most: usize) {
+    fn update_in_batches(&mut self, ordinals: Range<u64>, most: usize) {
         let (members, wanted) = (self.members, self.wanted);
         let available = members.numbered().filter(|(n, member)| wanted.ordinals.contains(n) && member.is_available());
         let all = usize::try_from(wanted.ordinals.end - wanted.ordinals.start).unwrap_or(usize::MAX);

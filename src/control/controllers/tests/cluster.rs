@@ -18,7 +18,7 @@ use skein_base::time::{Mono, Now, Wall};
 use skein_object::{Key, Kind, Note, fit, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 
-use crate::controllers::{Controller, Plan, affected, always, concerned, pod, reconcile};
+use crate::controllers::{Controller, Plan, affected, always, keys_for_entry, pod, reconcile};
 
 use super::objects::{BROKEN, ready};
 
@@ -106,8 +106,8 @@ impl Cluster {
 
     /// Replaces an object with one of another uid, as the store does when an older object of the same name arrives.
     pub fn replace(&mut self, key: &Key, object: Value) {
-        self.show(key, None);
-        self.show(key, Some(object));
+        self.publish(key, None);
+        self.publish(key, Some(object));
     }
 
     pub fn status(&mut self, key: &Key, status: Value) {
@@ -292,7 +292,7 @@ impl Cluster {
         if entry.terminating {
             let mut object = entry.value();
             object["metadata"]["deletionGracePeriodSeconds"] = 0.into();
-            return self.show_or_remove(&entry, object);
+            return self.publish_or_remove(&entry, object);
         }
         let is_ready = if entry.phase.as_deref() == Some("Running") { "True" } else { "False" };
         let ready = json!({"type": "Ready", "status": is_ready, "lastTransitionTime": self.now.wall.to_string()});
@@ -313,5 +313,5 @@ impl Cluster {
 
 /// Returns every key that any controller reconciles.
 fn all(view: &Snapshot) -> impl Iterator<Item = (Controller, Key)> {
-    always().into_iter().chain(view.all().flat_map(|entry| concerned(entry, view)))
+    always().into_iter().chain(view.all().flat_map(|entry| keys_for_entry(entry, view)))
 }

@@ -191,7 +191,7 @@ fn pods_run_only_on_eligible_nodes() {
 }
 
 /// Rolls a new image out and back, checking the bounds in every intermediate state.
-fn roll(seed: u64, strategy: &Value, fewest: usize, most: usize) {
+fn check_rollout(seed: u64, strategy: &Value, fewest: usize, most: usize) {
     let mut c = cluster(seed, 5);
     c.lags = seed.is_multiple_of(2);
     let mut set = daemon_set("web");
@@ -218,9 +218,9 @@ fn roll(seed: u64, strategy: &Value, fewest: usize, most: usize) {
 #[test]
 fn rollout_respects_surge_and_unavailable() {
     for seed in 0..6 {
-        roll(seed, &json!({"maxUnavailable": 1, "maxSurge": 0}), 4, 5);
-        roll(seed, &json!({"maxUnavailable": "50%", "maxSurge": 0}), 2, 5);
-        roll(seed, &json!({"maxUnavailable": 0, "maxSurge": 2}), 5, 7);
+        check_rollout(seed, &json!({"maxUnavailable": 1, "maxSurge": 0}), 4, 5);
+        check_rollout(seed, &json!({"maxUnavailable": "50%", "maxSurge": 0}), 2, 5);
+        check_rollout(seed, &json!({"maxUnavailable": 0, "maxSurge": 2}), 5, 7);
     }
 }
 
@@ -395,7 +395,7 @@ fn caretaker_creates_missing_pods_but_does_not_roll_out() {
     };
     assert_eq!(kinds_of(&c), [false; 0]);
     let one = c.truth.on_node("n1").next().unwrap().key.clone();
-    c.show(&one, None);
+    c.publish(&one, None);
     assert_eq!(kinds_of(&c), [true]);
     c.edit(&key, |set| set["metadata"]["annotations"]["skein.dev/partition"] = "run".into());
     assert_eq!(kinds_of(&c), [true], "one node is already unavailable");

@@ -38,7 +38,7 @@ impl History {
     }
 
     /// Applies the planned changes and asserts that no more are planned.
-    fn keep(&mut self) -> Revision {
+    fn apply_changes(&mut self) -> Revision {
         for change in self.read().changes {
             self.cluster.apply(change).unwrap();
         }
@@ -47,9 +47,9 @@ impl History {
         kept.current().clone()
     }
 
-    fn roll(&mut self, image: &str) -> Revision {
+    fn roll_out(&mut self, image: &str) -> Revision {
         self.cluster.edit(&self.owner, |owner| set_image(owner, image));
-        self.keep()
+        self.apply_changes()
     }
 
     fn value(&self, name: &str) -> Value {
@@ -71,7 +71,7 @@ fn key(name: &str) -> Key {
 #[test]
 fn revision_stores_patch_that_restores_template() {
     let mut history = History::new();
-    let revision = history.keep();
+    let revision = history.apply_changes();
     let object = history.value(&revision.name);
     let template = &object["data"]["spec"]["template"];
     assert_eq!((&template["$patch"], &template["spec"]["containers"][0]["image"]), (&json!("replace"), &json!("one")));
@@ -85,9 +85,9 @@ fn revision_stores_patch_that_restores_template() {
 #[test]
 fn restored_template_reuses_revision_under_new_number() {
     let mut history = History::new();
-    let first = history.keep();
-    assert_eq!(history.roll("two").number, 2);
-    let back = history.roll("one");
+    let first = history.apply_changes();
+    assert_eq!(history.roll_out("two").number, 2);
+    let back = history.roll_out("one");
     assert_eq!((back.name, back.number), (first.name, 3));
     assert_eq!(history.numbers(), [2, 3]);
 }
@@ -95,12 +95,12 @@ fn restored_template_reuses_revision_under_new_number() {
 #[test]
 fn equivalent_template_creates_no_revision() {
     let mut history = History::new();
-    history.keep();
+    history.apply_changes();
     history.cluster.edit(&history.owner, |owner| {
         owner["spec"]["template"]["metadata"]["creationTimestamp"] = Value::Null;
         owner["spec"]["template"]["spec"]["containers"][0]["env"] = json!([]);
     });
-    history.keep();
+    history.apply_changes();
     assert_eq!(history.numbers(), [1]);
 }
 
@@ -111,7 +111,7 @@ fn name_collision_is_skipped() {
     history.cluster.create(json!({"apiVersion": "apps/v1", "kind": "ControllerRevision", "revision": 7,
         "metadata": {"name": taken, "namespace": "shop", "labels": {"app": "other"}}}));
     assert_eq!(history.read().collisions, 1);
-    let revision = history.keep();
+    let revision = history.apply_changes();
     assert_ne!(revision.name, taken);
     assert_eq!(revision.number, 1);
 }
@@ -119,8 +119,8 @@ fn name_collision_is_skipped() {
 #[test]
 fn revisions_without_an_owner_are_adopted_and_then_numbered() {
     let mut history = History::new();
-    let first = history.keep();
-    history.roll("two");
+    let first = history.apply_changes();
+    history.roll_out("two");
     let mut orphan = history.value(&first.name);
     orphan["metadata"].as_object_mut().unwrap().remove("ownerReferences");
     history.cluster.replace(&key(&first.name), orphan);
@@ -130,16 +130,16 @@ fn revisions_without_an_owner_are_adopted_and_then_numbered() {
         history.cluster.apply(change).unwrap();
     }
     assert_eq!(history.numbers(), [1, 2]);
-    assert_eq!(history.keep().name, first.name);
+    assert_eq!(history.apply_changes().name, first.name);
     assert_eq!(history.numbers(), [2, 3]);
 }
 
 #[test]
 fn oldest_revisions_are_deleted_unless_live() {
     let mut history = History::new();
-    let first = history.keep();
+    let first = history.apply_changes();
     for image in ["two", "three", "four", "five"] {
-        history.roll(image);
+        history.roll_out(image);
     }
     for change in history.read().surplus(1, |revision| revision.name == first.name) {
         history.cluster.apply(change).unwrap();

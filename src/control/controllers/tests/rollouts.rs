@@ -13,7 +13,7 @@ use super::objects::{BROKEN, deployment, ready, rollout_status, set_image};
 /// Rolls from one image to the next and checks the bounds in every intermediate state. With every fourth seed the
 /// snapshot lags. A ReplicaSet may then still create pods for an outdated size, but the number of ready pods never
 /// drops too low.
-fn roll(seed: u64, replicas: i32, surge: &Value, unavailable: &Value, bounds: (usize, usize)) {
+fn check_rollout(seed: u64, replicas: i32, surge: &Value, unavailable: &Value, bounds: (usize, usize)) {
     let mut c = Cluster::new(seed);
     let mut web = deployment("web", replicas, "nginx:1");
     web["spec"]["strategy"]["rollingUpdate"] = json!({"maxSurge": surge, "maxUnavailable": unavailable});
@@ -53,7 +53,7 @@ fn bounds_hold_for_every_surge_and_unavailable() {
                 let gone = if surge == 0 && unavailable == 0 { 1 } else { unavailable.min(replicas) };
                 let bounds = (usize::try_from(surge).unwrap(), usize::try_from(gone).unwrap());
                 let seed = u64::try_from(replicas * 100 + surge * 10 + unavailable).unwrap();
-                roll(seed, replicas, &json!(surge), &json!(unavailable), bounds);
+                check_rollout(seed, replicas, &json!(surge), &json!(unavailable), bounds);
             }
         }
     }
@@ -62,15 +62,15 @@ fn bounds_hold_for_every_surge_and_unavailable() {
 #[test]
 fn bounds_hold_for_percentages_in_any_order_of_moves() {
     for seed in 0..12 {
-        roll(seed, 4, &json!("25%"), &json!("25%"), (1, 1));
-        roll(seed, 7, &json!("50%"), &json!("0%"), (4, 0));
-        roll(seed, 3, &json!("0%"), &json!("34%"), (0, 1));
+        check_rollout(seed, 4, &json!("25%"), &json!("25%"), (1, 1));
+        check_rollout(seed, 7, &json!("50%"), &json!("0%"), (4, 0));
+        check_rollout(seed, 3, &json!("0%"), &json!("34%"), (0, 1));
     }
 }
 
 #[test]
 fn deployment_with_zero_replicas_rolls_out() {
-    roll(1, 0, &json!("25%"), &json!("25%"), (0, 0));
+    check_rollout(1, 0, &json!("25%"), &json!("25%"), (0, 0));
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn images(c: &Cluster) -> Vec<String> {
 }
 
 /// Returns the pod creations (`+`) and deletions (`-`), in order.
-fn moves(c: &Cluster) -> Vec<String> {
+fn pod_changes(c: &Cluster) -> Vec<String> {
     let moves = c.trace.iter().filter(|change| *change.key().kind == kinds::POD).filter_map(|change| match change {
         Change::Create { key, .. } => Some(format!("+{}", key.name)),
         Change::Delete { key, .. } => Some(format!("-{}", key.name)),
@@ -123,7 +123,7 @@ fn pods_are_created_in_order_and_deleted_in_reverse() {
         });
         resize(&mut c, &key, 1);
         c.settle();
-        assert_eq!(moves(&c), ["+db-5", "+db-6", "+db-7", "-db-7", "-db-6"], "seed {seed}");
+        assert_eq!(pod_changes(&c), ["+db-5", "+db-6", "+db-7", "-db-7", "-db-6"], "seed {seed}");
         c.edit(&key, |set| set["spec"]["ordinals"]["start"] = 0.into());
         c.settle();
         assert_eq!(c.pod_names(), ["db-0"]);
@@ -141,7 +141,7 @@ fn ordered_ready_blocks_on_unready_pod() {
     for replicas in [5, 1] {
         resize(&mut c, &key, replicas);
         c.settle();
-        assert_eq!(moves(&c).len(), if replicas == 5 { 0 } else { 1 }, "{:?}", moves(&c));
+        assert_eq!(pod_changes(&c).len(), if replicas == 5 { 0 } else { 1 }, "{:?}", pod_changes(&c));
     }
     assert_eq!((status(&c, &key, "replicas"), status(&c, &key, "readyReplicas")), (3, 2));
 }
@@ -225,7 +225,7 @@ fn rollout_replaces_one_pod_at_a_time_in_reverse() {
         c.trace.clear();
         c.edit(&key, |set| set_image(set, "two"));
         c.settle_and(|c| assert!(c.ready() >= 2, "{policy}"));
-        assert_eq!(moves(&c), ["-db-2", "+db-2", "-db-1", "+db-1", "-db-0", "+db-0"], "{policy}");
+        assert_eq!(pod_changes(&c), ["-db-2", "+db-2", "-db-1", "+db-1", "-db-0", "+db-0"], "{policy}");
         assert!(is_done(&c, &key) && images(&c) == ["two", "two", "two"]);
         assert_eq!(status(&c, &key, "currentReplicas"), 3);
     }
@@ -297,7 +297,7 @@ fn rollout_respects_max_unavailable() {
         c.edit(&key, |set| set_image(set, BROKEN));
         c.settle_and(|c| assert!(c.ready() >= 3));
         assert_eq!(images(&c), ["one", "one", "one", BROKEN, BROKEN]);
-        assert_eq!(moves(&c)[..2], ["-db-4", "-db-3"]);
+        assert_eq!(pod_changes(&c)[..2], ["-db-4", "-db-3"]);
         c.edit(&key, |set| set_image(set, "two"));
         c.settle_and(|c| assert!(c.ready() >= 3));
         assert!(is_done(&c, &key) && images(&c) == ["two"; 5], "seed {seed}");
@@ -467,7 +467,7 @@ fn no_pod_changes_while_node_is_rejoining() {
     for replicas in [3, 1] {
         resize(&mut c, &key, replicas);
         c.settle();
-        assert!(moves(&c).is_empty());
+        assert!(pod_changes(&c).is_empty());
     }
     taint(&mut c, "n2", Value::Null);
     c.wait(1);

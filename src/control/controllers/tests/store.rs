@@ -21,7 +21,7 @@ impl Cluster {
                 return Err(Rejected::AlreadyExists { key });
             }
             self.stamp(&key, &mut object);
-            self.show(&key, Some(object));
+            self.publish(&key, Some(object));
             return Ok(());
         }
         let entry = found.ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
@@ -47,19 +47,19 @@ impl Cluster {
                     new["metadata"]["generation"] = (object["metadata"]["generation"].as_i64().unwrap() + 1).into();
                 }
                 new["status"] = object["status"].take();
-                self.show_or_remove(&entry, new);
+                self.publish_or_remove(&entry, new);
             }
             Change::Status { status, .. } => {
                 object["status"] = status;
-                self.show(&key, Some(object));
+                self.publish(&key, Some(object));
             }
             Change::Whole { .. } => unreachable!("controllers write spec or status, never both"),
             Change::Bind { node, .. } => {
                 object["spec"]["nodeName"] = node.into();
-                self.show(&key, Some(object));
+                self.publish(&key, Some(object));
             }
-            Change::Delete { options, .. } => self.mark(&entry, object, options),
-            Change::Remove { .. } => self.show(&key, None),
+            Change::Delete { options, .. } => self.mark_for_deletion(&entry, object, options),
+            Change::Remove { .. } => self.publish(&key, None),
             Change::Create { .. } => unreachable!(),
         }
         Ok(())
@@ -77,7 +77,7 @@ impl Cluster {
         }
     }
 
-    fn mark(&mut self, entry: &Entry, mut object: Value, options: DeleteOptions) {
+    fn mark_for_deletion(&mut self, entry: &Entry, mut object: Value, options: DeleteOptions) {
         let finalizer = match options.propagation {
             Some(Propagation::Foreground) => Some("foregroundDeletion"),
             Some(Propagation::Orphan) => Some("orphan"),
@@ -99,19 +99,19 @@ impl Cluster {
         let before = metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(30);
         let grace = if running { options.grace_seconds.unwrap_or(30).min(before) } else { 0 };
         metadata["deletionGracePeriodSeconds"] = grace.into();
-        self.show_or_remove(entry, object);
+        self.publish_or_remove(entry, object);
     }
 
     /// Stores an object, or removes it if its grace period is over and it has no finalizers. Namespaces are removed
     /// only by their controller.
-    pub(super) fn show_or_remove(&mut self, entry: &Entry, object: Value) {
+    pub(super) fn publish_or_remove(&mut self, entry: &Entry, object: Value) {
         let metadata = &object["metadata"];
         let held = metadata["finalizers"].as_array().is_some_and(|f| !f.is_empty());
         let over = metadata["deletionGracePeriodSeconds"] == 0 && entry.key.kind != &kinds::NAMESPACE;
-        self.show(&entry.key, Some(object).filter(|_| held || !over));
+        self.publish(&entry.key, Some(object).filter(|_| held || !over));
     }
 
-    pub(super) fn show(&mut self, key: &Key, object: Option<Value>) {
+    pub(super) fn publish(&mut self, key: &Key, object: Option<Value>) {
         self.revision += 1;
         // The low bits of a revision hold the node's tag.
         let revision = Revision(self.revision << 16);

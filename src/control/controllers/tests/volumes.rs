@@ -234,7 +234,7 @@ fn missing_node_counts_as_deleted_only_in_complete_snapshot() {
     let binding = VolumeBinding::of_node(&c.view, "n1").next().unwrap();
     let mut view = c.view.clone();
     view.publish(&Key::cluster(&kinds::NODE, "n1"), None, view.revision().next());
-    for (is_complete, changes) in [(false, None), (true, binding.end())] {
+    for (is_complete, changes) in [(false, None), (true, binding.delete_change())] {
         view.set_complete(is_complete);
         let plan = reconcile(Controller::Volume, &view, &VolumeBinding::key(&binding.volume), c.now);
         assert_eq!(plan.changes, Vec::from_iter(changes));
@@ -376,7 +376,7 @@ fn routine_sync_does_not_wake_other_nodes() {
         let old = c.view.get(&key).cloned();
         change(c);
         c.settle();
-        storage::concerns(&WatchEvent { revision: c.view.revision(), old, new: c.view.get(&key).cloned() })
+        storage::is_storage_event(&WatchEvent { revision: c.view.revision(), old, new: c.view.get(&key).cloned() })
     };
     let syncs = ["n2", "n3", "n2"].map(|node| is_news(&mut c, &|c| report_sync(c, node)));
     assert_eq!(syncs, [true, true, false]);

@@ -60,12 +60,12 @@ impl Outage {
         let state = match damage.map(|damage| damage.cause) {
             Some(Cause::Runtime) => Some("has no container runtime"),
             Some(_) => Some("cannot use it"),
-            None if primary.log_failure().is_some() => Some("cannot write to its data directory"),
+            None if primary.wal_failure().is_some() => Some("cannot write to its data directory"),
             None if primary.runtime_failure().is_some() => None,
             None => return None,
         };
         let can_hand_over =
-            primary.log_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
+            primary.wal_failure().is_none() && damage.is_none_or(|damage| damage.cause == Cause::Runtime);
         Some(Self { state, due, changes_at: None, can_hand_over })
     }
 }

@@ -72,7 +72,7 @@ fn delete_orphaned_binding(view: &Snapshot, binding: &VolumeBinding) -> Option<C
     // volume.
     let is_primary_gone =
         view.is_complete() && binding.kind != VolumeKind::Foreign && StorageNode::of(view, &binding.primary).is_none();
-    binding.end().filter(|_| binding.claim.is_none() || is_abandoned(view, binding) || is_primary_gone)
+    binding.delete_change().filter(|_| binding.claim.is_none() || is_abandoned(view, binding) || is_primary_gone)
 }
 
 /// Returns whether the claim in a volume binding is deleted or bound to another volume.
@@ -102,8 +102,8 @@ fn sync_binding(
         binding.claim.and_then(|uid| Claim::by_uid(view, uid)).is_some_and(|claim| !volume.is_for(&claim));
     let is_free = binding.claim.is_none() || is_abandoned(view, binding) || is_given_away;
     match binding.kind {
-        VolumeKind::Foreign if is_free => binding.end(),
-        VolumeKind::Nfs if StorageNode::of(view, &binding.primary).is_none() => binding.end(),
+        VolumeKind::Foreign if is_free => binding.delete_change(),
+        VolumeKind::Nfs if StorageNode::of(view, &binding.primary).is_none() => binding.delete_change(),
         _ => (is_free && binding.claim != own)
             .then(|| VolumeBinding { claim: own, to: None, forced: false, ..binding.clone() }.write()),
     }

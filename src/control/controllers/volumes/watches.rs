@@ -94,7 +94,7 @@ fn node_storage_changed(event: &WatchEvent) -> bool {
     let state = |side: &Option<Arc<Entry>>| {
         let disk = StorageNode::read(side.as_ref()?)?;
         let failures =
-            [disk.log_failure(), disk.runtime_failure(), disk.damaged_volumes()].map(|why| why.map(str::to_owned));
+            [disk.wal_failure(), disk.runtime_failure(), disk.damaged_volumes()].map(|why| why.map(str::to_owned));
         Some((disk::capacity(&disk.node), disk.node.spec, disk.node.metadata.labels, failures))
     };
     state(&event.old) != state(&event.new)

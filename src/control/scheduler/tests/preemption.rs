@@ -67,7 +67,7 @@ fn chooses_node_with_lowest_cost() {
 #[test]
 fn budgets_are_respected_where_possible() {
     let mut cluster = Cluster::of(2);
-    cluster.show(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget",
+    cluster.publish(json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget",
         "metadata": {"name": "db", "namespace": "shop"}, "spec": {"selector": {"matchLabels": {"app": "db"}}},
         "status": {"disruptionsAllowed": 1, "currentHealthy": 3, "desiredHealthy": 2, "expectedPods": 3}}));
     cluster.bound("db1", "n1", labels("db", ranked(0, "2")));

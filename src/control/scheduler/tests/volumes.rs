@@ -9,13 +9,13 @@ fn cluster(class: &str, mode: &str) -> Cluster {
     let mut cluster = Cluster::of(2);
     let mut node = cluster.snapshot.get(&Key::cluster(&kinds::NODE, "n1")).unwrap().value();
     node["metadata"]["annotations"][disk::CAPACITY] = "10Gi".into();
-    cluster.show(node);
+    cluster.publish(node);
     for (name, provisioner) in [(class::BUILT_IN, "local.skein.dev"), ("manual", "kubernetes.io/no-provisioner")] {
-        cluster.show(json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
+        cluster.publish(json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
             "provisioner": provisioner, "volumeBindingMode": "WaitForFirstConsumer"}));
     }
     for name in ["a", "b"] {
-        cluster.show(
+        cluster.publish(
             json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": name, "namespace": "shop"},
             "spec": {"accessModes": [mode], "storageClassName": class, "resources": {"requests": {"storage": "6Gi"}}}}),
         );
@@ -44,7 +44,7 @@ fn space_is_not_overcommitted_and_pods_of_one_claim_are_colocated() {
 fn static_volume_is_assigned_once() {
     let mut cluster = cluster("manual", "ReadWriteOnce");
     let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n2"]}]});
-    cluster.show(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "disk"}, "spec": {"storageClassName": "manual",
+    cluster.publish(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "disk"}, "spec": {"storageClassName": "manual",
         "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Ti"}, "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}}}}));
     assert_eq!(cluster.place(with("b")), Ok("n2".into()));
     cluster.bound("first", "n2", with("a"));

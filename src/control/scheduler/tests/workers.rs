@@ -6,7 +6,7 @@ const WORKER: &str = "node-role.kubernetes.io/worker";
 
 /// Adds a worker with the given CPU, memory and images.
 fn add_worker(cluster: &mut Cluster, name: &str, cpu: &str, memory: &str, images: Value) {
-    cluster.show(json!({"apiVersion": "v1", "kind": "Node",
+    cluster.publish(json!({"apiVersion": "v1", "kind": "Node",
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name, "kubernetes.io/os": "linux", WORKER: ""}},
         "status": {"allocatable": {"cpu": cpu, "memory": memory, "pods": "110"}, "images": images,
             "conditions": [{"type": "Ready", "status": "True"}]}}));
@@ -19,7 +19,7 @@ fn only_a_worker() -> Cluster {
 }
 
 fn bind(cluster: &mut Cluster, kind: &str, namespace: Option<&str>, subject: Value) {
-    cluster.show(json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind,
+    cluster.publish(json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind,
         "metadata": {"name": "binding", "namespace": namespace}, "subjects": [subject],
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "view"}}));
 }
@@ -121,6 +121,6 @@ fn a_trusted_node_labelled_as_worker_takes_any_pod() {
     let mut cluster = only_a_worker();
     let mut node = cluster.snapshot.get(&Key::cluster(&kinds::NODE, "shop-1")).unwrap().value();
     node["metadata"]["labels"]["node-role.kubernetes.io/member"] = json!("");
-    cluster.show(node);
+    cluster.publish(node);
     assert_eq!(cluster.place(json!({"metadata": {"namespace": "kube-system"}})), Ok("shop-1".into()));
 }

@@ -181,7 +181,7 @@ impl FlakyLink {
                 tokio::spawn(async move {
                     if let Ok(far) = TcpStream::connect(to).await {
                         let ((a, b), (c, d)) = (near.into_split(), far.into_split());
-                        tokio::join!(carry(a, d, flows.subscribe()), carry(c, b, flows.subscribe()));
+                        tokio::join!(forward(a, d, flows.subscribe()), forward(c, b, flows.subscribe()));
                     }
                 });
             }
@@ -195,7 +195,7 @@ impl FlakyLink {
     }
 }
 
-async fn carry(
+async fn forward(
     mut from: tokio::net::tcp::OwnedReadHalf,
     mut to: tokio::net::tcp::OwnedWriteHalf,
     mut flows: watch::Receiver<bool>,

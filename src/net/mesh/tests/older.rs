@@ -27,7 +27,7 @@ fn older(key: &Keypair) -> BoxedTransport {
 }
 
 /// Connects two transports and returns the peer that each one sees.
-async fn meet(mut listener: BoxedTransport, mut dialer: BoxedTransport) -> [PeerId; 2] {
+async fn connect(mut listener: BoxedTransport, mut dialer: BoxedTransport) -> [PeerId; 2] {
     listener.listen_on(ListenerId::next(), "/ip4/127.0.0.1/tcp/0".parse().unwrap()).unwrap();
     let address = loop {
         if let TransportEvent::NewAddress { listen_addr, .. } = listener.select_next_some().await {
@@ -53,7 +53,7 @@ async fn falls_back_to_noise_for_older_builds() {
     let keys = [1, 2].map(|n| identity::keypair(&key(n)));
     let [one, two] = [0, 1].map(|n: usize| keys[n].public().to_peer_id());
     let ours = || transport::build(&keys[0], tokio::sync::mpsc::channel(1).0).unwrap();
-    let met = [meet(ours(), older(&keys[1])), meet(older(&keys[1]), ours())].map(|met| timeout(TEST_TIMEOUT, met));
+    let met = [connect(ours(), older(&keys[1])), connect(older(&keys[1]), ours())].map(|met| timeout(TEST_TIMEOUT, met));
     let [dialled, dialling] = met;
     assert_eq!(dialled.await.unwrap(), [two, one]);
     assert_eq!(dialling.await.unwrap(), [one, two]);

@@ -23,7 +23,7 @@ use skein_routing::routes::{Backends, Listen};
 
 use crate::proxy::access::Client;
 use crate::proxy::dial::dial;
-use crate::proxy::dispatch::by_rule;
+use crate::proxy::dispatch::target_for_rule;
 use crate::proxy::shared::{Shared, lock};
 
 use super::exchange;
@@ -99,7 +99,7 @@ async fn forward_tls_route(
         .routes()
         .web
         .stream(listen, name)
-        .and_then(|rule| by_rule(shared, rule))
+        .and_then(|rule| target_for_rule(shared, rule))
         .map(|(t, to)| (t, to.clone()));
     let (target, upstream) = found.ok_or(io::ErrorKind::NotFound)?;
     let (_pick, mut server) = dial(&target, client, shared, None).await?;

@@ -153,7 +153,7 @@ impl FilterChain<'_> {
         let method =
             requested.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| self.head.method == Method::OPTIONS)?;
         let allowed =
-            |list: &str, requested: Option<&HeaderValue>| if list == "*" { requested.cloned() } else { filled(list) };
+            |list: &str, requested: Option<&HeaderValue>| if list == "*" { requested.cloned() } else { non_empty_header(list) };
         let granted = [
             (header::ACCESS_CONTROL_ALLOW_METHODS, allowed(&cors.methods, Some(method))),
             (
@@ -262,7 +262,7 @@ pub(super) fn apply_to_response(steps: [&[Filter]; 2], origin: Option<&HeaderVal
                         header::ACCESS_CONTROL_ALLOW_CREDENTIALS,
                         cors.credentials.then(|| HeaderValue::from_static("true")),
                     ),
-                    (header::ACCESS_CONTROL_EXPOSE_HEADERS, filled(&cors.exposed)),
+                    (header::ACCESS_CONTROL_EXPOSE_HEADERS, non_empty_header(&cors.exposed)),
                 ];
                 for (name, value) in granted {
                     response.remove(&name);
@@ -274,7 +274,7 @@ pub(super) fn apply_to_response(steps: [&[Filter]; 2], origin: Option<&HeaderVal
     }
 }
 
-fn filled(list: &str) -> Option<HeaderValue> {
+fn non_empty_header(list: &str) -> Option<HeaderValue> {
     list.parse().ok().filter(|_| !list.is_empty())
 }
 

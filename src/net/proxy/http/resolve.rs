@@ -40,7 +40,7 @@ pub(super) fn in_cluster(routes: &Routes, name: &str, port: u16) -> io::Result<S
 }
 
 /// Looks up a name with the host's resolver. With `or_gateway`, the gateway's own ports are permitted too.
-pub(super) async fn outside(access: &Access, host: &str, port: u16, or_gateway: bool) -> io::Result<SocketAddrV4> {
+pub(super) async fn external(access: &Access, host: &str, port: u16, or_gateway: bool) -> io::Result<SocketAddrV4> {
     let mut all = tokio::net::lookup_host((host, port)).await?;
     let found = all.find_map(|at| if let SocketAddr::V4(at) = at { Some(at) } else { None });
     let found = found.ok_or_else(|| io::Error::other(format!("{host} has no IPv4 address")))?;

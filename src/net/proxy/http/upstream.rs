@@ -184,14 +184,14 @@ async fn connect(
         BackendAddress::Service(listen) => *listen,
         BackendAddress::Named(host, port) | BackendAddress::Published(host, port) => {
             let address =
-                resolve::outside(&shared.access, host, *port, matches!(to.place, BackendAddress::Published(..)))
+                resolve::external(&shared.access, host, *port, matches!(to.place, BackendAddress::Published(..)))
                     .await?;
-            return outside(connection, (address, to), repeatable).await;
+            return connect_direct(connection, (address, to), repeatable).await;
         }
         BackendAddress::Cluster(name, port) => {
             let address = resolve::in_cluster(&shared.access.routes(), name, *port)?;
             if !shared.access.is_cluster_ip(*address.ip()) {
-                return outside(connection, (address, to), repeatable).await;
+                return connect_direct(connection, (address, to), repeatable).await;
             }
             let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
             to.place = BackendAddress::Service(listen);
@@ -215,7 +215,7 @@ async fn connect(
     ))
 }
 
-async fn outside(Connection { shared, client, .. }: &Connection, key: Key, repeatable: bool) -> io::Result<PooledConn> {
+async fn connect_direct(Connection { shared, client, .. }: &Connection, key: Key, repeatable: bool) -> io::Result<PooledConn> {
     if let Some(conn) = shared.gateway.pool.take(&key, repeatable) {
         return Ok(PooledConn::new(conn, key, None, false, Some(shared)));
     }

@@ -167,12 +167,12 @@ impl Node {
         };
         match answer {
             Ok(stamp) => pending.decided = pending.decided.or(Some(stamp)),
-            Err(refusal) if pending.decided.is_none() => self.refuse_lease(now, id, refusal),
+            Err(refusal) if pending.decided.is_none() => self.fail_lease_write(now, id, refusal),
             Err(_) => {}
         }
     }
 
-    fn refuse_lease(&mut self, now: Now, id: u64, refusal: Refusal) {
+    fn fail_lease_write(&mut self, now: Now, id: u64, refusal: Refusal) {
         let Some(pending) = self.cluster.leases.pending.remove(&id) else { return };
         let key = pending.key;
         let rejected = match refusal {
@@ -240,7 +240,7 @@ impl Node {
         let lost: Vec<u64> =
             self.cluster.leases.pending.iter().filter(|(_, pending)| lost(pending)).map(|(id, _)| *id).collect();
         for id in lost {
-            self.refuse_lease(now, id, Refusal::Unknown);
+            self.fail_lease_write(now, id, Refusal::Unknown);
         }
     }
 }

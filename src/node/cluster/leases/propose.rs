@@ -40,7 +40,7 @@ impl Node {
             taken.pop_first();
         }
         if self.cluster.leadership.is_leader() && !self.authorize_lease_write(now, from, &write) {
-            return self.answer_lease(now, LeaseRequester::Remote(from, id), Err(Refusal::Stale));
+            return self.respond_to_lease_write(now, LeaseRequester::Remote(from, id), Err(Refusal::Stale));
         }
         self.submit_lease_write(now, LeaseRequester::Remote(from, id), write);
     }
@@ -48,17 +48,17 @@ impl Node {
     /// Proposes a write, or queues it behind those in flight for the same Lease.
     pub(super) fn submit_lease_write(&mut self, now: Now, requester: LeaseRequester, write: LeaseWrite) {
         if !self.cluster.leadership.is_leader() {
-            return self.answer_lease(now, requester, Err(Refusal::NotLeader));
+            return self.respond_to_lease_write(now, requester, Err(Refusal::NotLeader));
         }
         if !write.is_valid() {
-            return self.answer_lease(now, requester, Err(Refusal::Malformed));
+            return self.respond_to_lease_write(now, requester, Err(Refusal::Malformed));
         }
         if !self.cluster.leases.proposed.contains_key(&write.register) {
             return self.propose_lease(now, requester, write);
         }
         let queued = self.cluster.leases.queue.iter().map(|(_, write)| write.register.as_str());
         if let Err(message) = check_queue(queued, &write.register) {
-            return self.answer_lease(now, requester, Err(Refusal::QueueFull(message)));
+            return self.respond_to_lease_write(now, requester, Err(Refusal::QueueFull(message)));
         }
         self.cluster.leases.queue.push_back((requester, write));
     }
@@ -69,13 +69,13 @@ impl Node {
         // The committed value is current: this leader is established, and no other write to this register is in flight.
         let current = registers.get(&key).and_then(|register| version_of(&register.value));
         if current != expected {
-            return self.answer_lease(now, requester, Err(Refusal::Stale));
+            return self.respond_to_lease_write(now, requester, Err(Refusal::Stale));
         }
         let value = record.unwrap_or_default();
         if !value.is_empty()
             && let Err(message) = self.charge_lease(now, &key, &value, false)
         {
-            return self.answer_lease(now, requester, Err(Refusal::OverBudget(message)));
+            return self.respond_to_lease_write(now, requester, Err(Refusal::OverBudget(message)));
         }
         let id = self.cluster.leadership.next_proposal_id();
         self.cluster.leases.proposed.insert(key.clone(), (id, requester));
@@ -94,7 +94,7 @@ impl Node {
             Err(ProposalError::Lost) => Err(Refusal::Unknown),
             Err(ProposalError::OutOfBounds) => Err(Refusal::RegistersFull),
         };
-        self.answer_lease(now, requester, answer);
+        self.respond_to_lease_write(now, requester, answer);
         while !self.cluster.leases.proposed.contains_key(&key) {
             let Some(next) = self.cluster.leases.queue.iter().position(|(_, write)| write.register == key) else {
                 break;
@@ -107,11 +107,11 @@ impl Node {
     /// Fails the queued writes when this node steps down.
     pub(crate) fn fail_queued_lease_writes(&mut self, now: Now) {
         for (requester, _) in std::mem::take(&mut self.cluster.leases.queue) {
-            self.answer_lease(now, requester, Err(Refusal::NotLeader));
+            self.respond_to_lease_write(now, requester, Err(Refusal::NotLeader));
         }
     }
 
-    fn answer_lease(&mut self, now: Now, requester: LeaseRequester, answer: Result<Stamp, Refusal>) {
+    fn respond_to_lease_write(&mut self, now: Now, requester: LeaseRequester, answer: Result<Stamp, Refusal>) {
         match requester {
             LeaseRequester::Local(id) => self.on_lease_response(now, self.ledger.store.node_id(), id, answer),
             LeaseRequester::Remote(to, id) => self.ledger.out.send(to, Message::LeaseResponse { id, answer }),

@@ -14,7 +14,7 @@ pub(super) fn namespaces(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 
 pub(super) fn ports(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let mut ports = BTreeSet::<String>::new();
-    let bad = pod.containers_that(|container| {
+    let bad = pod.containers_where(|container| {
         let own = container["ports"].as_array().into_iter().flatten().filter_map(|port| port["hostPort"].as_u64());
         let own: Vec<_> = own.filter(|port| *port != 0).map(|port| port.to_string()).collect();
         let any = !own.is_empty();
@@ -32,7 +32,7 @@ pub(super) fn ports(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 /// that only the node may reach.
 pub(super) fn probes(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let mut hosts = BTreeSet::<&str>::new();
-    let bad = pod.containers_that(|container| {
+    let bad = pod.containers_where(|container| {
         let lifecycle = &container["lifecycle"];
         let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|probe| &container[probe]);
         let handlers = probes.into_iter().chain([&lifecycle["postStart"], &lifecycle["preStop"]]);
@@ -53,7 +53,7 @@ pub(super) fn probes(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 
 pub(super) fn process(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let is_one = |of: &Value| of["securityContext"]["windowsOptions"]["hostProcess"] == true;
-    let setters = setters(is_one(pod.spec), &pod.containers_that(|container| is_one(container)));
+    let setters = setters(is_one(pod.spec), &pod.containers_where(|container| is_one(container)));
     (!setters.is_empty()).then(|| {
         let detail = format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters.join(" and "));
         Violation { reason: "hostProcess", detail }

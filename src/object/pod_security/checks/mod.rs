@@ -60,12 +60,12 @@ static BASELINE: [Check; 12] = [
 
 static RESTRICTED: [Check; 7] = [
     check("allowPrivilegeEscalation", 8, privileges::escalation),
-    Check { overrides: "capabilities_baseline", ..check("capabilities_restricted", 22, privileges::kept_capabilities) },
+    Check { overrides: "capabilities_baseline", ..check("capabilities_restricted", 22, privileges::restricted_capabilities) },
     Check { overrides: "procMount", ..check("procMount_restricted", 35, profiles::proc_mount) },
     Check { overrides: "hostPathVolumes", ..check("restrictedVolumes", 0, volumes::restricted) },
     check("runAsNonRoot", 0, privileges::non_root),
     check("runAsUser", 23, privileges::user),
-    Check { overrides: "seccompProfile_baseline", ..check("seccompProfile_restricted", 19, profiles::seccomp_given) },
+    Check { overrides: "seccompProfile_baseline", ..check("seccompProfile_restricted", 19, profiles::restricted_seccomp) },
 ];
 
 /// Returns the violations of `standard` by `pod`.
@@ -91,7 +91,7 @@ impl<'a> Pod<'a> {
     }
 
     /// Returns the names of the containers that match a predicate.
-    fn containers_that(&self, holds: impl FnMut(&&'a Value) -> bool) -> Vec<&'a str> {
+    fn containers_where(&self, holds: impl FnMut(&&'a Value) -> bool) -> Vec<&'a str> {
         self.containers().filter(holds).map(|container| text(&container["name"])).collect()
     }
 }

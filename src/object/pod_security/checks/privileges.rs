@@ -24,7 +24,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
 ];
 
 pub(super) fn privileged(pod: &Pod<'_>, _: u64) -> Option<Violation> {
-    let bad = pod.containers_that(|container| container["securityContext"]["privileged"] == true);
+    let bad = pod.containers_where(|container| container["securityContext"]["privileged"] == true);
     (!bad.is_empty()).then(|| {
         let detail = format!("{} must not set securityContext.privileged=true", containers(&bad));
         Violation { reason: "privileged", detail }
@@ -34,7 +34,7 @@ pub(super) fn privileged(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 /// Returns the containers that add capabilities other than `allowed`, and those capabilities.
 fn added<'a>(pod: &Pod<'a>, allowed: &[&str]) -> (Vec<&'a str>, BTreeSet<&'a str>) {
     let mut all = BTreeSet::<&str>::new();
-    let bad = pod.containers_that(|container| {
+    let bad = pod.containers_where(|container| {
         let own = container["securityContext"]["capabilities"]["add"].as_array().into_iter().flatten().map(text);
         let own: Vec<_> = own.filter(|capability| !allowed.contains(capability)).collect();
         let any = !own.is_empty();
@@ -55,8 +55,8 @@ pub(super) fn added_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
         .then(|| Violation { reason: "non-default capabilities", detail: must_not_add(&bad, &capabilities) })
 }
 
-pub(super) fn kept_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
-    let keeps = pod.containers_that(|container| {
+pub(super) fn restricted_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
+    let keeps = pod.containers_where(|container| {
         let dropped = container["securityContext"]["capabilities"]["drop"].as_array();
         !dropped.is_some_and(|all| all.iter().any(|capability| capability == "ALL"))
     });
@@ -69,7 +69,7 @@ pub(super) fn kept_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 }
 
 pub(super) fn escalation(pod: &Pod<'_>, _: u64) -> Option<Violation> {
-    let bad = pod.containers_that(|container| container["securityContext"]["allowPrivilegeEscalation"] != false);
+    let bad = pod.containers_where(|container| container["securityContext"]["allowPrivilegeEscalation"] != false);
     (!bad.is_empty()).then(|| {
         let detail = format!("{} must set securityContext.allowPrivilegeEscalation=false", containers(&bad));
         Violation { reason: "allowPrivilegeEscalation != false", detail }
@@ -79,8 +79,8 @@ pub(super) fn escalation(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 pub(super) fn non_root(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let setting = |of: &Value| of["securityContext"]["runAsNonRoot"].as_bool();
     let of_pod = setting(pod.spec);
-    let setters = setters(of_pod == Some(false), &pod.containers_that(|container| setting(container) == Some(false)));
-    let unset = pod.containers_that(|container| setting(container).or(of_pod).is_none());
+    let setters = setters(of_pod == Some(false), &pod.containers_where(|container| setting(container) == Some(false)));
+    let unset = pod.containers_where(|container| setting(container).or(of_pod).is_none());
     let detail = match (setters.is_empty(), unset.is_empty()) {
         (false, _) => format!("{} must not set securityContext.runAsNonRoot=false", setters.join(" and ")),
         (true, false) => format!("pod or {} must set securityContext.runAsNonRoot=true", containers(&unset)),
@@ -91,7 +91,7 @@ pub(super) fn non_root(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 
 pub(super) fn user(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let is_root = |of: &Value| of["securityContext"]["runAsUser"] == 0;
-    let setters = setters(is_root(pod.spec), &pod.containers_that(|container| is_root(container)));
+    let setters = setters(is_root(pod.spec), &pod.containers_where(|container| is_root(container)));
     (!setters.is_empty()).then(|| Violation {
         reason: "runAsUser=0",
         detail: format!("{} must not set runAsUser=0", setters.join(" and ")),

@@ -33,7 +33,7 @@ fn bad_type<'a>(of: &'a Value, field: &str) -> Option<&'a str> {
 fn bad_types<'a>(pod: &Pod<'a>, field: &str) -> (Vec<String>, BTreeSet<&'a str>) {
     let of_pod = bad_type(pod.spec, field);
     let mut types = BTreeSet::from_iter(of_pod);
-    let bad = pod.containers_that(|container| {
+    let bad = pod.containers_where(|container| {
         let own = bad_type(container, field);
         types.extend(own);
         own.is_some()
@@ -60,7 +60,7 @@ pub(super) fn app_armor(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 
 pub(super) fn proc_mount(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let mut types = BTreeSet::<&str>::new();
-    let bad = pod.containers_that(|container| {
+    let bad = pod.containers_where(|container| {
         let own = container["securityContext"]["procMount"].as_str().filter(|kind| *kind != "Default");
         types.extend(own);
         own.is_some()
@@ -85,7 +85,7 @@ pub(super) fn se_linux(pod: &Pod<'_>, minor: u64) -> Option<Violation> {
         bad_type || !own_user.is_empty() || !own_role.is_empty()
     };
     let of_pod = is_bad(pod.spec);
-    let setters = setters(of_pod, &pod.containers_that(|container| is_bad(container)));
+    let setters = setters(of_pod, &pod.containers_where(|container| is_bad(container)));
     (!setters.is_empty()).then(|| {
         let types = (!types.is_empty()).then(|| format!("{} {}", plural("type", "types", types.len()), quoted(&types)));
         let user = user.then(|| "user may not be set".to_owned());
@@ -128,13 +128,13 @@ fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-pub(super) fn seccomp_given(pod: &Pod<'_>, _: u64) -> Option<Violation> {
+pub(super) fn restricted_seccomp(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let (setters, types) = bad_types(pod, "seccompProfile");
     if !setters.is_empty() {
         return Some(must_not_be(&setters, &types));
     }
     let is_given = |of: &Value| of["securityContext"]["seccompProfile"].is_object();
-    let unset = pod.containers_that(|container| !is_given(pod.spec) && !is_given(container));
+    let unset = pod.containers_where(|container| !is_given(pod.spec) && !is_given(container));
     (!unset.is_empty()).then(|| {
         let subjects = containers(&unset);
         let detail = format!(

@@ -13,7 +13,7 @@ const REASONS: &[&str] = &["FieldValueDuplicate", "FieldValueForbidden", "FieldV
 pub(super) fn check(schema: &Field<'_>, causes: &mut Causes) -> Vec<String> {
     let read = Schema::of(schema.value);
     let mut place = Checker { causes, missing: Vec::new() };
-    place.level(schema, &read, StaticType::Object(&read), None);
+    place.check_level(schema, &read, StaticType::Object(&read), None);
     place.missing
 }
 
@@ -25,7 +25,7 @@ struct Checker<'c> {
 impl Checker<'_> {
     /// Checks the rules of `schema` and its nested schemas. `uncorrelatable` is the path of an enclosing list whose
     /// elements cannot be correlated with old values.
-    fn level(&mut self, place: &Field<'_>, schema: &Schema, shape: StaticType<'_>, uncorrelatable: Option<&str>) {
+    fn check_level(&mut self, place: &Field<'_>, schema: &Schema, shape: StaticType<'_>, uncorrelatable: Option<&str>) {
         if !schema.has_cel_rules {
             return;
         }
@@ -51,11 +51,11 @@ impl Checker<'_> {
         }
         for (name, property) in place.child("properties").entries() {
             if let Some(inner) = schema.properties.get(name) {
-                self.level(&property, inner, StaticType::Of(inner), uncorrelatable);
+                self.check_level(&property, inner, StaticType::Of(inner), uncorrelatable);
             }
         }
         if let Some(inner) = &schema.values {
-            self.level(&place.child("additionalProperties"), inner, StaticType::Of(inner), uncorrelatable);
+            self.check_level(&place.child("additionalProperties"), inner, StaticType::Of(inner), uncorrelatable);
         }
         if let Some(inner) = &schema.items {
             let uncorrelatable = if matches!(schema.list, ListType::Map(_)) {
@@ -63,11 +63,11 @@ impl Checker<'_> {
             } else {
                 Some(uncorrelatable.unwrap_or(&place.path))
             };
-            self.level(&place.child("items"), inner, StaticType::Of(inner), uncorrelatable);
+            self.check_level(&place.child("items"), inner, StaticType::Of(inner), uncorrelatable);
         }
         for (inner, also) in schema.rules.all_of.iter().zip(place.child("allOf").items()) {
             // An `allOf` schema only adds constraints and does not declare fields.
-            self.level(&also, inner, StaticType::Any, uncorrelatable);
+            self.check_level(&also, inner, StaticType::Any, uncorrelatable);
         }
     }
 

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::custom::{self, Schema, Type};
 
-use super::super::field::{Causes, Field, shown};
+use super::super::field::{Causes, Field, display_value};
 
 /// Unsupported JSON Schema keywords.
 const UNSUPPORTED: &[&str] = &["definitions", "dependencies", "patternProperties", "id", "$schema", "additionalItems"];
@@ -114,11 +114,11 @@ fn level(schema: &Field<'_>, place: Level, depth: usize, causes: &mut Causes) {
         for (at, junct) in schema.child(name).items().enumerate() {
             // The junctor patterns of `x-kubernetes-int-or-string` may specify a type.
             let one = is_int_or_string(schema.value, name, at);
-            restriction(&junct, schema.value, one, depth + 1, causes);
+            junctor_branch(&junct, schema.value, one, depth + 1, causes);
         }
     }
     if schema.has("not") {
-        restriction(&schema.child("not"), schema.value, false, depth + 1, causes);
+        junctor_branch(&schema.child("not"), schema.value, false, depth + 1, causes);
     }
     default(schema, causes);
 }
@@ -187,7 +187,7 @@ fn lists(schema: &Field<'_>, causes: &mut Causes) {
         _ => causes.not_supported(&list, &["atomic", "map", "set"]),
     }
     if keys.len() > 0 && list.text() != "map" {
-        causes.invalid_as(&list, &shown(list.value), "must be map if x-kubernetes-list-map-keys is non-empty");
+        causes.invalid_as(&list, &display_value(list.value), "must be map if x-kubernetes-list-map-keys is non-empty");
     }
     let map = schema.child("x-kubernetes-map-type");
     if !map.text().is_empty() {
@@ -203,7 +203,7 @@ fn is_int_or_string(schema: &Value, name: &str, at: usize) -> bool {
 }
 
 /// Checks a schema inside a logical junctor, which may only constrain what `outer` declares.
-fn restriction(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: usize, causes: &mut Causes) {
+fn junctor_branch(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: usize, causes: &mut Causes) {
     if depth > MAX_DEPTH {
         return causes.invalid_as(schema, "schema", &format!("must not be nested more than {MAX_DEPTH} levels deep"));
     }
@@ -216,7 +216,7 @@ fn restriction(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: us
     for (name, property) in schema.child("properties").entries() {
         let known = outer["properties"].get(name);
         match known {
-            Some(known) => restriction(&property, known, false, depth + 1, causes),
+            Some(known) => junctor_branch(&property, known, false, depth + 1, causes),
             None if outer["x-kubernetes-preserve-unknown-fields"] == true
                 || outer["additionalProperties"].is_object() => {}
             None => {
@@ -230,15 +230,15 @@ fn restriction(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: us
     }
     let items = schema.child("items");
     if items.value.is_object() {
-        restriction(&items, &outer["items"], false, depth + 1, causes);
+        junctor_branch(&items, &outer["items"], false, depth + 1, causes);
     }
     for name in ["allOf", "anyOf", "oneOf"] {
         for junct in schema.child(name).items() {
-            restriction(&junct, outer, may_have_type && name == "anyOf", depth + 1, causes);
+            junctor_branch(&junct, outer, may_have_type && name == "anyOf", depth + 1, causes);
         }
     }
     if schema.has("not") {
-        restriction(&schema.child("not"), outer, false, depth + 1, causes);
+        junctor_branch(&schema.child("not"), outer, false, depth + 1, causes);
     }
 }
 

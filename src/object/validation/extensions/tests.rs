@@ -22,7 +22,7 @@ fn errors(edit: impl Fn(&mut Value)) -> Vec<String> {
     validation::on_create(&kinds::CUSTOM_RESOURCE_DEFINITION, &crd).iter().map(ToString::to_string).collect()
 }
 
-fn of_schema(schema: &Value) -> Vec<String> {
+fn schema_errors(schema: &Value) -> Vec<String> {
     errors(|crd| {
         crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]["properties"]["size"] =
             schema.clone();
@@ -148,14 +148,14 @@ fn schemas_must_be_structural() {
         ),
         (json!({"type": "string", "$ref": "#/x"}), "$ref: Forbidden: $ref is not supported"),
     ] {
-        assert_eq!(of_schema(&schema), [format!("{at}.{fault}")]);
+        assert_eq!(schema_errors(&schema), [format!("{at}.{fault}")]);
     }
     assert!(
-        of_schema(&json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}))
+        schema_errors(&json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}))
             .is_empty()
     );
-    assert!(of_schema(&json!({"x-kubernetes-preserve-unknown-fields": true})).is_empty());
-    let bad = of_schema(&json!({"type": "string", "pattern": "("}));
+    assert!(schema_errors(&json!({"x-kubernetes-preserve-unknown-fields": true})).is_empty());
+    let bad = schema_errors(&json!({"type": "string", "pattern": "("}));
     assert!(bad[0].contains("must be a valid regular expression, but isn't"), "{bad:?}");
 }
 
@@ -171,7 +171,7 @@ fn crd_scope_is_immutable() {
 }
 
 /// Returns the CEL rule errors and warnings of a CRD with this `spec` schema.
-fn of_rules(spec: &Value) -> (Vec<String>, Vec<String>) {
+fn rule_diagnostics(spec: &Value) -> (Vec<String>, Vec<String>) {
     let mut crd = definition();
     crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = json!({"type": "object", "properties": {"spec": spec}});
     let causes = validation::on_client_create(&kinds::CUSTOM_RESOURCE_DEFINITION, &crd);
@@ -221,14 +221,14 @@ fn invalid_rules_are_rejected() {
         (json!({"rule": "true", "reason": "Because"}), "reason: Unsupported value: \"Because\""),
         (json!({"message": "x"}), "rule: Required value"),
     ] {
-        let (faults, warnings) = of_rules(&spec(rule));
+        let (faults, warnings) = rule_diagnostics(&spec(rule));
         assert!(faults.len() == 1 && faults[0].starts_with(&format!("{at}.{fault}")), "{faults:#?}");
         assert!(warnings.is_empty());
     }
     let good = "has(self.a) && self.my__dash__name.size() < self.n && oldSelf.n <= self.n";
-    assert_eq!(of_rules(&spec(json!({"rule": good}))), (vec![], vec![]));
+    assert_eq!(rule_diagnostics(&spec(json!({"rule": good}))), (vec![], vec![]));
     let of_items = json!({"type": "array", "items": spec(json!({"rule": "self.n == oldSelf.n"}))});
-    let (faults, _) = of_rules(&of_items);
+    let (faults, _) = rule_diagnostics(&of_items);
     assert!(
         faults[0]
             .ends_with("uncorrelatable portion of the schema within spec.validation.openAPIV3Schema.properties[spec]")
@@ -238,7 +238,7 @@ fn invalid_rules_are_rejected() {
 #[test]
 fn unsupported_rules_cause_a_warning() {
     let (faults, warnings) =
-        of_rules(&json!({"type": "string", "x-kubernetes-validations": [{"rule": "isSemver(self)"}]}));
+        rule_diagnostics(&json!({"type": "string", "x-kubernetes-validations": [{"rule": "isSemver(self)"}]}));
     assert!(faults.is_empty());
     assert_eq!(
         warnings,

@@ -59,7 +59,7 @@ pub(in crate::validation) fn container_resource(name: &str, amount: &Field<'_>, 
         if !malformed && !is_standard(name) {
             causes.invalid_as(amount, &shown, "must be a standard resource type or fully qualified");
         }
-        if !is_of_containers(name) {
+        if !is_container_resource(name) {
             causes.invalid_as(amount, &shown, "must be a standard resource for containers");
         }
     } else if !is_native(name) && !is_extended(name) {
@@ -81,12 +81,12 @@ pub(in crate::validation) fn value(name: &str, amount: &Field<'_>, causes: &mut 
     }
 }
 
-fn is_of_containers(name: &str) -> bool {
+fn is_container_resource(name: &str) -> bool {
     ["cpu", "memory", "ephemeral-storage"].contains(&name) || name.starts_with("hugepages-")
 }
 
 fn is_standard(name: &str) -> bool {
-    is_of_containers(name) || ["storage", "pods"].contains(&name)
+    is_container_resource(name) || ["storage", "pods"].contains(&name)
 }
 
 /// Returns whether `name` is a native resource: unprefixed, or in the `kubernetes.io` domain.

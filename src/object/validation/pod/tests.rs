@@ -31,13 +31,13 @@ fn with(members: Value) -> Value {
     spec
 }
 
-fn faults(spec: Value) -> Vec<String> {
+fn errors(spec: Value) -> Vec<String> {
     on_create(&kinds::POD, &pod(spec)).iter().map(ToString::to_string).collect()
 }
 
 fn check(table: &[(Value, &[&str])]) {
     for (spec, messages) in table {
-        assert_eq!(faults(spec.clone()), *messages, "{spec}");
+        assert_eq!(errors(spec.clone()), *messages, "{spec}");
     }
 }
 
@@ -67,7 +67,7 @@ fn valid_pods_pass() {
         ),
         with(json!({"hostNetwork": true, "dnsPolicy": "None", "dnsConfig": {"nameservers": ["10.0.0.1"]}})),
     ] {
-        assert_eq!(faults(spec.clone()), [""; 0], "{spec}");
+        assert_eq!(errors(spec.clone()), [""; 0], "{spec}");
     }
 }
 
@@ -101,7 +101,7 @@ fn containers_are_checked() {
             ],
         ),
     ]);
-    let messages = faults(json!({"containers": [{"name": "Web", "image": "x"}]}));
+    let messages = errors(json!({"containers": [{"name": "Web", "image": "x"}]}));
     assert_eq!(
         messages,
         [
@@ -290,11 +290,11 @@ fn probes_have_one_handler() {
         ),
     ];
     for (probe, messages) in table {
-        assert_eq!(faults(with_container(json!({ "livenessProbe": probe }))), messages, "{probe}");
+        assert_eq!(errors(with_container(json!({ "livenessProbe": probe }))), messages, "{probe}");
     }
     let ready = json!({"tcpSocket": {"port": 80}, "successThreshold": 2, "terminationGracePeriodSeconds": 5});
     assert_eq!(
-        faults(with_container(json!({ "readinessProbe": ready }))),
+        errors(with_container(json!({ "readinessProbe": ready }))),
         [
             "spec.containers[0].readinessProbe.terminationGracePeriodSeconds: Invalid value: 5: must not be set for readinessProbes"
         ]
@@ -339,7 +339,7 @@ fn resources_are_checked() {
         ),
     ];
     for (resources, messages) in table {
-        assert_eq!(faults(with_container(json!({ "resources": resources }))), messages, "{resources}");
+        assert_eq!(errors(with_container(json!({ "resources": resources }))), messages, "{resources}");
     }
 }
 

@@ -13,7 +13,7 @@ const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].imag
 
 /// Checks a Pod update.
 pub(in crate::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    meta::slot_is_kept(new, old, causes);
+    meta::slot_is_immutable(new, old, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));
     super::pod(&new, causes);
     for list in ["containers", "initContainers"] {

@@ -13,7 +13,7 @@ fn web(spec: Value) -> Value {
     web
 }
 
-fn faults(spec: Value) -> Vec<String> {
+fn errors(spec: Value) -> Vec<String> {
     on_create(&kinds::SERVICE, &web(spec)).iter().map(ToString::to_string).collect()
 }
 
@@ -28,7 +28,7 @@ fn valid_services_pass() {
         json!({"type": "ExternalName", "externalName": "example.com."}),
         json!({"type": "LoadBalancer", "ports": [{"port": 80}], "sessionAffinity": "ClientIP"}),
     ] {
-        assert_eq!(faults(spec.clone()), [""; 0], "{spec}");
+        assert_eq!(errors(spec.clone()), [""; 0], "{spec}");
     }
 }
 
@@ -97,7 +97,7 @@ fn errors_match_upstream() {
         ),
     ];
     for (spec, messages) in table {
-        assert_eq!(faults(spec.clone()), messages, "{spec}");
+        assert_eq!(errors(spec.clone()), messages, "{spec}");
     }
 }
 

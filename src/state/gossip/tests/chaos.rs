@@ -14,7 +14,7 @@ struct Faults {
     writes: usize,
 }
 
-fn storm(seed: u64) -> (World, Faults) {
+fn run_with_faults(seed: u64) -> (World, Faults) {
     let mut world = World::connected(3 + u8::try_from(seed % 3).unwrap(), seed);
     let mut faults = Faults::default();
     world.faults = LinkFaults { lost: 100, duplicated: 50, delay: ms(1), jitter: ms(60) };
@@ -53,7 +53,7 @@ fn numbers(world: &World, at: usize) -> VersionVector {
 fn all_agree_after_a_storm() {
     let (mut worst, mut sum, mut pulls, mut exchanges) = (ms(0), Faults::default(), 0, 0);
     for seed in 0..25 {
-        let (mut world, faults) = storm(seed);
+        let (mut world, faults) = run_with_faults(seed);
         for (a, b) in world.pairs() {
             world.connect(a, b);
         }
@@ -80,7 +80,7 @@ fn all_agree_after_a_storm() {
 #[test]
 fn same_seed_gives_same_run() {
     let run = |seed| {
-        let (world, _) = storm(seed);
+        let (world, _) = run_with_faults(seed);
         (world.sent.clone(), world.bytes, world.counts())
     };
     assert_eq!(run(7), run(7));

@@ -34,7 +34,7 @@ fn ten_differences_in_100_000_objects_are_found_in_a_few_rounds_and_50_kilobytes
     world.input(0, Input::Exchange(world.nodes[1].id));
     let took = loop {
         world.run(ms(1));
-        if world.agree() {
+        if world.is_converged() {
             break world.now.since(start);
         }
     };

@@ -68,7 +68,7 @@ fn mutated_bytes_neither_panic_nor_stop_a_node() {
                 }
                 Err(_) => refused += 1,
             }
-            if let Ok(numbers) = numbers_of_bytes(&bytes) {
+            if let Ok(numbers) = decode_version_vector(&bytes) {
                 let from = world.nodes[0].id;
                 world.input(2, Input::PeerVersions { from, numbers });
             }
@@ -98,7 +98,7 @@ fn false_version_vectors_cost_little() {
     assert!(world.count("begin") < 60, "a minute of lies: {:?}", world.sent);
     world.publish(1, 1, 10);
     world.run(ms(5));
-    assert!(world.agree());
+    assert!(world.is_converged());
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn messages_that_are_too_large_are_refused() {
     assert!(of(1, &large).is_ok(), "one record may be larger; this one is unsigned and dropped");
     assert!(Message::of_bytes(&vec![0; 6 << 20]).is_err());
     let many: VersionVector = (0..65).map(|n| (NodeId([n; 32]), (1, 1))).collect();
-    assert!(numbers_of_bytes(&numbers_to_bytes(&many)).is_err());
+    assert!(decode_version_vector(&encode_version_vector(&many)).is_err());
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn large_publish_is_split_into_bounded_batches() {
     world.publish(0, 1, 3 << 20);
     world.run(ms(10));
     assert_eq!(world.count("batches"), 1 + 2 + 4 + 1);
-    assert!(world.agree());
+    assert!(world.is_converged());
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn small_difference_lists_only_its_buckets() {
     world.bytes = 0;
     world.input(0, Input::Exchange(world.nodes[1].id));
     world.run(ms(20));
-    assert!(world.agree());
+    assert!(world.is_converged());
     println!("2 differences in 3,000 records: {} bytes", world.bytes);
     assert!(world.bytes < 5_000, "{} bytes", world.bytes);
 }
@@ -156,7 +156,7 @@ fn simultaneous_starts_share_one_session() {
     world.input(1, Input::Exchange(world.nodes[0].id));
     world.input(0, Input::Exchange(world.nodes[1].id));
     world.run(ms(300));
-    assert!(world.agree());
+    assert!(world.is_converged());
     assert_eq!((world.nodes[0].exchanged.len(), world.nodes[1].exchanged.len()), (1, 1));
     assert_eq!(world.count("reply"), 1, "{:?}", world.sent);
 }
@@ -260,7 +260,7 @@ fn new_node_syncs_with_all_despite_session_limit() {
     world.run(ms(2_500));
     let with: BTreeSet<usize> = world.nodes[7].exchanged.iter().map(|(_, peer)| *peer).collect();
     assert_eq!(with.len(), 7, "exchanged with all: {with:?}");
-    assert!(world.agree() && world.count("busy") > 0);
+    assert!(world.is_converged() && world.count("busy") > 0);
 }
 
 #[test]
@@ -273,11 +273,11 @@ fn restarted_node_renumbers_its_batches() {
     world.connect(0, 1);
     world.connect(0, 2);
     world.run(ms(300));
-    assert!(world.agree());
+    assert!(world.is_converged());
     world.sent.clear();
     world.publish(0, 1, 10);
     world.run(ms(1));
-    assert!(world.agree());
+    assert!(world.is_converged());
     world.run(ms(1_000));
     assert_eq!(world.nodes[2].gossip.numbers()[&world.nodes[0].id], (2, 2));
     assert_eq!(world.count("begin"), 0, "{:?}", world.sent);
@@ -297,7 +297,7 @@ fn removed_wanted_record_triggers_another_session() {
     assert_eq!(world.nodes[1].exchanged, [], "the session is incomplete");
     world.run(ms(300));
     assert_eq!(world.nodes[1].exchanged.len(), 1);
-    assert!(world.agree());
+    assert!(world.is_converged());
 }
 
 #[test]

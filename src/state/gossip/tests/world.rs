@@ -313,7 +313,7 @@ impl World {
             self.next_probe = self.now + PROBE_INTERVAL;
             for (a, b) in self.links.keys().copied().collect::<Vec<_>>() {
                 for (from, to) in [(a, b), (b, a)] {
-                    let numbers = numbers_to_bytes(self.nodes[from].gossip.numbers());
+                    let numbers = encode_version_vector(self.nodes[from].gossip.numbers());
                     self.bytes += numbers.len();
                     self.post(from, to, || Event::PeerVersions(from, to, numbers.clone()));
                 }
@@ -330,7 +330,7 @@ impl World {
         let id = self.nodes[*from].id;
         let input = match event {
             Event::Message(..) => Input::Received { from: id, message: Message::of_bytes(bytes).unwrap() },
-            Event::PeerVersions(..) => Input::PeerVersions { from: id, numbers: numbers_of_bytes(bytes).unwrap() },
+            Event::PeerVersions(..) => Input::PeerVersions { from: id, numbers: decode_version_vector(bytes).unwrap() },
         };
         self.input(*to, input);
     }
@@ -338,14 +338,14 @@ impl World {
     /// Runs until all nodes have the same records, and returns the elapsed time. Panics after `timeout`.
     pub fn settle(&mut self, timeout: Duration) -> Duration {
         let start = self.now;
-        while !self.agree() {
+        while !self.is_converged() {
             assert!(self.now.since(start) < timeout, "not converged after {timeout:?}: {:?}", self.counts());
             self.run(ms(10));
         }
         self.now.since(start)
     }
 
-    pub fn agree(&self) -> bool {
+    pub fn is_converged(&self) -> bool {
         let first = self.nodes[0].held.ids();
         self.nodes.iter().all(|node| node.held.ids() == first)
     }

@@ -147,7 +147,7 @@ impl Allocations {
         spec: &mut Map<String, Value>,
         old: Option<&Map<String, Value>>,
     ) -> Result<(), Rejected> {
-        if kind_of(spec) == "ExternalName" {
+        if service_type(spec) == "ExternalName" {
             // Changing the type to ExternalName drops the previous address.
             for field in ["clusterIP", "clusterIPs"] {
                 if old.is_some_and(|old| old.get(field) == spec.get(field)) {
@@ -156,8 +156,8 @@ impl Allocations {
             }
             return Ok(());
         }
-        let requested = text(spec, "clusterIP").or_else(|| spec.get("clusterIPs")?[0].as_str().map(str::to_owned));
-        let previous = old.filter(|old| kind_of(old) != "ExternalName").and_then(|old| text(old, "clusterIP"));
+        let requested = string_field(spec, "clusterIP").or_else(|| spec.get("clusterIPs")?[0].as_str().map(str::to_owned));
+        let previous = old.filter(|old| service_type(old) != "ExternalName").and_then(|old| string_field(old, "clusterIP"));
         let address = match requested.or_else(|| previous.clone()) {
             Some(none) if none == "None" => none,
             // Keep the address even if it collides: the leader resolves collisions.
@@ -175,7 +175,7 @@ impl Allocations {
             let message = format!("failed to allocate IP {requested}: {reason}");
             invalid(key, "spec.clusterIPs", format!("[]string{{{requested:?}}}"), message)
         };
-        let address = requested.parse().ok().filter(|a| self.range.contains(a) && !self.is_edge(*a));
+        let address = requested.parse().ok().filter(|a| self.range.contains(a) && !self.is_network_or_broadcast(*a));
         let Some(address) = address else {
             let range = self.range;
             return Err(refuse(format!(
@@ -188,7 +188,7 @@ impl Allocations {
         Ok(requested)
     }
 
-    fn is_edge(&self, address: Ipv4Addr) -> bool {
+    fn is_network_or_broadcast(&self, address: Ipv4Addr) -> bool {
         address == self.range.network() || address == self.range.broadcast()
     }
 
@@ -197,7 +197,7 @@ impl Allocations {
         let size = u32::from(self.range.broadcast()) - first + 1;
         let start = hash(uid) % size;
         let candidates = (0..size).map(|i| Ipv4Addr::from(first + (start + i) % size));
-        let free = |a: &Ipv4Addr| !self.is_edge(*a) && !self.reserved.contains(a) && !self.addresses.contains_key(a);
+        let free = |a: &Ipv4Addr| !self.is_network_or_broadcast(*a) && !self.reserved.contains(a) && !self.addresses.contains_key(a);
         candidates.into_iter().find(free).ok_or_else(|| {
             invalid(key, "spec.clusterIPs", "[]string(nil)".into(), "failed to allocate IP: range is full".into())
         })
@@ -210,11 +210,11 @@ impl Allocations {
         spec: &mut Map<String, Value>,
         old: Option<&Map<String, Value>>,
     ) -> Result<(), Rejected> {
-        let kind = kind_of(spec);
+        let kind = service_type(spec);
         let needs = kind == "NodePort"
             || kind == "LoadBalancer" && spec.get("allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
         let previous = old.map(ports_by_name).unwrap_or_default();
-        let had_type = old.map(kind_of);
+        let had_type = old.map(service_type);
         let Some(Value::Array(ports)) = spec.get_mut("ports") else { return Ok(()) };
         let mut given: BTreeSet<u16> = BTreeSet::new();
         for (i, port) in ports.iter_mut().enumerate() {
@@ -287,7 +287,7 @@ impl Allocations {
 /// Returns whether a Service lacks a required ClusterIP. This happens after concurrent changes of its type.
 fn lacks_address(intent: &Map<String, Value>) -> bool {
     let Some(Value::Object(spec)) = intent.get("spec") else { return false };
-    kind_of(spec) != "ExternalName" && text(spec, "clusterIP").is_none()
+    service_type(spec) != "ExternalName" && string_field(spec, "clusterIP").is_none()
 }
 
 fn invalid(key: &Key, field: &str, value: String, message: String) -> Rejected {
@@ -298,11 +298,11 @@ fn taken_by_other(users: Option<&BTreeSet<Uid>>, uid: Uid) -> bool {
     users.is_some_and(|users| users.iter().any(|user| *user != uid))
 }
 
-fn kind_of(spec: &Map<String, Value>) -> String {
-    text(spec, "type").unwrap_or_else(|| "ClusterIP".into())
+fn service_type(spec: &Map<String, Value>) -> String {
+    string_field(spec, "type").unwrap_or_else(|| "ClusterIP".into())
 }
 
-fn text(map: &Map<String, Value>, field: &str) -> Option<String> {
+fn string_field(map: &Map<String, Value>, field: &str) -> Option<String> {
     map.get(field)?.as_str().filter(|text| !text.is_empty()).map(str::to_owned)
 }
 

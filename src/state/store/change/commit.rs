@@ -229,7 +229,7 @@ impl Store {
             Write::Mark => {
                 let Some(mark) = &after.mark else { return };
                 let record = self.record_writer.write(Draft::Mark(uid, mark));
-                self.keep_mark(uid, DeletionMark::clone(mark), &record);
+                self.add_mark(uid, DeletionMark::clone(mark), &record);
                 self.save_and_announce(record);
             }
             Write::Tombstone { displaced } => {
@@ -296,7 +296,7 @@ impl Store {
         let draft = Draft::Change { uid, birth, spec, chunk: &chunk, base, parents: Some(&parents) };
         let record = self.record_writer.write(draft);
         let kept = StoredChange { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
-        self.objects.get_mut(&uid).expect("the document's object exists").keep_change(kept);
+        self.objects.get_mut(&uid).expect("the document's object exists").add_change(kept);
         self.save_and_announce(record);
     }
 

@@ -10,14 +10,14 @@ use skein_object::{Key, kinds};
 
 use crate::store::class::{self, StatusClass};
 use crate::store::parts::{
-    ClientField, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, joined, observation, render, to_json,
+    ClientField, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, from_parts, observation, render, to_json,
 };
 use crate::store::record::{Body, MAX_FIELDS, Record};
 use crate::store::state::Store;
 
 use super::plan::{Plan, Planned, Write, check_size, sized_json};
 use super::request::{Author, Precondition, Rejected};
-use super::shared_status::without_clients_conditions;
+use super::shared_status::without_client_conditions;
 use super::uid::NODE_ID;
 
 impl Store {
@@ -54,7 +54,7 @@ impl Store {
                 let given = Value::Object(given);
                 check_size(&plan.key, &given)?;
                 let given = given.as_object().expect("the status was just wrapped in an object");
-                let overruled = is_recounted && self.overrule(&mut plan, given)?;
+                let overruled = is_recounted && self.override_status(&mut plan, given)?;
                 self.plan_client_status(&mut plan, found, given) || overruled
             }
         };
@@ -79,7 +79,7 @@ impl Store {
                 Some((part, value))
             }
         });
-        joined(given)
+        from_parts(given)
     }
 
     fn decide_status(
@@ -92,9 +92,9 @@ impl Store {
     ) -> Result<bool, Rejected> {
         let given = if class::has_kubelet_status(plan.key.kind) {
             let intent = found.working.intent();
-            joined(added_parts(StatusLayer::Decided, &given, &found.working, &intent, observation(found)))
+            from_parts(added_parts(StatusLayer::Decided, &given, &found.working, &intent, observation(found)))
         } else {
-            without_clients_conditions(found, given)
+            without_client_conditions(found, given)
         };
         let status = Value::Object(given);
         let value = sized_json(&plan.key, &status)?;

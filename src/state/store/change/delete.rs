@@ -73,7 +73,7 @@ impl Store {
         intent: Map<String, Value>,
         options: &DeleteOptions,
     ) -> Result<(), Rejected> {
-        match (mark.grace, options.grace_seconds.map(at_least_one)) {
+        match (mark.grace, options.grace_seconds.map(normalize_grace)) {
             (Some(had), Some(grace)) if grace < had => {
                 let at = mark.at.saturating_sub(had).saturating_add(grace);
                 plan.after.mark = Some(Arc::new(DeletionMark { at, grace: Some(grace), ..mark.clone() }));
@@ -136,7 +136,7 @@ impl Store {
 }
 
 /// Maps a negative grace period to one second.
-fn at_least_one(grace: i64) -> i64 {
+fn normalize_grace(grace: i64) -> i64 {
     if grace < 0 { 1 } else { grace }
 }
 
@@ -148,7 +148,7 @@ fn pod_grace(found: &Object, intent: &Map<String, Value>, options: &DeleteOption
         return 0;
     }
     let own = || intent.get("spec").and_then(|spec| spec["terminationGracePeriodSeconds"].as_i64());
-    at_least_one(options.grace_seconds.or_else(own).unwrap_or(0))
+    normalize_grace(options.grace_seconds.or_else(own).unwrap_or(0))
 }
 
 /// Returns `finalizers` adjusted for a deletion with the given propagation policy.

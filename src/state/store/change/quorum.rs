@@ -73,7 +73,7 @@ impl Store {
             Change::Create { key, object } => self.create_decided(key, object),
             Change::Update { key, object, when } => self.update_decided(key, object, &when),
             Change::Delete { key, options } => self.delete_decided(&key, &options),
-            Change::Remove { key, when } => self.decision(&key, &when, QuorumEffect::Gone),
+            Change::Remove { key, when } => self.quorum_write(&key, &when, QuorumEffect::Gone),
             Change::Status { key, .. } | Change::Whole { key, .. } | Change::Bind { key, .. } => {
                 let message = format!("a {} has neither a status nor a node", key.kind.kind);
                 Err(Rejected::Forbidden { key, message })
@@ -172,7 +172,7 @@ impl Store {
         } else {
             QuorumEffect::Object(object)
         };
-        self.decision(&key, when, after)
+        self.quorum_write(&key, when, after)
     }
 
     fn delete_decided(&self, key: &Key, options: &DeleteOptions) -> Result<QuorumWrite, Rejected> {
@@ -190,10 +190,10 @@ impl Store {
         };
         let after =
             if left.is_empty() { QuorumEffect::Gone } else { QuorumEffect::Object(with_finalizers(object, left)) };
-        self.decision(key, &options.when, after)
+        self.quorum_write(key, &options.when, after)
     }
 
-    fn decision(&self, key: &Key, when: &Precondition, after: QuorumEffect) -> Result<QuorumWrite, Rejected> {
+    fn quorum_write(&self, key: &Key, when: &Precondition, after: QuorumEffect) -> Result<QuorumWrite, Rejected> {
         let before = self.published_decided(key, when)?;
         let namespace = self.namespace_uid(key);
         let same = matches!(&after, QuorumEffect::Object(object)

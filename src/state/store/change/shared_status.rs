@@ -24,7 +24,7 @@ type Fields = Map<String, Value>;
 
 impl Store {
     /// Plans to override the controller's status with the client's `given` status. Returns whether the two differ.
-    pub(super) fn overrule(&self, plan: &mut Plan, given: &Fields) -> Result<bool, Rejected> {
+    pub(super) fn override_status(&self, plan: &mut Plan, given: &Fields) -> Result<bool, Rejected> {
         let decided = plan.after.decided_status().and_then(|json| serde_json::from_slice::<Fields>(&json).ok());
         let Some(decided) = decided else { return Ok(false) };
         let mut value = given.clone();
@@ -54,7 +54,7 @@ impl Store {
 
 /// Removes the conditions that merely repeat a client's from a controller's status. The controller read the published
 /// state, which may lag behind the working state, so both are checked.
-pub(super) fn without_clients_conditions(found: &Object, mut given: Fields) -> Fields {
+pub(super) fn without_client_conditions(found: &Object, mut given: Fields) -> Fields {
     let is_from_client = |condition: &Value| {
         let part = part_of_condition(condition["type"].as_str().unwrap_or_default());
         let value = found

@@ -59,13 +59,13 @@ impl Store {
             .into_iter()
             .filter(|lost_edit| ours.contains(&lost_edit.loser) && !reported.contains(lost_edit));
         let overridden =
-            conflicts.map(|lost_edit| (lost_edit.path.clone(), "MergeConflict", conflict(key, &lost_edit)));
+            conflicts.map(|lost_edit| (lost_edit.path.clone(), "MergeConflict", conflict_message(key, &lost_edit)));
         let shape = self.shape(key);
         let dropped = after.1.dropped.difference(&before.1.dropped);
         let dropped = dropped.filter(|path| after.0.author(path).is_some_and(|author| ours.contains(&author)));
-        let dropped = dropped.map(|path| (path.clone(), "MergeRepaired", stray(shape, path, after.0)));
+        let dropped = dropped.map(|path| (path.clone(), "MergeRepaired", dropped_message(shape, path, after.0)));
         let mut losses: Vec<_> =
-            overridden.filter(|(path, ..)| !is_order(path)).chain(dropped).take(MAX_LOSSES).collect();
+            overridden.filter(|(path, ..)| !is_order_leaf(path)).chain(dropped).take(MAX_LOSSES).collect();
         if after.1.fallback.is_some() && before.1.fallback.is_none() && self.lost_to_fallback(uid, after.1) {
             let message = format!(
                 "concurrent changes merge into an invalid {}: the last writer's version is kept, and this node's \
@@ -103,7 +103,7 @@ impl Store {
     }
 }
 
-fn conflict(key: &Key, lost_edit: &FieldConflict) -> String {
+fn conflict_message(key: &Key, lost_edit: &FieldConflict) -> String {
     let path = format_path(&lost_edit.path);
     if *key.kind == kinds::SECRET {
         // Never quote any value from a Secret.
@@ -113,7 +113,7 @@ fn conflict(key: &Key, lost_edit: &FieldConflict) -> String {
     format!("concurrent changes to {path}: {kept} is kept, {lost} is dropped")
 }
 
-fn stray(shape: Shape, path: &str, document: &Document) -> String {
+fn dropped_message(shape: Shape, path: &str, document: &Document) -> String {
     let shown_path = format_path(path);
     match document.leaves().get(path).filter(|_| *shape.kind != kinds::SECRET) {
         Some(leaf) => format!("{shown_path} is invalid after a merge: {} is dropped", format_value(leaf)),
@@ -121,7 +121,7 @@ fn stray(shape: Shape, path: &str, document: &Document) -> String {
     }
 }
 
-fn is_order(path: &str) -> bool {
+fn is_order_leaf(path: &str) -> bool {
     path.ends_with('#')
 }
 

@@ -62,7 +62,7 @@ impl Builder {
             return Some(Value::Object(self.overlaid(base.clone(), node)));
         }
         match own {
-            Some(own) if !is_weak(&own) => Some(own),
+            Some(own) if !is_empty_container(&own) => Some(own),
             own if node.order.is_some() || node.keys.is_empty() && !node.elements.is_empty() => {
                 let items = self.list(node);
                 if items.is_empty() && node.order.is_none() { own } else { Some(Value::Array(items)) }
@@ -167,7 +167,7 @@ impl Builder {
     }
 }
 
-fn is_weak(value: &Value) -> bool {
+fn is_empty_container(value: &Value) -> bool {
     match value {
         Value::Array(items) => items.is_empty(),
         Value::Object(map) => map.is_empty(),

@@ -85,7 +85,7 @@ impl Lineage {
             return Err(LineageError::Invalid("its operations are not numbered from one above the highest"));
         }
         let former = change.seq().saturating_sub(1);
-        if former != self.last_of(change.actor_id(), parents, former) {
+        if former != self.last_seq_of(change.actor_id(), parents, former) {
             return Err(LineageError::Invalid("it does not build on its author's previous change"));
         }
         match self.by_number.get(&(change.actor_id().clone(), change.seq())) {
@@ -96,7 +96,7 @@ impl Lineage {
 
     /// Returns the highest sequence number of `actor` among `from` and their ancestors, or 0 if there is none. Stops at
     /// the first number that reaches `expected`.
-    fn last_of(&self, actor: &ActorId, from: Vec<Hash>, expected: u64) -> u64 {
+    fn last_seq_of(&self, actor: &ActorId, from: Vec<Hash>, expected: u64) -> u64 {
         let mut seen: BTreeSet<Hash> = from.iter().copied().collect();
         let mut queue = VecDeque::from(from);
         let mut last = 0;

@@ -118,11 +118,11 @@ impl Document {
         let doc = &mut self.doc;
         let applied = guarded(|| doc.apply_changes(changes.iter().cloned()).map(|()| leaves_of(doc)));
         self.leaves = applied.map_err(DocumentError::Refused)?.map_err(|e| DocumentError::Refused(e.to_string()))?;
-        self.count(&changes);
+        self.track(&changes);
         Ok(())
     }
 
-    fn count(&mut self, changes: &[Change]) {
+    fn track(&mut self, changes: &[Change]) {
         self.lineage.add(changes);
         self.changes += changes.len();
         self.bytes += changes.iter().map(|change| change.raw_bytes().len()).sum::<usize>();
@@ -194,7 +194,7 @@ impl Document {
 
     fn last_written(&mut self) -> LocalChange {
         let change = self.doc.get_last_local_change().expect("a change was just committed");
-        self.count(std::slice::from_ref(&change));
+        self.track(std::slice::from_ref(&change));
         LocalChange { chunk: change.raw_bytes().to_vec(), hash: change.hash().0 }
     }
 }

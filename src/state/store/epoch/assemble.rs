@@ -6,7 +6,7 @@ use std::sync::Arc;
 use skein_base::ids::Uid;
 
 use crate::store::document::{Chunk, Document, Hash, Leaves};
-use crate::store::intake::{Rank, earlier_birth, evict, evicted, named};
+use crate::store::intake::{Rank, earlier_birth, evict, evicted, winning_birth};
 use crate::store::parts::{Birth, StoredChange, spec_changes};
 
 use super::decision::{Coverage, Epoch};
@@ -79,7 +79,7 @@ fn misnamed(uid: Uid, epochs: &[Epoch], found: &[ChangeRecord]) -> BTreeSet<Hash
     };
     let mut all: Vec<(Hash, Birth)> = births(true).collect();
     all.extend(epochs.iter().map(|epoch| (epoch.name.hash, epoch.birth.clone())));
-    let (birth, mut misnamed) = named(uid, &all);
+    let (birth, mut misnamed) = winning_birth(uid, &all);
     let other = |(_, later): &(Hash, Birth)| birth.is_none_or(|birth| birth.key != later.key);
     misnamed.extend(births(false).filter(other).map(|(hash, _)| hash));
     misnamed

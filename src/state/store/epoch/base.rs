@@ -69,7 +69,7 @@ fn tips(epoch: Option<&Epoch>, changes: &[StoredChange]) -> Option<BTreeSet<Hash
 }
 
 /// Returns the length of the longest prefix of `changes` that has a single head and can therefore be compacted.
-pub(in crate::store) fn joined(epoch: Option<&Epoch>, changes: &[StoredChange]) -> usize {
+pub(in crate::store) fn compactable_prefix(epoch: Option<&Epoch>, changes: &[StoredChange]) -> usize {
     let mut tips: BTreeSet<Hash> = epoch.iter().map(|epoch| epoch.mark.hash()).collect();
     let mut joined = 0;
     let mut seen = BTreeSet::new();

@@ -8,7 +8,7 @@ use crate::store::record::{Draft, Record};
 use crate::store::state::Store;
 use crate::store::tombstones::RETAINED_WATERMARKS;
 
-use super::base::{compute_base, joined};
+use super::base::{compute_base, compactable_prefix};
 use super::decision::{Epoch, EpochDecision, MAX_EPOCH, MAX_RUNS, VectorClock};
 
 /// A history with more changes than this is compacted.
@@ -38,7 +38,7 @@ impl CompactionCandidate {
     /// Captures the state of an object's history. Returns `None` if the object is deleted or not yet published.
     pub(in crate::store) fn of(uid: Uid, object: &Object) -> Option<Self> {
         let is_live = !object.working.gone && object.published.is_some();
-        is_live.then(|| Self { uid, epoch: number(object), changes: object.changes.len() })
+        is_live.then(|| Self { uid, epoch: epoch_number(object), changes: object.changes.len() })
     }
 }
 
@@ -67,11 +67,11 @@ impl Store {
             return false;
         };
         let refused = self.epochs.refused(at.uid);
-        let next = number(object).max(refused) + 1;
-        if number(object) != at.epoch || at.changes > object.changes.len() || next > MAX_EPOCH {
+        let next = epoch_number(object).max(refused) + 1;
+        if epoch_number(object) != at.epoch || at.changes > object.changes.len() || next > MAX_EPOCH {
             return false;
         }
-        let count = joined(object.epoch.as_deref(), &object.changes[..at.changes]);
+        let count = compactable_prefix(object.epoch.as_deref(), &object.changes[..at.changes]);
         if 2 * count < at.changes && refused == 0 {
             // The history has concurrent branches. The next write joins them.
             return false;
@@ -114,7 +114,7 @@ impl Store {
     }
 }
 
-fn number(object: &Object) -> u64 {
+fn epoch_number(object: &Object) -> u64 {
     object.epoch.as_ref().map_or(1, |epoch| epoch.name.number)
 }
 

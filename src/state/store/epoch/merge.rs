@@ -42,7 +42,7 @@ impl Store {
     }
 
     /// Determines the placement of a change that is not stored yet.
-    pub(in crate::store) fn place(&mut self, uid: Uid, found: &ChangeRecord) -> Result<Placement, MergeError> {
+    pub(in crate::store) fn placement_of(&mut self, uid: Uid, found: &ChangeRecord) -> Result<Placement, MergeError> {
         let Some(object) = self.objects.get(&uid) else {
             // The object is unknown, so only its first change can be applied.
             let first = found.base.is_none() && found.chunk.parents().next().is_none();

@@ -214,7 +214,7 @@ impl Store {
                 RenameOutcome::Renamed => {}
             }
         }
-        let image = match self.place(uid, &found)? {
+        let image = match self.placement_of(uid, &found)? {
             Placement::Known => return Ok(Merged::Known),
             Placement::Waiting => {
                 self.waiting.push(uid, record);
@@ -252,7 +252,7 @@ impl Store {
         }
         self.reallocate(uid, &after.birth.key.clone(), Some(&after));
         if let Some(object) = self.objects.get_mut(&uid) {
-            object.keep_change(found.to_stored(image.as_ref()));
+            object.add_change(found.to_stored(image.as_ref()));
         }
         if let Some(image) = image {
             self.epochs.add_image(found.serial, image);
@@ -345,7 +345,7 @@ impl Store {
                 }
             }
             Body::Mark { mark, .. } => {
-                if !self.keep_mark(uid, mark.clone(), &record.raw) {
+                if !self.add_mark(uid, mark.clone(), &record.raw) {
                     return false;
                 }
                 merge_mark(&mut after, mark);

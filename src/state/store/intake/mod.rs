@@ -27,5 +27,5 @@ pub use merge::{MergeError, Merged};
 pub(super) use merge::{earlier_birth, merge_client_status, merge_mark};
 pub(super) use quarantine::Quarantine;
 pub use quarantine::Quarantined;
-pub(super) use rename::named;
+pub(super) use rename::winning_birth;
 pub(super) use waiting::WaitQueue;

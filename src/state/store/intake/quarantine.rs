@@ -165,7 +165,7 @@ impl Store {
     fn add_to_quarantine(&mut self, record: &Record, reason: &str, change: Option<Hash>) {
         let uid = record.body.uid();
         let key = uid.and_then(|uid| self.objects.get(&uid)).map(|object| object.working.birth.key.clone());
-        let reason = crop(reason).to_owned();
+        let reason = truncate_reason(reason).to_owned();
         let refused = Quarantined { id: RecordId::of(&record.raw), author: record.author, uid, key, reason };
         if self.quarantine.add(refused, change)
             && let (Some(uid), Some(_)) = (uid, change)
@@ -227,7 +227,7 @@ fn change_hash(chunk: &[u8]) -> Option<Hash> {
     Some(Sha256::digest(chunk.get(8..)?).into())
 }
 
-fn crop(text: &str) -> &str {
+fn truncate_reason(text: &str) -> &str {
     let end = (0..=MAX_REASON_BYTES.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
     &text[..end.unwrap_or(0)]
 }
@@ -271,8 +271,8 @@ mod tests {
 
     #[test]
     fn reasons_are_truncated_at_char_boundaries() {
-        assert_eq!(crop("short"), "short");
-        assert_eq!(crop(&"é".repeat(300)).len(), MAX_REASON_BYTES);
-        assert_eq!(crop(&format!("x{}", "é".repeat(300))).len(), MAX_REASON_BYTES - 1);
+        assert_eq!(truncate_reason("short"), "short");
+        assert_eq!(truncate_reason(&"é".repeat(300)).len(), MAX_REASON_BYTES);
+        assert_eq!(truncate_reason(&format!("x{}", "é".repeat(300))).len(), MAX_REASON_BYTES - 1);
     }
 }

@@ -37,7 +37,7 @@ fn derives(uid: Uid, birth: &Birth) -> bool {
 }
 
 /// Returns the winning birth, and the hashes of the changes that give the uid a different name.
-pub(in crate::store) fn named(uid: Uid, births: &[(Hash, Birth)]) -> (Option<&Birth>, BTreeSet<Hash>) {
+pub(in crate::store) fn winning_birth(uid: Uid, births: &[(Hash, Birth)]) -> (Option<&Birth>, BTreeSet<Hash>) {
     let birth = births.iter().map(|(_, birth)| birth).min_by(|one, other| rank(uid, one).cmp(&rank(uid, other)));
     let other = |at: &&(Hash, Birth)| birth.is_some_and(|birth| birth.key != at.1.key);
     (birth, births.iter().filter(other).map(|(hash, _)| *hash).collect())

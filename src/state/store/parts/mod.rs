@@ -25,4 +25,4 @@ pub(super) use object::{Image, Object, Parts, StoredChange, spec_changes, to_jso
 pub use register::Slot;
 pub(super) use register::{ClientField, Register, Stamp};
 pub(super) use render::{intent_of, observation, phase, render};
-pub(super) use status::{StatusLayer, added_parts, by_part, joined};
+pub(super) use status::{StatusLayer, added_parts, by_part, from_parts};

@@ -250,7 +250,7 @@ impl Object {
     }
 
     /// Stores a change whose parents are already stored.
-    pub fn keep_change(&mut self, change: StoredChange) {
+    pub fn add_change(&mut self, change: StoredChange) {
         if self.changes.len() < 4 {
             // Most objects have only one or two changes.
             self.changes.reserve_exact(1);
@@ -259,7 +259,7 @@ impl Object {
     }
 
     /// Stores a deletion mark. Returns the marks that it replaces, or `None` if it is redundant.
-    pub fn keep_mark(&mut self, mark: DeletionMark, record: Arc<[u8]>) -> Option<Vec<StoredMark>> {
+    pub fn add_mark(&mut self, mark: DeletionMark, record: Arc<[u8]>) -> Option<Vec<StoredMark>> {
         let new = StoredMark { mark, record };
         if self.marks.iter().any(|kept| kept.covers(&new)) {
             return None;

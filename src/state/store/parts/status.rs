@@ -43,7 +43,7 @@ pub fn compose(
     let mut status: Option<Fields> = None;
     let mut lay = |layer: StatusLayer, over: Option<Value>| {
         if let (true, Some(Value::Object(over))) = (wanted(layer), over) {
-            lay_over(status.get_or_insert_default(), over);
+            overlay(status.get_or_insert_default(), over);
         }
     };
     lay(StatusLayer::Initial, class::initial_status(parts.birth.key.kind));
@@ -131,7 +131,7 @@ pub fn added_parts(
 }
 
 /// Reassembles a status from its parts. The inverse of [`by_part`].
-pub fn joined(parts: impl IntoIterator<Item = (String, Value)>) -> Fields {
+pub fn from_parts(parts: impl IntoIterator<Item = (String, Value)>) -> Fields {
     let mut fields = Fields::new();
     let mut conditions = Vec::new();
     for (part, value) in parts {
@@ -187,7 +187,7 @@ fn have_unique_types(conditions: &[Value]) -> bool {
 
 fn client_fields(client: &SmallMap<String, ClientField>) -> Value {
     let value = |client: &ClientField| serde_json::from_slice(client.value.as_deref()?).ok();
-    Value::Object(joined(client.iter().filter_map(|(part, client)| Some((part.clone(), value(client)?)))))
+    Value::Object(from_parts(client.iter().filter_map(|(part, client)| Some((part.clone(), value(client)?)))))
 }
 
 /// Clears the load balancer status of a Service that has changed to another type.
@@ -210,7 +210,7 @@ fn scheduled(at: &str) -> Value {
     json!({"conditions": [{"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": at}]})
 }
 
-fn lay_over(status: &mut Fields, over: Fields) {
+fn overlay(status: &mut Fields, over: Fields) {
     for (field, value) in over {
         match (status.get_mut(&field), value) {
             (Some(Value::Array(below)), Value::Array(conditions)) if field == "conditions" => {

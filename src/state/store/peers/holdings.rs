@@ -169,8 +169,8 @@ impl Store {
     }
 
     /// Stores a deletion mark for an object. Returns `false` if the mark is redundant.
-    pub(in crate::store) fn keep_mark(&mut self, uid: Uid, mark: DeletionMark, record: &Arc<[u8]>) -> bool {
-        let stored = self.objects.get_mut(&uid).and_then(|object| object.keep_mark(mark, Arc::clone(record)));
+    pub(in crate::store) fn add_mark(&mut self, uid: Uid, mark: DeletionMark, record: &Arc<[u8]>) -> bool {
+        let stored = self.objects.get_mut(&uid).and_then(|object| object.add_mark(mark, Arc::clone(record)));
         self.held.remove_all(stored.iter().flatten().map(|replaced| &replaced.record));
         stored.is_some()
     }

@@ -390,7 +390,7 @@ impl Record {
     /// Returns the attribution of a change record, or an empty one for other records.
     pub fn attribution(&self) -> Attribution {
         let envelope = of_cbor::<Envelope<'_>>(&self.raw[..self.raw.len() - SIGNATURE_BYTES]);
-        envelope.map(|envelope| wire::credit(envelope.kind, envelope.body)).unwrap_or_default()
+        envelope.map(|envelope| wire::decode_attribution(envelope.kind, envelope.body)).unwrap_or_default()
     }
 
     /// Verifies the author's signature.

@@ -381,7 +381,7 @@ pub(in crate::store) fn decode(
 }
 
 /// Decodes the attribution from a record body of any kind.
-pub(in crate::store) fn credit(kind: u8, body: &[u8]) -> Attribution {
+pub(in crate::store) fn decode_attribution(kind: u8, body: &[u8]) -> Attribution {
     let read = || of_cbor::<AttributionBody>(body).ok();
     (kind == CHANGE).then(read).flatten().map(Attribution::of_body).unwrap_or_default()
 }

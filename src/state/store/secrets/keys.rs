@@ -46,7 +46,7 @@ impl SecretKeys {
     }
 
     /// Lists the Secrets that have an individual key here but not in `other`.
-    pub(super) fn named_beyond(&self, other: &Self) -> BTreeSet<Key> {
+    pub(super) fn named_not_in(&self, other: &Self) -> BTreeSet<Key> {
         let has = |id: &KeyId, name: &String| other.named.get(id).is_some_and(|names| names.contains_key(name));
         let names = self.named.iter().flat_map(|(id, names)| names.keys().filter(move |name| !has(id, name)));
         names

@@ -49,7 +49,7 @@ impl Store {
     pub fn set_keys(&mut self, now: Now, keys: SecretKeys) {
         if keys != self.keys {
             self.advance(now);
-            let mut affected = self.keys.named_beyond(&keys);
+            let mut affected = self.keys.named_not_in(&keys);
             affected.extend(self.snapshot.undecryptable());
             self.keys = keys;
             for key in affected {
@@ -60,7 +60,7 @@ impl Store {
 
     /// Returns whether a worker's keys decrypt the durable state of every Secret that they were granted for.
     pub fn decrypts_all_granted(&self) -> bool {
-        self.keys.named_beyond(&SecretKeys::default()).iter().all(|key| !self.snapshot.is_undecryptable(key))
+        self.keys.named_not_in(&SecretKeys::default()).iter().all(|key| !self.snapshot.is_undecryptable(key))
     }
 
     /// Returns whether this node is a worker with no key for a Secret. The Secret is then unpublished, so that a later

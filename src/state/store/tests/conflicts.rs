@@ -7,8 +7,8 @@ use super::*;
 
 fn exchange(a: &mut Rig, b: &mut Rig) -> (Vec<Note>, Vec<Note>) {
     for _ in 0..2 {
-        b.take_all(a);
-        a.take_all(b);
+        b.merge_all_from(a);
+        a.merge_all_from(b);
     }
     assert_eq!(a.visible(), b.visible());
     for rig in [&mut *a, &mut *b] {
@@ -22,8 +22,8 @@ fn exchange(a: &mut Rig, b: &mut Rig) -> (Vec<Note>, Vec<Note>) {
 /// Syncs both stores and returns their merge warnings, which a crash would discard.
 fn sync_with_notes(a: &mut Rig, b: &mut Rig) -> Vec<Note> {
     for _ in 0..3 {
-        b.take_all(a);
-        a.take_all(b);
+        b.merge_all_from(a);
+        a.merge_all_from(b);
     }
     let notes = [a.store.take_notes(), b.store.take_notes()].concat();
     let silent = exchange(a, b);
@@ -56,7 +56,7 @@ fn conflicting_edits_converge_and_loser_is_reported_once() {
     let (mut a, mut b) = pair();
     let key = deployment_key("web");
     a.create(complete(deployment("web", 1, "nginx:1")));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     edit(&mut a, &key, |o| o["spec"]["replicas"] = 5.into());
     edit(&mut b, &key, |o| o["spec"]["replicas"] = 7.into());
     let notes = sync_with_notes(&mut a, &mut b);
@@ -72,7 +72,7 @@ fn edits_of_different_fields_or_to_the_same_value_are_no_conflict() {
     let (mut a, mut b) = pair();
     let key = deployment_key("web");
     a.create(complete(deployment("web", 1, "nginx:1")));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     for rig in [&mut a, &mut b] {
         edit(rig, &key, |o| o["spec"]["paused"] = true.into());
     }
@@ -85,7 +85,7 @@ fn secret_values_never_appear_in_events() {
     let (mut a, mut b) = pair();
     let key = Key::new(&kinds::SECRET, "shop", "s");
     a.create(complete(secret()));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     edit(&mut a, &key, |o| o["data"]["password"] = "YWFh".into());
     edit(&mut b, &key, |o| o["data"]["password"] = "YmJi".into());
     let notes = sync_with_notes(&mut a, &mut b);
@@ -102,7 +102,7 @@ fn edit_of_concurrently_removed_container_is_dropped_and_reported() {
     object["spec"]["template"]["spec"]["containers"] =
         json!([{"name": "web", "image": "nginx"}, {"name": "log", "image": "log:1"}]);
     a.create(complete(object));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     edit(&mut a, &key, |o| {
         o["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap().pop();
     });
@@ -122,7 +122,7 @@ fn conflicting_volume_sources_converge_to_one() {
     let mut object = deployment("web", 1, "nginx:1");
     object["spec"]["template"]["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {"medium": "Memory"}}]);
     a.create(complete(object));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     edit(&mut a, &key, |o| {
         o["spec"]["template"]["spec"]["volumes"][0] = json!({"name": "v", "configMap": {"name": "c"}});
     });
@@ -144,7 +144,7 @@ fn unrepairable_merge_falls_back_to_one_branch() {
     object["spec"]["template"]["spec"]["containers"] =
         json!([{"name": "one", "image": "one:1"}, {"name": "two", "image": "two:1"}]);
     a.create(complete(object));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     edit(&mut a, &key, |o| {
         o["spec"]["template"]["spec"]["containers"].as_array_mut().unwrap().pop();
     });
@@ -163,7 +163,7 @@ fn unrepairable_merge_falls_back_to_one_branch() {
     assert_eq!(reported, ["MergeRefused"], "{notes:?}");
     // The next write joins the branches.
     edit(&mut b, &key, |o| o["spec"]["replicas"] = 2.into());
-    a.take_all(&b);
+    a.merge_all_from(&b);
     assert_eq!(a.visible(), b.visible());
     assert_eq!(a.get(&key).unwrap()["spec"]["template"]["spec"]["containers"], containers);
     assert_eq!(a.get(&key).unwrap()["spec"]["replicas"], 2);
@@ -173,10 +173,10 @@ fn unrepairable_merge_falls_back_to_one_branch() {
 fn writing_the_merged_state_is_a_no_op() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "0"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     a.update(config_map("x", json!({"k": "0", "a": "1"})));
     b.update(config_map("x", json!({"k": "0", "b": "1"})));
     sync_with_notes(&mut a, &mut b);
     let merged = config_map("x", json!({"k": "0", "a": "1", "b": "1"}));
-    assert!(matches!(a.try_as(Author::Client, update(merged)), Ok(Receipt::Unchanged(_))), "the write changes nothing");
+    assert!(matches!(a.submit_as(Author::Client, update(merged)), Ok(Receipt::Unchanged(_))), "the write changes nothing");
 }

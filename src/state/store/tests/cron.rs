@@ -22,7 +22,7 @@ fn run(n: u64) -> String {
 impl Cluster {
     fn new() -> Self {
         let (leader, mut follower) = (Rig::new(1), Rig::bare(2));
-        follower.take_all(&leader);
+        follower.merge_all_from(&leader);
         Self { leader, follower, register: Watermark::default(), runs: 0 }
     }
 
@@ -32,7 +32,7 @@ impl Cluster {
             self.leader.wait(Duration::from_secs(60));
             self.leader.create(pod(&run(self.runs)));
             if let Some(old) = self.runs.checked_sub(HISTORY) {
-                self.leader.done(remove(&pod_key(&run(old)))).unwrap();
+                self.leader.commit(remove(&pod_key(&run(old)))).unwrap();
             }
             self.runs += 1;
         }

@@ -22,19 +22,19 @@ fn widget(spec: Value) -> Value {
 }
 
 fn create_widget(rig: &mut Rig, spec: Value) -> Value {
-    rig.done(Change::Create { key: key(), object: widget(spec) }).unwrap().entry.value()
+    rig.commit(Change::Create { key: key(), object: widget(spec) }).unwrap().entry.value()
 }
 
 fn update_widget(rig: &mut Rig, object: Value) -> Value {
     let change = Change::Update { key: key(), object, when: Precondition::default() };
-    rig.done(change).unwrap().entry.value()
+    rig.commit(change).unwrap().entry.value()
 }
 
 #[test]
 fn maps_merge_by_key_and_lists_are_atomic() {
     let (mut a, mut b) = pair();
     create_widget(&mut a, json!({"size": 1, "color": "red", "list": [{"name": "a"}]}));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     assert_eq!(b.visible(), a.visible(), "no definition is needed");
     update_widget(&mut a, widget(json!({"size": 2, "color": "red", "list": [{"name": "a"}, {"name": "b"}]})));
     update_widget(&mut b, widget(json!({"size": 1, "color": "blue", "list": [{"name": "a"}, {"name": "c"}]})));
@@ -55,9 +55,9 @@ fn all_versions_share_one_object() {
     let beta = Key::new(kind("v1beta1"), "shop", "w");
     assert_eq!(a.get(&beta).unwrap()["apiVersion"], "store.example.com/v1", "stored in the version it was created in");
     let again = Change::Create { key: beta.clone(), object: widget(json!({})) };
-    assert!(matches!(a.done(again), Err(Rejected::AlreadyExists { .. })));
+    assert!(matches!(a.commit(again), Err(Rejected::AlreadyExists { .. })));
     let uid = a.entry(&beta).uid;
-    a.done(delete(&beta)).unwrap();
+    a.commit(delete(&beta)).unwrap();
     assert_eq!(a.get(&key()), None);
     a.crash();
     assert_eq!(a.get(&key()), None);
@@ -68,28 +68,28 @@ fn all_versions_share_one_object() {
 fn status_works_with_and_without_subresource() {
     let mut a = Rig::new(1);
     create_widget(&mut a, json!({"size": 1}));
-    let written = a.done(status(&key(), json!({"ready": true}))).unwrap().entry.value();
+    let written = a.commit(status(&key(), json!({"ready": true}))).unwrap().entry.value();
     assert_eq!((&written["status"], &written["metadata"]["generation"]), (&json!({"ready": true}), &json!(1)));
     // A controller writes back the object that it read, including the status.
     let mut read = a.get(&key()).unwrap();
     read["metadata"]["labels"] = json!({"a": "b"});
     let labelled = update_widget(&mut a, read);
     assert_eq!((&labelled["status"], &labelled["metadata"]["generation"]), (&json!({"ready": true}), &json!(1)));
-    a.done(status(&key(), json!({"ready": false}))).unwrap();
+    a.commit(status(&key(), json!({"ready": false}))).unwrap();
     assert_eq!(a.get(&key()).unwrap()["status"], json!({"ready": false}), "the written-back status does not hide later updates");
 
     let other = Key::new(kind("v1"), "shop", "other");
     let mut object = widget(json!({}));
     object["metadata"]["name"] = json!("other");
     object["status"] = json!({"phase": "new"});
-    a.done(Change::Create { key: other.clone(), object: object.clone() }).unwrap();
+    a.commit(Change::Create { key: other.clone(), object: object.clone() }).unwrap();
     object["status"] = json!("odd, and it may be");
     let when = Precondition::default();
-    let odd = a.done(Change::Update { key: other.clone(), object: object.clone(), when }).unwrap().entry.value();
+    let odd = a.commit(Change::Update { key: other.clone(), object: object.clone(), when }).unwrap().entry.value();
     assert_eq!((&odd["status"], &odd["metadata"]["generation"]), (&json!("odd, and it may be"), &json!(2)));
     object["status"] = Value::Null;
     let when = Precondition::default();
-    let none = a.done(Change::Update { key: other, object, when }).unwrap().entry.value();
+    let none = a.commit(Change::Update { key: other, object, when }).unwrap().entry.value();
     assert_eq!(none.get("status"), None);
 }
 
@@ -99,7 +99,7 @@ fn conditions_without_unique_types_are_stored_verbatim() {
     create_widget(&mut a, json!({}));
     for conditions in [json!(["up", "down"]), json!([{"type": "A", "n": 1}, {"type": "A", "n": 2}]), json!([{"x": 1}])]
     {
-        a.done(status(&key(), json!({"conditions": conditions}))).unwrap();
+        a.commit(status(&key(), json!({"conditions": conditions}))).unwrap();
         assert_eq!(a.get(&key()).unwrap()["status"], json!({"conditions": conditions}));
     }
 }

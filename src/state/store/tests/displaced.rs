@@ -128,9 +128,9 @@ fn dependents_of_deleted_hidden_owner_are_released() {
     a.create(deployment("web", 1, "a"));
     let younger = b.create(deployment("web", 1, "b"));
     b.create(owned_by(&younger));
-    a.take_all(&b);
-    b.done(delete(&deployment_key("web"))).unwrap();
-    a.take_all(&b);
+    a.merge_all_from(&b);
+    b.commit(delete(&deployment_key("web"))).unwrap();
+    a.merge_all_from(&b);
     assert_eq!(a.store.resolve_conflicts(a.now, Term(1)).release, [map_key("dependant")]);
     assert_eq!(a.store.unresolved_since(), None);
 }
@@ -140,7 +140,7 @@ fn dependents_of_unseen_owner_wait_for_full_sync() {
     let (mut a, mut b) = pair();
     let owner = b.create(deployment("web", 1, "b"));
     let dependant = b.create(owned_by(&owner));
-    b.done(delete(&deployment_key("web"))).unwrap();
+    b.commit(delete(&deployment_key("web"))).unwrap();
     let read = |raw: &Vec<u8>| Record::read(raw.as_slice()).unwrap().body;
     let take = |rig: &mut Rig, which: &dyn Fn(&Body) -> bool| {
         for record in b.disk.iter().filter(|raw| which(&read(raw))) {
@@ -161,10 +161,10 @@ fn follower_drops_conflict_of_deleted_object() {
     let mut held = config_map("x", json!({}));
     held["metadata"]["finalizers"] = json!(["example.com/hold"]);
     a.create(held);
-    let mut free = a.done(delete(&map_key("x"))).unwrap().entry.value();
+    let mut free = a.commit(delete(&map_key("x"))).unwrap().entry.value();
     free["metadata"].as_object_mut().unwrap().remove("finalizers");
-    assert!(a.done(update(free)).unwrap().removed);
-    b.take_all(&a);
+    assert!(a.commit(update(free)).unwrap().removed);
+    b.merge_all_from(&a);
     assert_eq!((b.get(&map_key("x")), b.store.unresolved_since()), (None, None));
 }
 
@@ -174,13 +174,13 @@ fn competing_tombstones_converge_in_any_order() {
     b.wait(Duration::from_secs(1));
     a.create(config_map("x", json!({"k": "a"})));
     let younger = b.create(config_map("x", json!({"k": "b"})));
-    a.take_all(&b);
+    a.merge_all_from(&b);
     // One side deletes the object as displaced. The other deletes it without knowing about the older one.
     resolve_all(&mut a);
-    b.done(delete(&map_key("x"))).unwrap();
+    b.commit(delete(&map_key("x"))).unwrap();
     let (mut c, mut d) = (Rig::bare(3), Rig::bare(4));
     for (rig, order) in [(&mut c, [&a, &b]), (&mut d, [&b, &a])] {
-        order.into_iter().for_each(|other| rig.take_all(other));
+        order.into_iter().for_each(|other| rig.merge_all_from(other));
     }
     exchange(&mut a, &mut b);
     let kept = |rig: &Rig| {
@@ -203,7 +203,7 @@ fn hidden_object_appears_when_older_one_is_deleted() {
     a.create(config_map("x", json!({"k": "a"})));
     let younger = b.create(config_map("x", json!({"k": "b"})));
     exchange(&mut a, &mut b);
-    a.done(delete(&map_key("x"))).unwrap();
+    a.commit(delete(&map_key("x"))).unwrap();
     exchange(&mut a, &mut b);
     assert_eq!(resolve_all(&mut a), []);
     assert_eq!(a.entry(&map_key("x")).uid, uid(&younger));
@@ -276,8 +276,8 @@ fn object_in_concurrently_deleted_namespace_is_copied() {
     let (mut a, mut b) = pair();
     a.create(namespace("kube-system"));
     let shop = Key::cluster(&kinds::NAMESPACE, "shop");
-    b.take_all(&a);
-    a.done_as(Author::Leader, remove(&shop)).unwrap();
+    b.merge_all_from(&a);
+    a.commit_as(Author::Leader, remove(&shop)).unwrap();
     b.create(config_map("x", json!({"k": "b"})));
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default", "namespace": "shop"}});
@@ -367,7 +367,7 @@ fn unsaved_service_is_reallocated_too() {
     let spec = json!({"clusterIP": "10.96.1.1", "ports": [{"port": 80, "protocol": "TCP"}]});
     b.create(service("two", spec.clone()));
     a.wait(Duration::from_secs(1));
-    let ticket = a.try_as(Author::Client, create(service("one", spec))).unwrap();
+    let ticket = a.submit_as(Author::Client, create(service("one", spec))).unwrap();
     for record in b.disk.clone() {
         a.merge(&record).unwrap();
     }
@@ -391,7 +391,7 @@ fn service_regains_address_after_concurrent_type_changes() {
     let (mut a, mut b) = pair();
     let key = Key::new(&kinds::SERVICE, "shop", "x");
     a.create(service("x", json!({"type": "ClusterIP", "ports": [{"port": 80, "protocol": "TCP"}]})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     a.update(service(
         "x",
         json!({"type": "ExternalName", "externalName": "x.org", "ports": [{"port": 80, "protocol": "TCP"}]}),

@@ -11,7 +11,7 @@ fn acknowledged_writes_survive_crash() {
     let mut rig = Rig::new(1);
     rig.create(config_map("kept", json!({"x": "1"})));
     rig.update(config_map("kept", json!({"x": "2"})));
-    rig.try_as(Author::Client, create(config_map("lost", json!({})))).unwrap();
+    rig.submit_as(Author::Client, create(config_map("lost", json!({})))).unwrap();
     rig.store.take_batch().unwrap();
     let report = rig.crash();
     assert_eq!(report.refused, []);
@@ -70,7 +70,7 @@ fn revisions_increase_and_never_repeat_across_crashes() {
 fn restart_with_old_run_number_uses_a_new_one() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
-    rig.done_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
+    rig.commit_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
     rig.flush();
     for phase in ["Failed", "Unknown"] {
         // The clock that run numbers come from has gone backwards.
@@ -79,7 +79,7 @@ fn restart_with_old_run_number_uses_a_new_one() {
         rig.update(
             json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop", "labels": {"x": phase}}}),
         );
-        rig.done_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": phase}))).unwrap();
+        rig.commit_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": phase}))).unwrap();
         rig.flush();
         let report = rig.crash();
         assert_eq!(report.refused, []);
@@ -101,7 +101,7 @@ fn no_revision_exceeds_the_durable_ceiling() {
 
 #[test]
 fn a_store_opened_from_its_live_records_is_the_same() {
-    let mut rig = busy();
+    let mut rig = populated_rig();
     let visible = rig.visible();
     let live: Vec<_> = rig.store.records().collect();
     assert!(live.len() < rig.disk.len(), "superseded records are not live");
@@ -130,37 +130,37 @@ fn early_wal_rewrite_keeps_the_ceiling() {
 fn live_records_include_unsaved_ones() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
-    rig.try_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
+    rig.submit_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
     let early: Vec<_> = rig.store.records().collect();
     let batch = rig.store.take_batch().unwrap();
     assert!(early.contains(&batch.records[0]), "the record has the same bytes whenever it is signed");
 }
 
 /// Returns a node with records of many kinds.
-fn busy() -> Rig {
+fn populated_rig() -> Rig {
     let mut rig = Rig::new(1);
     for name in ["a", "b", "c"] {
         rig.create(pod(name));
-        rig.done_as(Author::Leader, bind(&pod_key(name), "n1")).unwrap();
+        rig.commit_as(Author::Leader, bind(&pod_key(name), "n1")).unwrap();
         for phase in ["Pending", "Running"] {
-            rig.done_as(Author::Kubelet, status(&pod_key(name), json!({"phase": phase}))).unwrap();
+            rig.commit_as(Author::Kubelet, status(&pod_key(name), json!({"phase": phase}))).unwrap();
             rig.flush();
         }
     }
-    rig.done(delete(&pod_key("b"))).unwrap();
-    rig.done(remove(&pod_key("c"))).unwrap();
+    rig.commit(delete(&pod_key("b"))).unwrap();
+    rig.commit(remove(&pod_key("c"))).unwrap();
     rig.create(deployment("web", 1, "a"));
     for replicas in 2..5 {
         rig.update(deployment("web", replicas, "a"));
-        rig.done_as(Author::Leader, status(&deployment_key("web"), json!({"replicas": replicas}))).unwrap();
+        rig.commit_as(Author::Leader, status(&deployment_key("web"), json!({"replicas": replicas}))).unwrap();
     }
-    rig.done(status(&deployment_key("web"), json!({"conditions": [{"type": "a"}, {"type": "b"}]}))).unwrap();
+    rig.commit(status(&deployment_key("web"), json!({"conditions": [{"type": "a"}, {"type": "b"}]}))).unwrap();
     rig
 }
 
 #[test]
 fn corrupt_records_are_reported_and_skipped() {
-    let rig = busy();
+    let rig = populated_rig();
     let visible = rig.visible();
     let (mut opened, mut hidden) = (0, 0);
     for at in 0..rig.disk.len() {
@@ -185,9 +185,9 @@ fn corrupt_records_are_reported_and_skipped() {
 
 #[test]
 fn lost_records_are_recovered_from_a_peer() {
-    let mut rig = busy();
+    let mut rig = populated_rig();
     let mut peer = Rig::bare(2);
-    peer.take_all(&rig);
+    peer.merge_all_from(&rig);
     let (visible, disk) = (rig.visible(), rig.disk.clone());
     for at in 0..disk.len() {
         // Drop one record, or two adjacent ones as a bad sector would.
@@ -195,7 +195,7 @@ fn lost_records_are_recovered_from_a_peer() {
             rig.disk = disk.clone();
             rig.disk.drain(at..(at + width).min(disk.len()));
             rig.crash();
-            rig.take_all(&peer);
+            rig.merge_all_from(&peer);
             assert_eq!(rig.visible(), visible, "without {width} records from {at} on");
             let report = rig.crash();
             assert_eq!(report.refused, [], "without {width} records from {at} on, after the next restart");
@@ -244,15 +244,15 @@ proptest! {
             rig.wait(Duration::from_millis(700));
             let key = |n: u8| pod_key(&format!("p{n}"));
             let receipt = match op {
-                Op::Create(n) => rig.try_as(Author::Client, create(pod(&format!("p{n}")))),
+                Op::Create(n) => rig.submit_as(Author::Client, create(pod(&format!("p{n}")))),
                 Op::Update(n, v) => {
                     let mut object = pod(&format!("p{n}"));
                     object["metadata"]["labels"] = json!({"v": v.to_string()});
-                    rig.try_as(Author::Client, update(object))
+                    rig.submit_as(Author::Client, update(object))
                 }
-                Op::Delete(n) => rig.try_as(Author::Client, delete(&key(n))),
-                Op::Bind(n) => rig.try_as(Author::Leader, bind(&key(n), "n1")),
-                Op::Observe(n, v) => rig.try_as(Author::Kubelet, status(&key(n), json!({"phase": "Running", "v": v}))),
+                Op::Delete(n) => rig.submit_as(Author::Client, delete(&key(n))),
+                Op::Bind(n) => rig.submit_as(Author::Leader, bind(&key(n), "n1")),
+                Op::Observe(n, v) => rig.submit_as(Author::Kubelet, status(&key(n), json!({"phase": "Running", "v": v}))),
                 Op::Take => {
                     if rig.in_flight.is_none() {
                         rig.in_flight = rig.store.take_batch();

@@ -16,19 +16,19 @@ fn key(name: &str) -> Key {
 fn events_are_published_immediately_and_never_persisted() {
     let mut rig = Rig::new(1);
     let before = rig.disk.len();
-    let Ok(Receipt::Published(created)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
+    let Ok(Receipt::Published(created)) = rig.submit_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
     rig.wait(Duration::from_secs(5));
-    let Ok(Receipt::Published(next)) = rig.try_as(Author::Leader, update(event("e", 2))) else { panic!() };
+    let Ok(Receipt::Published(next)) = rig.submit_as(Author::Leader, update(event("e", 2))) else { panic!() };
     let (created, next) = (created.entry.value(), next.entry.value());
     assert_eq!(next["count"], 2);
     assert_eq!(next["metadata"]["uid"], created["metadata"]["uid"]);
     assert_eq!(next["metadata"]["creationTimestamp"], created["metadata"]["creationTimestamp"]);
     assert_ne!(next["metadata"]["resourceVersion"], created["metadata"]["resourceVersion"]);
-    assert!(matches!(rig.try_as(Author::Leader, update(event("e", 2))), Ok(Receipt::Unchanged(_))));
-    assert!(matches!(rig.try_as(Author::Client, create(event("e", 2))), Err(Rejected::AlreadyExists { .. })));
+    assert!(matches!(rig.submit_as(Author::Leader, update(event("e", 2))), Ok(Receipt::Unchanged(_))));
+    assert!(matches!(rig.submit_as(Author::Client, create(event("e", 2))), Err(Rejected::AlreadyExists { .. })));
     rig.flush();
     assert_eq!(rig.disk.len(), before);
-    let Ok(Receipt::Published(gone)) = rig.try_as(Author::Client, delete(&key("e"))) else { panic!() };
+    let Ok(Receipt::Published(gone)) = rig.submit_as(Author::Client, delete(&key("e"))) else { panic!() };
     assert!(gone.removed);
     assert_eq!(rig.get(&key("e")), None);
 }
@@ -49,13 +49,13 @@ fn events_are_broadcast_once_and_converge() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
     take_immediate(&mut a);
     take_immediate(&mut b);
-    a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
-    a.try_as(Author::Kubelet, update(event("e", 2))).unwrap();
+    a.submit_as(Author::Kubelet, create(event("e", 1))).unwrap();
+    a.submit_as(Author::Kubelet, update(event("e", 2))).unwrap();
     let first = take_immediate(&mut a);
     assert_eq!(first.len(), 1, "the newest only");
     assert!(take_immediate(&mut a).is_empty());
     a.wait(Duration::from_secs(2));
-    a.try_as(Author::Kubelet, update(event("e", 3))).unwrap();
+    a.submit_as(Author::Kubelet, update(event("e", 3))).unwrap();
     let second = take_immediate(&mut a);
     b.wait(Duration::from_secs(2));
     deliver(&mut b, &second);
@@ -72,7 +72,7 @@ fn events_are_broadcast_once_and_converge() {
     b.flush();
     assert!(b.disk.iter().all(|raw| !event_ids.contains(&RecordId::of(raw))));
     // The other node continues to update the Event.
-    b.try_as(Author::Kubelet, update(event("e", 4))).unwrap();
+    b.submit_as(Author::Kubelet, update(event("e", 4))).unwrap();
     let third = take_immediate(&mut b);
     deliver(&mut a, &third);
     assert_eq!(a.get(&key("e")).unwrap()["count"], 4);
@@ -83,15 +83,15 @@ fn a_deleted_event_stays_deleted_everywhere() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
     take_immediate(&mut a);
     take_immediate(&mut b);
-    a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
+    a.submit_as(Author::Kubelet, create(event("e", 1))).unwrap();
     let created = take_immediate(&mut a);
     deliver(&mut b, &created);
-    b.try_as(Author::Client, delete(&key("e"))).unwrap();
+    b.submit_as(Author::Client, delete(&key("e"))).unwrap();
     let deleted = take_immediate(&mut b);
     deliver(&mut a, &deleted);
     assert_eq!((a.get(&key("e")), b.get(&key("e"))), (None, None));
     assert_eq!(b.store.merge(b.now, created[0].clone()).unwrap(), Merged::Known);
-    a.try_as(Author::Kubelet, create(event("e", 1))).unwrap();
+    a.submit_as(Author::Kubelet, create(event("e", 1))).unwrap();
     deliver(&mut b, &take_immediate(&mut a));
     assert!(b.get(&key("e")).is_some(), "the Event was re-created");
 }
@@ -101,14 +101,14 @@ fn events_from_peers_are_bounded_too() {
     let (mut a, mut b) = (Rig::new(1), Rig::new(2));
     take_immediate(&mut a);
     for i in 0..5_003 {
-        a.try_as(Author::Kubelet, create(event(&format!("e{i:04}"), 1))).unwrap();
+        a.submit_as(Author::Kubelet, create(event(&format!("e{i:04}"), 1))).unwrap();
         if i % 1_000 == 0 {
             deliver(&mut b, &take_immediate(&mut a));
         }
     }
     deliver(&mut b, &take_immediate(&mut a));
     assert_eq!(b.store.snapshot().list(&kinds::EVENT, None).count(), 5_000);
-    a.try_as(Author::Kubelet, update(event("e4000", 2))).unwrap();
+    a.submit_as(Author::Kubelet, update(event("e4000", 2))).unwrap();
     let late = take_immediate(&mut a);
     b.wait(Duration::from_secs(3_601));
     b.store.tick(b.now);
@@ -136,17 +136,17 @@ fn invalid_peer_event_is_refused_or_normalized() {
     assert!(rig.entry(&key).typed::<k8s_openapi::api::core::v1::Event>().is_none());
     let raw = record_writer.write(Draft::Event(uid, &map_key("x"), time, Some(b"{}")));
     assert!(rig.merge(&raw).is_err(), "only ephemeral kinds are accepted");
-    rig.try_as(Author::Client, update(event("e", 5))).unwrap();
+    rig.submit_as(Author::Client, update(event("e", 5))).unwrap();
     assert_eq!(rig.get(&key).unwrap()["count"], 5);
 }
 
 #[test]
 fn events_expire_an_hour_after_last_write() {
     let mut rig = Rig::new(1);
-    rig.try_as(Author::Kubelet, create(event("old", 1))).unwrap();
-    rig.try_as(Author::Kubelet, create(event("kept", 1))).unwrap();
+    rig.submit_as(Author::Kubelet, create(event("old", 1))).unwrap();
+    rig.submit_as(Author::Kubelet, create(event("kept", 1))).unwrap();
     rig.wait(Duration::from_secs(3_000));
-    rig.try_as(Author::Kubelet, update(event("kept", 2))).unwrap();
+    rig.submit_as(Author::Kubelet, update(event("kept", 2))).unwrap();
     rig.wait(Duration::from_secs(601));
     rig.store.tick(rig.now);
     assert_eq!(rig.get(&key("old")), None);
@@ -157,7 +157,7 @@ fn events_expire_an_hour_after_last_write() {
 fn oldest_events_are_evicted_over_the_limit() {
     let mut rig = Rig::new(1);
     for i in 0..5_003 {
-        rig.try_as(Author::Kubelet, create(event(&format!("e{i}"), 1))).unwrap();
+        rig.submit_as(Author::Kubelet, create(event(&format!("e{i}"), 1))).unwrap();
     }
     assert_eq!(rig.store.snapshot().list(&kinds::EVENT, None).count(), 5_000);
     assert!(rig.get(&key("e2")).is_none() && rig.get(&key("e3")).is_some());
@@ -167,7 +167,7 @@ fn oldest_events_are_evicted_over_the_limit() {
 fn event_waits_for_first_revision_ceiling() {
     let (store, _) = Store::open(config(1, 1), Rig::new(1).disk, start());
     let mut rig = Rig { store, now: start(), n: 1, disk: Vec::new(), in_flight: None };
-    let Ok(Receipt::Pending(ticket)) = rig.try_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
+    let Ok(Receipt::Pending(ticket)) = rig.submit_as(Author::Kubelet, create(event("e", 1))) else { panic!() };
     assert_eq!(rig.get(&key("e")), None);
     let answers = rig.flush();
     assert_eq!(answers[0].0, ticket);

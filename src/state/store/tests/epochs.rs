@@ -86,7 +86,7 @@ fn compaction_is_invisible_to_readers() {
     for n in 1..=100 {
         a.update(deployment("web", n, &format!("v{n}")));
     }
-    b.take_all(&a);
+    b.merge_all_from(&a);
     let (before, long) = (a.entry(&deployment_key("web")).clone(), bytes(&a));
     let at = a.store.compaction_candidates(8);
     assert_eq!(at.len(), 1);
@@ -185,8 +185,8 @@ fn late_changes_converge_in_any_order() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1", "gone": "1"})));
     let mut c = Rig::bare(3);
-    b.take_all(&a);
-    c.take_all(&a);
+    b.merge_all_from(&a);
+    c.merge_all_from(&a);
     // A chain of changes by two writers that the compacting node does not know about.
     set(&mut b, "x", "b", "1");
     set(&mut b, "x", "b", "2");
@@ -223,9 +223,9 @@ fn competing_decisions_converge_and_lose_nothing() {
     for seed in 0..8 {
         let (mut a, mut b) = pair();
         a.create(config_map("x", json!({"k": "1"})));
-        b.take_all(&a);
+        b.merge_all_from(&a);
         let mut c = Rig::bare(3);
-        c.take_all(&a);
+        c.merge_all_from(&a);
         // Each side has a change that the other lacks, compacts, and keeps writing.
         set(&mut a, "x", "a", &seed.to_string());
         set(&mut b, "x", "b", &seed.to_string());
@@ -248,7 +248,7 @@ fn competing_decisions_converge_and_lose_nothing() {
 fn node_away_for_several_epochs_loses_and_reverts_nothing() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "0"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     set(&mut b, "x", "mine", "1");
     set(&mut b, "x", "mine", "2");
     for n in 1..=5 {
@@ -267,7 +267,7 @@ fn covered_changes_are_not_applied_again() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
     set(&mut a, "x", "k", "2");
-    b.take_all(&a);
+    b.merge_all_from(&a);
     let old = b.disk.clone();
     assert!(compact(&mut a, "x"));
     set(&mut a, "x", "k", "3");
@@ -282,7 +282,7 @@ fn invalid_decision_is_refused_and_corrected() {
     let (mut a, mut b) = pair();
     let mut c = Rig::bare(3);
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     let uid = a.entry(&map_key("x")).uid;
     // A member sends a decision that does not match the first epoch's history.
     let head = a.store.objects[&uid].changes[0].serial();
@@ -322,7 +322,7 @@ fn forge_decision(rig: &Rig, name: &str, number: u64, head: Serial, last: Serial
 fn misrepresented_author_corrects_unverifiable_decision() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     set(&mut b, "x", "b", "1");
     send_missing(&b, &mut a);
     // The decision covers everything that `a` will ever write, and its head was never written.
@@ -351,7 +351,7 @@ fn misrepresented_author_corrects_unverifiable_decision() {
 fn max_epoch_is_accepted_and_writable() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     let head = a.store.objects[&a.entry(&map_key("x")).uid].changes[0].serial();
     let record = forge_decision(&a, "x", MAX_EPOCH, head, head);
     assert_eq!((a.merge(&record), b.merge(&record)), (Ok(Merged::New), Ok(Merged::New)));
@@ -370,7 +370,7 @@ fn max_epoch_is_accepted_and_writable() {
 fn claimed_parents_must_be_accurate() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     let uid = a.entry(&map_key("x")).uid;
     let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
     let mut document = a.store.document(uid);
@@ -437,7 +437,7 @@ fn late_and_covered_changes_merge_into_valid_object() {
     };
     let (mut a, mut b) = pair();
     a.create(with("ab"));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     a.update(with("a"));
     assert!(compact_key(&mut a, &deployment_key("web")));
     b.update(with("b"));
@@ -454,7 +454,7 @@ fn late_and_covered_changes_merge_into_valid_object() {
 fn refused_record_is_retried_in_next_epoch() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     let uid = a.entry(&map_key("x")).uid;
     // One actor reuses a sequence number. In the first epoch, one of the two changes is evicted.
     let mut record_writer = RecordWriter::new(config(9, 1).node, 1, config(9, 1).key);
@@ -487,7 +487,7 @@ fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
         let mut a = Rig::new(1);
         a.create(config_map("x", json!({"k": "0"})));
         let mut b = Rig::bare(2);
-        b.take_all(&a);
+        b.merge_all_from(&a);
         set(&mut b, "x", "late", "1");
         let mut written = 0;
         let mut acknowledged = "0".to_owned();
@@ -545,7 +545,7 @@ fn with_k(rig: &Rig, n: u64) -> Value {
 fn edit_history_starts_at_current_epoch() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     set(&mut b, "x", "late", "1");
     assert!(a.store.history(&map_key("x")).unwrap()[0].birth);
     assert!(compact(&mut a, "x"));
@@ -553,7 +553,7 @@ fn edit_history_starts_at_current_epoch() {
     set(&mut a, "x", "k", "2");
     send_missing(&b, &mut a);
     let edits: Vec<_> = a.store.history(&map_key("x")).unwrap();
-    let fields: Vec<_> = edits.iter().map(|edit| (edit.birth, edit.fields[0].field(), edit.fields[0].was())).collect();
+    let fields: Vec<_> = edits.iter().map(|edit| (edit.birth, edit.fields[0].field(), edit.fields[0].old_value())).collect();
     assert_eq!(fields, [(false, "data.k".into(), Some(json!("1"))), (false, "data.late".into(), None)]);
     // A late change keeps its name in the history.
     let before = b.store.history(&map_key("x")).unwrap();
@@ -564,9 +564,9 @@ fn edit_history_starts_at_current_epoch() {
 fn tombstone_wins_over_epoch_decision() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     assert!(compact(&mut a, "x"));
-    b.done(delete(&map_key("x"))).unwrap();
+    b.commit(delete(&map_key("x"))).unwrap();
     let mut nodes = [a, b];
     converge(&mut nodes);
     assert_converged(&nodes);
@@ -594,7 +594,7 @@ fn changes_from_older_version_are_still_read() {
     // Strip the fields that records of the older version do not have.
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     let uid = b.entry(&map_key("x")).uid;
     set(&mut b, "x", "l", "1");
     for kept in &mut b.store.objects.get_mut(&uid).unwrap().changes {

@@ -52,7 +52,7 @@ impl World {
         first.create(config_map("x", json!({"k": "0"})));
         let others = (2..=count).map(|n| {
             let mut rig = Rig::bare(u8::try_from(n).unwrap());
-            rig.take_all(&first);
+            rig.merge_all_from(&first);
             rig
         });
         let others: Vec<Rig> = others.collect();
@@ -60,14 +60,14 @@ impl World {
         Self { nodes, notes: BTreeMap::new(), written: Vec::new(), compactions: 0, needs_majority }
     }
 
-    fn both(&mut self, a: usize, b: usize) {
+    fn sync_pair(&mut self, a: usize, b: usize) {
         if let Ok([a, b]) = self.nodes.get_disjoint_mut([a, b]) {
             send_missing(a, b);
             send_missing(b, a);
         }
     }
 
-    fn note(&self, node: usize) -> CompactionCandidate {
+    fn candidate(&self, node: usize) -> CompactionCandidate {
         let rig = &self.nodes[node];
         let uid = rig.entry(&map_key("x")).uid;
         let object = &rig.store.objects[&uid];
@@ -75,7 +75,7 @@ impl World {
         CompactionCandidate { uid, epoch, changes: object.changes.len() }
     }
 
-    fn take(&mut self, step: Step) {
+    fn apply(&mut self, step: Step) {
         match step {
             Step::Edit { node } => {
                 let (key, value) = (format!("own-{}", self.written.len()), self.written.len().to_string());
@@ -93,12 +93,12 @@ impl World {
             Step::Note { node, offset } => {
                 let count = self.nodes.len();
                 for n in 0..count / 2 {
-                    self.both(node, (node + 1 + (offset + n) % (count - 1)) % count);
+                    self.sync_pair(node, (node + 1 + (offset + n) % (count - 1)) % count);
                 }
-                self.notes.insert(node, self.note(node));
+                self.notes.insert(node, self.candidate(node));
             }
             Step::Compact { node } => {
-                let free = (!self.needs_majority).then(|| self.note(node));
+                let free = (!self.needs_majority).then(|| self.candidate(node));
                 if let Some(at) = self.notes.remove(&node).or(free) {
                     let rig = &mut self.nodes[node];
                     self.compactions += usize::from(rig.store.compact(rig.now, at));
@@ -128,7 +128,7 @@ impl World {
         to.flush();
     }
 
-    fn end(mut self) {
+    fn finish(mut self) {
         converge(&mut self.nodes);
         assert_converged(&self.nodes);
         for node in &mut self.nodes {
@@ -154,10 +154,10 @@ impl World {
 fn run_scenario(nodes: usize, needs_majority: bool, steps: Vec<Step>) -> usize {
     let mut world = World::new(nodes, needs_majority);
     for step in steps {
-        world.take(step);
+        world.apply(step);
     }
     let compactions = world.compactions;
-    world.end();
+    world.finish();
     compactions
 }
 
@@ -223,7 +223,7 @@ fn waiting_change_is_not_covered_by_authors_next_one() {
         Edit { node: 0 },
     ];
     let mut world = World::new(3, false);
-    steps.into_iter().for_each(|step| world.take(step));
+    steps.into_iter().for_each(|step| world.apply(step));
     assert!(world.compactions > 1, "both sides compact, and one compacts again");
     let (written, mut nodes) = (world.written.clone(), Vec::new());
     std::mem::swap(&mut nodes, &mut world.nodes);

@@ -30,7 +30,7 @@ impl LongRun {
         }
         let others = (2..=nodes).map(|n| {
             let mut rig = Rig::bare(u8::try_from(n).unwrap());
-            rig.take_all(&first);
+            rig.merge_all_from(&first);
             rig
         });
         let others: Vec<Rig> = others.collect();
@@ -40,7 +40,7 @@ impl LongRun {
     }
 
     /// Replaces two online nodes with two others, which catch up on what they missed.
-    fn change_shifts(&mut self) {
+    fn rotate_online_nodes(&mut self) {
         let others = self.nodes.len() - 2;
         self.online = [0, 1 + self.days % others, 1 + (self.days + others / 2) % others];
         let (leader, others) = self.nodes.split_at_mut(1);
@@ -67,7 +67,7 @@ impl LongRun {
 
     /// Simulates a day: `edits` edits per object on rotating nodes, and the leader's compaction.
     fn day(&mut self, edits: usize) {
-        self.change_shifts();
+        self.rotate_online_nodes();
         self.days += 1;
         for part in 0..CHECKS_PER_DAY {
             for object in 0..self.objects {
@@ -91,7 +91,7 @@ impl LongRun {
         let rig = &mut self.nodes[node];
         let mut value = rig.get(&map_key(&format!("m{object}"))).unwrap();
         value["data"][format!("key-{}", self.edits % 8)] = format!("{:040}", self.edits).into();
-        rig.try_as(Author::Client, update(value)).unwrap();
+        rig.submit_as(Author::Client, update(value)).unwrap();
         persist(rig);
         self.broadcast(node);
     }
@@ -112,7 +112,7 @@ impl LongRun {
 
     /// Brings the offline node back with an edit of its own, and measures the stored size. Returns the excess over
     /// freshly created objects and the size without compaction, in bytes.
-    fn end(mut self) -> (usize, usize) {
+    fn finish(mut self) -> (usize, usize) {
         let last = self.nodes.len() - 1;
         let mut value = self.nodes[last].get(&map_key("m0")).unwrap();
         value["data"]["away"] = "mine".into();
@@ -157,7 +157,7 @@ fn persist(rig: &mut Rig) {
 fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
     let mut run = LongRun::new(10, 10);
     (0..30).for_each(|_| run.day(50));
-    let (more, written) = run.end();
+    let (more, written) = run.finish();
     // 5 MB for 200 objects.
     assert!(more < 10 * 5_000_000 / 200, "{more} bytes more");
     assert!(written > 4 * more, "{written} bytes were written: compaction keeps the store small");
@@ -168,7 +168,7 @@ fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
 fn long_thirty_days_of_ten_nodes_take_little_more_than_their_objects() {
     let mut run = LongRun::new(10, 200);
     (0..30).for_each(|_| run.day(50));
-    let (more, _) = run.end();
+    let (more, _) = run.finish();
     assert!(more < 5_000_000, "{more} bytes more");
 }
 
@@ -177,6 +177,6 @@ fn long_thirty_days_of_ten_nodes_take_little_more_than_their_objects() {
 fn long_a_year_of_ten_nodes_takes_little_more_than_their_objects() {
     let mut run = LongRun::new(10, 20);
     (0..365).for_each(|_| run.day(50));
-    let (more, _) = run.end();
+    let (more, _) = run.finish();
     assert!(more < 5_000_000, "{more} bytes more");
 }

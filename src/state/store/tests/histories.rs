@@ -204,8 +204,8 @@ impl History {
         }
     }
 
-    fn done(&mut self, at: usize, what: &'static str, author: Author, change: Change) {
-        if self.replicas[at].rig.done_as(author, change).is_ok() {
+    fn commit_and_count(&mut self, at: usize, what: &'static str, author: Author, change: Change) {
+        if self.replicas[at].rig.commit_as(author, change).is_ok() {
             self.count(what);
         }
     }
@@ -214,10 +214,10 @@ impl History {
         let key = Key::cluster(&kinds::NAMESPACE, "extra");
         let rig = &self.replicas[at].rig;
         match rig.get(&key) {
-            None => self.done(at, "namespaces created", Author::Client, create(namespace("extra"))),
+            None => self.commit_and_count(at, "namespaces created", Author::Client, create(namespace("extra"))),
             // This replica sees the namespace as empty, but others may not.
             Some(_) if rig.store.snapshot().all().all(|e| e.key.namespace != "extra") => {
-                self.done(at, "namespaces deleted", Author::Leader, remove(&key));
+                self.commit_and_count(at, "namespaces deleted", Author::Leader, remove(&key));
             }
             Some(_) => {}
         }
@@ -227,11 +227,11 @@ impl History {
         let object = write::create_value(key.kind, &key.namespace, fresh(key, &mut self.random)).unwrap().object;
         let existed_before =
             self.replicas[at].rig.store.tombstones.iter().any(|(_, tombstone)| tombstone.birth.key == *key);
-        self.done(at, if existed_before { "created again" } else { "created" }, Author::Client, create(object));
+        self.commit_and_count(at, if existed_before { "created again" } else { "created" }, Author::Client, create(object));
     }
 
     fn delete(&mut self, at: usize, key: &Key) {
-        self.done(at, "deleted", Author::Client, delete(key));
+        self.commit_and_count(at, "deleted", Author::Client, delete(key));
     }
 
     fn finalize(&mut self, at: usize, key: &Key) {
@@ -249,7 +249,7 @@ impl History {
             names.push(name);
         }
         object["metadata"]["finalizers"] = json!(names);
-        self.done(at, "finalizers changed", Author::Client, update(object));
+        self.commit_and_count(at, "finalizers changed", Author::Client, update(object));
     }
 
     fn write_status(&mut self, at: usize, key: &Key) {
@@ -261,7 +261,7 @@ impl History {
             ),
             _ => return,
         };
-        self.done(at, "statuses", author, status(key, value));
+        self.commit_and_count(at, "statuses", author, status(key, value));
     }
 
     /// Edits an object as a user would. An edit that fails validation is not written.
@@ -278,7 +278,7 @@ impl History {
         let mut applied = a.clone();
         leaves::apply(&mut applied, diff(&a, &b));
         assert_eq!(inflate(shape, &applied), new, "apply(diff(a, b), a) = b");
-        self.done(at, "patched", Author::Client, update(new));
+        self.commit_and_count(at, "patched", Author::Client, update(new));
     }
 
     /// Asserts that all replicas are equal and valid, and stay the same when reopened from disk.

@@ -17,7 +17,7 @@ fn web() -> Key {
     Key::new(&kinds::DEPLOYMENT, "shop", "web")
 }
 
-fn by(rig: &mut Rig, user: &str, change: Change) {
+fn commit_by(rig: &mut Rig, user: &str, change: Change) {
     rig.store.commit_for(rig.now, Author::Client, Some(user.into()), Term(1), change).unwrap();
     rig.flush();
 }
@@ -26,7 +26,7 @@ fn edit(rig: &mut Rig, user: &str, edit: impl FnOnce(&mut Value)) {
     let mut object = rig.store.snapshot().get(&web()).unwrap().value();
     edit(&mut object);
     rig.wait(Duration::from_secs(60));
-    by(rig, user, Change::Update { key: web(), object, when: Precondition::default() });
+    commit_by(rig, user, Change::Update { key: web(), object, when: Precondition::default() });
 }
 
 fn deployment() -> Value {
@@ -63,7 +63,7 @@ fn history_records_user_field_and_time() {
     let listed: Vec<_> = edits[1..]
         .iter()
         .flat_map(|edit| {
-            edit.fields.iter().map(|f| (edit.credit.user.clone().unwrap(), f.field(), f.was(), f.became()))
+            edit.fields.iter().map(|f| (edit.credit.user.clone().unwrap(), f.field(), f.old_value(), f.new_value()))
         })
         .collect();
     let image = "spec.template.spec.containers[web].image".to_owned();
@@ -95,7 +95,7 @@ fn history_shows_losing_change_as_its_author_saw_it() {
     }
     rig.flush();
     let edits = history(&mut rig);
-    let last: Vec<_> = edits[edits.len() - 2..].iter().map(|e| (e.fields[0].was(), e.fields[0].became())).collect();
+    let last: Vec<_> = edits[edits.len() - 2..].iter().map(|e| (e.fields[0].old_value(), e.fields[0].new_value())).collect();
     assert_eq!(last, [(Some(json!(5)), Some(json!(7))), (Some(json!(5)), Some(json!(9)))]);
 }
 
@@ -109,7 +109,7 @@ fn undo_keeps_later_changes() {
     let mut shown = rig.store.snapshot().get(&web()).unwrap().value();
     shown["spec"]["template"]["spec"]["containers"][0]["image"] = "web:1".into();
     assert_eq!(wanted, shown, "nothing else is touched");
-    by(&mut rig, "bob", Change::Update { key: web(), object: wanted, when: Precondition::default() });
+    commit_by(&mut rig, "bob", Change::Update { key: web(), object: wanted, when: Precondition::default() });
     assert_eq!(history(&mut rig).len(), 4, "the undo is a new change");
     assert_eq!(try_undo(&mut rig, &image, false), Err(UndoError::Nothing(image)));
 }
@@ -200,14 +200,14 @@ fn restore_keeps_objects_and_histories_but_not_nodes() {
     let key = |name: &str| Key::new(&kinds::POD, "shop", name);
     let when = Precondition::default();
     for name in ["bare", "done"] {
-        old.done_as(Author::Leader, Change::Bind { key: key(name), when, node: "n1".into() }).unwrap();
+        old.commit_as(Author::Leader, Change::Bind { key: key(name), when, node: "n1".into() }).unwrap();
         let status = json!({"phase": if name == "done" { "Succeeded" } else { "Running" }});
-        old.done_as(Author::Kubelet, Change::Status { key: key(name), status, when }).unwrap();
+        old.commit_as(Author::Kubelet, Change::Status { key: key(name), status, when }).unwrap();
     }
     let status = Change::Status { key: web(), status: json!({"replicas": 5}), when };
     old.store.commit(old.now, Author::Leader, Term(41), status).unwrap();
     old.create(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "gone", "namespace": "shop"}}));
-    old.done(Change::Remove { key: Key::new(&kinds::CONFIG_MAP, "shop", "gone"), when }).unwrap();
+    old.commit(Change::Remove { key: Key::new(&kinds::CONFIG_MAP, "shop", "gone"), when }).unwrap();
     let before = old.store.snapshot().get(&web()).unwrap().value();
 
     let names = BTreeMap::from([(config(1, 1).node, "n1".to_owned())]);

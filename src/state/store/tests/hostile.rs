@@ -183,7 +183,7 @@ fn user_edits_last_good_state_and_replicas_agree() {
     }
     a.update(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "odd", "namespace": "shop"},
         "data": {"a": "mine"}}));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     for rig in [&a, &b] {
         assert_eq!(rig.get(&birth.key).unwrap()["data"]["a"], "mine");
     }
@@ -280,11 +280,11 @@ fn expensive_change_is_refused_but_local_changes_fit() {
     a.create(object("a"));
     a.update(object("b"));
     let key = Key::new(&kinds::CONFIG_MAP, "shop", "big");
-    b.take_all(&a);
+    b.merge_all_from(&a);
     assert_eq!(b.get(&key).unwrap()["data"]["d"]["1999"], "b");
     let map: serde_json::Map<_, _> = (0..2_000).map(|k| (format!("{k}"), json!(""))).collect();
     let data = json!({"a": map, "b": map, "c": map, "d": map, "e": map, "f": map});
-    let refused = a.done(create(json!({"apiVersion": "v1", "kind": "ConfigMap",
+    let refused = a.commit(create(json!({"apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "bigger", "namespace": "shop"}, "data": data})));
     assert!(matches!(refused, Err(Rejected::Invalid { .. })), "{refused:?}");
 }
@@ -381,16 +381,16 @@ fn malformed_objects_never_cause_a_panic() {
         drop(rig.entry(key).typed::<k8s_openapi::api::core::v1::Pod>());
         for author in [Author::Client, Author::Leader, Author::Kubelet] {
             // The writes may be rejected, but must not panic.
-            drop(rig.done_as(author, status(key, object["status"].clone())));
-            drop(rig.done_as(author, bind(key, "n1")));
-            drop(rig.done_as(
+            drop(rig.commit_as(author, status(key, object["status"].clone())));
+            drop(rig.commit_as(author, bind(key, "n1")));
+            drop(rig.commit_as(
                 author,
                 update(json!({"apiVersion": object["apiVersion"], "kind": object["kind"],
                 "metadata": {"name": key.name, "namespace": key.namespace}, "spec": {"a": "b"}})),
             ));
-            drop(rig.done_as(author, delete(key)));
+            drop(rig.commit_as(author, delete(key)));
         }
-        drop(rig.done(create(object)));
+        drop(rig.commit(create(object)));
     }
     let visible = rig.visible();
     rig.crash();
@@ -423,7 +423,7 @@ fn conflicting_names_for_one_uid_converge_in_any_order() {
     for flush in [true, false] {
         for order in permutations(records.len()) {
             let mut rig = Rig::bare(7);
-            rig.take_all(&namespace_uid);
+            rig.merge_all_from(&namespace_uid);
             for at in &order {
                 let _ = rig.merge(&records[*at]);
                 if flush {
@@ -463,7 +463,7 @@ fn pending_write_is_answered_when_object_is_renamed() {
     let first = faulty.write(&mut one, "/data/a", "younger");
     rig.merge(&faulty.sign(uid, Some(&younger), &first)).unwrap();
     rig.flush();
-    let Receipt::Pending(ticket) = rig.try_as(Author::Client, update(config_map("odd", json!({"a": "mine"})))).unwrap()
+    let Receipt::Pending(ticket) = rig.submit_as(Author::Client, update(config_map("odd", json!({"a": "mine"})))).unwrap()
     else {
         panic!("expected a pending write")
     };
@@ -495,7 +495,7 @@ fn rolled_back_node_starts_new_run_on_detection() {
     let mut ran = Rig::new(1);
     ran.create(config_map("note", json!({"a": "0"})));
     let (mut witness, disk) = (Rig::bare(3), ran.disk.clone());
-    witness.take_all(&ran);
+    witness.merge_all_from(&ran);
     // Both copies continue from here with the same run and sequence numbers.
     let mut resumed = Rig::bare(1);
     (resumed.store, _) = Store::open(config(1, 9), disk.clone(), start());
@@ -503,7 +503,7 @@ fn rolled_back_node_starts_new_run_on_detection() {
     resumed.disk = ran.disk.clone();
     ran.update(config_map("note", json!({"a": "1"})));
     resumed.update(config_map("note", json!({"a": "2"})));
-    witness.take_all(&ran);
+    witness.merge_all_from(&ran);
     for record in &ran.disk {
         let _ = resumed.merge(record);
     }

@@ -55,7 +55,7 @@ fn identical_update_is_a_no_op() {
     let created = rig.create(deployment("web", 3, "nginx:1"));
     let before = rig.disk.len();
     for again in [created.clone(), deployment("web", 3, "nginx:1")] {
-        let receipt = rig.try_as(Author::Client, update(again)).unwrap();
+        let receipt = rig.submit_as(Author::Client, update(again)).unwrap();
         let Receipt::Unchanged(committed) = receipt else { panic!("{receipt:?}") };
         assert_eq!(committed.entry.value(), created);
     }
@@ -72,15 +72,15 @@ fn every_kind_reads_back_as_it_was_written() {
             object["metadata"]["namespace"] = "shop".into();
         }
         let bare = rig.create(object.clone());
-        assert!(matches!(rig.try_as(Author::Client, update(bare)), Ok(Receipt::Unchanged(_))), "{kind}");
+        assert!(matches!(rig.submit_as(Author::Client, update(bare)), Ok(Receipt::Unchanged(_))), "{kind}");
         object["metadata"]["annotations"] = json!({"a/b": "c"});
         object["metadata"]["labels"] = json!({});
         object["spec"] = json!({"x": {}, "y": [], "z": null, "type": "ClusterIP", "ports": [{"port": 1}]});
         let full = rig.update(object);
-        assert!(matches!(rig.try_as(Author::Client, update(full.clone())), Ok(Receipt::Unchanged(_))), "{kind}");
+        assert!(matches!(rig.submit_as(Author::Client, update(full.clone())), Ok(Receipt::Unchanged(_))), "{kind}");
         rig.crash();
         rig.flush();
-        assert!(matches!(rig.try_as(Author::Client, update(full)), Ok(Receipt::Unchanged(_))), "{kind}");
+        assert!(matches!(rig.submit_as(Author::Client, update(full)), Ok(Receipt::Unchanged(_))), "{kind}");
     }
 }
 
@@ -125,18 +125,18 @@ fn generation_counts_changes_of_the_spec() {
 fn nothing_is_published_before_it_is_durable() {
     let mut rig = Rig::new(1);
     let key = map_key("a");
-    let Ok(Receipt::Pending(created)) = rig.try_as(Author::Client, create(config_map("a", json!({"x": "1"})))) else {
+    let Ok(Receipt::Pending(created)) = rig.submit_as(Author::Client, create(config_map("a", json!({"x": "1"})))) else {
         panic!()
     };
     let first = rig.store.take_batch().unwrap();
     assert!(first.urgent);
-    let Ok(Receipt::Pending(changed)) = rig.try_as(Author::Client, update(config_map("a", json!({"x": "2"})))) else {
+    let Ok(Receipt::Pending(changed)) = rig.submit_as(Author::Client, update(config_map("a", json!({"x": "2"})))) else {
         panic!()
     };
     let second = rig.store.take_batch().unwrap();
     assert_eq!(rig.get(&key), None);
     assert_eq!(
-        rig.try_as(Author::Client, create(config_map("a", json!({})))),
+        rig.submit_as(Author::Client, create(config_map("a", json!({})))),
         Err(Rejected::AlreadyExists { key: key.clone() })
     );
 
@@ -155,9 +155,9 @@ fn nothing_is_published_before_it_is_durable() {
 #[test]
 fn identical_update_waits_for_pending_write() {
     let mut rig = Rig::new(1);
-    rig.try_as(Author::Client, create(config_map("a", json!({"x": "1"})))).unwrap();
+    rig.submit_as(Author::Client, create(config_map("a", json!({"x": "1"})))).unwrap();
     let batch = rig.store.take_batch().unwrap();
-    let Ok(Receipt::Pending(again)) = rig.try_as(Author::Client, update(config_map("a", json!({"x": "1"})))) else {
+    let Ok(Receipt::Pending(again)) = rig.submit_as(Author::Client, update(config_map("a", json!({"x": "1"})))) else {
         panic!("acknowledged before it is durable")
     };
     assert_eq!(rig.store.take_batch(), None);
@@ -174,20 +174,20 @@ fn a_stale_revision_or_another_uid_is_refused() {
     let key = map_key("a");
     let seen = rig.entry(&key).clone();
     let with = |when| Change::Update { key: key.clone(), object: config_map("a", json!({"x": "2"})), when };
-    rig.try_as(Author::Client, with(Precondition::unchanged(&seen))).unwrap();
+    rig.submit_as(Author::Client, with(Precondition::unchanged(&seen))).unwrap();
     let stale = Err(Rejected::Stale { key: key.clone() });
     let next = Change::Update {
         key: key.clone(),
         object: config_map("a", json!({"x": "3"})),
         when: Precondition::unchanged(&seen),
     };
-    assert_eq!(rig.try_as(Author::Client, next.clone()), stale, "another change is pending");
+    assert_eq!(rig.submit_as(Author::Client, next.clone()), stale, "another change is pending");
     rig.flush();
-    assert_eq!(rig.try_as(Author::Client, next), stale, "another change was made");
+    assert_eq!(rig.submit_as(Author::Client, next), stale, "another change was made");
     let other = skein_base::ids::Uid([9; 16]);
     let wrong = Precondition { uid: Some(other), revision: None };
     let refused = Err(Rejected::UidMismatch { key: key.clone(), given: other, found: seen.uid });
-    assert_eq!(rig.try_as(Author::Client, with(wrong)), refused);
+    assert_eq!(rig.submit_as(Author::Client, with(wrong)), refused);
 }
 
 #[test]
@@ -196,10 +196,10 @@ fn unconditional_update_keeps_pending_changes() {
     let seen = rig.create(deployment("web", 1, "a"));
     let mut scaled = seen.clone();
     scaled["spec"]["replicas"] = 5.into();
-    rig.try_as(Author::Client, update(scaled)).unwrap();
+    rig.submit_as(Author::Client, update(scaled)).unwrap();
     let mut changed = seen;
     changed["spec"]["template"]["spec"]["containers"][0]["image"] = "b".into();
-    rig.try_as(Author::Client, update(changed)).unwrap();
+    rig.submit_as(Author::Client, update(changed)).unwrap();
     rig.flush();
     let spec = &rig.get(&deployment_key("web")).unwrap()["spec"];
     assert_eq!((&spec["replicas"], &spec["template"]["spec"]["containers"][0]["image"]), (&json!(5), &json!("b")));
@@ -208,13 +208,13 @@ fn unconditional_update_keeps_pending_changes() {
 #[test]
 fn namespaced_objects_need_an_active_namespace() {
     let mut rig = Rig::bare(1);
-    let refused = rig.try_as(Author::Client, create(config_map("a", json!({}))));
+    let refused = rig.submit_as(Author::Client, create(config_map("a", json!({}))));
     assert_eq!(refused, Err(Rejected::NoNamespace { key: map_key("a"), namespace: "shop".into() }));
-    rig.try_as(Author::Client, create(namespace("shop"))).unwrap();
-    rig.try_as(Author::Client, create(config_map("a", json!({})))).expect("a pending namespace is enough");
+    rig.submit_as(Author::Client, create(namespace("shop"))).unwrap();
+    rig.submit_as(Author::Client, create(config_map("a", json!({})))).expect("a pending namespace is enough");
     rig.flush();
-    rig.done(delete(&Key::cluster(&kinds::NAMESPACE, "shop"))).unwrap();
-    let refused = rig.try_as(Author::Client, create(config_map("b", json!({}))));
+    rig.commit(delete(&Key::cluster(&kinds::NAMESPACE, "shop"))).unwrap();
+    let refused = rig.submit_as(Author::Client, create(config_map("b", json!({}))));
     assert_eq!(refused, Err(Rejected::NamespaceTerminating { key: map_key("b"), namespace: "shop".into() }));
 }
 
@@ -225,7 +225,7 @@ fn namespace_uids_are_derived_and_pod_uids_are_random() {
     let uids = rigs.each_mut().map(|rig| rig.entry(&key).uid);
     assert_eq!(uids[0], uids[1]);
     let again = rigs.each_mut().map(|rig| {
-        rig.done(remove(&key)).unwrap();
+        rig.commit(remove(&key)).unwrap();
         rig.crash();
         rig.flush();
         rig.create(namespace("shop"));
@@ -259,21 +259,21 @@ fn a_dry_run_answers_the_same_and_leaves_no_trace() {
 fn too_large_or_too_deep_object_is_refused() {
     let mut rig = Rig::new(1);
     let large = config_map("a", json!({"x": "y".repeat(MAX_OBJECT_BYTES)}));
-    assert!(matches!(rig.try_as(Author::Client, create(large)), Err(Rejected::Invalid { .. })));
+    assert!(matches!(rig.submit_as(Author::Client, create(large)), Err(Rejected::Invalid { .. })));
     let mut deep = json!(1);
     for _ in 0..120 {
         deep = json!({"a": deep});
     }
-    assert!(matches!(rig.try_as(Author::Client, create(config_map("a", deep))), Err(Rejected::Invalid { .. })));
+    assert!(matches!(rig.submit_as(Author::Client, create(config_map("a", deep))), Err(Rejected::Invalid { .. })));
     let many: serde_json::Map<String, Value> = (0..100_000).map(|i| (format!("{i}"), json!(""))).collect();
-    assert!(rig.try_as(Author::Client, create(config_map("a", many.into()))).is_ok());
+    assert!(rig.submit_as(Author::Client, create(config_map("a", many.into()))).is_ok());
 }
 
 #[test]
 fn empty_object_survives_restart() {
     let mut rig = Rig::new(1);
     let key = Key::new(&kinds::SERVICE_ACCOUNT, "shop", "ci");
-    rig.done(Change::Create { key: key.clone(), object: json!({}) }).unwrap();
+    rig.commit(Change::Create { key: key.clone(), object: json!({}) }).unwrap();
     rig.crash();
     rig.flush();
     assert_eq!(rig.get(&key).unwrap()["kind"], "ServiceAccount");
@@ -283,7 +283,7 @@ fn empty_object_survives_restart() {
 fn update_cannot_change_a_pods_node() {
     let mut rig = Rig::new(1);
     let mut object = rig.create(pod("a"));
-    rig.done_as(Author::Leader, bind(&pod_key("a"), "n1")).unwrap();
+    rig.commit_as(Author::Leader, bind(&pod_key("a"), "n1")).unwrap();
     assert_eq!(rig.entry(&pod_key("a")).node.as_deref(), Some("n1"));
     object["metadata"]["labels"]["x"] = "y".into();
     let object = rig.update(object);
@@ -295,7 +295,7 @@ fn update_cannot_change_a_pods_node() {
     placed["spec"]["nodeName"] = "n7".into();
     rig.create(placed);
     assert_eq!(rig.entry(&pod_key("b")).node.as_deref(), Some("n7"));
-    assert!(rig.try_as(Author::Leader, bind(&pod_key("b"), "n1")).is_err());
+    assert!(rig.submit_as(Author::Leader, bind(&pod_key("b"), "n1")).is_err());
 }
 
 #[test]
@@ -303,11 +303,11 @@ fn only_the_leader_binds_and_only_once() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     let key = pod_key("a");
-    assert!(rig.try_as(Author::Client, bind(&key, "n1")).is_err());
-    let bound = rig.done_as(Author::Leader, bind(&key, "n1")).unwrap().entry.value();
+    assert!(rig.submit_as(Author::Client, bind(&key, "n1")).is_err());
+    let bound = rig.commit_as(Author::Leader, bind(&key, "n1")).unwrap().entry.value();
     assert_eq!(bound["status"]["conditions"][0]["type"], "PodScheduled");
-    assert!(matches!(rig.try_as(Author::Leader, bind(&key, "n1")), Ok(Receipt::Unchanged(_))));
-    let refused = rig.try_as(Author::Leader, bind(&key, "n2")).unwrap_err();
+    assert!(matches!(rig.submit_as(Author::Leader, bind(&key, "n1")), Ok(Receipt::Unchanged(_))));
+    let refused = rig.submit_as(Author::Leader, bind(&key, "n2")).unwrap_err();
     assert_eq!(refused.to_string(), "pods/shop/a: pod a is already assigned to node \"n1\"");
 }
 
@@ -318,7 +318,7 @@ fn projections_are_computed_not_written() {
     let object = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
         "metadata": {"name": "n1", "namespace": "kube-node-lease", "uid": skein_base::ids::Uid([3; 16])}, "spec": {}});
     for change in [create(object.clone()), update(object.clone()), delete(&lease)] {
-        assert_eq!(rig.try_as(Author::Client, change), Err(Rejected::Projection { key: lease.clone() }));
+        assert_eq!(rig.submit_as(Author::Client, change), Err(Rejected::Projection { key: lease.clone() }));
     }
     let before = rig.disk.len();
     rig.store.project(rig.now, &lease, Some(object.clone()));

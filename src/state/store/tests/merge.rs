@@ -8,14 +8,14 @@ use super::*;
 /// Two nodes with the same namespaces.
 pub fn pair() -> (Rig, Rig) {
     let (a, mut b) = (Rig::new(1), Rig::bare(2));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     (a, b)
 }
 
 pub fn exchange(a: &mut Rig, b: &mut Rig) {
     for _ in 0..2 {
-        b.take_all(a);
-        a.take_all(b);
+        b.merge_all_from(a);
+        a.merge_all_from(b);
     }
     assert_eq!(a.visible(), b.visible());
 }
@@ -24,7 +24,7 @@ pub fn exchange(a: &mut Rig, b: &mut Rig) {
 fn replicas_edited_here_and_image_edited_there_both_survive() {
     let (mut a, mut b) = pair();
     a.create(deployment("web", 1, "a"));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     a.update(deployment("web", 5, "a"));
     b.update(deployment("web", 1, "b"));
     exchange(&mut a, &mut b);
@@ -45,7 +45,7 @@ fn concurrently_added_ports_both_survive() {
     };
     let port = |n: u16, protocol: &str| json!({"port": n, "protocol": protocol, "name": format!("{}-{n}", protocol.to_lowercase())});
     a.create(service(json!([port(80, "TCP")])));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     a.update(service(json!([port(80, "TCP"), port(53, "UDP")])));
     b.update(service(json!([port(80, "TCP"), port(53, "TCP")])));
     exchange(&mut a, &mut b);
@@ -57,8 +57,8 @@ fn concurrently_added_ports_both_survive() {
 fn deletion_wins_over_concurrent_edit() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
-    a.done(delete(&map_key("x"))).unwrap();
+    b.merge_all_from(&a);
+    a.commit(delete(&map_key("x"))).unwrap();
     b.update(config_map("x", json!({"k": "2"})));
     exchange(&mut a, &mut b);
     assert_eq!(a.get(&map_key("x")), None);
@@ -152,7 +152,7 @@ fn objects_that_every_node_creates_merge() {
     let merged = a.get(&Key::cluster(&kinds::NODE, "n1")).unwrap();
     assert_eq!(merged["metadata"]["labels"], json!({"a": "x", "b": "x"}));
     // A node that returns after its object was deleted gets a new one, again the same on both sides.
-    a.done(remove(&Key::cluster(&kinds::NODE, "n1"))).unwrap();
+    a.commit(remove(&Key::cluster(&kinds::NODE, "n1"))).unwrap();
     exchange(&mut a, &mut b);
     a.create(node("a"));
     b.create(node("b"));
@@ -166,14 +166,14 @@ fn objects_that_every_node_creates_merge() {
 fn redundant_deletion_marks_are_dropped() {
     let (mut a, mut b) = pair();
     a.create(pod("p"));
-    a.done_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
-    b.take_all(&a);
+    a.commit_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
+    b.merge_all_from(&a);
     let within = |seconds| {
         let options = DeleteOptions { grace_seconds: Some(seconds), ..DeleteOptions::default() };
         Change::Delete { key: pod_key("p"), options }
     };
-    a.done(within(5)).unwrap();
-    b.done(within(20)).unwrap();
+    a.commit(within(5)).unwrap();
+    b.commit(within(20)).unwrap();
     exchange(&mut a, &mut b);
     let ids = |rig: &Rig| rig.store.record_ids().into_iter().collect::<std::collections::BTreeSet<_>>();
     assert_eq!(ids(&a), ids(&b));
@@ -192,8 +192,8 @@ fn held_by(finalizers: &[&str]) -> Value {
 fn concurrent_finalizer_removals_complete_deletion() {
     let (mut a, mut b) = pair();
     a.create(held_by(&["x/a", "x/b"]));
-    a.done(delete(&map_key("x"))).unwrap();
-    b.take_all(&a);
+    a.commit(delete(&map_key("x"))).unwrap();
+    b.merge_all_from(&a);
     a.update(held_by(&["x/b"]));
     b.update(held_by(&["x/a"]));
     exchange(&mut a, &mut b);
@@ -207,7 +207,7 @@ fn mark_arriving_before_its_finalizer_does_not_delete() {
     let (mut a, mut b) = pair();
     a.create(held_by(&[]));
     a.update(held_by(&["x/a"]));
-    a.done(delete(&map_key("x"))).unwrap();
+    a.commit(delete(&map_key("x"))).unwrap();
     let [.., birth, finalizer, mark] = &a.disk[..] else { panic!("three records") };
     for record in [birth, mark] {
         b.merge(record).unwrap();
@@ -227,8 +227,8 @@ fn mark_arriving_before_its_finalizer_does_not_delete() {
 fn finalizer_added_concurrently_with_deletion_is_ignored() {
     let (mut a, mut b) = pair();
     a.create(held_by(&["x/a"]));
-    b.take_all(&a);
-    a.done(delete(&map_key("x"))).unwrap();
+    b.merge_all_from(&a);
+    a.commit(delete(&map_key("x"))).unwrap();
     b.update(held_by(&["x/a", "x/b"]));
     exchange(&mut a, &mut b);
     assert_eq!(a.get(&map_key("x")).unwrap()["metadata"]["finalizers"], json!(["x/a"]));
@@ -241,10 +241,10 @@ fn finalizer_added_concurrently_with_deletion_is_ignored() {
 fn two_deletions_keep_the_finalizers_that_both_saw() {
     let (mut a, mut b) = pair();
     a.create(held_by(&["x/a", "x/b"]));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     b.update(held_by(&["x/a", "x/b", "x/c"]));
     for rig in [&mut a, &mut b] {
-        rig.done(delete(&map_key("x"))).unwrap();
+        rig.commit(delete(&map_key("x"))).unwrap();
     }
     exchange(&mut a, &mut b);
     assert_eq!(a.get(&map_key("x")).unwrap()["metadata"]["finalizers"], json!(["x/a", "x/b"]));
@@ -254,9 +254,9 @@ fn two_deletions_keep_the_finalizers_that_both_saw() {
 fn an_object_deleted_on_two_sides_has_one_tombstone() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     for rig in [&mut a, &mut b] {
-        rig.done(delete(&map_key("x"))).unwrap();
+        rig.commit(delete(&map_key("x"))).unwrap();
     }
     exchange(&mut a, &mut b);
     let live = |rig: &Rig| rig.store.records().skip(1).collect::<std::collections::BTreeSet<_>>();
@@ -284,7 +284,7 @@ fn tombstone_alone_advances_the_incarnation() {
     for _ in 0..2 {
         a.create(namespace("extra"));
         uids.insert(a.entry(&key).uid);
-        a.done(remove(&key)).unwrap();
+        a.commit(remove(&key)).unwrap();
     }
     for record in a.store.records() {
         b.merge(&record).unwrap();
@@ -299,11 +299,11 @@ fn tombstone_alone_advances_the_incarnation() {
 fn concurrent_pod_deletions_keep_shorter_grace() {
     let (mut a, mut b) = pair();
     a.create(pod("p"));
-    a.done_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
-    b.take_all(&a);
+    a.commit_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
+    b.merge_all_from(&a);
     let quick = DeleteOptions { grace_seconds: Some(5), ..DeleteOptions::default() };
-    a.done(delete(&pod_key("p"))).unwrap();
-    b.done(Change::Delete { key: pod_key("p"), options: quick }).unwrap();
+    a.commit(delete(&pod_key("p"))).unwrap();
+    b.commit(Change::Delete { key: pod_key("p"), options: quick }).unwrap();
     exchange(&mut a, &mut b);
     let meta = a.get(&pod_key("p")).unwrap()["metadata"].clone();
     assert_eq!(
@@ -318,10 +318,10 @@ fn concurrent_pod_deletions_keep_shorter_grace() {
 fn concurrent_client_conditions_both_survive() {
     let (mut a, mut b) = pair();
     a.create(pod("p"));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     let gate = |name: &str| status(&pod_key("p"), json!({"conditions": [{"type": name, "status": "True"}]}));
-    a.done(gate("x/a")).unwrap();
-    b.done(gate("x/b")).unwrap();
+    a.commit(gate("x/a")).unwrap();
+    b.commit(gate("x/b")).unwrap();
     exchange(&mut a, &mut b);
     assert_eq!(a.get(&pod_key("p")).unwrap()["status"]["conditions"].as_array().unwrap().len(), 2);
 }
@@ -333,7 +333,7 @@ fn record_waits_for_dependencies_and_merges_once() {
     a.create(deployment("web", 1, "a"));
     a.update(deployment("web", 2, "a"));
     a.update(deployment("web", 3, "a"));
-    a.done_as(Author::Leader, status(&deployment_key("web"), json!({"replicas": 3}))).unwrap();
+    a.commit_as(Author::Leader, status(&deployment_key("web"), json!({"replicas": 3}))).unwrap();
     let records = a.disk[known..].to_vec();
     for record in records.iter().skip(1).rev() {
         assert!(matches!(b.merge(record), Ok(Merged::Waiting { .. })));
@@ -383,9 +383,9 @@ fn forged_and_damaged_records_are_refused() {
 fn an_empty_store_takes_the_live_records_of_another() {
     let (mut a, mut b) = pair();
     a.create(deployment("web", 1, "a"));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     b.update(deployment("web", 2, "b"));
-    a.take_all(&b);
+    a.merge_all_from(&b);
     let mut c = Rig::bare(3);
     let mut live: Vec<_> = a.store.records().collect();
     live.reverse();
@@ -481,7 +481,7 @@ pub fn act(rig: &mut Rig, op: &Op) {
     };
     if let Some(change) = change {
         // Some operations are expected to be rejected.
-        drop(rig.done_as(author, change));
+        drop(rig.commit_as(author, change));
     }
     rig.flush();
 }

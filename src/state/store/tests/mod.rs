@@ -143,13 +143,13 @@ impl Rig {
         report
     }
 
-    pub fn try_as(&mut self, author: Author, change: Change) -> Result<Receipt, Rejected> {
+    pub fn submit_as(&mut self, author: Author, change: Change) -> Result<Receipt, Rejected> {
         self.store.commit(self.now, author, Term(1), change)
     }
 
     /// Commits a change, makes it durable and returns the response.
-    pub fn done_as(&mut self, author: Author, change: Change) -> Result<Committed, Rejected> {
-        match self.try_as(author, change)? {
+    pub fn commit_as(&mut self, author: Author, change: Change) -> Result<Committed, Rejected> {
+        match self.submit_as(author, change)? {
             Receipt::Unchanged(committed) | Receipt::Published(committed) => Ok(committed),
             Receipt::Pending(ticket) => {
                 let answers = self.flush();
@@ -158,16 +158,16 @@ impl Rig {
         }
     }
 
-    pub fn done(&mut self, change: Change) -> Result<Committed, Rejected> {
-        self.done_as(Author::Client, change)
+    pub fn commit(&mut self, change: Change) -> Result<Committed, Rejected> {
+        self.commit_as(Author::Client, change)
     }
 
     pub fn create(&mut self, object: Value) -> Value {
-        self.done(create(object)).unwrap().entry.value()
+        self.commit(create(object)).unwrap().entry.value()
     }
 
     pub fn update(&mut self, object: Value) -> Value {
-        self.done(update(object)).unwrap().entry.value()
+        self.commit(update(object)).unwrap().entry.value()
     }
 
     pub fn get(&self, key: &Key) -> Option<Value> {
@@ -183,7 +183,7 @@ impl Rig {
     }
 
     /// Merges all records on the disk of `other`.
-    pub fn take_all(&mut self, other: &Rig) {
+    pub fn merge_all_from(&mut self, other: &Rig) {
         for record in &other.disk {
             self.merge(record).unwrap();
         }

@@ -34,8 +34,8 @@ fn local_changes_are_broadcast_once_durable() {
     for batch_first in [false, true] {
         let mut rig = Rig::new(1);
         rig.store.take_news();
-        rig.try_as(Author::Client, create(pod("a"))).unwrap();
-        rig.try_as(Author::Leader, bind(&pod_key("a"), "n1")).unwrap();
+        rig.submit_as(Author::Client, create(pod("a"))).unwrap();
+        rig.submit_as(Author::Leader, bind(&pod_key("a"), "n1")).unwrap();
         let taken = batch_first.then(|| rig.store.take_batch().unwrap());
         let news = rig.store.take_news();
         let batch = taken.unwrap_or_else(|| rig.store.take_batch().unwrap());
@@ -51,11 +51,11 @@ fn local_changes_are_broadcast_once_durable() {
 fn all_local_records_except_ceilings_are_broadcast() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
-    rig.done_as(Author::Leader, bind(&pod_key("a"), "n1")).unwrap();
-    rig.done_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
-    rig.done(status(&pod_key("a"), json!({"message": "hm"}))).unwrap();
-    rig.done(delete(&pod_key("a"))).unwrap();
-    rig.done_as(Author::Kubelet, remove(&pod_key("a"))).unwrap();
+    rig.commit_as(Author::Leader, bind(&pod_key("a"), "n1")).unwrap();
+    rig.commit_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running"}))).unwrap();
+    rig.commit(status(&pod_key("a"), json!({"message": "hm"}))).unwrap();
+    rig.commit(delete(&pod_key("a"))).unwrap();
+    rig.commit_as(Author::Kubelet, remove(&pod_key("a"))).unwrap();
     rig.create(config_map("x", json!({})));
     rig.flush();
     let sent: BTreeSet<Vec<u8>> = raws(&rig.store.take_news()).into_iter().collect();
@@ -75,7 +75,7 @@ fn latest_observation_is_broadcast_once_with_its_disk_bytes() {
     rig.create(pod("a"));
     rig.store.take_news();
     let see = |rig: &mut Rig, v: u64| {
-        rig.try_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running", "v": v}))).unwrap();
+        rig.submit_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running", "v": v}))).unwrap();
     };
     see(&mut rig, 1);
     see(&mut rig, 2);
@@ -96,9 +96,9 @@ fn peer_and_loaded_records_are_not_broadcast() {
     let (mut a, mut b) = pair();
     a.create(deployment("web", 1, "a"));
     b.store.take_news();
-    b.take_all(&a);
+    b.merge_all_from(&a);
     assert!(b.store.take_news().is_empty());
-    a.try_as(Author::Kubelet, create(pod("p"))).unwrap();
+    a.submit_as(Author::Kubelet, create(pod("p"))).unwrap();
     a.flush();
     a.crash();
     a.flush();
@@ -110,10 +110,10 @@ fn only_durable_records_are_indexed() {
     let mut rig = Rig::new(1);
     rig.create(config_map("x", json!({"k": "1"})));
     let before = ids(&rig);
-    rig.try_as(Author::Client, update(config_map("x", json!({"k": "2"})))).unwrap();
-    rig.try_as(Author::Client, create(config_map("y", json!({})))).unwrap();
-    rig.try_as(Author::Client, create(pod("p"))).unwrap();
-    rig.try_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
+    rig.submit_as(Author::Client, update(config_map("x", json!({"k": "2"})))).unwrap();
+    rig.submit_as(Author::Client, create(config_map("y", json!({})))).unwrap();
+    rig.submit_as(Author::Client, create(pod("p"))).unwrap();
+    rig.submit_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap();
     assert_eq!(ids(&rig), before);
     rig.flush();
     assert_eq!(ids(&rig).len(), before.len() + 4);
@@ -129,9 +129,9 @@ fn missing_records_are_sent_in_dependency_order() {
     for replicas in 2..6 {
         a.update(deployment("web", replicas, "a"));
     }
-    a.done_as(Author::Leader, status(&deployment_key("web"), json!({"replicas": 1}))).unwrap();
+    a.commit_as(Author::Leader, status(&deployment_key("web"), json!({"replicas": 1}))).unwrap();
     a.create(pod("p"));
-    a.done(remove(&pod_key("p"))).unwrap();
+    a.commit(remove(&pod_key("p"))).unwrap();
     assert!(repair(&mut b, &a) > 5);
     assert_eq!((ids(&a), a.visible()), (ids(&b), b.visible()));
     assert_eq!(a.store.records_of(&BTreeSet::new()).len(), 0);

@@ -22,16 +22,16 @@ fn ready(kind: &str) -> Value {
 fn rig() -> Rig {
     let mut rig = Rig::new(1);
     rig.create(node(json!([{"key": "mine", "effect": "NoSchedule"}])));
-    rig.done_as(Author::Kubelet, status(&node_key(), json!({"conditions": [ready("Ready"), ready("Other")]}))).unwrap();
+    rig.commit_as(Author::Kubelet, status(&node_key(), json!({"conditions": [ready("Ready"), ready("Other")]}))).unwrap();
     bound(&mut rig, "p");
     rig
 }
 
 fn bound(rig: &mut Rig, name: &str) {
     rig.create(pod(name));
-    rig.done_as(Author::Leader, bind(&pod_key(name), "n2")).unwrap();
+    rig.commit_as(Author::Leader, bind(&pod_key(name), "n2")).unwrap();
     let seen = json!({"phase": "Running", "conditions": [ready("Ready"), ready("ContainersReady")]});
-    rig.done_as(Author::Kubelet, status(&pod_key(name), seen)).unwrap();
+    rig.commit_as(Author::Kubelet, status(&pod_key(name), seen)).unwrap();
 }
 
 fn reach(rig: &mut Rig, reach: Reach) {
@@ -83,7 +83,7 @@ fn an_unreachable_node_is_unknown_and_its_pods_are_not_ready() {
 fn lost_node_marks_running_pods_but_not_terminated_ones() {
     let mut rig = rig();
     bound(&mut rig, "ended");
-    rig.done_as(Author::Kubelet, status(&pod_key("ended"), json!({"phase": "Succeeded"}))).unwrap();
+    rig.commit_as(Author::Kubelet, status(&pod_key("ended"), json!({"phase": "Succeeded"}))).unwrap();
     let ended = rig.get(&pod_key("ended"));
     reach(&mut rig, Reach::Unreachable);
     let unreachable_at = rig.now.wall.to_string();
@@ -137,7 +137,7 @@ fn projected_taints_are_not_stored_and_a_users_own_stays() {
     let mut rig = rig();
     reach(&mut rig, Reach::Lost);
     let mut object = rig.get(&node_key()).unwrap();
-    assert!(matches!(rig.try_as(Author::Client, update(object.clone())), Ok(Receipt::Unchanged(_))));
+    assert!(matches!(rig.submit_as(Author::Client, update(object.clone())), Ok(Receipt::Unchanged(_))));
     object["spec"]["unschedulable"] = true.into();
     object["spec"]["taints"].as_array_mut().unwrap().push(json!({"key": "more", "effect": "NoExecute"}));
     let updated = rig.update(object);
@@ -176,9 +176,9 @@ fn written_back_status_does_not_store_projected_values() {
         reach(&mut rig, Reach::Lost);
         for key in [node_key(), pod_key("p")] {
             let mut seen = rig.get(&key).unwrap()["status"].clone();
-            assert!(matches!(rig.try_as(author, status(&key, seen.clone())), Ok(Receipt::Unchanged(_))), "{key}");
+            assert!(matches!(rig.submit_as(author, status(&key, seen.clone())), Ok(Receipt::Unchanged(_))), "{key}");
             seen["conditions"].as_array_mut().unwrap().push(json!({"type": "x/gate", "status": "True"}));
-            rig.done_as(author, status(&key, seen)).unwrap();
+            rig.commit_as(author, status(&key, seen)).unwrap();
         }
         reach(&mut rig, Reach::Reachable);
         for (key, plain) in [node_key(), pod_key("p")].iter().zip(plain) {

@@ -106,7 +106,7 @@ fn records_of_a_newer_version_are_reported_and_kept() {
 fn ceilings_tombstones_and_births_read_back() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
-    rig.done(delete(&pod_key("a"))).unwrap();
+    rig.commit(delete(&pod_key("a"))).unwrap();
     let kinds: Vec<&str> = rig
         .disk
         .iter()

@@ -44,7 +44,7 @@ fn maintain(rig: &mut Rig) {
 }
 
 /// Returns a Secret's `word` as seen by a store with these records and keys.
-fn found(records: &[Vec<u8>], keys: SecretKeys, name: &str) -> Option<Value> {
+fn read_word(records: &[Vec<u8>], keys: SecretKeys, name: &str) -> Option<Value> {
     let (store, _) = Store::open_with(config(9, 1), keys, false, records.to_vec(), start());
     Some(store.snapshot().get(&key(name))?.value()["data"]["word"].take())
 }
@@ -60,12 +60,12 @@ fn single_secret_key_neither_reads_nor_writes_others() {
     for name in ["mine", "other"] {
         assert_eq!(a.create(secret(name, &json!({"word": WORD})))["data"], json!({"word": WORD}));
     }
-    b.take_all(&a);
+    b.merge_all_from(&a);
     assert!(b.get(&key("mine")).is_none() && b.store.snapshot().is_undecryptable(&key("mine")));
     let named = [(FIRST.id(), [("shop/mine".to_owned(), FIRST.derive("shop/mine"))].into())].into();
     b.store.set_keys(b.now, SecretKeys { named, ..SecretKeys::default() });
     assert_eq!((b.get(&key("mine")).unwrap()["data"]["word"].as_str(), b.get(&key("other"))), (Some(WORD), None));
-    assert!(b.done(update(secret("other", &json!({})))).is_err());
+    assert!(b.commit(update(secret("other", &json!({})))).is_err());
 }
 
 #[test]
@@ -75,12 +75,12 @@ fn live_secrets_survive_rotation_and_deleted_ones_do_not() {
     rig.create(secret("lives", &json!({"word": WORD})));
     rig.create(secret("goes", &json!({"word": WORD})));
     let old_disk = rig.disk.clone();
-    rig.done(delete(&key("goes"))).unwrap();
+    rig.commit(delete(&key("goes"))).unwrap();
     give_keys(&mut rig, &[FIRST, SECOND]);
     maintain(&mut rig);
-    assert_eq!(found(&live(&rig), keys(&[SECOND]), "lives").unwrap(), WORD);
-    assert_eq!(found(&old_disk, keys(&[FIRST]), "goes").unwrap(), WORD);
-    assert_eq!(found(&old_disk, keys(&[SECOND]), "goes"), None);
+    assert_eq!(read_word(&live(&rig), keys(&[SECOND]), "lives").unwrap(), WORD);
+    assert_eq!(read_word(&old_disk, keys(&[FIRST]), "goes").unwrap(), WORD);
+    assert_eq!(read_word(&old_disk, keys(&[SECOND]), "goes"), None);
 }
 
 #[test]
@@ -89,7 +89,7 @@ fn concurrent_edits_merge_during_key_rotation() {
     give_keys(&mut a, &[FIRST]);
     give_keys(&mut b, &[FIRST]);
     a.create(secret("db", &json!({"word": "YQ==", "user": "YQ=="})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     give_keys(&mut a, &[FIRST, SECOND]);
     maintain(&mut a);
     a.update(secret("db", &json!({"word": "YQ==", "user": "Yg=="})));
@@ -112,7 +112,7 @@ fn plaintext_secret_is_encrypted_with_its_history() {
     let after = rig.get(&key("old")).unwrap();
     assert_eq!((&after["data"], &after["metadata"]["uid"]), (&before["data"], &before["metadata"]["uid"]));
     assert_eq!(
-        [SecretKeys::default(), keys(&[FIRST])].map(|keys| found(&live(&rig), keys, "old")),
+        [SecretKeys::default(), keys(&[FIRST])].map(|keys| read_word(&live(&rig), keys, "old")),
         [None, Some(WORD.into())]
     );
 }

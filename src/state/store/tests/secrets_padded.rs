@@ -61,7 +61,7 @@ fn salt_hides_return_to_earlier_value() {
             rig.update(secret("db", &word));
             seen.insert(stored(&rig, "db"));
         }
-        rig.done(delete(&key("db"))).unwrap();
+        rig.commit(delete(&key("db"))).unwrap();
         rig.wait(Duration::from_millis(1));
         rig.create(secret("db", &word));
         seen.insert(stored(&rig, "db"));
@@ -75,7 +75,7 @@ fn the_same_edit_on_two_sides_gives_the_same_bytes() {
     give_padding(&mut a, &[FIRST]);
     give_padding(&mut b, &[FIRST]);
     a.create(secret("db", &json!({"word": "YQ=="})));
-    b.take_all(&a);
+    b.merge_all_from(&a);
     b.wait(Duration::from_secs(1));
     a.update(secret("db", &json!({"word": WORD})));
     b.update(secret("db", &json!({"word": WORD})));
@@ -86,7 +86,7 @@ fn the_same_edit_on_two_sides_gives_the_same_bytes() {
 fn an_edit_does_not_undo_another_that_waits_for_the_disk() {
     let mut rig = rig(true);
     rig.create(secret("db", &json!({"word": "YQ==", "user": "YQ=="})));
-    rig.try_as(Author::Client, update(secret("db", &json!({"word": WORD, "user": "YQ=="})))).unwrap();
+    rig.submit_as(Author::Client, update(secret("db", &json!({"word": WORD, "user": "YQ=="})))).unwrap();
     rig.update(secret("db", &json!({"word": "YQ==", "user": "Yg=="})));
     assert_eq!(rig.get(&key("db")).unwrap()["data"], json!({"word": WORD, "user": "Yg=="}));
 }
@@ -106,7 +106,7 @@ fn annotations_are_encrypted_with_their_history_and_stay_so() {
     rig.update(annotated("db", json!({KAPP: format!("{WORD} again")})));
     maintain(&mut rig);
     assert!(!is_in_clear(&rig), "a node that does not know the level yet keeps them encrypted");
-    assert_eq!(found(&live(&rig), keys(&[SECOND]), "db").unwrap(), "YQ==");
+    assert_eq!(read_word(&live(&rig), keys(&[SECOND]), "db").unwrap(), "YQ==");
 }
 
 #[test]
@@ -118,5 +118,5 @@ fn a_secret_that_would_be_too_large_with_encrypted_annotations_does_not_hold_up_
     give_padding(&mut rig, &[FIRST, SECOND]);
     assert_eq!(rig.store.secret_task(rig.entry(&key("big")).uid), Some(crate::store::SecretTask::WrapKeys));
     maintain(&mut rig);
-    assert_eq!(found(&live(&rig), keys(&[SECOND]), "big").unwrap(), "YQ==");
+    assert_eq!(read_word(&live(&rig), keys(&[SECOND]), "big").unwrap(), "YQ==");
 }

@@ -11,7 +11,7 @@ fn ports() -> Value {
 }
 
 fn refusal(rig: &mut Rig, object: Value) -> String {
-    let refused = rig.done(create(object)).unwrap_err();
+    let refused = rig.commit(create(object)).unwrap_err();
     let Rejected::Invalid { field, value, message, .. } = refused else { panic!("{refused:?}") };
     format!("{field}: Invalid value: {value}: {message}")
 }
@@ -37,8 +37,8 @@ fn address_is_allocated_kept_and_released() {
     );
     rig.crash();
     rig.flush();
-    assert!(rig.done(create(same.clone())).is_err(), "also after a restart");
-    rig.done(delete(&Key::new(&kinds::SERVICE, "shop", "web"))).unwrap();
+    assert!(rig.commit(create(same.clone())).is_err(), "also after a restart");
+    rig.commit(delete(&Key::new(&kinds::SERVICE, "shop", "web"))).unwrap();
     rig.create(same);
 }
 
@@ -72,7 +72,7 @@ fn all_of_a_small_range_is_used_but_for_reserved_and_edge_addresses() {
     }
     assert_eq!(given.len(), 13);
     assert!(!given.contains("10.96.0.10") && !given.contains("10.96.0.0") && !given.contains("10.96.0.15"));
-    assert!(rig.done(create(service("more", json!({"ports": ports()})))).is_err());
+    assert!(rig.commit(create(service("more", json!({"ports": ports()})))).is_err());
 }
 
 #[test]

@@ -39,8 +39,8 @@ fn realistic_pod(rig: &mut Rig, i: usize) {
         "securityContext": {}, "serviceAccountName": "default", "terminationGracePeriodSeconds": 30
     });
     let key = Key::of(&object).unwrap();
-    rig.try_as(Author::Client, create(object)).unwrap();
-    rig.try_as(Author::Leader, bind(&key, "n1")).unwrap();
+    rig.submit_as(Author::Client, create(object)).unwrap();
+    rig.submit_as(Author::Leader, bind(&key, "n1")).unwrap();
     let at = "2026-11-23T07:25:30Z";
     let condition = |name: &str| json!({"type": name, "status": "True", "lastTransitionTime": at});
     let seen = json!({"phase": "Running", "podIP": "10.240.0.17", "hostIP": "192.168.1.17", "startTime": at,
@@ -48,7 +48,7 @@ fn realistic_pod(rig: &mut Rig, i: usize) {
         "containerStatuses": [{"name": "web", "ready": true, "started": true, "restartCount": 0,
             "image": "registry.example/team/web:1.27.3", "containerID": format!("docker://{i:064x}"),
             "state": {"running": {"startedAt": at}}}]});
-    rig.try_as(Author::Kubelet, status(&key, seen)).unwrap();
+    rig.submit_as(Author::Kubelet, status(&key, seen)).unwrap();
 }
 
 #[test]

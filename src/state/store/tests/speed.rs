@@ -20,7 +20,7 @@ fn how_long_things_take() {
     let mut rig = Rig::new(1);
     let from = Instant::now();
     for i in 0..N {
-        rig.try_as(Author::Client, create(pod(&format!("p{i}")))).unwrap();
+        rig.submit_as(Author::Client, create(pod(&format!("p{i}")))).unwrap();
     }
     report("create a pod", from, N);
     let from = Instant::now();
@@ -28,13 +28,13 @@ fn how_long_things_take() {
     report("publish it", from, N);
     let from = Instant::now();
     for i in 0..N {
-        rig.try_as(Author::Leader, bind(&pod_key(&format!("p{i}")), "n1")).unwrap();
+        rig.submit_as(Author::Leader, bind(&pod_key(&format!("p{i}")), "n1")).unwrap();
     }
     rig.flush();
     report("bind and publish it", from, N);
     let from = Instant::now();
     for i in 0..N {
-        rig.try_as(
+        rig.submit_as(
             Author::Kubelet,
             status(&pod_key(&format!("p{i}")), json!({"phase": "Running", "podIP": "10.0.0.1"})),
         )
@@ -54,13 +54,13 @@ fn how_long_things_take() {
     rig.create(deployment("web", 1, "a"));
     let from = Instant::now();
     for i in 0..200 {
-        rig.try_as(Author::Client, update(deployment("web", i + 2, "a"))).unwrap();
+        rig.submit_as(Author::Client, update(deployment("web", i + 2, "a"))).unwrap();
     }
     report("update a deployment", from, 200);
     rig.flush();
     let from = Instant::now();
     for i in 0..1_000 {
-        rig.try_as(Author::Client, create(deployment(&format!("d{i}"), 1, "a"))).unwrap();
+        rig.submit_as(Author::Client, create(deployment(&format!("d{i}"), 1, "a"))).unwrap();
     }
     report("create a deployment", from, 1_000);
     rig.flush();
@@ -80,7 +80,7 @@ fn how_long_a_status_takes() {
     for round in 0..50 {
         for i in 0..1_000 {
             let seen = json!({"phase": "Running", "podIP": "10.0.0.1", "round": round});
-            rig.try_as(Author::Kubelet, status(&pod_key(&format!("p{i}")), seen)).unwrap();
+            rig.submit_as(Author::Kubelet, status(&pod_key(&format!("p{i}")), seen)).unwrap();
         }
     }
     report("status", from, 50_000);

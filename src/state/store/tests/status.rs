@@ -11,13 +11,13 @@ fn observation_is_published_immediately_and_persisted_lazily() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     let key = pod_key("a");
-    let receipt = rig.try_as(Author::Kubelet, status(&key, json!({"phase": "Running"}))).unwrap();
+    let receipt = rig.submit_as(Author::Kubelet, status(&key, json!({"phase": "Running"}))).unwrap();
     let Receipt::Published(committed) = receipt else { panic!("{receipt:?}") };
     assert_eq!(committed.entry.value()["status"], json!({"phase": "Running", "qosClass": "BestEffort"}));
     assert_eq!(rig.entry(&key).phase.as_deref(), Some("Running"));
-    let again = rig.try_as(Author::Kubelet, status(&key, json!({"phase": "Running"}))).unwrap();
+    let again = rig.submit_as(Author::Kubelet, status(&key, json!({"phase": "Running"}))).unwrap();
     assert!(matches!(again, Receipt::Unchanged(_)));
-    rig.try_as(Author::Kubelet, status(&key, json!({"phase": "Failed"}))).unwrap();
+    rig.submit_as(Author::Kubelet, status(&key, json!({"phase": "Failed"}))).unwrap();
     let batch = rig.store.take_batch().unwrap();
     assert!(!batch.urgent);
     assert_eq!(batch.records.len(), 1, "only the newest is worth writing");
@@ -33,8 +33,8 @@ fn a_status_before_its_object_is_durable_waits_for_it() {
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1",
         "annotations": {"skein.dev/node-id": "0a"}}, "status": {"nodeInfo": {"architecture": "amd64"}}});
     let key = Key::cluster(&kinds::NODE, "n1");
-    rig.try_as(Author::Kubelet, create(node)).unwrap();
-    let Ok(Receipt::Pending(ticket)) = rig.try_as(Author::Kubelet, status(&key, json!({"phase": "x"}))) else {
+    rig.submit_as(Author::Kubelet, create(node)).unwrap();
+    let Ok(Receipt::Pending(ticket)) = rig.submit_as(Author::Kubelet, status(&key, json!({"phase": "x"}))) else {
         panic!()
     };
     assert_eq!(rig.get(&key), None);
@@ -48,7 +48,7 @@ fn nodes_initial_status_is_kept_on_create() {
     let mut rig = Rig::new(1);
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "status": {"nodeInfo": {"architecture": "amd64"}}});
-    let created = rig.done_as(Author::Kubelet, create(node.clone())).unwrap().entry.value();
+    let created = rig.commit_as(Author::Kubelet, create(node.clone())).unwrap().entry.value();
     assert_eq!(created["status"]["nodeInfo"]["architecture"], "amd64");
     let mut other = node;
     other["metadata"]["name"] = "n2".into();
@@ -62,7 +62,7 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
     rig.create(pod("a"));
     let key = pod_key("a");
     let condition = |name: &str, status: &str| json!({"type": name, "status": status});
-    rig.done_as(
+    rig.commit_as(
         Author::Kubelet,
         status(&key, json!({"phase": "Running", "message": "busy", "conditions": [condition("Ready", "True")]})),
     )
@@ -71,14 +71,14 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
     read["phase"] = "Unknown".into();
     read["message"] = "not so busy".into();
     read["conditions"].as_array_mut().unwrap().push(condition("example.com/gate", "True"));
-    rig.done(status(&key, read.clone())).unwrap();
+    rig.commit(status(&key, read.clone())).unwrap();
     let both = json!([condition("example.com/gate", "True"), condition("Ready", "True")]);
     assert_eq!(published_status(&rig, &key)["phase"], "Running");
     assert_eq!(published_status(&rig, &key)["conditions"], both);
-    let again = rig.try_as(Author::Client, status(&key, read)).unwrap();
+    let again = rig.submit_as(Author::Client, status(&key, read)).unwrap();
     assert!(matches!(again, Receipt::Unchanged(_)));
 
-    rig.done_as(
+    rig.commit_as(
         Author::Kubelet,
         status(&key, json!({"phase": "Running", "conditions": [condition("Ready", "False")]})),
     )
@@ -92,7 +92,7 @@ fn the_builtin_writer_wins_field_by_field_and_conditions_merge() {
     rig.flush();
     let mut without = published_status(&rig, &key);
     without["conditions"].as_array_mut().unwrap().remove(0);
-    rig.done(status(&key, without)).unwrap();
+    rig.commit(status(&key, without)).unwrap();
     assert_eq!(published_status(&rig, &key)["conditions"], json!([condition("Ready", "False")]));
     rig.crash();
     rig.flush();
@@ -113,7 +113,7 @@ fn client_status_applies_without_other_writers() {
     assert_eq!(published_status(&rig, &key), json!({"loadBalancer": {}}));
     let before = rig.disk.len();
     let ingress = json!({"loadBalancer": {"ingress": [{"ip": "1.2.3.4"}]}});
-    rig.done(status(&key, ingress.clone())).unwrap();
+    rig.commit(status(&key, ingress.clone())).unwrap();
     assert!(rig.disk.len() > before, "durable before the answer");
     rig.crash();
     rig.flush();
@@ -126,7 +126,7 @@ fn client_status_wins_even_if_clock_goes_back() {
     rig.create(pod("a"));
     let gate = |n: u64| status(&pod_key("a"), json!({"conditions": [{"type": "x", "n": n}]}));
     for n in 1..4 {
-        rig.done(gate(n)).unwrap();
+        rig.commit(gate(n)).unwrap();
         rig.now.wall = Wall::from_secs(1_763_900_000 - 7_200 * i64::try_from(n).unwrap());
         rig.crash();
         rig.flush();
@@ -139,12 +139,12 @@ fn leader_status_is_published_when_durable_and_later_term_wins() {
     let mut rig = Rig::new(1);
     rig.create(deployment("web", 1, "a"));
     let key = deployment_key("web");
-    let receipt = rig.try_as(Author::Leader, status(&key, json!({"replicas": 1}))).unwrap();
+    let receipt = rig.submit_as(Author::Leader, status(&key, json!({"replicas": 1}))).unwrap();
     assert!(matches!(receipt, Receipt::Pending(_)));
     assert_eq!(published_status(&rig, &key), json!({}));
     rig.flush();
     assert_eq!(published_status(&rig, &key), json!({"replicas": 1}));
-    let again = rig.try_as(Author::Leader, status(&key, json!({"replicas": 1}))).unwrap();
+    let again = rig.submit_as(Author::Leader, status(&key, json!({"replicas": 1}))).unwrap();
     assert!(matches!(again, Receipt::Unchanged(_)));
     let later = rig.store.commit(rig.now, Author::Leader, Term(5), status(&key, json!({"replicas": 2})));
     assert!(later.is_ok());
@@ -166,16 +166,16 @@ fn client_override_lasts_until_controller_writes_again() {
         rig.create(deployment("web", 2, "a"));
         let counted =
             json!({"replicas": 2, "readyReplicas": 2, "conditions": [{"type": "Available", "status": "True"}]});
-        rig.done_as(counter, status(&key, counted.clone())).unwrap();
-        let again = rig.try_as(Author::Client, status(&key, counted.clone())).unwrap();
+        rig.commit_as(counter, status(&key, counted.clone())).unwrap();
+        let again = rig.submit_as(Author::Client, status(&key, counted.clone())).unwrap();
         assert!(matches!(again, Receipt::Unchanged(_)));
         // Change one field, remove one, add one, and drop the condition.
         let written = json!({"replicas": 3, "unavailableReplicas": 3});
-        assert_eq!(rig.done(status(&key, written.clone())).unwrap().entry.value()["status"], written);
+        assert_eq!(rig.commit(status(&key, written.clone())).unwrap().entry.value()["status"], written);
         rig.crash();
         rig.flush();
         assert_eq!(published_status(&rig, &key), written);
-        rig.done_as(counter, status(&key, counted.clone())).unwrap();
+        rig.commit_as(counter, status(&key, counted.clone())).unwrap();
         assert_eq!(published_status(&rig, &key), counted);
         rig.crash();
         rig.flush();
@@ -190,18 +190,18 @@ fn client_keeps_its_condition_when_controller_writes_it_back() {
     let with = |replicas: u64, audited: &str| {
         status(&key, json!({"replicas": replicas, "conditions": [{"type": "Audited", "status": audited}]}))
     };
-    rig.done_as(Author::Leader, status(&key, json!({"replicas": 0}))).unwrap();
-    rig.done(with(0, "False")).unwrap();
-    rig.done_as(Author::Leader, with(1, "False")).unwrap();
+    rig.commit_as(Author::Leader, status(&key, json!({"replicas": 0}))).unwrap();
+    rig.commit(with(0, "False")).unwrap();
+    rig.commit_as(Author::Leader, with(1, "False")).unwrap();
     // The controller writes again before it has seen the client's update.
-    rig.try_as(Author::Client, with(1, "True")).unwrap();
-    rig.try_as(Author::Leader, with(2, "False")).unwrap();
+    rig.submit_as(Author::Client, with(1, "True")).unwrap();
+    rig.submit_as(Author::Leader, with(2, "False")).unwrap();
     rig.flush();
     assert_eq!(
         published_status(&rig, &key),
         json!({"replicas": 2, "conditions": [{"type": "Audited", "status": "True"}]})
     );
-    rig.done(status(&key, json!({"replicas": 2}))).unwrap();
+    rig.commit(status(&key, json!({"replicas": 2}))).unwrap();
     assert_eq!(published_status(&rig, &key), json!({"replicas": 2}));
 }
 
@@ -213,13 +213,13 @@ fn binding_sets_pod_scheduled_until_kubelet_reports() {
     let unschedulable = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
     let mut read = published_status(&rig, &key);
     read["conditions"] = json!([unschedulable]);
-    rig.done_as(Author::Leader, status(&key, read)).unwrap();
+    rig.commit_as(Author::Leader, status(&key, read)).unwrap();
     assert_eq!(published_status(&rig, &key)["conditions"][0]["reason"], "Unschedulable");
-    rig.done_as(Author::Leader, bind(&key, "n1")).unwrap();
+    rig.commit_as(Author::Leader, bind(&key, "n1")).unwrap();
     assert_eq!(published_status(&rig, &key)["conditions"].as_array().unwrap().len(), 1);
     assert_eq!(published_status(&rig, &key)["conditions"][0]["status"], "True");
     let seen = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
-    rig.done_as(Author::Kubelet, status(&key, json!({"phase": "Running", "conditions": [seen]}))).unwrap();
+    rig.commit_as(Author::Kubelet, status(&key, json!({"phase": "Running", "conditions": [seen]}))).unwrap();
     assert_eq!(published_status(&rig, &key)["conditions"], json!([seen]));
 }
 
@@ -227,7 +227,7 @@ fn binding_sets_pod_scheduled_until_kubelet_reports() {
 fn kubelet_cannot_write_status_of_other_kinds() {
     let mut rig = Rig::new(1);
     rig.create(deployment("web", 1, "a"));
-    let refused = rig.try_as(Author::Kubelet, status(&deployment_key("web"), json!({})));
+    let refused = rig.submit_as(Author::Kubelet, status(&deployment_key("web"), json!({})));
     assert!(matches!(refused, Err(Rejected::Forbidden { .. })));
 }
 
@@ -246,16 +246,16 @@ fn status_and_intent_change_in_one_step() {
     };
     let change = whole(&rig, 3, |meta| meta["labels"] = json!({"a": "b"}));
     let (before, entry) = (rig.disk.len(), rig.entry(&key).revision);
-    let after = rig.done(change.clone()).unwrap().entry;
+    let after = rig.commit(change.clone()).unwrap().entry;
     let value = after.value();
     assert_eq!((&value["metadata"]["labels"]["a"], &value["status"]["replicas"]), (&json!("b"), &json!(3)));
     assert!(after.revision > entry && rig.disk.len() > before);
-    assert_eq!(rig.try_as(Author::Client, change), Err(Rejected::Stale { key: key.clone() }));
+    assert_eq!(rig.submit_as(Author::Client, change), Err(Rejected::Stale { key: key.clone() }));
     rig.crash();
     assert_eq!(rig.get(&key).unwrap()["status"]["replicas"], 3);
 
-    rig.done(delete(&key)).unwrap();
-    let last = rig.done(whole(&rig, 0, |meta| meta["finalizers"] = json!([]))).unwrap();
+    rig.commit(delete(&key)).unwrap();
+    let last = rig.commit(whole(&rig, 0, |meta| meta["finalizers"] = json!([]))).unwrap();
     assert!(last.removed, "no finalizer is left");
     assert_eq!(rig.get(&key), None);
     rig.crash();
@@ -267,11 +267,11 @@ fn client_adds_and_removes_extended_resources() {
     let (mut rig, key) = (Rig::new(1), Key::cluster(&kinds::NODE, "n1"));
     rig.create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}));
     let has = |amounts: Value| json!({"capacity": amounts, "allocatable": amounts});
-    rig.done_as(Author::Kubelet, status(&key, has(json!({"cpu": "2", "a.example/own": "1"})))).unwrap();
-    rig.done(status(&key, has(json!({"cpu": "9", "a.example/own": "1", "a.example/dongle": "4"})))).unwrap();
-    rig.done_as(Author::Kubelet, status(&key, has(json!({"cpu": "4"})))).unwrap();
+    rig.commit_as(Author::Kubelet, status(&key, has(json!({"cpu": "2", "a.example/own": "1"})))).unwrap();
+    rig.commit(status(&key, has(json!({"cpu": "9", "a.example/own": "1", "a.example/dongle": "4"})))).unwrap();
+    rig.commit_as(Author::Kubelet, status(&key, has(json!({"cpu": "4"})))).unwrap();
     assert_eq!(rig.get(&key).unwrap()["status"]["allocatable"], json!({"cpu": "4", "a.example/dongle": "4"}));
-    rig.done(status(&key, has(json!({"cpu": "4"})))).unwrap();
+    rig.commit(status(&key, has(json!({"cpu": "4"})))).unwrap();
     assert_eq!(rig.get(&key).unwrap()["status"]["allocatable"], json!({"cpu": "4"}));
 }
 
@@ -280,8 +280,8 @@ fn client_can_fail_a_pod_unless_it_succeeded() {
     for (seen, shown) in [("Running", "Failed"), ("Succeeded", "Succeeded")] {
         let (mut rig, key) = (Rig::new(1), pod_key("p"));
         rig.create(pod("p"));
-        rig.done_as(Author::Kubelet, status(&key, json!({"phase": seen}))).unwrap();
-        rig.done(status(&key, json!({"phase": "Failed"}))).unwrap();
+        rig.commit_as(Author::Kubelet, status(&key, json!({"phase": seen}))).unwrap();
+        rig.commit(status(&key, json!({"phase": "Failed"}))).unwrap();
         assert_eq!(rig.get(&key).unwrap()["status"]["phase"], shown);
     }
 }

@@ -25,10 +25,10 @@ fn answers(rig: &mut Rig, tickets: &[Ticket]) -> Vec<Committed> {
 fn write_to_object_deleted_by_peer_is_answered() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "1"})));
-    b.take_all(&a);
-    a.done(delete(&map_key("x"))).unwrap();
-    let change = ticket(b.try_as(Author::Client, update(config_map("x", json!({"k": "2"})))).unwrap());
-    let no_op = ticket(b.try_as(Author::Client, update(config_map("x", json!({"k": "2"})))).unwrap());
+    b.merge_all_from(&a);
+    a.commit(delete(&map_key("x"))).unwrap();
+    let change = ticket(b.submit_as(Author::Client, update(config_map("x", json!({"k": "2"})))).unwrap());
+    let no_op = ticket(b.submit_as(Author::Client, update(config_map("x", json!({"k": "2"})))).unwrap());
     for record in a.disk.clone() {
         b.merge(&record).unwrap();
     }
@@ -42,8 +42,8 @@ fn create_hidden_by_older_object_is_answered() {
     let (mut a, mut b) = pair();
     a.create(config_map("x", json!({"k": "old"})));
     b.wait(Duration::from_secs(1));
-    let created = ticket(b.try_as(Author::Client, create(config_map("x", json!({"k": "new"})))).unwrap());
-    let no_op = ticket(b.try_as(Author::Client, update(config_map("x", json!({"k": "new"})))).unwrap());
+    let created = ticket(b.submit_as(Author::Client, create(config_map("x", json!({"k": "new"})))).unwrap());
+    let no_op = ticket(b.submit_as(Author::Client, update(config_map("x", json!({"k": "new"})))).unwrap());
     for record in a.disk.clone() {
         b.merge(&record).unwrap();
     }
@@ -56,10 +56,10 @@ fn create_hidden_by_older_object_is_answered() {
 fn write_to_object_deleted_after_merge_is_answered() {
     let (mut a, mut b) = pair();
     a.create(with_finalizers(&["x/a", "x/b"], "1"));
-    a.done(delete(&map_key("x"))).unwrap();
-    b.take_all(&a);
+    a.commit(delete(&map_key("x"))).unwrap();
+    b.merge_all_from(&a);
     a.update(with_finalizers(&["x/b"], "1"));
-    let change = ticket(b.try_as(Author::Client, update(with_finalizers(&["x/a"], "2"))).unwrap());
+    let change = ticket(b.submit_as(Author::Client, update(with_finalizers(&["x/a"], "2"))).unwrap());
     for record in a.disk.clone() {
         b.merge(&record).unwrap();
     }
@@ -72,8 +72,8 @@ fn write_to_object_deleted_after_merge_is_answered() {
 #[test]
 fn write_to_removed_object_is_answered_as_removed() {
     let mut rig = Rig::new(1);
-    let created = ticket(rig.try_as(Author::Client, create(config_map("x", json!({"k": "1"})))).unwrap());
-    let no_op = ticket(rig.try_as(Author::Client, update(config_map("x", json!({"k": "1"})))).unwrap());
+    let created = ticket(rig.submit_as(Author::Client, create(config_map("x", json!({"k": "1"})))).unwrap());
+    let no_op = ticket(rig.submit_as(Author::Client, update(config_map("x", json!({"k": "1"})))).unwrap());
     // Simulate removal before the object was ever published.
     let uid = rig.store.holder(&map_key("x")).unwrap().0;
     rig.store.objects.remove(&uid);
@@ -85,11 +85,11 @@ fn write_to_removed_object_is_answered_as_removed() {
 fn bind_and_status_of_deleted_pod_are_answered() {
     let (mut a, mut b) = pair();
     a.create(pod("p"));
-    b.take_all(&a);
-    a.done(remove(&pod_key("p"))).unwrap();
-    let bound = ticket(b.try_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap());
-    let client_status = ticket(b.try_as(Author::Client, status(&pod_key("p"), json!({"message": "hm"}))).unwrap());
-    b.try_as(Author::Kubelet, status(&pod_key("p"), json!({"phase": "Running"}))).unwrap();
+    b.merge_all_from(&a);
+    a.commit(remove(&pod_key("p"))).unwrap();
+    let bound = ticket(b.submit_as(Author::Leader, bind(&pod_key("p"), "n1")).unwrap());
+    let client_status = ticket(b.submit_as(Author::Client, status(&pod_key("p"), json!({"message": "hm"}))).unwrap());
+    b.submit_as(Author::Kubelet, status(&pod_key("p"), json!({"phase": "Running"}))).unwrap();
     for record in a.disk.clone() {
         b.merge(&record).unwrap();
     }

@@ -76,7 +76,7 @@ impl World {
         }
     }
 
-    fn someone(&mut self) -> usize {
+    fn random_online_node(&mut self) -> usize {
         loop {
             let index = self.random.random_range(0..self.rigs.len());
             if Some(index) != self.asleep {
@@ -106,7 +106,7 @@ impl World {
             }
             Some(_) => update(object),
         };
-        rig.done(change).expect("a plain change");
+        rig.commit(change).expect("a plain change");
     }
 
     /// Returns whether node `to` accepts records from a sender with this `progress`.
@@ -214,7 +214,7 @@ impl World {
 
     /// Has a random node perform the leader's next GC step.
     fn lead(&mut self) {
-        let leader = self.someone();
+        let leader = self.random_online_node();
         self.learn(leader);
         let rig = &mut self.rigs[leader];
         if rig.store.is_too_old() {
@@ -269,11 +269,11 @@ impl World {
             5 | 6 => self.arrive(),
             7 => self.lead(),
             8 => {
-                let index = self.someone();
+                let index = self.random_online_node();
                 self.learn(index);
             }
             9 if self.random.random_bool(0.2) => {
-                let index = self.someone();
+                let index = self.random_online_node();
                 let rewritten = self.random.random_bool(0.3);
                 let rig = &mut self.rigs[index];
                 if rewritten {
@@ -288,7 +288,7 @@ impl World {
                 }
             }
             _ => {
-                let (a, b) = (self.someone(), self.someone());
+                let (a, b) = (self.random_online_node(), self.random_online_node());
                 if a != b {
                     self.exchange(a, b);
                 }
@@ -351,12 +351,12 @@ impl World {
     }
 }
 
-fn seed_of(seed: u64) -> usize {
+fn run_seed(seed: u64) -> usize {
     println!("seed {seed}");
-    play(seed)
+    run_scenario(seed)
 }
 
-fn play(seed: u64) -> usize {
+fn run_scenario(seed: u64) -> usize {
     let mut world = World::new(seed);
     for _ in 0..120 {
         world.step();
@@ -405,12 +405,12 @@ fn play(seed: u64) -> usize {
 
 /// Builds a cluster of two in which a deletion reached both nodes. One then went offline while the other collected the
 /// tombstone. Returns the offline node, the online node and the register.
-fn slept() -> (Rig, Rig, Watermark) {
+fn cluster_with_stale_node() -> (Rig, Rig, Watermark) {
     let (mut awake, mut sleeper) = (Rig::new(1), Rig::bare(2));
     awake.create(config_map("x", json!({"k": "0"})));
-    sleeper.take_all(&awake);
-    awake.done(remove(&map_key("x"))).unwrap();
-    sleeper.take_all(&awake);
+    sleeper.merge_all_from(&awake);
+    awake.commit(remove(&map_key("x"))).unwrap();
+    sleeper.merge_all_from(&awake);
     let batch = awake.store.close_gc_batch(awake.now).expect("there is a tombstone");
     awake.flush();
     let register = Watermark::default().advanced(0, batch).collected(1, 1).collected(1, 1);
@@ -423,7 +423,7 @@ fn slept() -> (Rig, Rig, Watermark) {
 
 #[test]
 fn rejoined_node_does_not_resurrect_object_from_disk() {
-    let (mut sleeper, awake, register) = slept();
+    let (mut sleeper, awake, register) = cluster_with_stale_node();
     sleeper.store.set_watermark(sleeper.now, register.clone());
     assert!(sleeper.store.is_too_old());
     let ids = awake.store.record_ids().into_iter().collect();
@@ -444,11 +444,11 @@ fn rejoined_node_does_not_resurrect_object_from_disk() {
 
 #[test]
 fn compacted_changes_are_not_reported_as_local_only() {
-    let (mut sleeper, mut awake, register) = slept();
+    let (mut sleeper, mut awake, register) = cluster_with_stale_node();
     awake.create(config_map("y", json!({"k": "0"})));
     awake.create(config_map("z", json!({"k": "0"})));
     (1..5).for_each(|n| set(&mut awake, "y", "k", &n.to_string()));
-    sleeper.take_all(&awake);
+    sleeper.merge_all_from(&awake);
     assert!(compact(&mut awake, "y"));
     set(&mut sleeper, "z", "own", "1");
     sleeper.store.set_watermark(sleeper.now, register);
@@ -462,7 +462,7 @@ fn compacted_changes_are_not_reported_as_local_only() {
 
 #[test]
 fn reported_gc_progress_is_durable() {
-    let (mut sleeper, _, register) = slept();
+    let (mut sleeper, _, register) = cluster_with_stale_node();
     sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
     sleeper.store.ack(1);
     assert_eq!(sleeper.store.watermark_progress(), WatermarkProgress::default(), "not durable yet");
@@ -476,7 +476,7 @@ fn reported_gc_progress_is_durable() {
 
 #[test]
 fn lost_records_retract_the_ack() {
-    let (mut sleeper, _, _) = slept();
+    let (mut sleeper, _, _) = cluster_with_stale_node();
     sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
     sleeper.store.ack(1);
     sleeper.flush();
@@ -491,7 +491,7 @@ fn lost_records_retract_the_ack() {
 
 #[test]
 fn deleted_objects_never_return_under_gc() {
-    let displaced: usize = (0..12).map(seed_of).sum();
+    let displaced: usize = (0..12).map(run_seed).sum();
     assert!(displaced > 0, "no node fell behind the watermark");
 }
 
@@ -499,6 +499,6 @@ fn deleted_objects_never_return_under_gc() {
 #[ignore = "long: 3,000 seeds"]
 fn long_deleted_objects_never_return() {
     let seeds: u64 = std::env::var("SKEIN_SEEDS").ok().and_then(|s| s.parse().ok()).unwrap_or(3_000);
-    let displaced: usize = (0..seeds).map(seed_of).sum();
+    let displaced: usize = (0..seeds).map(run_seed).sum();
     assert!(displaced > 0);
 }

@@ -192,7 +192,7 @@ impl LocalOnly<'_> {
             let key = object.working.birth.key.clone();
             let how = if is_created { DisplacedKind::Created } else { DisplacedKind::Changed };
             let object =
-                plain(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
+                strip_server_fields(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
             self.displaced.push(Displaced { key, how, object });
         }
         self.forgotten.len() > before
@@ -200,7 +200,7 @@ impl LocalOnly<'_> {
 }
 
 /// Returns an object as a user would write it, without server-managed fields.
-fn plain(key: &Key, mut object: Value) -> Value {
+fn strip_server_fields(key: &Key, mut object: Value) -> Value {
     if let Some(all) = object.as_object_mut() {
         all.remove("status");
     }

@@ -191,7 +191,7 @@ mod tests {
 
     use super::*;
 
-    fn show(view: &mut Snapshot, kind: &'static Kind, name: &str, object: Option<Value>) {
+    fn publish(view: &mut Snapshot, kind: &'static Kind, name: &str, object: Option<Value>) {
         let revision = Revision(view.revision().0 + 1);
         let key = Key::new(kind, "shop", name);
         let entry = object.map(|mut object| {
@@ -229,13 +229,13 @@ mod tests {
             let object = json!({"metadata": {"labels": pod, "ownerReferences": [{"uid": owner, "controller": node == 1}]},
                 "spec": {"nodeName": format!("n{node}")}});
             match random.random_range(0..6) {
-                0 => show(&mut view, &kinds::POD, &name, None),
-                1 => show(&mut view, &kinds::SERVICE, &name, None),
-                2 | 3 => show(&mut view, &kinds::POD, &name, Some(object)),
-                4 => show(&mut view, &kinds::SERVICE, &name, Some(json!({"spec": {"selector": selector}}))),
+                0 => publish(&mut view, &kinds::POD, &name, None),
+                1 => publish(&mut view, &kinds::SERVICE, &name, None),
+                2 | 3 => publish(&mut view, &kinds::POD, &name, Some(object)),
+                4 => publish(&mut view, &kinds::SERVICE, &name, Some(json!({"spec": {"selector": selector}}))),
                 _ => {
                     let selector = json!({"matchLabels": selector, "matchExpressions": [{"key": "b", "operator": "In", "values": ["1"]}]});
-                    show(&mut view, &kinds::SERVICE, &name, Some(json!({"spec": {"selector": selector}})));
+                    publish(&mut view, &kinds::SERVICE, &name, Some(json!({"spec": {"selector": selector}})));
                 }
             }
             let pods: Vec<_> = view.list(&kinds::POD, None).collect();
@@ -268,8 +268,8 @@ mod tests {
         let mut view = Snapshot::default();
         for n in 0..500 {
             let labels = json!({"chart": "web", "release": format!("r{n}")});
-            show(&mut view, &kinds::POD, &format!("p{n}"), Some(json!({"metadata": {"labels": labels}})));
-            show(&mut view, &kinds::SERVICE, &format!("s{n}"), Some(json!({"spec": {"selector": labels}})));
+            publish(&mut view, &kinds::POD, &format!("p{n}"), Some(json!({"metadata": {"labels": labels}})));
+            publish(&mut view, &kinds::SERVICE, &format!("s{n}"), Some(json!({"spec": {"selector": labels}})));
         }
         let before = visits();
         let pod = view.get(&Key::new(&kinds::POD, "shop", "p77")).unwrap();
@@ -285,9 +285,9 @@ mod tests {
         let mut view = Snapshot::default();
         let about = |n: u8| json!({"involvedObject": {"uid": Uid([n; 16])}});
         for n in 0..9 {
-            show(&mut view, &kinds::EVENT, &format!("e{n}"), Some(about(n / 3)));
+            publish(&mut view, &kinds::EVENT, &format!("e{n}"), Some(about(n / 3)));
         }
-        show(&mut view, &kinds::EVENT, "e4", Some(about(0)));
+        publish(&mut view, &kinds::EVENT, "e4", Some(about(0)));
         assert_eq!(names(view.events_about(Uid([1; 16]))), ["e3", "e5"]);
     }
 }

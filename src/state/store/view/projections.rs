@@ -41,7 +41,7 @@ struct Renewed {
 impl Renewed {
     /// Gives a computed object this identity. Returns `false` if the object has a different source and so already has a
     /// new uid.
-    fn put_into(&self, object: &mut Value) -> bool {
+    fn apply_to(&self, object: &mut Value) -> bool {
         let fits = object["metadata"]["uid"] == self.computed.to_string();
         if fits {
             object["metadata"]["uid"] = self.uid.to_string().into();
@@ -67,7 +67,7 @@ impl Projections {
     /// Sets the projection at `key`. After a deletion it keeps the replacement's identity for as long as its source is
     /// the same.
     fn set(&mut self, key: &Key, mut object: Value) {
-        if self.renewed.get(key).is_some_and(|renewed| !renewed.put_into(&mut object)) {
+        if self.renewed.get(key).is_some_and(|renewed| !renewed.apply_to(&mut object)) {
             self.renewed.remove(key);
         }
         self.objects.insert(key.clone(), to_json(&object));
@@ -85,7 +85,7 @@ impl Projections {
         let renewed = Renewed { computed, uid, created };
         let mut object = without_revision(shown.value());
         object["metadata"]["uid"] = computed.to_string().into();
-        renewed.put_into(&mut object);
+        renewed.apply_to(&mut object);
         self.objects.insert(shown.key.clone(), to_json(&object));
         self.renewed.insert(shown.key.clone(), renewed);
     }

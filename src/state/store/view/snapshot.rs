@@ -334,7 +334,7 @@ impl Snapshot {
     }
 
     /// Lists the terminated pods that are not being deleted, least recently changed first.
-    pub fn longest_finished(&self) -> impl Iterator<Item = &Arc<Entry>> {
+    pub fn finished_oldest_first(&self) -> impl Iterator<Item = &Arc<Entry>> {
         self.finished.iter().filter_map(|(_, key)| self.get(key))
     }
 

@@ -125,7 +125,7 @@ mod tests {
     }
 
     /// Publishes an object with `bytes` bytes of JSON at the `n`-th revision.
-    fn show(snapshot: &mut Snapshot, kind: &'static Kind, n: u64, bytes: usize) {
+    fn publish(snapshot: &mut Snapshot, kind: &'static Kind, n: u64, bytes: usize) {
         let key = Key::new(kind, "default", "a");
         let object = json!({"metadata": {"uid": "00000000-0000-4000-8000-000000000001"}});
         let entry = Entry { json: vec![0; bytes].into(), ..Entry::of(key.clone(), at(n), &object) };
@@ -141,18 +141,18 @@ mod tests {
     #[test]
     fn small_objects_are_bounded_by_their_number() {
         let mut snapshot = Snapshot::starting_at(Revision(0));
-        (1..=3_000).for_each(|n| show(&mut snapshot, &CONFIG_MAP, n, 10));
+        (1..=3_000).for_each(|n| publish(&mut snapshot, &CONFIG_MAP, n, 10));
         assert_eq!(events(&snapshot, &CONFIG_MAP).len(), MAX_EVENTS);
     }
 
     #[test]
     fn large_objects_are_bounded_by_their_bytes_and_the_newest_event_stays() {
         let mut snapshot = Snapshot::starting_at(Revision(0));
-        (1..=61).for_each(|n| show(&mut snapshot, &CONFIG_MAP, n, 1_000_000));
+        (1..=61).for_each(|n| publish(&mut snapshot, &CONFIG_MAP, n, 1_000_000));
         assert_eq!(events(&snapshot, &CONFIG_MAP).len(), 4);
         assert!(snapshot.events_since(&CONFIG_MAP, at(56)).is_err(), "list again");
         assert_eq!(snapshot.events_since(&CONFIG_MAP, at(57)).expect("the events are retained").count(), 4);
-        (62..=63).for_each(|n| show(&mut snapshot, &CONFIG_MAP, n, 9_000_000));
+        (62..=63).for_each(|n| publish(&mut snapshot, &CONFIG_MAP, n, 9_000_000));
         assert_eq!(events(&snapshot, &CONFIG_MAP).len(), 1);
         assert_eq!(snapshot.last_change(&CONFIG_MAP), at(63));
     }
@@ -160,10 +160,10 @@ mod tests {
     #[test]
     fn total_limit_trims_largest_kinds_first() {
         let mut snapshot = Snapshot::starting_at(Revision(0));
-        (1..=100).for_each(|n| show(&mut snapshot, &POD, n, 500));
+        (1..=100).for_each(|n| publish(&mut snapshot, &POD, n, 500));
         let others = KINDS.iter().filter(|kind| ***kind != POD);
         for (at, kind) in others.enumerate() {
-            (1..=40).for_each(|n| show(&mut snapshot, kind, 100 * (at as u64 + 1) + n, 100_000));
+            (1..=40).for_each(|n| publish(&mut snapshot, kind, 100 * (at as u64 + 1) + n, 100_000));
         }
         let events_of_all = KINDS.iter().flat_map(|kind| events(&snapshot, kind));
         let all: usize = events_of_all.filter_map(|event| Some(event.old.as_ref()?.json.len())).sum();

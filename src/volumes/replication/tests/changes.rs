@@ -77,7 +77,7 @@ fn write_that_continues_after_setting_ctime_is_fully_copied() {
     // Set the index to what a pass would record after reading the file in the middle of that write.
     let (key, stamp) = (key(b".", b"file"), Some(Stamp::of(&pair.from.join("file").metadata().unwrap())));
     pair.index
-        .with(|rows| rows.item(&key).and_then(|item| rows.set_item(&key, &IndexEntry { stamp, ..item.unwrap() })))
+        .with(|rows| rows.entry(&key).and_then(|item| rows.set_entry(&key, &IndexEntry { stamp, ..item.unwrap() })))
         .unwrap();
     pair.sync();
 }

@@ -24,7 +24,7 @@ use rand::{RngExt, SeedableRng};
 use skein_state::store::Verified;
 use skein_state::store::record::Record;
 
-use crate::guard::forging::{ACCOMPLICE, cluster, make_workload, remove, send};
+use crate::guard::forging::{ACCOMPLICE, cluster, create_workload, remove, send};
 use crate::guard::*;
 use crate::seeds;
 
@@ -123,7 +123,7 @@ impl Scenario {
             let service = json!({"spec": {"selector": {"app": app}, "ports": [{"port": 80}]}});
             create_object(&mut world, 0, &Key::new(&kinds::SERVICE, "default", app), service);
         }
-        make_workload(&mut world);
+        create_workload(&mut world);
         world
     }
 

@@ -86,7 +86,7 @@ pub struct StartupContext<'a> {
 struct Watched {
     address: watch::Sender<Ipv4Addr>,
     directory: watch::Sender<Arc<Directory>>,
-    places: watch::Sender<AddressBook>,
+    address_book: watch::Sender<AddressBook>,
 }
 
 type Pods = (Arc<dyn Runtime>, Arc<dyn Containers>, Option<Arc<VolumeManager>>);
@@ -104,19 +104,19 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     inbox.trust_state.send_replace(node.trust_state());
     let (identity, ca_key) = (&startup.boot.identity, startup.boot.ca_key());
     let ca_provider =
-        CaProvider::new(startup.boot.node_id(), &identity.authority, ca_key.as_deref(), handle.trust_states())?;
+        CaProvider::new(startup.boot.node_id(), &identity.ca_cert, ca_key.as_deref(), handle.trust_states())?;
     let (observer, observations) = mpsc::channel(OBSERVATION_QUEUE_CAPACITY);
 
     let own = address::to_dial(address, startup.config.mesh_port, startup.config.address);
     let watched = Watched {
         address: watch::Sender::new(address),
         directory: watch::Sender::default(),
-        places: watch::Sender::new(AddressBook::of(own, &Directory::default())),
+        address_book: watch::Sender::new(AddressBook::of(own, &Directory::default())),
     };
     let (events_in, events) = mpsc::channel(frame_reader::EVENT_QUEUE_CAPACITY);
     let mesh = startup.start_mesh(events_in).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
-    let (exit, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
+    let (data_path, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
     let (runtime, local, volume_manager) =
         startup.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
     let reach = ClusterContainers {
@@ -142,7 +142,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let upgrader = Upgrader::new(name.clone(), dir.clone(), handle.clone(), startup.stop_signals.upgrade_trial.clone());
     let upgrader = Arc::new(upgrader.requiring(upgrade::required_keys(startup.config)?));
     let local = LocalServices {
-        exit,
+        data_path,
         containers: local,
         volume_manager,
         handle: handle.clone(),
@@ -175,10 +175,10 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let (reporter, reports) = mpsc::channel(REPORT_QUEUE_CAPACITY);
     let vote_reporter = reporter.clone();
     // Sending only fails at shutdown, when nothing waits for the report.
-    let writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
+    let wal_writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
     let (vote, registers) = (startup.boot.vote.clone(), startup.boot.registers.clone());
     let (files, owed) = (startup.files()?, startup.boot.vote_unsaved);
-    let votes =
+    let vote_writer =
         VoteWriter::spawn(files, vote, registers, owed, move |report| drop(vote_reporter.blocking_send(report)));
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
     startup.watch(watched);
@@ -193,8 +193,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         inbox,
         displaced_files: DisplacedFiles::new(startup.dir.path().to_owned()),
         data: startup.dir.path().to_owned(),
-        writer,
-        votes,
+        wal_writer,
+        vote_writer,
         damage,
         disk_errors: BTreeMap::new(),
         reports,
@@ -210,8 +210,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         resolver,
         directory,
         api,
-        reviews: JoinSet::new(),
-        unsigned: startup.start_token_writer(&handle, ca_provider),
+        tasks: JoinSet::new(),
+        token_requests: startup.start_token_writer(&handle, ca_provider),
         watchdog: Watchdog::default(),
     };
     startup.tasks.spawn(driver.run(startup.stop_signals.clone(), startup.shutdown.clone()));
@@ -331,8 +331,8 @@ impl StartupContext<'_> {
                 extra_names(&given, view, &name)
             }));
         }
-        let authority = Box::new(move || ca_provider.public_signer());
-        self.until_shutdown(CertIssuer { handle, node, authority, clock: || clock::now().wall }.run());
+        let ca = Box::new(move || ca_provider.public_signer());
+        self.until_shutdown(CertIssuer { handle, node, ca, clock: || clock::now().wall }.run());
         Ok((door, feed))
     }
 
@@ -378,10 +378,10 @@ impl StartupContext<'_> {
         relays: api::Relays,
         watched: &Watched,
     ) -> anyhow::Result<()> {
-        let ca = &self.boot.identity.authority;
+        let ca = &self.boot.identity.ca_cert;
         let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
         certificates.extra_names = Box::new(move || extra_names(&given, &seen.snapshot(), &name));
-        self.tasks.spawn(csr_signer::run(handle.clone(), certificates.keyholder.clone(), self.shutdown.clone()));
+        self.tasks.spawn(csr_signer::run(handle.clone(), certificates.ca_provider.clone(), self.shutdown.clone()));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
         self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
 
@@ -394,14 +394,14 @@ impl StartupContext<'_> {
             dir: self.dir.path().to_owned(),
             node: (self.config.node_name.clone(), self.config.api_port),
             handle: handle.clone(),
-            in_memory: self.boot.at_rest().is_on,
+            in_memory: self.boot.at_rest().is_enabled,
         };
         if let Err(error) = access.prepare() {
             tracing::warn!(%error, "failed to move the kubeconfig; will retry on the next write");
         }
         let admin = certificates.admin.borrow().clone();
         match (first, admin) {
-            (Err(reason), None) if certificates.keyholder.signer().is_some() => return Err(anyhow!(reason)),
+            (Err(reason), None) if certificates.ca_provider.signer().is_some() => return Err(anyhow!(reason)),
             (_, Some(admin)) => {
                 if let Err(error) = access.write(&admin, &access.contexts(&handle.snapshot(), address)) {
                     // The write is retried on the next change.
@@ -422,7 +422,7 @@ impl StartupContext<'_> {
         let token_writer = TokenSecretWriter {
             handle: handle.clone(),
             issuer: Issuer::new(self.boot.key.clone()),
-            keyholder: ca_provider,
+            ca_provider: ca_provider,
         };
         let (wanted_in, wanted) = mpsc::channel(token_secrets::QUEUE_CAPACITY);
         self.tasks.spawn(token_writer.run(wanted, self.shutdown.clone()));
@@ -440,23 +440,23 @@ impl StartupContext<'_> {
         let join_server = JoinServer {
             chain: identity.chain.clone(),
             settings: self.boot.settings.clone(),
-            authority: identity.authority.clone(),
-            authority_key: self.boot.ca_key(),
+            ca_cert: identity.ca_cert.clone(),
+            ca_key: self.boot.ca_key(),
             trust_state: local.handle.trust_states(),
             joins,
         };
-        let places = watched.places.subscribe();
+        let places = watched.address_book.subscribe();
         CallServer::new(local, ca_provider, join_server, places, self.tasks.clone(), self.shutdown.clone())
     }
 
     /// Starts the tasks that poll this host's address and store the address book.
     fn watch(&self, watched: Watched) {
-        let Watched { address, directory, places } = watched;
-        let known = places.subscribe();
+        let Watched { address, directory, address_book } = watched;
+        let known = address_book.subscribe();
         let dir = self.dir.path().to_owned();
         let (here, directory) = (address.subscribe(), directory.subscribe());
         let own = (self.config.address, self.config.mesh_port);
-        self.tasks.spawn(address_book::maintain(dir, own, here, directory, places, self.shutdown.clone()));
+        self.tasks.spawn(address_book::maintain(dir, own, here, directory, address_book, self.shutdown.clone()));
         let (given, api) = (self.config.address, self.config.api_port);
         self.tasks.spawn(address::follow(given, api, known, address, self.shutdown.clone()));
     }

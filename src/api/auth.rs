@@ -193,7 +193,7 @@ mod tests {
         let (admin, mut trust_state) = (issued(), TrustState::default());
         let (next, bridge) = admin.0.successor(KeyPair::generate().unwrap(), day(1)).unwrap();
         let first = CaBundle::first(admin.0.pem().into());
-        trust_state.summary.authorities = Some(first.rotated(next.pem().into(), bridge, day(5), day(1)));
+        trust_state.summary.ca_bundle = Some(first.rotated(next.pem().into(), bridge, day(5), day(1)));
         assert_eq!([4, 6].map(|on| is_accepted(&admin, &trust_state, on)), [true, false]);
     }
 }

@@ -25,7 +25,7 @@ pub struct ConnLimiter {
     max_unauthenticated: usize,
     state: Mutex<LimiterState>,
     /// Notified when an evicted connection has closed.
-    gone: Notify,
+    closed: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ struct LimiterState {
     unauthenticated: BTreeMap<IpAddr, BTreeMap<u64, CancellationToken>>,
     last_seq: u64,
     /// Number of evicted connections that have not closed yet.
-    leaving: usize,
+    closing: usize,
 }
 
 impl LimiterState {
@@ -61,7 +61,7 @@ impl ConnLimiter {
     pub fn new(connections: usize) -> Arc<Self> {
         let shared = (connections / 2).clamp(1, MAX_UNAUTHENTICATED);
         let max_authenticated = connections.saturating_sub(shared);
-        Arc::new(Self { max_authenticated, max_unauthenticated: shared, state: Mutex::default(), gone: Notify::new() })
+        Arc::new(Self { max_authenticated, max_unauthenticated: shared, state: Mutex::default(), closed: Notify::new() })
     }
 
     /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.
@@ -78,7 +78,7 @@ impl ConnLimiter {
         let goes = oldest.map(|seq| (from, seq)).or_else(|| state.next_to_evict().filter(|_| full));
         if let Some(gone) = goes.and_then(|(from, seq)| state.remove(from, seq)) {
             gone.cancel();
-            state.leaving += 1;
+            state.closing += 1;
         }
         drop(state);
         Arc::new(ConnPermit { limiter: Arc::clone(self), from, seq, ended })
@@ -86,8 +86,8 @@ impl ConnLimiter {
 
     /// Waits until at most `MAX_CLOSING` evicted connections are still open.
     pub async fn wait_for_evicted(&self) {
-        while self.lock_state().leaving > MAX_CLOSING {
-            self.gone.notified().await;
+        while self.lock_state().closing > MAX_CLOSING {
+            self.closed.notified().await;
         }
     }
 
@@ -129,8 +129,8 @@ impl Drop for ConnPermit {
     fn drop(&mut self) {
         let mut state = self.limiter.lock_state();
         if self.ended.is_cancelled() {
-            state.leaving -= 1;
-            self.limiter.gone.notify_one();
+            state.closing -= 1;
+            self.limiter.closed.notify_one();
         } else if state.remove(self.from, self.seq).is_none() {
             state.authenticated -= 1;
         }
@@ -185,7 +185,7 @@ mod tests {
             some.iter().filter(|_| round % 2 == 0).for_each(|permit| permit.promote());
         }
         let state = limiter.lock_state();
-        assert_eq!((state.authenticated, state.unauthenticated.len(), state.leaving), (0, 0, 0));
+        assert_eq!((state.authenticated, state.unauthenticated.len(), state.closing), (0, 0, 0));
     }
 
     #[test]

@@ -33,10 +33,10 @@ impl Api {
         let verdict = match proposed.part {
             Part::Spec if *kind == NAMESPACE => return self.check_namespace(&proposed.key.name, objects),
             Part::Spec | Part::EphemeralContainers if *kind == POD => {
-                self.rules_of(&proposed.key.namespace)?.check_pod(objects.new, objects.old, &self.dir)
+                self.rules_of(&proposed.key.namespace)?.check_pod(objects.new, objects.old, &self.data_dir)
             }
             Part::Spec => match pod_security::template(kind, objects.new) {
-                Some(template) => self.rules_of(&proposed.key.namespace)?.check_template(template, &self.dir),
+                Some(template) => self.rules_of(&proposed.key.namespace)?.check_template(template, &self.data_dir),
                 None => return Ok(Vec::new()),
             },
             _ => return Ok(Vec::new()),

@@ -26,7 +26,7 @@ pub struct Renderer {
     kind: &'static Kind,
     /// The served version, for a custom kind.
     version: Option<Arc<Version>>,
-    wanted: Negotiated,
+    negotiated: Negotiated,
     include: Include,
     /// The current time, for age columns.
     now: Wall,
@@ -49,7 +49,7 @@ impl Renderer {
     /// # Errors
     /// 406 if no format is acceptable, 400 for an invalid `includeObject`.
     pub fn of(kind: &'static Kind, headers: &HeaderMap, params: &Params, now: Wall) -> Result<Self, Status> {
-        Ok(Self { kind, version: None, wanted: negotiate(headers, OBJECTS)?, include: Include::parse(params)?, now })
+        Ok(Self { kind, version: None, negotiated: negotiate(headers, OBJECTS)?, include: Include::parse(params)?, now })
     }
 
     /// Sets the version of a custom kind.
@@ -111,7 +111,7 @@ impl Renderer {
 
     /// Returns the encoding.
     pub fn form(&self) -> Form {
-        self.wanted.form
+        self.negotiated.form
     }
 
     /// Builds a response with one object.
@@ -124,7 +124,7 @@ impl Renderer {
     /// Builds a list response.
     pub fn list<'a>(&self, meta: &ListMeta, entries: impl Iterator<Item = &'a Entry>) -> Response<Body> {
         let mut body = Vec::new();
-        match self.wanted.view {
+        match self.negotiated.view {
             View::Table => {
                 let meta: Value = serde_json::from_str(&meta.json()).expect("list metadata is JSON");
                 body = json::write(&self.table(&meta, &[], true));
@@ -167,15 +167,15 @@ impl Renderer {
     /// Appends one object as JSON. `columns` is whether a table includes its column definitions.
     pub fn write_entry(&self, out: &mut Vec<u8>, entry: &Entry, columns: bool) {
         match &self.version {
-            Some(version) if self.wanted.view == View::Full => self.write_version(version, out, entry),
-            None if self.wanted.view == View::Full && !self.kind.is_view() => out.extend_from_slice(&entry.json),
+            Some(version) if self.negotiated.view == View::Full => self.write_version(version, out, entry),
+            None if self.negotiated.view == View::Full && !self.kind.is_view() => out.extend_from_slice(&entry.json),
             _ => self.write_object(out, &self.value(entry), columns),
         }
     }
 
     /// Appends one object that needs conversion or a different view.
     pub fn write_object(&self, out: &mut Vec<u8>, object: &Value, columns: bool) {
-        out.extend(match self.wanted.view {
+        out.extend(match self.negotiated.view {
             View::Full if self.kind.is_view() => json::write(&view::from_stored(self.kind, object.clone())),
             View::Full => json::write(object),
             View::Table => {
@@ -192,7 +192,7 @@ impl Renderer {
     }
 
     fn respond(&self, code: StatusCode, body: Vec<u8>) -> Response<Body> {
-        respond::document(self.wanted.form, code, body)
+        respond::document(self.negotiated.form, code, body)
     }
 }
 

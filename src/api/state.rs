@@ -61,7 +61,7 @@ pub struct Api {
     pub(super) tokens: Option<Tokens>,
     pub(super) audit: Option<Audit>,
     /// The agent's data directory, which pods must not access.
-    pub(super) dir: PathBuf,
+    pub(super) data_dir: PathBuf,
     /// Cache of the RBAC rules.
     pub(super) rules: ArcSwapOption<CachedRules>,
 }
@@ -114,7 +114,7 @@ impl Api {
             shutdown,
             tokens: None,
             audit: None,
-            dir: "/var/lib/skein".into(),
+            data_dir: "/var/lib/skein".into(),
             rules: ArcSwapOption::empty(),
         }
     }
@@ -129,7 +129,7 @@ impl Api {
     /// Sets the agent's data directory.
     #[must_use]
     pub fn with_data_dir(mut self, dir: &Path) -> Self {
-        self.dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
+        self.data_dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
         self
     }
 

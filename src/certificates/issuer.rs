@@ -38,7 +38,7 @@ pub struct CertIssuer {
     /// The node's name.
     pub node: String,
     /// Returns the cluster CA, if this node has its key.
-    pub authority: Box<dyn Fn() -> Option<Arc<Ca>> + Send + Sync>,
+    pub ca: Box<dyn Fn() -> Option<Arc<Ca>> + Send + Sync>,
     /// Returns the wall time.
     pub clock: fn() -> Wall,
 }
@@ -49,14 +49,14 @@ impl CertIssuer {
         let (mut rest, mut queue) = (MIN_SCAN_INTERVAL, Queue::default());
         loop {
             sleep(rest).await;
-            let view = self.handle.wait_until(|view| (self.authority)().is_some() || leads(view, &self.node)).await?;
+            let view = self.handle.wait_until(|view| (self.ca)().is_some() || leads(view, &self.node)).await?;
             let (began, is_leader) = (Instant::now(), leads(&view, &self.node));
             let (orders, mut read) =
                 tokio::task::spawn_blocking(move || Reader::track(&view, certificates::orders)).await.ok()?;
             rest = MIN_SCAN_INTERVAL + began.elapsed() * 10;
             let ours = orders
                 .iter()
-                .filter(|order| if order.acme.is_some() { is_leader } else { (self.authority)().is_some() });
+                .filter(|order| if order.acme.is_some() { is_leader } else { (self.ca)().is_some() });
             match queue.next(ours, (self.clock)()) {
                 Some((order, Duration::ZERO)) => {
                     if let Err(why) = self.run_order(order, &mut queue).await {

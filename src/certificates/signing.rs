@@ -21,7 +21,7 @@ pub(super) type Issued = (TlsPair, Option<String>);
 
 /// Issues the certificate of an order, and creates the gateway CA when it is first needed.
 pub(super) async fn issue(cert_issuer: &CertIssuer, order: &Order) -> Result<Issued, String> {
-    let (cluster, now) = ((cert_issuer.authority)().ok_or("this node has no CA key")?, (cert_issuer.clock)());
+    let (cluster, now) = ((cert_issuer.ca)().ok_or("this node has no CA key")?, (cert_issuer.clock)());
     if keeps_cluster_ca(&cluster, order.renews.as_deref(), &order.hosts) {
         return Ok((sign(&cluster, &order.hosts, now)?, None));
     }

@@ -55,12 +55,12 @@ pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Resul
     let header = &done.header;
     println!("Backup   cluster {}, written at {} on {}", short(&header.cluster), header.time, header.node);
     println!("Cluster  {} (a new one) in {}", short(&done.cluster), data.display());
-    println!("Objects  {}", done.kept);
+    println!("Objects  {}", done.restored);
     for (name, had) in &done.volumes {
         println!("Volume   {name}: {}", if *had { "on this machine now" } else { "its data is not in the backup" });
     }
     let mut left: BTreeMap<(String, &str), usize> = BTreeMap::new();
-    for (key, why) in &done.left {
+    for (key, why) in &done.skipped {
         *left.entry((key.kind.to_string(), why)).or_default() += 1;
     }
     for ((kind, why), count) in left {

@@ -53,7 +53,7 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
     let mut plan = Vec::new();
     for node in nodes {
         let Ok((before, _)) = node.request(&UpgradeRequest::Status).await else {
-            left_out.silent.push(node.name);
+            left_out.unreachable.push(node.name);
             continue;
         };
         let binary = builds.for_machine(&before.build.machine);
@@ -80,7 +80,7 @@ async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
             answer = node.request(&UpgradeRequest::Status).await.map(|(status, _)| status);
         }
         let Ok(before) = answer else {
-            left_out.silent.push(node.name);
+            left_out.unreachable.push(node.name);
             continue;
         };
         let done = async { node.upgrade(&before, &builds.for_machine(&before.build.machine)?).await };
@@ -97,14 +97,14 @@ async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
 /// Names of the nodes that were not upgraded.
 #[derive(Default)]
 struct SkippedNodes {
-    silent: Vec<String>,
+    unreachable: Vec<String>,
     failed: Vec<String>,
 }
 
 impl SkippedNodes {
     fn into_result(self) -> anyhow::Result<()> {
         let groups = [
-            ("left out because they do not answer or their agents predate this command", self.silent),
+            ("left out because they do not answer or their agents predate this command", self.unreachable),
             ("these workers were not upgraded", self.failed),
         ];
         let groups = groups.iter().filter(|(_, names)| !names.is_empty());

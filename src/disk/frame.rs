@@ -37,14 +37,14 @@ pub(super) struct SegmentHeader {
     /// Whether this segment is the result of a compaction and replaces all earlier ones.
     pub compacted: bool,
     /// The number and durable length of each earlier segment.
-    pub before: Vec<(u64, u64)>,
+    pub earlier: Vec<(u64, u64)>,
 }
 
 impl SegmentHeader {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = SEGMENT_HEADER_MAGIC.to_vec();
         bytes.push(u8::from(self.compacted));
-        for (number, good) in &self.before {
+        for (number, good) in &self.earlier {
             bytes.extend_from_slice(&number.to_le_bytes());
             bytes.extend_from_slice(&good.to_le_bytes());
         }
@@ -54,8 +54,8 @@ impl SegmentHeader {
     fn read(payload: &[u8]) -> Option<Self> {
         let (whole, pairs) = payload.strip_prefix(SEGMENT_HEADER_MAGIC)?.split_first()?;
         let word = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
-        let before = pairs.chunks_exact(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect();
-        Some(Self { compacted: *whole != 0, before })
+        let earlier = pairs.chunks_exact(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect();
+        Some(Self { compacted: *whole != 0, earlier })
     }
 }
 

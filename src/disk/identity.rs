@@ -45,9 +45,11 @@ pub struct Identity {
     pub pods: Option<Ipv4Net>,
     /// The CA key in PEM, on members that sign for others, until it moves into the key envelope.
     #[serde(default)]
-    pub authority_key: Option<String>,
+    #[serde(rename = "authority_key")]
+pub ca_key: Option<String>,
     /// The CA certificate, in PEM.
-    pub authority: String,
+    #[serde(rename = "authority")]
+pub ca_cert: String,
     /// The chain of signed membership records from this member up to the cluster's first node, in hexadecimal. Empty in
     /// files from the single-node release.
     #[serde(default)]

@@ -34,7 +34,7 @@ struct Disk {
     /// The index of the operation at which the process dies. From then on, operations have no effect.
     dies_at: Option<u64>,
     /// Number of operations so far.
-    done: u64,
+    operations: u64,
     /// Number of bytes appended so far.
     written: u64,
 }
@@ -89,7 +89,7 @@ impl MemoryFiles {
 
     /// Returns the number of operations so far.
     pub fn operations(&self) -> u64 {
-        self.disk().done
+        self.disk().operations
     }
 
     /// Returns the total number of bytes appended.
@@ -200,8 +200,8 @@ impl NameChange {
 impl Disk {
     /// Counts one operation. Returns its result, and whether it may still have an effect.
     fn count_operation(&mut self) -> (io::Result<()>, bool) {
-        let number = self.done;
-        self.done += 1;
+        let number = self.operations;
+        self.operations += 1;
         let full = || Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device"));
         if self.dies_at.is_some_and(|life| number >= life) {
             return (full(), false);

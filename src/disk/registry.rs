@@ -52,7 +52,7 @@ struct JournalEntry {
     edits: Vec<Edit>,
     /// The stamp up to which uncommitted writes became committed. Applied before the edits.
     #[n(1)]
-    known: Option<Stamp>,
+    committed: Option<Stamp>,
 }
 
 /// Writes a [`Registry`] incrementally, tracking what is already on disk.
@@ -142,10 +142,10 @@ fn apply_and_diff(before: &mut Registry, now: &Registry) -> Option<JournalEntry>
     if before.voters != now.voters {
         return None;
     }
-    let known = election::settled(&before.registers, &now.registers);
+    let committed = election::settled(&before.registers, &now.registers);
     let base = &mut before.registers;
-    if let Some(known) = known {
-        election::settle(base, known);
+    if let Some(committed) = committed {
+        election::settle(base, committed);
     }
     if election::paired(base, &now.registers).any(|(.., kept)| kept.is_none()) {
         return None;
@@ -158,7 +158,7 @@ fn apply_and_diff(before: &mut Registry, now: &Registry) -> Option<JournalEntry>
         edits.push(edit(&key, base_value(base, &key), &register));
         base.insert(key, register);
     }
-    Some(JournalEntry { edits, known })
+    Some(JournalEntry { edits, committed })
 }
 
 /// Returns the value that a register's delta is based on: its previous value, or the committed one for a new
@@ -185,9 +185,9 @@ pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry
     let Some((sum, _)) = checksummed::sum(files, name)? else { return Ok(None) };
     let journals = [REGISTERS_LOG, REGISTERS_LOG_COPY].map(|name| files.read(name).unwrap_or_default());
     let saves = journals.iter().map(|journal| read_entries(journal, sum)).max_by_key(Vec::len).unwrap_or_default();
-    for JournalEntry { edits, known } in saves {
-        if let Some(known) = known {
-            election::settle(&mut registry.registers, known);
+    for JournalEntry { edits, committed } in saves {
+        if let Some(committed) = committed {
+            election::settle(&mut registry.registers, committed);
         }
         if !edits.into_iter().all(|edit| apply(&mut registry.registers, edit)) {
             break;
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn fuzz_target_reads_valid_frames() {
-        let save = JournalEntry { edits: vec![edit("a", &[], &register(1, "abc"))], known: Some(Stamp::default()) };
+        let save = JournalEntry { edits: vec![edit("a", &[], &register(1, "abc"))], committed: Some(Stamp::default()) };
         let payload = minicbor::to_vec(save).expect("encodes");
         let frame = [&u16::try_from(payload.len()).expect("short").to_le_bytes()[..], &payload].concat();
         assert_eq!(fuzz(&[&frame[..], &frame, b"\x05\x00nodes"].concat()), 2);

@@ -70,7 +70,7 @@ pub struct Recovered {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DamagedRange {
     /// A message with the location and the problem.
-    pub what: String,
+    pub message: String,
     /// The raw bytes; empty if they are missing.
     pub bytes: Vec<u8>,
 }
@@ -218,9 +218,9 @@ impl<F: Files> Wal<F> {
     }
 
     fn segment_start(&self, compacted: bool) -> Vec<u8> {
-        let before = if compacted { Vec::new() } else { self.old.clone() };
+        let earlier = if compacted { Vec::new() } else { self.old.clone() };
         let mut bytes = SEGMENT_MAGIC.to_vec();
-        frame::write(&SegmentHeader { compacted, before }.to_bytes(), true, &mut bytes);
+        frame::write(&SegmentHeader { compacted, earlier }.to_bytes(), true, &mut bytes);
         bytes
     }
 
@@ -271,7 +271,7 @@ fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
         segments.first().filter(|(_, found)| found.header.as_ref().is_some_and(|preface| preface.compacted));
     let first = compacted.map_or(0, |(number, _)| *number);
     let listed_before =
-        segments.iter().filter_map(|(_, found)| found.header.as_ref()).flat_map(|p| p.before.iter().copied());
+        segments.iter().filter_map(|(_, found)| found.header.as_ref()).flat_map(|p| p.earlier.iter().copied());
     let mut promised = std::collections::BTreeMap::<u64, u64>::new();
     for (number, good) in listed_before.filter(|(number, good)| *number >= first && *good > 0) {
         let known = promised.entry(number).or_default();
@@ -288,21 +288,21 @@ fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
                 recovered.torn.push(format!("{prefix} an unfinished write"));
                 found.end = found.end.min(gap.from);
             } else {
-                recovered.damage.push(DamagedRange { what: format!("{prefix} damaged"), bytes: gap.bytes.clone() });
+                recovered.damage.push(DamagedRange { message: format!("{prefix} damaged"), bytes: gap.bytes.clone() });
             }
         }
         let reported = found.gaps.last().is_some_and(|gap| gap.to > end);
         if let Some(good) = listed.filter(|good| *good > end && !reported) {
-            let what = format!("{name}: its end is missing, from offset {end} to {good}");
-            recovered.damage.push(DamagedRange { what, bytes: Vec::new() });
+            let message = format!("{name}: its end is missing, from offset {end} to {good}");
+            recovered.damage.push(DamagedRange { message, bytes: Vec::new() });
         }
         // Later headers must not list bytes that were never known to be durable.
         found.end = if sure > SEGMENT_MAGIC.len() as u64 { found.end.min(sure) } else { 0 };
         recovered.records.append(&mut found.records);
     }
     for (number, good) in promised {
-        let what = format!("{}: missing, {good} bytes", segment_name(number));
-        recovered.damage.push(DamagedRange { what, bytes: Vec::new() });
+        let message = format!("{}: missing, {good} bytes", segment_name(number));
+        recovered.damage.push(DamagedRange { message, bytes: Vec::new() });
     }
     recovered
 }

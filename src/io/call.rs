@@ -90,7 +90,7 @@ pub enum Call {
         generation: u32,
         /// The operation that the remote agent should perform.
         #[serde(rename = "errand")]
-        volume_op: VolumeOp,
+        op: VolumeOp,
     },
 }
 

@@ -46,7 +46,7 @@ pub fn open_path_nofollow(root: &Dir, path: &Path) -> io::Result<fs::File> {
 }
 
 /// Recursively gives a group ownership and read-write access, as `fsGroup` requires. The root directory is changed
-/// last, so that with `trusts_root` a matching root proves that the rest is done.
+/// last, so that with `on_root_mismatch` a matching root proves that the rest is done.
 pub fn apply_fs_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
     let bits = |found: &fs::Metadata| found.mode() | if found.is_dir() { 0o2770 } else { 0o660 };
     let is_given = |found: &fs::Metadata| found.is_symlink() || found.gid() == group && found.mode() == bits(found);

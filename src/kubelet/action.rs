@@ -127,7 +127,7 @@ pub struct SandboxSpec {
     /// entry.
     pub host_aliases: Vec<(String, Vec<String>)>,
     /// Whether this is an at-most-once pod, whose processes must be discoverable without the runtime.
-    pub held: bool,
+    pub at_most_once: bool,
     /// Sysctls for the pod's namespaces, with dot-separated names.
     pub sysctls: Vec<(String, String)>,
 }
@@ -177,7 +177,7 @@ pub enum VolumeSource {
         source: PersistentSource,
         /// Whether to skip the recursive ownership change if the root directory already has the group
         /// (`OnRootMismatch`).
-        trusts_root: bool,
+        on_root_mismatch: bool,
     },
     /// A host path.
     Host {
@@ -238,8 +238,8 @@ pub struct ContainerSpec {
     pub termination_message_path: String,
     /// Whether to use the log tail as termination message if the container fails without writing one.
     pub message_from_log: bool,
-    /// See [`SandboxSpec::held`].
-    pub held: bool,
+    /// See [`SandboxSpec::at_most_once`].
+    pub at_most_once: bool,
     /// Whether the container may mount the agent's data directory.
     pub may_mount_data_dir: bool,
     /// ID of the container whose PID namespace to join; `None` for a private one.

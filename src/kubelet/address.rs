@@ -11,7 +11,7 @@ use skein_base::ids::Uid;
 #[derive(Debug)]
 pub(super) struct Addresses {
     range: Ipv4Net,
-    held: BTreeMap<Ipv4Addr, Uid>,
+    allocated: BTreeMap<Ipv4Addr, Uid>,
     last: u32,
 }
 
@@ -19,7 +19,7 @@ impl Addresses {
     /// Creates an allocator with all addresses free.
     pub fn new(range: Ipv4Net) -> Self {
         let range = range.trunc();
-        Self { range, held: BTreeMap::new(), last: u32::from(range.network()) + 1 }
+        Self { range, allocated: BTreeMap::new(), last: u32::from(range.network()) + 1 }
     }
 
     /// Allocates an address for `pod`; `None` if the range is exhausted. The search starts after the last allocated
@@ -28,7 +28,7 @@ impl Addresses {
         let (first, past) = self.bounds();
         let from = if (first..past).contains(&(self.last + 1)) { self.last + 1 } else { first };
         let free =
-            (from..past).chain(first..from.min(past)).map(Ipv4Addr::from).find(|a| !self.held.contains_key(a))?;
+            (from..past).chain(first..from.min(past)).map(Ipv4Addr::from).find(|a| !self.allocated.contains_key(a))?;
         self.reserve(free, pod);
         Some(free)
     }
@@ -42,14 +42,14 @@ impl Addresses {
     /// Returns an error message if the range is exhausted.
     pub fn shortage(&self) -> Option<String> {
         let (first, past) = self.bounds();
-        let held = self.held.keys().filter(|address| (first..past).contains(&u32::from(**address))).count();
+        let held = self.allocated.keys().filter(|address| (first..past).contains(&u32::from(**address))).count();
         let full = held >= usize::try_from(past.saturating_sub(first)).unwrap_or(usize::MAX);
         full.then(|| format!("no free address in {}: {held} pods have one", self.range))
     }
 
     /// Marks `address` as used by `pod`, also if an earlier agent allocated it.
     pub fn reserve(&mut self, address: Ipv4Addr, pod: Uid) {
-        self.held.insert(address, pod);
+        self.allocated.insert(address, pod);
         if self.range.contains(&address) {
             self.last = address.into();
         }
@@ -57,7 +57,7 @@ impl Addresses {
 
     /// Releases the address of `pod`.
     pub fn release(&mut self, pod: Uid) {
-        self.held.retain(|_, holder| *holder != pod);
+        self.allocated.retain(|_, holder| *holder != pod);
     }
 }
 

@@ -26,7 +26,7 @@ impl Worker {
                 run.probes.cancel_all();
             }
         }
-        if let Some(seed) = self.seed.take() {
+        if let Some(seed) = self.initial_status.take() {
             self.restore(cx, &seed);
             self.check_resize();
         }

@@ -55,7 +55,7 @@ pub(super) fn container_spec(
         message_from_log: container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"),
         env: env.variables(),
         devices: Vec::new(),
-        held: false,
+        at_most_once: false,
         may_mount_data_dir: may_mount_data_dir(view, subject.pod),
         pid_namespace_of: None,
     })

@@ -195,7 +195,7 @@ pub struct Kubelet {
     shutdown: Option<Shutdown>,
     outage: Option<fencing::Outage>,
     /// Observations buffered until the snapshot is loaded; `None` afterwards.
-    early: Option<Vec<Observation>>,
+    buffered: Option<Vec<Observation>>,
     /// Run-lease expiry of each at-most-once pod; `None` while run-leases are not required.
     leases: Option<BTreeMap<Uid, Mono>>,
     /// The next timer deadline.
@@ -215,7 +215,7 @@ impl Kubelet {
             pressure: Pressure::default(),
             shutdown: None,
             outage: None,
-            early: Some(Vec::new()),
+            buffered: Some(Vec::new()),
             leases: None,
             due: None,
         }
@@ -275,11 +275,11 @@ impl Kubelet {
             }
             Input::Changed => {
                 self.sync_pods(now, view, &mut out);
-                for observation in self.early.take().into_iter().flatten() {
+                for observation in self.buffered.take().into_iter().flatten() {
                     self.observe(now, view, observation, &mut out);
                 }
             }
-            Input::Observed(observation) => match &mut self.early {
+            Input::Observed(observation) => match &mut self.buffered {
                 Some(early) => early.push(observation),
                 None => self.observe(now, view, observation, &mut out),
             },
@@ -397,7 +397,7 @@ impl Kubelet {
     /// Blocks pods whose claims a force-deleted pod may still be writing to.
     fn block_claims_in_use(&mut self) {
         let former = self.workers.values().filter(|w| w.object.is_none() && w.has_runtime_state);
-        let former: Vec<_> = former.map(|w| (w.pod.namespace.clone(), w.known, w.volumes.claims.clone())).collect();
+        let former: Vec<_> = former.map(|w| (w.pod.namespace.clone(), w.slot_known, w.volumes.claims.clone())).collect();
         for Worker { pod, volumes, .. } in self.workers.values_mut() {
             volumes.in_use = former.iter().any(|(namespace, known, theirs)| {
                 *namespace == pod.namespace && volumes.claims.iter().any(|claim| !known || theirs.contains(claim))
@@ -409,7 +409,7 @@ impl Kubelet {
     fn advance(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
         out.extend(self.report.publish(now, view, &self.config, &self.runtime).map(Output::NodeStatus));
         self.due = None;
-        if self.early.is_some() || self.runtime == RuntimeState::Unknown {
+        if self.buffered.is_some() || self.runtime == RuntimeState::Unknown {
             return;
         }
         let up = self.runtime == RuntimeState::Up;

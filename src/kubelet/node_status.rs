@@ -48,7 +48,7 @@ pub(super) struct NodeReport {
     transitions: Option<Transitions>,
     /// Runtime information, as reported by the runtime or restored from an earlier agent's status.
     info: Option<RuntimeInfo>,
-    shown: Option<Value>,
+    published: Option<Value>,
     /// The runtime's state when the status was last built.
     runtime: RuntimeState,
     /// The last seen revision of the Node.
@@ -119,10 +119,10 @@ impl NodeReport {
         let mut status = self.status(now, config, runtime);
         // Compare before setting `lastHeartbeatTime`, which alone does not count as a change.
         let bare = serde_json::to_value(&status).ok()?;
-        if self.shown.as_ref() == Some(&bare) {
+        if self.published.as_ref() == Some(&bare) {
             return None;
         }
-        self.shown = Some(bare);
+        self.published = Some(bare);
         for condition in status.conditions.iter_mut().flatten() {
             condition.last_heartbeat_time = Some(now.wall.time());
         }
@@ -141,7 +141,7 @@ impl NodeReport {
         if self.revision.replace(entry.revision) != Some(entry.revision)
             && entry.value()["status"]["nodeInfo"].is_null()
         {
-            self.shown = None;
+            self.published = None;
             self.stale = true;
         }
     }

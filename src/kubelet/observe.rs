@@ -151,7 +151,7 @@ impl Worker {
     ) {
         let expected = |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
         let settled = self.complete_step(expected);
-        let early = self.early.take_if(|(early, _)| *early == id);
+        let early = self.early_exit.take_if(|(early, _)| *early == id);
         let Some(i) = self.slots.iter().position(|s| s.name() == name) else { return };
         let slot = &mut self.slots[i];
         let known = slot.run.as_ref().is_some_and(|run| run.attempt >= attempt);
@@ -201,10 +201,10 @@ impl Worker {
             let container = slot.container.clone();
             slot.begin(failed_run(&container, attempt, slot.hash.clone(), cx.now), cx.now);
             slot.end(state, cx.now.mono);
-            slot.problem = Some(("RunContainerError", message.to_owned()));
+            slot.start_error = Some(("RunContainerError", message.to_owned()));
             self.note_on(cx, name, Normal, "Created", format!("Created container: {name}"));
         } else {
-            slot.problem = Some(("CreateContainerError", message.to_owned()));
+            slot.start_error = Some(("CreateContainerError", message.to_owned()));
             slot.retry.fail(cx.now.mono);
             slot.puller.reset();
         }
@@ -221,7 +221,7 @@ impl Worker {
         if slot.running().is_some_and(|run| run.id == id) {
             slot.end(slot::terminated(&exit, id), cx.now.mono);
         } else if starting && slot.run.as_ref().is_none_or(|run| run.id != id) {
-            self.early = Some((id.to_owned(), exit));
+            self.early_exit = Some((id.to_owned(), exit));
         }
     }
 
@@ -242,7 +242,7 @@ impl Worker {
         self.sandbox = None;
         self.address = None;
         (self.has_runtime_state, self.sandboxed) = (false, false);
-        self.early = None;
+        self.early_exit = None;
         self.volumes.written = None;
         for slot in &mut self.slots {
             slot.adopt(&[], false, cx.now);

@@ -77,7 +77,7 @@ pub struct CsiVolume {
     /// The volume attributes, plus pod information if the driver sets `podInfoOnMount`.
     pub context: StringMap,
     /// The attachment metadata (CSI `publish_context`).
-    pub attached: StringMap,
+    pub publish_context: StringMap,
     /// Secret data for `NodeStageVolume`.
     pub stage_secret: StringMap,
     /// Secret data for `NodePublishVolume`.
@@ -182,10 +182,10 @@ impl VolumeResolver<'_> {
     /// Builds the volume spec. `owned` selects whether the pod's `fsGroup` owns the volume.
     fn spec(&self, source: PersistentSource, owned: bool) -> VolumeSpec {
         let context = self.pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
-        let trusts_root =
+        let on_root_mismatch =
             context.and_then(|context| context.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
         let group = fs_group(self.pod).filter(|_| owned && !is_read_only(self.volume));
-        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Persistent { source, trusts_root }, group }
+        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Persistent { source, on_root_mismatch }, group }
     }
 
     fn csi(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {
@@ -207,7 +207,7 @@ impl VolumeResolver<'_> {
             options: items(&spec["mountOptions"]).map(|option| text(option).into()).collect(),
             read_only: source["readOnly"] == true || is_read_only(self.volume),
             context: string_map(&source["volumeAttributes"]),
-            attached: volume.map_or(Ok(StringMap::new()), |volume| self.attached(volume))?,
+            publish_context: volume.map_or(Ok(StringMap::new()), |volume| self.attached(volume))?,
             stage_secret: self.secret(&source["nodeStageSecretRef"])?,
             publish_secret: self.secret(&source["nodePublishSecretRef"])?,
         };

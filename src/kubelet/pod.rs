@@ -71,13 +71,13 @@ pub(super) struct Worker {
     pub sandboxed: bool,
     pub in_flight: Option<InFlight>,
     /// A container exit that arrived before the container's `ContainerStarted` event.
-    pub early: Option<(String, Exit)>,
+    pub early_exit: Option<(String, Exit)>,
     pub volumes: Volumes,
     pub sandbox_retry: Retry,
     pub resize: Resize,
     pub teardown: Option<Teardown>,
     /// The pod's status when the worker first saw it, as written by an earlier agent.
-    pub seed: Option<PodStatus>,
+    pub initial_status: Option<PodStatus>,
     /// The time at which an agent first handled the pod (`status.startTime`).
     pub start_time: Option<Wall>,
     pub transitions: Transitions,
@@ -96,7 +96,7 @@ pub(super) struct Worker {
     /// The pod's slot, if it is an at-most-once pod.
     pub slot: Option<hold::Slot>,
     /// Whether `slot` is known. `false` for an orphan that only the runtime lists.
-    pub known: bool,
+    pub slot_known: bool,
     /// Whether run-leases are enforced for the pod.
     pub leased: bool,
     /// Expiry of the pod's run-lease.
@@ -164,12 +164,12 @@ impl Worker {
             has_runtime_state: false,
             sandboxed: false,
             in_flight: None,
-            early: None,
+            early_exit: None,
             volumes: Volumes::default(),
             sandbox_retry: Retry::new(Duration::from_secs(2), Duration::from_secs(60)),
             resize: Resize::default(),
             teardown: None,
-            seed: None,
+            initial_status: None,
             start_time: None,
             transitions: Transitions::default(),
             failure: None,
@@ -179,7 +179,7 @@ impl Worker {
             terminal: false,
             admitted: false,
             slot: None,
-            known: false,
+            slot_known: false,
             leased: false,
             lease: None,
             published: None,
@@ -193,7 +193,7 @@ impl Worker {
     pub fn sync(&mut self, now: Now, view: &Snapshot, entry: &Entry) {
         if self.revision != Some(entry.revision) {
             self.revision = Some(entry.revision);
-            if !self.known {
+            if !self.slot_known {
                 self.read_slot(&entry.value());
                 self.volumes.claims.clone_from(&entry.ties);
             }
@@ -211,7 +211,7 @@ impl Worker {
             self.volumes.stale = true;
             self.sandbox_retry.retry_now();
             // Immediately retry containers that may have failed on a missing ConfigMap or Secret.
-            self.slots.iter_mut().filter(|s| s.problem.is_some()).for_each(|s| s.retry.retry_now());
+            self.slots.iter_mut().filter(|s| s.start_error.is_some()).for_each(|s| s.retry.retry_now());
         }
     }
 
@@ -261,7 +261,7 @@ impl Worker {
             self.published = Some(status.clone());
         }
         self.terminal = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
-        self.seed = Some(status);
+        self.initial_status = Some(status);
     }
 
     /// Republishes the status if the snapshot still differs long after the write, which may have been lost.

@@ -65,7 +65,7 @@ impl Kubelet {
 
     /// Returns whether the snapshot is loaded and the runtime has reported at least once.
     pub fn is_synced(&self) -> bool {
-        self.early.is_none() && self.runtime != RuntimeState::Unknown
+        self.buffered.is_none() && self.runtime != RuntimeState::Unknown
     }
 
     /// Returns this node's slot claims; `None` until [`Self::is_synced`].
@@ -74,7 +74,7 @@ impl Kubelet {
             return None;
         }
         let claims = self.workers.values().filter_map(Worker::claim).collect();
-        let complete = self.workers.values().all(|worker| worker.object.is_some() || worker.known);
+        let complete = self.workers.values().all(|worker| worker.object.is_some() || worker.slot_known);
         Some(SlotClaims { claims, complete })
     }
 
@@ -90,7 +90,7 @@ impl Kubelet {
 impl Worker {
     /// Reads the pod's slot, which never changes.
     pub(super) fn read_slot(&mut self, pod: &serde_json::Value) {
-        self.known = true;
+        self.slot_known = true;
         self.slot = self.slot.take().or_else(|| hold::slot(pod));
     }
 

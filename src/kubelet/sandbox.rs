@@ -33,7 +33,7 @@ pub(super) fn sandbox_spec(
     // Filter again: a pod started by an older agent did not pass sysctl admission.
     let allowed = sysctls(spec).filter(|one| sysctl::is_allowed(&one.name, &config.options.sysctls));
     let sysctls = allowed.map(|one| (sysctl::dotted(&one.name), one.value.clone())).collect();
-    SandboxSpec { hostname, address, dns: dns(config, namespace, spec), volumes, host_aliases, held: false, sysctls }
+    SandboxSpec { hostname, address, dns: dns(config, namespace, spec), volumes, host_aliases, at_most_once: false, sysctls }
 }
 
 /// Lists the sysctls that a pod requests.

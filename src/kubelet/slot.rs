@@ -52,7 +52,7 @@ pub(super) struct ContainerSlot {
     pub crash: CrashLoop,
     pub puller: Puller,
     /// Reason and message of the last failure to create or start the container.
-    pub problem: Option<(&'static str, String)>,
+    pub start_error: Option<(&'static str, String)>,
     pub retry: Retry,
     /// Set if the current run must be stopped.
     pub kill: Option<Kill>,
@@ -157,7 +157,7 @@ impl ContainerSlot {
             devices: Vec::new(),
             crash: CrashLoop::default(),
             puller: Puller::default(),
-            problem: None,
+            start_error: None,
             retry: Retry::kubernetes(),
             kill: None,
             restart: RestartMode::ByPolicy,
@@ -176,7 +176,7 @@ impl ContainerSlot {
             self.puller = Puller::default();
             self.crash = CrashLoop::default();
             self.retry = Retry::kubernetes();
-            self.problem = None;
+            self.start_error = None;
         }
         self.container = Container { resources: self.container.resources.take(), ..container };
     }
@@ -277,7 +277,7 @@ impl ContainerSlot {
         self.run = Some(run);
         self.kill = None;
         self.restart = RestartMode::ByPolicy;
-        self.problem = None;
+        self.start_error = None;
         self.retry.succeed();
         self.puller.reset();
     }

@@ -358,7 +358,7 @@ fn waiting(
     if let Some((reason, message, until)) = slot.puller.waiting(&slot.container, cx.now.mono) {
         return Some((wait_state(reason, Some(message)), until));
     }
-    if let Some((reason, message)) = &slot.problem {
+    if let Some((reason, message)) = &slot.start_error {
         return Some((wait_state(reason, Some(message.clone())), None));
     }
     slot.run.is_none().then(|| (initial_wait_state(has_init), None))

@@ -116,11 +116,11 @@ pub fn secrets_of(view: &Snapshot, entry: &skein_state::store::Entry) -> BTreeSe
 
 fn source(
     view: &Snapshot,
-    subject: &DownwardApi<'_>,
+    downward: &DownwardApi<'_>,
     mint: &mut TokenMinter<'_>,
     volume: &Volume,
 ) -> Result<VolumeSource, String> {
-    let files = FileResolver { view, subject };
+    let files = FileResolver { view, downward };
     if let Some(v) = &volume.empty_dir {
         let limit: Option<Quantity> = v.size_limit.as_ref().and_then(|q| q.0.parse().ok());
         let limit = limit.and_then(|q| u64::try_from(q.value()).ok()).filter(|bytes| *bytes > 0);
@@ -144,7 +144,7 @@ fn source(
         Err(format!("volume type {} is not supported", kind_of(volume)))
     };
     let mut files = files?;
-    if fs_group(subject.pod).is_some() {
+    if fs_group(downward.pod).is_some() {
         // With `fsGroup`, the group can always read the files, regardless of their mode.
         files.iter_mut().for_each(|file| file.mode |= 0o440);
     }
@@ -165,12 +165,12 @@ fn kind_of(volume: &Volume) -> String {
 
 struct FileResolver<'a> {
     view: &'a Snapshot,
-    subject: &'a DownwardApi<'a>,
+    downward: &'a DownwardApi<'a>,
 }
 
 impl FileResolver<'_> {
     fn namespace(&self) -> &str {
-        self.subject.pod.metadata.namespace.as_deref().unwrap_or_default()
+        self.downward.pod.metadata.namespace.as_deref().unwrap_or_default()
     }
 
     fn of_config_map(
@@ -202,8 +202,8 @@ impl FileResolver<'_> {
     fn of_pod(&self, items: Option<&[DownwardAPIVolumeFile]>, mode: Option<i32>) -> Result<Vec<FileSpec>, String> {
         let file = |item: &DownwardAPIVolumeFile| {
             let text = match (&item.field_ref, &item.resource_field_ref) {
-                (Some(field), _) => self.subject.field(&field.field_path)?,
-                (None, Some(resource)) => self.subject.resource(resource, None)?,
+                (Some(field), _) => self.downward.field(&field.field_path)?,
+                (None, Some(resource)) => self.downward.resource(resource, None)?,
                 (None, None) => String::new(),
             };
             Ok(FileSpec { path: item.path.clone(), bytes: text.into_bytes(), mode: mode_bits(item.mode, mode) })
@@ -224,7 +224,7 @@ impl FileResolver<'_> {
         } else if let Some(s) = &source.downward_api {
             self.of_pod(s.items.as_deref(), mode)
         } else if let Some(s) = &source.service_account_token {
-            let token = mint.token(self.view, self.subject.pod, s)?;
+            let token = mint.token(self.view, self.downward.pod, s)?;
             Ok(vec![FileSpec { path: s.path.clone(), bytes: token.into_bytes(), mode: mode_bits(None, mode) }])
         } else {
             Err("projected source clusterTrustBundle is not supported".to_owned())

@@ -100,9 +100,9 @@ pub struct Config {
     /// received in the join handshake.
     pub registers: Registers,
     /// Interval at which the GC watermark advances: one day. A member may lag by 30 intervals.
-    pub watermark: std::time::Duration,
+    pub watermark_interval: std::time::Duration,
     /// Number of tombstones that triggers an immediate collection if all members are reachable.
-    pub tombstones: usize,
+    pub tombstone_threshold: usize,
     /// Run-lease deadline of each exactly-one pod, as an earlier run of this agent passed it to the pod fencer.
     pub leases: BTreeMap<skein_base::ids::Uid, skein_base::time::Mono>,
     /// Addresses to try for members whose own address is not known yet. They come from the join token.
@@ -137,7 +137,7 @@ pub struct Node {
     /// Whether the last iteration left work undone.
     has_backlog: bool,
     /// The last store revision that was dispatched to the modules.
-    seen: Revision,
+    dispatched: Revision,
 }
 
 /// Maximum number of passes in which modules wake each other in one iteration. The rest waits for the next input.
@@ -156,10 +156,10 @@ impl Node {
         let (leader_tasks, machine) = (LeaderTasks::new(&config), Machine::new(&config));
         let host = Host::new(machine, run, config.leases, config.ca_certificate, config.kubelet, config.routing);
         let (store, report) = Store::open_with(config.store, keys, is_worker, records, now);
-        let seen = store.snapshot().revision();
+        let dispatched = store.snapshot().revision();
         let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);
         let mut node =
-            Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), has_backlog: false, seen };
+            Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), has_backlog: false, dispatched };
         node.reload_trust_state(now);
         node.cluster.reload_watermark(now, &mut node.ledger);
         node.cluster.publish_all_leases(now, &mut node.ledger);
@@ -275,8 +275,8 @@ impl Node {
                 self.has_backlog = self.leader_tasks.is_due(now);
             }
             self.ledger.report_lost_edits(now);
-            self.host.refresh_traffic(now, &mut self.ledger, self.seen);
-            if self.ledger.store.snapshot().revision() == self.seen {
+            self.host.refresh_traffic(now, &mut self.ledger, self.dispatched);
+            if self.ledger.store.snapshot().revision() == self.dispatched {
                 break;
             }
         }
@@ -322,12 +322,12 @@ impl Node {
     /// Returns the watch events since the last call, oldest first.
     fn fresh_events(&mut self) -> Vec<Arc<WatchEvent>> {
         let view = self.ledger.store.snapshot();
-        if view.revision() == self.seen {
+        if view.revision() == self.dispatched {
             return Vec::new();
         }
         let mut events = Vec::new();
         for kind in view.kinds() {
-            match view.events_since(kind, self.seen) {
+            match view.events_since(kind, self.dispatched) {
                 Ok(fresh) => events.extend(fresh.cloned()),
                 // No controller acts on Events.
                 Err(_) if *kind == kinds::EVENT => {}
@@ -336,7 +336,7 @@ impl Node {
             }
         }
         events.sort_by_key(|e| e.revision);
-        self.seen = view.revision();
+        self.dispatched = view.revision();
         events
     }
 

@@ -22,7 +22,7 @@ pub(super) struct Recorder {
     /// The note fingerprint of each known Event.
     notes: BTreeMap<Key, Uid>,
     /// Note fingerprints by sequence number.
-    ages: BTreeMap<u64, Uid>,
+    by_sequence: BTreeMap<u64, Uid>,
     counter: u64,
 }
 
@@ -39,11 +39,11 @@ impl Recorder {
     fn remember(&mut self, note: Uid, event: Key) {
         self.forget(note);
         if self.events.len() >= MAX_CACHED_NOTES
-            && let Some(oldest) = self.ages.values().next().copied()
+            && let Some(oldest) = self.by_sequence.values().next().copied()
         {
             self.forget(oldest);
         }
-        self.ages.insert(self.counter, note);
+        self.by_sequence.insert(self.counter, note);
         self.notes.insert(event.clone(), note);
         self.events.insert(note, (event, self.counter));
     }
@@ -51,7 +51,7 @@ impl Recorder {
     fn forget(&mut self, note: Uid) {
         if let Some((event, number)) = self.events.remove(&note) {
             self.notes.remove(&event);
-            self.ages.remove(&number);
+            self.by_sequence.remove(&number);
         }
     }
 }

@@ -78,9 +78,9 @@ impl VolumeManager {
         if answer == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
     }
 
-    pub(super) async fn call(&self, binding: &VolumeBinding, node: &str, volume_op: VolumeOp) -> io::Result<Stream> {
+    pub(super) async fn call(&self, binding: &VolumeBinding, node: &str, op: VolumeOp) -> io::Result<Stream> {
         let VolumeBinding { volume, primary, generation, .. } = binding.clone();
-        self.calls.call(node, Call::Volume { volume, primary, generation, volume_op }).await
+        self.calls.call(node, Call::Volume { volume, primary, generation, op }).await
     }
 
     /// Serves a peer's request for a volume, given the primary and generation that the peer believes it has.

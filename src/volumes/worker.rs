@@ -31,7 +31,7 @@ const RUNTIME_GRACE: Duration = Duration::from_secs(10);
 
 /// The task that manages one volume on this node.
 pub struct VolumeWorker {
-    volume_manager: Arc<VolumeManager>,
+    manager: Arc<VolumeManager>,
     name: String,
     volume_dir: VolumeDir,
     replicator: Replicator,
@@ -44,9 +44,9 @@ pub struct VolumeWorker {
 }
 
 impl VolumeWorker {
-    pub fn new(volume_manager: Arc<VolumeManager>, name: String, volume_dir: VolumeDir) -> Self {
+    pub fn new(manager: Arc<VolumeManager>, name: String, volume_dir: VolumeDir) -> Self {
         Self {
-            volume_manager,
+            manager,
             name,
             volume_dir,
             replicator: Replicator::default(),
@@ -58,7 +58,7 @@ impl VolumeWorker {
 
     /// Runs until there is nothing to do and the node holds no data of the volume.
     pub async fn run(mut self) {
-        let (mut changes, mut backoff) = (self.volume_manager.changes.subscribe(), SHORT_POLL_INTERVAL);
+        let (mut changes, mut backoff) = (self.manager.changes.subscribe(), SHORT_POLL_INTERVAL);
         loop {
             let revisions = self.input_revisions();
             match self.step().await {
@@ -75,7 +75,7 @@ impl VolumeWorker {
                         self.emit_event(
                             Warning,
                             reason,
-                            format!("On node {}: {error}", self.volume_manager.config.node),
+                            format!("On node {}: {error}", self.manager.config.node),
                         );
                     }
                     sleep(backoff).await;
@@ -86,13 +86,13 @@ impl VolumeWorker {
     }
 
     fn input_revisions(&self) -> Vec<Revision> {
-        actions::input_revisions(&self.volume_manager.handle.snapshot(), &self.name)
+        actions::input_revisions(&self.manager.handle.snapshot(), &self.name)
     }
 
     /// Executes the next action. Returns the maximum time until the next check.
     async fn step(&mut self) -> Result<Option<Duration>, (&'static str, Error)> {
-        let _lock = self.volume_manager.locks.lock(&self.name).await;
-        let cluster = self.volume_manager.cluster;
+        let _lock = self.manager.locks.lock(&self.name).await;
+        let cluster = self.manager.cluster;
         let read_state = move |volume_dir: &VolumeDir| {
             let may_be_foreign = volume_dir.belongs_to(cluster) != Some(true);
             Ok((actions::LocalState { may_be_foreign, ..volume_dir.local_state()? }, volume_dir.0.exists()))
@@ -103,13 +103,13 @@ impl VolumeWorker {
             Err(_) => (actions::LocalState::default(), true),
         };
         let volume_action =
-            actions::next(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node, &self.name, &local);
+            actions::next(&self.manager.handle.snapshot(), &self.manager.config.node, &self.name, &local);
         if !matches!(
             volume_action,
             Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::ReportMissing(_))
         ) {
             self.runtime_down_since = None;
-            self.volume_manager.set_damaged(&self.name, false).await;
+            self.manager.set_damaged(&self.name, false).await;
         }
         let Some(volume_action) = volume_action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
         if local.may_be_foreign
@@ -142,7 +142,7 @@ impl VolumeWorker {
             _ => None,
         };
         if let Some(generation) = given_up
-            && self.volume_manager.writers.is_in_use(self.volume_dir.data(generation)).await.map_err(Error::other)?
+            && self.manager.writers.is_in_use(self.volume_dir.data(generation)).await.map_err(Error::other)?
         {
             return Ok(SHORT_POLL_INTERVAL);
         }
@@ -168,7 +168,7 @@ impl VolumeWorker {
     }
 
     async fn provision(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
-        let view = self.volume_manager.handle.snapshot();
+        let view = self.manager.handle.snapshot();
         let missing = || Error::other(format!("storageclass.storage.k8s.io {:?} not found", claim.class_name()));
         let (class, source) = (claim.class(&view).ok_or_else(missing)?, claim.source(&view, binding.kind));
         drop(view);
@@ -179,13 +179,13 @@ impl VolumeWorker {
             let (source, new) = (source.map_err(Error::other)?, self.with_dir(VolumeDir::prepare_new).await?);
             if let Some(source) = source {
                 let (_lock, from) =
-                    (self.volume_manager.locks.lock(&source.name).await, self.volume_manager.volume_dir(&source.name)?);
+                    (self.manager.locks.lock(&source.name).await, self.manager.volume_dir(&source.name)?);
                 let dir = source.generation.map_or_else(|| from.replica().data(), |generation| from.data(generation));
-                self.volume_manager.sync_local(dir, new.clone()).await?;
+                self.manager.sync_local(dir, new.clone()).await?;
             }
             self.with_dir(move |volume_dir| volume_dir.promote(&new, 0)).await?;
         }
-        if self.volume_manager.commit(Volume::provisioned(binding, claim, &class)).await? {
+        if self.manager.commit(Volume::provisioned(binding, claim, &class)).await? {
             self.emit_event(Normal, "ProvisioningSucceeded", format!("Successfully provisioned volume {}", self.name));
         }
         Ok(())
@@ -210,15 +210,15 @@ impl VolumeWorker {
             self.with_dir(move |volume_dir| volume_dir.write_claim_name(&claim_name)).await?;
         }
         if self.snapshots_at <= Instant::now() {
-            let wanted = snapshots::pending(&self.volume_manager.handle.snapshot(), &claim);
+            let wanted = snapshots::pending(&self.manager.handle.snapshot(), &claim);
             for snapshot in wanted {
                 if let Err(why) = self.snapshot(binding, volume, &snapshot).await {
                     self.snapshots_at = Instant::now() + POLL_INTERVAL;
-                    self.volume_manager.commit(snapshots::failed(&snapshot, &why.to_string())).await?;
+                    self.manager.commit(snapshots::failed(&snapshot, &why.to_string())).await?;
                 }
             }
         }
-        Ok(POLL_INTERVAL.min(self.replicator.reconcile(&self.volume_manager, &self.volume_dir, binding, &claim).await?))
+        Ok(POLL_INTERVAL.min(self.replicator.reconcile(&self.manager, &self.volume_dir, binding, &claim).await?))
     }
 
     /// Returns whether the volume's files can be used, and reports in the claim and the Node whether a pod can use them.
@@ -227,7 +227,7 @@ impl VolumeWorker {
             self.with_dir(move |volume_dir| Ok(volume_dir.fault(generation))).await?.map(|why| (Cause::Volume, why));
         let is_healthy = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
-        let (volume_manager, fault) = (&self.volume_manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
+        let (volume_manager, fault) = (&self.manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
         volume_manager.set_damaged(&self.name, fault.is_some()).await;
         self.report(|claim| damage::report(claim, &volume_manager.config.node, fault, (volume_manager.clock)()))
             .await?;
@@ -237,8 +237,8 @@ impl VolumeWorker {
     /// Returns why the container runtime is down, once that has lasted for [`RUNTIME_GRACE`].
     fn runtime_fault(&mut self) -> Option<String> {
         let (me, disk) = (
-            &self.volume_manager.config.node,
-            StorageNode::of(&self.volume_manager.handle.snapshot(), &self.volume_manager.config.node),
+            &self.manager.config.node,
+            StorageNode::of(&self.manager.handle.snapshot(), &self.manager.config.node),
         );
         let why = disk.as_ref().and_then(StorageNode::runtime_failure);
         self.runtime_down_since = why.map(|_| self.runtime_down_since.unwrap_or_else(Instant::now));
@@ -249,7 +249,7 @@ impl VolumeWorker {
     }
 
     async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
-        let (volume_manager, name) = (&self.volume_manager, snapshots::content_name(snapshot));
+        let (volume_manager, name) = (&self.manager, snapshots::content_name(snapshot));
         let (_lock, replica) = (volume_manager.locks.lock(&name).await, volume_manager.volume_dir(&name)?.replica());
         let create = snapshots::create_content(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
         volume_manager.commit(create.map_err(Error::other)?).await?;
@@ -270,8 +270,8 @@ impl VolumeWorker {
     }
 
     async fn hand_over(&mut self, binding: &VolumeBinding, to: &str) -> io::Result<()> {
-        self.replicator.sync(&self.volume_manager, &self.volume_dir, binding, to).await?;
-        if self.volume_manager.commit(binding.hand_over(to)).await? {
+        self.replicator.sync(&self.manager, &self.volume_dir, binding, to).await?;
+        if self.manager.commit(binding.hand_over(to)).await? {
             self.emit_event(
                 Normal,
                 "Moved",
@@ -282,13 +282,13 @@ impl VolumeWorker {
     }
 
     async fn take_over(&self, binding: &VolumeBinding) -> io::Result<()> {
-        let me = &self.volume_manager.config.node;
+        let me = &self.manager.config.node;
         let local =
             self.with_dir(|volume_dir| volume_dir.replica().recover().and_then(|()| volume_dir.local_state())).await?;
         if local.replica.is_some_and(|replica| replica.is_restored) {
             self.report(replicas::all_dropped).await?;
         }
-        if self.volume_manager.commit(binding.take_over(me)).await? {
+        if self.manager.commit(binding.take_over(me)).await? {
             self.emit_event(
                 Warning,
                 "Promoted",
@@ -299,13 +299,13 @@ impl VolumeWorker {
     }
 
     async fn decline(&self) -> io::Result<()> {
-        self.report(|claim| replicas::missing(claim, &self.volume_manager.config.node, (self.volume_manager.clock)()))
+        self.report(|claim| replicas::missing(claim, &self.manager.config.node, (self.manager.clock)()))
             .await
     }
 
     async fn demote(&self, generation: u32) -> io::Result<()> {
-        let (me, now) = (&self.volume_manager.config.node, (self.volume_manager.clock)());
-        let of = Volume::named(&self.volume_manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
+        let (me, now) = (&self.manager.config.node, (self.manager.clock)());
+        let of = Volume::named(&self.manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
         match self.with_dir(move |volume_dir| volume_dir.demote(generation, of)).await {
             Ok(()) => {
                 self.report(|claim| replicas::synced(claim, me, now, "this node was the primary until then")).await
@@ -320,7 +320,7 @@ impl VolumeWorker {
 
     async fn set_aside(&self, generation: u32) -> io::Result<()> {
         let kept = self.with_dir(move |volume_dir| volume_dir.set_aside(generation)).await?;
-        let (me, kept) = (&self.volume_manager.config.node, kept.display());
+        let (me, kept) = (&self.manager.config.node, kept.display());
         let message = format!(
             "The data on node {me} may be newer than the replica that replaced it: it is kept there in {kept} \
              until you delete it"
@@ -346,7 +346,7 @@ impl VolumeWorker {
         } else {
             self.with_dir(VolumeDir::erase).await?;
         }
-        self.volume_manager.write(|view| actions::erased(&Volume::named(view, &self.name)?)).await
+        self.manager.write(|view| actions::erased(&Volume::named(view, &self.name)?)).await
     }
 
     async fn with_dir<T: Send + 'static>(
@@ -358,19 +358,19 @@ impl VolumeWorker {
     }
 
     fn claim(&self) -> Option<Claim> {
-        let view = self.volume_manager.handle.snapshot();
+        let view = self.manager.handle.snapshot();
         Claim::by_uid(&view, VolumeBinding::of(&view, &self.name)?.claim?)
     }
 
     async fn report(&self, plan: impl Fn(&Claim) -> Option<Change>) -> io::Result<()> {
-        self.volume_manager.write(|_| plan(&self.claim()?)).await
+        self.manager.write(|_| plan(&self.claim()?)).await
     }
 
     /// Emits an Event on the claim, or on the volume if it has no claim.
     fn emit_event(&self, kind: NoteType, reason: &'static str, message: String) {
-        let volume = || Some(Volume::named(&self.volume_manager.handle.snapshot(), &self.name)?.entry);
+        let volume = || Some(Volume::named(&self.manager.handle.snapshot(), &self.name)?.entry);
         match self.claim().map(|claim| claim.entry).or_else(volume) {
-            Some(about) => self.volume_manager.emit_event(&about, kind, reason, message),
+            Some(about) => self.manager.emit_event(&about, kind, reason, message),
             None => tracing::warn!(volume = ?self.name, reason, said = ?message, "volume"),
         }
     }

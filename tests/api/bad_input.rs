@@ -21,7 +21,7 @@ struct BadRequest {
     media: &'static str,
     body: Vec<u8>,
     code: u16,
-    names: &'static str,
+    expected_text: &'static str,
 }
 
 fn bad(
@@ -30,9 +30,9 @@ fn bad(
     media: &'static str,
     body: impl Into<Vec<u8>>,
     code: u16,
-    names: &'static str,
+    expected_text: &'static str,
 ) -> BadRequest {
-    BadRequest { method, path: path.into(), media, body: body.into(), code, names }
+    BadRequest { method, path: path.into(), media, body: body.into(), code, expected_text }
 }
 
 fn map(name: &str, data: &Value) -> Vec<u8> {
@@ -99,15 +99,15 @@ fn inputs() -> Vec<BadRequest> {
 
 async fn refuse_all(cluster: &Cluster) {
     let mut wrong = Vec::new();
-    for BadRequest { method, path, media, body, code, names } in inputs() {
+    for BadRequest { method, path, media, body, code, expected_text } in inputs() {
         let start = String::from_utf8_lossy(&body[..body.len().min(90)]).into_owned();
         let request = Request::builder().method(method.clone()).uri(&path).header("content-type", media);
         let response = cluster.request(request.body(Body::from(body)).expect("a request")).await;
         let found = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
         let answer = String::from_utf8_lossy(&bytes[..bytes.len().min(2_000)]).into_owned();
-        if found != code || !answer.contains(names) || bytes.len() > 64 << 10 {
-            wrong.push(format!("{method} {path} {media} {start}: {found}, not {code} with {names:?}: {answer}"));
+        if found != code || !answer.contains(expected_text) || bytes.len() > 64 << 10 {
+            wrong.push(format!("{method} {path} {media} {start}: {found}, not {code} with {expected_text:?}: {answer}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

@@ -19,7 +19,7 @@ use super::{WALL, corpus};
 const LISTED: RecordId = RecordId([4; 16]);
 
 fn ring_and_secrets() -> (KeyRing, BTreeSet<String>) {
-    (KeyRing { seals: vec![EncryptionKey([5; 32])], ..KeyRing::default() }, ["shop/till".to_owned()].into())
+    (KeyRing { secret_keys: vec![EncryptionKey([5; 32])], ..KeyRing::default() }, ["shop/till".to_owned()].into())
 }
 
 /// Adds the level 8 files to the corpus. Must run after the rest has been written.

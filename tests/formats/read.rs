@@ -314,7 +314,7 @@ fn backups_since_level_3_restore() {
         assert_eq!((done.header.level, done.header.node.as_str(), done.header.term), (level, "n1", Term(3)));
         assert!(done.refused.is_empty(), "{:?}", done.refused);
         // A namespace, six objects in it, and two pods without a controller.
-        assert_eq!((done.kept, done.left.len()), (9, 0), "{:?}", done.left);
+        assert_eq!((done.restored, done.skipped.len()), (9, 0), "{:?}", done.skipped);
     }
 }
 

@@ -87,7 +87,7 @@ fn data_dir(dir: &Path) -> BootState {
     let level = Register { stamp: Stamp { term: Term(3), seq: 3 }, value: features::encode_level(features::LEVEL) };
     genesis.registers.insert(features::REGISTER.into(), level);
     let seal = EncryptionKey([5; 32]);
-    let ring = KeyRing { serial: 1, seals: vec![seal], current: Some(seal.id()), since: WALL, authority: None };
+    let ring = KeyRing { serial: 1, secret_keys: vec![seal], current: Some(seal.id()), since: WALL, ca: None };
     let value =
         ring::json(&KeyEnvelope::encrypt(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
     genesis

@@ -33,8 +33,8 @@ pub struct Machine {
     /// The disk.
     pub files: MemoryFiles,
     /// The files to which the registers are written, only to count the bytes.
-    pub votes: MemoryFiles,
-    ledger: RegistryWriter,
+    pub register_files: MemoryFiles,
+    registry_writer: RegistryWriter,
     now: Duration,
     next_tick: Duration,
     incarnation: u64,
@@ -50,11 +50,11 @@ pub struct Machine {
 /// The state that is lost when the process dies.
 struct Agent {
     node: Node,
-    log: Wal<MemoryFiles>,
+    wal: Wal<MemoryFiles>,
     /// The last batch appended but not synced, and its sync time.
     unsynced: Option<(PersistId, Duration)>,
     /// The log size that triggers a compaction.
-    limit: u64,
+    compact_at: u64,
 }
 
 /// The next event of the simulation.
@@ -71,8 +71,8 @@ impl Machine {
             docker: FakeRuntime::new(1, Knobs::default()),
             forgets_ceilings: false,
             files: MemoryFiles::default(),
-            votes: MemoryFiles::default(),
-            ledger: RegistryWriter::default(),
+            register_files: MemoryFiles::default(),
+            registry_writer: RegistryWriter::default(),
             now: Duration::ZERO,
             next_tick: TICK,
             incarnation: 0,
@@ -153,7 +153,7 @@ impl Machine {
     pub fn start(&mut self) {
         let now = self.clock();
         self.incarnation += 1;
-        let (log, recovered) = Wal::open(self.files.clone()).expect("memory can be read");
+        let (wal, recovered) = Wal::open(self.files.clone()).expect("memory can be read");
         assert_eq!(recovered.damage, []);
         let seed = [u8::try_from(self.incarnation).expect("few starts"); 32];
         let mut config = config(self.incarnation, seed);
@@ -163,7 +163,7 @@ impl Machine {
         let (mut node, report) = Node::new(config, recovered.records, now);
         assert!(report.refused.is_empty(), "{:?}", report.refused);
         let outputs = node.start(now);
-        self.agent = Some(Agent { node, log, unsynced: None, limit: COMPACT_BYTES });
+        self.agent = Some(Agent { node, wal, unsynced: None, compact_at: COMPACT_BYTES });
         self.docker.restart_agent(now);
         self.execute(outputs.into_iter());
     }
@@ -182,11 +182,11 @@ impl Machine {
 
     fn synced(&mut self, id: PersistId) {
         let Some(agent) = &mut self.agent else { return };
-        agent.log.sync().expect("memory can be written");
+        agent.wal.sync().expect("memory can be written");
         // Compact as the real writer thread does.
-        if agent.log.bytes() > agent.limit {
-            agent.log.compact(agent.node.records()).expect("memory can be written");
-            agent.limit = COMPACT_BYTES.max(agent.log.bytes() * 4);
+        if agent.wal.bytes() > agent.compact_at {
+            agent.wal.compact(agent.node.records()).expect("memory can be written");
+            agent.compact_at = COMPACT_BYTES.max(agent.wal.bytes() * 4);
         }
         agent.unsynced = None;
         self.handle(Input::Persisted(id));
@@ -202,7 +202,7 @@ impl Machine {
                     if let Some(registers) = registers {
                         let voters = self.ballot.as_ref().map(|ballot| ballot.voters.clone()).unwrap_or_default();
                         let registry = Registry { voters, registers };
-                        self.ledger.save(&mut self.votes, &registry).expect("memory can be written");
+                        self.registry_writer.save(&mut self.register_files, &registry).expect("memory can be written");
                         self.registers = Some(registry.registers);
                     }
                     self.handle(Input::Saved(id));
@@ -216,7 +216,7 @@ impl Machine {
         let Some(agent) = &mut self.agent else { return };
         let forgotten = |record: &&Vec<u8>| self.forgets_ceilings && is_ceiling(record);
         let records: Vec<_> = records.iter().filter(|record| !forgotten(record)).collect();
-        agent.log.append(records).expect("memory can be written");
+        agent.wal.append(records).expect("memory can be written");
         let at = self.now + if urgent { URGENT_SYNC_DELAY } else { LAZY_SYNC_DELAY };
         let at = agent.unsynced.map_or(at, |(_, earlier)| at.min(earlier));
         agent.unsynced = Some((id, at));

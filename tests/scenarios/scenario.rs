@@ -35,7 +35,7 @@ pub struct Scenario {
     /// The last revision recorded.
     seen: Revision,
     next: RequestId,
-    record: Vec<String>,
+    output: Vec<String>,
 }
 
 impl Scenario {
@@ -50,10 +50,10 @@ impl Scenario {
             last_lines: BTreeMap::new(),
             seen: Revision(0),
             next: RequestId::default(),
-            record: Vec::new(),
+            output: Vec::new(),
         };
         scenario.record_effects();
-        scenario.record.clear();
+        scenario.output.clear();
         scenario
     }
 
@@ -87,7 +87,7 @@ impl Scenario {
             ["docker:", rest @ ..] => self.docker(rest),
             _ => panic!("no such command: {command}"),
         }
-        std::mem::take(&mut self.record).into_iter().map(|line| self.names.short(&line)).collect()
+        std::mem::take(&mut self.output).into_iter().map(|line| self.names.short(&line)).collect()
     }
 
     fn key(&self, kind: &str, namespace: &str, name: &str) -> Key {
@@ -108,13 +108,13 @@ impl Scenario {
                 let name = written.object["metadata"]["name"].as_str().expect("a name");
                 self.request(Change::Create { key: Key::new(kind, namespace, name), object: written.object });
             }
-            Err(error) => self.record.push(format!("refused: {error:?}")),
+            Err(error) => self.output.push(format!("refused: {error:?}")),
         }
     }
 
     fn patch(&mut self, key: &Key, body: &str) {
         let view = self.machine.view();
-        let Some(entry) = view.get(key) else { return self.record.push(format!("{key} not found")) };
+        let Some(entry) = view.get(key) else { return self.output.push(format!("{key} not found")) };
         let patch: Value = serde_yaml_ng::from_str(body).unwrap_or_else(|error| panic!("{error}\n{body}"));
         let (patch, form) = (patch.to_string(), PatchType::Strategic);
         let strict = FieldValidation::Strict;
@@ -123,7 +123,7 @@ impl Scenario {
                 let when = Precondition::unchanged(entry);
                 self.request(Change::Update { key: key.clone(), object: written.object, when });
             }
-            Err(error) => self.record.push(format!("refused: {error:?}")),
+            Err(error) => self.output.push(format!("refused: {error:?}")),
         }
     }
 
@@ -143,13 +143,13 @@ impl Scenario {
     /// Sends a request to the agent, and runs until shortly after its response.
     fn request(&mut self, change: Change) {
         self.next = self.next.next();
-        let answers = self.record.len();
+        let answers = self.output.len();
         self.machine.handle(Input::Request { id: self.next, request: Request { change, dry_run: false, user: None } });
         let limit = self.machine.clock().mono.0 + Duration::from_secs(1);
         self.record_effects();
-        while !self.record[answers..].iter().any(|line| line.starts_with("answer: ")) {
+        while !self.output[answers..].iter().any(|line| line.starts_with("answer: ")) {
             if !self.machine.step(limit) {
-                return self.record.push("answer: none".into());
+                return self.output.push("answer: none".into());
             }
             self.record_effects();
         }
@@ -169,7 +169,7 @@ impl Scenario {
         let mut lines: Vec<_> = view.list(kind, namespace).filter_map(|entry| shown(entry)).collect();
         lines = lines.into_iter().map(|line| self.names.short(&line)).collect();
         lines.sort();
-        self.record.extend(lines);
+        self.output.extend(lines);
     }
 
     // -- the host ---------------------------------------------------------------------------------------------
@@ -211,11 +211,11 @@ impl Scenario {
                     other => format!("{other:?}"),
                 };
                 let (pod, image) = (&pod.pod, &container.image);
-                self.record
+                self.output
                     .push(format!("{}/{} {image} attempt {}: {state}", pod.name, container.name, container.attempt));
             }
         }
-        self.record.sort_by_key(|line| self.names.short(line));
+        self.output.sort_by_key(|line| self.names.short(line));
     }
 
     /// Converts a wall time to seconds since the start of the scenario.
@@ -232,8 +232,8 @@ impl Scenario {
         for (at, effect) in self.machine.take_effects() {
             match effect {
                 Effect::Publish(view) => self.changes(at, &view),
-                Effect::Answer { result: Ok(_), .. } => self.record.push("answer: done".into()),
-                Effect::Answer { result: Err(rejected), .. } => self.record.push(format!("answer: {rejected}")),
+                Effect::Answer { result: Ok(_), .. } => self.output.push("answer: done".into()),
+                Effect::Answer { result: Err(rejected), .. } => self.output.push(format!("answer: {rejected}")),
                 _ => {}
             }
         }
@@ -289,7 +289,7 @@ impl Scenario {
     }
 
     fn record_line(&mut self, at: Duration, line: &str) {
-        self.record.push(format!("{:8.3} {line}", at.as_secs_f64()));
+        self.output.push(format!("{:8.3} {line}", at.as_secs_f64()));
     }
 }
 

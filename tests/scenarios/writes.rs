@@ -52,7 +52,7 @@ impl Bench {
 
     /// Runs an action and returns the bytes written during it.
     pub fn written(&mut self, what: impl FnOnce(&mut Self)) -> u64 {
-        let written = |bench: &Self| bench.machine.files.written() + bench.machine.votes.written();
+        let written = |bench: &Self| bench.machine.files.written() + bench.machine.register_files.written();
         let before = written(self);
         what(self);
         written(self) - before

@@ -40,7 +40,7 @@ fn leader_changes_under_stalls(seed: u64, seconds: u64) -> u64 {
 fn leader_changes_under_backlog(seed: u64, bug: Option<Bug>) -> u64 {
     const REPLICAS: usize = 300;
     let mut world = with_pods(seed, 3);
-    world.plan.bug = bug;
+    world.config.bug = bug;
     let (first, started) = (leader(&world).expect("a leader exists"), term(&world).expect("a leader exists").0);
     world.hosts[first].iteration_time = Duration::from_millis(20);
     let labels = json!({"app": "backlog"});

@@ -15,7 +15,7 @@ use crate::world::{Bug, SimEvent, World};
 
 impl World {
     pub fn user(&mut self) -> Result<(), String> {
-        if self.plan.bug == Some(Bug::TidyUser) {
+        if self.config.bug == Some(Bug::TidyUser) {
             self.delete_displaced_copy()?;
         }
         if !self.faults_enabled || self.idle {

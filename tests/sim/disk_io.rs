@@ -20,7 +20,7 @@ impl World {
             match self.ledger.written(me, record) {
                 RecordEffect::Binding(uid, stamp) => {
                     self.trace.count("bindings");
-                    if self.plan.bug == Some(Bug::SecondScheduler) {
+                    if self.config.bug == Some(Bug::SecondScheduler) {
                         let host = &mut self.hosts[index];
                         let record_writer = RecordWriter::new(me, host.incarnation, host.key.clone());
                         let draft = Draft::Register(uid, Slot::Binding, (stamp.0, stamp.1 + 1), br#"{"node":"n0"}"#);
@@ -76,8 +76,8 @@ impl World {
         while host.disk.pending.front().is_some_and(|(pending, _)| *pending <= id) {
             let Some((_, records)) = host.disk.pending.pop_front() else { break };
             self.ledger.durable(index, records.iter());
-            if self.plan.bug != Some(Bug::LyingDisk) || self.random.random_bool(0.9) {
-                host.disk.durable.extend(records.into_iter().filter(|r| !self.plan.loses(r)));
+            if self.config.bug != Some(Bug::LyingDisk) || self.random.random_bool(0.9) {
+                host.disk.durable.extend(records.into_iter().filter(|r| !self.config.loses(r)));
             }
         }
         self.deliver(index, Input::Persisted(id))
@@ -107,7 +107,7 @@ impl World {
         }
         while host.disk.saving.front().is_some_and(|(saving, _, _)| *saving <= id) {
             let Some((_, ballot, registers)) = host.disk.saving.pop_front() else { break };
-            let ballot = ballot.filter(|_| self.plan.bug != Some(Bug::ForgottenBallots));
+            let ballot = ballot.filter(|_| self.config.bug != Some(Bug::ForgottenBallots));
             host.disk.store(ballot, registers);
         }
         self.deliver(index, Input::Saved(id))

@@ -21,7 +21,7 @@ const WEBHOOK_LATENCY: Duration = Duration::from_millis(1_500);
 impl World {
     /// Simulates the pod fencer: kills pods whose run-lease has expired.
     pub fn enforce_run_leases(&mut self, index: usize) {
-        if self.plan.bug == Some(Bug::IdleFencer) {
+        if self.config.bug == Some(Bug::IdleFencer) {
             return;
         }
         let host = &mut self.hosts[index];
@@ -112,12 +112,12 @@ impl World {
 
     fn act(&mut self, index: usize, action: Action) {
         let lost = matches!(action.step, PodStep::RemovePod { .. }) && self.random.random_bool(0.2);
-        if self.plan.bug == Some(Bug::LostRemovals) && lost {
+        if self.config.bug == Some(Bug::LostRemovals) && lost {
             return;
         }
         let host = &mut self.hosts[index];
         let now = host.clock(self.now);
-        if let (Some(Bug::DoubleStart), PodStep::StartContainer(spec)) = (self.plan.bug, &action.step) {
+        if let (Some(Bug::DoubleStart), PodStep::StartContainer(spec)) = (self.config.bug, &action.step) {
             let mut twin = action.clone();
             twin.step = PodStep::StartContainer(ContainerSpec { attempt: spec.attempt + 1, ..spec.clone() });
             host.docker.act(now, action.clone());
@@ -135,7 +135,7 @@ impl World {
             }
             if !self.ledger.first_seen.contains_key(&pod.uid) && self.ledger.record_new_pod(self.now, pod) {
                 self.trace.count("pods dated wrongly");
-                if self.plan.bug == Some(Bug::WrongClock) {
+                if self.config.bug == Some(Bug::WrongClock) {
                     self.ledger.misdated.clear();
                 }
             }

@@ -39,7 +39,7 @@ impl World {
             let (now, event_loop) = (host.clock(self.now), &mut host.event_loop);
             let is_blocked = event_loop.is_running || host.stalled.is_some();
             let Some(node) = host.node.as_mut().filter(|_| !is_blocked) else { return Ok(()) };
-            if self.plan.bug == Some(Bug::StrictPriorities) {
+            if self.config.bug == Some(Bug::StrictPriorities) {
                 event_loop.order = InputOrder::default();
             }
             let poll = |source| event_loop.queues.get_mut(&source)?.pop_front();

@@ -24,7 +24,7 @@ impl World {
         let pause = self.random_delay(300, self.max_fault_interval_ms);
         self.schedule(pause, SimEvent::Fault);
         let host = self.random.random_range(0..self.hosts.len());
-        if self.plan.bug == Some(Bug::IdleFencer) {
+        if self.config.bug == Some(Bug::IdleFencer) {
             // Stall one host at a time and inject nothing else, so that the others carry on. It must run a pod with a
             // run-lease.
             let holds = (0..self.hosts.len()).find(|host| self.runs_leased_pod(*host));
@@ -151,7 +151,7 @@ impl World {
     /// Kills an agent without scheduling a restart. Returns a random delay for one.
     pub fn kill(&mut self, index: usize) -> Result<Duration, String> {
         self.note_crash(index);
-        let (now, bug) = (self.now, self.plan.bug);
+        let (now, bug) = (self.now, self.config.bug);
         let host = &mut self.hosts[index];
         host.node = None;
         host.stalled = None;
@@ -163,7 +163,7 @@ impl World {
         let kept = self.random.random_range(0..=host.disk.pending.len());
         for (number, (_, records)) in std::mem::take(&mut host.disk.pending).into_iter().enumerate() {
             if number < kept {
-                host.disk.durable.extend(records.into_iter().filter(|r| !self.plan.loses(r)));
+                host.disk.durable.extend(records.into_iter().filter(|r| !self.config.loses(r)));
             } else {
                 self.trace.count("unsynced records lost");
             }

@@ -17,10 +17,10 @@ const MAX_CACHED_MESSAGES: usize = 256;
 impl World {
     pub fn send(&mut self, index: usize, to: skein_base::ids::NodeId, mut messages: Vec<Message>) {
         let Some(to) = self.hosts.iter().position(|host| host.id() == to) else { return };
-        if self.plan.bug == Some(Bug::DeafNode) && to == 1 {
+        if self.config.bug == Some(Bug::DeafNode) && to == 1 {
             messages.retain(|message| !matches!(message, Message::Gossip(_)));
         }
-        if self.plan.bug == Some(Bug::WrongClock) {
+        if self.config.bug == Some(Bug::WrongClock) {
             messages.retain(|message| !matches!(message, Message::Clock(_)));
         }
         if self.hosts[index].level == skein_base::features::FIRST_LEVEL {

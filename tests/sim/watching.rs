@@ -251,8 +251,8 @@ impl Scenario {
         }
         let HostApi { truth, watchers, .. } = &mut self.apis[host];
         for watcher in watchers {
-            if watcher.asleep > 0 {
-                watcher.asleep -= 1;
+            if watcher.pause_steps > 0 {
+                watcher.pause_steps -= 1;
                 continue;
             }
             let (random, bug) = (&mut self.random, self.bug);
@@ -280,7 +280,7 @@ impl Scenario {
                 } else if self.random.random_bool(0.03) {
                     watcher.disconnect();
                 } else if self.random.random_bool(0.02) {
-                    watcher.asleep = self.random.random_range(1..30);
+                    watcher.pause_steps = self.random.random_range(1..30);
                 }
             }
         }
@@ -294,12 +294,12 @@ impl Scenario {
         let (moves, limit) = (self.random.random_bool(0.1), self.random.random_range(0..4));
         let HostApi { api: Some((_, _, api)), truth, watchers } = &mut self.apis[host] else { return Ok(()) };
         let watcher = &mut watchers[which];
-        if watcher.unlisted && limit == 0 {
+        if watcher.needs_list && limit == 0 {
             watcher.watch_list(api).await?;
             self.count("watched lists");
             return Ok(());
         }
-        if watcher.unlisted {
+        if watcher.needs_list {
             watcher.list(api, truth, limit).await?;
             self.count("lists");
             return Ok(());
@@ -331,7 +331,7 @@ impl Scenario {
         for _ in 0..20 {
             for host in 0..self.apis.len() {
                 for which in 0..SCOPES.len() {
-                    self.apis[host].watchers[which].asleep = 0;
+                    self.apis[host].watchers[which].pause_steps = 0;
                     if !self.apis[host].watchers[which].is_watching() {
                         self.start_watch(host, which).await?;
                     }

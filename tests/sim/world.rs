@@ -116,7 +116,7 @@ pub enum SimEvent {
 
 /// The simulated cluster.
 pub struct World {
-    pub plan: SimConfig,
+    pub config: SimConfig,
     pub random: StdRng,
     /// The value that metrics adapters report for every metric.
     pub load: i64,
@@ -171,7 +171,7 @@ impl World {
     }
 
     /// Creates a world of `count` hosts.
-    pub fn of(seed: u64, plan: SimConfig, count: usize) -> Self {
+    pub fn of(seed: u64, config: SimConfig, count: usize) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let hosts = (0..count).map(|index| {
             let knobs = if random.random_bool(0.5) { Knobs::faulty() } else { Knobs::default() };
@@ -181,7 +181,7 @@ impl World {
         });
         let hosts: Vec<Host> = hosts.collect();
         let mut world = Self {
-            plan,
+            config,
             random,
             now: Duration::ZERO,
             due: BTreeMap::new(),
@@ -190,7 +190,7 @@ impl World {
             network: Network::default(),
             ledger: Ledger::default(),
             pending_creates: std::collections::BTreeSet::new(),
-            trace: Trace::new(plan.print),
+            trace: Trace::new(config.print),
             rare: Rare::default(),
             faults_enabled: true,
             max_fault_interval_ms: if seed % 4 == 3 { 1_500 } else { 5_000 },
@@ -230,7 +230,7 @@ impl World {
     pub fn run(&mut self) -> Result<(), String> {
         self.run_until(self.fault_phase_end())?;
         self.stop_faults()?;
-        let short = self.plan.bug.is_some() && !self.is_single_node();
+        let short = self.config.bug.is_some() && !self.is_single_node();
         let last = self.fault_phase_end() + if short { BUG_CONVERGENCE_TIMEOUT } else { CONVERGENCE_TIMEOUT };
         if self.is_single_node() {
             // Run to the end, to check that nothing goes wrong later either.
@@ -357,7 +357,7 @@ impl World {
             SimEvent::PeriodicCheck => {
                 self.schedule(Duration::from_secs(1), SimEvent::PeriodicCheck);
                 self.count_rare_states();
-                return if self.plan.watermark.is_some() {
+                return if self.config.watermark.is_some() {
                     // A node that was offline past the GC watermark may undo its deletions.
                     Ok(())
                 } else {
@@ -460,21 +460,21 @@ impl World {
             return Ok(());
         }
         host.powered_off = false;
-        if self.plan.bug == Some(Bug::WrongClock) {
+        if self.config.bug == Some(Bug::WrongClock) {
             host.ahead -= 3_600_000_000;
         }
-        if self.plan.bug == Some(Bug::OldDisk) {
+        if self.config.bug == Some(Bug::OldDisk) {
             // Only pod tombstones: for users' objects, other invariants would fail first.
             let buries_pod = |record: Record| matches!(record.body, Body::Tombstone { uid, .. } if self.ledger.first_seen.contains_key(&uid));
             host.disk.durable.retain(|raw| !Record::read(raw.as_slice()).is_ok_and(buries_pod));
         }
         let mut config = host.config(seed);
-        config.watermark = self.plan.watermark.unwrap_or(config.watermark);
-        config.tombstones = self.plan.tombstones.unwrap_or(config.tombstones);
+        config.watermark_interval = self.config.watermark.unwrap_or(config.watermark_interval);
+        config.tombstone_threshold = self.config.tombstones.unwrap_or(config.tombstone_threshold);
         let now = host.clock(self.now);
         let (mut node, report) = Node::new(config, host.disk.durable.clone(), now);
         // A lying disk loses the parents of records that it keeps, and the store reports those.
-        assert!(self.plan.bug.is_some() || report.refused.is_empty(), "{:?}", report.refused);
+        assert!(self.config.bug.is_some() || report.refused.is_empty(), "{:?}", report.refused);
         if let Some(envelope) = &host.disk.grant {
             node.load_grant(now, envelope);
         }

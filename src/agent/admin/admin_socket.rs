@@ -164,7 +164,7 @@ impl AdminServer {
             AdminCommand::Revoke(serial) => self.submit(&|| Ok(Order::Revoke(serial.clone()))).await,
             AdminCommand::RevokeUser(user) => self.submit(&|| Ok(Order::RevokeUser(user.clone()))).await,
             AdminCommand::RotateCa(overlap) => {
-                self.submit(&|| Ok(Order::RotateCa { succession: succession()?, overlap })).await
+                self.submit(&|| Ok(Order::RotateCa { rotation: succession()?, overlap })).await
             }
             AdminCommand::RotateSecretKey => self.submit(&|| Ok(Order::RotateKey)).await,
         };
@@ -245,7 +245,7 @@ fn list(trust_state: &TrustState, now: Wall) -> String {
             .trim_end()
             .to_owned()
     };
-    let keys = match &trust_state.summary.seals[..] {
+    let keys = match &trust_state.summary.key_ids[..] {
         [] => "Secrets are not encrypted yet: that requires feature level 7".into(),
         [one] if trust_state.summary.current.is_some() => {
             format!("Secrets are encrypted with key {one} of {}", trust_state.summary.since)

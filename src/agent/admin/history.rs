@@ -105,18 +105,18 @@ pub fn read(dir: &Path, key: &Key) -> anyhow::Result<History> {
         Members::of(node_identity::cluster_of(&identity)?, registry.registers.values().map(|r| r.value.as_slice()));
     let edits = edits(dir, key)?;
     let node = |edit: &Edit| {
-        let name = edit.credit.node.clone().or_else(|| Some(members.current_or_removed(&edit.node)?.name.clone()));
+        let name = edit.attribution.node.clone().or_else(|| Some(members.current_or_removed(&edit.node)?.name.clone()));
         name.unwrap_or_else(|| hex::encode(&edit.node.0[..4]))
     };
     let change = |edit: &Edit| Change {
         change: edit.name(),
-        time: edit.credit.at.map(|at| at.to_string()),
+        time: edit.attribution.at.map(|at| at.to_string()),
         user: user(edit),
         node: node(edit),
-        created: edit.birth,
+        created: edit.is_creation,
         fields: edit.fields.iter().filter(|field| !field.is_order()).map(|f| redacted_field(key.kind, f)).collect(),
     };
-    let cut = !edits.iter().any(|edit| edit.birth);
+    let cut = !edits.iter().any(|edit| edit.is_creation);
     Ok(History { object: key.to_string(), cut, changes: edits.iter().map(change).collect() })
 }
 
@@ -129,7 +129,7 @@ pub fn revert(dir: &Path, key: &Key, shown: &Value, change: &str, force: bool) -
 }
 
 fn user(edit: &Edit) -> String {
-    match (&edit.credit.user, edit.credit.author) {
+    match (&edit.attribution.user, edit.attribution.author) {
         (Some(user), _) => user.clone(),
         (None, Some(Author::Leader)) => "controllers".into(),
         (None, Some(Author::Caretaker)) => "caretaker".into(),

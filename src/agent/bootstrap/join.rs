@@ -73,10 +73,10 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
     let (events, _nobody_calls) = mpsc::channel(1);
     let mesh_config = mesh::Config { key: key.clone(), listen, discover: false };
     let mesh = Mesh::start(mesh_config, Directory::new(), events, stop).await?;
-    let Admitted { admission, authority, authority_key, addresses } = try_members(&mesh, &applicant, config).await?;
+    let Admitted { admission, ca_cert, ca_key, addresses } = try_members(&mesh, &applicant, config).await?;
     let mut seeds = token.addresses.clone();
     seeds.extend(addresses.into_iter().filter(|a| !token.addresses.contains(a)));
-    let joined = Joined { key, key_in, admission, authority, authority_key, witness: ticket.witness, seeds };
+    let joined = Joined { key, key_in, admission, ca_cert, ca_key, witness: ticket.witness, seeds };
     let member = node_identity::save_membership(&mut files, token.cluster, joined)?;
     tracing::info!(cluster = short(token.cluster), node = member.name, "joined");
     if member.name != *name {

@@ -86,9 +86,11 @@ pub struct Admitted {
     /// The new membership.
     pub admission: Admission,
     /// The CA certificate, in PEM.
-    pub authority: String,
+    #[serde(rename = "authority")]
+pub ca_cert: String,
     /// The CA key in PEM, sent only in a small cluster.
-    pub authority_key: Option<String>,
+    #[serde(rename = "authority_key")]
+pub ca_key: Option<String>,
     /// The members' addresses.
     pub addresses: Vec<SocketAddrV4>,
 }
@@ -100,9 +102,9 @@ pub struct JoinServer {
     /// The cluster's ranges.
     pub settings: ClusterSettings,
     /// The CA certificate in PEM, used while the trust state has none.
-    pub authority: String,
+    pub ca_cert: String,
     /// The CA key in PEM, if it is in this member's identity file.
-    pub authority_key: Option<String>,
+    pub ca_key: Option<String>,
     /// The current trust state.
     pub trust_state: watch::Receiver<Arc<TrustState>>,
     /// Forwards join requests to the node.
@@ -164,9 +166,9 @@ impl JoinServer {
                 let authorities = self.trust_state.borrow().ca_bundle().cloned();
                 let is_trusted = Member::read(&admission.member).is_ok_and(|member| member.role != Role::Worker);
                 let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= MAX_KEY_HOLDERS;
-                let authority_key = self.authority_key.clone().filter(|_| is_holder);
-                let authority = authorities.map_or_else(|| self.authority.clone(), |all| all.current);
-                JoinResponse::Admitted(Box::new(Admitted { admission, authority, authority_key, addresses }))
+                let ca_key = self.ca_key.clone().filter(|_| is_holder);
+                let ca_cert = authorities.map_or_else(|| self.ca_cert.clone(), |all| all.current);
+                JoinResponse::Admitted(Box::new(Admitted { admission, ca_cert, ca_key, addresses }))
             }
         }
     }

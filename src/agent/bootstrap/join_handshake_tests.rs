@@ -58,12 +58,12 @@ async fn apply(
 ) -> (Result<Admitted, JoinError>, bool) {
     let record = founder(n).sign(&key(n));
     let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
-    let (authority, authority_key) = ("CERT".to_owned(), Some("KEY".to_owned()));
+    let (ca_cert, ca_key) = ("CERT".to_owned(), Some("KEY".to_owned()));
     let welcome = JoinServer {
         chain: vec![hex::encode(&record)],
         settings: settings(),
-        authority,
-        authority_key,
+        ca_cert,
+        ca_key,
         trust_state: watch::channel(Arc::default()).1,
         joins,
     };
@@ -93,7 +93,7 @@ fn admit(members: &Members, request: &JoinRequest) -> JoinResult {
 async fn valid_token_is_admitted_with_ca() {
     let Ok(admitted) = apply(1, admit, |_| Ok(())).await.0 else { panic!("is not admitted") };
     assert_eq!(Member::read(&admitted.admission.member).unwrap().name, "n2");
-    assert_eq!((admitted.authority.as_str(), admitted.authority_key.as_deref()), ("CERT", Some("KEY")));
+    assert_eq!((admitted.ca_cert.as_str(), admitted.ca_key.as_deref()), ("CERT", Some("KEY")));
 }
 
 #[tokio::test]
@@ -104,7 +104,7 @@ async fn large_cluster_withholds_ca_key() {
         Ok(admission)
     };
     let Ok(admitted) = apply(1, many, |_| Ok(())).await.0 else { panic!("is not admitted") };
-    assert_eq!(admitted.authority_key, None);
+    assert_eq!(admitted.ca_key, None);
 }
 
 #[tokio::test]

@@ -49,7 +49,7 @@ impl Sessions for NoLogs {
 /// A one-member cluster whose stub node admits like the real one but stores nothing.
 struct Cluster {
     dir: tempfile::TempDir,
-    at: SocketAddrV4,
+    address: SocketAddrV4,
     /// Every request that reached the node.
     requests: watch::Receiver<Vec<JoinRequest>>,
     _stop: tokio_util::sync::DropGuard,
@@ -93,34 +93,34 @@ impl Cluster {
 
     async fn serve(dir: tempfile::TempDir, genesis: BootState) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let at = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
-        let places = AddressBook::of(at, &Directory::new());
+        let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
+        let places = AddressBook::of(address, &Directory::new());
         std::fs::write(dir.path().join("addresses"), serde_json::to_vec(&places).unwrap()).unwrap();
         let stop = CancellationToken::new();
         let (events_in, events) = mpsc::channel(16);
-        let mesh_config = mesh::Config { key: genesis.key.clone(), listen: at, discover: false };
+        let mesh_config = mesh::Config { key: genesis.key.clone(), listen: address, discover: false };
         let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
         let (joins, mut join_requests) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
         let keyholder =
-            CaProvider::new(genesis.node_id(), &genesis.identity.authority, None, handle.trust_states()).unwrap();
+            CaProvider::new(genesis.node_id(), &genesis.identity.ca_cert, None, handle.trust_states()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
         let welcome = JoinServer {
             chain: genesis.identity.chain.clone(),
             settings: genesis.settings.clone(),
-            authority: genesis.identity.authority.clone(),
-            authority_key: genesis.identity.authority_key.clone(),
+            ca_cert: genesis.identity.ca_cert.clone(),
+            ca_key: genesis.identity.ca_key.clone(),
             trust_state: handle.trust_states(),
             joins,
         };
         let quiet = Config { access_log: Some("off".into()), ..config(dir.path(), "n1") };
-        let (exit, tasks) = (
+        let (data_path, tasks) = (
             DataPathClient::new(crate::agent::bootstrap::component_config::data_path(&quiet, &genesis).unwrap()),
             TaskTracker::new(),
         );
         let places = watch::Sender::new(places).subscribe();
         let callee = CallServer::new(
-            LocalServices { exit, containers: Arc::new(NoLogs), volume_manager: None, handle, api: None, upgrader },
+            LocalServices { data_path, containers: Arc::new(NoLogs), volume_manager: None, handle, api: None, upgrader },
             keyholder,
             welcome,
             places,
@@ -137,7 +137,7 @@ impl Cluster {
                 let _ = verdict.send(admit(&genesis, &request));
             }
         });
-        Self { dir, at, requests, _stop: stop.drop_guard() }
+        Self { dir, address, requests, _stop: stop.drop_guard() }
     }
 
     fn token(&self) -> String {
@@ -228,7 +228,7 @@ async fn reports_bad_tokens_and_range_conflicts() {
 async fn skips_unreachable_addresses() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let nobody = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
-    cluster.advertise(nobody, &[cluster.at]);
+    cluster.advertise(nobody, &[cluster.address]);
     assert_eq!(join_as(dir.path(), "n2", &cluster.token()).await.unwrap().name, "n2");
 }
 
@@ -240,7 +240,7 @@ async fn removed_voter_never_sees_the_token() {
     let removal = Removal { at: clock::now().wall, by: founder.node_id(), lost: None, manifest: None };
     let register = Member::register(&Member::read(&record).unwrap().id);
     set_register(cluster.dir.path(), &register, removal.sign(&record, &founder.key));
-    cluster.advertise(removed.at, &[cluster.at]);
+    cluster.advertise(removed.address, &[cluster.address]);
     let member = join_as(dir.path(), "n3", &cluster.token()).await.unwrap();
     assert_eq!((member.by, removed.requests.borrow().len()), (founder.node_id(), 0));
 }
@@ -249,7 +249,7 @@ async fn removed_voter_never_sees_the_token() {
 async fn admitting_voter_cannot_reuse_token_for_another_key() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
     let (second, _) = cluster.second_voter().await;
-    cluster.advertise(second.at, &[]);
+    cluster.advertise(second.address, &[]);
     join_as(dir.path(), "n3", &cluster.token()).await.unwrap();
     let (seen, founder) = (second.requests.borrow()[0].clone(), load(cluster.dir.path()));
     assert!(admit(&founder, &seen).is_ok());

@@ -64,7 +64,7 @@ impl BootState {
 
     /// Returns the CA's key in PEM, while it is kept in the identity.
     pub fn ca_key(&self) -> Option<String> {
-        self.at_rest().reveal(CA_KEY, self.identity.authority_key.as_ref()?)
+        self.at_rest().reveal(CA_KEY, self.identity.ca_key.as_ref()?)
     }
 
     /// Returns the cluster's feature level, as far as this node knows.
@@ -113,16 +113,16 @@ pub enum BootstrapError {
     NoMembership,
     /// A setting differs from the one recorded in the data directory.
     #[error(
-        "the data directory belongs to a node with {what} {there}, not {here}: restore its {what} setting, or use \
+        "the data directory belongs to a node with {what} {stored}, not {configured}: restore its {what} setting, or use \
          another directory"
     )]
     SettingMismatch {
         /// The name of the setting.
         what: &'static str,
         /// The value in the data directory.
-        there: String,
+        stored: String,
         /// The configured value.
-        here: String,
+        configured: String,
     },
 }
 
@@ -141,7 +141,7 @@ pub fn cluster_in(files: &dyn Files) -> Result<Option<ClusterId>, BootstrapError
 /// read.
 pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), BootstrapError> {
     let Some(identity) = checksummed::read::<Identity>(files, IDENTITY)? else { return Ok(()) };
-    let differ = |what, there: String, here: String| Err(BootstrapError::SettingMismatch { what, there, here });
+    let differ = |what, stored: String, configured: String| Err(BootstrapError::SettingMismatch { what, stored, configured });
     if let Some(given) = &config.given.node_name
         && !is_name_for(&identity.name, given)
     {
@@ -225,16 +225,16 @@ pub fn load_with_recovery(
 /// Moves the machine key to `place`, if given, and encrypts or decrypts the CA key to match. Returns whether anything
 /// changed.
 fn protect_keys(identity: &mut Identity, key: &SigningKey, place: Option<KeyStorage>) -> Result<bool, BootstrapError> {
-    let before = (identity.key.clone(), identity.authority_key.clone());
+    let before = (identity.key.clone(), identity.ca_key.clone());
     if let Some(place) = place.filter(|place| *place != key_store::place_of(&identity.key)) {
         identity.key = lock_key(key, place)?;
     }
     let at_rest = AtRest::of(identity, key);
     // The build that a failed upgrade trial rolls back to cannot read the encrypted form.
-    if let Some(stored) = identity.authority_key.as_mut().filter(|_| !crate::agent::admin::upgrade::trial::is_active()) {
+    if let Some(stored) = identity.ca_key.as_mut().filter(|_| !crate::agent::admin::upgrade::trial::is_active()) {
         *stored = at_rest.protect(CA_KEY, &at_rest.reveal(CA_KEY, stored).ok_or(BootstrapError::Missing("CA key"))?);
     }
-    Ok(before.0 != identity.key || before.1 != identity.authority_key)
+    Ok(before.0 != identity.key || before.1 != identity.ca_key)
 }
 
 /// Evidence from the WAL that a node which has lost its ballot and registers is the only author.
@@ -263,8 +263,8 @@ fn create_cluster(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<
         pod_range: config.pod_range(0).expect("the pod range fits at least one node"),
         service_range: config.services,
         pods: None,
-        authority_key: Some(authority.key_pem()),
-        authority: authority.pem().to_owned(),
+        ca_key: Some(authority.key_pem()),
+        ca_cert: authority.pem().to_owned(),
         chain: Vec::new(),
         witness: false,
         key_envelope: None,
@@ -343,9 +343,9 @@ pub struct Joined {
     /// The leader's response.
     pub admission: Admission,
     /// The CA certificate, in PEM.
-    pub authority: String,
+    pub ca_cert: String,
     /// The CA key, if the cluster sent it.
-    pub authority_key: Option<String>,
+    pub ca_key: Option<String>,
     /// Whether the node is a witness, which runs no pods.
     pub witness: bool,
     /// Addresses of known members.
@@ -358,9 +358,9 @@ pub struct Joined {
 /// Returns [`BootstrapError::NoMembership`] if the admission is for another machine or has no signature chain to the
 /// cluster's first node.
 pub fn save_membership(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, BootstrapError> {
-    let Joined { key, key_in, admission, authority, authority_key, witness, seeds } = joined;
-    if let Some(key) = &authority_key {
-        Ca::of_pem(&authority, key)?;
+    let Joined { key, key_in, admission, ca_cert: ca, ca_key, witness, seeds } = joined;
+    if let Some(key) = &ca_key {
+        Ca::of_pem(&ca, key)?;
     }
     let members = Members::of(cluster, admission.members.iter().map(Vec::as_slice));
     let member = members.get(&id_of(&key)).ok_or(BootstrapError::NoMembership)?.clone();
@@ -372,8 +372,8 @@ pub fn save_membership(files: &mut dyn Files, cluster: ClusterId, joined: Joined
         pod_range: member.pod_range,
         service_range: admission.settings.services,
         pods: Some(admission.settings.pods),
-        authority_key,
-        authority,
+        ca_key,
+        ca_cert: ca,
         chain: chain(&member, &admission.members),
         witness: witness || member.role == Role::Witness,
         key_envelope: None,

@@ -43,10 +43,10 @@ fn join(first: &BootState, name: &str) -> MemoryFiles {
     let member = members(first).admit(&first.settings, &request, first.node_id(), WALL).unwrap().sign(&first.key);
     let founder = first.registers.values().next().unwrap().value.clone();
     let admission = Admission { members: vec![founder, member.clone()], member, settings: first.settings.clone() };
-    let authority = first.identity.authority.clone();
+    let ca = first.identity.ca_cert.clone();
     let seeds = vec!["192.0.2.1:7443".parse().unwrap()];
     let joined =
-        Joined { key, key_in: KeyStorage::File, admission, authority, authority_key: None, witness: false, seeds };
+        Joined { key, key_in: KeyStorage::File, admission, ca_cert: ca, ca_key: None, witness: false, seeds };
     assert_eq!(save_membership(&mut files, first.cluster, joined).unwrap().tag, 2);
     files
 }
@@ -94,7 +94,7 @@ fn a_restart_keeps_the_identity_and_raises_the_incarnation() {
     let second = start(&mut files, "n1");
     assert!(first.fresh && !second.fresh);
     assert_eq!(first.node_id(), second.node_id());
-    assert_eq!(first.identity.authority, second.identity.authority);
+    assert_eq!(first.identity.ca_cert, second.identity.ca_cert);
     assert_eq!(first.registers, second.registers);
     assert!(second.vote.incarnation > first.vote.incarnation, "even though the clock has not advanced");
 }
@@ -135,7 +135,7 @@ fn single_node_release_dir_becomes_one_member_cluster() {
     let ballot = first.vote.ballot.clone().unwrap();
     assert_eq!(ballot.term, Term(41));
     assert!(first.vote.incarnation > 42);
-    assert!(first.identity.authority_key.is_some() && ballot.voters.only(&first.node_id()));
+    assert!(first.identity.ca_key.is_some() && ballot.voters.only(&first.node_id()));
     assert_eq!(members(&first).named("n1").unwrap().pod_range, "10.240.0.0/24".parse().unwrap());
     files.crash(0);
     assert_eq!(start(&mut files, "n1").registers, first.registers);
@@ -224,7 +224,7 @@ fn joined_node_stays_non_voter_across_restarts() {
         before = second.vote.incarnation;
         assert_eq!(second.vote.ballot, Some(Ballot::default()));
         assert_eq!(members(&second).iter().count(), 2);
-        assert!(second.identity.authority_key.is_none() && !second.fresh);
+        assert!(second.identity.ca_key.is_none() && !second.fresh);
         assert_eq!(second.identity.chain.len(), 2);
     }
 }
@@ -246,13 +246,13 @@ fn rejects_admission_for_another_machine() {
     let admission = Admission { member: record.clone(), members: vec![record], settings: first.settings.clone() };
     let mut files = MemoryFiles::default();
     let key = joining_key(&mut files, first.cluster, KeyStorage::File).unwrap();
-    let authority = first.identity.authority.clone();
+    let ca = first.identity.ca_cert.clone();
     let joined = Joined {
         key,
         key_in: KeyStorage::File,
         admission,
-        authority,
-        authority_key: None,
+        ca_cert: ca,
+        ca_key: None,
         witness: false,
         seeds: Vec::new(),
     };
@@ -312,12 +312,12 @@ fn first_node_recovers_from_wal_if_sole_author() {
 fn the_ca_key_is_encrypted_while_the_machines_key_is_in_a_credential() {
     let config = crate::config::Settings::default().complete("n1").unwrap();
     let BootState { mut identity, key, .. } = load(&mut MemoryFiles::default(), &config, WALL).unwrap();
-    let clear = identity.authority_key.clone();
+    let clear = identity.ca_key.clone();
     // Simulate an identity written by an older build.
     identity.key = "host:credential".into();
     assert!(protect_keys(&mut identity, &key, None).unwrap());
     assert!(!serde_json::to_string(&identity).unwrap().contains("PRIVATE KEY"));
     assert!(!protect_keys(&mut identity, &key, Some(KeyStorage::Host)).unwrap());
     assert!(protect_keys(&mut identity, &key, Some(KeyStorage::File)).unwrap());
-    assert_eq!(identity.authority_key, clear);
+    assert_eq!(identity.ca_key, clear);
 }

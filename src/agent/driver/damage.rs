@@ -40,7 +40,7 @@ impl DamageReport {
         for torn in &recovered.torn {
             tracing::info!("{torn}: the write was never acknowledged");
         }
-        let named = recovered.damage.iter().map(|piece| format!("{}{}", piece.what, describe_subject(&piece.bytes)));
+        let named = recovered.damage.iter().map(|piece| format!("{}{}", piece.message, describe_subject(&piece.bytes)));
         let refused = report.refused.iter().map(|r| format!("record {} is refused: {}", r.index, r.reason));
         let fresh: Vec<String> = named.chain(refused).collect();
         for line in &fresh {
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     fn lost(what: &str) -> Recovered {
-        Recovered { damage: vec![DamagedRange { what: what.into(), bytes: Vec::new() }], ..Recovered::default() }
+        Recovered { damage: vec![DamagedRange { message: what.into(), bytes: Vec::new() }], ..Recovered::default() }
     }
 
     #[test]

@@ -50,7 +50,7 @@ impl Inputs {
             Source::Host => ready(self.host.poll_next_unpin(cx)),
             Source::Bulk => ready(driver.bulk.poll_recv(cx)),
             // A task that has panicked leaves no input.
-            Source::Tasks => std::iter::from_fn(|| ready(driver.reviews.poll_join_next(cx))).find_map(Result::ok),
+            Source::Tasks => std::iter::from_fn(|| ready(driver.tasks.poll_join_next(cx))).find_map(Result::ok),
             Source::Admin => driver.poll_admin(cx, callers),
             Source::Requests => ready(driver.inbox.requests.poll_recv(cx)).map(|request| callers.on_request(request)),
         });
@@ -83,7 +83,7 @@ impl Driver {
         match report {
             DiskReport::Persisted(id) => return Some(Input::Persisted(id)),
             DiskReport::Saved(id) => return Some(Input::Saved(id)),
-            DiskReport::CompactionNeeded => self.writer.write(WalJob::Compact(self.node.records())),
+            DiskReport::CompactionNeeded => self.wal_writer.write(WalJob::Compact(self.node.records())),
             DiskReport::Failed(writer, message) => {
                 tracing::error!("{message}; running from memory and refusing writes");
                 self.disk_errors.insert(writer, message);

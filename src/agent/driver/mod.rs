@@ -65,9 +65,9 @@ pub struct Driver {
     /// The data directory, which stores a worker's key grant.
     pub data: PathBuf,
     /// Appends records to the WAL.
-    pub writer: WalWriter,
+    pub wal_writer: WalWriter,
     /// Saves the ballot and the quorum registers.
-    pub votes: VoteWriter,
+    pub vote_writer: VoteWriter,
     /// Reports from `wal_writer` and `vote_writer`.
     pub reports: mpsc::Receiver<DiskReport>,
     /// The records that a damaged WAL has lost.
@@ -99,9 +99,9 @@ pub struct Driver {
     /// Calls admission webhooks and metrics adapters.
     pub api: Arc<Api>,
     /// Background tasks, such as webhook calls, whose results are inputs.
-    pub reviews: JoinSet<Input>,
+    pub tasks: JoinSet<Input>,
     /// The queue of the task that signs service account tokens for Secrets.
-    pub unsigned: mpsc::Sender<Unsigned>,
+    pub token_requests: mpsc::Sender<Unsigned>,
     /// Restarts the agent if the loop hangs.
     pub watchdog: Watchdog,
 }
@@ -182,7 +182,7 @@ impl Driver {
             }
         }
         // Dropping the writers blocks until everything is on disk.
-        tokio::task::spawn_blocking(move || drop((self.votes, self.writer))).await.ok();
+        tokio::task::spawn_blocking(move || drop((self.vote_writer, self.wal_writer))).await.ok();
     }
 
     /// Ends the recovery from a damaged WAL, once the node has all records again or an operator has accepted the loss.
@@ -196,7 +196,7 @@ impl Driver {
         }
         if self.node.is_complete() {
             // Compaction drops the damaged segments, which the next start would otherwise find again.
-            self.writer.write(WalJob::Compact(self.node.records()));
+            self.wal_writer.write(WalJob::Compact(self.node.records()));
             self.damage.clear();
         }
     }
@@ -207,9 +207,9 @@ impl Driver {
             effects.into_iter().partition(|effect| matches!(effect, Effect::Act(_)));
         for effect in others.into_iter().chain(actions) {
             match effect {
-                Effect::Persist { id, records, urgent } => self.writer.write(WalJob::Append { id, records, urgent }),
+                Effect::Persist { id, records, urgent } => self.wal_writer.write(WalJob::Append { id, records, urgent }),
                 Effect::Displaced { name, text } => self.displaced_files.save(name, text),
-                Effect::Save { id, ballot, registers } => self.votes.save(id, ballot, registers),
+                Effect::Save { id, ballot, registers } => self.vote_writer.save(id, ballot, registers),
                 Effect::Deadlines(deadlines) => self.deadlines.write(&deadlines),
                 Effect::Send { to, lane, messages } => {
                     for frame in frames(&messages) {
@@ -225,9 +225,9 @@ impl Driver {
                 }
                 Effect::SaveGrant(envelope) => {
                     let data = self.data.clone();
-                    self.reviews.spawn_blocking(move || grant_file::save(&data, &envelope));
+                    self.tasks.spawn_blocking(move || grant_file::save(&data, &envelope));
                 }
-                Effect::Scrub => self.writer.write(WalJob::Compact(self.node.records())),
+                Effect::Scrub => self.wal_writer.write(WalJob::Compact(self.node.records())),
                 Effect::Done { id, done } => callers.answer_order(id, done),
                 Effect::Route(routes) => drop(self.inbox.routes.send_replace(routes)),
                 Effect::Act(action) => self.runtime.act(*action),
@@ -240,15 +240,15 @@ impl Driver {
                 }
                 Effect::Review(review) => {
                     let api = Arc::clone(&self.api);
-                    self.reviews
+                    self.tasks
                         .spawn(async move { Input::Reviewed { id: review.id, result: api.review(*review).await } });
                 }
                 Effect::Measure(survey) => {
                     let api = Arc::clone(&self.api);
-                    self.reviews.spawn(async move { Input::Measured(api.collect_metrics(survey).await) });
+                    self.tasks.spawn(async move { Input::Measured(api.collect_metrics(survey).await) });
                 }
                 // If the queue is full, the controller asks again later.
-                Effect::Sign(unsigned) => drop(self.unsigned.try_send(unsigned)),
+                Effect::Sign(unsigned) => drop(self.token_requests.try_send(unsigned)),
                 Effect::Admit { id, result } => callers.answer_join(id, result),
                 Effect::Recovered { id, result } => callers.answer_recovery(id, result),
             }

@@ -46,7 +46,7 @@ pub struct CallServer(Arc<Inner>);
 /// The local services that other nodes may call.
 pub struct LocalServices {
     /// Forwards traffic to local pods.
-    pub exit: DataPathClient,
+    pub data_path: DataPathClient,
     /// The container runtime.
     pub containers: Arc<dyn Containers>,
     /// The volume manager; `None` on a witness.
@@ -60,7 +60,7 @@ pub struct LocalServices {
 }
 
 struct Inner {
-    exit: DataPathClient,
+    data_path: DataPathClient,
     containers: Arc<dyn Containers>,
     volume_manager: Option<Arc<VolumeManager>>,
     sync_permits: Arc<Semaphore>,
@@ -71,7 +71,7 @@ struct Inner {
     relay_permits: Arc<Semaphore>,
     join_permits: Arc<Semaphore>,
     join_server: JoinServer,
-    places: watch::Receiver<AddressBook>,
+    address_book: watch::Receiver<AddressBook>,
     log_permits: Arc<Semaphore>,
     session_permits: Arc<Semaphore>,
     other_permits: Arc<Semaphore>,
@@ -83,10 +83,10 @@ impl CallServer {
     /// Creates a server that runs calls on `tasks` until `shutdown`. It signs certificates only if this node holds the
     /// CA key.
     pub fn new(
-        LocalServices { exit, containers, volume_manager, handle, api, upgrader }: LocalServices,
+        LocalServices { data_path, containers, volume_manager, handle, api, upgrader }: LocalServices,
         ca_provider: CaProvider,
         join_server: JoinServer,
-        places: watch::Receiver<AddressBook>,
+        address_book: watch::Receiver<AddressBook>,
         tasks: TaskTracker,
         shutdown: CancellationToken,
     ) -> Self {
@@ -94,7 +94,7 @@ impl CallServer {
         let (log_permits, session_permits, other_permits) =
             (permits(MAX_LOG_STREAMS), permits(MAX_SESSIONS), permits(MAX_OTHER_CALLS));
         Self(Arc::new(Inner {
-            exit,
+            data_path,
             containers,
             volume_manager,
             sync_permits: permits(MAX_VOLUME_SYNCS),
@@ -105,7 +105,7 @@ impl CallServer {
             relay_permits: permits(MAX_RELAYED),
             join_permits: permits(MAX_OTHER_CALLS),
             join_server,
-            places,
+            address_book,
             log_permits,
             session_permits,
             other_permits,
@@ -116,7 +116,7 @@ impl CallServer {
 
     /// Hands an incoming tunnel connection to the data path.
     pub fn accept_tunnel(&self, socket: tokio::net::TcpStream) {
-        self.0.exit.hand_over_tunnel_socket(socket);
+        self.0.data_path.hand_over_tunnel_socket(socket);
     }
 
     /// Serves a call in its own task. A call that cannot be served is dropped, which the caller sees as a closed
@@ -128,7 +128,7 @@ impl CallServer {
         }
         match call {
             Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence => {
-                inner.exit.call(from, call, stream);
+                inner.data_path.call(from, call, stream);
             }
             Call::Log { container, options } => {
                 self.spawn(&self.0.log_permits, async move {
@@ -140,9 +140,9 @@ impl CallServer {
                     sessions::serve(&*inner.containers, session, stream).await
                 });
             }
-            Call::Volume { volume, primary, generation, volume_op } => self.spawn(&self.0.sync_permits, async move {
+            Call::Volume { volume, primary, generation, op } => self.spawn(&self.0.sync_permits, async move {
                 let volume_manager = inner.volume_manager.as_ref().ok_or(io::ErrorKind::Unsupported)?;
-                volume_manager.serve(&volume, (&primary, generation), volume_op, stream).await
+                volume_manager.serve(&volume, (&primary, generation), op, stream).await
             }),
             Call::Usage => self.spawn(&self.0.other_permits, async move {
                 timeout(CALL_TIMEOUT, usage::serve(&*inner.containers, stream)).await?
@@ -157,7 +157,7 @@ impl CallServer {
             Call::Upgrade => self.spawn(&self.0.other_permits, async move { inner.upgrader.serve(stream).await }),
             Call::Join => self.spawn(&self.0.join_permits, async move {
                 let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
-                let addresses = inner.places.borrow().all();
+                let addresses = inner.address_book.borrow().all();
                 timeout(CALL_TIMEOUT, inner.join_server.serve(from, addresses, stream)).await?
             }),
         }
@@ -193,7 +193,7 @@ impl CallServer {
 fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
     match call {
         Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
-        Call::Volume { volume_op: VolumeOp::Send, .. } => Some("read volumes of other nodes"),
+        Call::Volume { op: VolumeOp::Send, .. } => Some("read volumes of other nodes"),
         Call::Volume { volume, primary, .. }
             if primary == worker
                 && VolumeBinding::of(view, volume).is_some_and(|binding| binding.primary == worker) =>
@@ -216,7 +216,7 @@ mod tests {
     #[test]
     fn worker_may_call_for_traffic_but_not_node_access() {
         let view = skein_state::store::Snapshot::default();
-        let volume = |volume_op| Call::Volume { volume: "pvc-1".into(), primary: "w".into(), generation: 0, volume_op };
+        let volume = |op| Call::Volume { volume: "pvc-1".into(), primary: "w".into(), generation: 0, op };
         let log = Call::Log { container: "c".into(), options: Default::default() };
         for call in [
             log,

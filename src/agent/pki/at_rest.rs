@@ -19,7 +19,7 @@ pub struct AtRest {
     key: EncryptionKey,
     /// Whether strings are written encrypted. Both forms are always readable, which allows moving the key to another
     /// store.
-    pub is_on: bool,
+    pub is_enabled: bool,
 }
 
 impl AtRest {
@@ -27,7 +27,7 @@ impl AtRest {
     pub fn new(machine: &SigningKey, place: KeyStorage) -> Self {
         Self {
             key: EncryptionKey(blake3::derive_key("skein at rest 1", machine.as_bytes())),
-            is_on: place != KeyStorage::File,
+            is_enabled: place != KeyStorage::File,
         }
     }
 
@@ -38,7 +38,7 @@ impl AtRest {
 
     /// Returns the form in which `text` is stored.
     pub fn protect(&self, label: &str, text: &str) -> String {
-        if self.is_on {
+        if self.is_enabled {
             format!("{PREFIX}{}", hex::encode(self.key.encrypt(label, text.as_bytes())))
         } else {
             text.into()

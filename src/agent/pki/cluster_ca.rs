@@ -31,7 +31,7 @@ struct Inner {
     me: NodeId,
     trust_states: watch::Receiver<Arc<TrustState>>,
     /// The CA certificate from the identity file, in PEM.
-    first: String,
+    initial_ca: String,
     /// The cached signing CA, with the serial number of the key ring it came from.
     cached: Mutex<(u64, Option<Arc<Ca>>)>,
 }
@@ -51,7 +51,7 @@ impl CaProvider {
         Ok(Self(Arc::new(Inner {
             me,
             trust_states,
-            first: authority.into(),
+            initial_ca: authority.into(),
             cached: Mutex::new((0, own.map(Arc::new))),
         })))
     }
@@ -68,7 +68,7 @@ impl CaProvider {
 
     /// Returns the certificates of the current CA and its predecessors.
     pub fn ca_bundle(&self) -> CaBundle {
-        self.trust_state().ca_bundle().cloned().unwrap_or_else(|| CaBundle::first(self.0.first.clone()))
+        self.trust_state().ca_bundle().cloned().unwrap_or_else(|| CaBundle::first(self.0.initial_ca.clone()))
     }
 
     /// Returns the signing CA, if this node has its key.
@@ -76,7 +76,7 @@ impl CaProvider {
         let (trust_state, mut ready) =
             (self.trust_state(), self.0.cached.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some((ring, _)) =
-            trust_state.ring.as_ref().filter(|(ring, _)| ring.authority.is_some() && ring.serial != ready.0)
+            trust_state.ring.as_ref().filter(|(ring, _)| ring.ca.is_some() && ring.serial != ready.0)
         {
             *ready = (ring.serial, ring.signer().map(Arc::new));
         }
@@ -99,15 +99,15 @@ impl CaProvider {
     /// Fails if a key or certificate cannot be generated.
     pub fn prepare_rotation(&self) -> anyhow::Result<CaRotation> {
         let (key, now) = (KeyPair::generate()?, clock::now().wall);
-        let (next, bridge) = match self.signer() {
+        let (next, cross_signed) = match self.signer() {
             Some(signer) => signer.successor(key, now)?,
             None => (Ca::new(key, "skein", now)?, String::new()),
         };
         Ok(CaRotation {
-            after: self.ca_bundle().current,
+            replaces: self.ca_bundle().current,
             certificate: next.pem().into(),
             key: PrivateKeyPem(next.key_pem()),
-            bridge,
+            cross_signed,
         })
     }
 }
@@ -119,14 +119,14 @@ pub(crate) async fn sync_identity(handle: Handle, mut files: DirFiles, mut ident
     loop {
         let (trust_state, mut again) = (handle.trust_state(), false);
         if let (Some(key), Some(_), None) = (&ca_key, &trust_state.ring, trust_state.ca_bundle()) {
-            let order = Order::ImportCa { certificate: identity.authority.clone(), key: PrivateKeyPem(key.clone()) };
+            let order = Order::ImportCa { certificate: identity.ca_cert.clone(), key: PrivateKeyPem(key.clone()) };
             again = handle.order(order).await.is_err();
         }
         if let Some((ring, key_envelope)) = &trust_state.ring {
             let mut wanted =
                 Identity { key_envelope: String::from_utf8(key_envelope.clone()).ok(), ..identity.clone() };
-            if let Some((authorities, _)) = &ring.authority {
-                (wanted.authority, wanted.authority_key) = (authorities.current.clone(), None);
+            if let Some((authorities, _)) = &ring.ca {
+                (wanted.ca_cert, wanted.ca_key) = (authorities.current.clone(), None);
             }
             if wanted.key_envelope != identity.key_envelope {
                 match tokio::task::block_in_place(|| checksummed::write(&mut files, IDENTITY, &wanted)) {

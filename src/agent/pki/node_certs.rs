@@ -73,7 +73,8 @@ pub struct NodeCerts {
     issued: Wall,
     /// The certificate of the signing CA; `None` if written by an older build, which had only one CA.
     #[serde(default)]
-    authority: Option<String>,
+    #[serde(rename = "authority")]
+ca_cert: Option<String>,
     /// The API server's certificate and key.
     server: CertKeyPair,
     /// The admin's client certificate and key.
@@ -98,7 +99,7 @@ impl NodeCerts {
     fn is_invalid(&self, trust_state: &TrustState, now: Wall) -> bool {
         let Some(authorities) = trust_state.ca_bundle() else { return false };
         let admin = Credential::of_pem(&self.admin.certificate).filter(|admin| admin.node.is_some());
-        self.authority.as_ref() != Some(&authorities.current)
+        self.ca_cert.as_ref() != Some(&authorities.current)
             || !admin.is_some_and(|admin| trust_state.is_valid(&admin, now))
     }
 }
@@ -113,7 +114,7 @@ enum Stored {
 
 impl Stored {
     fn of(kept: &NodeCerts, at_rest: &AtRest) -> Self {
-        if !at_rest.is_on {
+        if !at_rest.is_enabled {
             return Self::Clear(Box::new(kept.clone()));
         }
         Self::Encrypted { encrypted: at_rest.protect(FILE, &serde_json::to_string(kept).expect("it has no maps")) }
@@ -176,7 +177,7 @@ pub struct NodeCertManager {
     /// This node's id and name, and the ClusterIP of the API Service.
     pub node: (NodeId, String, Ipv4Addr),
     /// The cluster CA.
-    pub keyholder: CaProvider,
+    pub ca_provider: CaProvider,
     /// Used to call members that hold the CA key.
     pub calls: Arc<dyn Calls>,
     /// The known members.
@@ -190,14 +191,14 @@ pub struct NodeCertManager {
     /// Returns extra names and addresses for the server certificate.
     pub extra_names: Box<dyn Fn() -> Vec<String> + Send + Sync>,
     at_rest: AtRest,
-    kept: Option<NodeCerts>,
+    current: Option<NodeCerts>,
 }
 
 impl NodeCertManager {
     /// Loads the stored certificates, and rewrites them if `at_rest` requires the other form (encrypted or clear).
     pub fn open(
         node: (NodeId, String, Ipv4Addr),
-        keyholder: CaProvider,
+        ca_provider: CaProvider,
         calls: Arc<dyn Calls>,
         directory: watch::Receiver<Arc<Directory>>,
         files: Box<dyn Files + Sync>,
@@ -207,12 +208,12 @@ impl NodeCertManager {
             tracing::warn!(%error, "failed to read the stored certificates; requesting new ones");
             None
         });
-        let is_in_other_form = matches!(stored, Some(Stored::Encrypted { .. })) != at_rest.is_on;
-        let kept = stored.and_then(|stored| stored.open(&at_rest));
+        let is_in_other_form = matches!(stored, Some(Stored::Encrypted { .. })) != at_rest.is_enabled;
+        let certs = stored.and_then(|stored| stored.open(&at_rest));
         let (api, admin) = (api::Certificate::default(), watch::Sender::new(None));
         let mut certificates = Self {
             node,
-            keyholder,
+            ca_provider,
             calls,
             directory,
             files,
@@ -220,7 +221,7 @@ impl NodeCertManager {
             admin,
             extra_names: Box::new(Vec::new),
             at_rest,
-            kept,
+            current: certs,
         };
         if is_in_other_form {
             certificates.store();
@@ -229,7 +230,7 @@ impl NodeCertManager {
     }
 
     fn store(&mut self) {
-        let Some(kept) = &self.kept else { return };
+        let Some(kept) = &self.current else { return };
         if let Err(error) = checksummed::write(&mut *self.files, FILE, &Stored::of(kept, &self.at_rest)) {
             tracing::warn!(%error, "failed to store the certificates; the next start tries again");
         }
@@ -241,12 +242,12 @@ impl NodeCertManager {
     /// Returns a message if no member can sign right now. Existing certificates stay in use.
     pub async fn refresh(&mut self, address: Ipv4Addr) -> Result<(), String> {
         let (names, addresses) = self.wanted_names(address);
-        let (now, authority) = (clock::now().wall, Some(self.keyholder.ca_bundle().current));
-        if let Some(kept) = &self.kept {
+        let (now, ca) = (clock::now().wall, Some(self.ca_provider.ca_bundle().current));
+        if let Some(kept) = &self.current {
             self.publish(kept)?;
             if kept.covers(&names, &addresses)
                 && !kept.needs_renewal(now)
-                && !kept.is_invalid(&self.keyholder.trust_state(), now)
+                && !kept.is_invalid(&self.ca_provider.trust_state(), now)
             {
                 return Ok(());
             }
@@ -262,19 +263,19 @@ impl NodeCertManager {
         let signed = self.obtain_signatures(&request, now).await?;
         let pair = |certificate, key: &KeyPair| CertKeyPair { certificate, key: key.serialize_pem() };
         let (server, admin) = (pair(signed.server, &server), pair(signed.admin, &admin));
-        let kept = NodeCerts { names, addresses, issued: now, authority, server, admin };
-        if kept.is_invalid(&self.keyholder.trust_state(), now) {
+        let kept = NodeCerts { names, addresses, issued: now, ca_cert: ca, server, admin };
+        if kept.is_invalid(&self.ca_provider.trust_state(), now) {
             return Err("the newly signed certificates are not valid".into());
         }
         self.publish(&kept)?;
-        self.kept = Some(kept);
+        self.current = Some(kept);
         self.store();
         Ok(())
     }
 
     fn wanted_names(&self, address: Ipv4Addr) -> (Vec<String>, Vec<IpAddr>) {
         let (mut names, mut addresses) = (names(&self.node.1), addresses(address, self.node.2));
-        let max_names = if self.keyholder.signer().is_some() { MAX_NAMES } else { LEGACY_MAX_NAMES };
+        let max_names = if self.ca_provider.signer().is_some() { MAX_NAMES } else { LEGACY_MAX_NAMES };
         for name in (self.extra_names)() {
             match name.parse() {
                 _ if names.len() + addresses.len() >= max_names => break,
@@ -292,7 +293,7 @@ impl NodeCertManager {
         while changes.next().await.is_some() {
             let (names, addresses) = self.wanted_names(address);
             if !self
-                .kept
+                .current
                 .as_ref()
                 .is_some_and(|kept| kept.covers(&names, &addresses) && !kept.needs_renewal(clock::now().wall))
             {
@@ -304,17 +305,17 @@ impl NodeCertManager {
 
     fn publish(&self, kept: &NodeCerts) -> Result<(), String> {
         self.api.set(&kept.server.certificate, &kept.server.key).map_err(|e| e.to_string())?;
-        let new = Some((kept.admin.clone(), self.keyholder.ca_bundle().trusted_pem(clock::now().wall)));
+        let new = Some((kept.admin.clone(), self.ca_provider.ca_bundle().trusted_pem(clock::now().wall)));
         self.admin.send_if_modified(|admin| std::mem::replace(admin, new.clone()) != new);
         Ok(())
     }
 
     async fn obtain_signatures(&self, request: &SignRequest, now: Wall) -> Result<SignResponse, String> {
-        if let Some(authority) = self.keyholder.signer() {
+        if let Some(authority) = self.ca_provider.signer() {
             return sign(Some(&authority), &self.node.0, request, now);
         }
         let names: Vec<String> = {
-            let (trust_state, directory) = (self.keyholder.trust_state(), self.directory.borrow());
+            let (trust_state, directory) = (self.ca_provider.trust_state(), self.directory.borrow());
             directory
                 .iter()
                 .filter(|(id, _)| trust_state.members.is_trusted(id))
@@ -492,7 +493,7 @@ mod tests {
         own.refresh(Ipv4Addr::new(192, 0, 2, 3)).await.unwrap();
         let second = own.admin.borrow().clone();
         assert_ne!(first, second);
-        own.kept.as_mut().unwrap().issued.0 -= i64::try_from(ADMIN_LIFETIME.as_micros() * 2 / 3).unwrap();
+        own.current.as_mut().unwrap().issued.0 -= i64::try_from(ADMIN_LIFETIME.as_micros() * 2 / 3).unwrap();
         own.refresh(Ipv4Addr::new(192, 0, 2, 3)).await.unwrap();
         assert_ne!(own.admin.borrow().clone(), second);
     }
@@ -502,10 +503,10 @@ mod tests {
         let files = MemoryFiles::default();
         let mut first = certificates(Some(&new_ca()), None, &files);
         first.refresh(host_ip()).await.unwrap();
-        let admin = first.kept.map(|kept| kept.admin);
+        let admin = first.current.map(|kept| kept.admin);
         for (place, is_clear) in [(KeyStorage::Host, false), (KeyStorage::File, true), (KeyStorage::Tpm, false)] {
             let opened = stored_with(AtRest::new(&key(2), place), None, None, &files);
-            assert_eq!(opened.kept.map(|kept| kept.admin), admin);
+            assert_eq!(opened.current.map(|kept| kept.admin), admin);
             assert_eq!(String::from_utf8_lossy(&files.read(FILE).unwrap()).contains("PRIVATE KEY"), is_clear);
             assert_eq!(
                 checksummed::read::<NodeCerts>(&files, FILE).is_ok(),
@@ -513,7 +514,7 @@ mod tests {
                 "the clear form matches the released format"
             );
         }
-        assert!(stored_with(AtRest::new(&key(3), KeyStorage::Host), None, None, &files).kept.is_none());
+        assert!(stored_with(AtRest::new(&key(3), KeyStorage::Host), None, None, &files).current.is_none());
     }
 
     #[test]

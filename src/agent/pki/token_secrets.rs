@@ -25,7 +25,7 @@ pub struct TokenSecretWriter {
     /// Signs the tokens.
     pub issuer: Issuer,
     /// Provides the CA certificate.
-    pub keyholder: CaProvider,
+    pub ca_provider: CaProvider,
 }
 
 impl TokenSecretWriter {
@@ -34,7 +34,7 @@ impl TokenSecretWriter {
         let filling = async {
             while let Some(unsigned) = wanted.recv().await {
                 let token = self.issuer.sign(&self.claims(&unsigned, clock::now().wall));
-                let change = unsigned.filled(&token, &self.keyholder.ca_bundle().trusted_pem(clock::now().wall));
+                let change = unsigned.filled(&token, &self.ca_provider.ca_bundle().trusted_pem(clock::now().wall));
                 if let Err(refused) = self.handle.commit(change, false).await {
                     // The Secret changed in the meantime, or the disk is not writable. It will be requested again.
                     tracing::debug!(secret = %unsigned.secret.key, %refused, "failed to write the service account token; will retry");

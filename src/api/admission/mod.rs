@@ -144,7 +144,7 @@ impl Api {
             }
             Err(why) => return Err(Status::forbidden(proposed.key, &why)),
         }
-        if proposed.dry_run && !hook.dry_runs {
+        if proposed.dry_run && !hook.supports_dry_run {
             let why = format!("admission webhook {:?} does not support dry run", hook.name);
             return Err(Status::bad_request(why));
         }

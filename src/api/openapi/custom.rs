@@ -27,7 +27,7 @@ fn hash(catalog: &Catalog, group: &str, version: &str) -> String {
     let mut hasher = Sha256::new();
     hasher.update(format!("{}\n{group}/{version}\n", env!("CARGO_PKG_VERSION")));
     for (definition, _) in catalog.in_version(group, version) {
-        hasher.update(format!("{} {}\n", definition.name, definition.stamp));
+        hasher.update(format!("{} {}\n", definition.name, definition.revision));
     }
     hex::encode_upper(hasher.finalize())
 }

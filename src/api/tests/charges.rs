@@ -20,7 +20,7 @@ use crate::charges::{Charges, QuotaRequest};
 /// One node's view and quota state.
 struct Node {
     view: Mutex<Snapshot>,
-    shown: watch::Sender<Snapshot>,
+    snapshots: watch::Sender<Snapshot>,
     handle: Handle,
     charges: Charges,
 }
@@ -34,7 +34,7 @@ impl Node {
             view.set_gone(old, false);
         }
         view.publish(key, entry.clone(), revision);
-        self.shown.send_replace(view.clone());
+        self.snapshots.send_replace(view.clone());
         entry
     }
 }
@@ -79,7 +79,7 @@ fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
         let view = Snapshot::starting_at(Revision(1 << 16));
         let (handle, Inbox { requests: receiver, snapshot, .. }) = channel(view.clone());
         requests.push(receiver);
-        Node { view: Mutex::new(view), shown: snapshot, handle, charges: Charges::default() }
+        Node { view: Mutex::new(view), snapshots: snapshot, handle, charges: Charges::default() }
     };
     let nodes = Arc::new([0, 1].map(node));
     for (at, receiver) in requests.into_iter().enumerate() {

@@ -37,7 +37,7 @@ const NAME: &str = "kubernetes";
 pub(super) struct TestServer {
     pub(super) cluster: Cluster,
     address: std::net::SocketAddr,
-    authority: Ca,
+    ca: Ca,
     server: JoinHandle<()>,
 }
 
@@ -60,22 +60,22 @@ pub(super) async fn serving(cluster: Cluster) -> TestServer {
 
 /// Starts a server with a limit of `max_connections`.
 async fn serving_with_limit(cluster: Cluster, max_connections: usize) -> TestServer {
-    let authority = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
+    let ca = Ca::new(KeyPair::generate().unwrap(), "skein", now()).unwrap();
     let key = KeyPair::generate().unwrap();
-    let chain = authority.server(&key, &[NAME.into()], &["127.0.0.1".parse().unwrap()], now()).unwrap();
+    let chain = ca.server(&key, &[NAME.into()], &["127.0.0.1".parse().unwrap()], now()).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let tls = Tls { chain, key: key.serialize_pem(), client_ca: authority.pem().to_owned() };
+    let tls = Tls { chain, key: key.serialize_pem(), client_ca: ca.pem().to_owned() };
     let server = Server::new(Arc::clone(&cluster.api), &tls).unwrap().with_max_connections(max_connections);
     let shutdown = cluster.shutdown.clone();
     let server = tokio::spawn(async move { server.run(listener, shutdown).await });
-    TestServer { server, cluster, address, authority }
+    TestServer { server, cluster, address, ca }
 }
 
 impl TestServer {
     /// Connects as admin over HTTP/1.1 and sends a GET. The caller reads the response.
     pub(super) async fn send_get(&self, path: &str) -> TlsStream<TcpStream> {
-        let client = Client { alpn: &[], signed_by: Some(&self.authority), ..ANONYMOUS };
+        let client = Client { alpn: &[], signed_by: Some(&self.ca), ..ANONYMOUS };
         let mut stream = self.connect(client).await.unwrap();
         let request = format!("GET {path} HTTP/1.1\r\nhost: {NAME}\r\n\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -84,7 +84,7 @@ impl TestServer {
 
     async fn connect(&self, client: Client<'_>) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(self.authority.pem().as_bytes()).unwrap()).unwrap();
+        roots.add(CertificateDer::from_pem_slice(self.ca.pem().as_bytes()).unwrap()).unwrap();
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(client.versions).unwrap();
         let builder = builder.with_root_certificates(roots);
@@ -136,7 +136,7 @@ async fn all_tls_and_http_versions_are_served() {
         (TLS12, &["h2"], axum::http::Version::HTTP_2),
         (TLS12, &[], axum::http::Version::HTTP_11),
     ] {
-        let client = Client { versions, alpn, signed_by: Some(&served.authority) };
+        let client = Client { versions, alpn, signed_by: Some(&served.ca) };
         let response = served.get(client, MAPS).await;
         assert_eq!((response.status().as_u16(), response.version()), (200, version), "{alpn:?}");
     }
@@ -158,7 +158,7 @@ async fn only_valid_cluster_certificates_authenticate() {
         let body = response.into_body().collect().await.unwrap().to_bytes();
         assert!(std::str::from_utf8(&body).unwrap().contains(&format!("\"reason\":\"{reason}\"")));
     }
-    let ours = Client { signed_by: Some(&served.authority), ..ANONYMOUS };
+    let ours = Client { signed_by: Some(&served.ca), ..ANONYMOUS };
     assert_eq!(served.get(ours, MAPS).await.status(), 200);
 }
 
@@ -178,7 +178,7 @@ async fn shutdown_ends_watches_cleanly() {
     let served = served().await;
     served.cluster.config_map("a", "x").await;
     for alpn in [&["h2"][..], &[]] {
-        let client = Client { alpn, signed_by: Some(&served.authority), ..ANONYMOUS };
+        let client = Client { alpn, signed_by: Some(&served.ca), ..ANONYMOUS };
         let mut response = served.get(client, &format!("{MAPS}?watch=true")).await;
         let first = response.frame().await.unwrap().unwrap().into_data().unwrap();
         assert!(first.starts_with(b"{\"type\":\"ADDED\""));
@@ -196,7 +196,7 @@ async fn shutdown_ends_watches_cleanly() {
 #[tokio::test]
 async fn idle_unauthenticated_connections_do_not_block_clients() {
     let served = serving_with_limit(Cluster::new().await, 40).await;
-    let ours = Client { signed_by: Some(&served.authority), ..ANONYMOUS };
+    let ours = Client { signed_by: Some(&served.ca), ..ANONYMOUS };
     let mut watch = served.get(ours, &format!("{MAPS}?watch=true")).await;
     let mut idle = Vec::new();
     for _ in 0..200 {
@@ -219,7 +219,7 @@ async fn idle_unauthenticated_connections_do_not_block_clients() {
 #[tokio::test]
 async fn client_that_is_still_sending_gets_full_response() {
     let served = served().await;
-    let ours = Client { alpn: &[], signed_by: Some(&served.authority), ..ANONYMOUS };
+    let ours = Client { alpn: &[], signed_by: Some(&served.ca), ..ANONYMOUS };
     let mut stream = served.connect(ours).await.unwrap();
     let length = 4 * MAX_BODY;
     let head = format!(
@@ -235,7 +235,7 @@ async fn client_that_is_still_sending_gets_full_response() {
 #[tokio::test]
 async fn session_closes_without_reset_while_client_is_sending() {
     let served = serving(with_pod().await).await;
-    let ours = Client { alpn: &[], signed_by: Some(&served.authority), ..ANONYMOUS };
+    let ours = Client { alpn: &[], signed_by: Some(&served.ca), ..ANONYMOUS };
     for _ in 0..20 {
         let path = format!("{PODS}/web/exec?command=hello&command=0&stdin=1&stdout=1");
         let mut request = format!("wss://{NAME}{path}").into_client_request().unwrap();

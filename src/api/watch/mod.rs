@@ -71,7 +71,7 @@ struct Reader {
     next_bookmark: Instant,
     deadline: Instant,
     /// Whether a table's column definitions have been sent.
-    described: bool,
+    columns_sent: bool,
 }
 
 impl Reader {
@@ -85,7 +85,7 @@ impl Reader {
             bookmark_every: options.bookmark_every,
             next_bookmark: begin + options.bookmark_every,
             deadline: begin + options.timeout.unwrap_or_else(default_timeout),
-            described: false,
+            columns_sent: false,
         }
     }
 
@@ -128,8 +128,8 @@ impl Reader {
     }
 
     fn write(&mut self, out: &mut Vec<u8>, line: &Line) {
-        line.write(out, &self.renderer, !self.described);
-        self.described = true;
+        line.write(out, &self.renderer, !self.columns_sent);
+        self.columns_sent = true;
     }
 }
 

@@ -30,8 +30,8 @@ impl Versions {
 /// The permissions granted by all bindings.
 #[derive(Debug, Default)]
 pub struct Rules {
-    everywhere: Grants,
-    within: BTreeMap<String, Grants>,
+    cluster_wide: Grants,
+    by_namespace: BTreeMap<String, Grants>,
     roles: BTreeMap<RoleName, Arc<[PolicyRule]>>,
 }
 
@@ -97,9 +97,9 @@ impl Rules {
     fn bind(&mut self, binding: &Key, name: &str, role: &RoleRef, subjects: &[Subject]) {
         let rules = self.role(&binding.namespace, role);
         let grants = if binding.namespace.is_empty() {
-            &mut self.everywhere
+            &mut self.cluster_wide
         } else {
-            self.within.entry(binding.namespace.clone()).or_default()
+            self.by_namespace.entry(binding.namespace.clone()).or_default()
         };
         for subject in subjects {
             let Some((who, text)) = principal(subject, &binding.namespace) else { continue };
@@ -160,8 +160,8 @@ impl Rules {
 
     /// Returns all grants to a user, cluster-wide ones first.
     fn grants<'a>(&'a self, user: &'a User, namespace: &str) -> impl Iterator<Item = &'a Grant> + 'a {
-        let within = self.within.get(namespace);
-        let places = [Some(&self.everywhere), within].into_iter().flatten();
+        let within = self.by_namespace.get(namespace);
+        let places = [Some(&self.cluster_wide), within].into_iter().flatten();
         places.flat_map(move |grants| {
             let own = grants.get(&Principal::User(user.name.clone()));
             let groups = user.groups.iter().filter_map(|group| grants.get(&Principal::Group(group.clone())));

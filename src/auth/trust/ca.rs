@@ -45,7 +45,8 @@ pub struct CaBundle {
     pub former: Vec<(String, Wall)>,
     /// Each CA cross-signed by its predecessor, newest first, so that a client that knows only a former CA still trusts
     /// the servers.
-    pub bridges: Vec<String>,
+    #[serde(rename = "bridges")]
+pub cross_signed: Vec<String>,
 }
 
 impl CaBundle {
@@ -71,7 +72,7 @@ impl CaBundle {
                 .filter(|(_, until)| now < *until)
                 .take(MAX_FORMER_CAS)
                 .collect(),
-            bridges: [bridge].into_iter().chain(self.bridges.iter().cloned()).take(MAX_FORMER_CAS).collect(),
+            cross_signed: [bridge].into_iter().chain(self.cross_signed.iter().cloned()).take(MAX_FORMER_CAS).collect(),
         }
     }
 }
@@ -81,7 +82,7 @@ pub struct Ca {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
     /// The cross-signed certificates appended to every server certificate.
-    bridges: String,
+    cross_signed: String,
 }
 
 impl Ca {
@@ -92,7 +93,7 @@ impl Ca {
     pub fn new(key: KeyPair, cluster: &str, now: Wall) -> Result<Self, TrustError> {
         let params = ca_params(&key, cluster, now)?;
         let pem = params.self_signed(&key).map_err(certificate_error(|| format!("the CA of {cluster:?}")))?.pem();
-        Ok(Self { issuer: Issuer::new(params, key), pem, bridges: String::new() })
+        Ok(Self { issuer: Issuer::new(params, key), pem, cross_signed: String::new() })
     }
 
     /// Creates the next CA. Returns it with its certificate cross-signed by this one.
@@ -111,7 +112,7 @@ impl Ca {
     /// Sets the cross-signed certificates to append to server certificates.
     #[must_use]
     pub fn with_cross_signed(self, bridges: &[String]) -> Self {
-        Self { bridges: bridges.concat(), ..self }
+        Self { cross_signed: bridges.concat(), ..self }
     }
 
     /// Loads an existing CA from PEM.
@@ -128,7 +129,7 @@ impl Ca {
         if parsed.public_key().raw != public {
             return Err(TrustError::ForeignKey);
         }
-        Ok(Self { issuer, pem: certificate.to_owned(), bridges: String::new() })
+        Ok(Self { issuer, pem: certificate.to_owned(), cross_signed: String::new() })
     }
 
     /// Returns the CA's certificate in PEM.
@@ -162,7 +163,7 @@ impl Ca {
             params.subject_alt_names.push(SanType::DnsName(host));
         }
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
-        Ok(self.sign(&params, key, || format!("the server certificate of {common:?}"))? + &self.bridges)
+        Ok(self.sign(&params, key, || format!("the server certificate of {common:?}"))? + &self.cross_signed)
     }
 
     /// Issues a member's admin certificate. Its organizational unit is the node id, so that it becomes invalid when the

@@ -56,9 +56,9 @@ pub fn encrypt(
     leader: &SigningKey,
     worker: &NodeId,
 ) -> Option<KeyEnvelope> {
-    let ids: Vec<KeyId> = ring.seals.iter().map(EncryptionKey::id).collect();
+    let ids: Vec<KeyId> = ring.secret_keys.iter().map(EncryptionKey::id).collect();
     let keys =
-        |name: &str| STANDARD.encode(ring.seals.iter().flat_map(|seal| seal.derive(name).0).collect::<Vec<u8>>());
+        |name: &str| STANDARD.encode(ring.secret_keys.iter().flat_map(|seal| seal.derive(name).0).collect::<Vec<u8>>());
     let digest = digest_of(&ids, secrets);
     let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).collect() };
     KeyEnvelope::encrypt(&content, digest, leader, worker)
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn grant_decrypts_only_for_its_worker_and_stays_within_cost() {
-        let ring = KeyRing { seals: vec![EncryptionKey([1; 32]), EncryptionKey([2; 32])], ..KeyRing::default() };
+        let ring = KeyRing { secret_keys: vec![EncryptionKey([1; 32]), EncryptionKey([2; 32])], ..KeyRing::default() };
         let secrets: BTreeSet<String> = (0..300).map(|n| format!("shop/secret-{n}")).collect();
         let envelope = encrypt(&ring, &secrets, &key(1), &id(2)).unwrap();
         assert_eq!(decrypt(&envelope, &key(2)), Some(ring.grant(&secrets)));

@@ -30,13 +30,15 @@ pub struct KeyRing {
     /// A version number that grows with every change.
     pub serial: u64,
     /// The encryption keys for Secrets, oldest first.
-    pub seals: Vec<EncryptionKey>,
+    #[serde(rename = "seals")]
+pub secret_keys: Vec<EncryptionKey>,
     /// The key used for encryption: the newest, once every trusted member has it.
     pub current: Option<KeyId>,
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates and key, once a member that held the key has handed it over.
-    pub authority: Option<(CaBundle, PrivateKeyPem)>,
+    #[serde(rename = "authority")]
+pub ca: Option<(CaBundle, PrivateKeyPem)>,
 }
 
 /// A private key in PEM. Its `Debug` output is redacted.
@@ -55,13 +57,15 @@ pub struct KeyRingSummary {
     /// The ring's version number.
     pub serial: u64,
     /// The ids of the ring's keys.
-    pub seals: Vec<KeyId>,
+    #[serde(rename = "seals")]
+pub key_ids: Vec<KeyId>,
     /// The key used for encryption.
     pub current: Option<KeyId>,
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates.
-    pub authorities: Option<CaBundle>,
+    #[serde(rename = "authorities")]
+pub ca_bundle: Option<CaBundle>,
 }
 
 /// A worker's keys, by the cluster key they are derived from and then by the Secret's `namespace/name`.
@@ -72,23 +76,23 @@ impl KeyRing {
     pub fn summary(&self) -> KeyRingSummary {
         KeyRingSummary {
             serial: self.serial,
-            seals: self.seals.iter().map(EncryptionKey::id).collect(),
+            key_ids: self.secret_keys.iter().map(EncryptionKey::id).collect(),
             current: self.current.clone(),
             since: self.since,
-            authorities: self.authority.as_ref().map(|(authorities, _)| authorities.clone()),
+            ca_bundle: self.ca.as_ref().map(|(authorities, _)| authorities.clone()),
         }
     }
 
     /// Derives the keys of the given Secrets.
     pub fn grant(&self, secrets: &BTreeSet<String>) -> Grant {
         let keys = |seal: &EncryptionKey| secrets.iter().map(|name| (name.clone(), seal.derive(name))).collect();
-        self.seals.iter().map(|seal| (seal.id(), keys(seal))).collect()
+        self.secret_keys.iter().map(|seal| (seal.id(), keys(seal))).collect()
     }
 
     /// Returns the signing CA, if the ring has its key.
     pub fn signer(&self) -> Option<Ca> {
-        let (authorities, key) = self.authority.as_ref()?;
-        Some(Ca::of_pem(&authorities.current, &key.0).ok()?.with_cross_signed(&authorities.bridges))
+        let (authorities, key) = self.ca.as_ref()?;
+        Some(Ca::of_pem(&authorities.current, &key.0).ok()?.with_cross_signed(&authorities.cross_signed))
     }
 }
 
@@ -102,7 +106,8 @@ pub struct KeyEnvelope {
     /// The Secrets that a worker's envelope covers.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<String>,
-    sealed: String,
+    #[serde(rename = "sealed")]
+ciphertext: String,
 }
 
 impl KeyEnvelope {
@@ -115,7 +120,7 @@ impl KeyEnvelope {
     pub fn encrypt(content: &impl Serialize, digest: String, key: &SigningKey, to: &NodeId) -> Option<Self> {
         let sealed = EncryptionKey::between(key, to)?.encrypt(&Self::register(to), &json(content));
         let from = NodeId(key.verifying_key().to_bytes());
-        Some(Self { from, digest, secrets: BTreeSet::new(), sealed: STANDARD.encode(sealed) })
+        Some(Self { from, digest, secrets: BTreeSet::new(), ciphertext: STANDARD.encode(sealed) })
     }
 
     /// Sets the Secrets that the envelope covers.
@@ -132,7 +137,7 @@ impl KeyEnvelope {
     /// Decrypts the envelope with the recipient's key.
     pub fn decrypt<T: DeserializeOwned>(&self, key: &SigningKey) -> Option<T> {
         let label = Self::register(&NodeId(key.verifying_key().to_bytes()));
-        let text = EncryptionKey::between(key, &self.from)?.decrypt(&label, &STANDARD.decode(&self.sealed).ok()?)?;
+        let text = EncryptionKey::between(key, &self.from)?.decrypt(&label, &STANDARD.decode(&self.ciphertext).ok()?)?;
         serde_json::from_slice(&text).ok()
     }
 }

@@ -32,7 +32,7 @@ pub struct TrustState {
 impl TrustState {
     /// Returns the CA certificates, or `None` while they exist only in each member's identity file.
     pub fn ca_bundle(&self) -> Option<&CaBundle> {
-        self.summary.authorities.as_ref()
+        self.summary.ca_bundle.as_ref()
     }
 
     /// Returns the time until which a genuine certificate is valid, or `None` if it is revoked or its member was

@@ -61,7 +61,7 @@ async fn an_account_is_reused_until_the_server_forgets_it() {
     let (view, server) = (Snapshot::starting_at(Default::default()), Server::default());
     let (handle, door) = channel(view.clone());
     tokio::spawn(store(door, view));
-    let cert_issuer = CertIssuer { handle, node: "n1".into(), authority: Box::new(|| None), clock: || Wall(0) };
+    let cert_issuer = CertIssuer { handle, node: "n1".into(), ca: Box::new(|| None), clock: || Wall(0) };
     for (is_reset, registrations) in [(false, 1), (false, 1), (true, 2), (false, 2)] {
         server.0.lock().unwrap().1 &= !is_reset;
         new_order(&cert_issuer, DIRECTORY, server.clone(), &[Identifier::Dns("a.example".into())]).await.unwrap();

@@ -38,12 +38,12 @@ impl Election {
             // A term cannot have two leaders. One of them is lying, and there is no reason to prefer the second.
             return false;
         }
-        if let RoleState::Follower(Follower { leader: Some(_), heard: Some(heard), gone: false, .. }) = self.state {
+        if let RoleState::Follower(Follower { leader: Some(_), last_heard: Some(heard), gone: false, .. }) = self.state {
             self.timeout.record_silence(self.now, self.now.since(heard));
         }
         let deadline = Some(self.now + self.follower_timeout(Some(&leader)));
         self.state =
-            RoleState::Follower(Follower { leader: Some(leader), heard: Some(self.now), gone: false, deadline });
+            RoleState::Follower(Follower { leader: Some(leader), last_heard: Some(self.now), gone: false, deadline });
         true
     }
 
@@ -136,7 +136,7 @@ impl Election {
         if follower.deadline.is_some_and(|deadline| self.now < deadline) {
             return;
         }
-        if let (Some(leader), Some(heard), false) = (follower.leader, follower.heard, follower.gone) {
+        if let (Some(leader), Some(heard), false) = (follower.leader, follower.last_heard, follower.gone) {
             self.timeout.on_leader_timeout(self.now, leader, heard);
         }
         match self.votes() {
@@ -151,7 +151,7 @@ impl Election {
     pub(super) fn has_live_leader(&self) -> bool {
         match &self.state {
             RoleState::Leader(_) => true,
-            RoleState::Follower(Follower { heard: Some(heard), gone: false, .. }) => {
+            RoleState::Follower(Follower { last_heard: Some(heard), gone: false, .. }) => {
                 self.now.since(*heard) < self.election_timeout() * 3 / 4
             }
             _ => false,

@@ -45,7 +45,7 @@ struct Write {
 #[derive(Clone, Debug)]
 pub(super) struct Peer {
     /// The time of the member's last response.
-    pub heard: Mono,
+    pub last_heard: Mono,
     /// Whether its connection was reset since then.
     pub gone: bool,
     /// The member's voter incarnation, once it has reported it.
@@ -63,7 +63,7 @@ pub(super) struct Peer {
 impl Peer {
     /// Creates the state for a new peer, which counts as having just responded.
     fn new(now: Mono) -> Self {
-        Self { heard: now, gone: false, seat: None, voters: VotersId::default(), held: None, sent: 0, transfer: None }
+        Self { last_heard: now, gone: false, seat: None, voters: VotersId::default(), held: None, sent: 0, transfer: None }
     }
 
     /// Returns the sequence number up to which the peer has the writes of `term` on disk.
@@ -211,9 +211,9 @@ impl Election {
             *peer = Peer { seat: Some(seat), transfer: peer.transfer, ..Peer::new(self.now) };
         }
         if !std::mem::take(&mut peer.gone) {
-            self.timeout.record_silence(self.now, self.now.since(peer.heard));
+            self.timeout.record_silence(self.now, self.now.since(peer.last_heard));
         }
-        peer.heard = self.now;
+        peer.last_heard = self.now;
         peer.voters = peer.voters.max(voters);
         peer.held = peer.held.max(Some(held));
         self.take_over();
@@ -335,7 +335,7 @@ impl Election {
         let timeout = self.election_timeout() + self.timing.election_timeout;
         let RoleState::Leader(leader) = &self.state else { return };
         let heard = |voter: &NodeId| {
-            *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.heard) <= timeout)
+            *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.last_heard) <= timeout)
         };
         if !self.ballot.voters.has_majority(heard) {
             return self.step_down();

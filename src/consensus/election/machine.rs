@@ -64,7 +64,7 @@ pub struct Election {
     pub(super) out: Vec<Output>,
     /// The rule that a test has disabled.
     #[cfg(test)]
-    pub(super) broken: Option<Rule>,
+    pub(super) disabled_rule: Option<Rule>,
 }
 
 /// The node's Raft role and its state.
@@ -74,12 +74,12 @@ pub(super) enum RoleState {
     /// Runs a pre-vote: asks whether the voters would vote for it.
     PreCandidate {
         granted: BTreeSet<NodeId>,
-        again: Mono,
+        retry_at: Mono,
     },
     /// Requests votes in its term. Each vote comes with the stamp of the voter's register state.
     Candidate {
         granted: BTreeMap<NodeId, Stamp>,
-        again: Mono,
+        retry_at: Mono,
         deadline: Mono,
     },
     Leader(Box<Leader>),
@@ -90,7 +90,7 @@ pub(super) enum RoleState {
 pub(super) struct Follower {
     pub leader: Option<NodeId>,
     /// The time of the leader's last message.
-    pub heard: Option<Mono>,
+    pub last_heard: Option<Mono>,
     /// Whether the leader's agent is known to be dead.
     pub gone: bool,
     /// The election deadline. `None` before the first input.
@@ -135,7 +135,7 @@ impl Election {
             rng: StdRng::seed_from_u64(seed),
             out: Vec::new(),
             #[cfg(test)]
-            broken: None,
+            disabled_rule: None,
         }
     }
 
@@ -223,11 +223,11 @@ impl Election {
     fn discount_stall(&mut self, time: Duration) {
         match &mut self.state {
             RoleState::Follower(follower) if !follower.gone => {
-                follower.heard = follower.heard.map(|heard| heard + time);
+                follower.last_heard = follower.last_heard.map(|heard| heard + time);
                 follower.deadline = follower.deadline.map(|deadline| deadline + time);
             }
             RoleState::Candidate { deadline, .. } => *deadline = *deadline + time,
-            RoleState::Leader(leader) => leader.peers.values_mut().for_each(|peer| peer.heard = peer.heard + time),
+            RoleState::Leader(leader) => leader.peers.values_mut().for_each(|peer| peer.last_heard = peer.last_heard + time),
             _ => {}
         }
     }
@@ -319,9 +319,9 @@ impl Election {
                 self.tick_follower();
             }
             RoleState::Follower(_) => self.tick_follower(),
-            RoleState::PreCandidate { again, .. } if self.now >= *again => self.start_pre_vote(),
+            RoleState::PreCandidate { retry_at, .. } if self.now >= *retry_at => self.start_pre_vote(),
             RoleState::Candidate { deadline, .. } if self.now >= *deadline => self.start_pre_vote(),
-            RoleState::Candidate { again, .. } if self.now >= *again => self.request_votes(),
+            RoleState::Candidate { retry_at, .. } if self.now >= *retry_at => self.request_votes(),
             RoleState::Leader(_) => self.tick_leader(),
             _ => {}
         }
@@ -428,11 +428,11 @@ impl Election {
         self.ballot.voted_for = None;
         self.saver.ballot_changed();
         if let RoleState::Follower(follower) = &mut self.state {
-            if let (Some(leader), Some(heard), false) = (follower.leader, follower.heard, follower.gone) {
+            if let (Some(leader), Some(heard), false) = (follower.leader, follower.last_heard, follower.gone) {
                 self.timeout.on_leader_timeout(self.now, leader, heard);
             }
             follower.leader = None;
-            follower.heard = None;
+            follower.last_heard = None;
             follower.gone = false;
         } else if self.obeys(Rule::StepDown) {
             self.step_down();

@@ -46,20 +46,20 @@ pub struct AckedState {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Recall {
     /// The peers that have responded.
-    pub heard: BTreeSet<NodeId>,
+    pub responded: BTreeSet<NodeId>,
     /// Deadline for the responses. `None` while there is no peer to ask.
-    pub until: Option<Mono>,
-    pub again: Mono,
+    pub deadline: Option<Mono>,
+    pub retry_at: Mono,
 }
 
 impl Election {
     /// Returns whether the rollback check allows this node to vote: all other voters have responded, or the deadline
     /// has passed. A sole voter waits for all members, because they may have become voters.
     pub(super) fn has_recalled(&self) -> bool {
-        let heard = |node: &NodeId| *node == self.me || self.recall.heard.contains(node);
+        let heard = |node: &NodeId| *node == self.me || self.recall.responded.contains(node);
         let targets = if self.is_sole() { &self.members } else { &self.ballot.voters.members };
         !self.obeys(Rule::RecallFirst)
-            || self.recall.until.is_some_and(|until| self.now >= until)
+            || self.recall.deadline.is_some_and(|until| self.now >= until)
             || targets.iter().all(heard)
     }
 
@@ -68,14 +68,14 @@ impl Election {
         // The deadline starts once there is a voter to ask. For a sole voter it starts at once.
         let others = self.reachable.iter().any(|node| *node != self.me && self.ballot.voters.members.contains(node));
         if others || self.is_sole() {
-            self.recall.until.get_or_insert(self.now + self.timing.election_timeout);
+            self.recall.deadline.get_or_insert(self.now + self.timing.election_timeout);
         }
-        if self.now < self.recall.again {
+        if self.now < self.recall.retry_at {
             return;
         }
-        let in_time = self.recall.until.is_none_or(|until| self.now < until);
-        self.recall.again = self.now + if in_time { RESEND_INTERVAL } else { SLOW_RESEND_INTERVAL };
-        let targets = |node: &&NodeId| **node != self.me && !self.recall.heard.contains(*node);
+        let in_time = self.recall.deadline.is_none_or(|until| self.now < until);
+        self.recall.retry_at = self.now + if in_time { RESEND_INTERVAL } else { SLOW_RESEND_INTERVAL };
+        let targets = |node: &&NodeId| **node != self.me && !self.recall.responded.contains(*node);
         let targets: Vec<NodeId> = self.reachable.iter().filter(targets).copied().collect();
         for node in targets {
             self.send(node, Message::Recall { term: self.ballot.term, held: self.registers.stamp() });
@@ -114,7 +114,7 @@ impl Election {
     }
 
     pub(super) fn on_recalled(&mut self, from: NodeId, acked: Option<AckedState>, registers: Registers) {
-        self.recall.heard.insert(from);
+        self.recall.responded.insert(from);
         self.restore_registers(registers);
         let durable = self.saver.durable();
         let is_rolled_back = |acked: AckedState| {

@@ -69,7 +69,7 @@ impl Election {
         }
         let is_absent = |voter: &NodeId| {
             !self.reachable.contains(voter)
-                && leader.peers.get(voter).is_some_and(|peer| self.now.since(peer.heard) >= REPLACE_AFTER)
+                && leader.peers.get(voter).is_some_and(|peer| self.now.since(peer.last_heard) >= REPLACE_AFTER)
         };
         if voters.len() < wanted {
             return None;
@@ -133,7 +133,7 @@ impl Election {
         let RoleState::Leader(leader) = &self.state else { return };
         let heard = |voter: &NodeId| {
             let peer = leader.peers.get(voter).filter(|peer| self.is_ready(leader, peer))?;
-            self.members.contains(voter).then_some((*voter, peer.heard))
+            self.members.contains(voter).then_some((*voter, peer.last_heard))
         };
         let ready: BTreeMap<NodeId, Mono> = self.ballot.voters.members.iter().filter_map(heard).collect();
         let next = match leader.transfer_target {

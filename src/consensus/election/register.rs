@@ -105,7 +105,7 @@ pub(super) struct RegisterSet {
     /// The registers known to be committed.
     committed: Registers,
     /// The stamp up to which commits have been applied.
-    known: Stamp,
+    commit_stamp: Stamp,
 }
 
 /// The changes to the committed registers in one commit.
@@ -198,7 +198,7 @@ impl RegisterSet {
 
     /// Returns the stamp up to which all writes are known to be committed.
     pub fn known(&self) -> Stamp {
-        self.known
+        self.commit_stamp
     }
 
     /// Restamps all registers with a new leader's term and returns the writes in order, with the takeover register
@@ -258,7 +258,7 @@ impl RegisterSet {
         for (key, register) in writes {
             self.commit(key, register, &mut delta);
         }
-        self.known = self.known.max(known);
+        self.commit_stamp = self.commit_stamp.max(known);
         delta
     }
 
@@ -266,10 +266,10 @@ impl RegisterSet {
     /// or `None` if the commit index did not advance.
     pub fn learn(&mut self, seq: u64) -> Option<CommitDelta> {
         let known = Stamp { term: self.stamp.term, seq: seq.min(self.stamp.seq) };
-        if known <= self.known || known.seq == 0 {
+        if known <= self.commit_stamp || known.seq == 0 {
             return None;
         }
-        self.known = known;
+        self.commit_stamp = known;
         let covered = |register: &Register| register.stamp.term == known.term && register.stamp <= known;
         let covered: Registers = paired(&self.all, &self.committed)
             .filter(|(_, register, committed)| covered(register) && *committed != Some(*register))

@@ -40,6 +40,6 @@ impl super::Election {
 
     #[cfg(test)]
     pub(super) fn obeys(&self, rule: Rule) -> bool {
-        self.broken != Some(rule)
+        self.disabled_rule != Some(rule)
     }
 }

@@ -25,7 +25,7 @@ pub(super) struct Saver {
     ballot_changed: bool,
     registers_changed: bool,
     /// Whether more registers are known to be committed than the disk records.
-    knowledge_changed: bool,
+    commit_changed: bool,
     /// The state that will be durable once the save in flight completes.
     saving: Option<Durable>,
     durable: Durable,
@@ -68,7 +68,7 @@ impl Saver {
     /// Records that only the commit index has changed. The next save includes it. If a crash loses it, the next leader
     /// restores it.
     pub fn commit_index_changed(&mut self) {
-        self.knowledge_changed = true;
+        self.commit_changed = true;
     }
 
     /// Returns the ID of the last save.
@@ -108,7 +108,7 @@ impl Saver {
             return Some((SaveId(self.issued), true, false));
         }
         self.saving = Some(state);
-        let known = std::mem::take(&mut self.knowledge_changed);
+        let known = std::mem::take(&mut self.commit_changed);
         let registers = std::mem::take(&mut self.registers_changed) || known;
         Some((SaveId(self.issued), false, registers))
     }

@@ -31,7 +31,7 @@ pub(super) struct AdaptiveTimeout {
     longest: [Duration; 2],
     since: Mono,
     /// The last leader that this node timed out, and the time of its last message.
-    given_up: Option<(NodeId, Mono)>,
+    timed_out_leader: Option<(NodeId, Mono)>,
 }
 
 impl AdaptiveTimeout {
@@ -61,18 +61,18 @@ impl AdaptiveTimeout {
     /// Records that this node, or others, consider `leader` dead. A leader that was heard just now is transferring
     /// leadership instead.
     pub fn on_leader_timeout(&mut self, now: Mono, leader: NodeId, heard: Mono) {
-        self.given_up = Some((leader, heard)).filter(|_| now.since(heard) > TICK + STALL_MARGIN);
+        self.timed_out_leader = Some((leader, heard)).filter(|_| now.since(heard) > TICK + STALL_MARGIN);
     }
 
     /// Records that a member's agent has died.
     pub fn died(&mut self, node: NodeId) {
-        self.given_up.take_if(|(given_up, _)| *given_up == node);
+        self.timed_out_leader.take_if(|(given_up, _)| *given_up == node);
     }
 
     /// Records a message from `node` while another node leads. If it is the leader that was timed out, it was only
     /// slow.
     pub fn on_message(&mut self, now: Mono, node: NodeId) {
-        if let Some((_, heard)) = self.given_up.take_if(|(given_up, _)| *given_up == node)
+        if let Some((_, heard)) = self.timed_out_leader.take_if(|(given_up, _)| *given_up == node)
             && now.since(heard) <= MAX_BUSY_SILENCE
         {
             self.record_silence(now, now.since(heard).max(FALSE_FAILOVER_SILENCE));
@@ -81,7 +81,7 @@ impl AdaptiveTimeout {
 
     /// Forgets the timed-out leader, on entering a new generation.
     pub fn reset_leader(&mut self) {
-        self.given_up = None;
+        self.timed_out_leader = None;
     }
 
     /// Returns the election timeout, which is at least `min`.

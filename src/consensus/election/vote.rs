@@ -16,8 +16,8 @@ impl Election {
         if self.is_sole() {
             return self.campaign();
         }
-        let again = self.now + RESEND_INTERVAL + self.jitter();
-        self.state = RoleState::PreCandidate { granted: BTreeSet::from([self.me]), again };
+        let retry_at = self.now + RESEND_INTERVAL + self.jitter();
+        self.state = RoleState::PreCandidate { granted: BTreeSet::from([self.me]), retry_at };
         let request = Message::PreVote { term: self.ballot.term.next(), voters: self.ballot.voters.clone() };
         self.send_to_voters(&request);
     }
@@ -36,7 +36,7 @@ impl Election {
     fn defer_campaign(&mut self) {
         let later = self.now + PRE_VOTE_HOLDOFF;
         match &mut self.state {
-            RoleState::PreCandidate { again, .. } => *again = later.max(*again),
+            RoleState::PreCandidate { retry_at, .. } => *retry_at = later.max(*retry_at),
             RoleState::Follower(Follower { deadline: Some(deadline), .. }) => *deadline = later.max(*deadline),
             _ => {}
         }
@@ -59,7 +59,7 @@ impl Election {
         self.ballot.voted_for = Some(self.me);
         self.saver.ballot_changed();
         let deadline = self.now + self.follower_timeout(None).max(self.election_timeout());
-        self.state = RoleState::Candidate { granted: BTreeMap::new(), again: self.now, deadline };
+        self.state = RoleState::Candidate { granted: BTreeMap::new(), retry_at: self.now, deadline };
         self.request_votes();
     }
 
@@ -73,8 +73,8 @@ impl Election {
 
     /// Requests votes from the voters that have not responded.
     pub(super) fn request_votes(&mut self) {
-        let RoleState::Candidate { granted, again, .. } = &mut self.state else { return };
-        *again = self.now + RESEND_INTERVAL;
+        let RoleState::Candidate { granted, retry_at, .. } = &mut self.state else { return };
+        *retry_at = self.now + RESEND_INTERVAL;
         let silent: Vec<NodeId> =
             self.ballot.voters.members.iter().filter(|v| **v != self.me && !granted.contains_key(v)).copied().collect();
         for voter in silent {

@@ -133,13 +133,13 @@ pub enum Output {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Config {
     /// Interval between probes of each member in a small cluster.
-    pub probe: Duration,
+    pub probe_interval: Duration,
     /// Time without an ack until a member is unreachable.
-    pub unreachable: Duration,
+    pub unreachable_after: Duration,
     /// Additional time until it is lost.
-    pub lost: Duration,
+    pub lost_after: Duration,
     /// Time without an ack until a member is lost, if its host refuses connections.
-    pub grace: Duration,
+    pub refused_grace: Duration,
     /// Maximum number of peers that are all probed directly. Larger clusters use SWIM.
     pub direct: usize,
     /// Whether Lifeguard's local health awareness is on. Turned off only to measure its benefit.
@@ -148,8 +148,8 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let (probe, unreachable, lost) = (Duration::from_millis(400), Duration::from_secs(2), Duration::from_secs(5));
-        Self { probe, unreachable, lost, grace: Duration::from_secs(30), direct: 16, local_health: true }
+        let (probe_interval, unreachable_after, lost_after) = (Duration::from_millis(400), Duration::from_secs(2), Duration::from_secs(5));
+        Self { probe_interval, unreachable_after, lost_after, refused_grace: Duration::from_secs(30), direct: 16, local_health: true }
     }
 }
 
@@ -174,7 +174,7 @@ pub struct Membership {
     swim: Swim,
     relays: Relays,
     /// Sequence number of the last probe. Numbers are not reused, even across restarts, while the machine stays up.
-    probe: u64,
+    last_probe_number: u64,
     /// The time of the last input.
     last: Option<Mono>,
 }
@@ -190,7 +190,7 @@ impl Membership {
             peers: BTreeMap::new(),
             swim: Swim::new(me, seed.rotate_left(1), config.local_health),
             relays: Relays::default(),
-            probe: 0,
+            last_probe_number: 0,
             last: None,
         }
     }
@@ -225,7 +225,7 @@ impl Membership {
             return;
         }
         // Part of each gap still counts, or a node that is always this slow would never detect a failure.
-        let missed = gap.saturating_sub(self.config.probe);
+        let missed = gap.saturating_sub(self.config.probe_interval);
         if gap > STALL_THRESHOLD {
             self.peers.values_mut().for_each(|peer| peer.shift(missed));
             self.relays.shift(missed);
@@ -243,7 +243,7 @@ impl Membership {
             }
             Message::Ack(number) => self.on_ack(now, from, number),
             Message::Ask { number, about } if self.is_member(&from) && self.is_member(&about) => {
-                let probe = next_number(&mut self.probe, now);
+                let probe = next_number(&mut self.last_probe_number, now);
                 self.relays.start(now, from, number, about, probe).into_iter().collect()
             }
             Message::Ask { .. } => Vec::new(),
@@ -304,7 +304,7 @@ impl Membership {
         let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
         for (index, id) in (1..).zip(members) {
             // Spread the first probes, and thus all later ones, over one period.
-            let wait = self.config.probe * index / count;
+            let wait = self.config.probe_interval * index / count;
             self.peers.entry(*id).or_insert_with(|| Peer::new(now + wait));
         }
     }
@@ -324,8 +324,8 @@ impl Membership {
     fn tick(&mut self, now: Mono) -> Vec<Output> {
         let mut outputs = self.relays.tick(now);
         for (id, peer) in &mut self.peers {
-            if peer.is_due(now, self.config.probe) {
-                let number = next_number(&mut self.probe, now);
+            if peer.is_due(now, self.config.probe_interval) {
+                let number = next_number(&mut self.last_probe_number, now);
                 peer.probed(now, number);
                 outputs.push(Output::Send { to: *id, message: Message::Probe(number) });
             }
@@ -333,7 +333,7 @@ impl Membership {
         }
         self.probe_indirectly(now, &mut outputs);
         if self.peers.is_empty() {
-            outputs.extend(self.swim.tick(now, &self.config, || next_number(&mut self.probe, now)));
+            outputs.extend(self.swim.tick(now, &self.config, || next_number(&mut self.last_probe_number, now)));
         }
         outputs
     }
@@ -346,7 +346,7 @@ impl Membership {
             if !peer.needs_indirect_probe(now) {
                 continue;
             }
-            let number = next_number(&mut self.probe, now);
+            let number = next_number(&mut self.last_probe_number, now);
             peer.probed_indirectly(now, number);
             let helpers = alive.iter().filter(|helper| *helper != id).sample(&mut self.random, HELPERS);
             let message = Message::Ask { number, about: *id };
@@ -367,11 +367,11 @@ fn update_state(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Opti
     let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSAL_TTL);
     // A refused connection does not bring back a member that is already lost.
     let lost_timeout =
-        if refuses && peer.state != State::Lost { config.grace } else { config.unreachable + config.lost };
-    let is_degraded = peer.is_degraded(now, silence >= config.unreachable);
+        if refuses && peer.state != State::Lost { config.refused_grace } else { config.unreachable_after + config.lost_after };
+    let is_degraded = peer.is_degraded(now, silence >= config.unreachable_after);
     let state = if silence >= lost_timeout && !peer.is_vouched_for(now) {
         State::Lost
-    } else if silence >= config.unreachable || is_degraded || refuses && silence >= config.probe {
+    } else if silence >= config.unreachable_after || is_degraded || refuses && silence >= config.probe_interval {
         State::Unreachable
     } else {
         State::Alive

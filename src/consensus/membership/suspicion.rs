@@ -22,9 +22,9 @@ pub(super) struct MemberRecord {
     incarnation: u64,
     accusers: BTreeSet<NodeId>,
     /// The time at which the member was first suspected in this incarnation.
-    accused: Option<Mono>,
+    suspected_at: Option<Mono>,
     /// The time at which the member became unreachable.
-    unreachable: Option<Mono>,
+    unreachable_since: Option<Mono>,
     /// The time at which its host last refused a connection from this node, in this incarnation.
     refused: Option<Mono>,
     /// The time of the last change to this record.
@@ -38,8 +38,8 @@ impl MemberRecord {
             state: State::Alive,
             incarnation: 0,
             accusers: BTreeSet::new(),
-            accused: None,
-            unreachable: None,
+            suspected_at: None,
+            unreachable_since: None,
             refused: None,
             updated: None,
         }
@@ -48,8 +48,8 @@ impl MemberRecord {
     /// Creates the record of a member that this node has itself found silent. `refused` is the time of the last refused
     /// connection.
     pub fn silent(me: NodeId, state: State, since: Mono, refused: Option<Mono>, config: &Config) -> Self {
-        let unreachable = (state != State::Alive).then(|| since + config.unreachable);
-        Self { state, accusers: [me].into(), accused: Some(since), unreachable, refused, ..Self::alive() }
+        let unreachable_since = (state != State::Alive).then(|| since + config.unreachable_after);
+        Self { state, accusers: [me].into(), suspected_at: Some(since), unreachable_since, refused, ..Self::alive() }
     }
 
     /// Returns whether no node suspects the member.
@@ -74,7 +74,7 @@ impl MemberRecord {
         }
         let newer = rumour.incarnation > self.incarnation;
         if newer {
-            (self.incarnation, self.accused, self.unreachable) = (rumour.incarnation, None, None);
+            (self.incarnation, self.suspected_at, self.unreachable_since) = (rumour.incarnation, None, None);
             self.refused = None;
             self.accusers.clear();
         }
@@ -110,7 +110,7 @@ impl MemberRecord {
     /// Clears all suspicions because the member has acked a probe from this node.
     pub fn clear_suspicion(&mut self) {
         if !self.is_unsuspected() {
-            (self.accused, self.unreachable, self.refused) = (None, None, None);
+            (self.suspected_at, self.unreachable_since, self.refused) = (None, None, None);
             self.accusers.clear();
         }
     }
@@ -123,7 +123,7 @@ impl MemberRecord {
     fn add(&mut self, now: Mono, accuser: NodeId) -> bool {
         let new = self.accusers.len() < MAX_ACCUSERS && self.accusers.insert(accuser);
         if new {
-            self.accused.get_or_insert(now);
+            self.suspected_at.get_or_insert(now);
         }
         new
     }
@@ -134,16 +134,16 @@ impl MemberRecord {
         let refuses = self.refused.is_some_and(|at| now.since(at) < REFUSAL_TTL);
         // If connections are refused, there is no agent that could refute.
         let late = self
-            .accused
+            .suspected_at
             .is_some_and(|since| refuses || now.since(since) >= SUSPICION_TIMEOUTS[count.saturating_sub(1)]);
         if late {
-            self.unreachable.get_or_insert(now);
+            self.unreachable_since.get_or_insert(now);
         }
         let lost_timeout = match self.state {
-            State::Alive | State::Unreachable if refuses => config.grace.saturating_sub(config.unreachable),
-            _ => config.lost,
+            State::Alive | State::Unreachable if refuses => config.refused_grace.saturating_sub(config.unreachable_after),
+            _ => config.lost_after,
         };
-        let state = match self.unreachable {
+        let state = match self.unreachable_since {
             Some(since) if now.since(since) >= lost_timeout => State::Lost,
             Some(_) => State::Unreachable,
             None => State::Alive,
@@ -155,14 +155,14 @@ impl MemberRecord {
     /// Returns the time of the last change if the record should be gossiped: while the member is suspected, and for
     /// `ttl` after the last change.
     pub fn gossip_time(&self, now: Mono, ttl: Duration) -> Option<Mono> {
-        let updated_at = self.updated.or(self.accused)?;
+        let updated_at = self.updated.or(self.suspected_at)?;
         (!self.is_unsuspected() || now.since(updated_at) < ttl).then_some(updated_at)
     }
 
     /// Moves all timers forward by `missed`, the time for which this node was stalled.
     pub fn shift(&mut self, missed: Duration) {
-        self.accused = self.accused.map(|since| since + missed);
-        self.unreachable = self.unreachable.map(|since| since + missed);
+        self.suspected_at = self.suspected_at.map(|since| since + missed);
+        self.unreachable_since = self.unreachable_since.map(|since| since + missed);
         self.refused = self.refused.map(|at| at + missed);
     }
 }

@@ -50,7 +50,7 @@ pub(super) struct Swim {
     records: BTreeMap<NodeId, MemberRecord>,
     workers: BTreeSet<NodeId>,
     /// Members to probe out of turn, oldest first, because an untrusted rumor contradicts their record.
-    questioned: VecDeque<NodeId>,
+    priority_probes: VecDeque<NodeId>,
     /// The members still to probe in this round, the next one last.
     order: Vec<NodeId>,
     next: Mono,
@@ -80,7 +80,7 @@ impl Swim {
             local_health,
             records: BTreeMap::new(),
             workers: BTreeSet::new(),
-            questioned: VecDeque::new(),
+            priority_probes: VecDeque::new(),
             order: Vec::new(),
             next: Mono::default(),
             probes: Vec::new(),
@@ -94,7 +94,7 @@ impl Swim {
             self.records.entry(id).or_insert(record);
         }
         self.probes.retain(|probe| self.records.contains_key(&probe.peer));
-        self.questioned.retain(|peer| self.records.contains_key(peer));
+        self.priority_probes.retain(|peer| self.records.contains_key(peer));
         self.order.clear();
     }
 
@@ -119,7 +119,7 @@ impl Swim {
             self.probe(now, peer, number(), &mut out);
         }
         for _ in 0..MAX_PROBE_BURST {
-            let Some(peer) = self.questioned.pop_front() else { break };
+            let Some(peer) = self.priority_probes.pop_front() else { break };
             // An older probe may have been lost, and takes seconds to time out while the local health is poor.
             if !self
                 .probes
@@ -223,9 +223,9 @@ impl Swim {
             self.health_score = self.health_score.saturating_sub(1);
             let was_away = self.state(&from).is_some_and(|state| state != State::Alive);
             self.records.entry(from).and_modify(MemberRecord::clear_suspicion);
-            if was_away && !self.workers.is_empty() && self.questioned.is_empty() {
+            if was_away && !self.workers.is_empty() && self.priority_probes.is_empty() {
                 // A partition may have healed, and no refutation will clear suspicions that only workers raised.
-                self.questioned.extend(self.records.iter().filter(|(_, s)| !s.is_unsuspected()).map(|(id, _)| *id));
+                self.priority_probes.extend(self.records.iter().filter(|(_, s)| !s.is_unsuspected()).map(|(id, _)| *id));
             }
         }
         answered
@@ -289,9 +289,9 @@ impl Swim {
                 }
             } else if (!is_believed || about == from)
                 && record.is_questioned_by(&rumour, self.me)
-                && !self.questioned.contains(&about)
+                && !self.priority_probes.contains(&about)
             {
-                self.questioned.push_back(about);
+                self.priority_probes.push_back(about);
             }
         }
         if !stale.is_empty() {

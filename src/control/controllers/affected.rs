@@ -82,7 +82,7 @@ impl Triggers<'_> {
         }
         for row in ROWS {
             for watch in row.watches.iter().filter(|watch| watch.kind.is_none_or(|kind| kind == key.kind)) {
-                self.keys.extend((watch.wakes)(event, self.view).into_iter().map(|key| (row.controller, key)));
+                self.keys.extend((watch.mapper)(event, self.view).into_iter().map(|key| (row.controller, key)));
             }
         }
     }

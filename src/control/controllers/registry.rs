@@ -129,7 +129,7 @@ pub struct Watch {
     /// The watched kind, or `None` for all kinds.
     pub kind: Option<&'static Kind>,
     /// Returns the keys whose plan may change after an event. The snapshot already reflects the event.
-    pub wakes: fn(&WatchEvent, &Snapshot) -> Vec<Key>,
+    pub mapper: fn(&WatchEvent, &Snapshot) -> Vec<Key>,
 }
 
 /// Builds the Event for an object whose planned change was rejected with the given message. Returns `None` where
@@ -185,8 +185,8 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Of(&[&kinds::STATEFUL_SET]),
         owns: Some(Owns { kinds: &[&kinds::POD, &kinds::CONTROLLER_REVISION], selector: stateful_set::selector }),
         watches: &[
-            Watch { kind: Some(&kinds::POD), wakes: stateful_set::set_awaiting_name },
-            Watch { kind: Some(&kinds::PERSISTENT_VOLUME_CLAIM), wakes: stateful_set::sets_of_claim },
+            Watch { kind: Some(&kinds::POD), mapper: stateful_set::set_awaiting_name },
+            Watch { kind: Some(&kinds::PERSISTENT_VOLUME_CLAIM), mapper: stateful_set::sets_of_claim },
         ],
         reconcile: stateful_set::reconcile,
         refused: Some(stateful_set::refused),
@@ -198,7 +198,7 @@ pub const ROWS: &[Row] = &[
         account: "namespace-controller",
         keys: Keys::Of(&[&kinds::NAMESPACE]),
         owns: None,
-        watches: &[Watch { kind: None, wakes: namespace::terminating_namespace }],
+        watches: &[Watch { kind: None, mapper: namespace::terminating_namespace }],
         reconcile: namespace::reconcile,
         refused: None,
         caretaker: CaretakerPolicy::Filtered(namespace::may_without_leader),
@@ -208,7 +208,7 @@ pub const ROWS: &[Row] = &[
         account: "generic-garbage-collector",
         keys: Keys::Any(garbage::concerns),
         owns: None,
-        watches: &[Watch { kind: None, wakes: garbage::relatives }],
+        watches: &[Watch { kind: None, mapper: garbage::relatives }],
         reconcile: garbage::reconcile,
         refused: None,
         caretaker: CaretakerPolicy::Filtered(garbage::may_without_leader),
@@ -219,8 +219,8 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Of(&[&kinds::CUSTOM_RESOURCE_DEFINITION]),
         owns: None,
         watches: &[
-            Watch { kind: Some(&kinds::CUSTOM_RESOURCE_DEFINITION), wakes: custom_resources::name_conflicts },
-            Watch { kind: None, wakes: custom_resources::terminating_crd },
+            Watch { kind: Some(&kinds::CUSTOM_RESOURCE_DEFINITION), mapper: custom_resources::name_conflicts },
+            Watch { kind: None, mapper: custom_resources::terminating_crd },
         ],
         reconcile: custom_resources::reconcile,
         refused: None,
@@ -231,7 +231,7 @@ pub const ROWS: &[Row] = &[
         account: "service-account-controller",
         keys: Keys::Of(&[&kinds::NAMESPACE]),
         owns: None,
-        watches: &[Watch { kind: Some(&kinds::SERVICE_ACCOUNT), wakes: service_account::namespace_of_deleted }],
+        watches: &[Watch { kind: Some(&kinds::SERVICE_ACCOUNT), mapper: service_account::namespace_of_deleted }],
         reconcile: service_account::reconcile,
         refused: None,
         caretaker: CaretakerPolicy::All,
@@ -241,7 +241,7 @@ pub const ROWS: &[Row] = &[
         account: "pod-garbage-collector",
         keys: Keys::Of(&[&kinds::POD]),
         owns: None,
-        watches: &[Watch { kind: Some(&kinds::NODE), wakes: pod_garbage::pods_of_node }],
+        watches: &[Watch { kind: Some(&kinds::NODE), mapper: pod_garbage::pods_of_node }],
         reconcile: pod_garbage::reconcile,
         refused: None,
         // The pod's node may be on the other side of a partition.
@@ -252,7 +252,7 @@ pub const ROWS: &[Row] = &[
         account: "taint-eviction-controller",
         keys: Keys::Of(&[&kinds::NODE]),
         owns: None,
-        watches: &[Watch { kind: Some(&kinds::POD), wakes: taint_eviction::node_of_pod }],
+        watches: &[Watch { kind: Some(&kinds::POD), mapper: taint_eviction::node_of_pod }],
         reconcile: taint_eviction::reconcile,
         refused: None,
         caretaker: CaretakerPolicy::All,
@@ -263,7 +263,7 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Of(&[&kinds::CRON_JOB]),
         // Not `Owns`, or every pod change would trigger the CronJob.
         owns: None,
-        watches: &[Watch { kind: Some(&kinds::JOB), wakes: cron_job::owner_of_run }],
+        watches: &[Watch { kind: Some(&kinds::JOB), mapper: cron_job::owner_of_run }],
         reconcile: cron_job::reconcile,
         refused: Some(cron_job::refused),
         // The other side of a partition may have started the same run.
@@ -296,9 +296,9 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Of(&[&kinds::DAEMON_SET]),
         owns: Some(Owns { kinds: &[&kinds::POD, &kinds::CONTROLLER_REVISION], selector: daemon_set::selector }),
         watches: &[
-            Watch { kind: Some(&kinds::NODE), wakes: daemon_set::sets_of_node },
-            Watch { kind: Some(&kinds::CLUSTER_ROLE_BINDING), wakes: daemon_set::sets_of_binding },
-            Watch { kind: Some(&kinds::ROLE_BINDING), wakes: daemon_set::sets_of_binding },
+            Watch { kind: Some(&kinds::NODE), mapper: daemon_set::sets_of_node },
+            Watch { kind: Some(&kinds::CLUSTER_ROLE_BINDING), mapper: daemon_set::sets_of_binding },
+            Watch { kind: Some(&kinds::ROLE_BINDING), mapper: daemon_set::sets_of_binding },
         ],
         reconcile: daemon_set::reconcile,
         refused: Some(daemon_set::refused),
@@ -310,9 +310,9 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Of(&[&kinds::POD_DISRUPTION_BUDGET]),
         owns: None,
         watches: &[
-            Watch { kind: Some(&kinds::POD), wakes: disruption::budgets_of_pod },
-            Watch { kind: Some(&kinds::LEASE), wakes: disruption::budgets_of_ledger },
-            Watch { kind: None, wakes: disruption::budgets_of_scaled },
+            Watch { kind: Some(&kinds::POD), mapper: disruption::budgets_of_pod },
+            Watch { kind: Some(&kinds::LEASE), mapper: disruption::budgets_of_ledger },
+            Watch { kind: None, mapper: disruption::budgets_of_scaled },
         ],
         reconcile: disruption::reconcile,
         refused: None,
@@ -324,7 +324,7 @@ pub const ROWS: &[Row] = &[
         account: "clusterrole-aggregation-controller",
         keys: Keys::Always(&[&kinds::CLUSTER_ROLE, &kinds::CLUSTER_ROLE_BINDING], cluster_role::default_keys),
         owns: None,
-        watches: &[Watch { kind: Some(&kinds::CLUSTER_ROLE), wakes: cluster_role::aggregates }],
+        watches: &[Watch { kind: Some(&kinds::CLUSTER_ROLE), mapper: cluster_role::aggregates }],
         reconcile: cluster_role::reconcile,
         refused: None,
         // The defaults already exist.
@@ -336,8 +336,8 @@ pub const ROWS: &[Row] = &[
         keys: Keys::Any(service_account_token::needs_token),
         owns: None,
         watches: &[
-            Watch { kind: Some(&kinds::SECRET), wakes: service_account_token::changed_secret },
-            Watch { kind: Some(&kinds::SERVICE_ACCOUNT), wakes: service_account_token::secrets_of_account },
+            Watch { kind: Some(&kinds::SECRET), mapper: service_account_token::changed_secret },
+            Watch { kind: Some(&kinds::SERVICE_ACCOUNT), mapper: service_account_token::secrets_of_account },
         ],
         reconcile: service_account_token::reconcile,
         refused: None,
@@ -360,7 +360,7 @@ pub const ROWS: &[Row] = &[
         account: "resourcequota-controller",
         keys: Keys::Of(&[&kinds::RESOURCE_QUOTA]),
         owns: None,
-        watches: &[Watch { kind: None, wakes: resource_quota::quotas_in_namespace }],
+        watches: &[Watch { kind: None, mapper: resource_quota::quotas_in_namespace }],
         reconcile: resource_quota::reconcile,
         refused: None,
         // Reports the usage on this side of a partition. A leader recounts later.
@@ -382,7 +382,7 @@ pub const ROWS: &[Row] = &[
         account: "apiservice-controller",
         keys: Keys::Of(&[&kinds::API_SERVICE]),
         owns: None,
-        watches: &[Watch { kind: None, wakes: api_service::affected_keys }],
+        watches: &[Watch { kind: None, mapper: api_service::affected_keys }],
         reconcile: api_service::reconcile,
         refused: None,
         // Only a leader queries adapters.
@@ -393,7 +393,7 @@ pub const ROWS: &[Row] = &[
         account: "persistent-volume-binder",
         keys: Keys::Of(&[&kinds::PERSISTENT_VOLUME_CLAIM]),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volumes::watches::claims }],
+        watches: &[Watch { kind: None, mapper: volumes::watches::claims }],
         reconcile: claim::reconcile,
         refused: None,
         // Writing a volume binding requires a quorum.
@@ -404,7 +404,7 @@ pub const ROWS: &[Row] = &[
         account: "attachdetach-controller",
         keys: Keys::Any(volumes::watches::is_volume),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volumes::watches::volumes }],
+        watches: &[Watch { kind: None, mapper: volumes::watches::volumes }],
         reconcile: volume::reconcile,
         refused: None,
         // The volume's pods may be running on the other side of a partition.
@@ -415,7 +415,7 @@ pub const ROWS: &[Row] = &[
         account: "ephemeral-volume-controller",
         keys: Keys::Any(ephemeral_volume::may_need_claim),
         owns: None,
-        watches: &[Watch { kind: None, wakes: ephemeral_volume::pods_needing_claim }],
+        watches: &[Watch { kind: None, mapper: ephemeral_volume::pods_needing_claim }],
         reconcile: ephemeral_volume::reconcile,
         refused: Some(ephemeral_volume::refused),
         // The claims could not be bound without a leader.
@@ -426,7 +426,7 @@ pub const ROWS: &[Row] = &[
         account: "storage-defaults-controller",
         keys: Keys::Always(&[], storage_defaults::default_keys),
         owns: None,
-        watches: &[Watch { kind: None, wakes: storage_defaults::affected_keys }],
+        watches: &[Watch { kind: None, mapper: storage_defaults::affected_keys }],
         reconcile: storage_defaults::reconcile,
         refused: None,
         // The other side of a partition would create them too.
@@ -437,7 +437,7 @@ pub const ROWS: &[Row] = &[
         account: "snapshot-controller",
         keys: Keys::Any(snapshots::is_pending),
         owns: None,
-        watches: &[Watch { kind: None, wakes: volume_snapshot::changed_snapshot }],
+        watches: &[Watch { kind: None, mapper: volume_snapshot::changed_snapshot }],
         reconcile: volume_snapshot::reconcile,
         refused: None,
         // The claim may be on the other side of a partition.

@@ -63,7 +63,7 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
 /// Returns between one and [`MAX_FEASIBLE_NODES`] feasible nodes. Each pod starts its search at a different node.
 fn feasible<'a>(view: &'a View, pod: &Pod, filter: &Filter<'_>) -> Result<Vec<&'a NodeView>, Unschedulable> {
     let all = view.nodes().len();
-    if let Some(why) = &filter.volumes.obstacle {
+    if let Some(why) = &filter.volumes.blocker {
         return Err(Unschedulable { nodes: all, reasons: [(why.clone(), 0)].into(), preemption: None });
     }
     let first = start_index(all, pod);

@@ -164,19 +164,19 @@ struct Cost {
 /// A pod removed from the view during a dry run.
 struct RemovedPod {
     entry: Arc<Entry>,
-    lifted: Placement,
+    placement: Placement,
     breaks_budget: bool,
 }
 
 impl RemovedPod {
     /// Returns whether the pod is already terminating, regardless of this preemption.
     fn is_terminating(&self) -> bool {
-        self.lifted.1.leaves
+        self.placement.1.terminates_soon
     }
 
     /// Sort key that puts the most important pods first.
     fn importance(&self) -> impl Ord + use<> {
-        (Reverse(self.lifted.1.priority), self.lifted.1.started, self.entry.uid)
+        (Reverse(self.placement.1.priority), self.placement.1.started, self.entry.uid)
     }
 }
 
@@ -184,28 +184,28 @@ impl RemovedPod {
 fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, Vec<String>> {
     let others: Vec<Arc<Entry>> = view.preemptible(node, priority(pod)).cloned().collect();
     let absent = others.into_iter().filter_map(|entry| {
-        let lifted = view.remove_pod(entry.uid)?;
-        Some(RemovedPod { entry, lifted, breaks_budget: false })
+        let placement = view.remove_pod(entry.uid)?;
+        Some(RemovedPod { entry, placement, breaks_budget: false })
     });
     let mut absent: Vec<RemovedPod> = absent.collect();
     absent.sort_by_cached_key(RemovedPod::importance);
     let why = misfits(view, pod, node);
     if !why.is_empty() {
-        absent.into_iter().for_each(|absent| view.restore(absent.entry.uid, absent.lifted));
+        absent.into_iter().for_each(|absent| view.restore(absent.entry.uid, absent.placement));
         return Err(why.into_iter().map(normalize_reason).collect());
     }
     charge_budgets(view, &mut absent);
     absent.sort_by_key(|absent| (absent.is_terminating(), !absent.breaks_budget));
     let mut gone = Vec::new();
     for absent in absent {
-        let RemovedPod { entry, lifted, .. } = &absent;
-        view.restore(entry.uid, lifted.clone());
+        let RemovedPod { entry, placement, .. } = &absent;
+        view.restore(entry.uid, placement.clone());
         if !misfits(view, pod, node).is_empty() {
             view.remove_pod(entry.uid);
             gone.push(absent);
         }
     }
-    gone.iter().for_each(|absent| view.restore(absent.entry.uid, absent.lifted.clone()));
+    gone.iter().for_each(|absent| view.restore(absent.entry.uid, absent.placement.clone()));
     gone.retain(|absent| !absent.is_terminating());
     gone.sort_by_cached_key(RemovedPod::importance);
     let cost = cost(&gone);
@@ -242,14 +242,14 @@ fn charge_budgets(view: &View, absent: &mut [RemovedPod]) {
 
 /// Computes the cost of `victims`, which must be sorted most important first.
 fn cost(victims: &[RemovedPod]) -> Cost {
-    let highest = victims.first().map(|victim| victim.lifted.1.priority);
+    let highest = victims.first().map(|victim| victim.placement.1.priority);
     // Priorities can be negative. The offset ensures that more victims always cost more.
-    let sum = victims.iter().map(|victim| i64::from(victim.lifted.1.priority) + (1 << 31)).sum();
+    let sum = victims.iter().map(|victim| i64::from(victim.placement.1.priority) + (1 << 31)).sum();
     Cost {
         broken_budgets: victims.iter().filter(|victim| victim.breaks_budget).count(),
         highest,
         sum,
         count: victims.len(),
-        started: Reverse(victims.first().map(|victim| victim.lifted.1.started).unwrap_or_default()),
+        started: Reverse(victims.first().map(|victim| victim.placement.1.started).unwrap_or_default()),
     }
 }

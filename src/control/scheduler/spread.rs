@@ -20,7 +20,7 @@ struct Counted<'a> {
     max_skew: i64,
     counts: BTreeMap<&'a str, i64>,
     /// The minimum count over all domains.
-    least: i64,
+    min_count: i64,
     /// 1 if the incoming pod matches the selector, else 0.
     own: i64,
 }
@@ -39,7 +39,7 @@ impl<'a> Spread<'a> {
                 return Some(NO_DOMAIN);
             };
             let count = constraint.counts.get(domain).copied().unwrap_or_default();
-            if count + constraint.own - constraint.least > constraint.max_skew {
+            if count + constraint.own - constraint.min_count > constraint.max_skew {
                 return Some("node(s) didn't match pod topology spread constraints");
             }
         }
@@ -91,7 +91,7 @@ impl<'a> Counted<'a> {
         Self {
             key: constraint.topology_key.clone(),
             max_skew: i64::from(constraint.max_skew),
-            least: if enough && !has_empty { counts.values().copied().min().unwrap_or_default() } else { 0 },
+            min_count: if enough && !has_empty { counts.values().copied().min().unwrap_or_default() } else { 0 },
             own: i64::from(selector.matches(&own.labels)),
             counts,
         }

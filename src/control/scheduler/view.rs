@@ -32,7 +32,7 @@ pub struct View {
     cluster: Snapshot,
     nodes: BTreeMap<String, NodeView>,
     /// The node and resource usage of each bound pod.
-    taken: BTreeMap<Uid, (String, PodInfo)>,
+    placements: BTreeMap<Uid, (String, PodInfo)>,
     /// Node names by label.
     domains: ByLabel<String>,
     /// Pods with required anti-affinity, indexed by the labels that their terms select.
@@ -92,18 +92,18 @@ pub(super) struct PodInfo {
     /// Start time, or the maximum time if the pod has not started.
     pub(super) started: Wall,
     /// Whether the pod is terminating with a short grace period.
-    pub(super) leaves: bool,
+    pub(super) terminates_soon: bool,
 }
 
 /// Resources reserved for a nominated pod.
 pub(super) struct Reservation<'a> {
     pub(super) node: &'a str,
-    taken: &'a PodInfo,
+    info: &'a PodInfo,
 }
 
 impl Reservation<'_> {
     pub(super) fn add_to(&self, usage: &mut Usage) {
-        usage.add(&self.taken.requests, &self.taken.ports);
+        usage.add(&self.info.requests, &self.info.ports);
     }
 }
 
@@ -201,7 +201,7 @@ impl View {
         let entry = self.cluster.by_uid_of(&kinds::POD, uid).filter(|entry| !is_finished(entry));
         let node = entry.and_then(|entry| entry.node.clone()).filter(|node| self.nodes.contains_key(node));
         let now = entry.zip(node).and_then(|(entry, node)| Some((node, PodInfo::of(entry)?)));
-        if self.taken.get(&uid) == now.as_ref() {
+        if self.placements.get(&uid) == now.as_ref() {
             return;
         }
         self.remove_placement(uid);
@@ -224,7 +224,7 @@ impl View {
     }
 
     fn remove_placement(&mut self, uid: Uid) -> Option<Placement> {
-        let (node, taken) = self.taken.remove(&uid)?;
+        let (node, taken) = self.placements.remove(&uid)?;
         taken
             .anti_affinity
             .iter()
@@ -239,7 +239,7 @@ impl View {
             node.scored.1 = node.scored.1.saturating_sub(taken.scored.1);
             node.update_pod_counts(&taken, false);
             if !taken.ports.is_empty() {
-                let left = self.cluster.on_node(&node.name).filter_map(|pod| self.taken.get(&pod.uid));
+                let left = self.cluster.on_node(&node.name).filter_map(|pod| self.placements.get(&pod.uid));
                 node.usage.host_ports = left.flat_map(|(_, taken)| taken.ports.iter().cloned()).collect();
             }
         }
@@ -256,7 +256,7 @@ impl View {
         if let Some(controller) = taken.controller {
             self.count_sibling(controller, &name, 1);
         }
-        self.taken.insert(uid, (name, taken));
+        self.placements.insert(uid, (name, taken));
     }
 
     fn count_sibling(&mut self, controller: Uid, node: &str, more: i64) {
@@ -288,7 +288,7 @@ impl View {
     /// Marks a preemption victim as terminating, before the snapshot shows it.
     pub fn assume_terminating(&mut self, pod: Uid) {
         if let Some((node, taken)) = self.remove_placement(pod) {
-            self.add_placement(pod, (node, PodInfo { leaves: true, ..taken }));
+            self.add_placement(pod, (node, PodInfo { terminates_soon: true, ..taken }));
             self.stale.1.insert(pod);
         }
     }
@@ -296,15 +296,15 @@ impl View {
     /// Returns the reservations that `pod` must respect.
     pub(super) fn reservations_against(&self, pod: &Pod) -> Vec<Reservation<'_>> {
         let (own, priority) = (uid(pod), priority(pod));
-        let others = self.nominated.iter().filter(|(uid, (_, taken))| Some(**uid) != own && taken.priority >= priority);
-        others.map(|(_, (node, taken))| Reservation { node, taken }).collect()
+        let others = self.nominated.iter().filter(|(uid, (_, info))| Some(**uid) != own && info.priority >= priority);
+        others.map(|(_, (node, info))| Reservation { node, info }).collect()
     }
 
     /// Returns the pods on `node` that a pod of this `priority` could displace: those of lower priority and those
     /// already terminating.
     pub(super) fn preemptible<'a>(&'a self, node: &'a str, priority: i32) -> impl Iterator<Item = &'a Arc<Entry>> {
-        let goes = move |(_, taken): &Placement| taken.priority < priority || taken.leaves;
-        self.cluster.on_node(node).filter(move |pod| self.taken.get(&pod.uid).is_some_and(goes))
+        let goes = move |(_, taken): &Placement| taken.priority < priority || taken.terminates_soon;
+        self.cluster.on_node(node).filter(move |pod| self.placements.get(&pod.uid).is_some_and(goes))
     }
 
     /// Returns the disruption budgets that may cover `pod`.
@@ -390,7 +390,7 @@ impl View {
         labels: Option<&BTreeMap<String, String>>,
     ) -> impl Iterator<Item = (&NodeView, &str, &[PodAffinityTerm])> {
         pairs(labels).chain([ANY]).flat_map(|label| self.anti_affinity_index.with(label)).filter_map(|uid| {
-            let (node, taken) = self.taken.get(uid)?;
+            let (node, taken) = self.placements.get(uid)?;
             Some((self.nodes.get(node)?, &*taken.namespace, &*taken.anti_affinity))
         })
     }
@@ -439,9 +439,9 @@ impl NodeView {
 
     /// Updates `staying` or `leaving` for an added or removed pod.
     fn update_pod_counts(&mut self, pod: &PodInfo, is_added: bool) {
-        let count = if pod.leaves { &mut self.leaving } else { self.staying.entry(pod.priority).or_default() };
+        let count = if pod.terminates_soon { &mut self.leaving } else { self.staying.entry(pod.priority).or_default() };
         *count = if is_added { *count + 1 } else { *count - 1 };
-        if *count == 0 && !pod.leaves {
+        if *count == 0 && !pod.terminates_soon {
             self.staying.remove(&pod.priority);
         }
     }
@@ -484,7 +484,7 @@ impl PodInfo {
         }
         Some(Self {
             controller: pod.controller.filter(|_| !pod.terminating),
-            leaves: pod.terminating && metadata.deletion_grace_period_seconds <= MAX_AWAITED_GRACE_SECS,
+            terminates_soon: pod.terminating && metadata.deletion_grace_period_seconds <= MAX_AWAITED_GRACE_SECS,
             ..taken
         })
     }
@@ -499,7 +499,7 @@ impl PodInfo {
             anti_affinity: anti_affinity(spec),
             priority: spec.priority.unwrap_or_default(),
             started: started.map_or(Wall(i64::MAX), Wall::of),
-            leaves: false,
+            terminates_soon: false,
         }
     }
 }

@@ -24,7 +24,7 @@ const UNBOUND: &str = "pod has unbound immediate PersistentVolumeClaims";
 #[derive(Default)]
 pub(super) struct VolumeFilter {
     /// A reason that rules out every node.
-    pub obstacle: Option<String>,
+    pub blocker: Option<String>,
     /// The replicas of the volumes that have to move.
     replicas: Vec<replicas::ReplicaStatus>,
     is_in_use: bool,
@@ -57,7 +57,7 @@ impl VolumeFilter {
         for volume in pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()) {
             let claim = Claim::for_pod_volume(view.cluster(), pod, volume);
             if let Err(why) = claim.and_then(|claim| claim.map_or(Ok(()), |claim| all.add(view, claim))) {
-                all.obstacle.get_or_insert(why);
+                all.blocker.get_or_insert(why);
             }
         }
         all
@@ -121,8 +121,8 @@ impl VolumeFilter {
 
     /// Returns the reason why the pod cannot run on `node`, if any.
     pub fn misfit(&self, view: &View, node: &NodeView) -> Option<&str> {
-        if self.obstacle.is_some() {
-            self.obstacle.as_deref()
+        if self.blocker.is_some() {
+            self.blocker.as_deref()
         } else if self.is_in_use {
             Some(IN_USE)
         } else if self.required_nodes.iter().any(|primary| *primary != node.name)

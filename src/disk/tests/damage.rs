@@ -91,7 +91,7 @@ fn missing_segment_is_reported() {
         let found = open(&files);
         // Each run's last records were rewritten by the next run, so some segments are redundant.
         if assert_sound(&found, all, &name) > 0 {
-            assert!(found.damage.iter().any(|d| d.what.contains("missing")), "{found:?}");
+            assert!(found.damage.iter().any(|d| d.message.contains("missing")), "{found:?}");
             reported += 1;
         }
     }

@@ -45,11 +45,11 @@ pub struct Knobs {
     /// Rate at which a sandbox dies.
     pub sandbox_death: u32,
     /// Lifetime of the containers and sandboxes that crash, vanish or die.
-    pub life: Latency,
+    pub lifetime: Latency,
     /// Rate at which a report is duplicated.
-    pub echo: u32,
+    pub duplicate: u32,
     /// Delay of the duplicate.
-    pub late: Latency,
+    pub duplicate_delay: Latency,
 }
 
 impl Default for Knobs {
@@ -66,9 +66,9 @@ impl Default for Knobs {
             crash: 0,
             vanish: 0,
             sandbox_death: 0,
-            life: Latency(Duration::from_secs(1), Duration::from_secs(60)),
-            echo: 0,
-            late: Latency(Duration::from_millis(100), Duration::from_secs(5)),
+            lifetime: Latency(Duration::from_secs(1), Duration::from_secs(60)),
+            duplicate: 0,
+            duplicate_delay: Latency(Duration::from_millis(100), Duration::from_secs(5)),
         }
     }
 }
@@ -86,7 +86,7 @@ impl Knobs {
             crash: 50,
             vanish: 20,
             sandbox_death: 10,
-            echo: 100,
+            duplicate: 100,
             ..Self::default()
         }
     }

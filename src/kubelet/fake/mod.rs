@@ -279,9 +279,9 @@ impl FakeRuntime {
             PodEvent::ContainerExited { .. } | PodEvent::ContainerStarted { .. } | PodEvent::ContainerRemoved { .. }
         );
         let observation = Observation::Pod { pod, event };
-        if repeatable && occurs(&mut self.rng, self.knobs.echo) {
+        if repeatable && occurs(&mut self.rng, self.knobs.duplicate) {
             self.count_fault("repeated report");
-            let at = self.after_latency(self.knobs.late);
+            let at = self.after_latency(self.knobs.duplicate_delay);
             self.schedule_at(at, Scheduled::Deliver(observation.clone()));
         }
         self.ready.push_back(observation);

@@ -171,7 +171,7 @@ impl FakeRuntime {
             exits.map(|((_, name, exit), id)| PodEvent::ContainerExited { name, id, exit }).collect();
         events.push(PodEvent::SandboxReady(sandbox));
         if occurs(&mut self.rng, self.knobs.sandbox_death) {
-            let at = self.after_latency(self.knobs.life);
+            let at = self.after_latency(self.knobs.lifetime);
             self.schedule_at(at, Scheduled::SandboxDeath { pod: pod.uid, id });
         }
         events
@@ -255,10 +255,10 @@ impl FakeRuntime {
             self.schedule_at(at, Scheduled::Exit { id, code, message });
         } else if occurs(&mut self.rng, self.knobs.crash) {
             self.count_fault("container crashed");
-            let at = self.after_latency(self.knobs.life);
+            let at = self.after_latency(self.knobs.lifetime);
             self.schedule_at(at, Scheduled::Exit { id, code: 1, message: "crashed".into() });
         } else if occurs(&mut self.rng, self.knobs.vanish) {
-            let at = self.after_latency(self.knobs.life);
+            let at = self.after_latency(self.knobs.lifetime);
             self.schedule_at(at, Scheduled::Vanish(id));
         }
     }

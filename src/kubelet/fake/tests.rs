@@ -100,7 +100,7 @@ fn the_fake_keeps_the_contract() {
 #[test]
 fn same_seed_is_deterministic() {
     let scenario = |seed| {
-        let mut driver = FakeDriver::new(seed, Knobs { echo: 300, ..Knobs::faulty() });
+        let mut driver = FakeDriver::new(seed, Knobs { duplicate: 300, ..Knobs::faulty() });
         driver.fake.set_image("web:1", Image::default());
         let pod = crate::action::PodRef {
             namespace: "default".into(),

@@ -25,8 +25,8 @@ fn spec(init: bool) -> serde_json::Value {
 fn run_scenario(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut rng = StdRng::seed_from_u64(seed);
     // Raise the crash and duplicate rates: a late event of a dead run must not affect its successor.
-    let late = Latency(Duration::from_millis(100), Duration::from_secs(20));
-    let mut drive = Harness::with_faults(seed, Knobs { crash: 150, vanish: 50, echo: 400, late, ..Knobs::faulty() });
+    let duplicate_delay = Latency(Duration::from_millis(100), Duration::from_secs(20));
+    let mut drive = Harness::with_faults(seed, Knobs { crash: 150, vanish: 50, duplicate: 400, duplicate_delay, ..Knobs::faulty() });
     drive.fake.set_image("far:1", Image { local: false, ..Image::default() });
     let mut alive = Vec::new();
     let (mut down, mut lost) = (false, false);

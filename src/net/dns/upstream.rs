@@ -55,10 +55,10 @@ pub(super) struct Forwarder {
     own: IpAddr,
     timeout: Duration,
     permits: Semaphore,
-    known: tokio::sync::Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
+    cached_servers: tokio::sync::Mutex<Option<(Instant, Arc<[SocketAddr]>)>>,
     /// Index of the server that answered last.
     preferred: AtomicUsize,
-    open: Mutex<BTreeMap<String, usize>>,
+    in_flight: Mutex<BTreeMap<String, usize>>,
 }
 
 impl Forwarder {
@@ -69,9 +69,9 @@ impl Forwarder {
             own,
             timeout: server_timeout,
             permits: Semaphore::new(capacity),
-            known: tokio::sync::Mutex::new(None),
+            cached_servers: tokio::sync::Mutex::new(None),
             preferred: AtomicUsize::new(0),
-            open: Mutex::default(),
+            in_flight: Mutex::default(),
         }
     }
 
@@ -124,13 +124,13 @@ impl Forwarder {
     /// Counts a query as in flight until the guard is dropped.
     fn enter(&self, question: &Query) -> Result<impl Drop + '_, ForwardError> {
         let key = format!("{} {}", question.name().to_ascii().to_ascii_lowercase(), question.query_type());
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.in_flight.lock().unwrap_or_else(PoisonError::into_inner);
         let count = open.entry(key.clone()).or_default();
         if *count >= MAX_IDENTICAL_QUERIES {
             return Err(ForwardError::Loop);
         }
         *count += 1;
-        Ok(InFlightGuard { open: &self.open, key })
+        Ok(InFlightGuard { open: &self.in_flight, key })
     }
 
     async fn servers(&self) -> Arc<[SocketAddr]> {
@@ -138,7 +138,7 @@ impl Forwarder {
             Upstreams::Fixed(servers) => return servers.iter().copied().filter(|s| s.ip() != self.own).collect(),
             Upstreams::File(path) => path,
         };
-        let mut known = self.known.lock().await;
+        let mut known = self.cached_servers.lock().await;
         if let Some((read, servers)) = &*known
             && read.elapsed() < SERVER_LIST_TTL
         {

@@ -154,7 +154,7 @@ async fn identical_queries_are_limited_and_released() {
     let ends = futures_util::future::join_all(many).await;
     let loops = ends.iter().filter(|end| matches!(end, Err(ForwardError::Loop))).count();
     assert_eq!(loops, 10);
-    assert!(forwarder.open.lock().expect("not poisoned").is_empty());
+    assert!(forwarder.in_flight.lock().expect("not poisoned").is_empty());
     assert!(matches!(forwarder.forward(&query, &question, false).await, Err(ForwardError::NoAnswer(..))));
 }
 

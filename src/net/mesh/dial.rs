@@ -16,7 +16,7 @@ use super::{Directory, identity, limits};
 #[derive(Default)]
 pub(super) struct Dialer {
     directory: Arc<Directory>,
-    tries: BTreeMap<NodeId, DialState>,
+    states: BTreeMap<NodeId, DialState>,
 }
 
 #[derive(Default)]
@@ -29,10 +29,10 @@ struct DialState {
 impl Dialer {
     /// Sets the members' addresses. Members whose addresses changed become due immediately.
     pub(super) fn set_directory(&mut self, directory: Arc<Directory>) {
-        self.tries.retain(|id, _| directory.contains_key(id));
+        self.states.retain(|id, _| directory.contains_key(id));
         for (id, peer) in directory.iter() {
             let known = self.directory.get(id).is_some_and(|p| p.addresses == peer.addresses);
-            let entry = self.tries.entry(*id).or_default();
+            let entry = self.states.entry(*id).or_default();
             if !known {
                 entry.last = None;
             }
@@ -42,7 +42,7 @@ impl Dialer {
 
     /// Records an address discovered on the local network. Unknown peers are ignored.
     pub(super) fn add_discovered(&mut self, node: NodeId, address: SocketAddrV4) {
-        let Some(entry) = self.tries.get_mut(&node) else { return };
+        let Some(entry) = self.states.get_mut(&node) else { return };
         if !entry.discovered.contains(&address) {
             entry.discovered.push_front(address);
             entry.discovered.truncate(limits::MAX_DISCOVERED_ADDRESSES);
@@ -52,7 +52,7 @@ impl Dialer {
     /// Returns the members that are due for a dial, with their addresses, and records the attempt.
     pub(super) fn due(&mut self, now: Instant, connected: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Vec<SocketAddrV4>)> {
         let mut due = Vec::new();
-        for (id, entry) in &mut self.tries {
+        for (id, entry) in &mut self.states {
             let resting = entry.last.is_some_and(|last| now.duration_since(last) < limits::REDIAL_INTERVAL);
             if resting || entry.dialling.is_some() || connected(*id) {
                 continue;
@@ -74,7 +74,7 @@ impl Dialer {
 
     /// Records a dial in progress. Each member has at most one at a time.
     pub(super) fn dialling(&mut self, node: NodeId, dial: ConnectionId) {
-        if let Some(entry) = self.tries.get_mut(&node) {
+        if let Some(entry) = self.states.get_mut(&node) {
             entry.dialling = Some(dial);
         }
     }
@@ -82,7 +82,7 @@ impl Dialer {
     /// Records that a dial has succeeded or failed. Returns its target, if that was a member.
     pub(super) fn ended(&mut self, dial: ConnectionId) -> Option<NodeId> {
         let mut ended = None;
-        for (id, entry) in &mut self.tries {
+        for (id, entry) in &mut self.states {
             if entry.dialling.take_if(|d| *d == dial).is_some() {
                 ended = Some(*id);
             }

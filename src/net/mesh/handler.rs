@@ -98,10 +98,10 @@ impl ConnectionHandler for Handler {
         cx: &mut Context<'_>,
     ) -> Poll<ConnectionHandlerEvent<Self::OutboundProtocol, Self::OutboundOpenInfo, Infallible>> {
         while let Poll::Ready(Some(open)) = self.opens.poll_recv(cx) {
-            if open.answer.is_closed() {
+            if open.reply.is_closed() {
                 continue;
             }
-            let protocol = SubstreamProtocol::new(ReadyUpgrade::new(open.purpose.protocol()), open.answer)
+            let protocol = SubstreamProtocol::new(ReadyUpgrade::new(open.purpose.protocol()), open.reply)
                 .with_timeout(limits::OPEN_TIMEOUT);
             return Poll::Ready(ConnectionHandlerEvent::OutboundSubstreamRequest { protocol });
         }

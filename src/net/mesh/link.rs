@@ -47,7 +47,7 @@ impl Purpose {
 #[derive(Debug)]
 pub(super) struct OpenRequest {
     pub(super) purpose: Purpose,
-    pub(super) answer: oneshot::Sender<io::Result<Stream>>,
+    pub(super) reply: oneshot::Sender<io::Result<Stream>>,
 }
 
 /// A connection.
@@ -103,10 +103,10 @@ impl Link {
 
     /// Opens a stream. Its first bytes are sent with the negotiation, without waiting for a round trip.
     pub(super) async fn open(&self, purpose: Purpose) -> io::Result<Stream> {
-        let (answer, stream) = oneshot::channel();
+        let (reply, stream) = oneshot::channel();
         let gone = || io::Error::from(io::ErrorKind::NotConnected);
         let opened = async {
-            self.opens.send(OpenRequest { purpose, answer }).await.map_err(|_| gone())?;
+            self.opens.send(OpenRequest { purpose, reply }).await.map_err(|_| gone())?;
             stream.await.map_err(|_| gone())?
         };
         tokio::select! {

@@ -27,9 +27,9 @@ pub(super) struct Client {
 
 #[derive(Debug)]
 pub(super) struct Access {
-    pub watched: watch::Receiver<Arc<Routes>>,
+    pub routes_rx: watch::Receiver<Arc<Routes>>,
     /// Whether the firewall translates stand-in addresses to pod addresses.
-    pub stands_in: AtomicBool,
+    pub use_stand_ins: AtomicBool,
     pods: Ipv4Net,
     own_pods: Ipv4Net,
     services: Option<Ipv4Net>,
@@ -42,9 +42,9 @@ impl Access {
         pods: Ipv4Net,
         own_pods: Ipv4Net,
         link: Option<Ipv4Addr>,
-        watched: watch::Receiver<Arc<Routes>>,
+        routes_rx: watch::Receiver<Arc<Routes>>,
     ) -> Self {
-        Self { watched, stands_in: AtomicBool::new(false), pods, own_pods, services: None, link }
+        Self { routes_rx, use_stand_ins: AtomicBool::new(false), pods, own_pods, services: None, link }
     }
 
     /// Sets the range of ClusterIPs.
@@ -63,33 +63,33 @@ impl Access {
     /// Returns the identity that policies see when the node `caller` claims to act for `claimed`. A node may speak for
     /// its own pods, its gateway and external clients. Any other claim becomes anonymous, like calls from older agents.
     pub fn verified_client(&self, caller: Option<&str>, claimed: Ipv4Addr) -> Ipv4Addr {
-        let is_callers = caller.is_some() && self.watched.borrow().node_of(claimed) == caller;
+        let is_callers = caller.is_some() && self.routes_rx.borrow().node_of(claimed) == caller;
         let is_foreign = self.is_pod(claimed) && !is_callers || self.is_cluster_ip(claimed);
         if is_foreign { Ipv4Addr::UNSPECIFIED } else { claimed }
     }
 
     pub fn routes(&self) -> Arc<Routes> {
-        Arc::clone(&self.watched.borrow())
+        Arc::clone(&self.routes_rx.borrow())
     }
 
     /// Identifies the client of a connection from `from` to `to`.
     pub fn client(&self, from: SocketAddrV4, to: SocketAddrV4) -> Client {
         let address = *from.ip();
         let is_host = address.is_loopback()
-            || [Some(*to.ip()), self.link, self.own_pods.hosts().next(), self.watched.borrow().machine.address]
+            || [Some(*to.ip()), self.link, self.own_pods.hosts().next(), self.routes_rx.borrow().machine.address]
                 .contains(&Some(address));
         Client { from, to, identity: if is_host { self.own_pods.network() } else { address } }
     }
 
     pub fn check(&self, protocol: Protocol, identity: Ipv4Addr, to: SocketAddrV4) -> io::Result<()> {
-        let allowed = self.watched.borrow().policy.allows(protocol, identity, to);
+        let allowed = self.routes_rx.borrow().policy.allows(protocol, identity, to);
         if allowed { Ok(()) } else { Err(io::Error::new(io::ErrorKind::PermissionDenied, "denied by a NetworkPolicy")) }
     }
 
     fn source(&self, identity: Ipv4Addr, to: SocketAddrV4) -> Option<Ipv4Addr> {
         let between_pods =
             self.pods.contains(&identity) && self.pods.contains(to.ip()) && identity != self.own_pods.network();
-        (between_pods && identity != *to.ip() && self.stands_in.load(Ordering::Relaxed)).then(|| stand_in(identity))
+        (between_pods && identity != *to.ip() && self.use_stand_ins.load(Ordering::Relaxed)).then(|| stand_in(identity))
     }
 
     pub async fn tcp(&self, identity: Ipv4Addr, to: SocketAddrV4) -> io::Result<TcpStream> {

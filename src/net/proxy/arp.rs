@@ -45,7 +45,7 @@ const RELAYED: u8 = 1;
 #[derive(Default)]
 pub struct Lan {
     elections: Mutex<BTreeMap<Ipv4Addr, AddressElection>>,
-    complaints: LogLimiter,
+    log_limiter: LogLimiter,
 }
 
 impl Lan {
@@ -135,7 +135,7 @@ impl Lan {
             wire.relay(claimed, &election.receive(now(), frame.mac, frame.claim.map_or(LanEvent::Device, by_node)));
             if frame.claim.is_none() {
                 let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
-                self.complaints.log("device", say);
+                self.log_limiter.log("device", say);
             }
         } else if let Some(election) =
             elections.get_mut(&frame.target).filter(|_| frame.is_request && is_here(frame.target))

@@ -52,6 +52,6 @@ pub(super) fn dispatch(shared: &Shared, listen: Listen, client: Client) -> Optio
 /// Picks the Service for a stream from the rule's weighted backends.
 pub(super) fn target_for_rule<'a>(shared: &Shared, rule: &'a Rule) -> Option<(Arc<Target>, &'a Upstream)> {
     let upstream = pick_weighted(&rule.backends, rand::random())?.to.as_ref().ok()?;
-    let BackendAddress::Service(listen) = upstream.place else { return None };
+    let BackendAddress::Service(listen) = upstream.destination else { return None };
     Some((shared.target(listen)?, upstream))
 }

@@ -36,7 +36,7 @@ struct Inner {
     tasks: TaskTracker,
     /// Cancelled to abort all open connections.
     abort: CancellationToken,
-    complaints: LogLimiter,
+    log_limiter: LogLimiter,
 }
 
 impl Exit {
@@ -54,7 +54,7 @@ impl Exit {
             permits,
             tasks,
             abort: CancellationToken::new(),
-            complaints: LogLimiter::default(),
+            log_limiter: LogLimiter::default(),
         }))
     }
 
@@ -83,7 +83,7 @@ impl Exit {
         }
         let Ok(permit) = Arc::clone(&inner.permits).try_acquire_owned() else {
             let limit = inner.config.exits;
-            inner.complaints.log("exits", || tracing::warn!(limit, "too many connections from other nodes"));
+            inner.log_limiter.log("exits", || tracing::warn!(limit, "too many connections from other nodes"));
             return;
         };
         let tasks = inner.tasks.clone();
@@ -118,7 +118,7 @@ impl Inner {
         prepare(&pod);
         self.with_timeout(send_dialled(&mut stream)).await?;
         // Recheck the policy on route changes: a gateway would keep sending new requests over its pooled connection.
-        let mut routes = self.access.watched.clone();
+        let mut routes = self.access.routes_rx.clone();
         let forbidden =
             async { routes.wait_for(|routes| !routes.policy.allows(Protocol::Tcp, client, address)).await.is_ok() };
         tokio::select! {

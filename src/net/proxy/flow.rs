@@ -54,19 +54,19 @@ pub(super) struct ReplyPath {
 /// Forwards the replies of a directly dialled endpoint.
 pub(super) struct LocalFlow {
     pub(super) server: Arc<UdpSocket>,
-    pub(super) answers: ReplyPath,
+    pub(super) reply_path: ReplyPath,
 }
 
 impl LocalFlow {
     pub(super) async fn run(&self) {
         tokio::select! {
             () = self.forward_replies() => {}
-            () = self.answers.idle_timer.expired() => {}
+            () = self.reply_path.idle_timer.expired() => {}
         }
     }
 
     async fn forward_replies(&self) {
-        let ReplyPath { client, listener, idle_timer, pick } = &self.answers;
+        let ReplyPath { client, listener, idle_timer, pick } = &self.reply_path;
         while self.server.readable().await.is_ok() {
             let Ok(received) = datagrams::receive(&self.server) else { return pick.failed() };
             if let Some(datagram) = received {
@@ -83,28 +83,28 @@ impl LocalFlow {
 pub(super) struct RemoteFlow {
     pub(super) shared: Arc<Shared>,
     pub(super) inbox: mpsc::Receiver<Vec<u8>>,
-    pub(super) answers: ReplyPath,
+    pub(super) reply_path: ReplyPath,
 }
 
 impl RemoteFlow {
     /// Runs until the flow ends. If the endpoint is unreachable, returns the unsent datagrams.
     pub(super) async fn run(mut self) -> Vec<Vec<u8>> {
-        let pick = &self.answers.pick;
+        let pick = &self.reply_path.pick;
         let node = pick.node.as_deref().unwrap_or_default();
-        let dialled = call(&self.shared, node, Protocol::Udp, self.answers.client.identity, pick.address);
+        let dialled = call(&self.shared, node, Protocol::Udp, self.reply_path.client.identity, pick.address);
         let dialled = timeout(self.shared.config.hedge_delay, dialled).await.unwrap_or_else(|late| Err(late.into()));
         let Ok(stream) = dialled.inspect_err(|error| record_failure(pick, error)) else {
             return self.undelivered();
         };
-        let Self { mut inbox, answers, .. } = self;
+        let Self { mut inbox, reply_path, .. } = self;
         tokio::select! {
-            ended = forward_over_stream(stream, &mut inbox, &answers) => {
+            ended = forward_over_stream(stream, &mut inbox, &reply_path) => {
                 if let Err(error) = ended {
-                    tracing::debug!(endpoint = %answers.pick.address, %error, "a flow ended early");
-                    answers.pick.failed();
+                    tracing::debug!(endpoint = %reply_path.pick.address, %error, "a flow ended early");
+                    reply_path.pick.failed();
                 }
             }
-            () = answers.idle_timer.expired() => {}
+            () = reply_path.idle_timer.expired() => {}
         }
         Vec::new()
     }

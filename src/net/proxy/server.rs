@@ -109,7 +109,7 @@ impl Proxy {
         let has_stand_ins =
             shared_fd.inspect_err(|error| tracing::warn!(%error, "failed to route stand-in addresses; pods will not see the calling pod's address")).is_ok();
         // Clients arrive before the table is written. Until then the predecessor's table applies.
-        self.shared.access.stands_in.store(has_stand_ins, Ordering::Relaxed);
+        self.shared.access.use_stand_ins.store(has_stand_ins, Ordering::Relaxed);
         Self { firewall: Some(firewall), sockets, has_stand_ins, ..self }
     }
 
@@ -234,7 +234,7 @@ impl Proxy {
         if outcome.is_ok() && *self.blocked.borrow() != fenced {
             self.blocked.send_replace(fenced);
         }
-        self.shared.access.stands_in.store(self.has_stand_ins && outcome.is_ok(), Ordering::Relaxed);
+        self.shared.access.use_stand_ins.store(self.has_stand_ins && outcome.is_ok(), Ordering::Relaxed);
         outcome
     }
 

@@ -85,7 +85,7 @@ pub(super) struct CaretakerState {
     /// The time at which this node became the caretaker, if it is one.
     acting_since: Option<Mono>,
     /// Name of the caretaker last published in the Lease.
-    shown: Option<String>,
+    published: Option<String>,
     /// Unscheduled pods, and the time at which each appeared on this node.
     unbound: BTreeMap<Uid, Mono>,
 }
@@ -98,7 +98,7 @@ impl CaretakerState {
             last_heartbeat: now,
             last_check: now,
             acting_since: None,
-            shown: None,
+            published: None,
             unbound: BTreeMap::new(),
         }
     }
@@ -198,11 +198,11 @@ impl Cluster {
     /// Publishes the caretaker of this partition if it has changed.
     fn publish_caretaker(&mut self, now: Now, ledger: &mut Ledger, caretaker: Option<NodeId>) {
         let name = caretaker.map(|id| self.peers.name_of(&id));
-        if name != self.caretaker.shown {
+        if name != self.caretaker.published {
             let spec = name.as_ref().map(|name| json!({"holderIdentity": name, "acquireTime": now.wall.micro_time()}));
             project_role_lease(now, &mut ledger.store, CARETAKER, spec);
             self.partitions.set_caretaker(name.as_deref());
-            self.caretaker.shown = name;
+            self.caretaker.published = name;
         }
     }
 

@@ -42,7 +42,7 @@ pub(super) struct Clock {
     /// was zero.
     peers: BTreeMap<NodeId, ClockSamples>,
     /// Offset of the local wall clock at the last check.
-    own: i64,
+    own_offset: i64,
     /// Time of the last check.
     last_check: Mono,
     /// Deadline for the next check.
@@ -86,8 +86,8 @@ impl Clock {
     /// Returns the time to use, given the reading of the local clocks.
     pub fn agreed(&mut self, now: Now) -> Now {
         let own = offset_of(now, now.wall);
-        if now.mono >= self.next_check || own.saturating_sub(self.own).saturating_abs() >= MIN_STEP_MICROS {
-            self.own = own;
+        if now.mono >= self.next_check || own.saturating_sub(self.own_offset).saturating_abs() >= MIN_STEP_MICROS {
+            self.own_offset = own;
             self.last_check = now.mono;
             self.next_check = Mono(now.mono.0.saturating_add(CHECK_INTERVAL));
             self.peers.retain(|_, samples| now.mono.since(samples.last) < SAMPLE_TTL);
@@ -104,11 +104,11 @@ impl Clock {
             return 0;
         }
         let quickest = self.peers.values().filter_map(|samples| samples.offsets.iter().map(|(_, zero)| *zero).max());
-        let mut all: Vec<i64> = quickest.chain([self.own]).collect();
+        let mut all: Vec<i64> = quickest.chain([self.own_offset]).collect();
         all.sort_unstable();
         // With an even number of clocks, anything between the middle two counts as correct.
         let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
-        self.own.saturating_sub(self.own.clamp(low, high))
+        self.own_offset.saturating_sub(self.own_offset.clamp(low, high))
     }
 
     /// Returns the new skew warning if it has changed; `Some(None)` clears it.

@@ -26,9 +26,9 @@ pub(super) struct Dissemination {
     me: Origin,
     seed: u64,
     /// Local records whose batch is not durable yet.
-    held: VecDeque<(PersistId, Vec<Verified>)>,
+    held_back: VecDeque<(PersistId, Vec<Verified>)>,
     /// The version vector of batch numbers, and the time of its last change.
-    numbers: (VersionVector, Mono),
+    versions: (VersionVector, Mono),
     /// The time at which the numbers were last sent to each peer.
     sent: BTreeMap<NodeId, Mono>,
 }
@@ -75,8 +75,8 @@ impl Dissemination {
             gossip: Gossip::new(me, seed),
             me,
             seed,
-            held: VecDeque::new(),
-            numbers: Default::default(),
+            held_back: VecDeque::new(),
+            versions: Default::default(),
             sent: BTreeMap::new(),
         }
     }
@@ -85,7 +85,7 @@ impl Dissemination {
     pub fn restart(&mut self, incarnation: u64) {
         self.me.incarnation = incarnation.max(self.me.incarnation);
         self.gossip = Gossip::new(self.me, self.seed);
-        self.held.clear();
+        self.held_back.clear();
     }
 
     /// Drops the batches retained for pulls, and the anti-entropy sessions in progress.
@@ -96,18 +96,18 @@ impl Dissemination {
     /// Returns this node's batch numbers for all origins, or none if `peer` has received them often enough. Otherwise
     /// they would make up most of an idle cluster's traffic.
     pub fn numbers_for(&mut self, now: Mono, peer: NodeId) -> VersionVector {
-        if *self.gossip.numbers() != self.numbers.0 {
-            self.numbers = (self.gossip.numbers().clone(), now);
+        if *self.gossip.numbers() != self.versions.0 {
+            self.versions = (self.gossip.numbers().clone(), now);
         }
         if self
             .sent
             .get(&peer)
-            .is_some_and(|at| *at > self.numbers.1 + EAGER_PERIOD && now.since(*at) < RESEND_INTERVAL)
+            .is_some_and(|at| *at > self.versions.1 + EAGER_PERIOD && now.since(*at) < RESEND_INTERVAL)
         {
             return VersionVector::new();
         }
         self.sent.insert(peer, now);
-        self.numbers.0.clone()
+        self.versions.0.clone()
     }
 
     /// Drops the state of all peers not in `peers`.
@@ -139,7 +139,7 @@ impl Cluster {
         for news in ledger.store.take_news() {
             self.partitions.note_own_records(&ledger.store, &news.records);
             match news.after {
-                Some(batch) if batch > ledger.durable => self.dissemination.held.push_back((batch, news.records)),
+                Some(batch) if batch > ledger.durable => self.dissemination.held_back.push_back((batch, news.records)),
                 _ => at_once.extend(news.records),
             }
         }
@@ -149,8 +149,8 @@ impl Cluster {
     /// Publishes the held-back records up to the batch `durable`.
     pub fn publish_durable(&mut self, now: Now, ledger: &mut Ledger, durable: PersistId) {
         let mut records = Vec::new();
-        while self.dissemination.held.front().is_some_and(|(batch, _)| *batch <= durable) {
-            records.extend(self.dissemination.held.pop_front().into_iter().flat_map(|(_, records)| records));
+        while self.dissemination.held_back.front().is_some_and(|(batch, _)| *batch <= durable) {
+            records.extend(self.dissemination.held_back.pop_front().into_iter().flat_map(|(_, records)| records));
         }
         self.publish(now, ledger, records);
     }

@@ -43,7 +43,7 @@ pub(crate) struct Leadership {
     since: Option<Mono>,
     /// The newest term, and the time at which this node learned of it.
     term_seen: (Term, Wall),
-    proposals: u64,
+    last_proposal_id: u64,
     pub(super) budget: Budget,
     pub(super) pace: Pace,
     clock: ScaledClock,
@@ -58,7 +58,7 @@ impl Leadership {
             recovering: None,
             since: None,
             term_seen: (Term(0), Wall(0)),
-            proposals: 0,
+            last_proposal_id: 0,
             budget,
             pace,
             clock,
@@ -98,8 +98,8 @@ impl Leadership {
 
     /// Allocates the next proposal ID, under which the proposal's outcome is reported.
     pub fn next_proposal_id(&mut self) -> ProposalId {
-        self.proposals += 1;
-        ProposalId(self.proposals)
+        self.last_proposal_id += 1;
+        ProposalId(self.last_proposal_id)
     }
 
     /// Returns whether this node has received registers from a leader, in this run or an earlier one. Until then it has

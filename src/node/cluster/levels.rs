@@ -19,14 +19,14 @@ pub(super) struct Levels {
     /// The level that each member last reported since this agent started.
     reported: BTreeMap<NodeId, u32>,
     /// Members whose outdated level has already been logged.
-    refused: BTreeSet<NodeId>,
+    warned: BTreeSet<NodeId>,
     /// The level increase that is being committed.
     deciding: Option<(ProposalId, u32)>,
 }
 
 impl Levels {
     pub fn new(own: u32) -> Self {
-        Self { own, reported: BTreeMap::new(), refused: BTreeSet::new(), deciding: None }
+        Self { own, reported: BTreeMap::new(), warned: BTreeSet::new(), deciding: None }
     }
 
     /// Returns the minimum level for a new member: the cluster's `level`, or the proposed one if that is higher.
@@ -53,12 +53,12 @@ impl Levels {
         let theirs = self.reported.get(&from).copied();
         let refused = theirs.filter(|theirs| *theirs < ours);
         match refused {
-            Some(theirs) if self.refused.insert(from) => {
+            Some(theirs) if self.warned.insert(from) => {
                 let (node, reason) = (peers.name_of(&from), features::too_old_message(theirs, ours));
                 tracing::error!(node, "ignoring a member: {reason}");
             }
             Some(_) => {}
-            None => drop(self.refused.remove(&from)),
+            None => drop(self.warned.remove(&from)),
         }
         refused.is_none()
     }

@@ -47,7 +47,7 @@ enum QueueItem {
         from: NodeId,
         record: Box<Verified>,
         /// Whether the record came from an anti-entropy session, and thus from the sender's own store.
-        is_held: bool,
+        is_from_session: bool,
     },
     /// The end of a delivery, with the batch to relay if none of its records was rejected.
     End(Option<Relay>),
@@ -89,11 +89,11 @@ impl MergeQueue {
 
     /// Queues records received from a peer.
     pub(super) fn push_records(&mut self, from: NodeId, records: Vec<Verified>, source: Source) {
-        let (is_held, relay) = match source {
+        let (is_from_session, relay) = match source {
             Source::Exchange => (true, None),
             Source::Batch(relay) => (false, relay),
         };
-        let arrivals = records.into_iter().map(|record| QueueItem::Record { from, record: Box::new(record), is_held });
+        let arrivals = records.into_iter().map(|record| QueueItem::Record { from, record: Box::new(record), is_from_session });
         self.queue.extend(arrivals.chain([QueueItem::End(relay)]));
     }
 
@@ -144,14 +144,14 @@ impl Cluster {
                 {
                     self.merge_queue.any_rejected = true;
                 }
-                Some(QueueItem::Record { from, record, is_held }) => {
+                Some(QueueItem::Record { from, record, is_from_session }) => {
                     let cost = ledger.store.cost(&record);
                     if spent > 0 && spent + cost > MERGE_BUDGET_MICROS {
-                        self.merge_queue.queue.push_front(QueueItem::Record { from, record, is_held });
+                        self.merge_queue.queue.push_front(QueueItem::Record { from, record, is_from_session });
                         break;
                     }
                     spent += cost;
-                    let checked = self.check_author(now, ledger, from, record.record(), is_held);
+                    let checked = self.check_author(now, ledger, from, record.record(), is_from_session);
                     match checked.unwrap_or_else(|| self.merge_record(now, ledger, from, *record)) {
                         Outcome::Accepted => {}
                         Outcome::Waiting => drop(lacking.insert(from)),

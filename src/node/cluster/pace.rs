@@ -17,18 +17,18 @@ const OTHER_SLOWDOWN: u32 = 10;
 pub(super) struct Pace {
     pub election: u32,
     pub membership: u32,
-    rest: u32,
+    other: u32,
 }
 
 impl Default for Pace {
     fn default() -> Self {
-        Self { election: 1, membership: 1, rest: 1 }
+        Self { election: 1, membership: 1, other: 1 }
     }
 }
 
 impl Pace {
     pub fn scale(self, time: Duration) -> Duration {
-        time * self.rest
+        time * self.other
     }
 }
 
@@ -36,7 +36,7 @@ impl Cluster {
     /// Sets the pace.
     pub fn set_pace(&mut self, slow: bool) {
         let pace = if slow {
-            Pace { election: ELECTION_SLOWDOWN, membership: MEMBERSHIP_SLOWDOWN, rest: OTHER_SLOWDOWN }
+            Pace { election: ELECTION_SLOWDOWN, membership: MEMBERSHIP_SLOWDOWN, other: OTHER_SLOWDOWN }
         } else {
             Pace::default()
         };

@@ -59,7 +59,7 @@ struct OpenPartition {
     caretaker: String,
     /// Changes by side (`true` for the other side) and object.
     changes: BTreeMap<(bool, Uid), ObjectChanges>,
-    more: bool,
+    is_truncated: bool,
     /// Created pods, and whether each was created on the other side.
     pods: BTreeMap<Uid, bool>,
     by_caretakers: BTreeSet<Uid>,
@@ -77,8 +77,8 @@ struct OpenPartition {
 struct AbsentMember {
     name: String,
     lost: bool,
-    back: Option<Now>,
-    synced: Option<Mono>,
+    returned_at: Option<Now>,
+    synced_at: Option<Mono>,
 }
 
 /// The changes that one side made to an object.
@@ -121,8 +121,8 @@ impl PartitionHistory {
     /// Records that a member has become unreachable.
     pub fn on_unreachable(&mut self, now: Now, id: NodeId, name: String) {
         let open = self.open.get_or_insert_with(|| OpenPartition { since: now, ..OpenPartition::default() });
-        let away = open.away.entry(id).or_insert_with(|| AbsentMember { name, lost: false, back: None, synced: None });
-        (away.back, away.synced) = (None, None);
+        let away = open.away.entry(id).or_insert_with(|| AbsentMember { name, lost: false, returned_at: None, synced_at: None });
+        (away.returned_at, away.synced_at) = (None, None);
     }
 
     /// Records that a member is lost. `here` lists the reachable members, and `is_reporter` says whether this node
@@ -140,7 +140,7 @@ impl PartitionHistory {
     pub fn on_reachable(&mut self, now: Now, id: &NodeId) {
         let Some(open) = &mut self.open else { return };
         match open.away.get_mut(id) {
-            Some(away) if away.lost => away.back = Some(now),
+            Some(away) if away.lost => away.returned_at = Some(now),
             _ => drop(open.away.remove(id)),
         }
         self.changed = true;
@@ -173,7 +173,7 @@ impl PartitionHistory {
         let open = self.open.as_ref()?;
         let act = RecordEffect::of(record)?;
         let counts = match open.away.get(&act.author) {
-            Some(away) => away.synced.is_none(),
+            Some(away) => away.synced_at.is_none(),
             None => !open.is_healing(),
         };
         counts.then_some(act)
@@ -195,7 +195,7 @@ impl PartitionHistory {
             return;
         }
         if open.changes.len() >= MAX_TRACKED_OBJECTS && !open.changes.contains_key(&(there, act.uid)) {
-            open.more = true;
+            open.is_truncated = true;
             return;
         }
         let done =
@@ -219,14 +219,14 @@ impl PartitionHistory {
     /// whether everything that a member held on its return is visible here.
     pub fn tick(&mut self, now: Now, is_synced: impl Fn(&NodeId) -> bool) -> Option<Partition> {
         let open = self.open.as_mut()?;
-        for (id, away) in open.away.iter_mut().filter(|(_, away)| away.back.is_some() && away.synced.is_none()) {
-            away.synced = is_synced(id).then_some(now.mono);
+        for (id, away) in open.away.iter_mut().filter(|(_, away)| away.returned_at.is_some() && away.synced_at.is_none()) {
+            away.synced_at = is_synced(id).then_some(now.mono);
         }
         if !open.is_over(now.mono) {
             return None;
         }
         let mut over = self.open.take()?;
-        let still = std::mem::take(&mut over.away).into_iter().partition(|(_, away)| away.back.is_none());
+        let still = std::mem::take(&mut over.away).into_iter().partition(|(_, away)| away.returned_at.is_none());
         let (still, came): (BTreeMap<_, _>, _) = still;
         over.away = came;
         let partition = Partition { settled: true, ..over.report() };
@@ -261,12 +261,12 @@ impl OpenPartition {
     }
 
     fn is_healing(&self) -> bool {
-        self.away.values().any(|away| away.back.is_some())
+        self.away.values().any(|away| away.returned_at.is_some())
     }
 
     fn is_over(&self, now: Mono) -> bool {
-        let mut back = self.away.values().filter(|away| away.back.is_some()).peekable();
-        back.peek().is_some() && back.all(|away| away.synced.is_some_and(|at| now.since(at) >= SETTLE_TIME))
+        let mut back = self.away.values().filter(|away| away.returned_at.is_some()).peekable();
+        back.peek().is_some() && back.all(|away| away.synced_at.is_some_and(|at| now.since(at) >= SETTLE_TIME))
     }
 
     /// Processes an Event. Returns whether it was counted.
@@ -296,7 +296,7 @@ impl OpenPartition {
     }
 
     fn report(&self) -> Partition {
-        let back = self.away.values().filter_map(|away| away.back).max_by_key(|back| back.mono);
+        let back = self.away.values().filter_map(|away| away.returned_at).max_by_key(|back| back.mono);
         let mut partition = Partition {
             since: self.since.wall.to_string(),
             healed: back.map(|back| back.wall.to_string()),
@@ -322,7 +322,7 @@ impl OpenPartition {
             };
             let side = if *there { &mut partition.done_there } else { &mut partition.done_here };
             side.add(kind, name(&done.key));
-            side.more = self.more;
+            side.more = self.is_truncated;
             if *there && self.changes.contains_key(&(false, *uid)) {
                 partition.both.add(name(&done.key));
             }
@@ -345,7 +345,7 @@ impl OpenPartition {
     /// The Events may arrive before their author is known to be back.
     fn surplus(&self) -> Names {
         let mut names = Names::default();
-        if let Some(back) = self.away.values().filter_map(|away| Some(away.back?.wall)).min() {
+        if let Some(back) = self.away.values().filter_map(|away| Some(away.returned_at?.wall)).min() {
             let since = Wall(back.0 - MAX_SKEW_MICROS).to_string();
             let stopped = self.stopped.values().filter(|(at, _)| *at >= since);
             stopped.for_each(|(_, pod)| names.add(pod.clone()));

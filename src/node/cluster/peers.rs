@@ -60,7 +60,7 @@ struct Contact {
     /// Start time of the last anti-entropy session whose records are all visible.
     exchanged: Option<Mono>,
     /// A session whose records become visible when this batch is durable, with its start time.
-    arriving: Option<(PersistId, Mono)>,
+    pending_session: Option<(PersistId, Mono)>,
     /// The time at which a session was last requested.
     requested: Option<Mono>,
 }
@@ -145,7 +145,7 @@ impl Peers {
         // Any merged records go into the batch that is taken at the end of this iteration.
         let batch = PersistId(taken.0 + 1);
         if let Some(contact) = self.contacts.get_mut(&peer) {
-            contact.arriving = Some((batch, began));
+            contact.pending_session = Some((batch, began));
         }
     }
 
@@ -332,10 +332,10 @@ impl Cluster {
         let (taken, durable) = (ledger.taken, ledger.durable);
         let mut finished = false;
         for contact in self.peers.contacts.values_mut() {
-            if let Some((batch, began)) = contact.arriving
+            if let Some((batch, began)) = contact.pending_session
                 && (durable >= batch || taken < batch && durable == taken)
             {
-                contact.arriving = None;
+                contact.pending_session = None;
                 contact.exchanged = contact.exchanged.max(Some(began));
                 finished = true;
             }

@@ -41,49 +41,49 @@ const MAX_OWNER_DEPTH: usize = 4;
 #[derive(Debug)]
 pub(crate) struct RejoinBarrier {
     /// Time of the last sign of a returning member.
-    sign: Option<Mono>,
+    last_return: Option<Mono>,
     /// Start of the current pause, if there is one.
     since: Option<Mono>,
     /// The remaining pause budget, and the time at which it was computed.
-    left: Duration,
-    counted: Mono,
+    budget: Duration,
+    budget_updated: Mono,
     /// Whether the budget was exhausted and has not fully refilled.
-    spent: bool,
+    is_exhausted: bool,
     /// Objects created on this side since the pause started.
-    fresh: BTreeSet<Uid>,
+    exempt: BTreeSet<Uid>,
 }
 
 impl RejoinBarrier {
     pub fn new(now: Mono) -> Self {
-        Self { sign: None, since: None, left: MAX_PAUSE, counted: now, spent: false, fresh: BTreeSet::new() }
+        Self { last_return: None, since: None, budget: MAX_PAUSE, budget_updated: now, is_exhausted: false, exempt: BTreeSet::new() }
     }
 
     /// Records a sign that an unreachable member is back or about to be.
     pub fn note_return(&mut self, now: Mono) {
-        self.sign = Some(now);
+        self.last_return = Some(now);
     }
 
     /// Returns whether the barrier is up or may have to go up.
     fn is_active_or_expected(&self, now: Mono) -> bool {
-        self.since.is_some() || self.sign.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT)
+        self.since.is_some() || self.last_return.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT)
     }
 
     /// Raises or lowers the barrier. `unsynced` means that a reachable member has not synced, and `missing` that a
     /// member is unreachable.
     fn update(&mut self, now: Mono, unsynced: bool, missing: bool) {
-        let passed = now.since(self.counted);
-        self.counted = now;
-        self.left = match self.since {
-            Some(_) => self.left.saturating_sub(passed),
-            None => MAX_PAUSE.min(self.left + passed / REFILL_DIVISOR),
+        let passed = now.since(self.budget_updated);
+        self.budget_updated = now;
+        self.budget = match self.since {
+            Some(_) => self.budget.saturating_sub(passed),
+            None => MAX_PAUSE.min(self.budget + passed / REFILL_DIVISOR),
         };
-        self.spent = self.left.is_zero() || self.spent && self.left < MAX_PAUSE;
-        let expects_more = missing && self.sign.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT);
-        if (unsynced || expects_more) && !self.spent {
+        self.is_exhausted = self.budget.is_zero() || self.is_exhausted && self.budget < MAX_PAUSE;
+        let expects_more = missing && self.last_return.is_some_and(|at| now.since(at) < STRAGGLER_TIMEOUT);
+        if (unsynced || expects_more) && !self.is_exhausted {
             self.since.get_or_insert(now);
         } else {
             self.since = None;
-            self.fresh.clear();
+            self.exempt.clear();
         }
     }
 
@@ -96,7 +96,7 @@ impl RejoinBarrier {
         let me = store.node_id();
         let was_here = |id: &NodeId| *id == me || peers.is_alive_since_before(id, since);
         if store.is_created_by(new.uid, was_here) {
-            self.fresh.insert(new.uid);
+            self.exempt.insert(new.uid);
         }
     }
 
@@ -110,11 +110,11 @@ impl RejoinBarrier {
         if !self.is_paused() {
             return true;
         }
-        if self.fresh.is_empty() {
+        if self.exempt.is_empty() {
             return false;
         }
         let chain = std::iter::successors(view.get(key), |entry| view.by_uid(entry.controller?));
-        chain.take(MAX_OWNER_DEPTH).any(|entry| self.fresh.contains(&entry.uid))
+        chain.take(MAX_OWNER_DEPTH).any(|entry| self.exempt.contains(&entry.uid))
     }
 }
 

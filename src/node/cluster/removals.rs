@@ -35,7 +35,7 @@ pub(super) struct RemovalReview {
     /// The removed members for which the store was searched, and whether their manifest was held then.
     searched: Vec<(NodeId, bool)>,
     /// The time at which records to discard were found.
-    found: Option<Mono>,
+    found_at: Option<Mono>,
 }
 
 /// Returns the reason if a removal voids `record`. `manifest` looks up the record IDs that a manifest lists.
@@ -105,17 +105,17 @@ impl Cluster {
             self.removal_review.searched = known;
             let counts = validity_filter(members, &ledger.store);
             if ledger.store.drop_unused(counts) {
-                self.removal_review.found.get_or_insert(now.mono);
+                self.removal_review.found_at.get_or_insert(now.mono);
             }
         }
-        let Some(found) = self.removal_review.found else { return };
+        let Some(found) = self.removal_review.found_at else { return };
         let others: Vec<NodeId> = members.trusted().map(|member| member.id).filter(|id| *id != me).collect();
         let behind = self.peers.unsynced_since(found);
         let has_caught_up =
             others.is_empty() || others.iter().any(|id| self.peers.is_alive(id) && !behind.contains(id));
         let can_catch_up = others.iter().any(|id| self.peers.is_alive(id));
         if has_caught_up || now.mono.since(found) >= if can_catch_up { CATCH_UP_TIMEOUT } else { EXCHANGE_TIMEOUT } {
-            self.removal_review.found = None;
+            self.removal_review.found_at = None;
             let members = members.clone();
             let counts = validity_filter(&members, &ledger.store);
             self.discard_records(now, ledger, counts);

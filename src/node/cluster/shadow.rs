@@ -58,9 +58,9 @@ impl Watermarks {
 
 /// Builds a `List` that a user can review and apply.
 fn list(displaced: &[Displaced]) -> Value {
-    let of = |how: DisplacedKind| displaced.iter().filter(move |d| d.how == how);
+    let of = |how: DisplacedKind| displaced.iter().filter(move |d| d.kind == how);
     let names = |how: DisplacedKind| of(how).map(|d| d.key.to_string()).collect::<Vec<_>>();
-    let items: Vec<&Value> = displaced.iter().filter(|d| d.how != DisplacedKind::Deleted).map(|d| &d.object).collect();
+    let items: Vec<&Value> = displaced.iter().filter(|d| d.kind != DisplacedKind::Deleted).map(|d| &d.object).collect();
     json!({
         "apiVersion": "v1", "kind": "List", "items": items,
         "madeHere": names(DisplacedKind::Created), "changedHere": names(DisplacedKind::Changed), "deletedHere": names(DisplacedKind::Deleted),

@@ -66,7 +66,7 @@ struct PeerProgress {
     /// The time at which this report was first received.
     since: Mono,
     /// The watermark that the member had acked before this report.
-    before: u64,
+    previous_ack: u64,
 }
 
 impl Watermarks {
@@ -102,7 +102,7 @@ impl Watermarks {
         (!peer_state.report.blank).then_some(if peer_state.since <= began {
             peer_state.report.progress.acked
         } else {
-            peer_state.before
+            peer_state.previous_ack
         })
     }
 
@@ -146,7 +146,7 @@ impl Watermarks {
         let known = self.reported.get(&from).copied();
         let peer_state = match known {
             Some(known) if known.report == report => known,
-            _ => PeerProgress { report, since: now.mono, before: known.map_or(0, |known| known.report.progress.acked) },
+            _ => PeerProgress { report, since: now.mono, previous_ack: known.map_or(0, |known| known.report.progress.acked) },
         };
         self.reported.insert(from, peer_state);
         if ask {

@@ -35,7 +35,7 @@ impl Node {
     pub(super) fn replace_key_now(&mut self, now: Now, mut ring: KeyRing, without: Option<NodeId>) -> Writes {
         self.guard.add_key(&mut ring, now);
         let mut writes = self.distribute(ring.clone(), without);
-        (ring.serial, ring.current) = (ring.serial + 1, ring.seals.last().map(EncryptionKey::id));
+        (ring.serial, ring.current) = (ring.serial + 1, ring.secret_keys.last().map(EncryptionKey::id));
         writes.extend(self.distribute(ring, without));
         writes
     }

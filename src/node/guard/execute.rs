@@ -32,13 +32,13 @@ pub(super) struct OrderExecutor {
     /// The open proposals that write workers' registers. Their failure fails nothing else.
     optional: BTreeSet<ProposalId>,
     /// The requester and the response to send once no proposal is open.
-    answer: Option<(OrderRequester, String)>,
+    response: Option<(OrderRequester, String)>,
     failed: Option<ProposalError>,
     /// Time of the next reconciliation of the registers.
     next_reconcile: Mono,
     backoff_until: Mono,
     /// Whether the workers' registers may be out of date.
-    workers_differ: bool,
+    workers_stale: bool,
     /// End of the backoff after a failed write to a worker's register.
     workers_backoff_until: Mono,
 }
@@ -92,7 +92,7 @@ impl Node {
         let (writes, optional) = match self.guard.executor.queue.pop_front() {
             Some((requester, order)) => match self.plan_order(now, ring, order) {
                 Ok((writes, text)) if !writes.is_empty() => {
-                    self.guard.executor.answer = Some((requester, text));
+                    self.guard.executor.response = Some((requester, text));
                     (writes, Writes::new())
                 }
                 verdict => return self.respond_to_order(requester, verdict.map(|(_, text)| text)),
@@ -119,7 +119,7 @@ impl Node {
         let mut writes = Writes::new();
         if now.mono >= self.guard.executor.next_reconcile {
             self.guard.executor.next_reconcile = now.mono + RECONCILE_INTERVAL;
-            self.guard.executor.workers_differ = true;
+            self.guard.executor.workers_stale = true;
             self.clean_up_removed(now);
             writes = self.envelope_writes(&ring, None);
             writes.extend(self.expired_credentials(now));
@@ -132,8 +132,8 @@ impl Node {
 
     fn due_worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
         let executor = &mut self.guard.executor;
-        executor.workers_differ |= self.guard.granting.take_changed();
-        if now.mono < executor.workers_backoff_until || !std::mem::take(&mut executor.workers_differ) {
+        executor.workers_stale |= self.guard.granting.take_changed();
+        if now.mono < executor.workers_backoff_until || !std::mem::take(&mut executor.workers_stale) {
             return Writes::new();
         }
         self.worker_registers(now, ring)
@@ -150,13 +150,13 @@ impl Node {
                 let (value, text) = if slow { ("slow", "slow") } else { ("", "quick") };
                 return Ok((vec![(PACE_REGISTER.into(), value.into())], format!("the cluster's pace is {text}")));
             }
-            Order::ImportCa { .. } if ring.authority.is_some() => return Ok(Default::default()),
+            Order::ImportCa { .. } if ring.ca.is_some() => return Ok(Default::default()),
             Order::ImportCa { certificate, key } => {
-                ring.authority = Some((CaBundle::first(certificate), key));
+                ring.ca = Some((CaBundle::first(certificate), key));
                 String::new()
             }
-            Order::RotateCa { succession, overlap } => {
-                rotate_ca(&mut ring, succession, overlap, now)?;
+            Order::RotateCa { rotation, overlap } => {
+                rotate_ca(&mut ring, rotation, overlap, now)?;
                 format!(
                     "the cluster has a new CA; certificates issued by former CAs are valid until {}",
                     now.wall + overlap
@@ -184,7 +184,7 @@ impl Node {
         if !executor.is_idle() {
             return;
         }
-        let (failed, answer) = (executor.failed.take(), executor.answer.take());
+        let (failed, answer) = (executor.failed.take(), executor.response.take());
         if failed == Some(ProposalError::OutOfBounds) {
             tracing::error!("failed to store keys: the quorum registers are full");
             executor.backoff_until = now.mono + FULL_BACKOFF;
@@ -204,14 +204,14 @@ pub(super) fn rotate_ca(
     overlap: Duration,
     now: Now,
 ) -> Result<(), Declined> {
-    let CaRotation { after, certificate, key, bridge } = succession;
-    let former = match ring.authority.take() {
-        Some((former, _)) if former.current != after => {
+    let CaRotation { replaces, certificate, key, cross_signed } = succession;
+    let former = match ring.ca.take() {
+        Some((former, _)) if former.current != replaces => {
             return Err(Declined::transient("the CA has just changed"));
         }
         Some((former, _)) => former,
-        None => CaBundle::first(after),
+        None => CaBundle::first(replaces),
     };
-    ring.authority = Some((former.rotated(certificate, bridge, now.wall + overlap, now.wall), key));
+    ring.ca = Some((former.rotated(certificate, cross_signed, now.wall + overlap, now.wall), key));
     Ok(())
 }

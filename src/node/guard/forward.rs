@@ -28,19 +28,19 @@ pub(super) enum OrderRequester {
 
 /// The orders that this node has forwarded to the leader.
 pub(super) struct OrderForwarder {
-    last: u64,
-    open: BTreeMap<u64, (RequestId, Mono)>,
+    last_id: u64,
+    pending: BTreeMap<u64, (RequestId, Mono)>,
 }
 
 impl OrderForwarder {
     /// Seeds the request IDs with `run`, so that a response to an earlier run cannot match a request of this one.
     pub fn new(run: u64) -> Self {
-        Self { last: run.rotate_left(20), open: BTreeMap::new() }
+        Self { last_id: run.rotate_left(20), pending: BTreeMap::new() }
     }
 
     pub fn next_id(&mut self) -> u64 {
-        self.last = self.last.wrapping_add(1);
-        self.last
+        self.last_id = self.last_id.wrapping_add(1);
+        self.last_id
     }
 }
 
@@ -52,7 +52,7 @@ impl Node {
             Some(leader) if leader == me => self.enqueue_order(now, OrderRequester::Local(request), order),
             Some(leader) => {
                 let id = self.guard.forwarder.next_id();
-                self.guard.forwarder.open.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
+                self.guard.forwarder.pending.insert(id, (request, now.mono + RESPONSE_TIMEOUT));
                 self.ledger.out.send(leader, Message::Order { id, order: Box::new(order) });
             }
             None => self.respond_to_order(OrderRequester::Local(request), Err(no_leader())),
@@ -123,14 +123,14 @@ impl Node {
 
     /// Handles the leader's response to an order from this node.
     pub(crate) fn on_order_response(&mut self, now: Now, id: u64, done: OrderResult) {
-        match self.guard.forwarder.open.remove(&id) {
+        match self.guard.forwarder.pending.remove(&id) {
             Some((request, _)) => self.respond_to_order(OrderRequester::Local(request), done),
             None => self.on_forwarded_response(now, id, done),
         }
     }
 
     pub(super) fn expire_orders(&mut self, now: Now) {
-        let late: Vec<_> = self.guard.forwarder.open.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
+        let late: Vec<_> = self.guard.forwarder.pending.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
         for (_, (request, _)) in late {
             self.respond_to_order(OrderRequester::Local(request), Err(Declined::transient("the leader does not answer")));
         }

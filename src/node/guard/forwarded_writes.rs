@@ -56,7 +56,7 @@ struct PendingWrite {
     since: Mono,
     /// The request ID, and the time at which it was last sent.
     sent: Option<(u64, Mono)>,
-    granted: Option<Mono>,
+    accepted_at: Option<Mono>,
 }
 
 impl ForwardedWrites {
@@ -94,7 +94,7 @@ impl ForwardedWrites {
             }
             _ => return Err(Rejected::Forbidden { key, message: "a worker may not do that".into() }),
         };
-        self.0.insert(key, PendingWrite { forwarded_write, waiter, before, since: now, sent: None, granted: None });
+        self.0.insert(key, PendingWrite { forwarded_write, waiter, before, since: now, sent: None, accepted_at: None });
         Ok(())
     }
 }
@@ -121,14 +121,14 @@ impl Node {
         let (leader, view) =
             (self.cluster.leadership.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
         let Some(ForwardedWrites(open)) = &mut self.ledger.forwarded_writes else { return };
-        let is_over = |key: &Key, open: &mut PendingWrite| match open.granted {
+        let is_over = |key: &Key, open: &mut PendingWrite| match open.accepted_at {
             Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= REPLICATION_TIMEOUT,
             None => now.mono.since(open.since) >= RESPONSE_TIMEOUT && !matches!(open.waiter, Waiter::Nobody),
         };
         let over: Vec<_> =
             open.extract_if(.., is_over).map(|(key, open)| (view.get(&key).cloned(), key, open)).collect();
         let is_due = |open: &&mut PendingWrite| {
-            open.granted.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL)
+            open.accepted_at.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL)
         };
         for (open, leader) in open.values_mut().filter(is_due).filter_map(|open| Some((open, leader?))) {
             let id = open.sent.map_or_else(|| self.guard.forwarder.next_id(), |(id, _)| id);
@@ -138,9 +138,9 @@ impl Node {
                 Message::Order { id, order: Box::new(Order::ForwardedWrite(open.forwarded_write.clone())) },
             );
         }
-        for (current, key, PendingWrite { waiter, before, granted, .. }) in over {
+        for (current, key, PendingWrite { waiter, before, accepted_at, .. }) in over {
             let removed = current.is_none();
-            match current.or(before).filter(|_| granted.is_some()) {
+            match current.or(before).filter(|_| accepted_at.is_some()) {
                 Some(entry) => self.notify_committed(now, waiter, Committed { entry, removed }),
                 None => self.notify_rejected(
                     now,
@@ -158,7 +158,7 @@ impl Node {
         };
         let key = key.clone();
         let rejected = match done {
-            Ok(_) => return open.granted = Some(now.mono),
+            Ok(_) => return open.accepted_at = Some(now.mono),
             Err(Declined { retryable: true, .. }) if matches!(open.waiter, Waiter::Nobody) => return,
             Err(Declined { retryable: true, .. }) => Rejected::Stale { key: key.clone() },
             Err(Declined { reason, .. }) => Rejected::Forbidden { key: key.clone(), message: reason },

@@ -50,7 +50,7 @@ pub(super) struct Context<'a> {
     /// The leader's own key.
     pub key: &'a SigningKey,
     /// Whether the cluster's level allows grants outside the registers.
-    pub sends: bool,
+    pub sends_grants: bool,
 }
 
 /// An action for the node.
@@ -88,12 +88,12 @@ impl Granting {
 
     /// Does the due work for `workers`, starting with those that have waited longest.
     pub fn poll(&mut self, now: Mono, cx: &Context<'_>, workers: &[&Member]) -> Vec<Output> {
-        let ring: Vec<KeyId> = cx.ring.seals.iter().map(EncryptionKey::id).collect();
+        let ring: Vec<KeyId> = cx.ring.secret_keys.iter().map(EncryptionKey::id).collect();
         let mut due = Vec::new();
         for member in workers {
             let (worker, inputs) = (self.workers.entry(member.id).or_default(), Inputs::of(cx.view, &member.name));
             let is_stale = worker.inputs.as_ref().is_none_or(|(seen, keys)| *seen != inputs || *keys != ring);
-            if is_stale || !worker.is_logged || cx.sends && worker.must_send(now) {
+            if is_stale || !worker.is_logged || cx.sends_grants && worker.must_send(now) {
                 due.push((worker.polled, *member, is_stale.then_some(inputs)));
             }
         }
@@ -113,7 +113,7 @@ impl Granting {
                 self.changed |= worker.is_logged;
                 outputs.extend(changes.into_iter().map(Output::Log));
             }
-            if cx.sends && worker.is_logged && worker.must_send(now) {
+            if cx.sends_grants && worker.is_logged && worker.must_send(now) {
                 let wait = worker.sent.map_or(MIN_RESEND_INTERVAL, |(_, wait)| MAX_RESEND_INTERVAL.min(2 * wait));
                 worker.sent = Some((now, wait));
                 let envelope = grant::encrypt(cx.ring, &worker.secrets, cx.key, &member.id);

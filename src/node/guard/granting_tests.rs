@@ -38,7 +38,7 @@ impl Rig {
             granting: Granting::default(),
             view: Snapshot::default(),
             registers: Registers::new(),
-            ring: KeyRing { seals: vec![EncryptionKey([1; 32])], ..KeyRing::default() },
+            ring: KeyRing { secret_keys: vec![EncryptionKey([1; 32])], ..KeyRing::default() },
             workers: (2..2 + workers).map(|n| Member { role: Role::Worker, ..member(n, 1) }).collect(),
             now: Mono::default(),
             disk_works: true,
@@ -81,7 +81,7 @@ impl Rig {
         for _ in 0..ticks {
             self.now = self.now + Duration::from_millis(100);
             let cx =
-                Context { view: &self.view, registers: &self.registers, ring: &self.ring, key: &leader, sends: true };
+                Context { view: &self.view, registers: &self.registers, ring: &self.ring, key: &leader, sends_grants: true };
             for output in self.granting.poll(self.now, &cx, &self.workers.iter().collect::<Vec<_>>()) {
                 match output {
                     Output::Log(Change::Create { key, object } | Change::Update { key, object, .. }) => {
@@ -132,9 +132,9 @@ fn two_hundred_workers_with_fifty_secrets_each_get_their_keys_through_a_rotation
         assert_eq!((rig.sent, rig.warnings.len()), (sent, 0), "each grant is sent once");
     };
     settle(&mut rig, 200);
-    rig.ring.seals.push(EncryptionKey([2; 32]));
+    rig.ring.secret_keys.push(EncryptionKey([2; 32]));
     settle(&mut rig, 400);
-    rig.ring.seals.remove(0);
+    rig.ring.secret_keys.remove(0);
     rig.granting = Granting::default();
     settle(&mut rig, 600);
     assert_eq!(rig.view.list(&kinds::CONFIG_MAP, None).count(), 200);

@@ -45,7 +45,7 @@ impl Node {
             return tracing::warn!("failed to decrypt the stored key grant; Secrets wait for the leader");
         };
         let (newest, stored) = (envelope.digest.clone(), Some(envelope.digest.clone()));
-        self.guard.own = OwnGrant { keys: Some(keys), newest, stored, ..OwnGrant::default() };
+        self.guard.own_grant = OwnGrant { keys: Some(keys), newest, stored, ..OwnGrant::default() };
         self.reload_trust_state(now);
     }
 
@@ -74,7 +74,7 @@ impl Node {
         let Some(keys) = grant::decrypt(&envelope, &self.guard.key) else {
             return tracing::warn!("failed to decrypt the leader's key grant");
         };
-        let own = &mut self.guard.own;
+        let own = &mut self.guard.own_grant;
         (own.keys, own.newest) = (Some(keys), envelope.digest.clone());
         if own.saving.is_none() && own.stored.as_ref() == Some(&envelope.digest) {
             (own.unsaved, own.reported) = (None, None);
@@ -87,7 +87,7 @@ impl Node {
 
     /// Handles the result of [`Effect::SaveGrant`]. After a failure the leader sends the grant again.
     pub(crate) fn grant_saved(&mut self, now: Now, is_durable: bool) {
-        let own = &mut self.guard.own;
+        let own = &mut self.guard.own_grant;
         if let Some(digest) = own.saving.take().filter(|_| is_durable) {
             (own.stored, own.reported) = (Some(digest), None);
         }
@@ -99,7 +99,7 @@ impl Node {
         if self.ledger.forwarded_writes.is_none() {
             return;
         }
-        let (own, store) = (&mut self.guard.own, &self.ledger.store);
+        let (own, store) = (&mut self.guard.own_grant, &self.ledger.store);
         // A grant without the old cluster key can decrypt a Secret only with the record that carries that key. Until
         // that record is durable, the stored grant is needed to start the pods after a power failure.
         let is_ready = |(_, since): &mut (KeyEnvelope, Mono)| {
@@ -125,16 +125,16 @@ impl Node {
     /// On the leader: logs and sends grants. Call it only while no proposal is open: a worker whose removal is not yet
     /// committed must not get the key that locks it out.
     pub(super) fn grant_keys(&mut self, now: Now) {
-        let (trust_state, sends) = (self.trust_state(), self.may_use(Feature::KeyGrants));
+        let (trust_state, sends_grants) = (self.trust_state(), self.may_use(Feature::KeyGrants));
         let Some((ring, _)) = &trust_state.ring else { return };
         let peers = &self.cluster.peers;
         // A leader that does not know all of a worker's pods yet would revoke keys that they need.
         let unsynced = peers.unsynced_since(self.cluster.leadership.since().unwrap_or(now.mono));
         let is_known = |id: &NodeId| peers.is_alive(id) && peers.is_synced(id) && unsynced.binary_search(id).is_err();
-        let workers: Vec<&Member> = peers.members.workers().filter(|worker| !sends || is_known(&worker.id)).collect();
+        let workers: Vec<&Member> = peers.members.workers().filter(|worker| !sends_grants || is_known(&worker.id)).collect();
         self.guard.granting.retain(|id| peers.members.get(id).is_some());
         let (view, registers) = (self.ledger.store.snapshot(), self.cluster.leadership.registers());
-        let cx = Context { view, registers, ring, key: &self.guard.key, sends };
+        let cx = Context { view, registers, ring, key: &self.guard.key, sends_grants };
         for output in self.guard.granting.poll(now.mono, &cx, &workers) {
             match output {
                 Output::Log(change) => self.write_grant_log(now, change),

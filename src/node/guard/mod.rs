@@ -77,34 +77,34 @@ pub(super) struct Guard {
     /// The key ring as this node received it, or as it has just proposed it.
     ring: Option<KeyRing>,
     /// Number of lost members whose records the store has been searched for.
-    searched: usize,
+    purged_lost_members: usize,
     forwarder: OrderForwarder,
     executor: OrderExecutor,
     rotation: KeyRotation,
     granting: Granting,
     /// The digests of the workers' envelopes that did not fit into the registers, so that each causes one Event.
-    too_large: BTreeMap<NodeId, String>,
-    own: OwnGrant,
+    oversized_envelopes: BTreeMap<NodeId, String>,
+    own_grant: OwnGrant,
 }
 
 impl Guard {
     /// Creates the state. `seed` must be secret and different in every run.
     pub fn new(key: SigningKey, seed: [u8; 32], run: u64) -> Self {
         let key_seed = EncryptionKey(seed).derive(&format!("keys of {:?} in {run}", key.verifying_key().as_bytes()));
-        let (trust_state, executor, rotation, granting, too_large, own) = Default::default();
+        let (trust_state, executor, rotation, granting, oversized_envelopes, own_grant) = Default::default();
         let forwarder = OrderForwarder::new(run);
         Self {
             key,
             key_seed,
             trust_state,
             ring: None,
-            searched: 0,
+            purged_lost_members: 0,
             forwarder,
             executor,
             rotation,
             granting,
-            too_large,
-            own,
+            oversized_envelopes,
+            own_grant,
         }
     }
 }
@@ -119,7 +119,7 @@ pub fn keys_in(registers: &Registers, key: &SigningKey) -> (Option<KeyRing>, Sec
     }
     let ring: Option<KeyRing> = key_envelope.decrypt(key);
     let keys = |ring: &KeyRing| SecretKeys {
-        cluster: ring.seals.clone(),
+        cluster: ring.secret_keys.clone(),
         current: ring.current.clone(),
         ..SecretKeys::default()
     };
@@ -151,7 +151,7 @@ impl Node {
         let (ring, mut keys) = keys_in(registers, &guard.key);
         keys.is_partial = self.ledger.forwarded_writes.is_some();
         keys.pads = self.cluster.leadership.may_use(Feature::PaddedSecrets);
-        if let Some(granted) = &guard.own.keys {
+        if let Some(granted) = &guard.own_grant.keys {
             keys.named.clone_from(granted);
         }
         let given = ring.clone().filter(|ring| ring.summary() == summary);
@@ -184,7 +184,7 @@ impl Node {
         if !self.reload_trust_state(now) {
             return;
         }
-        let (was, is) = (&before.summary.seals, &self.guard.trust_state.summary.seals);
+        let (was, is) = (&before.summary.key_ids, &self.guard.trust_state.summary.key_ids);
         // Secrets deleted before the first key existed are still in the write-ahead log in plaintext.
         let is_first = was.is_empty() && !is.is_empty() && self.ledger.store.tombstones() > 0;
         if is_first || was.iter().any(|seal| !is.contains(seal)) {
@@ -202,7 +202,7 @@ impl Node {
         let lost = trust_state.members.removed().filter(|(_, removal)| removal.lost.is_some()).count();
         if self.is_removed() {
             self.host.retire(now, &mut self.ledger);
-        } else if lost != std::mem::replace(&mut self.guard.searched, lost) {
+        } else if lost != std::mem::replace(&mut self.guard.purged_lost_members, lost) {
             self.cluster.discard_lost_records(now, &mut self.ledger);
         }
         self.ledger.out.push(Effect::TrustState(trust_state));

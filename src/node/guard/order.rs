@@ -42,7 +42,8 @@ pub enum Order {
     #[serde(rename = "succeed")]
     RotateCa {
         /// The new CA.
-        succession: CaRotation,
+        #[serde(rename = "succession")]
+rotation: CaRotation,
         /// The time for which client certificates from former CAs stay valid.
         overlap: Duration,
     },
@@ -63,11 +64,13 @@ pub enum Order {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CaRotation {
     /// The certificate of the CA being replaced.
-    pub after: String,
+    #[serde(rename = "after")]
+pub replaces: String,
     /// The new CA certificate.
     pub certificate: String,
     /// The new CA's private key.
     pub key: PrivateKeyPem,
     /// The new certificate cross-signed by the former CA, or empty if that key is no longer available.
-    pub bridge: String,
+    #[serde(rename = "bridge")]
+pub cross_signed: String,
 }

@@ -55,7 +55,7 @@ impl KeyRotation {
 impl Guard {
     /// Adds a new key to `ring`.
     pub(super) fn add_key(&mut self, ring: &mut KeyRing, now: Now) {
-        ring.seals.push(self.key_seed.derive("a key"));
+        ring.secret_keys.push(self.key_seed.derive("a key"));
         ring.since = now.wall;
         // Ratchet the seed, so that later memory contents cannot reveal this key.
         self.key_seed = self.key_seed.derive("the next");
@@ -65,13 +65,13 @@ impl Guard {
 impl Node {
     /// Runs the next step of the rotation. Returns the new ring if it should change.
     pub(super) fn next_rotation_step(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
-        let newest = ring.seals.last().map(skein_base::crypto::EncryptionKey::id);
+        let newest = ring.secret_keys.last().map(skein_base::crypto::EncryptionKey::id);
         let ends = |(_, until): &(String, _)| *until <= now.wall;
         if let Some((authorities, _)) =
-            ring.authority.as_mut().filter(|(authorities, _)| authorities.former.iter().any(ends))
+            ring.ca.as_mut().filter(|(authorities, _)| authorities.former.iter().any(ends))
         {
             authorities.former.retain(|former| !ends(former));
-        } else if newest.is_none() || ring.seals.len() == 1 && now.wall >= ring.since + KEY_LIFETIME {
+        } else if newest.is_none() || ring.secret_keys.len() == 1 && now.wall >= ring.since + KEY_LIFETIME {
             self.guard.add_key(&mut ring, now);
         } else if ring.current != newest {
             ring.current = newest.filter(|_| self.all_trusted_synced(now));
@@ -90,7 +90,7 @@ impl Node {
             return None;
         }
         // With a single key, only plaintext Secrets need work, and looking for them involves no other member.
-        let is_rotating = ring.seals.len() > 1;
+        let is_rotating = ring.secret_keys.len() > 1;
         if is_rotating && !self.all_trusted_synced(now) {
             return None;
         }
@@ -117,7 +117,7 @@ impl Node {
         let backoff = Duration::from_millis(100 << rotation.passes.min(16));
         (rotation.since, rotation.next) =
             (None, now.mono + if is_clean { SCAN_INTERVAL } else { backoff.min(SCAN_INTERVAL) });
-        ring.seals.drain(..ring.seals.len() - 1);
+        ring.secret_keys.drain(..ring.secret_keys.len() - 1);
         (is_clean && is_rotating).then_some(ring)
     }
 

@@ -29,7 +29,7 @@ impl Node {
     pub(super) fn worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
         let (trust_state, registers, granting) =
             (self.trust_state(), self.cluster.leadership.registers(), &self.guard.granting);
-        let (seals, mut used) = (ring.summary().seals, used(registers));
+        let (seals, mut used) = (ring.summary().key_ids, used(registers));
         let (mut writes, mut too_large) = (Writes::new(), Vec::new());
         for worker in trust_state.members.workers() {
             let name = KeyEnvelope::register(&worker.id);
@@ -65,12 +65,12 @@ impl Node {
                 None => too_large.push((worker, digest, secrets.len())),
             }
         }
-        let warned = std::mem::take(&mut self.guard.too_large);
+        let warned = std::mem::take(&mut self.guard.oversized_envelopes);
         for (worker, digest, count) in too_large {
             if warned.get(&worker.id) != Some(&digest) {
                 self.warn_registers_full(now, worker, &format!("the keys of the {count} Secrets"));
             }
-            self.guard.too_large.insert(worker.id, digest);
+            self.guard.oversized_envelopes.insert(worker.id, digest);
         }
         writes
     }

@@ -35,7 +35,7 @@ pub(crate) struct DiskHealth {
     /// The write error, while the disk is failing.
     error: Option<String>,
     /// Whether peers' records were dropped during the failure.
-    missed: bool,
+    has_dropped: bool,
     /// Descriptions of the lost data.
     lost: Vec<String>,
     /// Start of the catch-up wait in this run.
@@ -55,7 +55,7 @@ impl DiskHealth {
 
     /// Returns whether peers' records were dropped since the disk started failing.
     pub fn has_dropped_records(&self) -> bool {
-        self.missed
+        self.has_dropped
     }
 
     /// Rejects a write that could not be acknowledged.
@@ -72,7 +72,7 @@ impl DiskHealth {
     pub fn must_shed(&mut self, store: &Store) -> bool {
         let (records, bytes) = store.unsaved();
         let must = self.error.is_some() && (records >= MAX_UNSAVED_RECORDS || bytes >= MAX_UNSAVED_BYTES);
-        self.missed |= must;
+        self.has_dropped |= must;
         must
     }
 
@@ -127,6 +127,6 @@ impl Host {
             ledger.fail_waiting_requests(&why);
             return false;
         }
-        std::mem::take(&mut self.health.missed)
+        std::mem::take(&mut self.health.has_dropped)
     }
 }

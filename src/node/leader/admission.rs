@@ -42,8 +42,8 @@ const SOURCES: [&Kind; 3] =
 #[derive(Default)]
 pub(super) struct Reviews {
     /// The match rules of webhooks and policies, and the revisions of [`SOURCES`] at which they were read.
-    reaches: Vec<RequestMatcher>,
-    read: [Revision; 3],
+    matchers: Vec<RequestMatcher>,
+    read_at: [Revision; 3],
     pending: BTreeMap<u64, PendingReview>,
     last_id: u64,
     plans: BTreeMap<Work, HeldPlan>,
@@ -72,8 +72,8 @@ impl Reviews {
             return true;
         }
         let now = SOURCES.map(|kind| view.last_change(kind));
-        if now != self.read {
-            (self.read, self.reaches) = (now, read_matchers(view));
+        if now != self.read_at {
+            (self.read_at, self.matchers) = (now, read_matchers(view));
         }
         let namespace = || Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, &*key.namespace))?.labels));
         let wants = |reach: &RequestMatcher| {
@@ -83,7 +83,7 @@ impl Reviews {
             // The API applies the failure policy to a selector that cannot be evaluated.
             form.is_some_and(|form| selects(form).unwrap_or(true))
         };
-        self.reaches.iter().any(wants)
+        self.matchers.iter().any(wants)
     }
 }
 

@@ -40,7 +40,7 @@ pub(super) struct Epochs {
     /// The time of the last scan, and the number of large records then.
     last_scan: (Mono, u64),
     /// The histories that wait to be compacted.
-    found: Option<CompactionCandidates>,
+    candidates: Option<CompactionCandidates>,
     /// The GC watermark at which superseded documents were last dropped.
     watermark: u64,
 }
@@ -67,10 +67,10 @@ impl Epochs {
             ledger.store.compact(now, at);
         }
         if !cluster.leadership.is_leader() {
-            self.found = None;
+            self.candidates = None;
             return;
         }
-        let found = self.found.take().or_else(|| {
+        let found = self.candidates.take().or_else(|| {
             let histories = ledger.store.compaction_candidates(MAX_CANDIDATES);
             (!histories.is_empty()).then_some(CompactionCandidates { since: now.mono, requested: None, histories })
         });
@@ -97,7 +97,7 @@ impl Epochs {
             }
             if !found.histories.is_empty() {
                 self.next = now.mono;
-                self.found = Some(found);
+                self.candidates = Some(found);
             }
             return;
         }
@@ -111,6 +111,6 @@ impl Epochs {
                 cluster.exchange(now, ledger, peer);
             }
         }
-        self.found = Some(found);
+        self.candidates = Some(found);
     }
 }

@@ -75,7 +75,7 @@ impl LeaderTasks {
             placement: Placement::default(),
             self_check: SelfCheck::default(),
             lease_granter: LeaseGranter::default(),
-            gc: TombstoneGc::new(config.watermark, config.tombstones),
+            gc: TombstoneGc::new(config.watermark_interval, config.tombstone_threshold),
             epochs: Epochs::default(),
         }
     }

@@ -45,23 +45,23 @@ pub(super) struct Placement {
     /// The rank of each pending pod. It is fixed as long as the pod keeps its UID.
     ranks: BTreeMap<Key, Rank>,
     /// The last pod visited, while the initial scan for pending pods runs.
-    search: Option<Key>,
+    scan_cursor: Option<Key>,
     /// Pods to try now.
-    fresh: BTreeSet<QueuePosition>,
+    active: BTreeSet<QueuePosition>,
     /// Pods that another node may have bound, and the time of their next attempt.
     deferred: (BTreeSet<QueuePosition>, Mono),
     /// Unschedulable pods.
-    stuck: BTreeMap<QueuePosition, UnschedulablePod>,
+    unschedulable: BTreeMap<QueuePosition, UnschedulablePod>,
     /// The last pod tried, while a pass over the unschedulable pods runs.
-    round: Option<Bound<QueuePosition>>,
+    retry_cursor: Option<Bound<QueuePosition>>,
     /// Whether a change may have made unschedulable pods fit.
-    again: bool,
+    needs_retry: bool,
     /// Deadline for the next pass over the unschedulable pods.
-    next_round: Mono,
+    next_retry: Mono,
     /// Start of the current one-second window, and the number of reason updates in it.
-    corrected: (Mono, u32),
+    reason_updates: (Mono, u32),
     /// Bindings that are not visible yet. Until they are, the snapshot shows capacity that is already taken.
-    bindings: usize,
+    pending_bindings: usize,
     /// The scheduler's cache of nodes and bound pods, built on first use.
     view: Option<View>,
 }
@@ -69,11 +69,11 @@ pub(super) struct Placement {
 /// An unschedulable pod.
 struct UnschedulablePod {
     /// A hash of the pod's requirements, if they alone decide where it fits.
-    needs: Option<u64>,
+    requirements_hash: Option<u64>,
     /// A hash of the last reported reason.
     reason_hash: u64,
     /// The time of the last report.
-    at: Mono,
+    reported_at: Mono,
 }
 
 /// The context for scheduling pods in one iteration.
@@ -81,7 +81,7 @@ pub(super) struct SchedulingCycle {
     pub acting_as: ActingAs,
     pub view: View,
     /// Failure reason hashes by requirements hash, valid until the next pod is placed.
-    misfits: BTreeMap<u64, u64>,
+    failures: BTreeMap<u64, u64>,
     /// Whether preemption is allowed.
     pub preempts: bool,
 }
@@ -90,48 +90,48 @@ pub(super) struct SchedulingCycle {
 struct SchedulingFailure {
     reason: String,
     /// A hash of the pod's requirements, if they alone decide where it fits.
-    needs: Option<u64>,
+    requirements_hash: Option<u64>,
     /// The node nominated by preemption.
     node: Option<String>,
     /// Whether that differs from the node in the pod's status.
-    moved: bool,
+    is_nomination_changed: bool,
 }
 
 impl Placement {
     /// Starts a scan for all pending pods.
     pub fn start(&mut self) {
         self.clear();
-        self.search = Some(Key::new(&kinds::POD, "", ""));
+        self.scan_cursor = Some(Key::new(&kinds::POD, "", ""));
     }
 
     /// Continues the scan. Returns whether it is complete; until then the highest-priority pod may be missing.
     fn continue_scan(&mut self, view: &Snapshot) -> bool {
-        let Some(last) = self.search.take() else { return true };
+        let Some(last) = self.scan_cursor.take() else { return true };
         let pods = view.all_after(Some(&last)).take_while(|entry| entry.key.kind == &kinds::POD);
         let pods: Vec<_> = pods.take(SCAN_BATCH).collect();
         pods.iter().filter(|pod| is_pending(pod)).for_each(|pod| self.enqueue(pod));
-        self.search = pods.get(SCAN_BATCH - 1).map(|pod| pod.key.clone());
-        self.search.is_none()
+        self.scan_cursor = pods.get(SCAN_BATCH - 1).map(|pod| pod.key.clone());
+        self.scan_cursor.is_none()
     }
 
     /// Clears the queue when this node steps down.
     pub fn clear(&mut self) {
-        *self = Self { bindings: self.bindings, ..Self::default() };
+        *self = Self { pending_bindings: self.pending_bindings, ..Self::default() };
     }
 
     /// Counts a binding, or the deletion of a preempted pod, that is not visible yet.
     pub fn begin_binding(&mut self) {
-        self.bindings += 1;
+        self.pending_bindings += 1;
     }
 
     /// Records that a binding has become visible.
     pub fn on_binding_visible(&mut self) {
-        self.bindings -= 1;
+        self.pending_bindings -= 1;
     }
 
     /// Lists the pending pods, untried ones first.
     pub fn waiting(&self) -> impl Iterator<Item = &Key> {
-        self.fresh.iter().chain(&self.deferred.0).chain(self.stuck.keys()).map(|(_, key)| key)
+        self.active.iter().chain(&self.deferred.0).chain(self.unschedulable.keys()).map(|(_, key)| key)
     }
 
     /// Calls `query` with the scheduler's cache, refreshed from `snapshot`.
@@ -160,14 +160,14 @@ impl Placement {
                 Some(_) => {}
             }
         }
-        self.again |= may_free_capacity(event);
+        self.needs_retry |= may_free_capacity(event);
     }
 
     /// Queues a pod for an immediate attempt.
     fn enqueue(&mut self, pod: &Entry) {
         let rank = Rank::of(pod);
         self.ranks.insert(pod.key.clone(), rank);
-        self.fresh.insert((rank, pod.key.clone()));
+        self.active.insert((rank, pod.key.clone()));
     }
 
     fn position_of(&self, key: &Key) -> QueuePosition {
@@ -176,38 +176,38 @@ impl Placement {
 
     fn was_tried(&self, key: &Key) -> bool {
         let position = self.position_of(key);
-        self.stuck.contains_key(&position) || self.deferred.0.contains(&position)
+        self.unschedulable.contains_key(&position) || self.deferred.0.contains(&position)
     }
 
     fn forget(&mut self, key: &Key) {
         let position = self.position_of(key);
         self.ranks.remove(key);
-        self.fresh.remove(&position);
+        self.active.remove(&position);
         self.deferred.0.remove(&position);
-        self.stuck.remove(&position);
+        self.unschedulable.remove(&position);
     }
 
     /// Returns whether more pods are due than fit into the last iteration.
     pub fn has_more(&self) -> bool {
-        self.bindings == 0 && (self.search.is_some() || !self.fresh.is_empty() || self.round.is_some())
+        self.pending_bindings == 0 && (self.scan_cursor.is_some() || !self.active.is_empty() || self.retry_cursor.is_some())
     }
 
     /// Takes up to `limit` pods to try in this iteration, in order of rank.
     fn take_due(&mut self, now: Mono, limit: usize) -> Vec<Key> {
         if now >= self.deferred.1 {
-            self.fresh.append(&mut self.deferred.0);
+            self.active.append(&mut self.deferred.0);
         }
-        let mut due: Vec<QueuePosition> = std::iter::from_fn(|| self.fresh.pop_first()).take(limit).collect();
-        if self.round.is_none() && (std::mem::take(&mut self.again) || now >= self.next_round) {
-            self.next_round = now + RETRY_INTERVAL;
-            self.round = Some(Bound::Unbounded);
+        let mut due: Vec<QueuePosition> = std::iter::from_fn(|| self.active.pop_first()).take(limit).collect();
+        if self.retry_cursor.is_none() && (std::mem::take(&mut self.needs_retry) || now >= self.next_retry) {
+            self.next_retry = now + RETRY_INTERVAL;
+            self.retry_cursor = Some(Bound::Unbounded);
         }
-        if let Some(from) = self.round.take() {
+        if let Some(from) = self.retry_cursor.take() {
             let capacity = limit - due.len();
-            let stuck = self.stuck.range((from.clone(), Bound::Unbounded)).take(capacity);
+            let stuck = self.unschedulable.range((from.clone(), Bound::Unbounded)).take(capacity);
             let more: Vec<QueuePosition> = stuck.map(|(position, _)| position.clone()).collect();
             if more.len() == capacity {
-                self.round = Some(more.last().map_or(from, |last| Bound::Excluded(last.clone())));
+                self.retry_cursor = Some(more.last().map_or(from, |last| Bound::Excluded(last.clone())));
             }
             due.extend(more);
         }
@@ -220,21 +220,21 @@ impl Placement {
             self.deferred.1 = now + DEFER_INTERVAL;
         }
         let position = self.position_of(key);
-        self.stuck.remove(&position);
+        self.unschedulable.remove(&position);
         self.deferred.0.insert(position);
     }
 
     fn has_updates_left(&self, now: Mono) -> bool {
-        self.corrected.1 < MAX_UPDATES_PER_SEC || now.since(self.corrected.0) >= Duration::from_secs(1)
+        self.reason_updates.1 < MAX_UPDATES_PER_SEC || now.since(self.reason_updates.0) >= Duration::from_secs(1)
     }
 
     /// Returns whether the rate limit allows updating a pod's reason now.
     fn may_update_reason(&mut self, now: Mono) -> bool {
-        if now.since(self.corrected.0) >= Duration::from_secs(1) {
-            self.corrected = (now, 0);
+        if now.since(self.reason_updates.0) >= Duration::from_secs(1) {
+            self.reason_updates = (now, 0);
         }
-        self.corrected.1 += 1;
-        self.corrected.1 <= MAX_UPDATES_PER_SEC
+        self.reason_updates.1 += 1;
+        self.reason_updates.1 <= MAX_UPDATES_PER_SEC
     }
 }
 
@@ -278,7 +278,7 @@ impl LeaderTasks {
         slice: &mut Slice,
         acting_as: ActingAs,
     ) {
-        if self.placement.bindings > 0 || !self.placement.continue_scan(ledger.store.snapshot()) {
+        if self.placement.pending_bindings > 0 || !self.placement.continue_scan(ledger.store.snapshot()) {
             return;
         }
         let due = self.placement.take_due(now.mono, slice.remaining());
@@ -292,14 +292,14 @@ impl LeaderTasks {
         view.set_cautious(acting_as == ActingAs::Caretaker);
         let returns = cluster.rejoin_barrier.is_paused() || cluster.is_anyone_returning();
         let preempts = acting_as == ActingAs::Leader && !returns;
-        let mut cycle = SchedulingCycle { acting_as, view, misfits: BTreeMap::new(), preempts };
+        let mut cycle = SchedulingCycle { acting_as, view, failures: BTreeMap::new(), preempts };
         for key in due {
-            let known = self.placement.stuck.get(&self.placement.position_of(&key));
+            let known = self.placement.unschedulable.get(&self.placement.position_of(&key));
             if known.is_some_and(|stuck| {
-                let found = stuck.needs.and_then(|needs| cycle.misfits.get(&needs));
+                let found = stuck.requirements_hash.and_then(|needs| cycle.failures.get(&needs));
                 let has_no_news = found
                     .is_some_and(|found| *found == stuck.reason_hash || !self.placement.has_updates_left(now.mono));
-                has_no_news && now.mono.since(stuck.at) < REMINDER_INTERVAL
+                has_no_news && now.mono.since(stuck.reported_at) < REMINDER_INTERVAL
             }) {
                 continue;
             }
@@ -327,7 +327,7 @@ impl LeaderTasks {
         }
         match scheduler::schedule(&cycle.view, &pod) {
             Ok(node) => {
-                cycle.misfits.clear();
+                cycle.failures.clear();
                 if self.bind(now, ledger, cycle.acting_as, entry, &node) {
                     cycle.view.assume(entry, &node);
                     if nominated(&pod).is_some() {
@@ -339,15 +339,15 @@ impl LeaderTasks {
                 let node = self.try_preemption(now, ledger, cycle, &pod, &mut why);
                 let reason = why.to_string();
                 // Do not cache the result: each pod with the same requirements needs its own preemption.
-                let needs = if node.is_none() { scheduler::equivalence_hash(&cycle.view, &pod) } else { None };
-                cycle.misfits.extend(needs.map(|needs| (needs, hash(&reason))));
-                let moved = node != nominated(&pod);
+                let requirements_hash = if node.is_none() { scheduler::equivalence_hash(&cycle.view, &pod) } else { None };
+                cycle.failures.extend(requirements_hash.map(|requirements_hash| (requirements_hash, hash(&reason))));
+                let is_nomination_changed = node != nominated(&pod);
                 self.report_unschedulable(
                     now,
                     ledger,
                     cycle.acting_as,
                     entry,
-                    SchedulingFailure { reason, needs, node, moved },
+                    SchedulingFailure { reason, requirements_hash, node, is_nomination_changed },
                 );
             }
         }
@@ -369,7 +369,7 @@ impl LeaderTasks {
                 true
             }
             Err(rejected) => {
-                self.placement.bindings -= 1;
+                self.placement.pending_bindings -= 1;
                 self.placement.defer(&key, now.mono);
                 tracing::debug!(%key, %rejected, "failed to bind a pod");
                 false
@@ -386,31 +386,31 @@ impl LeaderTasks {
         entry: &Entry,
         verdict: SchedulingFailure,
     ) {
-        let SchedulingFailure { reason, needs, node, moved } = verdict;
+        let SchedulingFailure { reason, requirements_hash, node, is_nomination_changed } = verdict;
         let reason_hash = hash(&reason);
         let position = self.placement.position_of(&entry.key);
-        let before = self.placement.stuck.get_mut(&position);
+        let before = self.placement.unschedulable.get_mut(&position);
         let is_first = before.is_none();
         if let Some(before) = before {
-            before.needs = needs;
+            before.requirements_hash = requirements_hash;
             let is_new = before.reason_hash != reason_hash;
-            let is_due = now.mono.since(before.at) >= REMINDER_INTERVAL;
-            if !(is_due || moved || is_new && self.placement.may_update_reason(now.mono)) {
+            let is_due = now.mono.since(before.reported_at) >= REMINDER_INTERVAL;
+            if !(is_due || is_nomination_changed || is_new && self.placement.may_update_reason(now.mono)) {
                 return;
             }
         }
         let status = &entry.value()["status"];
         let (condition, known) = unschedulable_condition(status, &reason, now);
         // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
-        let is_correction = is_first && !known && !moved && status["conditions"][0]["reason"] == "Unschedulable";
+        let is_correction = is_first && !known && !is_nomination_changed && status["conditions"][0]["reason"] == "Unschedulable";
         let has_to_wait = is_correction && !self.placement.may_update_reason(now.mono);
         self.placement
-            .stuck
-            .insert(position, UnschedulablePod { needs, reason_hash: if has_to_wait { 0 } else { reason_hash }, at: now.mono });
+            .unschedulable
+            .insert(position, UnschedulablePod { requirements_hash, reason_hash: if has_to_wait { 0 } else { reason_hash }, reported_at: now.mono });
         if has_to_wait {
             return;
         }
-        if !known || moved {
+        if !known || is_nomination_changed {
             // Write only the scheduler's own fields: the store overlays them on those of other writers, which may have
             // changed.
             let mut status = json!({"conditions": [condition]});

@@ -25,12 +25,12 @@ pub(super) struct PodSecurityState {
     /// The agent's data directory, which pods must not access.
     dir: PathBuf,
     /// The level to which the cluster's default still has to be raised.
-    wanted: Option<Level>,
+    min_level: Option<Level>,
 }
 
 impl PodSecurityState {
-    pub fn new(dir: PathBuf, wanted: Option<Level>) -> Self {
-        Self { dir, wanted }
+    pub fn new(dir: PathBuf, min_level: Option<Level>) -> Self {
+        Self { dir, min_level }
     }
 
     /// Returns the reason if a pod is forbidden, in the words that a client would get.
@@ -46,7 +46,7 @@ impl PodSecurityState {
 
     /// Returns the initial object, with its labels, for a built-in namespace.
     pub fn initial_namespace(&self, namespace: &str) -> Value {
-        match self.wanted.filter(|level| namespace == SYSTEM && *level > Level::Privileged) {
+        match self.min_level.filter(|level| namespace == SYSTEM && *level > Level::Privileged) {
             Some(level) => json!({"metadata": {"labels": {(DEFAULT): level.to_string()}}}),
             None => json!({}),
         }
@@ -59,7 +59,7 @@ impl PodSecurityState {
     /// `is_synced` is whether this node has the other members' latest changes, which the write could otherwise
     /// overwrite. Returns whether to call again soon.
     pub fn raise_default(&mut self, now: Now, ledger: &mut Ledger, is_synced: bool) -> bool {
-        let Some(wanted) = self.wanted else { return false };
+        let Some(wanted) = self.min_level else { return false };
         let key = Key::cluster(&NAMESPACE, SYSTEM);
         let Some(entry) = ledger.store.snapshot().get(&key).filter(|_| is_synced) else { return true };
         let current = entry.labels.get(DEFAULT).map_or(Ok(Level::Privileged), |level| level.parse());
@@ -72,7 +72,7 @@ impl PodSecurityState {
                      to lower it, kubectl label namespace {SYSTEM} {DEFAULT}={wanted} --overwrite"
                 );
             }
-            self.wanted = None;
+            self.min_level = None;
             return false;
         }
         let mut object = entry.value();

@@ -28,10 +28,10 @@ const SCAN_BATCH: usize = 16;
 #[derive(Default)]
 pub(crate) struct Rebalancing {
     /// Nodes that are Ready again.
-    back: BTreeSet<String>,
+    returned: BTreeSet<String>,
     next: Mono,
     /// The last ReplicaSet that is finished.
-    done: Option<Key>,
+    cursor: Option<Key>,
     /// Number of the current ReplicaSet's pods on those nodes at the last move. If it has not grown since, moving does
     /// not help.
     arrived: Option<usize>,
@@ -45,11 +45,11 @@ impl Rebalancing {
             return;
         }
         match (readiness(old), readiness(new)) {
-            (Some(false), Some(true)) => self.back.insert(new.key.name.clone()),
-            (Some(true), Some(false)) => self.back.remove(&new.key.name),
+            (Some(false), Some(true)) => self.returned.insert(new.key.name.clone()),
+            (Some(true), Some(false)) => self.returned.remove(&new.key.name),
             _ => return,
         };
-        (self.next, self.done, self.arrived) = (now + STABLE_PERIOD, None, None);
+        (self.next, self.cursor, self.arrived) = (now + STABLE_PERIOD, None, None);
     }
 }
 
@@ -62,25 +62,25 @@ fn readiness(node: &Entry) -> Option<bool> {
 impl Node {
     /// Continues the rebalancing pass if one is active and due.
     pub(crate) fn rebalance(&mut self, now: Now) {
-        if self.leader_tasks.rebalancing.back.is_empty() || now.mono < self.leader_tasks.rebalancing.next {
+        if self.leader_tasks.rebalancing.returned.is_empty() || now.mono < self.leader_tasks.rebalancing.next {
             return;
         }
         if self.may_act(now) != Some(ActingAs::Leader) {
-            return self.leader_tasks.rebalancing.back.clear();
+            return self.leader_tasks.rebalancing.returned.clear();
         }
         let (round, cluster) = (&mut self.leader_tasks.rebalancing, self.ledger.store.snapshot().clone());
-        let from = round.done.clone().unwrap_or_else(|| Key::new(&kinds::REPLICA_SET, "", ""));
+        let from = round.cursor.clone().unwrap_or_else(|| Key::new(&kinds::REPLICA_SET, "", ""));
         let mut sets = cluster.all_after(Some(&from)).take_while(|entry| *entry.key.kind == kinds::REPLICA_SET);
         for _ in 0..SCAN_BATCH {
-            let Some(set) = sets.next() else { return round.back.clear() };
+            let Some(set) = sets.next() else { return round.returned.clear() };
             let nodes = cluster.controlled_by(set.uid, &kinds::POD).filter_map(|pod| pod.node.as_ref());
-            let arrived = Some(nodes.filter(|node| round.back.contains(*node)).count());
+            let arrived = Some(nodes.filter(|node| round.returned.contains(*node)).count());
             let found = self
                 .leader_tasks
                 .placement
-                .with_view(&cluster, |view| scheduler::misplaced(view, &cluster, set, &round.back));
+                .with_view(&cluster, |view| scheduler::misplaced(view, &cluster, set, &round.returned));
             let Some((pod, to)) = found.filter(|_| arrived > round.arrived) else {
-                (round.done, round.arrived) = (Some(set.key.clone()), None);
+                (round.cursor, round.arrived) = (Some(set.key.clone()), None);
                 continue;
             };
             (round.next, round.arrived) = (now.mono + MOVE_INTERVAL, arrived);

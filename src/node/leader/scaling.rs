@@ -28,7 +28,7 @@ pub(super) struct Scaling {
     measured: CollectedMetrics,
     /// The autoscalers that have not processed the latest metrics yet.
     fresh: BTreeSet<Key>,
-    memories: BTreeMap<Uid, Load>,
+    histories: BTreeMap<Uid, Load>,
 }
 
 impl Scaling {
@@ -36,7 +36,7 @@ impl Scaling {
     pub fn plan(&mut self, now: Now, view: &Snapshot, key: &Key) -> Plan {
         match view.get(key).filter(|_| self.fresh.remove(key)) {
             Some(entry) => {
-                let memory = self.memories.entry(entry.uid).or_default();
+                let memory = self.histories.entry(entry.uid).or_default();
                 controllers::scale_by_load(view, key, &self.measured, memory, now)
             }
             None => Plan::default(),
@@ -55,10 +55,10 @@ impl Node {
         let there: BTreeSet<Uid> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.uid).collect();
         if there.is_empty() || self.may_act(now) != Some(ActingAs::Leader) {
             // Every new leader starts without history, including this node when it leads again.
-            self.leader_tasks.scaling.memories.clear();
+            self.leader_tasks.scaling.histories.clear();
             return;
         }
-        self.leader_tasks.scaling.memories.retain(|uid, _| there.contains(uid));
+        self.leader_tasks.scaling.histories.retain(|uid, _| there.contains(uid));
         let survey = controllers::metrics_request(self.ledger.store.snapshot());
         self.ledger.out.push(Effect::Measure(survey));
     }

@@ -31,7 +31,7 @@ const MAX_PODS_CHECKED: usize = 16;
 pub(super) struct SelfCheck {
     next: Mono,
     /// The last durable batch, and the time since which the next one has been waiting.
-    waits: Option<(PersistId, Mono)>,
+    disk_wait: Option<(PersistId, Mono)>,
     /// Whether the agent is about to stop.
     leaving: bool,
     /// Whether the disk has stalled.
@@ -51,12 +51,12 @@ impl SelfCheck {
     /// Tracks the disk's progress. `waits` is the last durable batch if another is pending. Returns whether the stalled
     /// state has changed.
     fn watch_disk(&mut self, now: Mono, waits: Option<PersistId>) -> bool {
-        self.waits = match (waits, self.waits) {
+        self.disk_wait = match (waits, self.disk_wait) {
             (Some(last), Some((known, since))) if last == known => Some((known, since)),
             (Some(last), _) => Some((last, now)),
             (None, _) => None,
         };
-        let stalled = self.waits.is_some_and(|(_, since)| now.since(since) >= STALL_TIMEOUT);
+        let stalled = self.disk_wait.is_some_and(|(_, since)| now.since(since) >= STALL_TIMEOUT);
         std::mem::replace(&mut self.disk_stalled, stalled) != stalled
     }
 

@@ -13,7 +13,7 @@ const BATCH_SIZE: usize = 64;
 /// The cursor of a full resync.
 #[derive(Debug, Default)]
 pub(super) struct Sweep {
-    begun: bool,
+    started: bool,
     last: Option<Key>,
 }
 
@@ -21,7 +21,7 @@ impl Sweep {
     /// Returns the keys to reconcile for the next batch, or `None` at the end. Concurrent changes are covered by their
     /// watch events.
     pub fn next(&mut self, view: &Snapshot) -> Option<Vec<Work>> {
-        if !std::mem::replace(&mut self.begun, true) {
+        if !std::mem::replace(&mut self.started, true) {
             return Some(controllers::always());
         }
         let batch: Vec<_> = view.all_after(self.last.as_ref()).take(BATCH_SIZE).collect();

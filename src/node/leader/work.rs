@@ -46,7 +46,7 @@ struct Busy {
     /// The objects that those changes update.
     updates: BTreeSet<Key>,
     /// The time of the next reconcile, once they are visible.
-    again: Option<Mono>,
+    requeue_at: Option<Mono>,
 }
 
 impl WorkQueue {
@@ -59,7 +59,7 @@ impl WorkQueue {
 
     fn add(&mut self, work: Work, at: Mono) {
         match self.busy.get_mut(&work) {
-            Some(busy) => busy.again = Some(busy.again.map_or(at, |known| known.min(at))),
+            Some(busy) => busy.requeue_at = Some(busy.requeue_at.map_or(at, |known| known.min(at))),
             None => self.due.add(work, at),
         }
     }
@@ -76,7 +76,7 @@ impl WorkQueue {
         self.sweep = None;
         self.parked.clear();
         self.failures.clear();
-        self.busy.values_mut().for_each(|busy| busy.again = None);
+        self.busy.values_mut().for_each(|busy| busy.requeue_at = None);
     }
 
     /// Requests a full resync.
@@ -94,7 +94,7 @@ impl WorkQueue {
         let Some(busy) = self.busy.get_mut(work) else { return };
         busy.changes -= 1;
         if busy.changes == 0 {
-            let again = self.busy.remove(work).and_then(|b| b.again);
+            let again = self.busy.remove(work).and_then(|b| b.requeue_at);
             // The changes either woke the key while it was busy or will not wake it at all.
             self.add(work.clone(), again.unwrap_or(now));
         }
@@ -104,7 +104,7 @@ impl WorkQueue {
     pub fn change_failed(&mut self, work: &Work, now: Mono) {
         let again = self.failed(work, now);
         if let Some(busy) = self.busy.get_mut(work) {
-            busy.again = Some(busy.again.map_or(again, |at| at.max(again)));
+            busy.requeue_at = Some(busy.requeue_at.map_or(again, |at| at.max(again)));
         }
         self.on_change_visible(work, now);
     }
@@ -197,7 +197,7 @@ impl Node {
         let updates = changes.iter().filter(|change| matches!(change, Change::Update { .. }));
         let updates = updates.map(|change| change.key().clone()).collect();
         let requeue = requeue.map(|wait| now.mono + wait);
-        self.leader_tasks.work.busy.insert(work.clone(), Busy { changes: changes.len() + 1, updates, again: requeue });
+        self.leader_tasks.work.busy.insert(work.clone(), Busy { changes: changes.len() + 1, updates, requeue_at: requeue });
         let quiet = changes.is_empty();
         let mut refused = false;
         for change in changes {
@@ -276,11 +276,11 @@ impl WorkQueue {
         }
         let Some(busy) = self.busy.get_mut(work) else { return };
         busy.changes -= 1;
-        busy.again = [busy.again, retry].into_iter().flatten().min();
+        busy.requeue_at = [busy.requeue_at, retry].into_iter().flatten().min();
         if busy.changes > 0 {
             return;
         }
-        let again = self.busy.remove(work).and_then(|b| b.again);
+        let again = self.busy.remove(work).and_then(|b| b.requeue_at);
         if let Some(at) = again.or((!quiet).then_some(now.mono)) {
             self.add(work.clone(), at);
         }

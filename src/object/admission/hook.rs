@@ -21,7 +21,7 @@ pub struct Hook {
     /// Whether the request proceeds if the call fails (`failurePolicy: Ignore`).
     pub ignores_failure: bool,
     /// Whether `sideEffects` allows calling the webhook for dry-run requests.
-    pub dry_runs: bool,
+    pub supports_dry_run: bool,
     /// Whether the webhook is called again after other webhooks change the object (`reinvocationPolicy: IfNeeded`).
     pub reinvoked: bool,
     /// Timeout of a call, 1 to 30 s.
@@ -71,7 +71,7 @@ impl Hook {
             name: json["name"].as_str()?.to_owned(),
             matcher: RequestMatcher::of(json),
             ignores_failure: json["failurePolicy"] == "Ignore",
-            dry_runs: matches!(json["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
+            supports_dry_run: matches!(json["sideEffects"].as_str(), Some("None" | "NoneOnDryRun")),
             reinvoked: json["reinvocationPolicy"] == "IfNeeded",
             timeout: Duration::from_secs(json["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECS).clamp(1, 30)),
             target,
@@ -93,6 +93,6 @@ mod tests {
         let hook = Hook::of(&hook).unwrap();
         let at = WebhookTarget::Service { namespace: "n".into(), name: "s".into(), port: 443, path: "/".into() };
         assert_eq!((hook.target.clone(), hook.timeout), (at, Duration::from_secs(10)));
-        assert!(!hook.ignores_failure && !hook.reinvoked && !hook.dry_runs);
+        assert!(!hook.ignores_failure && !hook.reinvoked && !hook.supports_dry_run);
     }
 }

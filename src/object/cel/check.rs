@@ -64,13 +64,13 @@ pub fn check<'s>(
     wanted: Option<Type>,
 ) -> Result<CheckOutput, CheckError> {
     let names = names.iter().map(|(name, shape)| ((*name).to_owned(), *shape)).collect::<Vec<_>>();
-    let mut checker = Checker { outer: names.len(), names, facts: CheckOutput::default() };
+    let mut checker = Checker { outer: names.len(), names, output: CheckOutput::default() };
     let found = checker.type_of(expr)?;
     if let Some(wanted) = wanted.filter(|wanted| found.kind().is_some_and(|kind| kind != *wanted)) {
         let wanted = if wanted == Type::Boolean { "bool" } else { wanted.name() };
         return Err(CheckError::Invalid(0, format!("must evaluate to a {wanted}")));
     }
-    Ok(checker.facts)
+    Ok(checker.output)
 }
 
 struct Checker<'s> {
@@ -78,7 +78,7 @@ struct Checker<'s> {
     names: Vec<(String, StaticType<'s>)>,
     /// Number of leading entries in `names` that are top-level variables.
     outer: usize,
-    facts: CheckOutput,
+    output: CheckOutput,
 }
 
 impl<'s> Checker<'s> {
@@ -127,11 +127,11 @@ impl<'s> Checker<'s> {
             Expr::Loop(inner) => self.comprehension(inner),
             Expr::Bind(bind) => {
                 let value = self.type_of(&mut bind.value)?;
-                let value = if bind.how == super::expr::Binding::Plain { value } else { StaticType::Any };
+                let value = if bind.kind == super::expr::Binding::Plain { value } else { StaticType::Any };
                 self.names.push((bind.name.clone(), value));
                 let body = self.type_of(&mut bind.body)?;
                 self.names.pop();
-                Ok(if bind.how == super::expr::Binding::Plain { body } else { StaticType::Any })
+                Ok(if bind.kind == super::expr::Binding::Plain { body } else { StaticType::Any })
             }
         }
     }
@@ -148,7 +148,7 @@ impl<'s> Checker<'s> {
     fn named(&mut self, name: &Name) -> Result<StaticType<'s>, CheckError> {
         if let Some(at) = self.names.iter().rposition(|(known, _)| *known == name.name) {
             if at < self.outer {
-                self.facts.reads.insert(name.name.clone());
+                self.output.reads.insert(name.name.clone());
             }
             return Ok(self.names[at].1);
         }
@@ -195,7 +195,7 @@ impl<'s> Checker<'s> {
             if pattern.regex().is_none() {
                 return Err(CheckError::Invalid(call.at, format!("invalid {} argument", call.name)));
             }
-            self.facts.patterns.insert(form.clone(), pattern);
+            self.output.patterns.insert(form.clone(), pattern);
         }
         let is_test =
             call.name.starts_with("is") || ["matches", "startsWith", "endsWith", "contains"].contains(&&*call.name);

@@ -56,7 +56,7 @@ impl<'a> Evaluator<'a, '_> {
                     Ok(holds) if holds == decisive => return Ok(Some(Val::Bool(decisive))),
                     Ok(_) => {}
                     Err(EvalError::Cost) => return Err(EvalError::Cost),
-                    Err(error) => state.fault = state.fault.take().or(Some(error)),
+                    Err(error) => state.error = state.error.take().or(Some(error)),
                 }
             }
             ComprehensionKind::ExistsOne => state.count += usize::from(self.eval_bool(&inner.body)?),
@@ -99,7 +99,7 @@ impl<'a> Evaluator<'a, '_> {
 /// The intermediate state of a comprehension.
 #[derive(Default)]
 struct Accumulator<'a> {
-    fault: Option<EvalError>,
+    error: Option<EvalError>,
     count: usize,
     items: Vec<Val<'a>>,
     entries: Vec<(Val<'a>, Val<'a>)>,
@@ -107,7 +107,7 @@ struct Accumulator<'a> {
 
 impl<'a> Accumulator<'a> {
     fn finish(self, sort: ComprehensionKind) -> EvalResult<'a> {
-        if let Some(fault) = self.fault {
+        if let Some(fault) = self.error {
             return Err(fault);
         }
         Ok(match sort {

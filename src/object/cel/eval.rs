@@ -182,7 +182,7 @@ impl<'a> Evaluator<'a, '_> {
     }
 
     fn bind(&mut self, bind: &'a Bind) -> EvalResult<'a> {
-        let value = match (bind.how, self.eval(&bind.value)?) {
+        let value = match (bind.kind, self.eval(&bind.value)?) {
             (Binding::Plain, value) => value,
             (_, Val::Optional(None)) => return Ok(Val::Optional(None)),
             (_, Val::Optional(Some(value))) => (*value).clone(),
@@ -192,7 +192,7 @@ impl<'a> Evaluator<'a, '_> {
         let found = self.eval(&bind.body);
         self.names.pop();
         let found = found?;
-        Ok(if bind.how == Binding::Optional { Val::optional(Some(found)) } else { found })
+        Ok(if bind.kind == Binding::Optional { Val::optional(Some(found)) } else { found })
     }
 }
 

@@ -155,7 +155,7 @@ pub struct Bind {
     pub name: String,
     pub value: Expr,
     pub body: Expr,
-    pub how: Binding,
+    pub kind: Binding,
 }
 
 /// The macro that a [`Bind`] was expanded from.

@@ -45,13 +45,13 @@ fn has(mut call: Call) -> Result<Expr, SyntaxError> {
 }
 
 /// Expands a binding macro. Its arguments are a name, the value (unless that is `target`) and a body.
-fn bind(call: Call, target: Option<Expr>, how: Binding) -> Result<Expr, SyntaxError> {
+fn bind(call: Call, target: Option<Expr>, kind: Binding) -> Result<Expr, SyntaxError> {
     let (at, mut args) = (call.at, call.args.into_iter());
     let missing = || (at, "an argument is missing".to_owned());
     let name = variable_name(at, args.next().ok_or_else(missing)?)?;
     let value = target.or_else(|| args.next()).ok_or_else(missing)?;
     let body = args.next().ok_or_else(missing)?;
-    Ok(Expr::Bind(Box::new(Bind { name, value, body, how })))
+    Ok(Expr::Bind(Box::new(Bind { name, value, body, kind })))
 }
 
 fn variable_name(at: usize, arg: Expr) -> Result<String, SyntaxError> {

@@ -32,7 +32,7 @@ pub struct Rule {
     /// The `fieldPath` to report, relative to the field that has the rule.
     field: String,
     /// Whether a transition rule also runs when there is no old value (`optionalOldSelf`).
-    pub optional_old: bool,
+    pub optional_old_self: bool,
     compiled: OnceLock<Option<CompiledRule>>,
 }
 
@@ -65,7 +65,7 @@ impl Rule {
                 _ => CauseReason::FieldValueInvalid,
             },
             field: text("fieldPath"),
-            optional_old: json["optionalOldSelf"] == true,
+            optional_old_self: json["optionalOldSelf"] == true,
             compiled: OnceLock::new(),
         }
     }
@@ -75,7 +75,7 @@ impl Rule {
     /// # Errors
     /// The name of the invalid field and its compile error.
     pub fn compile(&self, of: StaticType<'_>) -> Result<CompiledRule, (&'static str, CompileError)> {
-        let names = [("self", of), ("oldSelf", if self.optional_old { StaticType::Any } else { of })];
+        let names = [("self", of), ("oldSelf", if self.optional_old_self { StaticType::Any } else { of })];
         let rule = Program::compile(&self.text, &names, Some(Type::Boolean)).map_err(|bad| ("rule", bad))?;
         let message = (!self.message_expression.is_empty())
             .then(|| Program::compile(&self.message_expression, &names, Some(Type::String)))
@@ -186,7 +186,7 @@ impl RuleValidator {
             // Validation ratcheting: an unchanged value may stay invalid.
             (false, _) if same => return Ok(()),
             (false, _) => {}
-            (true, before) if rule.optional_old => names.push(("oldSelf", Val::optional(before))),
+            (true, before) if rule.optional_old_self => names.push(("oldSelf", Val::optional(before))),
             (true, Some(before)) => names.push(("oldSelf", before)),
             (true, None) => return Ok(()),
         }

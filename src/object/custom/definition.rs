@@ -33,7 +33,7 @@ pub struct Definition {
     /// Categories, such as `all`.
     pub categories: Vec<String>,
     /// The CRD's uid and generation, which identify this revision of it.
-    pub stamp: String,
+    pub revision: String,
     /// Whether the CRD is being deleted, which blocks the creation of objects.
     pub terminating: bool,
     /// Served versions, the preferred one first.
@@ -108,7 +108,7 @@ impl Definition {
             kind,
             short_names: texts(&names["shortNames"]),
             categories: texts(&names["categories"]),
-            stamp: format!("{} {}", crd["metadata"]["uid"], crd["metadata"]["generation"]),
+            revision: format!("{} {}", crd["metadata"]["uid"], crd["metadata"]["generation"]),
             terminating: crd["metadata"]["deletionTimestamp"].is_string(),
             versions: Vec::new(),
         };

@@ -189,7 +189,7 @@ pub fn typed(target: &Target, raw: Raw) -> Result<(Value, Vec<String>), String> 
     let mut object = walk.structure(raw, target.shape)?;
     object.insert("apiVersion".into(), target.api_version().into());
     object.insert("kind".into(), target.kind.into());
-    Ok((Value::Object(object), walk.faults))
+    Ok((Value::Object(object), walk.field_errors))
 }
 
 /// Checks that the `apiVersion` and `kind` of `raw` match `target` or are absent.
@@ -235,7 +235,7 @@ struct Decoder {
     fields: Vec<String>,
     /// Name of the struct that contains the current field.
     context: &'static str,
-    faults: Vec<String>,
+    field_errors: Vec<String>,
 }
 
 impl Decoder {
@@ -251,10 +251,10 @@ impl Decoder {
         for (name, value) in members {
             raw::push_name(&mut self.path, &name);
             match shape.field(&name) {
-                None => raw::report(&mut self.faults, "unknown field", &self.path),
+                None => raw::report(&mut self.field_errors, "unknown field", &self.path),
                 Some(field) => {
                     if !seen.insert(name.clone()) {
-                        raw::report(&mut self.faults, "duplicate field", &self.path);
+                        raw::report(&mut self.field_errors, "duplicate field", &self.path);
                     }
                     let outer = std::mem::replace(&mut self.context, shape.short_name());
                     self.fields.push(name.clone());
@@ -325,7 +325,7 @@ impl Decoder {
             raw::push_name(&mut self.path, &name);
             let value = self.element(value, inner)?;
             if out.insert(name, value).is_some() {
-                raw::report(&mut self.faults, "duplicate field", &self.path);
+                raw::report(&mut self.field_errors, "duplicate field", &self.path);
             }
             self.path.truncate(base);
         }

@@ -44,7 +44,7 @@ pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError
         patch_unsafe(&mut value, std::slice::from_ref(operation)).map_err(|e| inapplicable(operation, &e.kind))?;
     }
     let resource_version = operations.iter().rev().find_map(resource_version_of);
-    Ok(Patched { shown: value.to_string(), value, field_errors: faults, resource_version })
+    Ok(Patched { error_text: value.to_string(), value, field_errors: faults, resource_version })
 }
 
 /// Returns whether `operation` tests an absent field for null. Upstream's library treats absent as null, and clients

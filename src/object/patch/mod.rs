@@ -49,7 +49,7 @@ pub struct Patched {
     pub resource_version: Option<String>,
     /// The text that upstream quotes in errors: the patch itself for a strategic merge patch, otherwise the patched
     /// object.
-    pub shown: String,
+    pub error_text: String,
 }
 
 /// An error from applying a patch.
@@ -78,14 +78,14 @@ pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Str
             let (field_errors, patch) = (raw.duplicates(), raw.into_value());
             let resource_version = resource_version_of(&patch);
             let value = merge::merge(current.clone(), patch);
-            Ok(Patched { shown: value.to_string(), value, field_errors, resource_version })
+            Ok(Patched { error_text: value.to_string(), value, field_errors, resource_version })
         }
         PatchType::Strategic => {
             let raw = object(patch).map_err(PatchError::Malformed)?;
             let (field_errors, patch) = (raw.duplicates(), raw.into_value());
-            let (resource_version, shown) = (resource_version_of(&patch), go_value(&patch));
+            let (resource_version, error_text) = (resource_version_of(&patch), go_value(&patch));
             let value = strategic::apply(current.clone(), patch, shape)?;
-            Ok(Patched { value, field_errors, resource_version, shown })
+            Ok(Patched { value, field_errors, resource_version, error_text })
         }
     }
 }

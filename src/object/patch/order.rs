@@ -22,23 +22,23 @@ pub(super) fn identity<'a>(item: &'a Value, key: Key<'_>) -> Option<&'a Value> {
 /// linear searches.
 pub(super) struct ListIndex<'a> {
     key: Key<'a>,
-    places: BTreeMap<String, usize>,
+    positions: BTreeMap<String, usize>,
 }
 
 impl<'a> ListIndex<'a> {
     pub(super) fn of(list: &[Value], key: Key<'a>) -> Self {
-        let mut places = BTreeMap::new();
+        let mut positions = BTreeMap::new();
         for (at, item) in list.iter().enumerate() {
             if let Some(id) = identity(item, key) {
-                places.entry(id.to_string()).or_insert(at);
+                positions.entry(id.to_string()).or_insert(at);
             }
         }
-        Self { key, places }
+        Self { key, positions }
     }
 
     /// Returns the position of the element with the same identity as `item`.
     pub(super) fn find(&self, item: &Value) -> Option<usize> {
-        self.places.get(&identity(item, self.key)?.to_string()).copied()
+        self.positions.get(&identity(item, self.key)?.to_string()).copied()
     }
 }
 

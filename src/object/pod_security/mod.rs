@@ -37,7 +37,7 @@ type Labels = Arc<BTreeMap<String, String>>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
     policy: Policy,
-    bad: Vec<BadLabel>,
+    invalid_labels: Vec<BadLabel>,
     /// Whether pods may mount the agent's data directory.
     allows_data_dir: bool,
 }
@@ -73,13 +73,13 @@ impl Rules {
             level.parse().unwrap_or(Level::Restricted)
         });
         let sees_data = allows_data_dir(label(ENFORCE));
-        let (policy, bad) = Policy::of(label, Policy::of_level(default));
-        Self { policy, bad, allows_data_dir: sees_data }
+        let (policy, invalid_labels) = Policy::of(label, Policy::of_level(default));
+        Self { policy, invalid_labels, allows_data_dir: sees_data }
     }
 
     /// Returns the labels with invalid values.
     pub fn invalid_labels(&self) -> &[BadLabel] {
-        &self.bad
+        &self.invalid_labels
     }
 
     /// Returns the enforced standard.
@@ -99,7 +99,7 @@ impl Rules {
 
     fn check_pod_standards(&self, pod: &Value, old: &Value) -> Verdict {
         let modes = [self.policy.enforce, self.policy.audit, self.policy.warn];
-        if self.bad.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
+        if self.invalid_labels.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
             let enforced = Standard::latest(Level::Privileged).to_string();
             return Verdict { audit_annotations: vec![(ENFORCE_POLICY_ANNOTATION, enforced)], ..Verdict::default() };
         }
@@ -121,7 +121,7 @@ impl Rules {
 
     fn check_template_standards(&self, template: &Value) -> Verdict {
         let modes = [self.policy.audit, self.policy.warn];
-        if self.bad.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
+        if self.invalid_labels.is_empty() && modes.iter().all(|standard| standard.level == Level::Privileged) {
             return Verdict::default();
         }
         self.evaluate(template, false)
@@ -131,7 +131,7 @@ impl Rules {
         let pod = Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] };
         let Policy { enforce: enforced, audit, warn } = self.policy;
         let mut verdict = Verdict::default();
-        if !self.bad.is_empty() {
+        if !self.invalid_labels.is_empty() {
             verdict.audit_annotations.push((ERROR_ANNOTATION, self.error()));
         }
         let broken = |standard: Standard| {
@@ -153,7 +153,7 @@ impl Rules {
     }
 
     fn error(&self) -> String {
-        let all: Vec<_> = self.bad.iter().map(|bad| format!("{}: {}", bad.field(), bad.message())).collect();
+        let all: Vec<_> = self.invalid_labels.iter().map(|bad| format!("{}: {}", bad.field(), bad.message())).collect();
         let all = if all.len() == 1 { all.concat() } else { format!("[{}]", all.join(", ")) };
         format!("Failed to parse policy: {all}")
     }

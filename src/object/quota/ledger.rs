@@ -66,13 +66,15 @@ struct ChargeGroup {
     at: i64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     class: Option<Class>,
-    takes: BTreeMap<String, resource::Quantity>,
+    #[serde(rename = "takes")]
+usage: BTreeMap<String, resource::Quantity>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     grows: bool,
     /// The `apiVersion`, kind and name of the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     named: Option<[String; 3]>,
-    of: String,
+    #[serde(rename = "of")]
+uids: String,
 }
 
 /// All charges of a namespace.
@@ -99,20 +101,20 @@ impl Ledger {
         let mut all: Vec<ChargeGroup> = Vec::new();
         for charge in &self.0 {
             let at = seconds(charge.at);
-            let takes = charge.cost.usage.iter().map(|(name, amount)| (name.clone(), (*amount).into())).collect();
+            let usage = charge.cost.usage.iter().map(|(name, amount)| (name.clone(), (*amount).into())).collect();
             let name = |key: &Key| [key.kind.api_version(), key.kind.kind.into(), key.name.clone()];
             let named = charge.key.as_ref().map(name);
             let class = charge.cost.class.clone();
-            let new = ChargeGroup { at, class, takes, grows: charge.grows, named, of: String::new() };
+            let new = ChargeGroup { at, class, usage, grows: charge.grows, named, uids: String::new() };
             let is_like = |old: &ChargeGroup| {
-                (old.at, &old.class, &old.takes, old.grows) == (new.at, &new.class, &new.takes, new.grows)
+                (old.at, &old.class, &old.usage, old.grows) == (new.at, &new.class, &new.usage, new.grows)
                     && old.named == new.named
             };
             let place = all.iter().position(is_like).unwrap_or_else(|| {
                 all.push(new);
                 all.len() - 1
             });
-            all[place].of += &BASE64.encode(charge.uid.0);
+            all[place].uids += &BASE64.encode(charge.uid.0);
         }
         serde_json::to_string(&all).ok().filter(|text| text.len() <= MAX_LEDGER_BYTES)
     }
@@ -140,9 +142,9 @@ fn seconds(at: Wall) -> i64 {
 }
 
 fn charges(group: &ChargeGroup, namespace: &str) -> Vec<Charge> {
-    let takes = amounts(Some(&group.takes));
+    let takes = amounts(Some(&group.usage));
     let uid = |text: &[u8]| BASE64.decode(text).ok()?.try_into().ok().map(Uid);
-    let uids = group.of.as_bytes().chunks(ENCODED_UID_LEN).filter_map(uid);
+    let uids = group.uids.as_bytes().chunks(ENCODED_UID_LEN).filter_map(uid);
     let key = |[version, kind, name]: &[String; 3]| {
         kinds::by_api_version(version, kind).map(|kind| Key::new(kind, namespace, name.as_str()))
     };

@@ -205,7 +205,7 @@ pub fn patch<'a>(
         _ if kind.is_view() => patch::apply(&view::from_stored(kind, current.clone()), patch, form, target.shape)?,
         _ => patch::apply(current, patch, form, target.shape)?,
     };
-    let refuse = |why: String| WriteError::bad_patch(&patched.shown, &why);
+    let refuse = |why: String| WriteError::bad_patch(&patched.error_text, &why);
     let raw = Raw::from(patched.value);
     decode::check_kind(&target, &raw).map_err(refuse)?;
     let (object, faults) = rules.typed(part, raw).map_err(refuse)?;

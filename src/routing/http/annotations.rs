@@ -96,7 +96,7 @@ impl Annotations {
 
     /// Applies `backend-protocol`. Like nginx, does not verify the backend's certificate.
     pub fn with_protocol(&self, upstream: Upstream) -> Upstream {
-        let name = if let BackendAddress::Named(host, _) = &upstream.place { host.clone() } else { String::new() };
+        let name = if let BackendAddress::Named(host, _) = &upstream.destination { host.clone() } else { String::new() };
         let tls = self.tls.then(|| Box::new(BackendTls { name, alt_names: Vec::new(), roots: Roots::Any }));
         Upstream { h2: upstream.h2 || self.h2, tls, ..upstream }
     }
@@ -188,7 +188,7 @@ impl<'a> AnnotationParser<'a> {
             query => format!("{url}{}rd=$scheme://$http_host$escaped_request_uri", query.map_or('?', |_| '&')),
         };
         Some(Auth {
-            to: Upstream { place: BackendAddress::Named(name, url.port_or_known_default()?), h2: false, tls },
+            to: Upstream { destination: BackendAddress::Named(name, url.port_or_known_default()?), h2: false, tls },
             host: url.authority().to_owned(),
             path: url[url::Position::BeforePath..url::Position::AfterQuery].to_owned(),
             sign_in: self.text("auth-signin").map(with_way_back),

@@ -110,7 +110,7 @@ impl<'a> Backends<'a> {
         let port = port.ok_or_else(|| {
             (NOT_FOUND, format!("Service {namespace}/{name} has no {} port {wanted}", protocol.name()))
         })?;
-        let place = match text(&spec["clusterIP"]).parse() {
+        let destination = match text(&spec["clusterIP"]).parse() {
             _ if is_alias => BackendAddress::Named(
                 text(&spec["externalName"]).to_owned(),
                 number(&found["targetPort"]).unwrap_or(port),
@@ -122,7 +122,7 @@ impl<'a> Backends<'a> {
             _ => BackendAddress::Service(Listen::Nowhere { protocol, service: entry.uid, port }),
         };
         let h2 = matches!(text(&found["appProtocol"]), "kubernetes.io/h2c" | "grpc");
-        Ok((Upstream { place, h2, tls: None }, text(&found["name"]).to_owned()))
+        Ok((Upstream { destination, h2, tls: None }, text(&found["name"]).to_owned()))
     }
 
     /// Resolves a `backendRef` of a route that is attached to `gateways`.
@@ -131,7 +131,7 @@ impl<'a> Backends<'a> {
         let (namespace, name) = self.permitted(route, to, "Service")?;
         let protocol = if kind == "UDPRoute" { Protocol::Udp } else { Protocol::Tcp };
         let (mut upstream, port) = self.service(namespace, name, &to["port"], protocol)?;
-        if let BackendAddress::Named(..) = upstream.place {
+        if let BackendAddress::Named(..) = upstream.destination {
             // The external name could point to a Service for which there is no grant.
             return Err((
                 "InvalidKind",

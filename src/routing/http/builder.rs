@@ -31,15 +31,15 @@ pub type ParentStatuses = Vec<(Value, Vec<Condition>)>;
 #[derive(Clone, Debug)]
 pub(crate) struct Condition {
     pub name: &'static str,
-    pub holds: bool,
+    pub is_true: bool,
     pub reason: &'static str,
     pub message: String,
 }
 
 impl Condition {
     pub fn of(name: &'static str, verdict: Result<(), Rejection>) -> Self {
-        let (holds, (reason, message)) = (verdict.is_ok(), verdict.err().unwrap_or((name, String::new())));
-        Self { name, holds, reason, message }
+        let (is_true, (reason, message)) = (verdict.is_ok(), verdict.err().unwrap_or((name, String::new())));
+        Self { name, is_true, reason, message }
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) struct Builder<'a> {
     pub backends: Backends<'a>,
     pub report: Report,
     pub web: GatewayConfig,
-    entrances: BTreeMap<Listen, GatewayPort>,
+    ports: BTreeMap<Listen, GatewayPort>,
     order_state: OrderState,
     members: Option<Vec<Member>>,
     /// Cache of the Services found by ClusterIP.
@@ -78,7 +78,7 @@ pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
         backends,
         report: Report::default(),
         web,
-        entrances: BTreeMap::new(),
+        ports: BTreeMap::new(),
         order_state,
         members: None,
         cluster_ips: BTreeMap::new(),
@@ -86,10 +86,10 @@ pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
     let mut gateways = gateways::open(&mut builder);
     routes::attach(&mut builder, &mut gateways);
     ingresses::add(&mut builder);
-    let Builder { mut backends, report, web, entrances, .. } = builder;
+    let Builder { mut backends, report, web, ports, .. } = builder;
     (
         GatewayConfig {
-            ports: entrances.into_iter().collect(),
+            ports: ports.into_iter().collect(),
             authorities: std::mem::take(&mut backends.authorities),
             ..web
         },
@@ -125,7 +125,7 @@ impl Builder<'_> {
 
     /// Creates a site, or returns an existing compatible one.
     pub fn site(&mut self, listen: Listen, tls: bool, mode: Mode, host: &str) -> Result<&mut Site, Rejection> {
-        let entrance = self.entrances.entry(listen).or_insert_with(|| GatewayPort { tls, ..GatewayPort::default() });
+        let entrance = self.ports.entry(listen).or_insert_with(|| GatewayPort { tls, ..GatewayPort::default() });
         // Without TLS there is no SNI to separate TCP streams from HTTP requests.
         let rival = if tls { entrance.sites.get(host) } else { entrance.sites.0.values().next() };
         if entrance.tls != tls || rival.is_some_and(|rival| rival.mode != mode) {
@@ -144,7 +144,7 @@ impl Builder<'_> {
     /// Adds a match to an existing site. Returns the rule of another object that shadows it, if any.
     pub fn add_match(&mut self, listen: Listen, site: &str, host: &str, choice: RouteMatch) -> Option<usize> {
         let own = &self.web.rules[choice.rule].source;
-        let rival = self.entrances.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(choice)?;
+        let rival = self.ports.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(choice)?;
         (self.web.rules[rival].source != *own).then_some(rival)
     }
 

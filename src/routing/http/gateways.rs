@@ -102,9 +102,9 @@ impl Gateway {
         }
         let refused: Vec<_> = listeners.iter().filter(|l| l.accepted.is_err()).map(|l| l.name.as_str()).collect();
         let mut accepted = Condition::of("Accepted", supported);
-        if accepted.holds && !refused.is_empty() {
-            let (holds, message) = (refused.len() < listeners.len(), format!("not accepted: {}", refused.join(", ")));
-            accepted = Condition { holds, reason: "ListenersNotValid", message, ..accepted };
+        if accepted.is_true && !refused.is_empty() {
+            let (is_true, message) = (refused.len() < listeners.len(), format!("not accepted: {}", refused.join(", ")));
+            accepted = Condition { is_true, reason: "ListenersNotValid", message, ..accepted };
         }
         Self { object, address, requested, accepted, listeners }
     }

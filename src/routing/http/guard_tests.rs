@@ -375,7 +375,7 @@ fn a_lan_name_that_looks_like_a_service_stays_outside() {
         let site = through_alias(target, [within("lan", alias("nas", "nas.lan"))]);
         assert_eq!((&*site.get("/"), site.1.len()), ("/", 0), "{target}");
         let mut backends = site.0.rules.iter().flat_map(|rule| &rule.backends).flat_map(|share| &share.to);
-        assert!(backends.all(|to| to.place == BackendAddress::Named(target.into(), 80)), "{target}");
+        assert!(backends.all(|to| to.destination == BackendAddress::Named(target.into(), 80)), "{target}");
     }
 }
 

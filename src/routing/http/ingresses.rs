@@ -206,10 +206,10 @@ impl IngressCompiler<'_, '_> {
         let (mut annotations, mut refusal) = (Annotations::of(ingress), None);
         for filter in &mut annotations.rule.filters {
             if let Filter::Auth(auth) = filter
-                && let BackendAddress::Named(host, port) = &auth.to.place
+                && let BackendAddress::Named(host, port) = &auth.to.destination
             {
                 match self.builder.resolve(ingress.namespace(), host, *port, Purpose::Auth) {
-                    Ok(place) => auth.to.place = place,
+                    Ok(place) => auth.to.destination = place,
                     Err(why) => refusal = Some(why),
                 }
             }
@@ -341,11 +341,11 @@ impl IngressCompiler<'_, '_> {
         };
         let found = found.and_then(|(upstream, _)| {
             let mut upstream = annotations.with_protocol(upstream);
-            if let BackendAddress::Named(host, port) = &upstream.place {
+            if let BackendAddress::Named(host, port) = &upstream.destination {
                 let place = self.builder.resolve(ingress.namespace(), host, *port, Purpose::Backend);
                 let refused =
                     |why| format!("the ExternalName of Service {} is not permitted: {why}", text(&service["name"]));
-                upstream.place = place.map_err(|why| ("BackendNotPermitted", refused(why)))?;
+                upstream.destination = place.map_err(|why| ("BackendNotPermitted", refused(why)))?;
             }
             Ok(upstream)
         });

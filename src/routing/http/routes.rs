@@ -67,7 +67,7 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
             for (host, choice) in hosts.iter().flat_map(|host| added.iter().map(move |choice| (host, choice))) {
                 if let Some(rival) = builder.add_match(listen, listener.host(), host, choice.clone()) {
                     builder.enforce_guards(route, choice.rule, rival);
-                    if accepted.holds {
+                    if accepted.is_true {
                         accepted.message = builder.conflict_message(rival, host);
                     }
                 }

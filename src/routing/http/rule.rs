@@ -62,7 +62,8 @@ pub fn pick_weighted(shares: &[WeightedBackend], random: u64) -> Option<&Weighte
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Upstream {
     /// The backend's address.
-    pub place: BackendAddress,
+    #[serde(rename = "place")]
+pub destination: BackendAddress,
     /// Whether to use HTTP/2.
     pub h2: bool,
     /// TLS settings, or `None` for plaintext.

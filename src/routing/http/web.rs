@@ -80,7 +80,7 @@ impl GatewayConfig {
     pub fn services<'a>(&'a self, entrance: &'a GatewayPort) -> impl Iterator<Item = Listen> {
         let choices = entrance.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::all_matches);
         choices.flat_map(|choice| &self.rules[choice.rule].backends).filter_map(|share| {
-            if let BackendAddress::Service(listen) = share.to.as_ref().ok()?.place { Some(listen) } else { None }
+            if let BackendAddress::Service(listen) = share.to.as_ref().ok()?.destination { Some(listen) } else { None }
         })
     }
 

@@ -92,8 +92,8 @@ impl StatusPlan {
     /// Builds a condition list in the store's sort order. Keeps other controllers' conditions, whose types have a
     /// domain prefix.
     fn conditions(&self, object: &Object, before: &Value, conditions: &[Condition]) -> Value {
-        let written = conditions.iter().map(|Condition { name, holds, reason, message }| {
-            let status = if *holds { "True" } else { "False" };
+        let written = conditions.iter().map(|Condition { name, is_true, reason, message }| {
+            let status = if *is_true { "True" } else { "False" };
             let same = items(before).find(|old| old["type"] == *name && old["status"] == status);
             let since = same.map_or_else(|| self.now.to_string().into(), |old| old["lastTransitionTime"].clone());
             let mut condition = json!({"type": name, "status": status, "reason": reason, "message": message, "lastTransitionTime": since});

@@ -133,7 +133,7 @@ fn write_gateway_status(
         Err(why) => (Vec::new(), Some(why.clone())),
     };
     let (addresses, problem) = reach(&request.ports);
-    let served = match (accepted.holds, addresses.is_empty()) {
+    let served = match (accepted.is_true, addresses.is_empty()) {
         (false, _) => Err(("Invalid", "the Gateway is not accepted".to_owned())),
         (true, true) => Err(("Pending", "the Gateway has no address".to_owned())),
         (true, false) => Ok(()),
@@ -145,12 +145,12 @@ fn write_gateway_status(
         };
         let programmed = accepted.clone().and(listener.secured.clone()).map_err(|(_, why)| ("Invalid", why));
         let conflict = accepted.clone().err().filter(|(reason, _)| reason.ends_with("Conflict"));
-        let (holds, (reason, message)) = (conflict.is_some(), conflict.unwrap_or(("NoConflicts", String::new())));
+        let (is_true, (reason, message)) = (conflict.is_some(), conflict.unwrap_or(("NoConflicts", String::new())));
         let conditions = [
             Condition::of("Accepted", accepted),
             Condition::of("Programmed", programmed.and(served.clone())),
             Condition::of("ResolvedRefs", listener.secured.clone().and(listener.resolved.clone())),
-            Condition { name: "Conflicted", holds, reason, message },
+            Condition { name: "Conflicted", is_true, reason, message },
         ];
         let old = items(&before["listeners"]).find(|old| old["name"] == listener.name).unwrap_or(&Value::Null);
         let kinds: Vec<_> = listener.kinds.iter().map(|kind| json!({"group": gateway::GROUP, "kind": kind})).collect();
@@ -158,13 +158,13 @@ fn write_gateway_status(
             "conditions": plan.conditions(object, &old["conditions"], &conditions)})
     });
     let listeners: Value = listeners.collect();
-    let (holds, reason) = match (accepted.holds, addresses.is_empty()) {
+    let (is_true, reason) = match (accepted.is_true, addresses.is_empty()) {
         (false, _) => (false, "Invalid"),
         (true, true) if request.requested.is_some() => (false, "AddressNotUsable"),
         (true, true) => (false, "AddressNotAssigned"),
         (true, false) => (true, "Programmed"),
     };
-    let programmed = Condition { name: "Programmed", holds, reason, message: problem.unwrap_or_default() };
+    let programmed = Condition { name: "Programmed", is_true, reason, message: problem.unwrap_or_default() };
     let conditions = plan.conditions(object, &before["conditions"], &[accepted.clone(), programmed]);
     let addresses = addresses.iter().map(|address| json!({"type": "IPAddress", "value": address})).collect();
     plan.set_status(object, [("addresses", addresses), ("conditions", conditions), ("listeners", listeners)]);

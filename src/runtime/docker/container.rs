@@ -72,7 +72,7 @@ impl Engine {
         let (mounts, binds) = self.relabel(pod, &spec, mounts);
         let name = body::container_name(pod, &spec.name, spec.attempt);
         let mut body =
-            self.with_cgroup_parent(pod, spec.held, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
+            self.with_cgroup_parent(pod, spec.at_most_once, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
         body.host_config.get_or_insert_default().binds = Some(binds).filter(|binds| !binds.is_empty());
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 

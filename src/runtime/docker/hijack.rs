@@ -81,7 +81,7 @@ pub struct OutputDecoder {
     /// Whether the process has a terminal.
     pub tty: bool,
     /// The stream number and remaining length of the current frame.
-    pub left: (u8, usize),
+    pub remaining: (u8, usize),
 }
 
 impl Decoder for OutputDecoder {
@@ -93,19 +93,19 @@ impl Decoder for OutputDecoder {
             return Ok((!bytes.is_empty()).then(|| Frame::Output(bytes.split().freeze())));
         }
         loop {
-            if self.left.1 == 0 {
+            if self.remaining.1 == 0 {
                 let Some(head) = bytes.first_chunk::<8>() else { return Ok(None) };
                 let length = u32::from_be_bytes([head[4], head[5], head[6], head[7]]) as usize;
-                self.left = (head[0], length);
+                self.remaining = (head[0], length);
                 bytes.advance(8);
                 continue;
             }
             if bytes.is_empty() {
                 return Ok(None);
             }
-            let piece = bytes.split_to(bytes.len().min(self.left.1).min(MAX_CHUNK_BYTES)).freeze();
-            self.left.1 -= piece.len();
-            return Ok(Some(if self.left.0 == 2 { Frame::Error(piece) } else { Frame::Output(piece) }));
+            let piece = bytes.split_to(bytes.len().min(self.remaining.1).min(MAX_CHUNK_BYTES)).freeze();
+            self.remaining.1 -= piece.len();
+            return Ok(Some(if self.remaining.0 == 2 { Frame::Error(piece) } else { Frame::Output(piece) }));
         }
     }
 
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     fn read(tty: bool, pieces: &[&[u8]]) -> Vec<Frame> {
-        let (mut output, mut bytes, mut frames) = (OutputDecoder { tty, left: (0, 0) }, BytesMut::new(), Vec::new());
+        let (mut output, mut bytes, mut frames) = (OutputDecoder { tty, remaining: (0, 0) }, BytesMut::new(), Vec::new());
         for piece in pieces {
             bytes.extend_from_slice(piece);
             while let Some(frame) = output.decode(&mut bytes).unwrap() {

@@ -19,7 +19,7 @@ impl Engine {
     }
 
     async fn mount_one(&self, pod: &PodRef, volume: &VolumeSpec) -> Result<(), Error> {
-        let VolumeSource::Persistent { source: data, trusts_root } = volume.source.clone() else { return Ok(()) };
+        let VolumeSource::Persistent { source: data, on_root_mismatch } = volume.source.clone() else { return Ok(()) };
         let mounts =
             self.mounter.get().ok_or_else(|| Error::Files("this node does not host persistent volumes".into()))?;
         let dir = self.dir(pod.uid);
@@ -29,7 +29,7 @@ impl Engine {
         }
         let Some(group) = volume.group else { return Ok(()) };
         let path = dir.volume(&volume.name)?;
-        blocking(move || safe_fs::apply_fs_group(&path, group, trusts_root).map_err(failed("set the group of", &path)))
+        blocking(move || safe_fs::apply_fs_group(&path, group, on_root_mismatch).map_err(failed("set the group of", &path)))
             .await
     }
 

@@ -134,7 +134,7 @@ async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel,
     let (reader, writer) = stream.into_split();
     let forward_output = async {
         let mut output =
-            FramedRead::with_capacity(reader, OutputDecoder { tty: streams.tty, left: (0, 0) }, MAX_CHUNK_BYTES);
+            FramedRead::with_capacity(reader, OutputDecoder { tty: streams.tty, remaining: (0, 0) }, MAX_CHUNK_BYTES);
         while let Some(frame) = output.next().await {
             match frame {
                 Ok(frame) => tx.send(frame).await.map_err(|_| ())?,

@@ -40,7 +40,7 @@ pub struct Sample {
 #[derive(Debug, Default)]
 pub struct Meter {
     start: Option<Sample>,
-    answer: Option<(Instant, Usage)>,
+    cached: Option<(Instant, Usage)>,
 }
 
 /// Measures this machine and its containers.
@@ -48,7 +48,7 @@ pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
     Box::pin(async move {
         // Concurrent requests wait here and share the cached response.
         let mut meter = engine.meter.lock().await;
-        if let Some((at, answer)) = &meter.answer
+        if let Some((at, answer)) = &meter.cached
             && at.elapsed() < MIN_WINDOW
         {
             return Ok(answer.clone());
@@ -63,7 +63,7 @@ pub fn usage(engine: Arc<Engine>) -> BoxFuture<'static, Result<Usage, String>> {
             }
         };
         let answer = between(&start, &now);
-        *meter = Meter { start: Some(now), answer: Some((Instant::now(), answer.clone())) };
+        *meter = Meter { start: Some(now), cached: Some((Instant::now(), answer.clone())) };
         Ok(answer)
     })
 }

@@ -51,12 +51,12 @@ struct Peer {
     /// The newest session that the peer initiated. Older ones are stale.
     newest: SessionId,
     /// The times at which the peer and this node last initiated a session.
-    they_began: Option<Mono>,
-    we_began: Option<Mono>,
+    last_accepted: Option<Mono>,
+    last_initiated: Option<Mono>,
     failures: Backoff,
     /// The earliest time at which a gap may trigger a session, and the backoff for repeated gaps.
-    gaps_from: Mono,
-    gaps: Backoff,
+    next_gap_sync: Mono,
+    gap_backoff: Backoff,
 }
 
 /// A pending request for a session.
@@ -76,11 +76,11 @@ impl Default for Peer {
             request: None,
             session: None,
             newest: SessionId::default(),
-            they_began: None,
-            we_began: None,
+            last_accepted: None,
+            last_initiated: None,
             failures: Backoff::new(ms(200), s(10), s(60)),
-            gaps_from: Mono::default(),
-            gaps: Backoff::new(s(1), s(30), s(60)),
+            next_gap_sync: Mono::default(),
+            gap_backoff: Backoff::new(s(1), s(30), s(60)),
         }
     }
 }
@@ -133,7 +133,7 @@ impl AntiEntropy {
     pub fn interrupt(&mut self) {
         for state in self.peers.values_mut() {
             if let Some(session) = state.session.take_if(|session| session.is_initiator) {
-                state.retry(session.began, session.began);
+                state.retry(session.started_at, session.started_at);
             }
             state.session = None;
         }
@@ -150,9 +150,9 @@ impl AntiEntropy {
     pub fn gap(&mut self, now: Mono, peer: NodeId) {
         let Some(state) = self.peers.get_mut(&peer) else { return };
         if state.session.is_none() && state.request.is_none() {
-            let from = state.gaps_from.max(now);
+            let from = state.next_gap_sync.max(now);
             state.request_session(now, from);
-            state.gaps_from = from + state.gaps.fail(from);
+            state.next_gap_sync = from + state.gap_backoff.fail(from);
         }
     }
 
@@ -191,14 +191,14 @@ impl AntiEntropy {
         let mut running = self.running();
         for (peer, state) in &mut self.peers {
             let due = state.request.is_some_and(|request| request.from <= cx.now);
-            let spaced = state.we_began.is_none_or(|at| cx.now.since(at) >= MIN_INITIATE_INTERVAL);
+            let spaced = state.last_initiated.is_none_or(|at| cx.now.since(at) >= MIN_INITIATE_INTERVAL);
             if running == MAX_SESSIONS || !due || !spaced || !state.connected || state.session.is_some() {
                 continue;
             }
             running += 1;
             self.initiated += 1;
             let id = SessionId { incarnation: self.me.incarnation, number: self.initiated };
-            state.we_began = Some(cx.now);
+            state.last_initiated = Some(cx.now);
             state.session = Some(Session::begin(id, *peer, cx));
         }
     }
@@ -214,7 +214,7 @@ impl AntiEntropy {
                 && let Some(state) = self.peers.get_mut(&from)
             {
                 state.newest = id;
-                state.they_began = Some(cx.now);
+                state.last_accepted = Some(cx.now);
                 state.session = Some(Session::accept(id, from, fingerprint, numbers, cx));
             }
             return;
@@ -244,7 +244,7 @@ impl AntiEntropy {
         let before = session.outcome();
         session.step(from, step, cx);
         if let (None, Some(outcome)) = (before, session.outcome()) {
-            let (began, peer_numbers) = (session.began, std::mem::take(&mut session.peer_numbers));
+            let (began, peer_numbers) = (session.started_at, std::mem::take(&mut session.peer_versions));
             match outcome {
                 Outcome::Complete => {
                     state.failures.succeed();
@@ -262,7 +262,7 @@ impl AntiEntropy {
     fn admits(&mut self, from: NodeId, id: SessionId, cx: &mut Context<'_>) -> bool {
         let running = self.running();
         let Some(state) = self.peers.get_mut(&from) else { return false };
-        let too_soon = state.they_began.is_some_and(|at| cx.now.since(at) < MIN_ACCEPT_INTERVAL);
+        let too_soon = state.last_accepted.is_some_and(|at| cx.now.since(at) < MIN_ACCEPT_INTERVAL);
         let repeated = state.session.as_ref().is_some_and(|s| !s.is_initiator && s.id == id && s.is_fresh());
         if !state.connected || too_soon || (id <= state.newest && !repeated) {
             return false;

@@ -27,13 +27,13 @@ pub(super) struct BatchLog {
     /// The run.
     pub incarnation: u64,
     /// The last time that this origin was mentioned.
-    pub heard: Mono,
+    pub last_seen: Mono,
     /// All batches up to this number have arrived.
     upto: u64,
     /// The numbers above `upto` that have arrived.
     held: BTreeSet<u64>,
-    kept: BTreeMap<u64, RawRecords>,
-    kept_bytes: usize,
+    retained: BTreeMap<u64, RawRecords>,
+    retained_bytes: usize,
     /// The number up to which each connected peer has all batches, for peers that are ahead of this node.
     peer_upto: BTreeMap<NodeId, u64>,
     /// The time at which the current gap was first noticed.
@@ -58,11 +58,11 @@ impl BatchLog {
     pub fn new(incarnation: u64, now: Mono) -> Self {
         Self {
             incarnation,
-            heard: now,
+            last_seen: now,
             upto: 0,
             held: BTreeSet::new(),
-            kept: BTreeMap::new(),
-            kept_bytes: 0,
+            retained: BTreeMap::new(),
+            retained_bytes: 0,
             peer_upto: BTreeMap::new(),
             missing_since: None,
             pulled: None,
@@ -91,25 +91,25 @@ impl BatchLog {
 
     /// Retains a batch for pulls, and drops the oldest ones beyond `MAX_RETAINED_BATCHES` or `max_bytes`.
     pub fn retain(&mut self, number: u64, raws: &RawRecords, max_bytes: usize) {
-        self.kept_bytes += bytes(raws);
-        if let Some(former) = self.kept.insert(number, Arc::clone(raws)) {
-            self.kept_bytes -= bytes(&former);
+        self.retained_bytes += bytes(raws);
+        if let Some(former) = self.retained.insert(number, Arc::clone(raws)) {
+            self.retained_bytes -= bytes(&former);
         }
-        while self.kept.len() > MAX_RETAINED_BATCHES || self.kept_bytes > max_bytes {
-            let Some((_, oldest)) = self.kept.pop_first() else { break };
-            self.kept_bytes -= bytes(&oldest);
+        while self.retained.len() > MAX_RETAINED_BATCHES || self.retained_bytes > max_bytes {
+            let Some((_, oldest)) = self.retained.pop_first() else { break };
+            self.retained_bytes -= bytes(&oldest);
         }
     }
 
     /// Returns the total size of the retained batches, in bytes.
     pub fn retained_bytes(&self) -> usize {
-        self.kept_bytes
+        self.retained_bytes
     }
 
     /// Drops a retained batch.
     pub fn drop_retained(&mut self, number: u64) {
-        if let Some(raws) = self.kept.remove(&number) {
-            self.kept_bytes -= bytes(&raws);
+        if let Some(raws) = self.retained.remove(&number) {
+            self.retained_bytes -= bytes(&raws);
         }
     }
 
@@ -120,13 +120,13 @@ impl BatchLog {
 
     /// Drops all retained batches.
     pub fn clear_retained(&mut self) {
-        self.kept.clear();
-        self.kept_bytes = 0;
+        self.retained.clear();
+        self.retained_bytes = 0;
     }
 
     /// Returns a retained batch.
     pub fn retained(&self, number: u64) -> Option<&RawRecords> {
-        self.kept.get(&number)
+        self.retained.get(&number)
     }
 
     /// Marks all batches up to `number` as arrived.
@@ -265,14 +265,14 @@ mod tests {
         let small: RawRecords = [Arc::from([0; 10].as_slice())].into();
         (1..=300).for_each(|n| log.retain(n, &small, 1 << 20));
         assert!(log.retained(44).is_none() && log.retained(45).is_some());
-        assert_eq!(log.kept_bytes, 2_560);
+        assert_eq!(log.retained_bytes, 2_560);
         let large: RawRecords = [Arc::from([0; 600 << 10].as_slice())].into();
         log.retain(301, &large, 1 << 20);
         log.retain(302, &large, 1 << 20);
         assert!(log.retained(301).is_none() && log.retained(302).is_some());
-        assert_eq!(log.kept.len(), 1);
+        assert_eq!(log.retained.len(), 1);
         let huge: RawRecords = [Arc::from(vec![0; 2 << 20])].into();
         log.retain(303, &huge, 1 << 20);
-        assert_eq!((log.kept.len(), log.kept_bytes), (0, 0));
+        assert_eq!((log.retained.len(), log.retained_bytes), (0, 0));
     }
 }

@@ -47,9 +47,9 @@ pub(super) struct BatchLogs {
     /// The origins in the version vector, most recently active last.
     recent: VecDeque<NodeId>,
     /// The batches in the order in which they were retained. Some may have been dropped since.
-    kept: VecDeque<(NodeId, u64)>,
+    retained: VecDeque<(NodeId, u64)>,
     /// The total size of the retained batches, in bytes.
-    kept_bytes: usize,
+    retained_bytes: usize,
 }
 
 /// The result of receiving a batch.
@@ -66,7 +66,7 @@ impl BatchLogs {
     pub fn new(me: Origin) -> Self {
         let logs = [(me.node, BatchLog::new(me.incarnation, Mono::default()))].into();
         let numbers = [(me.node, (me.incarnation, 0))].into();
-        Self { me, logs, numbers, recent: [me.node].into(), kept: VecDeque::new(), kept_bytes: 0 }
+        Self { me, logs, numbers, recent: [me.node].into(), retained: VecDeque::new(), retained_bytes: 0 }
     }
 
     /// Returns this node's version vector.
@@ -89,14 +89,14 @@ impl BatchLogs {
         let Some(log) = self.logs.get_mut(&node) else { return };
         let before = log.retained_bytes();
         log.retain(number, raws, MAX_ORIGIN_BYTES);
-        self.kept_bytes = self.kept_bytes + log.retained_bytes() - before;
-        self.kept.push_back((node, number));
-        while self.kept_bytes > MAX_TOTAL_BYTES || self.kept.len() > MAX_RETAINED_BATCHES * self.logs.len() {
-            let Some((node, number)) = self.kept.pop_front() else { break };
+        self.retained_bytes = self.retained_bytes + log.retained_bytes() - before;
+        self.retained.push_back((node, number));
+        while self.retained_bytes > MAX_TOTAL_BYTES || self.retained.len() > MAX_RETAINED_BATCHES * self.logs.len() {
+            let Some((node, number)) = self.retained.pop_front() else { break };
             let Some(log) = self.logs.get_mut(&node) else { continue };
             let before = log.retained_bytes();
             log.drop_retained(number);
-            self.kept_bytes = self.kept_bytes + log.retained_bytes() - before;
+            self.retained_bytes = self.retained_bytes + log.retained_bytes() - before;
         }
     }
 
@@ -231,20 +231,20 @@ impl BatchLogs {
         }
         if known != Some(origin.incarnation) {
             let former = self.logs.insert(origin.node, BatchLog::new(origin.incarnation, now));
-            self.kept_bytes -= former.map_or(0, |log| log.retained_bytes());
+            self.retained_bytes -= former.map_or(0, |log| log.retained_bytes());
             self.stop_advertising(origin.node);
         }
         let log = self.logs.get_mut(&origin.node)?;
-        log.heard = now;
+        log.last_seen = now;
         Some(log)
     }
 
     /// Evicts the log of the longest-idle origin that is not connected.
     fn evict_idle(&mut self, connected: &BTreeSet<NodeId>) -> Option<()> {
         let others = self.logs.iter().filter(|(node, _)| **node != self.me.node && !connected.contains(*node));
-        let oldest = *others.min_by_key(|(_, log)| log.heard)?.0;
+        let oldest = *others.min_by_key(|(_, log)| log.last_seen)?.0;
         let former = self.logs.remove(&oldest);
-        self.kept_bytes -= former.map_or(0, |log| log.retained_bytes());
+        self.retained_bytes -= former.map_or(0, |log| log.retained_bytes());
         self.stop_advertising(oldest);
         Some(())
     }
@@ -300,15 +300,15 @@ mod tests {
             (1..=30).for_each(|number| logs.retain(*n, number, &raws(1 << 10)));
         }
         let all = |logs: &BatchLogs| logs.logs.values().map(BatchLog::retained_bytes).sum::<usize>();
-        assert!(logs.kept_bytes == all(&logs) && all(&logs) <= MAX_TOTAL_BYTES, "{}", all(&logs));
+        assert!(logs.retained_bytes == all(&logs) && all(&logs) <= MAX_TOTAL_BYTES, "{}", all(&logs));
         assert!(all(&logs) > MAX_TOTAL_BYTES - (64 << 10), "{}", all(&logs));
         assert!(!is_retained(&logs, me, 8), "the oldest batches are dropped first");
         assert!(is_retained(&logs, Origin { node: node(999), incarnation: 1 }, 30));
         // A new run's batches replace those of the previous run.
         logs.log(Mono::default(), Origin { node: node(999), incarnation: 2 }, &connected).unwrap();
-        assert_eq!(logs.kept_bytes, all(&logs));
+        assert_eq!(logs.retained_bytes, all(&logs));
         // The number of batches is bounded too.
         (0..600_000_u64).for_each(|n| logs.retain(node(2), n, &raws(1)));
-        assert!(logs.kept.len() <= MAX_RETAINED_BATCHES * 1_000 && logs.kept_bytes == all(&logs));
+        assert!(logs.retained.len() <= MAX_RETAINED_BATCHES * 1_000 && logs.retained_bytes == all(&logs));
     }
 }

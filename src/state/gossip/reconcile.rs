@@ -29,7 +29,7 @@ pub(super) struct RangeSearch {
     /// The ranges that are being split.
     probing: BTreeSet<Range>,
     /// Whether some differences were left out because of a limit.
-    rest: bool,
+    truncated: bool,
     watch: RemovalWatch,
 }
 
@@ -47,7 +47,7 @@ impl RangeSearch {
     pub fn new(found: &[Difference], holdings: &dyn RecordSet) -> Self {
         let mut watch = RemovalWatch::new(holdings);
         watch.add(found.iter().map(|found| found.range));
-        let mut search = Self { listed: Vec::new(), probing: BTreeSet::new(), rest: false, watch };
+        let mut search = Self { listed: Vec::new(), probing: BTreeSet::new(), truncated: false, watch };
         search.classify(found);
         search
     }
@@ -55,7 +55,7 @@ impl RangeSearch {
     /// Continues the search with the peer's answer to the last probes.
     pub fn advance(&mut self, probes: &[Probe], rest: bool, holdings: &dyn RecordSet) {
         let mut probing = std::mem::take(&mut self.probing);
-        self.rest |= rest;
+        self.truncated |= rest;
         let mut found = Vec::new();
         for probe in probes {
             // Accept one answer per subrange of a probed range, and ignore anything else.
@@ -78,7 +78,7 @@ impl RangeSearch {
                 self.probing.insert(*range);
             }
         }
-        self.rest |= self.listed.len() > MAX_LISTED_RANGES || self.probing.len() > MAX_PROBES;
+        self.truncated |= self.listed.len() > MAX_LISTED_RANGES || self.probing.len() > MAX_PROBES;
         self.listed.truncate(MAX_LISTED_RANGES);
         if let Some(first) = self.probing.iter().nth(MAX_PROBES).copied() {
             self.probing.split_off(&first);
@@ -103,7 +103,7 @@ impl RangeSearch {
             }
             count += ids.len();
             if count > MAX_SESSION_IDS {
-                self.rest = true;
+                self.truncated = true;
                 break;
             }
             if frame.ids.len() + ids.len() > MAX_FRAME_IDS || frame.ranges.len() == MAX_FRAME_RANGES {
@@ -113,7 +113,7 @@ impl RangeSearch {
             frame.ids.extend(ids);
         }
         frames.push(frame);
-        let rest = self.rest || self.watch.saw_removal(holdings);
+        let rest = self.truncated || self.watch.saw_removal(holdings);
         (frames, rest)
     }
 }

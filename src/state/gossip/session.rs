@@ -66,11 +66,11 @@ pub(super) struct Session {
     /// Whether this node is the initiator.
     pub is_initiator: bool,
     /// The local start time.
-    pub began: Mono,
+    pub started_at: Mono,
     /// The time of the peer's last message.
-    heard: Mono,
+    last_received: Mono,
     /// The version vector that the peer vouches for.
-    pub peer_numbers: VersionVector,
+    pub peer_versions: VersionVector,
     stage: Stage,
     list: IdList,
     /// Whether more differs than is listed.
@@ -107,13 +107,13 @@ impl Session {
         session
     }
 
-    fn new(id: SessionId, is_initiator: bool, stage: Stage, peer_numbers: VersionVector, now: Mono) -> Self {
+    fn new(id: SessionId, is_initiator: bool, stage: Stage, peer_versions: VersionVector, now: Mono) -> Self {
         Self {
             id,
             is_initiator,
-            began: now,
-            heard: now,
-            peer_numbers,
+            started_at: now,
+            last_received: now,
+            peer_versions,
             stage,
             list: IdList::default(),
             rest: false,
@@ -148,12 +148,12 @@ impl Session {
 
     /// Returns whether the session has timed out.
     pub fn is_timed_out(&self, now: Mono) -> bool {
-        now.since(self.heard) > IDLE_TIMEOUT || now.since(self.began) > SESSION_TIMEOUT
+        now.since(self.last_received) > IDLE_TIMEOUT || now.since(self.started_at) > SESSION_TIMEOUT
     }
 
     /// Handles a step from the peer. A step that does not fit the current stage is ignored.
     pub fn step(&mut self, peer: NodeId, step: SessionStep, cx: &mut Context<'_>) {
-        self.heard = cx.now;
+        self.last_received = cx.now;
         match step {
             SessionStep::Reply { buckets, numbers } if self.is_initiator => {
                 self.compare(peer, buckets.as_ref(), numbers, cx);
@@ -206,7 +206,7 @@ impl Session {
         let theirs = theirs.unwrap_or(at_beginning);
         // Compare with the current set, so that records received since the start count too.
         let found = theirs.differing(cx.holdings);
-        self.peer_numbers = peer_numbers;
+        self.peer_versions = peer_numbers;
         self.search(peer, RangeSearch::new(&found, cx.holdings), cx);
         if found.is_empty() {
             self.outgoing = Some(Outgoing::default());

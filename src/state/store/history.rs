@@ -26,9 +26,9 @@ pub struct Edit {
     /// The node that signed the change.
     pub node: NodeId,
     /// The change's attribution.
-    pub credit: Attribution,
+    pub attribution: Attribution,
     /// Whether the change created the object.
-    pub birth: bool,
+    pub is_creation: bool,
     /// The modified fields, sorted by path.
     pub fields: Vec<FieldEdit>,
 }
@@ -114,8 +114,8 @@ impl Store {
             Some(Edit {
                 hash: change.original_hash(),
                 node: record.author,
-                credit: record.attribution(),
-                birth: parents.is_empty(),
+                attribution: record.attribution(),
+                is_creation: parents.is_empty(),
                 fields: fields(&before, &after),
             })
         });
@@ -156,7 +156,7 @@ pub fn undo(
 ) -> Result<Value, UndoError> {
     let at = find(edits, name)?;
     let edit = &edits[at];
-    if edit.birth {
+    if edit.is_creation {
         return Err(UndoError::Birth(edit.name()));
     }
     let shape = Shape { kind: key.kind, list_keys };

@@ -27,9 +27,9 @@ pub struct Restored {
     /// The initial records.
     pub records: Vec<Vec<u8>>,
     /// The restored objects.
-    pub kept: Vec<Key>,
+    pub objects: Vec<Key>,
     /// The omitted objects, each with the reason.
-    pub left: Vec<(Key, &'static str)>,
+    pub omitted: Vec<(Key, &'static str)>,
     /// Errors for the backup's records that could not be used.
     pub refused: Vec<String>,
     /// The highest term of any restored decision. The new cluster's elections must use later terms.
@@ -50,7 +50,7 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
     for (uid, object) in store.objects.iter().filter(|(_, object)| !object.working.gone) {
         let key = object.working.birth.key.clone();
         if let Some(reason) = omit_reason(object) {
-            restored.left.push((key, reason));
+            restored.omitted.push((key, reason));
             continue;
         }
         match &object.epoch {
@@ -70,7 +70,7 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
             let fields = [(part.clone(), field.value.clone())];
             restored.records.push(record_writer.write(Draft::ClientStatus(*uid, field.stamp.major, &fields)).to_vec());
         }
-        restored.kept.push(key);
+        restored.objects.push(key);
     }
     restored
 }

@@ -98,17 +98,17 @@ impl Drivers {
         let draft = link.with_extension("csi-new");
         fs::write(&draft, serde_json::to_vec(&record)?)?;
         fs::rename(draft, link.with_extension("csi"))?;
-        let CsiVolume { handle: volume, attached, context, read_only, publish_secret: secrets, .. } = csi.clone();
+        let CsiVolume { handle: volume, publish_context, context, read_only, publish_secret: secrets, .. } = csi.clone();
         let (access, staging) = (
             Some(access(csi, has_capability(SINGLE_NODE_MULTI_WRITER))),
             record.staging.as_deref().map(text).unwrap_or_default(),
         );
         let publish =
-            PublishRequest { volume, attached, staging, target: text(&record.target), access, read_only, secrets, context };
+            PublishRequest { volume, publish_context, staging, target: text(&record.target), access, read_only, secrets, context };
         if let Some((users, own)) = record.ref_paths() {
-            let PublishRequest { volume, attached, staging, access, context, .. } = publish.clone();
+            let PublishRequest { volume, publish_context, staging, access, context, .. } = publish.clone();
             create_private(Path::new(&staging)).and(create_private(&users)).and_then(|()| fs::write(own, ""))?;
-            let stage = StageRequest { volume, attached, staging, access, secrets: csi.stage_secret.clone(), context };
+            let stage = StageRequest { volume, publish_context, staging, access, secrets: csi.stage_secret.clone(), context };
             call::<_, ()>(&socket, "/csi.v1.Node/NodeStageVolume", stage).await?;
         }
         create_private(record.target.parent().expect("the target has a parent directory"))?;

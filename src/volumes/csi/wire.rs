@@ -131,7 +131,7 @@ pub struct StageRequest {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(btree_map = "string, string", tag = "2")]
-    pub attached: StringMap,
+    pub publish_context: StringMap,
     #[prost(string, tag = "3")]
     pub staging: String,
     #[prost(message, tag = "4")]
@@ -148,7 +148,7 @@ pub struct PublishRequest {
     #[prost(string, tag = "1")]
     pub volume: String,
     #[prost(btree_map = "string, string", tag = "2")]
-    pub attached: StringMap,
+    pub publish_context: StringMap,
     #[prost(string, tag = "3")]
     pub staging: String,
     #[prost(string, tag = "4")]

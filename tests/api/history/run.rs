@@ -62,7 +62,7 @@ pub struct Run {
     bug: Option<Bug>,
     machine: Machine,
     api: Arc<Api>,
-    door: Inbox,
+    inbox: Inbox,
     waiting: BTreeMap<RequestId, oneshot::Sender<CommitResult>>,
     next: RequestId,
     oracle: Oracle,
@@ -79,12 +79,12 @@ impl Run {
         machine.forgets_ceilings = bug == Some(Bug::ForgottenCeiling);
         machine.run(Duration::from_secs(1));
         machine.take_effects();
-        let (handle, door) = channel(machine.view());
+        let (handle, inbox) = channel(machine.view());
         let mut run = Self {
             random: StdRng::seed_from_u64(seed),
             bug,
             api: Arc::new(Api::new(handle, Arc::new(NoLogs), CancellationToken::new())),
-            door,
+            inbox,
             waiting: BTreeMap::new(),
             next: RequestId::default(),
             oracle: Oracle::default(),
@@ -118,7 +118,7 @@ impl Run {
         }
         // Finish the writes in flight and wake all watchers, which must then agree with the node.
         for watcher in &mut self.watchers {
-            watcher.asleep = 0;
+            watcher.pause_steps = 0;
         }
         for _ in 0..3 {
             self.machine.run(Duration::from_millis(50));
@@ -135,7 +135,7 @@ impl Run {
     async fn settle(&mut self) -> Result<(), Violation> {
         for _ in 0..YIELDS_PER_STEP {
             tokio::task::yield_now().await;
-            while let Ok((request, answer)) = self.door.requests.try_recv() {
+            while let Ok((request, answer)) = self.inbox.requests.try_recv() {
                 self.next = self.next.next();
                 self.waiting.insert(self.next, answer);
                 self.machine.handle(Input::Request { id: self.next, request });
@@ -151,7 +151,7 @@ impl Run {
                 Effect::Publish(view) => {
                     self.oracle.published(&view)?;
                     if self.bug != Some(Bug::LatePublication) || self.random.random_bool(0.95) {
-                        self.door.snapshot.send_replace(view);
+                        self.inbox.snapshot.send_replace(view);
                     }
                 }
                 Effect::Answer { id, result } => drop(self.waiting.remove(&id).map(|answer| answer.send(result))),
@@ -239,16 +239,16 @@ impl Run {
                     self.count("watches broken off");
                     self.watchers[which].disconnect();
                 }
-                4..7 => self.watchers[which].asleep = self.random.random_range(1..30),
+                4..7 => self.watchers[which].pause_steps = self.random.random_range(1..30),
                 _ => {}
             }
             return Ok(());
         }
-        if self.watchers[which].unlisted && choice < 3 {
+        if self.watchers[which].needs_list && choice < 3 {
             self.count("watched lists");
             return self.watchers[which].watch_list(&self.api).await;
         }
-        if self.watchers[which].unlisted {
+        if self.watchers[which].needs_list {
             self.count("lists");
             return self.watchers[which].list(&self.api, &mut self.oracle, limit).await;
         }
@@ -270,8 +270,8 @@ impl Run {
 
     async fn read_watchers(&mut self) -> Result<(), Violation> {
         for at in 0..self.watchers.len() {
-            if self.watchers[at].asleep > 0 {
-                self.watchers[at].asleep -= 1;
+            if self.watchers[at].pause_steps > 0 {
+                self.watchers[at].pause_steps -= 1;
                 continue;
             }
             let (random, bug) = (&mut self.random, self.bug);
@@ -328,7 +328,7 @@ impl Run {
         }
         let (handle, door) = channel(self.machine.view());
         self.api = Arc::new(Api::new(handle, Arc::new(NoLogs), CancellationToken::new()));
-        self.door = door;
+        self.inbox = door;
         self.oracle.restarted(&self.machine.view())
     }
 }

@@ -24,7 +24,7 @@ pub struct Oracle {
     /// The newest version of each UID that any client has seen.
     observed: BTreeMap<String, u64>,
     /// The contents of each snapshot of the current process.
-    shown: BTreeMap<u64, Arc<Objects>>,
+    snapshots: BTreeMap<u64, Arc<Objects>>,
     /// The entries of the newest snapshot.
     entries: Vec<Arc<Entry>>,
     /// The newest version published.
@@ -34,7 +34,7 @@ pub struct Oracle {
 impl Oracle {
     /// Records the first snapshot of a restarted process.
     pub fn restarted(&mut self, view: &Snapshot) -> Result<(), Violation> {
-        self.shown.clear();
+        self.snapshots.clear();
         self.published(view)
     }
 
@@ -49,13 +49,13 @@ impl Oracle {
         // Most snapshots change no ConfigMap, and parsing is slow.
         let is_same = entries.len() == self.entries.len()
             && entries.iter().zip(&self.entries).all(|(new, old)| Arc::ptr_eq(new, old));
-        let last = self.shown.values().next_back().filter(|_| is_same).cloned();
+        let last = self.snapshots.values().next_back().filter(|_| is_same).cloned();
         let objects = match last {
             Some(last) => last,
             None => self.read(&entries)?.into(),
         };
         self.entries = entries;
-        self.shown.insert(now, objects);
+        self.snapshots.insert(now, objects);
         Ok(())
     }
 
@@ -92,7 +92,7 @@ impl Oracle {
 
     /// Returns the objects published at exactly `revision` of the current process.
     pub fn at(&self, revision: u64) -> Option<&Objects> {
-        self.shown.get(&revision).map(|objects| &**objects)
+        self.snapshots.get(&revision).map(|objects| &**objects)
     }
 
     /// Returns all versions published or acknowledged after `version`. A watch from there must have seen them.
@@ -102,12 +102,12 @@ impl Oracle {
 
     /// Returns whether `revision` belongs to the current process.
     pub fn is_of_this_process(&self, revision: u64) -> bool {
-        self.shown.keys().next().is_some_and(|first| revision >= *first)
+        self.snapshots.keys().next().is_some_and(|first| revision >= *first)
     }
 
     /// Returns the currently published objects.
     pub fn now(&self) -> &Objects {
-        self.shown.values().next_back().expect("a process has published a snapshot")
+        self.snapshots.values().next_back().expect("a process has published a snapshot")
     }
 }
 

@@ -61,7 +61,7 @@ pub enum Delivery {
 pub struct Watcher {
     scope: Scope,
     /// The client's cache of the objects.
-    held: Objects,
+    cache: Objects,
     /// The version from which a new watch would resume.
     at: u64,
     /// The version of the last list.
@@ -69,10 +69,10 @@ pub struct Watcher {
     /// The versions received since the list.
     seen: BTreeSet<u64>,
     /// Whether the client must list before it can watch.
-    pub unlisted: bool,
+    pub needs_list: bool,
     session: Option<Session>,
     /// Number of steps for which the client does not read.
-    pub asleep: u32,
+    pub pause_steps: u32,
 }
 
 struct Session {
@@ -96,13 +96,13 @@ impl Watcher {
     pub fn new(scope: Scope) -> Self {
         Self {
             scope,
-            held: Objects::new(),
+            cache: Objects::new(),
             at: 0,
             base: 0,
             seen: BTreeSet::new(),
-            unlisted: true,
+            needs_list: true,
             session: None,
-            asleep: 0,
+            pause_steps: 0,
         }
     }
 
@@ -113,7 +113,7 @@ impl Watcher {
     /// Ends the watch, from the client's side or because the server has stopped.
     pub fn disconnect(&mut self) {
         // A partial initial list is useless.
-        self.unlisted |= self.session.take().is_some_and(|session| session.initial);
+        self.needs_list |= self.session.take().is_some_and(|session| session.initial);
     }
 
     /// Notes that more events have happened than the server's history holds.
@@ -145,9 +145,9 @@ impl Watcher {
             }
         }
         (self.at, self.base) = (at.unwrap_or_default(), at.unwrap_or_default());
-        self.held = held;
+        self.cache = held;
         self.seen.clear();
-        self.unlisted = false;
+        self.needs_list = false;
         self.check_cache(oracle, "a list")
     }
 
@@ -164,7 +164,7 @@ impl Watcher {
     pub async fn watch_list(&mut self, api: &Api) -> Result<(), Violation> {
         let initial = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
         let path = format!("{}watch=true&allowWatchBookmarks=true&{initial}", self.scope.path());
-        self.held.clear();
+        self.cache.clear();
         self.seen.clear();
         self.session = Some(Session { initial: true, ..Session::new(open(api, &path).await?) });
         Ok(())
@@ -229,8 +229,8 @@ impl Watcher {
         if let Some((_, object)) = oracle.after(self.base).find(missed) {
             return Err(format!("something is missed by {:?}: {object}", self.scope));
         }
-        if self.held != self.scope.of(oracle.now()) {
-            let (held, now) = (&self.held, self.scope.of(oracle.now()));
+        if self.cache != self.scope.of(oracle.now()) {
+            let (held, now) = (&self.cache, self.scope.of(oracle.now()));
             return Err(format!("something is missed by {:?}: it has {held:?}, there is {now:?}", self.scope));
         }
         Ok(())
@@ -238,9 +238,9 @@ impl Watcher {
 
     fn check_cache(&self, oracle: &Oracle, what: &str) -> Result<(), Violation> {
         match oracle.at(self.at) {
-            Some(shown) if self.scope.of(shown) == self.held => Ok(()),
+            Some(shown) if self.scope.of(shown) == self.cache => Ok(()),
             Some(shown) => {
-                let (held, shown) = (&self.held, self.scope.of(shown));
+                let (held, shown) = (&self.cache, self.scope.of(shown));
                 Err(format!("{what} of {:?} differs from the published snapshot: {held:?}, not {shown:?}", self.scope))
             }
             None => Err(format!("{what} has the version {}, at which no snapshot was published", self.at)),
@@ -252,7 +252,7 @@ impl Watcher {
         let object = &line["object"];
         if line["type"] == "ERROR" {
             let expired = object["code"] == 410 && (session.must_expire || session.may_expire);
-            (self.session, self.unlisted) = (None, true);
+            (self.session, self.needs_list) = (None, true);
             return if expired { Ok(()) } else { Err(format!("a watch ends without a reason: {line}")) };
         }
         if session.must_expire {
@@ -261,7 +261,7 @@ impl Watcher {
         let (now, key) = (version(object), name(object));
         if line["type"] == "BOOKMARK" {
             if !object["metadata"]["annotations"]["k8s.io/initial-events-end"].is_null() {
-                (session.initial, self.base, self.unlisted) = (false, now, false);
+                (session.initial, self.base, self.needs_list) = (false, now, false);
             }
             self.at = now;
             return self.check_cache(oracle, "a bookmark");
@@ -272,19 +272,19 @@ impl Watcher {
             }
             (self.at, _) = (now, self.seen.insert(now));
         }
-        let held = self.held.get(&key).map(|held| &held["metadata"]["uid"]);
+        let held = self.cache.get(&key).map(|held| &held["metadata"]["uid"]);
         let same = held.is_some_and(|uid| *uid == object["metadata"]["uid"]);
         match line["type"].as_str().unwrap_or_default() {
             "ADDED" if held.is_none() => {}
             "MODIFIED" if same => {}
             "DELETED" if same => {
-                self.held.remove(&key);
+                self.cache.remove(&key);
                 return Ok(());
             }
             _ => return Err(format!("something is missed or repeated before {line}, {held:?} was held")),
         }
         oracle.check_version(object)?;
-        self.held.insert(key, object.clone());
+        self.cache.insert(key, object.clone());
         Ok(())
     }
 }

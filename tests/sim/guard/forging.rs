@@ -121,7 +121,7 @@ pub(super) fn remove(world: &mut World, host: usize, lost: bool) {
         pass(world, 10);
     }
     let key = PrivateKeyPem("key".into());
-    let next = CaRotation { after: "first".into(), certificate: "next".into(), key, bridge: String::new() };
+    let next = CaRotation { replaces: "first".into(), certificate: "next".into(), key, cross_signed: String::new() };
     let removal = Order::Remove { node: format!("n{}", host + 1), lost: lost.then_some(next) };
     order(world, 0, &removal).expect("it is removed");
 }

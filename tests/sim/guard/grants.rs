@@ -61,7 +61,7 @@ fn set_secret_value(world: &mut World, host: usize, name: &str) {
 /// Rotates the key and waits until the old one is dropped. Returns every grant that was on the worker's disk in the
 /// meantime.
 fn rotate(world: &mut World) -> Vec<Grant> {
-    let key_ids = |world: &World| node(world, leader(world)).trust_state().summary.seals.clone();
+    let key_ids = |world: &World| node(world, leader(world)).trust_state().summary.key_ids.clone();
     let (before, mut grants) = (key_ids(world), Vec::new());
     world
         .deliver(leader(world), Input::Order { id: RequestId(1), order: Box::new(Order::RotateKey) })
@@ -226,7 +226,7 @@ fn lost_voters_keys_decrypt_nothing_new_while_another_voter_is_off() {
         world.bring_back(off).expect("no violation");
         pass(&mut world, 30);
         assert_eq!(secret_value(&world, off, "changed").as_deref(), Some(NEW_SECRET_VALUE));
-        assert_eq!(node(&world, 0).trust_state().summary.seals.len(), 1);
+        assert_eq!(node(&world, 0).trust_state().summary.key_ids.len(), 1);
     }
 }
 
@@ -256,5 +256,5 @@ fn plaintext_annotations_are_encrypted_at_level_8() {
         assert!(!is_in_clear(&world, host), "host {host}: {:?}", node(&world, host).trust_state().summary);
         assert_eq!(shown["metadata"]["annotations"]["kapp.k14s.io/original"], SECRET_VALUE);
     }
-    assert_eq!(node(&world, 0).trust_state().summary.seals.len(), 1);
+    assert_eq!(node(&world, 0).trust_state().summary.key_ids.len(), 1);
 }

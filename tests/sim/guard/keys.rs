@@ -11,7 +11,7 @@ use crate::guard::*;
 use crate::seeds::number;
 
 fn key_ids(world: &World) -> Vec<String> {
-    node(world, leader(world)).trust_state().summary.seals.clone()
+    node(world, leader(world)).trust_state().summary.key_ids.clone()
 }
 
 #[test]

@@ -8,10 +8,10 @@ use crate::guard::*;
 pub(super) fn remove(host: usize, is_lost: bool) -> Order {
     let text = |text: &str| text.to_owned();
     let next = CaRotation {
-        after: text("first"),
+        replaces: text("first"),
         certificate: text("next"),
         key: PrivateKeyPem(text("key")),
-        bridge: text(""),
+        cross_signed: text(""),
     };
     Order::Remove { node: format!("n{}", host + 1), lost: is_lost.then_some(next) }
 }
@@ -34,7 +34,7 @@ fn removed_voter_leaves_configuration_and_mesh() {
                 && !host.disk.ballot.voters.members.contains(&world.hosts[0].id())
         );
     }
-    assert_eq!(node(&world, 1).trust_state().summary.seals.len(), 1, "no key is kept for the removed node");
+    assert_eq!(node(&world, 1).trust_state().summary.key_ids.len(), 1, "no key is kept for the removed node");
     let last = 3 - leader(&world);
     order(&mut world, last, &remove(3 - last, false)).unwrap();
     assert!(order(&mut world, last, &remove(last, false)).unwrap_err().contains("the last that can vote"));

@@ -35,8 +35,8 @@ pub enum DiskState {
 pub enum Task<C> {
     Idle,
     Provision(Option<C>),
-    Maintain { generation: u32, dropped: Option<C>, copied: [Option<C>; 3], behind: [Option<C>; 3] },
-    HandOver { generation: u32, to: usize, given: C, behind: Option<C> },
+    Maintain { generation: u32, dropped: Option<C>, synced: [Option<C>; 3], behind: [Option<C>; 3] },
+    HandOver { generation: u32, to: usize, handed_over: C, behind: Option<C> },
     Request(C),
     Promote(u32),
     Demote(u32),
@@ -72,14 +72,14 @@ impl<C> Task<C> {
             Some(VolumeAction::Maintain(binding, _)) => Self::Maintain {
                 generation: binding.generation,
                 dropped: replicas::dropped(&claim, me).map(&mut keep),
-                copied: NODES
+                synced: NODES
                     .map(|node| (node != me).then(|| replicas::synced(&claim, node, Wall(0), ""))?.map(&mut keep)),
                 behind: NODES.map(|node| (node != me).then(|| behind(node))?.map(&mut keep)),
             },
             Some(VolumeAction::HandOver(binding, to)) => {
-                let (given, to) =
+                let (handed_over, to) =
                     (keep(binding.hand_over(&to)), NODES.iter().position(|node| *node == to).expect("it is a node"));
-                Self::HandOver { generation: binding.generation, to, given, behind: behind(NODES[to]).map(keep) }
+                Self::HandOver { generation: binding.generation, to, handed_over, behind: behind(NODES[to]).map(keep) }
             }
             Some(VolumeAction::TakeOver(binding)) => Self::Request(keep(binding.take_over(me))),
             Some(VolumeAction::Decline) => {
@@ -210,12 +210,12 @@ impl FakeVolumes {
                 }
                 return Ok(made);
             }
-            Task::Maintain { generation, dropped, mut copied, .. } => {
+            Task::Maintain { generation, dropped, mut synced, .. } => {
                 let sent = other.filter(|other| !refuses(other) && sync(self, *other, generation));
-                return Ok(dropped.or_else(|| copied[sent?].take()));
+                return Ok(dropped.or_else(|| synced[sent?].take()));
             }
-            Task::HandOver { generation, to, given, .. } if !runs => {
-                return Ok((other == Some(to) && sync(self, to, generation)).then_some(given));
+            Task::HandOver { generation, to, handed_over, .. } if !runs => {
+                return Ok((other == Some(to) && sync(self, to, generation)).then_some(handed_over));
             }
             Task::Request(change) => return Ok(Some(change)),
             Task::Promote(generation) => {

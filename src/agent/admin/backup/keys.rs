@@ -25,7 +25,8 @@ const LABEL: &str = "backup";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WrappedKeys {
     /// The encrypted key ring without the CA, in hexadecimal.
-    sealed: String,
+    #[serde(rename = "sealed")]
+ciphertext: String,
     /// The id of the wrapping key.
     name: KeyId,
     /// The wrapping key, unless it is kept in a separate file.
@@ -47,8 +48,8 @@ pub(super) fn wrap_keys(ring: KeyRing, key_file: Option<&Path>) -> anyhow::Resul
         Some(file) => write(file, &key).with_context(|| format!("failed to write {}", file.display()))?,
         None => {}
     }
-    let sealed = hex::encode(key.encrypt(LABEL, &json(&KeyRing { authority: None, ..ring })));
-    Ok(WrappedKeys { sealed, name: key.id(), key: key_file.is_none().then_some(key) })
+    let ciphertext = hex::encode(key.encrypt(LABEL, &json(&KeyRing { ca: None, ..ring })));
+    Ok(WrappedKeys { ciphertext, name: key.id(), key: key_file.is_none().then_some(key) })
 }
 
 pub(super) fn unwrap_keys(enclosed: &WrappedKeys, key_file: Option<&Path>) -> anyhow::Result<KeyRing> {
@@ -59,7 +60,7 @@ pub(super) fn unwrap_keys(enclosed: &WrappedKeys, key_file: Option<&Path>) -> an
             bail!("its Secrets need the key file that was passed to `agent backup --key`: pass that file with --key")
         }
     };
-    let text = hex::decode(&enclosed.sealed).ok().and_then(|sealed| key.decrypt(LABEL, &sealed));
+    let text = hex::decode(&enclosed.ciphertext).ok().and_then(|sealed| key.decrypt(LABEL, &sealed));
     let text =
         text.with_context(|| format!("its Secrets need the key {}, but the given key is {}", enclosed.name, key.id()))?;
     Ok(serde_json::from_slice(&text)?)

@@ -63,17 +63,17 @@ pub struct BackupReport {
 pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<BackupReport> {
     let identity = join_token::identity(dir)?;
     join_token::ensure_not_worker(&identity)?;
-    let former = keys(dir)?.0.unwrap_or_default().seals;
+    let former = keys(dir)?.0.unwrap_or_default().secret_keys;
     let files = DirFiles::open(dir.to_owned()).with_context(|| dir.display().to_string())?;
     let log = DirFiles::open(dir.join("log")).and_then(|files| read_concurrently(&files));
     let log = log.with_context(|| format!("failed to read the write-ahead log in {}", dir.display()))?;
     let registry = registry::read(&files, REGISTERS)?.unwrap_or_default();
     let vote: Option<Vote> = checksummed::read(&files, VOTE).unwrap_or_default();
     let mut ring = keys(dir)?.0;
-    if let Some(KeyRing { seals, .. }) = &mut ring {
+    if let Some(KeyRing { secret_keys, .. }) = &mut ring {
         // A key may have been retired while the WAL was being read.
-        let gone: Vec<_> = former.into_iter().filter(|seal| !seals.contains(seal)).collect();
-        seals.splice(..0, gone);
+        let gone: Vec<_> = former.into_iter().filter(|seal| !secret_keys.contains(seal)).collect();
+        secret_keys.splice(..0, gone);
     }
     if key.is_some() && ring.as_ref().is_none_or(|ring| ring.current.is_none()) {
         bail!("--key would protect nothing: this cluster's Secrets are not encrypted yet (see `agent access ls`)");
@@ -100,7 +100,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Backu
         records: records.len(),
     };
     file::write(to, &header, &records).with_context(|| format!("failed to write {}", to.display()))?;
-    Ok(BackupReport { header, damage: log.damage.into_iter().map(|piece| piece.what).collect() })
+    Ok(BackupReport { header, damage: log.damage.into_iter().map(|piece| piece.message).collect() })
 }
 
 /// Returns the path of the socket on which a data directory's agent serves volume backups.
@@ -158,11 +158,11 @@ pub struct RestoreReport {
     /// The new cluster's id.
     pub cluster: String,
     /// Number of objects restored.
-    pub kept: usize,
+    pub restored: usize,
     /// The restored PersistentVolumes, each with whether the backup contained its data.
     pub volumes: Vec<(String, bool)>,
     /// The objects that were skipped, each with the reason.
-    pub left: Vec<(Key, &'static str)>,
+    pub skipped: Vec<(Key, &'static str)>,
     /// One message for each record that could not be applied.
     pub refused: Vec<String>,
 }
@@ -209,7 +209,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
         log.sync()?;
     }
     let mut volumes = Vec::new();
-    for Key { name, .. } in restored.kept.iter().filter(|key| *key.kind == kinds::PERSISTENT_VOLUME) {
+    for Key { name, .. } in restored.objects.iter().filter(|key| *key.kind == kinds::PERSISTENT_VOLUME) {
         let had = vault.as_ref().map_or(Ok(false), |vault| vault.restore(name, &config.volumes));
         volumes.push((name.clone(), had.with_context(|| format!("failed to restore volume {name}"))?));
     }
@@ -218,9 +218,9 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     Ok(RestoreReport {
         header,
         cluster: genesis.cluster.to_string(),
-        kept: restored.kept.len(),
+        restored: restored.objects.len(),
         volumes,
-        left: restored.left,
+        skipped: restored.omitted,
         refused: restored.refused,
     })
 }

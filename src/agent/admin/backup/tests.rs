@@ -96,7 +96,7 @@ fn restore_creates_new_cluster_with_same_objects() {
     let mut wanted = config(&target, "m1");
     wanted.given.services = None;
     let done = restore(wanted.clone(), &file, None).unwrap();
-    assert_eq!((done.kept, done.left.len()), (3, 0));
+    assert_eq!((done.restored, done.skipped.len()), (3, 0));
     assert_ne!(done.cluster, report.header.cluster);
     let data = DataDir::open(&target).unwrap();
     check_not_interrupted(&data).unwrap();

@@ -130,16 +130,16 @@ pub struct Upgrader {
     data: PathBuf,
     handle: Handle,
     /// Cancelled to stop the agent and start the trial of the staged build.
-    trying: CancellationToken,
-    own: OnceCell<Build>,
-    taking: Mutex<()>,
+    start_trial: CancellationToken,
+    running_build: OnceCell<Build>,
+    receive_lock: Mutex<()>,
     required_keys: Option<ReleaseKeys>,
 }
 
 impl Upgrader {
     /// Creates the upgrader for a node with the data directory `data`.
-    pub fn new(node: String, data: PathBuf, handle: Handle, trying: CancellationToken) -> Self {
-        Self { node, data, handle, trying, own: OnceCell::new(), taking: Mutex::new(()), required_keys: None }
+    pub fn new(node: String, data: PathBuf, handle: Handle, start_trial: CancellationToken) -> Self {
+        Self { node, data, handle, start_trial, running_build: OnceCell::new(), receive_lock: Mutex::new(()), required_keys: None }
     }
 
     /// Accepts only builds that are signed with one of `keys`, if there are any.
@@ -167,7 +167,7 @@ impl Upgrader {
         timeout(IDLE_TIMEOUT, stream.read_u8()).await.ok();
         match (step, done) {
             (UpgradeRequest::Keep, _) => trial::keep(),
-            (_, Ok(Some(_taking))) => self.trying.cancel(),
+            (_, Ok(Some(_taking))) => self.start_trial.cancel(),
             _ => {}
         }
         Ok(())
@@ -176,11 +176,11 @@ impl Upgrader {
     async fn status(&self) -> Result<UpgradeStatus, String> {
         let read = || async { tokio::task::spawn_blocking(|| Build::of("/proc/self/exe".as_ref())).await? };
         Ok(UpgradeStatus {
-            build: self.own.get_or_try_init(read).await.map_err(|why: anyhow::Error| why.to_string())?.clone(),
+            build: self.running_build.get_or_try_init(read).await.map_err(|why: anyhow::Error| why.to_string())?.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             on_trial: trial::is_active(),
             ready: host_info::is_ready(&self.handle.snapshot(), &self.node),
-            failed: trial::failure().filter(|_| self.taking.try_lock().is_ok() && !self.trying.is_cancelled()),
+            failed: trial::failure().filter(|_| self.receive_lock.try_lock().is_ok() && !self.start_trial.is_cancelled()),
         })
     }
 
@@ -189,7 +189,7 @@ impl Upgrader {
         Offer { build, signature }: &Offer,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> anyhow::Result<tokio::sync::MutexGuard<'_, ()>> {
-        let taking = self.taking.try_lock().ok().filter(|_| !trial::is_active() && !self.trying.is_cancelled());
+        let taking = self.receive_lock.try_lock().ok().filter(|_| !trial::is_active() && !self.start_trial.is_cancelled());
         let taking = taking.context("another upgrade is under way")?;
         ensure!(
             build.size <= MAX_BUILD_BYTES,

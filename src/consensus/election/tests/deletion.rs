@@ -55,7 +55,7 @@ fn deleted_register_is_dropped_by_the_next_leader_and_never_returns() {
         // The next takeover also drops what a restart had to keep.
         world.isolate(&nodes([leads]));
         assert!(world.run_until(60_000, |world| world.leader().is_some_and(|next| next != leads)));
-        world.cut.clear();
+        world.cut_links.clear();
         world.run(4000);
         assert!((1..=3).all(|n| !world.machine(n).committed().contains_key(KEY)), "seed {seed}");
     }

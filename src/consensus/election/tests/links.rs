@@ -24,7 +24,7 @@ fn time_to_stable_leader(graph: u32) -> u64 {
     world.run(3000);
     for (n, (a, b)) in links().into_iter().enumerate() {
         if graph >> n & 1 == 0 {
-            world.cut.extend([(node(a), node(b)), (node(b), node(a))]);
+            world.cut_links.extend([(node(a), node(b)), (node(b), node(a))]);
         }
     }
     let cut = world.now;

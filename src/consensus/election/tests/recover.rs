@@ -66,7 +66,7 @@ fn partitioned_majority_yields_to_the_new_generation() {
         world.recover(left);
         world.run(2000);
         assert_eq!(world.leading().len(), 2, "each side has its own");
-        world.cut.clear();
+        world.cut_links.clear();
         world.run(5000);
         let leading = world.leading();
         assert!(leading.len() == 1 && leading[0].1 == left, "seed {seed}: {leading:?}");
@@ -88,7 +88,7 @@ fn newer_of_two_recoveries_wins() {
         world.recover(4);
         world.run(1000);
         assert_eq!(world.leading().len(), 2);
-        world.cut.clear();
+        world.cut_links.clear();
         gone.iter().for_each(|n| world.start(*n));
         world.run(5000);
         assert_eq!(world.leading().len(), 1, "seed {seed}");

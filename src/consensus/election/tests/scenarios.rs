@@ -49,14 +49,14 @@ fn a_witness_votes_where_it_makes_the_number_odd() {
             world.run(50);
             // All members are present before the first is made a voter.
             world.members = nodes(1..=others + 1);
-            world.cut = (1..=others + 1).flat_map(|n| [(node(1), node(n)), (node(n), node(1))]).collect();
+            world.cut_links = (1..=others + 1).flat_map(|n| [(node(1), node(n)), (node(n), node(1))]).collect();
             let registers = world.machine(1).committed().clone();
             for n in 2..=others + 1 {
                 world.add(n, crate::election::Ballot::default(), registers.clone());
                 world.start(n);
             }
             world.run(500);
-            world.cut.clear();
+            world.cut_links.clear();
             world.run(3000);
             let voters = &world.machine(1).ballot().voters.members;
             assert_eq!(voters.len(), if others == 6 { 5 } else { 3 });
@@ -225,7 +225,7 @@ fn a_returning_node_raises_no_term() {
     let away = (1..=3).find(|n| *n != before[0].1).unwrap();
     world.isolate(&nodes([away]));
     world.run(5000);
-    world.cut.clear();
+    world.cut_links.clear();
     world.run(2000);
     assert_eq!(world.leading(), before);
 }
@@ -295,7 +295,7 @@ fn lose_follower_state(lose: bool, broken: Option<Rule>) -> World {
     // A disabled rule is disabled on all nodes.
     world.run(100);
     world.crash(leader);
-    world.cut.clear();
+    world.cut_links.clear();
     world.run(3000);
     let meanwhile = world.leader();
     world.start(leader);

@@ -50,7 +50,7 @@ fn act(world: &mut World, forgets: bool) {
             world.isolate(&side);
             *world.count.entry("cuts").or_default() += 1;
         }
-        46..52 => world.cut.clear(),
+        46..52 => world.cut_links.clear(),
         52..56 if forgets && world.can_spare(any) => {
             let all = world.rng.random_range(0..2) == 0;
             world.lose_ballot(any, all);
@@ -70,7 +70,7 @@ fn act(world: &mut World, forgets: bool) {
 /// Rolls a voter's disk back. The network is healthy meanwhile, because the rollback is detected only if the peers
 /// respond in time.
 fn restore(world: &mut World, n: u8) {
-    world.cut.clear();
+    world.cut_links.clear();
     world.faults = HEALTHY;
     world.restore(n);
     world.start(n);
@@ -80,7 +80,7 @@ fn restore(world: &mut World, n: u8) {
 
 fn heal(world: &mut World) {
     world.faults = HEALTHY;
-    world.cut.clear();
+    world.cut_links.clear();
     let members = world.nodes.len() as u8;
     for n in 1..=members {
         if !world.is_up(n) {

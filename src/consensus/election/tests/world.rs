@@ -21,14 +21,14 @@ use crate::election::{
 pub struct Faults {
     /// Percentage of messages that are lost, and that are duplicated.
     pub lost: u32,
-    pub doubled: u32,
+    pub duplicated: u32,
     /// Maximum duration of a message and of a save, in milliseconds.
     pub delay: u64,
     pub disk: u64,
 }
 
-pub const HEALTHY: Faults = Faults { lost: 0, doubled: 0, delay: 2, disk: 5 };
-pub const FAULTY: Faults = Faults { lost: 15, doubled: 10, delay: 60, disk: 40 };
+pub const HEALTHY: Faults = Faults { lost: 0, duplicated: 0, delay: 2, disk: 5 };
+pub const FAULTY: Faults = Faults { lost: 15, duplicated: 10, delay: 60, disk: 40 };
 
 #[derive(Debug)]
 enum Event {
@@ -54,7 +54,7 @@ pub struct Node {
     run: u64,
     disk_free: u64,
     /// A backup of the node's disk.
-    copy: Option<(Ballot, Registers)>,
+    backup: Option<(Ballot, Registers)>,
 }
 
 pub struct World {
@@ -62,7 +62,7 @@ pub struct World {
     pub nodes: BTreeMap<NodeId, Node>,
     pub members: BTreeSet<NodeId>,
     pub faults: Faults,
-    pub cut: BTreeSet<(NodeId, NodeId)>,
+    pub cut_links: BTreeSet<(NodeId, NodeId)>,
     pub rng: StdRng,
     /// All generations that were started, by number.
     generations: BTreeMap<u64, Generation>,
@@ -76,7 +76,7 @@ pub struct World {
     /// The established leader of each term.
     pub leaders: BTreeMap<Term, NodeId>,
     /// Every value that any node reported as committed, by key and stamp.
-    shown: BTreeMap<(String, Stamp), Vec<u8>>,
+    committed: BTreeMap<(String, Stamp), Vec<u8>>,
     /// For each key, the newest stamp of an acknowledged proposal.
     pub decided: BTreeMap<String, Stamp>,
     pub count: BTreeMap<&'static str, u64>,
@@ -101,7 +101,7 @@ impl World {
             nodes: BTreeMap::new(),
             members: nodes([1]),
             faults,
-            cut: BTreeSet::new(),
+            cut_links: BTreeSet::new(),
             rng: StdRng::seed_from_u64(seed),
             generations: BTreeMap::new(),
             max_voters: 3,
@@ -112,7 +112,7 @@ impl World {
             next_proposal: 0,
             proposals: BTreeMap::new(),
             leaders: BTreeMap::new(),
-            shown: BTreeMap::new(),
+            committed: BTreeMap::new(),
             decided: BTreeMap::new(),
             count: BTreeMap::new(),
             saves: 0,
@@ -141,7 +141,7 @@ impl World {
     }
 
     pub fn add(&mut self, n: u8, ballot: Ballot, registers: Registers) {
-        self.nodes.insert(node(n), Node { machine: None, ballot, registers, run: 0, disk_free: 0, copy: None });
+        self.nodes.insert(node(n), Node { machine: None, ballot, registers, run: 0, disk_free: 0, backup: None });
     }
 
     pub fn start(&mut self, n: u8) {
@@ -150,7 +150,7 @@ impl World {
         let at = self.nodes.get_mut(&node(n)).unwrap();
         at.run += 1;
         let mut machine = Election::new(node(n), seed, Timing::default(), at.ballot.clone(), at.registers.clone());
-        machine.broken = broken;
+        machine.disabled_rule = broken;
         at.machine = Some(machine);
         if at.run > 1 {
             // By now the others know that the previous run has ended: it responds on none of their connections.
@@ -186,7 +186,7 @@ impl World {
 
     fn reaches(&self, from: &NodeId, to: &NodeId) -> bool {
         let up = self.nodes.get(to).is_some_and(|n| n.machine.is_some());
-        up && !self.cut.contains(&(*from, *to)) && !self.cut.contains(&(*to, *from))
+        up && !self.cut_links.contains(&(*from, *to)) && !self.cut_links.contains(&(*to, *from))
     }
 
     fn schedule(&mut self, n: u8, delay: u64, event: Event) {
@@ -287,7 +287,7 @@ impl World {
             Output::Unseated => *self.count.entry("unseated").or_default() += 1,
             Output::Committed(new) => {
                 for (key, register) in new {
-                    let was = self.shown.insert((key.clone(), register.stamp), register.value.clone());
+                    let was = self.committed.insert((key.clone(), register.stamp), register.value.clone());
                     assert!(was.is_none_or(|was| was == register.value), "{key} has two values of one stamp");
                 }
             }
@@ -306,7 +306,7 @@ impl World {
         let slowness = if message.is_large() { self.large_delay } else { 0 };
         let times = match self.rng.random_range(0..100) {
             dice if dice < self.faults.lost => 0,
-            dice if dice < self.faults.lost + self.faults.doubled => 2,
+            dice if dice < self.faults.lost + self.faults.duplicated => 2,
             _ => 1,
         };
         let generation = self.nodes[&from].machine.as_ref().unwrap().generation();
@@ -330,7 +330,7 @@ impl World {
     }
 
     fn value_of(&self, key: &str, stamp: Stamp) -> Option<Vec<u8>> {
-        self.shown.get(&(key.to_owned(), stamp)).cloned()
+        self.committed.get(&(key.to_owned(), stamp)).cloned()
     }
 
     /// Returns whether `value` was proposed after the write at `stamp`. Values are unique and are the numbers of their
@@ -347,7 +347,7 @@ impl World {
                 *self.count.entry("decided").or_default() += 1;
                 let machine = self.nodes[&by].machine.as_ref().unwrap();
                 let register = machine.committed().get(&key).expect("an acknowledged write is committed").clone();
-                self.shown.insert((key.clone(), register.stamp), register.value.clone());
+                self.committed.insert((key.clone(), register.stamp), register.value.clone());
                 let number = |value: &[u8]| String::from_utf8_lossy(value).parse::<u64>().unwrap_or(0);
                 assert!(number(&register.value) >= number(&value), "{key}: an earlier write has won");
                 if value.is_empty() {
@@ -392,7 +392,7 @@ impl World {
         let generation = Generation { number, term, first: node(n), proof: vec![n] };
         self.generations.insert(number, generation.clone());
         self.decided.clear();
-        self.shown.clear();
+        self.committed.clear();
         self.input(node(n), Input::Begin(generation));
     }
 
@@ -466,14 +466,14 @@ impl World {
     /// Copies a node's disk, for [`World::restore`].
     pub fn back_up(&mut self, n: u8) {
         let at = self.nodes.get_mut(&node(n)).unwrap();
-        at.copy = Some((at.ballot.clone(), at.registers.clone()));
+        at.backup = Some((at.ballot.clone(), at.registers.clone()));
     }
 
     /// Crashes a node and restores the backup of its disk, if there is one.
     pub fn restore(&mut self, n: u8) {
         self.crash(n);
         let at = self.nodes.get_mut(&node(n)).unwrap();
-        if let Some((ballot, registers)) = at.copy.clone() {
+        if let Some((ballot, registers)) = at.backup.clone() {
             (at.ballot, at.registers) = (ballot, registers);
             *self.count.entry("disks restored").or_default() += 1;
         }
@@ -486,7 +486,7 @@ impl World {
         let seat = self.rng.random_range(1..u64::MAX);
         let at = self.nodes.get_mut(&node(n)).unwrap();
         at.ballot = Ballot { term: Term(0), voted_for: None, voters: at.ballot.voters.clone(), seat };
-        at.copy = None;
+        at.backup = None;
         if all {
             at.registers.clear();
         }
@@ -519,7 +519,7 @@ impl World {
         for a in self.nodes.keys() {
             for b in self.nodes.keys() {
                 if side.contains(a) != side.contains(b) {
-                    self.cut.insert((*a, *b));
+                    self.cut_links.insert((*a, *b));
                 }
             }
         }

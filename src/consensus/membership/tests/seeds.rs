@@ -55,12 +55,12 @@ fn long_death_is_detected_in_three_seconds_or_five_with_swim() {
 
 /// Runs a cluster in which every tenth member stalls. Returns how often any node saw a member that never stalled as
 /// unreachable. No stall is long enough to make a member lost.
-fn false_positives(count: usize, seed: u64, long: (u64, u64), time: Duration, local_health: bool) -> usize {
+fn false_positives(count: usize, seed: u64, duration: (u64, u64), time: Duration, local_health: bool) -> usize {
     let stalling = count.div_ceil(10);
     let mut sim = SimCluster::new(count, seed, 10, Config { local_health, ..Config::default() });
     sim.run(ms(2_000));
     for at in 0..stalling {
-        sim.stalls(at, Stalls { every: (10, 1_000), long });
+        sim.stalls(at, Stalls { interval: (10, 1_000), duration });
     }
     sim.run(time);
     let lost = sim.changes.iter().find(|(_, _, _, state)| *state == State::Lost);
@@ -104,20 +104,20 @@ fn long_local_health_prevents_false_positives() {
 fn a_member_behind_one_bad_link_is_degraded_and_not_lost_while_two_others_reach_it() {
     for ways in [&[(0, 1)][..], &[(0, 1), (1, 0)]] {
         let mut few = SimCluster::new(5, 1, 10, Config::default());
-        few.cut.extend(ways);
+        few.cut_links.extend(ways);
         few.run(ms(120_000));
         assert_eq!((few.state(0, 1), few.state(1, 0)), (State::Unreachable, State::Unreachable));
         assert_eq!(few.changes.len(), 2, "{:?}", few.changes);
         // Once only one helper reaches the member, it is lost.
-        few.cut.extend([(2, 1), (3, 1)]);
+        few.cut_links.extend([(2, 1), (3, 1)]);
         few.run(ms(12_000));
         assert_eq!(few.state(0, 1), State::Lost);
-        few.cut.clear();
+        few.cut_links.clear();
         few.run(ms(1_000));
         assert_eq!((few.state(0, 1), few.state(2, 1)), (State::Alive, State::Alive));
 
         let mut many = SimCluster::new(40, 1, 10, Config::default());
-        many.cut.extend(ways);
+        many.cut_links.extend(ways);
         many.run(ms(120_000));
         assert_eq!(many.changes, []);
     }
@@ -128,9 +128,9 @@ fn flapping_link_is_avoided_until_stable() {
     // A connection that loses half of its packets behaves like this: nothing for seconds, then everything again.
     let mut few = SimCluster::new(5, 1, 10, Config::default());
     for _ in 0..40 {
-        few.cut.insert((0, 1));
+        few.cut_links.insert((0, 1));
         few.run(ms(4_000));
-        few.cut.clear();
+        few.cut_links.clear();
         few.run(ms(3_000));
     }
     assert!(few.changes.len() <= 12 && few.changes.iter().all(|change| change.3 != State::Lost), "{:?}", few.changes);
@@ -143,7 +143,7 @@ fn partitioned_halves_lose_each_other_and_recover_quickly() {
     let mut sim = SimCluster::new(40, 7, 10, Config::default());
     let across = |a: &usize, b: &usize| (*a < 25) != (*b < 25);
     sim.run(ms(3_000));
-    sim.cut = (0..40).flat_map(|a| (0..40).map(move |b| (a, b))).filter(|(a, b)| across(a, b)).collect();
+    sim.cut_links = (0..40).flat_map(|a| (0..40).map(move |b| (a, b))).filter(|(a, b)| across(a, b)).collect();
     sim.run(ms(20_000));
     for a in 0..40 {
         for b in (0..40).filter(|b| *b != a) {
@@ -151,7 +151,7 @@ fn partitioned_halves_lose_each_other_and_recover_quickly() {
             assert_eq!(sim.state(a, b), expected, "{a} of {b}");
         }
     }
-    sim.cut.clear();
+    sim.cut_links.clear();
     let healed = sim.now;
     while (0..40).any(|a| (0..40).any(|b| a != b && sim.state(a, b) != State::Alive)) {
         sim.run(ms(50));
@@ -190,7 +190,7 @@ fn long_one_message_in_twenty_lost_moves_no_pod_in_a_day() {
 fn simulation_is_deterministic() {
     let run = || {
         let mut sim = SimCluster::new(30, 3, 50, Config::default());
-        sim.stalls(0, Stalls { every: (300, 3_000), long: (100, 5_000) });
+        sim.stalls(0, Stalls { interval: (300, 3_000), duration: (100, 5_000) });
         sim.kill(5);
         sim.run(ms(20_000));
         (sim.changes, sim.sent)

@@ -24,8 +24,8 @@ enum Event {
 /// Ranges for the interval between a member's stalls and for their duration, in milliseconds.
 #[derive(Clone, Copy)]
 pub struct Stalls {
-    pub every: (u64, u64),
-    pub long: (u64, u64),
+    pub interval: (u64, u64),
+    pub duration: (u64, u64),
 }
 
 struct Member {
@@ -41,21 +41,21 @@ struct Member {
 pub struct SimCluster {
     pub now: Mono,
     members: Vec<Member>,
-    places: BTreeMap<NodeId, usize>,
+    indexes: BTreeMap<NodeId, usize>,
     queue: BTreeMap<(Mono, u64), (usize, Event)>,
     serial: u64,
     random: StdRng,
     /// Message loss, per thousand.
-    lost: u32,
+    loss_per_mille: u32,
     /// The cut links, as (from, to).
-    pub cut: BTreeSet<(usize, usize)>,
+    pub cut_links: BTreeSet<(usize, usize)>,
     /// State changes, as (time, observer, member, state).
     pub changes: Vec<(Duration, usize, usize, State)>,
     pub sent: usize,
 }
 
 impl SimCluster {
-    pub fn new(count: usize, seed: u64, lost: u32, config: Config) -> Self {
+    pub fn new(count: usize, seed: u64, loss_per_mille: u32, config: Config) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
         let now = Mono(START);
         let ids: Vec<NodeId> = (0..count).map(|_| NodeId(random.random())).collect();
@@ -66,12 +66,12 @@ impl SimCluster {
         let mut sim = Self {
             now,
             members: ids.iter().map(member).collect(),
-            places: ids.iter().copied().zip(0..).collect(),
+            indexes: ids.iter().copied().zip(0..).collect(),
             queue: BTreeMap::new(),
             serial: 0,
             random,
-            lost,
-            cut: BTreeSet::new(),
+            loss_per_mille,
+            cut_links: BTreeSet::new(),
             changes: Vec::new(),
             sent: 0,
         };
@@ -113,7 +113,7 @@ impl SimCluster {
     /// Makes a member stall periodically from now on.
     pub fn stalls(&mut self, at: usize, stalls: Stalls) {
         self.members[at].stalls = Some(stalls);
-        let wait = self.random_duration((0, stalls.every.1));
+        let wait = self.random_duration((0, stalls.interval.1));
         self.schedule(self.now + wait, at, Event::Stalls);
     }
 
@@ -148,7 +148,7 @@ impl SimCluster {
             Event::Stalls => {
                 let Some(stalls) = self.members[at].stalls else { return };
                 self.members[at].stalled = Some(self.now);
-                let long = self.random_duration(stalls.long);
+                let long = self.random_duration(stalls.duration);
                 self.schedule(self.now + long, at, Event::Wakes);
             }
             Event::Wakes => {
@@ -158,7 +158,7 @@ impl SimCluster {
                     self.received(at, from, message);
                 }
                 if let Some(stalls) = self.members[at].stalls {
-                    let wait = self.random_duration(stalls.every);
+                    let wait = self.random_duration(stalls.interval);
                     self.schedule(self.now + wait, at, Event::Stalls);
                 }
             }
@@ -173,9 +173,9 @@ impl SimCluster {
     fn input(&mut self, at: usize, input: Input) {
         for output in self.members[at].machine.handle(self.now, input) {
             match output {
-                Output::Send { to, message } => self.send(at, self.places[&to], &message),
+                Output::Send { to, message } => self.send(at, self.indexes[&to], &message),
                 Output::Changed { peer, state } => {
-                    self.changes.push((self.now.0 - START, at, self.places[&peer], state));
+                    self.changes.push((self.now.0 - START, at, self.indexes[&peer], state));
                 }
             }
         }
@@ -183,7 +183,7 @@ impl SimCluster {
 
     fn send(&mut self, from: usize, to: usize, message: &Message) {
         self.sent += 1;
-        if self.cut.contains(&(from, to)) || self.random.random_ratio(self.lost, 1_000) {
+        if self.cut_links.contains(&(from, to)) || self.random.random_ratio(self.loss_per_mille, 1_000) {
             return;
         }
         let message = Message::of_bytes(&message.to_bytes()).expect("the message round-trips");

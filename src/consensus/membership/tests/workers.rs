@@ -48,10 +48,10 @@ fn an_answer_clears_an_accusation_at_the_highest_incarnation() {
     let mut sim = cluster(20, 4);
     sim.spread(7, 7, u64::MAX, &[]);
     sim.run(ms(1_000));
-    sim.cut = (0..20).flat_map(|other| [(7, other), (other, 7)]).collect();
+    sim.cut_links = (0..20).flat_map(|other| [(7, other), (other, 7)]).collect();
     sim.run(ms(15_000));
     assert_eq!(sim.state(0, 7), State::Lost);
-    sim.cut.clear();
+    sim.cut_links.clear();
     sim.run(ms(5_000));
     assert!(
         (0..20).filter(|at| *at != 7).all(|at| sim.state(at, 7) == State::Alive && sim.state(7, at) == State::Alive)
@@ -73,10 +73,10 @@ fn a_death_among_a_hundred_workers_is_seen_by_all_in_five_seconds() {
 #[test]
 fn partitioned_workers_recover_as_fast_as_trusted_members() {
     let mut sim = cluster(40, 5);
-    sim.cut = (0..20).flat_map(|a| (20..40).flat_map(move |b| [(a, b), (b, a)])).collect();
+    sim.cut_links = (0..20).flat_map(|a| (20..40).flat_map(move |b| [(a, b), (b, a)])).collect();
     sim.run(ms(25_000));
     assert_eq!([sim.state(0, 30), sim.state(10, 30), sim.state(30, 0)], [State::Lost; 3]);
-    sim.cut.clear();
+    sim.cut_links.clear();
     let healed = sim.now;
     while (0..40).any(|at| (0..40).any(|of| at != of && sim.state(at, of) != State::Alive)) {
         sim.run(ms(50));

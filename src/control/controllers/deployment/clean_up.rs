@@ -9,7 +9,7 @@ use super::set::ReplicaSetState;
 impl DeploymentSync<'_> {
     /// Deletes the sets of the oldest revisions, except those that have pods, want pods, or have a stale status.
     pub fn clean_up(&mut self) {
-        let Some(history) = self.wanted.history else { return };
+        let Some(history) = self.params.history else { return };
         let mut older: Vec<&ReplicaSetState> =
             self.older().map(|i| &self.sets[i]).filter(|s| !s.terminating()).collect();
         older.sort_by_key(|s| (s.revision().unwrap_or(0), s.created, s.name.clone()));

@@ -95,7 +95,7 @@ struct DeploymentSync<'a> {
     view: &'a Snapshot,
     now: Now,
     entry: &'a Arc<Entry>,
-    wanted: DeploymentParams,
+    params: DeploymentParams,
     /// All ReplicaSets in name order, followed by the one to be created, if any.
     sets: Vec<ReplicaSetState>,
     /// Index in `sets` of the current template's ReplicaSet.
@@ -120,7 +120,7 @@ impl<'a> DeploymentSync<'a> {
         view: &'a Snapshot,
         now: Now,
         entry: &'a Arc<Entry>,
-        wanted: DeploymentParams,
+        params: DeploymentParams,
         sets: Vec<ReplicaSetState>,
         status: DeploymentStatus,
     ) -> Self {
@@ -135,7 +135,7 @@ impl<'a> DeploymentSync<'a> {
             view,
             now,
             entry,
-            wanted,
+            params,
             sets,
             newest,
             name,
@@ -155,13 +155,13 @@ impl<'a> DeploymentSync<'a> {
             self.calculate_status()
         } else {
             self.check_paused_conditions();
-            if self.wanted.paused || self.waits_for_leader || self.is_scaling_event() {
+            if self.params.paused || self.waits_for_leader || self.is_scaling_event() {
                 self.scale();
-                if self.wanted.paused {
+                if self.params.paused {
                     self.clean_up();
                 }
                 self.calculate_status()
-            } else if self.wanted.rolling {
+            } else if self.params.rolling {
                 self.rolling_update();
                 self.rollout_status()
             } else {
@@ -186,9 +186,9 @@ impl<'a> DeploymentSync<'a> {
         let older = self.last_revision();
         let set = &mut self.sets[newest];
         revision::annotate(set, &self.object, older);
-        set.set_min_ready(self.wanted.min_ready_seconds);
+        set.set_min_ready(self.params.min_ready_seconds);
         self.adopt_revision(newest);
-        if self.wanted.deadline.is_some() && condition(&self.status, PROGRESSING).is_none() {
+        if self.params.deadline.is_some() && condition(&self.status, PROGRESSING).is_none() {
             let message = format!("Found new replica set {:?}", self.sets[newest].name);
             set_condition(&mut self.status, PROGRESSING, "True", "FoundNewReplicaSet", message, self.now);
         }
@@ -221,7 +221,7 @@ impl<'a> DeploymentSync<'a> {
             self.status.collision_count = Some(self.status.collision_count.unwrap_or(0).saturating_add(1));
             return None;
         }
-        let mut set = revision::new_set(self.entry, &self.object, &self.wanted, &self.name, &self.hash);
+        let mut set = revision::new_set(self.entry, &self.object, &self.params, &self.name, &self.hash);
         revision::annotate(&mut set, &self.object, self.last_revision());
         let newest = self.sets.len();
         self.sets.push(set);
@@ -229,7 +229,7 @@ impl<'a> DeploymentSync<'a> {
         let replicas = self.newest_size(newest);
         self.resize(newest, replicas);
         self.adopt_revision(newest);
-        if self.wanted.deadline.is_some() {
+        if self.params.deadline.is_some() {
             let message = format!("Created new replica set {:?}", self.name);
             set_condition(&mut self.status, PROGRESSING, "True", "NewReplicaSetCreated", message, self.now);
         }
@@ -253,7 +253,7 @@ impl<'a> DeploymentSync<'a> {
     fn resize(&mut self, index: usize, replicas: i32) {
         let set = &mut self.sets[index];
         let before = set.replicas;
-        set.resize(replicas, &self.wanted);
+        set.resize(replicas, &self.params);
         if before != replicas {
             let way = if before < replicas { "up" } else { "down" };
             let message = format!("Scaled {way} replica set {} from {before} to {replicas}", set.name);

@@ -21,11 +21,11 @@ impl DeploymentSync<'_> {
     /// Records a pause or resume in the conditions, so that paused time does not count against the progress deadline. A
     /// rollout that has already timed out stays timed out.
     pub fn check_paused_conditions(&mut self) {
-        if self.wanted.deadline.is_none() || has_reason(&self.status, PROGRESSING, TIMED_OUT) {
+        if self.params.deadline.is_none() || has_reason(&self.status, PROGRESSING, TIMED_OUT) {
             return;
         }
         let was_paused = has_reason(&self.status, PROGRESSING, PAUSED);
-        let (reason, message) = match (was_paused, self.wanted.paused) {
+        let (reason, message) = match (was_paused, self.params.paused) {
             (false, true) => (PAUSED, "Deployment is paused"),
             (true, false) => ("DeploymentResumed", "Deployment is resumed"),
             _ => return,
@@ -45,7 +45,7 @@ impl DeploymentSync<'_> {
             unavailable_replicas: non_zero((sum(&self.sets, |s| s.replicas) - available).max(0)),
             ..self.status.clone()
         };
-        let (value, reason, message) = if available >= self.wanted.min_available() {
+        let (value, reason, message) = if available >= self.params.min_available() {
             ("True", "MinimumReplicasAvailable", "Deployment has minimum availability.")
         } else {
             ("False", "MinimumReplicasUnavailable", "Deployment does not have minimum availability.")
@@ -57,7 +57,7 @@ impl DeploymentSync<'_> {
     /// Like `calculate_status`, but also updates the rollout conditions and requeues for the progress deadline.
     pub fn rollout_status(&mut self) -> DeploymentStatus {
         let mut status = self.calculate_status();
-        match self.wanted.deadline {
+        match self.params.deadline {
             None => remove(&mut status, PROGRESSING),
             // A complete rollout stays complete, whatever happens to its pods later.
             Some(_) if status.replicas == status.updated_replicas && has_reason(&status, PROGRESSING, DONE) => {}
@@ -99,7 +99,7 @@ impl DeploymentSync<'_> {
     }
 
     fn complete(&self, status: &DeploymentStatus) -> bool {
-        let all = non_zero(self.wanted.replicas);
+        let all = non_zero(self.params.replicas);
         let counts = [status.updated_replicas, status.replicas, status.available_replicas];
         counts.iter().all(|n| n.filter(|n| *n != 0) == all)
             && status.observed_generation >= self.object["metadata"]["generation"].as_i64()

@@ -17,8 +17,8 @@ impl DeploymentSync<'_> {
             return;
         }
         let Some(newest) = self.ensure_newest() else { return };
-        if self.sets[newest].replicas != self.wanted.replicas {
-            self.resize(newest, self.wanted.replicas);
+        if self.sets[newest].replicas != self.params.replicas {
+            self.resize(newest, self.params.replicas);
         }
         if self.was_complete() {
             self.clean_up();

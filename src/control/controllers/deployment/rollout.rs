@@ -25,7 +25,7 @@ impl DeploymentSync<'_> {
     /// Returns the largest size allowed for the newest set. Pods that an older set has yet to delete count against
     /// `maxSurge`.
     pub fn newest_size(&self, newest: usize) -> i32 {
-        let (set, wanted) = (&self.sets[newest], &self.wanted);
+        let (set, wanted) = (&self.sets[newest], &self.params);
         if !wanted.rolling || set.replicas >= wanted.replicas {
             return wanted.replicas;
         }
@@ -41,7 +41,7 @@ impl DeploymentSync<'_> {
         }
         // Unavailable pods of the newest set may never become available, so they must not replace old pods.
         let awaited = self.sets[newest].replicas - self.sets[newest].available();
-        let spare = sum(&self.sets, |s| s.replicas) - self.wanted.min_available() - awaited;
+        let spare = sum(&self.sets, |s| s.replicas) - self.params.min_available() - awaited;
         if spare <= 0 {
             return false;
         }
@@ -66,7 +66,7 @@ impl DeploymentSync<'_> {
 
     /// Scales down the older sets by the number of available pods above the minimum.
     fn drop_spare(&mut self, older: &[usize]) -> i32 {
-        let spare = sum(&self.sets, |s| s.available()) - self.wanted.min_available();
+        let spare = sum(&self.sets, |s| s.available()) - self.params.min_available();
         let mut dropped = 0;
         for index in older {
             let replicas = self.sets[*index].replicas;

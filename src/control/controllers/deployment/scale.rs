@@ -11,16 +11,16 @@ impl DeploymentSync<'_> {
     /// sets are leftovers for the strategy to remove, so they are not scaled proportionally.
     pub fn is_scaling_event(&self) -> bool {
         let active = || self.sets.iter().filter(|s| s.active());
-        let differs = |s: &ReplicaSetState| s.count(DESIRED).is_some_and(|n| n != self.wanted.replicas);
-        (self.wanted.rolling || active().count() <= 1) && active().any(differs)
+        let differs = |s: &ReplicaSetState| s.count(DESIRED).is_some_and(|n| n != self.params.replicas);
+        (self.params.rolling || active().count() <= 1) && active().any(differs)
     }
 
     /// Scales without rolling out: the only active set, or all sets proportionally.
     pub fn scale(&mut self) {
         if let Some(only) = self.only_active() {
-            return self.resize(only, self.wanted.replicas);
+            return self.resize(only, self.params.replicas);
         }
-        if self.newest.is_some_and(|i| saturated(&self.sets[i], &self.wanted)) {
+        if self.newest.is_some_and(|i| saturated(&self.sets[i], &self.params)) {
             for index in self.active_older() {
                 self.resize(index, 0);
             }
@@ -45,10 +45,10 @@ impl DeploymentSync<'_> {
     /// Distributes added or removed replicas in proportion to the sets' sizes, which preserves the progress of a
     /// rollout. The rounding remainder goes to the largest set.
     fn scale_in_proportion(&mut self) {
-        if !self.wanted.rolling {
+        if !self.params.rolling {
             return;
         }
-        let allowed = if self.wanted.replicas > 0 { self.wanted.max_pods() } else { 0 };
+        let allowed = if self.params.replicas > 0 { self.params.max_pods() } else { 0 };
         let mut order: Vec<usize> = (0..self.sets.len()).filter(|i| self.sets[*i].active()).collect();
         let to_add = allowed - sum(&self.sets, |s| s.replicas);
         order.sort_by_key(|i| {
@@ -61,7 +61,7 @@ impl DeploymentSync<'_> {
         let mut added = 0;
         for index in &order {
             let set = &self.sets[*index];
-            let share = share(set, &self.wanted, self.before.replicas.unwrap_or(0), to_add - added, to_add);
+            let share = share(set, &self.params, self.before.replicas.unwrap_or(0), to_add - added, to_add);
             sizes.push(set.replicas + share);
             added += share;
         }

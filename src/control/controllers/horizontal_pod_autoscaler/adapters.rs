@@ -32,7 +32,7 @@ pub type MetricResult = Result<Vec<(String, Quantity)>, String>;
 pub(super) struct Metric<'a> {
     spec: &'a MetricSpec,
     id: &'a MetricIdentifier,
-    goal: &'a MetricTarget,
+    metric_target: &'a MetricTarget,
     /// The metric's field name in spec and status: `pods`, `object` or `external`.
     part: &'static str,
     reason: &'static str,
@@ -41,7 +41,7 @@ pub(super) struct Metric<'a> {
 impl<'a> Metric<'a> {
     /// Returns `None` for resource metrics, which nodes measure.
     pub fn of(spec: &'a MetricSpec) -> Option<Self> {
-        let ((id, goal), part, reason) = match spec.type_.as_str() {
+        let ((id, metric_target), part, reason) = match spec.type_.as_str() {
             "Pods" => (spec.pods.as_ref().map(|m| (&m.metric, &m.target))?, "pods", "FailedGetPodsMetric"),
             "Object" => (spec.object.as_ref().map(|m| (&m.metric, &m.target))?, "object", "FailedGetObjectMetric"),
             "External" => {
@@ -49,7 +49,7 @@ impl<'a> Metric<'a> {
             }
             _ => return None,
         };
-        Some(Self { spec, id, goal, part, reason })
+        Some(Self { spec, id, metric_target, part, reason })
     }
 
     /// Builds the same query as upstream's metrics clients.
@@ -91,13 +91,13 @@ impl<'a> Metric<'a> {
             if self.part == "pods" {
                 return pods.replicas_for_values(
                     &values.iter().map(|(pod, value)| (&**pod, value.as_f64())).collect(),
-                    self.goal,
+                    self.metric_target,
                     target.spec_replicas,
                 );
             }
             replicas_for_total(
                 values.iter().map(|(_, value)| value.as_f64()).sum(),
-                self.goal,
+                self.metric_target,
                 [target.spec_replicas, target.status_replicas, pods.ready()],
             )
         });

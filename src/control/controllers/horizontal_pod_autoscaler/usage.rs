@@ -89,7 +89,7 @@ impl<'a> Pods<'a> {
                 (_, None) => PodState::Unmeasured,
                 (_, Some(_)) => PodState::Ready,
             };
-            Sample { state, used: used.unwrap_or_default(), fair: Ok(fair) }
+            Sample { state, used: used.unwrap_or_default(), target_usage: Ok(fair) }
         });
         replicas_for_samples(&rows.collect::<Vec<_>>(), None, current)
     }
@@ -132,7 +132,7 @@ pub(super) struct Calculation {
 struct Sample {
     state: PodState,
     used: f64,
-    fair: Result<f64, String>,
+    target_usage: Result<f64, String>,
 }
 
 /// Computes replicas from the samples of all pods. `share` is the target utilization in percent of requests, if the
@@ -144,7 +144,7 @@ fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Re
     if rows.iter().all(|row| row.state != PodState::Ready) {
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
-    let fair: Vec<f64> = rows.iter().map(|row| row.fair.clone()).collect::<Result<_, _>>()?;
+    let fair: Vec<f64> = rows.iter().map(|row| row.target_usage.clone()).collect::<Result<_, _>>()?;
     let rows = rows.iter().zip(fair);
     let ready = rows.clone().filter(|(row, _)| row.state == PodState::Ready);
     let mut counted: Vec<(f64, f64)> = ready.map(|(row, fair)| (row.used, fair)).collect();
@@ -175,11 +175,11 @@ impl Source<'_> {
         let share = target.average_utilization.map(f64::from);
         let rows = pods.all.iter().map(|(pod, measured)| {
             let used = measured.and_then(|measured| self.used(measured));
-            let fair = match share {
+            let target_usage = match share {
                 Some(share) => self.requested(pod).map(|request| request * share / 100.0),
                 None => Ok(amount(target.average_value.as_ref()).unwrap_or_default()),
             };
-            Sample { state: self.pod_state(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), fair }
+            Sample { state: self.pod_state(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), target_usage }
         });
         replicas_for_samples(&rows.collect::<Vec<_>>(), share, current)
     }

@@ -77,7 +77,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
             view,
             entry,
             claims,
-            wanted: &wanted,
+            params: &wanted,
             members: &members,
             current,
             update,

@@ -22,7 +22,7 @@ pub struct StatefulSetSync<'a, 'p> {
     pub view: &'a Snapshot,
     pub entry: &'a Entry,
     pub claims: Claims<'a>,
-    pub wanted: &'a StatefulSetParams,
+    pub params: &'a StatefulSetParams,
     pub members: &'a Members,
     /// The revision that the rollout started from.
     pub current: &'a Revision,
@@ -43,24 +43,24 @@ impl StatefulSetSync<'_, '_> {
         // Set the owners of the claims before any pod is deleted.
         let pods = self.members.numbered();
         let owned =
-            pods.flat_map(|(ordinal, pod)| self.claims.update_owners(&self.wanted.ordinals, ordinal, &pod.entry));
+            pods.flat_map(|(ordinal, pod)| self.claims.update_owners(&self.params.ordinals, ordinal, &pod.entry));
         let owned: Vec<Change> = owned.take(BURST).collect();
         if !owned.is_empty() {
             self.plan.changes.extend(owned.into_iter().filter(|_| !self.leaderless));
         } else if self.leaderless {
-            let (members, wanted) = (self.members, self.wanted);
+            let (members, wanted) = (self.members, self.params);
             let is_available = |ordinal| members.get(ordinal).is_some_and(Member::is_available);
             if !wanted.ordered || wanted.ordinals.clone().all(is_available) {
                 self.scale_down();
             }
-        } else if self.ensure_pods() && self.scale_down() && self.wanted.rolling {
+        } else if self.ensure_pods() && self.scale_down() && self.params.rolling {
             self.update();
         }
     }
 
     /// Ensures that each ordinal has a pod. Returns whether the step may continue.
     fn ensure_pods(&mut self) -> bool {
-        let (members, wanted) = (self.members, self.wanted);
+        let (members, wanted) = (self.members, self.params);
         let is_open = is_namespace_active(self.view, &self.entry.key.namespace);
         let mut missing = 0;
         for ordinal in wanted.ordinals.clone() {
@@ -95,7 +95,7 @@ impl StatefulSetSync<'_, '_> {
             if !member.is_in_backoff {
                 self.delete(member, None);
             }
-        } else if member.is_available() || !self.wanted.ordered {
+        } else if member.is_available() || !self.params.ordered {
             self.identify(ordinal, member);
             return true;
         }
@@ -104,7 +104,7 @@ impl StatefulSetSync<'_, '_> {
 
     /// Deletes the pods outside the ordinal range, highest first. Returns whether a rollout may proceed.
     fn scale_down(&mut self) -> bool {
-        let (members, wanted) = (self.members, self.wanted);
+        let (members, wanted) = (self.members, self.params);
         let is_surplus = |(ordinal, _): &(u64, &Member)| !wanted.ordinals.contains(ordinal);
         let first_unavailable = members.numbered().filter(is_surplus).find(|(_, member)| !member.is_available());
         let first_unavailable = first_unavailable.map(|(ordinal, _)| ordinal);
@@ -128,7 +128,7 @@ impl StatefulSetSync<'_, '_> {
     /// Replaces outdated pods, highest ordinal first. Without `maxUnavailable` they are replaced one at a time,
     /// regardless of the state of lower ordinals.
     fn update(&mut self) {
-        let (members, wanted) = (self.members, self.wanted);
+        let (members, wanted) = (self.members, self.params);
         let ordinals = wanted.partition.max(wanted.ordinals.start)..wanted.ordinals.end;
         if let Some(most) = wanted.unavailable {
             return self.update_in_batches(ordinals, most);
@@ -143,7 +143,7 @@ impl StatefulSetSync<'_, '_> {
     }
 
     fn update_in_batches(&mut self, ordinals: Range<u64>, most: usize) {
-        let (members, wanted) = (self.members, self.wanted);
+        let (members, wanted) = (self.members, self.params);
         let available = members.numbered().filter(|(n, member)| wanted.ordinals.contains(n) && member.is_available());
         let all = usize::try_from(wanted.ordinals.end - wanted.ordinals.start).unwrap_or(usize::MAX);
         let mut spare = most.saturating_sub(all.saturating_sub(available.count()));
@@ -182,7 +182,7 @@ impl StatefulSetSync<'_, '_> {
         if self.view.get(&key).is_some() || !self.claims.are_ready(ordinal) {
             return;
         }
-        let is_old = self.wanted.rolling && ordinal < self.wanted.partition;
+        let is_old = self.params.rolling && ordinal < self.params.partition;
         let object = create::pod(self.entry, ordinal, if is_old { self.current } else { self.update });
         self.record_event("SuccessfulCreate", "create", &key.name);
         self.plan.changes.push(Change::Create { key, object });

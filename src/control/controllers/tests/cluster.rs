@@ -31,7 +31,7 @@ pub struct Cluster {
     /// Whether `view` lags behind the store by a random amount.
     pub lags: bool,
     /// The stored state.
-    pub(super) truth: Snapshot,
+    pub(super) stored: Snapshot,
     pub(super) pending: VecDeque<(Key, Option<Arc<Entry>>, Revision)>,
     /// The revision that a key has to wait for.
     blocked: BTreeMap<(Controller, Key), Revision>,
@@ -65,7 +65,7 @@ impl Cluster {
         let mut cluster = Self {
             view: Snapshot::default(),
             lags: false,
-            truth: Snapshot::default(),
+            stored: Snapshot::default(),
             pending: VecDeque::new(),
             blocked: BTreeMap::new(),
             now: start,
@@ -120,15 +120,15 @@ impl Cluster {
     }
 
     pub fn value(&self, key: &Key) -> Value {
-        self.truth.get(key).unwrap_or_else(|| panic!("{key} not found")).value()
+        self.stored.get(key).unwrap_or_else(|| panic!("{key} not found")).value()
     }
 
     pub fn exists(&self, key: &Key) -> bool {
-        self.truth.get(key).is_some()
+        self.stored.get(key).is_some()
     }
 
     pub fn entries(&self, kind: &'static Kind) -> Vec<Arc<Entry>> {
-        self.truth.list(kind, Some("shop")).cloned().collect()
+        self.stored.list(kind, Some("shop")).cloned().collect()
     }
 
     /// Returns the pods that count as replicas.
@@ -246,7 +246,7 @@ impl Cluster {
             // A rejection means that the Secret changed, which triggers it again.
             self.apply(unsigned.filled("signed", "authority")).ok();
         }
-        self.blocked.insert((controller, key.clone()), self.truth.revision());
+        self.blocked.insert((controller, key.clone()), self.stored.revision());
     }
 
     fn moves(&self) -> Vec<Move> {
@@ -255,7 +255,7 @@ impl Cluster {
             self.queue.iter().filter(free).map(|(c, k)| Move::Reconcile(*c, k.clone())).collect();
         moves.extend(self.pending.front().map(|_| Move::CatchUp));
         if self.kubelets {
-            let pods = self.truth.list(&kinds::POD, None).filter(|e| self.has_kubelet_work(e));
+            let pods = self.stored.list(&kinds::POD, None).filter(|e| self.has_kubelet_work(e));
             moves.extend(pods.map(|e| Move::Pod(e.key.clone())));
         }
         moves
@@ -281,7 +281,7 @@ impl Cluster {
 
     /// Advances a pod by one step: bound, running, ready, or deleted if it is terminating.
     fn move_pod(&mut self, key: &Key) {
-        let entry = Arc::clone(self.truth.get(key).unwrap());
+        let entry = Arc::clone(self.stored.get(key).unwrap());
         let when = Precondition::same(&entry);
         let Some(_) = &entry.node else {
             let pod = entry.typed::<Pod>().and_then(|pod| pod.spec).unwrap_or_default();

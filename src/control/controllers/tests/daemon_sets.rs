@@ -234,7 +234,7 @@ fn on_delete_replaces_only_deleted_pods() {
     c.edit(&key, |set| set_image(set, "nginx:2"));
     c.settle();
     assert_eq!(counts(&c, &key), [3, 3, 0, 3, 0, 3, 0]);
-    let victim = c.truth.on_node("n2").next().unwrap().key.clone();
+    let victim = c.stored.on_node("n2").next().unwrap().key.clone();
     c.delete(&victim, Propagation::Background);
     c.settle();
     assert_eq!(by_node(&c)["n2"], [("nginx:2".to_owned(), true)]);
@@ -331,7 +331,7 @@ fn unreachable_node_keeps_its_pod_and_rollout_continues() {
     set["spec"]["template"]["spec"]["tolerations"] = json!([{"operator": "Exists"}]);
     let key = c.create(set);
     c.settle();
-    let kept = c.truth.on_node("n3").next().unwrap().key.clone();
+    let kept = c.stored.on_node("n3").next().unwrap().key.clone();
     c.nodes.retain(|name| *name != "n3");
     taint(
         &mut c,
@@ -345,7 +345,7 @@ fn unreachable_node_keeps_its_pod_and_rollout_continues() {
     c.settle();
     let image = |c: &Cluster, name: &str| by_node(c)[name][0].0.clone();
     assert_eq!((&*image(&c, "n1"), &*image(&c, "n2"), &*image(&c, "n3")), ("nginx:2", "nginx:2", "nginx:1"));
-    assert!(!c.truth.get(&kept).unwrap().terminating);
+    assert!(!c.stored.get(&kept).unwrap().terminating);
 
     // No pod is deleted anywhere while the node rejoins.
     taint(&mut c, "n3", json!([{"key": RETURNING, "effect": "NoSchedule"}]));
@@ -363,7 +363,7 @@ fn older_ready_pod_wins_on_a_node() {
     let mut c = cluster(10, 2);
     c.create(daemon_set("web"));
     c.settle();
-    let first = c.truth.on_node("n1").next().unwrap().clone();
+    let first = c.stored.on_node("n1").next().unwrap().clone();
     c.wait(3);
     // The other side of a partition created its own pod.
     let mut twin = first.value();
@@ -394,7 +394,7 @@ fn caretaker_creates_missing_pods_but_does_not_roll_out() {
         pods.map(|change| matches!(change, Change::Create { .. })).collect::<Vec<_>>()
     };
     assert_eq!(kinds_of(&c), [false; 0]);
-    let one = c.truth.on_node("n1").next().unwrap().key.clone();
+    let one = c.stored.on_node("n1").next().unwrap().key.clone();
     c.publish(&one, None);
     assert_eq!(kinds_of(&c), [true]);
     c.edit(&key, |set| set["metadata"]["annotations"]["skein.dev/partition"] = "run".into());

@@ -22,7 +22,7 @@ impl PartitionedNode {
     /// Makes `node` unreachable.
     pub fn unreachable(c: &mut Cluster, node: &'static str) -> Self {
         c.nodes.retain(|n| *n != node);
-        let pods: Vec<Key> = c.truth.on_node(node).map(|e| e.key.clone()).collect();
+        let pods: Vec<Key> = c.stored.on_node(node).map(|e| e.key.clone()).collect();
         taint(c, node, json!([{"key": UNREACHABLE, "effect": "NoSchedule"}]));
         let statuses: Vec<(Key, Value)> =
             pods.iter().map(|key| (key.clone(), c.value(key)["status"].clone())).collect();
@@ -70,7 +70,7 @@ fn running(seed: u64, mut web: Value) -> (Cluster, Key, Key) {
         let mut c = Cluster::new(seed);
         let key = c.create(web.clone());
         c.settle();
-        let here = c.truth.on_node("n2").count();
+        let here = c.stored.on_node("n2").count();
         if here > 0 && here < c.active_pods().len() {
             let set = c.entries(&kinds::REPLICA_SET)[0].key.clone();
             return (c, key, set);
@@ -80,7 +80,7 @@ fn running(seed: u64, mut web: Value) -> (Cluster, Key, Key) {
 }
 
 fn on(c: &Cluster, node: &str) -> Vec<String> {
-    c.truth.on_node(node).map(|e| e.key.name.clone()).collect()
+    c.stored.on_node(node).map(|e| e.key.name.clone()).collect()
 }
 
 fn slot(c: &Cluster, name: &str) -> Value {
@@ -89,7 +89,7 @@ fn slot(c: &Cluster, name: &str) -> Value {
 }
 
 fn is_marked(c: &Cluster, name: &str) -> bool {
-    c.truth.get(&Key::new(&kinds::POD, "shop", name)).is_some_and(|e| e.terminating)
+    c.stored.get(&Key::new(&kinds::POD, "shop", name)).is_some_and(|e| e.terminating)
 }
 
 fn counts(c: &Cluster, key: &Key) -> (i64, i64, i64) {
@@ -216,7 +216,7 @@ fn duplicates_in_a_slot_are_deleted_first() {
     for (_, status) in &mut away.statuses {
         late(status, &c);
     }
-    for key in c.truth.on_node("n1").filter(|e| all.contains(&e.key.name)).map(|e| e.key.clone()).collect::<Vec<_>>() {
+    for key in c.stored.on_node("n1").filter(|e| all.contains(&e.key.name)).map(|e| e.key.clone()).collect::<Vec<_>>() {
         let mut status = c.value(&key)["status"].clone();
         late(&mut status, &c);
         c.status(&key, status);

@@ -408,7 +408,7 @@ fn with_a_lost_pod(mut set: Value) -> (Cluster, Key, PartitionedNode, Key, Value
         let mut c = Cluster::new(seed);
         let key = c.create(set.clone());
         c.settle();
-        let lost: Vec<Key> = c.truth.on_node("n2").map(|e| e.key.clone()).collect();
+        let lost: Vec<Key> = c.stored.on_node("n2").map(|e| e.key.clone()).collect();
         if let [lost] = lost.as_slice() {
             let uid = c.value(lost)["metadata"]["uid"].clone();
             let away = PartitionedNode::unreachable(&mut c, "n2");
@@ -424,7 +424,7 @@ fn a_lost_pod_may_run_and_keeps_its_name() {
     let (mut c, key, away, lost, uid) = with_a_lost_pod(stateful_set("db", 3));
     c.wait(600);
     assert_eq!((&c.value(&lost)["metadata"]["uid"], status(&c, &key, "readyReplicas")), (&uid, 2));
-    assert!(!c.truth.get(&lost).unwrap().terminating);
+    assert!(!c.stored.get(&lost).unwrap().terminating);
     away.returning(&mut c);
     away.back(&mut c);
     c.wait(2);

@@ -15,7 +15,7 @@ impl Cluster {
     #[allow(clippy::result_large_err, reason = "same error type as the real store, in a test")]
     pub fn apply(&mut self, change: Change) -> Result<(), Rejected> {
         let key = change.key().clone();
-        let found = self.truth.get(&key).cloned();
+        let found = self.stored.get(&key).cloned();
         if let Change::Create { mut object, .. } = change {
             if found.is_some() {
                 return Err(Rejected::AlreadyExists { key });
@@ -119,7 +119,7 @@ impl Cluster {
             object["metadata"]["resourceVersion"] = revision.to_string().into();
             Arc::new(Entry::of(key.clone(), revision, &object))
         });
-        if self.truth.publish(key, entry.clone(), revision).is_some() {
+        if self.stored.publish(key, entry.clone(), revision).is_some() {
             self.pending.push_back((key.clone(), entry, revision));
         }
         while !self.lags && !self.pending.is_empty() {

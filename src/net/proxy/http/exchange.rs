@@ -41,7 +41,7 @@ pub(super) async fn handle(connection: Arc<Connection>, request: Request<Incomin
 async fn route(record: &mut RequestRecord, request: Request<Incoming>) -> Result<Response<ResponseBody>, u16> {
     let ((mut head, body), connection) = (request.into_parts(), Arc::clone(&record.connection));
     record.host = headers::receive(&mut head, &connection)?;
-    let web = Arc::clone(&connection.shared.access.watched.borrow().web);
+    let web = Arc::clone(&connection.shared.access.routes_rx.borrow().web);
     let host = headers::host_name(record.host.to_str().unwrap_or_default());
     let path = normalize(record.uri.path()).ok_or(400_u16)?;
     if let (Some(token), Some(proof)) = (path.strip_prefix(CHALLENGE_PATH), web.challenges.get(&*host))

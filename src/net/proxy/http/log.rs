@@ -25,12 +25,12 @@ pub(super) struct Log {
     path: PathBuf,
     /// Buffered lines. `Some` while a writer task is running.
     lines: Mutex<Option<Vec<u8>>>,
-    complaints: LogLimiter,
+    log_limiter: LogLimiter,
 }
 
 impl Log {
     pub fn new(path: PathBuf) -> Arc<Self> {
-        Arc::new(Self { path, lines: Mutex::default(), complaints: LogLimiter::default() })
+        Arc::new(Self { path, lines: Mutex::default(), log_limiter: LogLimiter::default() })
     }
 
     fn add(self: &Arc<Self>, line: &LogEntry) {
@@ -54,7 +54,7 @@ impl Log {
                 none => return *none = None,
             }
             if let Err(error) = self.write(&spare) {
-                self.complaints
+                self.log_limiter
                     .log("log", || tracing::warn!(file = ?self.path, %error, "failed to write the access log"));
             }
             spare.clear();

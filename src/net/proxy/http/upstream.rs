@@ -154,7 +154,7 @@ async fn attempt(
 
 /// Picks an endpoint and returns a pooled connection to it, or else the pick for dialling.
 fn pooled(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<PooledConn, Option<Pick>> {
-    let (Connection { shared, client, .. }, BackendAddress::Service(listen)) = (connection, &to.place) else {
+    let (Connection { shared, client, .. }, BackendAddress::Service(listen)) = (connection, &to.destination) else {
         return Err(None);
     };
     let pick = shared.target(*listen).and_then(|target| target.pick(*client.from.ip(), &[])).ok_or(None)?;
@@ -180,11 +180,11 @@ async fn connect(
     repeatable: bool,
 ) -> io::Result<PooledConn> {
     let (Connection { shared, client, .. }, mut to) = (connection, to.clone());
-    let listen = match &to.place {
+    let listen = match &to.destination {
         BackendAddress::Service(listen) => *listen,
         BackendAddress::Named(host, port) | BackendAddress::Published(host, port) => {
             let address =
-                resolve::external(&shared.access, host, *port, matches!(to.place, BackendAddress::Published(..)))
+                resolve::external(&shared.access, host, *port, matches!(to.destination, BackendAddress::Published(..)))
                     .await?;
             return connect_direct(connection, (address, to), repeatable).await;
         }
@@ -194,7 +194,7 @@ async fn connect(
                 return connect_direct(connection, (address, to), repeatable).await;
             }
             let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
-            to.place = BackendAddress::Service(listen);
+            to.destination = BackendAddress::Service(listen);
             match pooled(connection, &to, repeatable) {
                 Ok(conn) => return Ok(conn),
                 Err(pick) => first = pick,

@@ -83,7 +83,7 @@ impl Node {
     pub(super) fn compact_registers(&mut self, now: Now) {
         let leading = &self.cluster.leadership;
         let is_needed = leading.budget.term == leading.leads() && leading.budget.usage.needs_compaction;
-        let is_rotating = self.trust_state().summary.seals.len() > 1;
+        let is_rotating = self.trust_state().summary.key_ids.len() > 1;
         let interval = if is_rotating { COMPACTION_INTERVAL_IN_ROTATION } else { COMPACTION_INTERVAL };
         let is_due = leading.since().is_some_and(|since| now.mono >= since + interval);
         if is_needed && is_due && self.cluster.no_join_pending() {

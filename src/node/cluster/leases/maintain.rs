@@ -37,11 +37,11 @@ impl Cluster {
             match found {
                 Some((record, key, uid)) if register_of(&key) == *name => {
                     let version = Version { uid, number: record.version };
-                    self.leases.shown.insert(name.clone(), (key.clone(), version));
+                    self.leases.published.insert(name.clone(), (key.clone(), version));
                     ledger.store.publish_decided(now, &key, read.as_ref().map(|(_, object)| object));
                 }
                 _ => {
-                    if let Some((key, _)) = self.leases.shown.remove(name) {
+                    if let Some((key, _)) = self.leases.published.remove(name) {
                         ledger.store.publish_decided(now, &key, None);
                     }
                 }
@@ -77,7 +77,7 @@ impl Node {
         for entry in documents {
             let key = entry.key.clone();
             let register = register_of(&key);
-            if self.cluster.leases.shown.contains_key(&register) {
+            if self.cluster.leases.published.contains_key(&register) {
                 // The register owns the name, whatever the document's UID.
                 let change = Change::Remove { key: key.clone(), when: Precondition::default() };
                 if let Err(rejected) = self.ledger.write(now, Author::Leader, change) {

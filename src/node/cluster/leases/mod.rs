@@ -49,7 +49,7 @@ const STARTUP_GRACE_PERIOD: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(crate) struct Leases {
     /// The version last passed to the store, by register.
-    shown: BTreeMap<String, (Key, Version)>,
+    published: BTreeMap<String, (Key, Version)>,
     /// Writes that this node has sent to the leader.
     pending: BTreeMap<u64, PendingLeaseWrite>,
     /// ID of the last request. IDs of a later run are higher.
@@ -92,7 +92,7 @@ impl Cluster {
     /// Returns whether `key` is a Lease that is, or will be, stored in a quorum register.
     pub fn is_quorum_lease(&self, key: &Key) -> bool {
         let is_lease = *key.kind == kinds::LEASE && !class::is_projection(key, None);
-        let known = self.leadership.may_use(Feature::Leases) || self.leases.shown.contains_key(&register_of(key));
+        let known = self.leadership.may_use(Feature::Leases) || self.leases.published.contains_key(&register_of(key));
         is_lease && (known || self.may_have_missed_leases())
     }
 
@@ -115,7 +115,7 @@ impl Cluster {
             return Ok(PreparedWrite::Unchanged(outcome));
         }
         let register = register_of(&key);
-        let expected = self.leases.shown.get(&register).map(|(_, version)| *version);
+        let expected = self.leases.published.get(&register).map(|(_, version)| *version);
         let number = expected.map_or(1, |version| version.number + 1);
         let record = record_of(&key, &decision, number)?;
         if record.is_none() && expected.is_none() {
@@ -215,7 +215,7 @@ impl Node {
             .collect();
         for id in done {
             let Some(pending) = self.cluster.leases.pending.remove(&id) else { continue };
-            let shown = self.cluster.leases.shown.get(&register_of(&pending.key)).map(|(_, version)| *version);
+            let shown = self.cluster.leases.published.get(&register_of(&pending.key)).map(|(_, version)| *version);
             let entry = self
                 .ledger
                 .store

@@ -12,14 +12,14 @@ const REASONS: &[&str] = &["FieldValueDuplicate", "FieldValueForbidden", "FieldV
 /// Checks the rules of a version's schema. Returns the unsupported functions that they use.
 pub(super) fn check(schema: &Field<'_>, causes: &mut Causes) -> Vec<String> {
     let read = Schema::of(schema.value);
-    let mut place = Checker { causes, missing: Vec::new() };
+    let mut place = Checker { causes, unsupported: Vec::new() };
     place.check_level(schema, &read, StaticType::Object(&read), None);
-    place.missing
+    place.unsupported
 }
 
 struct Checker<'c> {
     causes: &'c mut Causes,
-    missing: Vec<String>,
+    unsupported: Vec<String>,
 }
 
 impl Checker<'_> {
@@ -37,7 +37,7 @@ impl Checker<'_> {
             }
             match rule.compile(shape) {
                 Ok(compiled) => {
-                    if let Some(list) = uncorrelatable.filter(|_| compiled.is_transition() && !rule.optional_old) {
+                    if let Some(list) = uncorrelatable.filter(|_| compiled.is_transition() && !rule.optional_old_self) {
                         let why =
                             format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
                         self.causes.invalid(&field.child("rule"), &why);
@@ -46,7 +46,7 @@ impl Checker<'_> {
                 Err((name, CompileError::Invalid(why))) => {
                     self.causes.invalid(&field.child(name), &format!("compilation failed: {why}"));
                 }
-                Err((_, CompileError::Unsupported(name))) => self.missing.push(name),
+                Err((_, CompileError::Unsupported(name))) => self.unsupported.push(name),
             }
         }
         for (name, property) in place.child("properties").entries() {

@@ -27,13 +27,13 @@ struct Member {
     gossip: Gossip,
     held: TestRecords,
     /// The time until which the member's uplink is busy.
-    busy: Mono,
+    busy_until: Mono,
 }
 
 struct Cluster {
     now: Mono,
     members: Vec<Member>,
-    places: BTreeMap<NodeId, usize>,
+    indices: BTreeMap<NodeId, usize>,
     queue: BTreeMap<(Mono, u64), Event>,
     serial: u64,
     random: StdRng,
@@ -52,13 +52,13 @@ impl Cluster {
         let member = |_| {
             let id = NodeId(random.random());
             let gossip = Gossip::new(Origin { node: id, incarnation: 1 }, seed);
-            Member { id, gossip, held: TestRecords::default(), busy: Mono::default() }
+            Member { id, gossip, held: TestRecords::default(), busy_until: Mono::default() }
         };
         let members: Vec<Member> = (0..count).map(member).collect();
         let now = Mono(Duration::from_secs(50));
         let mut cluster = Self {
             now,
-            places: members.iter().map(|member| member.id).zip(0..).collect(),
+            indices: members.iter().map(|member| member.id).zip(0..).collect(),
             members,
             queue: BTreeMap::new(),
             serial: 0,
@@ -85,7 +85,7 @@ impl Cluster {
         let member = &mut self.members[at];
         for output in member.gossip.handle(self.now, input, &member.held) {
             match output {
-                Output::Send { to, message } => self.send(at, self.places[&to], message),
+                Output::Send { to, message } => self.send(at, self.indices[&to], message),
                 Output::Deliver { records, source, .. } => {
                     records.iter().for_each(|record| self.deliver(at, record));
                     if let Source::Batch(Some(relay)) = source {
@@ -119,10 +119,10 @@ impl Cluster {
             message => {
                 self.sent += 1;
                 let bytes = message.to_bytes().len() as u64 + 60;
-                let start = self.members[from].busy.max(self.now);
-                self.members[from].busy = start + Duration::from_nanos(bytes * NANOS_PER_BYTE);
+                let start = self.members[from].busy_until.max(self.now);
+                self.members[from].busy_until = start + Duration::from_nanos(bytes * NANOS_PER_BYTE);
                 if !self.random.random_ratio(1, 100) {
-                    let at = self.members[from].busy + self.link(from, to);
+                    let at = self.members[from].busy_until + self.link(from, to);
                     let message = self.read(message);
                     self.post(at, Event::Arrives { from, to, message });
                 }

@@ -51,7 +51,7 @@ enum Progress {
 #[derive(Debug)]
 pub(in crate::store) struct Unresolved {
     /// Keys that may have a conflict.
-    unsettled: BTreeSet<Key>,
+    keys: BTreeSet<Key>,
     /// Dependents of owners that were deleted without ever being published here.
     orphans: BTreeSet<Key>,
     /// The time at which the latest conflict was recorded.
@@ -60,7 +60,7 @@ pub(in crate::store) struct Unresolved {
 
 impl Unresolved {
     pub(in crate::store) fn new(now: Mono) -> Self {
-        Self { unsettled: BTreeSet::new(), orphans: BTreeSet::new(), last: now }
+        Self { keys: BTreeSet::new(), orphans: BTreeSet::new(), last: now }
     }
 
     /// Records that a new conflict appeared at `now`.
@@ -70,7 +70,7 @@ impl Unresolved {
 
     /// Discards the entries for a key that no longer has an object.
     fn forget(&mut self, key: &Key) {
-        self.unsettled.remove(key);
+        self.keys.remove(key);
         self.orphans.remove(key);
     }
 }
@@ -78,14 +78,14 @@ impl Unresolved {
 impl Store {
     /// Returns the time of the latest unresolved conflict, or `None` if there is none.
     pub fn unresolved_since(&self) -> Option<Mono> {
-        let Unresolved { unsettled, orphans, last } = &self.unresolved;
-        let any = !(unsettled.is_empty() && orphans.is_empty()) || self.allocations.is_contested();
+        let Unresolved { keys, orphans, last } = &self.unresolved;
+        let any = !(keys.is_empty() && orphans.is_empty()) || self.allocations.is_contested();
         any.then_some(*last)
     }
 
     /// Marks a key as possibly having a conflict.
     pub(in crate::store) fn mark_unresolved(&mut self, key: &Key) {
-        if self.unresolved.unsettled.insert(key.clone()) {
+        if self.unresolved.keys.insert(key.clone()) {
             self.unresolved.touch(self.now.mono);
         }
     }
@@ -123,10 +123,10 @@ impl Store {
         self.advance(now);
         let release = std::mem::take(&mut self.unresolved.orphans).into_iter().collect();
         let mut resolution = Resolution { notes: Vec::new(), release };
-        let keys: Vec<Key> = self.unresolved.unsettled.iter().take(MAX_NAMES_PER_PASS).cloned().collect();
+        let keys: Vec<Key> = self.unresolved.keys.iter().take(MAX_NAMES_PER_PASS).cloned().collect();
         for key in keys {
             if let Progress::Done = self.resolve_name(term, &key, &mut resolution) {
-                self.unresolved.unsettled.remove(&key);
+                self.unresolved.keys.remove(&key);
             }
         }
         self.resolve_allocations(&mut resolution);

@@ -245,7 +245,7 @@ pub struct RecordWriter {
     pub incarnation: u64,
     key: SigningKey,
     seq: u64,
-    credit: Attribution,
+    attribution: Attribution,
 }
 
 /// The input to [`RecordWriter::write`]: a [`Body`] that has not been encoded yet.
@@ -295,12 +295,12 @@ pub enum Draft<'a> {
 impl RecordWriter {
     /// Creates the writer for a run.
     pub fn new(node: NodeId, incarnation: u64, key: SigningKey) -> Self {
-        Self { node, incarnation, key, seq: 0, credit: Attribution::default() }
+        Self { node, incarnation, key, seq: 0, attribution: Attribution::default() }
     }
 
     /// Sets the attribution of the changes written from now on.
     pub fn set_attribution(&mut self, credit: Attribution) {
-        self.credit = credit;
+        self.attribution = credit;
     }
 
     /// Returns the next sequence number without consuming it.
@@ -338,7 +338,7 @@ impl RecordWriter {
             _ => FIRST_EPOCH,
         };
         let serial = Serial { author: self.node, incarnation: self.incarnation, seq };
-        let (kind, body) = wire::encode(draft, &self.credit, serial);
+        let (kind, body) = wire::encode(draft, &self.attribution, serial);
         let envelope = Envelope {
             version: VERSION,
             author: self.node.0,

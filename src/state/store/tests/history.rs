@@ -59,11 +59,11 @@ fn history_records_user_field_and_time() {
     let mut rig = changed();
     rig.crash();
     let edits = history(&mut rig);
-    assert!(edits[0].birth && edits[0].fields.iter().any(|f| f.field() == "metadata.labels[app.kubernetes.io/name]"));
+    assert!(edits[0].is_creation && edits[0].fields.iter().any(|f| f.field() == "metadata.labels[app.kubernetes.io/name]"));
     let listed: Vec<_> = edits[1..]
         .iter()
         .flat_map(|edit| {
-            edit.fields.iter().map(|f| (edit.credit.user.clone().unwrap(), f.field(), f.old_value(), f.new_value()))
+            edit.fields.iter().map(|f| (edit.attribution.user.clone().unwrap(), f.field(), f.old_value(), f.new_value()))
         })
         .collect();
     let image = "spec.template.spec.containers[web].image".to_owned();
@@ -75,9 +75,9 @@ fn history_records_user_field_and_time() {
         ]
     );
     assert_eq!(edits[1].node, config(1, 1).node);
-    let (first, second) = (edits[1].credit.at.unwrap(), edits[2].credit.at.unwrap());
+    let (first, second) = (edits[1].attribution.at.unwrap(), edits[2].attribution.at.unwrap());
     assert_eq!((second.0 - first.0, first.0), (60_000_000, (start().wall + Duration::from_secs(60)).0));
-    assert_eq!(edits[1].credit.author, Some(Author::Client));
+    assert_eq!(edits[1].attribution.author, Some(Author::Client));
 }
 
 #[test]
@@ -173,7 +173,7 @@ fn unknown_fields_from_newer_build_are_preserved() {
     assert!(other.disk.contains(&bytes) && other.store.records().any(|kept| kept == bytes));
     let listed = other.store.records_of(&other.store.record_ids().into_iter().collect());
     assert!(listed.iter().any(|kept| **kept == *bytes));
-    assert_eq!(other.store.history(&web()).unwrap().last().unwrap().credit, Attribution::default());
+    assert_eq!(other.store.history(&web()).unwrap().last().unwrap().attribution, Attribution::default());
 }
 
 fn pod(name: &str, more: Value) -> Value {
@@ -214,7 +214,7 @@ fn restore_keeps_objects_and_histories_but_not_nodes() {
     let restored = restore(config(9, 1), old.disk.clone(), &names, old.now);
     assert!(restored.refused.is_empty(), "{:?}", restored.refused);
     assert_eq!(restored.term, Term(41));
-    let left: BTreeMap<String, &str> = restored.left.iter().map(|(key, reason)| (key.name.clone(), *reason)).collect();
+    let left: BTreeMap<String, &str> = restored.omitted.iter().map(|(key, reason)| (key.name.clone(), *reason)).collect();
     assert_eq!(left.keys().collect::<Vec<_>>(), ["done", "n1", "owned"]);
     assert!(left["owned"].contains("controller") && left["done"].contains("finished"));
 
@@ -227,7 +227,7 @@ fn restore_keeps_objects_and_histories_but_not_nodes() {
     let bare = store.snapshot().get(&key("bare")).unwrap().value();
     assert_eq!((&bare["spec"]["nodeName"], &bare["status"]["phase"]), (&Value::Null, &json!("Pending")));
     let edits = store.history(&web()).unwrap();
-    let listed: Vec<_> = edits.iter().map(|e| (e.node, e.credit.node.as_deref(), e.credit.user.as_deref())).collect();
+    let listed: Vec<_> = edits.iter().map(|e| (e.node, e.attribution.node.as_deref(), e.attribution.user.as_deref())).collect();
     let new = config(9, 1).node;
     assert_eq!(listed, [(new, Some("n1"), None), (new, Some("n1"), Some(ANN)), (new, Some("n1"), Some("bob"))]);
 

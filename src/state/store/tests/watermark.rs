@@ -32,7 +32,7 @@ struct World {
     /// The uids in the batches that the register names.
     batched: BTreeMap<u64, Vec<Uid>>,
     /// The node that is offline.
-    asleep: Option<usize>,
+    offline: Option<usize>,
     in_flight: Vec<Frame>,
     /// The deleted objects.
     deleted: BTreeSet<Uid>,
@@ -68,7 +68,7 @@ impl World {
             rigs,
             register,
             batched: BTreeMap::new(),
-            asleep: None,
+            offline: None,
             in_flight: Vec::new(),
             deleted,
             displaced: 0,
@@ -79,7 +79,7 @@ impl World {
     fn random_online_node(&mut self) -> usize {
         loop {
             let index = self.random.random_range(0..self.rigs.len());
-            if Some(index) != self.asleep {
+            if Some(index) != self.offline {
                 return index;
             }
         }
@@ -125,11 +125,11 @@ impl World {
             .map(|record| record.record().raw.to_vec())
             .collect();
         self.rigs[from].flush();
-        if news.is_empty() || Some(from) == self.asleep {
+        if news.is_empty() || Some(from) == self.offline {
             return;
         }
         let progress = self.rigs[from].store.watermark_progress();
-        for to in (0..self.rigs.len()).filter(|to| *to != from && Some(*to) != self.asleep) {
+        for to in (0..self.rigs.len()).filter(|to| *to != from && Some(*to) != self.offline) {
             let mut records = news.clone();
             if self.random.random_bool(0.3) {
                 records.reverse();
@@ -147,7 +147,7 @@ impl World {
         let lost = self.random.random_bool(0.1);
         let Frame { to, from, progress, records } = &self.in_flight[at];
         let (to, progress) = (*to, *progress);
-        let gone = self.asleep == Some(to) || self.asleep == Some(*from);
+        let gone = self.offline == Some(to) || self.offline == Some(*from);
         if !lost && !gone && !self.rigs[to].store.is_too_old() && self.accepts(to, progress) {
             for record in records.clone() {
                 let _ = self.rigs[to].merge(&record);
@@ -309,7 +309,7 @@ impl World {
     }
 
     fn settle(&mut self) {
-        self.asleep = None;
+        self.offline = None;
         self.in_flight.clear();
         for _ in 0..4 {
             for index in 0..self.rigs.len() {
@@ -363,7 +363,7 @@ fn run_scenario(seed: u64) -> usize {
     }
     // One node goes offline and writes alone. The others continue, and for some seeds move the watermark past it.
     let sleeper = world.random.random_range(0..world.rigs.len());
-    world.asleep = Some(sleeper);
+    world.offline = Some(sleeper);
     for _ in 0..5 {
         world.write(sleeper);
         world.broadcast(sleeper);
@@ -384,7 +384,7 @@ fn run_scenario(seed: u64) -> usize {
             }
         }
     }
-    world.asleep = None;
+    world.offline = None;
     for _ in 0..60 {
         world.step();
     }
@@ -429,7 +429,7 @@ fn rejoined_node_does_not_resurrect_object_from_disk() {
     let ids = awake.store.record_ids().into_iter().collect();
     let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
     let displaced = sleeper.store.rejoin(sleeper.now, cluster);
-    assert_eq!(displaced.iter().map(|d| d.how).collect::<Vec<_>>(), [DisplacedKind::Deleted]);
+    assert_eq!(displaced.iter().map(|d| d.kind).collect::<Vec<_>>(), [DisplacedKind::Deleted]);
     sleeper.store.ack(1);
     sleeper.flush();
     assert!(!sleeper.store.is_too_old());
@@ -456,7 +456,7 @@ fn compacted_changes_are_not_reported_as_local_only() {
     let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
     let displaced = sleeper.store.rejoin(sleeper.now, cluster);
     let names: Vec<_> =
-        displaced.iter().filter(|d| d.how != DisplacedKind::Deleted).map(|d| d.key.name.as_str()).collect();
+        displaced.iter().filter(|d| d.kind != DisplacedKind::Deleted).map(|d| d.key.name.as_str()).collect();
     assert_eq!(names, ["z"], "the cluster has the changes that the decision covers");
 }
 

@@ -29,7 +29,7 @@ pub struct Displaced {
     /// The object's key.
     pub key: Key,
     /// The kind of the discarded change.
-    pub how: DisplacedKind,
+    pub kind: DisplacedKind,
     /// The object's local state without server-managed fields, or only its type and name if it was deleted.
     pub object: Value,
 }
@@ -67,7 +67,7 @@ impl Store {
         let LocalOnly { forgotten, mut displaced, .. } = lost;
         displaced.extend(tombstones.values().map(|key| Displaced {
             key: key.clone(),
-            how: DisplacedKind::Deleted,
+            kind: DisplacedKind::Deleted,
             object: identity(key),
         }));
         // An object whose deletion is pending on a discarded tombstone must be restored.
@@ -190,10 +190,10 @@ impl LocalOnly<'_> {
         }
         if has_intent_change && !object.working.gone {
             let key = object.working.birth.key.clone();
-            let how = if is_created { DisplacedKind::Created } else { DisplacedKind::Changed };
+            let kind = if is_created { DisplacedKind::Created } else { DisplacedKind::Changed };
             let object =
                 strip_server_fields(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
-            self.displaced.push(Displaced { key, how, object });
+            self.displaced.push(Displaced { key, kind, object });
         }
         self.forgotten.len() > before
     }

@@ -149,7 +149,7 @@ pub struct Snapshot {
     /// Whether records were lost on disk, so that a missing object may still exist.
     lost: bool,
     /// Whether other members may hold records that this node has not received.
-    unsure: bool,
+    incomplete: bool,
     /// Changes that are waiting for a failing disk.
     pub(super) unsaved: Arc<BTreeMap<Key, Unsaved>>,
 }
@@ -173,12 +173,12 @@ impl Snapshot {
     /// Returns whether an object missing from the snapshot is known not to exist. This is `false` after records were
     /// lost to disk damage, and while other members may hold records that this node lacks.
     pub fn is_complete(&self) -> bool {
-        !self.lost && !self.unsure
+        !self.lost && !self.incomplete
     }
 
     /// Sets whether this node has received everything that other members may hold.
     pub fn set_complete(&mut self, complete: bool) {
-        self.unsure = !complete;
+        self.incomplete = !complete;
     }
 
     /// Sets whether records were lost to disk damage.

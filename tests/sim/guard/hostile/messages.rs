@@ -212,14 +212,14 @@ impl Attacker {
 
     fn order(&mut self, world: &World) -> Order {
         let key = PrivateKeyPem("key".into());
-        let succession =
-            CaRotation { after: "first".into(), certificate: "own".into(), key: key.clone(), bridge: String::new() };
+        let rotation =
+            CaRotation { replaces: "first".into(), certificate: "own".into(), key: key.clone(), cross_signed: String::new() };
         let kind = if self.chance(0.5) { OrderKind::ForwardedWrite } else { self.pick(OrderKind::ALL) };
         let order = match kind {
             // The worker may remove itself, which the scenario does separately.
             OrderKind::Remove => Order::Remove {
                 node: self.pick(&["n1", "n3", "n5"]).into(),
-                lost: self.chance(0.5).then_some(succession),
+                lost: self.chance(0.5).then_some(rotation),
             },
             OrderKind::Revoke => Order::Revoke("0".into()),
             OrderKind::RevokeUser => Order::RevokeUser("skein-admin".into()),
@@ -228,7 +228,7 @@ impl Attacker {
                 Order::Seen(Credential { serial: "07".into(), user: "skein-admin".into(), node: None, issued, expires })
             }
             OrderKind::ImportCa => Order::ImportCa { certificate: "own".into(), key },
-            OrderKind::RotateCa => Order::RotateCa { succession, overlap: Duration::ZERO },
+            OrderKind::RotateCa => Order::RotateCa { rotation, overlap: Duration::ZERO },
             OrderKind::RotateKey => Order::RotateKey,
             OrderKind::Pace => Order::Pace { slow: true },
             OrderKind::ForwardedWrite => Order::ForwardedWrite(self.forwarded_write(world)),

@@ -31,8 +31,8 @@ pub struct Bounds {
     /// Whether a node runs a pre-vote before it campaigns. If not, the pre-vote is assumed to succeed.
     pub pre_vote: bool,
     /// Whether other events, including a crash, can happen while a save is in flight. If not, saves are instant.
-    pub slow: bool,
-    pub broken: Option<Rule>,
+    pub slow_disk: bool,
+    pub disabled_rule: Option<Rule>,
 }
 
 /// An invariant violation.
@@ -74,7 +74,7 @@ pub type Action = (u8, Event);
 /// The model.
 pub struct Cluster {
     bounds: Bounds,
-    memory: RwLock<Memo>,
+    memo: RwLock<Memo>,
 }
 
 /// All node states and messages seen so far, and the memoized transitions.
@@ -93,33 +93,33 @@ struct Memo {
 struct Outcome {
     local: u32,
     sent: Vec<u32>,
-    shown: Vec<u8>,
+    committed: Vec<u8>,
     /// The term that the node leads.
     leads: Option<u8>,
     /// The register value known to a newly established leader.
     established: Option<Option<u8>>,
     regressed: bool,
-    within: bool,
+    is_within_bounds: bool,
 }
 
 impl Cluster {
     pub fn new(bounds: Bounds) -> Self {
-        Self { bounds, memory: RwLock::default() }
+        Self { bounds, memo: RwLock::default() }
     }
 
     /// Returns the numbers of node states, messages and transitions seen.
     pub fn sizes(&self) -> [usize; 3] {
-        let memory = self.memory.read().expect("the lock is not poisoned");
+        let memory = self.memo.read().expect("the lock is not poisoned");
         [memory.locals.len(), memory.messages.len(), memory.steps.len()]
     }
 
     fn term_of(&self, state: &State, n: u8) -> u8 {
-        self.memory.read().expect("the lock is not poisoned").terms[state.nodes[usize::from(n)] as usize].0
+        self.memo.read().expect("the lock is not poisoned").terms[state.nodes[usize::from(n)] as usize].0
     }
 
     /// Drops messages that are too old for their receivers.
     fn forget_old(&self, state: &mut State) {
-        let memory = self.memory.read().expect("the lock is not poisoned");
+        let memory = self.memo.read().expect("the lock is not poisoned");
         let nodes = state.nodes;
         state.sent.retain(|number| {
             let (_, to, message) = &memory.messages[*number as usize];
@@ -129,10 +129,10 @@ impl Cluster {
     }
 
     fn outcome(&self, local: u32, event: Event) -> Option<Arc<Outcome>> {
-        if let Some(known) = self.memory.read().expect("the lock is not poisoned").steps.get(&(local, event)) {
+        if let Some(known) = self.memo.read().expect("the lock is not poisoned").steps.get(&(local, event)) {
             return known.clone();
         }
-        let mut memory = self.memory.write().expect("the lock is not poisoned");
+        let mut memory = self.memo.write().expect("the lock is not poisoned");
         let outcome = memory.compute(local, event, &self.bounds).map(Arc::new);
         memory.steps.insert((local, event), outcome.clone());
         outcome
@@ -150,13 +150,13 @@ impl Memo {
         let (next, step) = self.locals[local as usize].copy().step(event, message, bounds)?;
         let me = next.me();
         let leads = next.leader().map(|_| next.term());
-        let within = next.term() <= bounds.elections + 1 && next.version() <= bounds.versions;
+        let is_within_bounds = next.term() <= bounds.elections + 1 && next.version() <= bounds.versions;
         let established = step.established.then(|| next.value());
         let sent = step.sent.into_iter().filter_map(|(to, message)| self.message_number(me, to, message)).collect();
         let next = self.local_number(next);
         let outcome =
-            Outcome { local: next, sent, shown: step.shown, leads, established, regressed: step.regressed, within };
-        (outcome.within && (outcome.local != local || !outcome.sent.is_empty() || outcome.regressed)).then_some(outcome)
+            Outcome { local: next, sent, committed: step.committed, leads, established, regressed: step.regressed, is_within_bounds };
+        (outcome.is_within_bounds && (outcome.local != local || !outcome.sent.is_empty() || outcome.regressed)).then_some(outcome)
     }
 
     fn local_number(&mut self, local: Local) -> u32 {
@@ -203,7 +203,7 @@ impl State {
             }
             *known = n + 1;
         }
-        for value in &outcome.shown {
+        for value in &outcome.committed {
             if self.value != 0 && self.value != *value {
                 self.violation = Some(Violation::TwoValues);
             }
@@ -223,7 +223,7 @@ impl Model for Cluster {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        let mut memory = self.memory.write().expect("the lock is not poisoned");
+        let mut memory = self.memo.write().expect("the lock is not poisoned");
         let nodes = [1, 2, 3].map(|n| memory.local_number(Local::new(n, &self.bounds)));
         vec![State { nodes, sent: Vec::new(), leaders: [0; 8], value: 0, crashes: 0, violation: None }]
     }
@@ -239,7 +239,7 @@ impl Model for Cluster {
                 actions.extend((0..3).map(|part| (n, Event::Crash(part))));
             }
         }
-        let memory = self.memory.read().expect("the lock is not poisoned");
+        let memory = self.memo.read().expect("the lock is not poisoned");
         let to = |number: u32| memory.messages[number as usize].1.0[0] - 1;
         actions.extend(state.sent.iter().map(|number| (to(*number), Event::Receive(*number))));
     }

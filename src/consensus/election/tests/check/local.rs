@@ -65,7 +65,7 @@ pub struct Effects {
     /// The messages sent.
     pub sent: Vec<(NodeId, Message)>,
     /// The register values reported as committed.
-    pub shown: Vec<u8>,
+    pub committed: Vec<u8>,
     /// Whether the node became the established leader.
     pub established: bool,
     /// Whether a committed register went back to an older stamp.
@@ -85,7 +85,7 @@ impl Local {
     /// Starts a node from the contents of its disk.
     fn start(n: u8, bounds: &Bounds, ballot: Ballot, registers: Registers) -> (Self, Effects) {
         let mut machine = Election::new(node(n), 0, Timing::default(), ballot.clone(), registers.clone());
-        machine.broken = bounds.broken;
+        machine.disabled_rule = bounds.disabled_rule;
         machine.recall = recalled();
         let mut local = Self { machine, ballot, registers, saving: None };
         let mut step = Effects::default();
@@ -123,7 +123,7 @@ impl Local {
             rng: StdRng::seed_from_u64(0),
             reported_role: from.reported_role,
             out: Vec::new(),
-            broken: from.broken,
+            disabled_rule: from.disabled_rule,
         };
         let (ballot, registers, saving) = (self.ballot.clone(), self.registers.clone(), self.saving.clone());
         Self { machine, ballot, registers, saving }
@@ -166,7 +166,7 @@ impl Local {
             }
             Event::Crash(part) => return self.crash(part, bounds),
         }
-        if !bounds.slow {
+        if !bounds.slow_disk {
             while self.save(&mut step).is_some() {}
         }
         Some((self, step))
@@ -216,8 +216,8 @@ impl Local {
                 Output::Send { to, message } => step.sent.push((to, message)),
                 Output::Save { ballot, registers, .. } => self.saving = Some((ballot, registers)),
                 Output::Role(Role::Leader(_)) => step.established = true,
-                Output::Committed(new) => step.shown.extend(new.get(KEY).map(|register| register.value[0])),
-                Output::Decided { result: Ok(()), .. } => step.shown.extend(self.value()),
+                Output::Committed(new) => step.committed.extend(new.get(KEY).map(|register| register.value[0])),
+                Output::Decided { result: Ok(()), .. } => step.committed.extend(self.value()),
                 Output::Decided { .. } | Output::Role(_) | Output::Unseated => {}
             }
         }
@@ -238,13 +238,13 @@ impl Local {
         match &mut machine.state {
             // A recent heartbeat prevents no vote, because the request could just as well arrive later.
             RoleState::Follower(follower) => {
-                *follower = Follower { leader: follower.leader, heard: None, gone: false, deadline: Some(LATE) };
+                *follower = Follower { leader: follower.leader, last_heard: None, gone: false, deadline: Some(LATE) };
             }
-            RoleState::PreCandidate { again, .. } => *again = LATE,
-            RoleState::Candidate { again, deadline, .. } => (*again, *deadline) = (LATE, LATE),
+            RoleState::PreCandidate { retry_at, .. } => *retry_at = LATE,
+            RoleState::Candidate { retry_at, deadline, .. } => (*retry_at, *deadline) = (LATE, LATE),
             RoleState::Leader(leader) => {
                 leader.next_heartbeat = HEARTBEAT;
-                leader.peers.values_mut().for_each(|peer| (peer.heard, peer.gone) = (NOW, false));
+                leader.peers.values_mut().for_each(|peer| (peer.last_heard, peer.gone) = (NOW, false));
             }
         }
     }
@@ -280,5 +280,5 @@ impl Local {
 
 /// Returns a completed rollback check. The model has no disk rollbacks.
 fn recalled() -> Recall {
-    Recall { heard: nodes(1..=9), until: None, again: NEVER }
+    Recall { responded: nodes(1..=9), deadline: None, retry_at: NEVER }
 }

@@ -17,7 +17,7 @@ use cluster::{Bounds, Cluster};
 
 /// Three voters and no membership change.
 const STEADY: Bounds =
-    Bounds { voters: 3, members: 3, elections: 1, versions: 1, crashes: 0, pre_vote: false, slow: false, broken: None };
+    Bounds { voters: 3, members: 3, elections: 1, versions: 1, crashes: 0, pre_vote: false, slow_disk: false, disabled_rule: None };
 /// Two voters, and a third member to be added.
 const GROWING: Bounds = Bounds { voters: 2, versions: 2, ..STEADY };
 /// Three voters, one of which is no longer a member. Removing it leaves a surplus voter.
@@ -59,13 +59,13 @@ fn long_growing_cluster_is_safe_for_two_elections() {
 #[test]
 #[ignore = "long: ten million states of machines"]
 fn long_slow_disks_and_torn_saves_are_safe() {
-    let bounds = Bounds { slow: true, crashes: 1, ..STEADY };
+    let bounds = Bounds { slow_disk: true, crashes: 1, ..STEADY };
     assert!(count(bounds, 60_000_000) >= 10_000_000);
 }
 
 #[test]
 #[ignore = "long: ten million states of machines"]
 fn long_two_elections_with_pre_votes_slow_disks_and_crashes_are_safe() {
-    let bounds = Bounds { elections: 2, versions: 2, crashes: 2, pre_vote: true, slow: true, ..SHRINKING };
+    let bounds = Bounds { elections: 2, versions: 2, crashes: 2, pre_vote: true, slow_disk: true, ..SHRINKING };
     assert!(count(bounds, 60_000_000) >= 10_000_000);
 }

@@ -16,7 +16,7 @@ use super::{SHRINKING, STEADY};
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(60);
 
 const TWO_ELECTIONS: Bounds = Bounds { elections: 2, ..STEADY };
-const SLOW_DISK: Bounds = Bounds { slow: true, crashes: 1, ..STEADY };
+const SLOW_DISK: Bounds = Bounds { slow_disk: true, crashes: 1, ..STEADY };
 
 /// A rule, the invariant that fails without it, and the bounds that expose the failure.
 type Row = (Rule, &'static str, Bounds);
@@ -41,7 +41,7 @@ const EXPENSIVE: [Row; 5] = [
 
 /// Disables a rule. Returns the violated invariant and the length of the counterexample.
 fn find_violation(rule: Rule, bounds: Bounds) -> Option<(&'static str, usize)> {
-    let cluster = Cluster::new(Bounds { broken: Some(rule), ..bounds });
+    let cluster = Cluster::new(Bounds { disabled_rule: Some(rule), ..bounds });
     let checker = cluster.checker().finish_when(HasDiscoveries::AnyFailures).timeout(SEARCH_TIMEOUT);
     let found = checker.spawn_bfs().join().discoveries();
     let (name, path) = INVARIANTS.into_iter().find_map(|(name, _)| Some((name, found.get(name)?)))?;

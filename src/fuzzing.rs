@@ -132,10 +132,10 @@ fn patch(bytes: &[u8]) {
     let kind: &'static Kind = &kinds::DEPLOYMENT;
     if *which >= 128 {
         let by = WriteInfo { manager: "fuzz", subresource: part.subresource(), now: jiff::Timestamp::UNIX_EPOCH };
-        let how = ApplyOptions { part, validation: FieldValidation::Warn, by, force: which % 2 == 0 };
+        let options = ApplyOptions { part, validation: FieldValidation::Warn, by, force: which % 2 == 0 };
         let key = Key::new(kind, "default", "web");
-        if let Ok(written) = write::apply(key.kind, &key, Some(&deployment()), body, how) {
-            drop(write::apply(key.kind, &key, Some(&written.object), body, how));
+        if let Ok(written) = write::apply(key.kind, &key, Some(&deployment()), body, options) {
+            drop(write::apply(key.kind, &key, Some(&written.object), body, options));
         }
         return;
     }

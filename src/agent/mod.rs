@@ -53,8 +53,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 ///
 /// # Errors
 /// Fails if the agent cannot start, is refused by the cluster, or has been removed from it ([`Removed`]).
-pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Result<()> {
-    let dir = prepare(&config, ticket.as_ref()).await?;
+pub async fn run(mut config: Config, join_options: Option<JoinOptions>) -> anyhow::Result<()> {
+    let dir = prepare(&config, join_options.as_ref()).await?;
     if let Some(why) = upgrade::trial::failure() {
         tracing::warn!("rolled back the new build: {why}");
     }
@@ -66,23 +66,23 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
         checked => checked?,
     }
     let now = clock::now().wall;
-    let genesis = node_identity::load_with_recovery(&mut dir.files()?, &config, now, &|me| {
+    let boot = node_identity::load_with_recovery(&mut dir.files()?, &config, now, &|me| {
         damage::sole_author_evidence(&dir, me)
     })?;
-    check_feature_level(&genesis)?;
-    preflight::role(&config, node_identity::role_of(&genesis.identity))?;
-    routes::set_main_table_rules(&config, &genesis, true).await;
+    check_feature_level(&boot)?;
+    preflight::role(&config, node_identity::role_of(&boot.identity))?;
+    routes::set_main_table_rules(&config, &boot, true).await;
     let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
     let stop_signals = ShutdownSignals { grace: config.shutdown_grace, ..ShutdownSignals::default() };
-    let site = StartupContext {
+    let context = StartupContext {
         config: &config,
-        boot: &genesis,
+        boot: &boot,
         dir: &dir,
         tasks: &tasks,
         stop_signals: &stop_signals,
         shutdown: &shutdown,
     };
-    let handle = wiring::start(&site, listener).await?;
+    let handle = wiring::start(&context, listener).await?;
     graceful_shutdown::wait(&stop_signals).await?;
     stop_signals.stop_requested.cancel();
     // If the handover times out, the other voters elect a new leader as they would after a crash.
@@ -92,10 +92,10 @@ pub async fn run(mut config: Config, ticket: Option<JoinOptions>) -> anyhow::Res
     if tokio::time::timeout(DRAIN_TIMEOUT, tasks.wait()).await.is_err() {
         tracing::warn!("some tasks did not stop within {DRAIN_TIMEOUT:?}");
     }
-    if let Some(message) = removal::message(&handle.trust_state(), &genesis.node_id()) {
-        skein_runtime::docker::remove_bridge(&component_config::docker_config(&config, &genesis).bridge).await;
+    if let Some(message) = removal::message(&handle.trust_state(), &boot.node_id()) {
+        skein_runtime::docker::remove_bridge(&component_config::docker_config(&config, &boot).bridge).await;
         removal::wipe(dir.path(), &message)?;
-        routes::set_main_table_rules(&config, &genesis, false).await;
+        routes::set_main_table_rules(&config, &boot, false).await;
         bail!(Removed(message));
     }
     if stop_signals.upgrade_trial.is_cancelled() {
@@ -114,7 +114,7 @@ pub struct Removed(String);
 ///
 /// # Errors
 /// See [`run`].
-pub async fn prepare(config: &Config, ticket: Option<&JoinOptions>) -> anyhow::Result<DataDir> {
+pub async fn prepare(config: &Config, join_options: Option<&JoinOptions>) -> anyhow::Result<DataDir> {
     preflight::root()?;
     // Check this first, so that a join token is not spent on a machine that cannot start.
     upgrade::required_keys(config)?;
@@ -123,14 +123,14 @@ pub async fn prepare(config: &Config, ticket: Option<&JoinOptions>) -> anyhow::R
     if let Some(message) = removal::read(dir.path()) {
         // Finish the cleanup, in case a crash interrupted it.
         removal::wipe(dir.path(), &message)?;
-        anyhow::ensure!(ticket.is_some(), Removed(message));
+        anyhow::ensure!(join_options.is_some(), Removed(message));
     }
-    let is_here = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
-    startup_wait::until(&format!("the address {} of --listen", config.listen), is_here).await;
-    wait_for_clock(&dir, ticket.is_some()).await?;
-    if let Some(ticket) = ticket {
+    let has_address = || std::net::UdpSocket::bind((config.listen, 0)).is_ok();
+    startup_wait::until(&format!("the address {} of --listen", config.listen), has_address).await;
+    wait_for_clock(&dir, join_options.is_some()).await?;
+    if let Some(join_options) = join_options {
         check_ports_free(config)?;
-        join::join(config, &dir, ticket).await?;
+        join::join(config, &dir, join_options).await?;
         skein_io::safe_fs::ignore_not_found(std::fs::remove_file(dir.path().join(removal::FILE)))?;
     }
     Ok(dir)
@@ -195,19 +195,19 @@ fn listen_error(port: u16, error: &std::io::Error, setting: &str) -> anyhow::Err
 }
 
 /// Fails if the cluster's feature level is higher than this build supports.
-fn check_feature_level(genesis: &BootState) -> anyhow::Result<()> {
-    let level = genesis.level();
+fn check_feature_level(boot: &BootState) -> anyhow::Result<()> {
+    let level = boot.level();
     if level > features::LEVEL {
         bail!("this agent cannot be part of its cluster: {}", features::too_old_message(features::LEVEL, level));
     }
     Ok(())
 }
 
-fn log_startup(config: &Config, genesis: &BootState, address: Ipv4Addr) {
-    let cluster = &genesis.identity.cluster[..16];
+fn log_startup(config: &Config, boot: &BootState, address: Ipv4Addr) {
+    let cluster = &boot.identity.cluster[..16];
     let node = &config.node_name;
-    let action = if genesis.fresh { "founded a cluster" } else { "resuming" };
-    tracing::info!(cluster, node, %address, pods = %genesis.identity.pod_range, services = %config.services, "{action}");
+    let action = if boot.fresh { "founded a cluster" } else { "resuming" };
+    tracing::info!(cluster, node, %address, pods = %boot.identity.pod_range, services = %config.services, "{action}");
     if !preflight::memory_cgroup() {
         tracing::warn!(
             "the kernel's memory cgroup is off, so memory limits are not enforced: \
@@ -235,15 +235,15 @@ fn notify_systemd(handle: &Handle, name: String, tasks: &TaskTracker, shutdown: 
     let work = async move {
         let mut ready =
             std::pin::pin!(async { handle.wait_until(|view| host_info::is_ready(view, &name)).await.is_some() });
-        let found = match tokio::time::timeout(READY_TIMEOUT, &mut ready).await {
-            Ok(found) => found,
+        let is_ready = match tokio::time::timeout(READY_TIMEOUT, &mut ready).await {
+            Ok(is_ready) => is_ready,
             Err(_) => {
                 let why = "the node is not Ready: see `agent status` for the reason";
                 let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status(why)]);
                 ready.await
             }
         };
-        if found {
+        if is_ready {
             tracing::info!("ready");
             // Ignore the error: there may be no systemd to notify.
             let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Status("ready")]);

@@ -113,18 +113,18 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         directory: watch::Sender::default(),
         address_book: watch::Sender::new(AddressBook::of(own, &Directory::default())),
     };
-    let (events_in, events) = mpsc::channel(frame_reader::EVENT_QUEUE_CAPACITY);
-    let mesh = startup.start_mesh(events_in).await?;
+    let (events_tx, events) = mpsc::channel(frame_reader::EVENT_QUEUE_CAPACITY);
+    let mesh = startup.start_mesh(events_tx).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (data_path, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
     let (runtime, local, volume_manager) =
         startup.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
-    let reach = ClusterContainers {
+    let containers = ClusterContainers {
         node: startup.config.node_name.clone(),
         local: Arc::clone(&local),
         calls: Arc::clone(&calls),
     };
-    let api = startup.api(&handle, Arc::new(reach))?;
+    let api = startup.api(&handle, Arc::new(containers))?;
     let relays = api::Relays::default();
     if startup.is_trusted() {
         let certificates = startup.certificates(ca_provider.clone(), calls, &watched)?;
@@ -133,9 +133,9 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         startup.until_shutdown(api_relay::run(listener, handle.clone(), calls));
     }
 
-    let (joins_in, joins) = mpsc::channel(JOIN_QUEUE_CAPACITY);
-    let (urgent_in, urgent) = mpsc::channel(frame_reader::URGENT_QUEUE_CAPACITY);
-    let (bulk_in, bulk) = mpsc::channel(frame_reader::BULK_QUEUE_CAPACITY);
+    let (joins_tx, joins) = mpsc::channel(JOIN_QUEUE_CAPACITY);
+    let (urgent_tx, urgent) = mpsc::channel(frame_reader::URGENT_QUEUE_CAPACITY);
+    let (bulk_tx, bulk) = mpsc::channel(frame_reader::BULK_QUEUE_CAPACITY);
     let at = SocketAddrV4::new(startup.config.listen, startup.config.api_port);
     let at = startup.is_trusted().then(|| api_relay::RelayServer::new(at, relays));
     let (dir, name) = (startup.dir.path().to_owned(), startup.config.node_name.clone());
@@ -149,8 +149,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         api: at,
         upgrader: Arc::clone(&upgrader),
     };
-    let call_server = startup.call_server(local, ca_provider.clone(), joins_in, &watched);
-    startup.until_shutdown(removal::poll(mesh.clone(), watched.directory.subscribe(), urgent_in.clone()));
+    let call_server = startup.call_server(local, ca_provider.clone(), joins_tx, &watched);
+    startup.until_shutdown(removal::poll(mesh.clone(), watched.directory.subscribe(), urgent_tx.clone()));
     startup.until_shutdown(cluster_ca::sync_identity(handle.clone(), startup.files()?, identity.clone(), ca_key));
     let calls = Arc::new(mesh.clone());
     let admin_server = admin_socket::AdminServer {
@@ -163,10 +163,10 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     };
     startup.until_shutdown(admin_server.serve(dir));
     startup.until_shutdown(firewalld::trust([startup.config.api_port, startup.config.mesh_port]));
-    let inlets = PeerInputs { urgent: urgent_in, bulk: bulk_in };
+    let inputs = PeerInputs { urgent: urgent_tx, bulk: bulk_tx };
     startup.tasks.spawn(frame_reader::run(
         events,
-        inlets,
+        inputs,
         call_server,
         startup.tasks.clone(),
         startup.shutdown.clone(),
@@ -177,15 +177,15 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     // Sending only fails at shutdown, when nothing waits for the report.
     let wal_writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
     let (vote, registers) = (startup.boot.vote.clone(), startup.boot.registers.clone());
-    let (files, owed) = (startup.files()?, startup.boot.vote_unsaved);
+    let (files, vote_unsaved) = (startup.files()?, startup.boot.vote_unsaved);
     let vote_writer =
-        VoteWriter::spawn(files, vote, registers, owed, move |report| drop(vote_reporter.blocking_send(report)));
+        VoteWriter::spawn(files, vote, registers, vote_unsaved, move |report| drop(vote_reporter.blocking_send(report)));
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
     startup.watch(watched);
-    let (resolver_in, resolver) = watch::channel(host_info::resolv_conf(startup.config.dns_address()));
+    let (resolver_tx, resolver) = watch::channel(host_info::resolv_conf(startup.config.dns_address()));
     startup.tasks.spawn(host_info::follow_resolver(
         startup.config.dns_address(),
-        resolver_in,
+        resolver_tx,
         startup.shutdown.clone(),
     ));
     let driver = Driver {
@@ -232,8 +232,8 @@ impl StartupContext<'_> {
 
     /// Returns this host's address and the seed addresses of members.
     fn find_addresses(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
-        let places = AddressBook::read(self.dir.path());
-        let (last, seen) = places.map_or((None, Vec::new()), |places| (Some(*places.own.ip()), places.others));
+        let address_book = AddressBook::read(self.dir.path());
+        let (last, seen) = address_book.map_or((None, Vec::new()), |address_book| (Some(*address_book.own.ip()), address_book.others));
         let seeds = self.seeds(&seen);
         let found = address::find(self.config.address, &seeds, last);
         if found.is_none() {
@@ -263,8 +263,8 @@ impl StartupContext<'_> {
 
     /// Returns the seed addresses: where members were last seen, then those used for joining.
     fn seeds(&self, seen: &[SocketAddrV4]) -> Vec<SocketAddrV4> {
-        let joined_by = self.boot.identity.seeds.iter().filter(|seed| !seen.contains(seed));
-        seen.iter().chain(joined_by).copied().collect()
+        let join_seeds = self.boot.identity.seeds.iter().filter(|seed| !seen.contains(seed));
+        seen.iter().chain(join_seeds).copied().collect()
     }
 
     /// Starts the container runtime and the volume manager.
@@ -277,8 +277,8 @@ impl StartupContext<'_> {
     ) -> Pods {
         if self.boot.identity.witness {
             tracing::info!("running as a witness: this node votes but runs no pods");
-            let nothing = Arc::new(NoopRuntime::new(&observer));
-            return (Arc::clone(&nothing) as _, nothing, None);
+            let noop = Arc::new(NoopRuntime::new(&observer));
+            return (Arc::clone(&noop) as _, noop, None);
         }
         let config = component_config::docker_config(self.config, self.boot);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
@@ -316,13 +316,13 @@ impl StartupContext<'_> {
         ca_provider: CaProvider,
         watched: &Watched,
     ) -> anyhow::Result<(DataPathClient, Arc<RouteFeed>)> {
-        let door = DataPathClient::new(component_config::data_path(self.config, self.boot)?);
-        let attached = door.attach().await?;
+        let data_path = DataPathClient::new(component_config::data_path(self.config, self.boot)?);
+        let attached = data_path.attach().await?;
         let (members, own_pods) = (watched.directory.subscribe(), self.boot.identity.pod_range);
         let feed = Arc::new(RouteFeed::new(handle.clone(), members, self.config, own_pods));
         let status_writer = Arc::new(StatusWriter::new(handle.clone(), self.config, self.is_trusted()));
-        self.until_shutdown(door.clone().relay_calls(calls)?);
-        self.until_shutdown(Arc::clone(&feed).run(door.clone(), attached, Arc::clone(&status_writer)));
+        self.until_shutdown(data_path.clone().relay_calls(calls)?);
+        self.until_shutdown(Arc::clone(&feed).run(data_path.clone(), attached, Arc::clone(&status_writer)));
         self.until_shutdown(status_writer.run());
         let (handle, node) = (handle.clone(), self.config.node_name.clone());
         if self.is_trusted() {
@@ -333,7 +333,7 @@ impl StartupContext<'_> {
         }
         let ca = Box::new(move || ca_provider.public_signer());
         self.until_shutdown(CertIssuer { handle, node, ca, clock: || clock::now().wall }.run());
-        Ok((door, feed))
+        Ok((data_path, feed))
     }
 
     fn until_shutdown(&self, work: impl Future<Output: Send> + Send + 'static) {
@@ -390,20 +390,20 @@ impl StartupContext<'_> {
         let name_changes = name_changes(handle, &self.config.node_name);
         // A node that has no CA key and no stored certificate asks its peers once they connect.
         let first = certificates.refresh(address).await;
-        let access = KubeconfigWriter {
+        let kubeconfig_writer = KubeconfigWriter {
             dir: self.dir.path().to_owned(),
             node: (self.config.node_name.clone(), self.config.api_port),
             handle: handle.clone(),
             in_memory: self.boot.at_rest().is_enabled,
         };
-        if let Err(error) = access.prepare() {
+        if let Err(error) = kubeconfig_writer.prepare() {
             tracing::warn!(%error, "failed to move the kubeconfig; will retry on the next write");
         }
         let admin = certificates.admin.borrow().clone();
         match (first, admin) {
             (Err(reason), None) if certificates.ca_provider.signer().is_some() => return Err(anyhow!(reason)),
             (_, Some(admin)) => {
-                if let Err(error) = access.write(&admin, &access.contexts(&handle.snapshot(), address)) {
+                if let Err(error) = kubeconfig_writer.write(&admin, &kubeconfig_writer.contexts(&handle.snapshot(), address)) {
                     // The write is retried on the next change.
                     tracing::warn!("{error:#}");
                 }
@@ -412,7 +412,7 @@ impl StartupContext<'_> {
         }
         let admin = certificates.admin.subscribe();
         let watch = || watched.address.subscribe();
-        self.tasks.spawn(access.run(admin, watch(), handle.snapshots(), self.shutdown.clone()));
+        self.tasks.spawn(kubeconfig_writer.run(admin, watch(), handle.snapshots(), self.shutdown.clone()));
         self.tasks.spawn(certificates.run(watch(), handle.trust_states(), name_changes, self.shutdown.clone()));
         Ok(())
     }
@@ -424,9 +424,9 @@ impl StartupContext<'_> {
             issuer: Issuer::new(self.boot.key.clone()),
             ca_provider: ca_provider,
         };
-        let (wanted_in, wanted) = mpsc::channel(token_secrets::QUEUE_CAPACITY);
-        self.tasks.spawn(token_writer.run(wanted, self.shutdown.clone()));
-        wanted_in
+        let (requests_tx, requests) = mpsc::channel(token_secrets::QUEUE_CAPACITY);
+        self.tasks.spawn(token_writer.run(requests, self.shutdown.clone()));
+        requests_tx
     }
 
     fn call_server(
@@ -445,8 +445,8 @@ impl StartupContext<'_> {
             trust_state: local.handle.trust_states(),
             joins,
         };
-        let places = watched.address_book.subscribe();
-        CallServer::new(local, ca_provider, join_server, places, self.tasks.clone(), self.shutdown.clone())
+        let address_book = watched.address_book.subscribe();
+        CallServer::new(local, ca_provider, join_server, address_book, self.tasks.clone(), self.shutdown.clone())
     }
 
     /// Starts the tasks that poll this host's address and store the address book.
@@ -454,9 +454,9 @@ impl StartupContext<'_> {
         let Watched { address, directory, address_book } = watched;
         let known = address_book.subscribe();
         let dir = self.dir.path().to_owned();
-        let (here, directory) = (address.subscribe(), directory.subscribe());
+        let (host_address, directory) = (address.subscribe(), directory.subscribe());
         let own = (self.config.address, self.config.mesh_port);
-        self.tasks.spawn(address_book::maintain(dir, own, here, directory, address_book, self.shutdown.clone()));
+        self.tasks.spawn(address_book::maintain(dir, own, host_address, directory, address_book, self.shutdown.clone()));
         let (given, api) = (self.config.address, self.config.api_port);
         self.tasks.spawn(address::follow(given, api, known, address, self.shutdown.clone()));
     }

@@ -35,11 +35,11 @@ const MAX_CONCURRENT_QUERIES: usize = 8;
 const TOKEN_TTL: Duration = Duration::from_secs(600);
 
 /// Runs all metric queries of the autoscalers.
-pub async fn query_all(api: &Api, questions: BTreeSet<MetricQuery>) -> BTreeMap<MetricQuery, MetricResult> {
+pub async fn query_all(api: &Api, metric_queries: BTreeSet<MetricQuery>) -> BTreeMap<MetricQuery, MetricResult> {
     let until = Instant::now() + QUERY_TIMEOUT;
-    let queries = stream::iter(questions).map(|question| async move {
-        let answer = timeout_at(until, query(api, &question)).await;
-        (question, answer.unwrap_or_else(|_| Err("the adapter did not answer in time".into())))
+    let queries = stream::iter(metric_queries).map(|metric_query| async move {
+        let answer = timeout_at(until, query(api, &metric_query)).await;
+        (metric_query, answer.unwrap_or_else(|_| Err("the adapter did not answer in time".into())))
     });
     queries.buffer_unordered(MAX_CONCURRENT_QUERIES).collect().await
 }

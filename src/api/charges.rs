@@ -94,14 +94,14 @@ impl QuotaUsage {
 
 /// Returns the part of a charge that the snapshot does not reflect yet.
 fn outstanding(view: &Snapshot, charge: &Charge) -> Option<Resources> {
-    let shown = match &charge.key {
+    let visible = match &charge.key {
         Some(key) => view.get(key),
         None => view.by_uid(charge.uid),
     };
-    if view.is_gone(charge.uid) || !charge.grows && shown.is_some() {
+    if view.is_gone(charge.uid) || !charge.grows && visible.is_some() {
         return None;
     }
-    charge.outstanding(shown.map(|entry| Cost::read(entry.key.kind, &entry.json)).as_ref())
+    charge.outstanding(visible.map(|entry| Cost::read(entry.key.kind, &entry.json)).as_ref())
 }
 
 /// Checks whether the request fits the quotas, without reserving anything.
@@ -255,13 +255,13 @@ impl NamespaceQueue {
         let mut ledger = lease.map(|lease| Ledger::of(&lease, now())).unwrap_or_default();
         let at = Instant::now();
         let all = || ledger.0.iter().chain(&state.own).map(|charge| charge.uid);
-        let mut void = lock(&self.cancelled);
-        void.retain(|uid| all().any(|known| known == *uid));
+        let mut cancelled_uids = lock(&self.cancelled);
+        cancelled_uids.retain(|uid| all().any(|known| known == *uid));
         state.seen = all().map(|uid| (uid, state.seen.get(&uid).copied().unwrap_or(at))).collect();
         let counts = |charge: &Charge| {
             let age = at.duration_since(state.seen[&charge.uid]);
             let is_open = || outstanding(view, charge).is_some_and(|open| !open.is_empty());
-            !void.contains(&charge.uid) && (age < REPLICATION_GRACE || age < CHARGE_TTL && is_open())
+            !cancelled_uids.contains(&charge.uid) && (age < REPLICATION_GRACE || age < CHARGE_TTL && is_open())
         };
         ledger.0.retain(counts);
         state.own.retain(counts);

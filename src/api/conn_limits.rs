@@ -75,8 +75,8 @@ impl ConnLimiter {
         let oldest =
             of_address.keys().next().filter(|_| of_address.len() > self.max_unauthenticated.div_ceil(2)).copied();
         let full = state.unauthenticated.values().map(BTreeMap::len).sum::<usize>() > self.max_unauthenticated;
-        let goes = oldest.map(|seq| (from, seq)).or_else(|| state.next_to_evict().filter(|_| full));
-        if let Some(gone) = goes.and_then(|(from, seq)| state.remove(from, seq)) {
+        let victim = oldest.map(|seq| (from, seq)).or_else(|| state.next_to_evict().filter(|_| full));
+        if let Some(gone) = victim.and_then(|(from, seq)| state.remove(from, seq)) {
             gone.cancel();
             state.closing += 1;
         }
@@ -172,7 +172,7 @@ mod tests {
         let permit = limiter.admit(at("192.0.2.1"));
         permit.promote();
         permit.promote();
-        let _strangers: Vec<_> = (0..200).map(|_| limiter.admit(at("192.0.2.1"))).collect();
+        let _unauthenticated: Vec<_> = (0..200).map(|_| limiter.admit(at("192.0.2.1"))).collect();
         assert!(!permit.ended.is_cancelled(), "released slots are reused");
         assert_eq!(limiter.lock_state().authenticated, 1);
     }

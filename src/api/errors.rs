@@ -29,10 +29,10 @@ impl From<Rejected> for Status {
             Rejected::NoNamespace { namespace, .. } => Self::not_found(&Key::cluster(&kinds::NAMESPACE, namespace)),
             Rejected::NamespaceTerminating { key, namespace } => terminating(&key, &namespace),
             Rejected::Invalid { key, field, value, message } => {
-                let shown = if value.parse::<f64>().is_ok() { value } else { format!("{value:?}") };
+                let formatted = if value.parse::<f64>().is_ok() { value } else { format!("{value:?}") };
                 let cause = Cause {
                     reason: "FieldValueInvalid".into(),
-                    message: format!("Invalid value: {shown}: {message}"),
+                    message: format!("Invalid value: {formatted}: {message}"),
                     field,
                 };
                 let details = Details { causes: vec![cause], ..Details::of_kind(key.kind, &key.name) };

@@ -27,18 +27,18 @@ pub struct Lists(Mutex<VecDeque<(Instant, Snapshot)>>);
 impl Lists {
     /// Keeps `snapshot` for later pages.
     pub fn keep(&self, snapshot: &Snapshot, now: Instant) {
-        let mut kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.retain(|(at, s)| now.duration_since(*at) < SNAPSHOT_TTL && s.revision() != snapshot.revision());
-        if kept.len() == MAX_SNAPSHOTS {
-            kept.pop_front();
+        let mut snapshots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        snapshots.retain(|(at, s)| now.duration_since(*at) < SNAPSHOT_TTL && s.revision() != snapshot.revision());
+        if snapshots.len() == MAX_SNAPSHOTS {
+            snapshots.pop_front();
         }
-        kept.push_back((now, snapshot.clone()));
+        snapshots.push_back((now, snapshot.clone()));
     }
 
     /// Returns the snapshot of `revision`, if it is still kept.
     pub fn find(&self, revision: Revision, now: Instant) -> Option<Snapshot> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let found = kept.iter().find(|(at, s)| s.revision() == revision && now.duration_since(*at) < SNAPSHOT_TTL);
+        let snapshots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let found = snapshots.iter().find(|(at, s)| s.revision() == revision && now.duration_since(*at) < SNAPSHOT_TTL);
         found.map(|(_, snapshot)| snapshot.clone())
     }
 }

@@ -28,12 +28,12 @@ pub async fn log(api: &Api, key: &Key, params: &Params, now: Wall) -> Result<Res
     let logged = key.clone();
     // The response headers are already sent, so an error can only end the body.
     let stream = stream
-        .inspect(move |piece| {
-            if let Err(error) = piece {
+        .inspect(move |chunk| {
+            if let Err(error) = chunk {
                 tracing::debug!(pod = %logged, %error, "log ended");
             }
         })
-        .take_while(|piece| std::future::ready(piece.is_ok()))
+        .take_while(|chunk| std::future::ready(chunk.is_ok()))
         .take_until(api.shutdown.clone().cancelled_owned());
     Ok(respond::with_type(StatusCode::OK, "text/plain", Body::from_stream(stream)))
 }
@@ -44,9 +44,9 @@ fn options(pod: &str, params: &Params, now: Wall) -> Result<LogOptions, Status> 
         let details = Details { name: pod.into(), kind: "PodLogOptions", causes: vec![cause], ..Details::default() };
         Status::invalid(details)
     };
-    let at_least = |field: &str, least: i64| match params.number(field)? {
-        Some(n) if n < least => {
-            let message = format!("Invalid value: {n}: must be greater than or equal to {least}");
+    let at_least = |field: &str, min: i64| match params.number(field)? {
+        Some(n) if n < min => {
+            let message = format!("Invalid value: {n}: must be greater than or equal to {min}");
             Err(invalid(field, message))
         }
         other => Ok(other),
@@ -99,7 +99,7 @@ mod tests {
             assert_eq!(read(query).unwrap_err().code, code, "{query}");
         }
         let message = read("tailLines=-1").unwrap_err().message;
-        let words = "Invalid value: -1: must be greater than or equal to 0";
-        assert_eq!(message, format!("PodLogOptions \"web\" is invalid: tailLines: {words}"));
+        let expected_error = "Invalid value: -1: must be greater than or equal to 0";
+        assert_eq!(message, format!("PodLogOptions \"web\" is invalid: tailLines: {expected_error}"));
     }
 }

@@ -45,7 +45,7 @@ pub async fn metrics(
     if head.method != Method::GET || params.flag("watch") {
         return Err(Status::method_not_allowed());
     }
-    let wanted = negotiate(&head.headers, OBJECTS)?;
+    let negotiated = negotiate(&head.headers, OBJECTS)?;
     let include = Include::parse(params)?;
     let filter = Filter::parse(kind, params)?;
     let of = if *kind == NODE_METRICS { &NODE } else { &POD };
@@ -56,7 +56,7 @@ pub async fn metrics(
         entries.iter().filter_map(|entry| if *of == NODE { Some(entry.key.name.clone()) } else { entry.node.clone() });
     let usages = node_usage(api, nodes.filter(|node| !node.is_empty()).collect()).await;
     let objects: Vec<Value> = entries.iter().filter_map(|entry| object(kind, entry, &usages)).collect();
-    let document = match (name, objects.first(), wanted.view) {
+    let document = match (name, objects.first(), negotiated.view) {
         (Some(name), None, _) => return Err(Status::not_found(&Key::new(kind, namespace.unwrap_or_default(), name))),
         (_, _, View::Table) => {
             let rows: Vec<Value> = objects.iter().map(|o| table::row(kind, o, include, now())).collect();
@@ -72,7 +72,7 @@ pub async fn metrics(
             json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": {}, "items": objects})
         }
     };
-    Ok(respond::document(wanted.form, StatusCode::OK, text::write(&document)))
+    Ok(respond::document(negotiated.form, StatusCode::OK, text::write(&document)))
 }
 
 impl Api {

@@ -54,8 +54,8 @@ pub fn successful((status, body): (StatusCode, Vec<u8>)) -> Result<Vec<u8>, Stri
     if status.is_success() {
         return Ok(body);
     }
-    let shown: String = String::from_utf8_lossy(&body).trim().chars().take(256).collect();
-    Err(format!("the server responded with {status}: {shown}"))
+    let excerpt: String = String::from_utf8_lossy(&body).trim().chars().take(256).collect();
+    Err(format!("the server responded with {status}: {excerpt}"))
 }
 
 /// Builds a TLS client config that trusts `ca_bundle`.

@@ -77,14 +77,14 @@ impl Api {
             let causes = new.1.iter().map(cause).collect();
             return Err(Status::invalid(Details { causes, ..Details::of_kind(&NAMESPACE, name) }));
         }
-        let survey = if objects.old.is_null() { None } else { ExistingPodsCheck::of(&old.0, &new.0) };
-        let Some(mut survey) = survey else { return Ok(Vec::new()) };
+        let pods_check = if objects.old.is_null() { None } else { ExistingPodsCheck::of(&old.0, &new.0) };
+        let Some(mut pods_check) = pods_check else { return Ok(Vec::new()) };
         let pods: Vec<_> = one_of_each_first(view.list(&POD, Some(name)));
         let until = Instant::now() + POD_CHECK_TIMEOUT;
         for pod in pods.iter().take(MAX_PODS).take_while(|_| Instant::now() < until) {
-            survey.check_pod(&pod.key.name, &pod.value());
+            pods_check.check_pod(&pod.key.name, &pod.value());
         }
-        Ok(survey.warnings(name, pods.len()))
+        Ok(pods_check.warnings(name, pods.len()))
     }
 }
 

@@ -55,14 +55,14 @@ pub fn warn(mut response: Response<Body>, warnings: &[String]) -> Response<Body>
     let mut seen = BTreeSet::new();
     let warnings: Vec<&String> = warnings.iter().filter(|warning| seen.insert(*warning)).collect();
     let length: usize = warnings.iter().map(|warning| warning.chars().count()).sum();
-    let longest = if length > MAX_TOTAL_WARNING_CHARS { TRUNCATED_WARNING_CHARS } else { MAX_TOTAL_WARNING_CHARS };
+    let max_chars = if length > MAX_TOTAL_WARNING_CHARS { TRUNCATED_WARNING_CHARS } else { MAX_TOTAL_WARNING_CHARS };
     let mut written = 0;
     for warning in warnings {
         if written >= MAX_TOTAL_WARNING_CHARS {
             break;
         }
         let mut text = String::from("299 - \"");
-        for c in warning.chars().take(longest) {
+        for c in warning.chars().take(max_chars) {
             written += 1;
             match c {
                 '"' | '\\' => drop(write!(text, "\\{c}")),

@@ -84,7 +84,7 @@ async fn open(
     Ok(socket.on_upgrade(async move |socket| {
         let session = async {
             match containers.start_session(&node, session).await {
-                Ok(talk) => relay(socket, talk, &node).await,
+                Ok(session_channel) => relay(socket, session_channel, &node).await,
                 Err(why) => {
                     let (mut sink, stream) = socket.split();
                     send_status(&mut sink, &SessionEnd::Failed(why)).await;
@@ -116,11 +116,11 @@ fn locate_container(api: &Api, key: &Key, named: Option<&str>) -> Result<(String
 }
 
 /// Relays frames in both directions until either side closes.
-async fn relay(socket: WebSocket, talk: SessionChannel, node: &str) {
+async fn relay(socket: WebSocket, session_channel: SessionChannel, node: &str) {
     let (mut sink, mut stream) = socket.split();
     tokio::select! {
-        () = relay_input(&mut stream, talk.tx) => {}
-        () = relay_output(&mut sink, talk.rx, node) => {}
+        () = relay_input(&mut stream, session_channel.tx) => {}
+        () = relay_output(&mut sink, session_channel.rx, node) => {}
     }
     close(sink, stream).await;
 }

@@ -46,9 +46,9 @@ impl AsyncRead for Socket {
         if self.evicted.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
-        let (room, before) = (buffer.remaining(), buffer.filled().len());
+        let (capacity, before) = (buffer.remaining(), buffer.filled().len());
         let done = std::task::ready!(self.stream().poll_read(cx, buffer));
-        self.peer_closed |= done.is_err() || room > 0 && buffer.filled().len() == before;
+        self.peer_closed |= done.is_err() || capacity > 0 && buffer.filled().len() == before;
         Poll::Ready(done)
     }
 }
@@ -61,9 +61,9 @@ impl AsyncWrite for Socket {
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-        pieces: &[io::IoSlice<'_>],
+        bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.stream().poll_write_vectored(cx, pieces)
+        self.stream().poll_write_vectored(cx, bufs)
     }
 
     fn is_write_vectored(&self) -> bool {

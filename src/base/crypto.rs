@@ -39,8 +39,8 @@ impl EncryptionKey {
     }
 
     /// Encrypts `plaintext`, with `label` as associated data. Decryption requires the same `label`.
-    pub fn encrypt(&self, label: &str, text: &[u8]) -> Vec<u8> {
-        let ciphertext = self.cipher().encrypt(&Nonce::default(), Payload { msg: text, aad: label.as_bytes() });
+    pub fn encrypt(&self, label: &str, plaintext: &[u8]) -> Vec<u8> {
+        let ciphertext = self.cipher().encrypt(&Nonce::default(), Payload { msg: plaintext, aad: label.as_bytes() });
         ciphertext.expect("plaintext is below the cipher's 64 GiB limit")
     }
 
@@ -67,9 +67,9 @@ mod tests {
     #[test]
     fn matches_rfc_8452_test_vector() {
         // The vectors in RFC 8452 C.2 use the nonce 03 00 ...; the counter-wrap vectors in C.3 use our all-zero nonce.
-        let text = hex::decode("eb3640277c7ffd1303c7a542d02d3e4c0000000000000000").unwrap();
+        let plaintext = hex::decode("eb3640277c7ffd1303c7a542d02d3e4c0000000000000000").unwrap();
         let ciphertext = "18ce4f0b8cb4d0cac65fea8f79257b20888e53e72299e56dffffffff000000000000000000000000";
-        assert_eq!(hex::encode(EncryptionKey([0; 32]).encrypt("", &text)), ciphertext);
+        assert_eq!(hex::encode(EncryptionKey([0; 32]).encrypt("", &plaintext)), ciphertext);
     }
 
     #[test]

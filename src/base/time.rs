@@ -124,10 +124,10 @@ pub struct ScaledClock {
 impl ScaledClock {
     /// Returns the scaled time. The clock is taken to have run `slowdown` times slower than real time since the
     /// previous call.
-    pub fn at(&mut self, now: Mono, times: u32) -> Mono {
-        let passed = self.last.map_or(Duration::ZERO, |last| now.since(last));
+    pub fn at(&mut self, now: Mono, slowdown: u32) -> Mono {
+        let elapsed = self.last.map_or(Duration::ZERO, |last| now.since(last));
         self.last = self.last.max(Some(now));
-        self.behind += passed - passed / times;
+        self.behind += elapsed - elapsed / slowdown;
         now - self.behind
     }
 }

@@ -80,8 +80,8 @@ impl HttpClient for Client {
         &self,
         request: Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
-        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.clone().send(request));
-        answer.map(|answer| answer.unwrap_or_else(|late| Err(late.into())).map_err(instant_acme::Error::Other)).boxed()
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.clone().send(request));
+        response.map(|response| response.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(instant_acme::Error::Other)).boxed()
     }
 }
 

@@ -46,14 +46,14 @@ pub struct CertIssuer {
 impl CertIssuer {
     /// Runs until the event loop stops.
     pub async fn run(self) -> Option<()> {
-        let (mut rest, mut queue) = (MIN_SCAN_INTERVAL, Queue::default());
+        let (mut pause, mut queue) = (MIN_SCAN_INTERVAL, Queue::default());
         loop {
-            sleep(rest).await;
+            sleep(pause).await;
             let view = self.handle.wait_until(|view| (self.ca)().is_some() || leads(view, &self.node)).await?;
-            let (began, is_leader) = (Instant::now(), leads(&view, &self.node));
+            let (started, is_leader) = (Instant::now(), leads(&view, &self.node));
             let (orders, mut read) =
                 tokio::task::spawn_blocking(move || Reader::track(&view, certificates::orders)).await.ok()?;
-            rest = MIN_SCAN_INTERVAL + began.elapsed() * 10;
+            pause = MIN_SCAN_INTERVAL + started.elapsed() * 10;
             let ours = orders
                 .iter()
                 .filter(|order| if order.acme.is_some() { is_leader } else { (self.ca)().is_some() });
@@ -61,14 +61,14 @@ impl CertIssuer {
                 Some((order, Duration::ZERO)) => {
                     if let Err(why) = self.run_order(order, &mut queue).await {
                         tracing::debug!(secret = order.name(), why, "postponed a certificate order");
-                        rest += ORDER_COOLDOWN;
+                        pause += ORDER_COOLDOWN;
                     }
                 }
                 next => {
-                    let news = self.handle.wait_until(|view| {
+                    let changed = self.handle.wait_until(|view| {
                         read.is_stale(view) || !orders.is_empty() && leads(view, &self.node) != is_leader
                     });
-                    timeout(next.map_or(MAX_SCAN_INTERVAL, |(_, wait)| wait.min(MAX_SCAN_INTERVAL)), news).await.ok();
+                    timeout(next.map_or(MAX_SCAN_INTERVAL, |(_, wait)| wait.min(MAX_SCAN_INTERVAL)), changed).await.ok();
                 }
             }
         }
@@ -80,7 +80,7 @@ impl CertIssuer {
         let issued = match &order.acme {
             Some(server) => timeout(ORDER_TIMEOUT, acme::obtain(self, server, &order.hosts))
                 .await
-                .unwrap_or_else(|late| Err(failed(late.to_string())))
+                .unwrap_or_else(|elapsed| Err(failed(elapsed.to_string())))
                 .map(|pair| (pair, None)),
             // No server's rate limit is at stake, so it can be retried soon.
             None => signing::issue(self, order).await.map_err(|why| Failure { reached: false, ..failed(why) }),

@@ -74,9 +74,9 @@ pub fn leave(dir: &Path) -> anyhow::Result<()> {
     // The agent exits without responding if it learns of its removal first.
     let result = admin_socket::request(dir, &AdminCommand::Remove { node: None, lost: false });
     let is_refused = result.as_ref().is_err_and(|why| !why.is::<admin_socket::Unanswered>());
-    let end = Instant::now() + if is_refused { Duration::ZERO } else { LEAVE_TIMEOUT };
+    let deadline = Instant::now() + if is_refused { Duration::ZERO } else { LEAVE_TIMEOUT };
     while removal::read(dir).is_none() || dir.join("identity").exists() {
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             result?;
             anyhow::bail!("this machine was removed, but its agent did not exit within {} s", LEAVE_TIMEOUT.as_secs());
         }

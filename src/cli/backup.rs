@@ -25,11 +25,11 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
 /// Writes the state and all local volumes to a directory or URL. A failed volume does not stop the others.
 pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(dir)?)?))?;
-    let vault = BackupDir::open(to).with_context(|| format!("failed to write {}", to.display()))?;
-    create(dir, &vault.dir.join(backup::STATE), key)?;
+    let backup_dir = BackupDir::open(to).with_context(|| format!("failed to write {}", to.display()))?;
+    create(dir, &backup_dir.dir.join(backup::STATE), key)?;
     let mut failed = 0;
     for volume::LocalVolume { name, claim, .. } in &volumes {
-        match vault.fetch(&backup::socket(dir), name) {
+        match backup_dir.fetch(&backup::socket(dir), name) {
             Ok(()) => println!("the volume of {claim} is in {}", to.join(name).display()),
             Err(why) => {
                 failed += 1;
@@ -56,14 +56,14 @@ pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Resul
     println!("Backup   cluster {}, written at {} on {}", short(&header.cluster), header.time, header.node);
     println!("Cluster  {} (a new one) in {}", short(&done.cluster), data.display());
     println!("Objects  {}", done.restored);
-    for (name, had) in &done.volumes {
-        println!("Volume   {name}: {}", if *had { "on this machine now" } else { "its data is not in the backup" });
+    for (name, has_data) in &done.volumes {
+        println!("Volume   {name}: {}", if *has_data { "on this machine now" } else { "its data is not in the backup" });
     }
-    let mut left: BTreeMap<(String, &str), usize> = BTreeMap::new();
+    let mut skipped: BTreeMap<(String, &str), usize> = BTreeMap::new();
     for (key, why) in &done.skipped {
-        *left.entry((key.kind.to_string(), why)).or_default() += 1;
+        *skipped.entry((key.kind.to_string(), why)).or_default() += 1;
     }
-    for ((kind, why), count) in left {
+    for ((kind, why), count) in skipped {
         println!("Left out {count} {kind}: {why}");
     }
     println!("Start the agent on this machine now: agent up");

@@ -84,8 +84,8 @@ impl Client {
     /// Fails if the agent is unreachable or refuses the request.
     pub async fn post(&self, path: &str) -> anyhow::Result<String> {
         let (status, body) = self.request(Method::POST, path, Bytes::new()).await?;
-        let answer: Value = serde_json::from_slice(&body).unwrap_or_default();
-        let message = text(&answer["message"]);
+        let status_body: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let message = text(&status_body["message"]);
         if status.is_success() { Ok(message) } else { bail!("{message}") }
     }
 

@@ -40,9 +40,9 @@ pub fn undo(dir: &Path, object: &str, scope: &NamespaceArgs, change: &str, force
     let (client, path) = (Client::of(&kubeconfig::read(dir)?)?, history::path(&key));
     client::wait(async {
         for _ in 0..MAX_ATTEMPTS {
-            let shown = client.get(&path).await?;
-            let wanted = history::revert(dir, &key, &shown, change, force)?;
-            if client.put(&path, &wanted).await? {
+            let current = client.get(&path).await?;
+            let reverted = history::revert(dir, &key, &current, change, force)?;
+            if client.put(&path, &reverted).await? {
                 println!("change {change} of {key} is undone");
                 return Ok(());
             }

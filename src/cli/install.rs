@@ -27,19 +27,19 @@ const FILES: [(&str, &str); 4] = [
 ];
 
 /// Installs and starts the service. `flags` are the settings that were passed, which are added to the config file.
-pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&JoinOptions>) -> anyhow::Result<()> {
+pub fn install(config: &Config, flags: &[(String, String)], join_options: Option<&JoinOptions>) -> anyhow::Result<()> {
     preflight::root()?;
     ensure!(
         has_systemd(),
         "this machine does not run systemd: configure its init system to run `agent up` and restart it on exit"
     );
     let settings = append_flags(&lenient::text(config::FILE.as_ref()).unwrap_or_default(), flags)?;
-    if ticket.is_some() {
+    if join_options.is_some() {
         ensure!(
             systemctl(&["is-active", UNIT]).is_err(),
             "the agent is already running: to join another cluster, run `agent uninstall` first"
         );
-        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(agent::prepare(config, ticket))?;
+        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(agent::prepare(config, join_options))?;
     }
     if !flags.is_empty() {
         write(config::FILE, settings.as_bytes(), 0o644)?;
@@ -66,10 +66,10 @@ pub fn install(config: &Config, flags: &[(String, String)], ticket: Option<&Join
 
 /// Appends `flags` to the text of a config file, leaving its existing contents untouched.
 fn append_flags(text: &str, flags: &[(String, String)]) -> anyhow::Result<String> {
-    let there: Mapping = serde_yaml_ng::from_str::<Option<_>>(text).context(config::FILE)?.unwrap_or_default();
+    let existing: Mapping = serde_yaml_ng::from_str::<Option<_>>(text).context(config::FILE)?.unwrap_or_default();
     let mut text = if text.is_empty() || text.ends_with('\n') { text.to_owned() } else { format!("{text}\n") };
     for (name, value) in flags {
-        match there.get(name) {
+        match existing.get(name) {
             None => text += &format!("{name}: {}\n", serde_json::to_string(value)?),
             Some(Value::String(same)) if same == value => {}
             Some(_) => bail!("{} already sets `{name}`: change it there", config::FILE),

@@ -317,33 +317,33 @@ pub fn main() -> ExitCode {
         Command::Manual { dir } => clap_mangen::generate_to(Cli::command(), dir).map_err(Into::into),
         Command::Level => writeln!(std::io::stdout(), "{}", skein_base::features::LEVEL).map_err(Into::into),
         Command::Token { command: token::Command::Create { ttl, role, from, name, place } } => {
-            resolve_data_dir(place, cli.config).and_then(|f| token::create(&f, ttl, role, from, name.as_deref()))
+            resolve_data_dir(place, cli.config).and_then(|path| token::create(&path, ttl, role, from, name.as_deref()))
         }
-        Command::Status { place, output } => resolve_data_dir(place, cli.config).and_then(|f| status::run(&f, output)),
-        Command::Kubeconfig { place } => resolve_data_dir(place, cli.config).and_then(|f| kubeconfig::run(&f)),
-        Command::Backup { file, volumes, key, place } => resolve_data_dir(place, cli.config).and_then(|f| {
-            file.map_or(Ok(()), |file| backup::create(&f, &file, key.as_deref()))?;
-            volumes.map_or(Ok(()), |to| backup::create_with_volumes(&f, &to, key.as_deref()))
+        Command::Status { place, output } => resolve_data_dir(place, cli.config).and_then(|path| status::run(&path, output)),
+        Command::Kubeconfig { place } => resolve_data_dir(place, cli.config).and_then(|path| kubeconfig::run(&path)),
+        Command::Backup { file, volumes, key, place } => resolve_data_dir(place, cli.config).and_then(|path| {
+            file.map_or(Ok(()), |file| backup::create(&path, &file, key.as_deref()))?;
+            volumes.map_or(Ok(()), |to| backup::create_with_volumes(&path, &to, key.as_deref()))
         }),
         Command::Volume { command: volume::Command::Promote { claim, namespace, to, place } } => {
-            resolve_data_dir(place, cli.config).and_then(|f| volume::promote(&f, &namespace, &claim, to.as_deref()))
+            resolve_data_dir(place, cli.config).and_then(|path| volume::promote(&path, &namespace, &claim, to.as_deref()))
         }
         Command::Restore { file, key, settings } => {
             complete(settings, cli.config).and_then(|c| backup::restore(c, &file, key.as_deref()))
         }
         Command::Remove { node, lost, place } => resolve_data_dir(place, cli.config)
-            .and_then(|f| access::run(&f, &AdminCommand::Remove { node: Some(node), lost })),
-        Command::Leave { place } => resolve_data_dir(place, cli.config).and_then(|f| access::leave(&f)),
+            .and_then(|path| access::run(&path, &AdminCommand::Remove { node: Some(node), lost })),
+        Command::Leave { place } => resolve_data_dir(place, cli.config).and_then(|path| access::leave(&path)),
         Command::Access { command, data } => {
-            resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|f| access::run(&f, &command.into()))
+            resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|path| access::run(&path, &command.into()))
         }
         Command::Settings { command, data } => {
-            resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|f| settings::run(&f, &command))
+            resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|path| settings::run(&path, &command))
         }
         Command::Pace { pace, place } => resolve_data_dir(place, cli.config)
-            .and_then(|f| access::run(&f, &AdminCommand::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
+            .and_then(|path| access::run(&path, &AdminCommand::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
         Command::History { object, primary, output, place } => {
-            resolve_data_dir(place, cli.config).and_then(|f| history::show(&f, &object, &primary, output))
+            resolve_data_dir(place, cli.config).and_then(|path| history::show(&path, &object, &primary, output))
         }
         Command::PodFencer { dir } => {
             agent::host::open_files::restore_default();
@@ -352,12 +352,12 @@ pub fn main() -> ExitCode {
         Command::Traffic => {
             #[cfg(target_env = "gnu")]
             agent::host::heap::start_trimming();
-            agent::traffic::run_data_path(|voice, json| log_to(move || voice.clone(), json))
+            agent::traffic::run_data_path(|reporter, json| log_to(move || reporter.clone(), json))
         }
         Command::Undo { object, change, force, primary, place } => {
-            resolve_data_dir(place, cli.config).and_then(|f| history::undo(&f, &object, &primary, &change, force))
+            resolve_data_dir(place, cli.config).and_then(|path| history::undo(&path, &object, &primary, &change, force))
         }
-        Command::Recover { force, place } => resolve_data_dir(place, cli.config).and_then(|f| recover::run(&f, force)),
+        Command::Recover { force, place } => resolve_data_dir(place, cli.config).and_then(|path| recover::run(&path, force)),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,
@@ -370,7 +370,7 @@ pub fn main() -> ExitCode {
 
 fn up(
     settings: Settings,
-    ticket: Option<agent::JoinOptions>,
+    join_options: Option<agent::JoinOptions>,
     log_json: bool,
     file: Option<PathBuf>,
 ) -> anyhow::Result<()> {
@@ -383,7 +383,7 @@ fn up(
     let config = Config { log_json, ..complete(settings, file)? };
     agent::host::open_files::raise();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
-    runtime.block_on(agent::run(config, ticket))
+    runtime.block_on(agent::run(config, join_options))
 }
 
 /// Returns the settings passed to `agent install` as they were typed, with paths made absolute.
@@ -392,10 +392,10 @@ fn install_flags() -> Vec<(String, String)> {
     let given = |setting: &clap::Arg| {
         let values = matches.subcommand_matches("install")?.get_raw(setting.get_id().as_str())?;
         let is_path = setting.get_value_parser().type_id() == std::any::TypeId::of::<PathBuf>();
-        let whole = |value: &std::ffi::OsStr| {
+        let absolute = |value: &std::ffi::OsStr| {
             std::path::absolute(value).ok().filter(|_| is_path && value != "off").unwrap_or_else(|| value.into())
         };
-        let values: Vec<_> = values.map(|value| whole(value).display().to_string()).collect();
+        let values: Vec<_> = values.map(|value| absolute(value).display().to_string()).collect();
         Some((setting.get_long()?.to_owned(), values.join(",")))
     };
     known.get_arguments().filter_map(given).collect()
@@ -426,7 +426,7 @@ fn from_file(file: Option<PathBuf>) -> anyhow::Result<Settings> {
     Ok(file.map(|path| Settings::read(&path)).transpose()?.unwrap_or_default())
 }
 
-fn resolve_data_dir(place: DataDirArgs, file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+fn resolve_data_dir(args: DataDirArgs, file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
     let configured = from_file(file)?.data;
-    Ok(place.data.or(configured).unwrap_or_else(|| crate::config::DATA.into()))
+    Ok(args.data.or(configured).unwrap_or_else(|| crate::config::DATA.into()))
 }

@@ -19,14 +19,14 @@ pub fn version_in(given: &[PathBuf]) -> Option<&str> {
 }
 
 fn is_plain(word: &str) -> bool {
-    word.chars().all(|letter| letter.is_ascii_alphanumeric() || ".-+_".contains(letter))
+    word.chars().all(|c| c.is_ascii_alphanumeric() || ".-+_".contains(c))
 }
 
 /// Hashes a file in chunks, since a binary is as large as an idle agent's entire memory use.
 fn sha256_of(file: &Path) -> io::Result<String> {
-    let (mut file, mut piece, mut hasher) = (std::fs::File::open(file)?, vec![0; 64 << 10], Sha256::new());
-    while let length @ 1.. = file.read(&mut piece)? {
-        hasher.update(&piece[..length]);
+    let (mut file, mut chunk, mut hasher) = (std::fs::File::open(file)?, vec![0; 64 << 10], Sha256::new());
+    while let length @ 1.. = file.read(&mut chunk)? {
+        hasher.update(&chunk[..length]);
     }
     Ok(hex::encode(hasher.finalize()))
 }

@@ -83,16 +83,16 @@ fn ttl(text: &str) -> Result<Duration, String> {
 
 /// Parses a duration such as `90m`, capped at ten years.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
-    let shape = || format!("{text:?} is not a duration: write a number followed by s, m, h or d, such as 90m");
-    let unit = text.chars().next_back().ok_or_else(shape)?;
+    let invalid = || format!("{text:?} is not a duration: write a number followed by s, m, h or d, such as 90m");
+    let unit = text.chars().next_back().ok_or_else(invalid)?;
     let seconds = match unit {
         's' => 1,
         'm' => 60,
         'h' => 3600,
         'd' => 24 * 3600,
-        _ => return Err(shape()),
+        _ => return Err(invalid()),
     };
-    let number: u64 = text[..text.len() - 1].parse().map_err(|_| shape())?;
+    let number: u64 = text[..text.len() - 1].parse().map_err(|_| invalid())?;
     Ok(Duration::from_secs(number.saturating_mul(seconds).min(10 * 365 * 24 * 3600)))
 }
 

@@ -41,19 +41,19 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
         let nodes = names.lines().map(|name| Node { dir, name: name.into() });
         let (workers, trusted): (Vec<_>, Vec<_>) =
             nodes.partition(|node| members.workers().any(|worker| worker.name == node.name));
-        let mut left_out = SkippedNodes::default();
-        upgrade_trusted(trusted, &mut builds, &mut left_out).await?;
-        upgrade_workers(workers, &mut builds, &mut left_out).await;
-        left_out.into_result()
+        let mut skipped = SkippedNodes::default();
+        upgrade_trusted(trusted, &mut builds, &mut skipped).await?;
+        upgrade_workers(workers, &mut builds, &mut skipped).await;
+        skipped.into_result()
     })
 }
 
 /// Upgrades trusted members. Changes nothing unless there is a build for each, and stops at the first failure.
-async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut SkippedNodes) -> anyhow::Result<()> {
+async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, skipped: &mut SkippedNodes) -> anyhow::Result<()> {
     let mut plan = Vec::new();
     for node in nodes {
         let Ok((before, _)) = node.request(&UpgradeRequest::Status).await else {
-            left_out.unreachable.push(node.name);
+            skipped.unreachable.push(node.name);
             continue;
         };
         let binary = builds.for_machine(&before.build.machine);
@@ -71,7 +71,7 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
 }
 
 /// Upgrades workers, reporting failures and continuing. No response from a worker may block another node's upgrade.
-async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &mut SkippedNodes) {
+async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, skipped: &mut SkippedNodes) {
     let reconnected = Instant::now() + RECONNECT_GRACE;
     for node in nodes {
         let mut answer = node.request(&UpgradeRequest::Status).await.map(|(status, _)| status);
@@ -80,7 +80,7 @@ async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
             answer = node.request(&UpgradeRequest::Status).await.map(|(status, _)| status);
         }
         let Ok(before) = answer else {
-            left_out.unreachable.push(node.name);
+            skipped.unreachable.push(node.name);
             continue;
         };
         let done = async { node.upgrade(&before, &builds.for_machine(&before.build.machine)?).await };
@@ -88,7 +88,7 @@ async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, left_out: &m
             Ok(outcome) => println!("{}: {outcome}", node.name),
             Err(why) => {
                 println!("{}: not upgraded: {}", node.name, format!("{why:#}").replace(char::is_control, " "));
-                left_out.failed.push(node.name);
+                skipped.failed.push(node.name);
             }
         }
     }
@@ -171,14 +171,14 @@ impl Node<'_> {
         let (_, mut stream) = self.request(&UpgradeRequest::Take(offer.clone())).await?;
         timeout(STEP_TIMEOUT, send(file, &mut stream))
             .await
-            .unwrap_or_else(|late| Err(late.into()))
+            .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .context("failed to send the build")?;
         timeout(STALL_TIMEOUT, read_status(&mut stream)).await.context("it does not answer")??;
         drop(stream);
-        let is_healthy = |now: &UpgradeStatus| now.build == *build && (now.ready || !before.ready);
-        self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_healthy(now) && now.on_trial).await?;
+        let is_healthy = |status: &UpgradeStatus| status.build == *build && (status.ready || !before.ready);
+        self.until(trial::TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && status.on_trial).await?;
         self.request(&UpgradeRequest::Keep).await?;
-        let after = self.until(trial::TIMEOUT + RESTART_TIMEOUT, |now| is_healthy(now) && !now.on_trial).await?;
+        let after = self.until(trial::TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && !status.on_trial).await?;
         Ok(format!("upgraded from {} to {}", before.version.escape_debug(), after.version.escape_debug()))
     }
 
@@ -188,8 +188,8 @@ impl Node<'_> {
         limit: Duration,
         condition: impl Fn(&UpgradeStatus) -> bool,
     ) -> anyhow::Result<UpgradeStatus> {
-        let (end, mut since) = (Instant::now() + limit, None);
-        while Instant::now() < end {
+        let (deadline, mut since) = (Instant::now() + limit, None);
+        while Instant::now() < deadline {
             match self.request(&UpgradeRequest::Status).await.map(|(status, _)| status) {
                 Ok(UpgradeStatus { failed: Some(why), .. }) => {
                     bail!("it rolled back to its previous build because the new one failed: {}", why.escape_debug())
@@ -267,11 +267,11 @@ mod tests {
         let nodes = |names: &[&str]| names.iter().map(|name| Node { dir: data.path(), name: (*name).into() }).collect();
         let binary = Binary { offer: Offer { build: build("arm64", "new"), signature: None }, file: PathBuf::new() };
         let mut builds = Builds { known: [("arm64".into(), binary)].into(), download: None };
-        let mut left_out = SkippedNodes::default();
-        upgrade_workers(nodes(&["liar", "done", "refuser"]), &mut builds, &mut left_out).await;
-        let stopped = upgrade_trusted(nodes(&["refuser", "done"]), &mut builds, &mut left_out).await;
+        let mut skipped = SkippedNodes::default();
+        upgrade_workers(nodes(&["liar", "done", "refuser"]), &mut builds, &mut skipped).await;
+        let stopped = upgrade_trusted(nodes(&["refuser", "done"]), &mut builds, &mut skipped).await;
         std::fs::remove_dir_all(run).unwrap();
-        assert_eq!(left_out.into_result().unwrap_err().to_string(), "these workers were not upgraded: liar, refuser");
+        assert_eq!(skipped.into_result().unwrap_err().to_string(), "these workers were not upgraded: liar, refuser");
         assert_eq!(stopped.unwrap_err().to_string(), "the upgrade stopped at node refuser");
     }
 }

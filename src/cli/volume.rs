@@ -54,8 +54,8 @@ pub async fn local(client: &Client) -> anyhow::Result<Vec<LocalVolume>> {
 /// Requests the promotion by annotating the claim, and waits for the outcome.
 pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
     let client = Client::of(&kubeconfig::read(dir)?)?;
-    let [within, named] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
-    let path = format!("/api/v1/namespaces/{within}/persistentvolumeclaims/{named}");
+    let [encoded_namespace, encoded_name] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
+    let path = format!("/api/v1/namespaces/{encoded_namespace}/persistentvolumeclaims/{encoded_name}");
     let fetch = || {
         client::wait(async {
             let claim = client.get(&path).await?;
@@ -65,7 +65,7 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
     };
     let (mut claim, former) = fetch()?;
     let known = replicas::from_json(&claim);
-    if !known.iter().any(|copy| copy.as_of.is_some() && to.is_none_or(|to| to == copy.node)) {
+    if !known.iter().any(|replica| replica.as_of.is_some() && to.is_none_or(|to| to == replica.node)) {
         bail!(
             "claim {namespace}/{name} has no replica on {}",
             to.map_or("any node".into(), |to| format!("node {to:?}"))
@@ -81,14 +81,14 @@ pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> any
     for _ in 0..150 {
         std::thread::sleep(Duration::from_millis(200));
         let (claim, primary) = fetch()?;
-        if let Some(of) =
-            known.iter().find(|copy| copy.node == primary && primary != former).and_then(|copy| copy.as_of)
+        if let Some(synced_at) =
+            known.iter().find(|replica| replica.node == primary && primary != former).and_then(|replica| replica.as_of)
         {
             let volume = text(&claim["spec"]["volumeName"]).to_owned();
             if let Err(error) = admin_socket::request(dir, &AdminCommand::AwaitFence { node: former, volume }) {
                 eprintln!("warning: {error:#}. If the pod still runs, clients that reach it write to the old volume");
             }
-            println!("the volume of {namespace}/{name} is on node {primary} now, as it was at {of}");
+            println!("the volume of {namespace}/{name} is on node {primary} now, as it was at {synced_at}");
             return Ok(());
         }
         if claim["metadata"]["annotations"][PROMOTE].is_null() {

@@ -29,7 +29,7 @@ pub fn text(path: &Path) -> io::Result<String> {
 }
 
 /// Deserializes a number, quoted or not.
-pub(super) fn number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Result<Option<T>, D::Error> {
+pub(super) fn number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(deserializer: D) -> Result<Option<T>, D::Error> {
     struct Number<T>(std::marker::PhantomData<T>);
     impl<T: TryFrom<u64>> serde::de::Visitor<'_> for Number<T> {
         type Value = Option<T>;
@@ -46,12 +46,12 @@ pub(super) fn number<'de, D: Deserializer<'de>, T: TryFrom<u64>>(from: D) -> Res
             number.map(Some).ok_or_else(|| E::invalid_value(serde::de::Unexpected::Str(text), &self))
         }
     }
-    from.deserialize_str(Number(std::marker::PhantomData))
+    deserializer.deserialize_str(Number(std::marker::PhantomData))
 }
 
 /// Deserializes a YAML list, or a comma-separated string as a flag would accept.
-pub(super) fn list<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
-    match Value::deserialize(from)? {
+pub(super) fn list<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
+    match Value::deserialize(deserializer)? {
         Value::String(text) => {
             Ok(Some(text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(Into::into).collect()))
         }
@@ -79,8 +79,8 @@ mod tests {
                 (6444, 7444, vec!["a.example".into(), "b".into()])
             );
         }
-        for nothing in [&b""[..], b"# f\xfcr sp\xe4ter\n", b"---\n"] {
-            assert_eq!(read(nothing).unwrap().api_port, None);
+        for empty in [&b""[..], b"# f\xfcr sp\xe4ter\n", b"---\n"] {
+            assert_eq!(read(empty).unwrap().api_port, None);
         }
     }
 

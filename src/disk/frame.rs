@@ -44,18 +44,18 @@ impl SegmentHeader {
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = SEGMENT_HEADER_MAGIC.to_vec();
         bytes.push(u8::from(self.compacted));
-        for (number, good) in &self.earlier {
+        for (number, durable_len) in &self.earlier {
             bytes.extend_from_slice(&number.to_le_bytes());
-            bytes.extend_from_slice(&good.to_le_bytes());
+            bytes.extend_from_slice(&durable_len.to_le_bytes());
         }
         bytes
     }
 
     fn read(payload: &[u8]) -> Option<Self> {
-        let (whole, pairs) = payload.strip_prefix(SEGMENT_HEADER_MAGIC)?.split_first()?;
+        let (compacted, pairs) = payload.strip_prefix(SEGMENT_HEADER_MAGIC)?.split_first()?;
         let word = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("eight bytes"));
         let earlier = pairs.chunks_exact(16).map(|pair| (word(&pair[..8]), word(&pair[8..]))).collect();
-        Some(Self { compacted: *whole != 0, earlier })
+        Some(Self { compacted: *compacted != 0, earlier })
     }
 }
 
@@ -103,7 +103,7 @@ pub(super) struct Gap {
 
 /// Scans a segment, collecting its valid frames and the gaps between them.
 pub(super) fn read(bytes: &[u8]) -> SegmentScan {
-    let mut found = SegmentScan::default();
+    let mut scan = SegmentScan::default();
     let mut at = SEGMENT_MAGIC.len();
     if bytes.get(..at) != Some(SEGMENT_MAGIC.as_slice()) {
         at = 0;
@@ -113,33 +113,33 @@ pub(super) fn read(bytes: &[u8]) -> SegmentScan {
         if let Some((payload, first)) = read_frame(&bytes[at..]) {
             if first {
                 marked = true;
-                found.synced_end = at as u64;
+                scan.synced_end = at as u64;
             }
             match SegmentHeader::read(payload) {
-                Some(preface) => found.header = Some(preface),
+                Some(header) => scan.header = Some(header),
                 None => {
-                    found.records.push(payload.to_vec());
-                    found.offsets.push(at as u64);
+                    scan.records.push(payload.to_vec());
+                    scan.offsets.push(at as u64);
                 }
             }
             at += HEADER_BYTES + payload.len();
-            found.end = at as u64;
+            scan.end = at as u64;
             continue;
         }
         let next = (at + 1..bytes.len()).find(|i| read_frame(&bytes[*i..]).is_some());
         let to = next.unwrap_or(bytes.len());
         let torn = looks_torn(bytes, at, to);
-        found.gaps.push(Gap { from: at as u64, to: to as u64, torn, bytes: bytes[at..to].to_vec() });
+        scan.gaps.push(Gap { from: at as u64, to: to as u64, torn, bytes: bytes[at..to].to_vec() });
         at = to;
     }
-    if found.header.as_ref().is_some_and(|preface| preface.compacted) {
+    if scan.header.as_ref().is_some_and(|header| header.compacted) {
         // A compacted segment is fully synced before it is renamed into place.
-        found.synced_end = u64::MAX;
+        scan.synced_end = u64::MAX;
     } else if !marked && !is_unwritten(bytes) {
         // Written by an older release, which had no sync markers.
-        found.synced_end = found.end;
+        scan.synced_end = scan.end;
     }
-    found
+    scan
 }
 
 /// Returns whether the start of a segment never reached the disk.
@@ -171,9 +171,9 @@ fn length(header: &[u8]) -> Option<usize> {
 /// invalid is damage.
 fn looks_torn(bytes: &[u8], from: usize, to: usize) -> bool {
     let gap = &bytes[from..to];
-    let cut_off = to == bytes.len();
+    let at_eof = to == bytes.len();
     if from < SEGMENT_MAGIC.len() {
-        return is_unwritten(bytes) || cut_off && SEGMENT_MAGIC.starts_with(gap);
+        return is_unwritten(bytes) || at_eof && SEGMENT_MAGIC.starts_with(gap);
     }
     let mark = &gap[..gap.len().min(4)];
     if mark.iter().all(|byte| *byte == 0) || has_hole(gap, from) {
@@ -183,19 +183,19 @@ fn looks_torn(bytes: &[u8], from: usize, to: usize) -> bool {
         return false;
     }
     if gap.len() < HEADER_BYTES {
-        return cut_off;
+        return at_eof;
     }
     let Some(length) = length(gap) else { return false };
     let payload = &gap[HEADER_BYTES..];
     let real = u32::try_from(payload.len()).unwrap_or(u32::MAX).to_le_bytes();
     let length_is_wrong = checksum(real, payload) == u32::from_le_bytes(word(gap, 8));
-    cut_off && payload.len() < length && !length_is_wrong
+    at_eof && payload.len() < length && !length_is_wrong
 }
 
 /// Returns whether the gap's part of any sector is all zeros, and so was never written.
 fn has_hole(gap: &[u8], from: usize) -> bool {
     let first = SECTOR_BYTES - from % SECTOR_BYTES;
     let (head, rest) = gap.split_at(first.min(gap.len()));
-    let unwritten = |piece: &[u8]| piece.len() >= MIN_HOLE_BYTES && piece.iter().all(|byte| *byte == 0);
+    let unwritten = |sector: &[u8]| sector.len() >= MIN_HOLE_BYTES && sector.iter().all(|byte| *byte == 0);
     unwritten(head) || rest.chunks(SECTOR_BYTES).any(unwritten)
 }

@@ -153,11 +153,11 @@ impl MemoryFiles {
         })
     }
 
-    fn change(&self, name: &str, how: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
+    fn change(&self, name: &str, edit: impl FnOnce(&mut Vec<u8>) -> bool) -> bool {
         let mut disk = self.disk();
         let Some(inode) = disk.live.get(name).copied() else { return false };
         let Some(contents) = disk.files.get_mut(&inode) else { return false };
-        let changed = how(&mut contents.live);
+        let changed = edit(&mut contents.live);
         contents.synced = contents.live.clone();
         changed
     }
@@ -203,7 +203,7 @@ impl Disk {
         let number = self.operations;
         self.operations += 1;
         let full = || Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device"));
-        if self.dies_at.is_some_and(|life| number >= life) {
+        if self.dies_at.is_some_and(|limit| number >= limit) {
             return (full(), false);
         }
         if self.failing == Some(number) {
@@ -241,9 +241,9 @@ impl Files for MemoryFiles {
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut disk = self.disk();
-        let (spent, counts) = disk.count_operation();
-        if !counts {
-            return spent;
+        let (result, has_effect) = disk.count_operation();
+        if !has_effect {
+            return result;
         }
         if !disk.live.contains_key(name) {
             let inode = disk.next;
@@ -251,17 +251,17 @@ impl Files for MemoryFiles {
             disk.files.insert(inode, Contents::default());
             disk.rename(NameChange::Created(name.to_owned(), inode));
         }
-        let written = if spent.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
+        let written = if result.is_ok() { bytes } else { &bytes[..bytes.len() / 2] };
         disk.written += written.len() as u64;
         disk.contents_mut(name)?.live.extend_from_slice(written);
-        spent
+        result
     }
 
     fn sync(&mut self, name: &str) -> io::Result<()> {
         let mut disk = self.disk();
-        let (spent, counts) = disk.count_operation();
+        let (result, has_effect) = disk.count_operation();
         let contents = disk.contents_mut(name)?;
-        match (&spent, counts) {
+        match (&result, has_effect) {
             (_, false) => {}
             (Ok(()), true) => {
                 let from = contents.synced.len();
@@ -270,7 +270,7 @@ impl Files for MemoryFiles {
             // The kernel marks the pages clean, so they never reach the disk.
             (Err(_), true) => contents.synced.resize(contents.live.len(), 0),
         }
-        spent
+        result
     }
 
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()> {

@@ -90,9 +90,9 @@ mod tests {
     }
 
     fn saved(registry: &Registry) -> (MemoryFiles, RegistryWriter) {
-        let (mut files, mut ledger) = (MemoryFiles::default(), RegistryWriter::default());
-        ledger.save(&mut files, registry).unwrap();
-        (files, ledger)
+        let (mut files, mut writer) = (MemoryFiles::default(), RegistryWriter::default());
+        writer.save(&mut files, registry).unwrap();
+        (files, writer)
     }
 
     fn read_by_old_build(files: &MemoryFiles) -> Registers {
@@ -103,12 +103,12 @@ mod tests {
     fn five_thousand_bindings_take_under_4_mb_and_a_change_only_appends() {
         for level in ["features/level", "~features/level"] {
             let mut registry = registry(&[(level, 8)], 5_000);
-            let (mut files, mut ledger) = saved(&registry);
+            let (mut files, mut writer) = saved(&registry);
             assert!(files.read(REGISTERS).unwrap().len() < 4_000_000);
             assert_eq!(read_by_old_build(&files).keys().collect::<Vec<_>>(), [level]);
             let before = files.written();
             registry.registers.values_mut().nth(7).unwrap().value[9] = b'y';
-            ledger.save(&mut files, &registry).unwrap();
+            writer.save(&mut files, &registry).unwrap();
             assert!(files.written() - before < 300);
             assert!(registry::read(&files, REGISTERS).unwrap() == Some(registry));
         }

@@ -86,10 +86,10 @@ impl RegistryWriter {
         let journal = self.journal.take();
         let keys = |registry: &Registry| registry.registers.get(KEYS).map(|register| register.value.clone());
         let has_rotated = keys(&self.durable) != keys(registry);
-        let save = apply_and_diff(&mut self.durable, registry);
-        self.journal = Some(match (journal, save) {
-            (Some(journal), Some(save)) if journal.bytes < journal.max_bytes && !has_rotated => {
-                journal.append(files, &save)?
+        let entry = apply_and_diff(&mut self.durable, registry);
+        self.journal = Some(match (journal, entry) {
+            (Some(journal), Some(entry)) if journal.bytes < journal.max_bytes && !has_rotated => {
+                journal.append(files, &entry)?
             }
             _ => {
                 self.durable = registry.clone();
@@ -111,8 +111,8 @@ fn write_checkpoint(files: &mut dyn Files, registry: &Registry) -> Result<Journa
 }
 
 impl Journal {
-    fn append(self, files: &mut dyn Files, save: &JournalEntry) -> Result<Self, FileError> {
-        let payload = minicbor::to_vec(save).expect("encoding into a Vec cannot fail");
+    fn append(self, files: &mut dyn Files, entry: &JournalEntry) -> Result<Self, FileError> {
+        let payload = minicbor::to_vec(entry).expect("encoding into a Vec cannot fail");
         let sum = checksum(self.last, &payload);
         let mut bytes = if self.bytes == 0 { self.last.to_le_bytes().to_vec() } else { Vec::new() };
         bytes.extend(u32::try_from(payload.len()).expect("registers are bounded").to_le_bytes());
@@ -184,8 +184,8 @@ pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry
     let Some(mut registry) = checksummed::read::<Registry>(files, name)? else { return Ok(None) };
     let Some((sum, _)) = checksummed::sum(files, name)? else { return Ok(None) };
     let journals = [REGISTERS_LOG, REGISTERS_LOG_COPY].map(|name| files.read(name).unwrap_or_default());
-    let saves = journals.iter().map(|journal| read_entries(journal, sum)).max_by_key(Vec::len).unwrap_or_default();
-    for JournalEntry { edits, committed } in saves {
+    let entries = journals.iter().map(|journal| read_entries(journal, sum)).max_by_key(Vec::len).unwrap_or_default();
+    for JournalEntry { edits, committed } in entries {
         if let Some(committed) = committed {
             election::settle(&mut registry.registers, committed);
         }
@@ -201,17 +201,17 @@ pub fn read(files: &(impl Files + ?Sized), name: &str) -> Result<Option<Registry
 #[doc(hidden)]
 pub fn fuzz(payloads: &[u8]) -> usize {
     let mut files = super::memory::MemoryFiles::default();
-    let mut ledger = RegistryWriter::new(Registry::default());
-    ledger.save(&mut files, &Registry::default()).expect("memory can be written");
+    let mut writer = RegistryWriter::new(Registry::default());
+    writer.save(&mut files, &Registry::default()).expect("memory can be written");
     let Ok(Some((sum, _))) = checksummed::sum(&files, REGISTERS) else { return 0 };
     let (mut journal, mut last, mut rest) = (sum.to_le_bytes().to_vec(), sum, payloads);
-    while let Some((length, behind)) = rest.split_first_chunk::<2>() {
-        let (payload, behind) = behind.split_at(usize::from(u16::from_le_bytes(*length)).min(behind.len()));
+    while let Some((length, tail)) = rest.split_first_chunk::<2>() {
+        let (payload, tail) = tail.split_at(usize::from(u16::from_le_bytes(*length)).min(tail.len()));
         last = checksum(last, payload);
         journal.extend(u32::try_from(payload.len()).expect("two bytes").to_le_bytes());
         journal.extend(last.to_le_bytes());
         journal.extend(payload);
-        rest = behind;
+        rest = tail;
     }
     files.append(REGISTERS_LOG, &journal).expect("memory can be written");
     files.append(REGISTERS_LOG_COPY, payloads).expect("memory can be written");
@@ -221,19 +221,19 @@ pub fn fuzz(payloads: &[u8]) -> usize {
 
 /// Reads the entries of a journal that continues the checkpoint with the checksum `sum`.
 fn read_entries(journal: &[u8], sum: u32) -> Vec<JournalEntry> {
-    let (mut saves, mut last) = (Vec::new(), sum);
-    let Some(mut rest) = journal.strip_prefix(&sum.to_le_bytes()[..]) else { return saves };
+    let (mut entries, mut last) = (Vec::new(), sum);
+    let Some(mut rest) = journal.strip_prefix(&sum.to_le_bytes()[..]) else { return entries };
     let word = |bytes: &[u8]| u32::from_le_bytes(bytes.try_into().expect("four bytes"));
-    while let Some((header, behind)) = rest.split_at_checked(HEADER_BYTES) {
+    while let Some((header, tail)) = rest.split_at_checked(HEADER_BYTES) {
         let length = usize::try_from(word(&header[..4])).unwrap_or(usize::MAX);
-        let Some((payload, behind)) = behind.split_at_checked(length) else { break };
+        let Some((payload, tail)) = tail.split_at_checked(length) else { break };
         let found = word(&header[4..]);
-        let save = (checksum(last, payload) == found).then(|| minicbor::decode::<JournalEntry>(payload).ok()).flatten();
-        let Some(save) = save else { break };
-        saves.push(save);
-        (last, rest) = (found, behind);
+        let entry = (checksum(last, payload) == found).then(|| minicbor::decode::<JournalEntry>(payload).ok()).flatten();
+        let Some(entry) = entry else { break };
+        entries.push(entry);
+        (last, rest) = (found, tail);
     }
-    saves
+    entries
 }
 
 fn apply(registers: &mut Registers, edit: Edit) -> bool {
@@ -281,8 +281,8 @@ mod tests {
 
     #[test]
     fn fuzz_target_reads_valid_frames() {
-        let save = JournalEntry { edits: vec![edit("a", &[], &register(1, "abc"))], committed: Some(Stamp::default()) };
-        let payload = minicbor::to_vec(save).expect("encodes");
+        let entry = JournalEntry { edits: vec![edit("a", &[], &register(1, "abc"))], committed: Some(Stamp::default()) };
+        let payload = minicbor::to_vec(entry).expect("encodes");
         let frame = [&u16::try_from(payload.len()).expect("short").to_le_bytes()[..], &payload].concat();
         assert_eq!(fuzz(&[&frame[..], &frame, b"\x05\x00nodes"].concat()), 2);
         assert_eq!((fuzz(b""), fuzz(b"\xff\xffx")), (0, 0));
@@ -291,11 +291,11 @@ mod tests {
     #[test]
     fn a_lease_renewed_every_two_seconds_for_a_day_writes_under_10_mb() {
         let mut files = MemoryFiles::default();
-        let mut ledger = RegistryWriter::new(Registry::default());
-        ledger.save(&mut files, &registry(0)).expect("writes");
+        let mut writer = RegistryWriter::new(Registry::default());
+        writer.save(&mut files, &registry(0)).expect("writes");
         let before = files.written();
         for n in 1..=43_200 {
-            ledger.save(&mut files, &registry(n)).expect("writes");
+            writer.save(&mut files, &registry(n)).expect("writes");
         }
         let written = files.written() - before;
         println!("a Lease renewed for a day: {written} bytes, {} each", written / 43_200);
@@ -306,7 +306,7 @@ mod tests {
     #[test]
     fn saves_survive_a_crash_at_any_operation() {
         let run = |files: &mut MemoryFiles| -> Option<u64> {
-            let mut ledger = RegistryWriter::new(Registry::default());
+            let mut writer = RegistryWriter::new(Registry::default());
             let mut last = None;
             for n in 0..6 {
                 let mut registry = registry(n);
@@ -315,17 +315,17 @@ mod tests {
                 if n >= 4 {
                     registry.registers.pop_last();
                 }
-                if ledger.save(files, &registry).is_err() {
+                if writer.save(files, &registry).is_err() {
                     break;
                 }
                 last = Some(n);
             }
             last
         };
-        let mut whole = MemoryFiles::default();
-        run(&mut whole);
+        let mut complete = MemoryFiles::default();
+        run(&mut complete);
         for torn in [0, 1, 40, 1_000] {
-            for at in 0..whole.operations() {
+            for at in 0..complete.operations() {
                 let mut files = MemoryFiles::default();
                 files.die_at(at);
                 let last = run(&mut files);
@@ -354,13 +354,13 @@ mod tests {
             registry
         };
         let run = |files: &mut MemoryFiles| -> Option<u64> {
-            let mut ledger = RegistryWriter::default();
-            (0..9).take_while(|n| ledger.save(files, &voter(*n)).is_ok()).last()
+            let mut writer = RegistryWriter::default();
+            (0..9).take_while(|n| writer.save(files, &voter(*n)).is_ok()).last()
         };
-        let mut whole = MemoryFiles::default();
-        assert_eq!(run(&mut whole), Some(8));
-        assert_eq!(found(&whole), Some(voter(8)));
-        for at in 0..whole.operations() {
+        let mut complete = MemoryFiles::default();
+        assert_eq!(run(&mut complete), Some(8));
+        assert_eq!(found(&complete), Some(voter(8)));
+        for at in 0..complete.operations() {
             let mut files = MemoryFiles::default();
             files.die_at(at);
             let last = run(&mut files);
@@ -376,9 +376,9 @@ mod tests {
     #[test]
     fn redundant_copies_survive_a_flipped_byte_or_lost_file() {
         let mut files = MemoryFiles::default();
-        let mut ledger = RegistryWriter::new(Registry::default());
+        let mut writer = RegistryWriter::new(Registry::default());
         for n in 0..4 {
-            ledger.save(&mut files, &registry(n)).expect("writes");
+            writer.save(&mut files, &registry(n)).expect("writes");
         }
         for name in [REGISTERS_LOG, REGISTERS_LOG_COPY] {
             for offset in 0..files.read(name).expect("is there").len() {
@@ -396,12 +396,12 @@ mod tests {
     #[test]
     fn failed_write_forces_a_checkpoint() {
         let mut files = MemoryFiles::default();
-        let mut ledger = RegistryWriter::new(Registry::default());
-        ledger.save(&mut files, &registry(0)).expect("writes");
+        let mut writer = RegistryWriter::new(Registry::default());
+        writer.save(&mut files, &registry(0)).expect("writes");
         for failing in 0..8 {
             files.fail_at(files.operations() + failing);
             let n = failing + 1;
-            while ledger.save(&mut files, &registry(n)).is_err() {}
+            while writer.save(&mut files, &registry(n)).is_err() {}
             files.repair();
             let after = files.copy();
             after.crash(0);

@@ -184,9 +184,9 @@ mod tests {
     use super::*;
 
     fn start(files: &MemoryFiles) -> (VoteWriter, Receiver<DiskReport>) {
-        let (reports, seen) = channel();
+        let (reports, reports_rx) = channel();
         let vote = Vote { incarnation: 3, ..Vote::default() };
-        (VoteWriter::spawn(files.clone(), vote, Registers::new(), false, move |r| drop(reports.send(r))), seen)
+        (VoteWriter::spawn(files.clone(), vote, Registers::new(), false, move |r| drop(reports.send(r))), reports_rx)
     }
 
     fn ballot(term: u64) -> Ballot {
@@ -206,26 +206,26 @@ mod tests {
     #[test]
     fn reported_save_survives_a_crash() {
         let files = MemoryFiles::default();
-        let (votes, seen) = start(&files);
+        let (votes, reports_rx) = start(&files);
         votes.save(SaveId(1), Some(ballot(7)), Some(registers(1)));
-        assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
+        assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
         files.crash(0);
         assert_eq!(vote(&files), Vote { incarnation: 3, ballot: Some(ballot(7)), term: Term(0) });
-        let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
-        assert_eq!((kept.voters, kept.registers), (ballot(7).voters, registers(1)));
+        let stored = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
+        assert_eq!((stored.voters, stored.registers), (ballot(7).voters, registers(1)));
     }
 
     #[test]
     fn ballot_and_registers_save_independently() {
         let files = MemoryFiles::default();
-        let (votes, seen) = start(&files);
+        let (votes, reports_rx) = start(&files);
         votes.save(SaveId(1), Some(ballot(1)), Some(registers(1)));
         votes.save(SaveId(2), None, Some(registers(2)));
         votes.save(SaveId(3), Some(ballot(9)), None);
-        while seen.recv().expect("a report") != DiskReport::Saved(SaveId(3)) {}
+        while reports_rx.recv().expect("a report") != DiskReport::Saved(SaveId(3)) {}
         assert_eq!(vote(&files).ballot, Some(ballot(9)));
-        let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
-        assert_eq!((kept.voters, kept.registers), (ballot(9).voters, registers(2)));
+        let stored = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
+        assert_eq!((stored.voters, stored.registers), (ballot(9).voters, registers(2)));
     }
 
     #[test]
@@ -237,26 +237,26 @@ mod tests {
                     Voters { term: Term(term), version: 1, members: members.clone().collect(), ..Voters::default() };
                 Ballot { term: Term(term), voters, ..Ballot::default() }
             };
-            let (votes, seen) = start(&files);
+            let (votes, reports_rx) = start(&files);
             votes.save(SaveId(1), Some(of(7)), Some(registers(1)));
-            assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
+            assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
             votes.save(SaveId(2), Some(of(8)), None);
-            assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(2)));
-            let kept = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
-            assert_eq!((kept.voters == of(8).voters, vote(&files).ballot), (written, Some(of(8))));
+            assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Saved(SaveId(2)));
+            let stored = registry::read(&files, REGISTERS).expect("is intact").expect("is there");
+            assert_eq!((stored.voters == of(8).voters, vote(&files).ballot), (written, Some(of(8))));
         }
     }
 
     #[test]
     fn full_disk_is_reported_once_and_retried() {
         let files = MemoryFiles::default();
-        let (votes, seen) = start(&files);
+        let (votes, reports_rx) = start(&files);
         files.fail_after(0);
         votes.save(SaveId(1), Some(ballot(1)), None);
-        assert!(matches!(seen.recv().expect("a report"), DiskReport::Failed(WriterKind::Votes, _)));
+        assert!(matches!(reports_rx.recv().expect("a report"), DiskReport::Failed(WriterKind::Votes, _)));
         files.repair();
-        assert_eq!(seen.recv().expect("a report"), DiskReport::Recovered(WriterKind::Votes));
-        assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
+        assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Recovered(WriterKind::Votes));
+        assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
         assert_eq!(vote(&files).ballot, Some(ballot(1)));
     }
 
@@ -264,19 +264,19 @@ mod tests {
     fn unsaved_vote_is_written_first() {
         let files = MemoryFiles::default();
         files.fail_after(0);
-        let (reports, seen) = channel();
+        let (reports, reports_rx) = channel();
         let vote_unsaved = Vote { incarnation: 9, ballot: Some(ballot(3)), ..Vote::default() };
         let votes = VoteWriter::spawn(files.clone(), vote_unsaved.clone(), Registers::new(), true, move |r| {
             drop(reports.send(r))
         });
         assert!(
-            matches!(seen.recv().expect("a report"), DiskReport::Failed(WriterKind::Votes, _)),
+            matches!(reports_rx.recv().expect("a report"), DiskReport::Failed(WriterKind::Votes, _)),
             "reported immediately"
         );
         votes.save(SaveId(1), None, Some(registers(1)));
         files.repair();
-        assert_eq!(seen.recv().expect("a report"), DiskReport::Recovered(WriterKind::Votes));
-        assert_eq!(seen.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
+        assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Recovered(WriterKind::Votes));
+        assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Saved(SaveId(1)));
         assert_eq!(vote(&files), vote_unsaved);
     }
 

@@ -89,15 +89,15 @@ impl<F: Files> Wal<F> {
         }
         unless_read_only(files.sync_dir())?;
         let mut segments = read_segments(&files)?;
-        let dead = take_superseded(&mut segments).into_iter().map(segment_name);
+        let superseded = take_superseded(&mut segments).into_iter().map(segment_name);
         let temp_files = files.list()?.into_iter().filter(|name| name.ends_with(".tmp"));
-        for name in dead.chain(temp_files) {
+        for name in superseded.chain(temp_files) {
             // On a read-only disk the file stays, which is harmless.
             let _ = files.remove(&name);
         }
         let recovered = recover(&mut segments);
         let unconfirmed = in_doubt(&segments, &recovered);
-        let old: Vec<_> = segments.iter().map(|(number, found)| (*number, found.end)).collect();
+        let old: Vec<_> = segments.iter().map(|(number, scan)| (*number, scan.end)).collect();
         let current = old.last().map_or(1, |(number, _)| number + 1);
         let segment_bytes = SEGMENT_BYTES;
         let (written, durable, name_synced, rewritten) = (0, 0, false, false);
@@ -170,9 +170,9 @@ impl<F: Files> Wal<F> {
     /// Returns any error from the file layer.
     pub fn probe(&mut self) -> io::Result<()> {
         const NAME: &str = "probe.tmp";
-        let tried = self.files.append(NAME, &[0; PROBE_BYTES]).and_then(|()| self.files.sync(NAME));
+        let result = self.files.append(NAME, &[0; PROBE_BYTES]).and_then(|()| self.files.sync(NAME));
         remove_if_exists(&mut self.files, NAME)?;
-        tried
+        result
     }
 
     /// Replaces the whole WAL with `records`, which must include everything still needed. A crash at any point leaves
@@ -195,8 +195,8 @@ impl<F: Files> Wal<F> {
         }
         self.replace(number, &bytes)?;
         self.unconfirmed.clear();
-        let dead = std::mem::replace(&mut self.old, vec![(number, bytes.len() as u64)]);
-        for (number, _) in dead {
+        let superseded = std::mem::replace(&mut self.old, vec![(number, bytes.len() as u64)]);
+        for (number, _) in superseded {
             remove_if_exists(&mut self.files, &segment_name(number))?;
         }
         self.files.sync_dir()
@@ -268,40 +268,40 @@ fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     let mut recovered = Recovered::default();
     // Segments that a compaction replaced do not count as missing.
     let compacted =
-        segments.first().filter(|(_, found)| found.header.as_ref().is_some_and(|preface| preface.compacted));
+        segments.first().filter(|(_, scan)| scan.header.as_ref().is_some_and(|header| header.compacted));
     let first = compacted.map_or(0, |(number, _)| *number);
     let listed_before =
-        segments.iter().filter_map(|(_, found)| found.header.as_ref()).flat_map(|p| p.earlier.iter().copied());
-    let mut promised = std::collections::BTreeMap::<u64, u64>::new();
-    for (number, good) in listed_before.filter(|(number, good)| *number >= first && *good > 0) {
-        let known = promised.entry(number).or_default();
-        *known = good.max(*known);
+        segments.iter().filter_map(|(_, scan)| scan.header.as_ref()).flat_map(|p| p.earlier.iter().copied());
+    let mut expected = std::collections::BTreeMap::<u64, u64>::new();
+    for (number, durable_len) in listed_before.filter(|(number, durable_len)| *number >= first && *durable_len > 0) {
+        let known = expected.entry(number).or_default();
+        *known = durable_len.max(*known);
     }
-    for (number, found) in segments {
+    for (number, scan) in segments {
         let name = segment_name(*number);
-        let listed = promised.remove(number);
-        let (sure, end) = (listed.map_or(found.synced_end, |good| good.max(found.synced_end)), found.end);
-        for gap in &found.gaps {
+        let listed = expected.remove(number);
+        let (durable_end, end) = (listed.map_or(scan.synced_end, |durable_len| durable_len.max(scan.synced_end)), scan.end);
+        for gap in &scan.gaps {
             let prefix = format!("{name}: {} bytes at offset {} are", gap.to - gap.from, gap.from);
             // Bytes past the length that a later header lists were abandoned by their writer.
-            if gap.from >= sure && (gap.torn || listed.is_some()) {
+            if gap.from >= durable_end && (gap.torn || listed.is_some()) {
                 recovered.torn.push(format!("{prefix} an unfinished write"));
-                found.end = found.end.min(gap.from);
+                scan.end = scan.end.min(gap.from);
             } else {
                 recovered.damage.push(DamagedRange { message: format!("{prefix} damaged"), bytes: gap.bytes.clone() });
             }
         }
-        let reported = found.gaps.last().is_some_and(|gap| gap.to > end);
-        if let Some(good) = listed.filter(|good| *good > end && !reported) {
-            let message = format!("{name}: its end is missing, from offset {end} to {good}");
+        let reported = scan.gaps.last().is_some_and(|gap| gap.to > end);
+        if let Some(durable_len) = listed.filter(|durable_len| *durable_len > end && !reported) {
+            let message = format!("{name}: its end is missing, from offset {end} to {durable_len}");
             recovered.damage.push(DamagedRange { message, bytes: Vec::new() });
         }
         // Later headers must not list bytes that were never known to be durable.
-        found.end = if sure > SEGMENT_MAGIC.len() as u64 { found.end.min(sure) } else { 0 };
-        recovered.records.append(&mut found.records);
+        scan.end = if durable_end > SEGMENT_MAGIC.len() as u64 { scan.end.min(durable_end) } else { 0 };
+        recovered.records.append(&mut scan.records);
     }
-    for (number, good) in promised {
-        let message = format!("{}: missing, {good} bytes", segment_name(number));
+    for (number, durable_len) in expected {
+        let message = format!("{}: missing, {durable_len} bytes", segment_name(number));
         recovered.damage.push(DamagedRange { message, bytes: Vec::new() });
     }
     recovered
@@ -349,8 +349,8 @@ fn read_segments(files: &(impl Files + ?Sized)) -> io::Result<Vec<(u64, SegmentS
 
 /// Removes the segments that a compaction has replaced from `segments`, and returns their numbers.
 fn take_superseded(segments: &mut Vec<(u64, SegmentScan)>) -> Vec<u64> {
-    let is_whole = |found: &SegmentScan| found.header.as_ref().is_some_and(|preface| preface.compacted);
-    let first = segments.iter().rposition(|(_, found)| is_whole(found)).unwrap_or_default();
+    let is_compacted = |scan: &SegmentScan| scan.header.as_ref().is_some_and(|header| header.compacted);
+    let first = segments.iter().rposition(|(_, scan)| is_compacted(scan)).unwrap_or_default();
     segments.drain(..first).map(|(number, _)| number).collect()
 }
 
@@ -433,10 +433,10 @@ mod tests {
         for offset in 0..size {
             let files = pristine.copy();
             assert!(files.damage("000000000001.log", offset));
-            let found = reopen(&files);
-            assert!(found.records.len() >= 7, "offset {offset}: {} records left", found.records.len());
-            assert!(found.records.iter().all(|r| all.contains(r)), "offset {offset}: an invented record");
-            assert!(found.records.len() == 8 || !found.damage.is_empty(), "offset {offset}: the loss is not reported");
+            let scan = reopen(&files);
+            assert!(scan.records.len() >= 7, "offset {offset}: {} records left", scan.records.len());
+            assert!(scan.records.iter().all(|r| all.contains(r)), "offset {offset}: an invented record");
+            assert!(scan.records.len() == 8 || !scan.damage.is_empty(), "offset {offset}: the loss is not reported");
         }
     }
 

@@ -311,12 +311,12 @@ mod tests {
     #[test]
     fn reported_batches_are_durable_and_in_order() {
         let files = MemoryFiles::default();
-        let (reports, seen) = channel();
+        let (reports, reports_rx) = channel();
         let log = Wal::open(files.clone()).expect("opens").0;
         let writer = WalWriter::spawn(log, move |r| drop(reports.send(r)));
         writer.write(append(1, false));
         writer.write(append(2, true));
-        let first = seen.recv().expect("a report");
+        let first = reports_rx.recv().expect("a report");
         assert!(matches!(first, DiskReport::Persisted(PersistId(2))), "{first:?}");
         files.crash(0);
         assert_eq!(records(&files), ["1", "2"]);
@@ -325,15 +325,15 @@ mod tests {
     #[test]
     fn full_disk_is_reported_once_and_retried() {
         let files = MemoryFiles::default();
-        let (reports, seen) = channel();
+        let (reports, reports_rx) = channel();
         let log = Wal::open(files.clone()).expect("opens").0;
         let writer = WalWriter::spawn(log, move |r| drop(reports.send(r)));
         files.fail_after(0);
         writer.write(append(1, true));
-        assert!(matches!(seen.recv().expect("a report"), DiskReport::Failed(WriterKind::Log, _)));
+        assert!(matches!(reports_rx.recv().expect("a report"), DiskReport::Failed(WriterKind::Log, _)));
         files.repair();
-        assert_eq!(seen.recv().expect("a report"), DiskReport::Persisted(PersistId(1)));
-        assert_eq!(seen.recv().expect("a report"), DiskReport::Recovered(WriterKind::Log));
+        assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Persisted(PersistId(1)));
+        assert_eq!(reports_rx.recv().expect("a report"), DiskReport::Recovered(WriterKind::Log));
         files.crash(0);
         assert_eq!(records(&files), ["1"]);
     }
@@ -341,7 +341,7 @@ mod tests {
     #[test]
     fn backlog_is_bounded_and_eventually_durable() {
         let files = MemoryFiles::default();
-        let (reports, seen) = channel();
+        let (reports, reports_rx) = channel();
         let mut state = WriterState::new(Wal::open(files.clone()).expect("opens").0, move |r| drop(reports.send(r)));
         files.fail_after(0);
         let large = |id: u64| WalJob::Append { id: PersistId(id), records: vec![vec![7; 1 << 20]], urgent: true };
@@ -354,28 +354,28 @@ mod tests {
                 state.bytes
             );
         }
-        assert!(matches!(seen.try_recv(), Ok(DiskReport::Failed(WriterKind::Log, _))));
+        assert!(matches!(reports_rx.try_recv(), Ok(DiskReport::Failed(WriterKind::Log, _))));
         state.make_due();
         state.flush();
-        assert!(seen.try_recv().is_err(), "reported once, and no compaction is requested while the disk is full");
+        assert!(reports_rx.try_recv().is_err(), "reported once, and no compaction is requested while the disk is full");
         // The probe succeeds, but the compaction then fails.
         files.repair();
         state.make_due();
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(DiskReport::CompactionNeeded));
-        let alive = || WalJob::Compact(vec![b"all".as_slice().into(), b"alive".as_slice().into()]);
+        assert_eq!(reports_rx.try_recv(), Ok(DiskReport::CompactionNeeded));
+        let compact_job = || WalJob::Compact(vec![b"all".as_slice().into(), b"alive".as_slice().into()]);
         files.fail_after(0);
-        state.enqueue(alive());
+        state.enqueue(compact_job());
         state.flush();
-        assert!(seen.try_recv().is_err(), "nothing is durable: {:?}", records(&files));
+        assert!(reports_rx.try_recv().is_err(), "nothing is durable: {:?}", records(&files));
         files.repair();
         state.make_due();
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(DiskReport::CompactionNeeded), "requested again");
-        state.enqueue(alive());
+        assert_eq!(reports_rx.try_recv(), Ok(DiskReport::CompactionNeeded), "requested again");
+        state.enqueue(compact_job());
         state.flush();
-        assert_eq!(seen.try_recv(), Ok(DiskReport::Persisted(PersistId(99))));
-        assert_eq!(seen.try_recv(), Ok(DiskReport::Recovered(WriterKind::Log)));
+        assert_eq!(reports_rx.try_recv(), Ok(DiskReport::Persisted(PersistId(99))));
+        assert_eq!(reports_rx.try_recv(), Ok(DiskReport::Recovered(WriterKind::Log)));
         state.enqueue(append(100, true));
         state.flush();
         files.crash(0);

@@ -69,19 +69,19 @@ pub struct Inbox {
 
 /// Creates a [`Handle`] and its [`Inbox`], with `snapshot` as the initial snapshot.
 pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
-    let (requests_in, requests) = mpsc::channel(REQUEST_QUEUE_LEN);
-    let (recoveries_in, recoveries) = mpsc::channel(1);
-    let (notes_in, notes) = mpsc::channel(REQUEST_QUEUE_LEN);
-    let (snapshot_in, snapshot) = watch::channel(snapshot);
-    let (routes_in, routes) = watch::channel(Arc::default());
-    let (partitions_in, partitions) = watch::channel(Arc::default());
-    let (orders_in, orders) = mpsc::channel(ORDER_QUEUE_LEN);
-    let (roll_in, trust_state) = watch::channel(Arc::default());
+    let (requests_tx, requests) = mpsc::channel(REQUEST_QUEUE_LEN);
+    let (recoveries_tx, recoveries) = mpsc::channel(1);
+    let (notes_tx, notes) = mpsc::channel(REQUEST_QUEUE_LEN);
+    let (snapshot_tx, snapshot) = watch::channel(snapshot);
+    let (routes_tx, routes) = watch::channel(Arc::default());
+    let (partitions_tx, partitions) = watch::channel(Arc::default());
+    let (orders_tx, orders) = mpsc::channel(ORDER_QUEUE_LEN);
+    let (trust_state_tx, trust_state) = watch::channel(Arc::default());
     let handle = Handle {
-        requests: requests_in,
-        recoveries: recoveries_in,
-        notes: notes_in,
-        orders: orders_in,
+        requests: requests_tx,
+        recoveries: recoveries_tx,
+        notes: notes_tx,
+        orders: orders_tx,
         trust_state,
         snapshot,
         routes,
@@ -94,10 +94,10 @@ pub fn channel(snapshot: Snapshot) -> (Handle, Inbox) {
             recoveries,
             notes,
             orders,
-            trust_state: roll_in,
-            snapshot: snapshot_in,
-            routes: routes_in,
-            partitions: partitions_in,
+            trust_state: trust_state_tx,
+            snapshot: snapshot_tx,
+            routes: routes_tx,
+            partitions: partitions_tx,
         },
     )
 }
@@ -118,15 +118,15 @@ impl Handle {
     /// Meant for rare conditions, and may skip snapshots: a busy node publishes thousands per second, and waking every
     /// task for each costs more than building them.
     pub async fn wait_until(&self, mut predicate: impl FnMut(&Snapshot) -> bool) -> Option<Snapshot> {
-        let (mut views, mut was_woken) = (self.snapshots(), false);
+        let (mut receiver, mut was_woken) = (self.snapshots(), false);
         loop {
-            if let Some(view) = Some(views.borrow_and_update().clone()).filter(&mut predicate) {
-                return Some(view);
+            if let Some(current) = Some(receiver.borrow_and_update().clone()).filter(&mut predicate) {
+                return Some(current);
             }
             if std::mem::replace(&mut was_woken, true) {
                 tokio::time::sleep(RECHECK_DELAY).await;
             }
-            views.changed().await.ok()?;
+            receiver.changed().await.ok()?;
         }
     }
 
@@ -152,9 +152,9 @@ impl Handle {
     /// # Errors
     /// Returns the reason the order was declined, and whether a retry may succeed.
     pub async fn order(&self, order: Order) -> OrderResult {
-        let (done_in, done) = oneshot::channel();
-        self.orders.send((order, done_in)).await.ok();
-        done.await.unwrap_or_else(|_| Err(Declined::transient("the agent is shutting down")))
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.orders.send((order, reply_tx)).await.ok();
+        reply_rx.await.unwrap_or_else(|_| Err(Declined::transient("the agent is shutting down")))
     }
 
     /// Sends an order to the leader without waiting. The order is dropped if the queue is full.
@@ -206,16 +206,16 @@ impl Handle {
     /// Returns a message if recovery is impossible, or if it is unsafe and `force` is not set.
     pub async fn recover(&self, force: bool) -> Result<String, String> {
         let stopping = |_| "the agent is shutting down".to_owned();
-        let (answer_in, answer) = oneshot::channel();
-        self.recoveries.send((force, answer_in)).await.map_err(|error| stopping(error.to_string()))?;
-        answer.await.map_err(|error| stopping(error.to_string()))?
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.recoveries.send((force, reply_tx)).await.map_err(|error| stopping(error.to_string()))?;
+        reply_rx.await.map_err(|error| stopping(error.to_string()))?
     }
 
     async fn request(&self, request: Request) -> CommitResult {
         let stopping = || Rejected::Unavailable { message: "the agent is shutting down".into() };
-        let (answer_in, answer) = oneshot::channel();
-        self.requests.send((request, answer_in)).await.map_err(|_| stopping())?;
-        answer.await.map_err(|_| stopping())?
+        let (reply_tx, reply_rx) = oneshot::channel();
+        self.requests.send((request, reply_tx)).await.map_err(|_| stopping())?;
+        reply_rx.await.map_err(|_| stopping())?
     }
 }
 
@@ -227,21 +227,21 @@ mod tests {
 
     #[tokio::test]
     async fn wait_until_skips_intermediate_snapshots() {
-        let (handle, door) = channel(Snapshot::default());
+        let (handle, inbox) = channel(Snapshot::default());
         let mut checks = 0;
-        let waiting = handle.wait_until(|view| {
+        let waiting = handle.wait_until(|current| {
             checks += 1;
-            view.revision() == Revision(1_000)
+            current.revision() == Revision(1_000)
         });
-        let showing = async {
+        let publishing = async {
             for revision in 1..=1_000 {
                 tokio::task::yield_now().await;
-                door.snapshot.send_replace(Snapshot::starting_at(Revision(revision)));
+                inbox.snapshot.send_replace(Snapshot::starting_at(Revision(revision)));
             }
         };
-        assert!(tokio::join!(waiting, showing).0.is_some());
+        assert!(tokio::join!(waiting, publishing).0.is_some());
         assert!(checks < 100, "{checks} checks");
-        drop(door);
+        drop(inbox);
         assert!(handle.wait_until(|_| false).await.is_none());
     }
 }

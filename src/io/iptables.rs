@@ -11,7 +11,7 @@ pub async fn allow_forwarding(link: &str) -> Result<(), FirewallError> {
     match out.ensure().await.and(back.ensure().await) {
         // Docker 29 and later can run without iptables, and then drops nothing.
         Err(FirewallError::Missing(error)) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
-        done => done,
+        result => result,
     }
 }
 
@@ -30,7 +30,7 @@ pub async fn revoke_forwarding(link: &str) -> Result<(), FirewallError> {
 }
 
 fn forward_rules(link: &str) -> [Rule; 2] {
-    ["-o", "-i"].map(|way| Rule::new("filter", "FORWARD", &format!("{way} {link} -j ACCEPT")))
+    ["-o", "-i"].map(|direction| Rule::new("filter", "FORWARD", &format!("{direction} {link} -j ACCEPT")))
 }
 
 /// An iptables rule.

@@ -49,15 +49,15 @@ pub fn open_path_nofollow(root: &Dir, path: &Path) -> io::Result<fs::File> {
 /// last, so that with `on_root_mismatch` a matching root proves that the rest is done.
 pub fn apply_fs_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
     let bits = |found: &fs::Metadata| found.mode() | if found.is_dir() { 0o2770 } else { 0o660 };
-    let is_given = |found: &fs::Metadata| found.is_symlink() || found.gid() == group && found.mode() == bits(found);
-    if trusts_root && is_given(&fs::metadata(dir)?) {
+    let has_group = |found: &fs::Metadata| found.is_symlink() || found.gid() == group && found.mode() == bits(found);
+    if trusts_root && has_group(&fs::metadata(dir)?) {
         return Ok(());
     }
     let root = open_root(dir)?;
-    let give = |path: &Path| {
+    let apply = |path: &Path| {
         let opened = open_path_nofollow(&root, &Path::new(".").join(path.strip_prefix(dir).unwrap_or(path)))?;
         let found = opened.metadata()?;
-        if !is_given(&found) {
+        if !has_group(&found) {
             chown(fd_path(&opened), None, Some(group))?;
             fs::set_permissions(fd_path(&opened), fs::Permissions::from_mode(bits(&found)))?;
         }
@@ -66,7 +66,7 @@ pub fn apply_fs_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<(
     let mut all = walkdir::WalkDir::new(dir).contents_first(true).into_iter();
     // Another pod may be deleting files concurrently.
     all.try_for_each(|entry| {
-        ignore_not_found(entry.map_err(io::Error::from).and_then(|entry| give(entry.path()))).map(drop)
+        ignore_not_found(entry.map_err(io::Error::from).and_then(|entry| apply(entry.path()))).map(drop)
     })
 }
 

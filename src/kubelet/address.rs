@@ -25,10 +25,10 @@ impl Addresses {
     /// Allocates an address for `pod`; `None` if the range is exhausted. The search starts after the last allocated
     /// address, which delays reuse: peers may still have a freed address in their caches.
     pub fn allocate(&mut self, pod: Uid) -> Option<Ipv4Addr> {
-        let (first, past) = self.bounds();
-        let from = if (first..past).contains(&(self.last + 1)) { self.last + 1 } else { first };
+        let (first, end) = self.bounds();
+        let from = if (first..end).contains(&(self.last + 1)) { self.last + 1 } else { first };
         let free =
-            (from..past).chain(first..from.min(past)).map(Ipv4Addr::from).find(|a| !self.allocated.contains_key(a))?;
+            (from..end).chain(first..from.min(end)).map(Ipv4Addr::from).find(|a| !self.allocated.contains_key(a))?;
         self.reserve(free, pod);
         Some(free)
     }
@@ -41,9 +41,9 @@ impl Addresses {
 
     /// Returns an error message if the range is exhausted.
     pub fn shortage(&self) -> Option<String> {
-        let (first, past) = self.bounds();
-        let held = self.allocated.keys().filter(|address| (first..past).contains(&u32::from(**address))).count();
-        let full = held >= usize::try_from(past.saturating_sub(first)).unwrap_or(usize::MAX);
+        let (first, end) = self.bounds();
+        let held = self.allocated.keys().filter(|address| (first..end).contains(&u32::from(**address))).count();
+        let full = held >= usize::try_from(end.saturating_sub(first)).unwrap_or(usize::MAX);
         full.then(|| format!("no free address in {}: {held} pods have one", self.range))
     }
 
@@ -76,8 +76,8 @@ mod tests {
     #[test]
     fn allocates_each_address_once_and_skips_reserved_ones() {
         let mut addresses = range("10.0.0.0/29");
-        let given: Vec<String> = (0..6).filter_map(|n| addresses.allocate(pod(n))).map(|a| a.to_string()).collect();
-        assert_eq!(given, ["10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6"]);
+        let allocated: Vec<String> = (0..6).filter_map(|n| addresses.allocate(pod(n))).map(|a| a.to_string()).collect();
+        assert_eq!(allocated, ["10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6"]);
     }
 
     #[test]
@@ -96,9 +96,9 @@ mod tests {
         let mut addresses = range("10.0.0.0/24");
         addresses.reserve("10.0.0.3".parse().unwrap(), pod(9));
         for n in 0..252 {
-            let given = addresses.allocate(pod(n));
-            assert_ne!(given, Some("10.0.0.3".parse().unwrap()));
-            assert_eq!(given.is_some(), n < 252, "252 are left");
+            let allocated = addresses.allocate(pod(n));
+            assert_ne!(allocated, Some("10.0.0.3".parse().unwrap()));
+            assert_eq!(allocated.is_some(), n < 252, "252 are left");
         }
         assert_eq!(addresses.allocate(pod(253)), None);
         assert_eq!(addresses.shortage().as_deref(), Some("no free address in 10.0.0.0/24: 253 pods have one"));

@@ -19,8 +19,8 @@ pub(super) type Refusal = (&'static str, String);
 
 /// Checks a new pod against the pods already admitted. Returns the rejection, if any.
 pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, Worker>, pod: &Pod) -> Option<Refusal> {
-    if let Some(one) = sysctls(pod.spec.as_ref()?).find(|one| !sysctl::is_allowed(&one.name, &config.options.sysctls)) {
-        return Some(("SysctlForbidden", format!("forbidden sysctl: {:?} not allowlisted", one.name)));
+    if let Some(entry) = sysctls(pod.spec.as_ref()?).find(|entry| !sysctl::is_allowed(&entry.name, &config.options.sysctls)) {
+        return Some(("SysctlForbidden", format!("forbidden sysctl: {:?} not allowlisted", entry.name)));
     }
     let mut node: Node = view.get(&Key::cluster(&kinds::NODE, &config.node))?.typed()?;
     // Taints and cordons, including the not-ready taints, only affect scheduling. They do not reject a bound pod.

@@ -16,29 +16,29 @@ impl Worker {
         self.dirty = true;
         self.has_runtime_state |= listed.is_some();
         self.sandboxed |= listed.is_some_and(|l| l.sandboxed);
-        let here = listed.is_some_and(|l| l.sandbox.is_some());
+        let in_sandbox = listed.is_some_and(|l| l.sandbox.is_some());
         self.set_sandbox(cx, listed.and_then(|l| l.sandbox.as_ref()));
         let containers: &[ListedContainer] = listed.map_or(&[], |l| &l.containers);
         for slot in &mut self.slots {
             let own: Vec<&ListedContainer> = containers.iter().filter(|c| c.name == slot.container.name).collect();
-            slot.adopt(&own, here, cx.now);
+            slot.adopt(&own, in_sandbox, cx.now);
             if let Some(run) = slot.running_mut() {
                 run.probes.cancel_all();
             }
         }
-        if let Some(seed) = self.initial_status.take() {
-            self.restore(cx, &seed);
+        if let Some(initial_status) = self.initial_status.take() {
+            self.restore(cx, &initial_status);
             self.check_resize();
         }
     }
 
     /// Restores, once, the state that only an earlier agent's pod status records.
-    fn restore(&mut self, cx: &Context<'_>, seed: &PodStatus) {
-        self.start_time = seed.start_time.as_ref().map(Wall::of);
-        self.restored_address = seed.pod_ip.as_deref().and_then(|ip| ip.parse().ok());
+    fn restore(&mut self, cx: &Context<'_>, initial_status: &PodStatus) {
+        self.start_time = initial_status.start_time.as_ref().map(Wall::of);
+        self.restored_address = initial_status.pod_ip.as_deref().and_then(|ip| ip.parse().ok());
         // The pod may have files on disk even if nothing is running.
-        self.has_runtime_state |= seed.start_time.is_some();
-        let lists = [&seed.container_statuses, &seed.init_container_statuses, &seed.ephemeral_container_statuses];
+        self.has_runtime_state |= initial_status.start_time.is_some();
+        let lists = [&initial_status.container_statuses, &initial_status.init_container_statuses, &initial_status.ephemeral_container_statuses];
         for status in lists.into_iter().flatten().flatten() {
             if let Some(slot) = self.slot_mut(&status.name) {
                 restore_slot(slot, status, cx.now);
@@ -48,8 +48,8 @@ impl Worker {
 }
 
 fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
-    let shown = status.container_id.as_deref().unwrap_or_default();
-    let id = slot::raw_id(shown).to_owned();
+    let published_id = status.container_id.as_deref().unwrap_or_default();
+    let id = slot::raw_id(published_id).to_owned();
     let attempt = u32::try_from(status.restart_count).unwrap_or_default();
     match slot.run.as_mut() {
         Some(run) if run.id == id && run.end.is_none() => {
@@ -77,7 +77,7 @@ fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
     }
     let last = status.last_state.as_ref().and_then(|s| s.terminated.clone());
     if let (None, Some(state)) = (&slot.last, last)
-        && state.container_id.as_deref().unwrap_or_default() != shown
+        && state.container_id.as_deref().unwrap_or_default() != published_id
     {
         let id = state.container_id.as_deref().map(slot::raw_id).unwrap_or_default().to_owned();
         slot.last = Some(PastRun { id, state });

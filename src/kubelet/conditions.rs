@@ -30,8 +30,8 @@ impl Transitions {
     }
 
     /// Retains only the conditions for which the predicate returns `true`.
-    pub fn retain(&mut self, is_there: impl Fn(&str) -> bool) {
-        self.0.retain(|name, _| is_there(name));
+    pub fn retain(&mut self, predicate: impl Fn(&str) -> bool) {
+        self.0.retain(|name, _| predicate(name));
     }
 
     /// Records a condition's status and returns its last transition time.

@@ -70,15 +70,15 @@ impl Worker {
     /// Returns whether the pod has finished: all containers have exited, or an init container has failed, and none of
     /// them will restart. Sidecars are ignored.
     pub fn has_ended(&self, now: Now) -> bool {
-        let over = |role: Role| {
+        let final_exit_codes = |role: Role| {
             let policy = self.policy();
             self.slots.iter().filter(move |s| s.role == role).map(move |s| {
                 let code = s.ended().map(|end| end.state.exit_code);
                 code.filter(|_| s.next(policy, now.mono) == NextStart::Never)
             })
         };
-        let main: Vec<_> = over(Role::Main).collect();
-        over(Role::Init).any(|code| code.is_some_and(|c| c != 0))
+        let main: Vec<_> = final_exit_codes(Role::Main).collect();
+        final_exit_codes(Role::Init).any(|code| code.is_some_and(|c| c != 0))
             || (!main.is_empty() && main.iter().all(Option::is_some))
     }
 
@@ -114,8 +114,8 @@ impl Worker {
         let deadline = cx.now.mono + self.grace();
         for i in 0..self.slots.len() {
             let slot = &mut self.slots[i];
-            let other = slot.running().is_some_and(|run| !run.hash.is_empty() && run.hash != slot.hash);
-            if other && slot.kill.is_none() {
+            let hash_changed = slot.running().is_some_and(|run| !run.hash.is_empty() && run.hash != slot.hash);
+            if hash_changed && slot.kill.is_none() {
                 slot.kill = Some(Kill { deadline, restart: RestartMode::Immediate });
                 let name = slot.name().to_owned();
                 let message = format!("Container {name} definition changed, will be restarted");
@@ -201,10 +201,10 @@ impl Worker {
     /// Resolves the pod's volumes. A missing source emits an Event and is retried after a backoff, or as soon as it
     /// appears.
     fn resolve_volumes(&mut self, cx: &mut Context<'_>, pod: &Pod) -> Option<Vec<VolumeSpec>> {
-        let subject = self.downward_api(cx, pod);
+        let downward = self.downward_api(cx, pod);
         let (issuer, node) = (cx.config.issuer.as_ref(), cx.config.node.as_str());
-        let mut mint = TokenMinter { issuer, node, now: cx.now, tokens: &mut self.volumes.tokens };
-        match volumes(cx.view, &subject, &mut mint) {
+        let mut minter = TokenMinter { issuer, node, now: cx.now, tokens: &mut self.volumes.tokens };
+        match volumes(cx.view, &downward, &mut minter) {
             Ok(volumes) => {
                 self.volumes.stale = false;
                 Some(volumes)
@@ -307,8 +307,8 @@ impl Worker {
         });
         match built {
             Ok(spec) => {
-                let doing = PendingStep::Start { container: name, attempt, hash: spec.hash.clone() };
-                Some((doing, PodStep::StartContainer(spec)))
+                let pending = PendingStep::Start { container: name, attempt, hash: spec.hash.clone() };
+                Some((pending, PodStep::StartContainer(spec)))
             }
             Err(message) => {
                 self.note_on(cx, &name, Warning, "Failed", format!("Error: {message}"));

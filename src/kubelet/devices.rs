@@ -80,14 +80,14 @@ pub(super) fn assign(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: U
     // Assign in reverse order: an init container exits before later containers start, so it reuses their devices first.
     for i in (0..slots.len()).rev() {
         let own = held(slots);
-        let mut offered = without(free.clone(), &own);
+        let mut candidates = without(free.clone(), &own);
         if slots[i].role == Role::Init {
-            offered.splice(..0, without(held(&slots[i + 1..]), &slots[i].devices));
+            candidates.splice(..0, without(held(&slots[i + 1..]), &slots[i].devices));
         } else {
-            offered.extend(without(own, &concurrent(slots)));
+            candidates.extend(without(own, &concurrent(slots)));
         }
         if let Some(refusal) =
-            count_by_resource(all).keys().find_map(|resource| take(&mut slots[i], resource, &offered))
+            count_by_resource(all).keys().find_map(|resource| take(&mut slots[i], resource, &candidates))
         {
             return Some(refusal);
         }
@@ -95,15 +95,15 @@ pub(super) fn assign(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: U
     None
 }
 
-fn take(slot: &mut ContainerSlot, resource: &str, offered: &[Device]) -> Option<Refusal> {
+fn take(slot: &mut ContainerSlot, resource: &str, candidates: &[Device]) -> Option<Refusal> {
     let wanted = usize::try_from(request(&slot.container, resource)?.value()).ok()?;
-    let lacks = wanted.saturating_sub(slot.devices.iter().filter(|device| device.resource == resource).count());
-    let found: Vec<Device> = offered.iter().filter(|device| device.resource == resource).take(lacks).cloned().collect();
+    let missing = wanted.saturating_sub(slot.devices.iter().filter(|device| device.resource == resource).count());
+    let found: Vec<Device> = candidates.iter().filter(|device| device.resource == resource).take(missing).cloned().collect();
     let available = found.len();
     slot.devices.extend(found);
     let why =
-        format!("requested number of devices unavailable for {resource}. Requested: {lacks}, Available: {available}");
-    (available < lacks).then_some(("UnexpectedAdmissionError", why))
+        format!("requested number of devices unavailable for {resource}. Requested: {missing}, Available: {available}");
+    (available < missing).then_some(("UnexpectedAdmissionError", why))
 }
 
 /// Returns the devices of the containers that run concurrently.

@@ -23,9 +23,9 @@ impl Env {
     /// # Errors
     /// Returns upstream's message for a missing source. The container then waits with reason
     /// `CreateContainerConfigError`.
-    pub fn of(view: &Snapshot, subject: &DownwardApi<'_>, container: &Container) -> Result<Self, String> {
-        let namespace = subject.pod.metadata.namespace.as_deref().unwrap_or_default();
-        let links = subject.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
+    pub fn of(view: &Snapshot, downward: &DownwardApi<'_>, container: &Container) -> Result<Self, String> {
+        let namespace = downward.pod.metadata.namespace.as_deref().unwrap_or_default();
+        let links = downward.pod.spec.as_ref().and_then(|s| s.enable_service_links).unwrap_or(true);
         let mut env = Self { own: Vec::new(), services: services(view, namespace, links) };
         for source in container.env_from.iter().flatten() {
             for (name, value) in env_from(view, namespace, source)? {
@@ -33,7 +33,7 @@ impl Env {
             }
         }
         for var in container.env.iter().flatten() {
-            if let Some(value) = env.value(view, subject, namespace, container, var)? {
+            if let Some(value) = env.value(view, downward, namespace, container, var)? {
                 env.set(var.name.clone(), value);
             }
         }
@@ -85,7 +85,7 @@ impl Env {
     fn value(
         &self,
         view: &Snapshot,
-        subject: &DownwardApi<'_>,
+        downward: &DownwardApi<'_>,
         namespace: &str,
         container: &Container,
         var: &EnvVar,
@@ -94,10 +94,10 @@ impl Env {
             return Ok(Some(self.expand(var.value.as_deref().unwrap_or_default())));
         };
         if let Some(field) = &from.field_ref {
-            return subject.field(&field.field_path).map(Some);
+            return downward.field(&field.field_path).map(Some);
         }
         if let Some(resource) = &from.resource_field_ref {
-            return subject.resource(resource, Some(container)).map(Some);
+            return downward.resource(resource, Some(container)).map(Some);
         }
         if let Some(r) = &from.config_map_key_ref {
             let optional = r.optional.unwrap_or(false);
@@ -209,7 +209,7 @@ mod tests {
             "metadata": {"name": "web", "namespace": "shop"}, "spec": {"containers": [container]},
         }))
         .unwrap();
-        let subject = DownwardApi {
+        let downward = DownwardApi {
             pod: &pod,
             node: "n1",
             pod_ip: Some([10, 0, 0, 7].into()),
@@ -217,7 +217,7 @@ mod tests {
             capacity: Capacity::default(),
         };
         let container = &pod.spec.as_ref().unwrap().containers[0];
-        Env::of(&world::view(objects), &subject, container).map(|env| env.variables())
+        Env::of(&world::view(objects), &downward, container).map(|env| env.variables())
     }
 
     fn config() -> Value {

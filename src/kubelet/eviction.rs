@@ -79,18 +79,18 @@ pub(super) fn has_storage_limit(spec: &PodSpec) -> bool {
 }
 
 /// Returns upstream's eviction message if the pod exceeds one of its storage limits.
-pub(super) fn over_limit(worker: &Worker, files: &DiskUsage) -> Option<String> {
+pub(super) fn over_limit(worker: &Worker, disk_usage: &DiskUsage) -> Option<String> {
     let spec = worker.spec().filter(|_| worker.holds_resources() && !worker.is_critical())?;
     let exceeds = |used: Option<&u64>, max: Quantity| !max.is_zero() && used.is_some_and(|used| bytes(*used) > max);
-    if let Some((name, max)) = volume_limits(spec).find(|(name, max)| exceeds(files.volumes.get(*name), *max)) {
+    if let Some((name, max)) = volume_limits(spec).find(|(name, max)| exceeds(disk_usage.volumes.get(*name), *max)) {
         return Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit \"{max}\"."));
     }
-    let all = files.volumes.values().chain(files.containers.values()).sum();
+    let all = disk_usage.volumes.values().chain(disk_usage.containers.values()).sum();
     if let Some(max) = fit::limits(spec).get(STORAGE).filter(|max| exceeds(Some(&all), **max)) {
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {max}."));
     }
     worker.slots.iter().find_map(|slot| {
-        let max = limit(&slot.container, STORAGE).filter(|max| exceeds(files.containers.get(slot.name()), *max))?;
+        let max = limit(&slot.container, STORAGE).filter(|max| exceeds(disk_usage.containers.get(slot.name()), *max))?;
         Some(format!("Container {} exceeded its local ephemeral storage limit \"{max}\".", slot.name()))
     })
 }

@@ -71,9 +71,9 @@ impl Worker {
         let lists = self.published.iter().flat_map(|status| {
             [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
         });
-        let shown = lists.flatten().flatten().filter_map(|container| container.container_id.as_deref().map(raw_id));
+        let published_ids = lists.flatten().flatten().filter_map(|container| container.container_id.as_deref().map(raw_id));
         let running = self.slots.iter().filter_map(|slot| Some(slot.running()?.id.as_str()));
-        shown.chain(running).map(str::to_owned).collect()
+        published_ids.chain(running).map(str::to_owned).collect()
     }
 
     /// Records that all of the pod's processes are gone, and allows its object to be deleted.

@@ -109,13 +109,13 @@ mod tests {
         .unwrap();
         let capacity = Capacity { cpus: 4, memory: 1 << 30 };
         let ip = "10.0.0.7".parse().unwrap();
-        let subject =
+        let downward =
             DownwardApi { pod: &pod, node: "n1", pod_ip: Some(ip), host_ip: "192.0.2.1".parse().unwrap(), capacity };
         let container = &pod.spec.as_ref().unwrap().containers[0];
         for (path, expected) in cases {
             let found = match path.as_str() {
-                Some(path) => subject.field(path),
-                None => subject.resource(&serde_json::from_value(path.clone()).unwrap(), Some(container)),
+                Some(path) => downward.field(path),
+                None => downward.resource(&serde_json::from_value(path.clone()).unwrap(), Some(container)),
             };
             assert_eq!(found.as_deref().map_err(String::as_str), *expected, "{path}");
         }

@@ -83,16 +83,16 @@ impl Worker {
         let name = self.slots[i].name().to_owned();
         let pod_grace = self.grace();
         let Some(run) = self.slots[i].running_mut() else { return };
-        let waited_for = run.probes.is_in_flight(kind);
-        let verdict = run.probes.record(cx.now.mono, kind, ok, cx.up);
-        if waited_for && !ok {
+        let was_in_flight = run.probes.is_in_flight(kind);
+        let outcome = run.probes.record(cx.now.mono, kind, ok, cx.up);
+        if was_in_flight && !ok {
             self.note_on(cx, &name, Warning, "Unhealthy", format!("{} probe failed: {message}", kind_name(kind)));
         }
-        if waited_for && ok && !message.is_empty() && self.slots[i].running().is_some_and(|r| r.probes.is_http(kind)) {
+        if was_in_flight && ok && !message.is_empty() && self.slots[i].running().is_some_and(|r| r.probes.is_http(kind)) {
             // The probe was redirected to another host, so its success says little about this container.
             self.note_on(cx, &name, Warning, "ProbeWarning", format!("{} probe warning: {message}", kind_name(kind)));
         }
-        if let ProbeOutcome::Restart(own) = verdict {
+        if let ProbeOutcome::Restart(own) = outcome {
             let grace = own.and_then(|secs| u64::try_from(secs).ok()).map_or(pod_grace, Duration::from_secs);
             let restart = self.restart_mode();
             self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, restart });

@@ -224,11 +224,11 @@ mod tests {
         assert_eq!(puller.step(&web, vec![], now), pull(false));
         assert!(puller.failed(&web, ImageError::PullFailed, "no route".into(), now));
         assert_eq!(puller.step(&web, vec![], now), None);
-        let shown = |puller: &Puller, secs| puller.waiting(&web, now + Duration::from_secs(secs)).map(|w| w.0);
-        assert_eq!(shown(&puller, 0), Some("ErrImagePull"));
-        assert_eq!(shown(&puller, 3), Some("ImagePullBackOff"));
+        let reason_at = |puller: &Puller, secs| puller.waiting(&web, now + Duration::from_secs(secs)).map(|w| w.0);
+        assert_eq!(reason_at(&puller, 0), Some("ErrImagePull"));
+        assert_eq!(reason_at(&puller, 3), Some("ImagePullBackOff"));
         assert_eq!(puller.step(&web, vec![], now + Duration::from_secs(10)), pull(true));
         puller.ready(None);
-        assert_eq!((puller.is_ready(), shown(&puller, 0)), (true, None));
+        assert_eq!((puller.is_ready(), reason_at(&puller, 0)), (true, None));
     }
 }

@@ -24,13 +24,13 @@ const TERMINATION_MESSAGE_PATH: &str = "/dev/termination-log";
 /// `CreateContainerConfigError`.
 pub(super) fn container_spec(
     view: &Snapshot,
-    subject: &DownwardApi<'_>,
+    downward: &DownwardApi<'_>,
     spec: &PodSpec,
     container: &Container,
     attempt: u32,
     image_user: Option<&str>,
 ) -> Result<ContainerSpec, String> {
-    let env = Env::of(view, subject, container)?;
+    let env = Env::of(view, downward, container)?;
     let expand = |texts: &Option<Vec<String>>| texts.iter().flatten().map(|t| env.expand(t)).collect();
     Ok(ContainerSpec {
         name: container.name.clone(),
@@ -42,8 +42,8 @@ pub(super) fn container_spec(
         working_dir: container.working_dir.clone().filter(|d| !d.is_empty()),
         mounts: mounts(spec, container, &env)?,
         propagation: propagation(container),
-        resources: resources(spec, container, subject.capacity),
-        security: security(subject.pod, spec, container, image_user)?,
+        resources: resources(spec, container, downward.capacity),
+        security: security(downward.pod, spec, container, image_user)?,
         stdin: container.stdin.unwrap_or(false),
         stdin_once: container.stdin_once.unwrap_or(false),
         tty: container.tty.unwrap_or(false),
@@ -56,7 +56,7 @@ pub(super) fn container_spec(
         env: env.variables(),
         devices: Vec::new(),
         at_most_once: false,
-        may_mount_data_dir: may_mount_data_dir(view, subject.pod),
+        may_mount_data_dir: may_mount_data_dir(view, downward.pod),
         pid_namespace_of: None,
     })
 }
@@ -81,7 +81,7 @@ pub(super) fn hash(container: &Container) -> String {
 }
 
 fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountSpec>, String> {
-    let is_only_read = |name: &str| {
+    let is_forced_read_only = |name: &str| {
         spec.volumes.iter().flatten().any(|v| v.name == name && (is_kubelet_written(v) || is_read_only(v)))
     };
     let mut mounts: Vec<MountSpec> = Vec::new();
@@ -96,7 +96,7 @@ fn mounts(spec: &PodSpec, container: &Container, env: &Env) -> Result<Vec<MountS
                 Some(expression) if !expression.is_empty() => check_sub_path(env.expand_all(expression)?)?,
                 _ => m.sub_path.clone().unwrap_or_default(),
             },
-            read_only: m.read_only.unwrap_or(false) || is_only_read(&m.name),
+            read_only: m.read_only.unwrap_or(false) || is_forced_read_only(&m.name),
         });
     }
     Ok(mounts)
@@ -142,8 +142,8 @@ fn security(of: &Pod, spec: &PodSpec, container: &Container, image_user: Option<
     }
     let capabilities = own.capabilities.clone().unwrap_or_default();
     let seccomp = own.seccomp_profile.clone().or(pod.seccomp_profile);
-    let armor = |of: Option<AppArmorProfile>| of.map(|of| profile(&of.type_, of.localhost_profile));
-    let apparmor = armor(own.app_armor_profile.clone()).or_else(|| apparmor_from_annotation(of, container));
+    let to_profile = |of: Option<AppArmorProfile>| of.map(|of| profile(&of.type_, of.localhost_profile));
+    let apparmor = to_profile(own.app_armor_profile.clone()).or_else(|| apparmor_from_annotation(of, container));
     Ok(SecuritySpec {
         user: match (user, group) {
             (Some(user), Some(group)) => Some(format!("{user}:{group}")),
@@ -160,7 +160,7 @@ fn security(of: &Pod, spec: &PodSpec, container: &Container, image_user: Option<
         host_pid: spec.host_pid == Some(true),
         host_ipc: spec.host_ipc == Some(true),
         seccomp: seccomp.map(|of| profile(&of.type_, of.localhost_profile)).unwrap_or_default(),
-        apparmor: apparmor.or_else(|| armor(pod.app_armor_profile)).unwrap_or_default(),
+        apparmor: apparmor.or_else(|| to_profile(pod.app_armor_profile)).unwrap_or_default(),
     })
 }
 
@@ -215,7 +215,7 @@ mod tests {
     fn build_of(image_user: Option<&str>, pod: &Value) -> Result<ContainerSpec, String> {
         let meta = json!({"name": "web", "namespace": "shop", "uid": "u1"});
         let pod: Pod = serde_json::from_value(json!({"metadata": meta, "spec": pod})).unwrap();
-        let subject = DownwardApi {
+        let downward = DownwardApi {
             pod: &pod,
             node: "n1",
             pod_ip: None,
@@ -223,7 +223,7 @@ mod tests {
             capacity: Capacity::default(),
         };
         let spec = pod.spec.as_ref().unwrap();
-        container_spec(&world::view(&[]), &subject, spec, &spec.containers[0], 3, image_user)
+        container_spec(&world::view(&[]), &downward, spec, &spec.containers[0], 3, image_user)
     }
 
     #[test]
@@ -258,8 +258,8 @@ mod tests {
         let mounts = json!([{"name": "a", "mountPath": "data"}, {"name": "b", "mountPath": "/x/"},
             {"name": "c", "mountPath": "//x"}]);
         let spec = build(&json!({"containers": [{"name": "web", "volumeMounts": mounts}]})).unwrap();
-        let places: Vec<_> = spec.mounts.iter().map(|m| (m.volume.as_str(), m.path.as_str())).collect();
-        assert_eq!(places, [("a", "/data"), ("c", "/x")]);
+        let mount_paths: Vec<_> = spec.mounts.iter().map(|m| (m.volume.as_str(), m.path.as_str())).collect();
+        assert_eq!(mount_paths, [("a", "/data"), ("c", "/x")]);
     }
 
     #[test]

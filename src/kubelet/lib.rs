@@ -300,11 +300,11 @@ impl Kubelet {
             worker.sync(now, view, entry);
             worker.check_claims(view, &self.config.node);
         }
-        let here = |worker: &Worker| {
+        let is_bound_here = |worker: &Worker| {
             let entry = view.by_uid_of(&kinds::POD, worker.pod.uid);
             entry.is_some_and(|e| e.node.as_ref() == Some(&self.config.node) && e.key == worker.key)
         };
-        self.workers.values_mut().filter(|w| !here(w)).for_each(|w| w.mark_deleted(now));
+        self.workers.values_mut().filter(|w| !is_bound_here(w)).for_each(|w| w.mark_deleted(now));
         self.apply_leases(now);
         if self.runtime != RuntimeState::Unknown {
             // The runtime's listing predates this pod, so the pod has no containers.
@@ -325,13 +325,13 @@ impl Kubelet {
                 self.workers.values_mut().for_each(Worker::cancel_exec_probes);
             }
             Observation::Gauged(gauges) => {
-                let volume_actions = self.pressure.on_gauges(now, &self.config.options, &gauges, &self.workers);
-                out.extend(volume_actions.into_iter().map(Output::Host));
+                let host_actions = self.pressure.on_gauges(now, &self.config.options, &gauges, &self.workers);
+                out.extend(host_actions.into_iter().map(Output::Host));
                 self.report.set_gauges(gauges, self.pressure.conditions());
             }
-            Observation::Measured(weights) => {
+            Observation::Measured(usage) => {
                 let mut cx = context(now, true, view, &self.config, self.capacity, &mut self.addresses, out);
-                for (uid, message) in self.pressure.on_usage(now.mono, &weights, &self.workers) {
+                for (uid, message) in self.pressure.on_usage(now.mono, &usage, &self.workers) {
                     let Some(worker) = self.workers.get_mut(&uid) else { continue };
                     worker.evict(&mut cx, "Evicted", message, now.mono + teardown::MIN_GRACE);
                 }
@@ -383,8 +383,8 @@ impl Kubelet {
 
     /// Runs resize admission on each pod whose requested resources differ from its allocation.
     fn resize(&mut self, now: Now, view: &Snapshot, out: &mut Vec<Output>) {
-        let asking = |w: &&Worker| w.resize.requested && w.in_flight.is_none() && w.holds_resources();
-        for uid in self.workers.values().filter(asking).map(|w| w.pod.uid).collect::<Vec<_>>() {
+        let wants_resize = |w: &&Worker| w.resize.requested && w.in_flight.is_none() && w.holds_resources();
+        for uid in self.workers.values().filter(wants_resize).map(|w| w.pod.uid).collect::<Vec<_>>() {
             let refusal = admission::resize_refusal(self.capacity, &self.workers, uid);
             let Some(worker) = self.workers.get_mut(&uid) else { continue };
             worker.allocate(
@@ -396,11 +396,11 @@ impl Kubelet {
 
     /// Blocks pods whose claims a force-deleted pod may still be writing to.
     fn block_claims_in_use(&mut self) {
-        let former = self.workers.values().filter(|w| w.object.is_none() && w.has_runtime_state);
-        let former: Vec<_> = former.map(|w| (w.pod.namespace.clone(), w.slot_known, w.volumes.claims.clone())).collect();
+        let force_deleted = self.workers.values().filter(|w| w.object.is_none() && w.has_runtime_state);
+        let force_deleted: Vec<_> = force_deleted.map(|w| (w.pod.namespace.clone(), w.slot_known, w.volumes.claims.clone())).collect();
         for Worker { pod, volumes, .. } in self.workers.values_mut() {
-            volumes.in_use = former.iter().any(|(namespace, known, theirs)| {
-                *namespace == pod.namespace && volumes.claims.iter().any(|claim| !known || theirs.contains(claim))
+            volumes.in_use = force_deleted.iter().any(|(namespace, known, their_claims)| {
+                *namespace == pod.namespace && volumes.claims.iter().any(|claim| !known || their_claims.contains(claim))
             });
         }
     }

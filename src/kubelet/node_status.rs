@@ -258,10 +258,10 @@ impl NodeReport {
 
 /// Joins the lost-record messages, up to `MAX_LOST_LISTED`.
 fn lost_records_message(all: &[String]) -> Option<String> {
-    let shown: Vec<&str> = all.iter().take(MAX_LOST_LISTED).map(String::as_str).collect();
+    let listed: Vec<&str> = all.iter().take(MAX_LOST_LISTED).map(String::as_str).collect();
     let more = all.len().saturating_sub(MAX_LOST_LISTED);
     let rest = if more > 0 { format!("; and {more} more") } else { String::new() };
-    (!all.is_empty()).then(|| shown.join("; ") + &rest)
+    (!all.is_empty()).then(|| listed.join("; ") + &rest)
 }
 
 /// Restores runtime information from an earlier agent's status, for use until the runtime responds.

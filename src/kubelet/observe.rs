@@ -117,9 +117,9 @@ impl Worker {
 
     /// Completes the in-flight pull of `image` and returns the name of its container.
     fn complete_pull(&mut self, image: &str) -> Option<String> {
-        let doing =
+        let pending =
             self.complete_step(|d| matches!(d, PendingStep::Image { image: expected, .. } if expected == image))?;
-        let PendingStep::Image { container, .. } = doing else { return None };
+        let PendingStep::Image { container, .. } = pending else { return None };
         // The manifest may name a different image by now.
         let slot = self.slot_mut(&container)?;
         (slot.container.image.as_deref() == Some(image)).then_some(container)
@@ -150,15 +150,15 @@ impl Worker {
         started: Wall,
     ) {
         let expected = |d: &PendingStep| matches!(d, PendingStep::Start { container, attempt: a, .. } if container == name && *a == attempt);
-        let settled = self.complete_step(expected);
+        let completed = self.complete_step(expected);
         let early = self.early_exit.take_if(|(early, _)| *early == id);
         let Some(i) = self.slots.iter().position(|s| s.name() == name) else { return };
         let slot = &mut self.slots[i];
         let known = slot.run.as_ref().is_some_and(|run| run.attempt >= attempt);
-        if known || (settled.is_none() && self.sandbox.is_none()) {
+        if known || (completed.is_none() && self.sandbox.is_none()) {
             return;
         }
-        let hash = match settled {
+        let hash = match completed {
             Some(PendingStep::Start { hash, .. }) => hash,
             _ => slot.hash.clone(),
         };

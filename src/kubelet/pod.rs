@@ -267,8 +267,8 @@ impl Worker {
     /// Republishes the status if the snapshot still differs long after the write, which may have been lost.
     fn check_published(&mut self, now: Now, status: &PodStatus) {
         const STATUS_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-        let settled = now.mono.since(self.published_at) > STATUS_WRITE_TIMEOUT;
-        if self.published_at != Mono::default() && settled && !self.is_published(status) {
+        let timed_out = now.mono.since(self.published_at) > STATUS_WRITE_TIMEOUT;
+        if self.published_at != Mono::default() && timed_out && !self.is_published(status) {
             self.published = None;
             self.dirty = true;
         }
@@ -350,8 +350,8 @@ impl Worker {
 
     /// Applies the admission result. A pod that has already started on this node is always admitted.
     pub fn admit(&mut self, cx: &mut Context<'_>, refusal: Option<Refusal>) {
-        let begun = self.has_runtime_state || self.slots.iter().any(|s| s.run.is_some());
-        match refusal.filter(|_| !begun) {
+        let started = self.has_runtime_state || self.slots.iter().any(|s| s.run.is_some());
+        match refusal.filter(|_| !started) {
             None => self.admitted = true,
             Some((reason, message)) => {
                 self.failure = Some((reason, format!("Pod was rejected: {message}")));
@@ -420,8 +420,8 @@ impl Worker {
     }
 
     /// Completes and returns the in-flight step if it satisfies the predicate.
-    pub fn complete_step(&mut self, is: impl Fn(&PendingStep) -> bool) -> Option<PendingStep> {
-        let in_flight = self.in_flight.take_if(|u| is(&u.pending))?;
+    pub fn complete_step(&mut self, predicate: impl Fn(&PendingStep) -> bool) -> Option<PendingStep> {
+        let in_flight = self.in_flight.take_if(|u| predicate(&u.pending))?;
         self.dirty = true;
         Some(in_flight.pending)
     }

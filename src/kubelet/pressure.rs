@@ -86,8 +86,8 @@ impl Pressure {
         if !images.is_empty() {
             actions.push(HostAction::RemoveImages(images));
         } else if now.mono >= self.next[1] {
-            let short = self.disks.iter().any(|disk| disk.shortage.is_some());
-            let measured = running().filter(|worker| short || worker.spec().is_some_and(eviction::has_storage_limit));
+            let under_pressure = self.disks.iter().any(|disk| disk.shortage.is_some());
+            let measured = running().filter(|worker| under_pressure || worker.spec().is_some_and(eviction::has_storage_limit));
             let pods: Vec<_> = measured.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
                 self.next[1] = now.mono + MEASURE_TIMEOUT;
@@ -121,8 +121,8 @@ impl Pressure {
 
     /// Handles measured pod usage. Returns the pods to evict, each with its message.
     pub fn on_usage(&mut self, now: Mono, usage: &PodUsage, workers: &BTreeMap<Uid, Worker>) -> Vec<(Uid, String)> {
-        let files = match usage {
-            PodUsage::Disk(files) => files,
+        let disk_usage = match usage {
+            PodUsage::Disk(disk_usage) => disk_usage,
             PodUsage::Memory(used) => {
                 self.next[0] = now;
                 return Vec::from_iter(self.memory.pick_victim(now, "memory", used, workers));
@@ -130,15 +130,15 @@ impl Pressure {
         };
         self.next[1] = now + DISK_MEASURE_INTERVAL;
         let over =
-            files.iter().filter_map(|(uid, files)| Some((*uid, eviction::over_limit(workers.get(uid)?, files)?)));
+            disk_usage.iter().filter_map(|(uid, disk_usage)| Some((*uid, eviction::over_limit(workers.get(uid)?, disk_usage)?)));
         let over: Vec<_> = over.collect();
         if !over.is_empty() {
             return over;
         }
         // Count only the usage on disks that are under pressure.
-        let short = self.disks.each_ref().map(|disk| disk.shortage.is_some());
-        let used = files.iter().map(|(uid, files)| {
-            let parts = [&files.volumes, &files.containers].into_iter().zip(short).filter(|(_, short)| *short);
+        let under_pressure = self.disks.each_ref().map(|disk| disk.shortage.is_some());
+        let used = disk_usage.iter().map(|(uid, disk_usage)| {
+            let parts = [&disk_usage.volumes, &disk_usage.containers].into_iter().zip(under_pressure).filter(|(_, under_pressure)| *under_pressure);
             (*uid, parts.flat_map(|(sizes, _)| sizes.values()).sum())
         });
         let used = used.collect();

@@ -294,9 +294,9 @@ mod tests {
         assert_eq!(due_kinds(&mut probes, &web, 107), [], "only one probe is in flight at a time");
         assert_eq!(probes.record(at(107), ProbeKind::Readiness, true, true), ProbeOutcome::Changed);
         assert!(probes.ready);
-        for (t, verdict) in [(107, ProbeOutcome::Nothing), (112, ProbeOutcome::Nothing), (117, ProbeOutcome::Changed)] {
+        for (t, outcome) in [(107, ProbeOutcome::Nothing), (112, ProbeOutcome::Nothing), (117, ProbeOutcome::Changed)] {
             assert_eq!(due_kinds(&mut probes, &web, t), [ProbeKind::Readiness]);
-            assert_eq!(probes.record(at(t), ProbeKind::Readiness, false, true), verdict);
+            assert_eq!(probes.record(at(t), ProbeKind::Readiness, false, true), outcome);
         }
         assert!(!probes.ready);
     }
@@ -315,10 +315,10 @@ mod tests {
     fn three_liveness_failures_request_one_restart() {
         let web = container(&json!({"livenessProbe": tcp()}));
         let mut probes = Probes::begin(&web, at(0), false, false);
-        for (t, verdict) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Restart(None))]
+        for (t, outcome) in [(2, ProbeOutcome::Nothing), (7, ProbeOutcome::Nothing), (12, ProbeOutcome::Restart(None))]
         {
             assert_eq!(due_kinds(&mut probes, &web, t), [ProbeKind::Liveness]);
-            assert_eq!(probes.record(at(t), ProbeKind::Liveness, false, true), verdict);
+            assert_eq!(probes.record(at(t), ProbeKind::Liveness, false, true), outcome);
         }
         assert_eq!((due_kinds(&mut probes, &web, 30), probes.due(true)), (vec![], None));
     }

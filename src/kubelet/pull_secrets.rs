@@ -43,16 +43,16 @@ fn entries(secret: &Secret) -> Option<Vec<(String, RegistryAuth)>> {
 }
 
 fn parse_auth(entry: &Value) -> Option<RegistryAuth> {
-    let Some(both) = entry["auth"].as_str().filter(|both| !both.is_empty()) else {
+    let Some(auth) = entry["auth"].as_str().filter(|auth| !auth.is_empty()) else {
         return Some(RegistryAuth {
             user: entry["username"].as_str()?.into(),
             password: entry["password"].as_str()?.into(),
         });
     };
     // The `base64` command wraps long lines.
-    let both = both.replace(['\r', '\n', '='], "");
-    let both = String::from_utf8(STANDARD_NO_PAD.decode(both).ok()?).ok()?;
-    both.split_once(':').map(|(user, password)| RegistryAuth { user: user.into(), password: password.into() })
+    let auth = auth.replace(['\r', '\n', '='], "");
+    let auth = String::from_utf8(STANDARD_NO_PAD.decode(auth).ok()?).ok()?;
+    auth.split_once(':').map(|(user, password)| RegistryAuth { user: user.into(), password: password.into() })
 }
 
 /// Splits a scope, which may be a registry API URL, into registry and path.

@@ -70,12 +70,12 @@ fn oom_score_adj(pod: &PodSpec, container: &Container, capacity: Capacity) -> i6
 /// if none has any requests or limits, otherwise Burstable.
 pub(super) fn qos_class(pod: &PodSpec) -> &'static str {
     let all = || pod.init_containers.iter().flatten().chain(&pod.containers);
-    let asks = |c: &Container, r: &str| [limit(c, r), request(c, r)].into_iter().flatten().any(|q| !q.is_zero());
-    if !all().any(|c| asks(c, "cpu") || asks(c, "memory")) {
+    let is_set = |c: &Container, r: &str| [limit(c, r), request(c, r)].into_iter().flatten().any(|q| !q.is_zero());
+    if !all().any(|c| is_set(c, "cpu") || is_set(c, "memory")) {
         return "BestEffort";
     }
-    let bound = |c: &Container, r: &str| limit(c, r).is_some_and(|l| !l.is_zero() && request(c, r) == Some(l));
-    if all().all(|c| bound(c, "cpu") && bound(c, "memory")) { "Guaranteed" } else { "Burstable" }
+    let is_guaranteed = |c: &Container, r: &str| limit(c, r).is_some_and(|l| !l.is_zero() && request(c, r) == Some(l));
+    if all().all(|c| is_guaranteed(c, "cpu") && is_guaranteed(c, "memory")) { "Guaranteed" } else { "Burstable" }
 }
 
 #[cfg(test)]

@@ -81,9 +81,9 @@ impl Kubelet {
     /// Returns the run-lease expiry of each at-most-once pod, or time zero for a pod without a lease. Omits pods that
     /// have finished and been cleaned up.
     pub fn deadlines(&self) -> BTreeMap<Uid, Mono> {
-        let left = |worker: &&Worker| !worker.terminal || worker.sandboxed;
-        let held = self.workers.values().filter(|worker| worker.slot.is_some() && worker.leased).filter(left);
-        held.map(|worker| (worker.pod.uid, worker.lease.unwrap_or_default())).collect()
+        let is_pending = |worker: &&Worker| !worker.terminal || worker.sandboxed;
+        let at_most_once = self.workers.values().filter(|worker| worker.slot.is_some() && worker.leased).filter(is_pending);
+        at_most_once.map(|worker| (worker.pod.uid, worker.lease.unwrap_or_default())).collect()
     }
 }
 

@@ -31,8 +31,8 @@ pub(super) fn sandbox_spec(
     let aliases = spec.host_aliases.iter().flatten();
     host_aliases.extend(aliases.map(|a| (a.ip.clone(), a.hostnames.clone().unwrap_or_default())));
     // Filter again: a pod started by an older agent did not pass sysctl admission.
-    let allowed = sysctls(spec).filter(|one| sysctl::is_allowed(&one.name, &config.options.sysctls));
-    let sysctls = allowed.map(|one| (sysctl::dotted(&one.name), one.value.clone())).collect();
+    let allowed = sysctls(spec).filter(|entry| sysctl::is_allowed(&entry.name, &config.options.sysctls));
+    let sysctls = allowed.map(|entry| (sysctl::dotted(&entry.name), entry.value.clone())).collect();
     SandboxSpec { hostname, address, dns: dns(config, namespace, spec), volumes, host_aliases, at_most_once: false, sysctls }
 }
 
@@ -44,8 +44,8 @@ pub(super) fn sysctls(spec: &PodSpec) -> impl Iterator<Item = &Sysctl> {
 fn hostname(pod: &Pod, spec: &PodSpec) -> String {
     let name = spec.hostname.as_deref().filter(|h| !h.is_empty());
     let name = name.or(pod.metadata.name.as_deref()).unwrap_or_default();
-    let cut: String = name.chars().take(HOSTNAME_MAX).collect();
-    cut.trim_end_matches(['-', '.']).to_owned()
+    let truncated: String = name.chars().take(HOSTNAME_MAX).collect();
+    truncated.trim_end_matches(['-', '.']).to_owned()
 }
 
 /// Builds the resolv.conf that `dnsPolicy` and `dnsConfig` ask for.

@@ -31,8 +31,8 @@ impl Shutdown {
     /// Stops the ordinary pods, then the critical ones once the ordinary pods have exited or run out of time.
     pub fn advance(self, cx: &mut Context<'_>, workers: &mut BTreeMap<Uid, Worker>) {
         let others_run = workers.values().any(|w| !w.is_critical() && w.is_running()) && cx.now.mono < self.ordinary;
-        let begun = |w: &Worker| w.halted || w.is_inactive() || w.teardown.is_some();
-        for worker in workers.values_mut().filter(|w| !(begun(w) || others_run && w.is_critical())) {
+        let already_stopping = |w: &Worker| w.halted || w.is_inactive() || w.teardown.is_some();
+        for worker in workers.values_mut().filter(|w| !(already_stopping(w) || others_run && w.is_critical())) {
             let deadline = if worker.is_critical() { self.critical } else { self.ordinary };
             let deadline = deadline.min(cx.now.mono + worker.grace());
             (worker.halted, worker.dirty) = (true, true);

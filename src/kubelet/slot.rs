@@ -381,8 +381,8 @@ pub(super) fn status_id(id: &str) -> String {
 }
 
 /// Strips the scheme from a container ID in a pod status.
-pub(super) fn raw_id(shown: &str) -> &str {
-    shown.split_once("://").map_or(shown, |(_, id)| id)
+pub(super) fn raw_id(prefixed: &str) -> &str {
+    prefixed.split_once("://").map_or(prefixed, |(_, id)| id)
 }
 
 /// Converts an exit to a terminated container state.

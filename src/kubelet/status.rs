@@ -78,7 +78,7 @@ impl Worker {
     /// This runs twice per probe, so only statuses that differ as structs are serialized.
     pub fn is_published(&self, status: &PodStatus) -> bool {
         let json = |status| serde_json::to_value(status).ok();
-        self.published.as_ref().is_some_and(|shown| shown == status || json(shown) == json(status))
+        self.published.as_ref().is_some_and(|published| published == status || json(published) == json(status))
     }
 
     fn status(&mut self, cx: &Context<'_>, pod: &Pod) -> PodStatus {
@@ -97,10 +97,10 @@ impl Worker {
         }
         let phase = self.phase(cx);
         let ended = matches!(phase, "Succeeded" | "Failed");
-        let seen = self.sandbox.is_some() || self.slots.iter().any(|s| s.run.is_some());
+        let was_started = self.sandbox.is_some() || self.slots.iter().any(|s| s.run.is_some());
         let pod_ip = match (self.host_network(), self.address) {
             (true, _) => Some(cx.config.host_address.to_string()),
-            (false, Some(address)) => Some(address.to_string()).filter(|_| seen),
+            (false, Some(address)) => Some(address.to_string()).filter(|_| was_started),
             // The sandbox may have been removed before the terminal status was persisted.
             (false, None) => self.restored_address.filter(|_| ended).map(|a| a.to_string()),
         };
@@ -133,8 +133,8 @@ impl Worker {
             if self.failure.is_some() {
                 return "Failed";
             }
-            let leaving = self.teardown.is_some() && ran;
-            if leaving || self.has_ended(cx.now) {
+            let stopping = self.teardown.is_some() && ran;
+            if stopping || self.has_ended(cx.now) {
                 let unfinished = |s: &ContainerSlot| s.ended().is_none() || failed(s);
                 return if mains().any(unfinished) { "Failed" } else { "Succeeded" };
             }
@@ -147,16 +147,16 @@ impl Worker {
         let policy = self.policy();
         let stops = self.terminal || self.failure.is_some() || self.teardown.is_some() || self.has_ended(cx.now);
         let has_init = self.slots.iter().any(|s| matches!(s.role, Role::Init | Role::Sidecar));
-        let leaving = self.is_stopping();
+        let stopping = self.is_stopping();
         let pod = self.full_name();
         let unleased = !self.may_run(cx.now);
         let slot = &self.slots[i];
-        let waits = if unleased && slot.running().is_none() {
+        let waiting_state = if unleased && slot.running().is_none() {
             Some((wait_state(NO_LEASE, Some(NO_LEASE_MESSAGE.into())), None))
         } else {
             waiting(slot, policy, &pod, cx, has_init)
         };
-        let (waiting, until) = match waits {
+        let (waiting, until) = match waiting_state {
             Some((waiting, until)) if !(stops && slot.run.is_some()) => (Some(waiting), until),
             _ => (None, None),
         };
@@ -175,7 +175,7 @@ impl Worker {
             image_id: run.map(|r| r.image_id.clone()).unwrap_or_default(),
             last_state: Some(last.map(ended).unwrap_or_default()),
             name: slot.name().to_owned(),
-            ready: !leaving
+            ready: !stopping
                 && match slot.role {
                     Role::Init => slot.completed(),
                     Role::Sidecar | Role::Main => slot.ready(),
@@ -285,9 +285,9 @@ impl Worker {
     }
 
     fn unready(&self) -> Option<(String, Option<String>)> {
-        let leaving = self.is_stopping();
+        let stopping = self.is_stopping();
         let counts = |s: &&ContainerSlot| matches!(s.role, Role::Sidecar | Role::Main);
-        let unready = || self.slots.iter().filter(counts).filter(move |s| leaving || !s.ready());
+        let unready = || self.slots.iter().filter(counts).filter(move |s| stopping || !s.ready());
         unready().next()?;
         let message = format!("containers with unready status: {}", names(unready()));
         Some(("ContainersNotReady".into(), Some(message)))

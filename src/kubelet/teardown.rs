@@ -79,28 +79,28 @@ impl Worker {
             Some(_) => true,
         };
         // Hooks run concurrently with the in-flight step.
-        let hooked = self.slots.iter().any(|s| s.running().is_some_and(|r| r.pre_stop != Hook::Idle));
-        let settled = forced || self.run_pre_stop_hooks(cx, teardown.deadline);
-        if wait || !settled {
+        let ran_hook = self.slots.iter().any(|s| s.running().is_some_and(|r| r.pre_stop != Hook::Idle));
+        let hooks_done = forced || self.run_pre_stop_hooks(cx, teardown.deadline);
+        if wait || !hooks_done {
             return;
         }
         if !forced && self.in_flight.is_none() && self.stop_before_sidecars(cx, teardown.deadline) {
             return;
         }
-        let min_grace = if hooked { MIN_GRACE_AFTER_HOOK } else { MIN_GRACE };
+        let min_grace = if ran_hook { MIN_GRACE_AFTER_HOOK } else { MIN_GRACE };
         let grace = teardown.deadline.since(cx.now.mono).max(min_grace);
         let pending = PendingStep::RemovePod { deadline: teardown.deadline };
         self.begin(cx, pending, PodStep::RemovePod { grace });
     }
 
     fn run_pre_stop_hooks(&mut self, cx: &mut Context<'_>, deadline: Mono) -> bool {
-        let mut settled = true;
+        let mut hooks_done = true;
         for i in 0..self.slots.len() {
             if self.slots[i].running().is_some() {
-                settled &= self.pre_stop(cx, i, deadline);
+                hooks_done &= self.pre_stop(cx, i, deadline);
             }
         }
-        settled
+        hooks_done
     }
 
     /// Stops the next main container while a sidecar is still running. Returns whether it sent a step.
@@ -138,8 +138,8 @@ impl Worker {
 
     /// Resends `Output::Finished` if the object still exists and has no finalizers.
     fn resend_finished(&mut self, cx: &mut Context<'_>, finished: Mono) {
-        let held = self.object.as_ref().is_some_and(|p| p.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty()));
-        if held {
+        let has_finalizers = self.object.as_ref().is_some_and(|p| p.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty()));
+        if has_finalizers {
             return;
         }
         if cx.now.mono < finished + FINISHED_RESEND_INTERVAL {

@@ -54,13 +54,13 @@ impl TokenMinter<'_> {
         &mut self,
         view: &Snapshot,
         pod: &Pod,
-        wanted: &ServiceAccountTokenProjection,
+        projection: &ServiceAccountTokenProjection,
     ) -> Result<String, String> {
         let issuer = self.issuer.ok_or("this node does not issue service account tokens")?;
         let account = account(view, pod)?;
         let uid = account.uid.to_string();
-        let (audience, life) = audience_and_lifetime(wanted);
-        let key = (audience.clone(), life.as_secs());
+        let (audience, lifetime) = audience_and_lifetime(projection);
+        let key = (audience.clone(), lifetime.as_secs());
         if let Some(known) = self.tokens.0.get(&key)
             && known.account == uid
             && self.now.mono < known.renew
@@ -79,9 +79,9 @@ impl TokenMinter<'_> {
             secret: None,
             serviceaccount: of(account),
         };
-        let claims = Claims::new(issuer.id(), kubernetes, vec![audience], self.now.wall, Some(life));
+        let claims = Claims::new(issuer.id(), kubernetes, vec![audience], self.now.wall, Some(lifetime));
         let text = issuer.sign(&claims);
-        let renew = self.now.mono + (life * 4 / 5).min(MAX_TOKEN_AGE);
+        let renew = self.now.mono + (lifetime * 4 / 5).min(MAX_TOKEN_AGE);
         self.tokens.0.insert(key, Token { text: text.clone(), account: uid, renew });
         Ok(text)
     }

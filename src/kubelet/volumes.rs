@@ -23,17 +23,17 @@ const DEFAULT_MODE: i32 = 0o644;
 /// Returns the `FailedMount` message for a missing or unsupported source.
 pub(super) fn volumes(
     view: &Snapshot,
-    subject: &DownwardApi<'_>,
-    mint: &mut TokenMinter<'_>,
+    downward: &DownwardApi<'_>,
+    minter: &mut TokenMinter<'_>,
 ) -> Result<Vec<VolumeSpec>, String> {
-    let spec = subject.pod.spec.as_ref();
+    let spec = downward.pod.spec.as_ref();
     let volumes = spec.and_then(|s| s.volumes.as_ref()).into_iter().flatten();
     volumes
         .filter(|volume| !is_persistent(volume))
         .map(|volume| {
-            let source = source(view, subject, mint, volume)
+            let source = source(view, downward, minter, volume)
                 .map_err(|e| format!("MountVolume.SetUp failed for volume {:?} : {e}", volume.name))?;
-            Ok(VolumeSpec { name: volume.name.clone(), source, group: fs_group(subject.pod) })
+            Ok(VolumeSpec { name: volume.name.clone(), source, group: fs_group(downward.pod) })
         })
         .collect()
 }
@@ -117,7 +117,7 @@ pub fn secrets_of(view: &Snapshot, entry: &skein_state::store::Entry) -> BTreeSe
 fn source(
     view: &Snapshot,
     downward: &DownwardApi<'_>,
-    mint: &mut TokenMinter<'_>,
+    minter: &mut TokenMinter<'_>,
     volume: &Volume,
 ) -> Result<VolumeSource, String> {
     let files = FileResolver { view, downward };
@@ -138,7 +138,7 @@ fn source(
         files.of_pod(v.items.as_deref(), v.default_mode)
     } else if let Some(v) = &volume.projected {
         let sources = v.sources.iter().flatten();
-        let parts: Result<Vec<_>, _> = sources.map(|s| files.of_projection(s, mint, v.default_mode)).collect();
+        let parts: Result<Vec<_>, _> = sources.map(|s| files.of_projection(s, minter, v.default_mode)).collect();
         parts.map(|parts| parts.into_iter().flatten().collect())
     } else {
         Err(format!("volume type {} is not supported", kind_of(volume)))
@@ -149,8 +149,8 @@ fn source(
         files.iter_mut().for_each(|file| file.mode |= 0o440);
     }
     // The API rejects such paths, but an object that bypassed it must not escape the volume either.
-    let leaves = |f: &&FileSpec| f.path.starts_with('/') || f.path.split('/').any(|part| part == "..");
-    match files.iter().find(leaves) {
+    let escapes = |f: &&FileSpec| f.path.starts_with('/') || f.path.split('/').any(|part| part == "..");
+    match files.iter().find(escapes) {
         Some(file) => Err(format!("invalid path: must be relative and not contain '..': {}", file.path)),
         None => Ok(VolumeSource::Files { files, secret: is_secret(volume) }),
     }
@@ -214,7 +214,7 @@ impl FileResolver<'_> {
     fn of_projection(
         &self,
         source: &VolumeProjection,
-        mint: &mut TokenMinter<'_>,
+        minter: &mut TokenMinter<'_>,
         mode: Option<i32>,
     ) -> Result<Vec<FileSpec>, String> {
         if let Some(s) = &source.config_map {
@@ -224,7 +224,7 @@ impl FileResolver<'_> {
         } else if let Some(s) = &source.downward_api {
             self.of_pod(s.items.as_deref(), mode)
         } else if let Some(s) = &source.service_account_token {
-            let token = mint.token(self.view, self.downward.pod, s)?;
+            let token = minter.token(self.view, self.downward.pod, s)?;
             Ok(vec![FileSpec { path: s.path.clone(), bytes: token.into_bytes(), mode: mode_bits(None, mode) }])
         } else {
             Err("projected source clusterTrustBundle is not supported".to_owned())
@@ -294,7 +294,7 @@ mod tests {
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"namespace": "shop", "name": "s"},
                 "data": {"word": "aHVzaA=="}}),
         ]);
-        let subject = DownwardApi {
+        let downward = DownwardApi {
             pod: &pod,
             node: "n1",
             pod_ip: None,
@@ -302,8 +302,8 @@ mod tests {
             capacity: Capacity::default(),
         };
         let mut tokens = Tokens::default();
-        let mut mint = TokenMinter { issuer: None, node: "n1", now: Now::default(), tokens: &mut tokens };
-        volumes(&view, &subject, &mut mint).map(|mut v| v.remove(0))
+        let mut minter = TokenMinter { issuer: None, node: "n1", now: Now::default(), tokens: &mut tokens };
+        volumes(&view, &downward, &mut minter).map(|mut v| v.remove(0))
     }
 
     fn files(list: &[(&str, &str, u32)]) -> Result<VolumeSource, String> {

@@ -82,15 +82,15 @@ impl InputOrder {
     }
 
     fn next_urgent(&mut self, poll: &mut impl FnMut(Source) -> Option<Input>) -> Option<Input> {
-        let timely = [Source::Control, Source::Runtime, Source::Timer];
+        let time_critical = [Source::Control, Source::Runtime, Source::Timer];
         if self.disk_served
-            && let Some(input) = timely.into_iter().find_map(&mut *poll)
+            && let Some(input) = time_critical.into_iter().find_map(&mut *poll)
         {
             return Some(input);
         }
         let report = poll(Source::Disk);
         self.disk_served = report.is_some();
-        report.or_else(|| timely.into_iter().find_map(poll))
+        report.or_else(|| time_critical.into_iter().find_map(poll))
     }
 }
 

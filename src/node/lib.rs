@@ -285,11 +285,11 @@ impl Node {
     /// Returns the role in which this node may run the controllers now, or `None` if it may not.
     fn may_act(&mut self, now: Now) -> Option<ActingAs> {
         let acting_as = self.cluster.acting_as()?;
-        let able = !self.cluster.must_yield(now, acting_as)
+        let is_able = !self.cluster.must_yield(now, acting_as)
             && !self.must_catch_up(now)
             && !self.cluster.peers.is_too_old(&self.ledger.store)
             && self.host.health.check(&self.ledger.name).is_ok();
-        able.then_some(acting_as)
+        is_able.then_some(acting_as)
     }
 
     /// Returns whether this node may have lost records that its peers still hold, and so must not make decisions yet.
@@ -341,16 +341,16 @@ impl Node {
     }
 
     fn dispatch(&mut self, now: Now, events: &[Arc<WatchEvent>]) {
-        let decides = self.cluster.acting_as().is_some();
+        let is_acting = self.cluster.acting_as().is_some();
         if self.leader_tasks.work.take_resync_request() {
-            if decides {
+            if is_acting {
                 self.leader_tasks.resync();
             }
             self.host.resync(now, &mut self.ledger);
         }
         for event in events {
             self.cluster.on_event(now, &self.ledger.store, event);
-            if decides {
+            if is_acting {
                 self.leader_tasks.on_event(now, self.ledger.store.snapshot(), event);
             }
             self.leader_tasks.rebalancing.on_event(now.mono, event);

@@ -59,8 +59,8 @@ impl Recorder {
 impl Ledger {
     /// Records `note` as an Event.
     pub(super) fn note(&mut self, now: Now, note: &Note) {
-        let known = fingerprint_of(note);
-        let folded = self.recorder.events.get(&known).and_then(|(key, _)| {
+        let fingerprint = fingerprint_of(note);
+        let aggregated = self.recorder.events.get(&fingerprint).and_then(|(key, _)| {
             let entry = self.store.snapshot().get(key)?;
             Some(Change::Update {
                 key: key.clone(),
@@ -68,7 +68,7 @@ impl Ledger {
                 when: Precondition::default(),
             })
         });
-        let change = folded.unwrap_or_else(|| self.create_event(now, note, known));
+        let change = aggregated.unwrap_or_else(|| self.create_event(now, note, fingerprint));
         if let Err(rejected) = self.write(now, Author::Leader, change) {
             tracing::debug!(%rejected, "failed to record an Event");
         }
@@ -95,14 +95,14 @@ impl Ledger {
         self.note(now, &Note { regarding, uid, field_path: String::new(), kind, reason, message, component });
     }
 
-    fn create_event(&mut self, now: Now, note: &Note, known: Uid) -> Change {
+    fn create_event(&mut self, now: Now, note: &Note, fingerprint: Uid) -> Change {
         self.recorder.counter += 1;
         let namespace = if note.regarding.namespace.is_empty() { "default" } else { &note.regarding.namespace };
         // Named as upstream does: the object's name plus a unique number.
         let number = now.wall.0.unsigned_abs().wrapping_mul(1_000).wrapping_add(self.recorder.counter % 1_000);
         let key = Key::new(&kinds::EVENT, namespace, format!("{}.{number:016x}", note.regarding.name));
         let object = event(&key, note, &self.name, now);
-        self.recorder.remember(known, key.clone());
+        self.recorder.remember(fingerprint, key.clone());
         Change::Create { key, object }
     }
 }

@@ -19,10 +19,10 @@ impl Node {
         let result = if request.dry_run && self.cluster.is_quorum_lease(request.change.key()) {
             leases::dry_run(now, &mut self.ledger.store, request.change).map(|c| self.ledger.out.answer(id, Ok(c)))
         } else if request.dry_run {
-            let tried = self.with_credentials(now, request.change);
-            let tried =
-                tried.and_then(|change| self.ledger.store.dry_run(now, Author::Client, self.ledger.term, change));
-            tried.map(|c| self.ledger.out.answer(id, Ok(c)))
+            let dry_run_result = self.with_credentials(now, request.change);
+            let dry_run_result =
+                dry_run_result.and_then(|change| self.ledger.store.dry_run(now, Author::Client, self.ledger.term, change));
+            dry_run_result.map(|c| self.ledger.out.answer(id, Ok(c)))
         } else {
             let change = request.change;
             // A Lease is stored on the voters' disks, so the local disk does not matter.

@@ -60,9 +60,9 @@ fn check_limits(slots: &[ClaimBody]) -> Result<(), DecodeError> {
     Ok(())
 }
 
-pub(super) fn encode_report(run: u64, held: &SlotReport) -> Vec<u8> {
-    let slots = held.slots.iter().map(|(slot, pod)| ClaimBody { slot: slot.0.clone(), pod: pod.0, millis: 0 });
-    write(HeldBody { run, number: held.number, complete: held.complete, slots: slots.collect() })
+pub(super) fn encode_report(run: u64, report: &SlotReport) -> Vec<u8> {
+    let slots = report.slots.iter().map(|(slot, pod)| ClaimBody { slot: slot.0.clone(), pod: pod.0, millis: 0 });
+    write(HeldBody { run, number: report.number, complete: report.complete, slots: slots.collect() })
 }
 
 pub(super) fn decode_report(bytes: &[u8]) -> Result<(u64, SlotReport), DecodeError> {

@@ -72,18 +72,18 @@ mod tests {
 
     /// Runs iterations in which each unit of work takes `unit_cost`. Returns the longest one after the budget has
     /// converged.
-    fn converged_iteration_time(piece: Duration) -> Duration {
+    fn converged_iteration_time(unit_cost: Duration) -> Duration {
         let mut slice = Slice::default();
         let mut longest = Duration::ZERO;
-        for turn in 0..200 {
+        for iteration in 0..200 {
             slice.begin();
             let mut time = Duration::ZERO;
             while slice.remaining() > 0 {
                 slice.spend(RECONCILE_COST);
-                time += piece;
+                time += unit_cost;
             }
             slice.adapt(time);
-            longest = if turn < 100 { Duration::ZERO } else { longest.max(time) };
+            longest = if iteration < 100 { Duration::ZERO } else { longest.max(time) };
         }
         longest
     }

@@ -96,19 +96,19 @@ pub(super) enum Allocation {
 
 /// Returns an allocation or an error message for each request. `requests` must be sorted oldest first.
 pub(super) fn allocate(requests: &[AddressRequest], members: &[Member]) -> Vec<Result<Allocation, String>> {
-    let mut ledger = Allocator { pool: Pool::of(members), members, assigned: BTreeMap::new() };
+    let mut allocator = Allocator { pool: Pool::of(members), members, assigned: BTreeMap::new() };
     let mut results = vec![Ok(Allocation::Nodes); requests.len()];
     let mut rest = Vec::new();
     for (request, result) in requests.iter().zip(&mut results) {
-        match ledger.reusable(request) {
-            Some(kept) => *result = Ok(ledger.assign(request, kept)),
+        match allocator.reusable(request) {
+            Some(existing) => *result = Ok(allocator.assign(request, existing)),
             None => rest.push((request, result)),
         }
     }
     // Serve requests for a specific address first.
     rest.sort_by_key(|(request, _)| request.requested.is_none());
     for (request, result) in rest {
-        *result = ledger.find(request).map(|found| ledger.assign(request, found));
+        *result = allocator.find(request).map(|found| allocator.assign(request, found));
     }
     results
 }

@@ -159,12 +159,12 @@ fn pod_address(routes: &Routes, domain: &str, within: &str, name: &str, kind: Ki
 fn service(routes: &Routes, domain: &str, mut name: String, kind: Kind) -> Answer {
     let mut records = Vec::new();
     for _ in 0..MAX_CNAME_DEPTH {
-        let Some(meaning) = routes.names.get(&name) else {
+        let Some(name_data) = routes.names.get(&name) else {
             // A dangling CNAME is still an answer.
             return if records.is_empty() { Answer::Unknown } else { found(records) };
         };
-        let Name::Alias(target) = &**meaning else {
-            let mut answer = records_of(routes, &name, meaning, kind);
+        let Name::Alias(target) = &**name_data else {
+            let mut answer = records_of(routes, &name, name_data, kind);
             if let Answer::Found { records: own, .. } = &mut answer {
                 records.append(own);
                 *own = records;
@@ -184,9 +184,9 @@ fn service(routes: &Routes, domain: &str, mut name: String, kind: Kind) -> Answe
     found(records)
 }
 
-fn records_of(routes: &Routes, name: &str, meaning: &Name, kind: Kind) -> Answer {
+fn records_of(routes: &Routes, name: &str, name_data: &Name, kind: Kind) -> Answer {
     let record = |data| Record { name: name.to_owned(), data };
-    match (meaning, kind) {
+    match (name_data, kind) {
         (Name::Addresses(addresses), Kind::A) => found(addresses.iter().map(|a| record(Data::A(*a))).collect()),
         (Name::Service(targets), Kind::Srv) if !targets.is_empty() => Answer::Found {
             records: targets.iter().map(|(target, port)| record(Data::Srv(target.clone(), *port))).collect(),

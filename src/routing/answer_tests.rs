@@ -20,7 +20,7 @@ fn routes() -> Routes {
         ("lost.shop.svc.cluster.local", Name::Alias("gone.shop.svc.cluster.local".into())),
         ("loop.shop.svc.cluster.local", Name::Alias("loop.shop.svc.cluster.local".into())),
     ];
-    let names = names.into_iter().map(|(name, meaning)| (name.to_owned(), Arc::new(meaning))).collect();
+    let names = names.into_iter().map(|(name, name_data)| (name.to_owned(), Arc::new(name_data))).collect();
     Routes { names, ..Routes::default() }
 }
 

@@ -76,11 +76,11 @@ impl Balancer {
         backends: &Backends,
         tried: &[SocketAddrV4],
     ) -> Option<Endpoint> {
-        let left: Vec<&Endpoint> = backends.endpoints.iter().filter(|e| !tried.contains(&e.address)).collect();
-        let kept = backends.affinity_seconds.and_then(|_| self.sticky_endpoint(now, client, &left));
-        let chosen = match kept {
+        let untried: Vec<&Endpoint> = backends.endpoints.iter().filter(|e| !tried.contains(&e.address)).collect();
+        let affine = backends.affinity_seconds.and_then(|_| self.sticky_endpoint(now, client, &untried));
+        let chosen = match affine {
             Some(endpoint) => endpoint,
-            None => self.choose(now, &left)?,
+            None => self.choose(now, &untried)?,
         }
         .clone();
         if let Some(seconds) = backends.affinity_seconds {
@@ -131,16 +131,16 @@ impl Balancer {
         self.sticky.retain(|_, sticky| listed.contains(&sticky.address));
     }
 
-    fn sticky_endpoint<'a>(&self, now: Mono, client: Ipv4Addr, left: &[&'a Endpoint]) -> Option<&'a Endpoint> {
+    fn sticky_endpoint<'a>(&self, now: Mono, client: Ipv4Addr, untried: &[&'a Endpoint]) -> Option<&'a Endpoint> {
         let sticky = self.sticky.get(&client).filter(|s| now < s.until)?;
-        let endpoint = left.iter().find(|e| e.address == sticky.address)?;
+        let endpoint = untried.iter().find(|e| e.address == sticky.address)?;
         self.is_eligible(now, sticky.address).then_some(*endpoint)
     }
 
-    fn choose<'a>(&mut self, now: Mono, left: &[&'a Endpoint]) -> Option<&'a Endpoint> {
-        let eligible: Vec<&Endpoint> = left.iter().copied().filter(|e| self.is_eligible(now, e.address)).collect();
+    fn choose<'a>(&mut self, now: Mono, untried: &[&'a Endpoint]) -> Option<&'a Endpoint> {
+        let eligible: Vec<&Endpoint> = untried.iter().copied().filter(|e| self.is_eligible(now, e.address)).collect();
         match eligible.as_slice() {
-            [] => left.iter().copied().min_by_key(|e| self.loads.get(&e.address).and_then(|l| l.ejected)),
+            [] => untried.iter().copied().min_by_key(|e| self.loads.get(&e.address).and_then(|l| l.ejected)),
             [only] => Some(only),
             several => {
                 let first = self.random.random_range(0..several.len());

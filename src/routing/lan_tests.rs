@@ -53,8 +53,8 @@ impl Segment {
         if let (LanEvent::Probe, Some(claim)) = (event, self.elections[to].holds()) {
             return self.send(to, from, LanEvent::Holder(claim));
         }
-        for (station, claim) in self.elections[to].receive(self.now, [from as u8; 6], event) {
-            self.send(to, station[0].into(), LanEvent::Relayed(claim));
+        for (mac, claim) in self.elections[to].receive(self.now, [from as u8; 6], event) {
+            self.send(to, mac[0].into(), LanEvent::Relayed(claim));
         }
     }
 

@@ -60,7 +60,7 @@ impl Machine {
                 .is_some_and(|own| StorageNode::read(own).is_some_and(|disk| disk.wal_failure().is_some())),
             fencing_peers: peers
                 .clone()
-                .filter(|member| member.annotation(DATA_PATH).is_some_and(|takes| takes.contains(FENCING)))
+                .filter(|member| member.annotation(DATA_PATH).is_some_and(|capabilities| capabilities.contains(FENCING)))
                 .map(|member| member.name.clone())
                 .collect(),
             peers: peers
@@ -75,7 +75,7 @@ fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
     str::from_utf8(&entry.json).ok()?.find("\"hostPort\"")?;
     let pod: Pod = entry.typed()?;
     let (at, spec) = (address(&pod)?, pod.spec.filter(|spec| spec.host_network != Some(true))?);
-    let place = |port: &ContainerPort| {
+    let listener = |port: &ContainerPort| {
         let outer = u16::try_from(port.host_port?).ok().filter(|port| *port != 0)?;
         let host = port.host_ip.as_deref().filter(|ip| !ip.is_empty()).map(str::parse).transpose().ok()?;
         let endpoints =
@@ -85,7 +85,7 @@ fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
         Some((Listen::outside(Protocol::of(port.protocol.as_deref())?, host, outer), Arc::new(backends)))
     };
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    Some(containers.flat_map(|container| container.ports.iter().flatten()).filter_map(place).collect())
+    Some(containers.flat_map(|container| container.ports.iter().flatten()).filter_map(listener).collect())
 }
 
 impl Routes {
@@ -116,9 +116,9 @@ impl Routes {
                 all.entry(address).or_default().insert(backends.inside.unwrap_or(*listen));
             }
         }
-        for (listen, entrance) in &self.web.ports {
+        for (listen, gateway_port) in &self.web.ports {
             if let Some(address) = in_pool(listen) {
-                all.entry(address).or_default().extend(self.web.services(entrance));
+                all.entry(address).or_default().extend(self.web.services(gateway_port));
             }
         }
         all

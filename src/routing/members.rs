@@ -99,7 +99,7 @@ impl Member {
     }
 
     pub(super) fn cannot_open(&self, listen: Listen) -> bool {
-        self.annotation(CLOSED_PORTS).is_some_and(|all| all.split(',').any(|place| place == listen.to_string()))
+        self.annotation(CLOSED_PORTS).is_some_and(|all| all.split(',').any(|closed| closed == listen.to_string()))
     }
 }
 

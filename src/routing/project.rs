@@ -73,14 +73,14 @@ impl View<'_> {
     }
 
     fn listeners(&self, cluster_ip: Ipv4Addr) -> Vec<(Listen, Arc<Backends>)> {
-        let stays = is_local(self.spec.internal_traffic_policy.as_ref());
-        let mut listeners = if stays { self.for_gateway() } else { Vec::new() };
+        let local_only = is_local(self.spec.internal_traffic_policy.as_ref());
+        let mut listeners = if local_only { self.for_gateway() } else { Vec::new() };
         // Every node serves the API itself, even during a partition.
-        let stays = stays || (self.key.namespace == "default" && self.key.name == "kubernetes");
+        let local_only = local_only || (self.key.namespace == "default" && self.key.name == "kubernetes");
         for (port, protocol) in self.ports() {
             let Ok(number) = u16::try_from(port.port) else { continue };
             let listen = Listen::Virtual { protocol, address: SocketAddrV4::new(cluster_ip, number) };
-            listeners.push((listen, Arc::new(self.backends(port, protocol, stays))));
+            listeners.push((listen, Arc::new(self.backends(port, protocol, local_only))));
             listeners.extend(self.outside(port, listen));
         }
         listeners.extend(self.health());
@@ -129,11 +129,11 @@ impl View<'_> {
 
     fn for_gateway(&self) -> Vec<(Listen, Arc<Backends>)> {
         let uid: Option<Uid> = self.service.metadata.uid.as_ref().and_then(|uid| uid.parse().ok());
-        let place = |(port, protocol): (&ServicePort, Protocol)| {
+        let listener = |(port, protocol): (&ServicePort, Protocol)| {
             let listen = Listen::Nowhere { protocol, service: uid?, port: port_number(Some(port.port))? };
             Some((listen, Arc::new(self.backends(port, protocol, false))))
         };
-        self.ports().filter_map(place).collect()
+        self.ports().filter_map(listener).collect()
     }
 
     fn backends(&self, port: &ServicePort, protocol: Protocol, local: bool) -> Backends {

@@ -19,18 +19,18 @@ fn routed(objects: impl IntoIterator<Item = Value>) -> Routes {
 
 /// Formats each listener (`Tcp 10.96.7.7:80` or `Udp *:30053`) with its endpoints as `address@node`.
 fn listeners(routes: &Routes) -> Vec<(String, String)> {
-    let place = |listen: &Listen| match listen {
+    let format_listen = |listen: &Listen| match listen {
         Listen::Virtual { protocol, address } | Listen::Outer { protocol, address } => {
             format!("{protocol:?} {address}")
         }
         Listen::Node { protocol, port } => format!("{protocol:?} *:{port}"),
         Listen::Nowhere { protocol, port, .. } => format!("{protocol:?} gateway:{port}"),
     };
-    let whom = |backends: &Backends| {
+    let format_endpoints = |backends: &Backends| {
         let each = backends.endpoints.iter().map(|e| format!("{}@{}", e.address, e.node.as_deref().unwrap_or("-")));
         each.collect::<Vec<_>>().join(" ")
     };
-    routes.listeners.iter().map(|(l, b)| (place(l), whom(b))).collect()
+    routes.listeners.iter().map(|(l, b)| (format_listen(l), format_endpoints(b))).collect()
 }
 
 fn owned(pairs: &[(&str, &str)]) -> Vec<(String, String)> {

@@ -49,8 +49,8 @@ pub fn routes(view: &Snapshot, config: &Config, previous: &Routes) -> Routes {
             routes.listeners.insert(*listen, Arc::clone(known));
         }
     }
-    for (name, meaning) in &router.routes.names {
-        if let Some(known) = previous.names.get(name).filter(|known| *known == meaning) {
+    for (name, name_data) in &router.routes.names {
+        if let Some(known) = previous.names.get(name).filter(|known| *known == name_data) {
             routes.names.insert(name.clone(), Arc::clone(known));
         }
     }
@@ -120,9 +120,9 @@ impl Router {
     /// Lists all objects that contribute to the routes now or did before.
     fn all(&self, view: &Snapshot) -> BTreeSet<Key> {
         let known = self.listeners.by_owner.keys().chain(self.names.by_owner.keys()).map(|key| Key::clone(key));
-        let there =
+        let present =
             [&kinds::SERVICE, &kinds::NAMESPACE, &kinds::NODE].into_iter().flat_map(|kind| view.list(kind, None));
-        known.chain(there.map(|entry| entry.key.clone())).collect()
+        known.chain(present.map(|entry| entry.key.clone())).collect()
     }
 
     /// Returns the contribution of a Service or Namespace, which is empty if it was deleted.

@@ -199,8 +199,8 @@ proptest! {
         }
         // `affected` missed nothing: recomputing every slice changes no route.
         let services: Vec<_> = view.list(&kinds::SERVICE, None).map(|e| e.key.clone()).collect();
-        let kept = routes(&view, &config, &Routes::default());
+        let cached = routes(&view, &config, &Routes::default());
         project_slices(&mut view, &services);
-        prop_assert_eq!(kept, routes(&view, &config, &Routes::default()));
+        prop_assert_eq!(cached, routes(&view, &config, &Routes::default()));
     }
 }

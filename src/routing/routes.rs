@@ -49,7 +49,7 @@ impl Routes {
     /// Returns the pod whose `hostPort` is `listen`. A `hostIP` other than the node's address never overrides a Service
     /// or the gateway, since any pod could name their addresses.
     pub fn host_port(&self, listen: Listen) -> Option<&Arc<Backends>> {
-        let (_, backends) = self.machine.ports.iter().find(|(place, _)| *place == listen)?;
+        let (_, backends) = self.machine.ports.iter().find(|(host_port, _)| *host_port == listen)?;
         let is_elsewhere =
             matches!(listen, Listen::Outer { address, .. } if Some(*address.ip()) != self.machine.address);
         let is_taken = is_elsewhere && (self.listeners.contains_key(&listen) || self.web.port(listen).is_some());

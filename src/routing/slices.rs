@@ -80,11 +80,11 @@ pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
         return vec![Key::new(&kinds::SERVICE, &*key.namespace, &*key.name)];
     }
     let zone = |side: &Option<Arc<Entry>>| side.as_ref().and_then(|node| node.labels.get(ZONE).cloned());
-    let place = |side: &Option<Arc<Entry>>| (zone(side), side.as_deref().and_then(range_of));
-    if key.kind == &kinds::NODE && place(&event.old) != place(&event.new) {
-        let near =
+    let topology = |side: &Option<Arc<Entry>>| (zone(side), side.as_deref().and_then(range_of));
+    if key.kind == &kinds::NODE && topology(&event.old) != topology(&event.new) {
+        let selecting =
             view.on_node(&key.name).flat_map(|pod| view.selecting(&kinds::SERVICE, &pod.key.namespace, &pod.labels));
-        return near.map(|service| service.key.clone()).collect();
+        return selecting.map(|service| service.key.clone()).collect();
     }
     if key.kind != &kinds::POD {
         return Vec::new();
@@ -95,8 +95,8 @@ pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
     }
     let mut services = BTreeSet::new();
     for pod in old.into_iter().chain(new) {
-        let near = view.selecting(&kinds::SERVICE, &key.namespace, &pod.labels).into_iter();
-        services.extend(near.filter(|e| SelectorService::of(e).is_some_and(|s| s.selects(pod))).map(|e| &e.key));
+        let selecting = view.selecting(&kinds::SERVICE, &key.namespace, &pod.labels).into_iter();
+        services.extend(selecting.filter(|e| SelectorService::of(e).is_some_and(|s| s.selects(pod))).map(|e| &e.key));
     }
     services.into_iter().cloned().collect()
 }

@@ -107,7 +107,7 @@ fn named_target_ports_are_looked_up_in_each_pod() {
             {"name": "side", "restartPolicy": "Always", "ports": [{"name": "http", "containerPort": 7070}]}]},
         "status": {"phase": "Running", "podIP": "10.240.0.7"}});
     let slices = slices_of([service("web", spec), pod("web-1", "10.240.0.5"), newer, sidecar]);
-    let seen: Vec<_> = slices
+    let actual: Vec<_> = slices
         .iter()
         .map(|s| {
             let ports = s["ports"].as_array().expect("ports").iter();
@@ -117,9 +117,9 @@ fn named_target_ports_are_looked_up_in_each_pod() {
         .collect();
     let want = [("http=8080 dns=53", "10.240.0.5"), ("http=9090 dns=53", "10.240.0.6"), ("http=7070", "10.240.0.7")];
     for (ports, pods) in want {
-        assert!(seen.contains(&(ports.to_owned(), pods.to_owned())), "{ports} {pods} not in {seen:?}");
+        assert!(actual.contains(&(ports.to_owned(), pods.to_owned())), "{ports} {pods} not in {actual:?}");
     }
-    assert_eq!(seen.len(), 3);
+    assert_eq!(actual.len(), 3);
     let names: std::collections::BTreeSet<_> = slices.iter().map(|s| s["metadata"]["name"].to_string()).collect();
     assert_eq!(names.len(), 3, "slice names should be unique");
 }
@@ -222,18 +222,18 @@ fn only_relevant_pod_changes_affect_slices() {
     for (what, after, want) in table {
         let mut view = view([web(), other(), base()]);
         let event = upsert(&mut view, after);
-        let seen: Vec<_> = affected(&view, &event).into_iter().map(|k| k.name).collect();
-        assert_eq!(seen, want, "{what}");
+        let actual: Vec<_> = affected(&view, &event).into_iter().map(|k| k.name).collect();
+        assert_eq!(actual, want, "{what}");
     }
 }
 
 #[test]
 fn pod_and_service_lifecycle_affects_slices() {
     let mut view = view([web()]);
-    let come = upsert(&mut view, pod("web-1", "10.240.0.5"));
-    assert_eq!(affected(&view, &come), [service_key("web")]);
-    let go = remove(&mut view, &Key::new(&kinds::POD, "shop", "web-1"));
-    assert_eq!(affected(&view, &go), [service_key("web")]);
+    let added = upsert(&mut view, pod("web-1", "10.240.0.5"));
+    assert_eq!(affected(&view, &added), [service_key("web")]);
+    let removed = remove(&mut view, &Key::new(&kinds::POD, "shop", "web-1"));
+    assert_eq!(affected(&view, &removed), [service_key("web")]);
     let gone = remove(&mut view, &service_key("web"));
     assert_eq!(affected(&view, &gone), [service_key("web")]);
     let mut elsewhere = pod("web-1", "10.240.0.5");

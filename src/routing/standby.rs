@@ -40,10 +40,10 @@ impl Standby {
     /// Adds standby endpoints to the Services in `routes` that have none. `connected` lists the nodes whose data path
     /// is reachable.
     pub fn apply(&mut self, routes: &mut Routes, view: &Snapshot, connected: &BTreeSet<String>) {
-        let is_any_silent = view.list(&kinds::NODE, None).any(|node| mentions(node, UNREACHABLE));
+        let is_any_unreachable = view.list(&kinds::NODE, None).any(|node| mentions(node, UNREACHABLE));
         // The snapshot may be ahead of the routes. Run one extra pass so that a Service is not empty in between.
-        let is_needed = is_any_silent || self.is_active;
-        self.is_active = is_any_silent;
+        let is_needed = is_any_unreachable || self.is_active;
+        self.is_active = is_any_unreachable;
         if is_needed {
             for service in self.without_endpoints(routes) {
                 self.is_active |= self.fill(routes, view, &service, connected);
@@ -54,7 +54,7 @@ impl Standby {
     fn without_endpoints(&self, routes: &Routes) -> BTreeSet<Key> {
         let suffix = format!(".svc.{}", self.config.cluster_domain);
         let ports = routes.listeners.values().filter(|backends| is_empty(backends)).map(|backends| backends.owner());
-        let headless = routes.names.iter().filter(|(_, meaning)| is_empty_name(meaning)).filter_map(|(name, _)| {
+        let headless = routes.names.iter().filter(|(_, name_data)| is_empty_name(name_data)).filter_map(|(name, _)| {
             name.strip_suffix(&suffix)?.split_once('.').map(|(name, namespace)| (namespace, name))
         });
         ports.chain(headless).map(|(namespace, name)| Key::new(&kinds::SERVICE, namespace, name)).collect()
@@ -86,10 +86,10 @@ impl Standby {
                 routes.listeners.insert(listen, Arc::new(backends));
             }
         }
-        for (name, meaning) in part.names {
-            if !is_empty_name(&meaning) && routes.names.get(&name).is_none_or(|known| is_empty_name(known)) {
+        for (name, name_data) in part.names {
+            if !is_empty_name(&name_data) && routes.names.get(&name).is_none_or(|known| is_empty_name(known)) {
                 is_filled = true;
-                routes.names.insert(name, meaning);
+                routes.names.insert(name, name_data);
             }
         }
         is_filled

@@ -96,11 +96,11 @@ fn mounted(reader: &Reader, pod: &Entry, claim: &str) -> Option<(String, u32)> {
     let claim = reader.get(&kinds::PERSISTENT_VOLUME_CLAIM, &pod.key.namespace, claim)?.value();
     let volume = claim["spec"]["volumeName"].as_str()?;
     let Key { kind, namespace, name } = VolumeBinding::key(volume);
-    let decided = reader.get(kind, &namespace, &name).and_then(VolumeBinding::read);
-    let shown =
+    let from_lease = reader.get(kind, &namespace, &name).and_then(VolumeBinding::read);
+    let recorded =
         reader.get(&kinds::PERSISTENT_VOLUME, "", volume).and_then(|volume| Volume::read(volume).recorded_binding());
     // Either may lag: the binding arrives late after a restart, and the PersistentVolume is derived from it.
-    let binding = shown.into_iter().chain(decided).max_by_key(|binding| binding.generation)?;
+    let binding = recorded.into_iter().chain(from_lease).max_by_key(|binding| binding.generation)?;
     let generation = if pod.node.as_ref() == Some(&binding.primary) {
         Some(binding.generation).filter(|_| !replicas::from_json(&claim).is_empty())
     } else {
@@ -118,7 +118,7 @@ pub fn generations(reader: &Reader) -> Generations {
     let moved = volumes.filter(|volume| !mentions(volume, r#""skein.dev/tenure":"0""#));
     moved
         .filter_map(|volume| Volume::read(volume).recorded_binding())
-        .map(|shown| (shown.volume, shown.generation))
+        .map(|recorded| (recorded.volume, recorded.generation))
         .collect()
 }
 

@@ -35,7 +35,7 @@ pub trait Runtime: Send + Sync {
     fn act(&self, action: Action);
 
     /// Starts a host action and returns immediately. A runtime that reports no gauges receives none.
-    fn act_on_host(&self, _volume_action: HostAction) {}
+    fn act_on_host(&self, _action: HostAction) {}
 }
 
 /// The data path as seen by the runtime: it routes and filters pod traffic.

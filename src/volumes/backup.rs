@@ -126,17 +126,17 @@ impl BackupDir {
 }
 
 /// Serves backup requests forever.
-pub(super) async fn serve(volume_manager: &VolumeManager) {
-    let listener = match listen(&volume_manager.config.socket) {
+pub(super) async fn serve(manager: &VolumeManager) {
+    let listener = match listen(&manager.config.socket) {
         Ok(listener) => listener,
         Err(error) => {
-            return tracing::warn!(%error, socket = ?volume_manager.config.socket, "failed to listen on the backup socket; volumes cannot be backed up from this node");
+            return tracing::warn!(%error, socket = ?manager.config.socket, "failed to listen on the backup socket; volumes cannot be backed up from this node");
         }
     };
     let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
     let serve = async |accepted: io::Result<(tokio::net::UnixStream, _)>| match accepted {
         // The error has already been sent to the client.
-        Ok((stream, _)) => drop(connect(volume_manager, BufReader::new(stream)).await),
+        Ok((stream, _)) => drop(connect(manager, BufReader::new(stream)).await),
         Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
     };
     commands.for_each_concurrent(4, serve).await;
@@ -149,18 +149,18 @@ fn listen(socket: &Path) -> io::Result<UnixListener> {
     fs::set_permissions(socket, fs::Permissions::from_mode(0o600)).map(|()| listener)
 }
 
-async fn connect(volume_manager: &VolumeManager, mut stream: BufReader<tokio::net::UnixStream>) -> io::Result<()> {
+async fn connect(manager: &VolumeManager, mut stream: BufReader<tokio::net::UnixStream>) -> io::Result<()> {
     let mut line = String::new();
     (&mut stream).take(256).read_line(&mut line).await?;
-    let Some(binding) = VolumeBinding::of(&volume_manager.handle.snapshot(), line.trim_end()) else {
+    let Some(binding) = VolumeBinding::of(&manager.handle.snapshot(), line.trim_end()) else {
         return refuse(stream, "no leader has assigned the volume to a node yet").await;
     };
-    if binding.primary == volume_manager.config.node {
-        return volume_manager
+    if binding.primary == manager.config.node {
+        return manager
             .serve(&binding.volume, (&binding.primary, binding.generation), VolumeOp::Send, Box::new(stream))
             .await;
     }
-    match volume_manager.call(&binding, &binding.primary, VolumeOp::Send).await {
+    match manager.call(&binding, &binding.primary, VolumeOp::Send).await {
         Ok(mut primary) => tokio::io::copy_bidirectional(&mut stream, &mut primary).await.map(drop),
         Err(why) => refuse(stream, &format!("node {} does not answer: {why}", binding.primary)).await,
     }
@@ -187,26 +187,26 @@ mod tests {
 
     /// Returns a backup of `pvc-1`, and the node's directory of that volume.
     fn backup(dir: &Path) -> (BackupDir, VolumeDir) {
-        let vault = BackupDir::open(&dir.join("backup")).unwrap();
-        fill(&vault.replica("pvc-1").unwrap(), "monday");
-        (vault, VolumeDir::of(&dir.join("volumes"), "pvc-1").unwrap())
+        let backup_dir = BackupDir::open(&dir.join("backup")).unwrap();
+        fill(&backup_dir.replica("pvc-1").unwrap(), "monday");
+        (backup_dir, VolumeDir::of(&dir.join("volumes"), "pvc-1").unwrap())
     }
 
     #[test]
     fn a_restore_does_not_overwrite_a_replica() {
         let dir = tempfile::tempdir().unwrap();
-        let (vault, local) = backup(dir.path());
+        let (backup_dir, local) = backup(dir.path());
         fill(&local.replica(), "friday");
-        let restored = vault.restore("pvc-1", &dir.path().join("volumes"));
+        let restored = backup_dir.restore("pvc-1", &dir.path().join("volumes"));
         assert_eq!((&*note(&local.replica()), restored.is_ok()), ("friday", false));
     }
 
     #[test]
     fn an_interrupted_restore_can_be_repeated() {
         let dir = tempfile::tempdir().unwrap();
-        let (vault, local) = backup(dir.path());
+        let (backup_dir, local) = backup(dir.path());
         for _ in 0..2 {
-            assert!(vault.restore("pvc-1", &dir.path().join("volumes")).unwrap());
+            assert!(backup_dir.restore("pvc-1", &dir.path().join("volumes")).unwrap());
         }
         assert_eq!(note(&local.replica()), "monday");
     }
@@ -214,11 +214,11 @@ mod tests {
     #[test]
     fn a_first_backup_that_crashed_after_its_commit_is_restored() {
         let dir = tempfile::tempdir().unwrap();
-        let (vault, local) = backup(dir.path());
-        let saved = vault.dir.join("pvc-1");
+        let (backup_dir, local) = backup(dir.path());
+        let saved = backup_dir.dir.join("pvc-1");
         fs::create_dir(saved.join("committed")).unwrap();
         fs::rename(saved.join("state"), saved.join("committed/state")).unwrap();
-        assert!(vault.restore("pvc-1", &dir.path().join("volumes")).unwrap());
+        assert!(backup_dir.restore("pvc-1", &dir.path().join("volumes")).unwrap());
         assert_eq!(note(&local.replica()), "monday");
     }
 
@@ -226,12 +226,12 @@ mod tests {
     fn a_symlink_in_a_backup_does_not_lead_to_the_host() {
         for part in ["pvc-1", "pvc-1/data"] {
             let dir = tempfile::tempdir().unwrap();
-            let ((vault, _), host) = (backup(dir.path()), dir.path().join("host"));
-            fs::rename(vault.dir.join(part), &host).unwrap();
-            symlink(&host, vault.dir.join(part)).unwrap();
-            let restored = vault.restore("pvc-1", &dir.path().join("volumes"));
+            let ((backup_dir, _), host) = (backup(dir.path()), dir.path().join("host"));
+            fs::rename(backup_dir.dir.join(part), &host).unwrap();
+            symlink(&host, backup_dir.dir.join(part)).unwrap();
+            let restored = backup_dir.restore("pvc-1", &dir.path().join("volumes"));
             assert!(restored.is_err_and(|error| error.to_string().contains("symbolic link")), "{part}");
-            let fetched = vault.fetch(&dir.path().join("no.sock"), "pvc-1");
+            let fetched = backup_dir.fetch(&dir.path().join("no.sock"), "pvc-1");
             assert!(fetched.is_err_and(|error| error.to_string().contains("symbolic link")), "{part}");
         }
     }

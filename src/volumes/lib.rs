@@ -53,10 +53,10 @@ pub struct Config {
 fn run_detached<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> impl Future<Output = io::Result<T>> {
-    let (answer, answered) = tokio::sync::oneshot::channel();
-    let spawned = std::thread::Builder::new().name("volumes".into()).spawn(move || drop(answer.send(work())));
+    let (result_tx, result_rx) = tokio::sync::oneshot::channel();
+    let spawned = std::thread::Builder::new().name("volumes".into()).spawn(move || drop(result_tx.send(work())));
     async move {
         spawned?;
-        answered.await.map_err(|_| io::Error::other("the volume I/O thread died"))?
+        result_rx.await.map_err(|_| io::Error::other("the volume I/O thread died"))?
     }
 }

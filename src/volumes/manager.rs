@@ -182,7 +182,7 @@ impl VolumeManager {
     }
 
     pub(super) fn emit_event(&self, about: &Entry, kind: NoteType, reason: &'static str, message: String) {
-        tracing::info!(about = %about.key, reason, said = ?message, "volume");
+        tracing::info!(about = %about.key, reason, detail = ?message, "volume");
         let (regarding, uid) = (about.key.clone(), about.uid);
         self.handle.note(Note {
             regarding,

@@ -55,14 +55,14 @@ impl Replicator {
     /// Runs the syncs that are due and deletes surplus replicas. Returns the time until the next sync.
     pub async fn reconcile(
         &mut self,
-        volume_manager: &VolumeManager,
+        manager: &VolumeManager,
         volume_dir: &VolumeDir,
         binding: &VolumeBinding,
         claim: &Claim,
     ) -> io::Result<Duration> {
-        let view = volume_manager.handle.snapshot();
+        let view = manager.handle.snapshot();
         let (policy, wanted) =
-            (claim.replica_policy(&view), replicas::wanted(&view, claim, binding, (volume_manager.clock)()));
+            (claim.replica_policy(&view), replicas::wanted(&view, claim, binding, (manager.clock)()));
         let surplus = replicas::surplus(&view, claim, &binding.primary, &wanted).into_iter();
         let surplus: Vec<_> =
             surplus.map(|node| (StorageNode::of(&view, &node).filter(|_| node != binding.primary), node)).collect();
@@ -74,23 +74,23 @@ impl Replicator {
                 wanted.len(),
                 policy.replicas
             );
-            volume_manager.emit_event(&claim.entry, Warning, "TooFewCopies", message);
+            manager.emit_event(&claim.entry, Warning, "TooFewCopies", message);
         }
-        for (disk, node) in surplus {
-            if disk.is_none()
-                || disk.is_some_and(|disk| disk.is_reachable())
-                    && volume_manager.discard_remote(binding, &node).await.is_ok()
+        for (host, node) in surplus {
+            if host.is_none()
+                || host.is_some_and(|host| host.is_reachable())
+                    && manager.discard_remote(binding, &node).await.is_ok()
             {
                 self.replicas.remove(&node);
                 std::fs::remove_file(volume_dir.index(&node)).ok();
-                report(volume_manager, binding, |claim| replicas::dropped(claim, &node)).await?;
+                report(manager, binding, |claim| replicas::dropped(claim, &node)).await?;
             }
         }
         let mut next = Duration::MAX;
         for node in wanted {
             if self.replicas.entry(node.clone()).or_default().wait(policy.sync_interval).is_zero() {
                 // A failure is reported in the claim.
-                self.sync(volume_manager, volume_dir, binding, &node).await.ok();
+                self.sync(manager, volume_dir, binding, &node).await.ok();
             }
             next = next.min(self.replicas[&node].wait(policy.sync_interval));
         }
@@ -100,36 +100,36 @@ impl Replicator {
     /// Runs one sync to `node` and reports the result in the claim.
     pub async fn sync(
         &mut self,
-        volume_manager: &VolumeManager,
+        manager: &VolumeManager,
         volume_dir: &VolumeDir,
         binding: &VolumeBinding,
         node: &str,
     ) -> io::Result<()> {
         let state = self.replicas.entry(node.to_owned()).or_default();
         let known = |claim: &Claim| replicas::known(claim).into_iter().find(|replica| replica.node == node);
-        let first = |claim: &Claim| replicas::syncing(claim, node, (volume_manager.clock)());
-        let began = Instant::now();
+        let first = |claim: &Claim| replicas::syncing(claim, node, (manager.clock)());
+        let started = Instant::now();
         let sent = async {
-            report(volume_manager, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
-            send(volume_manager, volume_dir, binding, node, &mut state.index).await
+            report(manager, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
+            send(manager, volume_dir, binding, node, &mut state.index).await
         };
-        let (sent, now) = (sent.await, (volume_manager.clock)());
+        let (sent, now) = (sent.await, (manager.clock)());
         let cost = match &sent {
             Ok(done) => done.frozen,
-            Err(error) if error.kind() == FAILED_AFTER_FREEZE => began.elapsed().min(Duration::from_secs(30)),
+            Err(error) if error.kind() == FAILED_AFTER_FREEZE => started.elapsed().min(Duration::from_secs(30)),
             Err(_) => Duration::ZERO,
         };
         state.last = Some((Instant::now(), cost * MIN_RUN_TO_FREEZE_RATIO));
         state.failures = if sent.is_ok() { 0 } else { state.failures + 1 };
         let is_failing = state.failures > 1;
-        let reported = report(volume_manager, binding, |claim| match &sent {
+        let reported = report(manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_reported = known(claim).is_some_and(|replica| {
-                    replica.is_healthy && replica.as_of.is_some_and(|of| now < of + REPORT_INTERVAL)
+                    replica.is_healthy && replica.as_of.is_some_and(|as_of| now < as_of + REPORT_INTERVAL)
                 });
-                let of = Wall(now.0 - i64::try_from(done.as_of.elapsed().as_micros()).ok()?);
+                let as_of = Wall(now.0 - i64::try_from(done.as_of.elapsed().as_micros()).ok()?);
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
-                replicas::synced(claim, node, of, &message).filter(|_| done.changed || !is_reported)
+                replicas::synced(claim, node, as_of, &message).filter(|_| done.changed || !is_reported)
             }
             Err(why) => replicas::behind(claim, node, replicas::BEHIND, &why.to_string(), now).filter(|_| is_failing),
         });
@@ -139,33 +139,33 @@ impl Replicator {
 }
 
 async fn send(
-    volume_manager: &VolumeManager,
+    manager: &VolumeManager,
     volume_dir: &VolumeDir,
     binding: &VolumeBinding,
     node: &str,
-    kept: &mut Option<Arc<Index>>,
+    cached_index: &mut Option<Arc<Index>>,
 ) -> io::Result<SyncReport> {
-    if !disk::is_reachable(&volume_manager.handle.snapshot(), node) {
+    if !disk::is_reachable(&manager.handle.snapshot(), node) {
         return Err(io::Error::other(format!("node {node} does not answer")));
     }
     if binding.to.is_some() && volume_dir.is_full() {
         // The final sync runs without the stored index, so that a node with a full disk can be drained.
-        *kept = None;
+        *cached_index = None;
         std::fs::remove_file(volume_dir.index(node)).ok();
-        return volume_manager.sync_to(binding, node, None).await;
+        return manager.sync_to(binding, node, None).await;
     }
     // Take the index out, so that it is reopened after a disk error.
-    let (open, path) = (kept.take(), volume_dir.index(node));
+    let (open, path) = (cached_index.take(), volume_dir.index(node));
     let index = run_detached(move || open.map_or_else(|| Index::open(&path).map(Arc::new), Ok)).await?;
-    let done = volume_manager.sync_to(binding, node, Some(Arc::clone(&index))).await?;
-    *kept = Some(index);
+    let done = manager.sync_to(binding, node, Some(Arc::clone(&index))).await?;
+    *cached_index = Some(index);
     Ok(done)
 }
 
 async fn report(
-    volume_manager: &VolumeManager,
+    manager: &VolumeManager,
     binding: &VolumeBinding,
     plan: impl Fn(&Claim) -> Option<Change>,
 ) -> io::Result<()> {
-    volume_manager.write(|view| plan(&Claim::by_uid(view, binding.claim?)?)).await
+    manager.write(|view| plan(&Claim::by_uid(view, binding.claim?)?)).await
 }

@@ -52,12 +52,12 @@ impl VolumeManager {
     ) -> io::Result<SyncReport> {
         let _permit = self.acquire_permit(binding, node).await;
         // Yield to a pending move, which cannot start while a sync to another node is waiting or running.
-        let holds = |now: &VolumeBinding| is_unchanged(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
-        if !self.binding_satisfies(binding, &holds) {
+        let predicate = |now: &VolumeBinding| is_unchanged(binding, now) && now.to.as_ref().is_none_or(|to| to == node);
+        if !self.binding_satisfies(binding, &predicate) {
             return Err(Error::other("the volume is about to move"));
         }
         let stream = self.call(binding, node, VolumeOp::Receive).await?;
-        self.send(binding, index, stream, holds).await
+        self.send(binding, index, stream, predicate).await
     }
 
     /// Waits for a sync permit. Stops waiting once the volume is to move, because a pod is then waiting for it.
@@ -72,10 +72,10 @@ impl VolumeManager {
 
     /// Asks another node to delete its replica.
     pub(super) async fn discard_remote(&self, binding: &VolumeBinding, node: &str) -> io::Result<()> {
-        let answer =
+        let reply =
             timeout(POLL_INTERVAL, async { self.call(binding, node, VolumeOp::Discard).await?.read_u8().await })
                 .await??;
-        if answer == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
+        if reply == 1 { Ok(()) } else { Err(Error::other("the node did not delete its replica")) }
     }
 
     pub(super) async fn call(&self, binding: &VolumeBinding, node: &str, op: VolumeOp) -> io::Result<Stream> {
@@ -111,22 +111,22 @@ impl VolumeManager {
             (Ok((binding, _)), VolumeOp::Send) => {
                 self.send(&binding, None, stream, |now| is_unchanged(&binding, now)).await.map(drop)
             }
-            (Ok((binding, of)), VolumeOp::Receive) => {
-                let replica = match self.prepare_replica(&binding, volume_dir, of).await {
+            (Ok((binding, volume_uid)), VolumeOp::Receive) => {
+                let replica = match self.prepare_replica(&binding, volume_dir, volume_uid).await {
                     Ok(replica) => replica,
                     Err(why) => {
                         return refuse(stream, &format!("node {} failed to create a replica: {why}", self.config.node))
                             .await;
                     }
                 };
-                let (here, there) = UnixStream::pair()?;
+                let (local_end, thread_end) = UnixStream::pair()?;
                 let work = move || {
                     set_niceness(SYNC_NICENESS);
-                    replica.receive(&there)
+                    replica.receive(&thread_end)
                 };
                 self.relay(
                     self.wait_while(&binding, |now| is_unchanged(&binding, now)),
-                    here,
+                    local_end,
                     stream,
                     run_detached(work),
                 )
@@ -146,22 +146,22 @@ impl VolumeManager {
         &self,
         binding: &VolumeBinding,
         volume_dir: VolumeDir,
-        of: Option<Uid>,
+        volume_uid: Option<Uid>,
     ) -> io::Result<Replica> {
         let cluster = self.cluster;
-        let (kept, replica, state) = run_detached(move || {
+        let (set_aside, replica, state) = run_detached(move || {
             let is_foreign = volume_dir.belongs_to(cluster) == Some(false) && volume_dir.replica().state().is_some();
-            let (kept, replica) =
-                (is_foreign.then(|| volume_dir.set_replica_aside()).transpose()?, volume_dir.prepare_replica(of)?);
+            let (set_aside, replica) =
+                (is_foreign.then(|| volume_dir.set_replica_aside()).transpose()?, volume_dir.prepare_replica(volume_uid)?);
             volume_dir.assign_to(cluster);
-            Ok((kept, replica.clone(), replica.state()))
+            Ok((set_aside, replica.clone(), replica.state()))
         })
         .await?;
-        if let Some((kept, claim)) = kept.zip(binding.claim.and_then(|uid| Claim::by_uid(&self.handle.snapshot(), uid)))
+        if let Some((set_aside, claim)) = set_aside.zip(binding.claim.and_then(|uid| Claim::by_uid(&self.handle.snapshot(), uid)))
         {
-            let (me, kept) = (&self.config.node, kept.display());
+            let (me, set_aside) = (&self.config.node, set_aside.display());
             let message = format!(
-                "Node {me} had a replica from before the restore: it is kept there in {kept} until you delete it"
+                "Node {me} had a replica from before the restore: it is kept there in {set_aside} until you delete it"
             );
             self.emit_event(&claim.entry, Warning, "NewerDataKept", message);
         }
@@ -190,17 +190,17 @@ impl VolumeManager {
         binding: &VolumeBinding,
         index: Option<Arc<Index>>,
         stream: Stream,
-        holds: impl Fn(&VolumeBinding) -> bool,
+        predicate: impl Fn(&VolumeBinding) -> bool,
     ) -> io::Result<SyncReport> {
-        let (here, there) = UnixStream::pair()?;
+        let (local_end, thread_end) = UnixStream::pair()?;
         let volume_dir = self.volume_dir(&binding.volume)?;
         // The socket's directory is in memory. No pod writes during a move, so only the index goes there.
         let spool =
             self.config.socket.parent().filter(|_| index.is_none() && binding.to.is_some() && volume_dir.is_full());
         let work = self.sync_task(volume_dir.data(binding.generation), spool.map(PathBuf::from), index, move |job| {
-            job.send(&there)
+            job.send(&thread_end)
         });
-        self.relay(self.wait_while(binding, holds), here, stream, run_detached(work)).await
+        self.relay(self.wait_while(binding, predicate), local_end, stream, run_detached(work)).await
     }
 
     /// Returns a closure that runs one sync of a directory on a thread. Temporary files go into `spool`, or else beside
@@ -245,7 +245,7 @@ impl VolumeManager {
     ) -> io::Result<T> {
         near.set_nonblocking(true)?;
         let near = tokio::net::UnixStream::from_std(near)?;
-        let carried = async move {
+        let forward = async move {
             let ((from_near, mut to_near), (mut from_far, to_far)) = (near.into_split(), tokio::io::split(far));
             let inward = async {
                 tokio::io::copy(&mut from_far, &mut to_near).await.ok();
@@ -258,7 +258,7 @@ impl VolumeManager {
                 () = end => {}
             }
         };
-        tokio::join!(work, carried).0.map_err(|error| match error.kind() {
+        tokio::join!(work, forward).0.map_err(|error| match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => {
                 Error::other("the sync was interrupted")
             }
@@ -271,13 +271,13 @@ impl VolumeManager {
         mut from: impl AsyncRead + Unpin,
         mut to: impl AsyncWrite + Unpin,
     ) -> io::Result<()> {
-        let mut piece = vec![0; 64 << 10];
+        let mut chunk = vec![0; 64 << 10];
         loop {
-            let length = from.read(&mut piece).await.unwrap_or_default();
+            let length = from.read(&mut chunk).await.unwrap_or_default();
             if length == 0 {
                 return to.shutdown().await;
             }
-            write_with_timeout(&piece[..length], &mut to, WRITE_TIMEOUT).await?;
+            write_with_timeout(&chunk[..length], &mut to, WRITE_TIMEOUT).await?;
             if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
                 let mut until = self.throttled_until.lock().await;
                 *until = (*until).max(Instant::now()) + Duration::from_nanos(nanos);
@@ -289,18 +289,18 @@ impl VolumeManager {
     }
 
     /// Waits until the volume's binding no longer satisfies the predicate.
-    async fn wait_while(&self, binding: &VolumeBinding, holds: impl Fn(&VolumeBinding) -> bool) {
+    async fn wait_while(&self, binding: &VolumeBinding, predicate: impl Fn(&VolumeBinding) -> bool) {
         let mut changes = self.changes.subscribe();
-        while self.binding_satisfies(binding, &holds) && changes.changed().await.is_ok() {}
+        while self.binding_satisfies(binding, &predicate) && changes.changed().await.is_ok() {}
     }
 
-    fn binding_satisfies(&self, binding: &VolumeBinding, holds: &impl Fn(&VolumeBinding) -> bool) -> bool {
-        VolumeBinding::of(&self.handle.snapshot(), &binding.volume).is_some_and(|now| holds(&now))
+    fn binding_satisfies(&self, binding: &VolumeBinding, predicate: &impl Fn(&VolumeBinding) -> bool) -> bool {
+        VolumeBinding::of(&self.handle.snapshot(), &binding.volume).is_some_and(|now| predicate(&now))
     }
 }
 
-async fn write_with_timeout(piece: &[u8], to: &mut (impl AsyncWrite + Unpin), limit: Duration) -> io::Result<()> {
-    timeout(limit, to.write_all(piece)).await??;
+async fn write_with_timeout(chunk: &[u8], to: &mut (impl AsyncWrite + Unpin), limit: Duration) -> io::Result<()> {
+    timeout(limit, to.write_all(chunk)).await??;
     timeout(limit, to.flush()).await?
 }
 

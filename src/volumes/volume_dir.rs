@@ -102,10 +102,10 @@ impl VolumeDir {
     }
 
     /// Creates the replica's directories if needed, and records the volume's UID.
-    pub fn prepare_replica(&self, of: Option<Uid>) -> io::Result<Replica> {
+    pub fn prepare_replica(&self, volume_uid: Option<Uid>) -> io::Result<Replica> {
         let (replica, label) = (prepared(self.replica())?, self.replica().0.join("of"));
         if let Some(uid) =
-            of.map(|uid| uid.to_string()).filter(|uid| fs::read_to_string(&label).ok().as_ref() != Some(uid))
+            volume_uid.map(|uid| uid.to_string()).filter(|uid| fs::read_to_string(&label).ok().as_ref() != Some(uid))
         {
             fs::write(label, uid)?;
         }
@@ -121,7 +121,7 @@ impl VolumeDir {
     pub fn prepare_new(&self) -> io::Result<Replica> {
         let new = prepared(Replica(self.0.join("new")))?;
         fs::set_permissions(new.data(), fs::Permissions::from_mode(0o777))?;
-        self.0.ancestors().skip(1).take(2).try_for_each(|above| File::open(above)?.sync_all())?;
+        self.0.ancestors().skip(1).take(2).try_for_each(|ancestor| File::open(ancestor)?.sync_all())?;
         Ok(new)
     }
 
@@ -132,12 +132,12 @@ impl VolumeDir {
         fs::remove_dir_all(&from.0)
     }
 
-    pub fn demote(&self, generation: u32, of: Option<Uid>) -> io::Result<()> {
+    pub fn demote(&self, generation: u32, volume_uid: Option<Uid>) -> io::Result<()> {
         self.delete(|name| name.starts_with("index-") || name == "copy")?;
         // Remove the quota, since the volume may be expanded while this is its replica.
         quota::set_limit(&self.data(generation), 0).ok();
         self.replica().adopt(&self.data(generation))?;
-        self.prepare_replica(of).map(drop)
+        self.prepare_replica(volume_uid).map(drop)
     }
 
     /// Sets aside the data of a generation and returns its new path.

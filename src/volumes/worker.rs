@@ -102,41 +102,41 @@ impl VolumeWorker {
             // Treat an unreadable disk as holding no usable data.
             Err(_) => (actions::LocalState::default(), true),
         };
-        let volume_action =
+        let action =
             actions::next(&self.manager.handle.snapshot(), &self.manager.config.node, &self.name, &local);
         if !matches!(
-            volume_action,
+            action,
             Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::ReportMissing(_))
         ) {
             self.runtime_down_since = None;
             self.manager.set_damaged(&self.name, false).await;
         }
-        let Some(volume_action) = volume_action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
+        let Some(action) = action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
         if local.may_be_foreign
             && matches!(
-                volume_action,
+                action,
                 VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::Promote(_)
             )
         {
             let volume_dir = self.volume_dir.clone();
             tokio::task::spawn_blocking(move || volume_dir.assign_to(cluster)).await.ok();
         }
-        let reason = match volume_action {
+        let reason = match action {
             VolumeAction::Provision(..) => "ProvisioningFailed",
             VolumeAction::Erase(..) | VolumeAction::Discard => "VolumeFailedDelete",
             VolumeAction::Maintain(..) | VolumeAction::ReportMissing(_) => "VolumeFailed",
             _ => "MoveFailed",
         };
-        self.execute(volume_action).await.map(Some).map_err(|error| (reason, error))
+        self.execute(action).await.map(Some).map_err(|error| (reason, error))
     }
 
-    async fn execute(&mut self, volume_action: VolumeAction) -> io::Result<Duration> {
-        if let VolumeAction::HandOver(binding, _) = &volume_action
+    async fn execute(&mut self, action: VolumeAction) -> io::Result<Duration> {
+        if let VolumeAction::HandOver(binding, _) = &action
             && !self.check_health(binding).await?
         {
             return Ok(POLL_INTERVAL);
         }
-        let given_up = match &volume_action {
+        let given_up = match &action {
             VolumeAction::HandOver(binding, _) | VolumeAction::Erase(binding, _) => Some(binding.generation),
             VolumeAction::Demote(generation) | VolumeAction::SetAside(generation) => Some(*generation),
             _ => None,
@@ -146,10 +146,10 @@ impl VolumeWorker {
         {
             return Ok(SHORT_POLL_INTERVAL);
         }
-        if !matches!(volume_action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..)) {
+        if !matches!(action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..)) {
             self.replicator = Replicator::default();
         }
-        match volume_action {
+        match action {
             VolumeAction::Maintain(binding, volume) => return self.maintain(&binding, &volume).await,
             VolumeAction::ReportMissing(binding) => return self.check_health(&binding).await.map(|_| POLL_INTERVAL),
             VolumeAction::Provision(binding, claim) => self.provision(&binding, &claim).await?,
@@ -227,20 +227,20 @@ impl VolumeWorker {
             self.with_dir(move |volume_dir| Ok(volume_dir.fault(generation))).await?.map(|why| (Cause::Volume, why));
         let is_healthy = fault.is_none();
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
-        let (volume_manager, fault) = (&self.manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
-        volume_manager.set_damaged(&self.name, fault.is_some()).await;
-        self.report(|claim| damage::report(claim, &volume_manager.config.node, fault, (volume_manager.clock)()))
+        let (manager, fault) = (&self.manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
+        manager.set_damaged(&self.name, fault.is_some()).await;
+        self.report(|claim| damage::report(claim, &manager.config.node, fault, (manager.clock)()))
             .await?;
         Ok(is_healthy)
     }
 
     /// Returns why the container runtime is down, once that has lasted for [`RUNTIME_GRACE`].
     fn runtime_fault(&mut self) -> Option<String> {
-        let (me, disk) = (
+        let (me, host) = (
             &self.manager.config.node,
             StorageNode::of(&self.manager.handle.snapshot(), &self.manager.config.node),
         );
-        let why = disk.as_ref().and_then(StorageNode::runtime_failure);
+        let why = host.as_ref().and_then(StorageNode::runtime_failure);
         self.runtime_down_since = why.map(|_| self.runtime_down_since.unwrap_or_else(Instant::now));
         // A restart of the agent must not restart the wait of `promote-after`.
         let is_reported = || self.claim().is_some_and(|claim| damage::reported(&claim, me).is_some());
@@ -249,20 +249,20 @@ impl VolumeWorker {
     }
 
     async fn snapshot(&self, binding: &VolumeBinding, volume: &Volume, snapshot: &Entry) -> io::Result<()> {
-        let (volume_manager, name) = (&self.manager, snapshots::content_name(snapshot));
-        let (_lock, replica) = (volume_manager.locks.lock(&name).await, volume_manager.volume_dir(&name)?.replica());
-        let create = snapshots::create_content(&volume_manager.handle.snapshot(), snapshot, volume, &binding.primary);
-        volume_manager.commit(create.map_err(Error::other)?).await?;
+        let (manager, name) = (&self.manager, snapshots::content_name(snapshot));
+        let (_lock, replica) = (manager.locks.lock(&name).await, manager.volume_dir(&name)?.replica());
+        let create = snapshots::create_content(&manager.handle.snapshot(), snapshot, volume, &binding.primary);
+        manager.commit(create.map_err(Error::other)?).await?;
         if replica.state().is_none() {
-            volume_manager.sync_local(self.volume_dir.data(binding.generation), replica).await?;
+            manager.sync_local(self.volume_dir.data(binding.generation), replica).await?;
         }
-        let content = snapshots::content(&volume_manager.handle.snapshot(), snapshot).cloned();
+        let content = snapshots::content(&manager.handle.snapshot(), snapshot).cloned();
         for change in content
-            .map(|content| snapshots::taken(snapshot, &content, volume.size(), (volume_manager.clock)()))
+            .map(|content| snapshots::taken(snapshot, &content, volume.size(), (manager.clock)()))
             .into_iter()
             .flatten()
         {
-            if !volume_manager.commit(change).await? {
+            if !manager.commit(change).await? {
                 break;
             }
         }
@@ -305,8 +305,8 @@ impl VolumeWorker {
 
     async fn demote(&self, generation: u32) -> io::Result<()> {
         let (me, now) = (&self.manager.config.node, (self.manager.clock)());
-        let of = Volume::named(&self.manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
-        match self.with_dir(move |volume_dir| volume_dir.demote(generation, of)).await {
+        let volume_uid = Volume::named(&self.manager.handle.snapshot(), &self.name).map(|volume| volume.entry.uid);
+        match self.with_dir(move |volume_dir| volume_dir.demote(generation, volume_uid)).await {
             Ok(()) => {
                 self.report(|claim| replicas::synced(claim, me, now, "this node was the primary until then")).await
             }
@@ -337,11 +337,11 @@ impl VolumeWorker {
         if binding.kind == VolumeKind::Nfs {
             let (spec, name) = (&volume.object["spec"], self.name.clone());
             let share = NfsShare::of(&spec["nfs"], &spec["mountOptions"]);
-            let above = share
+            let parent = share
                 .path
                 .strip_suffix(&name)
                 .ok_or_else(|| Error::other("the NFS path does not end with the volume's name"))?;
-            let share = NfsShare { path: above.to_owned(), ..share };
+            let share = NfsShare { path: parent.to_owned(), ..share };
             run_detached(move || TempMount::new(&share)?.erase(&name)).await?;
         } else {
             self.with_dir(VolumeDir::erase).await?;
@@ -371,7 +371,7 @@ impl VolumeWorker {
         let volume = || Some(Volume::named(&self.manager.handle.snapshot(), &self.name)?.entry);
         match self.claim().map(|claim| claim.entry).or_else(volume) {
             Some(about) => self.manager.emit_event(&about, kind, reason, message),
-            None => tracing::warn!(volume = ?self.name, reason, said = ?message, "volume"),
+            None => tracing::warn!(volume = ?self.name, reason, detail = ?message, "volume"),
         }
     }
 }

@@ -20,11 +20,11 @@ async fn deployment_scales_up_with_load_and_back_down() {
     let (deployment, scaler) = (format!("{DEPLOYMENTS}/web"), format!("{SCALERS}/web"));
     // The default target is 80 % of the CPU request.
     cluster.until(&deployment, |web| web["status"]["readyReplicas"] == 5).await;
-    let is_calm = |scaler: &serde_json::Value| {
-        let shown = &scaler["status"]["currentMetrics"][0]["resource"]["current"]["averageUtilization"];
-        scaler["status"]["currentReplicas"] == 5 && *shown == 80
+    let is_stable = |scaler: &serde_json::Value| {
+        let utilization = &scaler["status"]["currentMetrics"][0]["resource"]["current"]["averageUtilization"];
+        scaler["status"]["currentReplicas"] == 5 && *utilization == 80
     };
-    let observed = cluster.until(&scaler, is_calm).await;
+    let observed = cluster.until(&scaler, is_stable).await;
     assert_eq!(observed["status"]["desiredReplicas"], 5);
     assert_eq!(
         (condition(&observed, "ScalingActive"), condition(&observed, "ScalingLimited")),
@@ -84,10 +84,10 @@ async fn a_custom_resource_is_scaled_where_its_definition_says() {
     let definition = json!({"metadata": {"name": "flocks.example.com"}, "spec": {"group": "example.com", "scope": "Namespaced",
         "names": {"plural": "flocks", "kind": "Flock"}, "versions": [version]}});
     cluster.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition).await;
-    let sims = "/apis/example.com/v1/namespaces/default/flocks";
+    let collection = "/apis/example.com/v1/namespaces/default/flocks";
     cluster
         .create(
-            sims,
+            collection,
             &json!({"apiVersion": "example.com/v1", "kind": "Flock", "metadata": {"name": "f"}, "spec": {"geese": 9}}),
         )
         .await;
@@ -95,7 +95,7 @@ async fn a_custom_resource_is_scaled_where_its_definition_says() {
     cluster
         .create(SCALERS, &json!({"metadata": {"name": "f"}, "spec": {"maxReplicas": 7, "scaleTargetRef": target}}))
         .await;
-    cluster.until(&format!("{sims}/f"), |sim| sim["spec"] == json!({"geese": 7})).await;
+    cluster.until(&format!("{collection}/f"), |object| object["spec"] == json!({"geese": 7})).await;
 }
 
 #[tokio::test]

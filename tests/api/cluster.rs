@@ -61,12 +61,12 @@ impl Cluster {
     pub async fn accepting(path: &str, probe: &Value) -> Self {
         let cluster = Self::new().await;
         let dry = format!("{path}?dryRun=All");
-        let taken = async {
+        let accepted = async {
             while cluster.post(&dry, probe).await.0 != 201 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        tokio::time::timeout(WAIT_TIMEOUT, taken).await.expect("the cluster's level rises");
+        tokio::time::timeout(WAIT_TIMEOUT, accepted).await.expect("the cluster's level rises");
         cluster
     }
 
@@ -228,15 +228,15 @@ impl Meters for FakeContainers {
 
 fn serve(machine: &Arc<Mutex<Machine>>, load: &Load) -> (Arc<Api>, JoinHandle<()>) {
     let view = machine.lock().expect("the lock is not poisoned").view();
-    let (handle, door) = channel(view);
+    let (handle, inbox) = channel(view);
     let containers = FakeContainers { machine: Arc::clone(machine), load: Arc::clone(load) };
     let api = Arc::new(Api::new(handle, Arc::new(containers), CancellationToken::new()));
-    let driver = tokio::spawn(drive(door, Arc::clone(machine), Arc::clone(&api)));
+    let driver = tokio::spawn(drive(inbox, Arc::clone(machine), Arc::clone(&api)));
     (api, driver)
 }
 
 /// Runs the event loop, as the agent's driver does.
-async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
+async fn drive(mut inbox: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
     let mut waiting: BTreeMap<RequestId, oneshot::Sender<CommitResult>> = BTreeMap::new();
     let mut next = RequestId::default();
     let mut reviews = JoinSet::new();
@@ -245,7 +245,7 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
     loop {
         let mut reviewed = None;
         let incoming = tokio::select! {
-            incoming = door.requests.recv() => incoming,
+            incoming = inbox.requests.recv() => incoming,
             Some(Ok(input)) = reviews.join_next() => {
                 reviewed = Some(input);
                 None
@@ -266,9 +266,9 @@ async fn drive(mut door: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
         }
         for (_, effect) in machine.take_effects() {
             match effect {
-                Effect::Publish(snapshot) => drop(door.snapshot.send_replace(snapshot)),
-                Effect::TrustState(trust_state) => drop(door.trust_state.send_replace(trust_state)),
-                Effect::Route(routes) => drop(door.routes.send_replace(routes)),
+                Effect::Publish(snapshot) => drop(inbox.snapshot.send_replace(snapshot)),
+                Effect::TrustState(trust_state) => drop(inbox.trust_state.send_replace(trust_state)),
+                Effect::Route(routes) => drop(inbox.routes.send_replace(routes)),
                 Effect::Answer { id, result } => drop(waiting.remove(&id).map(|answer| answer.send(result))),
                 Effect::Persist { .. } | Effect::Save { .. } | Effect::Act(_) => {
                     unreachable!("the simulated host executes these effects")

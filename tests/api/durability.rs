@@ -74,7 +74,7 @@ async fn pods_stay_where_they_are_through_a_crash() {
     let web = format!("{DEPLOYMENTS}/web");
     cluster.until(&web, |d| d["status"]["readyReplicas"] == 3).await;
     let starts = cluster.machine().docker.starts().len();
-    let what = |list: &Value| -> Vec<[Value; 4]> {
+    let pod_states = |list: &Value| -> Vec<[Value; 4]> {
         let of = |p: &Value| {
             let container = &p["status"]["containerStatuses"][0];
             [&p["metadata"]["uid"], &p["status"]["podIP"], &container["containerID"], &container["restartCount"]]
@@ -82,12 +82,12 @@ async fn pods_stay_where_they_are_through_a_crash() {
         };
         list["items"].as_array().unwrap().iter().map(of).collect()
     };
-    let before = what(&cluster.get(PODS).await.1);
+    let before = pod_states(&cluster.get(PODS).await.1);
     cluster.crash(0).await;
     cluster.until(&web, |d| d["status"]["readyReplicas"] == 3).await;
-    cluster.until(PODS, |list| what(list) == before).await;
+    cluster.until(PODS, |list| pod_states(list) == before).await;
     // Still unchanged ten virtual seconds later.
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
-    assert_eq!(what(&cluster.get(PODS).await.1), before);
+    assert_eq!(pod_states(&cluster.get(PODS).await.1), before);
     assert_eq!(cluster.machine().docker.starts().len(), starts);
 }

@@ -172,10 +172,10 @@ async fn a_cron_job_runs_when_its_time_has_come() {
 async fn a_job_may_ignore_that_its_pod_was_evicted() {
     let cluster = Cluster::new().await;
     let rule = json!({"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]});
-    let patient = json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}});
+    let spec_overrides = json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule]}});
     // A container that exits with 0 on SIGTERM would count as succeeded.
     cluster.machine().docker.set_image("deaf:1", Image { life: Life::IgnoreTerm, ..Image::default() });
-    let mut long = job("long", "deaf:1", &patient);
+    let mut long = job("long", "deaf:1", &spec_overrides);
     long["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] = 1.into();
     cluster.create(JOBS, &long).await;
     let runs = |pod: &&Value| pod["status"]["phase"] == "Running" && pod["metadata"]["deletionTimestamp"].is_null();

@@ -176,8 +176,8 @@ fn nested(pointer: &str, value: &Value) -> Value {
 
 fn collection(kind: &Kind, namespace: &str) -> String {
     let group = if kind.group.is_empty() { "/api/v1".to_owned() } else { format!("/apis/{}", kind.api_version()) };
-    let place = if kind.namespaced { format!("/namespaces/{namespace}") } else { String::new() };
-    format!("{group}{place}/{}", kind.plural)
+    let scope = if kind.namespaced { format!("/namespaces/{namespace}") } else { String::new() };
+    format!("{group}{scope}/{}", kind.plural)
 }
 
 fn names(list: &Value) -> Vec<&str> {
@@ -186,14 +186,14 @@ fn names(list: &Value) -> Vec<&str> {
 
 /// Reads an object once the controllers have stopped changing it.
 async fn settled(cluster: &Cluster, path: &str) -> Value {
-    let mut calm = 0;
+    let mut stable_polls = 0;
     let mut last = cluster.get(path).await.1;
-    while calm < 10 {
+    while stable_polls < 10 {
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
         let now = cluster.get(path).await.1;
         // An autoscaler gets its status only after the first metrics collection.
-        let is_silent = now["kind"] == "HorizontalPodAutoscaler" && !now.to_string().contains("AbleToScale");
-        calm = if now == last && !is_silent { calm + 1 } else { 0 };
+        let lacks_status = now["kind"] == "HorizontalPodAutoscaler" && !now.to_string().contains("AbleToScale");
+        stable_polls = if now == last && !lacks_status { stable_polls + 1 } else { 0 };
         last = now;
     }
     last

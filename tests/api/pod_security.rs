@@ -56,12 +56,12 @@ async fn pod_violating_the_enforced_level_is_rejected() {
         \"Localhost\")";
     assert_eq!((code, &status["reason"], &status["message"]), (403, &json!("Forbidden"), &json!(message)));
 
-    let mut careful = pod("web");
-    careful["spec"]["securityContext"] =
+    let mut compliant = pod("web");
+    compliant["spec"]["securityContext"] =
         json!({"runAsNonRoot": true, "runAsUser": 7, "seccompProfile": {"type": "RuntimeDefault"}});
-    careful["spec"]["containers"][0]["securityContext"] =
+    compliant["spec"]["containers"][0]["securityContext"] =
         json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}});
-    cluster.create(&pods, &careful).await;
+    cluster.create(&pods, &compliant).await;
     let label = json!({"metadata": {"labels": {"a": "b"}}});
     assert_eq!(cluster.patch("merge", &format!("{pods}/web"), &label).await.0, 200);
     let shell = json!({"spec": {"ephemeralContainers": [{"name": "sh", "image": "app:1"}]}});
@@ -87,9 +87,9 @@ async fn controller_pods_are_rejected_but_their_templates_are_admitted() {
     shop(&cluster, &[("enforce", "baseline")]).await;
     let mut web = deployment("web", 1);
     web["spec"]["template"]["spec"]["hostPID"] = true.into();
-    let would = "299 - \"would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)\"";
+    let warning = "299 - \"would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)\"";
     let deployments = path("/apis/apps/v1", "deployments");
-    assert_eq!(post_with_warnings(&cluster, &deployments, &web).await, (201, vec![would.to_owned()]));
+    assert_eq!(post_with_warnings(&cluster, &deployments, &web).await, (201, vec![warning.to_owned()]));
     let events = path("/api/v1", "events?fieldSelector=reason=FailedCreate");
     let reported = cluster.until(&events, |events| events["items"][0]["message"].is_string()).await;
     let message = reported["items"][0]["message"].as_str().unwrap_or_default();

@@ -218,16 +218,16 @@ async fn mutating_webhooks_run_in_order_and_are_reinvoked() {
     })
     .await;
     let second = Server::start(|_| patch("/data/b", &json!("2"))).await;
-    let judge = Server::start(|request| json!({"allowed": request["object"]["data"]["b"] == "2"})).await;
+    let validator = Server::start(|request| json!({"allowed": request["object"]["data"]["b"] == "2"})).await;
     let cluster = started().await;
     let mut again = first.hook("a.test.dev");
     again["reinvocationPolicy"] = json!("IfNeeded");
     cluster.create(MUTATING, &configuration("b-later", &[second.hook("b.test.dev")])).await;
     cluster.create(MUTATING, &configuration("a-first", &[again])).await;
-    cluster.create(VALIDATING, &configuration("judge", &[judge.hook("judge.test.dev")])).await;
+    cluster.create(VALIDATING, &configuration("judge", &[validator.hook("judge.test.dev")])).await;
     let created = cluster.create(MAPS, &map("x")).await;
     assert_eq!(created["data"], json!({"k": "v", "a": "1", "b": "2", "again": "yes"}));
-    assert_eq!((first.take_requests().len(), second.take_requests().len(), judge.take_requests().len()), (2, 1, 1));
+    assert_eq!((first.take_requests().len(), second.take_requests().len(), validator.take_requests().len()), (2, 1, 1));
     let apply = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "y"}, "data": {"k": "v"}});
     let path = format!("{MAPS}/y?fieldManager=me");
     let (code, applied) = cluster.send(axum::http::Method::PATCH, &path, "application/apply-patch+yaml", &apply).await;
@@ -262,9 +262,9 @@ async fn validation_runs_after_mutation() {
 #[tokio::test]
 async fn failing_webhook_follows_its_failure_policy() {
     let slow = Server::start(|_| json!({"allowed": true, "sleep": true})).await;
-    let liar = Server::start(|_| json!({"allowed": true, "uid": "another"})).await;
+    let wrong_uid = Server::start(|_| json!({"allowed": true, "uid": "another"})).await;
     let cluster = started().await;
-    let judged = async |hook: Value| {
+    let create_with_hook = async |hook: Value| {
         cluster.create(VALIDATING, &configuration("one", &[hook])).await;
         let answer = cluster.post(MAPS, &map("x")).await;
         cluster.delete(&format!("{VALIDATING}/one")).await;
@@ -274,7 +274,7 @@ async fn failing_webhook_follows_its_failure_policy() {
     };
     let mut hook = slow.hook("slow.test.dev");
     hook["timeoutSeconds"] = json!(1);
-    let (code, message) = judged(hook.clone()).await;
+    let (code, message) = create_with_hook(hook.clone()).await;
     let url = format!("https://{}/x?timeout=1s", slow.address);
     assert_eq!(code, 500);
     assert_eq!(
@@ -284,16 +284,16 @@ async fn failing_webhook_follows_its_failure_policy() {
         )
     );
     hook["failurePolicy"] = json!("Ignore");
-    assert_eq!(judged(hook).await.0, 201);
-    let (code, message) = judged(liar.hook("liar.test.dev")).await;
+    assert_eq!(create_with_hook(hook).await.0, 201);
+    let (code, message) = create_with_hook(wrong_uid.hook("liar.test.dev")).await;
     assert!(code == 500 && message.contains("received invalid webhook response: expected response.uid="), "{message}");
     let mut untrusted = slow.hook("stranger.test.dev");
-    untrusted["clientConfig"]["caBundle"] = json!(liar.ca_bundle);
-    let (code, message) = judged(untrusted).await;
+    untrusted["clientConfig"]["caBundle"] = json!(wrong_uid.ca_bundle);
+    let (code, message) = create_with_hook(untrusted).await;
     assert!(code == 500 && message.contains("failed to verify certificate"), "{message}");
-    let mut nobody = slow.hook("nobody.test.dev");
-    nobody["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": slow.ca_bundle});
-    let (code, message) = judged(nobody).await;
+    let mut missing_service = slow.hook("nobody.test.dev");
+    missing_service["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": slow.ca_bundle});
+    let (code, message) = create_with_hook(missing_service).await;
     let text = "failed to call webhook: Post \"https://none.default.svc:443/?timeout=10s\": service \"none\" not found";
     assert!(code == 500 && message.ends_with(text), "{message}");
 }
@@ -348,21 +348,21 @@ async fn a_sidecar_is_injected_into_a_deployments_pods() {
         assert_eq!(pod["status"]["containerStatuses"].as_array().map(Vec::len), Some(2), "it runs");
     }
     let requests = injector.take_requests();
-    let (first, who) = (&requests[0], &requests[0]["userInfo"]);
+    let (first, user_info) = (&requests[0], &requests[0]["userInfo"]);
     assert_eq!((requests.len(), &first["operation"], &first["object"]["kind"]), (2, &json!("CREATE"), &json!("Pod")));
-    assert_eq!(who["username"], "system:serviceaccount:kube-system:replicaset-controller");
+    assert_eq!(user_info["username"], "system:serviceaccount:kube-system:replicaset-controller");
     assert_eq!(first["object"]["metadata"]["ownerReferences"][0]["kind"], "ReplicaSet");
 }
 
 #[tokio::test]
 async fn denied_pods_are_not_created_and_their_owner_reports_why() {
-    let judge = Server::start(|request| {
+    let validator = Server::start(|request| {
         let good = request["object"]["metadata"]["labels"]["team"].is_string();
         json!({"allowed": good, "status": {"message": "whose is it?"}})
     })
     .await;
     let cluster = started().await;
-    cluster.create(VALIDATING, &configuration("judge", &[for_pods(&judge, "judge.test.dev")])).await;
+    cluster.create(VALIDATING, &configuration("judge", &[for_pods(&validator, "judge.test.dev")])).await;
     cluster.create(DEPLOYMENTS, &deployment("web", 1)).await;
     let reported = cluster.until(EVENTS, |events| events["items"][0]["message"].is_string()).await;
     let event = &reported["items"][0];
@@ -394,9 +394,9 @@ async fn unreachable_webhook_blocks_pods_unless_ignored() {
 
 #[tokio::test]
 async fn a_webhook_is_asked_only_if_its_conditions_hold() {
-    let judge = Server::start(|_| json!({"allowed": false})).await;
+    let validator = Server::start(|_| json!({"allowed": false})).await;
     let cluster = started().await;
-    let mut hook = judge.hook("judge.test.dev");
+    let mut hook = validator.hook("judge.test.dev");
     hook["matchConditions"] = json!([
         {"name": "not-ours", "expression": "!request.userInfo.groups.exists(g, g == 'system:nodes')"},
         {"name": "big", "expression": "int(object.data.size) > 5"}]);
@@ -416,7 +416,7 @@ async fn a_webhook_is_asked_only_if_its_conditions_hold() {
     assert_eq!(cluster.post(MAPS, &sized("large", "7")).await.0, 400);
     let (code, status) = cluster.post(MAPS, &sized("odd", "many")).await;
     assert_eq!((code, &status["reason"]), (403, &json!("Forbidden")), "a condition that fails to evaluate: {status}");
-    assert_eq!(judge.take_requests().len(), 1);
+    assert_eq!(validator.take_requests().len(), 1);
 }
 
 /// Returns a response that allows the request, with these operations as the patch.
@@ -452,10 +452,10 @@ async fn a_bad_patch_is_an_error_whatever_the_failure_policy() {
 #[tokio::test]
 async fn a_renamed_object_is_validated_under_its_new_name() {
     let renamer = Server::start(|_| patch("/metadata/name", &json!("renamed"))).await;
-    let judge = Server::start(|_| json!({"allowed": true})).await;
+    let validator = Server::start(|_| json!({"allowed": true})).await;
     let cluster = started().await;
     let named = json!([{"name": "ours", "expression": "request.name in ['x', 'y', 'renamed']"}]);
-    for (path, mut hook) in [(MUTATING, renamer.hook("rename.test.dev")), (VALIDATING, judge.hook("judge.test.dev"))] {
+    for (path, mut hook) in [(MUTATING, renamer.hook("rename.test.dev")), (VALIDATING, validator.hook("judge.test.dev"))] {
         hook["matchConditions"] = named.clone();
         cluster.create(path, &configuration("one", &[hook])).await;
     }
@@ -464,24 +464,24 @@ async fn a_renamed_object_is_validated_under_its_new_name() {
         cluster.send(axum::http::Method::PATCH, &path, "application/apply-patch+yaml", &map("y")).await;
     assert_eq!(code, 400, "the URL names the object: {status}");
     cluster.create(MAPS, &map("x")).await;
-    assert_eq!(judge.take_requests()[0]["name"], "renamed");
+    assert_eq!(validator.take_requests()[0]["name"], "renamed");
 }
 
 #[tokio::test]
 async fn an_object_that_changes_while_its_deletion_is_reviewed_is_reviewed_again() {
-    let judge = Server::start(|request| {
+    let validator = Server::start(|request| {
         let is_protected = request["oldObject"]["data"]["k"] == "protected";
         json!({"allowed": !is_protected, "sleep": !is_protected})
     })
     .await;
     let cluster = started().await;
-    let mut hook = judge.hook("judge.test.dev");
+    let mut hook = validator.hook("judge.test.dev");
     hook["rules"][0]["operations"] = json!(["DELETE"]);
     cluster.create(VALIDATING, &configuration("judge", &[hook])).await;
     cluster.create(MAPS, &map("x")).await;
     let path = format!("{MAPS}/x");
     let protect = async {
-        while judge.take_requests().is_empty() {
+        while validator.take_requests().is_empty() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         cluster.patch("merge", &path, &json!({"data": {"k": "protected"}})).await

@@ -36,7 +36,7 @@ fn absent_daemon_is_reported(driver: &mut DockerDriver) {
 
 fn misbehaving_daemon_is_reported(driver: &mut DockerDriver) {
     type Reply = fn(&str) -> Option<String>;
-    let lies: [(&str, &str, Reply); 7] = [
+    let faults: [(&str, &str, Reply); 7] = [
         ("silent", "no answer within 10 s", |_| None),
         ("mute", "cannot reach Docker", |_| Some(String::new())),
         ("garbage", "cannot reach Docker", |_| Some("\u{0}\u{1}honk honk\r\n\r\n".into())),
@@ -50,7 +50,7 @@ fn misbehaving_daemon_is_reported(driver: &mut DockerDriver) {
             _ => Some("HTTP/1.1 403 No\r\nContent-Length: 22\r\n\r\n{\"message\":\"no entry\"}".into()),
         }),
     ];
-    for (name, expected, reply) in lies {
+    for (name, expected, reply) in faults {
         let socket = driver.dir.join(format!("{name}.sock"));
         serve(&socket, reply);
         let message = down(driver, &socket);

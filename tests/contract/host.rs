@@ -96,8 +96,8 @@ pub fn socket(dir: &Path) -> PathBuf {
 }
 
 /// Starts a dockerd in `dir`, prefixed by the `wrapper` command, and waits until it responds.
-pub fn start_daemon(dir: &Path, through: &[&str]) -> Child {
-    let child = spawn_daemon(dir, through);
+pub fn start_daemon(dir: &Path, wrapper: &[&str]) -> Child {
+    let child = spawn_daemon(dir, wrapper);
     assert!(await_daemon(dir), "dockerd does not answer:\n{}", log_tail(dir));
     child
 }
@@ -113,9 +113,9 @@ fn await_daemon(dir: &Path) -> bool {
     false
 }
 
-fn spawn_daemon(dir: &Path, through: &[&str]) -> Child {
+fn spawn_daemon(dir: &Path, wrapper: &[&str]) -> Child {
     let log = fs::OpenOptions::new().create(true).append(true).open(dir.join("log")).expect("a log");
-    let mut words: Vec<String> = through.iter().map(|w| (*w).to_owned()).collect();
+    let mut words: Vec<String> = wrapper.iter().map(|w| (*w).to_owned()).collect();
     words.extend(["dockerd", "--live-restore", "--userland-proxy=false"].map(str::to_owned));
     for (flag, path) in [("--data-root", "data"), ("--exec-root", "exec"), ("--pidfile", "pid")] {
         words.extend([flag.to_owned(), dir.join(path).display().to_string()]);
@@ -135,11 +135,11 @@ fn answers(socket: &Path) -> bool {
 }
 
 /// Runs a closure with a Docker client; `None` if the daemon is unreachable.
-pub fn with_docker<T>(socket: &Path, ask: impl AsyncFnOnce(bollard::Docker) -> T) -> Option<T> {
+pub fn with_docker<T>(socket: &Path, f: impl AsyncFnOnce(bollard::Docker) -> T) -> Option<T> {
     let docker =
         bollard::Docker::connect_with_unix(&socket.display().to_string(), 60, bollard::API_DEFAULT_VERSION).ok()?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-    runtime.block_on(async { Some(ask(docker.negotiate_version().await.ok()?).await) })
+    runtime.block_on(async { Some(f(docker.negotiate_version().await.ok()?).await) })
 }
 
 /// Stops the daemon named by the PID file, and waits for it and its containerd to exit. Containers keep running.

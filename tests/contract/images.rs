@@ -88,11 +88,11 @@ fn pull_is_cancelled_when_its_pod_is_removed(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "impatient");
     pod.act(PodStep::PullImage { image: registry.image(), always: false, never: false, logins: vec![] });
     std::thread::sleep(Duration::from_secs(1));
-    let began = Instant::now();
+    let started = Instant::now();
     pod.act(PodStep::RemovePod { grace: Duration::ZERO });
     pod.expect("ImageFailed", |e| matches!(e, PodEvent::ImageFailed { .. }).then_some(()));
     pod.expect("PodRemoved", |e| (*e == PodEvent::PodRemoved).then_some(()));
-    assert!(began.elapsed() < Duration::from_secs(5));
+    assert!(started.elapsed() < Duration::from_secs(5));
 }
 
 /// A registry that serves one image.

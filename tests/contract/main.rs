@@ -66,18 +66,18 @@ fn speed_inside() {
 }
 
 /// Runs scenarios sequentially on one daemon. `SCENARIO=word` selects those whose name contains `word`.
-fn run<S: Copy>(scenarios: &[(&str, S)], play: impl Fn(&mut DockerDriver, S)) {
+fn run<S: Copy>(scenarios: &[(&str, S)], run_scenario: impl Fn(&mut DockerDriver, S)) {
     let only = std::env::var("SCENARIO").unwrap_or_default();
     let mut driver = DockerDriver::new();
-    let mut played = 0;
+    let mut count = 0;
     for (name, scenario) in scenarios.iter().filter(|(name, _)| name.contains(&only)) {
-        let began = Instant::now();
+        let started = Instant::now();
         eprintln!("{name} ...");
-        play(&mut driver, *scenario);
-        eprintln!("{name} ok, {} ms", began.elapsed().as_millis());
-        played += 1;
+        run_scenario(&mut driver, *scenario);
+        eprintln!("{name} ok, {} ms", started.elapsed().as_millis());
+        count += 1;
     }
-    assert!(played > 0, "no scenario has {only:?} in its name");
+    assert!(count > 0, "no scenario has {only:?} in its name");
     assert_eq!(driver.leftovers(), Vec::<String>::new(), "something was left behind");
 }
 

@@ -155,10 +155,10 @@ fn dial(namespace: Option<&'static str>, to: Ipv4Addr) -> String {
 
 /// Starts a server that replies with each client's address.
 fn serve_peer_address(namespace: Option<&'static str>, port: u16) {
-    let (ready_in, ready) = std::sync::mpsc::channel();
+    let (ready_tx, ready) = std::sync::mpsc::channel();
     within(namespace, move || {
         let listener = TcpListener::bind(("0.0.0.0", port)).expect("the port is free");
-        ready_in.send(()).expect("the receiver is waiting");
+        ready_tx.send(()).expect("the receiver is waiting");
         for stream in listener.incoming() {
             let mut stream = stream.expect("a connection");
             let peer = stream.peer_addr().expect("a peer").ip().to_string();

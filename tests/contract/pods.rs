@@ -183,9 +183,9 @@ fn mounting_the_data_dir_needs_permission(driver: &mut DockerDriver) {
         let mut spec = pod.container(name, 0, &Behaviour::Run);
         (spec.mounts, spec.may_mount_data_dir) = (mount(name, ""), may_mount_data_dir);
         let (id, _) = pod.start_spec(spec);
-        let look = format!("[ -e {file} ] || [ -h {file} ] && echo there");
+        let script = format!("[ -e {file} ] || [ -h {file} ] && echo there");
         assert_eq!(
-            pod.probe(&id, ProbeHandler::Exec { command: shell(&look) }, PROBE_TIMEOUT),
+            pod.probe(&id, ProbeHandler::Exec { command: shell(&script) }, PROBE_TIMEOUT),
             (true, "there\n".into()),
             "{file}"
         );
@@ -202,11 +202,11 @@ fn mounts_propagate_as_requested(driver: &mut DockerDriver) {
     let source = VolumeSource::Host { path: shared.display().to_string(), kind: String::new() };
     pod.plan.volumes = vec![VolumeSpec { name: "shared".into(), source, group: None }];
     pod.sandbox();
-    let ids = [("mounts", Some(true)), ("looks", Some(false)), ("apart", None)].map(|(name, both_ways)| {
+    let ids = [("mounts", Some(true)), ("looks", Some(false)), ("apart", None)].map(|(name, bidirectional)| {
         let mut spec = pod.container(name, 0, &Behaviour::Run);
         spec.mounts =
             vec![MountSpec { volume: "shared".into(), path: "/s".into(), sub_path: String::new(), read_only: false }];
-        spec.propagation.extend(both_ways.map(|both| ("/s".into(), both)));
+        spec.propagation.extend(bidirectional.map(|both| ("/s".into(), both)));
         (spec.security.add_capabilities, spec.security.apparmor) = (vec!["SYS_ADMIN".into()], Profile::Unconfined);
         pod.start_spec(spec).0
     });
@@ -260,11 +260,11 @@ fn commands_probe_containers(driver: &mut DockerDriver) {
     let mut pod = Pod::new(driver, "asked");
     pod.sandbox();
     let (id, _) = pod.start("web", 0, &Behaviour::Run);
-    let mut ask = |script: &str, limit| pod.probe(&id, ProbeHandler::Exec { command: shell(script) }, limit);
-    assert_eq!(ask("echo fine", PROBE_TIMEOUT), (true, "fine\n".into()));
-    assert_eq!(ask("echo bad >&2; exit 3", PROBE_TIMEOUT), (false, "bad\n".into()));
-    assert_eq!(ask("dd if=/dev/zero bs=20k count=1 2>/dev/null", PROBE_TIMEOUT).1.len(), 10 * 1024);
-    let (ok, output) = ask("sleep 30", Duration::from_secs(1));
+    let mut exec_probe = |script: &str, limit| pod.probe(&id, ProbeHandler::Exec { command: shell(script) }, limit);
+    assert_eq!(exec_probe("echo fine", PROBE_TIMEOUT), (true, "fine\n".into()));
+    assert_eq!(exec_probe("echo bad >&2; exit 3", PROBE_TIMEOUT), (false, "bad\n".into()));
+    assert_eq!(exec_probe("dd if=/dev/zero bs=20k count=1 2>/dev/null", PROBE_TIMEOUT).1.len(), 10 * 1024);
+    let (ok, output) = exec_probe("sleep 30", Duration::from_secs(1));
     assert_eq!((ok, output.as_str()), (false, "command timed out: \"/bin/sh -c sleep 30\" timed out after 1s"));
     pod.remove();
 }
@@ -313,8 +313,8 @@ fn log(driver: &DockerDriver, id: &str, options: LogOptions) -> Result<String, S
     text(driver.block_on(async { driver.docker.open("n1", id, options).await?.try_collect::<Vec<_>>().await }))
 }
 
-fn text(pieces: Result<Vec<bytes::Bytes>, String>) -> Result<String, String> {
-    pieces.map(|pieces| String::from_utf8(pieces.concat()).expect("it is text"))
+fn text(chunks: Result<Vec<bytes::Bytes>, String>) -> Result<String, String> {
+    chunks.map(|chunks| String::from_utf8(chunks.concat()).expect("it is text"))
 }
 
 fn await_log(driver: &DockerDriver, id: &str, expected: &str) {

@@ -18,21 +18,21 @@ const ROUNDS: usize = 20;
 /// Alternately starts a sandbox and a container through the runtime and through direct Docker calls, and compares the
 /// medians.
 pub fn compare(driver: &mut DockerDriver) {
-    let (mut ours, mut by_hand, mut reached) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut ours, mut direct, mut reached) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..=ROUNDS {
         let (started, served) = start_via_runtime(driver, round);
-        let hand = start_directly(driver, round);
+        let direct_time = start_directly(driver, round);
         // The first round warms up: the pause image, the bridge, the page cache.
         if round > 0 {
             ours.push(started);
             reached.push(served);
-            by_hand.push(hand);
+            direct.push(direct_time);
         }
     }
-    let (ours, by_hand, reached) = (median(ours), median(by_hand), median(reached));
-    let ratio = ours.as_secs_f64() / by_hand.as_secs_f64();
+    let (ours, direct, reached) = (median(ours), median(direct), median(reached));
+    let ratio = ours.as_secs_f64() / direct.as_secs_f64();
     eprintln!(
-        "sandbox and container, median of {ROUNDS}: {ours:?} by the runtime, {by_hand:?} by hand, ratio {ratio:.2}"
+        "sandbox and container, median of {ROUNDS}: {ours:?} by the runtime, {direct:?} by hand, ratio {ratio:.2}"
     );
     eprintln!("until its server answers: {reached:?}");
     assert!(ratio <= 1.2, "the runtime adds too much");
@@ -40,25 +40,25 @@ pub fn compare(driver: &mut DockerDriver) {
 
 fn start_via_runtime(driver: &mut DockerDriver, round: usize) -> (Duration, Duration) {
     let mut pod = Pod::new(driver, &format!("speed-{round}"));
-    let began = Instant::now();
+    let start = Instant::now();
     pod.sandbox();
     pod.start("web", 0, &Behaviour::Serve { port: 8080 });
-    let started = began.elapsed();
+    let started = start.elapsed();
     let address = (pod.plan.address, 8080).into();
     while TcpStream::connect_timeout(&address, Duration::from_millis(100)).is_err() {
         std::thread::sleep(Duration::from_millis(2));
     }
-    let served = began.elapsed();
+    let served = start.elapsed();
     pod.act(PodStep::RemovePod { grace: Duration::ZERO });
     pod.remove();
     (started, served)
 }
 
 fn start_directly(driver: &mut DockerDriver, round: usize) -> Duration {
-    let taken = host::with_docker(&host::socket(&driver.dir), async |docker| {
+    let elapsed = host::with_docker(&host::socket(&driver.dir), async |docker| {
         let name = |what: &str| CreateContainerOptionsBuilder::default().name(&format!("{what}-{round}")).build();
         let labels = HashMap::from([("by".to_owned(), "hand".to_owned())]);
-        let began = Instant::now();
+        let start = Instant::now();
         let pause = ContainerCreateBody {
             image: Some(format!("skein/pause:{}", env!("CARGO_PKG_VERSION"))),
             entrypoint: Some(vec!["/pause".into()]),
@@ -82,14 +82,14 @@ fn start_directly(driver: &mut DockerDriver, round: usize) -> Duration {
         };
         let web = docker.create_container(Some(name("web")), web).await.expect("creation succeeds").id;
         docker.start_container(&web, None).await.expect("it starts");
-        let taken = began.elapsed();
+        let elapsed = start.elapsed();
         for id in [web, pause] {
             let force = RemoveContainerOptionsBuilder::default().force(true).build();
             docker.remove_container(&id, Some(force)).await.expect("the removal succeeds");
         }
-        taken
+        elapsed
     });
-    taken.expect("the daemon answers")
+    elapsed.expect("the daemon answers")
 }
 
 fn median(mut times: Vec<Duration>) -> Duration {

@@ -119,30 +119,30 @@ fn a_data_dir_of_each_level_resumes_with_all_its_objects() {
         assert_eq!((identity.name.as_str(), identity.tag), ("n1", 1));
         let joining: Joining = checksummed::read(&files, JOINING).unwrap().unwrap();
         assert_eq!(joining.cluster, identity.cluster);
-        let genesis = node_identity::load(&mut files, &config(), WALL).unwrap();
-        assert!(!genesis.fresh);
-        assert_eq!(genesis.level(), level);
-        assert!(genesis.vote.incarnation > 1, "a later one than was written");
-        let ballot = genesis.vote.ballot.clone().unwrap();
-        assert_eq!((ballot.term, ballot.voted_for), (Term(3), Some(genesis.node_id())));
+        let boot = node_identity::load(&mut files, &config(), WALL).unwrap();
+        assert!(!boot.fresh);
+        assert_eq!(boot.level(), level);
+        assert!(boot.vote.incarnation > 1, "a later one than was written");
+        let ballot = boot.vote.ballot.clone().unwrap();
+        assert_eq!((ballot.term, ballot.voted_for), (Term(3), Some(boot.node_id())));
         assert_eq!((ballot.voters.members.len(), ballot.voters.version), (2, 2));
-        let members = Members::of(genesis.cluster, genesis.registers.values().map(|r| r.value.as_slice()));
+        let members = Members::of(boot.cluster, boot.registers.values().map(|r| r.value.as_slice()));
         let range: Ipv4Net = "10.240.1.0/24".parse().unwrap();
         assert_eq!(members.named("n2").map(|m| (m.tag, m.pod_range)), Some((2, range)));
 
         let (_, recovered) = Wal::open(copy(&dir.join("data/log"))).unwrap();
         assert!(recovered.damage.is_empty(), "{:?}", recovered.damage);
         let address = "192.0.2.1".parse().unwrap();
-        let node = component_config::node_config(&config(), &genesis, address, Vec::new());
-        let (_, keys) = keys_in(&genesis.registers, &genesis.key);
+        let node = component_config::node_config(&config(), &boot, address, Vec::new());
+        let (_, keys) = keys_in(&boot.registers, &boot.key);
         let (store, report) = Store::open_with(node.store, keys, false, recovered.records, now());
         assert!(report.refused.is_empty(), "{:?}", report.refused);
         assert_eq!(report.tombstones, 1);
         let expected: Vec<Value> = serde_json::from_slice(&fs::read(dir.join("objects.json")).unwrap()).unwrap();
-        let shown: Vec<Value> = store.snapshot().all().map(|entry| entry.value()).collect();
-        assert_eq!(shown.len(), expected.len());
-        for (shown, expected) in shown.iter().zip(&expected) {
-            assert!(is_superset(shown, expected), "level {level}: shown {shown:#}\nwritten {expected:#}");
+        let actual: Vec<Value> = store.snapshot().all().map(|entry| entry.value()).collect();
+        assert_eq!(actual.len(), expected.len());
+        for (actual, expected) in actual.iter().zip(&expected) {
+            assert!(is_superset(actual, expected), "level {level}: shown {actual:#}\nwritten {expected:#}");
         }
     }
 }
@@ -254,9 +254,9 @@ fn a_token_of_each_level_is_read() {
 fn changes_carry_attribution_since_level_3() {
     for level in LEVELS {
         let raw = fs::read(corpus(level).join("records/Change")).unwrap();
-        let credit = Record::read(raw).unwrap().attribution();
+        let stored = Record::read(raw).unwrap().attribution();
         let known = (level > 1).then(|| (WALL, Author::Client, "ann".to_owned()));
-        let attribution = credit.at.zip(credit.author).zip(credit.user).map(|((at, author), user)| (at, author, user));
+        let attribution = stored.at.zip(stored.author).zip(stored.user).map(|((at, author), user)| (at, author, user));
         assert_eq!(attribution, known);
     }
 }
@@ -270,8 +270,8 @@ fn level_3_messages_decode() {
             matches!(read("Beat")[..], [Message::Heartbeat(heartbeat)] if (heartbeat.term, heartbeat.count) == (Term(3), 40))
         );
         let Message::Progress { report, ask: true } = read("Standing")[0] else { panic!("a Progress message") };
-        let standing = report.progress;
-        assert_eq!((standing.acked, standing.floor, standing.cleared, report.blank), (3, 2, 1, false));
+        let progress = report.progress;
+        assert_eq!((progress.acked, progress.floor, progress.cleared, report.blank), (3, 2, 1, false));
         let Message::Members(records) = &read("Members")[0] else { panic!("records") };
         assert_eq!(records.iter().filter(|raw| Member::read(raw).is_ok()).count(), 2);
     }
@@ -328,7 +328,7 @@ fn level_7_roles_removals_and_orders_decode() {
     assert_eq!((removal.at, removal.lost, Member::read(record).unwrap().role), (WALL, Some((2, 9)), Role::Worker));
     let order = Box::new(Order::Remove { node: "n2".into(), lost: None });
     assert!(
-        matches!(&decode(&read("frames/Order")).unwrap()[..], [Message::Order { id: 3, order: said }] if *said == order)
+        matches!(&decode(&read("frames/Order")).unwrap()[..], [Message::Order { id: 3, order: decoded }] if *decoded == order)
     );
     assert!(!read("backup").windows(8).any(|window| window == b"c2VzYW1l"));
 }

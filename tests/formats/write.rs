@@ -44,24 +44,24 @@ pub fn corpus() {
     for dir in ["data/log", "frames", "records"] {
         fs::create_dir_all(to.join(dir)).unwrap();
     }
-    let genesis = data_dir(&to.join("data"));
-    let records = state(&genesis, &to);
+    let boot = data_dir(&to.join("data"));
+    let records = state(&boot, &to);
     write_log(&to, &records);
-    write_records(&to.join("records"), &genesis, &records);
-    write_frames(&to.join("frames"), &genesis);
-    fs::write(to.join("token"), token(&genesis).text(&genesis.key)).unwrap();
-    let narrow = Token { role: Role::Worker, from: "192.0.2.0/24".parse().ok(), ..token(&genesis) };
-    fs::write(to.join("token-of-a-worker"), narrow.text(&genesis.key)).unwrap();
-    let worker = trust::Member { role: Role::Worker, by: genesis.node_id(), ..trust::fixtures::member(3, 1) };
-    let removal = Removal { at: WALL, by: genesis.node_id(), lost: Some((2, 9)), manifest: None };
-    fs::write(to.join("removal"), removal.sign(&worker.sign(&genesis.key), &genesis.key)).unwrap();
+    write_records(&to.join("records"), &boot, &records);
+    write_frames(&to.join("frames"), &boot);
+    fs::write(to.join("token"), token(&boot).text(&boot.key)).unwrap();
+    let restricted = Token { role: Role::Worker, from: "192.0.2.0/24".parse().ok(), ..token(&boot) };
+    fs::write(to.join("token-of-a-worker"), restricted.text(&boot.key)).unwrap();
+    let worker = trust::Member { role: Role::Worker, by: boot.node_id(), ..trust::fixtures::member(3, 1) };
+    let removal = Removal { at: WALL, by: boot.node_id(), lost: Some((2, 9)), manifest: None };
+    fs::write(to.join("removal"), removal.sign(&worker.sign(&boot.key), &boot.key)).unwrap();
     backup::create(&to.join("data"), &to.join("backup"), None).unwrap();
 }
 
-fn token(genesis: &BootState) -> Token {
+fn token(boot: &BootState) -> Token {
     Token {
-        cluster: genesis.cluster,
-        issuer: genesis.node_id(),
+        cluster: boot.cluster,
+        issuer: boot.node_id(),
         id: TokenId([7; 16]),
         expires: Wall(4_000_000_000_000_000),
         addresses: vec!["192.0.2.1:7443".parse().unwrap(), "192.0.2.2:7443".parse().unwrap()],
@@ -73,39 +73,39 @@ fn token(genesis: &BootState) -> Token {
 fn data_dir(dir: &Path) -> BootState {
     let mut files = DirFiles::open(dir.to_owned()).unwrap();
     let config = Settings { node_name: Some("n1".into()), ..Settings::default() }.complete("host").unwrap();
-    let mut genesis = node_identity::load(&mut files, &config, WALL).unwrap();
-    node_identity::joining_key(&mut files, genesis.cluster, skein::config::KeyStorage::File).unwrap();
+    let mut boot = node_identity::load(&mut files, &config, WALL).unwrap();
+    node_identity::joining_key(&mut files, boot.cluster, skein::config::KeyStorage::File).unwrap();
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());
     let request =
-        JoinRequest { token: token(&genesis).text(&genesis.key), id, name: "n2".into(), level: 1, address: None };
-    let members = trust::Members::of(genesis.cluster, genesis.registers.values().map(|r| r.value.as_slice()));
-    let member = members.admit(&genesis.settings, &request, genesis.node_id(), WALL).unwrap().sign(&genesis.key);
+        JoinRequest { token: token(&boot).text(&boot.key), id, name: "n2".into(), level: 1, address: None };
+    let members = trust::Members::of(boot.cluster, boot.registers.values().map(|r| r.value.as_slice()));
+    let member = members.admit(&boot.settings, &request, boot.node_id(), WALL).unwrap().sign(&boot.key);
     let stamp = Stamp { term: Term(3), seq: 2 };
-    genesis.registers.insert(trust::Member::register(&id), Register { stamp, value: member });
+    boot.registers.insert(trust::Member::register(&id), Register { stamp, value: member });
     let level = Register { stamp: Stamp { term: Term(3), seq: 3 }, value: features::encode_level(features::LEVEL) };
-    genesis.registers.insert(features::REGISTER.into(), level);
-    let seal = EncryptionKey([5; 32]);
-    let ring = KeyRing { serial: 1, secret_keys: vec![seal], current: Some(seal.id()), since: WALL, ca: None };
+    boot.registers.insert(features::REGISTER.into(), level);
+    let key = EncryptionKey([5; 32]);
+    let ring = KeyRing { serial: 1, secret_keys: vec![key], current: Some(key.id()), since: WALL, ca: None };
     let value =
-        ring::json(&KeyEnvelope::encrypt(&ring, ring::digest(&ring), &genesis.key, &genesis.node_id()).unwrap());
-    genesis
+        ring::json(&KeyEnvelope::encrypt(&ring, ring::digest(&ring), &boot.key, &boot.node_id()).unwrap());
+    boot
         .registers
-        .insert(KeyEnvelope::register(&genesis.node_id()), Register { stamp: Stamp { term: Term(3), seq: 4 }, value });
-    let voters = Voters { term: Term(3), version: 2, members: [genesis.node_id(), id].into(), ..Voters::default() };
-    let registry = Registry { voters: voters.clone(), registers: genesis.registers.clone() };
+        .insert(KeyEnvelope::register(&boot.node_id()), Register { stamp: Stamp { term: Term(3), seq: 4 }, value });
+    let voters = Voters { term: Term(3), version: 2, members: [boot.node_id(), id].into(), ..Voters::default() };
+    let registry = Registry { voters: voters.clone(), registers: boot.registers.clone() };
     checksummed::write(&mut files, REGISTERS, &registry).unwrap();
-    genesis.vote.ballot = Some(Ballot { term: Term(3), voted_for: Some(genesis.node_id()), voters, seat: 0 });
-    checksummed::write(&mut files, VOTE, &genesis.vote).unwrap();
+    boot.vote.ballot = Some(Ballot { term: Term(3), voted_for: Some(boot.node_id()), voters, seat: 0 });
+    checksummed::write(&mut files, VOTE, &boot.vote).unwrap();
     assert!(dir.join(JOINING).exists());
-    genesis
+    boot
 }
 
-fn empty(genesis: &BootState) -> Store {
+fn empty(boot: &BootState) -> Store {
     let config = Settings::default().complete("n1").unwrap();
-    let config = component_config::node_config(&config, genesis, "192.0.2.1".parse().unwrap(), Vec::new());
-    let (_, keys) = keys_in(&genesis.registers, &genesis.key);
+    let config = component_config::node_config(&config, boot, "192.0.2.1".parse().unwrap(), Vec::new());
+    let (_, keys) = keys_in(&boot.registers, &boot.key);
     let keys = skein_state::store::SecretKeys { pads: true, ..keys };
     Store::open_with(skein_state::store::Config { seed: [1; 32], ..config.store }, keys, false, [], now()).0
 }
@@ -128,8 +128,8 @@ fn template(image: &str) -> Value {
 }
 
 /// Builds a small cluster state, writes its objects to `objects.json`, and returns its records.
-fn state(genesis: &BootState, to: &Path) -> Vec<Vec<u8>> {
-    let mut store = empty(genesis);
+fn state(boot: &BootState, to: &Path) -> Vec<Vec<u8>> {
+    let mut store = empty(boot);
     let mut records = Vec::new();
     let flush = |store: &mut Store, records: &mut Vec<Vec<u8>>| {
         while let Some(batch) = store.take_batch() {
@@ -191,8 +191,8 @@ fn state(genesis: &BootState, to: &Path) -> Vec<Vec<u8>> {
     let web = shop(&kinds::DEPLOYMENT, "web");
     commit(&mut store, Author::Caretaker, Change::Status { key: web, status, when });
     flush(&mut store, &mut records);
-    let shown: Vec<Value> = store.snapshot().all().map(|entry| entry.value()).collect();
-    fs::write(to.join("objects.json"), serde_json::to_vec_pretty(&shown).unwrap()).unwrap();
+    let objects: Vec<Value> = store.snapshot().all().map(|entry| entry.value()).collect();
+    fs::write(to.join("objects.json"), serde_json::to_vec_pretty(&objects).unwrap()).unwrap();
     records
 }
 
@@ -203,13 +203,13 @@ fn write_log(to: &Path, records: &[Vec<u8>]) {
 }
 
 /// Writes one file per kind of record.
-fn write_records(to: &Path, genesis: &BootState, records: &[Vec<u8>]) {
+fn write_records(to: &Path, boot: &BootState, records: &[Vec<u8>]) {
     let mut files: BTreeMap<String, Vec<u8>> = BTreeMap::new();
     for raw in records {
         let name = super::read::record_name(&Record::read(raw.clone()).unwrap());
         files.entry(name).or_insert_with(|| raw.clone());
     }
-    let record_writer = RecordWriter::new(genesis.node_id(), 1, genesis.key.clone());
+    let record_writer = RecordWriter::new(boot.node_id(), 1, boot.key.clone());
     let key = Key::new(&kinds::EVENT, "shop", "started");
     let event = record_writer.write_as(99, Draft::Event(Uid([9; 16]), &key, 5, Some(br#"{"reason":"Started"}"#)));
     files.insert("Event".into(), event.to_vec());
@@ -223,16 +223,16 @@ fn write_records(to: &Path, genesis: &BootState, records: &[Vec<u8>]) {
 }
 
 /// Writes one file per kind of message.
-fn write_frames(to: &Path, genesis: &BootState) {
-    let mut messages = elections(genesis);
+fn write_frames(to: &Path, boot: &BootState) {
+    let mut messages = elections(boot);
     let numbers: gossip::VersionVector = [(NodeId([3; 32]), (1, 9))].into();
     messages.push(Message::Membership(membership::Message::Probe(7), numbers.clone()));
     messages.push(Message::Membership(membership::Message::Ack(7), numbers.clone()));
-    let text = token(genesis).text(&genesis.key);
+    let text = token(boot).text(&boot.key);
     let request = JoinRequest { token: text, id: NodeId([5; 32]), name: "n2".into(), level: 1, address: None };
     messages.push(Message::Request { id: 1, ask: LeaderRequest::Join(request) });
-    let records = member_records(genesis);
-    let settings = genesis.settings.clone();
+    let records = member_records(boot);
+    let settings = boot.settings.clone();
     let admission = Admission { member: records[0].clone(), members: records, settings };
     messages.push(Message::Response { id: 1, answer: Ok(admission) });
     messages.push(Message::Response { id: 2, answer: Err(Declined::transient("not now")) });
@@ -244,7 +244,7 @@ fn write_frames(to: &Path, genesis: &BootState) {
     let (number, about) = (8, NodeId([4; 32]));
     messages.push(Message::Membership(membership::Message::Ask { number, about }, numbers.clone()));
     messages.push(Message::Membership(membership::Message::Told { number, answers: true }, numbers));
-    messages.push(Message::Members(member_records(genesis)));
+    messages.push(Message::Members(member_records(boot)));
     messages.push(Message::LeaseRequest { id: 5, write: lease() });
     messages.push(Message::LeaseResponse { id: 5, answer: Ok(Stamp { term: Term(3), seq: 9 }) });
     messages.push(Message::LeaseResponse { id: 6, answer: Err(Refusal::Stale) });
@@ -256,7 +256,7 @@ fn write_frames(to: &Path, genesis: &BootState) {
     messages.push(Message::Vouched { term: Term(3), at: 1_234_567 });
     messages.push(Message::Order { id: 3, order: Box::new(Order::Remove { node: "n2".into(), lost: None }) });
     messages.push(Message::Done { id: 3, done: Ok("it is removed".into()) });
-    messages.push(Message::Recovery(recovery(genesis)));
+    messages.push(Message::Recovery(recovery(boot)));
     messages.extend(gossip_messages().into_iter().map(Message::Gossip));
     let mut written = BTreeSet::new();
     for message in messages {
@@ -267,10 +267,10 @@ fn write_frames(to: &Path, genesis: &BootState) {
     }
 }
 
-fn recovery(genesis: &BootState) -> Vec<u8> {
+fn recovery(boot: &BootState) -> Vec<u8> {
     let (term, generation) = (Term(1_000_003), 1 << 24);
-    trust::recovery::Recovery { cluster: genesis.cluster, generation, term, by: genesis.node_id(), at: WALL }
-        .sign(&genesis.key)
+    trust::recovery::Recovery { cluster: boot.cluster, generation, term, by: boot.node_id(), at: WALL }
+        .sign(&boot.key)
 }
 
 fn lease() -> LeaseWrite {
@@ -282,16 +282,16 @@ fn lease() -> LeaseWrite {
     LeaseWrite { register: "lease/shop/operator".into(), expected, record: Some(record) }
 }
 
-fn member_records(genesis: &BootState) -> Vec<Vec<u8>> {
-    let all = genesis.registers.iter().filter(|(name, _)| name.starts_with(trust::member::REGISTERS));
+fn member_records(boot: &BootState) -> Vec<Vec<u8>> {
+    let all = boot.registers.iter().filter(|(name, _)| name.starts_with(trust::member::REGISTERS));
     all.map(|(_, register)| register.value.clone()).collect()
 }
 
-fn elections(genesis: &BootState) -> Vec<Message> {
+fn elections(boot: &BootState) -> Vec<Message> {
     let (term, held) = (Term(3), Stamp { term: Term(3), seq: 4 });
-    let voters = Voters { term, version: 2, members: [genesis.node_id()].into(), ..Voters::default() };
+    let voters = Voters { term, version: 2, members: [boot.node_id()].into(), ..Voters::default() };
     let id = VotersId { term, version: 2 };
-    let registers: Registers = genesis.registers.clone();
+    let registers: Registers = boot.registers.clone();
     let all = [
         election::Message::PreVote { term, voters: voters.clone() },
         election::Message::PreVoted { term },

@@ -114,10 +114,10 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         };
         records.iter().filter(wanted).take(3).cloned().collect::<Vec<_>>()
     };
-    let some: Vec<Vec<u8>> = (0..5).flat_map(of_kind).collect();
-    let frames: Vec<Vec<u8>> = some.iter().map(|record| batch(1, std::slice::from_ref(record))).collect();
+    let samples: Vec<Vec<u8>> = (0..5).flat_map(of_kind).collect();
+    let frames: Vec<Vec<u8>> = samples.iter().map(|record| batch(1, std::slice::from_ref(record))).collect();
     let gossip: Vec<Vec<u8>> = frames.iter().map(|frame| inner(frame)).collect();
-    let lengthy = |records: &[Vec<u8>]| -> Vec<u8> {
+    let length_prefixed = |records: &[Vec<u8>]| -> Vec<u8> {
         let of = |record: &Vec<u8>| {
             [&u16::try_from(envelope(record).len()).unwrap().to_be_bytes()[..], envelope(record)].concat()
         };
@@ -141,20 +141,20 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
             ],
         ),
         ("election", election),
-        ("record", some.clone()),
+        ("record", samples.clone()),
         (
             "change",
             ours.iter()
-                .chain(&some)
+                .chain(&samples)
                 .filter_map(|b| chunk(b).or(Some(b)))
                 .map(|c| fuzzing::body_of(c).to_vec())
                 .collect(),
         ),
-        ("merge", vec![lengthy(&records[..12]), lengthy(&some)]),
+        ("merge", vec![length_prefixed(&records[..12]), length_prefixed(&samples)]),
         ("member", vec![member(2).sign(&key(FOUNDER))]),
         ("token", text(&["skein1.AAAA", "sk1", ""])),
         ("certificate", vec![vec![0x30, 0x82, 0x01, 0x00]]),
-        ("log", vec![log(&some), log(&some[..1])]),
+        ("log", vec![log(&samples), log(&samples[..1])]),
         (
             "sealed",
             text(&[

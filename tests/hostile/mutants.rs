@@ -137,8 +137,8 @@ pub fn cut_and_paste(bytes: &mut Vec<u8>, random: &mut StdRng) {
     match random.random_range(0..4) {
         0 => drop(bytes.drain(at..end)),
         1 => {
-            let piece = bytes[at..end].to_vec();
-            bytes.splice(at..at, piece);
+            let slice = bytes[at..end].to_vec();
+            bytes.splice(at..at, slice);
         }
         2 => {
             let noise: Vec<u8> = (at..end).map(|_| random.random()).collect();

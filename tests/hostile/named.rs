@@ -28,11 +28,11 @@ fn child() {
         let before = resident_kib();
         (victim.counts.slowest_iteration, victim.counts.slowest_decode) = Default::default();
         victim.frame(lane, &frame);
-        let (turn, decode) = (victim.counts.slowest_iteration, victim.counts.slowest_decode);
+        let (iteration, decode) = (victim.counts.slowest_iteration, victim.counts.slowest_decode);
         let grown = resident_kib().saturating_sub(before);
         let (count, longest) = worst.entry(name).or_default();
-        (*count, *longest) = (*count + 1, (*longest).max(turn).max(decode));
-        assert!(turn < MAX_FRAME_CPU_TIME && decode < MAX_FRAME_CPU_TIME, "{name}");
+        (*count, *longest) = (*count + 1, (*longest).max(iteration).max(decode));
+        assert!(iteration < MAX_FRAME_CPU_TIME && decode < MAX_FRAME_CPU_TIME, "{name}");
         assert!(grown < 64 << 10, "{name}: grown by {grown} KiB");
     }
     worst.iter().for_each(|(name, (count, longest))| println!("{name}: {count} inputs, {longest:?} at most"));
@@ -178,12 +178,12 @@ fn chunks() -> Vec<(&'static str, Vec<u8>)> {
         chunk[8] = kind;
         all.push((name, chunk));
     }
-    let mut spelled = body(&me, [1, 1], &[]);
-    spelled.pop();
-    spelled.extend([1, 0x15 | 8]);
-    spelled.extend(leb(bomb.len() as u64));
-    spelled.extend(&bomb);
-    all.push(("a column of a deflate bomb", chunk_of(&spelled)));
+    let mut compressed_column = body(&me, [1, 1], &[]);
+    compressed_column.pop();
+    compressed_column.extend([1, 0x15 | 8]);
+    compressed_column.extend(leb(bomb.len() as u64));
+    compressed_column.extend(&bomb);
+    all.push(("a column of a deflate bomb", chunk_of(&compressed_column)));
     all.push(("no chunk", vec![0x85, 0x6f, 0x4a, 0x83]));
     all
 }

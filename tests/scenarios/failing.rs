@@ -30,8 +30,8 @@ fn thousand_crashing_or_unschedulable_pods_do_not_affect_others() {
     let view = bench.machine.view();
     let pods: Vec<Value> = view.list(&kinds::POD, None).map(|pod| pod.value()["status"].take()).collect();
     let waits = |pod: &&Value| pod["containerStatuses"][0]["state"]["waiting"]["reason"] == "CrashLoopBackOff";
-    let has_no_room = |pod: &&Value| pod["conditions"][0]["message"].to_string().contains("1 Too many pods");
-    let counts = (pods.len(), pods.iter().filter(waits).count(), pods.iter().filter(has_no_room).count());
+    let is_over_pod_limit = |pod: &&Value| pod["conditions"][0]["message"].to_string().contains("1 Too many pods");
+    let counts = (pods.len(), pods.iter().filter(waits).count(), pods.iter().filter(is_over_pod_limit).count());
     assert_eq!(counts, (1_002, 108, 892), "a node runs 110 pods");
     let reasons: BTreeSet<String> =
         view.list(&kinds::EVENT, None).map(|event| event.value()["reason"].to_string()).collect();

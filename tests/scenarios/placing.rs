@@ -54,21 +54,21 @@ fn pod(n: usize, node: Option<usize>) -> Value {
 #[test]
 #[ignore = "a measurement"]
 fn long_pods_are_placed_by_the_thousand() {
-    for (nodes, there) in [(100, 600), (5_000, 30_000)] {
+    for (nodes, existing) in [(100, 600), (5_000, 30_000)] {
         let mut snapshot = Snapshot::default();
-        for object in (0..nodes).map(node).chain((0..there).map(|n| pod(n, Some(n % nodes)))) {
+        for object in (0..nodes).map(node).chain((0..existing).map(|n| pod(n, Some(n % nodes)))) {
             publish(&mut snapshot, object);
         }
-        let waiting: Vec<_> = (there..there + PLACED).map(|n| publish(&mut snapshot, pod(n, None))).collect();
+        let waiting: Vec<_> = (existing..existing + PLACED).map(|n| publish(&mut snapshot, pod(n, None))).collect();
         let pods: Vec<Pod> = waiting.iter().filter_map(|entry| entry.typed()).collect();
-        let (mut view, mut places) = (View::of(&snapshot), BTreeSet::new());
-        let began = Instant::now();
+        let (mut view, mut placements) = (View::of(&snapshot), BTreeSet::new());
+        let started = Instant::now();
         for (entry, pod) in waiting.iter().zip(&pods) {
             let node = schedule(&view, pod).expect("the pod fits");
             view.assume(entry, &node);
-            places.insert((entry.controller, node));
+            placements.insert((entry.controller, node));
         }
-        println!("{nodes} nodes with {there} pods: {:.0} pods/s", PLACED as f64 / began.elapsed().as_secs_f64());
-        assert_eq!(places.len(), PLACED, "no two of an app share a node");
+        println!("{nodes} nodes with {existing} pods: {:.0} pods/s", PLACED as f64 / started.elapsed().as_secs_f64());
+        assert_eq!(placements.len(), PLACED, "no two of an app share a node");
     }
 }

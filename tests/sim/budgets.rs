@@ -207,19 +207,19 @@ fn certificate_flood_delays_no_command_and_spares_other_users() {
         let (serial, expires) = (format!("{n:032x}"), now + Duration::from_secs(86_400));
         Order::Seen(Credential { serial, user: user.to_owned(), node: None, issued: now, expires })
     };
-    let give = |world: &mut World, order| {
+    let submit_order = |world: &mut World, order| {
         world.deliver(host, Input::Order { id: RequestId(1), order: Box::new(order) }).expect("no invariant breaks");
     };
-    (0..100).for_each(|n| give(&mut world, seen("greedy", n)));
-    give(&mut world, Order::Pace { slow: false });
+    (0..100).for_each(|n| submit_order(&mut world, seen("greedy", n)));
+    submit_order(&mut world, Order::Pace { slow: false });
     pass(&mut world, 10);
     assert_eq!(world.hosts[host].done.take(), Some(Ok("the cluster's pace is quick".to_owned())));
     for n in 100..200 {
-        give(&mut world, seen("greedy", n));
+        submit_order(&mut world, seen("greedy", n));
         world.run_until(world.now + Duration::from_millis(100)).expect("no invariant breaks");
     }
     pass(&mut world, 5);
-    give(&mut world, seen("other", 200));
+    submit_order(&mut world, seen("other", 200));
     pass(&mut world, 2);
     let listed = world.hosts[host].node.as_ref().expect("the agent is running").trust_state().credentials.0.clone();
     assert!((40..70).contains(&listed.len()), "{}", listed.len());

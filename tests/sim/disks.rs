@@ -55,12 +55,12 @@ fn backlog_for_full_disk_is_bounded_and_eventually_saved() {
         peak = peak.max(world.hosts[2].node.as_ref().map_or(0, Node::unsaved_bytes));
     }
     pass(&mut world, Duration::from_secs(60));
-    let there =
+    let stored =
         |world: &World, host: usize| (0..150).filter(|n| world.hosts[host].view.get(&key(*n)).is_some()).count();
-    assert_eq!((there(&world, 0), there(&world, 1), there(&world, 2)), (150, 150, 0));
+    assert_eq!((stored(&world, 0), stored(&world, 1), stored(&world, 2)), (150, 150, 0));
     assert!((MAX_UNSAVED_BYTES / 2..MAX_UNSAVED_BYTES).contains(&peak), "{peak} bytes queued at the peak");
     world.fill_disk(2, false).expect("invariants hold");
     pass(&mut world, Duration::from_secs(20));
-    assert_eq!(there(&world, 2), 150);
+    assert_eq!(stored(&world, 2), 150);
     assert_eq!(world.hosts[2].node.as_ref().map(Node::unsaved_bytes), Some(0));
 }

@@ -118,10 +118,10 @@ impl World {
         let host = &mut self.hosts[index];
         let now = host.clock(self.now);
         if let (Some(Bug::DoubleStart), PodStep::StartContainer(spec)) = (self.config.bug, &action.step) {
-            let mut twin = action.clone();
-            twin.step = PodStep::StartContainer(ContainerSpec { attempt: spec.attempt + 1, ..spec.clone() });
+            let mut duplicate = action.clone();
+            duplicate.step = PodStep::StartContainer(ContainerSpec { attempt: spec.attempt + 1, ..spec.clone() });
             host.docker.act(now, action.clone());
-            return host.docker.act(now, twin);
+            return host.docker.act(now, duplicate);
         }
         host.docker.act(now, action);
     }

@@ -87,12 +87,12 @@ impl World {
         (host + 1) % self.hosts.len()
     }
 
-    fn block_links(&mut self, what: &'static str, directions: &[Direction], longest: u64) {
+    fn block_links(&mut self, what: &'static str, directions: &[Direction], max_ms: u64) {
         self.trace.count(what);
         self.line(format!("{what}: {directions:?}"));
-        let cut = self.network.partition(directions.iter().copied().collect());
-        let pause = self.random_delay(200, longest);
-        self.schedule(pause, SimEvent::Heal(cut));
+        let partition = self.network.partition(directions.iter().copied().collect());
+        let pause = self.random_delay(200, max_ms);
+        self.schedule(pause, SimEvent::Heal(partition));
     }
 
     fn partition(&mut self) {
@@ -160,17 +160,17 @@ impl World {
         self.trace.line(now, format!("{} crashes", host.name()));
         host.peers.clear();
         // A prefix of the unsynced writes reaches the disk anyway.
-        let kept = self.random.random_range(0..=host.disk.pending.len());
+        let persisted = self.random.random_range(0..=host.disk.pending.len());
         for (number, (_, records)) in std::mem::take(&mut host.disk.pending).into_iter().enumerate() {
-            if number < kept {
+            if number < persisted {
                 host.disk.durable.extend(records.into_iter().filter(|r| !self.config.loses(r)));
             } else {
                 self.trace.count("unsynced records lost");
             }
         }
-        let kept = self.random.random_range(0..=host.disk.saving.len());
+        let persisted = self.random.random_range(0..=host.disk.saving.len());
         for (number, (_, ballot, registers)) in std::mem::take(&mut host.disk.saving).into_iter().enumerate() {
-            if number < kept && bug.is_none() {
+            if number < persisted && bug.is_none() {
                 host.disk.store(ballot, registers);
             } else {
                 self.trace.count("saves lost");
@@ -267,14 +267,14 @@ impl World {
             return false;
         };
         let voters = &leader.disk.ballot.voters;
-        let sound = |host: &Host| {
+        let is_consistent = |host: &Host| {
             let ballot = &host.disk.ballot;
             !voters.members.contains(&host.id()) || (ballot.voters == *voters && ballot.seat == voters.seat(&host.id()))
         };
         leader.id() != self.hosts[index].id()
             && voters.members.len() > 2
             && voters.members.contains(&self.hosts[index].id())
-            && self.hosts.iter().all(sound)
+            && self.hosts.iter().all(is_consistent)
     }
 
     fn stop_docker(&mut self, index: usize) {

@@ -148,7 +148,7 @@ fn heal(seed: u64) -> Cost {
     pass(&mut world, random.random_range(1..=15));
     let mut seen = BTreeMap::new();
     collect_pods(&world, &mut seen);
-    let (there, at_heal) = (running(&world), seen.clone());
+    let (running_at_heal, at_heal) = (running(&world), seen.clone());
 
     world.heal();
     let since = world.now;
@@ -165,13 +165,13 @@ fn heal(seed: u64) -> Cost {
     let after = running(&world);
     for app in seen.values().collect::<BTreeSet<_>>() {
         let of = |apps: &Apps| apps.get(app).cloned().unwrap_or_default();
-        let (wanted, there, after) = (wanted(&world, app), of(&there), of(&after));
+        let (wanted, running_at_heal, after) = (wanted(&world, app), of(&running_at_heal), of(&after));
         let created = seen.iter().filter(|(uid, of)| *of == app && !at_heal.contains_key(*uid)).count();
-        cost.created += created.saturating_sub(wanted.saturating_sub(there.len()));
+        cost.created += created.saturating_sub(wanted.saturating_sub(running_at_heal.len()));
         // After a scale-down, the choice of stopped pods is arbitrary.
-        if wanted >= there.values().collect::<BTreeSet<_>>().len() {
+        if wanted >= running_at_heal.values().collect::<BTreeSet<_>>().len() {
             cost.stopped +=
-                of(&before).keys().filter(|pod| there.contains_key(pod) && !after.contains_key(pod)).count();
+                of(&before).keys().filter(|pod| running_at_heal.contains_key(pod) && !after.contains_key(pod)).count();
         }
     }
     cost
@@ -203,8 +203,8 @@ fn new_workloads_do_not_wait_for_returning_nodes() {
         pass(&mut world, 10);
         let leads = leader(&world).expect("a leader exists");
         let away = [(leads + 1) % 5, (leads + 2) % 5];
-        let here: Vec<usize> = (0..5).filter(|host| !away.contains(host)).collect();
-        split(&mut world, &here, &away);
+        let connected: Vec<usize> = (0..5).filter(|host| !away.contains(host)).collect();
+        split(&mut world, &connected, &away);
         pass(&mut world, 20);
         // Only one of the two returns, so the leader keeps waiting for the other.
         world.kill(away[1]).expect("kill succeeds");
@@ -217,7 +217,7 @@ fn new_workloads_do_not_wait_for_returning_nodes() {
                 .get(&back)
                 .is_some_and(|node| node.value().to_string().contains("skein.dev/returning"))
         });
-        let follower = here.iter().find(|host| **host != leads).expect("two are here");
+        let follower = connected.iter().find(|host| **host != leads).expect("two are here");
         apply(&mut world, *follower, "new", 3);
         let runs = |world: &World| running(world).get("new").is_some_and(|pods| pods.len() == 3);
         let took = wait(&mut world, 1_500, runs);

@@ -38,12 +38,12 @@ fn key(name: &str) -> Key {
 
 /// Injected bug: rewrites a Lease write to expect the version on the leader's disk, which defeats the compare-and-swap.
 pub fn bypass_version_check(request: &mut LeaseWrite, disk: &Registers) {
-    let there = [format!("~{}", request.register), request.register.clone()];
-    let Some(is) = there.iter().find_map(|name| version_of(&disk.get(name)?.value)) else { return };
+    let names = [format!("~{}", request.register), request.register.clone()];
+    let Some(current) = names.iter().find_map(|name| version_of(&disk.get(name)?.value)) else { return };
     let Some((record, object)) = request.record.as_deref().and_then(Record::read) else { return };
-    if uid_of(&object) == Some(is.uid) {
-        request.expected = Some(is);
-        request.record = Some(Record { version: is.number + 1, ..record }.to_bytes());
+    if uid_of(&object) == Some(current.uid) {
+        request.expected = Some(current);
+        request.record = Some(Record { version: current.number + 1, ..record }.to_bytes());
     }
 }
 
@@ -184,18 +184,18 @@ impl Contest {
             return Some((Change::Create { key: key("contest"), object: written.object }, false));
         };
         let mut object = entry.value();
-        let is = object["spec"].clone();
-        if candidate.observed.as_ref().is_none_or(|(seen, _)| *seen != is) {
-            candidate.observed = Some((is.clone(), now));
+        let current = object["spec"].clone();
+        if candidate.observed.as_ref().is_none_or(|(seen, _)| *seen != current) {
+            candidate.observed = Some((current.clone(), now));
         }
         let seen = candidate.observed.as_ref().map_or(now, |(_, at)| *at);
-        let other = is["holderIdentity"].as_str().filter(|holder| !holder.is_empty() && *holder != candidate.name);
-        let lasts = Duration::from_secs(is["leaseDurationSeconds"].as_u64().unwrap_or(0));
+        let other = current["holderIdentity"].as_str().filter(|holder| !holder.is_empty() && *holder != candidate.name);
+        let lasts = Duration::from_secs(current["leaseDurationSeconds"].as_u64().unwrap_or(0));
         if other.is_some() && now < seen + lasts {
             return None;
         }
-        let transitions = is["leaseTransitions"].as_u64().unwrap_or(0) + u64::from(other.is_some());
-        object["spec"] = spec(transitions, if other.is_some() { &Value::Null } else { &is["acquireTime"] });
+        let transitions = current["leaseTransitions"].as_u64().unwrap_or(0) + u64::from(other.is_some());
+        object["spec"] = spec(transitions, if other.is_some() { &Value::Null } else { &current["acquireTime"] });
         if object["spec"]["acquireTime"].is_null() {
             object["spec"]["acquireTime"] = time;
         }
@@ -313,9 +313,9 @@ impl QuietCluster {
         let mut world = World::of(1, SimConfig::default(), 3);
         world.faults_enabled = false;
         world.hosts.iter_mut().for_each(|host| host.level = level);
-        let mut calm = Self { world, last_request: SCENARIO_REQUEST_BASE };
-        calm.pass(20);
-        calm
+        let mut cluster = Self { world, last_request: SCENARIO_REQUEST_BASE };
+        cluster.pass(20);
+        cluster
     }
 
     fn pass(&mut self, seconds: u64) {
@@ -329,7 +329,7 @@ impl QuietCluster {
         let request = Request { change, dry_run: false, user: None };
         self.world.deliver(host, Input::Request { id, request }).expect("invariants hold");
         for _ in 0..100 {
-            if let Some(at) = self.world.responses.iter().position(|(_, heard, _)| *heard == id) {
+            if let Some(at) = self.world.responses.iter().position(|(_, responses, _)| *responses == id) {
                 return self.world.responses.remove(at).2;
             }
             self.world.run_until(self.world.now + POLL_INTERVAL).expect("invariants hold");
@@ -374,18 +374,18 @@ fn meta(object: &Value, field: &str) -> Value {
 
 #[test]
 fn lease_is_readable_and_writable_on_any_node() {
-    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
+    let mut cluster = QuietCluster::new(skein_base::features::LEVEL);
     let created =
-        calm.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
-    assert!(calm.get(1, "a").is_some(), "an acknowledged write is visible");
-    calm.pass(1);
-    let entries: Vec<Value> = (0..3).map(|host| calm.get(host, "a").expect("it is everywhere")).collect();
+        cluster.create(1, "a", &json!({"labels": {"app": "x"}, "annotations": {"y": "z"}})).expect("create succeeds");
+    assert!(cluster.get(1, "a").is_some(), "an acknowledged write is visible");
+    cluster.pass(1);
+    let entries: Vec<Value> = (0..3).map(|host| cluster.get(host, "a").expect("it is everywhere")).collect();
     for host in 0..3 {
-        calm.hold(host, "a", &format!("h{host}")).expect("it is renewed");
-        calm.pass(1);
+        cluster.hold(host, "a", &format!("h{host}")).expect("it is renewed");
+        cluster.pass(1);
     }
     for (host, before) in entries.iter().enumerate() {
-        let now = calm.get(host, "a").expect("object exists");
+        let now = cluster.get(host, "a").expect("object exists");
         assert_eq!(now["spec"]["holderIdentity"], "h2");
         for field in ["uid", "creationTimestamp", "labels", "annotations"] {
             assert_eq!(meta(&now, field), meta(before, field), "{field}");
@@ -394,150 +394,150 @@ fn lease_is_readable_and_writable_on_any_node() {
         assert!(number(&now) > number(before), "versions grow");
     }
     assert_eq!(created.entry.value()["metadata"]["uid"], meta(&entries[0], "uid"));
-    assert!(matches!(calm.create(2, "a", &json!({})), Err(Rejected::AlreadyExists { .. })));
-    assert!(calm.delete(0, "a").expect("delete succeeds").removed);
-    calm.pass(1);
-    assert!((0..3).all(|host| calm.get(host, "a").is_none()));
-    assert!(matches!(calm.delete(1, "a"), Err(Rejected::NotFound { .. })));
-    let again = calm.create(2, "a", &json!({})).expect("the name is free");
+    assert!(matches!(cluster.create(2, "a", &json!({})), Err(Rejected::AlreadyExists { .. })));
+    assert!(cluster.delete(0, "a").expect("delete succeeds").removed);
+    cluster.pass(1);
+    assert!((0..3).all(|host| cluster.get(host, "a").is_none()));
+    assert!(matches!(cluster.delete(1, "a"), Err(Rejected::NotFound { .. })));
+    let again = cluster.create(2, "a", &json!({})).expect("the name is free");
     assert_ne!(again.entry.uid, created.entry.uid);
 }
 
 #[test]
 fn of_two_writes_on_the_same_state_one_is_refused() {
-    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
-    calm.create(0, "a", &json!({})).expect("create succeeds");
-    calm.pass(1);
-    let stale = calm.world.hosts[2].view.get(&key("a")).expect("object exists").clone();
-    calm.hold(0, "a", "first").expect("write succeeds");
-    calm.pass(1);
+    let mut cluster = QuietCluster::new(skein_base::features::LEVEL);
+    cluster.create(0, "a", &json!({})).expect("create succeeds");
+    cluster.pass(1);
+    let stale = cluster.world.hosts[2].view.get(&key("a")).expect("object exists").clone();
+    cluster.hold(0, "a", "first").expect("write succeeds");
+    cluster.pass(1);
     let change = Change::Update { key: key("a"), object: stale.value(), when: Precondition::unchanged(&stale) };
-    assert!(matches!(calm.submit(2, change), Err(Rejected::Stale { .. })));
+    assert!(matches!(cluster.submit(2, change), Err(Rejected::Stale { .. })));
     // Write concurrently, so that no node knows of the others' writes.
     let all: Vec<_> =
-        (0..3).map(|host| calm.world.hosts[host].view.get(&key("a")).expect("object exists").clone()).collect();
+        (0..3).map(|host| cluster.world.hosts[host].view.get(&key("a")).expect("object exists").clone()).collect();
     for (host, entry) in all.into_iter().enumerate() {
         let mut object = entry.value();
         object["spec"]["holderIdentity"] = format!("at-once-{host}").into();
         let change = Change::Update { key: key("a"), object, when: Precondition::unchanged(&entry) };
         let request = Request { change, dry_run: false, user: None };
-        calm.world
+        cluster.world
             .deliver(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request })
             .expect("invariants hold");
     }
-    calm.pass(3);
-    let heard = std::mem::take(&mut calm.world.responses);
-    let created: Vec<_> = heard.iter().filter(|(_, _, result)| result.is_ok()).collect();
-    assert_eq!((heard.len(), created.len()), (3, 1));
-    let refused = heard.iter().filter(|(_, _, result)| matches!(result, Err(Rejected::Stale { .. })));
+    cluster.pass(3);
+    let responses = std::mem::take(&mut cluster.world.responses);
+    let created: Vec<_> = responses.iter().filter(|(_, _, result)| result.is_ok()).collect();
+    assert_eq!((responses.len(), created.len()), (3, 1));
+    let refused = responses.iter().filter(|(_, _, result)| matches!(result, Err(Rejected::Stale { .. })));
     assert_eq!(refused.count(), 2);
 }
 
 #[test]
 fn minority_rejects_writes_and_majority_survives_leader_crash() {
-    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
-    calm.create(0, "a", &json!({})).expect("create succeeds");
-    calm.pass(1);
-    let former = calm.leader();
-    calm.world.crash(former).expect("invariants hold");
-    calm.world.keep_down(former);
-    calm.pass(5);
-    let (next, third) = (calm.leader(), 3 - former - calm.leader());
-    calm.hold(third, "a", "through-another").expect("two of three are a majority");
-    calm.world.isolate(third);
-    calm.pass(5);
-    let alone = calm.hold(third, "a", "alone");
+    let mut cluster = QuietCluster::new(skein_base::features::LEVEL);
+    cluster.create(0, "a", &json!({})).expect("create succeeds");
+    cluster.pass(1);
+    let former = cluster.leader();
+    cluster.world.crash(former).expect("invariants hold");
+    cluster.world.keep_down(former);
+    cluster.pass(5);
+    let (next, third) = (cluster.leader(), 3 - former - cluster.leader());
+    cluster.hold(third, "a", "through-another").expect("two of three are a majority");
+    cluster.world.isolate(third);
+    cluster.pass(5);
+    let alone = cluster.hold(third, "a", "alone");
     assert!(matches!(alone, Err(Rejected::NoLeader { .. })), "{alone:?}");
-    let alone = calm.hold(next, "a", "alone-too");
+    let alone = cluster.hold(next, "a", "alone-too");
     assert!(matches!(alone, Err(Rejected::NoLeader { .. })), "one of three is no majority: {alone:?}");
-    assert_eq!(calm.get(third, "a").expect("it is read")["spec"]["holderIdentity"], "through-another");
-    calm.world.heal();
-    calm.pass(5);
-    calm.hold(third, "a", "healed").expect("write succeeds");
-    calm.world.bring_back(former).expect("invariants hold");
-    calm.pass(10);
-    assert!((0..3).all(|host| calm.get(host, "a").expect("object exists")["spec"]["holderIdentity"] == "healed"));
+    assert_eq!(cluster.get(third, "a").expect("it is read")["spec"]["holderIdentity"], "through-another");
+    cluster.world.heal();
+    cluster.pass(5);
+    cluster.hold(third, "a", "healed").expect("write succeeds");
+    cluster.world.bring_back(former).expect("invariants hold");
+    cluster.pass(10);
+    assert!((0..3).all(|host| cluster.get(host, "a").expect("object exists")["spec"]["holderIdentity"] == "healed"));
 }
 
 #[test]
 fn finalizers_owners_and_namespaces_hold_for_leases_too() {
-    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
-    calm.create(0, "held", &json!({"finalizers": ["x.dev/held"]})).expect("create succeeds");
-    let marked = calm.delete(0, "held").expect("it is marked");
+    let mut cluster = QuietCluster::new(skein_base::features::LEVEL);
+    cluster.create(0, "held", &json!({"finalizers": ["x.dev/held"]})).expect("create succeeds");
+    let marked = cluster.delete(0, "held").expect("it is marked");
     assert!(!marked.removed && marked.entry.terminating);
     let mut object = marked.entry.value();
     object["metadata"]["finalizers"] = json!([]);
     let change = Change::Update { key: key("held"), object, when: Precondition::unchanged(&marked.entry) };
-    assert!(calm.submit(0, change).expect("the last finalizer goes").removed);
+    assert!(cluster.submit(0, change).expect("the last finalizer goes").removed);
     // A Lease is garbage-collected with its owner.
     let owner = Key::new(&kinds::CONFIG_MAP, "default", "owner");
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "owner"}});
     let written = write::create_value(&kinds::CONFIG_MAP, "default", object).expect("valid object");
     let created =
-        calm.submit(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
+        cluster.submit(1, Change::Create { key: owner.clone(), object: written.object }).expect("create succeeds");
     let reference = json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": created.entry.uid}]);
-    calm.create(1, "owned", &json!({"ownerReferences": reference})).expect("create succeeds");
-    calm.submit(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");
-    calm.pass(10);
-    assert!((0..3).all(|host| calm.get(host, "owned").is_none()));
+    cluster.create(1, "owned", &json!({"ownerReferences": reference})).expect("create succeeds");
+    cluster.submit(1, Change::Delete { key: owner, options: DeleteOptions::default() }).expect("delete succeeds");
+    cluster.pass(10);
+    assert!((0..3).all(|host| cluster.get(host, "owned").is_none()));
     // A Lease is deleted with its namespace.
     let shop = Key::cluster(&kinds::NAMESPACE, "shop");
     let object = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}});
     let written = write::create_value(&kinds::NAMESPACE, "", object).expect("valid object");
-    calm.submit(2, Change::Create { key: shop.clone(), object: written.object }).expect("create succeeds");
+    cluster.submit(2, Change::Create { key: shop.clone(), object: written.object }).expect("create succeeds");
     let inside = Key::new(&kinds::LEASE, "shop", "inside");
     let object = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "inside"}});
     let written = write::create_value(&kinds::LEASE, "shop", object).expect("valid object");
-    calm.submit(2, Change::Create { key: inside.clone(), object: written.object }).expect("create succeeds");
-    calm.submit(2, Change::Delete { key: shop.clone(), options: DeleteOptions::default() }).expect("it is marked");
-    calm.pass(10);
-    for host in &calm.world.hosts {
+    cluster.submit(2, Change::Create { key: inside.clone(), object: written.object }).expect("create succeeds");
+    cluster.submit(2, Change::Delete { key: shop.clone(), options: DeleteOptions::default() }).expect("it is marked");
+    cluster.pass(10);
+    for host in &cluster.world.hosts {
         assert!(host.view.get(&inside).is_none() && host.view.get(&shop).is_none());
     }
 }
 
 #[test]
 fn oversized_leases_are_rejected_and_namespace_budget_is_enforced() {
-    let mut calm = QuietCluster::new(skein_base::features::LEVEL);
+    let mut cluster = QuietCluster::new(skein_base::features::LEVEL);
     let large = json!({"annotations": {"x": "y".repeat(17_000)}});
-    assert!(matches!(calm.create(0, "large", &large), Err(Rejected::Invalid { .. })));
+    assert!(matches!(cluster.create(0, "large", &large), Err(Rejected::Invalid { .. })));
     let outcomes =
-        (0..40).map(|n| calm.create(n % 3, &format!("l{n}"), &json!({"annotations": {"x": "y".repeat(15_000)}})));
+        (0..40).map(|n| cluster.create(n % 3, &format!("l{n}"), &json!({"annotations": {"x": "y".repeat(15_000)}})));
     let outcomes: Vec<_> = outcomes.collect();
     let created = outcomes.iter().take_while(|outcome| outcome.is_ok()).count();
     assert_eq!(created, 8, "eight Leases of 15 kB fit into a namespace's 128 KiB");
     assert!(outcomes[created..].iter().all(|outcome| matches!(outcome, Err(Rejected::NoSpace { .. }))));
-    calm.hold(1, "l0", "b").expect("an existing Lease can be renewed");
-    calm.delete(1, "l1").expect("delete succeeds");
-    calm.create(2, "l1", &json!({"annotations": {"x": "y".repeat(15_000)}})).expect("the deletion freed space");
+    cluster.hold(1, "l0", "b").expect("an existing Lease can be renewed");
+    cluster.delete(1, "l1").expect("delete succeeds");
+    cluster.create(2, "l1", &json!({"annotations": {"x": "y".repeat(15_000)}})).expect("the deletion freed space");
 }
 
 #[test]
 fn documents_migrate_to_registers_unchanged() {
-    let mut calm = QuietCluster::new(3);
-    calm.create(0, "old", &json!({"labels": {"app": "x"}})).expect("create succeeds");
-    calm.create(1, "gone", &json!({})).expect("create succeeds");
-    calm.delete(1, "gone").expect("delete succeeds");
-    calm.pass(2);
-    let before = calm.get(2, "old").expect("it is everywhere");
+    let mut cluster = QuietCluster::new(3);
+    cluster.create(0, "old", &json!({"labels": {"app": "x"}})).expect("create succeeds");
+    cluster.create(1, "gone", &json!({})).expect("create succeeds");
+    cluster.delete(1, "gone").expect("delete succeeds");
+    cluster.pass(2);
+    let before = cluster.get(2, "old").expect("it is everywhere");
     for host in 0..3 {
-        calm.world.crash(host).expect("invariants hold");
-        calm.world.hosts[host].level = skein_base::features::LEVEL;
-        calm.pass(20);
+        cluster.world.crash(host).expect("invariants hold");
+        cluster.world.hosts[host].level = skein_base::features::LEVEL;
+        cluster.pass(20);
     }
-    calm.pass(30);
+    cluster.pass(30);
     for host in 0..3 {
-        let disk = &calm.world.hosts[host].disk.registers;
+        let disk = &cluster.world.hosts[host].disk.registers;
         assert!(disk.keys().any(|name| name.ends_with("lease/default/old")), "it is a register on n{}", host + 1);
-        let now = calm.get(host, "old").expect("object exists");
+        let now = cluster.get(host, "old").expect("object exists");
         for field in ["uid", "creationTimestamp", "labels", "name"] {
             assert_eq!(meta(&now, field), meta(&before, field), "{field}");
         }
         assert_eq!(now["spec"], before["spec"]);
-        assert!(calm.get(host, "gone").is_none());
+        assert!(cluster.get(host, "gone").is_none());
     }
-    calm.hold(2, "old", "b").expect("write succeeds");
-    assert!(calm.delete(0, "old").expect("delete succeeds").removed);
-    calm.pass(10);
-    assert!((0..3).all(|host| calm.get(host, "old").is_none()), "nothing of the document is left");
+    cluster.hold(2, "old", "b").expect("write succeeds");
+    assert!(cluster.delete(0, "old").expect("delete succeeds").removed);
+    cluster.pass(10);
+    assert!((0..3).all(|host| cluster.get(host, "old").is_none()), "nothing of the document is left");
 }

@@ -120,79 +120,79 @@ fn stay_offline_past_watermark(seed: u64) {
     let count = scenario.world.hosts.len();
     assert!(scenario.world.hosts.iter().all(|host| host.node.is_some()), "all have joined");
     // The founding node leads in the first run.
-    let sleeper = usize::try_from(seed).expect("few seeds") % count;
-    let awake: Vec<usize> = (0..count).filter(|host| *host != sleeper).collect();
+    let offline = usize::try_from(seed).expect("few seeds") % count;
+    let online: Vec<usize> = (0..count).filter(|host| *host != offline).collect();
     for n in 0..10 {
         scenario.create(0, &format!("old-{n}"));
     }
     scenario.run(10);
     assert!((0..count).all(|host| scenario.get(host, "old-9").is_some()));
 
-    let partition = scenario.isolate(sleeper);
+    let partition = scenario.isolate(offline);
     scenario.run(1);
-    scenario.create(sleeper, "alone");
-    scenario.change(sleeper, "old-0", "changed alone");
-    scenario.delete(sleeper, "old-1");
+    scenario.create(offline, "alone");
+    scenario.change(offline, "old-0", "changed alone");
+    scenario.delete(offline, "old-1");
     scenario.run(10);
-    assert!(scenario.get(sleeper, "alone").is_some() && scenario.get(sleeper, "old-1").is_none());
-    scenario.world.kill(sleeper).expect("kill succeeds");
+    assert!(scenario.get(offline, "alone").is_some() && scenario.get(offline, "old-1").is_none());
+    scenario.world.kill(offline).expect("kill succeeds");
     scenario.world.network.heal(partition);
     for n in 2..10 {
-        scenario.delete(awake[0], &format!("old-{n}"));
+        scenario.delete(online[0], &format!("old-{n}"));
     }
     for n in 0..60 {
-        scenario.create(awake[0], &format!("passing-{n}"));
+        scenario.create(online[0], &format!("passing-{n}"));
         scenario.run(1);
-        scenario.delete(awake[1], &format!("passing-{n}"));
+        scenario.delete(online[1], &format!("passing-{n}"));
     }
-    let watermark = scenario.watermark(awake[0]);
+    let watermark = scenario.watermark(online[0]);
     assert!(watermark.floor > 5, "the watermark advanced without the offline node: {watermark:?}");
 
-    scenario.world.start_agent(sleeper).expect("start succeeds");
-    assert!(scenario.get(sleeper, "old-5").is_some(), "the node has not learned of the deletions yet");
+    scenario.world.start_agent(offline).expect("start succeeds");
+    assert!(scenario.get(offline, "old-5").is_some(), "the node has not learned of the deletions yet");
     // Kill the node as soon as it learns of the watermark. It must still know it after the restart.
-    while scenario.watermark(sleeper).floor == 0 {
+    while scenario.watermark(offline).floor == 0 {
         let soon = scenario.world.now + Duration::from_millis(10);
         scenario.world.run_until(soon).expect("invariants hold");
     }
-    assert!(scenario.world.hosts[sleeper].displaced.is_empty(), "it has not taken the cluster's state yet");
-    scenario.world.kill(sleeper).expect("kill succeeds");
-    scenario.world.start_agent(sleeper).expect("start succeeds");
+    assert!(scenario.world.hosts[offline].displaced.is_empty(), "it has not taken the cluster's state yet");
+    scenario.world.kill(offline).expect("kill succeeds");
+    scenario.world.start_agent(offline).expect("start succeeds");
     scenario.run(30);
     let check = |scenario: &Absence| {
         invariants::converged(&scenario.world.hosts).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
-        let view = &scenario.world.hosts[sleeper].view;
+        let view = &scenario.world.hosts[offline].view;
         let maps = view.list(&kinds::CONFIG_MAP, Some("default")).map(|entry| entry.key.name.clone());
         let names: BTreeSet<String> = maps.filter(|name| name != skein_state::store::class::ROOT_CA).collect();
         assert_eq!(names, ["old-0".to_owned(), "old-1".to_owned()].into());
-        assert_eq!(scenario.get(sleeper, "old-0").expect("object exists")["data"]["k"], "0");
+        assert_eq!(scenario.get(offline, "old-0").expect("object exists")["data"]["k"], "0");
     };
     check(&scenario);
-    let files = &scenario.world.hosts[sleeper].displaced;
+    let files = &scenario.world.hosts[offline].displaced;
     assert_eq!(files.len(), 1, "it rejoins once");
     let list: Value = serde_json::from_slice(&files[0]).expect("it is JSON");
-    let kept: BTreeSet<&str> =
+    let saved: BTreeSet<&str> =
         list["items"].as_array().expect("a list").iter().filter_map(|item| item["metadata"]["name"].as_str()).collect();
-    assert!(kept.contains("alone") && kept.contains("old-0"), "{kept:?}");
+    assert!(saved.contains("alone") && saved.contains("old-0"), "{saved:?}");
     assert_eq!(list["deletedHere"], json!([key("old-1").to_string()]));
 
     // The node is a normal member again, and its disk no longer holds the discarded records.
-    scenario.create(sleeper, "fresh");
+    scenario.create(offline, "fresh");
     scenario.run(5);
     assert!((0..count).all(|host| scenario.get(host, "fresh").is_some()));
-    scenario.delete(awake[0], "fresh");
-    scenario.world.kill(sleeper).expect("kill succeeds");
-    scenario.world.start_agent(sleeper).expect("start succeeds");
+    scenario.delete(online[0], "fresh");
+    scenario.world.kill(offline).expect("kill succeeds");
+    scenario.world.start_agent(offline).expect("start succeeds");
     scenario.run(60);
     check(&scenario);
-    assert_eq!(scenario.world.hosts[sleeper].displaced.len(), 1);
+    assert_eq!(scenario.world.hosts[offline].displaced.len(), 1);
 
     // A node that has lost its log displaces nothing either, since all records are new to it.
-    scenario.world.kill(sleeper).expect("kill succeeds");
-    scenario.world.hosts[sleeper].disk.durable.clear();
-    scenario.world.hosts[sleeper].newest = skein_base::ids::Revision(0);
-    scenario.world.start_agent(sleeper).expect("start succeeds");
+    scenario.world.kill(offline).expect("kill succeeds");
+    scenario.world.hosts[offline].disk.durable.clear();
+    scenario.world.hosts[offline].newest = skein_base::ids::Revision(0);
+    scenario.world.start_agent(offline).expect("start succeeds");
     scenario.run(20);
     check(&scenario);
-    assert_eq!(scenario.world.hosts[sleeper].displaced.len(), 1, "the node had no unshared writes");
+    assert_eq!(scenario.world.hosts[offline].displaced.len(), 1, "the node had no unshared writes");
 }

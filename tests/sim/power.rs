@@ -23,9 +23,9 @@ fn power_cycle(seed: u64, count: usize) -> Duration {
     }
     pass(&mut world, 5_000);
     world.heal();
-    let longest = [1, 3_000, 30_000][seed as usize % 3];
+    let max_pause_ms = [1, 3_000, 30_000][seed as usize % 3];
     for host in shuffled(&mut world) {
-        let pause = world.random.random_range(0..longest);
+        let pause = world.random.random_range(0..max_pause_ms);
         pass(&mut world, pause);
         let docker = world.random_delay(0, 3_000);
         world.schedule(docker, SimEvent::DockerBack(host));

@@ -101,10 +101,10 @@ pub fn in_full_service(world: &World, replicas: usize) -> bool {
         let routed = listeners.next().is_some_and(|to| {
             let reached = |pod: &&Entry| pod.value()["status"]["podIP"].as_str().map(str::to_owned);
             let mut wanted: Vec<String> = pods.iter().filter_map(reached).collect();
-            let mut there: Vec<String> = to.endpoints.iter().map(|to| to.address.ip().to_string()).collect();
+            let mut endpoints: Vec<String> = to.endpoints.iter().map(|to| to.address.ip().to_string()).collect();
             wanted.sort();
-            there.sort();
-            wanted == there
+            endpoints.sort();
+            wanted == endpoints
         });
         let real = pods.iter().all(|pod| containers.contains(&pod.uid));
         routed && real && pods.len() == replicas && nodes.filter(|node| is_ready(&node.value())).count() == up.len()
@@ -138,8 +138,8 @@ pub fn cut_power(world: &mut World, host: usize) {
 pub fn is_unreachable(world: &World, host: usize) -> bool {
     let node = Key::cluster(&kinds::NODE, world.hosts[host].name());
     let sees_unreachable = |other: &crate::host::Host| {
-        let shown = other.view.get(&node).map(|node| node.value()).unwrap_or_default();
-        let conditions = shown["status"]["conditions"].as_array();
+        let object = other.view.get(&node).map(|node| node.value()).unwrap_or_default();
+        let conditions = object["status"]["conditions"].as_array();
         conditions.is_some_and(|all| all.iter().any(|c| c["type"] == "Ready" && c["status"] == "Unknown"))
     };
     world.hosts.iter().filter(|other| other.node.is_some()).all(sees_unreachable)

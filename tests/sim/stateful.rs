@@ -39,20 +39,20 @@ fn running_set(annotations: &Value) -> World {
 /// Returns the pods that `host` sees: name, uid, node and readiness.
 fn pods(world: &World, host: usize) -> BTreeMap<String, (Uid, String, bool)> {
     let pods = world.hosts[host].view.list(&kinds::POD, Some("default"));
-    let shown = pods.map(|pod| {
+    let entries = pods.map(|pod| {
         let value = pod.value();
         let conditions = value["status"]["conditions"].as_array().cloned().unwrap_or_default();
         let ready = conditions.iter().any(|c| c["type"] == "Ready" && c["status"] == "True");
         (pod.key.name.clone(), (pod.uid, pod.node.clone().unwrap_or_default(), ready))
     });
-    shown.collect()
+    entries.collect()
 }
 
 /// Returns a host that runs a pod, and another host.
 fn one_with_a_pod(world: &World) -> (usize, usize) {
     let node = pods(world, 0)["db-1"].1.clone();
-    let there = world.hosts.iter().position(|host| host.name() == node).expect("it is bound");
-    (there, (there + 1) % 3)
+    let pod_host = world.hosts.iter().position(|host| host.name() == node).expect("it is bound");
+    (pod_host, (pod_host + 1) % 3)
 }
 
 fn resize(world: &mut World, host: usize, replicas: usize) {

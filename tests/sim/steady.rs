@@ -42,13 +42,13 @@ fn long_one_frame_in_twenty_lost_moves_no_pod_in_a_day() {
 }
 
 /// Repeatedly stalls one of five nodes for up to `max_stall_ms` milliseconds.
-fn stalling(seed: u64, longest: u64, seconds: u64) {
+fn stalling(seed: u64, max_stall_ms: u64, seconds: u64) {
     let mut world = with_pods(seed, 5);
     let before = pods(&world, 0);
     let at = (seed as usize) % world.hosts.len();
     let end = world.now + Duration::from_secs(seconds);
     while world.now < end {
-        let time = Duration::from_millis(world.random.random_range(100..longest));
+        let time = Duration::from_millis(world.random.random_range(100..max_stall_ms));
         world.stall(at, time);
         let pause = world.random.random_range(10..1_000);
         pass(&mut world, u64::try_from(time.as_millis()).expect("short") + pause);
@@ -65,7 +65,7 @@ fn stalling(seed: u64, longest: u64, seconds: u64) {
     }
     let silent = world.hosts[at].longest_silence;
     println!(
-        "5 nodes, one stalls to {longest} ms for {seconds} s, silent for {silent:?} at most: no other's pod moved"
+        "5 nodes, one stalls to {max_stall_ms} ms for {seconds} s, silent for {silent:?} at most: no other's pod moved"
     );
 }
 

@@ -314,8 +314,8 @@ impl Scenario {
         };
         match self.bug {
             Some(Bug::LeapingResume) if what == "resumed" => {
-                let shown = self.world.hosts[host].view.list(&kinds::CONFIG_MAP, None).map(|entry| entry.revision.0);
-                from = shown.filter(|version| *version > from).min().unwrap_or(from);
+                let versions = self.world.hosts[host].view.list(&kinds::CONFIG_MAP, None).map(|entry| entry.revision.0);
+                from = versions.filter(|version| *version > from).min().unwrap_or(from);
             }
             Some(Bug::ForgivenVersions) if what != "resumed" => from = truth.newest,
             _ => {}

@@ -236,15 +236,15 @@ impl World {
             // Run to the end, to check that nothing goes wrong later either.
             self.run_until(last - CONVERGENCE_CHECK_INTERVAL)?;
         }
-        let mut rests = 0;
+        let mut passes = 0;
         loop {
             self.run_until(self.now + CONVERGENCE_CHECK_INTERVAL)?;
             match invariants::at_rest(self.now, &self.hosts, &self.ledger) {
-                Ok(()) if rests == 1 => break,
-                Ok(()) => rests += 1,
+                Ok(()) if passes == 1 => break,
+                Ok(()) => passes += 1,
                 Err(broken) if self.now >= last => return Err(broken),
                 Err(broken) => {
-                    rests = 0;
+                    passes = 0;
                     self.line(format!("not converged: {broken}"));
                 }
             }
@@ -385,7 +385,7 @@ impl World {
             }
             SimEvent::Measured(host, MetricsRequest { queries, conflicts, .. }) => {
                 let answer = Ok(vec![(String::new(), Quantity::units(self.load))]);
-                let responses = queries.into_iter().map(|question| (question, answer.clone())).collect();
+                let responses = queries.into_iter().map(|query| (query, answer.clone())).collect();
                 return self.deliver(
                     host,
                     Input::Measured(CollectedMetrics { responses, conflicts, ..CollectedMetrics::default() }),
@@ -425,8 +425,8 @@ impl World {
     /// Records a host's current snapshot, if recording is enabled.
     pub fn record_published(&mut self, index: usize) {
         let host = &self.hosts[index];
-        if let Some(shown) = &mut self.published {
-            shown.push((index, host.incarnation, host.view.clone()));
+        if let Some(published) = &mut self.published {
+            published.push((index, host.incarnation, host.view.clone()));
         }
     }
 

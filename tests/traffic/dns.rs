@@ -21,7 +21,7 @@ const RESOLV_CONF: &str = "nameserver 10.96.0.10\n\
     search shop.svc.cluster.local svc.cluster.local cluster.local\noptions ndots:5\n";
 
 fn names(names: &[(&str, Name)]) -> BTreeMap<String, Arc<Name>> {
-    names.iter().map(|(name, meaning)| ((*name).to_owned(), Arc::new(meaning.clone()))).collect()
+    names.iter().map(|(name, name_data)| ((*name).to_owned(), Arc::new(name_data.clone()))).collect()
 }
 
 fn cluster() -> BTreeMap<String, Arc<Name>> {
@@ -175,8 +175,8 @@ fn external_names_fail_promptly_without_working_upstream() {
         let traffic = Traffic::start().await;
         // Three cases: no upstream, a closed port, and an upstream that loops back to the server.
         let echo = UdpSocket::bind("127.0.0.1:0").await.expect("a socket");
-        let nobody: SocketAddr = "127.0.0.1:9".parse().expect("an address");
-        let cases = [vec![], vec![nobody], vec![echo.local_addr().expect("an address")]];
+        let closed_port: SocketAddr = "127.0.0.1:9".parse().expect("an address");
+        let cases = [vec![], vec![closed_port], vec![echo.local_addr().expect("an address")]];
         let own = |index: u8| SocketAddrV4::new(Ipv4Addr::new(10, 96, 0, 10 + index), 53);
         tokio::spawn(send_back(echo, own(2)));
         for (index, upstreams) in (0..).zip(cases) {

@@ -74,10 +74,10 @@ impl Pod {
     /// Creates the pod 10.240.0.`last`.
     pub fn new(last: u8) -> Self {
         let (jobs, inbox) = mpsc::channel::<Job>();
-        let (thread_in, thread) = mpsc::channel();
+        let (thread_tx, thread) = mpsc::channel();
         std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWNS).expect("these tests require root");
-            thread_in.send(nix::unistd::gettid()).expect("the receiver is waiting");
+            thread_tx.send(nix::unistd::gettid()).expect("the receiver is waiting");
             while let Ok(job) = inbox.recv() {
                 job();
             }
@@ -98,8 +98,8 @@ impl Pod {
 
     /// Runs `job` in the pod's network namespace and blocks until it returns.
     pub fn within<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
-        let (answer_in, answer) = mpsc::channel();
-        self.jobs.send(Box::new(move || drop(answer_in.send(job())))).expect("the pod's thread is running");
+        let (answer_tx, answer) = mpsc::channel();
+        self.jobs.send(Box::new(move || drop(answer_tx.send(job())))).expect("the pod's thread is running");
         tokio::task::block_in_place(|| answer.recv().expect("the job in the pod failed"))
     }
 
@@ -116,10 +116,10 @@ impl Pod {
     }
 
     /// Serves TCP on `port`, handling each client with `behave`, until the server is dropped.
-    pub fn serve(&self, port: u16, behave: fn(TcpStream, &str)) -> Server {
+    pub fn serve(&self, port: u16, handler: fn(TcpStream, &str)) -> Server {
         let address = SocketAddrV4::new(self.address, port);
         let listener = self.within(move || TcpListener::bind(address).expect("the pod's port is free"));
-        Server::new(listener, behave, self.address.to_string())
+        Server::new(listener, handler, self.address.to_string())
     }
 
     /// Replies to each datagram on `port` with the pod's address and the payload.
@@ -144,22 +144,22 @@ pub struct Server {
 }
 
 impl Server {
-    fn new(listener: TcpListener, behave: fn(TcpStream, &str), name: String) -> Self {
+    fn new(listener: TcpListener, handler: fn(TcpStream, &str), name: String) -> Self {
         let accepted = Arc::new(AtomicUsize::new(0));
         let (count, incoming) = (Arc::clone(&accepted), listener.try_clone().expect("clone succeeds"));
         std::thread::spawn(move || {
             while let Ok((stream, _)) = incoming.accept() {
                 count.fetch_add(1, Ordering::SeqCst);
                 let name = name.clone();
-                std::thread::spawn(move || behave(stream, &name));
+                std::thread::spawn(move || handler(stream, &name));
             }
         });
         Self { accepted, listener: Arc::new(Mutex::new(Some(listener))) }
     }
 
     /// Listens on an address of the machine itself.
-    pub fn here(address: &str, behave: fn(TcpStream, &str)) -> Self {
-        Self::new(TcpListener::bind(address).expect("the port is free"), behave, "host".into())
+    pub fn here(address: &str, handler: fn(TcpStream, &str)) -> Self {
+        Self::new(TcpListener::bind(address).expect("the port is free"), handler, "host".into())
     }
 
     pub fn count(&self) -> usize {
@@ -326,22 +326,22 @@ impl Calls for Mesh {
         let Some(delay) = self.members.get(node).copied() else {
             return async { Err(ErrorKind::NotConnected.into()) }.boxed();
         };
-        let near = |a: SocketAddrV4| {
+        let local_address = |a: SocketAddrV4| {
             let [_, _, c, d] = a.ip().octets();
             SocketAddrV4::new(Ipv4Addr::new(10, 240, c, d), a.port())
         };
         let call = match call {
-            Call::Tcp(address) => Call::Tcp(near(address)),
-            Call::Udp(address) => Call::Udp(near(address)),
+            Call::Tcp(address) => Call::Tcp(local_address(address)),
+            Call::Udp(address) => Call::Udp(local_address(address)),
             other => other,
         };
         let (ours, theirs) = tokio::io::duplex(100_000);
-        let (own_pods, cut) = ("10.240.0.0/16".parse().expect("a range"), self.abort.clone());
+        let (own_pods, abort) = ("10.240.0.0/16".parse().expect("a range"), self.abort.clone());
         let exit = Exit::new(Config { own_pods, ..Config::default() });
         tokio::spawn(async move {
             tokio::time::sleep(delay).await;
             exit.serve(&call, Box::new(theirs));
-            exit.run(cut).await;
+            exit.run(abort).await;
         });
         async { Ok(Box::new(ours) as Stream) }.boxed()
     }

@@ -207,11 +207,11 @@ fn udp_crosses_nodes_and_fails_over() {
         let mesh = Mesh::of(&[("n2", NO_DELAY), ("slow", TEST_TIMEOUT)]);
         let calls = mesh.calls.clone();
         let traffic = Traffic::on(Config { udp_idle: idle, ..Config::default() }, mesh).await;
-        let there = endpoint(remote_pod(5, 5353), "n2");
+        let remote = endpoint(remote_pod(5, 5353), "n2");
         traffic.route_to(vec![
-            (udp(vip(1, 53)), vec![there.clone()]),
-            (udp(vip(2, 53)), vec![endpoint(remote_pod(4, 5353), "gone"), there.clone()]),
-            (udp(vip(3, 53)), vec![endpoint(remote_pod(4, 5353), "slow"), there]),
+            (udp(vip(1, 53)), vec![remote.clone()]),
+            (udp(vip(2, 53)), vec![endpoint(remote_pod(4, 5353), "gone"), remote.clone()]),
+            (udp(vip(3, 53)), vec![endpoint(remote_pod(4, 5353), "slow"), remote]),
         ]);
         eventually("the port is open", || udp_request(vip(3, 53), "?").is_ok());
         for n in 0..60 {
@@ -261,8 +261,8 @@ fn pods_of_other_nodes_are_reached_by_their_addresses() {
             stream.read_to_string(&mut answer).expect("the answer comes");
             assert_eq!(answer, "hello");
             // A closed port, a disconnected node and an unassigned address: each is accepted and then reset.
-            for nobody in [[10, 241, 0, 6], [10, 241, 1, 6], [10, 242, 0, 6]] {
-                let error = fetch(SocketAddrV4::new(nobody.into(), 8081)).expect_err("the address is unreachable");
+            for unreachable in [[10, 241, 0, 6], [10, 241, 1, 6], [10, 242, 0, 6]] {
+                let error = fetch(SocketAddrV4::new(unreachable.into(), 8081)).expect_err("the address is unreachable");
                 assert_eq!(error.kind(), ErrorKind::ConnectionReset);
             }
             // UDP only works through Services.

@@ -43,21 +43,21 @@ async fn two_nodes() -> Mesh {
     let at = |n: u8| SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9_500 + u16::from(n));
     let start = |n: u8, other: u8| {
         let peer = Peer { name: format!("n{other}"), addresses: vec![at(other)] };
-        let (events_in, events) = mpsc::channel(1_024);
+        let (events_tx, events) = mpsc::channel(1_024);
         let config = mesh::Config { key: key(n), listen: at(n), discover: false };
         let directory: Directory = BTreeMap::from([(id(other), peer)]);
         async move {
-            (Mesh::start(config, directory, events_in, CancellationToken::new()).await.expect("start succeeds"), events)
+            (Mesh::start(config, directory, events_tx, CancellationToken::new()).await.expect("start succeeds"), events)
         }
     };
-    let ((first, mut quiet), (second, mut events)) = (start(1, 2).await, start(2, 1).await);
+    let ((first, mut first_events), (second, mut events)) = (start(1, 2).await, start(2, 1).await);
     let exit = Exit::new(Config { own_pods: "10.240.0.0/24".parse().expect("a range"), ..Config::default() });
-    tokio::spawn(async move { while quiet.recv().await.is_some() {} });
-    let beating = first.clone();
+    tokio::spawn(async move { while first_events.recv().await.is_some() {} });
+    let heartbeat_sender = first.clone();
     tokio::spawn(async move {
         // Send heartbeats, or the peers are considered dead.
         loop {
-            beating.send(id(2), Lane::Control, Bytes::from_static(b"beat"));
+            heartbeat_sender.send(id(2), Lane::Control, Bytes::from_static(b"beat"));
             second.send(id(1), Lane::Control, Bytes::from_static(b"beat"));
             tokio::time::sleep(Duration::from_millis(200)).await;
         }

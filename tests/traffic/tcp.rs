@@ -183,7 +183,7 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
         let listen = tcp(vip(1, 80));
         traffic.route(&[(listen, &[at(&a)])]);
         eventually("the port is open", || call(vip(1, 80)).is_ok());
-        let (mut kept, _) = blocking(|| call(vip(1, 80))).expect("an answer");
+        let (mut established, _) = blocking(|| call(vip(1, 80))).expect("an answer");
 
         traffic.route(&[(listen, &[])]);
         eventually("the port is closed", || call(vip(1, 80)).is_err());
@@ -192,9 +192,9 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
         // Established connections survive any route change.
         let mut echo = |text: &[u8]| {
             blocking(|| {
-                kept.write_all(text).expect("send succeeds");
+                established.write_all(text).expect("send succeeds");
                 let mut answer = vec![0; text.len()];
-                kept.read_exact(&mut answer).expect("the data is echoed");
+                established.read_exact(&mut answer).expect("the data is echoed");
                 assert_eq!(answer, text);
             });
         };
@@ -274,8 +274,8 @@ fn half_close_and_reset_propagate() {
         });
         blocking(|| {
             let mut stream = TcpStream::connect(vip(1, 80)).expect("a connection");
-            let much = vec![7; 3_000_000];
-            stream.write_all(&much).expect("send succeeds");
+            let payload = vec![7; 3_000_000];
+            stream.write_all(&payload).expect("send succeeds");
             stream.shutdown(Shutdown::Write).expect("the client finishes");
             let mut answer = String::new();
             stream.read_to_string(&mut answer).expect("the server answers after that");

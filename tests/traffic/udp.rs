@@ -166,13 +166,13 @@ fn idle_flows_expire_and_large_datagrams_are_intact() {
         traffic.route(&[(udp(vip(1, 53)), endpoints), (udp(vip(2, 53)), endpoints)]);
         // The only flow slot belongs to another listener until that flow expires.
         wait_until_open(vip(1, 53));
-        let patient = || {
+        let send_large = || {
             let socket = UdpSocket::bind("0.0.0.0:0")?;
             socket.set_read_timeout(Some(Duration::from_millis(50)))?;
             socket.send_to(&[b'x'; 40_000], vip(2, 53))?;
             let mut buffer = vec![0; 65_536];
             socket.recv(&mut buffer)
         };
-        eventually("the flow slot is free again", || patient().is_ok_and(|length| length == 40_000 + "10.240.0.5 ".len()));
+        eventually("the flow slot is free again", || send_large().is_ok_and(|length| length == 40_000 + "10.240.0.5 ".len()));
     });
 }

@@ -100,8 +100,8 @@ pub async fn send(dir: &Path, command: &AdminCommand) -> anyhow::Result<(String,
     let not_running = || format!("no agent is running with the data directory {}, or you are not root", dir.display());
     let mut stream = UnixStream::connect(socket(dir)).await.with_context(not_running)?;
     json_codec::write(&mut stream, command).await?;
-    let answer: Result<String, String> = json_codec::read(&mut stream).await.context(Unanswered)?;
-    Ok((answer.map_err(|why| anyhow!(why))?, stream))
+    let response: Result<String, String> = json_codec::read(&mut stream).await.context(Unanswered)?;
+    Ok((response.map_err(|why| anyhow!(why))?, stream))
 }
 
 /// The server side of the admin socket.
@@ -136,7 +136,7 @@ impl AdminServer {
     async fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
         let (command, trust_state) = (json_codec::read(&mut stream).await?, self.handle.trust_state());
         let succession = || self.ca_provider.prepare_rotation().map_err(|error| error.to_string());
-        let answer = match command {
+        let response = match command {
             AdminCommand::Upgrade(member) => return self.forward_upgrade(&member, stream).await,
             AdminCommand::AwaitFence { node, volume } => {
                 let unconfirmed = || format!("node {node} has not confirmed that its pod is fenced");
@@ -168,7 +168,7 @@ impl AdminServer {
             }
             AdminCommand::RotateSecretKey => self.submit(&|| Ok(Order::RotateKey)).await,
         };
-        json_codec::write(&mut stream, &answer).await
+        json_codec::write(&mut stream, &response).await
     }
 
     async fn forward_upgrade(&self, member: &str, mut stream: UnixStream) -> io::Result<()> {
@@ -187,17 +187,17 @@ impl AdminServer {
 
     /// Submits an order until it succeeds or is declined permanently. Each attempt rebuilds it, because the CA may have
     /// changed.
-    async fn submit(&self, make: &(dyn Fn() -> Result<Order, String> + Sync)) -> Result<String, String> {
-        let end = Instant::now() + if self.handle.trust_state().slow { 5 * RETRY_TIMEOUT } else { RETRY_TIMEOUT };
+    async fn submit(&self, build_order: &(dyn Fn() -> Result<Order, String> + Sync)) -> Result<String, String> {
+        let deadline = Instant::now() + if self.handle.trust_state().slow { 5 * RETRY_TIMEOUT } else { RETRY_TIMEOUT };
         loop {
-            let order = make()?;
-            let leaves = matches!(&order, Order::Remove { node, .. } if *node == self.node);
+            let order = build_order()?;
+            let is_leaving = matches!(&order, Order::Remove { node, .. } if *node == self.node);
             match self.handle.order(order).await {
                 // A node that leaves is disconnected before the leader's response arrives.
-                Err(_) if leaves && self.ca_provider.is_removed() => {
+                Err(_) if is_leaving && self.ca_provider.is_removed() => {
                     return Ok(format!("node {} is removed", self.node));
                 }
-                Err(Declined { retryable: true, .. }) if Instant::now() < end => {
+                Err(Declined { retryable: true, .. }) if Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_INTERVAL).await
                 }
                 done => return done.map_err(|declined| declined.reason),
@@ -216,7 +216,7 @@ fn members(trust_state: &TrustState, own: &str) -> String {
 fn list(trust_state: &TrustState, now: Wall) -> String {
     let mut rows = vec![["SERIAL", "USER", "FROM", "USED", "HOLDS UNTIL"].map(String::from)];
     let ca_issued =
-        trust_state.ca_bundle().and_then(|all| Credential::of_pem(&all.current)).map(|authority| authority.issued);
+        trust_state.ca_bundle().and_then(|all| Credential::of_pem(&all.current)).map(|ca| ca.issued);
     for entry in trust_state.credentials.0.values() {
         let CredentialEntry::Seen { credential, used, .. } = entry else { continue };
         let from = credential

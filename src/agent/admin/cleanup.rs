@@ -30,7 +30,7 @@ const DATA_PATH_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// Fails if it does.
 pub fn ensure_no_peers(config: &Config) -> anyhow::Result<()> {
-    let has_others = AddressBook::read(&config.data).is_some_and(|places| !places.others.is_empty());
+    let has_others = AddressBook::read(&config.data).is_some_and(|address_book| !address_book.others.is_empty());
     ensure!(
         !has_others,
         "this machine is a member of a cluster: drain it and run `agent leave` first, or pass --force"
@@ -78,12 +78,12 @@ pub async fn clean_up(mut config: Config, force: bool) -> anyhow::Result<()> {
 }
 
 async fn clean_up_member(config: &Config, dir: &DataDir, force: bool) -> anyhow::Result<()> {
-    let genesis = node_identity::load(&mut dir.files()?, config, clock::now().wall)?;
-    let pods = component_config::docker_config(config, &genesis);
-    docker::remove_all(&pods, force || genesis.identity.witness)
+    let boot = node_identity::load(&mut dir.files()?, config, clock::now().wall)?;
+    let pods = component_config::docker_config(config, &boot);
+    docker::remove_all(&pods, force || boot.identity.witness)
         .await
         .map_err(|why| anyhow!("{why}; pass --force to continue without Docker"))?;
-    let setup = component_config::data_path(config, &genesis)?;
+    let setup = component_config::data_path(config, &boot)?;
     removal::wipe(&config.data, REMOVAL_MESSAGE)?;
     wait_for_data_path_exit().await;
     // A killed data path leaves these links behind.
@@ -91,7 +91,7 @@ async fn clean_up_member(config: &Config, dir: &DataDir, force: bool) -> anyhow:
         skein_io::iptables::revoke_forwarding(link).await.ok();
     }
     Firewall::new(setup.firewall).remove().await;
-    routes::set_main_table_rules(config, &genesis, false).await;
+    routes::set_main_table_rules(config, &boot, false).await;
     Ok(())
 }
 
@@ -99,9 +99,9 @@ async fn clean_up_member(config: &Config, dir: &DataDir, force: bool) -> anyhow:
 /// after.
 async fn wait_for_data_path_exit() {
     let is_tunnel = |link: nix::ifaddrs::InterfaceAddress| link.interface_name.starts_with("skt");
-    let (end, mut is_there) = (Instant::now() + DATA_PATH_EXIT_TIMEOUT, true);
-    while is_there && Instant::now() < end {
-        is_there = nix::ifaddrs::getifaddrs().is_ok_and(|mut links| links.any(is_tunnel));
+    let (deadline, mut exists) = (Instant::now() + DATA_PATH_EXIT_TIMEOUT, true);
+    while exists && Instant::now() < deadline {
+        exists = nix::ifaddrs::getifaddrs().is_ok_and(|mut links| links.any(is_tunnel));
         tokio::time::sleep(Duration::from_millis(300)).await;
     }
 }

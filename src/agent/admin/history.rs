@@ -78,19 +78,19 @@ pub fn target(text: &str, namespace: &str) -> anyhow::Result<Key> {
         .filter(|(_, name)| !name.is_empty() && !name.contains('/'))
         .ok_or_else(|| anyhow!("{text:?} is not an object reference: write KIND/NAME, such as deployment/web"))?;
     let wanted = kind.to_ascii_lowercase();
-    let is_called = |kind: &&&Kind| {
+    let matches_name = |kind: &&&Kind| {
         let plain = [kind.plural, kind.singular];
         plain.contains(&wanted.as_str()) || kind.short_names.contains(&wanted.as_str()) || kind.to_string() == wanted
     };
-    let kind = KINDS.iter().find(is_called).ok_or_else(|| anyhow!("unknown kind {kind:?}"))?;
+    let kind = KINDS.iter().find(matches_name).ok_or_else(|| anyhow!("unknown kind {kind:?}"))?;
     Ok(if kind.namespaced { Key::new(kind, namespace, name) } else { Key::cluster(kind, name) })
 }
 
 /// Returns the object's API path.
 pub fn path(key: &Key) -> String {
     let root = if key.kind.group.is_empty() { "/api" } else { "/apis" };
-    let primary = if key.kind.namespaced { format!("/namespaces/{}", key.namespace) } else { String::new() };
-    format!("{root}/{}{primary}/{}/{}", key.kind.api_version(), key.kind.plural, key.name)
+    let scope = if key.kind.namespaced { format!("/namespaces/{}", key.namespace) } else { String::new() };
+    format!("{root}/{}{scope}/{}/{}", key.kind.api_version(), key.kind.plural, key.name)
 }
 
 /// Reads the history of an object.
@@ -124,8 +124,8 @@ pub fn read(dir: &Path, key: &Key) -> anyhow::Result<History> {
 ///
 /// # Errors
 /// As [`read`]. Also fails if the change cannot be reverted.
-pub fn revert(dir: &Path, key: &Key, shown: &Value, change: &str, force: bool) -> anyhow::Result<Value> {
-    Ok(store::undo(key, schema::list_map_keys, shown, &edits(dir, key)?, change, force)?)
+pub fn revert(dir: &Path, key: &Key, current: &Value, change: &str, force: bool) -> anyhow::Result<Value> {
+    Ok(store::undo(key, schema::list_map_keys, current, &edits(dir, key)?, change, force)?)
 }
 
 fn user(edit: &Edit) -> String {
@@ -142,8 +142,8 @@ fn user(edit: &Edit) -> String {
 fn redacted_field(kind: &Kind, edit: &FieldEdit) -> Field {
     let field = edit.field();
     let open = *kind != kinds::SECRET || PUBLIC_SECRET_FIELDS.iter().any(|open| field.starts_with(open));
-    let shown = |value: Option<Value>| value.map(|value| if open { value } else { HIDDEN.into() });
-    Field { old: shown(edit.old_value()), new: shown(edit.new_value()), field }
+    let redact = |value: Option<Value>| value.map(|value| if open { value } else { HIDDEN.into() });
+    Field { old: redact(edit.old_value()), new: redact(edit.new_value()), field }
 }
 
 /// Returns the object's edits, by opening a store with only the records for `key`.

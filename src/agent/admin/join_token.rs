@@ -28,12 +28,12 @@ pub fn create(
     from: Option<ipnet::Ipv4Net>,
     name: Option<&str>,
 ) -> anyhow::Result<String> {
-    let (identity, places) = (identity(dir)?, AddressBook::read(dir));
+    let (identity, address_book) = (identity(dir)?, AddressBook::read(dir));
     ensure_not_worker(&identity)?;
-    let Some(places) = places else { bail!(no_agent_message(dir)) };
-    let (members, mut addresses) = (members(dir)?, places.all());
+    let Some(address_book) = address_book else { bail!(no_agent_message(dir)) };
+    let (members, mut addresses) = (members(dir)?, address_book.all());
     // A token holds only a few addresses, so put workers, which cannot admit nodes, last.
-    addresses.sort_by_key(|address| places.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
+    addresses.sort_by_key(|address| address_book.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
     if addresses.is_empty() {
         bail!("this host has no address yet at which another machine could reach it: connect it to the network first");
     }
@@ -63,7 +63,7 @@ pub fn create(
     }
     // Only the first few members are pinned, so prefer those at the token's addresses.
     let mut pinned: Vec<NodeId> = members.trusted().map(|member| member.id).collect();
-    let rank = |id: &NodeId| token.addresses.iter().position(|address| places.owners.get(address) == Some(id));
+    let rank = |id: &NodeId| token.addresses.iter().position(|address| address_book.owners.get(address) == Some(id));
     pinned.sort_by_cached_key(|id| rank(id).unwrap_or(usize::MAX));
     Ok(Invitation::issue(&token, name, &pinned, &key))
 }
@@ -177,17 +177,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut files = DirFiles::open(dir.path().to_owned()).unwrap();
         let config = Settings::default().complete("n1").unwrap();
-        let genesis = node_identity::load(&mut files, &config, clock::now().wall).unwrap();
+        let boot = node_identity::load(&mut files, &config, clock::now().wall).unwrap();
         std::fs::write(dir.path().join("addresses"), r#"{"own":"192.0.2.1:7443","others":["192.0.2.2:7443"]}"#)
             .unwrap();
         let text = create(dir.path(), Duration::from_secs(60), Role::Voter, None, None).unwrap();
         let token = Token::parse(&text).unwrap();
-        assert_eq!((token.cluster, token.issuer), (genesis.cluster, genesis.node_id()));
+        assert_eq!((token.cluster, token.issuer), (boot.cluster, boot.node_id()));
         assert_eq!(token.addresses.len(), 2);
         assert!(token.expires > clock::now().wall);
         let named = create(dir.path(), Duration::from_secs(60), Role::Worker, None, Some("till"));
         assert!(named.unwrap_err().to_string().contains("--name needs feature level 8"));
-        assert_eq!(cluster(dir.path()).unwrap(), genesis.cluster.to_string());
+        assert_eq!(cluster(dir.path()).unwrap(), boot.cluster.to_string());
         std::fs::write(dir.path().join("addresses"), r#"{"own":"127.0.0.1:0","others":[]}"#).unwrap();
         assert!(
             create(dir.path(), Duration::from_secs(60), Role::Voter, None, None)

@@ -35,13 +35,13 @@ const GC_INTERVAL: std::time::Duration = std::time::Duration::from_secs(86_400);
 const EARLY_GC_TOMBSTONES: usize = 2_000;
 
 /// Builds the node's configuration. `seeds` are addresses to try for members whose address is unknown.
-pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seeds: Vec<SocketAddrV4>) -> node::Config {
-    let address = config.address.unwrap_or_else(|| address::of_node(address, genesis.identity.pod_range));
+pub fn node_config(config: &Config, boot: &BootState, address: Ipv4Addr, seeds: Vec<SocketAddrV4>) -> node::Config {
+    let address = config.address.unwrap_or_else(|| address::of_node(address, boot.identity.pod_range));
     let store = store::Config {
-        node: genesis.node_id(),
-        key: genesis.key.clone(),
-        tag: genesis.identity.tag,
-        incarnation: genesis.vote.incarnation,
+        node: boot.node_id(),
+        key: boot.key.clone(),
+        tag: boot.identity.tag,
+        incarnation: boot.vote.incarnation,
         seed: rand::random(),
         service_range: config.services,
         reserved_addresses: vec![config.dns_address(), config.api_address()],
@@ -50,16 +50,16 @@ pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seed
     };
     let kubelet = kubelet::Config {
         node: config.node_name.clone(),
-        pod_range: genesis.identity.pod_range,
+        pod_range: boot.identity.pod_range,
         host_address: address,
         dns: config.dns_address(),
         cluster_domain: DOMAIN.into(),
         upstream_dns: host_info::resolv_conf(config.dns_address()),
-        max_pods: if genesis.identity.witness { 0 } else { MAX_PODS },
+        max_pods: if boot.identity.witness { 0 } else { MAX_PODS },
         version: api::git_version(),
         port: config.api_port,
         machine: host_info::machine_ids(),
-        issuer: Some(Issuer::new(genesis.key.clone())),
+        issuer: Some(Issuer::new(boot.key.clone())),
         options: config.kubelet.clone(),
     };
     node::Config {
@@ -67,21 +67,21 @@ pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seed
         address,
         api_port: config.api_port,
         api_address: config.api_address(),
-        pod_range: genesis.identity.pod_range,
-        cluster: genesis.cluster,
-        settings: genesis.settings.clone(),
+        pod_range: boot.identity.pod_range,
+        cluster: boot.cluster,
+        settings: boot.settings.clone(),
         mesh_port: config.mesh_port,
-        ballot: genesis.vote.ballot.clone().unwrap_or_default(),
-        registers: genesis.registers.clone(),
+        ballot: boot.vote.ballot.clone().unwrap_or_default(),
+        registers: boot.registers.clone(),
         watermark_interval: GC_INTERVAL,
         tombstone_threshold: EARLY_GC_TOMBSTONES,
         leases: DeadlineFile::new(&config.data).read(),
         seeds,
         level: crate::agent::admin::upgrade::trial::level(),
-        witness: genesis.identity.witness,
+        witness: boot.identity.witness,
         pod_security: config.pod_security,
         dir: std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone()),
-        ca_certificate: genesis.identity.ca_cert.clone(),
+        ca_certificate: boot.identity.ca_cert.clone(),
         store,
         kubelet,
         routing: routing::Config {
@@ -93,17 +93,17 @@ pub fn node_config(config: &Config, genesis: &BootState, address: Ipv4Addr, seed
 }
 
 /// Returns a short id for naming this node's host resources. Several agents may share a host.
-fn tag(genesis: &BootState) -> String {
-    hex::encode(&genesis.node_id().0[..4])
+fn tag(boot: &BootState) -> String {
+    hex::encode(&boot.node_id().0[..4])
 }
 
-pub(crate) fn docker_config(config: &Config, genesis: &BootState) -> docker::Config {
+pub(crate) fn docker_config(config: &Config, boot: &BootState) -> docker::Config {
     docker::Config {
         socket: config.docker.clone(),
         dir: config.data.clone(),
-        node: hex::encode(genesis.node_id().0),
-        bridge: format!("{}b{}", preflight::OWN_LINK_PREFIX, tag(genesis)),
-        pod_range: genesis.identity.pod_range,
+        node: hex::encode(boot.node_id().0),
+        bridge: format!("{}b{}", preflight::OWN_LINK_PREFIX, tag(boot)),
+        pod_range: boot.identity.pod_range,
         pids_limit: config.pids_limit.or_else(host_info::default_pids_limit),
     }
 }
@@ -120,17 +120,17 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
 }
 
 /// Builds the configuration of the proxy's network namespace.
-fn namespace_config(config: &Config, genesis: &BootState) -> proxy::NamespaceConfig {
+fn namespace_config(config: &Config, boot: &BootState) -> proxy::NamespaceConfig {
     proxy::NamespaceConfig {
-        link: format!("{}v{}", preflight::OWN_LINK_PREFIX, tag(genesis)),
-        network: link_network(genesis),
+        link: format!("{}v{}", preflight::OWN_LINK_PREFIX, tag(boot)),
+        network: link_network(boot),
         service_range: config.services,
         pods: config.pods,
-        own_pods: genesis.identity.pod_range,
+        own_pods: boot.identity.pod_range,
     }
 }
 
-fn proxy_config(config: &Config, genesis: &BootState) -> proxy::Config {
+fn proxy_config(config: &Config, boot: &BootState) -> proxy::Config {
     let FileBudgets { connections, flows, exits, .. } = FileBudgets::now();
     proxy::Config {
         connections,
@@ -140,35 +140,35 @@ fn proxy_config(config: &Config, genesis: &BootState) -> proxy::Config {
         reserved: vec![config.api_port, config.mesh_port],
         node: config.node_name.clone(),
         pods: config.pods,
-        own_pods: genesis.identity.pod_range,
+        own_pods: boot.identity.pod_range,
         ..proxy::Config::default()
     }
 }
 
-pub(crate) fn data_path(config: &Config, genesis: &BootState) -> std::io::Result<datapath::Setup> {
-    let namespace = namespace_config(config, genesis);
+pub(crate) fn data_path(config: &Config, boot: &BootState) -> std::io::Result<datapath::Setup> {
+    let namespace = namespace_config(config, boot);
     // Named after the network namespace and Service range, which only one data path can own, so that a node finds a
     // conflicting one left by another node.
     let network = std::fs::metadata("/proc/thread-self/ns/net")?.ino();
     Ok(datapath::Setup {
-        key: genesis.key.to_bytes(),
+        key: boot.key.to_bytes(),
         identity: std::path::absolute(config.data.join(crate::disk::identity::IDENTITY))?,
         socket: format!("{SOCKET_DIR}/{network}-{}", config.services.network()).into(),
         domain: DOMAIN.into(),
         firewall: firewall::Config {
-            table: format!("skein-{}", tag(genesis)),
-            bridge: docker_config(config, genesis).bridge,
+            table: format!("skein-{}", tag(boot)),
+            bridge: docker_config(config, boot).bridge,
             link: namespace.link.clone(),
             proxy: namespace.inside_address(),
-            tunnel: format!("{}t{}", preflight::OWN_LINK_PREFIX, tag(genesis)),
+            tunnel: format!("{}t{}", preflight::OWN_LINK_PREFIX, tag(boot)),
             pods: config.pods,
-            own_pods: genesis.identity.pod_range,
+            own_pods: boot.identity.pod_range,
             services: config.services,
             dns: config.dns_address(),
             mesh_port: Some(config.mesh_port),
         },
         namespace,
-        proxy: proxy::Config { access_log: access_log(config)?, ..proxy_config(config, genesis) },
+        proxy: proxy::Config { access_log: access_log(config)?, ..proxy_config(config, boot) },
         log_json: config.log_json,
     })
 }
@@ -187,8 +187,8 @@ fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
 
 /// Returns a /30 in 169.254.0.0/16 for the link to the proxy's namespace. It is derived from the node id, so that
 /// agents on one host get different ones.
-pub(crate) fn link_network(genesis: &BootState) -> ipnet::Ipv4Net {
-    let id = genesis.node_id().0;
+pub(crate) fn link_network(boot: &BootState) -> ipnet::Ipv4Net {
+    let id = boot.node_id().0;
     let third = 64 + id[4] % 128;
     ipnet::Ipv4Net::new(Ipv4Addr::new(169, 254, third, id[5] & 0xfc), 30).expect("30 is a prefix length")
 }

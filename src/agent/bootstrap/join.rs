@@ -42,14 +42,14 @@ pub struct JoinOptions {
 ///
 /// # Errors
 /// Fails if the token, data directory or settings are unsuitable, no member answers, or the cluster refuses.
-pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyhow::Result<()> {
-    let invitation = Invitation::parse(&ticket.token)?;
+pub async fn join(config: &Config, dir: &DataDir, options: &JoinOptions) -> anyhow::Result<()> {
+    let invitation = Invitation::parse(&options.token)?;
     let token = &invitation.token;
     let mut files = dir.files()?;
-    if let Some(there) = node_identity::cluster_in(&files)? {
-        return resume(there, token.cluster, config);
+    if let Some(existing) = node_identity::cluster_in(&files)? {
+        return resume(existing, token.cluster, config);
     }
-    if token.role == Role::Worker && ticket.witness {
+    if token.role == Role::Worker && options.witness {
         bail!(
             "the join token is for a worker, which cannot vote: create one with `agent token create --role \
              witness`"
@@ -65,18 +65,18 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
     let key_in = config.key_in.unwrap_or(KeyStorage::File);
     let key = node_identity::joining_key(&mut files, token.cluster, key_in)?;
     let name = invitation.name.as_ref().unwrap_or(&config.node_name);
-    let applicant = JoinClient { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };
+    let client = JoinClient { invitation: &invitation, id: NodeId(key.verifying_key().to_bytes()), name };
     let stop = CancellationToken::new();
-    let _stop_at_the_end = stop.clone().drop_guard();
+    let _stop_on_drop = stop.clone().drop_guard();
     // A temporary mesh endpoint on an unadvertised port, used only for the join.
     let listen = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
-    let (events, _nobody_calls) = mpsc::channel(1);
+    let (events, _events_rx) = mpsc::channel(1);
     let mesh_config = mesh::Config { key: key.clone(), listen, discover: false };
     let mesh = Mesh::start(mesh_config, Directory::new(), events, stop).await?;
-    let Admitted { admission, ca_cert, ca_key, addresses } = try_members(&mesh, &applicant, config).await?;
+    let Admitted { admission, ca_cert, ca_key, addresses } = try_members(&mesh, &client, config).await?;
     let mut seeds = token.addresses.clone();
     seeds.extend(addresses.into_iter().filter(|a| !token.addresses.contains(a)));
-    let joined = Joined { key, key_in, admission, ca_cert, ca_key, witness: ticket.witness, seeds };
+    let joined = Joined { key, key_in, admission, ca_cert, ca_key, witness: options.witness, seeds };
     let member = node_identity::save_membership(&mut files, token.cluster, joined)?;
     tracing::info!(cluster = short(token.cluster), node = member.name, "joined");
     if member.name != *name {
@@ -85,17 +85,17 @@ pub async fn join(config: &Config, dir: &DataDir, ticket: &JoinOptions) -> anyho
     Ok(())
 }
 
-fn resume(there: ClusterId, wanted: ClusterId, config: &Config) -> anyhow::Result<()> {
-    if there != wanted {
+fn resume(existing: ClusterId, wanted: ClusterId, config: &Config) -> anyhow::Result<()> {
+    if existing != wanted {
         bail!(
             "the data directory {} belongs to a node of cluster {}, the token is for cluster {}: use another \
              directory",
             config.data.display(),
-            short(there),
+            short(existing),
             short(wanted)
         );
     }
-    tracing::info!(cluster = short(there), "already a member; ignoring the token");
+    tracing::info!(cluster = short(existing), "already a member; ignoring the token");
     Ok(())
 }
 
@@ -104,21 +104,21 @@ fn short(cluster: ClusterId) -> String {
 }
 
 /// Tries each member in turn until one admits this machine or the cluster refuses it.
-async fn try_members(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) -> anyhow::Result<Admitted> {
+async fn try_members(mesh: &Mesh, client: &JoinClient<'_>, config: &Config) -> anyhow::Result<Admitted> {
     let routes = routes::all().await;
     let check_settings = |settings: &ClusterSettings| {
         node_identity::check_ranges(config, settings)?;
         let theirs = Config { pods: settings.pods, services: settings.services, ..config.clone() };
         preflight::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
     };
-    let (end, mut failures) = (Instant::now() + JOIN_TIMEOUT, BTreeMap::new());
-    let addresses = &applicant.invitation.token.addresses;
+    let (deadline, mut failures) = (Instant::now() + JOIN_TIMEOUT, BTreeMap::new());
+    let addresses = &client.invitation.token.addresses;
     if addresses.is_empty() {
         bail!("the join token contains no address to dial: create another with `agent token create`");
     }
     loop {
         for address in addresses {
-            match try_member(mesh, applicant, *address, check_settings).await {
+            match try_member(mesh, client, *address, check_settings).await {
                 Ok(admitted) => return Ok(admitted),
                 Err(JoinError::Permanent(reason)) => return Err(anyhow!(reason)),
                 Err(JoinError::Transient(reason)) => {
@@ -128,7 +128,7 @@ async fn try_members(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) -
                 }
             }
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             bail!(
                 "no member admitted this machine within {} s: {}",
                 JOIN_TIMEOUT.as_secs(),
@@ -142,7 +142,7 @@ async fn try_members(mesh: &Mesh, applicant: &JoinClient<'_>, config: &Config) -
 
 async fn try_member(
     mesh: &Mesh,
-    applicant: &JoinClient<'_>,
+    client: &JoinClient<'_>,
     address: SocketAddrV4,
     check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
 ) -> Result<Admitted, JoinError> {
@@ -151,7 +151,7 @@ async fn try_member(
         // Strip the address, which the caller adds again.
         JoinError::Transient(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
     })?;
-    let applied = tokio::time::timeout(RESPONSE_TIMEOUT, applicant.apply(member, stream, check_settings)).await;
+    let applied = tokio::time::timeout(RESPONSE_TIMEOUT, client.apply(member, stream, check_settings)).await;
     applied.unwrap_or_else(|_| Err(JoinError::Transient("timed out waiting for an answer".into())))
 }
 

@@ -138,8 +138,8 @@ impl JoinServer {
         };
         json_codec::write(&mut stream, &hello).await?;
         let application: Application = timeout(APPLICATION_TIMEOUT, json_codec::read(&mut stream)).await??;
-        let answer = self.decide(from, application, addresses).await;
-        json_codec::write(&mut stream, &answer).await
+        let response = self.decide(from, application, addresses).await;
+        json_codec::write(&mut stream, &response).await
     }
 
     async fn decide(
@@ -153,21 +153,21 @@ impl JoinServer {
         }
         let Application { token, name, level, .. } = application;
         let request = JoinRequest { token, id, name, level, address };
-        let (verdict_in, verdict) = oneshot::channel();
+        let (result_tx, result_rx) = oneshot::channel();
         let stopping = || JoinResponse::Refused(Declined::transient("the agent is shutting down: try again"));
-        if self.joins.send((request, verdict_in)).await.is_err() {
+        if self.joins.send((request, result_tx)).await.is_err() {
             return stopping();
         }
-        match verdict.await {
+        match result_rx.await {
             Err(_) => stopping(),
             Ok(Err(declined)) => JoinResponse::Refused(declined),
             Ok(Ok(admission)) => {
                 // Once the CA key is in the key ring, it is delivered in a key envelope instead.
-                let authorities = self.trust_state.borrow().ca_bundle().cloned();
+                let ca_bundle = self.trust_state.borrow().ca_bundle().cloned();
                 let is_trusted = Member::read(&admission.member).is_ok_and(|member| member.role != Role::Worker);
-                let is_holder = authorities.is_none() && is_trusted && admission.members.len() <= MAX_KEY_HOLDERS;
+                let is_holder = ca_bundle.is_none() && is_trusted && admission.members.len() <= MAX_KEY_HOLDERS;
                 let ca_key = self.ca_key.clone().filter(|_| is_holder);
-                let ca_cert = authorities.map_or_else(|| self.ca_cert.clone(), |all| all.current);
+                let ca_cert = ca_bundle.map_or_else(|| self.ca_cert.clone(), |all| all.current);
                 JoinResponse::Admitted(Box::new(Admitted { admission, ca_cert, ca_key, addresses }))
             }
         }
@@ -256,10 +256,10 @@ fn read_hello(hello: serde_json::Value, cluster: ClusterId, member: NodeId) -> R
         return Err(JoinError::Transient("it is a worker, so the token was not sent to it".into()));
     }
     if members.get(&member).is_none() {
-        let there = records.iter().find_map(|raw| Some(Member::read(raw).ok()?.cluster));
-        let there = there.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {}", &id.to_string()[..16]));
-        let here = &cluster.to_string()[..16];
-        return Err(JoinError::Transient(format!("it is a member of {there}, the token is for cluster {here}")));
+        let actual = records.iter().find_map(|raw| Some(Member::read(raw).ok()?.cluster));
+        let actual = actual.map_or_else(|| "no cluster".to_owned(), |id| format!("cluster {}", &id.to_string()[..16]));
+        let expected = &cluster.to_string()[..16];
+        return Err(JoinError::Transient(format!("it is a member of {actual}, the token is for cluster {expected}")));
     }
     Ok(hello)
 }

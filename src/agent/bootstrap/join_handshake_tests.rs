@@ -59,7 +59,7 @@ async fn apply(
     let record = founder(n).sign(&key(n));
     let (joins, mut asked) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
     let (ca_cert, ca_key) = ("CERT".to_owned(), Some("KEY".to_owned()));
-    let welcome = JoinServer {
+    let server = JoinServer {
         chain: vec![hex::encode(&record)],
         settings: settings(),
         ca_cert,
@@ -67,17 +67,17 @@ async fn apply(
         trust_state: watch::channel(Arc::default()).1,
         joins,
     };
-    let (here, there) = tokio::io::duplex(1024);
-    let served = tokio::spawn(async move { welcome.serve((id(9), None), Vec::new(), Box::new(there)).await });
+    let (client_stream, server_stream) = tokio::io::duplex(1024);
+    let served = tokio::spawn(async move { server.serve((id(9), None), Vec::new(), Box::new(server_stream)).await });
     let node = tokio::spawn(async move {
-        let Some((request, answer)) = asked.recv().await else { return false };
+        let Some((request, reply)) = asked.recv().await else { return false };
         let members = Members::of(founder(n).cluster, [record.as_slice()]);
-        let _ = answer.send(verdict(&members, &request));
+        let _ = reply.send(verdict(&members, &request));
         true
     });
     let invitation = Invitation::parse(&token().text(&key(1))).unwrap();
-    let applicant = JoinClient { invitation: &invitation, id: id(9), name: "n2" };
-    let result = applicant.apply(id(n), Box::new(here), check_settings).await;
+    let client = JoinClient { invitation: &invitation, id: id(9), name: "n2" };
+    let result = client.apply(id(n), Box::new(client_stream), check_settings).await;
     let _ = served.await;
     (result, node.await.unwrap())
 }
@@ -126,8 +126,8 @@ async fn range_conflict_aborts_before_token_is_sent() {
 async fn distinguishes_transient_from_permanent_refusals() {
     let refused = apply(1, |_, _| Err(Declined::permanent("the token is used")), |_| Ok(())).await.0;
     assert_eq!(refused.err(), Some(JoinError::Permanent("the token is used".into())));
-    let passing = apply(1, |_, _| Err(Declined::transient("no leader: try again")), |_| Ok(())).await.0;
-    assert_eq!(passing.err(), Some(JoinError::Transient("no leader: try again".into())));
+    let transient = apply(1, |_, _| Err(Declined::transient("no leader: try again")), |_| Ok(())).await.0;
+    assert_eq!(transient.err(), Some(JoinError::Transient("no leader: try again".into())));
 }
 
 #[test]

@@ -60,14 +60,14 @@ fn config(dir: &Path, name: &str) -> Config {
     settings.complete("host").unwrap()
 }
 
-fn admit(genesis: &BootState, request: &JoinRequest) -> JoinResult {
-    let records: Vec<_> = genesis.registers.values().map(|r| r.value.clone()).collect();
-    let members = Members::of(genesis.cluster, records.iter().map(Vec::as_slice));
+fn admit(boot: &BootState, request: &JoinRequest) -> JoinResult {
+    let records: Vec<_> = boot.registers.values().map(|r| r.value.clone()).collect();
+    let members = Members::of(boot.cluster, records.iter().map(Vec::as_slice));
     let now = clock::now().wall;
-    let member = members.admit(&genesis.settings, request, genesis.node_id(), now)?;
-    let member = member.sign(&genesis.key);
+    let member = members.admit(&boot.settings, request, boot.node_id(), now)?;
+    let member = member.sign(&boot.key);
     let members = records.into_iter().chain([member.clone()]).collect();
-    Ok(Admission { member, members, settings: genesis.settings.clone() })
+    Ok(Admission { member, members, settings: boot.settings.clone() })
 }
 
 fn set_register(dir: &Path, name: &str, value: Vec<u8>) {
@@ -86,55 +86,55 @@ impl Cluster {
     async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut files = DataDir::open(dir.path()).unwrap().files().unwrap();
-        let genesis = node_identity::load(&mut files, &config(dir.path(), "n1"), clock::now().wall).unwrap();
+        let boot = node_identity::load(&mut files, &config(dir.path(), "n1"), clock::now().wall).unwrap();
         set_register(dir.path(), features::REGISTER, features::encode_level(features::LEVEL));
-        Self::serve(dir, genesis).await
+        Self::serve(dir, boot).await
     }
 
-    async fn serve(dir: tempfile::TempDir, genesis: BootState) -> Self {
+    async fn serve(dir: tempfile::TempDir, boot: BootState) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
         let address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, port);
-        let places = AddressBook::of(address, &Directory::new());
-        std::fs::write(dir.path().join("addresses"), serde_json::to_vec(&places).unwrap()).unwrap();
+        let address_book = AddressBook::of(address, &Directory::new());
+        std::fs::write(dir.path().join("addresses"), serde_json::to_vec(&address_book).unwrap()).unwrap();
         let stop = CancellationToken::new();
-        let (events_in, events) = mpsc::channel(16);
-        let mesh_config = mesh::Config { key: genesis.key.clone(), listen: address, discover: false };
-        let mesh = Mesh::start(mesh_config, Directory::new(), events_in, stop.clone()).await.unwrap();
+        let (events_tx, events) = mpsc::channel(16);
+        let mesh_config = mesh::Config { key: boot.key.clone(), listen: address, discover: false };
+        let mesh = Mesh::start(mesh_config, Directory::new(), events_tx, stop.clone()).await.unwrap();
         let (joins, mut join_requests) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
-        let keyholder =
-            CaProvider::new(genesis.node_id(), &genesis.identity.ca_cert, None, handle.trust_states()).unwrap();
+        let ca_provider =
+            CaProvider::new(boot.node_id(), &boot.identity.ca_cert, None, handle.trust_states()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
-        let welcome = JoinServer {
-            chain: genesis.identity.chain.clone(),
-            settings: genesis.settings.clone(),
-            ca_cert: genesis.identity.ca_cert.clone(),
-            ca_key: genesis.identity.ca_key.clone(),
+        let join_server = JoinServer {
+            chain: boot.identity.chain.clone(),
+            settings: boot.settings.clone(),
+            ca_cert: boot.identity.ca_cert.clone(),
+            ca_key: boot.identity.ca_key.clone(),
             trust_state: handle.trust_states(),
             joins,
         };
         let quiet = Config { access_log: Some("off".into()), ..config(dir.path(), "n1") };
         let (data_path, tasks) = (
-            DataPathClient::new(crate::agent::bootstrap::component_config::data_path(&quiet, &genesis).unwrap()),
+            DataPathClient::new(crate::agent::bootstrap::component_config::data_path(&quiet, &boot).unwrap()),
             TaskTracker::new(),
         );
-        let places = watch::Sender::new(places).subscribe();
-        let callee = CallServer::new(
+        let address_book = watch::Sender::new(address_book).subscribe();
+        let call_server = CallServer::new(
             LocalServices { data_path, containers: Arc::new(NoLogs), volume_manager: None, handle, api: None, upgrader },
-            keyholder,
-            welcome,
-            places,
+            ca_provider,
+            join_server,
+            address_book,
             tasks.clone(),
             stop.clone(),
         );
-        let inlets = PeerInputs { urgent: mpsc::channel(1).0, bulk: mpsc::channel(1).0 };
-        tasks.spawn(frame_reader::run(events, inlets, callee, tasks.clone(), stop.clone()));
+        let inputs = PeerInputs { urgent: mpsc::channel(1).0, bulk: mpsc::channel(1).0 };
+        tasks.spawn(frame_reader::run(events, inputs, call_server, tasks.clone(), stop.clone()));
         let (log, requests) = watch::channel(Vec::new());
         tokio::spawn(async move {
             let _mesh = mesh;
             while let Some((request, verdict)) = join_requests.recv().await {
                 log.send_modify(|requests| requests.push(request.clone()));
-                let _ = verdict.send(admit(&genesis, &request));
+                let _ = verdict.send(admit(&boot, &request));
             }
         });
         Self { dir, address, requests, _stop: stop.drop_guard() }
@@ -148,16 +148,16 @@ impl Cluster {
     async fn second_voter(&self) -> (Self, Vec<u8>) {
         let dir = tempfile::tempdir().unwrap();
         let member = join_as(dir.path(), "n2", &self.token()).await.unwrap();
-        let genesis = load(dir.path());
-        let record = hex::decode(&genesis.identity.chain[0]).unwrap();
+        let boot = load(dir.path());
+        let record = hex::decode(&boot.identity.chain[0]).unwrap();
         set_register(self.dir.path(), &Member::register(&member.id), record.clone());
-        (Self::serve(dir, genesis).await, record)
+        (Self::serve(dir, boot).await, record)
     }
 
     /// Sets the addresses that tokens list, in this order.
     fn advertise(&self, own: SocketAddrV4, others: &[SocketAddrV4]) {
-        let places = serde_json::json!({"own": own, "others": others});
-        std::fs::write(self.dir.path().join("addresses"), places.to_string()).unwrap();
+        let address_book = serde_json::json!({"own": own, "others": others});
+        std::fs::write(self.dir.path().join("addresses"), address_book.to_string()).unwrap();
     }
 
     fn id(&self) -> String {
@@ -167,13 +167,13 @@ impl Cluster {
 
 async fn join_as(dir: &Path, name: &str, token: &str) -> anyhow::Result<Member> {
     let data = DataDir::open(dir)?;
-    let ticket = JoinOptions { token: token.to_owned(), witness: false };
-    join(&config(dir, name), &data, &ticket).await?;
+    let options = JoinOptions { token: token.to_owned(), witness: false };
+    join(&config(dir, name), &data, &options).await?;
     let mut files = data.files()?;
     let mut config = config(dir, name);
     node_identity::adopt(&files, &mut config)?;
-    let genesis = node_identity::load(&mut files, &config, clock::now().wall)?;
-    Ok(Member::read(&hex::decode(&genesis.identity.chain[0])?)?)
+    let boot = node_identity::load(&mut files, &config, clock::now().wall)?;
+    Ok(Member::read(&hex::decode(&boot.identity.chain[0])?)?)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -195,9 +195,9 @@ async fn witness_role_survives_restarts() {
     let config = config(dir.path(), "w");
     join(&config, &data, &JoinOptions { token: cluster.token(), witness: true }).await.unwrap();
     for _ in 0..2 {
-        let genesis = node_identity::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
+        let boot = node_identity::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
         let node =
-            crate::agent::bootstrap::component_config::node_config(&config, &genesis, Ipv4Addr::LOCALHOST, Vec::new());
+            crate::agent::bootstrap::component_config::node_config(&config, &boot, Ipv4Addr::LOCALHOST, Vec::new());
         assert!(node.witness && node.kubelet.max_pods == 0);
     }
 }
@@ -227,8 +227,8 @@ async fn reports_bad_tokens_and_range_conflicts() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn skips_unreachable_addresses() {
     let (cluster, dir) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let nobody = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
-    cluster.advertise(nobody, &[cluster.address]);
+    let unreachable_address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
+    cluster.advertise(unreachable_address, &[cluster.address]);
     assert_eq!(join_as(dir.path(), "n2", &cluster.token()).await.unwrap().name, "n2");
 }
 

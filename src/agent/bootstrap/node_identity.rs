@@ -189,7 +189,7 @@ pub fn load_with_recovery(
     files: &mut dyn Files,
     config: &Config,
     wall: Wall,
-    traces: &dyn Fn(NodeId) -> Option<SoleAuthor>,
+    evidence: &dyn Fn(NodeId) -> Option<SoleAuthor>,
 ) -> Result<BootState, BootstrapError> {
     let known: Option<Identity> = checksummed::read(files, IDENTITY)?;
     let fresh = known.is_none();
@@ -206,7 +206,7 @@ pub fn load_with_recovery(
     }
     let mut registry = known_registry(files)?;
     if registry.is_none() && identity.chain.len() == 1 && !matches!(read_vote(files), Ok(Some(_))) {
-        registry = traces(id_of(&key)).map(|traces| sole_voter_registry(&identity, id_of(&key), &traces));
+        registry = evidence(id_of(&key)).map(|evidence| sole_voter_registry(&identity, id_of(&key), &evidence));
     }
     let vote = next_vote(files, registry.as_ref(), id_of(&key), wall)?;
     let vote_unsaved = !save_vote(files, &vote)?;
@@ -244,17 +244,17 @@ pub struct SoleAuthor {
 }
 
 /// Rebuilds the registers of a cluster's first node. No other node has written to its WAL, so it is the only voter.
-fn sole_voter_registry(identity: &Identity, me: NodeId, traces: &SoleAuthor) -> Registry {
+fn sole_voter_registry(identity: &Identity, me: NodeId, evidence: &SoleAuthor) -> Registry {
     tracing::warn!(
         "ballot and registers are lost; no other node has written to the log, so this node is the only voter"
     );
-    let voters = Voters { term: traces.term, version: 1, members: [me].into(), ..Voters::default() };
+    let voters = Voters { term: evidence.term, version: 1, members: [me].into(), ..Voters::default() };
     Registry { voters, registers: own_records(identity) }
 }
 
 fn create_cluster(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<Identity, BootstrapError> {
     let key = SigningKey::from_bytes(&rand::random());
-    let authority = Ca::new(KeyPair::generate()?, "skein", wall)?;
+    let ca = Ca::new(KeyPair::generate()?, "skein", wall)?;
     let mut identity = Identity {
         key: hex::encode(key.to_bytes()),
         name: config.node_name.clone(),
@@ -263,8 +263,8 @@ fn create_cluster(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<
         pod_range: config.pod_range(0).expect("the pod range fits at least one node"),
         service_range: config.services,
         pods: None,
-        ca_key: Some(authority.key_pem()),
-        ca_cert: authority.pem().to_owned(),
+        ca_key: Some(ca.key_pem()),
+        ca_cert: ca.pem().to_owned(),
         chain: Vec::new(),
         witness: false,
         key_envelope: None,
@@ -326,12 +326,12 @@ pub fn create_cluster_after(
     term: Term,
     wall: Wall,
 ) -> Result<BootState, BootstrapError> {
-    let mut genesis = load(files, config, wall)?;
-    if let Some(ballot) = &mut genesis.vote.ballot {
+    let mut boot = load(files, config, wall)?;
+    if let Some(ballot) = &mut boot.vote.ballot {
         ballot.term = ballot.term.max(term);
     }
-    checksummed::write(files, VOTE, &genesis.vote)?;
-    Ok(genesis)
+    checksummed::write(files, VOTE, &boot.vote)?;
+    Ok(boot)
 }
 
 /// The result of a successful join, to be stored by the new member.
@@ -396,13 +396,13 @@ pub fn save_membership(files: &mut dyn Files, cluster: ClusterId, joined: Joined
 /// Fails if the key cannot be read or stored.
 pub fn joining_key(files: &mut dyn Files, cluster: ClusterId, place: KeyStorage) -> Result<SigningKey, BootstrapError> {
     let key = match checksummed::read::<Joining>(files, JOINING) {
-        Ok(Some(draft)) if draft.cluster == cluster.to_string() => key_of(&draft.key)?,
+        Ok(Some(joining)) if joining.cluster == cluster.to_string() => key_of(&joining.key)?,
         // A key from a damaged file or from an attempt to join another cluster is unknown to this cluster.
         Ok(_) | Err(checksummed::FileError::Damaged { .. }) => SigningKey::from_bytes(&rand::random()),
         Err(error) => return Err(error.into()),
     };
-    let draft = Joining { key: lock_key(&key, place)?, cluster: cluster.to_string() };
-    checksummed::write(files, JOINING, &draft)?;
+    let joining = Joining { key: lock_key(&key, place)?, cluster: cluster.to_string() };
+    checksummed::write(files, JOINING, &joining)?;
     Ok(key)
 }
 
@@ -462,10 +462,10 @@ fn own_records(identity: &Identity) -> Registers {
 /// Fails if the registers or the identity cannot be read or written.
 pub fn install_keys(
     files: &mut dyn Files,
-    genesis: &BootState,
+    boot: &BootState,
     key_envelope: &KeyEnvelope,
 ) -> Result<(), BootstrapError> {
-    let identity = Identity { key_envelope: serde_json::to_string(key_envelope).ok(), ..genesis.identity.clone() };
+    let identity = Identity { key_envelope: serde_json::to_string(key_envelope).ok(), ..boot.identity.clone() };
     let registry = Registry { registers: own_records(&identity), ..known_registry(files)?.unwrap_or_default() };
     checksummed::write(files, REGISTERS, &registry)?;
     Ok(checksummed::write(files, IDENTITY, &identity)?)
@@ -550,8 +550,8 @@ fn lock_key(key: &SigningKey, place: KeyStorage) -> Result<String, BootstrapErro
 ///
 /// # Errors
 /// Returns [`BootstrapError::Locked`] if it cannot be unlocked, or [`BootstrapError::Missing`] if it is malformed.
-pub fn key_of(kept: &str) -> Result<SigningKey, BootstrapError> {
-    let seed = key_store::unlock(kept).map_err(|why| BootstrapError::Locked("unlocked here", why))?;
+pub fn key_of(stored: &str) -> Result<SigningKey, BootstrapError> {
+    let seed = key_store::unlock(stored).map_err(|why| BootstrapError::Locked("unlocked here", why))?;
     let mut bytes = [0; 32];
     hex::decode_to_slice(seed, &mut bytes).map_err(|_| BootstrapError::Missing("key"))?;
     Ok(SigningKey::from_bytes(&bytes))

@@ -21,8 +21,8 @@ fn vote(files: &MemoryFiles) -> Ballot {
     checksummed::read::<Vote>(files, VOTE).unwrap().unwrap().ballot.unwrap()
 }
 
-fn members(genesis: &BootState) -> Members {
-    Members::of(genesis.cluster, genesis.registers.values().map(|r| r.value.as_slice()))
+fn members(boot: &BootState) -> Members {
+    Members::of(boot.cluster, boot.registers.values().map(|r| r.value.as_slice()))
 }
 
 /// Joins a new machine to the cluster of `first` and returns its files.
@@ -72,9 +72,9 @@ fn start_on_full_disk_leaves_vote_unsaved() {
     files.repair();
     let third = start(&mut files, "n1");
     assert!(!third.vote_unsaved && third.vote.incarnation > first.vote.incarnation);
-    let nothing = MemoryFiles::default();
-    nothing.fail_after(0);
-    assert!(load(&mut nothing.clone(), &config("n1"), WALL).is_err(), "no cluster is created on a full disk");
+    let empty = MemoryFiles::default();
+    empty.fail_after(0);
+    assert!(load(&mut empty.clone(), &config("n1"), WALL).is_err(), "no cluster is created on a full disk");
 }
 
 #[test]
@@ -82,7 +82,7 @@ fn incarnations_differ_after_disk_rollback_and_clock_reset() {
     let mut files = MemoryFiles::default();
     start(&mut files, "n1");
     let mut copy = files.copy();
-    let runs = [start(&mut files, "n1"), start(&mut copy, "n1")].map(|genesis| genesis.vote.incarnation);
+    let runs = [start(&mut files, "n1"), start(&mut copy, "n1")].map(|boot| boot.vote.incarnation);
     assert_ne!(runs[0], runs[1]);
 }
 
@@ -120,12 +120,12 @@ fn crash_during_cluster_creation_is_recoverable() {
 #[test]
 fn single_node_release_dir_becomes_one_member_cluster() {
     let mut files = MemoryFiles::default();
-    let authority = Ca::new(KeyPair::generate().unwrap(), "skein", WALL).unwrap();
+    let ca = Ca::new(KeyPair::generate().unwrap(), "skein", WALL).unwrap();
     let key = SigningKey::from_bytes(&[7; 32]);
     let identity = serde_json::json!({
         "key": hex::encode(key.to_bytes()), "name": "n1", "cluster": ClusterId::created_by(id_of(&key)).to_string(),
         "tag": 1, "pod_range": "10.240.0.0/24", "service_range": "10.96.0.0/16",
-        "authority_key": authority.key_pem(), "authority": authority.pem(),
+        "authority_key": ca.key_pem(), "authority": ca.pem(),
     });
     checksummed::write(&mut files, IDENTITY, &identity).unwrap();
     checksummed::write(&mut files, VOTE, &serde_json::json!({"term": 41, "incarnation": 41})).unwrap();
@@ -297,8 +297,8 @@ fn first_node_recovers_from_wal_if_sole_author() {
     let mut files = MemoryFiles::default();
     start(&mut files, "n1");
     lose(&mut files);
-    let traces = |_| Some(SoleAuthor { term: Term(77) });
-    let second = load_with_recovery(&mut files, &config("n1"), WALL, &traces).unwrap();
+    let evidence = |_| Some(SoleAuthor { term: Term(77) });
+    let second = load_with_recovery(&mut files, &config("n1"), WALL, &evidence).unwrap();
     let ballot = second.vote.ballot.clone().unwrap();
     assert!(ballot.term > Term(77) && ballot.voters.only(&second.node_id()));
     assert_eq!(members(&second).iter().count(), 1);

@@ -40,9 +40,9 @@ impl DamageReport {
         for torn in &recovered.torn {
             tracing::info!("{torn}: the write was never acknowledged");
         }
-        let named = recovered.damage.iter().map(|piece| format!("{}{}", piece.message, describe_subject(&piece.bytes)));
+        let damaged = recovered.damage.iter().map(|range| format!("{}{}", range.message, describe_subject(&range.bytes)));
         let refused = report.refused.iter().map(|r| format!("record {} is refused: {}", r.index, r.reason));
-        let fresh: Vec<String> = named.chain(refused).collect();
+        let fresh: Vec<String> = damaged.chain(refused).collect();
         for line in &fresh {
             tracing::error!("the log is damaged: {line}");
         }
@@ -138,16 +138,16 @@ mod tests {
     #[test]
     fn damage_is_remembered_until_cleared() {
         let dir = tempfile::tempdir().unwrap();
-        let note = |recovered: &Recovered| DamageReport::load(dir.path(), recovered, &OpenReport::default(), Wall(0));
-        assert!(note(&Recovered::default()).lines().is_empty());
+        let load = |recovered: &Recovered| DamageReport::load(dir.path(), recovered, &OpenReport::default(), Wall(0));
+        assert!(load(&Recovered::default()).lines().is_empty());
         assert!(!dir.path().join(FILE).exists());
-        assert_eq!(note(&lost("a is damaged")).lines().len(), 1);
-        assert_eq!(note(&lost("a is damaged")).lines().len(), 1, "reported only once");
-        assert_eq!(note(&lost("b is damaged")).lines().len(), 2);
-        let mut damage = note(&Recovered::default());
+        assert_eq!(load(&lost("a is damaged")).lines().len(), 1);
+        assert_eq!(load(&lost("a is damaged")).lines().len(), 1, "reported only once");
+        assert_eq!(load(&lost("b is damaged")).lines().len(), 2);
+        let mut damage = load(&Recovered::default());
         assert_eq!(damage.lines().len(), 2, "the report outlives a WAL rewrite");
         damage.clear();
-        assert!(note(&Recovered::default()).lines().is_empty());
+        assert!(load(&Recovered::default()).lines().is_empty());
     }
 
     #[test]

@@ -28,15 +28,15 @@ impl DisplacedFiles {
         let dir = &self.dir;
         self.waiting.retain(|(name, text)| {
             let path = dir.join(name);
-            let kept = replace_file(&path, text).and_then(|()| File::open(&path)?.sync_all());
-            let kept = kept.and_then(|()| File::open(dir)?.sync_all());
-            match &kept {
+            let saved = replace_file(&path, text).and_then(|()| File::open(&path)?.sync_all());
+            let saved = saved.and_then(|()| File::open(dir)?.sync_all());
+            match &saved {
                 Ok(()) => tracing::warn!(file = name, "saved data that only this node held"),
                 Err(error) => {
                     tracing::error!(file = name, %error, "failed to save data that only this node held; will retry")
                 }
             }
-            kept.is_err()
+            saved.is_err()
         });
     }
 }

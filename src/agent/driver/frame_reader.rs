@@ -39,13 +39,13 @@ pub struct PeerInputs {
 /// Forwards mesh events until `shutdown` or until the event loop stops.
 pub async fn run(
     mut events: mpsc::Receiver<Event>,
-    inlets: PeerInputs,
-    callee: CallServer,
+    inputs: PeerInputs,
+    call_server: CallServer,
     tasks: TaskTracker,
     shutdown: CancellationToken,
 ) {
     let (bulk, frames) = mpsc::channel(BULK_QUEUE_CAPACITY);
-    tasks.spawn(read_bulk(frames, inlets.bulk));
+    tasks.spawn(read_bulk(frames, inputs.bulk));
     let mut reader = Reader::default();
     loop {
         let event = tokio::select! {
@@ -64,23 +64,23 @@ pub async fn run(
                 None
             }
             Some(Event::TunnelConn(socket)) => {
-                callee.accept_tunnel(socket);
+                call_server.accept_tunnel(socket);
                 None
             }
             Some(Event::Call { from, address, call, stream }) => {
-                callee.serve(from, address, call, stream);
+                call_server.serve(from, address, call, stream);
                 None
             }
         };
         if let Some(input) = input
-            && inlets.urgent.send(input).await.is_err()
+            && inputs.urgent.send(input).await.is_err()
         {
             return;
         }
     }
 }
 
-async fn read_bulk(mut frames: mpsc::Receiver<(NodeId, Bytes)>, inlet: mpsc::Sender<Input>) {
+async fn read_bulk(mut frames: mpsc::Receiver<(NodeId, Bytes)>, inputs: mpsc::Sender<Input>) {
     let (mut reader, mut waiting) = (Reader::default(), FairQueue::default());
     loop {
         let Some((from, frame)) = waiting.pop() else {
@@ -92,7 +92,7 @@ async fn read_bulk(mut frames: mpsc::Receiver<(NodeId, Bytes)>, inlet: mpsc::Sen
             let read = tokio::task::spawn_blocking(move || (reader.read(from, Lane::Bulk, &frame), reader));
             let (input, reader) = read.await.ok()?;
             if let Some(input) = input {
-                inlet.send(input).await.ok()?;
+                inputs.send(input).await.ok()?;
             }
             Some(reader)
         });
@@ -168,11 +168,11 @@ mod tests {
 
     #[test]
     fn flooding_peer_does_not_starve_others() {
-        let (mut turns, flooder, other) = (FairQueue::default(), NodeId([1; 32]), NodeId([2; 32]));
+        let (mut queue, flooder, other) = (FairQueue::default(), NodeId([1; 32]), NodeId([2; 32]));
         for number in 0..1_000 {
-            turns.push(if number % 400 == 399 { other } else { flooder }, Bytes::new());
+            queue.push(if number % 400 == 399 { other } else { flooder }, Bytes::new());
         }
-        let senders: Vec<_> = std::iter::from_fn(|| turns.pop()).map(|(from, _)| from).collect();
+        let senders: Vec<_> = std::iter::from_fn(|| queue.pop()).map(|(from, _)| from).collect();
         assert_eq!(
             (senders.len(), &senders[..5]),
             (BULK_QUEUE_CAPACITY, &[flooder, other, flooder, other, flooder][..])

@@ -48,9 +48,9 @@ fn run(iterations: &AtomicU64, shutdown: &CancellationToken) {
         notify(NotifyState::WatchdogUsec(u32::try_from(SYSTEMD_WATCHDOG_TIMEOUT.as_micros()).unwrap_or(u32::MAX)));
         SYSTEMD_WATCHDOG_TIMEOUT
     });
-    let mut count = StallDetector { ping_every: checks_in(period / 4), ..StallDetector::default() };
+    let mut detector = StallDetector { ping_every: checks_in(period / 4), ..StallDetector::default() };
     while !shutdown.is_cancelled() {
-        match count.check(iterations.load(Ordering::Relaxed)) {
+        match detector.check(iterations.load(Ordering::Relaxed)) {
             CheckOutcome::Ping => notify(NotifyState::Watchdog),
             CheckOutcome::Wait => {}
             CheckOutcome::Stuck => restart(),
@@ -123,14 +123,14 @@ mod tests {
 
     #[test]
     fn tolerates_ten_second_stall_but_not_a_minute() {
-        let mut count = StallDetector { ping_every: 15, ..StallDetector::default() };
-        let pings = |count: &mut StallDetector, iterations: u64| {
-            (0..60).filter(|n| count.check(iterations + n) == CheckOutcome::Ping).count()
+        let mut detector = StallDetector { ping_every: 15, ..StallDetector::default() };
+        let pings = |detector: &mut StallDetector, iterations: u64| {
+            (0..60).filter(|n| detector.check(iterations + n) == CheckOutcome::Ping).count()
         };
-        assert_eq!(pings(&mut count, 1), 4);
-        assert!((0..10).all(|_| count.check(60) == CheckOutcome::Wait), "no ping while the loop is stalled");
-        assert_eq!(pings(&mut count, 61), 4);
-        let stuck = (1..=60).find(|_| count.check(120) == CheckOutcome::Stuck);
+        assert_eq!(pings(&mut detector, 1), 4);
+        assert!((0..10).all(|_| detector.check(60) == CheckOutcome::Wait), "no ping while the loop is stalled");
+        assert_eq!(pings(&mut detector, 61), 4);
+        let stuck = (1..=60).find(|_| detector.check(120) == CheckOutcome::Stuck);
         assert_eq!(stuck, Some(MAX_STALLED_CHECKS));
     }
 

@@ -30,8 +30,8 @@ const MAX_MISSES: u32 = 3;
 /// In order of preference: `given`, the source address of the default route, that of the route to one of `members`, and
 /// `last` if the host still has it.
 pub fn find(given: Option<Ipv4Addr>, members: &[SocketAddrV4], last: Option<Ipv4Addr>) -> Option<Ipv4Addr> {
-    let mut ways = [DEFAULT_ROUTE_PROBE].into_iter().chain(members.iter().copied());
-    given.or_else(|| ways.find_map(source)).or_else(|| last.filter(|last| is_local(*last)))
+    let mut destinations = [DEFAULT_ROUTE_PROBE].into_iter().chain(members.iter().copied());
+    given.or_else(|| destinations.find_map(source)).or_else(|| last.filter(|last| is_local(*last)))
 }
 
 /// Returns the source address for reaching `to`, unless it is a loopback address.
@@ -85,22 +85,22 @@ pub fn warn_no_address(port: u16) {
 pub async fn follow(
     given: Option<Ipv4Addr>,
     port: u16,
-    places: watch::Receiver<AddressBook>,
+    address_book: watch::Receiver<AddressBook>,
     address: watch::Sender<Ipv4Addr>,
     shutdown: CancellationToken,
 ) {
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    let mut lacking = 0;
+    let mut misses = 0;
     loop {
         tokio::select! {
             () = shutdown.cancelled() => return,
             _ = ticks.tick() => {}
         }
         let last = *address.borrow();
-        let found = find(given, &places.borrow().others, Some(last));
-        lacking = if found.is_some() { 0 } else { lacking + 1 };
-        let now = found.unwrap_or(if lacking < MAX_MISSES { last } else { NO_ADDRESS });
+        let found = find(given, &address_book.borrow().others, Some(last));
+        misses = if found.is_some() { 0 } else { misses + 1 };
+        let now = found.unwrap_or(if misses < MAX_MISSES { last } else { NO_ADDRESS });
         if now != last {
             if now == NO_ADDRESS {
                 warn_no_address(port);

@@ -36,21 +36,21 @@ pub fn start_trimming() {
         nix::libc::mallopt(nix::libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES);
         nix::libc::mallopt(nix::libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES);
     }
-    let rounds = || {
-        let (mut rounds, mut wait) = (TrimSchedule::default(), CHECK_INTERVAL);
+    let schedule = || {
+        let (mut schedule, mut wait) = (TrimSchedule::default(), CHECK_INTERVAL);
         loop {
             std::thread::sleep(wait);
-            if rounds.is_due(resident()) {
-                let began = Instant::now();
+            if schedule.is_due(resident()) {
+                let started = Instant::now();
                 // SAFETY: `malloc_trim` is thread-safe.
                 unsafe { nix::libc::malloc_trim(0) };
-                wait = CHECK_INTERVAL.max(began.elapsed() * WAIT_TO_TRIM_RATIO);
-                rounds.baseline = resident();
+                wait = CHECK_INTERVAL.max(started.elapsed() * WAIT_TO_TRIM_RATIO);
+                schedule.baseline = resident();
             }
         }
     };
     // If the thread cannot be spawned, the agent only uses more memory.
-    let _ = std::thread::Builder::new().name("heap".into()).spawn(rounds);
+    let _ = std::thread::Builder::new().name("heap".into()).spawn(schedule);
 }
 
 /// Decides when to trim.
@@ -86,11 +86,11 @@ mod tests {
 
     #[test]
     fn trims_during_and_after_growth_and_rarely_when_idle() {
-        let mut rounds = TrimSchedule { baseline: 5_000, ..TrimSchedule::default() };
-        assert!(!rounds.is_due(5_100));
-        assert!(rounds.is_due(9_000));
-        rounds.baseline = 6_000;
-        let due: Vec<bool> = (0..60).map(|_| rounds.is_due(6_100)).collect();
+        let mut schedule = TrimSchedule { baseline: 5_000, ..TrimSchedule::default() };
+        assert!(!schedule.is_due(5_100));
+        assert!(schedule.is_due(9_000));
+        schedule.baseline = 6_000;
+        let due: Vec<bool> = (0..60).map(|_| schedule.is_due(6_100)).collect();
         assert!(due[..12].iter().all(|due| *due));
         let later: Vec<usize> = (12..60).filter(|at| due[*at]).collect();
         assert_eq!(later, [32, 53]);

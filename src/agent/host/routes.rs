@@ -27,8 +27,8 @@ pub type Route = (String, Ipv4Net);
 
 /// Lists all routes except default routes and the agent's own.
 pub async fn all() -> Vec<Route> {
-    let listed = with_netlink(async |kernel| {
-        kernel.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute().try_collect::<Vec<_>>().await.ok()
+    let listed = with_netlink(async |netlink| {
+        netlink.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute().try_collect::<Vec<_>>().await.ok()
     });
     listed.await.iter().flatten().filter_map(read).collect()
 }
@@ -43,19 +43,19 @@ fn read(route: &RouteMessage) -> Option<Route> {
         }
     }
     let network = Ipv4Net::new(network?, route.header.destination_prefix_length).ok()?;
-    let counts = route.header.kind == RouteType::Unicast
+    let is_relevant = route.header.kind == RouteType::Unicast
         && network.prefix_len() >= MIN_PREFIX_LEN
         && !link.starts_with(OWN_LINK_PREFIX);
-    counts.then_some((link, network))
+    is_relevant.then_some((link, network))
 }
 
 /// Adds, or removes if `wanted` is false, policy rules that route the cluster's ranges through the main table. Without
 /// them a full-tunnel VPN would capture pod traffic.
-pub async fn set_main_table_rules(config: &Config, genesis: &BootState, wanted: bool) {
+pub async fn set_main_table_rules(config: &Config, boot: &BootState, wanted: bool) {
     let stand_ins = Ipv4Net::new_assert(stand_in(config.pods.network()), config.pods.prefix_len().max(8));
-    with_netlink(async |kernel| {
-        for range in [config.pods, config.services, stand_ins, link_network(genesis)] {
-            let rule = kernel.rule().add().v4().destination_prefix(range.network(), range.prefix_len());
+    with_netlink(async |netlink| {
+        for range in [config.pods, config.services, stand_ins, link_network(boot)] {
+            let rule = netlink.rule().add().v4().destination_prefix(range.network(), range.prefix_len());
             let mut rule = rule.table_id(MAIN_TABLE).priority(RULE_PRIORITY).action(RuleAction::ToTable);
             // systemd-networkd deletes foreign rules unless their protocol is `kernel`.
             rule.message_mut().attributes.push(RuleAttribute::Protocol(RouteProtocol::Kernel));
@@ -63,7 +63,7 @@ pub async fn set_main_table_rules(config: &Config, genesis: &BootState, wanted: 
             if wanted {
                 rule.execute().await.ok()
             } else {
-                kernel.rule().del(rule.message_mut().clone()).execute().await.ok()
+                netlink.rule().del(rule.message_mut().clone()).execute().await.ok()
             };
         }
         Some(())
@@ -79,11 +79,11 @@ pub fn addresses() -> Vec<IpAddr> {
     found.filter_map(|found| Some(found.address?.as_sockaddr_in()?.ip().into())).collect()
 }
 
-async fn with_netlink<T>(ask: impl AsyncFnOnce(rtnetlink::Handle) -> Option<T>) -> Option<T> {
-    let (connection, kernel, _) = rtnetlink::new_connection().ok()?;
+async fn with_netlink<T>(query: impl AsyncFnOnce(rtnetlink::Handle) -> Option<T>) -> Option<T> {
+    let (connection, netlink, _) = rtnetlink::new_connection().ok()?;
     tokio::select! {
         () = connection => None,
-        answer = ask(kernel) => answer,
+        result = query(netlink) => result,
     }
 }
 

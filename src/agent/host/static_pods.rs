@@ -23,11 +23,11 @@ pub async fn reconcile(handle: Handle, node: String, dir: Option<PathBuf>, shutd
         let errors = match dir.clone() {
             None => apply_manifests(&handle, &node, Manifests::new()).await,
             Some(dir) => {
-                let (name, place) = (node.clone(), dir.display().to_string());
+                let (name, dir_name) = (node.clone(), dir.display().to_string());
                 match tokio::task::spawn_blocking(move || read_all(&name, &dir)).await {
                     Ok(Ok(manifests)) => apply_manifests(&handle, &node, manifests).await,
                     // The disk may not be mounted yet, so leave running pods alone.
-                    Ok(Err(error)) => [(place, error.to_string())].into(),
+                    Ok(Err(error)) => [(dir_name, error.to_string())].into(),
                     Err(_) => continue,
                 }
             }

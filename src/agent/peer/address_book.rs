@@ -65,19 +65,19 @@ impl AddressBook {
 pub async fn maintain(
     dir: PathBuf,
     (given, mesh_port): (Option<Ipv4Addr>, u16),
-    mut here: watch::Receiver<Ipv4Addr>,
+    mut host_address: watch::Receiver<Ipv4Addr>,
     mut directory: watch::Receiver<Arc<Directory>>,
-    places: watch::Sender<AddressBook>,
+    address_book: watch::Sender<AddressBook>,
     shutdown: CancellationToken,
 ) {
     let work = async {
         loop {
-            let own = address::to_dial(*here.borrow_and_update(), mesh_port, given);
+            let own = address::to_dial(*host_address.borrow_and_update(), mesh_port, given);
             let now = AddressBook::of(own, &directory.borrow_and_update());
             now.write(&dir);
-            places.send_replace(now);
+            address_book.send_replace(now);
             let changed = tokio::select! {
-                changed = here.changed() => changed,
+                changed = host_address.changed() => changed,
                 changed = directory.changed() => changed,
             };
             if changed.is_err() {
@@ -102,13 +102,13 @@ mod tests {
             (NodeId([1; 32]), peer(&["192.0.2.3:7443", "192.0.2.1:7443"])),
             (NodeId([2; 32]), peer(&["192.0.2.3:7443", "192.0.2.2:7443"])),
         ]);
-        let places = AddressBook::of(at("192.0.2.1:7443"), &directory);
-        assert_eq!(places.all(), ["192.0.2.1:7443", "192.0.2.2:7443", "192.0.2.3:7443"].map(at));
-        let nowhere = AddressBook::of(at("127.0.0.1:0"), &directory);
-        assert_eq!(nowhere.all().len(), 3, "an unreachable own address is omitted");
+        let address_book = AddressBook::of(at("192.0.2.1:7443"), &directory);
+        assert_eq!(address_book.all(), ["192.0.2.1:7443", "192.0.2.2:7443", "192.0.2.3:7443"].map(at));
+        let offline = AddressBook::of(at("127.0.0.1:0"), &directory);
+        assert_eq!(offline.all().len(), 3, "an unreachable own address is omitted");
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(AddressBook::read(dir.path()), None);
-        places.write(dir.path());
-        assert_eq!(AddressBook::read(dir.path()), Some(places));
+        address_book.write(dir.path());
+        assert_eq!(AddressBook::read(dir.path()), Some(address_book));
     }
 }

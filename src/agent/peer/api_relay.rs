@@ -40,16 +40,16 @@ pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Ca
             continue;
         };
         let mut names: Vec<String> = handle.trust_state().members.trusted().map(|member| member.name.clone()).collect();
-        let (calls, by) = (Arc::clone(&calls), first % names.len().max(1));
-        names.rotate_left(by);
+        let (calls, offset) = (Arc::clone(&calls), first % names.len().max(1));
+        names.rotate_left(offset);
         clients.spawn(async move {
             client.set_nodelay(true).ok();
             for name in names {
-                let taken = async {
+                let accepted = async {
                     let mut stream = calls.call(&name, Call::Api).await?;
                     stream.read_u8().await.map(|_| stream)
                 };
-                if let Ok(Ok(mut stream)) = timeout(ACCEPT_TIMEOUT, taken).await {
+                if let Ok(Ok(mut stream)) = timeout(ACCEPT_TIMEOUT, accepted).await {
                     copy_bidirectional(&mut client, &mut stream).await.ok();
                     break;
                 }

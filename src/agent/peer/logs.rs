@@ -34,8 +34,8 @@ impl Logs for ClusterContainers {
         let node = node.to_owned();
         Box::pin(async move {
             let opened = timeout(OPEN_TIMEOUT, async { receive(call.await?).await }).await;
-            let silent = || format!("node {node} does not answer");
-            opened.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
+            let no_response = || format!("node {node} does not answer");
+            opened.map_err(|_| no_response())?.map_err(|e| format!("{}: {e}", no_response()))?
         })
     }
 }
@@ -43,14 +43,14 @@ impl Logs for ClusterContainers {
 /// Waits for the first frame, which confirms that the log is open, and returns the log stream.
 async fn receive(mut stream: Stream) -> io::Result<Result<LogStream, String>> {
     let first = match read(&mut stream).await? {
-        Some(Ok(piece)) => piece,
+        Some(Ok(chunk)) => chunk,
         Some(Err(error)) => return Ok(Err(error)),
         None => return Err(io::ErrorKind::UnexpectedEof.into()),
     };
     let rest = stream::unfold(Some(stream), |stream| async move {
         let mut stream = stream?;
         match read(&mut stream).await {
-            Ok(Some(Ok(piece))) => Some((Ok(piece), Some(stream))),
+            Ok(Some(Ok(chunk))) => Some((Ok(chunk), Some(stream))),
             Ok(Some(Err(error))) => Some((Err(error), None)),
             Ok(None) => None,
             Err(error) => Some((Err(error.to_string()), None)),
@@ -89,16 +89,16 @@ pub async fn serve(local: &dyn Containers, container: &str, options: LogOptions,
         Err(error) => return write(&mut stream, ERROR, error.as_bytes()).await,
     };
     write(&mut stream, CHUNK, &[]).await?;
-    let mut gone = [0; 1];
+    let mut probe = [0; 1];
     loop {
-        let piece = tokio::select! {
-            piece = log.next() => piece,
+        let chunk = tokio::select! {
+            chunk = log.next() => chunk,
             // The caller sends nothing more, so a completed read means that it has disconnected.
-            _ = stream.read(&mut gone) => return Ok(()),
+            _ = stream.read(&mut probe) => return Ok(()),
         };
-        match piece {
-            Some(Ok(piece)) => {
-                for part in piece.chunks(MAX_CHUNK_BYTES) {
+        match chunk {
+            Some(Ok(chunk)) => {
+                for part in chunk.chunks(MAX_CHUNK_BYTES) {
                     write(&mut stream, CHUNK, part).await?;
                 }
             }
@@ -160,9 +160,9 @@ mod tests {
                 if !known {
                     return Err(io::ErrorKind::NotConnected.into());
                 }
-                let (here, there) = tokio::io::duplex(1024);
-                tokio::spawn(async move { serve(&Echo, &container, options, Box::new(there)).await });
-                Ok(Box::new(here) as Stream)
+                let (client, server) = tokio::io::duplex(1024);
+                tokio::spawn(async move { serve(&Echo, &container, options, Box::new(server)).await });
+                Ok(Box::new(client) as Stream)
             })
         }
     }
@@ -173,9 +173,9 @@ mod tests {
     }
 
     async fn all(node: &str, container: &str) -> (usize, String, Option<String>) {
-        let pieces: Vec<_> = open(node, container).await.expect("opens").collect().await;
-        let text: Vec<u8> = pieces.iter().flatten().flat_map(|b| b.to_vec()).collect();
-        let error = pieces.iter().find_map(|p| p.clone().err());
+        let chunks: Vec<_> = open(node, container).await.expect("opens").collect().await;
+        let text: Vec<u8> = chunks.iter().flatten().flat_map(|b| b.to_vec()).collect();
+        let error = chunks.iter().find_map(|p| p.clone().err());
         (text.len(), String::from_utf8_lossy(&text[..text.len().min(20)]).into_owned(), error)
     }
 

@@ -37,9 +37,9 @@ impl Sessions for ClusterContainers {
         let call = self.calls.call(node, Call::Session(session));
         let node = node.to_owned();
         Box::pin(async move {
-            let begun = timeout(START_TIMEOUT, async { start_remote(call.await?).await }).await;
-            let silent = || format!("node {node} does not answer");
-            begun.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
+            let started = timeout(START_TIMEOUT, async { start_remote(call.await?).await }).await;
+            let no_response = || format!("node {node} does not answer");
+            started.map_err(|_| no_response())?.map_err(|e| format!("{}: {e}", no_response()))?
         })
     }
 }
@@ -51,9 +51,9 @@ async fn start_remote(stream: Stream) -> io::Result<Result<SessionChannel, Strin
     if let Frame::Ended(SessionEnd::Failed(reason)) = decode(first?)? {
         return Ok(Err(reason));
     }
-    let (here, there) = session_pair();
-    tokio::spawn(forward_frames(reader, writer, there));
-    Ok(Ok(here))
+    let (near, far) = session_pair();
+    tokio::spawn(forward_frames(reader, writer, far));
+    Ok(Ok(near))
 }
 
 /// Serves a local session to another node, until either side disconnects.
@@ -63,9 +63,9 @@ async fn start_remote(stream: Stream) -> io::Result<Result<SessionChannel, Strin
 pub async fn serve(local: &dyn skein_io::Containers, session: Session, stream: Stream) -> io::Result<()> {
     let (reader, mut writer) = halves(stream);
     match local.start_session("", session).await {
-        Ok(talk) => {
+        Ok(channel) => {
             writer.send(encode(Frame::Output(Bytes::new()))).await?;
-            forward_frames(reader, writer, talk).await
+            forward_frames(reader, writer, channel).await
         }
         Err(reason) => {
             writer.send(encode(Frame::Ended(SessionEnd::Failed(reason)))).await?;
@@ -87,17 +87,17 @@ fn halves<T: AsyncRead + AsyncWrite>(stream: T) -> (Reader<T>, Writer<T>) {
 async fn forward_frames<T: AsyncRead + AsyncWrite>(
     mut reader: Reader<T>,
     mut writer: Writer<T>,
-    mut talk: SessionChannel,
+    mut channel: SessionChannel,
 ) -> io::Result<()> {
     let inbound = async {
         while let Some(frame) = reader.next().await {
             // A side that has stopped reading may still have output to send.
-            let _ = talk.tx.send(decode(frame?)?).await;
+            let _ = channel.tx.send(decode(frame?)?).await;
         }
         Ok(())
     };
     let outbound = async {
-        while let Some(frame) = talk.rx.recv().await {
+        while let Some(frame) = channel.rx.recv().await {
             for part in split_frame(frame) {
                 writer.send(encode(part)).await?;
             }
@@ -112,14 +112,14 @@ async fn forward_frames<T: AsyncRead + AsyncWrite>(
 
 /// Splits data that is too long for one frame.
 fn split_frame(frame: Frame) -> Vec<Frame> {
-    let cut = |bytes: Bytes, make: fn(Bytes) -> Frame| {
+    let split = |bytes: Bytes, variant: fn(Bytes) -> Frame| {
         let ends = (0..bytes.len().max(1)).step_by(MAX_CHUNK_BYTES);
-        ends.map(|at| make(bytes.slice(at..bytes.len().min(at + MAX_CHUNK_BYTES)))).collect()
+        ends.map(|at| variant(bytes.slice(at..bytes.len().min(at + MAX_CHUNK_BYTES)))).collect()
     };
     match frame {
-        Frame::Input(bytes) => cut(bytes, Frame::Input),
-        Frame::Output(bytes) => cut(bytes, Frame::Output),
-        Frame::Error(bytes) => cut(bytes, Frame::Error),
+        Frame::Input(bytes) => split(bytes, Frame::Input),
+        Frame::Output(bytes) => split(bytes, Frame::Output),
+        Frame::Error(bytes) => split(bytes, Frame::Error),
         other => vec![other],
     }
 }
@@ -190,19 +190,19 @@ mod tests {
                 if session == forward(81) {
                     return Err("connection refused".into());
                 }
-                let (here, mut there) = session_pair();
+                let (near, mut far) = session_pair();
                 tokio::spawn(async move {
-                    while let Some(frame) = there.rx.recv().await {
+                    while let Some(frame) = far.rx.recv().await {
                         let answer = match frame {
                             Frame::Input(bytes) if bytes == "vanish" => return,
                             Frame::Input(bytes) => Frame::Output(bytes),
                             Frame::Resize(columns, rows) => Frame::Error(format!("{columns}x{rows}").into()),
                             _ => Frame::Ended(SessionEnd::Exit(-3)),
                         };
-                        let _ = there.tx.send(answer).await;
+                        let _ = far.tx.send(answer).await;
                     }
                 });
-                Ok(here)
+                Ok(near)
             })
         }
     }
@@ -218,9 +218,9 @@ mod tests {
                 if !known {
                     return Err(io::ErrorKind::NotConnected.into());
                 }
-                let (here, there) = tokio::io::duplex(1024);
-                tokio::spawn(async move { serve(&Echo, session, Box::new(there)).await });
-                Ok(Box::new(here) as Stream)
+                let (near, far) = tokio::io::duplex(1024);
+                tokio::spawn(async move { serve(&Echo, session, Box::new(far)).await });
+                Ok(Box::new(near) as Stream)
             })
         }
     }
@@ -230,20 +230,20 @@ mod tests {
     }
 
     async fn start_on(node: &str, port: u16) -> Result<SessionChannel, String> {
-        let reach = ClusterContainers { node: "n1".into(), local: Arc::new(Echo), calls: Arc::new(FakeMesh) };
-        reach.start_session(node, forward(port)).await
+        let containers = ClusterContainers { node: "n1".into(), local: Arc::new(Echo), calls: Arc::new(FakeMesh) };
+        containers.start_session(node, forward(port)).await
     }
 
     #[tokio::test]
     async fn forwards_frames_intact_and_in_order() {
         for node in ["n1", "n2"] {
-            let mut talk = start_on(node, 80).await.unwrap();
+            let mut channel = start_on(node, 80).await.unwrap();
             let big = Bytes::from(vec![7; 3 * MAX_CHUNK_BYTES + 1]);
-            talk.tx.send(Frame::Input(big.clone())).await.unwrap();
-            talk.tx.send(Frame::Resize(80, 24)).await.unwrap();
-            talk.tx.send(Frame::InputEnd).await.unwrap();
+            channel.tx.send(Frame::Input(big.clone())).await.unwrap();
+            channel.tx.send(Frame::Resize(80, 24)).await.unwrap();
+            channel.tx.send(Frame::InputEnd).await.unwrap();
             let (mut out, mut rest) = (BytesMut::new(), Vec::new());
-            while let Some(frame) = talk.rx.recv().await {
+            while let Some(frame) = channel.rx.recv().await {
                 match frame {
                     Frame::Output(bytes) => out.extend_from_slice(&bytes),
                     Frame::Ended(ended) => {
@@ -268,9 +268,9 @@ mod tests {
 
     #[tokio::test]
     async fn disconnect_ends_the_session() {
-        let mut talk = start_on("n2", 80).await.unwrap();
-        talk.tx.send(Frame::Input("vanish".into())).await.unwrap();
-        let end = timeout(Duration::from_secs(5), talk.rx.recv()).await;
+        let mut channel = start_on("n2", 80).await.unwrap();
+        channel.tx.send(Frame::Input("vanish".into())).await.unwrap();
+        let end = timeout(Duration::from_secs(5), channel.rx.recv()).await;
         assert_eq!(end.expect("in time"), None, "an interrupted session has no final status");
     }
 

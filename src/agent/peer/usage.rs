@@ -27,8 +27,8 @@ impl Meters for ClusterContainers {
         let node = node.to_owned();
         Box::pin(async move {
             let response = timeout(MEASURE_TIMEOUT, async { receive(call.await?).await }).await;
-            let silent = || format!("node {node} does not answer");
-            response.map_err(|_| silent())?.map_err(|e| format!("{}: {e}", silent()))?
+            let no_response = || format!("node {node} does not answer");
+            response.map_err(|_| no_response())?.map_err(|e| format!("{}: {e}", no_response()))?
         })
     }
 }
@@ -79,17 +79,17 @@ mod tests {
 
     #[tokio::test]
     async fn usage_round_trips() {
-        let (here, there) = tokio::io::duplex(64);
-        let serving = tokio::spawn(async move { serve(&Half, Box::new(there)).await });
-        assert_eq!(receive(Box::new(here)).await.unwrap(), Half.usage("").await);
+        let (client, server) = tokio::io::duplex(64);
+        let serving = tokio::spawn(async move { serve(&Half, Box::new(server)).await });
+        assert_eq!(receive(Box::new(client)).await.unwrap(), Half.usage("").await);
         serving.await.unwrap().unwrap();
     }
 
     #[tokio::test]
     async fn malformed_response_is_an_error() {
-        let (here, mut there) = tokio::io::duplex(64);
-        there.write_all(b"{\"Ok\":7}").await.unwrap();
-        drop(there);
-        assert!(receive(Box::new(here)).await.is_err());
+        let (client, mut server) = tokio::io::duplex(64);
+        server.write_all(b"{\"Ok\":7}").await.unwrap();
+        drop(server);
+        assert!(receive(Box::new(client)).await.is_err());
     }
 }

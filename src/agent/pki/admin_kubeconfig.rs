@@ -78,9 +78,9 @@ impl KubeconfigWriter {
     pub fn contexts(&self, view: &Snapshot, address: Ipv4Addr) -> Vec<Context> {
         let own = context(&self.node.0, SocketAddr::from((address, self.node.1)));
         let nodes = view.list(&kinds::NODE, None).map(|node| (node.key.name.clone(), node.value()));
-        let roll = self.handle.trust_state();
+        let trust_state = self.handle.trust_state();
         let others =
-            nodes.filter(|(name, _)| *name != self.node.0 && roll.members.workers().all(|worker| worker.name != *name));
+            nodes.filter(|(name, _)| *name != self.node.0 && trust_state.members.workers().all(|worker| worker.name != *name));
         let others = others.filter_map(|(name, node)| Some(context(&name, server(&node)?)));
         [own].into_iter().chain(others).collect()
     }
@@ -97,8 +97,8 @@ impl KubeconfigWriter {
         let work = async {
             loop {
                 let pair = admin.borrow_and_update().clone();
-                let here = *address.borrow_and_update();
-                let contexts = self.contexts(&snapshots.borrow_and_update().clone(), here);
+                let host_address = *address.borrow_and_update();
+                let contexts = self.contexts(&snapshots.borrow_and_update().clone(), host_address);
                 if let Some(pair) = pair
                     && written.as_ref() != Some(&(pair.clone(), contexts.clone()))
                 {

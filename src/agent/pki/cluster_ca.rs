@@ -43,15 +43,15 @@ impl CaProvider {
     /// Fails if the certificate or key is invalid.
     pub fn new(
         me: NodeId,
-        authority: &str,
+        ca: &str,
         key: Option<&str>,
         trust_states: watch::Receiver<Arc<TrustState>>,
     ) -> Result<Self, TrustError> {
-        let own = key.map(|key| Ca::of_pem(authority, key)).transpose()?;
+        let own = key.map(|key| Ca::of_pem(ca, key)).transpose()?;
         Ok(Self(Arc::new(Inner {
             me,
             trust_states,
-            initial_ca: authority.into(),
+            initial_ca: ca.into(),
             cached: Mutex::new((0, own.map(Arc::new))),
         })))
     }
@@ -73,14 +73,14 @@ impl CaProvider {
 
     /// Returns the signing CA, if this node has its key.
     pub fn signer(&self) -> Option<Arc<Ca>> {
-        let (trust_state, mut ready) =
+        let (trust_state, mut cached) =
             (self.trust_state(), self.0.cached.lock().unwrap_or_else(PoisonError::into_inner));
         if let Some((ring, _)) =
-            trust_state.ring.as_ref().filter(|(ring, _)| ring.ca.is_some() && ring.serial != ready.0)
+            trust_state.ring.as_ref().filter(|(ring, _)| ring.ca.is_some() && ring.serial != cached.0)
         {
-            *ready = (ring.serial, ring.signer().map(Arc::new));
+            *cached = (ring.serial, ring.signer().map(Arc::new));
         }
-        ready.1.clone().filter(|signer| trust_state.ca_bundle().is_none_or(|all| all.current == signer.pem()))
+        cached.1.clone().filter(|signer| trust_state.ca_bundle().is_none_or(|all| all.current == signer.pem()))
     }
 
     /// Returns the signing CA if this node is one of the `MAX_SIGNERS` oldest trusted members, which sign for users and
@@ -117,25 +117,25 @@ impl CaProvider {
 pub(crate) async fn sync_identity(handle: Handle, mut files: DirFiles, mut identity: Identity, ca_key: Option<String>) {
     let mut trust_states = handle.trust_states();
     loop {
-        let (trust_state, mut again) = (handle.trust_state(), false);
+        let (trust_state, mut should_retry) = (handle.trust_state(), false);
         if let (Some(key), Some(_), None) = (&ca_key, &trust_state.ring, trust_state.ca_bundle()) {
             let order = Order::ImportCa { certificate: identity.ca_cert.clone(), key: PrivateKeyPem(key.clone()) };
-            again = handle.order(order).await.is_err();
+            should_retry = handle.order(order).await.is_err();
         }
         if let Some((ring, key_envelope)) = &trust_state.ring {
             let mut wanted =
                 Identity { key_envelope: String::from_utf8(key_envelope.clone()).ok(), ..identity.clone() };
-            if let Some((authorities, _)) = &ring.ca {
-                (wanted.ca_cert, wanted.ca_key) = (authorities.current.clone(), None);
+            if let Some((ca_bundle, _)) = &ring.ca {
+                (wanted.ca_cert, wanted.ca_key) = (ca_bundle.current.clone(), None);
             }
             if wanted.key_envelope != identity.key_envelope {
                 match tokio::task::block_in_place(|| checksummed::write(&mut files, IDENTITY, &wanted)) {
                     Ok(()) => identity = wanted,
-                    Err(_) => again = true,
+                    Err(_) => should_retry = true,
                 }
             }
         }
-        if again {
+        if should_retry {
             tokio::time::sleep(RETRY_INTERVAL).await;
         } else if trust_states.changed().await.is_err() {
             return;

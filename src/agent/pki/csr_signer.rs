@@ -32,25 +32,25 @@ pub async fn run(handle: Handle, ca_provider: CaProvider, shutdown: Cancellation
     let signing = async {
         let mut done = None;
         // After a failure, retry on any change.
-        let news = |view: &Snapshot, refused| {
+        let change_marker = |view: &Snapshot, refused| {
             if refused { view.revision() } else { view.last_change(&CERTIFICATE_SIGNING_REQUEST) }
         };
         let mut refused = false;
-        while let Some(view) = handle.wait_until(|view| done != Some(news(view, refused))).await {
+        while let Some(view) = handle.wait_until(|view| done != Some(change_marker(view, refused))).await {
             refused = false;
             for entry in view.list(&CERTIFICATE_SIGNING_REQUEST, None).filter(|entry| is_pending(&entry.value())) {
-                let Some(authority) = ca_provider.public_signer() else {
+                let Some(ca) = ca_provider.public_signer() else {
                     refused = true;
                     break;
                 };
-                let status = signed_status(&entry.value(), &authority, clock::now().wall);
+                let status = signed_status(&entry.value(), &ca, clock::now().wall);
                 if let Err(why) = handle.commit(change(entry, status), false).await {
                     // The request changed in the meantime, and is retried with the next snapshot.
                     tracing::debug!(request = %entry.key, refused = %why, "failed to write the signed certificate; will retry");
                     refused = true;
                 }
             }
-            done = Some(news(&view, refused));
+            done = Some(change_marker(&view, refused));
         }
     };
     shutdown.run_until_cancelled(signing).await;
@@ -71,9 +71,9 @@ fn is_pending(request: &Value) -> bool {
 }
 
 /// Returns the request's new status, with either the certificate or a `Failed` condition.
-fn signed_status(request: &Value, authority: &Ca, now: Wall) -> Value {
+fn signed_status(request: &Value, ca: &Ca, now: Wall) -> Value {
     let mut status = request["status"].clone();
-    match issue(&request["spec"], authority, now) {
+    match issue(&request["spec"], ca, now) {
         Ok(certificate) => status["certificate"] = STANDARD.encode(certificate).into(),
         Err(why) => {
             let failed = json!({"type": "Failed", "status": "True", "reason": "SignerValidationFailure", "message": why,
@@ -86,14 +86,14 @@ fn signed_status(request: &Value, authority: &Ca, now: Wall) -> Value {
     status
 }
 
-fn issue(spec: &Value, authority: &Ca, now: Wall) -> Result<String, String> {
+fn issue(spec: &Value, ca: &Ca, now: Wall) -> Result<String, String> {
     let usages: Vec<&str> = spec["usages"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
     if !usages.contains(&USAGES[2]) || usages.iter().any(|usage| !USAGES.contains(usage)) {
         return Err(format!("usages {usages:?}: \"client auth\" is required, and only {USAGES:?} are allowed"));
     }
     let text = STANDARD.decode(spec["request"].as_str().unwrap_or_default()).map_err(|e| e.to_string())?;
     let lifetime = spec["expirationSeconds"].as_u64().map(Duration::from_secs);
-    let signed = SigningRequest::of_pem(&text).and_then(|request| request.sign(authority, lifetime, now));
+    let signed = SigningRequest::of_pem(&text).and_then(|request| request.sign(ca, lifetime, now));
     signed.map_err(|e| e.to_string())
 }
 
@@ -123,10 +123,10 @@ mod tests {
     #[test]
     fn invalid_request_fails_with_reason() {
         let key = rcgen::KeyPair::generate().expect("a key");
-        let authority = Ca::new(key, "test", Wall::from_secs(1_763_882_730)).expect("an authority");
+        let ca = Ca::new(key, "test", Wall::from_secs(1_763_882_730)).expect("an authority");
         let mut request = request(&json!([{"type": "Approved", "status": "True"}]));
         let failed = |request: &Value| {
-            let status = signed_status(request, &authority, Wall::from_secs(1_763_882_730));
+            let status = signed_status(request, &ca, Wall::from_secs(1_763_882_730));
             status["conditions"][1]["message"].as_str().expect("a reason").to_owned()
         };
         assert!(failed(&request).contains("the signing request"));

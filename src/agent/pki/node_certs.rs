@@ -97,9 +97,9 @@ impl NodeCerts {
     /// Returns whether the certificates are revoked, were signed by a former CA, or predate admin certificates that
     /// name their member.
     fn is_invalid(&self, trust_state: &TrustState, now: Wall) -> bool {
-        let Some(authorities) = trust_state.ca_bundle() else { return false };
+        let Some(ca_bundle) = trust_state.ca_bundle() else { return false };
         let admin = Credential::of_pem(&self.admin.certificate).filter(|admin| admin.node.is_some());
-        self.ca_cert.as_ref() != Some(&authorities.current)
+        self.ca_cert.as_ref() != Some(&ca_bundle.current)
             || !admin.is_some_and(|admin| trust_state.is_valid(&admin, now))
     }
 }
@@ -113,16 +113,16 @@ enum Stored {
 }
 
 impl Stored {
-    fn of(kept: &NodeCerts, at_rest: &AtRest) -> Self {
+    fn of(certs: &NodeCerts, at_rest: &AtRest) -> Self {
         if !at_rest.is_enabled {
-            return Self::Clear(Box::new(kept.clone()));
+            return Self::Clear(Box::new(certs.clone()));
         }
-        Self::Encrypted { encrypted: at_rest.protect(FILE, &serde_json::to_string(kept).expect("it has no maps")) }
+        Self::Encrypted { encrypted: at_rest.protect(FILE, &serde_json::to_string(certs).expect("it has no maps")) }
     }
 
     fn open(self, at_rest: &AtRest) -> Option<NodeCerts> {
         match self {
-            Self::Clear(kept) => Some(*kept),
+            Self::Clear(certs) => Some(*certs),
             Self::Encrypted { encrypted } => serde_json::from_str(&at_rest.reveal(FILE, &encrypted)?).ok(),
         }
     }
@@ -148,8 +148,8 @@ pub struct SignResponse {
 ///
 /// # Errors
 /// Returns a message if this node has no CA key or the request is invalid.
-pub fn sign(authority: Option<&Ca>, node: &NodeId, request: &SignRequest, now: Wall) -> Result<SignResponse, String> {
-    let authority = authority.ok_or("this node does not hold the CA key")?;
+pub fn sign(ca: Option<&Ca>, node: &NodeId, request: &SignRequest, now: Wall) -> Result<SignResponse, String> {
+    let ca = ca.ok_or("this node does not hold the CA key")?;
     if request.names.is_empty() || request.names.len() + request.addresses.len() > MAX_NAMES {
         return Err(format!("a certificate must have 1 to {MAX_NAMES} names and addresses"));
     }
@@ -158,8 +158,8 @@ pub fn sign(authority: Option<&Ca>, node: &NodeId, request: &SignRequest, now: W
         SubjectPublicKeyInfo::from_pem(pem).map_err(source).map_err(|e| e.to_string())
     };
     let (server_key, admin_key) = (key(&request.server_key)?, key(&request.admin_key)?);
-    let server = authority.server(&server_key, &request.names, &request.addresses, now).map_err(|e| e.to_string())?;
-    let admin = authority.administrator(&admin_key, node, now).map_err(|e| e.to_string())?;
+    let server = ca.server(&server_key, &request.names, &request.addresses, now).map_err(|e| e.to_string())?;
+    let admin = ca.administrator(&admin_key, node, now).map_err(|e| e.to_string())?;
     Ok(SignResponse { server, admin })
 }
 
@@ -167,9 +167,9 @@ pub fn sign(authority: Option<&Ca>, node: &NodeId, request: &SignRequest, now: W
 ///
 /// # Errors
 /// Returns any I/O error on the stream.
-pub async fn serve(authority: Option<&Ca>, from: &NodeId, mut stream: Stream) -> io::Result<()> {
+pub async fn serve(ca: Option<&Ca>, from: &NodeId, mut stream: Stream) -> io::Result<()> {
     let request: SignRequest = json_codec::read(&mut stream).await?;
-    json_codec::write(&mut stream, &sign(authority, from, &request, clock::now().wall)).await
+    json_codec::write(&mut stream, &sign(ca, from, &request, clock::now().wall)).await
 }
 
 /// Obtains, stores and renews this node's certificates.
@@ -230,8 +230,8 @@ impl NodeCertManager {
     }
 
     fn store(&mut self) {
-        let Some(kept) = &self.current else { return };
-        if let Err(error) = checksummed::write(&mut *self.files, FILE, &Stored::of(kept, &self.at_rest)) {
+        let Some(certs) = &self.current else { return };
+        if let Err(error) = checksummed::write(&mut *self.files, FILE, &Stored::of(certs, &self.at_rest)) {
             tracing::warn!(%error, "failed to store the certificates; the next start tries again");
         }
     }
@@ -243,11 +243,11 @@ impl NodeCertManager {
     pub async fn refresh(&mut self, address: Ipv4Addr) -> Result<(), String> {
         let (names, addresses) = self.wanted_names(address);
         let (now, ca) = (clock::now().wall, Some(self.ca_provider.ca_bundle().current));
-        if let Some(kept) = &self.current {
-            self.publish(kept)?;
-            if kept.covers(&names, &addresses)
-                && !kept.needs_renewal(now)
-                && !kept.is_invalid(&self.ca_provider.trust_state(), now)
+        if let Some(certs) = &self.current {
+            self.publish(certs)?;
+            if certs.covers(&names, &addresses)
+                && !certs.needs_renewal(now)
+                && !certs.is_invalid(&self.ca_provider.trust_state(), now)
             {
                 return Ok(());
             }
@@ -263,12 +263,12 @@ impl NodeCertManager {
         let signed = self.obtain_signatures(&request, now).await?;
         let pair = |certificate, key: &KeyPair| CertKeyPair { certificate, key: key.serialize_pem() };
         let (server, admin) = (pair(signed.server, &server), pair(signed.admin, &admin));
-        let kept = NodeCerts { names, addresses, issued: now, ca_cert: ca, server, admin };
-        if kept.is_invalid(&self.ca_provider.trust_state(), now) {
+        let certs = NodeCerts { names, addresses, issued: now, ca_cert: ca, server, admin };
+        if certs.is_invalid(&self.ca_provider.trust_state(), now) {
             return Err("the newly signed certificates are not valid".into());
         }
-        self.publish(&kept)?;
-        self.current = Some(kept);
+        self.publish(&certs)?;
+        self.current = Some(certs);
         self.store();
         Ok(())
     }
@@ -295,7 +295,7 @@ impl NodeCertManager {
             if !self
                 .current
                 .as_ref()
-                .is_some_and(|kept| kept.covers(&names, &addresses) && !kept.needs_renewal(clock::now().wall))
+                .is_some_and(|certs| certs.covers(&names, &addresses) && !certs.needs_renewal(clock::now().wall))
             {
                 return;
             }
@@ -303,16 +303,16 @@ impl NodeCertManager {
         std::future::pending().await
     }
 
-    fn publish(&self, kept: &NodeCerts) -> Result<(), String> {
-        self.api.set(&kept.server.certificate, &kept.server.key).map_err(|e| e.to_string())?;
-        let new = Some((kept.admin.clone(), self.ca_provider.ca_bundle().trusted_pem(clock::now().wall)));
+    fn publish(&self, certs: &NodeCerts) -> Result<(), String> {
+        self.api.set(&certs.server.certificate, &certs.server.key).map_err(|e| e.to_string())?;
+        let new = Some((certs.admin.clone(), self.ca_provider.ca_bundle().trusted_pem(clock::now().wall)));
         self.admin.send_if_modified(|admin| std::mem::replace(admin, new.clone()) != new);
         Ok(())
     }
 
     async fn obtain_signatures(&self, request: &SignRequest, now: Wall) -> Result<SignResponse, String> {
-        if let Some(authority) = self.ca_provider.signer() {
-            return sign(Some(&authority), &self.node.0, request, now);
+        if let Some(ca) = self.ca_provider.signer() {
+            return sign(Some(&ca), &self.node.0, request, now);
         }
         let names: Vec<String> = {
             let (trust_state, directory) = (self.ca_provider.trust_state(), self.directory.borrow());
@@ -345,8 +345,8 @@ impl NodeCertManager {
         let mut has_warned = false;
         let work = async {
             loop {
-                let here = *address.borrow_and_update();
-                let pause = match self.refresh(here).await {
+                let host_address = *address.borrow_and_update();
+                let pause = match self.refresh(host_address).await {
                     Ok(()) => {
                         has_warned = false;
                         RENEWAL_CHECK_INTERVAL
@@ -360,7 +360,7 @@ impl NodeCertManager {
                 };
                 tokio::select! {
                     () = sleep(pause) => {}
-                    () = self.wait_until_stale(here, &mut changes) => {}
+                    () = self.wait_until_stale(host_address, &mut changes) => {}
                     changed = trust_states.changed() => if changed.is_err() { return },
                     changed = address.changed() => if changed.is_err() { return },
                 }
@@ -431,11 +431,11 @@ mod tests {
 
     impl Calls for FakeSigner {
         fn call(&self, _: &str, _: Call) -> BoxFuture<'static, io::Result<Stream>> {
-            let authority = self.0.clone();
+            let ca = self.0.clone();
             Box::pin(async move {
-                let (here, there) = tokio::io::duplex(1024);
-                tokio::spawn(async move { serve(authority.as_deref(), &ME, Box::new(there)).await });
-                Ok(Box::new(here) as Stream)
+                let (host_address, there) = tokio::io::duplex(1024);
+                tokio::spawn(async move { serve(ca.as_deref(), &ME, Box::new(there)).await });
+                Ok(Box::new(host_address) as Stream)
             })
         }
     }
@@ -444,11 +444,11 @@ mod tests {
         Arc::new(Ca::new(KeyPair::generate().unwrap(), "skein", clock::now().wall).unwrap())
     }
 
-    fn certificates(own: Option<&Ca>, far: Option<Arc<Ca>>, files: &MemoryFiles) -> NodeCertManager {
-        stored_with(AtRest::new(&key(2), KeyStorage::File), own, far, files)
+    fn certificates(own: Option<&Ca>, remote_ca: Option<Arc<Ca>>, files: &MemoryFiles) -> NodeCertManager {
+        stored_with(AtRest::new(&key(2), KeyStorage::File), own, remote_ca, files)
     }
 
-    fn stored_with(at_rest: AtRest, own: Option<&Ca>, far: Option<Arc<Ca>>, files: &MemoryFiles) -> NodeCertManager {
+    fn stored_with(at_rest: AtRest, own: Option<&Ca>, remote_ca: Option<Arc<Ca>>, files: &MemoryFiles) -> NodeCertManager {
         let peer = Peer { name: "n1".into(), addresses: Vec::new() };
         let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
         let trust_state =
@@ -459,7 +459,7 @@ mod tests {
         NodeCertManager::open(
             node,
             own,
-            Arc::new(FakeSigner(far)),
+            Arc::new(FakeSigner(remote_ca)),
             directory.subscribe(),
             Box::new(files.clone()),
             at_rest,
@@ -503,10 +503,10 @@ mod tests {
         let files = MemoryFiles::default();
         let mut first = certificates(Some(&new_ca()), None, &files);
         first.refresh(host_ip()).await.unwrap();
-        let admin = first.current.map(|kept| kept.admin);
+        let admin = first.current.map(|certs| certs.admin);
         for (place, is_clear) in [(KeyStorage::Host, false), (KeyStorage::File, true), (KeyStorage::Tpm, false)] {
             let opened = stored_with(AtRest::new(&key(2), place), None, None, &files);
-            assert_eq!(opened.current.map(|kept| kept.admin), admin);
+            assert_eq!(opened.current.map(|certs| certs.admin), admin);
             assert_eq!(String::from_utf8_lossy(&files.read(FILE).unwrap()).contains("PRIVATE KEY"), is_clear);
             assert_eq!(
                 checksummed::read::<NodeCerts>(&files, FILE).is_ok(),

@@ -30,9 +30,9 @@ pub struct TokenSecretWriter {
 
 impl TokenSecretWriter {
     /// Fills each Secret received on `requests`, until `shutdown`.
-    pub async fn run(self, mut wanted: mpsc::Receiver<Unsigned>, shutdown: CancellationToken) {
+    pub async fn run(self, mut requests: mpsc::Receiver<Unsigned>, shutdown: CancellationToken) {
         let filling = async {
-            while let Some(unsigned) = wanted.recv().await {
+            while let Some(unsigned) = requests.recv().await {
                 let token = self.issuer.sign(&self.claims(&unsigned, clock::now().wall));
                 let change = unsigned.filled(&token, &self.ca_provider.ca_bundle().trusted_pem(clock::now().wall));
                 if let Err(refused) = self.handle.commit(change, false).await {

@@ -58,13 +58,13 @@ pub struct RouteFeed {
 impl RouteFeed {
     pub fn new(handle: Handle, members: watch::Receiver<Arc<Directory>>, config: &Config, own_pods: Ipv4Net) -> Self {
         let (node, dns) = (config.node_name.clone(), config.dns_address());
-        let (same, own) = (node.clone(), node.clone());
+        let (machine_node, own) = (node.clone(), node.clone());
         let routing =
             routing::Config { node: node.clone(), cluster_domain: DOMAIN.into(), service_range: config.services };
         Self {
             web: derive_value(&handle, GatewayConfig::of),
             policy: derive_value(&handle, move |reader| Policy::of(reader, &node, own_pods, dns)),
-            machine: derive_value(&handle, move |reader| Machine::of(reader, &same)),
+            machine: derive_value(&handle, move |reader| Machine::of(reader, &machine_node)),
             writers: derive_value(&handle, move |reader| Writers::of(reader, &own)),
             generations: derive_value(&handle, writers::generations),
             routing,
@@ -80,8 +80,8 @@ impl RouteFeed {
     /// Waits until `node` has fenced its pods of a volume that has moved away. Returns whether it confirmed that in
     /// time.
     pub async fn await_fence(&self, node: &str, volume: &str) -> bool {
-        let shown = Volume::named(&self.handle.snapshot(), volume).and_then(|volume| volume.recorded_binding());
-        let Some(generation) = shown.map(|shown| shown.generation) else { return false };
+        let binding = Volume::named(&self.handle.snapshot(), volume).and_then(|volume| volume.recorded_binding());
+        let Some(generation) = binding.map(|binding| binding.generation) else { return false };
         let mut fenced = self.fenced.subscribe();
         let confirmed = fenced.wait_for(|all| all.get(node).and_then(|own| own.get(volume)) >= Some(&generation));
         timeout(FENCE_TIMEOUT, confirmed).await.is_ok()
@@ -90,7 +90,7 @@ impl RouteFeed {
     /// Feeds the attached data path, and starts a new one whenever it exits.
     pub async fn run(
         self: Arc<Self>,
-        door: DataPathClient,
+        data_path: DataPathClient,
         mut attached: UnixStream,
         status_writer: Arc<StatusWriter>,
     ) {
@@ -107,7 +107,7 @@ impl RouteFeed {
             attached = loop {
                 tracing::error!(%error, "the data path is not running; starting it");
                 sleep(pause).await;
-                match door.attach().await {
+                match data_path.attach().await {
                     Ok(attached) => break attached,
                     Err(why) => (error, pause) = (why, (pause * 2).min(RESTART_BACKOFF * 50)),
                 }
@@ -127,7 +127,7 @@ impl RouteFeed {
         // Until the node has computed routes, keep those that the data path already has.
         services.changed().await.ok();
         loop {
-            let (round, directory) = (*flush_requested.borrow_and_update(), latest(&mut members));
+            let (flush_id, directory) = (*flush_requested.borrow_and_update(), latest(&mut members));
             if directory != known {
                 send(&mut writer, &AgentCommand::Members(Arc::clone(&directory))).await?;
                 known = directory;
@@ -155,7 +155,7 @@ impl RouteFeed {
                     send(&mut writer, &AgentCommand::Routes(Box::new(delta))).await?;
                     applied.notified().await;
                 }
-                self.flush_completed.send_replace(round);
+                self.flush_completed.send_replace(flush_id);
             }
             drop(view);
             send(&mut writer, &AgentCommand::Heartbeat).await?;
@@ -189,8 +189,8 @@ impl RouteFeed {
         loop {
             match receive(&mut reader).await? {
                 Report::Applied => applied.notify_one(),
-                Report::Tunnel(has) => status_writer.state.send_modify(|(tunnel, _)| *tunnel = Some(has)),
-                Report::Errors(new) => status_writer.state.send_modify(|(_, troubles)| *troubles = new),
+                Report::Tunnel(has_tunnel) => status_writer.state.send_modify(|(tunnel, _)| *tunnel = Some(has_tunnel)),
+                Report::Errors(new) => status_writer.state.send_modify(|(_, errors)| *errors = new),
                 Report::Demand(services) => status_writer.demand.send_modify(|all| all.extend(services)),
                 Report::Connected(nodes) => drop(self.connected.send_replace(nodes)),
                 Report::Fenced(node, volumes) => self.fenced.send_modify(|all| drop(all.insert(node, volumes))),
@@ -211,9 +211,9 @@ impl Traffic for RouteFeed {
             self.policy.seen.clone().wait_for(|seen| *seen >= now).await.ok();
             // The pod may reuse the address of a fenced one.
             self.writers.seen.clone().wait_for(|seen| *seen >= now).await.ok();
-            self.flush_requested.send_modify(|round| *round += 1);
-            let round = *self.flush_requested.borrow();
-            self.flush_completed.subscribe().wait_for(|flush_completed| *flush_completed >= round).await.ok();
+            self.flush_requested.send_modify(|flush_id| *flush_id += 1);
+            let flush_id = *self.flush_requested.borrow();
+            self.flush_completed.subscribe().wait_for(|flush_completed| *flush_completed >= flush_id).await.ok();
         };
         timeout(SETTLE_TIMEOUT, settled).map(drop).boxed()
     }

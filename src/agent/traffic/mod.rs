@@ -23,10 +23,10 @@ pub(super) use status_writer::StatusWriter;
 /// # Errors
 /// Fails if the process was not started by an agent or the data path cannot start.
 pub fn run_data_path(log: impl FnOnce(Reporter, bool)) -> anyhow::Result<()> {
-    let mut given = Vec::new();
-    std::io::stdin().read_to_end(&mut given)?;
-    let (setup, voice): (Setup, _) = (serde_json::from_slice(&given)?, Reporter::default());
-    log(voice.clone(), setup.log_json);
+    let mut input = Vec::new();
+    std::io::stdin().read_to_end(&mut input)?;
+    let (setup, reporter): (Setup, _) = (serde_json::from_slice(&input)?, Reporter::default());
+    log(reporter.clone(), setup.log_json);
     std::panic::set_hook(Box::new(|panic| tracing::error!("the data path has {panic}")));
     nix::sys::prctl::set_name(c"skein-traffic")?;
     if let Err(error) = super::host::pod_fencer::leave_unit(datapath::COMMAND) {
@@ -42,7 +42,7 @@ pub fn run_data_path(log: impl FnOnce(Reporter, bool)) -> anyhow::Result<()> {
         }
     };
     let runtime = builder.enable_all().build()?;
-    let ended = runtime.block_on(datapath::run(setup, voice));
+    let ended = runtime.block_on(datapath::run(setup, reporter));
     runtime.shutdown_background();
     Ok(ended?)
 }
@@ -62,23 +62,23 @@ fn derive_value<T: Eq + Send + Sync + 'static>(
     handle: &Handle,
     compute: impl Fn(&Reader) -> T + Clone + Send + 'static,
 ) -> Derived<T> {
-    let ((value_in, value), (seen_in, seen), handle) = (watch::channel(None), watch::channel(None), handle.clone());
+    let ((value_tx, value), (seen_tx, seen), handle) = (watch::channel(None), watch::channel(None), handle.clone());
     tokio::spawn(async move {
         loop {
-            let (view, compute, began) = (handle.snapshot(), compute.clone(), Instant::now());
+            let (view, compute, started) = (handle.snapshot(), compute.clone(), Instant::now());
             let at = view.revision();
             let Ok((new, mut read)) = tokio::task::spawn_blocking(move || Reader::track(&view, compute)).await else {
                 return;
             };
-            if value_in.borrow().as_deref() != Some(&new) {
-                value_in.send_replace(Some(Arc::new(new)));
+            if value_tx.borrow().as_deref() != Some(&new) {
+                value_tx.send_replace(Some(Arc::new(new)));
             }
-            seen_in.send_replace(Some(at));
-            tokio::time::sleep(began.elapsed() * 2).await;
+            seen_tx.send_replace(Some(at));
+            tokio::time::sleep(started.elapsed() * 2).await;
             let stale = handle.wait_until(|view| {
                 let is_stale = read.is_stale(view);
                 if !is_stale {
-                    seen_in.send_replace(Some(view.revision()));
+                    seen_tx.send_replace(Some(view.revision()));
                 }
                 is_stale
             });

@@ -79,9 +79,9 @@ impl StatusWriter {
             if let (Some(node), Some(tunnel)) = (&node, tunnel) {
                 let closed: Vec<_> =
                     errors.closed.iter().take(MAX_CLOSED_PORTS).map(|(listen, _)| listen.to_string()).collect();
-                let carries = if tunnel { "trunks,packets" } else { "trunks" };
-                let takes = (members::DATA_PATH, format!("{carries},{}", members::FENCING));
-                let all = [&self.settings[..], &[takes, (members::CLOSED_PORTS, closed.join(","))]].concat();
+                let transports = if tunnel { "trunks,packets" } else { "trunks" };
+                let capabilities = (members::DATA_PATH, format!("{transports},{}", members::FENCING));
+                let all = [&self.settings[..], &[capabilities, (members::CLOSED_PORTS, closed.join(","))]].concat();
                 events.sync(
                     &self.handle,
                     [error_events(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat(),
@@ -117,24 +117,24 @@ impl StatusWriter {
         let mut events = RecentEvents::default();
         loop {
             let view = self.handle.wait_until(|view| leads(view, &self.node)).await?;
-            let (began, now) = (Instant::now(), clock::now().wall);
+            let (started, now) = (Instant::now(), clock::now().wall);
             let plan = move || Reader::track(&view, |reader| status::plan(reader, now));
-            let (duties, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
-            let rest = began.elapsed() * 4;
-            events.sync(&self.handle, duties.notes);
-            let due = duties.requeue_at.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
-            let wait = if self.commit(duties.changes).await { due } else { RETRY_INTERVAL };
-            sleep(rest).await;
+            let (status_plan, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
+            let pause = started.elapsed() * 4;
+            events.sync(&self.handle, status_plan.notes);
+            let due = status_plan.requeue_at.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
+            let wait = if self.commit(status_plan.changes).await { due } else { RETRY_INTERVAL };
+            sleep(pause).await;
             timeout(wait, self.handle.wait_until(|view| read.is_stale(view))).await.ok();
         }
     }
 
     /// Commits the changes and returns whether all succeeded.
     async fn commit(&self, changes: Vec<Change>) -> bool {
-        let answers = stream::iter(changes)
+        let results = stream::iter(changes)
             .map(|change| self.handle.commit(change, false))
             .buffer_unordered(MAX_CONCURRENT_COMMITS);
-        let refusals = answers.filter_map(|answer| std::future::ready(answer.err()));
+        let refusals = results.filter_map(|result| std::future::ready(result.err()));
         refusals.map(|why| tracing::debug!(%why, "failed to commit a change; will retry")).count().await == 0
     }
 }

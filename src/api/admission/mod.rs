@@ -41,7 +41,7 @@ impl Api {
         let hooks = self.hooks.current(&self.handle);
         let policies = hooks.policies.iter().map(|(policy, _)| &policy.matcher);
         let mut all = hooks.validating.iter().map(|hook| &hook.matcher).chain(policies);
-        !proposed.is_exempt() && all.any(|reach| self.matched_version(reach, proposed).is_some())
+        !proposed.is_exempt() && all.any(|matcher| self.matched_version(matcher, proposed).is_some())
     }
 
     /// Calls the mutating webhooks.

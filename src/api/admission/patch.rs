@@ -28,8 +28,8 @@ pub(super) fn apply(
 ) -> Result<Value, Status> {
     let failed =
         |why: &dyn Display| Status::internal(format!("failed to apply the patch of webhook {:?}: {why}", hook.name));
-    let shown = converted(proposed.part, object, proposed.key.kind, form);
-    let patched = patch::apply_json(&shown, patch).map_err(|why| failed(&why))?;
+    let in_version = converted(proposed.part, object, proposed.key.kind, form);
+    let patched = patch::apply_json(&in_version, patch).map_err(|why| failed(&why))?;
     if !patched.is_object() {
         return Err(failed(&"the result is not an object"));
     }

@@ -81,9 +81,9 @@ impl Api {
         objects: Objects<'_>,
         form: &'static Kind,
     ) -> Result<bool, MatchError> {
-        let Some(reach) = &binding.matcher else { return Ok(true) };
-        let form = if reach.has_no_rules() { Some(form) } else { self.matched_version(reach, proposed) };
-        form.map_or(Ok(false), |form| self.selects(reach, proposed, objects, form))
+        let Some(matcher) = &binding.matcher else { return Ok(true) };
+        let form = if matcher.has_no_rules() { Some(form) } else { self.matched_version(matcher, proposed) };
+        form.map_or(Ok(false), |form| self.selects(matcher, proposed, objects, form))
     }
 
     fn evaluate_binding(
@@ -94,28 +94,28 @@ impl Api {
         request: &Value,
         namespace: &Value,
     ) -> Vec<Denied> {
-        let (Some((version, kind)), Some(wanted)) = (&policy.params, &binding.params) else {
+        let (Some((version, kind)), Some(param_ref)) = (&policy.params, &binding.params) else {
             return policy.validate(request, &Value::Null, namespace);
         };
         let failure = |message: String| misconfigured(policy, &message);
         let Some(kind) = self.kind(version, kind) else {
             return failure(format!("failed to find resource referenced by paramKind: '{version}, Kind={kind}'"));
         };
-        let found = match self.params(kind, wanted, &proposed.key.namespace) {
+        let found = match self.params(kind, param_ref, &proposed.key.namespace) {
             Ok(found) => found,
             Err(why) => return failure(why),
         };
         if found.is_empty() {
-            return match wanted.not_found_action {
+            return match param_ref.not_found_action {
                 ParamNotFoundAction::Allow => Vec::new(),
                 ParamNotFoundAction::Deny => {
                     failure("no params found for policy binding with `Deny` parameterNotFoundAction".into())
                 }
             };
         }
-        let shown =
+        let to_value =
             |entry: &Arc<Entry>| if kind.is_custom() { entry.value() } else { view::from_stored(kind, entry.value()) };
-        found.iter().flat_map(|entry| policy.validate(request, &shown(entry), namespace)).collect()
+        found.iter().flat_map(|entry| policy.validate(request, &to_value(entry), namespace)).collect()
     }
 
     /// Looks up a built-in or custom kind by `apiVersion` and `kind`.
@@ -126,16 +126,16 @@ impl Api {
         SERVED.iter().copied().find(fits).or_else(|| versions.map(|version| version.kind).find(fits))
     }
 
-    fn params(&self, kind: &'static Kind, wanted: &ParamRef, namespace: &str) -> Result<Vec<Arc<Entry>>, String> {
+    fn params(&self, kind: &'static Kind, param_ref: &ParamRef, namespace: &str) -> Result<Vec<Arc<Entry>>, String> {
         let view = self.handle.snapshot();
-        let namespace = if kind.namespaced { wanted.namespace.as_deref().unwrap_or(namespace) } else { "" };
+        let namespace = if kind.namespaced { param_ref.namespace.as_deref().unwrap_or(namespace) } else { "" };
         if kind.namespaced && namespace.is_empty() {
             return Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".into());
         }
-        if let Some(name) = &wanted.name {
+        if let Some(name) = &param_ref.name {
             return Ok(view.get(&Key::new(kind.stored(), namespace, &**name)).cloned().into_iter().collect());
         }
-        let Some(selector) = &wanted.selector else { return Ok(Vec::new()) };
+        let Some(selector) = &param_ref.selector else { return Ok(Vec::new()) };
         let selector = selector.as_ref().map_err(ToString::to_string)?;
         let within = kind.namespaced.then_some(namespace);
         Ok(view.selected(kind.stored(), within, selector).into_iter().cloned().collect())

@@ -88,28 +88,28 @@ impl ProposedWrite<'_> {
 impl Api {
     /// Returns the version in which a webhook or policy with these rules sees the write: that of the request or an
     /// equivalent one. Returns `None` if no rule matches.
-    pub(super) fn matched_version(&self, reach: &RequestMatcher, proposed: &ProposedWrite<'_>) -> Option<&'static Kind> {
+    pub(super) fn matched_version(&self, matcher: &RequestMatcher, proposed: &ProposedWrite<'_>) -> Option<&'static Kind> {
         let (operation, kind, subresource) = (proposed.operation, proposed.key.kind, proposed.subresource());
         if !kind.is_custom() {
-            return reach.matching_version(operation, kind, subresource, served_versions(kind));
+            return matcher.matching_version(operation, kind, subresource, served_versions(kind));
         }
         let crds = self.crds();
         let mut same = crds.catalog.definitions().filter(|d| d.group == kind.group && d.plural == kind.plural);
         let versions = same.next().into_iter().flat_map(|definition| &definition.versions);
-        reach.matching_version(operation, kind, subresource, versions.map(|version| version.kind))
+        matcher.matching_version(operation, kind, subresource, versions.map(|version| version.kind))
     }
 
     /// Returns whether the object, in the version `form`, and its namespace match the selectors of `matcher`.
     pub(super) fn selects(
         &self,
-        reach: &RequestMatcher,
+        matcher: &RequestMatcher,
         proposed: &ProposedWrite<'_>,
         objects: Objects<'_>,
         form: &Kind,
     ) -> Result<bool, MatchError> {
         let both = [objects.new, objects.old];
         let labels = || Some(Arc::clone(&self.handle.snapshot().get(&proposed.namespace())?.labels));
-        reach.selects(proposed.operation, form, proposed.subresource(), &proposed.key.name, both, labels)
+        matcher.selects(proposed.operation, form, proposed.subresource(), &proposed.key.name, both, labels)
     }
 }
 

@@ -23,9 +23,9 @@ pub type Bucket = (String, bool);
 
 /// Returns the bucket of a request that needs no rights, or `None` for one that is always logged.
 pub fn bucket(trace: &Trace) -> Option<Bucket> {
-    let (asked, user) = (trace.info.as_ref()?, trace.user.as_ref()?);
-    let is_discovery = asked.path.is_some() && asked.verb == "get";
-    let is_self_review = asked.resource.starts_with("selfsubject") && asked.group.ends_with(".k8s.io");
+    let (info, user) = (trace.info.as_ref()?, trace.user.as_ref()?);
+    let is_discovery = info.path.is_some() && info.verb == "get";
+    let is_self_review = info.resource.starts_with("selfsubject") && info.group.ends_with(".k8s.io");
     (!trace.allowed || is_discovery || is_self_review).then(|| (user.name.clone(), trace.allowed))
 }
 
@@ -41,8 +41,8 @@ impl Unprivileged {
     /// Counts a request. Returns its event while the bucket is within its limit.
     pub fn count(&mut self, bucket: Bucket, now: Wall, event: impl FnOnce() -> Value) -> Option<Value> {
         self.since.get_or_insert(now);
-        let has_room = self.buckets.len() < MAX_BUCKETS || self.buckets.contains_key(&bucket);
-        let (requests, example) = self.buckets.entry(if has_room { bucket } else { Bucket::default() }).or_default();
+        let has_capacity = self.buckets.len() < MAX_BUCKETS || self.buckets.contains_key(&bucket);
+        let (requests, example) = self.buckets.entry(if has_capacity { bucket } else { Bucket::default() }).or_default();
         *requests += 1;
         if *requests <= MAX_EVENTS {
             return Some(event());

@@ -25,9 +25,9 @@ pub use builtin::verbs;
 /// 406 if the client accepts none of the offered formats.
 pub fn discover(route: &Route, head: &Parts, crds: &Catalog) -> Result<Response<Body>, Status> {
     let aggregates = matches!(route, Route::CoreVersions | Route::Groups);
-    let wanted = negotiate(&head.headers, if aggregates { DISCOVERY } else { FULL_ONLY })?;
+    let negotiated = negotiate(&head.headers, if aggregates { DISCOVERY } else { FULL_ONLY })?;
     let value: Value = match route {
-        Route::CoreVersions | Route::Groups if wanted.view == View::Aggregated => {
+        Route::CoreVersions | Route::Groups if negotiated.view == View::Aggregated => {
             let is_core = *route == Route::CoreVersions;
             let mut value = builtin::aggregated(is_core);
             if !is_core {
@@ -46,7 +46,7 @@ pub fn discover(route: &Route, head: &Parts, crds: &Catalog) -> Result<Response<
         }
         _ => with(builtin::root(), |value| custom::add_to_root(value, crds)),
     };
-    let mut response = respond::document(wanted.form, StatusCode::OK, json::write(&value));
+    let mut response = respond::document(negotiated.form, StatusCode::OK, json::write(&value));
     if aggregates {
         response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
     }

@@ -90,8 +90,8 @@ async fn forward_port(
     for first in head {
         let _ = out.send(first).await;
     }
-    let carried = target.forward(port, input_rx, &out, |bytes| message(channel, bytes)).await;
-    if let Err(ForwardError::Unreachable(why) | ForwardError::Broken(why)) = carried {
+    let result = target.forward(port, input_rx, &out, |bytes| message(channel, bytes)).await;
+    if let Err(ForwardError::Unreachable(why) | ForwardError::Broken(why)) = result {
         let _ = out.send(message(channel + 1, why.as_bytes())).await;
     }
 }

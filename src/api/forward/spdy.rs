@@ -224,21 +224,21 @@ mod tests {
     use super::*;
 
     /// Encodes a client's `SYN_STREAM`.
-    fn open(packer: &mut Compress, stream: u32, headers: &[(&str, &str)]) -> Bytes {
+    fn open(compressor: &mut Compress, stream: u32, headers: &[(&str, &str)]) -> Bytes {
         let mut block = u32::try_from(headers.len()).unwrap().to_be_bytes().to_vec();
         for text in headers.iter().flat_map(|(name, value)| [name, value]) {
             block.extend_from_slice(&u32::try_from(text.len()).unwrap().to_be_bytes());
             block.extend_from_slice(text.as_bytes());
         }
         let mut packed = Vec::with_capacity(4096);
-        packer.compress_vec(&block, &mut packed, FlushCompress::Sync).unwrap();
+        compressor.compress_vec(&block, &mut packed, FlushCompress::Sync).unwrap();
         control(SYN_STREAM, &[&stream.to_be_bytes()[..], &[0; 6], &packed].concat())
     }
 
     fn compressor() -> Compress {
-        let mut packer = Compress::new(Compression::default(), true);
-        assert_eq!(packer.set_dictionary(&dictionary()).unwrap(), 0xe3c6_a7c2, "the checksum that SPDY/3 names");
-        packer
+        let mut compressor = Compress::new(Compression::default(), true);
+        assert_eq!(compressor.set_dictionary(&dictionary()).unwrap(), 0xe3c6_a7c2, "the checksum that SPDY/3 names");
+        compressor
     }
 
     fn read_all(reader: &mut Reader) -> Vec<ClientFrame> {

@@ -49,8 +49,8 @@ impl Documents {
     /// 404 if it serves no custom kind.
     pub fn get(&self, handle: &Handle, catalog: &Catalog, group: &str, version: &str) -> Result<Document, Status> {
         let name = hash(catalog, group, version);
-        let kept = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(document) = kept().iter().find(|document| document.hash == name) {
+        let cache = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(document) = cache().iter().find(|document| document.hash == name) {
             return Ok(document.clone());
         }
         let snapshot = handle.snapshot();
@@ -72,11 +72,11 @@ impl Documents {
             return Err(Status::no_such_path());
         }
         let document = Document::compress(&openapi::custom_document(&kinds), name)?;
-        let mut kept = kept();
-        if kept.len() == MAX_CACHED_DOCUMENTS {
-            kept.remove(0);
+        let mut cache = cache();
+        if cache.len() == MAX_CACHED_DOCUMENTS {
+            cache.remove(0);
         }
-        kept.push(document.clone());
+        cache.push(document.clone());
         Ok(document)
     }
 }

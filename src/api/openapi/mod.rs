@@ -67,8 +67,8 @@ impl OpenApi {
     }
 
     async fn built(&self) -> Result<&Built, Status> {
-        let make = || async { tokio::task::spawn_blocking(build).await.map_err(Status::internal)? };
-        self.0.get_or_try_init(make).await
+        let init = || async { tokio::task::spawn_blocking(build).await.map_err(Status::internal)? };
+        self.0.get_or_try_init(init).await
     }
 }
 

@@ -84,8 +84,8 @@ fn switch(head: Parts, response: Response<Body>) -> Response<Body> {
 fn redirect_with_slash(uri: &Uri) -> Response<Body> {
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();
     let mut response = respond::with_type(StatusCode::MOVED_PERMANENTLY, "text/plain", Body::empty());
-    if let Ok(there) = HeaderValue::from_str(&format!("{}/{query}", uri.path())) {
-        response.headers_mut().insert(LOCATION, there);
+    if let Ok(location) = HeaderValue::from_str(&format!("{}/{query}", uri.path())) {
+        response.headers_mut().insert(LOCATION, location);
     }
     response
 }

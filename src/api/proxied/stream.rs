@@ -11,24 +11,24 @@ use skein_io::tls::insecure_client_config;
 use skein_io::{Frame, MAX_CHUNK_BYTES, SessionChannel, Stream};
 
 /// Adapts a port-forward session to a byte stream.
-pub fn from_session(mut talk: SessionChannel) -> Stream {
+pub fn from_session(mut session: SessionChannel) -> Stream {
     let (here, there) = duplex(2 * MAX_CHUNK_BYTES);
     tokio::spawn(async move {
         let (mut reader, mut writer) = split(there);
         let up = async {
-            let mut piece = BytesMut::with_capacity(MAX_CHUNK_BYTES);
-            while reader.read_buf(&mut piece).await.is_ok_and(|n| n > 0) {
-                if talk.tx.send(Frame::Input(piece.split().freeze())).await.is_err() {
+            let mut chunk = BytesMut::with_capacity(MAX_CHUNK_BYTES);
+            while reader.read_buf(&mut chunk).await.is_ok_and(|n| n > 0) {
+                if session.tx.send(Frame::Input(chunk.split().freeze())).await.is_err() {
                     break;
                 }
-                piece.reserve(MAX_CHUNK_BYTES);
+                chunk.reserve(MAX_CHUNK_BYTES);
             }
-            let _ = talk.tx.send(Frame::InputEnd).await;
+            let _ = session.tx.send(Frame::InputEnd).await;
             // Half-close: the other side may keep sending.
             std::future::pending::<()>().await;
         };
         let down = async {
-            while let Some(frame) = talk.rx.recv().await {
+            while let Some(frame) = session.rx.recv().await {
                 match frame {
                     Frame::Output(bytes) if writer.write_all(&bytes).await.is_err() => break,
                     Frame::Ended(_) => break,

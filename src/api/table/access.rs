@@ -157,9 +157,9 @@ fn api_service(object: &Value, now: Wall) -> Vec<Value> {
 fn binding(object: &Value, now: Wall) -> Vec<Value> {
     let role = &object["roleRef"];
     let role = format!("{}/{}", or(&role["kind"], ""), or(&role["name"], ""));
-    let subjects = |kind: &str, shown: fn(&Value) -> String| {
+    let subjects = |kind: &str, format_subject: fn(&Value) -> String| {
         let of_kind = items(&object["subjects"]).iter().filter(|s| s["kind"] == kind);
-        of_kind.map(shown).collect::<Vec<_>>().join(", ")
+        of_kind.map(format_subject).collect::<Vec<_>>().join(", ")
     };
     let called = |subject: &Value| or(&subject["name"], "").to_owned();
     let account = |subject: &Value| format!("{}/{}", or(&subject["namespace"], ""), or(&subject["name"], ""));

@@ -249,12 +249,12 @@ fn replication_controller(object: &Value, now: Wall) -> Vec<Value> {
 
 fn controller_revision(object: &Value, now: Wall) -> Vec<Value> {
     let owner = items(&object["metadata"]["ownerReferences"]).iter().find(|o| o["controller"] == true);
-    let shown = |owner: &Value| {
+    let format_owner = |owner: &Value| {
         let kind = or(&owner["kind"], "").to_lowercase();
         let group = or(&owner["apiVersion"], "").split_once('/').map(|(group, _)| format!(".{group}"));
         format!("{kind}{}/{}", group.unwrap_or_default(), or(&owner["name"], ""))
     };
-    let owner = owner.map_or_else(|| NONE.to_owned(), shown);
+    let owner = owner.map_or_else(|| NONE.to_owned(), format_owner);
     vec![name(object), owner.into(), count(&object["revision"]).into(), age(object, now)]
 }
 
@@ -272,8 +272,8 @@ fn pod_disruption_budget(object: &Value, now: Wall) -> Vec<Value> {
     };
     let spec = &object["spec"];
     let allowed = count(&object["status"]["disruptionsAllowed"]);
-    let (least, most) = (amount(&spec["minAvailable"]), amount(&spec["maxUnavailable"]));
-    vec![name(object), least.into(), most.into(), allowed.into(), age(object, now)]
+    let (min_available, max_unavailable) = (amount(&spec["minAvailable"]), amount(&spec["maxUnavailable"]));
+    vec![name(object), min_available.into(), max_unavailable.into(), allowed.into(), age(object, now)]
 }
 
 #[cfg(test)]

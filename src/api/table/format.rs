@@ -112,11 +112,11 @@ pub fn selector(value: &Value) -> String {
 }
 
 /// Formats the first `max_shown` items as `a,b,c + 2 more...`, or `<unset>` if there are none.
-pub fn truncated_list(list: &[String], shown: usize) -> String {
-    let text = list[..list.len().min(shown)].join(",");
+pub fn truncated_list(list: &[String], max_shown: usize) -> String {
+    let text = list[..list.len().min(max_shown)].join(",");
     match list.len() {
         0 => "<unset>".to_owned(),
-        n if n > shown => format!("{text} + {} more...", n - shown),
+        n if n > max_shown => format!("{text} + {} more...", n - max_shown),
         _ => text,
     }
 }

@@ -162,12 +162,12 @@ pub fn row(kind: &'static Kind, object: &Value, include: Include, now: Wall) -> 
 
 /// Builds a row from `cells`.
 pub fn of_cells(kind: &'static Kind, cells: Vec<Value>, object: &Value, include: Include) -> Value {
-    let shown = match include {
+    let included = match include {
         Include::None => Value::Null,
         Include::Metadata => partial_metadata(object),
         Include::Object => view::from_stored(kind, object.clone()),
     };
-    members([("cells", cells.into()), ("object", shown)])
+    members([("cells", cells.into()), ("object", included)])
 }
 
 /// Builds the PartialObjectMetadata of `object`.

@@ -236,8 +236,8 @@ fn class(object: &Value) -> &str {
 fn access_modes(modes: &Value) -> String {
     const SHORT: [(&str, &str); 4] =
         [("ReadWriteOnce", "RWO"), ("ReadOnlyMany", "ROX"), ("ReadWriteMany", "RWX"), ("ReadWriteOncePod", "RWOP")];
-    let there = SHORT.iter().filter(|(mode, _)| items(modes).iter().any(|m| m == mode));
-    there.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
+    let present = SHORT.iter().filter(|(mode, _)| items(modes).iter().any(|m| m == mode));
+    present.map(|(_, short)| *short).collect::<Vec<_>>().join(",")
 }
 
 fn storage_class(object: &Value, now: Wall) -> Vec<Value> {

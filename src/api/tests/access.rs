@@ -224,25 +224,25 @@ async fn every_served_path_is_covered() {
 #[tokio::test]
 async fn denial_uses_upstream_message() {
     let cluster = Cluster::new().await;
-    let ask = async |method: &str, path: &str| {
+    let call = async |method: &str, path: &str| {
         let request = Request::builder().method(method).uri(path).body(Body::empty()).unwrap();
         cluster.send_as(Some(&jane()), request).await
     };
-    let (code, status) = ask("GET", PODS).await;
-    let words = "pods is forbidden: User \"jane\" cannot list resource \"pods\" in API group \"\" in the namespace \
+    let (code, status) = call("GET", PODS).await;
+    let expected_message = "pods is forbidden: User \"jane\" cannot list resource \"pods\" in API group \"\" in the namespace \
                  \"default\"";
-    assert_eq!((code, &status["message"]), (403, &json!(words)));
+    assert_eq!((code, &status["message"]), (403, &json!(expected_message)));
     assert_eq!(status["details"], json!({"kind": "pods"}));
-    let (_, status) = ask("PATCH", &format!("{DEPLOYMENTS}/web/scale")).await;
-    let words = "deployments.apps \"web\" is forbidden: User \"jane\" cannot patch resource \"deployments/scale\" in \
+    let (_, status) = call("PATCH", &format!("{DEPLOYMENTS}/web/scale")).await;
+    let expected_message = "deployments.apps \"web\" is forbidden: User \"jane\" cannot patch resource \"deployments/scale\" in \
                  API group \"apps\" in the namespace \"default\"";
-    assert_eq!(status["message"], words);
+    assert_eq!(status["message"], expected_message);
     assert_eq!(status["details"], json!({"name": "web", "group": "apps", "kind": "deployments"}));
-    let (_, status) = ask("GET", "/api/v1/nodes").await;
-    let words =
+    let (_, status) = call("GET", "/api/v1/nodes").await;
+    let expected_message =
         "nodes is forbidden: User \"jane\" cannot list resource \"nodes\" in API group \"\" at the cluster scope";
-    assert_eq!(status["message"], words);
-    let (_, status) = ask("GET", "/skein.dev/partitions").await;
+    assert_eq!(status["message"], expected_message);
+    let (_, status) = call("GET", "/skein.dev/partitions").await;
     assert_eq!(status["message"], "forbidden: User \"jane\" cannot get path \"/skein.dev/partitions\"");
 }
 
@@ -269,17 +269,17 @@ async fn token_authenticates_until_account_is_deleted() {
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "robot"}});
     assert_eq!(cluster.post(accounts, &account).await.0, 201);
-    let ask = |spec: Value| json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "metadata": {}, "spec": spec});
+    let call = |spec: Value| json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "metadata": {}, "spec": spec});
     let path = format!("{accounts}/robot/token");
-    let (code, created) = cluster.post(&path, &ask(json!({"audiences": null}))).await;
+    let (code, created) = cluster.post(&path, &call(json!({"audiences": null}))).await;
     assert_eq!(code, 201, "{created}");
     let token = created["status"]["token"].as_str().unwrap().to_owned();
     assert!(created["status"]["expirationTimestamp"].is_string());
-    let (code, short) = cluster.post(&path, &ask(json!({"audiences": ["a"], "expirationSeconds": 5}))).await;
-    let words = "TokenRequest.authentication.k8s.io \"robot\" is invalid: spec.expirationSeconds: Invalid value: 5: \
+    let (code, short) = cluster.post(&path, &call(json!({"audiences": ["a"], "expirationSeconds": 5}))).await;
+    let expected_message = "TokenRequest.authentication.k8s.io \"robot\" is invalid: spec.expirationSeconds: Invalid value: 5: \
                  may not specify a duration less than 10 minutes";
-    assert_eq!((code, &short["message"]), (422, &json!(words)));
-    assert_eq!(cluster.post(&format!("{accounts}/none/token"), &ask(json!({}))).await.0, 404);
+    assert_eq!((code, &short["message"]), (422, &json!(expected_message)));
+    assert_eq!(cluster.post(&format!("{accounts}/none/token"), &call(json!({}))).await.0, 404);
 
     let who = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let as_robot = |token: &str| {
@@ -306,7 +306,7 @@ async fn token_authenticates_until_account_is_deleted() {
     );
     assert_eq!(review(json!({"token": token, "audiences": ["else"]})).await["authenticated"], false);
     // A token for another audience is not accepted by this API.
-    let (_, created) = cluster.post(&path, &ask(json!({"audiences": ["vault"]}))).await;
+    let (_, created) = cluster.post(&path, &call(json!({"audiences": ["vault"]}))).await;
     let elsewhere = created["status"]["token"].as_str().unwrap().to_owned();
     assert_eq!(cluster.send_as(None, as_robot(&elsewhere)).await.0, 401);
     assert_eq!(review(json!({"token": elsewhere, "audiences": ["vault"]})).await["audiences"], json!(["vault"]));
@@ -338,19 +338,19 @@ async fn pod_bound_token_is_invalid_after_pod_deletion() {
     assert_eq!(code, 201, "{created}");
     assert_eq!(cluster.post(&path, &bound("00000000-0000-4000-8000-000000000000")).await.0, 409);
     let token = created["status"]["token"].as_str().unwrap();
-    let ask = async || {
+    let call = async || {
         let request = Request::get("/apis").header("authorization", format!("Bearer {token}"));
         cluster.send_as(None, request.body(Body::empty()).unwrap()).await.0
     };
-    assert_eq!(ask().await, 403, "authenticated but not authorized");
+    assert_eq!(call().await, 403, "authenticated but not authorized");
     cluster.delete(&format!("{PODS}/web"), &json!({"gracePeriodSeconds": 0})).await;
-    assert_eq!(ask().await, 401);
+    assert_eq!(call().await, 401);
 }
 
 #[tokio::test]
 async fn impersonation_requires_permission() {
     let cluster = Cluster::new().await;
-    let ask = async |user: &User, headers: &[(&str, &str)]| {
+    let call = async |user: &User, headers: &[(&str, &str)]| {
         let mut request = Request::get(PODS);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -359,26 +359,26 @@ async fn impersonation_requires_permission() {
     };
     cluster.bind_view("jane").await;
     let bob = User { name: "bob".into(), ..User::default() };
-    assert_eq!(ask(&admin(), &[("impersonate-user", "jane")]).await.0, 200);
-    assert_eq!(ask(&admin(), &[("impersonate-user", "john")]).await.0, 403, "limited to john's permissions");
-    assert_eq!(ask(&admin(), &[("impersonate-user", "john"), ("impersonate-group", ADMINS)]).await.0, 200);
-    let (code, status) = ask(&bob, &[("impersonate-user", "jane")]).await;
-    let words = "users \"jane\" is forbidden: User \"bob\" cannot impersonate resource \"users\" in API group \"\" at \
+    assert_eq!(call(&admin(), &[("impersonate-user", "jane")]).await.0, 200);
+    assert_eq!(call(&admin(), &[("impersonate-user", "john")]).await.0, 403, "limited to john's permissions");
+    assert_eq!(call(&admin(), &[("impersonate-user", "john"), ("impersonate-group", ADMINS)]).await.0, 200);
+    let (code, status) = call(&bob, &[("impersonate-user", "jane")]).await;
+    let expected_message = "users \"jane\" is forbidden: User \"bob\" cannot impersonate resource \"users\" in API group \"\" at \
                  the cluster scope";
-    assert_eq!((code, &status["message"]), (403, &json!(words)));
+    assert_eq!((code, &status["message"]), (403, &json!(expected_message)));
     let users =
         json!([{"apiGroups": [""], "resources": ["users"], "resourceNames": ["jane"], "verbs": ["impersonate"]}]);
     cluster.role("act", &users).await;
     cluster.bind("bob", "act").await;
-    assert_eq!(ask(&bob, &[("impersonate-user", "jane")]).await.0, 200);
+    assert_eq!(call(&bob, &[("impersonate-user", "jane")]).await.0, 200);
     for (name, value) in [("impersonate-group", ADMINS), ("impersonate-uid", "7"), ("impersonate-extra-scopes", "all")]
     {
-        assert_eq!(ask(&bob, &[("impersonate-user", "jane"), (name, value)]).await.0, 403, "{name}");
-        assert_eq!(ask(&admin(), &[(name, value)]).await.0, 400, "{name} without a user");
+        assert_eq!(call(&bob, &[("impersonate-user", "jane"), (name, value)]).await.0, 403, "{name}");
+        assert_eq!(call(&admin(), &[(name, value)]).await.0, 400, "{name} without a user");
     }
     let robot = [("impersonate-user", "system:serviceaccount:default:robot")];
-    assert_eq!(ask(&bob, &robot).await.0, 403);
-    let (code, status) = ask(&admin(), &robot).await;
+    assert_eq!(call(&bob, &robot).await.0, 403);
+    let (code, status) = call(&admin(), &robot).await;
     assert_eq!(code, 403);
     assert!(status["message"].as_str().unwrap().contains("\"system:serviceaccount:default:robot\" cannot list"));
 }
@@ -447,9 +447,9 @@ async fn approving_and_signing_require_signer_permission() {
     };
     let approved = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "x"}]});
     let (code, status) = decide("approval", approved.clone()).await;
-    let words = "certificatesigningrequests.certificates.k8s.io \"a\" is forbidden: user not permitted to approve requests \
+    let expected_message = "certificatesigningrequests.certificates.k8s.io \"a\" is forbidden: user not permitted to approve requests \
                  with signerName \"example.com/own\"";
-    assert_eq!((code, &status["message"]), (403, &json!(words)));
+    assert_eq!((code, &status["message"]), (403, &json!(expected_message)));
     assert_eq!(decide("status", json!({"certificate": "LS0tLS0="})).await.0, 403);
     let signers = json!({"apiGroups": ["certificates.k8s.io"], "resources": ["signers"], "resourceNames": ["example.com/*"],
         "verbs": ["approve"]});

@@ -82,8 +82,8 @@ async fn every_write_records_its_manager() {
     assert_eq!((code, managers(&patched).len()), (200, 3), "{patched}");
     let (code, _) = cluster.patch("merge", &put("/scale?fieldManager=scaler"), &json!({"spec": {"replicas": 9}})).await;
     assert_eq!(code, 200);
-    let shown = cluster.get(WEB).await.1;
-    assert!(managers(&shown).contains(&"scaler Update scale".into()), "{:?}", managers(&shown));
+    let result = cluster.get(WEB).await.1;
+    assert!(managers(&result).contains(&"scaler Update scale".into()), "{:?}", managers(&result));
     let (_, status) = cluster.apply(WEB, "fieldManager=me", &deployment("web")).await;
     let message = status["message"].as_str().unwrap();
     assert!(
@@ -109,12 +109,12 @@ async fn status_is_applied_separately_with_own_manager() {
 #[tokio::test]
 async fn a_dry_run_leaves_no_trace() {
     let cluster = Cluster::new().await;
-    let (code, shown) = cluster.apply(MAP, "fieldManager=me&dryRun=All", &map(&json!({"x": "1"}))).await;
-    assert_eq!((code, managers(&shown)), (201, vec!["me Apply".into()]));
+    let (code, result) = cluster.apply(MAP, "fieldManager=me&dryRun=All", &map(&json!({"x": "1"}))).await;
+    assert_eq!((code, managers(&result)), (201, vec!["me Apply".into()]));
     assert_eq!(cluster.get(MAP).await.0, 404);
     let created = cluster.apply(MAP, "fieldManager=me", &map(&json!({"x": "1"}))).await.1;
-    let (code, shown) = cluster.apply(MAP, "fieldManager=me&dryRun=All", &map(&json!({}))).await;
-    assert_eq!((code, shown.get("data")), (200, None));
+    let (code, result) = cluster.apply(MAP, "fieldManager=me&dryRun=All", &map(&json!({}))).await;
+    assert_eq!((code, result.get("data")), (200, None));
     assert_eq!(cluster.get(MAP).await.1, created);
 }
 

@@ -20,12 +20,12 @@ fn create_namespace() -> Request<Body> {
 
 #[tokio::test]
 async fn a_write_is_logged_although_its_client_disconnects() {
-    let (dir, (handle, mut door)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
+    let (dir, (handle, mut inbox)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
     let (api, admin) = (audited(handle, dir.path()), admin());
     // The server drops the handler when the connection closes, but the node has the write by then.
     tokio::select! {
         _ = api.handle_as(create_namespace(), Some(&admin)) => panic!("the write should stay pending"),
-        write = door.requests.recv() => assert!(write.is_some()),
+        write = inbox.requests.recv() => assert!(write.is_some()),
     }
     drop(api);
     let events = events(dir.path());
@@ -36,8 +36,8 @@ async fn a_write_is_logged_although_its_client_disconnects() {
 
 #[tokio::test]
 async fn a_user_without_rights_cannot_flush_the_log() {
-    let (dir, (handle, door)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
-    tokio::spawn(fake::run(door));
+    let (dir, (handle, inbox)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
+    tokio::spawn(fake::run(inbox));
     let api = audited(handle, dir.path());
     assert_eq!(api.handle_as(create_namespace(), Some(&admin())).await.status(), 201);
     let pod = User { name: "pod".into(), groups: vec!["system:authenticated".into()], ..User::default() };

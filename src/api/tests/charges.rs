@@ -44,17 +44,17 @@ async fn serve_lease_writes(
     mut requests: tokio::sync::mpsc::Receiver<skein_handle::PendingRequest>,
     at: usize,
     nodes: Arc<[Node; 2]>,
-    leads: bool,
+    has_leader: bool,
 ) {
     static ORDER: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
     while let Some((request, answer)) = requests.recv().await {
-        let _turn = ORDER.lock().await;
+        let _guard = ORDER.lock().await;
         let key = request.change.key().clone();
         let found = nodes[at].view.lock().unwrap().get(&key).cloned();
         let is_as_seen =
             |when: &Precondition| found.as_ref().is_some_and(|entry| when.revision == Some(entry.revision));
         let result = match request.change {
-            _ if !leads => Err(Rejected::NoLeader { key, message: "nobody leads".into() }),
+            _ if !has_leader => Err(Rejected::NoLeader { key, message: "nobody leads".into() }),
             Change::Create { .. } if found.is_some() => Err(Rejected::AlreadyExists { key }),
             Change::Create { mut object, .. } => {
                 object["metadata"]["uid"] = Uid([9; 16]).to_string().into();
@@ -64,8 +64,8 @@ async fn serve_lease_writes(
             _ => Err(Rejected::Stale { key }),
         };
         let result = result.map(|object| {
-            let shown = nodes.each_ref().map(|node| node.publish(&ledger_of("shop"), Some(&object)).unwrap());
-            Committed { entry: Arc::clone(&shown[at]), removed: false }
+            let entries = nodes.each_ref().map(|node| node.publish(&ledger_of("shop"), Some(&object)).unwrap());
+            Committed { entry: Arc::clone(&entries[at]), removed: false }
         });
         tokio::time::sleep(Duration::from_millis(1)).await;
         drop(answer.send(result));
@@ -73,7 +73,7 @@ async fn serve_lease_writes(
 }
 
 /// Creates two nodes with a quota of `pods` pods.
-fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
+fn nodes(pods: usize, has_leader: bool) -> Arc<[Node; 2]> {
     let mut requests = Vec::new();
     let node = |_| {
         let view = Snapshot::starting_at(Revision(1 << 16));
@@ -83,7 +83,7 @@ fn nodes(pods: usize, leads: bool) -> Arc<[Node; 2]> {
     };
     let nodes = Arc::new([0, 1].map(node));
     for (at, receiver) in requests.into_iter().enumerate() {
-        tokio::spawn(serve_lease_writes(receiver, at, Arc::clone(&nodes), leads));
+        tokio::spawn(serve_lease_writes(receiver, at, Arc::clone(&nodes), has_leader));
     }
     let quota = json!({"metadata": {"name": "few", "uid": Uid([1; 16])}, "spec": {"hard": {"pods": pods.to_string()}}});
     for node in &*nodes {

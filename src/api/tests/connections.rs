@@ -90,9 +90,9 @@ impl TestServer {
         let builder = builder.with_root_certificates(roots);
         let mut config = match client.signed_by {
             None => builder.with_no_client_auth(),
-            Some(authority) => {
+            Some(ca) => {
                 let key = KeyPair::generate().unwrap();
-                let pem = authority.client(&key, "admin", &[ADMINS.into()], now()).unwrap();
+                let pem = ca.client(&key, "admin", &[ADMINS.into()], now()).unwrap();
                 let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
                 let key = PrivateKeyDer::from_pem_slice(key.serialize_pem().as_bytes()).unwrap();
                 builder.with_client_auth_cert(vec![certificate], key).unwrap()

@@ -18,21 +18,21 @@ pub fn empty() -> Snapshot {
 }
 
 /// Serves requests until every handle is dropped.
-pub async fn run(mut door: Inbox) {
-    let mut shown = empty();
-    let mut recoveries = door.recoveries;
+pub async fn run(mut inbox: Inbox) {
+    let mut visible = empty();
+    let mut recoveries = inbox.recoveries;
     tokio::spawn(async move {
         while let Some((_, answer)) = recoveries.recv().await {
             drop(answer.send(Ok("recovered".into())));
         }
     });
-    while let Some((request, answer)) = door.requests.recv().await {
-        let mut next = shown.clone();
+    while let Some((request, answer)) = inbox.requests.recv().await {
+        let mut next = visible.clone();
         let result = apply(&mut next, &request);
-        let shows = matches!(result, Ok(_) | Err(Rejected::Stale { .. }));
-        if shows && !request.dry_run && next.revision() > shown.revision() {
-            shown = next;
-            door.snapshot.send_replace(shown.clone());
+        let is_published = matches!(result, Ok(_) | Err(Rejected::Stale { .. }));
+        if is_published && !request.dry_run && next.revision() > visible.revision() {
+            visible = next;
+            inbox.snapshot.send_replace(visible.clone());
         }
         // The requester may have disconnected.
         drop(answer.send(result));
@@ -51,9 +51,9 @@ fn apply(snapshot: &mut Snapshot, request: &Request) -> CommitResult {
                 return Err(Rejected::NoNamespace { namespace: key.namespace.clone(), key });
             }
             let mut object = object.clone();
-            let turn = snapshot.revision().0.to_be_bytes();
+            let seed = snapshot.revision().0.to_be_bytes();
             if !object["metadata"]["uid"].is_string() {
-                object["metadata"]["uid"] = Uid::derived(&[&turn]).to_string().into();
+                object["metadata"]["uid"] = Uid::derived(&[&seed]).to_string().into();
             }
             object["metadata"]["creationTimestamp"] = "2025-11-23T07:25:30Z".into();
             Ok(publish(snapshot, &key, object))

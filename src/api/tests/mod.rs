@@ -86,8 +86,8 @@ impl Cluster {
 
     /// Creates a cluster that closes watches that are not read for `stall_timeout`.
     async fn with_stall_timeout(stall_timeout: Duration) -> Self {
-        let (handle, door) = channel(fake::empty());
-        tokio::spawn(fake::run(door));
+        let (handle, inbox) = channel(fake::empty());
+        tokio::spawn(fake::run(inbox));
         let shutdown = CancellationToken::new();
         let api = Api::with_stall_timeout(handle.clone(), Arc::new(FakeContainers), shutdown.clone(), stall_timeout);
         let api = Arc::new(

@@ -141,10 +141,10 @@ async fn stale_revision_gets_conflict() {
     let cluster = Cluster::new().await;
     let first = cluster.config_map("a", "x").await;
     cluster.patch("merge", &at(MAPS, "a"), &json!({"data": {"k": "w"}})).await;
-    let words = "Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your \
+    let expected_message = "Operation cannot be fulfilled on configmaps \"a\": the object has been modified; please apply your \
                  changes to the latest version and try again";
     let (code, status) = cluster.put(&at(MAPS, "a"), &first).await;
-    assert_eq!((code, &status["reason"], &status["message"]), (409, &json!("Conflict"), &json!(words)));
+    assert_eq!((code, &status["reason"], &status["message"]), (409, &json!("Conflict"), &json!(expected_message)));
     let patch = json!({"metadata": {"resourceVersion": first["metadata"]["resourceVersion"]}, "data": {"k": "z"}});
     assert_eq!(cluster.patch("merge", &at(MAPS, "a"), &patch).await.0, 409);
     let mut unversioned = first.clone();
@@ -202,9 +202,9 @@ async fn a_workload_is_scaled() {
     assert_eq!(cluster.get(&at(DEPLOYMENTS, "web")).await.1["spec"]["replicas"], 0);
     let (code, status) = cluster.patch("merge", &path, &json!({"spec": {"replicas": -1}})).await;
     assert_eq!(code, 422);
-    let words = "Scale.autoscaling \"web\" is invalid: spec.replicas: Invalid value: -1: must be greater than or equal \
+    let expected_message = "Scale.autoscaling \"web\" is invalid: spec.replicas: Invalid value: -1: must be greater than or equal \
                  to 0";
-    assert_eq!(status["message"], words);
+    assert_eq!(status["message"], expected_message);
 }
 
 #[tokio::test]
@@ -244,14 +244,14 @@ async fn deletion_checks_preconditions() {
     let cluster = Cluster::new().await;
     let created = cluster.config_map("a", "x").await;
     let path = at(MAPS, "a");
-    for (preconditions, words) in [
+    for (preconditions, expected_message) in [
         (json!({"uid": "11111111-1111-8111-8111-111111111111"}), "the UID in the precondition (11111111"),
         (json!({"uid": "rubbish"}), "the UID in the precondition (rubbish)"),
         (json!({"resourceVersion": "1"}), "the ResourceVersion in the precondition (1)"),
     ] {
         let (code, status) = cluster.delete(&path, &json!({"preconditions": preconditions})).await;
         assert_eq!((code, &status["reason"]), (409, &json!("Conflict")));
-        assert!(status["message"].as_str().unwrap().contains(words), "{status}");
+        assert!(status["message"].as_str().unwrap().contains(expected_message), "{status}");
     }
     let meta = &created["metadata"];
     let fitting = json!({"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]});
@@ -378,9 +378,9 @@ async fn log_uses_container_id_from_status() {
 
     // A followed log ends at shutdown.
     let follow = Request::get(format!("{log}?follow=true")).body(Body::empty()).unwrap();
-    let mut pieces = cluster.call(follow).await.into_body().into_data_stream();
-    assert_eq!(&*pieces.next().await.unwrap().unwrap(), b"abc None\n");
+    let mut chunks = cluster.call(follow).await.into_body().into_data_stream();
+    assert_eq!(&*chunks.next().await.unwrap().unwrap(), b"abc None\n");
     cluster.shutdown.cancel();
-    let end = tokio::time::timeout(std::time::Duration::from_secs(5), pieces.next());
+    let end = tokio::time::timeout(std::time::Duration::from_secs(5), chunks.next());
     assert!(end.await.unwrap().is_none());
 }

@@ -7,8 +7,8 @@ use super::*;
 #[tokio::test]
 async fn audit_level_violations_are_admitted_and_annotated() {
     let dir = tempfile::tempdir().unwrap();
-    let (handle, door) = channel(fake::empty());
-    tokio::spawn(fake::run(door));
+    let (handle, inbox) = channel(fake::empty());
+    tokio::spawn(fake::run(inbox));
     let api = Api::new(handle, Arc::new(FakeContainers), CancellationToken::new());
     let api = api.with_audit(Audit::open(dir.path(), 1 << 20).unwrap());
     let labels = json!({"pod-security.kubernetes.io/audit": "baseline"});

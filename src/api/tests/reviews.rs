@@ -24,7 +24,7 @@ async fn self_subject_review_returns_identity() {
 #[tokio::test]
 async fn access_reviews_match_real_authorization() {
     let cluster = Cluster::new().await;
-    let ask = async |kind: &str, spec: Value| {
+    let is_allowed = async |kind: &str, spec: Value| {
         let path = format!("{AUTHORIZATION}/{}s", kind.to_lowercase());
         let (code, answer) = cluster.post(&path, &review(kind, &spec)).await;
         assert_eq!(code, 201, "{answer}");
@@ -33,19 +33,19 @@ async fn access_reviews_match_real_authorization() {
     let pods = json!({"verb": "create", "resource": "pods", "namespace": "default"});
     let path = |path: &str| json!({"path": path, "verb": "get"});
     let own = "SelfSubjectAccessReview";
-    assert_eq!(ask(own, json!({"resourceAttributes": pods})).await, Some(true));
-    assert_eq!(ask(own, json!({"resourceAttributes": {"verb": "impersonate", "resource": "users"}})).await, Some(true));
-    assert_eq!(ask(own, json!({"nonResourceAttributes": path("/skein.dev/recover")})).await, Some(true));
+    assert_eq!(is_allowed(own, json!({"resourceAttributes": pods})).await, Some(true));
+    assert_eq!(is_allowed(own, json!({"resourceAttributes": {"verb": "impersonate", "resource": "users"}})).await, Some(true));
+    assert_eq!(is_allowed(own, json!({"nonResourceAttributes": path("/skein.dev/recover")})).await, Some(true));
 
     let of = "SubjectAccessReview";
     cluster.bind_view("jane").await;
     let read = json!({"verb": "list", "resource": "pods", "namespace": "default"});
-    assert_eq!(ask(of, json!({"user": "jane", "resourceAttributes": read})).await, Some(true));
-    assert_eq!(ask(of, json!({"user": "jane", "resourceAttributes": pods})).await, Some(false));
-    assert_eq!(ask(of, json!({"groups": [ADMINS], "resourceAttributes": pods})).await, Some(true));
-    assert_eq!(ask(of, json!({"user": "system:anonymous", "resourceAttributes": read})).await, Some(false));
+    assert_eq!(is_allowed(of, json!({"user": "jane", "resourceAttributes": read})).await, Some(true));
+    assert_eq!(is_allowed(of, json!({"user": "jane", "resourceAttributes": pods})).await, Some(false));
+    assert_eq!(is_allowed(of, json!({"groups": [ADMINS], "resourceAttributes": pods})).await, Some(true));
+    assert_eq!(is_allowed(of, json!({"user": "system:anonymous", "resourceAttributes": read})).await, Some(false));
     let jane = json!({"user": "jane", "nonResourceAttributes": path("/skein.dev/recover")});
-    assert_eq!(ask(of, jane).await, Some(false));
+    assert_eq!(is_allowed(of, jane).await, Some(false));
     let status = cluster
         .post(
             &format!("{AUTHORIZATION}/subjectaccessreviews"),

@@ -184,7 +184,7 @@ async fn interrupted_session_reports_error() {
 #[tokio::test]
 async fn invalid_session_request_is_rejected_with_message() {
     let cluster = with_pod().await;
-    for (path, protocol, code, words) in [
+    for (path, protocol, code, expected_message) in [
         ("web/exec?stdout=1", V5, 400, "at least one command"),
         ("web/exec?command=ls", V5, 400, "at least 1 of stdin, stdout, stderr"),
         ("web/exec?command=ls&stdout=1&container=x", V5, 400, "container x is not valid for pod web"),
@@ -195,7 +195,7 @@ async fn invalid_session_request_is_rejected_with_message() {
     ] {
         let refused = open(&cluster, path, protocol).await.expect_err(path);
         assert_eq!(refused.0, code, "{path}: {}", refused.1);
-        assert!(refused.1.contains(words), "{path}: {}", refused.1);
+        assert!(refused.1.contains(expected_message), "{path}: {}", refused.1);
     }
     let (code, answer) = cluster.get(&format!("{PODS}/web/exec?command=ls&stdout=1")).await;
     assert_eq!((code, &answer["message"]), (400, &json!("Upgrade request required")));

@@ -69,24 +69,24 @@ async fn stalled_watch_is_closed_and_buffers_nothing() {
     assert!(first.starts_with(b"HTTP/1.1 200"));
     let watcher = cluster.api.hub.all().pop().expect("a watch");
     // Write more than the sockets and buffers hold, so that the watch stalls.
-    let began = Instant::now();
-    let (mut round, mut most) = (0, 0);
-    while began.elapsed() < Duration::from_secs(30) && !watcher.is_ended() {
+    let started = Instant::now();
+    let (mut round, mut peak) = (0, 0);
+    while started.elapsed() < Duration::from_secs(30) && !watcher.is_ended() {
         cluster.large_map("a", round).await;
-        (round, most) = (round + 1, most.max(watcher.pending_len()));
+        (round, peak) = (round + 1, peak.max(watcher.pending_len()));
     }
     assert!(watcher.is_ended(), "the watch is still open after {round} events");
-    assert!(most <= HISTORY_PER_KIND, "{most} lines were held");
+    assert!(peak <= HISTORY_PER_KIND, "{peak} lines were held");
     assert_eq!(watcher.pending_len(), 1, "only the error line remains");
     drop(watcher);
     // A client that finally reads gets the sent data, then the error, then the end of the stream.
     let mut rest = Vec::new();
     let read = tokio::time::timeout(Duration::from_secs(20), async {
-        let mut piece = vec![0; 1 << 16];
+        let mut chunk = vec![0; 1 << 16];
         while !rest.ends_with(b"0\r\n\r\n") {
-            let count = slow.read(&mut piece).await.unwrap();
+            let count = slow.read(&mut chunk).await.unwrap();
             assert!(count > 0, "the stream ended without a final chunk");
-            rest.extend_from_slice(&piece[..count]);
+            rest.extend_from_slice(&chunk[..count]);
         }
     });
     read.await.expect("the response ends in time");
@@ -116,16 +116,16 @@ async fn long_two_hundred_sockets_that_do_not_read_cost_little_and_are_closed() 
     for _ in 0..STALLED_CLIENTS {
         slow.push(served.send_get(&format!("{MAPS}?watch=true")).await);
     }
-    let mut most = 0;
+    let mut peak = 0;
     for round in 0..2_000 {
         cluster.large_map(&format!("m{}", round % 500), round).await;
-        most = most.max(resident().saturating_sub(before));
+        peak = peak.max(resident().saturating_sub(before));
     }
     println!(
         "{STALLED_CLIENTS} sockets that do not read, 10 MB each to begin with and 40 MB later: at most {} MB",
-        most >> 20
+        peak >> 20
     );
-    assert!(most < 200 << 20, "{most} bytes");
+    assert!(peak < 200 << 20, "{peak} bytes");
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert!(cluster.api.hub.all().iter().all(|watcher| watcher.is_ended() && watcher.pending_len() <= 1));
     // Wait for the kernel's send timeout. Its probes can take a little longer.

@@ -39,9 +39,9 @@ impl Lines {
                 let line: Vec<u8> = self.rest.drain(..=end).collect();
                 return Some(serde_json::from_slice(&line).unwrap());
             }
-            let piece = tokio::time::timeout(Duration::from_secs(10), self.stream.next()).await;
-            match piece.expect("something happens within 10 s") {
-                Some(piece) => self.rest.extend_from_slice(&piece.unwrap()),
+            let chunk = tokio::time::timeout(Duration::from_secs(10), self.stream.next()).await;
+            match chunk.expect("something happens within 10 s") {
+                Some(chunk) => self.rest.extend_from_slice(&chunk.unwrap()),
                 None => {
                     assert!(self.rest.is_empty(), "ends between two lines");
                     return None;
@@ -97,8 +97,8 @@ async fn a_watch_from_a_list_misses_and_repeats_nothing() {
     assert_eq!(deleted["status"], "Success");
     let line = lines.next().await.unwrap();
     assert_eq!(line["type"], "DELETED");
-    let shown = line["object"]["metadata"]["resourceVersion"].as_str().unwrap();
-    assert_eq!(shown, cluster.handle.snapshot().revision().to_string(), "the revision of the deletion");
+    let version = line["object"]["metadata"]["resourceVersion"].as_str().unwrap();
+    assert_eq!(version, cluster.handle.snapshot().revision().to_string(), "the revision of the deletion");
 }
 
 #[tokio::test]

@@ -64,13 +64,13 @@ impl Request<'_> {
     ) -> Result<Written, Status> {
         let (kind, rules, validation) = (self.renderer.kind(), self.renderer.rules(), self.options.validation);
         let unnamed = Key::new(kind, namespace, "");
-        let refuse = |e| errors::of_write(e, &unnamed);
+        let to_status = |e| errors::of_write(e, &unnamed);
         let named = |written: &Written| {
             Key::new(kind, namespace, written.object["metadata"]["name"].as_str().unwrap_or_default())
         };
         let mutated = self.may_be_mutated(&self.proposed(Operation::Create, &unnamed, Part::Spec));
         let first = if mutated { rules.lenient() } else { rules };
-        let mut written = write::create(first, namespace, body, media, validation, suffix).map_err(refuse)?;
+        let mut written = write::create(first, namespace, body, media, validation, suffix).map_err(to_status)?;
         let key = named(&written);
         let proposed = self.proposed(Operation::Create, &key, Part::Spec);
         self.api.classify(&proposed, &mut written.object)?;
@@ -125,20 +125,20 @@ impl Request<'_> {
         key: &Key,
         current: Option<&Value>,
         body: &[u8],
-        how: ApplyOptions<'_>,
+        apply_options: ApplyOptions<'_>,
     ) -> Result<Written, Status> {
         let rules = self.renderer.rules();
         let operation = if current.is_some() { Operation::Update } else { Operation::Create };
-        let proposed = self.proposed(operation, key, how.part);
+        let proposed = self.proposed(operation, key, apply_options.part);
         let mutated = self.may_be_mutated(&proposed);
         let first = if mutated { rules.lenient() } else { rules };
-        let mut written = write::apply(first, key, current, body, how).map_err(|e| errors::of_write(e, key))?;
+        let mut written = write::apply(first, key, current, body, apply_options).map_err(|e| errors::of_write(e, key))?;
         let old = current.unwrap_or(&Value::Null);
         self.api.classify(&proposed, &mut written.object)?;
         if mutated {
             let owners = written.object["metadata"]["managedFields"].clone();
             let decode = |object: &[u8]| match current {
-                Some(current) => write::update(rules, current, object, JSON, how.part, FieldValidation::Ignore),
+                Some(current) => write::update(rules, current, object, JSON, apply_options.part, FieldValidation::Ignore),
                 None => write::create(rules, &key.namespace, object, JSON, FieldValidation::Ignore, ""),
             };
             written = self.mutate(&proposed, written, old, decode).await?;

@@ -30,16 +30,16 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         let message = "Required value: is required for apply patch";
         return Err(Status::missing_option("PatchOptions", "fieldManager", message));
     }
-    let how = ApplyOptions { part, validation: options.validation, by: options.write_info(part), force: params.flag("force") };
+    let apply_options = ApplyOptions { part, validation: options.validation, by: options.write_info(part), force: params.flag("force") };
     let bytes = body::read(headers, call.body).await?;
-    let shown_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
+    let webhook_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
     let request = Request {
         api,
         renderer: &renderer,
         user: &call.identity,
         options: &options,
-        admission_options: &shown_options,
+        admission_options: &webhook_options,
         annotations,
     };
     let mut snapshots = api.handle.snapshots();
@@ -55,7 +55,7 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
             // An apply that creates the object needs the create permission.
             api.authorize(&call.identity, &RequestInfo::of_key("create", key))?;
         }
-        let written = request.admit_apply(key, current.as_ref(), &bytes, how).await?;
+        let written = request.admit_apply(key, current.as_ref(), &bytes, apply_options).await?;
         api.check_escalation(&call.identity, key, current.as_ref(), &written.object)?;
         if let (Some(entry), Some(revision)) = (entry, written.revision)
             && revision != entry.revision

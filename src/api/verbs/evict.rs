@@ -106,8 +106,8 @@ fn budget<'a>(snapshot: &'a Snapshot, pod: &'a Entry) -> Result<Option<&'a Arc<E
         let selector = budget.typed::<PodDisruptionBudget>().and_then(|b| b.spec?.selector);
         selector.is_some_and(|s| Selector::of_typed(&s).is_ok_and(|s| s.matches(&pod.labels)))
     };
-    let near = snapshot.selecting(&kinds::POD_DISRUPTION_BUDGET, &pod.key.namespace, &pod.labels);
-    let mut budgets = near.into_iter().filter(covers);
+    let candidates = snapshot.selecting(&kinds::POD_DISRUPTION_BUDGET, &pod.key.namespace, &pod.labels);
+    let mut budgets = candidates.into_iter().filter(covers);
     let (first, second) = (budgets.next(), budgets.next());
     if second.is_some() {
         let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
@@ -182,8 +182,8 @@ fn denial_reason(budget: &Value, ledger: &Ledger) -> Option<String> {
             format!("The disruption budget {name} does not allow evicting pods currently because it failed sync: {why}")
         }
         None => {
-            let (needed, there) = (count("desiredHealthy"), count("currentHealthy"));
-            format!("The disruption budget {name} needs {needed} healthy pods and has {there} currently")
+            let (needed, healthy) = (count("desiredHealthy"), count("currentHealthy"));
+            format!("The disruption budget {name} needs {needed} healthy pods and has {healthy} currently")
         }
     })
 }

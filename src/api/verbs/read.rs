@@ -153,8 +153,8 @@ async fn fresh(api: &Api, requested: Option<Revision>) -> Result<Snapshot, Statu
     if requested.0 > 0 && requested.tag() != snapshots.borrow().revision().tag() {
         return Err(Status::expired(format!("resource version {requested} is another node's")));
     }
-    let shown = tokio::time::timeout(REVISION_TIMEOUT, snapshots.wait_for(|s| s.revision() >= requested)).await;
-    match shown {
+    let visible = tokio::time::timeout(REVISION_TIMEOUT, snapshots.wait_for(|s| s.revision() >= requested)).await;
+    match visible {
         Ok(Ok(snapshot)) => return Ok(snapshot.clone()),
         Ok(Err(_)) => return Err(Status::unavailable("the agent is shutting down")),
         Err(_) => {}

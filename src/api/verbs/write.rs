@@ -36,14 +36,14 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
     let options = Options::parse("CreateOptions", headers, params)?;
     let bytes = body::read(headers, call.body).await?;
     let media = body::media_type(headers);
-    let shown_options = admission_options("CreateOptions", options.dry_run, params.text("fieldManager"));
+    let webhook_options = admission_options("CreateOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
     let request = Request {
         api,
         renderer: &renderer,
         user: &call.identity,
         options: &options,
-        admission_options: &shown_options,
+        admission_options: &webhook_options,
         annotations,
     };
     for attempt in 1.. {
@@ -74,27 +74,27 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
     if call.head.method == Method::PATCH && media == write::APPLY {
         return apply(api, key, part, call).await;
     }
-    let form = if call.head.method == Method::PATCH { Some(patch_type(&media)?) } else { None };
+    let patch_kind = if call.head.method == Method::PATCH { Some(patch_type(&media)?) } else { None };
     let renderer = api.renderer(key.kind, headers, params)?;
-    let options = Options::parse(if form.is_some() { "PatchOptions" } else { "UpdateOptions" }, headers, params)?;
-    if form.is_some() && params.tristate("force").is_some() {
+    let options = Options::parse(if patch_kind.is_some() { "PatchOptions" } else { "UpdateOptions" }, headers, params)?;
+    if patch_kind.is_some() && params.tristate("force").is_some() {
         let message = "Forbidden: may not be specified for non-apply patch";
         return Err(Status::invalid_options("PatchOptions", "force", message));
     }
     let bytes = body::read(headers, call.body).await?;
-    let compute = |rules: Rules<'_>, current: &Value| match form {
-        Some(form) => write::patch(rules, current, &bytes, form, part, options.validation),
+    let compute = |rules: Rules<'_>, current: &Value| match patch_kind {
+        Some(patch_kind) => write::patch(rules, current, &bytes, patch_kind, part, options.validation),
         None => write::update(rules, current, &bytes, &media, part, options.validation),
     };
-    let kind = if form.is_some() { "PatchOptions" } else { "UpdateOptions" };
-    let shown_options = admission_options(kind, options.dry_run, params.text("fieldManager"));
+    let kind = if patch_kind.is_some() { "PatchOptions" } else { "UpdateOptions" };
+    let webhook_options = admission_options(kind, options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
     let request = Request {
         api,
         renderer: &renderer,
         user: &call.identity,
         options: &options,
-        admission_options: &shown_options,
+        admission_options: &webhook_options,
         annotations,
     };
     let (committed, warnings) = modify(&request, key, part, compute).await?;

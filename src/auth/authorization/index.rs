@@ -102,8 +102,8 @@ impl Rules {
             self.by_namespace.entry(binding.namespace.clone()).or_default()
         };
         for subject in subjects {
-            let Some((who, text)) = principal(subject, &binding.namespace) else { continue };
-            grants.entry(who).or_default().push(Grant {
+            let Some((principal_key, text)) = principal(subject, &binding.namespace) else { continue };
+            grants.entry(principal_key).or_default().push(Grant {
                 rules: rules.clone(),
                 binding: name.to_owned(),
                 role: (role.kind.clone(), role.name.clone()),
@@ -161,8 +161,8 @@ impl Rules {
     /// Returns all grants to a user, cluster-wide ones first.
     fn grants<'a>(&'a self, user: &'a User, namespace: &str) -> impl Iterator<Item = &'a Grant> + 'a {
         let within = self.by_namespace.get(namespace);
-        let places = [Some(&self.cluster_wide), within].into_iter().flatten();
-        places.flat_map(move |grants| {
+        let scopes = [Some(&self.cluster_wide), within].into_iter().flatten();
+        scopes.flat_map(move |grants| {
             let own = grants.get(&Principal::User(user.name.clone()));
             let groups = user.groups.iter().filter_map(|group| grants.get(&Principal::Group(group.clone())));
             own.into_iter().chain(groups).flatten()
@@ -202,9 +202,9 @@ pub(super) fn principal(subject: &Subject, namespace: &str) -> Option<(Principal
         "Group" => Some((Principal::Group(name.clone()), text)),
         "ServiceAccount" => {
             let given = subject.namespace.as_deref().filter(|given| !given.is_empty());
-            let primary = given.or(Some(namespace).filter(|own| !own.is_empty()))?;
-            let text = format!("ServiceAccount \"{name}/{primary}\"");
-            Some((Principal::User(format!("system:serviceaccount:{primary}:{name}")), text))
+            let account_namespace = given.or(Some(namespace).filter(|own| !own.is_empty()))?;
+            let text = format!("ServiceAccount \"{name}/{account_namespace}\"");
+            Some((Principal::User(format!("system:serviceaccount:{account_namespace}:{name}")), text))
         }
         _ => None,
     }

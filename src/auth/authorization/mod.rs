@@ -57,13 +57,13 @@ impl Attributes<'_> {
         if let Some(path) = self.path {
             return format!("User {user:?} cannot {} path {path:?}", self.verb);
         }
-        let place = if self.namespace.is_empty() {
+        let scope = if self.namespace.is_empty() {
             "at the cluster scope".to_owned()
         } else {
             format!("in the namespace {:?}", self.namespace)
         };
         let (verb, resource, group) = (self.verb, self.combined(), self.group);
-        format!("User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {place}")
+        format!("User {user:?} cannot {verb} resource {resource:?} in API group {group:?} {scope}")
     }
 }
 

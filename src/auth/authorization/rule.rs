@@ -51,8 +51,8 @@ fn is_path(pattern: &str, path: &str) -> bool {
 /// Returns the parts of `wanted` that `held` does not cover, split into one verb and one target per rule. Empty if
 /// everything is covered.
 pub fn uncovered(held: &[PolicyRule], wanted: &[PolicyRule]) -> Vec<PolicyRule> {
-    let apart = wanted.iter().flat_map(break_down);
-    apart.filter(|one| !held.iter().any(|rule| covers_one(rule, one))).collect()
+    let split = wanted.iter().flat_map(break_down);
+    split.filter(|one| !held.iter().any(|rule| covers_one(rule, one))).collect()
 }
 
 /// Splits a rule into single-verb, single-target rules, as Kubernetes does before comparing.

@@ -97,9 +97,9 @@ fn cluster_role_applies_where_it_is_bound() {
         [role("ClusterRole", "", "all", &all), bind("ClusterRoleBinding", "", ("ClusterRole", "all"), &jane())];
     let path = Attributes { verb: "get", path: Some("/api/v1"), ..Attributes::default() };
     let jane = user("jane", &[]);
-    for (objects, place, nodes, paths) in [(&within, true, false, false), (&everywhere, true, true, true)] {
+    for (objects, pods, nodes, paths) in [(&within, true, false, false), (&everywhere, true, true, true)] {
         let rules = rules(objects);
-        assert_eq!(rules.decide(&jane, &attributes("delete", "pods/status", "shop", "web")).allowed, place);
+        assert_eq!(rules.decide(&jane, &attributes("delete", "pods/status", "shop", "web")).allowed, pods);
         assert_eq!(rules.decide(&jane, &attributes("list", "nodes", "", "")).allowed, nodes);
         assert_eq!(rules.decide(&jane, &path).allowed, paths);
         assert!(!rules.decide(&jane, &Attributes { path: Some("/apis"), ..path }).allowed);
@@ -111,7 +111,7 @@ fn cluster_role_applies_where_it_is_bound() {
 fn subjects_are_users_groups_and_service_accounts() {
     let pods = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]}]);
     let get = attributes("get", "pods", "shop", "web");
-    for (subject, who) in [
+    for (subject, account) in [
         (json!({"kind": "Group", "name": "system:serviceaccounts:shop"}), user("x", &["system:serviceaccounts:shop"])),
         (json!({"kind": "ServiceAccount", "name": "robot"}), user("system:serviceaccount:shop:robot", &[])),
         (
@@ -121,7 +121,7 @@ fn subjects_are_users_groups_and_service_accounts() {
     ] {
         let rules =
             rules(&[role("Role", "shop", "r", &pods), bind("RoleBinding", "shop", ("Role", "r"), &json!([subject]))]);
-        assert!(rules.decide(&who, &get).allowed, "{subject}");
+        assert!(rules.decide(&account, &get).allowed, "{subject}");
         assert!(!rules.decide(&user("system:serviceaccount:else:robot", &["system:serviceaccounts"]), &get).allowed);
     }
 }
@@ -139,11 +139,11 @@ fn masters_need_no_rules_and_missing_role_is_reported() {
 #[test]
 fn denial_messages_match_upstream() {
     let list = attributes("list", "pods", "default", "");
-    let words = r#"User "jane" cannot list resource "pods" in API group "" in the namespace "default""#;
-    assert_eq!(list.denial_message("jane"), words);
+    let expected = r#"User "jane" cannot list resource "pods" in API group "" in the namespace "default""#;
+    assert_eq!(list.denial_message("jane"), expected);
     let scale = Attributes { group: "apps", ..attributes("get", "deployments/scale", "", "web") };
-    let words = r#"User "jane" cannot get resource "deployments/scale" in API group "apps" at the cluster scope"#;
-    assert_eq!(scale.denial_message("jane"), words);
+    let expected = r#"User "jane" cannot get resource "deployments/scale" in API group "apps" at the cluster scope"#;
+    assert_eq!(scale.denial_message("jane"), expected);
     let path = Attributes { verb: "get", path: Some("/api"), ..Attributes::default() };
     assert_eq!(path.denial_message("system:anonymous"), r#"User "system:anonymous" cannot get path "/api""#);
 }
@@ -178,8 +178,8 @@ fn defaults_let_anybody_see_the_version_and_users_discover() {
     assert!(!rules.decide(&anybody, &path("/api")).allowed);
     assert!(rules.decide(&jane, &path("/apis/apps/v1")).allowed);
     assert!(!rules.decide(&jane, &path("/skein.dev/recover")).allowed);
-    let ask = Attributes { group: "authorization.k8s.io", ..attributes("create", "selfsubjectaccessreviews", "", "") };
-    assert!(rules.decide(&jane, &ask).allowed && !rules.decide(&anybody, &ask).allowed);
+    let review = Attributes { group: "authorization.k8s.io", ..attributes("create", "selfsubjectaccessreviews", "", "") };
+    assert!(rules.decide(&jane, &review).allowed && !rules.decide(&anybody, &review).allowed);
 }
 
 #[test]
@@ -219,15 +219,15 @@ fn prevents_privilege_escalation() {
         all.extend(more.as_array().unwrap().iter().cloned());
         all
     };
-    let jane_is = user("jane", &["system:authenticated"]);
+    let jane_user = user("jane", &["system:authenticated"]);
     let key = Key::new(&ROLE, "shop", "new");
     let new_role = |verbs: Value| {
         role("Role", "shop", "new", &json!([{"apiGroups": [""], "resources": ["pods"], "verbs": verbs}]))
     };
     let plain = rules(&objects(json!([])));
-    assert_eq!(escalation::check(&plain, &jane_is, &key, None, &new_role(json!(["get"]))), Ok(()));
+    assert_eq!(escalation::check(&plain, &jane_user, &key, None, &new_role(json!(["get"]))), Ok(()));
     let Err(EscalationError::Escalation(text)) =
-        escalation::check(&plain, &jane_is, &key, None, &new_role(json!(["get", "delete", "watch"])))
+        escalation::check(&plain, &jane_user, &key, None, &new_role(json!(["get", "delete", "watch"])))
     else {
         panic!("jane granted permissions that she lacks");
     };
@@ -238,22 +238,22 @@ fn prevents_privilege_escalation() {
     );
     // Unchanged rules may be written again.
     let before = new_role(json!(["*"]));
-    assert_eq!(escalation::check(&plain, &jane_is, &key, Some(&before), &before), Ok(()));
+    assert_eq!(escalation::check(&plain, &jane_user, &key, Some(&before), &before), Ok(()));
     let root = user("root", &["system:masters"]);
     assert_eq!(escalation::check(&plain, &root, &key, None, &before), Ok(()));
 
     let binding = Key::new(&skein_object::kinds::ROLE_BINDING, "shop", "b");
     let of = |role: (&str, &str)| bind("RoleBinding", "shop", role, &jane());
-    assert_eq!(escalation::check(&plain, &jane_is, &binding, None, &of(("Role", "own"))), Ok(()));
-    let refused = escalation::check(&plain, &jane_is, &binding, None, &of(("ClusterRole", "cluster-admin")));
+    assert_eq!(escalation::check(&plain, &jane_user, &binding, None, &of(("Role", "own"))), Ok(()));
+    let refused = escalation::check(&plain, &jane_user, &binding, None, &of(("ClusterRole", "cluster-admin")));
     assert!(matches!(refused, Err(EscalationError::Escalation(_))), "{refused:?}");
-    let gone = escalation::check(&plain, &jane_is, &binding, None, &of(("ClusterRole", "gone")));
+    let gone = escalation::check(&plain, &jane_user, &binding, None, &of(("ClusterRole", "gone")));
     assert_eq!(gone, Err(EscalationError::NoRole { resource: "clusterroles", name: "gone".into() }));
 
     let verbs = json!([{"apiGroups": [RBAC], "resources": ["roles", "clusterroles"], "verbs": ["escalate", "bind"]}]);
     let more =
         [role("ClusterRole", "", "more", &verbs), bind("ClusterRoleBinding", "", ("ClusterRole", "more"), &jane())];
     let may = rules(&objects(json!(more)));
-    assert_eq!(escalation::check(&may, &jane_is, &key, None, &before), Ok(()));
-    assert_eq!(escalation::check(&may, &jane_is, &binding, None, &of(("ClusterRole", "cluster-admin"))), Ok(()));
+    assert_eq!(escalation::check(&may, &jane_user, &key, None, &before), Ok(()));
+    assert_eq!(escalation::check(&may, &jane_user, &binding, None, &of(("ClusterRole", "cluster-admin"))), Ok(()));
 }

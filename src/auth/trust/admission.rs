@@ -213,8 +213,8 @@ impl Members {
         if !self.is_trusted(&issuer.id) {
             return Err(JoinRefusal::Worker(issuer.name.clone()));
         }
-        if let Some(user) = self.past_and_present().find(|m| m.token == Some(token.id)) {
-            return Err(JoinRefusal::Used(user.name.clone()));
+        if let Some(used_by) = self.past_and_present().find(|m| m.token == Some(token.id)) {
+            return Err(JoinRefusal::Used(used_by.name.clone()));
         }
         if now >= token.expires {
             return Err(JoinRefusal::Expired(token.expires));
@@ -253,8 +253,8 @@ impl Members {
     /// Returns the lowest free subnet of `pods` with the given prefix length, which is that of the deciding member's
     /// range.
     fn free_range(&self, pods: Ipv4Net, prefix: u8) -> Option<Ipv4Net> {
-        let overlap = |share: &Ipv4Net, m: &Member| share.contains(&m.pod_range) || m.pod_range.contains(share);
-        pods.subnets(prefix).ok()?.find(|share| !self.iter().any(|m| overlap(share, m)))
+        let overlap = |subnet: &Ipv4Net, m: &Member| subnet.contains(&m.pod_range) || m.pod_range.contains(subnet);
+        pods.subnets(prefix).ok()?.find(|subnet| !self.iter().any(|m| overlap(subnet, m)))
     }
 }
 

@@ -48,13 +48,13 @@ impl SigningRequest {
     ///
     /// # Errors
     /// Returns [`TrustError::Administrators`] if `system:masters` is requested, or [`TrustError::TooManyGroups`].
-    pub fn sign(&self, authority: &Ca, lifetime: Option<Duration>, now: Wall) -> Result<String, TrustError> {
+    pub fn sign(&self, ca: &Ca, lifetime: Option<Duration>, now: Wall) -> Result<String, TrustError> {
         let User { name, groups, .. } = &self.user;
         if groups.iter().any(|group| group == ADMINS) {
             return Err(TrustError::Administrators);
         }
         let lifetime = lifetime.unwrap_or(LEAF_LIFETIME).clamp(MIN_LIFETIME, LEAF_LIFETIME);
-        authority.client_for(&self.key, name, groups, lifetime, now)
+        ca.client_for(&self.key, name, groups, lifetime, now)
     }
 }
 

@@ -58,7 +58,7 @@ pub fn encrypt(
 ) -> Option<KeyEnvelope> {
     let ids: Vec<KeyId> = ring.secret_keys.iter().map(EncryptionKey::id).collect();
     let keys =
-        |name: &str| STANDARD.encode(ring.secret_keys.iter().flat_map(|seal| seal.derive(name).0).collect::<Vec<u8>>());
+        |name: &str| STANDARD.encode(ring.secret_keys.iter().flat_map(|key| key.derive(name).0).collect::<Vec<u8>>());
     let digest = digest_of(&ids, secrets);
     let content = Content { ring: ids, secrets: secrets.iter().map(|name| (name.clone(), keys(name))).collect() };
     KeyEnvelope::encrypt(&content, digest, leader, worker)

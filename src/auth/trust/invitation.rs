@@ -259,8 +259,8 @@ mod tests {
             bytes[at] ^= 1;
             bytes.extend(checksum(&bytes));
             assert!(Invitation::parse(&format!("SK3{}", URL_SAFE_NO_PAD.encode(bytes))).is_err(), "byte {at}");
-            let cut = Invitation::parse(&format!("SK3{}", URL_SAFE_NO_PAD.encode(&token[..at])));
-            assert_eq!(cut.err(), Some(BadToken::Damaged), "{at} bytes");
+            let truncated = Invitation::parse(&format!("SK3{}", URL_SAFE_NO_PAD.encode(&token[..at])));
+            assert_eq!(truncated.err(), Some(BadToken::Damaged), "{at} bytes");
         }
         for at in 0..proof.len() {
             let mut bytes = proof.clone();

@@ -68,11 +68,11 @@ impl Recovery {
             return None;
         }
         let wire: Wire = minicbor::decode(signed::body(raw)?).ok()?;
-        let sound = signed::is_by(CONTEXT, raw, &NodeId(wire.by))
+        let is_valid = signed::is_by(CONTEXT, raw, &NodeId(wire.by))
             && wire.version == VERSION
             && wire.cluster == cluster.0
             && count(wire.generation) <= MAX_RECOVERIES;
-        sound.then_some(Self {
+        is_valid.then_some(Self {
             cluster,
             generation: wire.generation,
             term: Term(wire.term),

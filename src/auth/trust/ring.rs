@@ -79,20 +79,20 @@ impl KeyRing {
             key_ids: self.secret_keys.iter().map(EncryptionKey::id).collect(),
             current: self.current.clone(),
             since: self.since,
-            ca_bundle: self.ca.as_ref().map(|(authorities, _)| authorities.clone()),
+            ca_bundle: self.ca.as_ref().map(|(ca_bundle, _)| ca_bundle.clone()),
         }
     }
 
     /// Derives the keys of the given Secrets.
     pub fn grant(&self, secrets: &BTreeSet<String>) -> Grant {
-        let keys = |seal: &EncryptionKey| secrets.iter().map(|name| (name.clone(), seal.derive(name))).collect();
-        self.secret_keys.iter().map(|seal| (seal.id(), keys(seal))).collect()
+        let keys = |key: &EncryptionKey| secrets.iter().map(|name| (name.clone(), key.derive(name))).collect();
+        self.secret_keys.iter().map(|key| (key.id(), keys(key))).collect()
     }
 
     /// Returns the signing CA, if the ring has its key.
     pub fn signer(&self) -> Option<Ca> {
-        let (authorities, key) = self.ca.as_ref()?;
-        Some(Ca::of_pem(&authorities.current, &key.0).ok()?.with_cross_signed(&authorities.cross_signed))
+        let (ca_bundle, key) = self.ca.as_ref()?;
+        Some(Ca::of_pem(&ca_bundle.current, &key.0).ok()?.with_cross_signed(&ca_bundle.cross_signed))
     }
 }
 

@@ -121,18 +121,18 @@ impl Claims {
         kubernetes: KubernetesClaims,
         audiences: Vec<String>,
         now: Wall,
-        life: Option<Duration>,
+        lifetime: Option<Duration>,
     ) -> Self {
         let issued = now.0.div_euclid(1_000_000);
-        let seconds = |life: Duration| i64::try_from(life.as_secs()).unwrap_or(i64::MAX);
+        let seconds = |lifetime: Duration| i64::try_from(lifetime.as_secs()).unwrap_or(i64::MAX);
         let subject = format!("system:serviceaccount:{}:{}", kubernetes.namespace, kubernetes.serviceaccount.name);
         let bound = [&kubernetes.pod, &kubernetes.secret, &kubernetes.node].into_iter().flatten();
         let bound: String = bound.map(|bound| bound.uid.as_str()).collect();
-        let moment = now.0.to_be_bytes();
+        let timestamp = now.0.to_be_bytes();
         let seed =
-            [&issuer.0, &moment[..], subject.as_bytes(), bound.as_bytes(), audiences.join(" ").as_bytes()].concat();
+            [&issuer.0, &timestamp[..], subject.as_bytes(), bound.as_bytes(), audiences.join(" ").as_bytes()].concat();
         Self {
-            expires: life.map(|life| issued.saturating_add(seconds(life))),
+            expires: lifetime.map(|lifetime| issued.saturating_add(seconds(lifetime))),
             issued,
             issuer: ISSUER.to_owned(),
             id: Uid::derived(&[b"token", &seed]).to_string(),
@@ -171,9 +171,9 @@ impl Claims {
 
     /// Returns whether a kubelet could have issued this token for `projection`, at `now` or before.
     pub fn is_within(&self, projection: &ServiceAccountTokenProjection, now: Wall) -> bool {
-        let (audience, life) = audience_and_lifetime(projection);
+        let (audience, lifetime) = audience_and_lifetime(projection);
         // Counted from now, since the signer chooses `iat`.
-        let latest = (now + life + LEEWAY).0.div_euclid(1_000_000);
+        let latest = (now + lifetime + LEEWAY).0.div_euclid(1_000_000);
         self.audiences == [audience] && self.expires.is_some_and(|expires| expires <= latest)
     }
 
@@ -186,9 +186,9 @@ impl Claims {
 /// Returns the audience and lifetime that a projected volume requests.
 pub fn audience_and_lifetime(projection: &ServiceAccountTokenProjection) -> (String, Duration) {
     let audience = projection.audience.clone().filter(|a| !a.is_empty()).unwrap_or_else(|| ISSUER.to_owned());
-    let life =
+    let lifetime =
         projection.expiration_seconds.and_then(|s| u64::try_from(s).ok()).map_or(DEFAULT_LIFETIME, Duration::from_secs);
-    (audience, life.max(MIN_LIFETIME))
+    (audience, lifetime.max(MIN_LIFETIME))
 }
 
 /// Signs tokens with a member's key. Cheap to clone.
@@ -324,7 +324,7 @@ mod tests {
         Issuer::new(SigningKey::from_bytes(&[seed; 32]))
     }
 
-    fn claims(life: Option<Duration>) -> Claims {
+    fn claims(lifetime: Option<Duration>) -> Claims {
         let bound = |name: &str| BoundObject { name: name.into(), uid: format!("{name}-uid") };
         let kubernetes = KubernetesClaims {
             namespace: "shop".into(),
@@ -333,7 +333,7 @@ mod tests {
             secret: None,
             serviceaccount: bound("robot"),
         };
-        Claims::new(issuer(7).id(), kubernetes, vec![ISSUER.into()], NOW, life)
+        Claims::new(issuer(7).id(), kubernetes, vec![ISSUER.into()], NOW, lifetime)
     }
 
     fn later(seconds: u64) -> Wall {

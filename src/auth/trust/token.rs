@@ -117,7 +117,7 @@ impl Token {
     pub fn parse(text: &str) -> Result<Self, BadToken> {
         let word: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT_CHARS + 1).collect();
         let rest = word.strip_prefix(MARK).ok_or(BadToken::Foreign)?;
-        let is_narrow = rest.starts_with(RESTRICTED_VERSION);
+        let is_restricted = rest.starts_with(RESTRICTED_VERSION);
         let Some(rest) = rest.strip_prefix(VERSION).or_else(|| rest.strip_prefix(RESTRICTED_VERSION)) else {
             let digit = rest.chars().next().and_then(|c| c.to_digit(10)).ok_or(BadToken::Foreign)?;
             let version = u8::try_from(digit).map_err(|_| BadToken::Foreign)?;
@@ -129,7 +129,7 @@ impl Token {
             return Err(BadToken::Damaged);
         }
         let (body, signature) = split_end(bytes, SIGNATURE_BYTES)?;
-        let token = Self::of_body(body).filter(|token| token.is_restricted() == is_narrow).ok_or(BadToken::Damaged)?;
+        let token = Self::of_body(body).filter(|token| token.is_restricted() == is_restricted).ok_or(BadToken::Damaged)?;
         token.verify(body, signature)?;
         Ok(token)
     }

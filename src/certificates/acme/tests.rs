@@ -42,8 +42,8 @@ impl HttpClient for Server {
 }
 
 /// A fake event loop that commits every write.
-async fn store(mut door: Inbox, mut view: Snapshot) {
-    while let Some((request, answer)) = door.requests.recv().await {
+async fn store(mut inbox: Inbox, mut view: Snapshot) {
+    while let Some((request, reply)) = inbox.requests.recv().await {
         let (Change::Create { key, mut object } | Change::Update { key, mut object, .. }) = request.change else {
             continue;
         };
@@ -51,16 +51,16 @@ async fn store(mut door: Inbox, mut view: Snapshot) {
         let revision = view.revision().next();
         let entry = Arc::new(Entry::of(key.clone(), revision, &object));
         view.publish(&key, Some(Arc::clone(&entry)), revision);
-        door.snapshot.send_replace(view.clone());
-        drop(answer.send(Ok(Committed { entry, removed: false })));
+        inbox.snapshot.send_replace(view.clone());
+        drop(reply.send(Ok(Committed { entry, removed: false })));
     }
 }
 
 #[tokio::test]
 async fn an_account_is_reused_until_the_server_forgets_it() {
     let (view, server) = (Snapshot::starting_at(Default::default()), Server::default());
-    let (handle, door) = channel(view.clone());
-    tokio::spawn(store(door, view));
+    let (handle, inbox) = channel(view.clone());
+    tokio::spawn(store(inbox, view));
     let cert_issuer = CertIssuer { handle, node: "n1".into(), ca: Box::new(|| None), clock: || Wall(0) };
     for (is_reset, registrations) in [(false, 1), (false, 1), (true, 2), (false, 2)] {
         server.0.lock().unwrap().1 &= !is_reset;

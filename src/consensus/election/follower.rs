@@ -54,8 +54,8 @@ impl Election {
         self.apply_commit_index(commit);
         // Adopt a voter set only after the registers that were committed when it was chosen, including the voters'
         // membership records. Otherwise this node could restart with voters that it does not know.
-        let informed = commit == 0 || self.registers.seq(term) >= commit;
-        if informed && voters.id() > self.ballot.voters.id() {
+        let is_caught_up = commit == 0 || self.registers.seq(term) >= commit;
+        if is_caught_up && voters.id() > self.ballot.voters.id() {
             self.ballot.voters = voters;
             self.saver.ballot_changed();
         }
@@ -64,8 +64,8 @@ impl Election {
 
     /// Accepts register writes that follow without a gap. The first write of a term replaces the whole state.
     pub(super) fn on_write(&mut self, from: NodeId, term: Term, after: u64, upto: u64, registers: Registers) {
-        let numbered = |seq: u64| seq > after && seq <= upto;
-        let is_valid = registers.values().all(|register| register.stamp.term == term && numbered(register.stamp.seq));
+        let is_in_range = |seq: u64| seq > after && seq <= upto;
+        let is_valid = registers.values().all(|register| register.stamp.term == term && is_in_range(register.stamp.seq));
         if !is_valid || newest(&registers).seq != upto || !self.accept_leader(from, term) {
             return;
         }
@@ -86,8 +86,8 @@ impl Election {
         if commit == 0 || !own {
             return;
         }
-        if let Some(learnt) = self.registers.learn(commit) {
-            self.emit_committed(learnt);
+        if let Some(delta) = self.registers.learn(commit) {
+            self.emit_committed(delta);
         }
     }
 

@@ -116,10 +116,10 @@ impl Election {
 
     /// Returns the state of a voter, or `None` if the member now has another voter incarnation and so does not count.
     pub(super) fn voter<'a>(&self, leader: &'a Leader, voter: &NodeId) -> Option<&'a Peer> {
-        let seated = |peer: &&Peer| {
+        let is_same_incarnation = |peer: &&Peer| {
             peer.seat.is_none_or(|seat| seat == self.ballot.voters.seat(voter)) || !self.obeys(Rule::OwnSeat)
         };
-        leader.peers.get(voter).filter(seated)
+        leader.peers.get(voter).filter(is_same_incarnation)
     }
 
     /// Keeps exactly one peer entry for each member and voter.
@@ -161,9 +161,9 @@ impl Election {
         leader.seq = leader.base;
         leader.writes =
             (1..).zip(writes).map(|(seq, (key, register))| (seq, Write { key, register, proposal: None })).collect();
-        let answering: Vec<NodeId> =
+        let responsive: Vec<NodeId> =
             leader.peers.iter().filter(|(_, peer)| peer.held.is_some()).map(|(node, _)| *node).collect();
-        for node in answering {
+        for node in responsive {
             self.replicate_to(node);
         }
     }
@@ -248,8 +248,8 @@ impl Election {
     }
 
     pub(super) fn propose(&mut self, id: ProposalId, key: String, value: Vec<u8>) {
-        if let Err(undecided) = self.check_proposal(&key, &value) {
-            return self.emit(Output::Decided { id, result: Err(undecided) });
+        if let Err(error) = self.check_proposal(&key, &value) {
+            return self.emit(Output::Decided { id, result: Err(error) });
         }
         let RoleState::Leader(leader) = &mut self.state else { return };
         leader.seq += 1;
@@ -309,8 +309,8 @@ impl Election {
         }
         let known = Stamp { term: self.ballot.term, seq };
         let in_order = writes.values().map(|write| (&*write.key, &write.register));
-        let learnt = self.registers.commit_writes(known, in_order);
-        self.emit_committed(learnt);
+        let delta = self.registers.commit_writes(known, in_order);
+        self.emit_committed(delta);
         for id in writes.into_values().filter_map(|write| write.proposal) {
             self.emit(Output::Decided { id, result: Ok(()) });
         }
@@ -334,10 +334,10 @@ impl Election {
     pub(super) fn tick_leader(&mut self) {
         let timeout = self.election_timeout() + self.timing.election_timeout;
         let RoleState::Leader(leader) = &self.state else { return };
-        let heard = |voter: &NodeId| {
+        let has_responded = |voter: &NodeId| {
             *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.last_heard) <= timeout)
         };
-        if !self.ballot.voters.has_majority(heard) {
+        if !self.ballot.voters.has_majority(has_responded) {
             return self.step_down();
         }
         if self.now < leader.next_heartbeat {

@@ -104,13 +104,13 @@ impl Election {
     /// count as committed. A joining node has an empty `ballot` and follows until a leader makes it a voter. The ballot
     /// of the node that creates the cluster names it as the only voter.
     pub fn new(me: NodeId, seed: u64, timing: Timing, mut ballot: Ballot, registers: Registers) -> Self {
-        let holding = RegisterSet::of_disk(registers);
+        let register_set = RegisterSet::of_disk(registers);
         // A register stamped with a term proves participation in that term just as the hard state does.
-        if holding.stamp().term > ballot.term {
-            ballot.term = holding.stamp().term;
+        if register_set.stamp().term > ballot.term {
+            ballot.term = register_set.stamp().term;
             ballot.voted_for = None;
         }
-        let durable = Durable { term: ballot.term, voters: ballot.voters.id(), held: holding.stamp() };
+        let durable = Durable { term: ballot.term, voters: ballot.voters.id(), held: register_set.stamp() };
         Self {
             me,
             timing,
@@ -120,7 +120,7 @@ impl Election {
             timeout: AdaptiveTimeout::default(),
             reported_role: Role::Follower { term: ballot.term, leader: None },
             ballot,
-            registers: holding,
+            registers: register_set,
             capacity: MAX_ALL,
             state_sent: BTreeMap::new(),
             members: BTreeSet::new(),
@@ -255,11 +255,11 @@ impl Election {
             _ => {}
         }
         let (theirs, mine) = (message.term(), self.ballot.term);
-        let binding = !matches!(message, Message::PreVote { .. } | Message::PreVoted { .. });
+        let adopts_term = !matches!(message, Message::PreVote { .. } | Message::PreVoted { .. });
         if theirs < mine {
             return self.reject_stale(from, &message);
         }
-        if binding && theirs > mine {
+        if adopts_term && theirs > mine {
             self.adopt_term(theirs);
         }
         match message {
@@ -279,7 +279,7 @@ impl Election {
 
     /// Answers a request from an old term with the current one. Stale responses are dropped.
     fn reject_stale(&mut self, to: NodeId, message: &Message) {
-        let answers = matches!(
+        let is_response = matches!(
             message,
             Message::PreVoted { .. }
                 | Message::Voted { .. }
@@ -287,24 +287,24 @@ impl Election {
                 | Message::Held { .. }
                 | Message::Newer { .. }
         );
-        if answers {
+        if is_response {
             return;
         }
         // A node that only learns of the term can no longer vote in it, so a candidate requests its vote instead.
         let needs_vote = matches!(&self.state, RoleState::Candidate { granted, .. } if !granted.contains_key(&to));
         let term = self.ballot.term;
         let voters = &self.ballot.voters;
-        let answer = if needs_vote && voters.members.contains(&to) {
+        let response = if needs_vote && voters.members.contains(&to) {
             Message::Vote { term, voters: voters.clone() }
         } else {
             Message::Newer { term }
         };
-        self.send(to, answer);
+        self.send(to, response);
     }
 
     fn saved(&mut self, id: SaveId) {
-        let free = self.saver.saved(id);
-        self.out.extend(free);
+        let released = self.saver.saved(id);
+        self.out.extend(released);
         self.tally();
         self.advance();
     }
@@ -355,8 +355,8 @@ impl Election {
         if !self.obeys(Rule::SaveFirst) {
             return self.out.push(Output::Send { to, message });
         }
-        let free = self.saver.admit(to, message);
-        self.out.extend(free);
+        let released = self.saver.admit(to, message);
+        self.out.extend(released);
     }
 
     /// Sends a message to every other voter.

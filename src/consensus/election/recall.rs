@@ -56,11 +56,11 @@ impl Election {
     /// Returns whether the rollback check allows this node to vote: all other voters have responded, or the deadline
     /// has passed. A sole voter waits for all members, because they may have become voters.
     pub(super) fn has_recalled(&self) -> bool {
-        let heard = |node: &NodeId| *node == self.me || self.recall.responded.contains(node);
+        let has_responded = |node: &NodeId| *node == self.me || self.recall.responded.contains(node);
         let targets = if self.is_sole() { &self.members } else { &self.ballot.voters.members };
         !self.obeys(Rule::RecallFirst)
             || self.recall.deadline.is_some_and(|until| self.now >= until)
-            || targets.iter().all(heard)
+            || targets.iter().all(has_responded)
     }
 
     /// Sends the request to each reachable member that has not responded.
@@ -105,11 +105,11 @@ impl Election {
 
     pub(super) fn on_recall(&mut self, from: NodeId, held: Stamp) {
         let acked = self.peer_acks.get(&from).copied();
-        let lacks = self.ballot.voters.only(&from) && held < self.registers.stamp();
-        if lacks && !self.may_send_state(from) {
+        let is_behind = self.ballot.voters.only(&from) && held < self.registers.stamp();
+        if is_behind && !self.may_send_state(from) {
             return;
         }
-        let registers = if lacks { self.registers.all().clone() } else { Registers::new() };
+        let registers = if is_behind { self.registers.all().clone() } else { Registers::new() };
         self.send(from, Message::Recalled { term: self.ballot.term, acked, registers });
     }
 

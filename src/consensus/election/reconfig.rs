@@ -27,8 +27,8 @@ impl Election {
         }
         if let Some(leaving) = self.voter_to_remove(leader) {
             self.ballot.voters.remove(&leaving);
-        } else if let Some((coming, seat)) = self.voter_to_add(leader) {
-            self.ballot.voters.add(coming, seat);
+        } else if let Some((joining, seat)) = self.voter_to_add(leader) {
+            self.ballot.voters.add(joining, seat);
         } else {
             return;
         }
@@ -57,8 +57,8 @@ impl Election {
     fn voter_to_remove(&self, leader: &Leader) -> Option<NodeId> {
         let voters = &self.ballot.voters.members;
         let others = || voters.iter().filter(|voter| **voter != self.me).copied();
-        let left = |voter: &NodeId| leader.peers.contains_key(voter) && self.voter(leader, voter).is_none();
-        if let Some(gone) = others().find(|voter| !self.members.contains(voter) || left(voter)) {
+        let has_new_seat = |voter: &NodeId| leader.peers.contains_key(voter) && self.voter(leader, voter).is_none();
+        if let Some(gone) = others().find(|voter| !self.members.contains(voter) || has_new_seat(voter)) {
             return Some(gone);
         }
         let wanted = self.target_voter_count();

@@ -121,18 +121,18 @@ impl RegisterSet {
     /// Loads the output of [`RegisterSet::to_disk`], or the initial registers of a new node, which all count as
     /// committed.
     pub fn of_disk(disk: Registers) -> Self {
-        let mut holding = Self::default();
+        let mut set = Self::default();
         let mut pending = Registers::new();
         for (name, register) in disk {
             match name.strip_prefix(PENDING) {
                 Some(key) => pending.insert(key.to_owned(), register),
-                None => holding.committed.insert(name, register),
+                None => set.committed.insert(name, register),
             };
         }
-        holding.all = holding.committed.clone();
-        holding.all.extend(pending);
-        holding.stamp = newest(&holding.all);
-        holding
+        set.all = set.committed.clone();
+        set.all.extend(pending);
+        set.stamp = newest(&set.all);
+        set
     }
 
     /// Returns the registers to persist: committed ones under their own names, and the others under a prefix. A

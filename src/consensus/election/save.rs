@@ -128,10 +128,10 @@ impl Saver {
         }
         let Some(durable) = self.saving.take() else { return Vec::new() };
         self.durable = durable;
-        let (free, waiting) = std::mem::take(&mut self.waiting).into_iter().partition(|w| w.gate <= id.0);
+        let (released, waiting) = std::mem::take(&mut self.waiting).into_iter().partition(|w| w.gate <= id.0);
         self.waiting = waiting;
-        let free: VecDeque<Waiting> = free;
-        free.into_iter().map(|w| Output::Send { to: w.to, message: w.message }).collect()
+        let released: VecDeque<Waiting> = released;
+        released.into_iter().map(|w| Output::Send { to: w.to, message: w.message }).collect()
     }
 
     /// Drops all held-back messages.

@@ -85,9 +85,9 @@ impl AdaptiveTimeout {
     }
 
     /// Returns the election timeout, which is at least `min`.
-    pub fn get(&self, least: Duration) -> Duration {
+    pub fn get(&self, min: Duration) -> Duration {
         let [this, before] = self.longest;
-        least.max(this.max(before) * 3 / 2)
+        min.max(this.max(before) * 3 / 2)
     }
 }
 
@@ -103,60 +103,60 @@ mod tests {
 
     #[test]
     fn punctual_node_keeps_the_configured_timeout() {
-        let mut pace = AdaptiveTimeout::default();
+        let mut timeout = AdaptiveTimeout::default();
         for tick in 0..1_000 {
-            assert_eq!(pace.on_input(at(tick * 110)), Duration::ZERO);
-            pace.record_silence(at(tick * 110), Duration::from_millis(220));
+            assert_eq!(timeout.on_input(at(tick * 110)), Duration::ZERO);
+            timeout.record_silence(at(tick * 110), Duration::from_millis(220));
         }
-        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
+        assert_eq!(timeout.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 
     #[test]
     fn stall_is_discounted_and_remembered_for_an_hour() {
-        let mut pace = AdaptiveTimeout::default();
-        pace.on_input(at(0));
-        assert_eq!(pace.on_input(at(2_000)), Duration::from_millis(1_900));
-        assert_eq!(pace.get(MIN_TIMEOUT), Duration::from_secs(3));
+        let mut timeout = AdaptiveTimeout::default();
+        timeout.on_input(at(0));
+        assert_eq!(timeout.on_input(at(2_000)), Duration::from_millis(1_900));
+        assert_eq!(timeout.get(MIN_TIMEOUT), Duration::from_secs(3));
         let hour = 3_600_000;
         for millis in (2_100..2 * hour + 3_000).step_by(100) {
-            pace.on_input(at(millis));
-            pace.record_silence(at(millis), Duration::ZERO);
-            assert!(pace.get(MIN_TIMEOUT) > MIN_TIMEOUT || millis >= hour, "{millis}");
+            timeout.on_input(at(millis));
+            timeout.record_silence(at(millis), Duration::ZERO);
+            assert!(timeout.get(MIN_TIMEOUT) > MIN_TIMEOUT || millis >= hour, "{millis}");
         }
-        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
+        assert_eq!(timeout.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 
     #[test]
     fn partition_or_suspension_does_not_raise_the_timeout() {
-        let mut pace = AdaptiveTimeout::default();
-        pace.on_input(at(0));
-        assert_eq!(pace.on_input(at(60_000)), Duration::from_millis(59_900));
-        pace.record_silence(at(60_000), Duration::from_secs(9));
-        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
+        let mut timeout = AdaptiveTimeout::default();
+        timeout.on_input(at(0));
+        assert_eq!(timeout.on_input(at(60_000)), Duration::from_millis(59_900));
+        timeout.record_silence(at(60_000), Duration::from_secs(9));
+        assert_eq!(timeout.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 
     #[test]
     fn false_failover_raises_the_timeout() {
         let (slow, other) = (NodeId([1; 32]), NodeId([2; 32]));
-        let mut pace = AdaptiveTimeout::default();
-        pace.on_leader_timeout(at(330), slow, at(0));
-        pace.on_message(at(400), other);
-        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
-        pace.on_message(at(500), slow);
-        assert_eq!(pace.get(MIN_TIMEOUT), Duration::from_secs(3));
+        let mut timeout = AdaptiveTimeout::default();
+        timeout.on_leader_timeout(at(330), slow, at(0));
+        timeout.on_message(at(400), other);
+        assert_eq!(timeout.get(MIN_TIMEOUT), MIN_TIMEOUT);
+        timeout.on_message(at(500), slow);
+        assert_eq!(timeout.get(MIN_TIMEOUT), Duration::from_secs(3));
     }
 
     #[test]
     fn dead_absent_or_resigning_leader_does_not_raise_the_timeout() {
         let leader = NodeId([1; 32]);
-        let mut pace = AdaptiveTimeout::default();
-        pace.on_leader_timeout(at(330), leader, at(0));
-        pace.died(leader);
-        pace.on_message(at(500), leader);
-        pace.on_leader_timeout(at(1_330), leader, at(1_000));
-        pace.on_message(at(20_000), leader);
-        pace.on_leader_timeout(at(30_050), leader, at(30_000));
-        pace.on_message(at(30_100), leader);
-        assert_eq!(pace.get(MIN_TIMEOUT), MIN_TIMEOUT);
+        let mut timeout = AdaptiveTimeout::default();
+        timeout.on_leader_timeout(at(330), leader, at(0));
+        timeout.died(leader);
+        timeout.on_message(at(500), leader);
+        timeout.on_leader_timeout(at(1_330), leader, at(1_000));
+        timeout.on_message(at(20_000), leader);
+        timeout.on_leader_timeout(at(30_050), leader, at(30_000));
+        timeout.on_message(at(30_100), leader);
+        assert_eq!(timeout.get(MIN_TIMEOUT), MIN_TIMEOUT);
     }
 }

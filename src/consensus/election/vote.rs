@@ -75,9 +75,9 @@ impl Election {
     pub(super) fn request_votes(&mut self) {
         let RoleState::Candidate { granted, retry_at, .. } = &mut self.state else { return };
         *retry_at = self.now + RESEND_INTERVAL;
-        let silent: Vec<NodeId> =
+        let pending: Vec<NodeId> =
             self.ballot.voters.members.iter().filter(|v| **v != self.me && !granted.contains_key(v)).copied().collect();
-        for voter in silent {
+        for voter in pending {
             let request = Message::Vote { term: self.ballot.term, voters: self.ballot.voters.clone() };
             self.send(voter, request);
         }
@@ -92,8 +92,8 @@ impl Election {
         if term == before {
             self.on_rival();
         }
-        let fresh = term > before || !self.obeys(Rule::VoteOnce);
-        if term != self.ballot.term || !(again || fresh) || !self.may_vote(&from, voters) {
+        let is_new_term = term > before || !self.obeys(Rule::VoteOnce);
+        if term != self.ballot.term || !(again || is_new_term) || !self.may_vote(&from, voters) {
             return;
         }
         let RoleState::Follower(Follower { .. }) = &self.state else { return };
@@ -129,8 +129,8 @@ impl Election {
     }
 
     pub(super) fn on_voted(&mut self, from: NodeId, term: Term, held: Stamp, seat: u64) {
-        let seated = seat == self.ballot.voters.seat(&from) || !self.obeys(Rule::OwnSeat);
-        if term != self.ballot.term || held.term >= term || !seated {
+        let is_same_incarnation = seat == self.ballot.voters.seat(&from) || !self.obeys(Rule::OwnSeat);
+        if term != self.ballot.term || held.term >= term || !is_same_incarnation {
             return;
         }
         match &mut self.state {
@@ -158,8 +158,8 @@ impl Election {
     /// Handles a leadership transfer. Skips the pre-vote, which would fail because the other voters still hear the
     /// leader.
     pub(super) fn on_hand_over(&mut self, from: NodeId, term: Term) {
-        let led = matches!(&self.state, RoleState::Follower(follower) if follower.leader == Some(from));
-        if led && self.eligible && term == self.ballot.term && self.votes() && self.has_recalled() {
+        let is_from_leader = matches!(&self.state, RoleState::Follower(follower) if follower.leader == Some(from));
+        if is_from_leader && self.eligible && term == self.ballot.term && self.votes() && self.has_recalled() {
             self.campaign();
         }
     }

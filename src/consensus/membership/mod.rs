@@ -213,8 +213,8 @@ impl Membership {
 
     /// Returns a member's state. An unknown node is lost.
     pub fn state(&self, peer: &NodeId) -> State {
-        let few = self.peers.get(peer).map(|peer| peer.state);
-        few.or_else(|| self.swim.state(peer)).unwrap_or(State::Lost)
+        let direct = self.peers.get(peer).map(|peer| peer.state);
+        direct.or_else(|| self.swim.state(peer)).unwrap_or(State::Lost)
     }
 
     /// Shifts all deadlines if this node was stalled, so that the stall makes no member lost.
@@ -312,13 +312,13 @@ impl Membership {
     /// Switches to SWIM, carrying over the state known from direct probing.
     fn use_swim(&mut self, members: &BTreeSet<NodeId>) {
         let peers = std::mem::take(&mut self.peers);
-        let standing = |id: &NodeId| match peers.get(id).map(|peer| (peer, peer.silent_since())) {
+        let record_of = |id: &NodeId| match peers.get(id).map(|peer| (peer, peer.silent_since())) {
             Some((peer, Some(since))) if peer.state != State::Alive => {
                 MemberRecord::silent(self.me, peer.state, since, peer.refusal(), &self.config)
             }
             _ => MemberRecord::alive(),
         };
-        self.swim.set_members(members.iter().map(|id| (*id, standing(id))).collect());
+        self.swim.set_members(members.iter().map(|id| (*id, record_of(id))).collect());
     }
 
     fn tick(&mut self, now: Mono) -> Vec<Output> {

@@ -159,7 +159,7 @@ impl Swim {
 
     fn expire_probes(&mut self, now: Mono, out: &mut Vec<Output>) {
         let multiplier = 1 + self.health_score;
-        let (mut failed, mut lone) = (Vec::new(), false);
+        let (mut failed, mut helpers_were_silent) = (Vec::new(), false);
         for mut probe in std::mem::take(&mut self.probes) {
             match probe.indirect_sent {
                 None if now.since(probe.sent) >= ACK_TIMEOUT * multiplier => {
@@ -170,7 +170,7 @@ impl Swim {
                 }
                 Some(sent_at) if now.since(sent_at) >= INDIRECT_TIMEOUT * multiplier => {
                     // If the helpers are silent too, this node may be the one at fault.
-                    lone |= !probe.helpers.is_empty();
+                    helpers_were_silent |= !probe.helpers.is_empty();
                     failed.push(probe.peer);
                     continue;
                 }
@@ -178,7 +178,7 @@ impl Swim {
             }
             self.probes.push(probe);
         }
-        if lone {
+        if helpers_were_silent {
             self.degrade_health();
         }
         for peer in failed {
@@ -279,11 +279,11 @@ impl Swim {
                 stale.push(record.rumour(about));
                 continue;
             }
-            let was_well = record.is_unsuspected();
+            let was_unsuspected = record.is_unsuspected();
             if is_believed && record.merge(now, &rumour) {
                 out.extend(record.update_state(now, config).map(|state| Output::Changed { peer: about, state }));
                 // A worker can raise its own incarnation at will, and must not flood the cluster that way.
-                let is_redundant = is_from_worker && was_well;
+                let is_redundant = is_from_worker && was_unsuspected;
                 if !is_redundant && !self.workers.contains(&self.me) {
                     self.gossip(about, &[from], &mut out);
                 }
@@ -346,11 +346,11 @@ impl Swim {
     /// the newest.
     pub fn piggyback_for(&self, now: Mono, to: NodeId) -> Option<Output> {
         let records = self.records.iter();
-        let mut news: Vec<_> =
+        let mut updates: Vec<_> =
             records.filter_map(|(id, s)| s.gossip_time(now, PIGGYBACK_TTL).map(|at| (at, *id, s))).collect();
-        news.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
+        updates.sort_by_key(|(at, id, _)| (self.local_health && *id != to, std::cmp::Reverse(*at), *id));
         let own = self.refuted.filter(|at| now.since(*at) < PIGGYBACK_TTL).map(|_| self.own_rumour());
-        let rest = news.iter().map(|(_, id, record)| record.rumour(*id));
+        let rest = updates.iter().map(|(_, id, record)| record.rumour(*id));
         let rumours: Vec<Rumour> = own.into_iter().chain(rest).take(MAX_RUMOURS).collect();
         (!rumours.is_empty()).then(|| self.send_rumours(to, rumours))
     }

@@ -18,32 +18,32 @@ pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
         // Ignore Events: any worker can write one, with arbitrary uid and fields.
         return Vec::new();
     }
-    let mut wake = Triggers { view, keys: BTreeSet::new() };
+    let mut triggers = Triggers { view, keys: BTreeSet::new() };
     if let (Some(before), Some(after)) = (&event.old, &event.new)
         && before.uid != after.uid
     {
         // The object was deleted and another was created under the same name.
-        wake.handle_event(&WatchEvent { new: None, ..event.clone() });
-        wake.handle_event(&WatchEvent { old: None, ..event.clone() });
+        triggers.handle_event(&WatchEvent { new: None, ..event.clone() });
+        triggers.handle_event(&WatchEvent { old: None, ..event.clone() });
     } else {
-        wake.handle_event(event);
+        triggers.handle_event(event);
     }
-    wake.keys.into_iter().collect()
+    triggers.keys.into_iter().collect()
 }
 
 /// Returns the keys to reconcile for an existing object. Used to fill the queue at startup and on becoming leader.
 pub fn keys_for_entry(entry: &Entry, view: &Snapshot) -> impl Iterator<Item = (Controller, Key)> + use<> {
-    let mut wake = Triggers { view, keys: BTreeSet::new() };
-    wake.own(&entry.key);
+    let mut triggers = Triggers { view, keys: BTreeSet::new() };
+    triggers.own(&entry.key);
     for row in ROWS {
         if let Keys::Any(concerns) = row.keys
             && *entry.key.kind != kinds::EVENT
             && concerns(entry)
         {
-            wake.add(row.controller, &entry.key);
+            triggers.add(row.controller, &entry.key);
         }
     }
-    wake.keys.into_iter()
+    triggers.keys.into_iter()
 }
 
 /// Returns the keys that are reconciled even if their object is missing, since a missing object produces no watch

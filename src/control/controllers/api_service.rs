@@ -81,12 +81,12 @@ fn required_objects() -> [(Key, Value); 4] {
 /// cluster has only two or three.
 pub fn affected_keys(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let key = event.key();
-    let lacks =
+    let is_required_deleted =
         event.new.is_none() && [METRICS_READER, SETTINGS_READER, &adapter::account().name].contains(&&*key.name);
-    if !lacks && ![&kinds::SERVICE, &kinds::ENDPOINTS].contains(&key.kind) {
+    if !is_required_deleted && ![&kinds::SERVICE, &kinds::ENDPOINTS].contains(&key.kind) {
         return Vec::new();
     }
-    let behind = Server::Adapter(Key::new(&kinds::SERVICE, &*key.namespace, &*key.name));
+    let changed_adapter = Server::Adapter(Key::new(&kinds::SERVICE, &*key.namespace, &*key.name));
     let all = view.list(&kinds::API_SERVICE, None);
-    all.filter(|entry| lacks || adapter::server(&entry.value()) == behind).map(|entry| entry.key.clone()).collect()
+    all.filter(|entry| is_required_deleted || adapter::server(&entry.value()) == changed_adapter).map(|entry| entry.key.clone()).collect()
 }

@@ -37,7 +37,7 @@ pub fn reconcile_as_caretaker(controller: Controller, view: &Snapshot, key: &Key
     match row.caretaker {
         CaretakerPolicy::All => (row.reconcile)(view, key, now),
         CaretakerPolicy::Filtered(allowed) => (row.reconcile)(view, key, now).restrict(|change| allowed(view, change)),
-        CaretakerPolicy::Custom(look_after) => look_after(view, key, now),
+        CaretakerPolicy::Custom(custom_reconcile) => custom_reconcile(view, key, now),
         // The requeue delay still applies.
         CaretakerPolicy::Nothing => Plan { requeue: (row.reconcile)(view, key, now).requeue, ..Plan::default() },
     }

@@ -28,12 +28,12 @@ pub fn may_without_leader(_: &Snapshot, change: &Change) -> bool {
 /// Returns the CRDs that may have acquired names that another CRD has released.
 pub fn name_conflicts(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let names = |entry: &Entry| {
-        let heading = Definition::names_only(&entry.json)?;
-        Some((heading.resource_names().map(str::to_owned).collect::<Vec<_>>(), heading.kind, heading.list_kind))
+        let definition = Definition::names_only(&entry.json)?;
+        Some((definition.resource_names().map(str::to_owned).collect::<Vec<_>>(), definition.kind, definition.list_kind))
     };
-    let kept = |before: &Entry| event.new.as_ref().is_some_and(|after| names(before) == names(after));
+    let same_names = |before: &Entry| event.new.as_ref().is_some_and(|after| names(before) == names(after));
     match &event.old {
-        Some(before) if !kept(before) => crds_in_group(view, &before.key).map(|entry| entry.key.clone()).collect(),
+        Some(before) if !same_names(before) => crds_in_group(view, &before.key).map(|entry| entry.key.clone()).collect(),
         _ => Vec::new(),
     }
 }
@@ -57,9 +57,9 @@ fn crds_in_group<'a>(view: &'a Snapshot, key: &Key) -> impl Iterator<Item = &'a 
 }
 
 fn update_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
-    let headings =
+    let definitions =
         crds_in_group(view, &entry.key).filter_map(|e| Definition::names_only(&e.json)).map(std::sync::Arc::new);
-    let catalog = Catalog::of(headings);
+    let catalog = Catalog::of(definitions);
     let Some(own) = Definition::names_only(&entry.json) else { return Vec::new() };
     let object = entry.value();
     let wanted = custom::status(&object["spec"], &catalog.name_conflicts(&own), &now.wall.to_string());

@@ -126,14 +126,14 @@ fn expected_and_desired(
     pods: &[&Arc<Entry>],
 ) -> Result<(i32, i32), String> {
     match (&spec.max_unavailable, &spec.min_available) {
-        (Some(most), _) => {
+        (Some(max_unavailable), _) => {
             let expected = scale(view, pods)?;
-            Ok((expected, (expected - int_or_percent(most, expected)).max(0)))
+            Ok((expected, (expected - int_or_percent(max_unavailable, expected)).max(0)))
         }
-        (None, Some(IntOrString::Int(least))) => Ok((number(pods.len()), *least)),
-        (None, Some(least)) => {
+        (None, Some(IntOrString::Int(min_available))) => Ok((number(pods.len()), *min_available)),
+        (None, Some(min_available)) => {
             let expected = scale(view, pods)?;
-            Ok((expected, int_or_percent(least, expected)))
+            Ok((expected, int_or_percent(min_available, expected)))
         }
         (None, None) => Ok((number(pods.len()), 0)),
     }

@@ -19,12 +19,12 @@ const LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Encodes the first 16 bytes of `digest` as `count` uniformly distributed letters.
 pub fn letters(digest: &[u8], count: usize) -> String {
     let mut rest = digest.iter().take(16).fold(0_u128, |n, byte| (n << 8) | u128::from(*byte));
-    let mut spelt = String::with_capacity(count);
+    let mut encoded = String::with_capacity(count);
     for _ in 0..count {
-        spelt.push(char::from(LETTERS[(rest % 27) as usize]));
+        encoded.push(char::from(LETTERS[(rest % 27) as usize]));
         rest /= 27;
     }
-    spelt
+    encoded
 }
 
 /// Hashes a normalized pod template together with the owner's `collisionCount`.

@@ -120,8 +120,8 @@ impl Revisions {
         let template = object["spec"]["template"].clone();
         let (hash, key) = loop {
             let hash = hash(&template, self.collisions);
-            let kept: String = owner.key.name.chars().take(MAX_NAME_LEN - 1 - hash.len()).collect();
-            let key = Key::new(&kinds::CONTROLLER_REVISION, owner.key.namespace.clone(), format!("{kept}-{hash}"));
+            let prefix: String = owner.key.name.chars().take(MAX_NAME_LEN - 1 - hash.len()).collect();
+            let key = Key::new(&kinds::CONTROLLER_REVISION, owner.key.namespace.clone(), format!("{prefix}-{hash}"));
             if view.get(&key).is_none() {
                 break (hash, key);
             }

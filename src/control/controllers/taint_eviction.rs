@@ -52,8 +52,8 @@ fn evicts_pods(taint: &Taint) -> bool {
 /// Sets `timeAdded` on evicting taints, so that `tolerationSeconds` counts from the same time under any leader.
 fn with_time_added(mut node: Value, now: Wall) -> Value {
     for taint in node["spec"]["taints"].as_array_mut().into_iter().flatten() {
-        let ends = serde_json::from_value(taint.clone()).is_ok_and(|t| evicts_pods(&t));
-        if ends && taint["timeAdded"].is_null() {
+        let evicts = serde_json::from_value(taint.clone()).is_ok_and(|t| evicts_pods(&t));
+        if evicts && taint["timeAdded"].is_null() {
             taint["timeAdded"] = now.to_string().into();
         }
     }

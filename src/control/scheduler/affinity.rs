@@ -111,11 +111,11 @@ fn existing_anti_affinity_domains<'a>(view: &'a View, own: &IncomingPod) -> Doma
     let mut last = None;
     for (node, namespace, terms) in view.anti_affinity_pods(Some(&own.labels)) {
         for term in terms {
-            let known = last.filter(|(cached, _)| *cached == (namespace, term)).map(|(_, refuses)| refuses);
-            let refuses =
+            let known = last.filter(|(cached, _)| *cached == (namespace, term)).map(|(_, excludes)| excludes);
+            let excludes =
                 known.unwrap_or_else(|| Matcher::of(term, namespace).matches(view, &own.namespace, &own.labels));
-            last = Some(((namespace, term), refuses));
-            if refuses {
+            last = Some(((namespace, term), excludes));
+            if excludes {
                 domains.add(&term.topology_key, node);
             }
         }
@@ -128,14 +128,14 @@ fn existing_anti_affinity_domains<'a>(view: &'a View, own: &IncomingPod) -> Doma
 pub(super) fn preferences(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
     let own = IncomingPod::of(pod);
     let affinity = pod.spec.as_ref().and_then(|s| s.affinity.as_ref());
-    let like = affinity.and_then(|a| a.pod_affinity.as_ref());
-    let like = like.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
-    let dislike = affinity.and_then(|a| a.pod_anti_affinity.as_ref());
-    let dislike = dislike.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
-    let like = like.into_iter().flatten().map(|t| (i64::from(t.weight), &t.pod_affinity_term));
-    let dislike = dislike.into_iter().flatten().map(|t| (-i64::from(t.weight), &t.pod_affinity_term));
+    let preferred = affinity.and_then(|a| a.pod_affinity.as_ref());
+    let preferred = preferred.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
+    let avoided = affinity.and_then(|a| a.pod_anti_affinity.as_ref());
+    let avoided = avoided.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref());
+    let preferred = preferred.into_iter().flatten().map(|t| (i64::from(t.weight), &t.pod_affinity_term));
+    let avoided = avoided.into_iter().flatten().map(|t| (-i64::from(t.weight), &t.pod_affinity_term));
     let mut sums = vec![0; nodes.len()];
-    for (weight, term) in like.chain(dislike) {
+    for (weight, term) in preferred.chain(avoided) {
         let matcher = Matcher::of(term, &own.namespace);
         let mut counts: BTreeMap<&str, i64> = BTreeMap::new();
         for domain in matcher.matching_pods(view).filter_map(|(node, _)| node.label(&term.topology_key)) {

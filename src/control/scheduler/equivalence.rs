@@ -13,11 +13,11 @@ use super::view::View;
 pub fn equivalence_hash(view: &View, pod: &Pod) -> Option<u64> {
     let spec = pod.spec.as_ref()?;
     let affinity = spec.affinity.as_ref();
-    let minds_others = affinity.is_some_and(|a| a.pod_affinity.is_some() || a.pod_anti_affinity.is_some())
+    let depends_on_others = affinity.is_some_and(|a| a.pod_affinity.is_some() || a.pod_anti_affinity.is_some())
         || spec.topology_spread_constraints.iter().flatten().next().is_some()
         || spec.volumes.iter().flatten().any(|v| v.persistent_volume_claim.is_some() || v.ephemeral.is_some())
         || view.anti_affinity_pods(pod.metadata.labels.as_ref()).next().is_some();
-    if minds_others {
+    if depends_on_others {
         return None;
     }
     let node = (&spec.node_selector, affinity.and_then(|a| a.node_affinity.as_ref()), &spec.tolerations);

@@ -68,13 +68,13 @@ impl<'a> Filter<'a> {
 
     /// Checks the pod against the node and its usage, including resources reserved for nominated pods.
     fn shortages(&self, node: &NodeView) -> Vec<Misfit> {
-        let mut kept = self.reserved.iter().filter(|kept| kept.node == node.name).peekable();
+        let mut reservations = self.reserved.iter().filter(|reservations| reservations.node == node.name).peekable();
         let misfits = if node.is_open { PodRequirements::misfits_if_open } else { PodRequirements::misfits };
-        if kept.peek().is_none() {
+        if reservations.peek().is_none() {
             return misfits(&self.requirements, &node.node, &node.allocatable, &node.usage);
         }
         let mut usage = node.usage.clone();
-        kept.for_each(|kept| kept.add_to(&mut usage));
+        reservations.for_each(|reservations| reservations.add_to(&mut usage));
         misfits(&self.requirements, &node.node, &node.allocatable, &usage)
     }
 }

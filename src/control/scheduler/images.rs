@@ -22,16 +22,16 @@ pub(super) fn of_node(node: &Node) -> BTreeMap<String, i64> {
 /// Scores `nodes`. Each image is weighted by the fraction of nodes that have it, so that the first node to pull it does
 /// not attract all its pods.
 pub(super) fn scores(spec: &PodSpec, nodes: &[&NodeView]) -> Vec<i64> {
-    let (mut sums, mut most) = (vec![0; nodes.len()], 0);
+    let (mut sums, mut max_bytes) = (vec![0; nodes.len()], 0);
     for container in spec.init_containers.iter().flatten().chain(&spec.containers) {
         let name = short(container.image.as_deref().unwrap_or_default());
         let sizes: Vec<i64> = nodes.iter().map(|node| node.images.get(name).copied().unwrap_or_default()).collect();
         let (have, all) = sizes.iter().fold((0, 0), |(have, all), size| (have + i64::from(*size > 0), all + 1));
         sums.iter_mut().zip(sizes).for_each(|(sum, size)| *sum += size * have / all);
-        most += MAX_IMAGE_BYTES;
+        max_bytes += MAX_IMAGE_BYTES;
     }
     sums.into_iter()
-        .map(|sum| MAX_SCORE * (sum.min(most) - MIN_IMAGE_BYTES).max(0) / (most - MIN_IMAGE_BYTES))
+        .map(|sum| MAX_SCORE * (sum.min(max_bytes) - MIN_IMAGE_BYTES).max(0) / (max_bytes - MIN_IMAGE_BYTES))
         .collect()
 }
 

@@ -15,13 +15,13 @@ impl<T> Default for ByLabel<T> {
 }
 
 impl<T: Ord> ByLabel<T> {
-    pub fn add(&mut self, (name, value): (&str, &str), thing: T) {
-        self.0.entry(name.to_owned()).or_default().entry(value.to_owned()).or_default().insert(thing);
+    pub fn add(&mut self, (name, value): (&str, &str), item: T) {
+        self.0.entry(name.to_owned()).or_default().entry(value.to_owned()).or_default().insert(item);
     }
 
-    pub fn remove(&mut self, (name, value): (&str, &str), thing: &T) {
+    pub fn remove(&mut self, (name, value): (&str, &str), item: &T) {
         let Some(values) = self.0.get_mut(name) else { return };
-        if values.get_mut(value).is_some_and(|things| things.remove(thing) && things.is_empty()) {
+        if values.get_mut(value).is_some_and(|items| items.remove(item) && items.is_empty()) {
             values.remove(value);
         }
         if values.is_empty() {

@@ -54,8 +54,8 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
     let mut nodes = feasible(view, pod, &filter)?;
     filter.volumes.keep_best_for_move(&mut nodes);
     let scores = score::scores(view, pod, &nodes);
-    let most = scores.iter().max();
-    let best = nodes.iter().zip(&scores).filter(|(_, score)| Some(*score) == most).map(|(node, _)| &node.name);
+    let best_score = scores.iter().max();
+    let best = nodes.iter().zip(&scores).filter(|(_, score)| Some(*score) == best_score).map(|(node, _)| &node.name);
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     Ok(best.max_by_key(|name| tie_break(uid, name)).expect("there is a feasible node").clone())
 }

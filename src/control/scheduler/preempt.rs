@@ -183,33 +183,33 @@ impl RemovedPod {
 /// Selects a minimal set of victims on `node`. Returns the filter reasons if preemption would not help.
 fn select_victims(view: &mut View, pod: &Pod, node: &str) -> Result<Candidate, Vec<String>> {
     let others: Vec<Arc<Entry>> = view.preemptible(node, priority(pod)).cloned().collect();
-    let absent = others.into_iter().filter_map(|entry| {
+    let removed = others.into_iter().filter_map(|entry| {
         let placement = view.remove_pod(entry.uid)?;
         Some(RemovedPod { entry, placement, breaks_budget: false })
     });
-    let mut absent: Vec<RemovedPod> = absent.collect();
-    absent.sort_by_cached_key(RemovedPod::importance);
+    let mut removed: Vec<RemovedPod> = removed.collect();
+    removed.sort_by_cached_key(RemovedPod::importance);
     let why = misfits(view, pod, node);
     if !why.is_empty() {
-        absent.into_iter().for_each(|absent| view.restore(absent.entry.uid, absent.placement));
+        removed.into_iter().for_each(|removed| view.restore(removed.entry.uid, removed.placement));
         return Err(why.into_iter().map(normalize_reason).collect());
     }
-    charge_budgets(view, &mut absent);
-    absent.sort_by_key(|absent| (absent.is_terminating(), !absent.breaks_budget));
+    charge_budgets(view, &mut removed);
+    removed.sort_by_key(|removed| (removed.is_terminating(), !removed.breaks_budget));
     let mut gone = Vec::new();
-    for absent in absent {
-        let RemovedPod { entry, placement, .. } = &absent;
+    for removed in removed {
+        let RemovedPod { entry, placement, .. } = &removed;
         view.restore(entry.uid, placement.clone());
         if !misfits(view, pod, node).is_empty() {
             view.remove_pod(entry.uid);
-            gone.push(absent);
+            gone.push(removed);
         }
     }
-    gone.iter().for_each(|absent| view.restore(absent.entry.uid, absent.placement.clone()));
-    gone.retain(|absent| !absent.is_terminating());
+    gone.iter().for_each(|removed| view.restore(removed.entry.uid, removed.placement.clone()));
+    gone.retain(|removed| !removed.is_terminating());
     gone.sort_by_cached_key(RemovedPod::importance);
     let cost = cost(&gone);
-    Ok(Candidate { node: node.to_owned(), victims: gone.into_iter().map(|absent| absent.entry).collect(), cost })
+    Ok(Candidate { node: node.to_owned(), victims: gone.into_iter().map(|removed| removed.entry).collect(), cost })
 }
 
 fn misfits(view: &View, pod: &Pod, node: &str) -> Vec<String> {
@@ -222,9 +222,9 @@ fn normalize_reason(reason: String) -> String {
 }
 
 /// Marks the pods whose eviction would violate a disruption budget, assuming that the preceding pods are evicted too.
-fn charge_budgets(view: &View, absent: &mut [RemovedPod]) {
+fn charge_budgets(view: &View, removed: &mut [RemovedPod]) {
     let mut left: BTreeMap<Key, i32> = BTreeMap::new();
-    for pod in absent.iter_mut().filter(|pod| !pod.is_terminating()) {
+    for pod in removed.iter_mut().filter(|pod| !pod.is_terminating()) {
         for budget in view.budgets_of(&pod.entry) {
             let Some(PodDisruptionBudget { spec, status, .. }) = budget.typed() else { continue };
             let selector = spec.and_then(|spec| Selector::of_typed(&spec.selector?).ok());

@@ -23,18 +23,18 @@ pub fn misplaced(
     set: &Entry,
     back: &BTreeSet<String>,
 ) -> Option<(Arc<Entry>, String)> {
-    let (crowded, most) = view.siblings(set.uid).max_by_key(|(_, count)| *count).filter(|(_, most)| *most > 1)?;
+    let (crowded, max_count) = view.siblings(set.uid).max_by_key(|(_, count)| *count).filter(|(_, max_count)| *max_count > 1)?;
     let deployment = cluster.by_uid(set.controller?).filter(|owner| is_stable_deployment(owner))?;
-    let mut there = cluster.controlled_by(set.uid, &kinds::POD).filter(|pod| pod.node.as_deref() == Some(crowded));
-    let entry = there.find(|pod| may_move(view, pod))?;
-    let mut substitute: Pod = entry.typed()?;
-    substitute.spec.as_mut()?.node_name = None;
-    let to = super::schedule(view, &substitute).ok().filter(|node| back.contains(node))?;
+    let mut on_crowded = cluster.controlled_by(set.uid, &kinds::POD).filter(|pod| pod.node.as_deref() == Some(crowded));
+    let entry = on_crowded.find(|pod| may_move(view, pod))?;
+    let mut replacement: Pod = entry.typed()?;
+    replacement.spec.as_mut()?.node_name = None;
+    let to = super::schedule(view, &replacement).ok().filter(|node| back.contains(node))?;
     let has = view.siblings(set.uid).find(|(node, _)| *node == to).map_or(0, |(_, count)| count);
     let namespace = cluster.get(&Key::cluster(&kinds::NAMESPACE, &set.key.namespace))?;
     let node = cluster.get(&Key::cluster(&kinds::NODE, &to))?;
-    let agree = [deployment, namespace, node].into_iter().all(|entry| allows_rebalance(entry));
-    (super::is_waiting(&substitute) && has + 2 <= most && agree).then(|| (Arc::clone(entry), to))
+    let all_allow = [deployment, namespace, node].into_iter().all(|entry| allows_rebalance(entry));
+    (super::is_waiting(&replacement) && has + 2 <= max_count && all_allow).then(|| (Arc::clone(entry), to))
 }
 
 /// Returns whether `entry` is a Deployment whose replicas are all updated and available, and which tolerates one

@@ -39,14 +39,14 @@ pub(super) fn scores(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> {
 
 /// Normalizes from the minimum (0) to the maximum (100). All scores are 0 if the counts are equal.
 fn more_is_better(counts: &[i64]) -> Vec<i64> {
-    let (least, most) = bounds(counts);
-    counts.iter().map(|n| if most == least { 0 } else { (n - least) * MAX_SCORE / (most - least) }).collect()
+    let (lowest, highest) = bounds(counts);
+    counts.iter().map(|n| if highest == lowest { 0 } else { (n - lowest) * MAX_SCORE / (highest - lowest) }).collect()
 }
 
 /// Normalizes so that a count of zero gets the best score.
 fn less_is_better(counts: &[i64]) -> Vec<i64> {
-    let (_, most) = bounds(counts);
-    counts.iter().map(|n| if most == 0 { MAX_SCORE } else { (most - n) * MAX_SCORE / most }).collect()
+    let (_, highest) = bounds(counts);
+    counts.iter().map(|n| if highest == 0 { MAX_SCORE } else { (highest - n) * MAX_SCORE / highest }).collect()
 }
 
 fn bounds(counts: &[i64]) -> (i64, i64) {
@@ -105,10 +105,10 @@ fn apart_from_siblings(view: &View, pod: &Pod, nodes: &[&NodeView]) -> Vec<i64> 
             *zones.entry(zone).or_default() += count;
         }
     }
-    let most = zones.values().copied().max().unwrap_or_default();
+    let highest = zones.values().copied().max().unwrap_or_default();
     let in_zone = |node: &NodeView| node.zone.as_deref().map(|zone| zones[zone]);
     let scored = nodes.iter().zip(by_node).map(|(node, score)| match in_zone(node) {
-        Some(count) if most > 0 => (score + 2 * ((most - count) * MAX_SCORE / most)) / 3,
+        Some(count) if highest > 0 => (score + 2 * ((highest - count) * MAX_SCORE / highest)) / 3,
         _ => score,
     });
     scored.collect()

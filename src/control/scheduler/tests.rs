@@ -125,9 +125,9 @@ fn bound_pods_use_resources_until_deleted_or_finished() {
     let mut cluster = Cluster::of(1);
     cluster.bound("a", "n1", requesting("3"));
     assert!(cluster.place(requesting("2")).is_err());
-    let mut going = requesting("3");
-    going["metadata"] = json!({"deletionTimestamp": "2025-01-01T00:00:00Z"});
-    cluster.bound("a", "n1", going);
+    let mut terminating = requesting("3");
+    terminating["metadata"] = json!({"deletionTimestamp": "2025-01-01T00:00:00Z"});
+    cluster.bound("a", "n1", terminating);
     assert!(cluster.place(requesting("2")).is_err(), "a pod that is being deleted is still there");
     let mut finished = requesting("3");
     finished["status"] = json!({"phase": "Succeeded"});
@@ -231,8 +231,8 @@ fn replacements_spread_over_remaining_nodes() {
         }
         taint_n3(&mut cluster, lost());
         let missing = if doubled == "n3" { 2 } else { 1 };
-        let substitutes = (0..missing).map(|i| typed(&format!("sub-{i}"), owned_by("web")));
-        let mut placed = burst(&mut View::of(&cluster.snapshot), substitutes);
+        let replacements = (0..missing).map(|i| typed(&format!("sub-{i}"), owned_by("web")));
+        let mut placed = burst(&mut View::of(&cluster.snapshot), replacements);
         for node in ["n1", "n2", doubled].into_iter().filter(|n| *n != "n3") {
             *placed.entry(node.to_owned()).or_default() += 1;
         }
@@ -245,8 +245,8 @@ fn unreachable_or_rejoining_nodes_get_no_pods() {
     for key in ["node.kubernetes.io/unreachable", "skein.dev/returning"] {
         let mut cluster = Cluster::default();
         taint_n3(&mut cluster, json!([{"key": key, "effect": "NoSchedule"}]));
-        let words = format!("0/1 nodes are available: 1 node(s) had untolerated taint {{{key}: }}.");
-        assert_eq!(cluster.place(json!({})), Err(words));
+        let message = format!("0/1 nodes are available: 1 node(s) had untolerated taint {{{key}: }}.");
+        assert_eq!(cluster.place(json!({})), Err(message));
         cluster.node("n1", json!({}));
         assert_eq!(cluster.place(json!({})), Ok("n1".into()));
     }

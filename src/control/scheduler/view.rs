@@ -212,51 +212,51 @@ impl View {
 
     /// Removes a pod for a preemption dry run. Pass the result to [`View::restore`] to undo that.
     pub(super) fn remove_pod(&mut self, uid: Uid) -> Option<Placement> {
-        let lifted = self.remove_placement(uid)?;
+        let placement = self.remove_placement(uid)?;
         self.removed.insert(uid);
-        Some(lifted)
+        Some(placement)
     }
 
     /// Restores a pod removed by [`View::remove_pod`].
-    pub(super) fn restore(&mut self, uid: Uid, lifted: Placement) {
+    pub(super) fn restore(&mut self, uid: Uid, placement: Placement) {
         self.removed.remove(&uid);
-        self.add_placement(uid, lifted);
+        self.add_placement(uid, placement);
     }
 
     fn remove_placement(&mut self, uid: Uid) -> Option<Placement> {
-        let (node, taken) = self.placements.remove(&uid)?;
-        taken
+        let (node, info) = self.placements.remove(&uid)?;
+        info
             .anti_affinity
             .iter()
             .flat_map(index_labels)
             .for_each(|label| self.anti_affinity_index.remove(label, &uid));
-        if let Some(controller) = taken.controller {
+        if let Some(controller) = info.controller {
             self.count_sibling(controller, &node, -1);
         }
         if let Some(node) = self.nodes.get_mut(&node) {
-            node.usage.remove(&taken.requests);
-            node.scored.0 = node.scored.0.saturating_sub(taken.scored.0);
-            node.scored.1 = node.scored.1.saturating_sub(taken.scored.1);
-            node.update_pod_counts(&taken, false);
-            if !taken.ports.is_empty() {
+            node.usage.remove(&info.requests);
+            node.scored.0 = node.scored.0.saturating_sub(info.scored.0);
+            node.scored.1 = node.scored.1.saturating_sub(info.scored.1);
+            node.update_pod_counts(&info, false);
+            if !info.ports.is_empty() {
                 let left = self.cluster.on_node(&node.name).filter_map(|pod| self.placements.get(&pod.uid));
-                node.usage.host_ports = left.flat_map(|(_, taken)| taken.ports.iter().cloned()).collect();
+                node.usage.host_ports = left.flat_map(|(_, info)| info.ports.iter().cloned()).collect();
             }
         }
-        Some((node, taken))
+        Some((node, info))
     }
 
-    fn add_placement(&mut self, uid: Uid, (name, taken): Placement) {
+    fn add_placement(&mut self, uid: Uid, (name, info): Placement) {
         if let Some(node) = self.nodes.get_mut(&name) {
-            node.update_pod_counts(&taken, true);
-            node.usage.add(&taken.requests, &taken.ports);
-            node.scored = (node.scored.0.saturating_add(taken.scored.0), node.scored.1.saturating_add(taken.scored.1));
+            node.update_pod_counts(&info, true);
+            node.usage.add(&info.requests, &info.ports);
+            node.scored = (node.scored.0.saturating_add(info.scored.0), node.scored.1.saturating_add(info.scored.1));
         }
-        taken.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.anti_affinity_index.add(label, uid));
-        if let Some(controller) = taken.controller {
+        info.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.anti_affinity_index.add(label, uid));
+        if let Some(controller) = info.controller {
             self.count_sibling(controller, &name, 1);
         }
-        self.placements.insert(uid, (name, taken));
+        self.placements.insert(uid, (name, info));
     }
 
     fn count_sibling(&mut self, controller: Uid, node: &str, more: i64) {
@@ -287,8 +287,8 @@ impl View {
 
     /// Marks a preemption victim as terminating, before the snapshot shows it.
     pub fn assume_terminating(&mut self, pod: Uid) {
-        if let Some((node, taken)) = self.remove_placement(pod) {
-            self.add_placement(pod, (node, PodInfo { terminates_soon: true, ..taken }));
+        if let Some((node, info)) = self.remove_placement(pod) {
+            self.add_placement(pod, (node, PodInfo { terminates_soon: true, ..info }));
             self.stale.1.insert(pod);
         }
     }
@@ -303,8 +303,8 @@ impl View {
     /// Returns the pods on `node` that a pod of this `priority` could displace: those of lower priority and those
     /// already terminating.
     pub(super) fn preemptible<'a>(&'a self, node: &'a str, priority: i32) -> impl Iterator<Item = &'a Arc<Entry>> {
-        let goes = move |(_, taken): &Placement| taken.priority < priority || taken.terminates_soon;
-        self.cluster.on_node(node).filter(move |pod| self.placements.get(&pod.uid).is_some_and(goes))
+        let is_preemptible = move |(_, info): &Placement| info.priority < priority || info.terminates_soon;
+        self.cluster.on_node(node).filter(move |pod| self.placements.get(&pod.uid).is_some_and(is_preemptible))
     }
 
     /// Returns the disruption budgets that may cover `pod`.
@@ -345,7 +345,7 @@ impl View {
             ("cpu", node.scored.0.saturating_add(cpu), node.size.0),
             ("memory", node.scored.1.saturating_add(memory), node.size.1),
         ];
-        wanted.iter().filter(|(_, taken, all)| taken > all).map(|(name, ..)| format!("Insufficient {name}")).collect()
+        wanted.iter().filter(|(_, info, all)| info > all).map(|(name, ..)| format!("Insufficient {name}")).collect()
     }
 
     /// Returns the node called `name`.
@@ -390,8 +390,8 @@ impl View {
         labels: Option<&BTreeMap<String, String>>,
     ) -> impl Iterator<Item = (&NodeView, &str, &[PodAffinityTerm])> {
         pairs(labels).chain([ANY]).flat_map(|label| self.anti_affinity_index.with(label)).filter_map(|uid| {
-            let (node, taken) = self.placements.get(uid)?;
-            Some((self.nodes.get(node)?, &*taken.namespace, &*taken.anti_affinity))
+            let (node, info) = self.placements.get(uid)?;
+            Some((self.nodes.get(node)?, &*info.namespace, &*info.anti_affinity))
         })
     }
 
@@ -478,14 +478,14 @@ impl PodInfo {
             deletion_grace_period_seconds: i64,
         }
         let PartialPod { metadata, spec, status } = pod.typed()?;
-        let mut taken = Self::new(&pod.key.namespace, &spec, status.start_time.as_ref());
+        let mut info = Self::new(&pod.key.namespace, &spec, status.start_time.as_ref());
         if status.container_statuses.is_some() {
-            taken.requests = fit::requests_while_resized(&spec, &status);
+            info.requests = fit::requests_while_resized(&spec, &status);
         }
         Some(Self {
             controller: pod.controller.filter(|_| !pod.terminating),
             terminates_soon: pod.terminating && metadata.deletion_grace_period_seconds <= MAX_AWAITED_GRACE_SECS,
-            ..taken
+            ..info
         })
     }
 

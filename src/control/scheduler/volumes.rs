@@ -108,12 +108,12 @@ impl VolumeFilter {
     /// replicas, since only recent changes have to be transferred there.
     pub fn keep_best_for_move(&self, nodes: &mut Vec<&NodeView>) {
         let rank = |node: &NodeView| {
-            let there = || self.replicas.iter().filter(|copy| copy.node == node.name);
-            if there().any(|copy| copy.is_failing) {
+            let on_node = || self.replicas.iter().filter(|replica| replica.node == node.name);
+            if on_node().any(|replica| replica.is_failing) {
                 // All failing nodes rank the same, so that each gets a chance when the pod is rescheduled.
                 return None;
             }
-            Some(there().filter(|copy| copy.as_of.is_some() && !copy.is_missing).count())
+            Some(on_node().filter(|replica| replica.as_of.is_some() && !replica.is_missing).count())
         };
         let best = nodes.iter().map(|node| rank(node)).max();
         nodes.retain(|node| Some(rank(node)) == best);

@@ -91,16 +91,16 @@ fn every_crash(files: &MemoryFiles, run: &Run, what: &str, thorough: bool) -> us
     let names = files.unsynced_names().min(8) as u32;
     for mask in 0..1_u64 << names {
         for tail in tails(files.longest_tail(), thorough) {
-            let left = files.copy();
-            left.crash_with(mask, |_| tail);
-            check(&left, run, &format!("{what}, names {mask:b}, {tail:?}"));
+            let crashed = files.copy();
+            crashed.crash_with(mask, |_| tail);
+            check(&crashed, run, &format!("{what}, names {mask:b}, {tail:?}"));
             crashes += 1;
         }
     }
     // Also kill only the process, which keeps the page cache.
-    let left = files.copy();
-    left.repair();
-    check(&left, run, &format!("{what}, killed"));
+    let crashed = files.copy();
+    crashed.repair();
+    check(&crashed, run, &format!("{what}, killed"));
     crashes + 1
 }
 
@@ -115,12 +115,12 @@ fn operations() -> u64 {
 fn after_every_operation(failing: &[Option<u64>], step: usize, thorough: bool) -> usize {
     let (all, mut crashes) = (operations(), 0);
     for fails in failing {
-        for life in (fails.map_or(0, |f| f + 1)..=all + 6).step_by(step) {
+        for last_operation in (fails.map_or(0, |f| f + 1)..=all + 6).step_by(step) {
             let files = MemoryFiles::default();
             fails.iter().for_each(|number| files.fail_at(*number));
-            files.die_at(life);
+            files.die_at(last_operation);
             let run = workload(&files);
-            crashes += every_crash(&files, &run, &format!("operation {fails:?} fails, killed after {life}"), thorough);
+            crashes += every_crash(&files, &run, &format!("operation {fails:?} fails, killed after {last_operation}"), thorough);
         }
     }
     crashes
@@ -168,30 +168,30 @@ fn votes(files: &MemoryFiles) -> (u64, u64) {
 
 #[test]
 fn ballot_and_registers_survive_a_crash_after_every_operation() {
-    let whole = MemoryFiles::default();
-    votes(&whole);
-    let all = whole.operations();
+    let complete = MemoryFiles::default();
+    votes(&complete);
+    let all = complete.operations();
     let mut crashes = 0;
     for fails in (0..all).map(Some).chain([None]) {
-        for life in 0..=all + 6 {
+        for last_operation in 0..=all + 6 {
             let files = MemoryFiles::default();
             fails.iter().for_each(|number| files.fail_at(*number));
-            files.die_at(life);
+            files.die_at(last_operation);
             let (acknowledged, tried) = votes(&files);
             for mask in 0..1_u64 << files.unsynced_names().min(8) {
                 for tail in [Tail::Kept(0), Tail::Kept(9), Tail::Kept(1 << 20), Tail::Hole(16)] {
-                    let left = files.copy();
-                    left.crash_with(mask, |_| tail);
+                    let crashed = files.copy();
+                    crashed.crash_with(mask, |_| tail);
                     let read =
-                        |name: &str| checksummed::read::<u64>(&left, name).expect("is intact").unwrap_or_default();
+                        |name: &str| checksummed::read::<u64>(&crashed, name).expect("is intact").unwrap_or_default();
                     let (vote, registers) = (read("vote"), read("registers"));
-                    let what = format!("{fails:?} fails, killed after {life}, names {mask:b}, {tail:?}");
+                    let what = format!("{fails:?} fails, killed after {last_operation}, names {mask:b}, {tail:?}");
                     assert!(
                         (acknowledged..=tried).contains(&vote),
                         "{what}: vote {vote}, not {acknowledged}..={tried}"
                     );
                     assert!((acknowledged..=vote).contains(&registers), "{what}: registers {registers}, vote {vote}");
-                    assert!(left.list().expect("lists").len() <= 4, "{what}: leftover files");
+                    assert!(crashed.list().expect("lists").len() <= 4, "{what}: leftover files");
                     crashes += 1;
                 }
             }

@@ -137,9 +137,9 @@ fn any_damage_to_a_checksummed_file_is_detected() {
     checksummed::write(&mut files, "vote", &"hello").expect("writes");
     let length = files.read("vote").expect("is there").len();
     for keep in 0..length {
-        let cut = files.copy();
-        cut.truncate("vote", keep);
-        assert!(checksummed::read::<String>(&cut, "vote").is_err(), "cut to {keep}");
+        let truncated = files.copy();
+        truncated.truncate("vote", keep);
+        assert!(checksummed::read::<String>(&truncated, "vote").is_err(), "cut to {keep}");
         let flipped = files.copy();
         flipped.damage("vote", keep);
         assert!(checksummed::read::<String>(&flipped, "vote").is_err(), "flipped at {keep}");

@@ -242,13 +242,13 @@ fn finished_pod_releases_address_and_keeps_containers(driver: &mut dyn Driver) {
     }
     let finished = pod.plan.clone();
 
-    let mut heir = Pod::new(pod.driver, "heir");
-    heir.plan.address = finished.address;
-    heir.sandbox();
-    heir.start("web", 0, &Behaviour::Run);
-    heir.driver.restart_agent();
+    let mut successor = Pod::new(pod.driver, "heir");
+    successor.plan.address = finished.address;
+    successor.sandbox();
+    successor.start("web", 0, &Behaviour::Run);
+    successor.driver.restart_agent();
 
-    let mut pod = Pod::resume(heir.driver, &finished);
+    let mut pod = Pod::resume(successor.driver, &finished);
     let listed = pod.listed().expect("its containers are still there");
     assert_eq!((&listed.sandbox, listed.sandboxed), (&None, false));
     assert_eq!(

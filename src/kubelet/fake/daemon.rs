@@ -97,7 +97,7 @@ impl Daemon {
         }
         self.starts.push(start);
         let containers = &mut self.pod(pod).containers;
-        let beside = containers.iter().find(|c| c.listed.name == spec.name && c.is_running()).map(|c| c.listed.attempt);
+        let overlapping = containers.iter().find(|c| c.listed.name == spec.name && c.is_running()).map(|c| c.listed.attempt);
         containers.push(Container {
             listed: ListedContainer {
                 id: id.to_owned(),
@@ -113,7 +113,7 @@ impl Daemon {
             image: spec.image.clone(),
             mounts: spec.mounts.clone(),
         });
-        if let Some(other) = beside {
+        if let Some(other) = overlapping {
             self.overlaps.push(format!("{full} started beside attempt {other}"));
         }
     }

@@ -89,26 +89,26 @@ impl FakeRuntime {
         };
         queue.until = None;
         let (Some((pod, step)), hanging) = (queue.steps.front().cloned(), queue.hanging) else { return };
-        let must = matches!(
+        let must_succeed = matches!(
             step,
             PodStep::StopContainer { .. }
                 | PodStep::RemoveContainer { .. }
                 | PodStep::RemoveSandbox
                 | PodStep::RemovePod { .. }
         );
-        if !self.up && must {
+        if !self.up && must_succeed {
             let at = self.after(RETRY_INTERVAL);
             return self.schedule_at(at, Scheduled::Retry(uid));
         }
-        let cut_short = matches!(step, PodStep::PullImage { .. }) && self.queues[&uid].steps.len() > 1;
+        let cancelled = matches!(step, PodStep::PullImage { .. }) && self.queues[&uid].steps.len() > 1;
         let events = if hanging {
             self.relist();
             vec![failure(&step, "context deadline exceeded")]
         } else if !self.up && !matches!(step, PodStep::WriteVolumes(_)) {
             vec![failure(&step, NO_DAEMON)]
-        } else if cut_short {
+        } else if cancelled {
             vec![failure(&step, "the pull was cancelled because the pod is being removed")]
-        } else if !must && occurs(&mut self.rng, self.knobs.fail) {
+        } else if !must_succeed && occurs(&mut self.rng, self.knobs.fail) {
             self.count_fault("failed step");
             vec![failure(&step, "something went wrong")]
         } else {
@@ -266,13 +266,13 @@ impl FakeRuntime {
     /// Schedules the exit of containers whose awaited file has appeared.
     fn check_awaited_files(&mut self, pod: &PodRef) {
         let pod = self.daemon.pod(pod);
-        let come = |c: &&super::daemon::Container| match &c.life {
+        let file_matches = |c: &&super::daemon::Container| match &c.life {
             Life::AwaitFile { path, content } => {
                 c.is_running() && pod.file(&c.mounts, path) == Some(content.as_bytes())
             }
             _ => false,
         };
-        let ended: Vec<String> = pod.containers.iter().filter(come).map(|c| c.listed.id.clone()).collect();
+        let ended: Vec<String> = pod.containers.iter().filter(file_matches).map(|c| c.listed.id.clone()).collect();
         for id in ended {
             let at = self.after_latency(self.knobs.quick);
             self.schedule_at(at, Scheduled::Exit { id, code: 0, message: String::new() });

@@ -26,58 +26,58 @@ fn run_scenario(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut rng = StdRng::seed_from_u64(seed);
     // Raise the crash and duplicate rates: a late event of a dead run must not affect its successor.
     let duplicate_delay = Latency(Duration::from_millis(100), Duration::from_secs(20));
-    let mut drive = Harness::with_faults(seed, Knobs { crash: 150, vanish: 50, duplicate: 400, duplicate_delay, ..Knobs::faulty() });
-    drive.fake.set_image("far:1", Image { local: false, ..Image::default() });
+    let mut harness = Harness::with_faults(seed, Knobs { crash: 150, vanish: 50, duplicate: 400, duplicate_delay, ..Knobs::faulty() });
+    harness.fake.set_image("far:1", Image { local: false, ..Image::default() });
     let mut alive = Vec::new();
     let (mut down, mut lost) = (false, false);
     for n in 0..40 {
         match rng.random_range(0..10) {
             0..3 => {
                 let name = format!("pod-{n}");
-                drive.pod(&name, spec(n % 2 == 0));
+                harness.pod(&name, spec(n % 2 == 0));
                 alive.push(name);
             }
             3 if !alive.is_empty() => {
                 let name = alive.remove(rng.random_range(0..alive.len()));
-                if drive.view.get(&super::harness::key(&name)).is_some() {
-                    drive.delete(&name, 3);
+                if harness.view.get(&super::harness::key(&name)).is_some() {
+                    harness.delete(&name, 3);
                 }
             }
             4 if !alive.is_empty() => {
                 let name = alive.remove(rng.random_range(0..alive.len()));
-                drive.force_delete(&name);
+                harness.force_delete(&name);
             }
             5 => {
-                drive.kill_agent();
+                harness.kill_agent();
                 if rng.random_bool(0.3) {
-                    drive.revert_statuses();
+                    harness.revert_statuses();
                     lost = true;
                 }
-                drive.restart_agent(Duration::from_millis(rng.random_range(0..5_000)));
+                harness.restart_agent(Duration::from_millis(rng.random_range(0..5_000)));
             }
             6 if !down => {
-                drive.fake.stop_daemon(drive.now(), rng.random_bool(0.5));
+                harness.fake.stop_daemon(harness.now(), rng.random_bool(0.5));
                 down = true;
             }
             7 if down => {
-                drive.fake.start_daemon(drive.now());
+                harness.fake.start_daemon(harness.now());
                 down = false;
             }
-            _ => drive.save_statuses(),
+            _ => harness.save_statuses(),
         }
-        drive.run(Duration::from_millis(rng.random_range(0..10_000)));
-        addresses_are_unique(&drive);
+        harness.run(Duration::from_millis(rng.random_range(0..10_000)));
+        addresses_are_unique(&harness);
     }
-    heal(&mut drive);
-    assert_eq!(drive.fake.overlaps(), [""; 0], "seed {seed}");
+    heal(&mut harness);
+    assert_eq!(harness.fake.overlaps(), [""; 0], "seed {seed}");
     // An attempt that was recorded only in a lost status may be repeated.
-    assert!(lost || drive.fake.repeats().is_empty(), "seed {seed}: {:?}", drive.fake.repeats());
-    assert_converged(&mut drive, &alive, seed);
-    drive.fake.faults().clone()
+    assert!(lost || harness.fake.repeats().is_empty(), "seed {seed}: {:?}", harness.fake.repeats());
+    assert_converged(&mut harness, &alive, seed);
+    harness.fake.faults().clone()
 }
 
-fn addresses_are_unique(drive: &Harness) {
-    let listed = drive.fake.listed();
+fn addresses_are_unique(harness: &Harness) {
+    let listed = harness.fake.listed();
     let mut addresses: Vec<_> = listed.iter().filter_map(|p| p.sandbox.as_ref()?.address).collect();
     let all = addresses.len();
     addresses.sort();
@@ -85,40 +85,40 @@ fn addresses_are_unique(drive: &Harness) {
     assert_eq!(addresses.len(), all, "an address was allocated twice: {listed:?}");
 }
 
-fn heal(drive: &mut Harness) {
-    drive.fake.start_daemon(drive.now());
-    drive.fake.set_knobs(Knobs::default());
+fn heal(harness: &mut Harness) {
+    harness.fake.start_daemon(harness.now());
+    harness.fake.set_knobs(Knobs::default());
     // Long enough for late crashes, hanging calls and the longest backoffs.
-    drive.secs(1_500);
+    harness.secs(1_500);
 }
 
-fn assert_converged(drive: &mut Harness, alive: &[String], seed: u64) {
+fn assert_converged(harness: &mut Harness, alive: &[String], seed: u64) {
     for name in alive {
-        let status = drive.status(name);
+        let status = harness.status(name);
         assert_eq!(status["phase"], "Running", "seed {seed} {name}: {status:#}");
-        assert_eq!(drive.condition(name, "Ready")["status"], "True", "seed {seed} {name}: {status:#}");
+        assert_eq!(harness.condition(name, "Ready")["status"], "True", "seed {seed} {name}: {status:#}");
     }
-    for pod in drive.fake.listed() {
+    for pod in harness.fake.listed() {
         assert!(pod.sandbox.is_some(), "seed {seed}: {pod:#?}");
-        let statuses = drive.status(&pod.pod.name);
+        let statuses = harness.status(&pod.pod.name);
         for status in ["containerStatuses", "initContainerStatuses"].map(|list| statuses[list].as_array().cloned()) {
             for status in status.into_iter().flatten() {
-                let shown = status["containerID"].as_str().unwrap_or_default().trim_start_matches("docker://");
+                let published_id = status["containerID"].as_str().unwrap_or_default().trim_start_matches("docker://");
                 let alive = |c: &ListedContainer| matches!(c.state, ContainerState::Running { .. });
-                let found = pod.containers.iter().find(|c| c.id == shown && alive(c));
+                let found = pod.containers.iter().find(|c| c.id == published_id && alive(c));
                 assert!(found.is_some(), "seed {seed}: {status:#} is not there: {pod:#?}");
             }
         }
     }
-    let mut listed: Vec<String> = drive.fake.listed().into_iter().map(|p| p.pod.name).collect();
+    let mut listed: Vec<String> = harness.fake.listed().into_iter().map(|p| p.pod.name).collect();
     let mut expected = alive.to_vec();
     listed.sort();
     expected.sort();
     assert_eq!(listed, expected, "seed {seed}: exactly the desired pods run");
-    drive.clear();
-    drive.secs(600);
-    let steps: Vec<&PodStep> = drive.steps();
-    assert_eq!((steps.len(), drive.statuses.len()), (0, 0), "seed {seed}: not quiet: {steps:?}");
+    harness.clear();
+    harness.secs(600);
+    let steps: Vec<&PodStep> = harness.steps();
+    assert_eq!((steps.len(), harness.statuses.len()), (0, 0), "seed {seed}: not quiet: {steps:?}");
 }
 
 #[test]
@@ -145,15 +145,15 @@ fn converges_after_random_faults() {
 
 #[test]
 fn same_seed_is_deterministic() {
-    let course = |seed| {
-        let mut drive = Harness::with_faults(seed, Knobs::faulty());
+    let trace = |seed| {
+        let mut harness = Harness::with_faults(seed, Knobs::faulty());
         for n in 0..5 {
-            drive.pod(&format!("pod-{n}"), spec(true));
-            drive.secs(20);
+            harness.pod(&format!("pod-{n}"), spec(true));
+            harness.secs(20);
         }
-        drive.restart_agent(Duration::from_secs(1));
-        drive.secs(60);
-        (drive.actions, drive.statuses, drive.notes)
+        harness.restart_agent(Duration::from_secs(1));
+        harness.secs(60);
+        (harness.actions, harness.statuses, harness.notes)
     };
-    assert_eq!(course(3), course(3));
+    assert_eq!(trace(3), trace(3));
 }

@@ -46,7 +46,7 @@ impl Harness {
         let mut fake = FakeRuntime::new(seed, knobs);
         fake.set_image("web:1", Image::default());
         fake.set_image("web:2", Image::default());
-        let mut drive = Self {
+        let mut harness = Self {
             kubelet: Kubelet::new(world::config()),
             fake,
             view: world::view(&[]),
@@ -61,8 +61,8 @@ impl Harness {
             dead: false,
             saved: BTreeMap::new(),
         };
-        drive.handle(Input::Changed);
-        drive
+        harness.handle(Input::Changed);
+        harness
     }
 
     pub fn now(&self) -> Now {
@@ -122,8 +122,8 @@ impl Harness {
                 self.fake.act(self.now(), action);
                 false
             }
-            Output::Host(volume_action) => {
-                self.host_actions.push(volume_action);
+            Output::Host(host_action) => {
+                self.host_actions.push(host_action);
                 false
             }
             Output::Note(note) => {

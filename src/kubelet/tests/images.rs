@@ -15,31 +15,31 @@ fn absent(error: Option<&str>) -> Image {
 
 #[test]
 fn absent_image_is_pulled_and_pulling_event_comes_first() {
-    let mut drive = Harness::new();
-    drive.fake.set_image("web:1", absent(None));
-    drive.pod("web", web());
-    drive.run(Duration::from_millis(700));
-    assert_eq!(drive.events("web"), ["Pulling: Pulling image \"web:1\""]);
-    drive.secs(3);
+    let mut harness = Harness::new();
+    harness.fake.set_image("web:1", absent(None));
+    harness.pod("web", web());
+    harness.run(Duration::from_millis(700));
+    assert_eq!(harness.events("web"), ["Pulling: Pulling image \"web:1\""]);
+    harness.secs(3);
     let pulled =
         "Pulled: Successfully pulled image \"web:1\" in 1.2s (1.2s including waiting). Image size: 10600000 bytes.";
-    assert_eq!(drive.events("web")[1], pulled);
-    assert_eq!(drive.status("web")["phase"], "Running");
+    assert_eq!(harness.events("web")[1], pulled);
+    assert_eq!(harness.status("web")["phase"], "Running");
 }
 
 #[test]
 fn failed_pull_is_retried_with_backoff() {
-    let mut drive = Harness::new();
-    drive.fake.set_image("web:1", absent(Some("manifest unknown")));
-    drive.pod("web", web());
-    drive.secs(3);
-    let waiting = |drive: &Harness| drive.container("web")["state"]["waiting"].clone();
-    assert_eq!(waiting(&drive), json!({"reason": "ErrImagePull", "message": "manifest unknown"}));
-    drive.secs(4);
+    let mut harness = Harness::new();
+    harness.fake.set_image("web:1", absent(Some("manifest unknown")));
+    harness.pod("web", web());
+    harness.secs(3);
+    let waiting = |harness: &Harness| harness.container("web")["state"]["waiting"].clone();
+    assert_eq!(waiting(&harness), json!({"reason": "ErrImagePull", "message": "manifest unknown"}));
+    harness.secs(4);
     let message = "Back-off pulling image \"web:1\": ErrImagePull: manifest unknown";
-    assert_eq!(waiting(&drive), json!({"reason": "ImagePullBackOff", "message": message}));
+    assert_eq!(waiting(&harness), json!({"reason": "ImagePullBackOff", "message": message}));
     assert_eq!(
-        drive.events("web"),
+        harness.events("web"),
         [
             "Pulling: Pulling image \"web:1\"",
             "Failed: Failed to pull image \"web:1\": manifest unknown",
@@ -48,8 +48,8 @@ fn failed_pull_is_retried_with_backoff() {
             "Failed: Error: ImagePullBackOff",
         ]
     );
-    drive.secs(600);
-    let pulls: Vec<u64> = drive
+    harness.secs(600);
+    let pulls: Vec<u64> = harness
         .actions
         .iter()
         .filter(|(_, a)| matches!(a.step, PodStep::PullImage { never: false, .. }))
@@ -60,21 +60,21 @@ fn failed_pull_is_retried_with_backoff() {
         assert!((expected..=expected + 1).contains(gap), "{gaps:?}");
     }
     assert!(gaps.len() >= 5);
-    drive.fake.set_image("web:1", Image::default());
-    drive.secs(310);
-    assert_eq!(drive.status("web")["phase"], "Running");
+    harness.fake.set_image("web:1", Image::default());
+    harness.secs(310);
+    assert_eq!(harness.status("web")["phase"], "Running");
 }
 
 #[test]
 fn changed_image_is_tried_immediately() {
-    let mut drive = Harness::new();
-    drive.fake.set_image("web:1", absent(Some("manifest unknown")));
-    drive.pod("web", web());
-    drive.secs(100);
-    drive.edit("web", |pod| pod["spec"]["containers"][0]["image"] = json!("web:2"));
-    drive.secs(2);
-    assert_eq!(drive.status("web")["phase"], "Running");
-    assert_eq!(drive.container("web")["restartCount"], 0);
+    let mut harness = Harness::new();
+    harness.fake.set_image("web:1", absent(Some("manifest unknown")));
+    harness.pod("web", web());
+    harness.secs(100);
+    harness.edit("web", |pod| pod["spec"]["containers"][0]["image"] = json!("web:2"));
+    harness.secs(2);
+    assert_eq!(harness.status("web")["phase"], "Running");
+    assert_eq!(harness.container("web")["restartCount"], 0);
 }
 
 #[test]
@@ -88,65 +88,65 @@ fn never_policy_and_invalid_name_are_reported() {
             "Failed to apply default image tag \"NO/Image:1:\": couldn't parse image name \"NO/Image:1:\": invalid reference format",
         ),
     ] {
-        let mut drive = Harness::new();
-        drive.pod("web", json!({"containers": [{"name": "web", "image": image, "imagePullPolicy": policy}]}));
-        drive.secs(5);
-        let waiting = drive.container("web")["state"]["waiting"].clone();
+        let mut harness = Harness::new();
+        harness.pod("web", json!({"containers": [{"name": "web", "image": image, "imagePullPolicy": policy}]}));
+        harness.secs(5);
+        let waiting = harness.container("web")["state"]["waiting"].clone();
         assert_eq!(waiting, json!({"reason": reason, "message": message}));
-        assert!(drive.events("web").contains(&format!("Failed: Error: {reason}")), "{:?}", drive.events("web"));
+        assert!(harness.events("web").contains(&format!("Failed: Error: {reason}")), "{:?}", harness.events("web"));
     }
 }
 
 #[test]
 fn always_policy_pulls_a_local_image() {
-    let mut drive = Harness::new();
-    drive.pod("web", json!({"containers": [{"name": "web", "image": "web:1", "imagePullPolicy": "Always"}]}));
-    drive.secs(3);
-    assert!(drive.events("web")[1].starts_with("Pulled: Successfully pulled image"), "{:?}", drive.events("web"));
+    let mut harness = Harness::new();
+    harness.pod("web", json!({"containers": [{"name": "web", "image": "web:1", "imagePullPolicy": "Always"}]}));
+    harness.secs(3);
+    assert!(harness.events("web")[1].starts_with("Pulled: Successfully pulled image"), "{:?}", harness.events("web"));
 }
 
 #[test]
 fn start_failure_is_reported_as_start_error() {
-    let mut drive = Harness::new();
-    drive.fake.set_image("web:1", Image { life: Life::Missing, ..Image::default() });
-    drive.pod("web", web());
-    drive.secs(4);
-    let web = drive.container("web");
+    let mut harness = Harness::new();
+    harness.fake.set_image("web:1", Image { life: Life::Missing, ..Image::default() });
+    harness.pod("web", web());
+    harness.secs(4);
+    let web = harness.container("web");
     assert_eq!(web["state"]["waiting"]["reason"], "CrashLoopBackOff");
     let last = &web["lastState"]["terminated"];
     assert_eq!((&last["exitCode"], &last["reason"]), (&json!(128), &json!("StartError")));
     assert_eq!(last["message"], "exec: no such file or directory");
-    assert!(drive.events("web").contains(&"Failed: Error: exec: no such file or directory".to_owned()));
-    drive.secs(60);
-    assert!(drive.container("web")["restartCount"].as_i64().unwrap() >= 3);
+    assert!(harness.events("web").contains(&"Failed: Error: exec: no such file or directory".to_owned()));
+    harness.secs(60);
+    assert!(harness.container("web")["restartCount"].as_i64().unwrap() >= 3);
 }
 
 #[test]
 fn deleted_pod_does_not_wait_for_its_pull() {
-    let mut drive = Harness::new();
-    drive.fake.set_image("web:1", absent(None));
-    drive.pod("web", web());
-    drive.run(Duration::from_millis(700));
-    drive.delete("web", 30);
-    drive.run(Duration::from_millis(200));
-    assert_eq!(drive.finished, ["web"]);
+    let mut harness = Harness::new();
+    harness.fake.set_image("web:1", absent(None));
+    harness.pod("web", web());
+    harness.run(Duration::from_millis(700));
+    harness.delete("web", 30);
+    harness.run(Duration::from_millis(200));
+    assert_eq!(harness.finished, ["web"]);
 }
 
 #[test]
 fn run_as_non_root_waits_for_a_non_root_image() {
-    let mut drive = Harness::new();
-    drive.pod(
+    let mut harness = Harness::new();
+    harness.pod(
         "web",
         json!({"containers": [{"name": "web", "image": "web:1", "securityContext": {"runAsNonRoot": true}}]}),
     );
-    drive.secs(3);
-    let waiting = drive.container("web")["state"]["waiting"].clone();
+    harness.secs(3);
+    let waiting = harness.container("web")["state"]["waiting"].clone();
     assert_eq!(waiting["reason"], "CreateContainerConfigError");
     let message = waiting["message"].as_str().unwrap();
     assert!(message.starts_with("container has runAsNonRoot and image will run as root (pod: \"web_default("));
-    assert!(drive.events("web").contains(&format!("Failed: Error: {message}")), "{:?}", drive.events("web"));
-    assert_eq!(drive.fake.starts().len(), 0);
-    drive.fake.set_image("web:1", Image { user: Some("1000".into()), ..Image::default() });
-    drive.secs(30);
-    assert_eq!(drive.status("web")["phase"], "Running");
+    assert!(harness.events("web").contains(&format!("Failed: Error: {message}")), "{:?}", harness.events("web"));
+    assert_eq!(harness.fake.starts().len(), 0);
+    harness.fake.set_image("web:1", Image { user: Some("1000".into()), ..Image::default() });
+    harness.secs(30);
+    assert_eq!(harness.status("web")["phase"], "Running");
 }

@@ -19,26 +19,26 @@ fn exits(after_secs: u64, code: i32) -> Image {
 
 #[test]
 fn running_pod_has_upstream_status_and_events() {
-    let mut drive = Harness::new();
-    drive.pod("web", web());
-    drive.secs(2);
+    let mut harness = Harness::new();
+    harness.pod("web", web());
+    harness.secs(2);
     assert_eq!(
-        drive.events("web"),
+        harness.events("web"),
         [
             "Pulled: Container image \"web:1\" already present on machine",
             "Created: Created container: web",
             "Started: Started container web",
         ]
     );
-    assert!(drive.notes.iter().all(|(_, n)| n.field_path == "spec.containers{web}" && n.component == "kubelet"));
-    let status = drive.status("web");
+    assert!(harness.notes.iter().all(|(_, n)| n.field_path == "spec.containers{web}" && n.component == "kubelet"));
+    let status = harness.status("web");
     assert_eq!((&status["phase"], &status["qosClass"]), (&json!("Running"), &json!("BestEffort")));
     assert_eq!((&status["podIP"], &status["podIPs"]), (&json!("10.240.1.2"), &json!([{"ip": "10.240.1.2"}])));
     assert_eq!((&status["hostIP"], &status["hostIPs"]), (&json!("192.0.2.1"), &json!([{"ip": "192.0.2.1"}])));
     for condition in ["PodReadyToStartContainers", "Initialized", "Ready", "ContainersReady", "PodScheduled"] {
-        assert_eq!(drive.condition("web", condition)["status"], "True", "{condition}");
+        assert_eq!(harness.condition("web", condition)["status"], "True", "{condition}");
     }
-    let web = drive.container("web");
+    let web = harness.container("web");
     assert_eq!((&web["ready"], &web["started"], &web["restartCount"]), (&json!(true), &json!(true), &json!(0)));
     assert_eq!((&web["image"], &web["imageID"]), (&json!("web:1"), &json!("sha256:web:1")));
     assert!(web["containerID"].as_str().unwrap().starts_with("docker://"));
@@ -47,13 +47,13 @@ fn running_pod_has_upstream_status_and_events() {
 
 #[test]
 fn a_pod_waits_as_container_creating() {
-    let mut drive = Harness::new();
-    drive.secs(1);
-    drive.pod("web", web());
-    let status = drive.status("web");
+    let mut harness = Harness::new();
+    harness.secs(1);
+    harness.pod("web", web());
+    let status = harness.status("web");
     assert_eq!(status["phase"], "Pending");
-    assert_eq!(drive.container("web")["state"], json!({"waiting": {"reason": "ContainerCreating"}}));
-    let ready = drive.condition("web", "Ready");
+    assert_eq!(harness.container("web")["state"], json!({"waiting": {"reason": "ContainerCreating"}}));
+    let ready = harness.condition("web", "Ready");
     assert_eq!((&ready["status"], &ready["reason"]), (&json!("False"), &json!("ContainersNotReady")));
     assert_eq!(ready["message"], "containers with unready status: [web]");
     assert!(status["podIP"].is_null());
@@ -61,24 +61,24 @@ fn a_pod_waits_as_container_creating() {
 
 #[test]
 fn an_idle_node_writes_and_does_nothing() {
-    let mut drive = Harness::new();
+    let mut harness = Harness::new();
     for n in 0..30 {
-        drive.pod(&format!("web-{n}"), web());
+        harness.pod(&format!("web-{n}"), web());
     }
-    drive.secs(30);
-    assert!((0..30).all(|n| drive.status(&format!("web-{n}"))["phase"] == "Running"));
-    drive.clear();
-    drive.secs(1200);
-    assert_eq!((drive.actions.len(), drive.statuses.len(), drive.notes.len(), drive.node.len()), (0, 0, 0, 0));
+    harness.secs(30);
+    assert!((0..30).all(|n| harness.status(&format!("web-{n}"))["phase"] == "Running"));
+    harness.clear();
+    harness.secs(1200);
+    assert_eq!((harness.actions.len(), harness.statuses.len(), harness.notes.len(), harness.node.len()), (0, 0, 0, 0));
 }
 
 #[test]
 fn crashing_container_is_restarted_with_backoff() {
-    let mut drive = Harness::new();
-    drive.fake.set_image("web:1", exits(1, 3));
-    drive.pod("web", web());
-    drive.secs(12);
-    let web = drive.container("web");
+    let mut harness = Harness::new();
+    harness.fake.set_image("web:1", exits(1, 3));
+    harness.pod("web", web());
+    harness.secs(12);
+    let web = harness.container("web");
     assert_eq!((&web["restartCount"], &web["ready"]), (&json!(1), &json!(false)));
     assert_eq!(web["state"]["waiting"]["reason"], "CrashLoopBackOff");
     let uid = super::world::uid(&super::harness::key("web"));
@@ -86,17 +86,17 @@ fn crashing_container_is_restarted_with_backoff() {
     assert_eq!(web["state"]["waiting"]["message"], message);
     let last = &web["lastState"]["terminated"];
     assert_eq!((&last["exitCode"], &last["reason"], &last["message"]), (&json!(3), &json!("Error"), &json!("bye")));
-    assert_eq!(drive.status("web")["phase"], "Running");
-    drive.secs(1000);
-    let gaps: Vec<u64> = drive.starts().windows(2).map(|w| w[1] - w[0]).collect();
+    assert_eq!(harness.status("web")["phase"], "Running");
+    harness.secs(1000);
+    let gaps: Vec<u64> = harness.starts().windows(2).map(|w| w[1] - w[0]).collect();
     for (gap, expected) in gaps.iter().zip([1, 11, 21, 41, 81, 161, 301]) {
         assert!((expected..=expected + 1).contains(gap), "{gaps:?}");
     }
     let back_off = format!("BackOff: Back-off restarting failed container web in pod web_default({uid})");
-    assert_eq!(drive.events("web").iter().filter(|t| **t == back_off).count(), drive.starts().len() - 1);
+    assert_eq!(harness.events("web").iter().filter(|t| **t == back_off).count(), harness.starts().len() - 1);
     // The last run and the one before are kept for `logs --previous`.
-    assert_eq!(drive.fake.listed()[0].containers.len(), 2);
-    assert_eq!((drive.fake.overlaps(), drive.fake.repeats()), (&[][..], &[][..]));
+    assert_eq!(harness.fake.listed()[0].containers.len(), 2);
+    assert_eq!((harness.fake.overlaps(), harness.fake.repeats()), (&[][..], &[][..]));
 }
 
 #[test]
@@ -108,137 +108,137 @@ fn restart_policies_end_in_their_phases() {
         ("OnFailure", 1, "Running", 3),
         ("Always", 0, "Running", 3),
     ] {
-        let mut drive = Harness::new();
-        drive.fake.set_image("web:1", exits(1, code));
-        drive.pod("web", json!({"restartPolicy": policy, "containers": [{"name": "web", "image": "web:1"}]}));
-        drive.secs(18);
-        assert_eq!(drive.status("web")["phase"], phase, "{policy} {code}");
-        assert_eq!(drive.fake.starts().len(), starts, "{policy} {code}");
+        let mut harness = Harness::new();
+        harness.fake.set_image("web:1", exits(1, code));
+        harness.pod("web", json!({"restartPolicy": policy, "containers": [{"name": "web", "image": "web:1"}]}));
+        harness.secs(18);
+        assert_eq!(harness.status("web")["phase"], phase, "{policy} {code}");
+        assert_eq!(harness.fake.starts().len(), starts, "{policy} {code}");
         if phase == "Succeeded" {
-            assert_eq!(drive.condition("web", "Ready")["reason"], "PodCompleted");
-            assert_eq!(drive.condition("web", "Initialized")["reason"], "PodCompleted");
-            assert_eq!(drive.container("web")["state"]["terminated"]["reason"], "Completed");
+            assert_eq!(harness.condition("web", "Ready")["reason"], "PodCompleted");
+            assert_eq!(harness.condition("web", "Initialized")["reason"], "PodCompleted");
+            assert_eq!(harness.container("web")["state"]["terminated"]["reason"], "Completed");
         }
-        assert_eq!(drive.fake.listed()[0].containers.len(), starts.min(2), "logs are kept");
+        assert_eq!(harness.fake.listed()[0].containers.len(), starts.min(2), "logs are kept");
     }
 }
 
 #[test]
 fn init_containers_run_in_order_before_the_others() {
-    let mut drive = Harness::new();
-    drive.fake.set_image("init:1", exits(2, 0));
+    let mut harness = Harness::new();
+    harness.fake.set_image("init:1", exits(2, 0));
     let init = |name: &str| json!({"name": name, "image": "init:1"});
-    drive.pod(
+    harness.pod(
         "web",
         json!({"initContainers": [init("a"), init("b")], "containers": [{"name": "web", "image": "web:1"}]}),
     );
-    drive.secs(4);
-    assert_eq!(drive.status("web")["phase"], "Pending");
-    assert_eq!(drive.container("web")["state"]["waiting"]["reason"], "PodInitializing");
-    let initialized = drive.condition("web", "Initialized");
+    harness.secs(4);
+    assert_eq!(harness.status("web")["phase"], "Pending");
+    assert_eq!(harness.container("web")["state"]["waiting"]["reason"], "PodInitializing");
+    let initialized = harness.condition("web", "Initialized");
     assert_eq!(initialized["message"], "containers with incomplete status: [b]");
-    drive.secs(4);
-    let names: Vec<&str> = drive.fake.starts().iter().map(|s| s.container.as_str()).collect();
+    harness.secs(4);
+    let names: Vec<&str> = harness.fake.starts().iter().map(|s| s.container.as_str()).collect();
     assert_eq!(names, ["a", "b", "web"]);
-    assert_eq!(drive.status("web")["phase"], "Running");
-    assert_eq!(drive.condition("web", "Initialized")["status"], "True");
-    assert_eq!(drive.status("web")["initContainerStatuses"][0]["ready"], true);
-    let starts = drive.fake.starts().len();
-    drive.secs(60);
-    assert_eq!(drive.fake.starts().len(), starts, "init containers do not run again");
+    assert_eq!(harness.status("web")["phase"], "Running");
+    assert_eq!(harness.condition("web", "Initialized")["status"], "True");
+    assert_eq!(harness.status("web")["initContainerStatuses"][0]["ready"], true);
+    let starts = harness.fake.starts().len();
+    harness.secs(60);
+    assert_eq!(harness.fake.starts().len(), starts, "init containers do not run again");
 }
 
 #[test]
 fn a_failing_init_container_is_retried_or_fails_the_pod() {
     for (policy, phase) in [("Always", "Pending"), ("Never", "Failed")] {
-        let mut drive = Harness::new();
-        drive.fake.set_image("init:1", exits(1, 1));
-        drive.pod(
+        let mut harness = Harness::new();
+        harness.fake.set_image("init:1", exits(1, 1));
+        harness.pod(
             "web",
             json!({"restartPolicy": policy, "initContainers": [{"name": "a", "image": "init:1"}],
             "containers": [{"name": "web", "image": "web:1"}]}),
         );
-        drive.secs(30);
-        assert_eq!(drive.status("web")["phase"], phase);
-        assert!(drive.fake.starts().iter().all(|s| s.container == "a"));
-        assert_eq!(drive.fake.starts().len() > 1, policy == "Always");
+        harness.secs(30);
+        assert_eq!(harness.status("web")["phase"], phase);
+        assert!(harness.fake.starts().iter().all(|s| s.container == "a"));
+        assert_eq!(harness.fake.starts().len() > 1, policy == "Always");
     }
 }
 
 #[test]
 fn a_sidecar_starts_first_outlives_the_others_and_does_not_keep_a_job_alive() {
-    let mut drive = Harness::new();
-    drive.fake.set_image("work:1", exits(5, 0));
-    drive.pod(
+    let mut harness = Harness::new();
+    harness.fake.set_image("work:1", exits(5, 0));
+    harness.pod(
         "job",
         json!({"restartPolicy": "Never",
         "initContainers": [{"name": "proxy", "image": "web:1", "restartPolicy": "Always"}],
         "containers": [{"name": "work", "image": "work:1"}]}),
     );
-    drive.secs(3);
-    assert_eq!(drive.status("job")["phase"], "Running");
-    drive.secs(10);
-    let names: Vec<&str> = drive.fake.starts().iter().map(|s| s.container.as_str()).collect();
+    harness.secs(3);
+    assert_eq!(harness.status("job")["phase"], "Running");
+    harness.secs(10);
+    let names: Vec<&str> = harness.fake.starts().iter().map(|s| s.container.as_str()).collect();
     assert_eq!(names, ["proxy", "work"]);
-    assert_eq!(drive.status("job")["phase"], "Succeeded");
-    assert!(drive.status("job")["initContainerStatuses"][0]["state"]["terminated"].is_object());
+    assert_eq!(harness.status("job")["phase"], "Succeeded");
+    assert!(harness.status("job")["initContainerStatuses"][0]["state"]["terminated"].is_object());
 
-    drive.pod(
+    harness.pod(
         "app",
         json!({"initContainers": [{"name": "proxy", "image": "web:1", "restartPolicy": "Always"}],
         "containers": [{"name": "app", "image": "web:2"}]}),
     );
-    drive.secs(3);
-    let proxy = drive.status("app")["initContainerStatuses"][0]["containerID"].clone();
-    drive.fake.kill(drive.now(), proxy.as_str().unwrap().trim_start_matches("docker://"));
-    drive.secs(2);
-    assert_eq!(drive.status("app")["initContainerStatuses"][0]["restartCount"], 1);
-    assert_eq!(drive.container("app")["restartCount"], 0);
-    drive.clear();
-    drive.delete("app", 30);
-    drive.secs(3);
+    harness.secs(3);
+    let proxy = harness.status("app")["initContainerStatuses"][0]["containerID"].clone();
+    harness.fake.kill(harness.now(), proxy.as_str().unwrap().trim_start_matches("docker://"));
+    harness.secs(2);
+    assert_eq!(harness.status("app")["initContainerStatuses"][0]["restartCount"], 1);
+    assert_eq!(harness.container("app")["restartCount"], 0);
+    harness.clear();
+    harness.delete("app", 30);
+    harness.secs(3);
     assert!(
-        matches!(drive.steps()[..], [PodStep::StopContainer { .. }, PodStep::RemovePod { .. }]),
+        matches!(harness.steps()[..], [PodStep::StopContainer { .. }, PodStep::RemovePod { .. }]),
         "{:?}",
-        drive.steps()
+        harness.steps()
     );
-    assert_eq!(drive.finished, ["app"]);
+    assert_eq!(harness.finished, ["app"]);
 }
 
 #[test]
 fn a_changed_image_replaces_the_container_in_place() {
-    let mut drive = Harness::new();
-    drive.pod("web", web());
-    drive.secs(2);
-    let before = drive.id("web");
-    drive.edit("web", |pod| pod["spec"]["containers"][0]["image"] = json!("web:2"));
-    drive.secs(2);
-    assert_ne!(drive.id("web"), before);
-    let web = drive.container("web");
+    let mut harness = Harness::new();
+    harness.pod("web", web());
+    harness.secs(2);
+    let before = harness.id("web");
+    harness.edit("web", |pod| pod["spec"]["containers"][0]["image"] = json!("web:2"));
+    harness.secs(2);
+    assert_ne!(harness.id("web"), before);
+    let web = harness.container("web");
     assert_eq!((&web["image"], &web["restartCount"]), (&json!("web:2"), &json!(1)));
-    assert!(drive.events("web").contains(&"Killing: Container web definition changed, will be restarted".to_owned()));
+    assert!(harness.events("web").contains(&"Killing: Container web definition changed, will be restarted".to_owned()));
 }
 
 #[test]
 fn a_host_network_pod_has_the_hosts_address() {
-    let mut drive = Harness::new();
+    let mut harness = Harness::new();
     let mut spec = web();
     spec["hostNetwork"] = json!(true);
-    drive.pod("web", spec);
-    drive.secs(2);
-    assert_eq!(drive.status("web")["podIP"], "192.0.2.1");
-    assert_eq!(drive.fake.listed()[0].sandbox.as_ref().unwrap().address, None);
+    harness.pod("web", spec);
+    harness.secs(2);
+    assert_eq!(harness.status("web")["podIP"], "192.0.2.1");
+    assert_eq!(harness.fake.listed()[0].sandbox.as_ref().unwrap().address, None);
 }
 
 #[test]
 fn a_pod_gets_the_name_servers_that_the_host_has_when_it_starts() {
-    let mut drive = Harness::new();
-    drive.kubelet.set_upstream_dns(DnsSpec { servers: vec!["192.0.2.99".into()], ..DnsSpec::default() });
+    let mut harness = Harness::new();
+    harness.kubelet.set_upstream_dns(DnsSpec { servers: vec!["192.0.2.99".into()], ..DnsSpec::default() });
     let mut spec = web();
     spec["dnsPolicy"] = json!("Default");
-    drive.pod("web", spec);
-    drive.secs(2);
-    let servers = drive.actions.iter().find_map(|(_, action)| match &action.step {
+    harness.pod("web", spec);
+    harness.secs(2);
+    let servers = harness.actions.iter().find_map(|(_, action)| match &action.step {
         PodStep::CreateSandbox(spec) => Some(spec.dns.servers.clone()),
         _ => None,
     });
@@ -247,85 +247,85 @@ fn a_pod_gets_the_name_servers_that_the_host_has_when_it_starts() {
 
 #[test]
 fn admission_rejects_pods_that_do_not_fit() {
-    let mut drive = Harness::new();
-    drive.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
+    let mut harness = Harness::new();
+    harness.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "spec": {"unschedulable": true},
         "status": {"allocatable": {"cpu": "2", "memory": "1Gi", "pods": "3"}}}));
-    drive.secs(1);
-    let asks =
+    harness.secs(1);
+    let requesting =
         |cpu: &str| json!({"containers": [{"name": "web", "image": "web:1", "resources": {"requests": {"cpu": cpu}}}]});
-    drive.pod("a", asks("1500m"));
-    drive.pod("b", asks("1"));
-    drive.secs(2);
-    assert_eq!(drive.status("a")["phase"], "Running", "admission ignores a cordon");
-    let b = drive.status("b");
+    harness.pod("a", requesting("1500m"));
+    harness.pod("b", requesting("1"));
+    harness.secs(2);
+    assert_eq!(harness.status("a")["phase"], "Running", "admission ignores a cordon");
+    let b = harness.status("b");
     assert_eq!((&b["phase"], &b["reason"]), (&json!("Failed"), &json!("OutOfcpu")));
     let why = "Node didn't have enough resource: cpu, requested: 1000, used: 1500, capacity: 2000";
     assert_eq!(b["message"], format!("Pod was rejected: {why}"));
     assert_eq!((&b["containerStatuses"], &b["podIP"]), (&Value::Null, &Value::Null), "kubectl shows the reason");
-    assert_eq!(drive.events("b"), [format!("OutOfcpu: {why}")]);
-    drive.edit("a", |_| {});
-    drive.restart_agent(Duration::from_secs(1));
-    drive.secs(2);
-    assert_eq!(drive.status("a")["phase"], "Running", "a running pod is not admitted again");
+    assert_eq!(harness.events("b"), [format!("OutOfcpu: {why}")]);
+    harness.edit("a", |_| {});
+    harness.restart_agent(Duration::from_secs(1));
+    harness.secs(2);
+    assert_eq!(harness.status("a")["phase"], "Running", "a running pod is not admitted again");
     for name in ["c", "d", "e"] {
-        drive.pod(name, web());
+        harness.pod(name, web());
     }
-    drive.secs(3);
-    let phases: Vec<Value> = ["c", "d", "e"].map(|n| drive.status(n)["phase"].clone()).into();
+    harness.secs(3);
+    let phases: Vec<Value> = ["c", "d", "e"].map(|n| harness.status(n)["phase"].clone()).into();
     assert_eq!(phases.iter().filter(|p| **p == "Running").count(), 2);
     assert_eq!(phases.iter().filter(|p| **p == "Failed").count(), 1);
 }
 
 #[test]
 fn terminal_pod_frees_its_capacity() {
-    let mut drive = Harness::new();
-    drive.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
+    let mut harness = Harness::new();
+    harness.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"},
         "status": {"allocatable": {"cpu": "2", "memory": "1Gi", "pods": "3"}}}));
     let life = Life::Exit { after: Duration::from_millis(100), code: 0, message: String::new() };
-    drive.fake.set_image("brief:1", Image { life, ..Image::default() });
-    let asks = |image: &str| json!({"containers": [{"name": "web", "image": image, "resources": {"requests": {"cpu": "1500m"}}}]});
-    drive.pod("a", asks("brief:1"));
-    drive.secs(5);
-    assert_eq!(drive.status("a")["phase"], "Running", "the container will restart");
-    drive.delete("a", 5);
-    assert_eq!(drive.status("a")["phase"], "Succeeded", "though its sandbox is still there");
-    drive.pod("b", asks("web:1"));
-    drive.secs(2);
-    assert_eq!(drive.status("b")["phase"], "Running");
+    harness.fake.set_image("brief:1", Image { life, ..Image::default() });
+    let requesting = |image: &str| json!({"containers": [{"name": "web", "image": image, "resources": {"requests": {"cpu": "1500m"}}}]});
+    harness.pod("a", requesting("brief:1"));
+    harness.secs(5);
+    assert_eq!(harness.status("a")["phase"], "Running", "the container will restart");
+    harness.delete("a", 5);
+    assert_eq!(harness.status("a")["phase"], "Succeeded", "though its sandbox is still there");
+    harness.pod("b", requesting("web:1"));
+    harness.secs(2);
+    assert_eq!(harness.status("b")["phase"], "Running");
 }
 
 #[test]
 fn readiness_gates_and_foreign_conditions_are_respected() {
-    let mut drive = Harness::new();
+    let mut harness = Harness::new();
     let mut spec = web();
     spec["readinessGates"] = json!([{"conditionType": "example.org/lb"}]);
-    drive.pod("web", spec);
-    drive.secs(2);
-    assert_eq!(drive.condition("web", "Ready")["reason"], "ReadinessGatesNotReady");
-    assert_eq!(drive.condition("web", "ContainersReady")["status"], "True");
-    drive.edit("web", |pod| {
+    harness.pod("web", spec);
+    harness.secs(2);
+    assert_eq!(harness.condition("web", "Ready")["reason"], "ReadinessGatesNotReady");
+    assert_eq!(harness.condition("web", "ContainersReady")["status"], "True");
+    harness.edit("web", |pod| {
         let gate = json!({"type": "example.org/lb", "status": "True"});
         pod["status"]["conditions"].as_array_mut().unwrap().push(gate);
     });
-    assert_eq!(drive.condition("web", "Ready")["status"], "True");
-    assert_eq!(drive.condition("web", "example.org/lb")["status"], "True");
+    assert_eq!(harness.condition("web", "Ready")["status"], "True");
+    assert_eq!(harness.condition("web", "example.org/lb")["status"], "True");
 }
 
 #[test]
 fn transition_times_move_only_with_their_condition() {
-    let mut drive = Harness::new();
-    drive.pod("web", web());
-    drive.secs(2);
-    let since = drive.condition("web", "Ready")["lastTransitionTime"].clone();
-    let start = drive.status("web")["startTime"].clone();
-    drive.secs(100);
-    drive.fake.kill(drive.now(), &drive.id("web"));
-    drive.secs(5);
-    let again = drive.condition("web", "Ready")["lastTransitionTime"].clone();
+    let mut harness = Harness::new();
+    harness.pod("web", web());
+    harness.secs(2);
+    let since = harness.condition("web", "Ready")["lastTransitionTime"].clone();
+    let start = harness.status("web")["startTime"].clone();
+    harness.secs(100);
+    harness.fake.kill(harness.now(), &harness.id("web"));
+    harness.secs(5);
+    let again = harness.condition("web", "Ready")["lastTransitionTime"].clone();
     assert_ne!(again, since, "it was not ready for a moment");
-    assert_eq!(drive.status("web")["startTime"], start);
-    assert_eq!(drive.condition("web", "PodReadyToStartContainers")["lastTransitionTime"], since);
+    assert_eq!(harness.status("web")["startTime"], start);
+    assert_eq!(harness.condition("web", "PodReadyToStartContainers")["lastTransitionTime"], since);
     let parse = |v: &Value| serde_json::from_value::<k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>(v.clone());
     assert!(Wall::of(&parse(&again).unwrap()) > Wall::of(&parse(&since).unwrap()));
 }

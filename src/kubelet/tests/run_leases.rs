@@ -14,87 +14,87 @@ use crate::action::PodStep;
 use super::harness::{Harness, key, web};
 use super::world;
 
-fn pod(drive: &mut Harness, name: &str) {
+fn pod(harness: &mut Harness, name: &str) {
     let mut spec = web();
     spec["nodeName"] = json!("n1");
-    drive.apply(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "default", "name": name,
-        "creationTimestamp": drive.now().wall.to_string(), "annotations": {PARTITION: HOLD}}, "spec": spec}));
+    harness.apply(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"namespace": "default", "name": name,
+        "creationTimestamp": harness.now().wall.to_string(), "annotations": {PARTITION: HOLD}}, "spec": spec}));
 }
 
 /// Grants a pod a run-lease of `secs` from now.
-fn lease(drive: &mut Harness, name: &str, secs: u64) {
-    let until = drive.now().mono + Duration::from_secs(secs);
-    drive.kubelet.set_leases(drive.now(), BTreeMap::from([(world::uid(&key(name)), until)]));
+fn lease(harness: &mut Harness, name: &str, secs: u64) {
+    let until = harness.now().mono + Duration::from_secs(secs);
+    harness.kubelet.set_leases(harness.now(), BTreeMap::from([(world::uid(&key(name)), until)]));
 }
 
-fn claims(drive: &Harness) -> Vec<SlotClaim> {
-    drive.kubelet.claims().expect("the runtime has listed").claims
+fn claims(harness: &Harness) -> Vec<SlotClaim> {
+    harness.kubelet.claims().expect("the runtime has listed").claims
 }
 
 #[test]
 fn without_a_lease_nothing_starts_and_the_status_says_why() {
-    let mut drive = Harness::new();
-    drive.kubelet.set_leases(drive.now(), BTreeMap::new());
-    pod(&mut drive, "db");
-    drive.secs(10);
-    assert_eq!(drive.steps(), [] as [&PodStep; 0]);
-    assert_eq!(drive.container("db")["state"]["waiting"]["reason"], "WaitingForRunLease");
+    let mut harness = Harness::new();
+    harness.kubelet.set_leases(harness.now(), BTreeMap::new());
+    pod(&mut harness, "db");
+    harness.secs(10);
+    assert_eq!(harness.steps(), [] as [&PodStep; 0]);
+    assert_eq!(harness.container("db")["state"]["waiting"]["reason"], "WaitingForRunLease");
     let slot = Slot("default/db".into());
     assert_eq!(
-        claims(&drive),
+        claims(&harness),
         [SlotClaim { slot, pod: world::uid(&key("db")), active: false }],
         "the slot is still claimed"
     );
-    lease(&mut drive, "db", 60);
-    drive.secs(3);
-    assert_eq!(drive.status("db")["phase"], "Running");
-    assert!(claims(&drive)[0].active);
+    lease(&mut harness, "db", 60);
+    harness.secs(3);
+    assert_eq!(harness.status("db")["phase"], "Running");
+    assert!(claims(&harness)[0].active);
 }
 
 #[test]
 fn pod_stops_on_lease_expiry_and_restarts_with_next_lease() {
-    let mut drive = Harness::new();
-    pod(&mut drive, "db");
-    lease(&mut drive, "db", 10);
-    drive.secs(9);
-    assert_eq!(drive.fake.running().count(), 1);
-    drive.secs(4);
-    assert_eq!(drive.fake.running().count(), 0);
-    assert!(claims(&drive)[0].active, "the pod still has runtime state");
-    drive.secs(30);
-    assert_eq!(drive.fake.running().count(), 0);
-    lease(&mut drive, "db", 60);
-    drive.secs(3);
-    assert_eq!(drive.fake.running().count(), 1);
-    assert_eq!(drive.container("db")["restartCount"], 1);
+    let mut harness = Harness::new();
+    pod(&mut harness, "db");
+    lease(&mut harness, "db", 10);
+    harness.secs(9);
+    assert_eq!(harness.fake.running().count(), 1);
+    harness.secs(4);
+    assert_eq!(harness.fake.running().count(), 0);
+    assert!(claims(&harness)[0].active, "the pod still has runtime state");
+    harness.secs(30);
+    assert_eq!(harness.fake.running().count(), 0);
+    lease(&mut harness, "db", 60);
+    harness.secs(3);
+    assert_eq!(harness.fake.running().count(), 1);
+    assert_eq!(harness.container("db")["restartCount"], 1);
 }
 
 #[test]
 fn a_lease_that_is_renewed_in_time_disturbs_nothing() {
-    let mut drive = Harness::new();
-    pod(&mut drive, "db");
+    let mut harness = Harness::new();
+    pod(&mut harness, "db");
     for _ in 0..20 {
-        lease(&mut drive, "db", 10);
-        drive.secs(3);
+        lease(&mut harness, "db", 10);
+        harness.secs(3);
     }
-    assert_eq!((drive.fake.running().count(), drive.fake.starts().len()), (1, 1));
+    assert_eq!((harness.fake.running().count(), harness.fake.starts().len()), (1, 1));
 }
 
 #[test]
 fn claims_are_incomplete_while_an_orphan_terminates() {
-    let mut drive = Harness::new();
-    pod(&mut drive, "db");
-    lease(&mut drive, "db", 600);
-    drive.secs(3);
-    drive.force_delete("db");
-    let claims = drive.kubelet.claims().expect("the runtime has listed");
+    let mut harness = Harness::new();
+    pod(&mut harness, "db");
+    lease(&mut harness, "db", 600);
+    harness.secs(3);
+    harness.force_delete("db");
+    let claims = harness.kubelet.claims().expect("the runtime has listed");
     assert!(claims.complete && claims.claims[0].active, "its slot is known");
-    drive.restart_agent(Duration::from_millis(10));
-    assert_eq!(drive.kubelet.claims(), None, "the runtime has not listed");
+    harness.restart_agent(Duration::from_millis(10));
+    assert_eq!(harness.kubelet.claims(), None, "the runtime has not listed");
     let mut seen = Vec::new();
     for _ in 0..500 {
-        drive.run(Duration::from_millis(10));
-        seen.extend(drive.kubelet.claims().map(|claims| (claims.complete, drive.fake.running().count())));
+        harness.run(Duration::from_millis(10));
+        seen.extend(harness.kubelet.claims().map(|claims| (claims.complete, harness.fake.running().count())));
     }
     assert!(seen.iter().all(|(complete, running)| !complete || *running == 0), "{seen:?}");
     assert_eq!(seen.last(), Some(&(true, 0)));
@@ -102,14 +102,14 @@ fn claims_are_incomplete_while_an_orphan_terminates() {
 
 #[test]
 fn deadlines_cover_every_at_most_once_pod() {
-    let mut drive = Harness::new();
-    drive.pod("web", web());
-    pod(&mut drive, "db");
-    drive.secs(1);
-    assert_eq!(drive.kubelet.deadlines(), BTreeMap::new(), "leases are not enforced yet");
+    let mut harness = Harness::new();
+    harness.pod("web", web());
+    pod(&mut harness, "db");
+    harness.secs(1);
+    assert_eq!(harness.kubelet.deadlines(), BTreeMap::new(), "leases are not enforced yet");
     let uid = world::uid(&key("db"));
-    drive.kubelet.set_leases(drive.now(), BTreeMap::new());
-    assert_eq!(drive.kubelet.deadlines(), BTreeMap::from([(uid, Mono::default())]));
-    lease(&mut drive, "db", 10);
-    assert_eq!(drive.kubelet.deadlines(), BTreeMap::from([(uid, drive.now().mono + Duration::from_secs(10))]));
+    harness.kubelet.set_leases(harness.now(), BTreeMap::new());
+    assert_eq!(harness.kubelet.deadlines(), BTreeMap::from([(uid, Mono::default())]));
+    lease(&mut harness, "db", 10);
+    assert_eq!(harness.kubelet.deadlines(), BTreeMap::from([(uid, harness.now().mono + Duration::from_secs(10))]));
 }

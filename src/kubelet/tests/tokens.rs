@@ -32,17 +32,17 @@ fn token(volumes: &[VolumeSpec], now: Wall) -> Claims {
     service_account::read(std::str::from_utf8(&files[0].bytes).unwrap(), |id| *id == issuer, now).unwrap()
 }
 
-fn initial_token(drive: &Harness) -> Claims {
-    let volumes = drive.steps().into_iter().find_map(|step| match step {
+fn initial_token(harness: &Harness) -> Claims {
+    let volumes = harness.steps().into_iter().find_map(|step| match step {
         PodStep::CreateSandbox(spec) => Some(spec.volumes.clone()),
         _ => None,
     });
-    token(&volumes.unwrap(), drive.now().wall)
+    token(&volumes.unwrap(), harness.now().wall)
 }
 
-fn rewritten_tokens(drive: &Harness) -> Vec<Claims> {
-    let volumes = drive.steps().into_iter().filter_map(|step| match step {
-        PodStep::WriteVolumes(volumes) => Some(token(volumes, drive.now().wall)),
+fn rewritten_tokens(harness: &Harness) -> Vec<Claims> {
+    let volumes = harness.steps().into_iter().filter_map(|step| match step {
+        PodStep::WriteVolumes(volumes) => Some(token(volumes, harness.now().wall)),
         _ => None,
     });
     volumes.collect()
@@ -50,16 +50,16 @@ fn rewritten_tokens(drive: &Harness) -> Vec<Claims> {
 
 #[test]
 fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
-    let mut drive = Harness::new();
-    drive.pod("web", pod_with_token());
-    drive.secs(5);
+    let mut harness = Harness::new();
+    harness.pod("web", pod_with_token());
+    harness.secs(5);
     let why = "FailedMount: MountVolume.SetUp failed for volume \"access\" : failed to fetch token: serviceaccounts \
                \"default\" not found";
-    assert_eq!(drive.events("web")[0], why);
-    drive.apply(account(1));
-    drive.secs(1);
-    assert_eq!(drive.status("web")["phase"], "Running");
-    let claims = initial_token(&drive);
+    assert_eq!(harness.events("web")[0], why);
+    harness.apply(account(1));
+    harness.secs(1);
+    assert_eq!(harness.status("web")["phase"], "Running");
+    let claims = initial_token(&harness);
     assert_eq!(claims.user().name, "system:serviceaccount:default:default");
     assert_eq!(claims.kubernetes.pod.unwrap().name, "web");
     assert_eq!(claims.expires.unwrap() - claims.issued, i64::try_from(LIFETIME_SECS).unwrap());
@@ -67,37 +67,37 @@ fn a_pod_waits_for_its_account_and_gets_a_token_that_is_bound_to_it() {
 
 #[test]
 fn token_is_renewed_at_four_fifths_of_its_lifetime() {
-    let mut drive = Harness::new();
-    drive.apply(account(1));
-    drive.pod("web", pod_with_token());
-    drive.secs(2);
-    let before = initial_token(&drive);
-    drive.clear();
-    drive.secs(LIFETIME_SECS * 4 / 5 - 10);
-    assert_eq!(rewritten_tokens(&drive), []);
-    drive.secs(20);
-    let after = rewritten_tokens(&drive);
+    let mut harness = Harness::new();
+    harness.apply(account(1));
+    harness.pod("web", pod_with_token());
+    harness.secs(2);
+    let before = initial_token(&harness);
+    harness.clear();
+    harness.secs(LIFETIME_SECS * 4 / 5 - 10);
+    assert_eq!(rewritten_tokens(&harness), []);
+    harness.secs(20);
+    let after = rewritten_tokens(&harness);
     assert_eq!(after.len(), 1);
     assert!(after[0].expires > before.expires && after[0].id != before.id);
-    drive.clear();
-    drive.secs(LIFETIME_SECS * 4);
-    assert_eq!(drive.steps().len(), 5, "renewals continue");
-    assert_eq!(drive.container("web")["restartCount"], 0);
+    harness.clear();
+    harness.secs(LIFETIME_SECS * 4);
+    assert_eq!(harness.steps().len(), 5, "renewals continue");
+    assert_eq!(harness.container("web")["restartCount"], 0);
 }
 
 #[test]
 fn token_is_reissued_only_when_account_is_recreated() {
-    let mut drive = Harness::new();
-    drive.apply(account(1));
-    drive.pod("web", pod_with_token());
-    drive.secs(2);
-    drive.clear();
+    let mut harness = Harness::new();
+    harness.apply(account(1));
+    harness.pod("web", pod_with_token());
+    harness.secs(2);
+    harness.clear();
     let mut same = account(1);
     same["metadata"]["annotations"] = json!({"a": "b"});
-    drive.apply(same);
-    drive.secs(5);
-    assert_eq!(rewritten_tokens(&drive), []);
-    drive.apply(account(2));
-    drive.secs(5);
-    assert_eq!(rewritten_tokens(&drive)[0].kubernetes.serviceaccount.uid, "00000000-0000-4000-8000-000000000002");
+    harness.apply(same);
+    harness.secs(5);
+    assert_eq!(rewritten_tokens(&harness), []);
+    harness.apply(account(2));
+    harness.secs(5);
+    assert_eq!(rewritten_tokens(&harness)[0].kubernetes.serviceaccount.uid, "00000000-0000-4000-8000-000000000002");
 }

@@ -20,80 +20,80 @@ fn mounted() -> Value {
 
 #[test]
 fn a_pod_waits_for_its_config_map_and_starts_when_it_comes() {
-    let mut drive = Harness::new();
-    drive.pod("web", mounted());
-    drive.secs(20);
-    assert_eq!(drive.container("web")["state"]["waiting"]["reason"], "ContainerCreating");
+    let mut harness = Harness::new();
+    harness.pod("web", mounted());
+    harness.secs(20);
+    assert_eq!(harness.container("web")["state"]["waiting"]["reason"], "ContainerCreating");
     assert_eq!(
-        drive.events("web")[0],
+        harness.events("web")[0],
         "FailedMount: MountVolume.SetUp failed for volume \"conf\" : configmap \"c\" not found"
     );
-    assert!(drive.count("web", "FailedMount") >= 2, "it is tried again");
-    assert_eq!(drive.actions, []);
-    drive.apply(config("hello"));
-    drive.secs(1);
-    assert_eq!(drive.status("web")["phase"], "Running");
+    assert!(harness.count("web", "FailedMount") >= 2, "it is tried again");
+    assert_eq!(harness.actions, []);
+    harness.apply(config("hello"));
+    harness.secs(1);
+    assert_eq!(harness.status("web")["phase"], "Running");
 }
 
 #[test]
 fn a_changed_config_map_is_written_once() {
-    let mut drive = Harness::new();
-    drive.apply(config("hello"));
-    drive.pod("web", mounted());
-    drive.secs(2);
-    drive.clear();
-    drive.apply(config("hello again"));
-    drive.apply(json!({"apiVersion": "v1", "kind": "ConfigMap",
+    let mut harness = Harness::new();
+    harness.apply(config("hello"));
+    harness.pod("web", mounted());
+    harness.secs(2);
+    harness.clear();
+    harness.apply(config("hello again"));
+    harness.apply(json!({"apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"namespace": "default", "name": "other"}}));
-    drive.secs(5);
-    let [PodStep::WriteVolumes(volumes)] = drive.steps()[..] else { panic!("{:?}", drive.actions) };
+    harness.secs(5);
+    let [PodStep::WriteVolumes(volumes)] = harness.steps()[..] else { panic!("{:?}", harness.actions) };
     let VolumeSource::Files { files, .. } = &volumes[0].source else { panic!("{volumes:?}") };
     assert_eq!((volumes.len(), files[0].bytes.as_slice()), (1, b"hello again".as_slice()));
-    assert_eq!(drive.container("web")["restartCount"], 0);
+    assert_eq!(harness.container("web")["restartCount"], 0);
 }
 
 #[test]
 fn restarted_agent_rewrites_volume_files() {
-    let mut drive = Harness::new();
-    drive.apply(config("hello"));
-    drive.pod("web", mounted());
-    drive.secs(2);
-    drive.restart_agent(std::time::Duration::from_secs(1));
-    drive.secs(5);
-    assert!(matches!(drive.steps()[..], [PodStep::WriteVolumes(_)]), "{:?}", drive.actions);
+    let mut harness = Harness::new();
+    harness.apply(config("hello"));
+    harness.pod("web", mounted());
+    harness.secs(2);
+    harness.restart_agent(std::time::Duration::from_secs(1));
+    harness.secs(5);
+    assert!(matches!(harness.steps()[..], [PodStep::WriteVolumes(_)]), "{:?}", harness.actions);
 }
 
 #[test]
 fn labels_in_files_follow_the_pod() {
-    let mut drive = Harness::new();
+    let mut harness = Harness::new();
     let mut spec = web();
     spec["volumes"] = json!([{"name": "info", "downwardAPI": {"items": [
         {"path": "labels", "fieldRef": {"fieldPath": "metadata.labels"}}]}}]);
-    drive.pod("web", spec);
-    drive.secs(2);
-    drive.clear();
-    drive.edit("web", |pod| pod["metadata"]["labels"] = json!({"app": "web"}));
-    drive.secs(1);
-    let [PodStep::WriteVolumes(volumes)] = drive.steps()[..] else { panic!("{:?}", drive.actions) };
+    harness.pod("web", spec);
+    harness.secs(2);
+    harness.clear();
+    harness.edit("web", |pod| pod["metadata"]["labels"] = json!({"app": "web"}));
+    harness.secs(1);
+    let [PodStep::WriteVolumes(volumes)] = harness.steps()[..] else { panic!("{:?}", harness.actions) };
     let VolumeSource::Files { files, .. } = &volumes[0].source else { panic!("{volumes:?}") };
     assert_eq!(files[0].bytes, b"app=\"web\"");
 }
 
 #[test]
 fn a_missing_key_in_the_environment_holds_the_container_until_it_comes() {
-    let mut drive = Harness::new();
+    let mut harness = Harness::new();
     let mut spec = web();
     spec["containers"][0]["env"] =
         json!([{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "c", "key": "greeting"}}}]);
-    drive.pod("web", spec);
-    drive.secs(2);
-    let waiting = drive.container("web")["state"]["waiting"].clone();
+    harness.pod("web", spec);
+    harness.secs(2);
+    let waiting = harness.container("web")["state"]["waiting"].clone();
     assert_eq!(waiting, json!({"reason": "CreateContainerConfigError", "message": "configmap \"c\" not found"}));
-    assert!(drive.events("web").contains(&"Failed: Error: configmap \"c\" not found".to_owned()));
-    drive.apply(config("hello"));
-    drive.secs(1);
-    assert_eq!(drive.status("web")["phase"], "Running");
-    let started = drive.steps().into_iter().find_map(|s| match s {
+    assert!(harness.events("web").contains(&"Failed: Error: configmap \"c\" not found".to_owned()));
+    harness.apply(config("hello"));
+    harness.secs(1);
+    assert_eq!(harness.status("web")["phase"], "Running");
+    let started = harness.steps().into_iter().find_map(|s| match s {
         PodStep::StartContainer(spec) => Some(spec.env.clone()),
         _ => None,
     });

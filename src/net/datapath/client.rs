@@ -94,7 +94,7 @@ impl DataPathClient {
             loop {
                 let mesh = Arc::clone(&mesh);
                 match listener.accept().await {
-                    Ok((near, _)) => self.spawn(async move { dialer::relay(near, &*mesh).await }),
+                    Ok((data_path, _)) => self.spawn(async move { dialer::relay(data_path, &*mesh).await }),
                     Err(_) => sleep(Duration::from_millis(100)).await,
                 }
             }

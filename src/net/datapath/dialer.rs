@@ -41,9 +41,9 @@ impl Calls for NodeDialer {
 }
 
 /// The agent's end of the relay: makes the requested call through `mesh` and copies the stream.
-pub(super) async fn relay(mut near: UnixStream, mesh: &dyn Calls) -> io::Result<()> {
-    let (node, call): (String, Call) = receive(&mut near).await?;
-    let far = mesh.call(&node, call).await;
-    send(&mut near, &far.as_ref().map(drop).map_err(io::Error::to_string)).await?;
-    tokio::io::copy_bidirectional(&mut near, &mut far?).await.map(drop)
+pub(super) async fn relay(mut data_path: UnixStream, mesh: &dyn Calls) -> io::Result<()> {
+    let (node, call): (String, Call) = receive(&mut data_path).await?;
+    let remote = mesh.call(&node, call).await;
+    send(&mut data_path, &remote.as_ref().map(drop).map_err(io::Error::to_string)).await?;
+    tokio::io::copy_bidirectional(&mut data_path, &mut remote?).await.map(drop)
 }

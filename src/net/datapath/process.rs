@@ -168,9 +168,9 @@ impl Process {
     }
 
     async fn offer(self: Arc<Self>, node: String, released: CancellationToken, host_resources: Weak<HostResources>) {
-        let callee = |from, call: Call, stream| self.dispatch_call(&host_resources, from, &call, stream);
+        let on_call = |from, call: Call, stream| self.dispatch_call(&host_resources, from, &call, stream);
         // Errors are not logged: one per second would push everything else out of the report queue for the agent.
-        self.dialer.tunnel_conns.offer(&node, &self.retired, &released, callee).await.ok();
+        self.dialer.tunnel_conns.offer(&node, &self.retired, &released, on_call).await.ok();
         released.cancel();
     }
 
@@ -206,13 +206,13 @@ impl Process {
                 Hello::TakeOver(_) if self.session.reporter.is_attached() => {
                     drop(send(&mut stream, &HandoverReply::Refused).await);
                 }
-                Hello::TakeOver(links) if links == self.setup.namespace && self.serving.is_cancelled() => {
+                Hello::TakeOver(namespace) if namespace == self.setup.namespace && self.serving.is_cancelled() => {
                     if host_resources.hand_over(stream).await.is_ok() {
                         return Ok(true);
                     }
                 }
-                Hello::TakeOver(links) => {
-                    if links != self.setup.namespace {
+                Hello::TakeOver(namespace) => {
+                    if namespace != self.setup.namespace {
                         host_resources.clear(&self.setup).await;
                     }
                     // The successor proceeds when the kernel closes this socket on exit, which also frees all ports.

@@ -21,7 +21,7 @@ fn routes() -> Routes {
         ("bad.shop.svc.cluster.local", Meaning::Alias("x".repeat(70))),
         ("_http._tcp.web.shop.svc.cluster.local", Meaning::Service(vec![("web.shop.svc.cluster.local".into(), 80)])),
     ]);
-    let names = names.into_iter().map(|(name, meaning)| (name.to_owned(), Arc::new(meaning))).collect();
+    let names = names.into_iter().map(|(name, name_data)| (name.to_owned(), Arc::new(name_data))).collect();
     Routes { names, ..Routes::default() }
 }
 

@@ -79,7 +79,7 @@ impl Server {
 
 async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &CancellationToken) {
     let socket = Arc::new(socket);
-    let (mut waiting, mut shares) = (JoinSet::new(), FairLimiter::default());
+    let (mut waiting, mut limiter) = (JoinSet::new(), FairLimiter::default());
     let (mut buffer, mut cache) = (vec![0; MAX_QUERY_BYTES], ResponseCache::default());
     loop {
         let received = tokio::select! {
@@ -104,14 +104,14 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
                 send(&socket, client, reply.encode().inspect(|answer| cache.insert(packet, answer))).await;
             }
             outcome => {
-                let Some(share) = shares.take(client.ip(), worker.config.forwards) else {
+                let Some(fair_permit) = limiter.take(client.ip(), worker.config.forwards) else {
                     send(&socket, client, busy(outcome)).await;
                     continue;
                 };
                 let (worker, socket, packet) = (Arc::clone(worker), Arc::clone(&socket), packet.to_vec());
                 waiting.spawn(async move {
                     let answer = worker.finish(outcome, &packet, false).await;
-                    drop(share);
+                    drop(fair_permit);
                     send(&socket, client, answer).await;
                 });
             }
@@ -129,7 +129,7 @@ async fn send(socket: &UdpSocket, client: SocketAddr, packet: Option<Vec<u8>>) {
 
 async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &CancellationToken) {
     let permits = Arc::new(Semaphore::new(worker.config.connections));
-    let (mut clients, mut shares) = (JoinSet::new(), FairLimiter::default());
+    let (mut clients, mut limiter) = (JoinSet::new(), FairLimiter::default());
     loop {
         while clients.try_join_next().is_some() {}
         let accepted = async {
@@ -145,12 +145,12 @@ async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &Cance
             sleep(ERROR_DELAY).await;
             continue;
         };
-        let Some(share) = shares.take(client.ip(), worker.config.connections) else { continue };
+        let Some(fair_permit) = limiter.take(client.ip(), worker.config.connections) else { continue };
         let worker = Arc::clone(worker);
         clients.spawn(async move {
             // An error only means that the client disconnected or was idle.
             let _ = worker.serve_connection(stream).await;
-            drop((share, permit));
+            drop((fair_permit, permit));
         });
     }
 }

@@ -58,11 +58,11 @@ async fn delete_matching(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) 
     let (mut all, mut stale) = (request_fn(ConntrackMessage::Get(Vec::new()), NLM_F_DUMP)?, Vec::new());
     while let Some(NetlinkPayload::InnerMessage(message)) = all.next().await.map(|message| message.payload) {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(flow)) = message.inner
-            && let [Attribute::CtaTupleOrig(there), Attribute::CtaTupleReply(back), ..] = &*flow
-            && let (Some((_, destination)), Some((reply_source, _))) = (udp_addresses(there), udp_addresses(back))
+            && let [Attribute::CtaTupleOrig(original), Attribute::CtaTupleReply(reply), ..] = &*flow
+            && let (Some((_, destination)), Some((reply_source, _))) = (udp_addresses(original), udp_addresses(reply))
             && is_stale(destination, reply_source)
         {
-            stale.push(Attribute::CtaTupleOrig(there.clone()));
+            stale.push(Attribute::CtaTupleOrig(original.clone()));
         }
     }
     for flow in stale {

@@ -110,7 +110,7 @@ fn snat_rules(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Co
         (format!("{}/{}", stand_in(pods.network()), pods.prefix_len().max(8)), pods.network().octets()[0]);
     let ends: BTreeSet<_> = rules.dnat.values().flat_map(|target| &target.to).map(SocketAddrV4::ip).collect();
     // Hairpin traffic: without masquerading, a pod sent to itself would reply from the wrong address.
-    let itself =
+    let hairpin =
         set(ends.iter().map(|pod| format!("{pod} . {pod}"))).map(|set| format!("ip saddr . ip daddr {set} masquerade"));
     let mut lines = vec![
         "type nat hook postrouting priority 99".into(),
@@ -121,25 +121,25 @@ fn snat_rules(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Co
             "ip saddr {own_pods} ip daddr != {{ {pods}, {services} }} oifname != {{ \"{bridge}\", \"{link}\" }} masquerade"
         ),
     ];
-    lines.extend(itself);
+    lines.extend(hairpin);
     lines
 }
 
 fn listener_dispatch_rules(config: &Config, rules: &Rules) -> impl Iterator<Item = String> {
-    let (mut certain, mut any) = (BTreeMap::new(), Vec::new());
+    let (mut by_address, mut any) = (BTreeMap::new(), Vec::new());
     for (n, (protocol, at)) in rules.dnat.keys().map(|listen| listen.parts()).enumerate() {
         let rest = format!("{} . {} : goto place{n}", protocol.number(), at.port());
         if at.ip().is_unspecified() {
             any.push(rest);
         } else {
             // A pod may name a virtual address as its `hostIP`.
-            certain.entry((protocol, at)).or_insert(format!("{} . {rest}", at.ip()));
+            by_address.entry((protocol, at)).or_insert(format!("{} . {rest}", at.ip()));
         }
     }
     let lines = [
         // The kernel cannot forward loopback traffic to pods, so the proxy handles it.
         Some("ip daddr 127.0.0.0/8 return".into()),
-        set(certain.values()).map(|map| format!("ip daddr . meta l4proto . th dport vmap {map}")),
+        set(by_address.values()).map(|map| format!("ip daddr . meta l4proto . th dport vmap {map}")),
         set(any).map(|map| format!("meta nfproto ipv4 fib daddr type local meta l4proto . th dport vmap {map}")),
         set(&rules.lan).map(|lan| format!("ip daddr {lan} icmp type echo-request dnat ip to {}", config.proxy)),
         // Nothing listens on that port, so connections to unused ports are refused.
@@ -232,8 +232,8 @@ fn policy_chains(
             });
             format!("ip {other} @peers{} {} return", allow.peers, ports.unwrap_or_default())
         };
-        let verdicts = set(policy.pods.iter().map(|(pod, walls)| {
-            let Some(allows) = (if out { &walls.egress } else { &walls.ingress }) else {
+        let verdicts = set(policy.pods.iter().map(|(pod, pod_rules)| {
+            let Some(allows) = (if out { &pod_rules.egress } else { &pod_rules.ingress }) else {
                 return format!("{pod} : return");
             };
             parts.push(chain(

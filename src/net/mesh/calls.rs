@@ -23,10 +23,10 @@ use super::{Event, limits};
 /// Fails if the connection has closed or has too many open calls.
 pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
     let busy = || io::Error::new(io::ErrorKind::QuotaExceeded, "too many calls to this node are open");
-    let head = encode_header(call)?;
+    let header = encode_header(call)?;
     let slot = link.reserve_outbound().ok_or_else(busy)?;
     let mut stream = link.open(Purpose::Call).await?.compat();
-    stream.write_all(&head).await?;
+    stream.write_all(&header).await?;
     stream.flush().await?;
     Ok(Box::new(CallStream { stream, link: link.clone(), _slot: slot, broken: None }))
 }
@@ -44,8 +44,8 @@ fn encode_header(call: &Call) -> io::Result<Vec<u8>> {
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
     let (from, address) = (link.node, link.address);
     let mut stream = CallStream { stream: stream.compat(), link, _slot: slot, broken: None };
-    let head = tokio::time::timeout(limits::CALL_HEADER_TIMEOUT, read_header(&mut stream)).await;
-    match head.unwrap_or_else(|late| Err(late.into())) {
+    let header = tokio::time::timeout(limits::CALL_HEADER_TIMEOUT, read_header(&mut stream)).await;
+    match header.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(call) if stream.link.member.load().is_some() || matches!(call, Call::Join) => {
             let stream = Box::new(stream);
             let _ = events.send(Event::Call { from, address, call, stream }).await;

@@ -53,8 +53,8 @@ impl Dialer {
     pub(super) fn due(&mut self, now: Instant, connected: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Vec<SocketAddrV4>)> {
         let mut due = Vec::new();
         for (id, entry) in &mut self.states {
-            let resting = entry.last.is_some_and(|last| now.duration_since(last) < limits::REDIAL_INTERVAL);
-            if resting || entry.dialling.is_some() || connected(*id) {
+            let backing_off = entry.last.is_some_and(|last| now.duration_since(last) < limits::REDIAL_INTERVAL);
+            if backing_off || entry.dialling.is_some() || connected(*id) {
                 continue;
             }
             let listed = self.directory.get(id).map_or(&[][..], |p| &p.addresses);

@@ -89,8 +89,8 @@ impl Gate {
     }
 
     /// Allows an outbound dial to a peer that may not be a member.
-    pub(super) fn expect(&mut self, dial: ConnectionId, reached: DialReply) {
-        self.direct_dials.insert(dial, reached);
+    pub(super) fn expect(&mut self, dial: ConnectionId, reply: DialReply) {
+        self.direct_dials.insert(dial, reply);
     }
 
     /// Closes connections that have been silent, and unknown peers that have stayed too long.
@@ -150,8 +150,8 @@ impl Gate {
         if let Some(member) = self.members.get(&link.node).cloned() {
             self.attach(&link, &member);
         }
-        if let Some(reached) = self.direct_dials.remove(&id) {
-            let _ = reached.send(Ok(link));
+        if let Some(reply) = self.direct_dials.remove(&id) {
+            let _ = reply.send(Ok(link));
         }
     }
 
@@ -287,8 +287,8 @@ impl NetworkBehaviour for Gate {
             }
             FromSwarm::DialFailure(DialFailure { connection_id, error, .. }) => {
                 self.links.remove(&connection_id);
-                if let Some(reached) = self.direct_dials.remove(&connection_id) {
-                    let _ = reached.send(Err(dial::reason(error)));
+                if let Some(reply) = self.direct_dials.remove(&connection_id) {
+                    let _ = reply.send(Err(dial::reason(error)));
                 }
             }
             _ => {}

@@ -55,11 +55,11 @@ impl Handler {
         let reader = self.tasks.spawn(async move {
             link.ended.run_until_cancelled(lanes::read(&member, &link, lane, stream)).await;
         });
-        let place = match lane {
+        let current = match lane {
             Lane::Control => &mut self.control,
             Lane::Bulk => &mut self.bulk,
         };
-        if let Some(former) = place.replace(reader.abort_handle()) {
+        if let Some(former) = current.replace(reader.abort_handle()) {
             former.abort();
         }
     }

@@ -60,12 +60,12 @@ impl Member {
     /// its streams survive when the other is closed.
     pub(super) fn attach(&self, link: &Arc<Link>, preferred: bool) {
         self.links.send_modify(|links| {
-            let together =
+            let is_simultaneous =
                 |other: &&Arc<Link>| link.since.duration_since(other.since) < limits::SIMULTANEOUS_DIAL_WINDOW;
-            let stays =
-                !preferred && links.live.last().filter(together).is_some_and(|last| last.dialled != link.dialled);
-            let place = links.live.len() - usize::from(stays);
-            links.live.insert(place, link.clone());
+            let keeps_current =
+                !preferred && links.live.last().filter(is_simultaneous).is_some_and(|last| last.dialled != link.dialled);
+            let index = links.live.len() - usize::from(keeps_current);
+            links.live.insert(index, link.clone());
         });
     }
 
@@ -156,7 +156,7 @@ impl Member {
             if !*self.connected.borrow() && self.connected.subscribe().wait_for(|c| *c).await.is_err() {
                 return false;
             }
-            let _held_up = link.mark_blocked();
+            let _blocked = link.mark_blocked();
             let _order = self.event_order.lock().await;
             if *self.connected.borrow() {
                 return self.events.send(Event::Frame { from: self.id, lane, frame }).await.is_ok();

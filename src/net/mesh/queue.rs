@@ -52,16 +52,16 @@ impl Outbox {
             return false;
         }
         let queue = self.queue(lane);
-        let kept = queue.lock().push(lane, frame);
+        let accepted = queue.lock().push(lane, frame);
         queue.ready.notify_one();
-        kept
+        accepted
     }
 
     /// Takes the next frame of a lane.
     pub(super) fn pop(&self, lane: Lane) -> Option<Bytes> {
-        let mut waiting = self.queue(lane).lock();
-        let frame = waiting.frames.pop_front()?;
-        waiting.bytes -= frame.len();
+        let mut state = self.queue(lane).lock();
+        let frame = state.frames.pop_front()?;
+        state.bytes -= frame.len();
         Some(frame)
     }
 
@@ -137,14 +137,14 @@ mod tests {
     #[test]
     fn bulk_drops_the_newest_frames_by_number_and_by_bytes() {
         let outbox = open();
-        let kept = (0..limits::BULK_QUEUE_FRAMES + 10).filter(|n| outbox.push(Lane::Bulk, frame(*n))).count();
-        assert_eq!(kept, limits::BULK_QUEUE_FRAMES);
+        let accepted = (0..limits::BULK_QUEUE_FRAMES + 10).filter(|n| outbox.push(Lane::Bulk, frame(*n))).count();
+        assert_eq!(accepted, limits::BULK_QUEUE_FRAMES);
         assert_eq!(outbox.pop(Lane::Bulk), Some(frame(0)));
 
         let outbox = open();
         let big = Bytes::from(vec![0; limits::MAX_BULK_FRAME_BYTES]);
-        let kept = (0..5).filter(|_| outbox.push(Lane::Bulk, big.clone())).count();
-        assert_eq!(kept, limits::BULK_QUEUE_BYTES / limits::MAX_BULK_FRAME_BYTES);
+        let accepted = (0..5).filter(|_| outbox.push(Lane::Bulk, big.clone())).count();
+        assert_eq!(accepted, limits::BULK_QUEUE_BYTES / limits::MAX_BULK_FRAME_BYTES);
     }
 
     #[test]

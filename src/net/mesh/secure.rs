@@ -67,7 +67,7 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
 }
 
 fn by_noise<C: Send + 'static>(
-    shaken: BoxFuture<'static, Result<(PeerId, noise::Output<C>), noise::Error>>,
+    handshake: BoxFuture<'static, Result<(PeerId, noise::Output<C>), noise::Error>>,
 ) -> BoxFuture<'static, io::Result<Secured<C>>> {
-    shaken.map_ok(|(peer, io)| (peer, Either::Right(io))).map_err(io::Error::other).boxed()
+    handshake.map_ok(|(peer, io)| (peer, Either::Right(io))).map_err(io::Error::other).boxed()
 }

@@ -84,8 +84,8 @@ impl Tls {
 }
 
 fn with_peer_id<C>(stream: TlsStream<C>) -> io::Result<(PeerId, TlsStream<C>)> {
-    let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-    let peer = peer_of(shown.ok_or(io::ErrorKind::InvalidData)?).map_err(io::Error::other)?;
+    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let peer = peer_of(certificate.ok_or(io::ErrorKind::InvalidData)?).map_err(io::Error::other)?;
     Ok((peer, stream))
 }
 

@@ -79,8 +79,8 @@ impl Lan {
                     links.iter().find(|(net, _)| net.contains(address)).map(|(_, link)| (*address, *link))
                 };
                 let interfaces = fitness.keys().filter_map(link_to).collect();
-                let wire = ArpSender { socket: &socket, interfaces, fitness };
-                tokio::time::timeout(RESCAN_INTERVAL, self.serve(&wire)).await.ok();
+                let arp = ArpSender { socket: &socket, interfaces, fitness };
+                tokio::time::timeout(RESCAN_INTERVAL, self.serve(&arp)).await.ok();
                 if all.is_empty() {
                     break;
                 }
@@ -89,16 +89,16 @@ impl Lan {
         Ok(())
     }
 
-    async fn serve(&self, wire: &ArpSender<'_>) {
-        lock(&self.elections).retain(|address, _| wire.interfaces.contains_key(address));
+    async fn serve(&self, arp: &ArpSender<'_>) {
+        lock(&self.elections).retain(|address, _| arp.interfaces.contains_key(address));
         let mut bytes = [0; 64];
         loop {
-            let wait = self.tick(wire);
+            let wait = self.tick(arp);
             let receive = |socket: &File| Ok(recvfrom::<LinkAddr>(socket.as_raw_fd(), &mut bytes)?);
             tokio::select! {
                 biased;
-                Ok((length, Some(by))) = wire.socket.async_io(Interest::READABLE, receive) => {
-                    Frame::read(&bytes[..length]).inspect(|frame| self.on_frame(wire, frame, by.ifindex()));
+                Ok((length, Some(by))) = arp.socket.async_io(Interest::READABLE, receive) => {
+                    Frame::read(&bytes[..length]).inspect(|frame| self.on_frame(arp, frame, by.ifindex()));
                 }
                 () = sleep(wait) => {}
             }
@@ -106,16 +106,16 @@ impl Lan {
     }
 
     /// Sends all due frames and returns the time until the next one.
-    fn tick(&self, wire: &ArpSender) -> Duration {
+    fn tick(&self, arp: &ArpSender) -> Duration {
         let (mut elections, now) = (lock(&self.elections), now());
-        for &address in wire.interfaces.keys() {
+        for &address in arp.interfaces.keys() {
             let election = elections.entry(address).or_insert_with(|| AddressElection::new(now, rand::random()));
             let held = election.holds().is_some();
-            match election.tick(now, wire.fitness[&address]) {
+            match election.tick(now, arp.fitness[&address]) {
                 None => {}
-                Some(LanAction::Probe) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, None),
-                Some(LanAction::Heartbeat(claim)) => wire.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
-                Some(LanAction::Announce(claim)) => wire.send(address, address, None, Some(claim)),
+                Some(LanAction::Probe) => arp.send(address, Ipv4Addr::UNSPECIFIED, None, None),
+                Some(LanAction::Heartbeat(claim)) => arp.send(address, Ipv4Addr::UNSPECIFIED, None, Some(claim)),
+                Some(LanAction::Announce(claim)) => arp.send(address, address, None, Some(claim)),
             }
             if !held && election.holds().is_some() {
                 tracing::info!(%address, "now announcing LAN address");
@@ -124,26 +124,26 @@ impl Lan {
         elections.values().map(|election| election.due().since(now)).min().unwrap_or(RESCAN_INTERVAL)
     }
 
-    fn on_frame(&self, wire: &ArpSender, frame: &Frame, by: usize) {
+    fn on_frame(&self, arp: &ArpSender, frame: &Frame, by: usize) {
         let mut elections = lock(&self.elections);
         let is_here = |address| {
-            wire.interfaces.get(&address).is_some_and(|link| link.ifindex() == by && link.addr() != Some(frame.mac))
+            arp.interfaces.get(&address).is_some_and(|link| link.ifindex() == by && link.addr() != Some(frame.mac))
         };
         let claimed = if frame.claim.is_some() && frame.is_request { frame.target } else { frame.sender };
         if let Some(election) = elections.get_mut(&claimed).filter(|_| is_here(claimed)) {
             let by_node = if frame.is_relayed { LanEvent::Relayed } else { LanEvent::Holder };
-            wire.relay(claimed, &election.receive(now(), frame.mac, frame.claim.map_or(LanEvent::Device, by_node)));
+            arp.relay(claimed, &election.receive(now(), frame.mac, frame.claim.map_or(LanEvent::Device, by_node)));
             if frame.claim.is_none() {
-                let say = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
-                self.log_limiter.log("device", say);
+                let log = || tracing::warn!(address = %claimed, device = hex::encode(frame.mac), "LAN address is in use by another device");
+                self.log_limiter.log("device", log);
             }
         } else if let Some(election) =
             elections.get_mut(&frame.target).filter(|_| frame.is_request && is_here(frame.target))
         {
             if let Some(claim) = election.holds() {
-                wire.send(frame.target, frame.target, Some(frame), Some(claim));
+                arp.send(frame.target, frame.target, Some(frame), Some(claim));
             } else if frame.sender.is_unspecified() {
-                wire.relay(frame.target, &election.receive(now(), frame.mac, LanEvent::Probe));
+                arp.relay(frame.target, &election.receive(now(), frame.mac, LanEvent::Probe));
             }
         }
     }

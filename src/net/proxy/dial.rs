@@ -146,7 +146,7 @@ async fn race(
                 }
             },
             () = sleep_until(until) => match tried.last() {
-                Some(silent) if until < deadline => target.failed(*silent),
+                Some(slow) if until < deadline => target.failed(*slow),
                 _ => return Err(io::ErrorKind::TimedOut.into()),
             },
         }

@@ -33,15 +33,15 @@ pub(super) fn dispatch(shared: &Shared, listen: Listen, client: Client) -> Optio
         let listen = backends.inside.filter(|_| own.contains(&client.identity)).unwrap_or(listen);
         return Some(Disposition::Service(shared.target(listen)?, client));
     }
-    let (entrance, protocol) = (routes.web.port(listen)?, listen.parts().0);
+    let (gateway_port, protocol) = (routes.web.port(listen)?, listen.parts().0);
     let gateway = std::net::SocketAddrV4::new(GATEWAY, client.to.port());
     shared
         .access
         .check(protocol, client.identity, gateway)
         .or_else(|_| shared.access.check(protocol, client.identity, client.to))
         .ok()?;
-    if entrance.tls || entrance.sites("").all(|site| site.mode == Mode::Http) {
-        return Some(Disposition::Web(entrance.tls));
+    if gateway_port.tls || gateway_port.sites("").all(|site| site.mode == Mode::Http) {
+        return Some(Disposition::Web(gateway_port.tls));
     }
     Some(Disposition::Service(
         target_for_rule(shared, routes.web.stream(listen, "")?)?.0,

@@ -200,10 +200,10 @@ mod tests {
         let (pods, own_pods) = (range("127.240.0.0/16"), range("127.240.1.0/24"));
         let pod = TcpListener::bind("127.240.1.3:0").await.unwrap();
         let (to, admitted) = (v4(pod.local_addr().unwrap()), u32::from_be_bytes(admitted));
-        let walls = PodRules { ingress: Some(vec![AllowRule { peers: 0, ports: None }]), egress: None };
+        let pod_rules = PodRules { ingress: Some(vec![AllowRule { peers: 0, ports: None }]), egress: None };
         let policy = Policy {
             guarded: Some(own_pods),
-            pods: [(*to.ip(), walls)].into(),
+            pods: [(*to.ip(), pod_rules)].into(),
             peers: vec![vec![(admitted, admitted)]],
             ..Policy::default()
         };

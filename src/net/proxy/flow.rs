@@ -115,24 +115,24 @@ impl RemoteFlow {
     }
 }
 
-async fn forward_over_stream(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, answers: &ReplyPath) -> io::Result<()> {
+async fn forward_over_stream(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, reply_path: &ReplyPath) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let there = async {
+    let to_pod = async {
         while let Some(datagram) = inbox.recv().await {
             datagrams::write(&mut writer, &datagram).await?;
         }
         Ok(())
     };
-    let back = async {
+    let from_pod = async {
         loop {
             let datagram = datagrams::read(&mut reader).await?;
-            answers.pick.succeeded();
-            answers.idle_timer.touch();
-            datagrams::reply(&answers.listener, answers.client, &datagram).await;
+            reply_path.pick.succeeded();
+            reply_path.idle_timer.touch();
+            datagrams::reply(&reply_path.listener, reply_path.client, &datagram).await;
         }
     };
     tokio::select! {
-        ended = there => ended,
-        ended = back => ended,
+        ended = to_pod => ended,
+        ended = from_pod => ended,
     }
 }

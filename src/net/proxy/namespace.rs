@@ -196,9 +196,9 @@ impl Namespace {
     /// Runs `job` on the namespace's thread.
     pub(super) async fn within<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
         let ended = || io::Error::other("the thread of the service namespace has exited");
-        let (answer_in, answer) = oneshot::channel();
+        let (answer_tx, answer) = oneshot::channel();
         // If the caller is gone, the result (a socket) is dropped and so closed.
-        let job: Job = Box::new(move || drop(answer_in.send(job())));
+        let job: Job = Box::new(move || drop(answer_tx.send(job())));
         self.jobs.send(job).await.map_err(|_| ended())?;
         answer.await.map_err(|_| ended())
     }
@@ -209,19 +209,19 @@ impl Namespace {
         let inside = self.within(Links::connect).await.and_then(|c| c).map_err(|e| network("netlink", e))?;
 
         host.add_pair(link, INSIDE, file.as_fd()).await.map_err(|e| network(format!("creating link {link}"), e))?;
-        let (here, there) = (self.config.host_address(), self.config.inside_address());
+        let (host_address, inside_address) = (self.config.host_address(), self.config.inside_address());
         let addressing = |e| network(format!("addressing link {link} with {net}"), e);
         let outer = host.up(link).await.map_err(addressing)?;
-        host.add_address(outer, here, net.prefix_len()).await.map_err(addressing)?;
+        host.add_address(outer, host_address, net.prefix_len()).await.map_err(addressing)?;
         let inner = inside.up(INSIDE).await.map_err(addressing)?;
-        inside.add_address(inner, there, net.prefix_len()).await.map_err(addressing)?;
+        inside.add_address(inner, inside_address, net.prefix_len()).await.map_err(addressing)?;
         let lo = inside.up("lo").await.map_err(addressing)?;
 
         let routing = |e| network(format!("routing {service_range} to link {link}"), e);
         let everything = Ipv4Net::new(Ipv4Addr::UNSPECIFIED, 0).expect("0 is a valid prefix length");
-        inside.route_via(everything, here, inner).await.map_err(routing)?;
+        inside.route_via(everything, host_address, inner).await.map_err(routing)?;
         inside.route_local(*service_range, lo).await.map_err(routing)?;
-        host.route_via(*service_range, there, outer).await.map_err(|e| match e.raw_os_error() {
+        host.route_via(*service_range, inside_address, outer).await.map_err(|e| match e.raw_os_error() {
             Some(nix::libc::EEXIST) => NamespaceError::RangeTaken(*service_range),
             _ => routing(e),
         })
@@ -234,18 +234,18 @@ impl Namespace {
     async fn route_remote_pods(&self, host: &Links) -> io::Result<()> {
         let NamespaceConfig { pods, own_pods, service_range, .. } = self.config;
         let inside = self.within(Links::connect).await??;
-        let (here, there) = (self.config.host_address(), self.config.inside_address());
+        let (host_address, inside_address) = (self.config.host_address(), self.config.inside_address());
         self.within(move || redirect::set_up(pods)).await??;
         if let Err(error) = self.within(move || redirect::skip_conntrack(service_range)).await? {
             tracing::debug!(%error, "failed to exempt Service traffic from conntrack; connections will be slightly slower");
         }
         let inner = inside.up(INSIDE).await?;
-        inside.route_via(own_pods, here, inner).await?;
+        inside.route_via(own_pods, host_address, inner).await?;
         if own_pods != pods {
             inside.route_prohibit(pods).await?;
         }
         let outer = host.up(&self.config.link).await?;
-        host.route_via(pods, there, outer).await.map_err(|e| match e.raw_os_error() {
+        host.route_via(pods, inside_address, outer).await.map_err(|e| match e.raw_os_error() {
             Some(nix::libc::EEXIST) => {
                 io::Error::other(format!("the range {pods} is routed elsewhere on this machine"))
             }
@@ -260,17 +260,17 @@ fn network(what: impl Into<String>, source: io::Error) -> NamespaceError {
 
 /// Starts a thread that enters a new namespace, or the given one, and runs jobs there until the last handle is dropped.
 async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, NamespaceError> {
-    let (jobs_in, mut jobs) = mpsc::channel::<Job>(JOB_QUEUE_LEN);
-    let (ready_in, ready) = oneshot::channel();
+    let (jobs_tx, mut jobs) = mpsc::channel::<Job>(JOB_QUEUE_LEN);
+    let (ready_tx, ready) = oneshot::channel();
     // Netlink sockets created on the thread are driven by the runtime.
     let runtime = tokio::runtime::Handle::current();
     let body = move || {
         let _runtime = runtime.enter();
-        let left = given
+        let entered = given
             .map_or_else(|| unshare(CloneFlags::CLONE_NEWNET), |given| setns(given, CloneFlags::CLONE_NEWNET))
             .map_err(io::Error::from);
-        let failed = left.is_err();
-        if ready_in.send(left).is_err() || failed {
+        let failed = entered.is_err();
+        if ready_tx.send(entered).is_err() || failed {
             return;
         }
         while let Some(job) = jobs.blocking_recv() {
@@ -278,8 +278,8 @@ async fn start_thread(given: Option<OwnedFd>) -> Result<mpsc::Sender<Job>, Names
         }
     };
     std::thread::Builder::new().name("services".into()).spawn(body).map_err(NamespaceError::Unshare)?;
-    let left = ready.await.unwrap_or_else(|_| Err(io::Error::other("the thread ended")));
-    left.map(|()| jobs_in).map_err(NamespaceError::Unshare)
+    let entered = ready.await.unwrap_or_else(|_| Err(io::Error::other("the thread ended")));
+    entered.map(|()| jobs_tx).map_err(NamespaceError::Unshare)
 }
 
 pub(super) fn listen(address: SocketAddrV4) -> io::Result<std::net::TcpListener> {

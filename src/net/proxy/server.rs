@@ -258,12 +258,12 @@ impl Proxy {
             (None, Listen::Outer { address, .. }) if address != bound => vec![bound],
             (None, _) => return None,
         };
-        let place = match listen {
+        let dnat_listen = match listen {
             Listen::Node { protocol, port } => Listen::outside(protocol, Some(*bound.ip()), port),
             other => other,
         };
         let sticky = backends.is_some_and(|backends| backends.affinity_seconds.is_some());
-        Some((place, DnatTarget { to, sticky, sources: backends.and_then(|backends| backends.sources.clone()) }))
+        Some((dnat_listen, DnatTarget { to, sticky, sources: backends.and_then(|backends| backends.sources.clone()) }))
     }
 
     async fn open(&mut self, listen: Listen, routes: &Routes, redirected: bool) {

@@ -188,11 +188,11 @@ impl Shared {
     pub(super) fn is_at_limit(&self, from: IpAddr) -> bool {
         let spare = self.config.connections / 8;
         let limit = self.config.connections - spare;
-        let enough = spare > 0 && self.clients().get(&from).is_some_and(|count| *count >= limit);
-        if enough {
+        let at_limit = spare > 0 && self.clients().get(&from).is_some_and(|count| *count >= limit);
+        if at_limit {
             self.log_limiter.log("client", || tracing::warn!(%from, limit, "one client has too many connections"));
         }
-        enough
+        at_limit
     }
 
     /// Waits for a connection slot. Returns `None` if the proxy has stopped.
@@ -213,9 +213,9 @@ impl Shared {
 
     /// Acquires a flow slot for a listener that already has `held` flows. Each listener leaves an eighth of what it
     /// could take to the others, since none can evict another's flows.
-    pub(super) fn flow(&self, has: usize) -> Option<OwnedSemaphorePermit> {
-        let is_modest = has < 7 * self.flows.available_permits();
-        Arc::clone(&self.flows).try_acquire_owned().ok().filter(|_| is_modest)
+    pub(super) fn flow(&self, held: usize) -> Option<OwnedSemaphorePermit> {
+        let is_within_share = held < 7 * self.flows.available_permits();
+        Arc::clone(&self.flows).try_acquire_owned().ok().filter(|_| is_within_share)
     }
 }
 

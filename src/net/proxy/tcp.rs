@@ -86,7 +86,7 @@ async fn connection(
         Some((_, Some(Disposition::Service(target, client)))) => Some((target, client)),
         Some((_, None)) | None => None,
     };
-    let carried = async {
+    let forwarding = async {
         let (_pick, server) = match service {
             Some((target, client)) => {
                 dial(&target, client, shared, None).await.map(|(pick, server)| (Some(pick), server))?
@@ -97,7 +97,7 @@ async fn connection(
         server.forward(&mut stream).await
     };
     let ended =
-        shared.abort.run_until_cancelled(carried).await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()));
+        shared.abort.run_until_cancelled(forwarding).await.unwrap_or_else(|| Err(io::ErrorKind::Interrupted.into()));
     ended.inspect_err(|_| reset(&stream))
 }
 

@@ -146,10 +146,10 @@ impl Listener {
     fn start_local(&mut self, client: Client, server: UdpSocket, pick: Pick, permit: OwnedSemaphorePermit) {
         let (address, server, reply_path) = (pick.address, Arc::new(server), self.reply_path(client, pick));
         let (idle_timer, target) = (Arc::clone(&reply_path.idle_timer), Arc::clone(&reply_path.pick.target));
-        let near = LocalFlow { server: Arc::clone(&server), reply_path: reply_path };
+        let local_flow = LocalFlow { server: Arc::clone(&server), reply_path: reply_path };
         let number = self.number();
         let task = self.tasks.spawn(async move {
-            near.run().await;
+            local_flow.run().await;
             FlowEnd { client, number, undelivered: Vec::new(), tried: Vec::new() }
         });
         let flow =
@@ -165,15 +165,15 @@ impl Listener {
         tried: Vec<SocketAddrV4>,
         permit: OwnedSemaphorePermit,
     ) {
-        let (inbox_in, inbox) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
-        let sender = FlowSender::Remote(inbox_in);
+        let (inbox_tx, inbox) = mpsc::channel(MAX_QUEUED_DATAGRAMS);
+        let sender = FlowSender::Remote(inbox_tx);
         sender.send(datagram);
         let (address, reply_path) = (pick.address, self.reply_path(Client { identity, ..client }, pick));
         let (idle_timer, target) = (Arc::clone(&reply_path.idle_timer), Arc::clone(&reply_path.pick.target));
-        let far = RemoteFlow { shared: Arc::clone(&self.shared), inbox, reply_path: reply_path };
+        let remote_flow = RemoteFlow { shared: Arc::clone(&self.shared), inbox, reply_path: reply_path };
         let number = self.number();
         let task = self.tasks.spawn(async move {
-            let undelivered = far.run().await;
+            let undelivered = remote_flow.run().await;
             FlowEnd { client, number, undelivered, tried }
         });
         self.flows.insert(client, Flow { number, target, address, sender, idle_timer, task, _permit: permit });

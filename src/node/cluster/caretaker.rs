@@ -132,10 +132,10 @@ impl CaretakerState {
             return false;
         }
         // A leader cannot have bound a pinned pod to a different node.
-        let is_tied =
+        let is_pinned =
             || pod.typed::<Pod>().and_then(|pod| pod.spec).is_some_and(|spec| fit::only_node(&spec).is_some());
         is_made_by_caretaker(pod)
-            || is_tied()
+            || is_pinned()
             || self.unbound.get(&pod.uid).is_some_and(|at| *at > self.last_heartbeat + BIND_MARGIN)
     }
 
@@ -219,20 +219,20 @@ impl Cluster {
             return !self.is_anyone_returning();
         }
         let appeared = self.caretaker.unbound.get(&pod.uid).copied().unwrap_or_default();
-        let unheard = self.peers.unsynced_since(appeared);
-        unheard.iter().for_each(|peer| self.exchange_soon(now, ledger, *peer));
-        unheard.is_empty()
+        let unsynced = self.peers.unsynced_since(appeared);
+        unsynced.iter().for_each(|peer| self.exchange_soon(now, ledger, *peer));
+        unsynced.is_empty()
     }
 
     /// Returns whether an unreachable member must not be declared lost yet. `sees_half` is true if this node reaches at
     /// least half of the members.
-    pub(super) fn is_in_grace_period(&self, now: Now, peer: &NodeId, many: bool) -> bool {
+    pub(super) fn is_in_grace_period(&self, now: Now, peer: &NodeId, sees_half: bool) -> bool {
         if self.leadership.is_leader() {
             return false;
         }
-        let trusts_itself = many && self.peers.was_heard(peer);
+        let is_confident = sees_half && self.peers.was_heard(peer);
         let silence = self.peers.silent_since(peer).map_or(Duration::ZERO, |since| now.mono.since(since));
-        !trusts_itself && silence < MINORITY_GRACE_PERIOD
+        !is_confident && silence < MINORITY_GRACE_PERIOD
     }
 }
 
@@ -256,7 +256,7 @@ impl Node {
         let caretaker = (!has_leader && self.may_use(Feature::Caretakers))
             .then(|| self.cluster.peers.lowest_reachable(&self.ledger.store))
             .flatten();
-        let acts = caretaker.is_some_and(|least| least == self.ledger.store.node_id());
+        let acts = caretaker.is_some_and(|lowest| lowest == self.ledger.store.node_id());
         self.cluster.publish_caretaker(now, &mut self.ledger, caretaker);
         match (acts, self.cluster.caretaker.acting_since) {
             (true, None) => self.become_caretaker(now),

@@ -71,10 +71,10 @@ impl Clock {
     /// Records a member's current wall time.
     pub fn record_sample(&mut self, from: NodeId, wall: Wall, now: Now) {
         let samples = self.peers.entry(from).or_default();
-        let zero = offset_of(now, wall);
+        let offset = offset_of(now, wall);
         match samples.offsets.back_mut() {
-            Some((at, quickest)) if now.mono.since(*at) < SAMPLE_INTERVAL => *quickest = zero.max(*quickest),
-            _ => samples.offsets.push_back((now.mono, zero)),
+            Some((at, least_delayed)) if now.mono.since(*at) < SAMPLE_INTERVAL => *least_delayed = offset.max(*least_delayed),
+            _ => samples.offsets.push_back((now.mono, offset)),
         }
         if samples.offsets.len() > MAX_SAMPLES {
             samples.offsets.pop_front();
@@ -103,8 +103,8 @@ impl Clock {
         if self.peers.len() < MIN_PEERS {
             return 0;
         }
-        let quickest = self.peers.values().filter_map(|samples| samples.offsets.iter().map(|(_, zero)| *zero).max());
-        let mut all: Vec<i64> = quickest.chain([self.own_offset]).collect();
+        let least_delayed = self.peers.values().filter_map(|samples| samples.offsets.iter().map(|(_, offset)| *offset).max());
+        let mut all: Vec<i64> = least_delayed.chain([self.own_offset]).collect();
         all.sort_unstable();
         // With an even number of clocks, anything between the middle two counts as correct.
         let (low, high) = (all[(all.len() - 1) / 2], all[all.len() / 2]);
@@ -170,8 +170,8 @@ mod tests {
         assert_eq!(clock.agreed(at(11, 0)), at(11, 0));
         assert_eq!(clock.take_warning(), None);
         assert_eq!(clock.agreed(at(12, HOUR)), at(12, 2_000_000), "a step is detected at once");
-        let shown = clock.take_warning().flatten().unwrap();
-        assert_eq!(shown, "its clock is 59 min ahead of the other members' clocks, whose median it uses");
+        let warning = clock.take_warning().flatten().unwrap();
+        assert_eq!(warning, "its clock is 59 min ahead of the other members' clocks, whose median it uses");
         assert_eq!(clock.take_warning(), None, "reported only once");
         assert_eq!(clock.agreed(at(13, -3 * 24 * HOUR)), at(13, 0));
         assert!(clock.take_warning().flatten().unwrap().contains("3 days behind"));

@@ -135,15 +135,15 @@ impl Cluster {
 
     /// Publishes new local records, or holds them back until they are durable.
     pub fn publish_new_records(&mut self, now: Now, ledger: &mut Ledger) {
-        let mut at_once = Vec::new();
+        let mut ready = Vec::new();
         for news in ledger.store.take_news() {
             self.partitions.note_own_records(&ledger.store, &news.records);
             match news.after {
                 Some(batch) if batch > ledger.durable => self.dissemination.held_back.push_back((batch, news.records)),
-                _ => at_once.extend(news.records),
+                _ => ready.extend(news.records),
             }
         }
-        self.publish(now, ledger, at_once);
+        self.publish(now, ledger, ready);
     }
 
     /// Publishes the held-back records up to the batch `durable`.

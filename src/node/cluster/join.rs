@@ -104,9 +104,9 @@ impl Cluster {
         let me = ledger.store.node_id();
         match (requester, self.leadership.leader(me)) {
             (_, Some(leader)) if leader == me => {
-                let least = self.levels.required(self.leadership.level());
-                if request.level < least {
-                    let reason = features::too_old_message(request.level, least);
+                let required_level = self.levels.required(self.leadership.level());
+                if request.level < required_level {
+                    let reason = features::too_old_message(request.level, required_level);
                     let refused = Declined::permanent(format!("this machine cannot join: {reason}"));
                     respond(&mut ledger.out, requester, Err(refused));
                     return false;
@@ -121,9 +121,9 @@ impl Cluster {
             }
             (JoinRequester::Local(id), Some(leader)) => {
                 self.joins.last_id += 1;
-                let ask = self.joins.last_id;
-                self.joins.forwarded.insert(ask, (id, now.mono + JOIN_TIMEOUT));
-                ledger.out.send(leader, Message::Request { id: ask, ask: LeaderRequest::Join(request) });
+                let request_id = self.joins.last_id;
+                self.joins.forwarded.insert(request_id, (id, now.mono + JOIN_TIMEOUT));
+                ledger.out.send(leader, Message::Request { id: request_id, ask: LeaderRequest::Join(request) });
             }
             _ => respond(&mut ledger.out, requester, Err(no_leader())),
         }
@@ -137,9 +137,9 @@ impl Cluster {
         ledger: &mut Ledger,
         from: NodeId,
         id: u64,
-        ask: LeaderRequest,
+        forwarded: LeaderRequest,
     ) -> bool {
-        let LeaderRequest::Join(request) = ask;
+        let LeaderRequest::Join(request) = forwarded;
         if self.leadership.is_leader() {
             return self.on_join_request(now, ledger, JoinRequester::Remote(from, id), request);
         }

@@ -68,11 +68,11 @@ impl Levels {
     pub fn propose_raise(
         &mut self,
         me: NodeId,
-        leading: &mut Leadership,
+        leadership: &mut Leadership,
         members: &Members,
-        nobody_joins: bool,
+        no_join_pending: bool,
     ) -> Option<election::Input> {
-        if !leading.is_leader() {
+        if !leadership.is_leader() {
             // The proposal may still be committed, and then appears in the registers.
             self.deciding = None;
             return None;
@@ -80,10 +80,10 @@ impl Levels {
         let level = |id: &NodeId| if *id == me { Some(self.own) } else { self.reported.get(id).copied() };
         let lowest: Option<u32> = members.iter().map(|member| level(&member.id)).min().flatten();
         // A node that is joining now was checked against the current level.
-        let idle = self.deciding.is_none() && nobody_joins;
-        let lowest = lowest.filter(|lowest| idle && *lowest > leading.level())?;
+        let idle = self.deciding.is_none() && no_join_pending;
+        let lowest = lowest.filter(|lowest| idle && *lowest > leadership.level())?;
         tracing::info!(level = lowest, "raising the cluster's feature level");
-        let id = leading.next_proposal_id();
+        let id = leadership.next_proposal_id();
         self.deciding = Some((id, lowest));
         let (key, value) = (features::REGISTER.to_owned(), features::encode_level(lowest));
         Some(election::Input::Propose { id, key, value })

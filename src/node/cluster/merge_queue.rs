@@ -93,8 +93,8 @@ impl MergeQueue {
             Source::Exchange => (true, None),
             Source::Batch(relay) => (false, relay),
         };
-        let arrivals = records.into_iter().map(|record| QueueItem::Record { from, record: Box::new(record), is_from_session });
-        self.queue.extend(arrivals.chain([QueueItem::End(relay)]));
+        let items = records.into_iter().map(|record| QueueItem::Record { from, record: Box::new(record), is_from_session });
+        self.queue.extend(items.chain([QueueItem::End(relay)]));
     }
 
     /// Queues the end of an anti-entropy session with `peer`, whose records may not be merged yet.
@@ -124,7 +124,7 @@ impl Cluster {
     /// Merges as many queued records as fit into one iteration and as the disk's `health` allows. Returns whether a
     /// peer's state has replaced this node's.
     pub fn merge_received(&mut self, now: Now, ledger: &mut Ledger, health: &mut DiskHealth) -> bool {
-        let (mut spent, mut lacking, mut state_replaced) = (0, BTreeSet::new(), false);
+        let (mut spent, mut missing_dependencies, mut state_replaced) = (0, BTreeSet::new(), false);
         // The end of a delivery is free and must not wait for another iteration.
         while spent < MERGE_BUDGET_MICROS || matches!(self.merge_queue.queue.front(), Some(QueueItem::End(_))) {
             match self.merge_queue.queue.pop_front() {
@@ -154,7 +154,7 @@ impl Cluster {
                     let checked = self.check_author(now, ledger, from, record.record(), is_from_session);
                     match checked.unwrap_or_else(|| self.merge_record(now, ledger, from, *record)) {
                         Outcome::Accepted => {}
-                        Outcome::Waiting => drop(lacking.insert(from)),
+                        Outcome::Waiting => drop(missing_dependencies.insert(from)),
                         Outcome::Rejected => self.merge_queue.any_rejected = true,
                     }
                 }
@@ -167,7 +167,7 @@ impl Cluster {
         if !self.merge_queue.has_pending() {
             self.reload_watermark(now, ledger);
         }
-        for from in lacking {
+        for from in missing_dependencies {
             // A dependency was lost in transit: run anti-entropy.
             self.gossip(now, ledger, gossip::Input::Exchange(from));
         }
@@ -184,7 +184,7 @@ impl Cluster {
                 return Outcome::Accepted;
             }
         }
-        let act = self.partitions.effect_of(record.record());
+        let effect = self.partitions.effect_of(record.record());
         let is_durable = needs_durability(&record);
         match ledger.store.merge(now, record) {
             Ok(merged) => {
@@ -192,8 +192,8 @@ impl Cluster {
                 if is_durable && is_away && merged != Merged::Known {
                     self.rejoin_barrier.note_return(now.mono);
                 }
-                if let (Some(act), true) = (act, merged != Merged::Known) {
-                    self.partitions.note_effect(&ledger.store, act);
+                if let (Some(effect), true) = (effect, merged != Merged::Known) {
+                    self.partitions.note_effect(&ledger.store, effect);
                 }
                 match merged {
                     Merged::Waiting { .. } => Outcome::Waiting,
@@ -243,8 +243,8 @@ impl Cluster {
             return Some(Outcome::Rejected);
         }
         // A node in a full resync has no state to validate against, and takes its state from a trusted member.
-        let is_blank = self.watermarks.shadow.is_some() && is_from_trusted && worker_limits::may_sign(&record.body);
-        if member.role != Role::Worker || is_blank {
+        let is_resyncing = self.watermarks.shadow.is_some() && is_from_trusted && worker_limits::may_sign(&record.body);
+        if member.role != Role::Worker || is_resyncing {
             return None;
         }
         let verdict = match worker_limits::validate(&ledger.store, member, record) {

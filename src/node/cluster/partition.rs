@@ -155,16 +155,16 @@ impl Partition {
 
 impl Pods {
     fn summary(&self) -> Option<String> {
-        let made = |[all, caretakers]: [u64; 2], side: &str| match caretakers {
+        let created = |[all, caretakers]: [u64; 2], side: &str| match caretakers {
             _ if all == 0 => None,
             0 => Some(format!("{all} made {side}")),
             some => Some(format!("{all} made {side}, {some} of them by a caretaker")),
         };
         let Names { count, first } = &self.stopped;
         let stopped = (*count > 0).then(|| format!("{count} surplus stopped{}", format_examples(first, *count)));
-        let words = [made(self.made_here, "here"), made(self.made_there, "there"), stopped];
-        let words: Vec<String> = words.into_iter().flatten().collect();
-        (!words.is_empty()).then(|| format!("pods: {}", words.join("; ")))
+        let parts = [created(self.made_here, "here"), created(self.made_there, "there"), stopped];
+        let parts: Vec<String> = parts.into_iter().flatten().collect();
+        (!parts.is_empty()).then(|| format!("pods: {}", parts.join("; ")))
     }
 }
 
@@ -190,8 +190,8 @@ fn format_examples(first: &[String], count: u64) -> String {
 }
 
 fn format_list(names: &[String]) -> String {
-    let shown = names.iter().take(MAX_LISTED).cloned().collect::<Vec<_>>().join(", ");
-    if names.len() > MAX_LISTED { format!("{shown} and {} more", names.len() - MAX_LISTED) } else { shown }
+    let listed = names.iter().take(MAX_LISTED).cloned().collect::<Vec<_>>().join(", ");
+    if names.len() > MAX_LISTED { format!("{listed} and {} more", names.len() - MAX_LISTED) } else { listed }
 }
 
 #[cfg(test)]

@@ -171,37 +171,37 @@ impl PartitionHistory {
     /// Returns the effect of a record if it belongs to the current partition.
     pub fn effect_of(&self, record: &Record) -> Option<RecordEffect> {
         let open = self.open.as_ref()?;
-        let act = RecordEffect::of(record)?;
-        let counts = match open.away.get(&act.author) {
+        let effect = RecordEffect::of(record)?;
+        let counts = match open.away.get(&effect.author) {
             Some(away) => away.synced_at.is_none(),
             None => !open.is_healing(),
         };
-        counts.then_some(act)
+        counts.then_some(effect)
     }
 
     /// Counts a record's effect on the object at `key`.
-    pub fn count(&mut self, act: &RecordEffect, key: Key) {
+    pub fn count(&mut self, effect: &RecordEffect, key: Key) {
         let Some(open) = &mut self.open else { return };
-        let there = open.away.contains_key(&act.author);
+        let there = open.away.contains_key(&effect.author);
         self.changed = true;
         if displaced::is_copy_name(&key) {
             // Created during conflict resolution.
             return;
         }
         if *key.kind == kinds::POD {
-            if act.kind == ChangeKind::Created && open.pods.len() < MAX_TRACKED_OBJECTS {
-                open.pods.insert(act.uid, there);
+            if effect.kind == ChangeKind::Created && open.pods.len() < MAX_TRACKED_OBJECTS {
+                open.pods.insert(effect.uid, there);
             }
             return;
         }
-        if open.changes.len() >= MAX_TRACKED_OBJECTS && !open.changes.contains_key(&(there, act.uid)) {
+        if open.changes.len() >= MAX_TRACKED_OBJECTS && !open.changes.contains_key(&(there, effect.uid)) {
             open.is_truncated = true;
             return;
         }
-        let done =
-            open.changes.entry((there, act.uid)).or_insert(ObjectChanges { key, created: false, deleted: false });
-        done.created |= act.kind == ChangeKind::Created;
-        done.deleted |= act.kind == ChangeKind::Deleted;
+        let changes =
+            open.changes.entry((there, effect.uid)).or_insert(ObjectChanges { key, created: false, deleted: false });
+        changes.created |= effect.kind == ChangeKind::Created;
+        changes.deleted |= effect.kind == ChangeKind::Deleted;
     }
 
     /// Tracks pods created by caretakers, and Events about the heal.
@@ -225,21 +225,21 @@ impl PartitionHistory {
         if !open.is_over(now.mono) {
             return None;
         }
-        let mut over = self.open.take()?;
-        let still = std::mem::take(&mut over.away).into_iter().partition(|(_, away)| away.returned_at.is_none());
-        let (still, came): (BTreeMap<_, _>, _) = still;
-        over.away = came;
-        let partition = Partition { settled: true, ..over.report() };
+        let mut healed = self.open.take()?;
+        let still_away = std::mem::take(&mut healed.away).into_iter().partition(|(_, away)| away.returned_at.is_none());
+        let (still_away, returned): (BTreeMap<_, _>, _) = still_away;
+        healed.away = returned;
+        let partition = Partition { settled: true, ..healed.report() };
         if self.past.len() >= MAX_HISTORY {
             self.past.pop_front();
         }
         self.past.push_back(partition.clone());
         self.changed = true;
-        let is_reporter = over.is_reporter;
-        if !still.is_empty() {
-            let OpenPartition { since, here, caretaker, .. } = over;
+        let is_reporter = healed.is_reporter;
+        if !still_away.is_empty() {
+            let OpenPartition { since, here, caretaker, .. } = healed;
             self.open =
-                Some(OpenPartition { since, away: still, here, is_reporter, caretaker, ..OpenPartition::default() });
+                Some(OpenPartition { since, away: still_away, here, is_reporter, caretaker, ..OpenPartition::default() });
         }
         is_reporter.then_some(partition)
     }
@@ -273,9 +273,9 @@ impl OpenPartition {
     fn count_event(&mut self, key: &Key, event: &Value) -> bool {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let about = &event["involvedObject"];
-        let place = [text(&about["namespace"]), text(&about["name"])];
-        let place = place.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
-        let object = format!("{} {place}", text(&about["kind"]).to_lowercase());
+        let path = [text(&about["namespace"]), text(&about["name"])];
+        let path = path.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("/");
+        let object = format!("{} {path}", text(&about["kind"]).to_lowercase());
         let names = match event["reason"].as_str() {
             Some("Displaced" | "NameTaken") => &mut self.displaced,
             Some("MergeConflict" | "MergeRepaired" | "MergeRefused") => &mut self.dropped,
@@ -312,8 +312,8 @@ impl OpenPartition {
         };
         partition.here.sort();
         partition.there.sort();
-        for ((there, uid), done) in &self.changes {
-            let kind = match (done.created, done.deleted) {
+        for ((there, uid), changes) in &self.changes {
+            let kind = match (changes.created, changes.deleted) {
                 // Created and deleted during the partition.
                 (true, true) => continue,
                 (true, false) => ChangeKind::Created,
@@ -321,10 +321,10 @@ impl OpenPartition {
                 (false, false) => ChangeKind::Changed,
             };
             let side = if *there { &mut partition.done_there } else { &mut partition.done_here };
-            side.add(kind, name(&done.key));
+            side.add(kind, name(&changes.key));
             side.more = self.is_truncated;
             if *there && self.changes.contains_key(&(false, *uid)) {
-                partition.both.add(name(&done.key));
+                partition.both.add(name(&changes.key));
             }
         }
         partition
@@ -358,17 +358,17 @@ impl PartitionHistory {
     /// Counts records that this node wrote.
     pub(super) fn note_own_records(&mut self, store: &Store, records: &[Verified]) {
         for record in records {
-            if let Some(act) = self.effect_of(record.record()) {
-                self.note_effect(store, act);
+            if let Some(effect) = self.effect_of(record.record()) {
+                self.note_effect(store, effect);
             }
         }
     }
 
     /// Counts the effect of a record.
-    pub(super) fn note_effect(&mut self, store: &Store, mut act: RecordEffect) {
-        let key = act.key.take().or_else(|| store.key_of(act.uid()).cloned());
+    pub(super) fn note_effect(&mut self, store: &Store, mut effect: RecordEffect) {
+        let key = effect.key.take().or_else(|| store.key_of(effect.uid()).cloned());
         if let Some(key) = key {
-            self.count(&act, key);
+            self.count(&effect, key);
         }
     }
 

@@ -161,9 +161,9 @@ impl Peers {
             State::Unreachable => Reach::Unreachable,
             State::Alive => {
                 let Some(acting_since) = acting_since else { return Reach::Reachable };
-                let settled =
+                let is_synced =
                     self.contacts.get(peer).is_some_and(|s| s.exchanged >= Some(s.reachable_since.max(acting_since)));
-                if settled { Reach::Reachable } else { Reach::Returning }
+                if is_synced { Reach::Reachable } else { Reach::Returning }
             }
         }
     }
@@ -215,9 +215,9 @@ impl Peers {
 impl Cluster {
     /// Rebuilds the member table from the registers. Returns whether it has changed.
     pub fn read_members(&mut self) -> bool {
-        let decided: BTreeSet<&SignedMember> = self.leadership.member_records().collect();
-        self.peers.gossiped.retain(|raw| !decided.contains(raw));
-        let mut members = Members::of(self.peers.cluster, decided.iter().map(|raw| raw.as_slice()));
+        let committed: BTreeSet<&SignedMember> = self.leadership.member_records().collect();
+        self.peers.gossiped.retain(|raw| !committed.contains(raw));
+        let mut members = Members::of(self.peers.cluster, committed.iter().map(|raw| raw.as_slice()));
         // Members admitted by a node before its removal are in the same registers as the removal. Any other record with
         // its signature was signed later.
         let is_void =
@@ -225,7 +225,7 @@ impl Cluster {
         self.peers.gossiped.retain(|raw| !is_void(raw));
         if !self.peers.gossiped.is_empty() {
             members =
-                Members::of(self.peers.cluster, decided.into_iter().chain(&self.peers.gossiped).map(Vec::as_slice));
+                Members::of(self.peers.cluster, committed.into_iter().chain(&self.peers.gossiped).map(Vec::as_slice));
         }
         let changed = members != self.peers.members;
         self.peers.members = members;
@@ -354,9 +354,9 @@ impl Cluster {
             contact.requested.is_none_or(|requested| now.mono.since(requested) >= EXCHANGE_RETRY_INTERVAL)
         };
         let returning = |id: &NodeId| self.peers.reach(id, acting_since, false) == Reach::Returning;
-        let wanted: Vec<NodeId> =
+        let peers_to_sync: Vec<NodeId> =
             self.peers.contacts.iter().filter(|(id, s)| due(s) && returning(id)).map(|(id, _)| *id).collect();
-        for peer in wanted {
+        for peer in peers_to_sync {
             self.exchange(now, ledger, peer);
         }
     }
@@ -393,13 +393,13 @@ impl Cluster {
 
     /// Projects the members' reachability onto their Nodes and pods.
     pub(super) fn refresh_reaches(&mut self, now: Now, ledger: &mut Ledger) {
-        let (acting_since, many) = (self.acting_since(), self.peers.sees_half(&ledger.store));
+        let (acting_since, sees_half) = (self.acting_since(), self.peers.sees_half(&ledger.store));
         let reaches: Vec<(String, Reach)> = self
             .peers
             .contacts
             .keys()
             .map(|id| {
-                (self.peers.name_of(id), self.peers.reach(id, acting_since, self.is_in_grace_period(now, id, many)))
+                (self.peers.name_of(id), self.peers.reach(id, acting_since, self.is_in_grace_period(now, id, sees_half)))
             })
             .collect();
         for (name, reach) in reaches {

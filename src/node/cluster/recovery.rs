@@ -35,24 +35,24 @@ impl Leadership {
         }
         let me = ledger.store.node_id();
         let voters = &self.election.ballot().voters;
-        let here = |voter: &NodeId| *voter == me && self.election.votes() || peers.is_alive(voter);
+        let is_reachable = |voter: &NodeId| *voter == me && self.election.votes() || peers.is_alive(voter);
         let names = |wanted: bool| {
-            let of = voters.members.iter().filter(|voter| here(voter) == wanted);
+            let of = voters.members.iter().filter(|voter| is_reachable(voter) == wanted);
             let mut names: Vec<String> = of.map(|voter| peers.name_of(voter)).collect();
             names.sort();
             names.join(", ")
         };
-        let (answering, absent) = (names(true), names(false));
+        let (reachable, absent) = (names(true), names(false));
         let all = voters.members.len();
-        if voters.has_majority(here) && !force {
+        if voters.has_majority(is_reachable) && !force {
             return Err(format!(
-                "most of the {all} voters answer ({answering}): they elect a leader without help; --force would \
+                "most of the {all} voters answer ({reachable}): they elect a leader without help; --force would \
                  discard any of their decisions that this node has not received"
             ));
         }
-        if !voters.members.contains(&me) && !answering.is_empty() && !force {
+        if !voters.members.contains(&me) && !reachable.is_empty() && !force {
             return Err(format!(
-                "node {} does not vote and may know less than a voter: recover on {answering}",
+                "node {} does not vote and may know less than a voter: recover on {reachable}",
                 ledger.name
             ));
         }
@@ -92,8 +92,8 @@ impl Leadership {
 impl Node {
     /// Makes this node the first voter of a new generation. Responds once it has become the leader.
     pub(crate) fn recover(&mut self, now: Now, id: RequestId, force: bool) {
-        let given_up = match self.cluster.leadership.may_recover(&self.ledger, &self.cluster.peers, force) {
-            Ok(given_up) => given_up,
+        let consequences = match self.cluster.leadership.may_recover(&self.ledger, &self.cluster.peers, force) {
+            Ok(consequences) => consequences,
             Err(refused) => return self.ledger.out.push(Effect::Recovered { id, result: Err(refused) }),
         };
         let me = self.ledger.store.node_id();
@@ -109,9 +109,9 @@ impl Node {
             at: now.wall,
         };
         let number = count(recovery.generation);
-        tracing::warn!(generation = number, "recovering: this node is the only voter from now on. {given_up}");
+        tracing::warn!(generation = number, "recovering: this node is the only voter from now on. {consequences}");
         let text = format!(
-            "node {} leads generation {number} of the cluster, and is its only voter so far. {given_up}",
+            "node {} leads generation {number} of the cluster, and is its only voter so far. {consequences}",
             self.ledger.name
         );
         self.cluster.leadership.recovering = Some((id, text));

@@ -139,32 +139,32 @@ mod tests {
     }
 
     /// Updates the barrier every 100 ms over `times`. Returns the paused time in milliseconds.
-    fn paused_millis(returns: &mut RejoinBarrier, times: std::ops::Range<u64>, unsynced: bool, missing: bool) -> u64 {
+    fn paused_millis(barrier: &mut RejoinBarrier, times: std::ops::Range<u64>, unsynced: bool, missing: bool) -> u64 {
         let mut waited = 0;
         for millis in times.step_by(100) {
-            returns.update(at(millis), unsynced, missing);
-            waited += 100 * u64::from(returns.since.is_some());
+            barrier.update(at(millis), unsynced, missing);
+            waited += 100 * u64::from(barrier.since.is_some());
         }
         waited
     }
 
     #[test]
     fn pauses_until_synced_and_waits_for_stragglers() {
-        let mut returns = RejoinBarrier::new(at(0));
-        assert_eq!(paused_millis(&mut returns, 0..10_000, false, true), 0, "no member has returned");
-        returns.note_return(at(10_000));
-        assert_eq!(paused_millis(&mut returns, 10_000..11_000, true, true), 1_000);
-        assert_eq!(paused_millis(&mut returns, 11_000..20_000, false, true), 1_500);
-        returns.note_return(at(20_000));
-        assert_eq!(paused_millis(&mut returns, 20_000..20_300, true, false), 300);
-        assert_eq!(paused_millis(&mut returns, 20_300..30_000, false, false), 0, "all members are synced");
+        let mut barrier = RejoinBarrier::new(at(0));
+        assert_eq!(paused_millis(&mut barrier, 0..10_000, false, true), 0, "no member has returned");
+        barrier.note_return(at(10_000));
+        assert_eq!(paused_millis(&mut barrier, 10_000..11_000, true, true), 1_000);
+        assert_eq!(paused_millis(&mut barrier, 11_000..20_000, false, true), 1_500);
+        barrier.note_return(at(20_000));
+        assert_eq!(paused_millis(&mut barrier, 20_000..20_300, true, false), 300);
+        assert_eq!(paused_millis(&mut barrier, 20_300..30_000, false, false), 0, "all members are synced");
     }
 
     #[test]
     fn member_that_never_syncs_causes_bounded_pauses() {
-        let mut returns = RejoinBarrier::new(at(0));
-        assert_eq!(paused_millis(&mut returns, 0..20_000, true, false), 6_000);
-        let hour = paused_millis(&mut returns, 20_000..3_620_000, true, false);
+        let mut barrier = RejoinBarrier::new(at(0));
+        assert_eq!(paused_millis(&mut barrier, 0..20_000, true, false), 6_000);
+        let hour = paused_millis(&mut barrier, 20_000..3_620_000, true, false);
         assert!((300_000..=360_000).contains(&hour), "{hour} ms of an hour");
     }
 }

@@ -48,17 +48,17 @@ pub(super) fn void_reason<'a>(
         && let Some((_, removal)) = members.removal(member)
     {
         // The removal vouches for it, whatever became of its author.
-        let is_named = removal.manifest == Some(RecordId::of(&record.raw).0);
-        return (!is_named).then_some("it is a manifest that no removal names");
+        let is_referenced = removal.manifest == Some(RecordId::of(&record.raw).0);
+        return (!is_referenced).then_some("it is a manifest that no removal names");
     }
     let (member, removal) = members.removal(&record.author)?;
     if member.role == Role::Worker && !worker_limits::may_sign(&record.body) {
         return Some(worker_limits::FORBIDDEN_FOR_WORKERS);
     }
     let listed = removal.manifest.and_then(|id| manifest(RecordId(id)));
-    let counts = removal.keeps_record(record.incarnation, record.seq)
+    let is_valid = removal.keeps_record(record.incarnation, record.seq)
         && listed.is_none_or(|ids| ids.contains(&RecordId::of(&record.raw)));
-    (!counts).then_some("it is from after the machine was lost")
+    (!is_valid).then_some("it is from after the machine was lost")
 }
 
 /// Returns a predicate for valid records. It owns a copy of the manifests, so the store can be mutated while it is in
@@ -103,8 +103,8 @@ impl Cluster {
         let known: Vec<_> = members.removed().map(|(member, removal)| (member.id, is_held(removal))).collect();
         if known != self.removal_review.searched {
             self.removal_review.searched = known;
-            let counts = validity_filter(members, &ledger.store);
-            if ledger.store.drop_unused(counts) {
+            let is_valid = validity_filter(members, &ledger.store);
+            if ledger.store.drop_unused(is_valid) {
                 self.removal_review.found_at.get_or_insert(now.mono);
             }
         }
@@ -117,15 +117,15 @@ impl Cluster {
         if has_caught_up || now.mono.since(found) >= if can_catch_up { CATCH_UP_TIMEOUT } else { EXCHANGE_TIMEOUT } {
             self.removal_review.found_at = None;
             let members = members.clone();
-            let counts = validity_filter(&members, &ledger.store);
-            self.discard_records(now, ledger, counts);
+            let is_valid = validity_filter(&members, &ledger.store);
+            self.discard_records(now, ledger, is_valid);
         } else if let Some(peer) = others.into_iter().find(|id| behind.contains(id)) {
             self.exchange_soon(now, ledger, peer);
         }
     }
 
-    fn discard_records(&mut self, now: Now, ledger: &mut Ledger, counts: impl Fn(&Record) -> bool) {
-        if let Some(displaced) = ledger.store.disown(now, counts) {
+    fn discard_records(&mut self, now: Now, ledger: &mut Ledger, is_valid: impl Fn(&Record) -> bool) {
+        if let Some(displaced) = ledger.store.disown(now, is_valid) {
             let why = "This node has discarded the records that it received from a lost machine";
             self.watermarks.displace(now, ledger, &displaced, why);
             self.restart_gossip(now, ledger);

@@ -183,8 +183,8 @@ impl Watermarks {
             (true, false) => exchange && is_resync_source(peer_state.progress, own),
             (true, true) => false,
         };
-        let quiet = self.queried.get(&from).is_none_or(|at| now.mono.since(*at) >= QUERY_INTERVAL);
-        if !accepts && quiet {
+        let may_query = self.queried.get(&from).is_none_or(|at| now.mono.since(*at) >= QUERY_INTERVAL);
+        if !accepts && may_query {
             self.queried.insert(from, now.mono);
             ledger.out.send(from, Message::Progress { report: self.own_report(&ledger.store), ask: true });
         }
@@ -258,11 +258,11 @@ impl Cluster {
 
     /// Handles a completed anti-entropy session. Returns whether the peer's state has replaced this node's.
     pub(super) fn exchange_finished(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId, began: Mono) -> bool {
-        let nobody_is_too_old = ledger.store.required_progress() == WatermarkProgress::default();
+        let has_never_collected = ledger.store.required_progress() == WatermarkProgress::default();
         let acked = match self.watermarks.acked_at(&peer, began) {
             Some(acked) => acked,
             // The peer was disconnected for a while, or appeared to be, and does not repeat an unchanged report.
-            None if nobody_is_too_old => 0,
+            None if has_never_collected => 0,
             // A blank peer's actual state is unknown.
             None => {
                 ledger

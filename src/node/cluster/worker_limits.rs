@@ -136,13 +136,13 @@ impl Cluster {
             Message::Grant(_) => return Some(message),
             // Every member sends these, but they are only as trustworthy as their sender.
             Message::Heartbeat(_) | Message::Clock(_) | Message::Members(_) => return None,
-            Message::Election(said) => {
-                return self.filter_election_message(now, ledger, from, said).map(Message::Election);
+            Message::Election(inner) => {
+                return self.filter_election_message(now, ledger, from, inner).map(Message::Election);
             }
-            Message::ElectionOf(generation, said) => {
+            Message::ElectionOf(generation, inner) => {
                 return self
-                    .filter_election_message(now, ledger, from, said)
-                    .map(|said| Message::ElectionOf(generation, said));
+                    .filter_election_message(now, ledger, from, inner)
+                    .map(|inner| Message::ElectionOf(generation, inner));
             }
             Message::Request { .. } => "a worker may not forward join requests",
             Message::Response { .. } | Message::LeaseResponse { .. } | Message::Done { .. } => {
@@ -200,7 +200,7 @@ impl Cluster {
     fn warn_about(&self, now: Now, ledger: &mut Ledger, member: NodeId, reason: &'static str, what: &str) {
         let name = self.peers.name_of(&member);
         let (regarding, message) = (Key::cluster(&kinds::NODE, &name), format!("Node {name} {what}"));
-        tracing::warn!(said = ?message, "member misbehaved");
+        tracing::warn!(inner = ?message, "member misbehaved");
         if let Some(uid) = ledger.store.snapshot().get(&regarding).map(|node| node.uid) {
             let (kind, field_path) = (NoteType::Warning, String::new());
             ledger.note(now, &Note { regarding, uid, field_path, kind, reason, message, component: "agent" });
@@ -212,16 +212,16 @@ impl Node {
     /// Bans workers that exceed their rate limit, and lifts expired bans.
     pub(crate) fn update_bans(&mut self, now: Now) {
         let WorkerLimiter { repaid_at, banned } = &mut self.cluster.peers.limiter;
-        let behind: Vec<_> =
+        let over_limit: Vec<_> =
             repaid_at.extract_if(.., |_, repaid_at| repaid_at.since(now.mono) > MAX_DEBT).map(|(id, _)| id).collect();
         let unbanned = banned.extract_if(.., |_, until| *until <= now.mono).count();
-        banned.extend(behind.iter().map(|id| (*id, now.mono + BAN_DURATION)));
-        for member in &behind {
+        banned.extend(over_limit.iter().map(|id| (*id, now.mono + BAN_DURATION)));
+        for member in &over_limit {
             let what =
                 format!("sends too many or forbidden messages: node {} cuts it off for a minute", self.ledger.name);
             self.cluster.warn_about(now, &mut self.ledger, *member, "MemberCutOff", &what);
         }
-        if unbanned + behind.len() > 0 {
+        if unbanned + over_limit.len() > 0 {
             self.refresh_directory();
         }
     }

@@ -200,11 +200,11 @@ impl Node {
 /// Installs a new CA in the key ring.
 pub(super) fn rotate_ca(
     ring: &mut KeyRing,
-    succession: CaRotation,
+    rotation: CaRotation,
     overlap: Duration,
     now: Now,
 ) -> Result<(), Declined> {
-    let CaRotation { replaces, certificate, key, cross_signed } = succession;
+    let CaRotation { replaces, certificate, key, cross_signed } = rotation;
     let former = match ring.ca.take() {
         Some((former, _)) if former.current != replaces => {
             return Err(Declined::transient("the CA has just changed"));

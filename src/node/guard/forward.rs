@@ -88,9 +88,9 @@ impl Node {
         let object = write.record.as_deref().and_then(record::Record::read).map(|(_, object)| object);
         let lease = object.and_then(|object| Some((record::key_of(&object)?, object)));
         let view = self.ledger.store.snapshot();
-        let may =
+        let is_allowed =
             lease.is_some_and(|(key, object)| rights::may_write_lease(view, &peers.name_of(&from), &key, &object));
-        if !may {
+        if !is_allowed {
             self.cluster.penalize(
                 now,
                 &mut self.ledger,
@@ -98,7 +98,7 @@ impl Node {
                 "a worker may write no Lease except the binding of a volume that is being moved",
             );
         }
-        may
+        is_allowed
     }
 
     fn enqueue_order(&mut self, now: Now, requester: OrderRequester, order: Order) {
@@ -130,8 +130,8 @@ impl Node {
     }
 
     pub(super) fn expire_orders(&mut self, now: Now) {
-        let late: Vec<_> = self.guard.forwarder.pending.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
-        for (_, (request, _)) in late {
+        let expired: Vec<_> = self.guard.forwarder.pending.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
+        for (_, (request, _)) in expired {
             self.respond_to_order(OrderRequester::Local(request), Err(Declined::transient("the leader does not answer")));
         }
     }

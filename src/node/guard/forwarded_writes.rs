@@ -120,25 +120,25 @@ impl Node {
     pub(super) fn send_forwarded_writes(&mut self, now: Now) {
         let (leader, view) =
             (self.cluster.leadership.leader(self.ledger.store.node_id()), self.ledger.store.snapshot());
-        let Some(ForwardedWrites(open)) = &mut self.ledger.forwarded_writes else { return };
-        let is_over = |key: &Key, open: &mut PendingWrite| match open.accepted_at {
-            Some(at) => view.get(key) != open.before.as_ref() || now.mono.since(at) >= REPLICATION_TIMEOUT,
-            None => now.mono.since(open.since) >= RESPONSE_TIMEOUT && !matches!(open.waiter, Waiter::Nobody),
+        let Some(ForwardedWrites(pending)) = &mut self.ledger.forwarded_writes else { return };
+        let is_finished = |key: &Key, pending: &mut PendingWrite| match pending.accepted_at {
+            Some(at) => view.get(key) != pending.before.as_ref() || now.mono.since(at) >= REPLICATION_TIMEOUT,
+            None => now.mono.since(pending.since) >= RESPONSE_TIMEOUT && !matches!(pending.waiter, Waiter::Nobody),
         };
-        let over: Vec<_> =
-            open.extract_if(.., is_over).map(|(key, open)| (view.get(&key).cloned(), key, open)).collect();
-        let is_due = |open: &&mut PendingWrite| {
-            open.accepted_at.is_none() && open.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL)
+        let finished: Vec<_> =
+            pending.extract_if(.., is_finished).map(|(key, pending)| (view.get(&key).cloned(), key, pending)).collect();
+        let is_due = |pending: &&mut PendingWrite| {
+            pending.accepted_at.is_none() && pending.sent.is_none_or(|(_, at)| now.mono.since(at) >= RESEND_INTERVAL)
         };
-        for (open, leader) in open.values_mut().filter(is_due).filter_map(|open| Some((open, leader?))) {
-            let id = open.sent.map_or_else(|| self.guard.forwarder.next_id(), |(id, _)| id);
-            open.sent = Some((id, now.mono));
+        for (pending, leader) in pending.values_mut().filter(is_due).filter_map(|pending| Some((pending, leader?))) {
+            let id = pending.sent.map_or_else(|| self.guard.forwarder.next_id(), |(id, _)| id);
+            pending.sent = Some((id, now.mono));
             self.ledger.out.send(
                 leader,
-                Message::Order { id, order: Box::new(Order::ForwardedWrite(open.forwarded_write.clone())) },
+                Message::Order { id, order: Box::new(Order::ForwardedWrite(pending.forwarded_write.clone())) },
             );
         }
-        for (current, key, PendingWrite { waiter, before, accepted_at, .. }) in over {
+        for (current, key, PendingWrite { waiter, before, accepted_at, .. }) in finished {
             let removed = current.is_none();
             match current.or(before).filter(|_| accepted_at.is_some()) {
                 Some(entry) => self.notify_committed(now, waiter, Committed { entry, removed }),
@@ -153,18 +153,18 @@ impl Node {
 
     pub(super) fn on_forwarded_response(&mut self, now: Now, id: u64, done: OrderResult) {
         let Some(ForwardedWrites(all)) = &mut self.ledger.forwarded_writes else { return };
-        let Some((key, open)) = all.iter_mut().find(|(_, open)| open.sent.is_some_and(|(sent, _)| sent == id)) else {
+        let Some((key, pending)) = all.iter_mut().find(|(_, pending)| pending.sent.is_some_and(|(sent, _)| sent == id)) else {
             return;
         };
         let key = key.clone();
         let rejected = match done {
-            Ok(_) => return open.accepted_at = Some(now.mono),
-            Err(Declined { retryable: true, .. }) if matches!(open.waiter, Waiter::Nobody) => return,
+            Ok(_) => return pending.accepted_at = Some(now.mono),
+            Err(Declined { retryable: true, .. }) if matches!(pending.waiter, Waiter::Nobody) => return,
             Err(Declined { retryable: true, .. }) => Rejected::Stale { key: key.clone() },
             Err(Declined { reason, .. }) => Rejected::Forbidden { key: key.clone(), message: reason },
         };
-        if let Some(open) = all.remove(&key) {
-            self.notify_rejected(now, open.waiter, rejected);
+        if let Some(pending) = all.remove(&key) {
+            self.notify_rejected(now, pending.waiter, rejected);
         }
     }
 

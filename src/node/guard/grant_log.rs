@@ -39,8 +39,8 @@ pub(super) fn append<'a>(
     let logged = read(view, &worker.id);
     let new: BTreeSet<&String> = names.into_iter().filter(|name| !logged.contains(*name)).collect();
     let new: Vec<&String> = new.into_iter().collect();
-    let has_room = |page: &&Arc<Entry>| !page.terminating && names_in(page).len() + new.len() <= MAX_PAGE_NAMES;
-    let open_page = pages(view, &worker.id).into_iter().find(has_room);
+    let has_capacity = |page: &&Arc<Entry>| !page.terminating && names_in(page).len() + new.len() <= MAX_PAGE_NAMES;
+    let open_page = pages(view, &worker.id).into_iter().find(has_capacity);
     let change = |names: &[&String]| {
         let id = label_value(&worker.id);
         let mut object = open_page.map_or_else(

@@ -154,15 +154,15 @@ impl Node {
         if let Some(granted) = &guard.own_grant.keys {
             keys.named.clone_from(granted);
         }
-        let given = ring.clone().filter(|ring| ring.summary() == summary);
-        let given = given.zip(own_key_envelope(registers, &guard.key).map(<[u8]>::to_vec));
+        let current_ring = ring.clone().filter(|ring| ring.summary() == summary);
+        let current_ring = current_ring.zip(own_key_envelope(registers, &guard.key).map(<[u8]>::to_vec));
         let entries = with_prefix(registers, credential::REGISTERS);
         let entries = entries.filter_map(|(name, value)| Some((name.clone(), serde_json::from_slice(value).ok()?)));
         let trust_state = TrustState {
             members: self.cluster.peers.members.clone(),
             records: self.cluster.leadership.member_records().cloned().collect(),
             summary,
-            ring: given.or_else(|| guard.trust_state.ring.clone()),
+            ring: current_ring.or_else(|| guard.trust_state.ring.clone()),
             credentials: Credentials(entries.collect()),
             slow: registers.get(PACE_REGISTER).is_some_and(|register| !register.value.is_empty()),
             level: self.cluster.leadership.level(),
@@ -184,10 +184,10 @@ impl Node {
         if !self.reload_trust_state(now) {
             return;
         }
-        let (was, is) = (&before.summary.key_ids, &self.guard.trust_state.summary.key_ids);
+        let (old_keys, new_keys) = (&before.summary.key_ids, &self.guard.trust_state.summary.key_ids);
         // Secrets deleted before the first key existed are still in the write-ahead log in plaintext.
-        let is_first = was.is_empty() && !is.is_empty() && self.ledger.store.tombstones() > 0;
-        if is_first || was.iter().any(|seal| !is.contains(seal)) {
+        let is_first = old_keys.is_empty() && !new_keys.is_empty() && self.ledger.store.tombstones() > 0;
+        if is_first || old_keys.iter().any(|key_id| !new_keys.contains(key_id)) {
             self.ledger.out.push(Effect::Scrub);
         }
         self.publish_trust_state(now);
@@ -196,8 +196,8 @@ impl Node {
     /// Publishes the trust state to all modules.
     pub(super) fn publish_trust_state(&mut self, now: Now) {
         let trust_state = self.trust_state();
-        if let Some(authorities) = trust_state.ca_bundle() {
-            self.host.set_ca_certificate(now, &mut self.ledger, authorities.trusted_pem(now.wall));
+        if let Some(ca_bundle) = trust_state.ca_bundle() {
+            self.host.set_ca_certificate(now, &mut self.ledger, ca_bundle.trusted_pem(now.wall));
         }
         let lost = trust_state.members.removed().filter(|(_, removal)| removal.lost.is_some()).count();
         if self.is_removed() {

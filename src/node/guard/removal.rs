@@ -55,8 +55,8 @@ impl Node {
         let text = self.removal_report(&member, is_lost);
         let held = self.held_secrets_suffix(&member);
         self.log_register(now, &member);
-        if let Some(succession) = lost.filter(|_| member.role != Role::Worker) {
-            rotate_ca(&mut ring, succession, Duration::ZERO, now)?;
+        if let Some(rotation) = lost.filter(|_| member.role != Role::Worker) {
+            rotate_ca(&mut ring, rotation, Duration::ZERO, now)?;
         }
         let mut writes = if is_lost {
             self.replace_key_now(now, ring, Some(member.id))
@@ -90,29 +90,29 @@ impl Node {
 
     fn check_removable(&mut self, now: Now, member: &Member, is_lost: bool) -> Result<(), Declined> {
         let (me, peers, name) = (self.ledger.store.node_id(), &self.cluster.peers, &member.name);
-        let answers = |id: &_| *id == me || peers.is_alive(id);
+        let is_reachable = |id: &_| *id == me || peers.is_alive(id);
         if peers.members.trusted().all(|other| other.id == member.id) {
             return Err(Declined::permanent(format!(
                 "node {name} is the last that can vote: join another voter first"
             )));
         }
-        if answers(&member.id) && !is_lost {
+        if is_reachable(&member.id) && !is_lost {
             check_drained(self.ledger.store.snapshot(), name).map_err(Declined::permanent)?;
         }
         let voters = self.cluster.leadership.voters();
-        let stay = |id: &_| *id != member.id && answers(id);
-        if voters.members.len() > 1 && !voters.has_majority(stay) && voters.members.iter().any(|id| !answers(id)) {
-            let silent: Vec<_> = voters.members.iter().filter(|id| !answers(id)).map(|id| peers.name_of(id)).collect();
-            let silent = silent.join(", ");
+        let remains = |id: &_| *id != member.id && is_reachable(id);
+        if voters.members.len() > 1 && !voters.has_majority(remains) && voters.members.iter().any(|id| !is_reachable(id)) {
+            let unreachable: Vec<_> = voters.members.iter().filter(|id| !is_reachable(id)).map(|id| peers.name_of(id)).collect();
+            let unreachable = unreachable.join(", ");
             return Err(Declined::permanent(format!(
-                "without node {name} no majority of the voters would answer: bring back or remove {silent} first"
+                "without node {name} no majority of the voters would answer: bring back or remove {unreachable} first"
             )));
         }
         if member.id == me {
             self.elect(now, election::Input::Retire);
             return Err(Declined::transient(format!("node {name} leads, and no other voter has taken over")));
         }
-        if voters.members.contains(&member.id) && !voters.has_majority(stay) {
+        if voters.members.contains(&member.id) && !voters.has_majority(remains) {
             return Err(Declined::transient("the voters are being changed"));
         }
         Ok(())
@@ -166,10 +166,10 @@ impl Node {
     /// Returns a warning that names the trusted members that cannot receive the new key now, if there are any.
     fn stale_key_warning(&self, removed: &Member) -> Option<String> {
         let (me, peers) = (self.ledger.store.node_id(), &self.cluster.peers);
-        let silent = peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.is_alive(&it.id));
-        let silent = silent.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
-        (!silent.is_empty()).then(|| {
-            format!("These members do not answer and keep the old key until they are back, so change no Secret there: {silent}")
+        let unreachable = peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.is_alive(&it.id));
+        let unreachable = unreachable.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
+        (!unreachable.is_empty()).then(|| {
+            format!("These members do not answer and keep the old key until they are back, so change no Secret there: {unreachable}")
         })
     }
 
@@ -178,10 +178,10 @@ impl Node {
     pub(super) fn clean_up_removed(&mut self, now: Now) {
         let (trust_state, view) = (self.trust_state(), self.ledger.store.snapshot().clone());
         for (member, _) in trust_state.members.removed() {
-            let is_its =
+            let is_members_node =
                 |node: &&_| Entry::value(node)["metadata"]["annotations"]["skein.dev/node-id"] == member.id.to_string();
             let node = view.get(&Key::cluster(&kinds::NODE, &member.name)).map(|node| &**node);
-            if let Some(node) = node.filter(is_its).filter(|node| !node.terminating)
+            if let Some(node) = node.filter(is_members_node).filter(|node| !node.terminating)
                 && self.ledger.write(now, Author::Leader, storage::delete(node)).is_err()
             {
                 self.guard.executor.request_reconcile();
@@ -215,12 +215,12 @@ fn volumes_on(view: &Snapshot, node: &str) -> Vec<String> {
 
 /// Checks that removing a node would lose no pods or volumes.
 fn check_drained(view: &Snapshot, node: &str) -> Result<(), String> {
-    let stays = |pod: &Entry| {
+    let is_ignorable = |pod: &Entry| {
         let owner = pod.controller.and_then(|uid| view.by_uid(uid)).map(|owner| owner.key.kind);
         matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
             || owner.is_some_and(|kind| *kind == kinds::DAEMON_SET || *kind == kinds::NODE)
     };
-    if let Some(pod) = view.on_node(node).find(|pod| !stays(pod)) {
+    if let Some(pod) = view.on_node(node).find(|pod| !is_ignorable(pod)) {
         return Err(format!("node {node} still has {}: kubectl drain {node} --ignore-daemonsets", pod.key));
     }
     match volumes_on(view, node).first() {

@@ -24,12 +24,12 @@ const MAX_USER_BYTES: usize = 256;
 impl Node {
     pub(super) fn record_credential(&mut self, now: Now, credential: Credential) -> Writes {
         let trust_state = &self.guard.trust_state;
-        let has_room = credential.node.is_some()
+        let has_capacity = credential.node.is_some()
             || trust_state.credentials.0.len() < MAX_LISTED_CERTIFICATES && credential.user.len() <= MAX_USER_BYTES;
-        let is_news = has_room
+        let should_record = has_capacity
             && trust_state.is_valid(&credential, now.wall)
             && trust_state.credentials.should_record_use(&credential, now.wall);
-        if !is_news {
+        if !should_record {
             return Writes::new();
         }
         let user = credential.node.is_none().then(|| credential.user.clone());

@@ -165,7 +165,7 @@ fn may_report(view: &Snapshot, worker: &str, entry: &Entry) -> bool {
         Some(claim) => {
             VolumeBinding::of_claim(view, entry.uid)
                 .is_some_and(|binding| binding.primary == worker || binding.to.as_deref() == Some(worker))
-                || replicas::known(&claim).iter().any(|copy| copy.node == worker)
+                || replicas::known(&claim).iter().any(|replica| replica.node == worker)
                 || claim.users(view).any(|(_, node)| node == worker)
         }
         None if entry.key.kind.group == snapshots::GROUP => {
@@ -211,16 +211,16 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
     if links.iter().any(|field| object["metadata"][field] != before["metadata"][field]) {
         return false;
     }
-    let is_asked = old.forced && old.to.as_deref() == Some(worker);
+    let is_promoted = old.forced && old.to.as_deref() == Some(worker);
     let moves = old.to.as_ref() == Some(&new.primary)
         && new.generation == old.generation + 1
-        && (is_asked || old.primary == worker);
-    let stays = is_asked && (&new.primary, new.generation) == (&old.primary, old.generation);
+        && (is_promoted || old.primary == worker);
+    let stays = is_promoted && (&new.primary, new.generation) == (&old.primary, old.generation);
     // A node recorded as having handed over keeps no displaced data, so only that node may claim it.
-    let is_giver_right = new.handed_over_by.as_deref().is_none_or(|by| by == worker)
+    let is_handover_claim_valid = new.handed_over_by.as_deref().is_none_or(|by| by == worker)
         || stays && new.handed_over_by == old.handed_over_by;
     (moves || stays)
-        && is_giver_right
+        && is_handover_claim_valid
         && new.to.is_none()
         && (&new.volume, new.claim, new.kind) == (&old.volume, old.claim, old.kind)
         && has_types(&kinds::LEASE, object)

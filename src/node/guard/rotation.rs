@@ -66,11 +66,11 @@ impl Node {
     /// Runs the next step of the rotation. Returns the new ring if it should change.
     pub(super) fn next_rotation_step(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
         let newest = ring.secret_keys.last().map(skein_base::crypto::EncryptionKey::id);
-        let ends = |(_, until): &(String, _)| *until <= now.wall;
-        if let Some((authorities, _)) =
-            ring.ca.as_mut().filter(|(authorities, _)| authorities.former.iter().any(ends))
+        let is_expired = |(_, until): &(String, _)| *until <= now.wall;
+        if let Some((ca_bundle, _)) =
+            ring.ca.as_mut().filter(|(ca_bundle, _)| ca_bundle.former.iter().any(is_expired))
         {
-            authorities.former.retain(|former| !ends(former));
+            ca_bundle.former.retain(|former| !is_expired(former));
         } else if newest.is_none() || ring.secret_keys.len() == 1 && now.wall >= ring.since + KEY_LIFETIME {
             self.guard.add_key(&mut ring, now);
         } else if ring.current != newest {
@@ -94,9 +94,9 @@ impl Node {
         if is_rotating && !self.all_trusted_synced(now) {
             return None;
         }
-        let (mut left, mut is_clean) =
+        let (mut remaining, mut is_clean) =
             self.guard.rotation.pass.take().unwrap_or_else(|| (self.ledger.store.secrets(), true));
-        for uid in left.split_off(left.len().saturating_sub(SECRETS_PER_TICK)) {
+        for uid in remaining.split_off(remaining.len().saturating_sub(SECRETS_PER_TICK)) {
             match self.ledger.store.secret_task(uid) {
                 None => continue,
                 // The write-ahead logs are rewritten only when a key is dropped.
@@ -109,8 +109,8 @@ impl Node {
             is_clean = false;
         }
         let rotation = &mut self.guard.rotation;
-        if !left.is_empty() {
-            rotation.pass = Some((left, is_clean));
+        if !remaining.is_empty() {
+            rotation.pass = Some((remaining, is_clean));
             return None;
         }
         rotation.passes = if is_clean { 0 } else { rotation.passes + 1 };

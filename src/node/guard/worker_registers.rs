@@ -29,7 +29,7 @@ impl Node {
     pub(super) fn worker_registers(&mut self, now: Now, ring: &KeyRing) -> Writes {
         let (trust_state, registers, granting) =
             (self.trust_state(), self.cluster.leadership.registers(), &self.guard.granting);
-        let (seals, mut used) = (ring.summary().key_ids, used(registers));
+        let (key_ids, mut used) = (ring.summary().key_ids, used(registers));
         let (mut writes, mut too_large) = (Writes::new(), Vec::new());
         for worker in trust_state.members.workers() {
             let name = KeyEnvelope::register(&worker.id);
@@ -37,7 +37,7 @@ impl Node {
             let wanted = if self.may_use(Feature::KeyGrants) {
                 granting.has_migrated(&worker.id).then_some(const { &BTreeSet::new() })
             } else {
-                granting.selection(&worker.id, &seals)
+                granting.selection(&worker.id, &key_ids)
             };
             let Some(secrets) = wanted else { continue };
             if secrets.is_empty() {
@@ -45,7 +45,7 @@ impl Node {
                 continue;
             }
             // Leaders of older builds compute the same digest, and read the oldest key from its start.
-            let digest = format!("{}{}", seals.first().map_or("", String::as_str), grant::digest_of(&seals, secrets));
+            let digest = format!("{}{}", key_ids.first().map_or("", String::as_str), grant::digest_of(&key_ids, secrets));
             if KeyEnvelope::read(old).is_some_and(|old| old.digest == digest) {
                 continue;
             }

@@ -69,10 +69,10 @@ impl LeaseHolder {
             self.requests.pop_first();
         }
         let mut chosen: BTreeMap<&Slot, &SlotClaim> = BTreeMap::new();
-        let mut crowded = false;
+        let mut has_duplicates = false;
         for claim in &claims.claims {
             match chosen.get(&claim.slot) {
-                Some(other) if other.active || !claim.active => crowded |= claim.active,
+                Some(other) if other.active || !claim.active => has_duplicates |= claim.active,
                 _ => drop(chosen.insert(&claim.slot, claim)),
             }
         }
@@ -86,7 +86,7 @@ impl LeaseHolder {
         self.leases.retain(|pod, _| wanted.values().any(|(wanted, _)| wanted == pod));
         SlotReport {
             number: self.number,
-            complete: claims.complete && !crowded,
+            complete: claims.complete && !has_duplicates,
             slots: self.wanted.iter().map(|(slot, (pod, _))| (slot.clone(), *pod)).collect(),
         }
     }
@@ -145,13 +145,13 @@ impl Host {
         let claims = self.kubelet.claims()?;
         let idle = claims.claims.is_empty() && self.run_leases.wanted.is_empty();
         let before = self.run_leases.leases.len();
-        let held = self.run_leases.request(now.mono, &claims);
+        let report = self.run_leases.request(now.mono, &claims);
         if self.run_leases.leases.len() != before {
             self.leases_changed(now, ledger);
         }
         let pause = if self.run_leases.is_missing_lease(now.mono) { RETRY_INTERVAL } else { RENEW_INTERVAL };
         self.run_leases.next = now.mono + pause;
-        (!idle || is_holder()).then_some((self.run_leases.run, held))
+        (!idle || is_holder()).then_some((self.run_leases.run, report))
     }
 
     /// Applies the leases that the leader granted in response to a request.

@@ -38,10 +38,10 @@ pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool 
 impl Host {
     /// Passes an input to the kubelet and executes its outputs.
     pub fn wake(&mut self, now: Now, ledger: &mut Ledger, input: Input) {
-        let shown = self.retired.as_ref().unwrap_or(ledger.store.snapshot());
+        let view = self.retired.as_ref().unwrap_or(ledger.store.snapshot());
         // Only this input makes the kubelet read its pods again.
-        let unsaved = matches!(input, Input::Changed).then(|| shown.with_unsaved()).flatten();
-        let outputs = self.kubelet.handle(now, unsaved.as_ref().unwrap_or(shown), input);
+        let unsaved = matches!(input, Input::Changed).then(|| view.with_unsaved()).flatten();
+        let outputs = self.kubelet.handle(now, unsaved.as_ref().unwrap_or(view), input);
         for output in outputs {
             match output {
                 Output::Act(action) => ledger.out.push(Effect::Act(Box::new(action))),

@@ -217,10 +217,10 @@ impl Node {
         self.enforce_run_leases(now);
         let me = self.ledger.store.node_id();
         let is_holder = || holders(self.cluster.leadership.registers()).any(|(_, holder)| holder.node() == me);
-        let Some((run, held)) = self.host.due_slot_report(now, &mut self.ledger, is_holder) else { return };
+        let Some((run, report)) = self.host.due_slot_report(now, &mut self.ledger, is_holder) else { return };
         match self.cluster.leadership.leader(me) {
-            Some(leader) if leader == me => self.on_slot_report(now, me, run, held),
-            Some(leader) => self.ledger.out.send(leader, Message::Held { run, held }),
+            Some(leader) if leader == me => self.on_slot_report(now, me, run, report),
+            Some(leader) => self.ledger.out.send(leader, Message::Held { run, held: report }),
             None => {}
         }
     }

@@ -76,14 +76,14 @@ impl Reviews {
             (self.read_at, self.matchers) = (now, read_matchers(view));
         }
         let namespace = || Some(Arc::clone(&view.get(&Key::cluster(&NAMESPACE, &*key.namespace))?.labels));
-        let wants = |reach: &RequestMatcher| {
-            let form = reach.matching_version(Operation::Create, key.kind, "", served_versions(key.kind));
+        let matches = |matcher: &RequestMatcher| {
+            let version = matcher.matching_version(Operation::Create, key.kind, "", served_versions(key.kind));
             let selects =
-                |form| reach.selects(Operation::Create, form, "", &key.name, [object, &Value::Null], namespace);
+                |version| matcher.selects(Operation::Create, version, "", &key.name, [object, &Value::Null], namespace);
             // The API applies the failure policy to a selector that cannot be evaluated.
-            form.is_some_and(|form| selects(form).unwrap_or(true))
+            version.is_some_and(|version| selects(version).unwrap_or(true))
         };
-        self.matchers.iter().any(wants)
+        self.matchers.iter().any(matches)
     }
 }
 
@@ -95,11 +95,11 @@ fn is_limited(view: &Snapshot, key: &Key) -> bool {
 
 fn read_matchers(view: &Snapshot) -> Vec<RequestMatcher> {
     let all = SOURCES.into_iter().flat_map(|kind| view.list(kind, None)).map(|entry| entry.value());
-    let reaches = all.flat_map(|object| match object["webhooks"].as_array() {
+    let matchers = all.flat_map(|object| match object["webhooks"].as_array() {
         Some(hooks) => hooks.iter().map(RequestMatcher::of).collect(),
         None => vec![RequestMatcher::of(&object["spec"]["matchConstraints"])],
     });
-    reaches.collect()
+    matchers.collect()
 }
 
 impl Reviews {
@@ -163,7 +163,7 @@ impl Node {
         let Some(PendingReview { work, change, acting_as, .. }) = self.leader_tasks.reviews.pending.remove(&id) else {
             return;
         };
-        let made = match result {
+        let committed = match result {
             Ok(change)
                 if self.may_act(now) == Some(acting_as)
                     && self.cluster.rejoin_barrier.allows(self.ledger.store.snapshot(), &work.1) =>
@@ -173,7 +173,7 @@ impl Node {
             Ok(_) => Err(None),
             Err(why) => Err(Some(why)),
         };
-        if let Err(why) = made {
+        if let Err(why) = committed {
             self.leader_tasks.work.refuse(now, &mut self.ledger, &work, &change, why);
             self.leader_tasks.reviews.plans.entry(work.clone()).and_modify(|held| held.refused = true);
         }
@@ -182,9 +182,9 @@ impl Node {
 
     /// Fails the reviews that have timed out.
     pub(crate) fn expire_reviews(&mut self, now: Now) {
-        let late =
+        let expired =
             self.leader_tasks.reviews.pending.iter().filter(|(_, review)| review.until <= now.mono).map(|(id, _)| *id);
-        for id in late.collect::<Vec<_>>() {
+        for id in expired.collect::<Vec<_>>() {
             let why = "Timeout: request did not complete within requested timeout - context deadline exceeded";
             self.reviewed(now, id, Err(why.into()));
         }

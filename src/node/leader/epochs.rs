@@ -70,12 +70,12 @@ impl Epochs {
             self.candidates = None;
             return;
         }
-        let found = self.candidates.take().or_else(|| {
+        let candidates = self.candidates.take().or_else(|| {
             let histories = ledger.store.compaction_candidates(MAX_CANDIDATES);
             (!histories.is_empty()).then_some(CompactionCandidates { since: now.mono, requested: None, histories })
         });
-        if let Some(found) = found {
-            self.compact_when_synced(now, ledger, cluster, found);
+        if let Some(candidates) = candidates {
+            self.compact_when_synced(now, ledger, cluster, candidates);
         }
     }
 
@@ -85,32 +85,32 @@ impl Epochs {
         now: Now,
         ledger: &mut Ledger,
         cluster: &mut Cluster,
-        mut found: CompactionCandidates,
+        mut candidates: CompactionCandidates,
     ) {
-        let behind = cluster.peers.unsynced_since(found.since);
+        let behind = cluster.peers.unsynced_since(candidates.since);
         if behind.is_empty() {
             self.next = now.mono + RETRY_INTERVAL;
-            if let Some(at) = found.histories.pop() {
+            if let Some(at) = candidates.histories.pop() {
                 let cut = ledger.store.compact(now, at);
                 let joined = !cut && ledger.store.join(at.uid);
                 tracing::debug!(uid = %at.uid, epoch = at.epoch, cut, joined, "compacting a long history");
             }
-            if !found.histories.is_empty() {
+            if !candidates.histories.is_empty() {
                 self.next = now.mono;
-                self.candidates = Some(found);
+                self.candidates = Some(candidates);
             }
             return;
         }
         self.next = now.mono + POLL_INTERVAL;
-        if now.mono.since(found.since) >= SYNC_TIMEOUT {
+        if now.mono.since(candidates.since) >= SYNC_TIMEOUT {
             return;
         }
-        if found.requested.is_none_or(|requested| now.mono.since(requested) >= RETRY_INTERVAL) {
-            found.requested = Some(now.mono);
+        if candidates.requested.is_none_or(|requested| now.mono.since(requested) >= RETRY_INTERVAL) {
+            candidates.requested = Some(now.mono);
             for peer in behind {
                 cluster.exchange(now, ledger, peer);
             }
         }
-        self.candidates = Some(found);
+        self.candidates = Some(candidates);
     }
 }

@@ -68,43 +68,43 @@ impl TombstoneGc {
         let progress: Vec<WatermarkProgress> =
             cluster.peers.members.iter().map(|member| progress_of(&member.id)).collect();
         let floor = progress.iter().map(|s| s.acked).min().unwrap_or(0);
-        let known = cluster.registered_watermark()?;
-        let current = progress.iter().filter(|s| s.acked >= known.floor);
+        let registered = cluster.registered_watermark()?;
+        let current = progress.iter().filter(|s| s.acked >= registered.floor);
         let cleared = current.map(|s| s.floor).min().unwrap_or(0);
-        let wanted = known.collected(floor, cleared);
-        (wanted != known).then(|| self.propose(cluster, &wanted, None))
+        let wanted = registered.collected(floor, cleared);
+        (wanted != registered).then(|| self.propose(cluster, &wanted, None))
     }
 
     /// Proposes the next watermark when it is due and there are tombstones to collect. `idle` is whether the
     /// controllers have no work left.
     fn advance(&mut self, now: Now, store: &mut Store, cluster: &mut Cluster, idle: bool) -> Option<election::Input> {
-        let known = cluster.registered_watermark().unwrap_or_default();
+        let registered = cluster.registered_watermark().unwrap_or_default();
         if let Some(batch) = self.closed_batch {
             if !store.is_durable(batch) {
                 return None;
             }
             self.closed_batch = None;
-            let next = known.advanced(store.watermark_progress().acked, batch);
+            let next = registered.advanced(store.watermark_progress().acked, batch);
             return Some(self.propose(cluster, &next, Some(next.number)));
         }
-        if may_advance_early(cluster, &known, idle) && store.has_unbatched(self.threshold) {
+        if may_advance_early(cluster, &registered, idle) && store.has_unbatched(self.threshold) {
             self.closed_batch = store.close_gc_batch(now);
             self.next_check = now.mono;
             return None;
         }
         let slice = self.period / SLICES;
-        let passed = u32::try_from(now.mono.since(self.counted).as_nanos() / slice.as_nanos().max(1));
-        let passed = passed.unwrap_or(SLICES).min(SLICES);
-        if passed == 0 || !store.has_unbatched(1) {
+        let elapsed_slices = u32::try_from(now.mono.since(self.counted).as_nanos() / slice.as_nanos().max(1));
+        let elapsed_slices = elapsed_slices.unwrap_or(SLICES).min(SLICES);
+        if elapsed_slices == 0 || !store.has_unbatched(1) {
             return None;
         }
         self.counted = now.mono;
-        if known.slices.saturating_add(passed) >= SLICES {
+        if registered.slices.saturating_add(elapsed_slices) >= SLICES {
             self.closed_batch = store.close_gc_batch(now);
             self.next_check = now.mono;
             return None;
         }
-        Some(self.propose(cluster, &known.later(passed), None))
+        Some(self.propose(cluster, &registered.later(elapsed_slices), None))
     }
 
     fn propose(&mut self, cluster: &mut Cluster, watermark: &Watermark, acks: Option<u64>) -> election::Input {
@@ -127,8 +127,8 @@ impl TombstoneGc {
 /// this requires that all members are reachable and done with the previous one; a member that leaves now is then not
 /// done with the next. It also requires idle controllers, which find a deleted object's dependents through its
 /// tombstone.
-fn may_advance_early(cluster: &Cluster, known: &Watermark, idle: bool) -> bool {
-    known.cleared == known.number && !cluster.peers.any_unreachable() && idle
+fn may_advance_early(cluster: &Cluster, registered: &Watermark, idle: bool) -> bool {
+    registered.cleared == registered.number && !cluster.peers.any_unreachable() && idle
 }
 
 impl LeaderTasks {

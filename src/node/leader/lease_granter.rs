@@ -97,18 +97,18 @@ pub(super) struct LeaseGranter {
 
 impl LeaseGranter {
     /// Stores a node's report unless a newer one is known. Returns whether it was stored.
-    fn record_report(&mut self, from: NodeId, run: u64, held: SlotReport) -> bool {
-        let last = self.reports.get(&from).map(|(run, held)| (*run, held.number));
-        let newer = last.is_none_or(|last| (run, held.number) > last);
+    fn record_report(&mut self, from: NodeId, run: u64, report: SlotReport) -> bool {
+        let last = self.reports.get(&from).map(|(run, report)| (*run, report.number));
+        let newer = last.is_none_or(|last| (run, report.number) > last);
         if newer {
-            self.reports.insert(from, (run, held));
+            self.reports.insert(from, (run, report));
         }
         newer
     }
 
     /// Returns whether the holder's node has reported that it does not run the pod.
     fn has_ended(&self, slot: &Slot, holder: Holder) -> bool {
-        self.reports.get(&holder.node()).is_some_and(|(_, held)| held.complete && !held.contains(slot, holder.pod()))
+        self.reports.get(&holder.node()).is_some_and(|(_, report)| report.complete && !report.contains(slot, holder.pod()))
     }
 
     /// Returns whether every lease for `slot` has expired, given that this node has led `since` then.
@@ -132,9 +132,9 @@ impl LeaseGranter {
 
     /// Returns whether `slot` may get a different holder.
     fn is_free(&self, now: Mono, cluster: &Cluster, view: &Snapshot, slot: &Slot) -> bool {
-        let leading = &cluster.leadership;
-        let (Some(holder), Some(since)) = (holder_of(leading.registers(), slot), leading.since()) else {
-            return leading.is_leader();
+        let leadership = &cluster.leadership;
+        let (Some(holder), Some(since)) = (holder_of(leadership.registers(), slot), leadership.since()) else {
+            return leadership.is_leader();
         };
         self.has_ended(slot, holder)
             || self.has_expired(slot, since, now)
@@ -150,19 +150,19 @@ impl LeaseGranter {
         &mut self,
         now: Mono,
         me: NodeId,
-        leading: &Leadership,
+        leadership: &Leadership,
         view: &Snapshot,
         node: NodeId,
     ) -> Option<(u64, u64, Vec<RunLease>)> {
-        let until = self.vouched_until(now, me, leading.voters());
-        let (run, held) = self.reports.get(&node)?;
-        let (run, number) = (*run, held.number);
-        let mine = |(slot, pod): &(Slot, Uid)| {
+        let until = self.vouched_until(now, me, leadership.voters());
+        let (run, report) = self.reports.get(&node)?;
+        let (run, number) = (*run, report.number);
+        let is_holder = |(slot, pod): &(Slot, Uid)| {
             !view.is_gone(*pod)
                 && !self.is_deciding(slot)
-                && holder_of(leading.registers(), slot) == Some(Holder::new(*pod, node))
+                && holder_of(leadership.registers(), slot) == Some(Holder::new(*pod, node))
         };
-        let slots: Vec<(Slot, Uid)> = held.slots.iter().filter(|claim| mine(claim)).cloned().collect();
+        let slots: Vec<(Slot, Uid)> = report.slots.iter().filter(|claim| is_holder(claim)).cloned().collect();
         if slots.is_empty() || until <= now {
             return None;
         }
@@ -178,11 +178,11 @@ impl LeaseGranter {
     /// Returns the latest expiry that may be granted: one lease duration after the last request for which a majority
     /// has vouched.
     fn vouched_until(&self, now: Mono, me: NodeId, voters: &Voters) -> Mono {
-        let asked = |voter: &NodeId| {
+        let vouched_at = |voter: &NodeId| {
             let other = self.vouched.get(voter).copied();
             if *voter == me { now } else { other.unwrap_or_default() }
         };
-        match voters.reached(asked) {
+        match voters.reached(vouched_at) {
             Mono(Duration::ZERO) => Mono::default(),
             at => at + RUN_LEASE,
         }
@@ -190,8 +190,8 @@ impl LeaseGranter {
 
     /// Asks the voters to vouch while any node requests leases.
     fn request_vouches(&mut self, now: Mono, me: NodeId, term: Term, voters: &Voters, out: &mut Outbox) {
-        let asked = self.reports.values().any(|(_, held)| !held.slots.is_empty());
-        if !asked || now < self.next {
+        let has_requests = self.reports.values().any(|(_, report)| !report.slots.is_empty());
+        if !has_requests || now < self.next {
             return;
         }
         self.next = now + VOUCH_INTERVAL;
@@ -249,12 +249,12 @@ fn is_out_of_service(view: &Snapshot, node: &str) -> bool {
 /// Slot holders are committed through the election, and the leader itself may request leases.
 impl Node {
     /// Handles a node's slot report. Only the leader responds.
-    pub(crate) fn on_slot_report(&mut self, now: Now, from: NodeId, run: u64, held: SlotReport) {
+    pub(crate) fn on_slot_report(&mut self, now: Now, from: NodeId, run: u64, report: SlotReport) {
         if !self.cluster.leadership.is_leader() || !self.may_use(Feature::RunLeases) {
             return;
         }
-        let slots = held.slots.clone();
-        if self.leader_tasks.lease_granter.record_report(from, run, held) {
+        let slots = report.slots.clone();
+        if self.leader_tasks.lease_granter.record_report(from, run, report) {
             self.assign_slots(now, from, slots);
             self.send_leases(now, from);
         }
@@ -300,14 +300,14 @@ impl Node {
     fn send_leases(&mut self, now: Now, node: NodeId) {
         let Some(term) = self.leads() else { return };
         let me = self.ledger.store.node_id();
-        let given = self.leader_tasks.lease_granter.leases(
+        let grant = self.leader_tasks.lease_granter.leases(
             now.mono,
             me,
             &self.cluster.leadership,
             self.ledger.store.snapshot(),
             node,
         );
-        let Some((run, number, leased)) = given else { return };
+        let Some((run, number, leased)) = grant else { return };
         if node == me {
             self.on_run_leases(now, term, run, number, &leased);
         } else {

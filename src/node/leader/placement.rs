@@ -290,16 +290,16 @@ impl LeaderTasks {
         let mut view = self.placement.view.take().unwrap_or_else(|| View::of(snapshot));
         view.refresh(snapshot);
         view.set_cautious(acting_as == ActingAs::Caretaker);
-        let returns = cluster.rejoin_barrier.is_paused() || cluster.is_anyone_returning();
-        let preempts = acting_as == ActingAs::Leader && !returns;
+        let is_anyone_returning = cluster.rejoin_barrier.is_paused() || cluster.is_anyone_returning();
+        let preempts = acting_as == ActingAs::Leader && !is_anyone_returning;
         let mut cycle = SchedulingCycle { acting_as, view, failures: BTreeMap::new(), preempts };
         for key in due {
             let known = self.placement.unschedulable.get(&self.placement.position_of(&key));
             if known.is_some_and(|stuck| {
                 let found = stuck.requirements_hash.and_then(|needs| cycle.failures.get(&needs));
-                let has_no_news = found
+                let is_unchanged = found
                     .is_some_and(|found| *found == stuck.reason_hash || !self.placement.has_updates_left(now.mono));
-                has_no_news && now.mono.since(stuck.reported_at) < REMINDER_INTERVAL
+                is_unchanged && now.mono.since(stuck.reported_at) < REMINDER_INTERVAL
             }) {
                 continue;
             }
@@ -360,8 +360,8 @@ impl LeaderTasks {
         let change = Change::Bind { key: key.clone(), when: Precondition::same(entry), node: node.to_owned() };
         self.placement.begin_binding();
         match ledger.commit(now, acting_as.author(), None, change, Waiter::Binding) {
-            Ok(shown) => {
-                if shown.is_some() {
+            Ok(committed) => {
+                if committed.is_some() {
                     self.on_binding_visible();
                 }
                 self.placement.forget(&key);
@@ -384,9 +384,9 @@ impl LeaderTasks {
         ledger: &mut Ledger,
         acting_as: ActingAs,
         entry: &Entry,
-        verdict: SchedulingFailure,
+        failure: SchedulingFailure,
     ) {
-        let SchedulingFailure { reason, requirements_hash, node, is_nomination_changed } = verdict;
+        let SchedulingFailure { reason, requirements_hash, node, is_nomination_changed } = failure;
         let reason_hash = hash(&reason);
         let position = self.placement.position_of(&entry.key);
         let before = self.placement.unschedulable.get_mut(&position);
@@ -402,8 +402,8 @@ impl LeaderTasks {
         let status = &entry.value()["status"];
         let (condition, known) = unschedulable_condition(status, &reason, now);
         // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
-        let is_correction = is_first && !known && !is_nomination_changed && status["conditions"][0]["reason"] == "Unschedulable";
-        let has_to_wait = is_correction && !self.placement.may_update_reason(now.mono);
+        let is_reason_update = is_first && !known && !is_nomination_changed && status["conditions"][0]["reason"] == "Unschedulable";
+        let has_to_wait = is_reason_update && !self.placement.may_update_reason(now.mono);
         self.placement
             .unschedulable
             .insert(position, UnschedulablePod { requirements_hash, reason_hash: if has_to_wait { 0 } else { reason_hash }, reported_at: now.mono });

@@ -68,8 +68,8 @@ impl LeaderTasks {
         // Until the deletion is visible, the snapshot shows the victim as staying.
         self.placement.begin_binding();
         match ledger.commit(now, Author::Leader, None, change, Waiter::Binding) {
-            Ok(shown) => {
-                if shown.is_some() {
+            Ok(committed) => {
+                if committed.is_some() {
                     self.on_binding_visible();
                 }
                 let uid = pod.metadata.uid.as_deref().unwrap_or_default();

@@ -68,22 +68,22 @@ impl Node {
         if self.may_act(now) != Some(ActingAs::Leader) {
             return self.leader_tasks.rebalancing.returned.clear();
         }
-        let (round, cluster) = (&mut self.leader_tasks.rebalancing, self.ledger.store.snapshot().clone());
-        let from = round.cursor.clone().unwrap_or_else(|| Key::new(&kinds::REPLICA_SET, "", ""));
-        let mut sets = cluster.all_after(Some(&from)).take_while(|entry| *entry.key.kind == kinds::REPLICA_SET);
+        let (state, snapshot) = (&mut self.leader_tasks.rebalancing, self.ledger.store.snapshot().clone());
+        let from = state.cursor.clone().unwrap_or_else(|| Key::new(&kinds::REPLICA_SET, "", ""));
+        let mut sets = snapshot.all_after(Some(&from)).take_while(|entry| *entry.key.kind == kinds::REPLICA_SET);
         for _ in 0..SCAN_BATCH {
-            let Some(set) = sets.next() else { return round.returned.clear() };
-            let nodes = cluster.controlled_by(set.uid, &kinds::POD).filter_map(|pod| pod.node.as_ref());
-            let arrived = Some(nodes.filter(|node| round.returned.contains(*node)).count());
+            let Some(set) = sets.next() else { return state.returned.clear() };
+            let nodes = snapshot.controlled_by(set.uid, &kinds::POD).filter_map(|pod| pod.node.as_ref());
+            let arrived = Some(nodes.filter(|node| state.returned.contains(*node)).count());
             let found = self
                 .leader_tasks
                 .placement
-                .with_view(&cluster, |view| scheduler::misplaced(view, &cluster, set, &round.returned));
-            let Some((pod, to)) = found.filter(|_| arrived > round.arrived) else {
-                (round.cursor, round.arrived) = (Some(set.key.clone()), None);
+                .with_view(&snapshot, |view| scheduler::misplaced(view, &snapshot, set, &state.returned));
+            let Some((pod, to)) = found.filter(|_| arrived > state.arrived) else {
+                (state.cursor, state.arrived) = (Some(set.key.clone()), None);
                 continue;
             };
-            (round.next, round.arrived) = (now.mono + MOVE_INTERVAL, arrived);
+            (state.next, state.arrived) = (now.mono + MOVE_INTERVAL, arrived);
             let options = DeleteOptions { when: Precondition::same(&pod), ..DeleteOptions::default() };
             if self.ledger.write(now, Author::Leader, Change::Delete { key: pod.key.clone(), options }).is_ok() {
                 let message = format!("Deleted pod {} to have one on node {to}, which is back", pod.key.name);

@@ -36,8 +36,8 @@ impl Scaling {
     pub fn plan(&mut self, now: Now, view: &Snapshot, key: &Key) -> Plan {
         match view.get(key).filter(|_| self.fresh.remove(key)) {
             Some(entry) => {
-                let memory = self.histories.entry(entry.uid).or_default();
-                controllers::scale_by_load(view, key, &self.measured, memory, now)
+                let history = self.histories.entry(entry.uid).or_default();
+                controllers::scale_by_load(view, key, &self.measured, history, now)
             }
             None => Plan::default(),
         }
@@ -52,15 +52,15 @@ impl Node {
         }
         self.leader_tasks.scaling.next = now.mono + MEASURE_INTERVAL;
         let view = self.ledger.store.snapshot();
-        let there: BTreeSet<Uid> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.uid).collect();
-        if there.is_empty() || self.may_act(now) != Some(ActingAs::Leader) {
+        let autoscalers: BTreeSet<Uid> = view.list(&HORIZONTAL_POD_AUTOSCALER, None).map(|entry| entry.uid).collect();
+        if autoscalers.is_empty() || self.may_act(now) != Some(ActingAs::Leader) {
             // Every new leader starts without history, including this node when it leads again.
             self.leader_tasks.scaling.histories.clear();
             return;
         }
-        self.leader_tasks.scaling.histories.retain(|uid, _| there.contains(uid));
-        let survey = controllers::metrics_request(self.ledger.store.snapshot());
-        self.ledger.out.push(Effect::Measure(survey));
+        self.leader_tasks.scaling.histories.retain(|uid, _| autoscalers.contains(uid));
+        let request = controllers::metrics_request(self.ledger.store.snapshot());
+        self.ledger.out.push(Effect::Measure(request));
     }
 
     /// Queues all autoscalers to process new metrics.

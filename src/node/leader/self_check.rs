@@ -65,10 +65,10 @@ impl SelfCheck {
     fn find_overdue(&mut self, now: Mono, fitting: &[Key]) -> Option<Key> {
         let same = self.unscheduled.take().filter(|(key, _)| fitting.contains(key));
         let (key, since) = same.or_else(|| Some((fitting.first()?.clone(), now)))?;
-        let idle = now.since(since) >= STALL_TIMEOUT;
+        let is_overdue = now.since(since) >= STALL_TIMEOUT;
         // If no voter takes over, try again after the same timeout.
-        self.unscheduled = Some((key.clone(), if idle { now } else { since }));
-        idle.then_some(key)
+        self.unscheduled = Some((key.clone(), if is_overdue { now } else { since }));
+        is_overdue.then_some(key)
     }
 }
 
@@ -131,13 +131,13 @@ impl Node {
 
     /// Passes this node's fitness to lead to the election. A witness leads only if no other node does.
     pub(crate) fn update_eligibility(&mut self, now: Now) {
-        let able = !self.leader_tasks.self_check.disk_stalled && !self.host.machine.is_witness();
-        self.elect(now, election::Input::Eligible(able));
+        let is_eligible = !self.leader_tasks.self_check.disk_stalled && !self.host.machine.is_witness();
+        self.elect(now, election::Input::Eligible(is_eligible));
     }
 
     fn resign_for_disk(&mut self, now: Now) {
         if self.can_transfer_leadership()
-            && self.leader_tasks.self_check.last_transfer.is_none_or(|asked| now.mono.since(asked) >= STALL_TIMEOUT)
+            && self.leader_tasks.self_check.last_transfer.is_none_or(|last| now.mono.since(last) >= STALL_TIMEOUT)
         {
             self.leader_tasks.self_check.last_transfer = Some(now.mono);
             tracing::warn!("the disk takes no writes; transferring leadership");

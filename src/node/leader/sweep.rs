@@ -53,9 +53,9 @@ mod tests {
             view.publish(&key, Some(entry.into()), Revision(n));
         }
         let mut sweep = Sweep::default();
-        let stretches: Vec<Vec<Work>> = std::iter::from_fn(|| sweep.next(&view)).collect();
-        let jobs: BTreeSet<&Work> = stretches.iter().flatten().filter(|(c, _)| *c == Controller::Job).collect();
-        assert_eq!((stretches.len(), jobs.len()), (5, 200));
-        assert!(stretches.iter().all(|found| found.len() < 2 * BATCH_SIZE));
+        let batches: Vec<Vec<Work>> = std::iter::from_fn(|| sweep.next(&view)).collect();
+        let jobs: BTreeSet<&Work> = batches.iter().flatten().filter(|(c, _)| *c == Controller::Job).collect();
+        assert_eq!((batches.len(), jobs.len()), (5, 200));
+        assert!(batches.iter().all(|found| found.len() < 2 * BATCH_SIZE));
     }
 }

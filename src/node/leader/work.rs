@@ -198,7 +198,7 @@ impl Node {
         let updates = updates.map(|change| change.key().clone()).collect();
         let requeue = requeue.map(|wait| now.mono + wait);
         self.leader_tasks.work.busy.insert(work.clone(), Busy { changes: changes.len() + 1, updates, requeue_at: requeue });
-        let quiet = changes.is_empty();
+        let is_noop = changes.is_empty();
         let mut refused = false;
         for change in changes {
             if let Err((change, why)) = self.apply_change(now, acting_as, work, change) {
@@ -207,7 +207,7 @@ impl Node {
             }
         }
         if let Some(notes) = self.leader_tasks.reviews.hold_plan(work, refused, notes) {
-            self.leader_tasks.work.finish_plan(now, &mut self.ledger, work, refused, notes, quiet);
+            self.leader_tasks.work.finish_plan(now, &mut self.ledger, work, refused, notes, is_noop);
         }
     }
 
@@ -264,7 +264,7 @@ impl WorkQueue {
         work: &Work,
         refused: bool,
         notes: Vec<Note>,
-        quiet: bool,
+        is_noop: bool,
     ) {
         let retry = refused.then(|| self.failed(work, now.mono));
         if !refused {
@@ -281,7 +281,7 @@ impl WorkQueue {
             return;
         }
         let again = self.busy.remove(work).and_then(|b| b.requeue_at);
-        if let Some(at) = again.or((!quiet).then_some(now.mono)) {
+        if let Some(at) = again.or((!is_noop).then_some(now.mono)) {
             self.add(work.clone(), at);
         }
     }

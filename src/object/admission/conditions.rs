@@ -19,8 +19,8 @@ impl Conditions {
     pub fn of(json: &Value) -> Self {
         let names = VARIABLES.map(|name| (name, StaticType::Any));
         let texts = json.as_array().into_iter().flatten().map(|c| c["expression"].as_str().unwrap_or_default());
-        let read = |text| Program::compile(text, &names, Some(Type::Boolean)).map_err(|bad| bad.to_string());
-        Self(texts.map(read).collect())
+        let compile = |text| Program::compile(text, &names, Some(Type::Boolean)).map_err(|bad| bad.to_string());
+        Self(texts.map(compile).collect())
     }
 
     /// Evaluates the conditions against `request`, an AdmissionRequest. A false condition takes precedence over one
@@ -32,8 +32,8 @@ impl Conditions {
         if self.0.is_empty() {
             return Ok(true);
         }
-        let about = |name| if name == "request" { request } else { &request[name] };
-        let names = VARIABLES.map(|name| (name, Val::of(about(name), None)));
+        let variable_json = |name| if name == "request" { request } else { &request[name] };
+        let names = VARIABLES.map(|name| (name, Val::of(variable_json(name), None)));
         let (mut budget, mut errors) = (Budget::new(COST_BUDGET), Vec::new());
         for condition in &self.0 {
             match condition.as_ref().map(|program| program.run(&names, &mut budget)) {

@@ -64,10 +64,10 @@ impl Rule {
 
     fn matches(&self, operation: Operation, kind: &Kind, subresource: &str) -> bool {
         let among = |all: &[String], one: &str| all.iter().any(|a| a == "*" || a == one);
-        let is_global = !kind.namespaced;
+        let is_cluster_scoped = !kind.namespaced;
         let in_scope = match self.scope.as_str() {
-            "Namespaced" => !is_global,
-            "Cluster" => is_global,
+            "Namespaced" => !is_cluster_scoped,
+            "Cluster" => is_cluster_scoped,
             _ => true,
         };
         let resource = |wanted: &String| {
@@ -114,13 +114,13 @@ impl RequestMatcher {
         operation: Operation,
         kind: &'static Kind,
         subresource: &str,
-        forms: impl Iterator<Item = &'static Kind>,
+        versions: impl Iterator<Item = &'static Kind>,
     ) -> Option<&'static Kind> {
         let wants = |kind: &Kind| self.rules.iter().any(|rule| rule.matches(operation, kind, subresource));
         if wants(kind) {
             return Some(kind);
         }
-        if self.equivalent { forms.into_iter().find(|form| wants(form)) } else { None }
+        if self.equivalent { versions.into_iter().find(|form| wants(form)) } else { None }
     }
 
     /// Returns whether the object of a request in the given `version` is selected. `namespace` supplies the labels of
@@ -131,13 +131,13 @@ impl RequestMatcher {
     pub fn selects(
         &self,
         operation: Operation,
-        form: &Kind,
+        version: &Kind,
         subresource: &str,
         name: &str,
         [new, old]: [&Value; 2],
         namespace: impl FnOnce() -> Option<Arc<BTreeMap<String, String>>>,
     ) -> Result<bool, MatchError> {
-        let fits = |rule: &Rule| rule.matches(operation, form, subresource) && rule.matches_name(name);
+        let fits = |rule: &Rule| rule.matches(operation, version, subresource) && rule.matches_name(name);
         if self.excluded.iter().any(fits) || !(self.rules.is_empty() || self.rules.iter().any(fits)) {
             return Ok(false);
         }
@@ -151,10 +151,10 @@ impl RequestMatcher {
             return by_object;
         }
         let by_namespace = match &self.namespaces {
-            _ if !form.namespaced && *form != NAMESPACE => true,
+            _ if !version.namespaced && *version != NAMESPACE => true,
             Err(bad) => return Err(MatchError::Selector(bad.clone())),
             Ok(selector) if selector.is_everything() => true,
-            Ok(selector) if *form == NAMESPACE => selector.matches(&labels(if new.is_null() { old } else { new })),
+            Ok(selector) if *version == NAMESPACE => selector.matches(&labels(if new.is_null() { old } else { new })),
             Ok(selector) => match namespace() {
                 Some(labels) => selector.matches(&labels),
                 None if operation == Operation::Create => return Err(MatchError::NoNamespace),
@@ -185,8 +185,8 @@ mod tests {
     use super::*;
 
     fn rule_matches(rule: &Value, operation: Operation, kind: &'static Kind, subresource: &str) -> bool {
-        let reach = RequestMatcher::of(&json!({"rules": [rule], "matchPolicy": "Exact"}));
-        reach.matching_version(operation, kind, subresource, served_versions(kind)).is_some()
+        let match_resources = RequestMatcher::of(&json!({"rules": [rule], "matchPolicy": "Exact"}));
+        match_resources.matching_version(operation, kind, subresource, served_versions(kind)).is_some()
     }
 
     #[test]
@@ -221,9 +221,9 @@ mod tests {
         let rule =
             json!({"operations": ["*"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"], "resources": ["*"]});
         for (policy, version) in [("Equivalent", Some("v1")), ("Exact", None)] {
-            let reach = RequestMatcher::of(&json!({"rules": [rule], "matchPolicy": policy}));
+            let match_resources = RequestMatcher::of(&json!({"rules": [rule], "matchPolicy": policy}));
             let kind = &HORIZONTAL_POD_AUTOSCALER;
-            let form = reach.matching_version(Operation::Create, kind, "", served_versions(kind));
+            let form = match_resources.matching_version(Operation::Create, kind, "", served_versions(kind));
             assert_eq!(form.map(|form| form.version), version);
         }
     }
@@ -234,7 +234,7 @@ mod tests {
         let any = rule(&json!([]));
         let pod = json!({"metadata": {"name": "a", "labels": {"app": "web"}}});
         let labels = Arc::new(BTreeMap::from([("env".to_owned(), "test".to_owned())]));
-        for (reach, selected) in [
+        for (match_resources, selected) in [
             (json!({"resourceRules": [any]}), true),
             (json!({"resourceRules": [rule(&json!(["b"]))]}), false),
             (json!({"resourceRules": [any], "excludeResourceRules": [rule(&json!(["a"]))]}), false),
@@ -242,17 +242,17 @@ mod tests {
             (json!({"resourceRules": [any], "namespaceSelector": {"matchLabels": {"env": "test"}}}), true),
             (json!({"resourceRules": [any], "namespaceSelector": {"matchLabels": {"env": "live"}}}), false),
         ] {
-            let read = RequestMatcher::of(&reach);
+            let read = RequestMatcher::of(&match_resources);
             let found =
                 read.selects(Operation::Create, &POD, "", "a", [&pod, &Value::Null], || Some(Arc::clone(&labels)));
-            assert_eq!(found, Ok(selected), "{reach}");
+            assert_eq!(found, Ok(selected), "{match_resources}");
         }
     }
 
     #[test]
     fn unknown_namespace_is_an_error() {
-        let reach = RequestMatcher::of(&json!({"namespaceSelector": {"matchLabels": {"env": "live"}}}));
-        let found = reach.selects(Operation::Create, &POD, "", "a", [&json!({}), &Value::Null], || None);
+        let match_resources = RequestMatcher::of(&json!({"namespaceSelector": {"matchLabels": {"env": "live"}}}));
+        let found = match_resources.selects(Operation::Create, &POD, "", "a", [&json!({}), &Value::Null], || None);
         assert_eq!(found, Err(MatchError::NoNamespace));
     }
 }

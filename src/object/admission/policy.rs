@@ -147,15 +147,15 @@ impl Policy {
     /// Runs the policy's validations against `request`, an AdmissionRequest. `params` and `namespace` are objects or
     /// null.
     pub fn validate(&self, request: &Value, params: &Value, namespace: &Value) -> Vec<Denied> {
-        let about = [&request["object"], &request["oldObject"], request, params, namespace];
+        let inputs = [&request["object"], &request["oldObject"], request, params, namespace];
         let mut names: Vec<(&str, Val<'_>)> =
-            POLICY_VARIABLES.iter().copied().zip(about.map(|json| Val::of(json, None))).collect();
+            POLICY_VARIABLES.iter().copied().zip(inputs.map(|json| Val::of(json, None))).collect();
         let mut budget = Budget::new(POLICY_COST_BUDGET);
         let mut variables = Vec::new();
-        for (name, read) in &self.variables {
+        for (name, compiled) in &self.variables {
             names.push(("variables", Val::map(variables.clone())));
             // A variable that fails to evaluate causes an error only where it is used.
-            if let Ok(Ok(value)) = read.as_ref().map(|program| program.run_within(&names, &mut budget, PER_CALL_LIMIT))
+            if let Ok(Ok(value)) = compiled.as_ref().map(|program| program.run_within(&names, &mut budget, PER_CALL_LIMIT))
             {
                 variables.push((Val::text(name.as_str()), value));
             }
@@ -182,15 +182,15 @@ impl Policy {
         match program.run_within(names, budget, PER_CALL_LIMIT) {
             Ok(Val::Bool(true)) => None,
             Ok(_) => {
-                let better =
+                let computed =
                     rule.message_expression.as_ref().and_then(|m| m.run_within(names, budget, PER_CALL_LIMIT).ok());
-                let better = match &better {
+                let computed = match &computed {
                     Some(Val::Text(text)) if !text.trim().is_empty() && !text.contains('\n') => Some(text.trim()),
                     _ => None,
                 };
                 let given = Some(&*rule.message).filter(|message| !message.is_empty());
                 let message =
-                    better.or(given).map_or_else(|| format!("failed expression: {}", rule.text), str::to_owned);
+                    computed.or(given).map_or_else(|| format!("failed expression: {}", rule.text), str::to_owned);
                 Some(Denied { message, reason: rule.reason.clone() })
             }
             Err(EvalError::Error(why)) => failed(&why),
@@ -203,9 +203,9 @@ impl Binding {
     /// Parses a binding. Returns `None` if it has no name, which validation prevents.
     pub fn of(json: &Value) -> Option<Self> {
         let spec = &json["spec"];
-        let acts =
+        let has_action =
             |action: &str| spec["validationActions"].as_array().is_some_and(|all| all.iter().any(|a| a == action));
-        let (params, reach) = (&spec["paramRef"], &spec["matchResources"]);
+        let (params, match_resources) = (&spec["paramRef"], &spec["matchResources"]);
         let selector = &params["selector"];
         let named = |json: &Value| Some(text(json)).filter(|name| !name.is_empty());
         Some(Self {
@@ -225,9 +225,9 @@ impl Binding {
             } else {
                 None
             },
-            matcher: reach.is_object().then(|| RequestMatcher::of(reach)),
-            denies: acts("Deny"),
-            warns: acts("Warn"),
+            matcher: match_resources.is_object().then(|| RequestMatcher::of(match_resources)),
+            denies: has_action("Deny"),
+            warns: has_action("Warn"),
         })
     }
 }

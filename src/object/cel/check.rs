@@ -63,7 +63,7 @@ pub fn check<'s>(
     names: &[(&str, StaticType<'s>)],
     wanted: Option<Type>,
 ) -> Result<CheckOutput, CheckError> {
-    let names = names.iter().map(|(name, shape)| ((*name).to_owned(), *shape)).collect::<Vec<_>>();
+    let names = names.iter().map(|(name, ty)| ((*name).to_owned(), *ty)).collect::<Vec<_>>();
     let mut checker = Checker { outer: names.len(), names, output: CheckOutput::default() };
     let found = checker.type_of(expr)?;
     if let Some(wanted) = wanted.filter(|wanted| found.kind().is_some_and(|kind| kind != *wanted)) {
@@ -120,8 +120,8 @@ impl<'s> Checker<'s> {
             Expr::Minus(inner) => self.type_of(inner).map(|_| StaticType::Any),
             Expr::Binary(op, parts) => {
                 parts.iter_mut().try_for_each(|part| self.type_of(part).map(drop))?;
-                let adds = matches!(op, Op::Add | Op::Subtract | Op::Multiply | Op::Divide | Op::Modulo);
-                Ok(if adds { StaticType::Any } else { StaticType::Is(Type::Boolean) })
+                let is_arithmetic = matches!(op, Op::Add | Op::Subtract | Op::Multiply | Op::Divide | Op::Modulo);
+                Ok(if is_arithmetic { StaticType::Any } else { StaticType::Is(Type::Boolean) })
             }
             Expr::Call(call) => self.call(call),
             Expr::Loop(inner) => self.comprehension(inner),
@@ -189,25 +189,25 @@ impl<'s> Checker<'s> {
             FunctionSupport::Undeclared => return Err(undeclared(call.at, &call.name)),
         }
         // The pattern follows the string, which is either the receiver or the first argument.
-        let form = call.args.get(usize::from(call.target.is_none()));
-        if let ("matches" | "find" | "findAll", Some(Expr::Literal(Literal::Text(form)))) = (&*call.name, form) {
-            let pattern = Pattern::of(form);
+        let source = call.args.get(usize::from(call.target.is_none()));
+        if let ("matches" | "find" | "findAll", Some(Expr::Literal(Literal::Text(source)))) = (&*call.name, source) {
+            let pattern = Pattern::of(source);
             if pattern.regex().is_none() {
                 return Err(CheckError::Invalid(call.at, format!("invalid {} argument", call.name)));
             }
-            self.output.patterns.insert(form.clone(), pattern);
+            self.output.patterns.insert(source.clone(), pattern);
         }
-        let is_test =
+        let is_predicate =
             call.name.starts_with("is") || ["matches", "startsWith", "endsWith", "contains"].contains(&&*call.name);
-        Ok(if is_test { StaticType::Is(Type::Boolean) } else { StaticType::Any })
+        Ok(if is_predicate { StaticType::Is(Type::Boolean) } else { StaticType::Any })
     }
 
     fn comprehension(&mut self, inner: &mut Comprehension) -> Result<StaticType<'s>, CheckError> {
         let over = self.type_of(&mut inner.over)?;
         let depth = self.names.len();
         let one = if over.kind() == Some(Type::Array) { element(over) } else { StaticType::Any };
-        let shapes = if inner.names.len() == 1 { [one, StaticType::Any] } else { [StaticType::Any, element(over)] };
-        self.names.extend(inner.names.iter().cloned().zip(shapes));
+        let types = if inner.names.len() == 1 { [one, StaticType::Any] } else { [StaticType::Any, element(over)] };
+        self.names.extend(inner.names.iter().cloned().zip(types));
         if let Some(filter) = &mut inner.filter {
             self.condition(filter)?;
         }

@@ -106,11 +106,11 @@ struct Accumulator<'a> {
 }
 
 impl<'a> Accumulator<'a> {
-    fn finish(self, sort: ComprehensionKind) -> EvalResult<'a> {
-        if let Some(fault) = self.error {
-            return Err(fault);
+    fn finish(self, kind: ComprehensionKind) -> EvalResult<'a> {
+        if let Some(error) = self.error {
+            return Err(error);
         }
-        Ok(match sort {
+        Ok(match kind {
             ComprehensionKind::All => Val::Bool(true),
             ComprehensionKind::Exists => Val::Bool(false),
             ComprehensionKind::ExistsOne => Val::Bool(self.count == 1),

@@ -134,16 +134,16 @@ impl<'a> Evaluator<'a, '_> {
     /// Evaluates an `&&` or `||` chain. An operand equal to `decisive` determines the result, even if other operands
     /// fail.
     fn logical(&mut self, parts: &'a [Expr], decisive: bool) -> EvalResult<'a> {
-        let mut fault = None;
+        let mut first_error = None;
         for part in parts {
             match self.eval_bool(part) {
                 Ok(holds) if holds == decisive => return Ok(Val::Bool(decisive)),
                 Ok(_) => {}
                 Err(EvalError::Cost) => return Err(EvalError::Cost),
-                Err(error) => fault = fault.or(Some(error)),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        fault.map_or(Ok(Val::Bool(!decisive)), Err)
+        first_error.map_or(Ok(Val::Bool(!decisive)), Err)
     }
 
     fn binary(&mut self, op: Op, parts: &'a [Expr; 2]) -> EvalResult<'a> {

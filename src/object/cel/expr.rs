@@ -211,13 +211,13 @@ pub fn unescape(name: &str) -> Option<String> {
     let (mut rest, mut found) = (name, String::new());
     while let Some(at) = rest.find("__") {
         let (before, after) = rest.split_at(at);
-        let escape = ESCAPES.iter().find_map(|(word, sign)| {
+        let escape = ESCAPES.iter().find_map(|(word, symbol)| {
             let after = after[2..].strip_prefix(word)?.strip_prefix("__")?;
-            Some((*sign, after))
+            Some((*symbol, after))
         });
-        let (sign, after) = escape?;
+        let (symbol, after) = escape?;
         found.push_str(before);
-        found.push_str(sign);
+        found.push_str(symbol);
         rest = after;
     }
     found.push_str(rest);

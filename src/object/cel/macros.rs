@@ -9,10 +9,10 @@ pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {
     let Some(target) = call.target.take() else {
         return if call.name == "has" && count == 1 { has(call) } else { Ok(Expr::Call(Box::new(call))) };
     };
-    let is_family = matches!(&target, Expr::Name(name) if name.name == "cel");
+    let is_cel_namespace = matches!(&target, Expr::Name(name) if name.name == "cel");
     // The number of iteration variables, and whether a filter precedes the body.
     let (kind, names, filtered) = match (call.name.as_str(), count) {
-        ("bind", 3) if is_family => return bind(call, None, Binding::Plain),
+        ("bind", 3) if is_cel_namespace => return bind(call, None, Binding::Plain),
         ("optMap", 2) => return bind(call, Some(target), Binding::Optional),
         ("optFlatMap", 2) => return bind(call, Some(target), Binding::Flat),
         ("all", 2 | 3) => (ComprehensionKind::All, count - 1, false),

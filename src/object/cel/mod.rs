@@ -72,7 +72,7 @@ impl Program {
         }
         let mut expr = parse::parse(text).map_err(|(at, why)| CompileError::Invalid(format_error(text, at, &why)))?;
         match check::check(&mut expr, names, wanted) {
-            Ok(facts) => Ok(Self { expr, reads: facts.reads, patterns: facts.patterns }),
+            Ok(output) => Ok(Self { expr, reads: output.reads, patterns: output.patterns }),
             Err(CheckError::Invalid(at, why)) => Err(CompileError::Invalid(format_error(text, at, &why))),
             Err(CheckError::Unsupported(name)) => Err(CompileError::Unsupported(name)),
         }
@@ -114,6 +114,6 @@ fn format_error(text: &str, at: usize, why: &str) -> String {
     let before: String = text.chars().take(at).collect();
     let line = before.matches('\n').count();
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count();
-    let shown = text.lines().nth(line).unwrap_or_default();
-    format!("ERROR: <input>:{}:{}: {why}\n | {shown}\n | {}^", line + 1, column + 1, ".".repeat(column))
+    let source_line = text.lines().nth(line).unwrap_or_default();
+    format!("ERROR: <input>:{}:{}: {why}\n | {source_line}\n | {}^", line + 1, column + 1, ".".repeat(column))
 }

@@ -71,28 +71,28 @@ impl Parser {
     }
 
     fn next(&mut self) -> TokenKind {
-        let word = self.peek().clone();
+        let token = self.peek().clone();
         // Never advance past the final end-of-input token.
         self.at = (self.at + 1).min(self.tokens.len() - 1);
-        word
+        token
     }
 
-    fn eat(&mut self, sign: &str) -> bool {
-        let there = matches!(self.peek(), TokenKind::Punct(found) if *found == sign);
-        if there {
+    fn eat(&mut self, symbol: &str) -> bool {
+        let matched = matches!(self.peek(), TokenKind::Punct(found) if *found == symbol);
+        if matched {
             self.next();
         }
-        there
+        matched
     }
 
-    fn expect(&mut self, sign: &str) -> Result<(), SyntaxError> {
-        if self.eat(sign) { Ok(()) } else { Err(self.unexpected(&format!("'{sign}'"))) }
+    fn expect(&mut self, symbol: &str) -> Result<(), SyntaxError> {
+        if self.eat(symbol) { Ok(()) } else { Err(self.unexpected(&format!("'{symbol}'"))) }
     }
 
     fn unexpected(&self, wanted: &str) -> SyntaxError {
         let found = match self.peek() {
             TokenKind::Name(name) => name.clone(),
-            TokenKind::Punct(sign) => (*sign).to_owned(),
+            TokenKind::Punct(symbol) => (*symbol).to_owned(),
             TokenKind::End => "<EOF>".into(),
             TokenKind::Text(text) => format!("{text:?}"),
             other => format!("{other:?}"),
@@ -136,9 +136,9 @@ impl Parser {
         self.chain("&&", |parser| parser.binary(0), Expr::And)
     }
 
-    fn chain(&mut self, sign: &str, inner: impl Fn(&mut Self) -> Parsed, outer: impl Fn(Vec<Expr>) -> Expr) -> Parsed {
+    fn chain(&mut self, symbol: &str, inner: impl Fn(&mut Self) -> Parsed, outer: impl Fn(Vec<Expr>) -> Expr) -> Parsed {
         let mut parts = vec![inner(self)?];
-        while self.eat(sign) {
+        while self.eat(symbol) {
             parts.push(inner(self)?);
         }
         if parts.len() == 1 {
@@ -153,7 +153,7 @@ impl Parser {
         let mut left = self.binary(level + 1)?;
         loop {
             let found = match self.peek() {
-                TokenKind::Punct(sign) => operators.iter().find(|(text, _)| text == sign),
+                TokenKind::Punct(symbol) => operators.iter().find(|(text, _)| text == symbol),
                 TokenKind::Name(name) => operators.iter().find(|(text, _)| text == name),
                 _ => None,
             };
@@ -167,19 +167,19 @@ impl Parser {
 
     /// Parses an operand with any number of leading `!` or `-`. Pairs of them cancel out.
     fn unary(&mut self) -> Parsed {
-        for (sign, outer) in [("!", Expr::Not as fn(Box<Expr>) -> Expr), ("-", Expr::Minus)] {
+        for (symbol, outer) in [("!", Expr::Not as fn(Box<Expr>) -> Expr), ("-", Expr::Minus)] {
             let mut odd = false;
-            let begin = self.at;
-            while self.eat(sign) {
+            let start = self.at;
+            while self.eat(symbol) {
                 odd = !odd;
             }
-            if self.at == begin {
+            if self.at == start {
                 continue;
             }
-            if let (TokenKind::Int(number), true, "-") = (self.peek().clone(), odd, sign) {
-                let place = self.offset();
+            if let (TokenKind::Int(number), true, "-") = (self.peek().clone(), odd, symbol) {
+                let offset = self.offset();
                 self.next();
-                let number = 0_i64.checked_sub_unsigned(number).ok_or((place, "invalid int literal".into()))?;
+                let number = 0_i64.checked_sub_unsigned(number).ok_or((offset, "invalid int literal".into()))?;
                 return self.members(Subtree::leaf(Expr::Literal(Literal::Int(number))));
             }
             let inner = self.value()?;
@@ -194,7 +194,7 @@ impl Parser {
     }
 
     fn primary(&mut self) -> Parsed {
-        let (at, begin) = (self.offset(), self.at);
+        let (at, start) = (self.offset(), self.at);
         let literal = |literal| Ok(Subtree::leaf(Expr::Literal(literal)));
         match self.next() {
             TokenKind::Int(number) => {
@@ -220,7 +220,7 @@ impl Parser {
                 _ => Ok(Subtree::leaf(Expr::Name(Name { at, name }))),
             },
             _ => {
-                self.at = begin;
+                self.at = start;
                 Err(self.unexpected("a value"))
             }
         }
@@ -312,7 +312,7 @@ mod tests {
 
     /// Formats an expression with parentheses around each binary operation.
     fn format_expr(expr: &Expr) -> String {
-        let all = |all: &[Expr], sign: &str| all.iter().map(shape).collect::<Vec<_>>().join(sign);
+        let all = |all: &[Expr], symbol: &str| all.iter().map(shape).collect::<Vec<_>>().join(symbol);
         match expr {
             Expr::Literal(Literal::Int(number)) => number.to_string(),
             Expr::Name(name) => name.name.clone(),

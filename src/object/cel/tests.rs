@@ -214,35 +214,35 @@ fn evaluation_stops_when_budget_is_exhausted() {
 /// several optional fields, and regular expressions.
 #[test]
 fn typical_operator_rules_evaluate() {
-    let pipe = json!({"stages": [{"from": {"sort": "Bucket", "name": "/raw"}}], "sinks": [{"sort": "Copy", "copy": {
+    let pipeline = json!({"stages": [{"from": {"sort": "Bucket", "name": "/raw"}}], "sinks": [{"sort": "Copy", "copy": {
         "to": {"sort": "Folder", "folder": "/done"}}}], "retries": []});
-    let joints = json!([{"name": "a", "port": "x"}, {"name": "a", "port": "y"}]);
+    let refs = json!([{"name": "a", "port": "x"}, {"name": "a", "port": "y"}]);
     let none_or_same = |field: &str| {
         format!(
             "((!has(a.{field}) || a.{field} == '') && (!has(b.{field}) || b.{field} == '') || \
                  (has(a.{field}) && has(b.{field}) && a.{field} == b.{field}))"
         )
     };
-    let apart = format!(
+    let unique = format!(
         "self.all(a, self.exists_one(b, a.name == b.name && {} && {}))",
         none_or_same("__namespace__"),
         none_or_same("port")
     );
     let table = [
         (
-            &pipe,
+            &pipeline,
             "(has(self.retries) && self.retries.size() > 0) ? (!has(self.sinks) || self.sinks.all(s, !has(s.copy))): true",
         ),
         (
-            &pipe,
+            &pipeline,
             "(has(self.sinks) && self.sinks.exists_one(s, has(s.copy) && has(s.copy.to) && s.copy.to.sort == 'Folder')) ? \
              ((size(self.stages) != 1 || !has(self.stages[0].from) || self.stages[0].from.sort != 'Bucket') ? false : true) \
              : true",
         ),
-        (&joints, apart.as_str()),
-        (&pipe, r"self.stages.all(s, s.from.name.matches(r'^(?:[-\w/.~!$&()*+,;=:@]|[%][[:xdigit:]]{2})+$'))"),
-        (&pipe, "self.stages[0].from.sort in ['Bucket','Queue'] ? !self.stages[0].from.name.contains('//') : true"),
-        (&pipe, "self.sinks.filter(s, s.sort == 'Copy').size() <= 1 && !('x' in self)"),
+        (&refs, unique.as_str()),
+        (&pipeline, r"self.stages.all(s, s.from.name.matches(r'^(?:[-\w/.~!$&()*+,;=:@]|[%][[:xdigit:]]{2})+$'))"),
+        (&pipeline, "self.stages[0].from.sort in ['Bucket','Queue'] ? !self.stages[0].from.name.contains('//') : true"),
+        (&pipeline, "self.sinks.filter(s, s.sort == 'Copy').size() <= 1 && !('x' in self)"),
     ];
     for (object, rule) in table {
         assert_eq!(eval(rule, object).as_deref(), Ok("true"), "{rule}");

@@ -39,12 +39,12 @@ const PUNCTUATION: &[&str] = &[
 /// # Errors
 /// The character offset and message of the first invalid token.
 pub fn tokens(text: &str) -> Result<Vec<Token>, (usize, String)> {
-    let mut reader = Lexer { text: text.chars().collect(), at: 0 };
+    let mut lexer = Lexer { text: text.chars().collect(), at: 0 };
     let mut found = Vec::new();
     loop {
-        reader.skip();
-        let at = reader.at;
-        let kind = reader.token().map_err(|why| (at, why))?;
+        lexer.skip();
+        let at = lexer.at;
+        let kind = lexer.token().map_err(|why| (at, why))?;
         let last = kind == TokenKind::End;
         found.push(Token { at, kind });
         if last {
@@ -93,10 +93,10 @@ impl Lexer {
         if first.is_ascii_alphabetic() || first == '_' {
             return Ok(TokenKind::Name(self.take_while(|c| c.is_ascii_alphanumeric() || c == '_')));
         }
-        let begins = |sign: &&&str| sign.chars().enumerate().all(|(ahead, c)| self.peek(ahead) == Some(c));
-        let sign = PUNCTUATION.iter().find(begins).ok_or_else(|| format!("token recognition error at: '{first}'"))?;
-        self.at += sign.len();
-        Ok(TokenKind::Punct(sign))
+        let starts_here = |symbol: &&&str| symbol.chars().enumerate().all(|(ahead, c)| self.peek(ahead) == Some(c));
+        let symbol = PUNCTUATION.iter().find(starts_here).ok_or_else(|| format!("token recognition error at: '{first}'"))?;
+        self.at += symbol.len();
+        Ok(TokenKind::Punct(symbol))
     }
 
     /// Detects the start of a quoted literal. Returns whether it is raw, whether it is a bytes literal, and the length
@@ -190,19 +190,19 @@ impl Lexer {
             return self.integer(u64::from_str_radix(&digits, 16).ok());
         }
         let mut text = self.take_while(|c| c.is_ascii_digit());
-        let mut whole = true;
+        let mut is_integer = true;
         if self.peek(0) == Some('.') && self.peek(1).is_some_and(|c| c.is_ascii_digit()) {
             self.at += 1;
             text = format!("{text}.{}", self.take_while(|c| c.is_ascii_digit()));
-            whole = false;
+            is_integer = false;
         }
         if matches!(self.peek(0), Some('e' | 'E')) {
             self.at += 1;
-            let sign = self.take_while(|c| c == '+' || c == '-');
-            text = format!("{text}e{sign}{}", self.take_while(|c| c.is_ascii_digit()));
-            whole = false;
+            let symbol = self.take_while(|c| c == '+' || c == '-');
+            text = format!("{text}e{symbol}{}", self.take_while(|c| c.is_ascii_digit()));
+            is_integer = false;
         }
-        if whole {
+        if is_integer {
             return self.integer(text.parse().ok());
         }
         text.parse().map(TokenKind::Double).map_err(|_| format!("invalid double literal: {text}"))

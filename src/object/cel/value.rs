@@ -181,8 +181,8 @@ impl<'a> Val<'a> {
             Value::Null => Self::Null,
             Value::Bool(value) => Self::Bool(*value),
             Value::Number(number) => match (number.as_i64(), number.as_u64()) {
-                (Some(whole), _) if kind != Some(Type::Number) => Self::Int(whole),
-                (None, Some(whole)) if kind != Some(Type::Number) => Self::Uint(whole),
+                (Some(integer), _) if kind != Some(Type::Number) => Self::Int(integer),
+                (None, Some(integer)) if kind != Some(Type::Number) => Self::Uint(integer),
                 _ => Self::Double(number.as_f64().unwrap_or_default()),
             },
             Value::String(text) => {

@@ -60,16 +60,16 @@ impl Fields {
         let mut at = (after.div_euclid(60) + 1) * 60;
         let last = zone.local_time(at)?.year() + MAX_SEARCH_YEARS;
         loop {
-            let clock = zone.local_time(at)?;
-            let (day, minute) = (clock.date(), i64::from(clock.minute()));
+            let local = zone.local_time(at)?;
+            let (day, minute) = (local.date(), i64::from(local.minute()));
             let next = match () {
-                () if clock.year() > last => return None,
-                () if !has(self.months, clock.month()) => {
+                () if local.year() > last => return None,
+                () if !has(self.months, local.month()) => {
                     zone.start_of_day(day.first_of_month().checked_add(1.month()).ok()?)?
                 }
                 () if !self.matches_day(day) => zone.start_of_day(day.tomorrow().ok()?)?,
-                () if !has(self.hours, clock.hour()) => at + (60 - minute) * 60,
-                () if !has(self.minutes, clock.minute()) => at + self.until_minute(minute) * 60,
+                () if !has(self.hours, local.hour()) => at + (60 - minute) * 60,
+                () if !has(self.minutes, local.minute()) => at + self.until_minute(minute) * 60,
                 () => return Some(at),
             };
             at = next.max(at + 60);
@@ -95,10 +95,10 @@ fn has(field: u64, number: i8) -> bool {
 }
 
 /// Parses `*`, `7` or `1-5`, each with an optional step such as `/2`, into a bit set.
-fn parse_range(text: &str, (min, max, words): Bounds) -> Result<u64, String> {
+fn parse_range(text: &str, (min, max, names): Bounds) -> Result<u64, String> {
     let (range, step) = text.split_once('/').map_or((text, None), |(range, step)| (range, Some(step)));
     let ends: Vec<&str> = range.split('-').collect();
-    let number = |word: &str| match words.iter().position(|w| w.eq_ignore_ascii_case(word)) {
+    let number = |word: &str| match names.iter().position(|w| w.eq_ignore_ascii_case(word)) {
         Some(at) => Ok(at as u64 + min),
         None => number(word),
     };

@@ -44,15 +44,15 @@ impl Catalog {
         let others = || self.of_group(&definition.group).filter(|other| other.name != definition.name);
         let resources: BTreeSet<&str> = others().flat_map(|other| other.resource_names()).collect();
         let kinds: BTreeSet<&str> = others().flat_map(|other| [&*other.kind, &*other.list_kind]).collect();
-        let taken = |field, name: &str| NameConflict { field, name: name.to_owned() };
+        let conflict = |field, name: &str| NameConflict { field, name: name.to_owned() };
         let mut found = Vec::new();
         for (field, name) in [("Plural", &definition.plural), ("Singular", &definition.singular)] {
-            found.extend(resources.contains(&**name).then(|| taken(field, name)));
+            found.extend(resources.contains(&**name).then(|| conflict(field, name)));
         }
         let short = definition.short_names.iter().filter(|name| resources.contains(&***name));
-        found.extend(short.map(|name| taken("ShortNames", name)));
+        found.extend(short.map(|name| conflict("ShortNames", name)));
         for (field, name) in [("Kind", &definition.kind), ("ListKind", &definition.list_kind)] {
-            found.extend(kinds.contains(&**name).then(|| taken(field, name)));
+            found.extend(kinds.contains(&**name).then(|| conflict(field, name)));
         }
         found
     }
@@ -109,13 +109,13 @@ pub fn is_builtin(group: &str) -> bool {
 
 /// Returns the status of a CRD with this `spec`: its accepted names and conditions. `since` is the `lastTransitionTime`
 /// of each condition.
-pub fn status(spec: &Value, taken: &[NameConflict], since: &str) -> Value {
-    let accepted = taken.is_empty();
+pub fn status(spec: &Value, conflicts: &[NameConflict], since: &str) -> Value {
+    let accepted = conflicts.is_empty();
     let condition = |kind: &str, holds: bool, reason: &str, message: &str| {
         let status = if holds { "True" } else { "False" };
         json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
     };
-    let (names, established) = match taken.first() {
+    let (names, established) = match conflicts.first() {
         None => (
             condition("NamesAccepted", true, "NoConflicts", "no conflicts found"),
             condition("Established", true, "InitialNamesAccepted", "the initial names have been accepted"),

@@ -116,10 +116,10 @@ pub fn validate_rules(object: &Value, old: Option<&Value>, schema: &Schema, erro
         let message = format!("Invalid value: \"null\": {why}");
         return vec![Cause { reason: CauseReason::FieldValueInvalid, field: "<nil>".into(), message }];
     }
-    let mut judge = RuleValidator { budget: Budget::new(OBJECT_COST_BUDGET), causes: Vec::new() };
+    let mut validator = RuleValidator { budget: Budget::new(OBJECT_COST_BUDGET), causes: Vec::new() };
     // The reason for stopping early is already in `causes`.
-    let _ = judge.visit(schema, "", object, old);
-    judge.causes
+    let _ = validator.visit(schema, "", object, old);
+    validator.causes
 }
 
 /// Signals that a cost limit was reached and no further rules run.
@@ -141,8 +141,8 @@ impl RuleValidator {
             let same = old == Some(new);
             schema.validations.iter().try_for_each(|rule| self.run_rule(rule, schema, path, new, old, same))?;
         }
-        for also in &schema.rules.all_of {
-            self.visit(also, path, new, old)?;
+        for subschema in &schema.rules.all_of {
+            self.visit(subschema, path, new, old)?;
         }
         match new {
             Value::Object(members) => {

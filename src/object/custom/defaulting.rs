@@ -12,12 +12,12 @@ const TYPE_META: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// Removes the fields that `schema` does not define and returns messages such as `unknown field "spec.x"`. The root's
 /// `apiVersion`, `kind` and `metadata` are never pruned.
 pub fn prune(object: &mut Value, schema: &Schema) -> Vec<String> {
-    let mut faults = Vec::new();
-    prune_at(object, schema, true, &mut String::new(), &mut faults);
-    faults
+    let mut field_errors = Vec::new();
+    prune_at(object, schema, true, &mut String::new(), &mut field_errors);
+    field_errors
 }
 
-fn prune_at(value: &mut Value, schema: &Schema, is_object: bool, path: &mut String, faults: &mut Vec<String>) {
+fn prune_at(value: &mut Value, schema: &Schema, is_object: bool, path: &mut String, field_errors: &mut Vec<String>) {
     let base = path.len();
     match value {
         Value::Object(members) => {
@@ -28,13 +28,13 @@ fn prune_at(value: &mut Value, schema: &Schema, is_object: bool, path: &mut Stri
                 raw::push_name(path, name);
                 let known = match schema.member(name) {
                     Some(inner) => {
-                        prune_at(value, inner, inner.embedded, path, faults);
+                        prune_at(value, inner, inner.embedded, path, field_errors);
                         true
                     }
                     None => schema.preserves_unknown,
                 };
                 if !known {
-                    raw::report(faults, "unknown field", path);
+                    raw::report(field_errors, "unknown field", path);
                 }
                 path.truncate(base);
                 known
@@ -44,7 +44,7 @@ fn prune_at(value: &mut Value, schema: &Schema, is_object: bool, path: &mut Stri
             if let Some(inner) = schema.items.as_deref() {
                 for (at, item) in items.iter_mut().enumerate() {
                     raw::push_index(path, at);
-                    prune_at(item, inner, inner.embedded, path, faults);
+                    prune_at(item, inner, inner.embedded, path, field_errors);
                     path.truncate(base);
                 }
             }
@@ -153,13 +153,13 @@ mod tests {
         let mut object = json!({"apiVersion": "x", "kind": "y", "metadata": {"z": 1}, "top": 1, "spec": {
             "known": "a", "unknown": 1, "any": {"x": {"y": 1}, "deep": {"gone": 1}}, "map": {"k": {"a": "1", "b": 2}},
             "list": [{"a": "1"}, {"b": 2}], "pod": {"apiVersion": "v1", "kind": "Pod", "metadata": {}, "x": 1}}});
-        let faults = prune(&mut object, &schema);
+        let field_errors = prune(&mut object, &schema);
         let expected = json!({"apiVersion": "x", "kind": "y", "metadata": {"z": 1}, "spec": {
             "known": "a", "any": {"x": {"y": 1}, "deep": {}}, "map": {"k": {"a": "1"}},
             "list": [{"a": "1"}, {}], "pod": {"apiVersion": "v1", "kind": "Pod", "metadata": {}}}});
         assert_eq!(object, expected);
         let fields = ["spec.any.deep.gone", "spec.list[1].b", "spec.map.k.b", "spec.pod.x", "spec.unknown", "top"];
-        assert_eq!(faults, fields.map(|f| format!("unknown field {f:?}")));
+        assert_eq!(field_errors, fields.map(|f| format!("unknown field {f:?}")));
     }
 
     #[test]

@@ -174,9 +174,9 @@ impl Version {
             status_replicas: text(&scale["statusReplicasPath"]),
             selector: scale["labelSelectorPath"].as_str().map(str::to_owned),
         });
-        let own = format!("{}/{name} {} is deprecated", definition.group, definition.kind);
+        let default_warning = format!("{}/{name} {} is deprecated", definition.group, definition.kind);
         let warning =
-            (version["deprecated"] == true).then(|| version["deprecationWarning"].as_str().map_or(own, str::to_owned));
+            (version["deprecated"] == true).then(|| version["deprecationWarning"].as_str().map_or(default_warning, str::to_owned));
         let selectable = version["selectableFields"].as_array().into_iter().flatten();
         Some(Self {
             kind,
@@ -229,13 +229,13 @@ impl Version {
             }
         }
         let count = |path: &str| path::at(object, path).as_i64().unwrap_or_default();
-        let (wanted, there) =
+        let (spec_replicas, status_replicas) =
             self.scale.as_ref().map_or((0, 0), |s| (count(&s.spec_replicas), count(&s.status_replicas)));
-        let mut status = json!({"replicas": there});
+        let mut status = json!({"replicas": status_replicas});
         if let Some(selector) = self.scale.as_ref().and_then(|s| path::at(object, s.selector.as_ref()?).as_str()) {
             status["selector"] = selector.into();
         }
-        json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": meta, "spec": {"replicas": wanted}, "status": status})
+        json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": meta, "spec": {"replicas": spec_replicas}, "status": status})
     }
 }
 

@@ -35,12 +35,12 @@ impl JsonPath {
     /// A description of the syntax error.
     pub fn parse(text: &str) -> Result<Self, String> {
         let inner = text.strip_prefix('{').and_then(|t| t.strip_suffix('}')).unwrap_or(text);
-        let mut reader = Parser { rest: inner.strip_prefix('$').unwrap_or(inner), depth: 0 };
-        let steps = reader.steps()?;
-        if reader.rest.is_empty() {
+        let mut parser = Parser { rest: inner.strip_prefix('$').unwrap_or(inner), depth: 0 };
+        let steps = parser.steps()?;
+        if parser.rest.is_empty() {
             Ok(Self(steps))
         } else {
-            Err(format!("unrecognized character in action: {:?}", reader.rest))
+            Err(format!("unrecognized character in action: {:?}", parser.rest))
         }
     }
 
@@ -131,11 +131,11 @@ impl Parser<'_> {
     /// Parses a field name, in which a backslash escapes a dot.
     fn field(&mut self) -> Result<String, String> {
         let mut name = String::new();
-        let mut letters = self.rest.char_indices();
+        let mut chars = self.rest.char_indices();
         let mut end = self.rest.len();
-        while let Some((at, c)) = letters.next() {
+        while let Some((at, c)) = chars.next() {
             match c {
-                '\\' => name.extend(letters.next().map(|(_, c)| c)),
+                '\\' => name.extend(chars.next().map(|(_, c)| c)),
                 '.' | '[' | ' ' | '=' | '!' | '<' | '>' | ')' | ']' | '}' | '{' => {
                     end = at;
                     break;

@@ -230,9 +230,9 @@ impl Schema {
             validations: json["x-kubernetes-validations"].as_array().into_iter().flatten().map(Rule::of).collect(),
             has_cel_rules: false,
         };
-        let places = schema.properties.values().chain(schema.values.as_deref()).chain(schema.items.as_deref());
-        let is_ruled = places.chain(&schema.rules.all_of).any(|place| place.has_cel_rules);
-        schema.has_cel_rules = is_ruled || !schema.validations.is_empty();
+        let children = schema.properties.values().chain(schema.values.as_deref()).chain(schema.items.as_deref());
+        let child_has_rules = children.chain(&schema.rules.all_of).any(|child| child.has_cel_rules);
+        schema.has_cel_rules = child_has_rules || !schema.validations.is_empty();
         schema
     }
 

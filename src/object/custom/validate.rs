@@ -13,19 +13,19 @@ const MAX_ERRORS: usize = 100;
 
 /// Validates `object`, except for its `apiVersion`, `kind` and metadata other than `name` and `generateName`.
 pub fn validate(object: &Value, schema: &Schema) -> Vec<Cause> {
-    let mut found = SchemaValidator::default();
-    found.value(schema, "", object);
-    found.lists(schema, "", object);
-    found.embedded(schema, "", object);
-    found.0.truncate(MAX_ERRORS);
-    found.0
+    let mut validator = SchemaValidator::default();
+    validator.value(schema, "", object);
+    validator.lists(schema, "", object);
+    validator.embedded(schema, "", object);
+    validator.0.truncate(MAX_ERRORS);
+    validator.0
 }
 
 /// Validates a standalone value, such as a default.
 pub fn validate_value(value: &Value, schema: &Schema) -> Vec<Cause> {
-    let mut found = SchemaValidator::default();
-    found.value(schema, "", value);
-    found.0
+    let mut validator = SchemaValidator::default();
+    validator.value(schema, "", value);
+    validator.0
 }
 
 #[derive(Default)]

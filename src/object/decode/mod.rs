@@ -109,9 +109,9 @@ pub fn decode_with(
 ) -> Result<Decoded, DecodeError> {
     let raw = read(target, body, content_type)?;
     check_kind(target, &raw).map_err(DecodeError::Content)?;
-    let refuse = |why: String| DecodeError::Content(target.type_error(target.kind, target.version, &why));
-    let (object, faults) = typed(raw).map_err(refuse)?;
-    let warnings = apply_field_validation(faults, validation).map_err(refuse)?;
+    let reject = |why: String| DecodeError::Content(target.type_error(target.kind, target.version, &why));
+    let (object, field_errors) = typed(raw).map_err(reject)?;
+    let warnings = apply_field_validation(field_errors, validation).map_err(reject)?;
     Ok(Decoded { object, warnings })
 }
 
@@ -119,11 +119,11 @@ pub fn decode_with(
 ///
 /// # Errors
 /// All of `field_errors` in one message, if validation is strict.
-pub fn apply_field_validation(faults: Vec<String>, validation: FieldValidation) -> Result<Vec<String>, String> {
+pub fn apply_field_validation(field_errors: Vec<String>, validation: FieldValidation) -> Result<Vec<String>, String> {
     match validation {
-        FieldValidation::Strict if !faults.is_empty() => Err(format!("strict decoding error: {}", faults.join(", "))),
+        FieldValidation::Strict if !field_errors.is_empty() => Err(format!("strict decoding error: {}", field_errors.join(", "))),
         FieldValidation::Strict | FieldValidation::Ignore => Ok(Vec::new()),
-        FieldValidation::Warn => Ok(faults),
+        FieldValidation::Warn => Ok(field_errors),
     }
 }
 
@@ -185,11 +185,11 @@ fn summary(body: &[u8]) -> String {
 /// # Errors
 /// Go's message, if a value has the wrong type.
 pub fn typed(target: &Target, raw: Raw) -> Result<(Value, Vec<String>), String> {
-    let mut walk = Decoder::default();
-    let mut object = walk.structure(raw, target.shape)?;
+    let mut decoder = Decoder::default();
+    let mut object = decoder.structure(raw, target.shape)?;
     object.insert("apiVersion".into(), target.api_version().into());
     object.insert("kind".into(), target.kind.into());
-    Ok((Value::Object(object), walk.field_errors))
+    Ok((Value::Object(object), decoder.field_errors))
 }
 
 /// Checks that the `apiVersion` and `kind` of `raw` match `target` or are absent.

@@ -313,7 +313,7 @@ fn decoded_objects_fit_generated_types() {
 }
 
 fn typed_of(target: &Target, value: Value) -> Value {
-    let (object, faults) = typed(target, Raw::from(value)).unwrap();
-    assert!(faults.is_empty(), "{faults:?}");
+    let (object, field_errors) = typed(target, Raw::from(value)).unwrap();
+    assert!(field_errors.is_empty(), "{field_errors:?}");
     object
 }

@@ -40,14 +40,14 @@ fn pod(new: &mut Value, old: &Value) {
 fn service(new: &mut Value, old: &Value) {
     let Some(spec) = spec_of(new) else { return };
     let kind = Some(text_of(spec, "type")).filter(|t| !t.is_empty()).unwrap_or("ClusterIP").to_owned();
-    let was = old["type"].as_str().unwrap_or("ClusterIP");
-    if kind != "ExternalName" && was != "ExternalName" {
+    let old_kind = old["type"].as_str().unwrap_or("ClusterIP");
+    if kind != "ExternalName" && old_kind != "ExternalName" {
         addresses(spec, old);
     }
-    if has_node_ports(&kind) && has_node_ports(was) {
+    if has_node_ports(&kind) && has_node_ports(old_kind) {
         node_ports(spec, old);
     }
-    drop_type_dependent_fields(spec, &kind, old, was);
+    drop_type_dependent_fields(spec, &kind, old, old_kind);
 }
 
 fn has_node_ports(kind: &str) -> bool {
@@ -71,27 +71,27 @@ fn addresses(spec: &mut Members, old: &Value) {
 
 /// Removes fields that only the previous Service type used, unless the update also changed them (upstream's
 /// `dropTypeDependentFields`), so that patching only `type` works.
-fn drop_type_dependent_fields(spec: &mut Members, kind: &str, old: &Value, was: &str) {
-    if has_node_ports(was)
+fn drop_type_dependent_fields(spec: &mut Members, kind: &str, old: &Value, old_kind: &str) {
+    if has_node_ports(old_kind)
         && !has_node_ports(kind)
         && node_ports_of(spec.get("ports")) == node_ports_of(old.get("ports"))
     {
         each(spec, "ports").for_each(|port| drop(port.remove("nodePort")));
     }
-    let mut gone: Vec<&str> = Vec::new();
-    if was != "ExternalName" && kind == "ExternalName" {
-        gone.extend(["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]);
+    let mut dropped: Vec<&str> = Vec::new();
+    if old_kind != "ExternalName" && kind == "ExternalName" {
+        dropped.extend(["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"]);
     }
-    if was == "LoadBalancer" && kind != "LoadBalancer" {
-        gone.extend(["allocateLoadBalancerNodePorts", "loadBalancerClass", "healthCheckNodePort"]);
+    if old_kind == "LoadBalancer" && kind != "LoadBalancer" {
+        dropped.extend(["allocateLoadBalancerNodePorts", "loadBalancerClass", "healthCheckNodePort"]);
     }
     if spec.get("externalTrafficPolicy").is_none_or(|policy| policy != "Local") {
-        gone.push("healthCheckNodePort");
+        dropped.push("healthCheckNodePort");
     }
-    if has_node_ports(was) && !has_node_ports(kind) {
-        gone.push("externalTrafficPolicy");
+    if has_node_ports(old_kind) && !has_node_ports(kind) {
+        dropped.push("externalTrafficPolicy");
     }
-    for name in gone {
+    for name in dropped {
         if spec.get(name) == old.get(name) {
             spec.remove(name);
         }

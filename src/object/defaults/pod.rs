@@ -63,9 +63,9 @@ fn container(container: &mut Members) {
     fill_text(container, "imagePullPolicy", policy);
     fill_text(container, "terminationMessagePath", "/dev/termination-log");
     fill_text(container, "terminationMessagePolicy", "File");
-    if let Some(demands) = ensure_object(container, "resources") {
-        resources(demands, "limits");
-        resources(demands, "requests");
+    if let Some(requirements) = ensure_object(container, "resources") {
+        resources(requirements, "limits");
+        resources(requirements, "requests");
     }
     each(container, "ports").for_each(|port| fill_text(port, "protocol", "TCP"));
     each(container, "env").filter_map(|e| object_mut(e, "valueFrom")).for_each(references);
@@ -119,11 +119,11 @@ fn references(source: &mut Members) {
 }
 
 fn requests_from_limits(container: &mut Members) {
-    let Some(demands) = object_mut(container, "resources") else { return };
-    let Some(limits) = demands.get("limits").and_then(Value::as_object).filter(|l| !l.is_empty()).cloned() else {
+    let Some(requirements) = object_mut(container, "resources") else { return };
+    let Some(limits) = requirements.get("limits").and_then(Value::as_object).filter(|l| !l.is_empty()).cloned() else {
         return;
     };
-    if let Some(requests) = ensure_object(demands, "requests") {
+    if let Some(requests) = ensure_object(requirements, "requests") {
         for (name, limit) in limits {
             fill(requests, &name, limit);
         }

@@ -17,8 +17,8 @@ pub(super) fn service(object: &mut Value) {
     each(spec, "ports").for_each(port);
     let kind = text_of(spec, "type").to_owned();
     let external = kind == "NodePort" || kind == "LoadBalancer";
-    let own_addresses = spec.get("externalIPs").and_then(Value::as_array).is_some_and(|ips| !ips.is_empty());
-    if external || (kind == "ClusterIP" && own_addresses) {
+    let has_external_ips = spec.get("externalIPs").and_then(Value::as_array).is_some_and(|ips| !ips.is_empty());
+    if external || (kind == "ClusterIP" && has_external_ips) {
         fill_text(spec, "externalTrafficPolicy", "Cluster");
     }
     if external || kind == "ClusterIP" {

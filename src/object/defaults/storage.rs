@@ -26,9 +26,9 @@ pub(super) fn claim(object: &mut Value) {
 pub(super) fn claim_of(claim: &mut Members) {
     let Some(spec) = ensure_object(claim, "spec") else { return };
     fill_text(spec, "volumeMode", "Filesystem");
-    if let Some(demands) = object_mut(spec, "resources") {
-        resources(demands, "limits");
-        resources(demands, "requests");
+    if let Some(requirements) = object_mut(spec, "resources") {
+        resources(requirements, "limits");
+        resources(requirements, "requests");
     }
 }
 

@@ -213,8 +213,8 @@ fn small_kinds_get_their_defaults() {
     let namespace = defaulted(&kinds::NAMESPACE, json!({"metadata": {"name": "shop"}}));
     assert_eq!(namespace["metadata"]["labels"], json!({"kubernetes.io/metadata.name": "shop"}));
     assert_eq!(namespace["spec"]["finalizers"], json!(["kubernetes"]));
-    let going = json!({"metadata": {"name": "shop", "deletionTimestamp": "2025-01-01T00:00:00Z"}, "spec": {}});
-    assert_eq!(defaulted(&kinds::NAMESPACE, going)["spec"], json!({}));
+    let terminating = json!({"metadata": {"name": "shop", "deletionTimestamp": "2025-01-01T00:00:00Z"}, "spec": {}});
+    assert_eq!(defaulted(&kinds::NAMESPACE, terminating)["spec"], json!({}));
     let slice = defaulted(&kinds::ENDPOINT_SLICE, json!({"ports": [{"port": 80}]}));
     assert_eq!(slice["ports"], json!([{"port": 80, "name": "", "protocol": "TCP"}]));
     let node = defaulted(&kinds::NODE, json!({"status": {"capacity": {"cpu": "4000m"}}}));
@@ -224,14 +224,14 @@ fn small_kinds_get_their_defaults() {
 #[test]
 fn wrongly_typed_values_are_left_alone() {
     for kind in kinds::KINDS {
-        for odd in [
+        for malformed in [
             json!(null),
             json!([]),
             json!({"spec": 1}),
             json!({"spec": {"containers": {}, "template": [], "ports": [1], "type": 5, "volumes": [null]}}),
             json!({"metadata": [], "stringData": {"a": 1}, "status": "x"}),
         ] {
-            defaulted(kind, odd);
+            defaulted(kind, malformed);
         }
     }
 }

@@ -70,14 +70,14 @@ impl HostPort {
 pub fn host_ports(spec: &PodSpec) -> BTreeSet<HostPort> {
     let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(|c| is_sidecar(c)));
     let ports = containers.flat_map(|c| c.ports.iter().flatten());
-    let held = ports.filter_map(|p| {
+    let bound = ports.filter_map(|p| {
         let or = |text: &Option<String>, default: &str| {
             text.clone().filter(|t| !t.is_empty()).unwrap_or_else(|| default.to_owned())
         };
         let port = p.host_port.filter(|port| *port != 0)?;
         Some(HostPort { port, protocol: or(&p.protocol, "TCP"), ip: or(&p.host_ip, "0.0.0.0") })
     });
-    held.collect()
+    bound.collect()
 }
 
 /// Returns whether an init container is a sidecar, which keeps running alongside the main containers.
@@ -165,7 +165,7 @@ impl<'a> PodRequirements<'a> {
         if !matches_node(spec, node) {
             return vec![Misfit::Affinity];
         }
-        if self.ports.iter().any(|port| usage.host_ports.iter().any(|held| held.conflicts_with(port))) {
+        if self.ports.iter().any(|port| usage.host_ports.iter().any(|bound| bound.conflicts_with(port))) {
             return vec![Misfit::HostPorts];
         }
         shortages(&self.requests, allocatable, usage)

@@ -41,14 +41,14 @@ pub fn requests(spec: &PodSpec) -> Resources {
 /// resources, since it may have either. The desired resources of an infeasible resize are ignored.
 pub fn requests_while_resized(spec: &PodSpec, status: &PodStatus) -> Resources {
     let mut conditions = status.conditions.iter().flatten();
-    let never = conditions.any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
+    let infeasible = conditions.any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
     requests_with(spec, &|container| {
         let mut statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-        let mut has = amounts(statuses.find(|s| s.name == container.name).and_then(|s| s.allocated_resources.as_ref()));
-        if !never {
-            raise(&mut has, &container_requests(container));
+        let mut allocated = amounts(statuses.find(|s| s.name == container.name).and_then(|s| s.allocated_resources.as_ref()));
+        if !infeasible {
+            raise(&mut allocated, &container_requests(container));
         }
-        has
+        allocated
     })
 }
 
@@ -93,9 +93,9 @@ fn of_containers(spec: &PodSpec, of: &dyn Fn(&Container) -> Resources) -> Resour
             add(&mut sidecars, &own);
             raise(&mut peak, &sidecars);
         } else {
-            let mut beside = sidecars.clone();
-            add(&mut beside, &own);
-            raise(&mut peak, &beside);
+            let mut with_sidecars = sidecars.clone();
+            add(&mut with_sidecars, &own);
+            raise(&mut peak, &with_sidecars);
         }
     }
     raise(&mut sum, &peak);

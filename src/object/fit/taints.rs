@@ -20,20 +20,20 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
 /// Returns the first taint with one of `effects` that the pod does not tolerate. A node that is not Ready, or has a
 /// pressure or network condition that affects the pod, counts as tainted even if the taint is not set.
 pub fn untolerated(spec: &PodSpec, node: &Node, effects: &[&str]) -> Option<Taint> {
-    let written = node.spec.as_ref().and_then(|s| s.taints.as_ref()).into_iter().flatten();
-    let lacks = |name: &str, key: &str| (condition(node, name) == Some("True")).then(|| unschedulable(key));
+    let explicit = node.spec.as_ref().and_then(|s| s.taints.as_ref()).into_iter().flatten();
+    let condition_taint = |name: &str, key: &str| (condition(node, name) == Some("True")).then(|| unschedulable(key));
     let is_best_effort = || !super::requests(spec).keys().any(|name| name == "cpu" || name == "memory");
-    let own = [
+    let implied = [
         readiness_taint(node),
-        lacks("NetworkUnavailable", "node.kubernetes.io/network-unavailable")
+        condition_taint("NetworkUnavailable", "node.kubernetes.io/network-unavailable")
             .filter(|_| spec.host_network != Some(true)),
-        lacks("MemoryPressure", "node.kubernetes.io/memory-pressure").filter(|_| is_best_effort()),
-        lacks("DiskPressure", "node.kubernetes.io/disk-pressure"),
+        condition_taint("MemoryPressure", "node.kubernetes.io/memory-pressure").filter(|_| is_best_effort()),
+        condition_taint("DiskPressure", "node.kubernetes.io/disk-pressure"),
     ];
     let bad = |taint: &&Taint| {
         effects.contains(&taint.effect.as_str()) && !spec.tolerations.iter().flatten().any(|t| tolerates(t, taint))
     };
-    written.chain(own.iter().flatten()).find(bad).cloned()
+    explicit.chain(implied.iter().flatten()).find(bad).cloned()
 }
 
 /// Returns the taint that upstream's node lifecycle controller adds to a node that is not Ready.

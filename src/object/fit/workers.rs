@@ -26,7 +26,7 @@ pub fn is_worker(node: &Node) -> bool {
 /// Returns whether a pod that matches the worker `node` opts in to it: with [`WORKER_TOLERATION`], by selecting
 /// [`WORKER_ROLE`], or by naming the node.
 pub fn asks_for_worker(spec: &PodSpec, node: &Node) -> bool {
-    let names_it = |requirement: &NodeSelectorRequirement| {
+    let selects_worker = |requirement: &NodeSelectorRequirement| {
         matches!(
             (requirement.key.as_str(), requirement.operator.as_str()),
             (WORKER_ROLE, "In" | "Exists") | (HOSTNAME | "metadata.name", "In")
@@ -37,5 +37,5 @@ pub fn asks_for_worker(spec: &PodSpec, node: &Node) -> bool {
         || spec.node_selector.iter().flatten().any(|(key, _)| key == WORKER_ROLE || key == HOSTNAME)
         || required_terms(spec)
             .filter(|term| matches(term, node))
-            .any(|term| term.match_expressions.iter().chain(&term.match_fields).flatten().any(names_it))
+            .any(|term| term.match_expressions.iter().chain(&term.match_fields).flatten().any(selects_worker))
 }

@@ -72,16 +72,16 @@ pub fn apply(
         let before = Manager::new(Operation::Update, BEFORE_FIRST_APPLY, &version, "");
         managers.set(&before, &version, ownable(kind, "", &all), true, by.now);
     }
-    let work = ApplyContext { kind, root, live, config, by, managers };
-    match work.clone().run(force) {
+    let context = ApplyContext { kind, root, live, config, by, managers };
+    match context.clone().run(force) {
         Err(conflicts) if by.manager == KUBECTL => {
-            let allowed = work.client_side(live);
+            let allowed = context.client_side(live);
             let left: Vec<_> = conflicts.into_iter().filter(|(_, set)| !set.difference(&allowed).is_empty()).collect();
             if !left.is_empty() {
                 let left = left.into_iter().map(|(manager, set)| (manager, set.difference(&allowed))).collect();
                 return Err(ApplyError::Conflicts(to_field_conflicts(left)));
             }
-            work.run(true).map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts)))
+            context.run(true).map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts)))
         }
         other => other.map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts))),
     }
@@ -157,26 +157,26 @@ impl ApplyContext<'_> {
 /// Adds the struct fields that are prefixes of paths in `set`, so that owning a struct's contents counts as owning the
 /// struct.
 fn with_named_parents(root: Topology<'_>, set: &FieldSet) -> FieldSet {
-    set.with_prefixes(root, Topology::step, |place, element| place.declares(element))
+    set.with_prefixes(root, Topology::step, |topology, element| topology.declares(element))
 }
 
 /// Checks that the elements of applied associative lists have complete and unique keys.
-fn check(place: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<(), ApplyError> {
+fn check(topology: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<(), ApplyError> {
     match value {
-        Value::Object(members) if place.is_granular(value) => {
+        Value::Object(members) if topology.is_granular(value) => {
             for (name, item) in members {
                 let element = Element::Field(name.clone());
                 path.push(element.clone());
-                check(place.member(&element), item, path)?;
+                check(topology.member(&element), item, path)?;
                 path.pop();
             }
         }
-        Value::Array(items) if place.is_granular(value) => {
+        Value::Array(items) if topology.is_granular(value) => {
             let mut seen = std::collections::BTreeSet::new();
             for (at, item) in items.iter().enumerate() {
                 let here = show(path);
                 let malformed = |why: String| ApplyError::Malformed(format!("{here}: {why}"));
-                let element = place.element(item).map_err(|key| {
+                let element = topology.element(item).map_err(|key| {
                     malformed(format!(
                         "element {at}: associative list with keys has an element that omits key field {key:?} \
                          (and doesn't have default value)"
@@ -186,7 +186,7 @@ fn check(place: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<
                     return Err(malformed(format!("duplicate entries for key {element}")));
                 }
                 path.push(element.clone());
-                check(place.member(&element), item, path)?;
+                check(topology.member(&element), item, path)?;
                 path.pop();
             }
         }

@@ -47,7 +47,7 @@ impl Element {
             Self::Field(name) => format!("f:{name}"),
             Self::Key(key) => format!("k:{key}"),
             Self::Value(value) => format!("v:{value}"),
-            Self::Index(place) => format!("i:{place}"),
+            Self::Index(index) => format!("i:{index}"),
         }
     }
 }
@@ -58,7 +58,7 @@ impl fmt::Display for Element {
         match self {
             Self::Field(name) => write!(f, ".{name}"),
             Self::Value(value) => write!(f, "[={value}]"),
-            Self::Index(place) => write!(f, "[{place}]"),
+            Self::Index(index) => write!(f, "[{index}]"),
             Self::Key(key) => {
                 let members = serde_json::from_str::<serde_json::Map<String, Value>>(key).unwrap_or_default();
                 let members: Vec<_> = members.iter().map(|(name, value)| format!("{name}={value}")).collect();

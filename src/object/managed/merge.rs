@@ -9,28 +9,28 @@ use super::set::FieldSet;
 use super::topology::Topology;
 
 /// Returns `live` with `applied` merged into it.
-pub fn merge(place: Topology<'_>, live: &Value, applied: &Value) -> Value {
-    if !(place.is_granular(live) && place.is_granular(applied)) {
+pub fn merge(topology: Topology<'_>, live: &Value, applied: &Value) -> Value {
+    if !(topology.is_granular(live) && topology.is_granular(applied)) {
         return applied.clone();
     }
     match (live, applied) {
         (Value::Object(live), Value::Object(applied)) => {
             let mut out = live.clone();
             for (name, value) in applied {
-                let inner = place.member(&Element::Field(name.clone()));
+                let inner = topology.member(&Element::Field(name.clone()));
                 let merged = live.get(name).map_or_else(|| value.clone(), |live| merge(inner, live, value));
                 out.insert(name.clone(), merged);
             }
             Value::Object(out)
         }
-        (Value::Array(live), Value::Array(applied)) => Value::Array(list(place, live, applied)),
+        (Value::Array(live), Value::Array(applied)) => Value::Array(list(topology, live, applied)),
         _ => applied.clone(),
     }
 }
 
 /// Merges two associative lists. Applied items keep their applied order, and other items stay after their predecessor.
-fn list(place: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
-    let (live_elements, elements) = (place.elements(live), place.elements(applied));
+fn list(topology: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
+    let (live_elements, elements) = (topology.elements(live), topology.elements(applied));
     let at: BTreeMap<&Element, usize> = live_elements.iter().enumerate().rev().map(|(at, e)| (e, at)).collect();
     let wanted: BTreeSet<&Element> = elements.iter().collect();
     let mut out = Vec::with_capacity(live.len() + applied.len());
@@ -41,12 +41,12 @@ fn list(place: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
     };
     for (element, item) in elements.iter().zip(applied) {
         match at.get(element) {
-            Some(&there) => {
-                if there >= next {
-                    keep(&mut out, next, there);
-                    next = there + 1;
+            Some(&position) => {
+                if position >= next {
+                    keep(&mut out, next, position);
+                    next = position + 1;
                 }
-                out.push(merge(place.member(element), &live[there], item));
+                out.push(merge(topology.member(element), &live[position], item));
             }
             None => out.push(item.clone()),
         }
@@ -57,22 +57,22 @@ fn list(place: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
 
 /// Returns `value` without the paths in `removed` and their contents. Containers left empty are removed too, because
 /// the schema's types do not distinguish empty from absent.
-pub fn remove(place: Topology<'_>, value: &Value, gone: &FieldSet) -> Value {
+pub fn remove(topology: Topology<'_>, value: &Value, removed: &FieldSet) -> Value {
     match value {
-        Value::Object(members) if place.is_granular(value) => {
+        Value::Object(members) if topology.is_granular(value) => {
             let mut out = Map::new();
             for (name, item) in members {
                 let element = Element::Field(name.clone());
-                if let Some(left) = remove_from(place, item, &element, gone) {
+                if let Some(left) = remove_from(topology, item, &element, removed) {
                     out.insert(name.clone(), left);
                 }
             }
             Value::Object(out)
         }
-        Value::Array(items) if place.is_granular(value) => {
-            let elements = place.elements(items);
+        Value::Array(items) if topology.is_granular(value) => {
+            let elements = topology.elements(items);
             let left = elements.iter().zip(items).filter_map(|(element, item)| {
-                if gone.has(element) { None } else { Some(inside(place, item, element, gone)) }
+                if removed.has(element) { None } else { Some(inside(topology, item, element, removed)) }
             });
             Value::Array(left.collect())
         }
@@ -80,11 +80,11 @@ pub fn remove(place: Topology<'_>, value: &Value, gone: &FieldSet) -> Value {
     }
 }
 
-fn remove_from(place: Topology<'_>, item: &Value, element: &Element, gone: &FieldSet) -> Option<Value> {
-    if gone.has(element) {
+fn remove_from(topology: Topology<'_>, item: &Value, element: &Element, removed: &FieldSet) -> Option<Value> {
+    if removed.has(element) {
         return None;
     }
-    let left = inside(place, item, element, gone);
+    let left = inside(topology, item, element, removed);
     let emptied = match (item, &left) {
         (Value::Object(before), Value::Object(after)) => after.is_empty() && !before.is_empty(),
         (Value::Array(before), Value::Array(after)) => after.is_empty() && !before.is_empty(),
@@ -93,9 +93,9 @@ fn remove_from(place: Topology<'_>, item: &Value, element: &Element, gone: &Fiel
     (!emptied).then_some(left)
 }
 
-fn inside(place: Topology<'_>, item: &Value, element: &Element, gone: &FieldSet) -> Value {
-    match gone.inside(element) {
-        Some(gone) => remove(place.member(element), item, gone),
+fn inside(topology: Topology<'_>, item: &Value, element: &Element, removed: &FieldSet) -> Value {
+    match removed.inside(element) {
+        Some(removed) => remove(topology.member(element), item, removed),
         None => item.clone(),
     }
 }

@@ -53,7 +53,7 @@ pub fn track_update(
     schema: Option<&Schema>,
     live: Option<&Value>,
     new: &mut Value,
-    by: &WriteInfo<'_>,
+    info: &WriteInfo<'_>,
 ) {
     // Events and pods are numerous, short-lived and rarely applied, and managed fields would grow a pod by half. A pod
     // is tracked from its first apply.
@@ -66,15 +66,15 @@ pub fn track_update(
         set_managed_fields(new, None);
         return;
     }
-    let nothing = json!({});
-    let changes = Comparison::of(Topology::root(kind, schema), live.unwrap_or(&nothing), new);
+    let empty = json!({});
+    let changes = Comparison::of(Topology::root(kind, schema), live.unwrap_or(&empty), new);
     let written = changes.written();
     let api_version = kind.api_version();
-    let me = Manager::new(Operation::Update, by.manager, &api_version, by.subresource);
+    let me = Manager::new(Operation::Update, info.manager, &api_version, info.subresource);
     managers.take_ownership(&me, &written.clone().union(&changes.removed));
     let before = managers.get(&me).map(|owned| owned.fields.difference(&changes.removed)).unwrap_or_default();
-    let mine = before.union(&ownable(kind, by.subresource, &written));
-    managers.set(&me, &api_version, mine, !changes.is_same(), by.now);
+    let mine = before.union(&ownable(kind, info.subresource, &written));
+    managers.set(&me, &api_version, mine, !changes.is_same(), info.now);
     set_managed_fields(new, managers.into_json());
 }
 
@@ -102,25 +102,25 @@ fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
         "deletionTimestamp",
     ];
     let field = |name: &str| Element::Field(name.to_owned());
-    let mut given = FieldSet::default();
+    let mut server_fields = FieldSet::default();
     for name in ["apiVersion", "kind", "metadata"] {
-        given.insert(&[field(name)]);
+        server_fields.insert(&[field(name)]);
     }
     for name in SERVER_FIELDS {
-        given.insert(&[field("metadata"), field(name)]);
+        server_fields.insert(&[field("metadata"), field(name)]);
     }
-    let mut other = FieldSet::default();
+    let mut unwritten = FieldSet::default();
     if subresource == "status" {
-        other.insert(&[field("metadata")]);
-        other.insert(&[field("spec")]);
+        unwritten.insert(&[field("metadata")]);
+        unwritten.insert(&[field("spec")]);
     } else if kind.has(Subresource::Status) {
-        other.insert(&[field("status")]);
+        unwritten.insert(&[field("status")]);
     }
-    fields.without(&other).difference(&given)
+    fields.without(&unwritten).difference(&server_fields)
 }
 
 /// Formats an object as apply errors do: `shop/web; apps/v1, Kind=Deployment`.
 pub fn describe(key: &Key) -> String {
-    let place = if key.namespace.is_empty() { String::new() } else { format!("{}/", key.namespace) };
-    format!("{place}{}; {}, Kind={}", key.name, key.kind.api_version(), key.kind.kind)
+    let prefix = if key.namespace.is_empty() { String::new() } else { format!("{}/", key.namespace) };
+    format!("{prefix}{}; {}, Kind={}", key.name, key.kind.api_version(), key.kind.kind)
 }

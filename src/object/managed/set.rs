@@ -110,18 +110,18 @@ impl FieldSet {
     #[must_use]
     pub fn with_prefixes<P: Copy>(
         &self,
-        place: P,
+        state: P,
         step: impl Fn(P, &Element) -> Option<P> + Copy,
-        also: impl Fn(P, &Element) -> bool + Copy,
+        include: impl Fn(P, &Element) -> bool + Copy,
     ) -> Self {
         let mut out = Self::default();
         for (element, node) in &self.0 {
-            let begins = !node.inside.is_empty() && also(place, element);
-            let inside = match step(place, element) {
-                Some(next) => node.inside.with_prefixes(next, step, also),
+            let is_prefix = !node.inside.is_empty() && include(state, element);
+            let inside = match step(state, element) {
+                Some(next) => node.inside.with_prefixes(next, step, include),
                 None => node.inside.clone(),
             };
-            out.put(element.clone(), node.member || begins, inside);
+            out.put(element.clone(), node.member || is_prefix, inside);
         }
         out
     }

@@ -27,9 +27,9 @@ fn applied(
     kind: &'static Kind,
     live: Option<&Value>,
     config: &Value,
-    how: ApplyOptions<'_>,
+    apply_options: ApplyOptions<'_>,
 ) -> Result<Value, WriteError> {
-    write::apply(kind, &key(kind), live, config.to_string().as_bytes(), how).map(|written| written.object)
+    write::apply(kind, &key(kind), live, config.to_string().as_bytes(), apply_options).map(|written| written.object)
 }
 
 fn apply_as(manager: &str, live: Option<&Value>, config: &Value) -> Result<Value, WriteError> {
@@ -86,9 +86,9 @@ fn field_sets_round_trip_through_fields_v1() {
     });
     let set = FieldSet::of_json(&text).unwrap();
     assert_eq!(set.to_json(), text);
-    let shown: Vec<_> = set.paths().iter().map(|path| element::show(path)).collect();
+    let paths: Vec<_> = set.paths().iter().map(|path| element::show(path)).collect();
     assert_eq!(
-        shown,
+        paths,
         [
             ".metadata.finalizers",
             ".metadata.finalizers[=\"a/b\"]",

@@ -13,21 +13,21 @@ const ALWAYS_PRESENT: [&str; 8] =
     ["metadata", "spec", "status", "template", "strategy", "updateStrategy", "jobTemplate", "resources"];
 
 /// Returns the paths that an applied configuration specifies: its leaves, list items, map entries and empty objects.
-pub fn fields(place: Topology<'_>, value: &Value) -> FieldSet {
+pub fn fields(topology: Topology<'_>, value: &Value) -> FieldSet {
     let mut out = FieldSet::default();
     let mut put = |element: Element, item: &Value, always: bool| {
-        let inner = place.member(&element);
+        let inner = topology.member(&element);
         let inside = fields(inner, item);
         let empty = item.as_object().is_some_and(serde_json::Map::is_empty);
         out.put(element, always || empty || !inner.is_granular(item), inside);
     };
-    match (place, value) {
-        (_, Value::Object(members)) if place.is_granular(value) => {
-            let free = place.is_map();
-            members.iter().for_each(|(name, item)| put(Element::Field(name.clone()), item, free));
+    match (topology, value) {
+        (_, Value::Object(members)) if topology.is_granular(value) => {
+            let is_map = topology.is_map();
+            members.iter().for_each(|(name, item)| put(Element::Field(name.clone()), item, is_map));
         }
-        (_, Value::Array(items)) if place.is_granular(value) => {
-            place.elements(items).into_iter().zip(items).for_each(|(element, item)| put(element, item, true));
+        (_, Value::Array(items)) if topology.is_granular(value) => {
+            topology.elements(items).into_iter().zip(items).for_each(|(element, item)| put(element, item, true));
         }
         _ => {}
     }
@@ -47,9 +47,9 @@ pub struct Comparison {
 
 impl Comparison {
     /// Compares two objects.
-    pub fn of(place: Topology<'_>, old: &Value, new: &Value) -> Self {
+    pub fn of(topology: Topology<'_>, old: &Value, new: &Value) -> Self {
         let mut found = Self::default();
-        found.walk(place, &mut Vec::new(), Some(old), Some(new));
+        found.walk(topology, &mut Vec::new(), Some(old), Some(new));
         found
     }
 
@@ -63,9 +63,9 @@ impl Comparison {
         self.added.clone().union(&self.modified)
     }
 
-    fn walk(&mut self, place: Topology<'_>, path: &mut Path, old: Option<&Value>, new: Option<&Value>) {
-        let full = |v: Option<&Value>| v.is_some_and(|v| place.is_granular(v) && !is_empty(v));
-        let fits = |v: Option<&Value>| v.is_none_or(|v| place.is_granular(v));
+    fn walk(&mut self, topology: Topology<'_>, path: &mut Path, old: Option<&Value>, new: Option<&Value>) {
+        let full = |v: Option<&Value>| v.is_some_and(|v| topology.is_granular(v) && !is_empty(v));
+        let fits = |v: Option<&Value>| v.is_none_or(|v| topology.is_granular(v));
         if !(full(old) || full(new)) || !(fits(old) && fits(new)) {
             match (old, new) {
                 (None, Some(_)) => self.added.insert(path),
@@ -75,27 +75,27 @@ impl Comparison {
             }
             return;
         }
-        let (before, after) = (children(place, old), children(place, new));
+        let (before, after) = (children(topology, old), children(topology, new));
         let all: BTreeSet<&Element> = before.keys().chain(after.keys()).collect();
         for element in all {
             path.push(element.clone());
-            self.walk(place.member(element), path, before.get(element).copied(), after.get(element).copied());
+            self.walk(topology.member(element), path, before.get(element).copied(), after.get(element).copied());
             path.pop();
         }
         match (old, new) {
-            (None, _) if !is_always_present(place, path) => self.added.insert(path),
+            (None, _) if !is_always_present(topology, path) => self.added.insert(path),
             (_, None) => self.removed.insert(path),
             _ => {}
         }
     }
 }
 
-fn is_always_present(place: Topology<'_>, path: &[Element]) -> bool {
+fn is_always_present(topology: Topology<'_>, path: &[Element]) -> bool {
     let name = match path.last() {
         Some(Element::Field(name)) => name.as_str(),
         _ => return false,
     };
-    matches!(place, Topology::Struct(_)) && ALWAYS_PRESENT.contains(&name)
+    matches!(topology, Topology::Struct(_)) && ALWAYS_PRESENT.contains(&name)
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -103,14 +103,14 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// Returns the children of `value` by path element. Of items with the same key, the first wins.
-pub fn children<'a>(place: Topology<'_>, value: Option<&'a Value>) -> BTreeMap<Element, &'a Value> {
+pub fn children<'a>(topology: Topology<'_>, value: Option<&'a Value>) -> BTreeMap<Element, &'a Value> {
     let mut found = BTreeMap::new();
     match value {
         Some(Value::Object(members)) => {
             found.extend(members.iter().map(|(name, item)| (Element::Field(name.clone()), item)));
         }
         Some(Value::Array(items)) => {
-            for (element, item) in place.elements(items).into_iter().zip(items) {
+            for (element, item) in topology.elements(items).into_iter().zip(items) {
                 found.entry(element).or_insert(item);
             }
         }

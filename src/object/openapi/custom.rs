@@ -70,9 +70,9 @@ fn object(kind: &Kind, schema: &Value) -> Value {
     let mut object = if schema.is_object() { schema.clone() } else { json!({"type": "object"}) };
     let mut properties = object["properties"].as_object().cloned().unwrap_or_default();
     properties.extend(type_meta());
-    let about = "Standard object's metadata. More info: \
+    let description = "Standard object's metadata. More info: \
                  https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata";
-    let meta = json!({"allOf": [{"$ref": format!("{META}.ObjectMeta")}], "description": about});
+    let meta = json!({"allOf": [{"$ref": format!("{META}.ObjectMeta")}], "description": description});
     properties.insert("metadata".into(), meta);
     object["properties"] = properties.into();
     object["x-kubernetes-group-version-kind"] = gvk(kind, kind.kind);
@@ -84,10 +84,10 @@ fn list(kind: &Kind, list_kind: &str, item: &str) -> Value {
     let items = json!({"type": "array", "items": {"allOf": [{"$ref": item}]},
         "description": format!("List of {}. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md", kind.plural)});
     properties.insert("items".into(), items);
-    let about = "Standard list metadata. More info: \
+    let description = "Standard list metadata. More info: \
                  https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds";
     properties
-        .insert("metadata".into(), json!({"allOf": [{"$ref": format!("{META}.ListMeta")}], "description": about}));
+        .insert("metadata".into(), json!({"allOf": [{"$ref": format!("{META}.ListMeta")}], "description": description}));
     json!({"type": "object", "description": format!("{list_kind} is a list of {}", kind.kind), "required": ["items"],
         "properties": properties, "x-kubernetes-group-version-kind": gvk(kind, list_kind)})
 }

@@ -164,8 +164,8 @@ pub(super) fn shared(path: &str) -> Value {
     all.into()
 }
 
-fn parameter(place: &str, name: &str, kind: &str, text: &str) -> Value {
-    json!({"name": name, "in": place, "description": text, "schema": {"type": kind, "uniqueItems": true}})
+fn parameter(location: &str, name: &str, kind: &str, text: &str) -> Value {
+    json!({"name": name, "in": location, "description": text, "schema": {"type": kind, "uniqueItems": true}})
 }
 
 fn required(mut parameter: Value) -> Value {

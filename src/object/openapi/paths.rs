@@ -127,8 +127,8 @@ impl OperationTarget<'_> {
 }
 
 fn capitalize(word: &str) -> String {
-    let mut letters = word.chars();
-    letters.next().map_or_else(String::new, |first| first.to_uppercase().chain(letters).collect())
+    let mut chars = word.chars();
+    chars.next().map_or_else(String::new, |first| first.to_uppercase().chain(chars).collect())
 }
 
 fn item(path: &str, operations: Vec<(&str, Value)>) -> Value {
@@ -242,13 +242,13 @@ fn schema(definition: &str) -> Value {
     json!({"schema": {"$ref": format!("#/components/schemas/{definition}")}})
 }
 
-fn body(forms: &[&str], definition: &str, required: bool) -> Value {
-    let content: Map<String, Value> = forms.iter().map(|form| ((*form).to_owned(), schema(definition))).collect();
+fn body(media_types: &[&str], definition: &str, required: bool) -> Value {
+    let content: Map<String, Value> = media_types.iter().map(|media_type| ((*media_type).to_owned(), schema(definition))).collect();
     if required { json!({"content": content, "required": true}) } else { json!({"content": content}) }
 }
 
-fn responses(codes: &[(&str, &str)], definition: &str, forms: &[&str]) -> Value {
-    let content: Map<String, Value> = forms.iter().map(|form| ((*form).to_owned(), schema(definition))).collect();
+fn responses(codes: &[(&str, &str)], definition: &str, media_types: &[&str]) -> Value {
+    let content: Map<String, Value> = media_types.iter().map(|media_type| ((*media_type).to_owned(), schema(definition))).collect();
     let mut responses: Map<String, Value> = codes
         .iter()
         .map(|(code, text)| ((*code).to_owned(), json!({"description": text, "content": content})))

@@ -20,7 +20,7 @@ const MAX_COPIED_BYTES: usize = 3 << 20;
 pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError> {
     let malformed = |why: &dyn std::fmt::Display| PatchError::Malformed(format!("error decoding patch: {why}"));
     let raw = Raw::json(patch).map_err(|e| malformed(&e))?;
-    let faults = field_errors(&raw);
+    let errors = field_errors(&raw);
     let Raw::List(operations) = raw else {
         return Err(malformed(&"json: cannot unmarshal into Go value of type []handlers.jsonPatchOp"));
     };
@@ -44,15 +44,15 @@ pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError
         patch_unsafe(&mut value, std::slice::from_ref(operation)).map_err(|e| inapplicable(operation, &e.kind))?;
     }
     let resource_version = operations.iter().rev().find_map(resource_version_of);
-    Ok(Patched { error_text: value.to_string(), value, field_errors: faults, resource_version })
+    Ok(Patched { error_text: value.to_string(), value, field_errors: errors, resource_version })
 }
 
 /// Returns whether `operation` tests an absent field for null. Upstream's library treats absent as null, and clients
 /// rely on that to check that a field has not been added yet.
 fn tests_absent_field_for_null(value: &Value, operation: &PatchOperation) -> bool {
     let PatchOperation::Test(test) = operation else { return false };
-    let holder = test.path.parent().and_then(|parent| value.pointer(parent.as_str()));
-    test.value.is_null() && holder.is_some_and(Value::is_object) && value.pointer(test.path.as_str()).is_none()
+    let container = test.path.parent().and_then(|parent| value.pointer(parent.as_str()));
+    test.value.is_null() && container.is_some_and(Value::is_object) && value.pointer(test.path.as_str()).is_none()
 }
 
 /// Rejects an operation that would make the object larger or deeper than a request body may be.

@@ -70,8 +70,8 @@ pub enum PatchError {
 ///
 /// # Errors
 /// [`PatchError`], with upstream's messages.
-pub fn apply(current: &Value, patch: &[u8], form: PatchType, shape: &'static Struct) -> Result<Patched, PatchError> {
-    match form {
+pub fn apply(current: &Value, patch: &[u8], patch_type: PatchType, shape: &'static Struct) -> Result<Patched, PatchError> {
+    match patch_type {
         PatchType::Json => json::apply(current, patch),
         PatchType::Merge => {
             let raw = object(patch).map_err(|why| PatchError::Malformed(format!("error decoding patch: {why}")))?;

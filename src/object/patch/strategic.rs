@@ -124,9 +124,9 @@ fn ordered_lists(
 /// Returns the live list's order, with added elements filling the slots freed by deletions. This matches upstream,
 /// which deletes and appends in place.
 fn live_order(before: &[Value], change: &[Value], key: Key<'_>) -> Vec<Value> {
-    let (gone, new): (Vec<_>, Vec<_>) = change.iter().cloned().partition(|item| item.get(PATCH).is_some());
-    let gone = ListIndex::of(&gone, key);
-    let mut live: Vec<Value> = before.iter().filter(|item| gone.find(item).is_none()).cloned().collect();
+    let (deleted, new): (Vec<_>, Vec<_>) = change.iter().cloned().partition(|item| item.get(PATCH).is_some());
+    let deleted = ListIndex::of(&deleted, key);
+    let mut live: Vec<Value> = before.iter().filter(|item| deleted.find(item).is_none()).cloned().collect();
     let kept = ListIndex::of(&live, key);
     let freed = before.len() - live.len();
     live.extend(new.into_iter().filter(|item| kept.find(item).is_none()).take(freed));
@@ -195,7 +195,7 @@ fn merge_objects(
     key: &str,
 ) -> Result<Vec<Value>, PatchError> {
     let key = Some(key);
-    let (mut changes, mut gone) = (Vec::new(), Vec::new());
+    let (mut changes, mut deleted) = (Vec::new(), Vec::new());
     let mut replace = false;
     for item in patch {
         match item.get(PATCH).map(Value::as_str) {
@@ -203,7 +203,7 @@ fn merge_objects(
             Some(Some("replace")) => replace = true,
             Some(Some("delete")) => {
                 require_key(&item, key)?;
-                gone.push(item);
+                deleted.push(item);
             }
             Some(_) => return Err(malformed(unknown(&item))),
         }
@@ -211,13 +211,13 @@ fn merge_objects(
     if replace {
         return Ok(strip_list_directives(changes));
     }
-    let gone = ListIndex::of(&gone, key);
-    let mut merged: Vec<Value> = original.iter().filter(|item| gone.find(item).is_none()).cloned().collect();
+    let deleted = ListIndex::of(&deleted, key);
+    let mut merged: Vec<Value> = original.iter().filter(|item| deleted.find(item).is_none()).cloned().collect();
     let live = merged.clone();
-    let places = ListIndex::of(&live, key);
+    let index = ListIndex::of(&live, key);
     for change in &changes {
         require_key(change, key)?;
-        let Some(at) = places.find(change) else {
+        let Some(at) = index.find(change) else {
             merged.extend(strip_directives(change.clone()));
             continue;
         };
@@ -231,11 +231,11 @@ fn merge_objects(
 }
 
 /// Applies `$deleteFromPrimitiveList/x`: removes scalars from the list `x`.
-fn delete_scalars(original: &mut Members, name: &str, gone: &Value) -> Result<(), PatchError> {
-    let gone = gone.as_array().ok_or_else(|| malformed("invalid patch format of primitive list"))?;
-    let gone = ListIndex::of(gone, None);
+fn delete_scalars(original: &mut Members, name: &str, deleted: &Value) -> Result<(), PatchError> {
+    let deleted = deleted.as_array().ok_or_else(|| malformed("invalid patch format of primitive list"))?;
+    let deleted = ListIndex::of(deleted, None);
     if let Some(Value::Array(items)) = original.get_mut(name) {
-        items.retain(|item| gone.find(item).is_none());
+        items.retain(|item| deleted.find(item).is_none());
     }
     Ok(())
 }

@@ -9,8 +9,8 @@ use crate::schema::{self, Field};
 
 use super::*;
 
-fn patched(form: PatchType, current: &Value, patch: &Value) -> Result<Value, PatchError> {
-    apply(current, patch.to_string().as_bytes(), form, schema::of(&kinds::POD)).map(|p| p.value)
+fn patched(patch_type: PatchType, current: &Value, patch: &Value) -> Result<Value, PatchError> {
+    apply(current, patch.to_string().as_bytes(), patch_type, schema::of(&kinds::POD)).map(|p| p.value)
 }
 
 fn strategic(current: &Value, patch: &Value) -> Value {
@@ -58,7 +58,7 @@ fn json_patch_applies_in_order_or_reports_the_failing_operation() {
     ]);
     let after = json!({"metadata": {"labels": {"x/y": "2"}, "annotations": {"a": "2"}}, "spec": {"list": [2, 3]}});
     assert_eq!(patched(PatchType::Json, &current, &ok), Ok(after));
-    let unfit = [
+    let inapplicable = [
         (
             json!({"op": "test", "path": "/metadata/labels", "value": null}),
             "testing value /metadata/labels failed: test failed",
@@ -73,7 +73,7 @@ fn json_patch_applies_in_order_or_reports_the_failing_operation() {
             "replace operation does not apply: doc is missing path: \"/a/b\": path is invalid",
         ),
     ];
-    for (operation, why) in unfit {
+    for (operation, why) in inapplicable {
         let result = patched(PatchType::Json, &current, &json!([operation]));
         assert_eq!(result, Err(PatchError::Inapplicable(why.to_owned())));
     }
@@ -111,9 +111,9 @@ fn json_patch_size_and_depth_are_bounded() {
 
 #[test]
 fn patch_resource_version_is_reported() {
-    let version = |form, patch: Value| {
+    let version = |patch_type, patch: Value| {
         let current = json!({"metadata": {"resourceVersion": "7"}});
-        apply(&current, patch.to_string().as_bytes(), form, schema::of(&kinds::POD)).unwrap().resource_version
+        apply(&current, patch.to_string().as_bytes(), patch_type, schema::of(&kinds::POD)).unwrap().resource_version
     };
     let named = json!({"metadata": {"resourceVersion": "7"}});
     assert_eq!(version(PatchType::Merge, named.clone()).as_deref(), Some("7"));
@@ -126,14 +126,14 @@ fn patch_resource_version_is_reported() {
 
 #[test]
 fn patch_field_errors_are_reported() {
-    let faults =
-        |form, patch: &str| apply(&json!({}), patch.as_bytes(), form, schema::of(&kinds::POD)).unwrap().field_errors;
+    let field_errors =
+        |patch_type, patch: &str| apply(&json!({}), patch.as_bytes(), patch_type, schema::of(&kinds::POD)).unwrap().field_errors;
     let twice = r#"{"spec":{"nodeName":"a","nodeName":"b"}}"#;
-    assert_eq!(faults(PatchType::Merge, twice), [r#"duplicate field "spec.nodeName""#]);
-    assert_eq!(faults(PatchType::Strategic, twice), [r#"duplicate field "spec.nodeName""#]);
+    assert_eq!(field_errors(PatchType::Merge, twice), [r#"duplicate field "spec.nodeName""#]);
+    assert_eq!(field_errors(PatchType::Strategic, twice), [r#"duplicate field "spec.nodeName""#]);
     let odd = r#"[{"op":"add","path":"/a","value":1,"foo":2,"op":"add"}]"#;
     let expected = [r#"json patch unknown field "[0].foo""#, r#"json patch duplicate field "[0].op""#];
-    assert_eq!(faults(PatchType::Json, odd), expected);
+    assert_eq!(field_errors(PatchType::Json, odd), expected);
 }
 
 fn pod(spec: Value) -> Value {
@@ -311,12 +311,12 @@ fn malformed_and_inapplicable_strategic_patches_are_distinguished() {
             other => panic!("{patch}: {other:?}"),
         }
     }
-    let unfit = [
+    let inapplicable = [
         (pod(json!({"containers": [{"image": "x"}]})), "map: map[image:x] does not contain declared merge key: name"),
         (pod(json!({"containers": ["x"]})), "list element types are not identical: containers"),
         (pod(json!({"containers": [["x"]]})), "list element types are not identical: containers"),
     ];
-    for (patch, why) in unfit {
+    for (patch, why) in inapplicable {
         assert_eq!(
             patched(PatchType::Strategic, &current, &patch),
             Err(PatchError::Inapplicable(why.into())),
@@ -463,10 +463,10 @@ proptest! {
     /// Any patch yields an object or an error.
     #[test]
     fn patching_never_panics(a in some_pod(), text in r#"\{("(\$patch|\$retainKeys|\$setElementOrder/containers|spec|metadata|containers)":(1|null|"delete"|"replace"|\[\{"name":"c1"\}\]|\[1\]|\{"\$patch":"delete"\}),?){0,4}\}"#) {
-        for form in [PatchType::Json, PatchType::Merge, PatchType::Strategic] {
+        for patch_type in [PatchType::Json, PatchType::Merge, PatchType::Strategic] {
             let wrapped = format!(r#"{{"spec":{text}}}"#);
-            let _ = apply(&a, text.as_bytes(), form, schema::of(&kinds::POD));
-            let _ = apply(&a, wrapped.as_bytes(), form, schema::of(&kinds::POD));
+            let _ = apply(&a, text.as_bytes(), patch_type, schema::of(&kinds::POD));
+            let _ = apply(&a, wrapped.as_bytes(), patch_type, schema::of(&kinds::POD));
         }
     }
 }

@@ -39,17 +39,17 @@ pub fn paths_overlap(one: &Path, other: &Path) -> bool {
 
 /// Normalizes a path lexically, ignoring symlinks. Relative paths start at the root, as they do when mounted.
 fn normalize(path: &Path) -> PathBuf {
-    let mut plain = PathBuf::from("/");
+    let mut normalized = PathBuf::from("/");
     for part in path.components() {
         match part {
-            Component::Normal(name) => plain.push(name),
+            Component::Normal(name) => normalized.push(name),
             Component::ParentDir => {
-                plain.pop();
+                normalized.pop();
             }
             Component::RootDir | Component::CurDir | Component::Prefix(_) => {}
         }
     }
-    plain
+    normalized
 }
 
 #[cfg(test)]

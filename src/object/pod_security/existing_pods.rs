@@ -24,15 +24,15 @@ impl ExistingPodsCheck {
     pub fn of(old: &Rules, new: &Rules) -> Option<Self> {
         let (old, standard) = (old.enforced(), new.enforced());
         let is_laxer = old.version == standard.version && standard.level <= old.level;
-        let begins = old != standard && standard.level != Level::Privileged && !is_laxer;
-        begins.then(|| Self { standard, found: BTreeMap::new(), seen: 0 })
+        let is_needed = old != standard && standard.level != Level::Privileged && !is_laxer;
+        is_needed.then(|| Self { standard, found: BTreeMap::new(), seen: 0 })
     }
 
     /// Checks one pod.
     pub fn check_pod(&mut self, name: &str, pod: &Value) {
         self.seen += 1;
         let pod = Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] };
-        let reasons: Vec<_> = checks::violations(self.standard, &pod).iter().map(|breach| breach.reason).collect();
+        let reasons: Vec<_> = checks::violations(self.standard, &pod).iter().map(|violation| violation.reason).collect();
         if reasons.is_empty() {
             return;
         }

@@ -67,14 +67,14 @@ impl Rules {
     pub fn read<'a>(namespace: &str, label: impl Fn(&str) -> Option<&'a str>, default: Option<&str>) -> Self {
         // The default applies neither to system pods, which may need more privileges, nor to a namespace with its own
         // `enforce` label.
-        let counts = namespace != SYSTEM && label(ENFORCE).is_none();
-        let default = default.filter(|_| counts).map_or(Level::Privileged, |level| {
+        let uses_default = namespace != SYSTEM && label(ENFORCE).is_none();
+        let default = default.filter(|_| uses_default).map_or(Level::Privileged, |level| {
             // The API rejects invalid values. Fail closed if one arrives by another route.
             level.parse().unwrap_or(Level::Restricted)
         });
-        let sees_data = allows_data_dir(label(ENFORCE));
+        let data_dir_allowed = allows_data_dir(label(ENFORCE));
         let (policy, invalid_labels) = Policy::of(label, Policy::of_level(default));
-        Self { policy, invalid_labels, allows_data_dir: sees_data }
+        Self { policy, invalid_labels, allows_data_dir: data_dir_allowed }
     }
 
     /// Returns the labels with invalid values.
@@ -113,8 +113,8 @@ impl Rules {
     pub fn check_template(&self, template: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.check_template_standards(template);
         if !self.allows_data_dir {
-            let shown = data_dir::check_volumes(&template["spec"], dir);
-            verdict.warnings.extend(shown.map(|why| format!("its pods will be refused: {why}")));
+            let violation = data_dir::check_volumes(&template["spec"], dir);
+            verdict.warnings.extend(violation.map(|why| format!("its pods will be refused: {why}")));
         }
         verdict
     }
@@ -134,20 +134,20 @@ impl Rules {
         if !self.invalid_labels.is_empty() {
             verdict.audit_annotations.push((ERROR_ANNOTATION, self.error()));
         }
-        let broken = |standard: Standard| {
+        let describe_violations = |standard: Standard| {
             let found = checks::violations(standard, &pod);
             (!found.is_empty()).then(|| format!("PodSecurity \"{standard}\": {}", details(&found)))
         };
         if enforce {
             verdict.audit_annotations.push((ENFORCE_POLICY_ANNOTATION, enforced.to_string()));
-            verdict.refused = broken(enforced).map(|what| format!("violates {what}"));
+            verdict.refused = describe_violations(enforced).map(|what| format!("violates {what}"));
         }
-        if let Some(what) = broken(audit) {
+        if let Some(what) = describe_violations(audit) {
             verdict.audit_annotations.push((AUDIT_VIOLATIONS_ANNOTATION, format!("would violate {what}")));
         }
         // A rejected request needs no warning.
         if verdict.refused.is_none() {
-            verdict.warnings.extend(broken(warn).map(|what| format!("would violate {what}")));
+            verdict.warnings.extend(describe_violations(warn).map(|what| format!("would violate {what}")));
         }
         verdict
     }

@@ -55,11 +55,11 @@ impl Policy {
     /// becomes `restricted` for `enforce`, and `privileged` for the other modes.
     pub fn of<'a>(label: impl Fn(&str) -> Option<&'a str>, default: Self) -> (Self, Vec<BadLabel>) {
         let mut bad = Vec::new();
-        let mut level = |name: &'static str, default: Level, instead: Level| match label(name) {
+        let mut level = |name: &'static str, default: Level, fallback: Level| match label(name) {
             None => default,
             Some(value) => value.parse::<Level>().unwrap_or_else(|why| {
                 bad.push(BadLabel { label: name, value: value.to_owned(), why });
-                instead
+                fallback
             }),
         };
         let levels = [

@@ -40,16 +40,16 @@ fn pod_is_rejected_audited_and_warned_about() {
         &Value::Null,
         data_dir(),
     );
-    let would = format!("would violate {why}");
-    assert_eq!((warned.refused, warned.warnings), (None, vec![would.clone()]));
+    let warning = format!("would violate {why}");
+    assert_eq!((warned.refused, warned.warnings), (None, vec![warning.clone()]));
     assert_eq!(
         warned.audit_annotations,
-        [(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned()), (AUDIT_VIOLATIONS_ANNOTATION, would)]
+        [(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned()), (AUDIT_VIOLATIONS_ANNOTATION, warning)]
     );
 
-    let free = rules(&[], None).check_pod(&with_host_network(), &Value::Null, data_dir());
+    let unrestricted = rules(&[], None).check_pod(&with_host_network(), &Value::Null, data_dir());
     assert_eq!(
-        free,
+        unrestricted,
         Verdict {
             audit_annotations: vec![(ENFORCE_POLICY_ANNOTATION, "privileged:latest".to_owned())],
             ..Verdict::default()
@@ -72,16 +72,16 @@ fn templates_are_admitted_with_warnings() {
 fn only_container_or_image_changes_are_reevaluated() {
     let rules = rules(&[("enforce", "baseline")], None);
     let old = with_host_network();
-    let refuses = |pointer: &str, value: Value| {
+    let rejects = |pointer: &str, value: Value| {
         let mut new = old.clone();
         let (parent, name) = pointer.rsplit_once('/').unwrap();
         new.pointer_mut(parent).unwrap()[name] = value;
         rules.check_pod(&new, &old, data_dir()).refused.is_some()
     };
-    assert!(!refuses("/metadata/labels", json!({"a": "b"})));
-    assert!(!refuses("/spec/activeDeadlineSeconds", json!(5)));
-    assert!(refuses("/spec/containers/0/image", json!("other")));
-    assert!(refuses("/spec/ephemeralContainers", json!([{"name": "e", "image": "i"}])));
+    assert!(!rejects("/metadata/labels", json!({"a": "b"})));
+    assert!(!rejects("/spec/activeDeadlineSeconds", json!(5)));
+    assert!(rejects("/spec/containers/0/image", json!("other")));
+    assert!(rejects("/spec/ephemeralContainers", json!([{"name": "e", "image": "i"}])));
 }
 
 #[test]
@@ -107,17 +107,17 @@ fn existing_pods_are_grouped_by_violation() {
     let (none, baseline) = (rules(&[], None), rules(&[("enforce", "baseline")], None));
     assert!(ExistingPodsCheck::of(&baseline, &none).is_none() && ExistingPodsCheck::of(&baseline, &baseline).is_none());
     assert!(ExistingPodsCheck::of(&rules(&[("enforce", "restricted")], None), &baseline).is_none());
-    let mut survey = ExistingPodsCheck::of(&none, &baseline).unwrap();
+    let mut existing = ExistingPodsCheck::of(&none, &baseline).unwrap();
     for name in ["d", "b", "c"] {
-        survey.check_pod(name, &with_host_network());
+        existing.check_pod(name, &with_host_network());
     }
-    survey.check_pod("e", &pod(&json!({"containers": []})));
-    survey.check_pod("a", &pod(&json!({"hostPID": true, "volumes": [{"name": "v", "hostPath": {"path": "/"}}]})));
+    existing.check_pod("e", &pod(&json!({"containers": []})));
+    existing.check_pod("a", &pod(&json!({"hostPID": true, "volumes": [{"name": "v", "hostPath": {"path": "/"}}]})));
     let expected = [
         "new PodSecurity enforce level only checked against the first 5 of 9 existing pods",
         "existing pods in namespace \"shop\" violate the new PodSecurity enforce level \"baseline:latest\"",
         "a: host namespaces, hostPath volumes",
         "b (and 2 other pods): host namespaces",
     ];
-    assert_eq!(survey.warnings("shop", 9), expected);
+    assert_eq!(existing.warnings("shop", 9), expected);
 }

@@ -182,9 +182,9 @@ fn field_numbers_agree_with_the_schema() {
     for (name, fields) in numbers::all() {
         let Some(shape) = schema::definition(name) else { continue };
         for field in fields.iter().filter(|f| &*f.name != INLINE && &*f.name != WRAPPED) {
-            let place = format!("{name}.{}", field.name);
-            let known = shape.field(&field.name).unwrap_or_else(|| panic!("{place} is not in the schema"));
-            assert!(field_matches_shape(field, &known.shape), "{place}: {field:?} is {:?} in the schema", known.shape);
+            let path = format!("{name}.{}", field.name);
+            let known = shape.field(&field.name).unwrap_or_else(|| panic!("{path} is not in the schema"));
+            assert!(field_matches_shape(field, &known.shape), "{path}: {field:?} is {:?} in the schema", known.shape);
             checked += 1;
         }
         for field in fields.iter().filter(|f| &*f.name == INLINE) {

@@ -37,14 +37,14 @@ impl<'a> Fields<'a> {
     }
 
     fn field(&mut self) -> Result<(u32, Wire<'a>), String> {
-        let broken = |e: prost::DecodeError| format!("proto: {e}");
-        let (number, kind) = decode_key(&mut self.rest).map_err(broken)?;
+        let decode_error = |e: prost::DecodeError| format!("proto: {e}");
+        let (number, kind) = decode_key(&mut self.rest).map_err(decode_error)?;
         let value = match kind {
-            WireType::Varint => Wire::Varint(decode_varint(&mut self.rest).map_err(broken)?),
+            WireType::Varint => Wire::Varint(decode_varint(&mut self.rest).map_err(decode_error)?),
             WireType::SixtyFourBit => Wire::Fixed64(self.array()?),
             WireType::ThirtyTwoBit => Wire::Fixed32(self.array()?),
             WireType::LengthDelimited => {
-                let length = decode_varint(&mut self.rest).map_err(broken)?;
+                let length = decode_varint(&mut self.rest).map_err(decode_error)?;
                 Wire::Bytes(self.take(usize::try_from(length).map_err(|e| e.to_string())?)?)
             }
             WireType::StartGroup | WireType::EndGroup => return Err("proto: groups are not supported".into()),

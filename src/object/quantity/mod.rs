@@ -223,11 +223,11 @@ fn scaled(mantissa: i128, scale: i64) -> Option<i128> {
 /// part is capped.
 fn long_nanos(whole: &str, fraction: &str, suffix: &Suffix) -> i128 {
     const MAX_FRACTION_DIGITS: usize = 12;
-    let (kept, lost) = fraction.split_at(fraction.len().min(MAX_FRACTION_DIGITS));
+    let (kept, excess) = fraction.split_at(fraction.len().min(MAX_FRACTION_DIGITS));
     if whole.len() > 2 * UNCAPPED_DIGITS - MAX_FRACTION_DIGITS {
         return CAP;
     }
-    let kept = if lost.is_empty() { kept.to_owned() } else { format!("{kept}1") };
+    let kept = if excess.is_empty() { kept.to_owned() } else { format!("{kept}1") };
     suffix.nanos(whole, &kept).min(CAP)
 }
 

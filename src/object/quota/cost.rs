@@ -222,14 +222,14 @@ fn has_cross_namespace_affinity(spec: &PodSpec) -> bool {
     let term = |term: &PodAffinityTerm| {
         term.namespaces.as_ref().is_some_and(|names| !names.is_empty()) || term.namespace_selector.is_some()
     };
-    let (near, far) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());
+    let (pod_affinity, anti_affinity) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());
     let required = [
-        near.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref()),
-        far.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref()),
+        pod_affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref()),
+        anti_affinity.and_then(|a| a.required_during_scheduling_ignored_during_execution.as_ref()),
     ];
     let preferred = [
-        near.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref()),
-        far.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref()),
+        pod_affinity.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref()),
+        anti_affinity.and_then(|a| a.preferred_during_scheduling_ignored_during_execution.as_ref()),
     ];
     required.into_iter().flatten().flatten().any(term)
         || preferred.into_iter().flatten().flatten().any(|weighted| term(&weighted.pod_affinity_term))

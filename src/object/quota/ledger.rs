@@ -51,10 +51,10 @@ pub struct Charge {
 impl Charge {
     /// Returns the usage that this charge still reserves. `visible` is the object's cost as this node sees it, or
     /// `None` if the object is not visible yet.
-    pub fn outstanding(&self, shown: Option<&Cost>) -> Option<Resources> {
-        match (self.grows, shown) {
+    pub fn outstanding(&self, visible: Option<&Cost>) -> Option<Resources> {
+        match (self.grows, visible) {
             (false, None) => Some(self.cost.usage.clone()),
-            (true, Some(shown)) => Some(self.cost.increase_over(shown)),
+            (true, Some(visible)) => Some(self.cost.increase_over(visible)),
             _ => None,
         }
     }
@@ -91,9 +91,9 @@ impl Ledger {
     pub fn of(lease: &Value, now: Wall) -> Self {
         let text = lease["metadata"]["annotations"][CHARGES].as_str().unwrap_or_default();
         let all: Vec<ChargeGroup> = serde_json::from_str(text).unwrap_or_default();
-        let counts = |at: i64| (seconds(now) - at).abs() <= MAX_CHARGE_AGE_SECS;
+        let is_recent = |at: i64| (seconds(now) - at).abs() <= MAX_CHARGE_AGE_SECS;
         let namespace = lease["metadata"]["namespace"].as_str().unwrap_or_default();
-        Self(all.into_iter().filter(|group| counts(group.at)).flat_map(|group| charges(&group, namespace)).collect())
+        Self(all.into_iter().filter(|group| is_recent(group.at)).flat_map(|group| charges(&group, namespace)).collect())
     }
 
     /// Serializes the charges. Returns `None` if they exceed `MAX_LEDGER_BYTES`.
@@ -106,15 +106,15 @@ impl Ledger {
             let named = charge.key.as_ref().map(name);
             let class = charge.cost.class.clone();
             let new = ChargeGroup { at, class, usage, grows: charge.grows, named, uids: String::new() };
-            let is_like = |old: &ChargeGroup| {
+            let same_group = |old: &ChargeGroup| {
                 (old.at, &old.class, &old.usage, old.grows) == (new.at, &new.class, &new.usage, new.grows)
                     && old.named == new.named
             };
-            let place = all.iter().position(is_like).unwrap_or_else(|| {
+            let index = all.iter().position(same_group).unwrap_or_else(|| {
                 all.push(new);
                 all.len() - 1
             });
-            all[place].uids += &BASE64.encode(charge.uid.0);
+            all[index].uids += &BASE64.encode(charge.uid.0);
         }
         serde_json::to_string(&all).ok().filter(|text| text.len() <= MAX_LEDGER_BYTES)
     }

@@ -67,8 +67,8 @@ impl Quota {
     pub fn used(&self, tally: &Tally, now: Wall) -> Resources {
         let mut used: Resources = self.hard.keys().map(|name| (name.clone(), super::Quantity::ZERO)).collect();
         for (class, sum) in tally.classes().filter(|(class, _)| self.matches_class(*class)) {
-            let is_over = class.is_some_and(|class| class.is_expired(now));
-            self.add(&mut used, sum.iter().filter(|(name, _)| !is_over || *name == PODS));
+            let is_expired = class.is_some_and(|class| class.is_expired(now));
+            self.add(&mut used, sum.iter().filter(|(name, _)| !is_expired || *name == PODS));
         }
         used
     }
@@ -88,10 +88,10 @@ impl Quota {
             sum += amount;
             sum
         };
-        let is_too_much = |(name, amount): &(&String, &super::Quantity)| {
+        let exceeds_limit = |(name, amount): &(&String, &super::Quantity)| {
             !amount.is_zero() && limit(name).is_some_and(|limit| sum(name, **amount) > limit)
         };
-        let names: BTreeSet<&String> = more.iter().filter(is_too_much).map(|(name, _)| name).collect();
+        let names: BTreeSet<&String> = more.iter().filter(exceeds_limit).map(|(name, _)| name).collect();
         let shown = |amounts: &Resources| {
             let shown = names.iter().map(|name| format!("{name}={}", amounts.get(*name).copied().unwrap_or_default()));
             shown.collect::<Vec<_>>().join(",")

@@ -28,8 +28,8 @@ fn usage(kind: &Kind, object: &Value) -> String {
 fn object_usage_matches_upstream() {
     let full = json!({"requests": {"cpu": "100m", "memory": "1Gi", "example.com/gpu": "2", "hugepages-2Mi": "4Mi"},
         "limits": {"cpu": "1", "example.com/gpu": "2"}});
-    let mut ended = pod(&full);
-    ended["status"] = json!({"phase": "Succeeded"});
+    let mut finished = pod(&full);
+    finished["status"] = json!({"phase": "Succeeded"});
     let ports = json!([{"port": 80}, {"port": 81, "nodePort": 30081}]);
     let service = |kind: &str| json!({"spec": {"type": kind, "ports": ports}});
     let mut no_node_ports = service("LoadBalancer");
@@ -41,7 +41,7 @@ fn object_usage_matches_upstream() {
             "count/pods=1 cpu=100m hugepages-2Mi=4Mi limits.cpu=1 memory=1Gi pods=1 requests.cpu=100m \
              requests.example.com/gpu=2 requests.hugepages-2Mi=4Mi requests.memory=1Gi",
         ),
-        (&kinds::POD, ended, "count/pods=1"),
+        (&kinds::POD, finished, "count/pods=1"),
         (&kinds::CONFIG_MAP, json!({}), "configmaps=1 count/configmaps=1"),
         (&kinds::DEPLOYMENT, json!({}), "count/deployments.apps=1"),
         (&kinds::EVENT, json!({}), ""),
@@ -72,13 +72,13 @@ fn object_usage_matches_upstream() {
 #[test]
 fn scopes_select_pods() {
     let requests = json!({"requests": {"cpu": "1"}});
-    let mut ends = pod(&json!({}));
-    ends["spec"]["activeDeadlineSeconds"] = json!(5);
-    ends["spec"]["priorityClassName"] = json!("high");
-    let mut far = pod(&requests);
-    far["spec"]["affinity"] = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
+    let mut terminating = pod(&json!({}));
+    terminating["spec"]["activeDeadlineSeconds"] = json!(5);
+    terminating["spec"]["priorityClassName"] = json!("high");
+    let mut cross_namespace = pod(&requests);
+    cross_namespace["spec"]["affinity"] = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
         {"topologyKey": "host", "namespaceSelector": {}}]}});
-    let pods = [pod(&requests), ends, far].map(|pod| Cost::of(&kinds::POD, &pod).class.unwrap());
+    let pods = [pod(&requests), terminating, cross_namespace].map(|pod| Cost::of(&kinds::POD, &pod).class.unwrap());
     let priority = |operator: &str, values: Value| {
         let scope = json!({"scopeName": "PriorityClass", "operator": operator, "values": values});
         json!({"scopeSelector": {"matchExpressions": [scope]}})
@@ -136,11 +136,11 @@ fn exceeded_resource_does_not_block_objects_that_do_not_use_it() {
 #[test]
 fn stuck_pod_counts_for_twice_its_grace_period() {
     let quota = quota(&json!({"hard": {"pods": "2", "count/pods": "2"}}));
-    let mut lost = pod(&json!({}));
-    lost["metadata"]["deletionTimestamp"] = "1970-01-01T00:01:30Z".into();
-    lost["metadata"]["deletionGracePeriodSeconds"] = 30.into();
+    let mut stuck = pod(&json!({}));
+    stuck["metadata"]["deletionTimestamp"] = "1970-01-01T00:01:30Z".into();
+    stuck["metadata"]["deletionGracePeriodSeconds"] = 30.into();
     let mut tally = Tally::default();
-    tally.add(Cost::of(&kinds::POD, &lost));
+    tally.add(Cost::of(&kinds::POD, &stuck));
     let used = |seconds| {
         let used = quota.used(&tally, Wall::from_secs(seconds));
         [&used["pods"], &used["count/pods"]].map(ToString::to_string)

@@ -154,8 +154,8 @@ impl Requirement {
     fn checked(key: &str, operator: Operator, mut values: Vec<String>) -> Result<Self, BadSelector> {
         check_key("key", key)?;
         let wrong = |why: &str| {
-            let shown: Vec<_> = values.iter().map(|v| format!("{v:?}")).collect();
-            Err(BadSelector(format!("values: Invalid value: []string{{{}}}: {why}", shown.join(", "))))
+            let quoted: Vec<_> = values.iter().map(|v| format!("{v:?}")).collect();
+            Err(BadSelector(format!("values: Invalid value: []string{{{}}}: {why}", quoted.join(", "))))
         };
         match operator {
             Operator::In | Operator::NotIn if values.is_empty() => {

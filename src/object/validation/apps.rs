@@ -297,9 +297,9 @@ pub(super) fn deployment_status(new: &Field<'_>, old: &Field<'_>, causes: &mut C
         "unavailableReplicas",
     ];
     counts_of_replicas(&status, &counts, &["updatedReplicas"], causes);
-    let (now, was) = (status.child("collisionCount"), before.child("collisionCount"));
+    let (now, previous) = (status.child("collisionCount"), before.child("collisionCount"));
     causes.not_negative(&now);
-    if was.number().is_some_and(|was| now.number().is_none_or(|now| now < was)) {
+    if previous.number().is_some_and(|previous| now.number().is_none_or(|now| now < previous)) {
         let shown = now.number().unwrap_or_default().to_string();
         causes.invalid_as(&now, &shown, "cannot be decremented");
     }

@@ -101,10 +101,10 @@ pub(super) fn job_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) 
             "/spec/tolerations",
             "/spec/schedulingGates",
         ] {
-            let was = before.pointer(path).cloned().unwrap_or(Value::Null);
+            let previous = before.pointer(path).cloned().unwrap_or(Value::Null);
             match template.pointer_mut(path) {
-                Some(now) => *now = was,
-                None if !was.is_null() => put(&mut template, path, was),
+                Some(now) => *now = previous,
+                None if !previous.is_null() => put(&mut template, path, previous),
                 None => {}
             }
         }

@@ -52,19 +52,19 @@ fn taints(root: &Field<'_>, causes: &mut Causes) {
     for taint in taints.items() {
         let (key, value, effect) = (taint.child("key"), taint.child("value"), taint.child("effect"));
         causes.invalid_each(&key, names::qualified_name(key.text()));
-        let faults = names::label_value(value.text());
-        if !faults.is_empty() {
-            causes.invalid(&value, &faults.join(";"));
+        let errors = names::label_value(value.text());
+        if !errors.is_empty() {
+            causes.invalid(&value, &errors.join(";"));
         }
         pod::taint_effect(&effect, causes);
         if !used.insert((key.text(), effect.text())) {
-            let shown = format!(
+            let value_text = format!(
                 "core.Taint{{Key:{}, Value:{}, Effect:{}, TimeAdded:<nil>}}",
                 quoted(key.text()),
                 quoted(value.text()),
                 quoted(effect.text())
             );
-            causes.duplicate_as(&taint, &shown, "taints must be unique by key and effect pair");
+            causes.duplicate_as(&taint, &value_text, "taints must be unique by key and effect pair");
         }
     }
 }
@@ -169,10 +169,10 @@ pub(super) fn endpoint_slice_update(new: &Field<'_>, old: &Field<'_>, causes: &m
 /// Checks that an Event is in the namespace of its involved object.
 pub(super) fn event(root: &Field<'_>, causes: &mut Causes) {
     let namespace = root.child("metadata").child("namespace").text();
-    let about = root.child("involvedObject").child("namespace");
-    let fits = if about.text().is_empty() { namespace == "default" } else { namespace == about.text() };
+    let involved_namespace = root.child("involvedObject").child("namespace");
+    let fits = if involved_namespace.text().is_empty() { namespace == "default" } else { namespace == involved_namespace.text() };
     if !fits && !namespace.is_empty() {
-        causes.invalid_as(&about, &quoted(about.text()), "does not match event.namespace");
+        causes.invalid_as(&involved_namespace, &quoted(involved_namespace.text()), "does not match event.namespace");
     }
 }
 

@@ -81,8 +81,8 @@ fn json_text(value: &Field<'_>, causes: &mut Causes) {
 }
 
 fn check_key(key: &str, value: &Field<'_>, causes: &mut Causes) {
-    for fault in names::config_key(key) {
-        causes.invalid_as(value, &quoted(key), &fault);
+    for error in names::config_key(key) {
+        causes.invalid_as(value, &quoted(key), &error);
     }
 }
 

@@ -177,10 +177,10 @@ impl Causes {
     }
 
     /// Adds an invalid-value error for each message returned by a check in `names`.
-    pub(super) fn invalid_each(&mut self, field: &Field<'_>, faults: Vec<String>) {
+    pub(super) fn invalid_each(&mut self, field: &Field<'_>, errors: Vec<String>) {
         let value = if field.is_set() { display_value(field.value) } else { quoted("") };
-        for fault in faults {
-            self.invalid_as(field, &value, &fault);
+        for error in errors {
+            self.invalid_as(field, &value, &error);
         }
     }
 

@@ -87,16 +87,16 @@ pub(super) fn labels(labels: &Field<'_>, causes: &mut Causes) {
 
 /// Checks a label key, and reports `key` as the invalid value.
 pub(super) fn label_key(field: &Field<'_>, key: &str, causes: &mut Causes) {
-    let shown = Value::from(key);
-    causes.invalid_each(&Field { value: &shown, path: field.path.clone() }, names::qualified_name(key));
+    let key_value = Value::from(key);
+    causes.invalid_each(&Field { value: &key_value, path: field.path.clone() }, names::qualified_name(key));
 }
 
 /// Checks a map of annotations: keys and total size.
 pub(super) fn annotations(annotations: &Field<'_>, causes: &mut Causes) {
     let mut size = 0;
     for (key, value) in annotations.entries() {
-        let shown = Value::from(key);
-        let field = Field { value: &shown, path: annotations.path.clone() };
+        let key_value = Value::from(key);
+        let field = Field { value: &key_value, path: annotations.path.clone() };
         causes.invalid_each(&field, names::qualified_name(&key.to_lowercase()));
         size += key.len() + value.text().len();
     }
@@ -118,8 +118,8 @@ pub(super) fn partition(root: &Field<'_>, causes: &mut Causes) {
 pub(super) fn slot_is_immutable(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("metadata").child("annotations"), old.child("metadata").child("annotations"));
     let holds = |annotations: &Field<'_>| annotations.key(hold::PARTITION).text() == hold::HOLD;
-    let kept: &[&str] = if holds(&old) { &[hold::PARTITION, hold::SLOT, hold::SLOT_OF] } else { &[] };
-    for name in kept {
+    let immutable: &[&str] = if holds(&old) { &[hold::PARTITION, hold::SLOT, hold::SLOT_OF] } else { &[] };
+    for name in immutable {
         causes.immutable(&new.key(name), &old.key(name));
     }
     if holds(&new) && !holds(&old) {
@@ -130,7 +130,7 @@ pub(super) fn slot_is_immutable(new: &Field<'_>, old: &Field<'_>, causes: &mut C
 fn owners(owners: &Field<'_>, causes: &mut Causes) {
     let mut controller: Option<String> = None;
     for owner in owners.items().map(|o| o.named(&owners.path)) {
-        for (name, fault) in [
+        for (name, error) in [
             ("apiVersion", "version must not be empty"),
             ("kind", "must not be empty"),
             ("name", "must not be empty"),
@@ -138,7 +138,7 @@ fn owners(owners: &Field<'_>, causes: &mut Causes) {
         ] {
             let field = owner.child(name);
             if field.text().is_empty() {
-                causes.invalid_as(&field, "\"\"", fault);
+                causes.invalid_as(&field, "\"\"", error);
             }
         }
         if (owner.child("apiVersion").text(), owner.child("kind").text()) == ("v1", "Event") {

@@ -217,22 +217,22 @@ pub fn special_address(address: std::net::IpAddr) -> Option<&'static str> {
         std::net::IpAddr::V4(address) => address.is_link_local(),
         std::net::IpAddr::V6(address) => address.is_unicast_link_local(),
     };
-    let faults = [
+    let checks = [
         (address.is_unspecified(), "may not be unspecified"),
         (address.is_loopback(), "may not be in the loopback range (127.0.0.0/8, ::1/128)"),
         (is_link_local, "may not be in the link-local range (169.254.0.0/16, fe80::/10)"),
     ];
-    faults.into_iter().find_map(|(is, fault)| is.then_some(fault))
+    checks.into_iter().find_map(|(is, error)| is.then_some(error))
 }
 
 fn too_long(text: &str, max: usize) -> Vec<String> {
     if text.len() <= max { Vec::new() } else { vec![format!("must be no more than {max} bytes")] }
 }
 
-fn regex_error(message: &str, form: &str, examples: &[&str]) -> String {
+fn regex_error(message: &str, regex: &str, examples: &[&str]) -> String {
     // Upstream joins the examples this way, including the double space.
     let examples: Vec<_> = examples.iter().map(|e| format!("'{e}', ")).collect();
-    format!("{message} (e.g. {}regex used for validation is '{form}')", examples.join(" or "))
+    format!("{message} (e.g. {}regex used for validation is '{regex}')", examples.join(" or "))
 }
 
 fn is_label(text: &str) -> bool {

@@ -137,8 +137,8 @@ pub(super) fn autoscaler(root: &Field<'_>, causes: &mut Causes) {
     for metric in spec.child("metrics").items() {
         let types = ["ContainerResource", "External", "Object", "Pods", "Resource"];
         causes.one_of(&metric.child("type"), &types);
-        let mut letters = metric.child("type").text().chars();
-        let member: String = letters.next().map(|c| c.to_ascii_lowercase()).into_iter().chain(letters).collect();
+        let mut chars = metric.child("type").text().chars();
+        let member: String = chars.next().map(|c| c.to_ascii_lowercase()).into_iter().chain(chars).collect();
         if types.contains(&metric.child("type").text()) && !metric.has(&member) {
             causes.required(&metric.child(&member), "must populate information for the given metric source");
         }
@@ -148,15 +148,15 @@ pub(super) fn autoscaler(root: &Field<'_>, causes: &mut Causes) {
 /// Checks an APIService.
 pub(super) fn api_service(root: &Field<'_>, causes: &mut Causes) {
     let (spec, name) = (root.child("spec"), root.child("metadata").child("name"));
-    let (version, service, unchecked) =
+    let (version, service, skip_verify) =
         (spec.child("version"), spec.child("service"), spec.child("insecureSkipTLSVerify"));
     let wanted = format!("{}.{}", version.text(), spec.child("group").text());
     if name.text() != wanted {
         causes.invalid(&name, &format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"));
     }
     causes.invalid_each(&version, names::dns1035_label(version.text()));
-    if unchecked.is_true() && !spec.child("caBundle").text().is_empty() {
-        causes.invalid(&unchecked, "may not be true if caBundle is present");
+    if skip_verify.is_true() && !spec.child("caBundle").text().is_empty() {
+        causes.invalid(&skip_verify, "may not be true if caBundle is present");
     }
     if service.is_set() {
         let parts = ["namespace", "name"].map(|part| service.child(part));
@@ -171,9 +171,9 @@ pub(super) fn priority_class(root: &Field<'_>, causes: &mut Causes) {
     const MAX_USER_PRIORITY: i64 = 1_000_000_000;
     let (name, value) = (root.child("metadata").child("name"), root.child("value"));
     if name.text().starts_with("system-") {
-        if let Some(fault) = built_in_mismatch(root, name.text()) {
+        if let Some(mismatch) = built_in_mismatch(root, name.text()) {
             let why = "priority class names with 'system-' prefix are reserved for system use only. error: ";
-            causes.forbidden(&name, &format!("{why}{fault}"));
+            causes.forbidden(&name, &format!("{why}{mismatch}"));
         }
     } else if value.number().is_some_and(|n| n > MAX_USER_PRIORITY) {
         let why = format!("maximum allowed value of a user defined priority is {MAX_USER_PRIORITY}");

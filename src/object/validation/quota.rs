@@ -44,12 +44,12 @@ fn is_limited(name: &str) -> bool {
 
 /// Checks a resource name.
 fn resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
-    let faults = names::qualified_name(name);
-    if faults.is_empty() && !name.contains('/') && !is_limited(name) && name != "storage" {
+    let errors = names::qualified_name(name);
+    if errors.is_empty() && !name.contains('/') && !is_limited(name) && name != "storage" {
         causes.invalid_as(amount, &quoted(name), "must be a standard resource type or fully qualified");
     }
-    for fault in faults {
-        causes.invalid_as(amount, &quoted(name), &fault);
+    for error in errors {
+        causes.invalid_as(amount, &quoted(name), &error);
     }
 }
 
@@ -136,13 +136,13 @@ pub(super) fn limit_range(root: &Field<'_>, causes: &mut Causes) {
     let mut types = Vec::new();
     for item in root.child("spec").child("limits").items() {
         let kind = item.child("type");
-        let faults = names::qualified_name(kind.text());
+        let errors = names::qualified_name(kind.text());
         let is_known =
             kind.text().contains('/') || ["Pod", "Container", "PersistentVolumeClaim"].contains(&kind.text());
-        if faults.is_empty() && !is_known {
+        if errors.is_empty() && !is_known {
             causes.invalid_as(&kind, &quoted(kind.text()), "must be a standard limit type or fully qualified");
         }
-        causes.invalid_each(&kind, faults);
+        causes.invalid_each(&kind, errors);
         if types.contains(&kind.text()) {
             causes.duplicate(&kind);
         }

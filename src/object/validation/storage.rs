@@ -113,9 +113,9 @@ pub(super) fn claim_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes
     let (mut now, was) = (new.child("spec").value.clone(), old.child("spec").value);
     if let Some(now) = now.as_object_mut() {
         let unbound = was["volumeName"].as_str().unwrap_or_default().is_empty();
-        let may = ["resources", "volumeAttributesClassName"].into_iter().chain(unbound.then_some("volumeName"));
-        let may = may.chain(was["storageClassName"].is_null().then_some("storageClassName"));
-        may.for_each(|name| drop(now.insert(name.to_owned(), was[name].clone())));
+        let mutable = ["resources", "volumeAttributesClassName"].into_iter().chain(unbound.then_some("volumeName"));
+        let mutable = mutable.chain(was["storageClassName"].is_null().then_some("storageClassName"));
+        mutable.for_each(|name| drop(now.insert(name.to_owned(), was[name].clone())));
     }
     if !same(&now, was) {
         let why =
@@ -214,9 +214,9 @@ fn backend(backend: &Field<'_>, causes: &mut Causes) {
             } else {
                 causes.invalid_each(&name, names::dns1035_label(name.text()));
             }
-            let (word, number) = (port.child("name"), port.child("number"));
-            match (word.text().is_empty(), number.number().unwrap_or_default()) {
-                (false, 0) => causes.invalid_each(&word, names::port_name(word.text())),
+            let (port_name, number) = (port.child("name"), port.child("number"));
+            match (port_name.text().is_empty(), number.number().unwrap_or_default()) {
+                (false, 0) => causes.invalid_each(&port_name, names::port_name(port_name.text())),
                 (false, _) => causes.invalid(&service, "cannot set both port name & port number"),
                 (true, 0) => causes.required(&port, "port name or number is required"),
                 (true, number) => causes.invalid_each(&port.child("number"), names::port_number(number)),

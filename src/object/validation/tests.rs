@@ -108,10 +108,10 @@ fn job_errors_match_upstream() {
             .starts_with("spec.completions")
     );
     assert_eq!(update_errors(&kinds::JOB, &job, |job| job["spec"]["parallelism"] = json!(9)), Vec::<String>::new());
-    let place = |job: &mut Value| job["spec"]["template"]["spec"]["nodeSelector"] = json!({"disk": "fast"});
-    assert_eq!(update_errors(&kinds::JOB, &job, place), Vec::<String>::new(), "while it is suspended");
+    let set_node_selector = |job: &mut Value| job["spec"]["template"]["spec"]["nodeSelector"] = json!({"disk": "fast"});
+    assert_eq!(update_errors(&kinds::JOB, &job, set_node_selector), Vec::<String>::new(), "while it is suspended");
     let running = json!({"spec": {"template": never}});
-    assert_eq!(update_errors(&kinds::JOB, &running, place).len(), 1);
+    assert_eq!(update_errors(&kinds::JOB, &running, set_node_selector).len(), 1);
 }
 
 #[test]
@@ -163,17 +163,17 @@ fn workload_errors_match_upstream() {
     assert!(update_errors(&kinds::DAEMON_SET, &spec, labels)[0].ends_with("field is immutable"));
     let wrong = json!({"spec": {"selector": {"a": "c"}, "template": template("Always")}});
     assert_eq!(errors(&kinds::REPLICATION_CONTROLLER, wrong).len(), 1);
-    let mut brief = json!({"spec": {"selector": {"a": "b"}, "template": template("Never")}});
-    brief["spec"]["template"]["spec"]["activeDeadlineSeconds"] = 5.into();
+    let mut with_deadline = json!({"spec": {"selector": {"a": "b"}, "template": template("Never")}});
+    with_deadline["spec"]["template"]["spec"]["activeDeadlineSeconds"] = 5.into();
     assert_eq!(
-        errors(&kinds::REPLICATION_CONTROLLER, brief.clone()),
+        errors(&kinds::REPLICATION_CONTROLLER, with_deadline.clone()),
         [
             "spec.template.spec.restartPolicy: Unsupported value: \"Never\": supported values: \"Always\"",
             "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in ReplicationController is not Supported",
         ]
     );
     assert_eq!(
-        update_errors(&kinds::REPLICATION_CONTROLLER, &brief, |_| {}),
+        update_errors(&kinds::REPLICATION_CONTROLLER, &with_deadline, |_| {}),
         Vec::<String>::new(),
         "stored objects stay valid"
     );

@@ -233,8 +233,8 @@ mod tests {
                 "webhooks[0].matchConditions[1].name: Duplicate value: \"x\"",
             ),
         ];
-        for (edit, fault) in table {
-            assert_eq!(errors(edit), [*fault]);
+        for (edit, expected) in table {
+            assert_eq!(errors(edit), [*expected]);
         }
     }
 
@@ -249,8 +249,8 @@ mod tests {
         assert!(validate(condition("object.metadata.namespace != 'a' && request.operation == 'CREATE'")).is_empty());
         let at = "webhooks[0].matchConditions[0].expression: Invalid value";
         for (expression, why) in [("self.x", "undeclared reference to 'self'"), ("'x'", "must evaluate to a bool")] {
-            let faults = validate(condition(expression));
-            assert!(faults[0].starts_with(at) && faults[0].contains(why), "{faults:?}");
+            let messages = validate(condition(expression));
+            assert!(messages[0].starts_with(at) && messages[0].contains(why), "{messages:?}");
         }
     }
 }

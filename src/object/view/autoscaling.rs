@@ -9,33 +9,33 @@ const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
 const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
 
 pub(super) fn from_stored(hpa: &mut Value) {
-    let mut notes = Map::new();
+    let mut carried = Map::new();
     let metrics = take_list(&mut hpa["spec"], "metrics");
     let (cpu, others) = split_cpu(metrics);
     if let Some(target) = cpu.and_then(|m| m["resource"]["target"]["averageUtilization"].as_i64()) {
         hpa["spec"]["targetCPUUtilizationPercentage"] = target.into();
     }
-    put_annotation(&mut notes, METRICS, &others.iter().map(v1_target).collect());
+    put_annotation(&mut carried, METRICS, &others.iter().map(v1_target).collect());
     if let Some(behavior) = take(&mut hpa["spec"], "behavior") {
-        notes.insert(BEHAVIOR.into(), behavior.to_string().into());
+        carried.insert(BEHAVIOR.into(), behavior.to_string().into());
     }
     let current = take_list(&mut hpa["status"], "currentMetrics");
     let (cpu, _) = split_cpu(current.clone());
     if let Some(now) = cpu.and_then(|m| m["resource"]["current"]["averageUtilization"].as_i64()) {
         hpa["status"]["currentCPUUtilizationPercentage"] = now.into();
     }
-    put_annotation(&mut notes, CURRENT_METRICS, &current.iter().map(v1_current).collect());
+    put_annotation(&mut carried, CURRENT_METRICS, &current.iter().map(v1_current).collect());
     let conditions = take_list(&mut hpa["status"], "conditions");
-    put_annotation(&mut notes, CONDITIONS, &conditions);
+    put_annotation(&mut carried, CONDITIONS, &conditions);
     for count in ["currentReplicas", "desiredReplicas"] {
         if hpa["status"][count].is_null() {
             hpa["status"][count] = 0.into();
         }
     }
-    if !notes.is_empty() {
+    if !carried.is_empty() {
         match hpa["metadata"]["annotations"].as_object_mut() {
-            Some(annotations) => annotations.extend(notes),
-            None => hpa["metadata"]["annotations"] = notes.into(),
+            Some(annotations) => annotations.extend(carried),
+            None => hpa["metadata"]["annotations"] = carried.into(),
         }
     }
 }
@@ -98,8 +98,8 @@ const METRIC_TYPES: [MetricType; 5] = [
 ];
 
 /// Maps v2's `value`, `averageValue` and `averageUtilization` to their v1 names, for a target or a current value.
-fn value_names(sort: &str, is_target: bool) -> [(&'static str, &'static str); 3] {
-    let (value, average, utilization) = match (sort, is_target) {
+fn value_names(metric_type: &str, is_target: bool) -> [(&'static str, &'static str); 3] {
+    let (value, average, utilization) = match (metric_type, is_target) {
         ("Object", true) => ("targetValue", "averageValue", ""),
         ("Object", false) => ("currentValue", "averageValue", ""),
         (_, true) => ("targetValue", "targetAverageValue", "targetAverageUtilization"),
@@ -126,7 +126,7 @@ fn v2_current(metric: &Value) -> Value {
 
 /// Converts a v2 metric to v1. A metric of an unknown type is left unchanged.
 fn to_v1(metric: &Value, values: &str) -> Value {
-    let Some((sort, member, names)) = METRIC_TYPES.iter().find(|(sort, ..)| metric["type"] == *sort) else {
+    let Some((metric_type, member, names)) = METRIC_TYPES.iter().find(|(metric_type, ..)| metric["type"] == *metric_type) else {
         return metric.clone();
     };
     let from = &metric[*member];
@@ -135,15 +135,15 @@ fn to_v1(metric: &Value, values: &str) -> Value {
         let value = path.split('.').fold(from, |at, step| &at[step]);
         put(&mut to, name, value);
     }
-    for (new, old) in value_names(sort, values == "target") {
+    for (new, old) in value_names(metric_type, values == "target") {
         put(&mut to, old, &from[values][new]);
     }
-    json!({"type": sort, *member: to})
+    json!({"type": metric_type, *member: to})
 }
 
 /// Converts a v1 metric to v2.
 fn to_v2(metric: &Value, values: &str) -> Value {
-    let Some((sort, member, names)) = METRIC_TYPES.iter().find(|(sort, ..)| metric["type"] == *sort) else {
+    let Some((metric_type, member, names)) = METRIC_TYPES.iter().find(|(metric_type, ..)| metric["type"] == *metric_type) else {
         return metric.clone();
     };
     let from = &metric[*member];
@@ -154,7 +154,7 @@ fn to_v2(metric: &Value, values: &str) -> Value {
         }
     }
     let mut given = Map::new();
-    for (new, old) in value_names(sort, values == "target") {
+    for (new, old) in value_names(metric_type, values == "target") {
         put(&mut given, new, &from[old]);
     }
     if values == "target" {
@@ -163,7 +163,7 @@ fn to_v2(metric: &Value, values: &str) -> Value {
         given.insert("type".into(), kind.into());
     }
     to[values] = given.into();
-    json!({"type": sort, *member: to})
+    json!({"type": metric_type, *member: to})
 }
 
 fn put(to: &mut Map<String, Value>, name: &str, value: &Value) {
@@ -190,8 +190,8 @@ fn take_annotation(object: &mut Value, name: &str) -> Option<Value> {
     serde_json::from_str(annotations.remove(name)?.as_str()?).ok()
 }
 
-fn put_annotation(notes: &mut Map<String, Value>, name: &str, list: &Vec<Value>) {
+fn put_annotation(annotations: &mut Map<String, Value>, name: &str, list: &Vec<Value>) {
     if !list.is_empty() {
-        notes.insert(name.to_owned(), json!(list).to_string().into());
+        annotations.insert(name.to_owned(), json!(list).to_string().into());
     }
 }

@@ -47,16 +47,16 @@ fn v2_only_metrics_are_carried_in_annotations() {
         {"type": "External", "external": {"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "2"}}},
     ]);
     let old = from_stored(&V1, hpa(&metrics));
-    let note = old["metadata"]["annotations"]["autoscaling.alpha.kubernetes.io/metrics"].as_str().unwrap();
-    let noted: Value = serde_json::from_str(note).unwrap();
+    let annotation = old["metadata"]["annotations"]["autoscaling.alpha.kubernetes.io/metrics"].as_str().unwrap();
+    let parsed: Value = serde_json::from_str(annotation).unwrap();
     assert_eq!(
-        noted[0]["object"],
+        parsed[0]["object"],
         json!({"target": {"kind": "Service", "name": "web"}, "metricName": "hits", "targetValue": "10"})
     );
-    assert_eq!(noted[3]["containerResource"]["targetAverageUtilization"], 5);
+    assert_eq!(parsed[3]["containerResource"]["targetAverageUtilization"], 5);
     assert_eq!(to_stored(&V1, old), hpa(&metrics), "round trip");
-    let odd = json!({"metadata": {"annotations": {"autoscaling.alpha.kubernetes.io/metrics": "{", "keep": "x"}}});
-    assert_eq!(to_stored(&V1, odd)["metadata"]["annotations"], json!({"keep": "x"}));
+    let malformed = json!({"metadata": {"annotations": {"autoscaling.alpha.kubernetes.io/metrics": "{", "keep": "x"}}});
+    assert_eq!(to_stored(&V1, malformed)["metadata"]["annotations"], json!({"keep": "x"}));
 }
 
 #[test]
@@ -65,10 +65,10 @@ fn event_fields_are_renamed_between_groups() {
         "involvedObject": {"kind": "Pod", "name": "web"}, "message": "it is here", "source": {"component": "kubelet"},
         "firstTimestamp": "2025-01-01T00:00:00Z", "lastTimestamp": "2025-01-01T00:00:01Z", "count": 2,
         "reportingComponent": "kubelet", "reportingInstance": "n1", "type": "Normal"});
-    let shown = from_stored(&EVENT_V1, event.clone());
-    assert_eq!((&shown["apiVersion"], &shown["note"]), (&json!("events.k8s.io/v1"), &json!("it is here")));
-    assert_eq!((&shown["regarding"]["name"], &shown["deprecatedCount"]), (&json!("web"), &json!(2)));
-    assert_eq!((shown.get("message"), &shown["reportingController"]), (None, &json!("kubelet")));
-    assert_eq!(to_stored(&EVENT_V1, shown), event);
+    let converted = from_stored(&EVENT_V1, event.clone());
+    assert_eq!((&converted["apiVersion"], &converted["note"]), (&json!("events.k8s.io/v1"), &json!("it is here")));
+    assert_eq!((&converted["regarding"]["name"], &converted["deprecatedCount"]), (&json!("web"), &json!(2)));
+    assert_eq!((converted.get("message"), &converted["reportingController"]), (None, &json!("kubelet")));
+    assert_eq!(to_stored(&EVENT_V1, converted), event);
     assert_eq!(from_stored(&EVENT, event.clone()), event, "the stored kind needs no conversion");
 }

@@ -120,14 +120,14 @@ fn read(
         }
     }
     decode::check_kind(&target, &raw).map_err(WriteError::BadRequest)?;
-    let refuse = |why: String| {
+    let reject = |why: String| {
         WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::describe(key)))
     };
     let duplicates = raw.duplicates();
-    let (mut object, faults) = rules.typed(options.part, raw).map_err(refuse)?;
-    let unknown = |fault: &String| fault.strip_prefix("unknown field \"").map(|f| f.trim_end_matches('"').to_owned());
-    if let Some(field) = faults.iter().find_map(unknown) {
-        return Err(refuse(format!(".{field}: field not declared in schema")));
+    let (mut object, field_errors) = rules.typed(options.part, raw).map_err(reject)?;
+    let unknown = |error: &String| error.strip_prefix("unknown field \"").map(|f| f.trim_end_matches('"').to_owned());
+    if let Some(field) = field_errors.iter().find_map(unknown) {
+        return Err(reject(format!(".{field}: field not declared in schema")));
     }
     let warnings = decode::apply_field_validation(duplicates, options.validation).map_err(WriteError::BadRequest)?;
     if object["metadata"].get("managedFields").is_some() {

@@ -59,8 +59,8 @@ impl WriteError {
     }
 
     /// Returns the error for a patch that does not yield a valid object.
-    pub(super) fn bad_patch(shown: &str, why: &str) -> Self {
-        let causes = vec![invalid_value("patch", shown, why)];
+    pub(super) fn bad_patch(patch_text: &str, why: &str) -> Self {
+        let causes = vec![invalid_value("patch", patch_text, why)];
         Self::Invalid { group: "", kind: "", name: String::new(), causes }
     }
 }
@@ -72,8 +72,8 @@ pub(super) fn invalid_value(field: &str, value: &str, why: &str) -> Cause {
 }
 
 impl From<DecodeError> for WriteError {
-    fn from(bad: DecodeError) -> Self {
-        match bad {
+    fn from(error: DecodeError) -> Self {
+        match error {
             DecodeError::Content(why) => Self::BadRequest(why),
             DecodeError::MediaType(why) => Self::UnsupportedMediaType(why),
         }
@@ -81,8 +81,8 @@ impl From<DecodeError> for WriteError {
 }
 
 impl From<PatchError> for WriteError {
-    fn from(bad: PatchError) -> Self {
-        match bad {
+    fn from(error: PatchError) -> Self {
+        match error {
             PatchError::Malformed(why) => Self::BadRequest(why),
             PatchError::Inapplicable(why) => Self::Unprocessable(why),
             PatchError::TooLarge(why) => Self::TooLarge(why),

@@ -29,12 +29,12 @@ pub const SUFFIX_LENGTH: usize = 5;
 pub fn suffix(mut random: u64) -> String {
     const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
     let base = ALPHABET.len() as u64;
-    let mut letter = || {
+    let mut next_char = || {
         let at = random % base;
         random /= base;
         char::from(ALPHABET[usize::try_from(at).expect("an alphabet index fits in usize")])
     };
-    (0..SUFFIX_LENGTH).map(|_| letter()).collect()
+    (0..SUFFIX_LENGTH).map(|_| next_char()).collect()
 }
 
 fn metadata(object: &mut Value) -> Option<&mut Map<String, Value>> {

@@ -114,8 +114,8 @@ pub fn create_value(kind: &'static Kind, namespace: &str, object: Value) -> Resu
     let rules = Rules::from(kind);
     let raw = Raw::from(object);
     decode::check_kind(&rules.target(Part::Spec), &raw).map_err(WriteError::BadRequest)?;
-    let (object, faults) = rules.typed(Part::Spec, raw).map_err(WriteError::BadRequest)?;
-    let warnings = decode::apply_field_validation(faults, FieldValidation::Strict).map_err(WriteError::BadRequest)?;
+    let (object, field_errors) = rules.typed(Part::Spec, raw).map_err(WriteError::BadRequest)?;
+    let warnings = decode::apply_field_validation(field_errors, FieldValidation::Strict).map_err(WriteError::BadRequest)?;
     let object = prepare_create(rules, namespace, object, "")?;
     Ok(Written { object, warnings, revision: None })
 }
@@ -190,27 +190,27 @@ pub fn patch<'a>(
     rules: impl Into<Rules<'a>>,
     current: &Value,
     patch: &[u8],
-    form: PatchType,
+    patch_type: PatchType,
     part: Part,
     validation: FieldValidation,
 ) -> Result<Written, WriteError> {
     let rules = rules.into();
     let kind = rules.kind();
-    if kind.is_custom() && form == PatchType::Strategic {
+    if kind.is_custom() && patch_type == PatchType::Strategic {
         return Err(WriteError::UnsupportedMediaType(NOT_STRATEGIC.into()));
     }
     let target = rules.target(part);
     let patched = match part {
-        Part::Scale => patch::apply(&rules.scale(current), patch, form, target.shape)?,
-        _ if kind.is_view() => patch::apply(&view::from_stored(kind, current.clone()), patch, form, target.shape)?,
-        _ => patch::apply(current, patch, form, target.shape)?,
+        Part::Scale => patch::apply(&rules.scale(current), patch, patch_type, target.shape)?,
+        _ if kind.is_view() => patch::apply(&view::from_stored(kind, current.clone()), patch, patch_type, target.shape)?,
+        _ => patch::apply(current, patch, patch_type, target.shape)?,
     };
-    let refuse = |why: String| WriteError::bad_patch(&patched.error_text, &why);
+    let reject = |why: String| WriteError::bad_patch(&patched.error_text, &why);
     let raw = Raw::from(patched.value);
-    decode::check_kind(&target, &raw).map_err(refuse)?;
-    let (object, faults) = rules.typed(part, raw).map_err(refuse)?;
-    let faults = patched.field_errors.into_iter().chain(faults).collect();
-    let warnings = decode::apply_field_validation(faults, validation).map_err(refuse)?;
+    decode::check_kind(&target, &raw).map_err(reject)?;
+    let (object, field_errors) = rules.typed(part, raw).map_err(reject)?;
+    let field_errors = patched.field_errors.into_iter().chain(field_errors).collect();
+    let warnings = decode::apply_field_validation(field_errors, validation).map_err(reject)?;
     let revision = meta::revision(kind, &object, patched.resource_version.as_deref())?;
     let object = prepare_update(rules.stored(), current, stored(kind, object, part), part)?;
     let warnings = warnings.into_iter().chain(validation::warnings(kind, &object)).collect();

@@ -208,15 +208,15 @@ fn typed(version: &Version, raw: Raw) -> Result<(Value, Vec<String>), String> {
         other => return decode::typed(&Target::of(version.kind), other),
     };
     let (known, rest): (Vec<_>, Vec<_>) = members.into_iter().partition(|(name, _)| is_known(name));
-    let (mut object, mut faults) = decode::typed(&Target::of(version.kind), Raw::Object(known))?;
+    let (mut object, mut field_errors) = decode::typed(&Target::of(version.kind), Raw::Object(known))?;
     let rest = Raw::Object(rest);
-    faults.extend(rest.duplicates());
+    field_errors.extend(rest.duplicates());
     if let (Some(members), Value::Object(rest)) = (object.as_object_mut(), rest.into_value()) {
         members.extend(rest);
     }
-    faults.extend(custom::prune(&mut object, &version.schema));
+    field_errors.extend(custom::prune(&mut object, &version.schema));
     custom::normalize_integers(&mut object, &version.schema);
-    Ok((object, faults))
+    Ok((object, field_errors))
 }
 
 /// Prepares a custom object for the store. A status that is a subresource is left out, because it is written

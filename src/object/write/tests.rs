@@ -42,8 +42,8 @@ fn put(current: &Value, body: &Value, part: Part) -> Result<Written, WriteError>
     update(&kinds::DEPLOYMENT, current, body.to_string().as_bytes(), JSON, part, STRICT)
 }
 
-fn patched(current: &Value, body: &Value, form: PatchType, part: Part) -> Result<Written, WriteError> {
-    patch(&kinds::DEPLOYMENT, current, body.to_string().as_bytes(), form, part, STRICT)
+fn patched(current: &Value, body: &Value, patch_type: PatchType, part: Part) -> Result<Written, WriteError> {
+    patch(&kinds::DEPLOYMENT, current, body.to_string().as_bytes(), patch_type, part, STRICT)
 }
 
 fn without(object: &Value, path: &str, name: &str) -> Value {
@@ -136,8 +136,8 @@ fn every_kind_can_be_written_and_written_again() {
         let put = update(*kind, &first, again.to_string().as_bytes(), JSON, Part::Spec, STRICT).unwrap();
         assert_eq!(put.object, first, "{kind}: a PUT of the current object changes nothing");
         assert_eq!(put.revision, Some(Revision(5)));
-        for form in [PatchType::Merge, PatchType::Strategic] {
-            let same = patch(*kind, &first, body.to_string().as_bytes(), form, Part::Spec, STRICT).unwrap();
+        for patch_type in [PatchType::Merge, PatchType::Strategic] {
+            let same = patch(*kind, &first, body.to_string().as_bytes(), patch_type, Part::Spec, STRICT).unwrap();
             assert_eq!(same.object, first, "{kind}: a patch with the current object changes nothing");
         }
     }
@@ -237,7 +237,7 @@ fn status_is_written_separately() {
 #[test]
 fn status_update_metadata_depends_on_the_kind() {
     let metadata = json!({"labels": {"a": "b"}, "annotations": {"c": "d"}, "finalizers": ["x.dev/y"]});
-    for (kind, taken) in [
+    for (kind, copied) in [
         (&kinds::DEPLOYMENT, &["annotations", "finalizers"][..]),
         (&kinds::POD, &["annotations", "finalizers", "labels"]),
         (&kinds::NODE, &["annotations", "finalizers", "labels"]),
@@ -251,7 +251,7 @@ fn status_update_metadata_depends_on_the_kind() {
         let rules = Rules::from(kind).lenient();
         let after = update(rules, &current, body.to_string().as_bytes(), JSON, Part::Status, STRICT).unwrap().object;
         for (name, value) in metadata.as_object().unwrap() {
-            let expected = if taken.contains(&&**name) { value } else { &current["metadata"][name] };
+            let expected = if copied.contains(&&**name) { value } else { &current["metadata"][name] };
             assert_eq!(&after["metadata"][name], expected, "{kind} {name}");
         }
     }
@@ -327,17 +327,17 @@ fn patch_cannot_change_system_fields() {
 #[test]
 fn a_scale_shows_and_sets_the_replicas() {
     let current = stored();
-    let shown = json!({
+    let expected_scale = json!({
         "apiVersion": "autoscaling/v1", "kind": "Scale",
         "metadata": {"name": "web", "namespace": "shop", "uid": "0a0a0a0a-0000-4000-8000-000000000001",
             "resourceVersion": "7", "creationTimestamp": "2025-01-02T03:04:05Z"},
         "spec": {"replicas": 3},
         "status": {"replicas": 2, "selector": "app=web,tier"},
     });
-    assert_eq!(scale(&current), shown);
+    assert_eq!(scale(&current), expected_scale);
     let mut expected = current.clone();
     expected["spec"]["replicas"] = 5.into();
-    let mut body = shown.clone();
+    let mut body = expected_scale.clone();
     body["spec"]["replicas"] = 5.into();
     let written = update(&kinds::DEPLOYMENT, &current, body.to_string().as_bytes(), "", Part::Scale, STRICT).unwrap();
     assert_eq!((written.object, written.revision), (expected.clone(), Some(Revision(7))));
@@ -356,8 +356,8 @@ fn a_scale_shows_and_sets_the_replicas() {
 fn lease_update_requires_a_resource_version() {
     let lease = create_value(&kinds::LEASE, "shop", json!({"metadata": {"name": "l"}})).unwrap().object;
     let body = json!({"metadata": {"name": "l"}, "spec": {"holderIdentity": "me"}});
-    let unseen = update(&kinds::LEASE, &lease, body.to_string().as_bytes(), JSON, Part::Spec, STRICT);
-    assert_eq!(only_cause(unseen).1.message, "Invalid value: 0: must be specified for an update");
+    let unconditional = update(&kinds::LEASE, &lease, body.to_string().as_bytes(), JSON, Part::Spec, STRICT);
+    assert_eq!(only_cause(unconditional).1.message, "Invalid value: 0: must be specified for an update");
 }
 
 #[test]

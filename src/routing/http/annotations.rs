@@ -183,7 +183,7 @@ impl<'a> AnnotationParser<'a> {
         let name = url.host_str()?.to_owned();
         let tls = (url.scheme() == "https")
             .then(|| Box::new(BackendTls { name: name.clone(), alt_names: Vec::new(), roots: Roots::System }));
-        let with_way_back = |url: String| match url.split_once('?') {
+        let with_return_url = |url: String| match url.split_once('?') {
             Some((_, query)) if query.split('&').any(|pair| pair.starts_with("rd=")) => url,
             query => format!("{url}{}rd=$scheme://$http_host$escaped_request_uri", query.map_or('?', |_| '&')),
         };
@@ -191,7 +191,7 @@ impl<'a> AnnotationParser<'a> {
             to: Upstream { destination: BackendAddress::Named(name, url.port_or_known_default()?), h2: false, tls },
             host: url.authority().to_owned(),
             path: url[url::Position::BeforePath..url::Position::AfterQuery].to_owned(),
-            sign_in: self.text("auth-signin").map(with_way_back),
+            sign_in: self.text("auth-signin").map(with_return_url),
             headers: self
                 .read("auth-response-headers", |all| Some(list(all).map(str::to_owned).collect()))
                 .unwrap_or_default(),
@@ -219,14 +219,14 @@ impl<'a> AnnotationParser<'a> {
         if let Some(name) = self.parsed::<String>("canary-by-header") {
             let words = self.read("canary-by-header-value", Some).map_or(WORDS.to_vec(), |value| vec![(value, true)]);
             headers
-                .extend(words.into_iter().map(|(word, wanted)| ((name.clone(), Matcher::Exact(word.into())), wanted)));
+                .extend(words.into_iter().map(|(word, to_canary)| ((name.clone(), Matcher::Exact(word.into())), to_canary)));
         }
         if let Some(name) = self.text("canary-by-cookie") {
             let test = |word| {
                 Some(Matcher::Pattern(format!("(^|; *){}={word}(;|$)", regex::escape(&name)).try_into().ok()?, 0))
             };
             headers
-                .extend(WORDS.into_iter().filter_map(|(word, wanted)| Some((("cookie".into(), test(word)?), wanted))));
+                .extend(WORDS.into_iter().filter_map(|(word, to_canary)| Some((("cookie".into(), test(word)?), to_canary))));
         }
         let total = self.parsed("canary-weight-total").unwrap_or(100_u32).max(1);
         Canary { weight: self.parsed("canary-weight").unwrap_or(0), total, headers }

@@ -44,8 +44,8 @@ impl<'a> Backends<'a> {
             new.grants.entry(grant.namespace().to_owned()).or_default().push(grant);
         }
         for object in reader.by_age(gateway::kind("BackendTLSPolicy")) {
-            let beside = new.policies.entry(object.namespace().to_owned()).or_default();
-            beside.push(Policy { object, ancestors: Vec::new(), trust: None });
+            let in_namespace = new.policies.entry(object.namespace().to_owned()).or_default();
+            in_namespace.push(Policy { object, ancestors: Vec::new(), trust: None });
         }
         new
     }
@@ -154,10 +154,10 @@ impl<'a> Backends<'a> {
         (namespace, name, section): (&str, &str, &str),
         gateways: &[&Object],
     ) -> Option<Result<BackendTls, Rejection>> {
-        let is_meant = |t: &Value| t["kind"] == "Service" && t["name"] == name && text(&t["sectionName"]) == section;
+        let is_target = |t: &Value| t["kind"] == "Service" && t["name"] == name && text(&t["sectionName"]) == section;
         let mut first = None;
         for Policy { object, ancestors, trust: known } in self.policies.get_mut(namespace)? {
-            if !items(&object.spec()["targetRefs"]).any(is_meant) {
+            if !items(&object.spec()["targetRefs"]).any(is_target) {
                 continue;
             }
             let trust = known.get_or_insert_with(|| parse_backend_tls(self.reader, object, &mut self.authorities)).clone();

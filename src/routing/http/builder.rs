@@ -108,11 +108,11 @@ impl Builder<'_> {
     }
 
     /// Parses an address from a status, if it belongs to the LAN pool.
-    pub fn lan_address(&mut self, shown: &Value) -> Option<Ipv4Addr> {
-        text(shown)
+    pub fn lan_address(&mut self, status_address: &Value) -> Option<Ipv4Addr> {
+        text(status_address)
             .parse()
             .ok()
-            .filter(|address| !self.is_node(text(shown)) && Pool::of(self.members()).contains(*address))
+            .filter(|address| !self.is_node(text(status_address)) && Pool::of(self.members()).contains(*address))
     }
 
     /// Returns whether a Gateway that requests this address, or none, is served on the nodes' own addresses.
@@ -125,13 +125,13 @@ impl Builder<'_> {
 
     /// Creates a site, or returns an existing compatible one.
     pub fn site(&mut self, listen: Listen, tls: bool, mode: Mode, host: &str) -> Result<&mut Site, Rejection> {
-        let entrance = self.ports.entry(listen).or_insert_with(|| GatewayPort { tls, ..GatewayPort::default() });
+        let gateway_port = self.ports.entry(listen).or_insert_with(|| GatewayPort { tls, ..GatewayPort::default() });
         // Without TLS there is no SNI to separate TCP streams from HTTP requests.
-        let rival = if tls { entrance.sites.get(host) } else { entrance.sites.0.values().next() };
-        if entrance.tls != tls || rival.is_some_and(|rival| rival.mode != mode) {
+        let rival = if tls { gateway_port.sites.get(host) } else { gateway_port.sites.0.values().next() };
+        if gateway_port.tls != tls || rival.is_some_and(|rival| rival.mode != mode) {
             return Err(("PortUnavailable", format!("another Gateway uses {listen} with a different protocol")));
         }
-        let site = entrance.sites.entry(host);
+        let site = gateway_port.sites.entry(host);
         site.mode = mode;
         Ok(site)
     }
@@ -142,9 +142,9 @@ impl Builder<'_> {
     }
 
     /// Adds a match to an existing site. Returns the rule of another object that shadows it, if any.
-    pub fn add_match(&mut self, listen: Listen, site: &str, host: &str, choice: RouteMatch) -> Option<usize> {
-        let own = &self.web.rules[choice.rule].source;
-        let rival = self.ports.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(choice)?;
+    pub fn add_match(&mut self, listen: Listen, site: &str, host: &str, route_match: RouteMatch) -> Option<usize> {
+        let own = &self.web.rules[route_match.rule].source;
+        let rival = self.ports.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(route_match)?;
         (self.web.rules[rival].source != *own).then_some(rival)
     }
 

@@ -43,10 +43,10 @@ pub(super) fn encode(bytes: &[u8]) -> String {
 
 /// Canonicalizes the percent escapes in a regular expression.
 pub(super) fn canonical_expression(expression: &str) -> String {
-    let mut pieces = expression.split('%');
-    let mut result = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        match piece.split_at_checked(2).filter(|(digits, _)| digits.bytes().all(|digit| digit.is_ascii_hexdigit())) {
+    let mut parts = expression.split('%');
+    let mut result = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.split_at_checked(2).filter(|(digits, _)| digits.bytes().all(|digit| digit.is_ascii_hexdigit())) {
             Some((digits, rest)) => {
                 // A backslash that escaped the percent sign must not escape its replacement.
                 if result.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
@@ -54,7 +54,7 @@ pub(super) fn canonical_expression(expression: &str) -> String {
                 }
                 result.extend([regex::escape(&canonical(&format!("%{digits}"))).as_str(), rest]);
             }
-            None => result.extend(["%", piece]),
+            None => result.extend(["%", part]),
         }
     }
     result

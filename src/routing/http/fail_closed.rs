@@ -14,8 +14,8 @@ use super::rule::{Filter, Rule};
 impl IngressCompiler<'_, '_> {
     /// Responds with 503 to everything a rule might have matched, at the precedence that the rule would have had.
     pub(super) fn close_path(&mut self, ingress: &Object, annotations: &Annotations, entry: &IngressPath, why: &str) {
-        let test = entry.matcher(annotations).unwrap_or_else(|_| entry.widest_matcher());
-        self.close(ingress, entry.host, entry.text_prefix(&test).into_iter().chain([test]), why);
+        let matcher = entry.matcher(annotations).unwrap_or_else(|_| entry.widest_matcher());
+        self.close(ingress, entry.host, entry.text_prefix(&matcher).into_iter().chain([matcher]), why);
     }
 
     /// Closes the common path prefix of each host. Used for an Ingress that is too large to get one match per path.
@@ -50,12 +50,12 @@ impl IngressCompiler<'_, '_> {
         }
     }
 
-    pub(super) fn close(&mut self, ingress: &Object, host: &str, tests: impl IntoIterator<Item = Matcher>, why: &str) {
+    pub(super) fn close(&mut self, ingress: &Object, host: &str, matchers: impl IntoIterator<Item = Matcher>, why: &str) {
         let rule =
             self.builder.rule(Rule { source: ingress.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
         // An existing rule with the identical match is older and stays.
-        for test in tests {
-            self.add_on_all_ports(host, &RouteMatch::of(rule, test), None).ok();
+        for matcher in matchers {
+            self.add_on_all_ports(host, &RouteMatch::of(rule, matcher), None).ok();
         }
         self.builder.warn(
             ingress,

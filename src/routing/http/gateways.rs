@@ -79,8 +79,8 @@ fn check_supported(spec: &Value) -> Result<(), Rejection> {
 
 impl Gateway {
     fn open(builder: &mut Builder, object: Object, supported: Result<(), Rejection>) -> Self {
-        let shown = &object.value["status"]["addresses"][0]["value"];
-        let address = builder.lan_address(shown);
+        let status_address = &object.value["status"]["addresses"][0]["value"];
+        let address = builder.lan_address(status_address);
         let requested = items(&object.spec()["addresses"]).map(|address| text(&address["value"]));
         let requested =
             requested.filter(|value| !value.is_empty()).map(str::to_owned).reduce(|all, next| format!("{all}, {next}"));
@@ -116,12 +116,12 @@ fn is_tls(listener: &Value) -> bool {
 
 /// Checks that no other listener of the same Gateway conflicts with this one.
 fn check_conflicts(spec: &Value, gateway: &Object) -> Result<(), Rejection> {
-    let is_beside = |o: &&Value| {
+    let shares_port = |o: &&Value| {
         o["name"] != spec["name"]
             && o["port"] == spec["port"]
             && (o["protocol"] == "UDP") == (spec["protocol"] == "UDP")
     };
-    for other in items(&gateway.spec()["listeners"]).filter(is_beside) {
+    for other in items(&gateway.spec()["listeners"]).filter(shares_port) {
         if other["protocol"] != spec["protocol"] && !(is_tls(other) && is_tls(spec)) {
             return Err((
                 "ProtocolConflict",

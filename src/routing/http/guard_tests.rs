@@ -47,19 +47,19 @@ impl Compiled {
 
     /// Returns the status for a client outside every range, or the path that reaches the backend.
     fn get(&self, path: &str) -> String {
-        let entrance = self.0.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap();
-        let Ok(choice) = entrance.choose(None, "a.test", &normalize(path).unwrap(), &Get) else { return "404".into() };
-        let (rule, mut sent) = (&self.0.rules[choice.rule], path.to_owned());
-        let share = rule.backends.iter().rfind(|share| share.weight > 0);
-        for filter in rule.filters.iter().chain(share.iter().flat_map(|share| &share.filters)) {
+        let gateway_port = self.0.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap();
+        let Ok(route_match) = gateway_port.choose(None, "a.test", &normalize(path).unwrap(), &Get) else { return "404".into() };
+        let (rule, mut sent) = (&self.0.rules[route_match.rule], path.to_owned());
+        let backend = rule.backends.iter().rfind(|backend| backend.weight > 0);
+        for filter in rule.filters.iter().chain(backend.iter().flat_map(|backend| &backend.filters)) {
             match filter {
                 Filter::Fail(status) => return status.to_string(),
                 Filter::Allow(_) => return "403".into(),
-                Filter::Path(new) => sent = choice.rewritten(path, new),
+                Filter::Path(new) => sent = route_match.rewritten(path, new),
                 _ => {}
             }
         }
-        share.map_or(Err(500), |share| share.to.clone()).map_or_else(|status| status.to_string(), |_| sent)
+        backend.map_or(Err(500), |backend| backend.to.clone()).map_or_else(|status| status.to_string(), |_| sent)
     }
 
     fn has(&self, event: &str) -> bool {
@@ -273,9 +273,9 @@ fn routes_with_unsupported_guards_return_503() {
         route("b", &format!("{{{admin}, filters: [{{type: ExtensionRef}}], {to}}}")),
         annotated,
     ] {
-        let door =
+        let gateway =
             yaml_object("Gateway", "door", "gatewayClassName: skein, listeners: [{name: l, port: 80, protocol: HTTP}]");
-        let site = Compiled::of([door, route("a", &format!("{{{to}}}")), guarded.clone()]);
+        let site = Compiled::of([gateway, route("a", &format!("{{{to}}}")), guarded.clone()]);
         assert_eq!([site.get("/admin/users"), site.get("/about")], ["503", "/about"], "{guarded}");
         assert!(site.has("b Unguarded"), "{guarded}");
     }
@@ -374,7 +374,7 @@ fn a_lan_name_that_looks_like_a_service_stays_outside() {
     for target in ["nas.lan", "files.nas.lan", "www.vault.bank"] {
         let site = through_alias(target, [within("lan", alias("nas", "nas.lan"))]);
         assert_eq!((&*site.get("/"), site.1.len()), ("/", 0), "{target}");
-        let mut backends = site.0.rules.iter().flat_map(|rule| &rule.backends).flat_map(|share| &share.to);
+        let mut backends = site.0.rules.iter().flat_map(|rule| &rule.backends).flat_map(|backend| &backend.to);
         assert!(backends.all(|to| to.destination == BackendAddress::Named(target.into(), 80)), "{target}");
     }
 }

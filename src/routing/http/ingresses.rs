@@ -174,18 +174,18 @@ impl IngressPath<'_> {
 }
 
 pub(super) fn ingress_paths(ingress: &Object) -> Vec<IngressPath<'_>> {
-    let (rules, mut ways) = (items(&ingress.spec()["rules"]), Vec::new());
+    let (rules, mut paths) = (items(&ingress.spec()["rules"]), Vec::new());
     let any = (rules.len() == 0).then_some(&Value::Null);
     for rule in rules.chain(any) {
         let host = text(&rule["host"]);
-        ways.extend(items(&rule["http"]["paths"]).map(|path| IngressPath {
+        paths.extend(items(&rule["http"]["paths"]).map(|path| IngressPath {
             host,
             path: Some(path),
             backend: &path["backend"],
         }));
-        ways.extend(ingress.spec().get("defaultBackend").map(|backend| IngressPath { host, path: None, backend }));
+        paths.extend(ingress.spec().get("defaultBackend").map(|backend| IngressPath { host, path: None, backend }));
     }
-    ways
+    paths
 }
 
 pub(super) struct IngressCompiler<'a, 'b> {
@@ -276,7 +276,7 @@ impl IngressCompiler<'_, '_> {
         entry: &IngressPath,
         claims: bool,
     ) -> Result<(), String> {
-        let share = self.weighted_backend(ingress, annotations, &entry.backend["service"]);
+        let weighted = self.weighted_backend(ingress, annotations, &entry.backend["service"]);
         let name = [ingress.namespace(), entry.host, entry.written().unwrap_or_default()].map(str::to_owned);
         let dropped = |compiler: &mut Self, why: String| {
             if annotations.is_guarded() {
@@ -296,8 +296,8 @@ impl IngressCompiler<'_, '_> {
             };
             let inherited = &self.builder.web.rules[main.rule].filters;
             let own = annotations.rule.filters.iter().filter(|filter| filter.is_guard() && !inherited.contains(filter));
-            let share = WeightedBackend { filters: own.cloned().collect(), ..share };
-            return self.canary(entry.host, &main, share, canary);
+            let weighted = WeightedBackend { filters: own.cloned().collect(), ..weighted };
+            return self.canary(entry.host, &main, weighted, canary);
         }
         let test = entry.matcher(annotations).map_err(|why| dropped(self, why))?;
         if let (Matcher::Prefix(_), Some(path)) = (&test, entry.written())
@@ -307,7 +307,7 @@ impl IngressCompiler<'_, '_> {
             let why = format!("the path {path:?} looks like an expression, but use-regex is not set");
             self.close(ingress, entry.host, [entry.widest_matcher()], &why);
         }
-        let mut rule = Rule { source: ingress.title(), backends: vec![share], ..annotations.rule.clone() };
+        let mut rule = Rule { source: ingress.title(), backends: vec![weighted], ..annotations.rule.clone() };
         rule.filters.retain(|filter| !matches!(filter, Filter::Path(_)) || annotations.rewrites(entry.written()));
         if let Some(guard) = self.host_guard(ingress, entry.host).filter(|_| annotations.host_guard.is_none()) {
             let why = format!("the host {:?} answers 503, since {guard} cannot be applied", entry.host);
@@ -319,13 +319,13 @@ impl IngressCompiler<'_, '_> {
         if annotations.secure.unwrap_or(is_secured) {
             rule.filters.insert(0, Filter::Secure);
         }
-        let choice = RouteMatch::of(self.builder.rule(rule), test);
-        self.mains.entry(name).or_insert_with(|| choice.clone());
-        if let Some(wider) = entry.text_prefix(&choice.path).filter(|_| annotations.is_guarded()) {
+        let route_match = RouteMatch::of(self.builder.rule(rule), test);
+        self.mains.entry(name).or_insert_with(|| route_match.clone());
+        if let Some(wider) = entry.text_prefix(&route_match.path).filter(|_| annotations.is_guarded()) {
             // A conflict is reported once, for the path itself.
-            self.add_on_all_ports(entry.host, &RouteMatch::of(choice.rule, wider), None).ok();
+            self.add_on_all_ports(entry.host, &RouteMatch::of(route_match.rule, wider), None).ok();
         }
-        self.add_on_all_ports(entry.host, &choice, Some(ingress).filter(|_| claims))
+        self.add_on_all_ports(entry.host, &route_match, Some(ingress).filter(|_| claims))
     }
 
     /// Finds an unapplied guard of the whole host among the Ingresses of the same namespace.
@@ -354,13 +354,13 @@ impl IngressCompiler<'_, '_> {
     }
 
     /// Adds a canary, which inherits all guards and rewrites of its main Ingress.
-    fn canary(&mut self, host: &str, main: &RouteMatch, share: WeightedBackend, canary: &Canary) -> Result<(), String> {
+    fn canary(&mut self, host: &str, main: &RouteMatch, weighted: WeightedBackend, canary: &Canary) -> Result<(), String> {
         let never = self.builder.web.rules[main.rule].clone();
-        let always = Rule { backends: vec![share.clone()], ..never.clone() };
+        let always = Rule { backends: vec![weighted.clone()], ..never.clone() };
         let (never, always) = (self.builder.rule(never), self.builder.rule(always));
-        let shares = &mut self.builder.web.rules[main.rule].backends;
-        shares[0].weight = canary.total.saturating_sub(canary.weight);
-        shares.push(WeightedBackend { weight: canary.weight, ..share });
+        let backends = &mut self.builder.web.rules[main.rule].backends;
+        backends[0].weight = canary.total.saturating_sub(canary.weight);
+        backends.push(WeightedBackend { weight: canary.weight, ..weighted });
         canary.headers.iter().try_for_each(|(header, wanted)| {
             self.add_on_all_ports(
                 host,
@@ -379,10 +379,10 @@ impl IngressCompiler<'_, '_> {
     pub fn add_on_all_ports(
         &mut self,
         host: &str,
-        choice: &RouteMatch,
+        route_match: &RouteMatch,
         claimant: Option<&Object>,
     ) -> Result<(), String> {
-        let (mut conflict, redirects) = (None, self.builder.web.rules[choice.rule].filters.contains(&Filter::Secure));
+        let (mut conflict, redirects) = (None, self.builder.web.rules[route_match.rule].filters.contains(&Filter::Secure));
         for (listen, tls) in &self.listeners {
             match self.builder.site(*listen, *tls, Mode::Http, host) {
                 // A redirect to HTTPS must not lead to a failed handshake.
@@ -392,10 +392,10 @@ impl IngressCompiler<'_, '_> {
                     continue;
                 }
             }
-            if let Some(rival) = self.builder.add_match(*listen, host, host, choice.clone()) {
+            if let Some(rival) = self.builder.add_match(*listen, host, host, route_match.clone()) {
                 conflict = Some(self.builder.conflict_message(rival, host));
                 if let Some(ingress) = claimant {
-                    self.builder.enforce_guards(ingress, choice.rule, rival);
+                    self.builder.enforce_guards(ingress, route_match.rule, rival);
                 }
             }
         }

@@ -165,8 +165,8 @@ impl RouteMatch {
 
     /// Returns the estimated memory use in bytes.
     pub(super) fn size(&self) -> usize {
-        let size = |test: &Matcher| if let Matcher::Pattern(..) = test { MAX_PATTERN_BYTES } else { test.length() };
-        let others = self.headers.iter().chain(&self.query).map(|(name, test)| name.len() + size(test));
+        let size = |matcher: &Matcher| if let Matcher::Pattern(..) = matcher { MAX_PATTERN_BYTES } else { matcher.length() };
+        let others = self.headers.iter().chain(&self.query).map(|(name, matcher)| name.len() + size(matcher));
         MATCH_OVERHEAD_BYTES + size(&self.path) + others.sum::<usize>()
     }
 
@@ -178,8 +178,8 @@ impl RouteMatch {
             && self
                 .headers
                 .iter()
-                .all(|(name, test)| request.header(name).is_some_and(|value| test.matches(&value, &[])))
-            && self.query.iter().all(|(name, test)| parameter(name).is_some_and(|(_, value)| test.matches(&value, &[])))
+                .all(|(name, matcher)| request.header(name).is_some_and(|value| matcher.matches(&value, &[])))
+            && self.query.iter().all(|(name, matcher)| parameter(name).is_some_and(|(_, value)| matcher.matches(&value, &[])))
     }
 
     fn rank(&self) -> impl Ord + use<> {
@@ -211,17 +211,17 @@ impl Paths {
     }
 
     /// Inserts a match after those of equal rank. If an identical one exists, returns its rule instead.
-    pub(super) fn add(&mut self, choice: RouteMatch) -> Option<usize> {
-        let list = match &choice.path {
+    pub(super) fn add(&mut self, route_match: RouteMatch) -> Option<usize> {
+        let list = match &route_match.path {
             Matcher::Exact(path) => self.exact.entry(path.clone()).or_default(),
             Matcher::Prefix(path) => self.prefixes.entry(path.clone()).or_default(),
             Matcher::TextPrefix(path) => self.text_prefixes.entry(path.clone()).or_default(),
             Matcher::Pattern(..) | Matcher::Except(..) | Matcher::Begins(..) => &mut self.patterns,
             Matcher::Rest => &mut self.rest,
         };
-        let rival = list.iter().find(|other| other.has_same_conditions(&choice)).map(|other| other.rule);
+        let rival = list.iter().find(|other| other.has_same_conditions(&route_match)).map(|other| other.rule);
         if rival.is_none() {
-            list.insert(list.partition_point(|other| other.rank() <= choice.rank()), choice);
+            list.insert(list.partition_point(|other| other.rank() <= route_match.rank()), route_match);
         }
         rival
     }
@@ -233,7 +233,7 @@ impl Paths {
     pub(super) fn find<'a>(&'a self, path: &str, request: &impl RequestInfo) -> Option<&'a RouteMatch> {
         let (canonical, alternatives) = (encoding::canonical(path), encoding::alternatives(path));
         let path = &*canonical;
-        let first = |list: &'a Vec<RouteMatch>| list.iter().find(|choice| choice.matches(path, &alternatives, request));
+        let first = |list: &'a Vec<RouteMatch>| list.iter().find(|route_match| route_match.matches(path, &alternatives, request));
         self.exact.get(path).and_then(first).or_else(|| {
             let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
             let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));

@@ -12,9 +12,9 @@ pub fn normalize(path: &str) -> Option<Cow<'_, str>> {
     if !path.as_bytes().windows(2).any(|pair| matches!(pair, [b'%', _] | [b'/', b'/' | b'.'])) {
         return Some(Cow::Borrowed(path));
     }
-    let plain: String = normalized_chars(path).map(|(letter, _)| letter).collect();
-    let climbs = plain.split('/').any(|segment| matches!(segment.split(';').next(), Some("." | "..")));
-    (!climbs).then_some(Cow::Owned(plain))
+    let plain: String = normalized_chars(path).map(|(ch, _)| ch).collect();
+    let has_dot_segment = plain.split('/').any(|segment| matches!(segment.split(';').next(), Some("." | "..")));
+    (!has_dot_segment).then_some(Cow::Owned(plain))
 }
 
 /// Iterates over the characters of the [`normalize`]d path, each with the unmodified remainder that follows it.
@@ -22,15 +22,15 @@ fn normalized_chars(mut rest: &str) -> impl Iterator<Item = (char, &str)> {
     let all = std::iter::from_fn(move || {
         let next = rest.chars().next()?;
         let escaped = rest.strip_prefix('%').and_then(|after| u8::from_str_radix(after.get(..2)?, 16).ok());
-        let (letter, length) = match escaped {
+        let (ch, length) = match escaped {
             Some(byte) if is_unescaped(byte) => (char::from(byte), 3),
             _ => (next, next.len_utf8()),
         };
         rest = &rest[length..];
-        Some((letter, rest))
+        Some((ch, rest))
     });
     let mut last = None;
-    all.filter(move |(letter, _)| last.replace(*letter) != Some('/') || *letter != '/')
+    all.filter(move |(ch, _)| last.replace(*ch) != Some('/') || *ch != '/')
 }
 
 /// Builds the matcher for a path from a manifest.
@@ -48,7 +48,7 @@ impl RouteMatch {
         let new = match (new, &self.path) {
             // The suffix keeps its escapes: many servers treat `a%2Fb` as one segment and `a/b` as two.
             (PathRewrite::Prefix(new), Matcher::Prefix(old)) => {
-                match normalized_chars(path).filter(|(letter, _)| *letter == '/').nth(old.matches('/').count()) {
+                match normalized_chars(path).filter(|(ch, _)| *ch == '/').nth(old.matches('/').count()) {
                     Some((_, rest)) => [new.trim_end_matches('/'), "/", rest].concat(),
                     None => new.trim_end_matches('/').to_owned(),
                 }
@@ -90,17 +90,17 @@ fn groups(pattern: &Pattern, path: &str) -> Vec<String> {
 
 /// Replaces `$1` to `$9` in `template` with the capture groups.
 fn expand_groups(template: &str, groups: &[String]) -> String {
-    let mut pieces = template.strip_suffix('?').unwrap_or(template).split('$');
+    let mut parts = template.strip_suffix('?').unwrap_or(template).split('$');
     let group = |n: usize| groups.get(n).map_or("", String::as_str);
-    let mut new = pieces.next().unwrap_or_default().to_owned();
-    for piece in pieces {
-        match piece.get(..1).and_then(|digit| digit.parse().ok()) {
+    let mut new = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        match part.get(..1).and_then(|digit| digit.parse().ok()) {
             // Escape the capture, or a path could inject query parameters.
             Some(n) if new.contains('?') => {
-                new.extend([&group(n).replace('&', "%26").replace('+', "%2B"), &piece[1..]]);
+                new.extend([&group(n).replace('&', "%26").replace('+', "%2B"), &part[1..]]);
             }
-            Some(n) => new.extend([group(n), &piece[1..]]),
-            None => new.extend(["$", piece]),
+            Some(n) => new.extend([group(n), &part[1..]]),
+            None => new.extend(["$", part]),
         }
     }
     new

@@ -46,33 +46,33 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
     if parents.is_empty() {
         return Vec::new();
     }
-    let above: Vec<_> =
-        parents.iter().filter(|(.., taken)| taken.is_ok()).map(|(_, n, _)| &gateways[*n].object).collect();
-    let taken = parents.iter().flat_map(|(_, n, taken)| taken.iter().flatten().map(move |index| (*n, *index)));
-    let copies = taken.map(|(n, index)| hosts(&gateways[n].listeners[index], route).len()).sum();
-    let (choices, resolved) = rules::compile(builder, route, &above, copies);
-    let closed = match &choices {
+    let parent_gateways: Vec<_> =
+        parents.iter().filter(|(.., attached_to)| attached_to.is_ok()).map(|(_, n, _)| &gateways[*n].object).collect();
+    let attached_to = parents.iter().flat_map(|(_, n, attached_to)| attached_to.iter().flatten().map(move |index| (*n, *index)));
+    let copies = attached_to.map(|(n, index)| hosts(&gateways[n].listeners[index], route).len()).sum();
+    let (route_matches, resolved) = rules::compile(builder, route, &parent_gateways, copies);
+    let closed = match &route_matches {
         Err(why) if copies > 0 => rules::close_guarded(builder, route, copies, why),
         _ => Vec::new(),
     };
     let (mut counted, mut statuses) = (BTreeSet::new(), Vec::new());
-    for (to, n, taken) in parents {
-        let supported = choices.as_ref().map(drop).map_err(|why| ("UnsupportedValue", why.clone()));
-        let mut accepted = Condition::of("Accepted", taken.clone().and(supported));
-        for index in taken.into_iter().flatten() {
+    for (to, n, attached_to) in parents {
+        let supported = route_matches.as_ref().map(drop).map_err(|why| ("UnsupportedValue", why.clone()));
+        let mut accepted = Condition::of("Accepted", attached_to.clone().and(supported));
+        for index in attached_to.into_iter().flatten() {
             let listener = &mut gateways[n].listeners[index];
-            listener.attached += u32::from(choices.is_ok() && counted.insert((n, index)));
+            listener.attached += u32::from(route_matches.is_ok() && counted.insert((n, index)));
             let (hosts, Some(listen)) = (hosts(listener, route), listener.open) else { continue };
-            let added = choices.as_ref().unwrap_or(&closed);
-            for (host, choice) in hosts.iter().flat_map(|host| added.iter().map(move |choice| (host, choice))) {
-                if let Some(rival) = builder.add_match(listen, listener.host(), host, choice.clone()) {
-                    builder.enforce_guards(route, choice.rule, rival);
+            let added = route_matches.as_ref().unwrap_or(&closed);
+            for (host, route_match) in hosts.iter().flat_map(|host| added.iter().map(move |route_match| (host, route_match))) {
+                if let Some(rival) = builder.add_match(listen, listener.host(), host, route_match.clone()) {
+                    builder.enforce_guards(route, route_match.rule, rival);
                     if accepted.is_true {
                         accepted.message = builder.conflict_message(rival, host);
                     }
                 }
             }
-            listener.hosts.extend(hosts.into_iter().filter(|_| choices.is_ok()));
+            listener.hosts.extend(hosts.into_iter().filter(|_| route_matches.is_ok()));
         }
         statuses.push((to.clone(), vec![accepted, Condition::of("ResolvedRefs", resolved.clone())]));
     }

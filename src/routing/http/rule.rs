@@ -53,9 +53,9 @@ pub struct WeightedBackend {
 }
 
 /// Picks a backend by weight, using the random number `random`.
-pub fn pick_weighted(shares: &[WeightedBackend], random: u64) -> Option<&WeightedBackend> {
-    let mut left = random.checked_rem(shares.iter().map(|share| u64::from(share.weight)).sum())?;
-    shares.iter().find(|share| left.checked_sub(share.weight.into()).map(|rest| left = rest).is_none())
+pub fn pick_weighted(backends: &[WeightedBackend], random: u64) -> Option<&WeightedBackend> {
+    let mut left = random.checked_rem(backends.iter().map(|backend| u64::from(backend.weight)).sum())?;
+    backends.iter().find(|backend| left.checked_sub(backend.weight.into()).map(|rest| left = rest).is_none())
 }
 
 /// A backend and the protocol used to reach it.

@@ -27,7 +27,7 @@ pub(super) fn compile(
     copies: usize,
 ) -> (Result<Vec<RouteMatch>, String>, Result<(), Rejection>) {
     let mut parser = RuleParser { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
-    let (mut choices, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies.max(1));
+    let (mut route_matches, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies.max(1));
     let read = items(&route.spec()["rules"]).try_for_each(|spec| {
         let rule = builder.web.rules.len();
         builder.web.rules.push(parser.rule(spec)?);
@@ -37,7 +37,7 @@ pub(super) fn compile(
             budget = budget
                 .checked_sub(choice.size())
                 .ok_or("the route has too many matches for its hostnames and listeners; split it")?;
-            choices.push(choice);
+            route_matches.push(choice);
         }
         Ok::<_, String>(())
     });
@@ -45,7 +45,7 @@ pub(super) fn compile(
     if let Some(why) = unguarded {
         builder.warn(route, "Unguarded", why);
     }
-    (read.map(|()| choices), resolved)
+    (read.map(|()| route_matches), resolved)
 }
 
 /// Returns matches that respond with 503 to everything that the guarded rules of a rejected route might have matched. A
@@ -65,21 +65,21 @@ pub(super) fn close_guarded(builder: &mut Builder, route: &Object, copies: usize
         let rank = if value.is_empty() { usize::MAX } else { value.len() };
         RouteMatch::of(rule, Matcher::Begins(literal_prefix(value), rank))
     };
-    let (mut choices, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies);
+    let (mut route_matches, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies);
     for wanted in matches {
         let choice = route_match(kind, rule, wanted).unwrap_or_else(|_| widest(wanted));
         let Some(left) = budget.checked_sub(choice.size()) else {
-            choices = vec![widest(&Value::Null)];
+            route_matches = vec![widest(&Value::Null)];
             break;
         };
         budget = left;
-        choices.push(choice);
+        route_matches.push(choice);
     }
-    if !choices.is_empty() {
+    if !route_matches.is_empty() {
         builder.rule(Rule { source: route.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
         builder.warn(route, "Unguarded", format!("requests that its guard might cover are answered with 503: {why}"));
     }
-    choices
+    route_matches
 }
 
 fn route_match(kind: &str, rule: usize, wanted: &Value) -> Result<RouteMatch, String> {
@@ -116,18 +116,18 @@ fn grpc_matcher(wanted: &Value) -> Result<Matcher, String> {
 
 /// Builds header or query matchers. If a name occurs twice, the first entry wins.
 fn matchers(list: &Value, normalize_name: fn(&str) -> String) -> Result<Vec<(String, Matcher)>, String> {
-    let mut tests: Vec<(String, Matcher)> = Vec::new();
+    let mut result: Vec<(String, Matcher)> = Vec::new();
     for item in items(list) {
         let (name, value) = (normalize_name(text(&item["name"])), text(&item["value"]));
-        if tests.iter().all(|(other, _)| *other != name) {
+        if result.iter().all(|(other, _)| *other != name) {
             let is_pattern = item["type"] == "RegularExpression";
-            tests.push((
+            result.push((
                 name,
                 if is_pattern { Matcher::Pattern(Pattern::whole(value)?, 0) } else { Matcher::Exact(value.into()) },
             ));
         }
     }
-    Ok(tests)
+    Ok(result)
 }
 
 struct RuleParser<'a, 'b> {
@@ -141,7 +141,7 @@ struct RuleParser<'a, 'b> {
 
 impl RuleParser<'_, '_> {
     fn rule(&mut self, spec: &Value) -> Result<Rule, String> {
-        let share = |to: &Value| {
+        let weighted = |to: &Value| {
             Ok(WeightedBackend {
                 weight: number(&to["weight"]).unwrap_or(1),
                 to: self.backend(to),
@@ -150,7 +150,7 @@ impl RuleParser<'_, '_> {
         };
         let retry = &spec["retry"];
         let mut rule = Rule {
-            backends: items(&spec["backendRefs"]).map(share).collect::<Result<_, String>>()?,
+            backends: items(&spec["backendRefs"]).map(weighted).collect::<Result<_, String>>()?,
             source: self.route.title(),
             filters: self.filters(spec)?,
             request_timeout: duration(text(&spec["timeouts"]["request"])),

@@ -98,7 +98,7 @@ fn listeners_are_isolated() {
 
 #[test]
 fn route_status_reports_errors() {
-    let door = || gateway("{name: http, port: 80, protocol: HTTP, hostname: a.example}");
+    let gateway_object = || gateway("{name: http, port: 80, protocol: HTTP, hostname: a.example}");
     let to = |backend: &str| route("r", &format!("rules: [{{backendRefs: [{{{backend}}}]}}]"));
     for (route, expected) in [
         (to("name: web, port: 80"), ""),
@@ -114,7 +114,7 @@ fn route_status_reports_errors() {
         (yaml_object("HTTPRoute", "r", "parentRefs: [{name: door, port: 81}]"), "NoMatchingParent"),
         (yaml_object("TCPRoute", "r", "parentRefs: [{name: door}]"), "NotAllowedByListeners"),
     ] {
-        assert_eq!(faults(&named(&cluster([door(), route]), "r")["status"]["parents"][0]), expected);
+        assert_eq!(faults(&named(&cluster([gateway_object(), route]), "r")["status"]["parents"][0]), expected);
     }
 }
 
@@ -171,9 +171,9 @@ fn listener_status_reports_errors() {
 #[test]
 fn gateway_with_pool_listens_only_on_own_address() {
     let view = cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9"})), gateway(HTTP)]);
-    let places: Vec<_> =
+    let listens: Vec<_> =
         Reader::track(&view, GatewayConfig::of).0.ports.iter().map(|(listen, _)| listen.to_string()).collect();
-    assert_eq!(places, ["192.0.2.9:80/TCP"]);
+    assert_eq!(listens, ["192.0.2.9:80/TCP"]);
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn object_size_is_limited() {
 
 #[test]
 fn gateway_status_reports_usable_addresses() {
-    for (requested, gateway_faults, listener_faults, shown) in [
+    for (requested, gateway_faults, listener_faults, expected_address) in [
         ("{type: IPAddress}", "", "", "192.0.2.9"),
         ("{value: 192.0.2.10}", "", "", "192.0.2.10"),
         ("{value: 192.0.2.2}", "", "", "192.0.2.2"),
@@ -238,19 +238,19 @@ fn gateway_status_reports_usable_addresses() {
         ("{value: 203.0.113.1}, {value: 192.0.2.10}", "AddressNotUsable", "Pending", ""),
         ("{value: 192.0.2.10}, {type: Hostname, value: a.test}", "UnsupportedAddress Invalid", "Invalid", ""),
     ] {
-        let mut door = yaml_object(
+        let mut gateway_object = yaml_object(
             "Gateway",
             "door",
             &format!("gatewayClassName: skein, addresses: [{requested}], listeners: [{HTTP}]"),
         );
-        door["metadata"]["generation"] = 7.into();
+        gateway_object["metadata"]["generation"] = 7.into();
         let status =
-            &named(&cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9-192.0.2.10"})), door]), "door")["status"];
+            &named(&cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9-192.0.2.10"})), gateway_object]), "door")["status"];
         let addresses: String = items(&status["addresses"]).map(|address| text(&address["value"])).collect();
         let listener = &status["listeners"][0];
         assert_eq!(
             [faults(status), faults(listener), addresses],
-            [gateway_faults, listener_faults, shown],
+            [gateway_faults, listener_faults, expected_address],
             "{requested}"
         );
         assert!(
@@ -339,6 +339,6 @@ fn a_prefix_is_replaced_by_whole_segments() {
 #[test]
 fn backends_are_picked_by_weight() {
     let shares = [0, 3, 0, 1].map(|weight| WeightedBackend { weight, to: Err(500), filters: Vec::new() });
-    assert_eq!([0, 1, 2, 3, 4].map(|lot| pick_weighted(&shares, lot).unwrap().weight), [3, 3, 3, 1, 3]);
+    assert_eq!([0, 1, 2, 3, 4].map(|random| pick_weighted(&shares, random).unwrap().weight), [3, 3, 3, 1, 3]);
     assert_eq!(pick_weighted(&shares[..1], 0), None);
 }

@@ -77,17 +77,17 @@ impl GatewayConfig {
     }
 
     /// Iterates over the Services that a port's rules lead to, possibly with duplicates.
-    pub fn services<'a>(&'a self, entrance: &'a GatewayPort) -> impl Iterator<Item = Listen> {
-        let choices = entrance.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::all_matches);
-        choices.flat_map(|choice| &self.rules[choice.rule].backends).filter_map(|share| {
-            if let BackendAddress::Service(listen) = share.to.as_ref().ok()?.destination { Some(listen) } else { None }
+    pub fn services<'a>(&'a self, gateway_port: &'a GatewayPort) -> impl Iterator<Item = Listen> {
+        let route_matches = gateway_port.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::all_matches);
+        route_matches.flat_map(|route_match| &self.rules[route_match.rule].backends).filter_map(|backend| {
+            if let BackendAddress::Service(listen) = backend.to.as_ref().ok()?.destination { Some(listen) } else { None }
         })
     }
 
     /// Finds the rule for a stream to `listen`. `name` is the SNI name, or empty if there is none.
     pub fn stream(&self, listen: Listen, name: &str) -> Option<&Rule> {
         let site = self.port(listen)?.sites(name).next().filter(|site| site.mode != Mode::Http)?;
-        site.hosts.find(name).find_map(|(_, paths)| paths.root()).map(|choice| &self.rules[choice.rule])
+        site.hosts.find(name).find_map(|(_, paths)| paths.root()).map(|route_match| &self.rules[route_match.rule])
     }
 }
 

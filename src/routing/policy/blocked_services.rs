@@ -54,6 +54,6 @@ fn blocked_pods(policy: &Policy, Backends { endpoints, .. }: &Backends) -> Arc<[
         policy.remote.pods.get(to.ip()).is_none_or(|rules| rules.iter().any(fits))
             && policy.allows(Protocol::Tcp, pod, to)
     };
-    let is_out = |pod: &Ipv4Addr| !endpoints.is_empty() && endpoints.iter().all(|to| !reaches(*pod, to.address));
-    policy.pods.keys().copied().filter(is_out).collect()
+    let is_blocked = |pod: &Ipv4Addr| !endpoints.is_empty() && endpoints.iter().all(|to| !reaches(*pod, to.address));
+    policy.pods.keys().copied().filter(is_blocked).collect()
 }

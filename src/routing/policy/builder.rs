@@ -30,27 +30,27 @@ impl Policy {
         if policies.is_empty() {
             return Self::default();
         }
-        let here = reader.pods_on(node);
-        let here: Vec<_> =
-            here.iter().filter_map(|pod| Peer::of(pod)).filter(|pod| own.contains(&pod.address)).collect();
-        let mut pods: BTreeMap<_, _> = here.iter().map(|pod| (pod.address, PodRules::default())).collect();
+        let local_pods = reader.pods_on(node);
+        let local_pods: Vec<_> =
+            local_pods.iter().filter_map(|pod| Peer::of(pod)).filter(|pod| own.contains(&pod.address)).collect();
+        let mut pods: BTreeMap<_, _> = local_pods.iter().map(|pod| (pod.address, PodRules::default())).collect();
         let mut builder = Builder::new(reader, dns);
         for policy in &policies {
             let selector = selector(&policy.spec()["podSelector"]);
             let is_selected = |pod: &Entry| pod.key.namespace == policy.namespace() && selector.matches(&pod.labels);
-            let selected: Vec<_> = here.iter().filter(|pod| pod.entry.is_some_and(is_selected)).collect();
+            let selected: Vec<_> = local_pods.iter().filter(|pod| pod.entry.is_some_and(is_selected)).collect();
             for direction in items(&policy.spec()["policyTypes"]).filter(|_| !selected.is_empty()) {
                 let out = direction == "Egress";
-                for (pod, gaps) in selected.iter().zip(builder.allow_rules(policy, out, &selected)) {
+                for (pod, allow_rules) in selected.iter().zip(builder.allow_rules(policy, out, &selected)) {
                     let pod_rules = pods.entry(pod.address).or_default();
                     if out { &mut pod_rules.egress } else { &mut pod_rules.ingress }
                         .get_or_insert_default()
-                        .extend(gaps);
+                        .extend(allow_rules);
                 }
             }
         }
         let peers = std::mem::take(&mut builder.peers);
-        let remote = if here.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
+        let remote = if local_pods.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
         Self { guarded: Some(own), pods, peers, remote }
     }
 }
@@ -126,8 +126,8 @@ impl<'a> Builder<'a> {
             let selected: Vec<_> =
                 all.iter().filter(|pod| pod.entry.is_some() && !own.contains(&pod.address)).collect();
             if !selected.is_empty() {
-                for (pod, gaps) in selected.iter().zip(self.allow_rules(policy, false, &selected)) {
-                    pods.entry(pod.address).or_default().extend(gaps);
+                for (pod, allow_rules) in selected.iter().zip(self.allow_rules(policy, false, &selected)) {
+                    pods.entry(pod.address).or_default().extend(allow_rules);
                 }
             }
         }
@@ -146,26 +146,26 @@ impl<'a> Builder<'a> {
             for port in items(&rule["ports"]) {
                 let protocol = port["protocol"].as_str().unwrap_or("TCP");
                 let code = Protocol::of(Some(protocol)).map_or(SCTP, Protocol::number);
-                let gap = |peers, first, last| AllowRule { peers, ports: Some((code, first, last)) };
+                let allow_rule = |peers, first, last| AllowRule { peers, ports: Some((code, first, last)) };
                 match (number::<u16>(&port["port"]), port["port"].as_str()) {
                     (Some(first), _) => {
-                        all.push(gap(peers, first, number(&port["endPort"]).unwrap_or(first).max(first)));
+                        all.push(allow_rule(peers, first, number(&port["endPort"]).unwrap_or(first).max(first)));
                     }
                     (_, Some(name)) if out => {
                         for (port, spans) in self.with_port(peers, name, protocol) {
-                            all.push(gap(self.intern(spans), port, port));
+                            all.push(allow_rule(self.intern(spans), port, port));
                         }
                     }
                     (_, Some(name)) => {
-                        for (pod, gaps) in selected.iter().zip(&mut each) {
-                            gaps.extend(pod.port(name, protocol).map(|port| gap(peers, port, port)));
+                        for (pod, allow_rules) in selected.iter().zip(&mut each) {
+                            allow_rules.extend(pod.port(name, protocol).map(|port| allow_rule(peers, port, port)));
                         }
                     }
-                    _ => all.extend(port["port"].is_null().then(|| gap(peers, 0, u16::MAX))),
+                    _ => all.extend(port["port"].is_null().then(|| allow_rule(peers, 0, u16::MAX))),
                 }
             }
         }
-        each.iter_mut().for_each(|gaps| gaps.extend(&all));
+        each.iter_mut().for_each(|allow_rules| allow_rules.extend(&all));
         each
     }
 

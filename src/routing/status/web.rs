@@ -179,9 +179,9 @@ fn write_parent_statuses(
 ) {
     let (before, others): (Vec<_>, Vec<_>) =
         items(&object.value["status"][list]).partition(|item| item["controllerName"] == CONTROLLER);
-    let item = |(relative, conditions): &(Value, Vec<Condition>)| {
-        let old = before.iter().find(|old| old[field] == *relative).map_or(&Value::Null, |old| &old["conditions"]);
-        json!({field: relative, "controllerName": CONTROLLER, "conditions": plan.conditions(object, old, conditions)})
+    let item = |(reference, conditions): &(Value, Vec<Condition>)| {
+        let old = before.iter().find(|old| old[field] == *reference).map_or(&Value::Null, |old| &old["conditions"]);
+        json!({field: reference, "controllerName": CONTROLLER, "conditions": plan.conditions(object, old, conditions)})
     };
     let after: Vec<_> = ours.iter().map(item).collect();
     if after.len() != before.len() || after.iter().any(|item| !before.contains(&item)) {

@@ -74,14 +74,14 @@ impl Volume<'_> {
     fn is_up_to_date(&self, files: &Files<'_>) -> bool {
         let mut dirs = BTreeMap::from([(PathBuf::from(DATA), BTreeSet::new())]);
         for part in files.keys().flat_map(|path| path.ancestors()) {
-            if let (Some(above), Some(name)) = (part.parent(), part.file_name()) {
-                dirs.entry(Path::new(DATA).join(above)).or_default().insert(name.to_owned());
+            if let (Some(parent_dir), Some(name)) = (part.parent(), part.file_name()) {
+                dirs.entry(Path::new(DATA).join(parent_dir)).or_default().insert(name.to_owned());
             }
         }
         let has = |dir: &Path, names: &BTreeSet<_>| -> io::Result<bool> {
             // Reading one extra entry is enough to detect a difference.
-            let there = self.dir.read_dir(dir)?.take(names.len() + 1);
-            Ok(there.map(|entry| Ok(entry?.file_name())).collect::<io::Result<BTreeSet<_>>>()? == *names)
+            let entries = self.dir.read_dir(dir)?.take(names.len() + 1);
+            Ok(entries.map(|entry| Ok(entry?.file_name())).collect::<io::Result<BTreeSet<_>>>()? == *names)
         };
         dirs.iter().all(|(dir, names)| has(dir, names).unwrap_or(false))
             && files.iter().all(|(path, file)| self.is_same(path, file).unwrap_or(false))
@@ -89,12 +89,12 @@ impl Volume<'_> {
 
     fn is_same(&self, path: &Path, file: &FileSpec) -> io::Result<bool> {
         let found = safe_fs::open_path(&self.dir, &Path::new(DATA).join(path))?;
-        let about = found.metadata()?;
+        let metadata = found.metadata()?;
         let size = file.bytes.len() as u64;
-        if !about.is_file()
-            || about.len() != size
-            || about.mode() & 0o7777 != file.mode & 0o7777
-            || self.group.is_some_and(|group| group != about.gid())
+        if !metadata.is_file()
+            || metadata.len() != size
+            || metadata.mode() & 0o7777 != file.mode & 0o7777
+            || self.group.is_some_and(|group| group != metadata.gid())
         {
             return Ok(false);
         }
@@ -149,14 +149,14 @@ impl Volume<'_> {
 
     /// Deletes the links of removed files, and all reserved entries that `..data` does not point to.
     fn sweep(&self, files: &Files<'_>) -> io::Result<()> {
-        let leads = |name: &OsStr| self.dir.read_link_contents(name).unwrap_or_default();
-        let (wanted, current) = (top_level_names(files), leads(OsStr::new(DATA)));
+        let link_target = |name: &OsStr| self.dir.read_link_contents(name).unwrap_or_default();
+        let (wanted, current) = (top_level_names(files), link_target(OsStr::new(DATA)));
         for entry in self.dir.entries()? {
             let name = entry?.file_name();
             let old = if is_reserved(&name) {
                 name != DATA && current != *name
             } else {
-                !wanted.contains(name.as_os_str()) && leads(&name) == Path::new(DATA).join(&name)
+                !wanted.contains(name.as_os_str()) && link_target(&name) == Path::new(DATA).join(&name)
             };
             if old {
                 // The trash directory is outside the volume, hidden from containers. Volume names have no dot, so it
@@ -190,8 +190,8 @@ mod tests {
     impl TestVolume {
         fn write(&self, files: &[FileSpec]) {
             write(&self.1, files, None).unwrap();
-            let beside = fs::read_dir(self.0.path()).unwrap().flatten().map(|e| e.file_name());
-            assert!(!beside.into_iter().any(|name| name == "volume.old"), "nothing is left beside the volume");
+            let siblings = fs::read_dir(self.0.path()).unwrap().flatten().map(|e| e.file_name());
+            assert!(!siblings.into_iter().any(|name| name == "volume.old"), "nothing is left beside the volume");
         }
 
         fn read(&self, path: &str) -> Option<String> {

@@ -16,9 +16,9 @@ pub struct FreezerFile(pub PathBuf);
 impl FreezerFile {
     /// Finds the file from /proc/PID/cgroup of the container's main process, which may have moved to a child cgroup.
     pub fn of(table: &str, container: &str) -> Option<Self> {
-        let place = |controller| super::counters::cgroup_path(table, controller, container);
-        let first = place("freezer").map(|path| Path::new(ROOT).join("freezer").join(path).join(V1_STATE_FILE));
-        first.or_else(|| Some(Path::new(ROOT).join(place("")?).join("cgroup.freeze"))).map(Self)
+        let path_of = |controller| super::counters::cgroup_path(table, controller, container);
+        let v1 = path_of("freezer").map(|path| Path::new(ROOT).join("freezer").join(path).join(V1_STATE_FILE));
+        v1.or_else(|| Some(Path::new(ROOT).join(path_of("")?).join("cgroup.freeze"))).map(Self)
     }
 
     pub fn set(&self, frozen: bool) -> io::Result<()> {
@@ -26,8 +26,8 @@ impl FreezerFile {
     }
 
     fn state_value(&self, frozen: bool) -> &'static str {
-        let words = if self.0.ends_with(V1_STATE_FILE) { ["THAWED", "FROZEN"] } else { ["0", "1"] };
-        words[usize::from(frozen)]
+        let values = if self.0.ends_with(V1_STATE_FILE) { ["THAWED", "FROZEN"] } else { ["0", "1"] };
+        values[usize::from(frozen)]
     }
 
     /// Returns whether all processes are frozen. A process blocked on disk I/O freezes only after the I/O completes.
@@ -68,10 +68,10 @@ mod tests {
 
     use super::*;
 
-    fn eventually(holds: impl Fn() -> bool) -> bool {
+    fn eventually(condition: impl Fn() -> bool) -> bool {
         (0..2_000).any(|_| {
             sleep(Duration::from_millis(5));
-            holds()
+            condition()
         })
     }
 
@@ -95,15 +95,15 @@ mod tests {
             let (mut guard, freezer) = (ThawGuard::start(&files).unwrap(), &files[0]);
             let freezes = eventually(|| size() > 0)
                 && eventually(|| freezer.set(true).and_then(|()| freezer.is_frozen()).unwrap_or(false));
-            let then = size();
+            let frozen_size = size();
             sleep(Duration::from_millis(50));
-            let stands = size() == then;
+            let stays_frozen = size() == frozen_size;
             drop(guard.0.stdin.take());
-            let goes_on = eventually(|| size() > then) && !freezer.is_frozen().unwrap();
+            let resumes = eventually(|| size() > frozen_size) && !freezer.is_frozen().unwrap();
             freezer.set(false).and_then(|()| writer.kill()).unwrap();
             writer.wait().unwrap();
             eventually(|| fs::remove_dir(group.join("below")).and_then(|()| fs::remove_dir(&group)).is_ok());
-            assert_eq!([moved, freezes, stands, goes_on], [true; 4], "{}", root.display());
+            assert_eq!([moved, freezes, stays_frozen, resumes], [true; 4], "{}", root.display());
         }
     }
 

@@ -221,8 +221,8 @@ impl Client {
         options: LogsOptions,
     ) -> BoxStream<'static, Result<bollard::container::LogOutput, Error>> {
         let socket = self.socket.clone();
-        let pieces = self.docker.logs(id, Some(options));
-        pieces.map(move |piece| piece.map_err(|e| Error::classify(&socket, e))).boxed()
+        let chunks = self.docker.logs(id, Some(options));
+        chunks.map(move |chunk| chunk.map_err(|e| Error::classify(&socket, e))).boxed()
     }
 
     /// Runs a command in a container. Returns its exit code and at most `max_bytes` of its output.
@@ -238,10 +238,10 @@ impl Client {
         let started = self.call("run a command", WRITE_TIMEOUT, self.docker.start_exec(&exec.id, None)).await?;
         let mut written = Vec::new();
         if let StartExecResults::Attached { mut output, .. } = started {
-            while let Some(piece) = output.next().await {
-                let piece = piece.map_err(|e| Error::classify(&self.socket, e))?.into_bytes();
+            while let Some(chunk) = output.next().await {
+                let chunk = chunk.map_err(|e| Error::classify(&self.socket, e))?.into_bytes();
                 let remaining = max_bytes.saturating_sub(written.len());
-                written.extend_from_slice(&piece[..piece.len().min(remaining)]);
+                written.extend_from_slice(&chunk[..chunk.len().min(remaining)]);
             }
         }
         let ended = self.call("return a command's exit code", READ_TIMEOUT, self.docker.inspect_exec(&exec.id)).await?;

@@ -54,9 +54,9 @@ impl Engine {
 
     /// Stops deferring the exit event of the starting container. Returns whether it has already exited.
     fn finish_start(&self, pod: &PodRef) -> bool {
-        self.with_pod(pod.uid, |known| {
-            known.starting = None;
-            std::mem::take(&mut known.died_early)
+        self.with_pod(pod.uid, |pod_state| {
+            pod_state.starting = None;
+            std::mem::take(&mut pod_state.died_early)
         })
     }
 
@@ -66,7 +66,7 @@ impl Engine {
         spec: ContainerSpec,
     ) -> Result<(String, ContainerInspectResponse), StartFailure> {
         let client = self.client()?;
-        let sandbox = self.with_pod(pod.uid, |known| known.sandbox.clone());
+        let sandbox = self.with_pod(pod.uid, |pod_state| pod_state.sandbox.clone());
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
         let mounts = self.mounts(pod, &spec).await?;
         let (mounts, binds) = self.relabel(pod, &spec, mounts);
@@ -127,8 +127,8 @@ impl Engine {
     /// Unmounts the temporary bind mounts made for a container, which now has its own mount namespace. Host paths must
     /// not stay mounted under the data directory, where deleting that directory would delete them too.
     async fn unmount_sub_paths(&self, pod: &PodRef, container: &str) {
-        let parts = self.dir(pod.uid).sub_paths(container);
-        let done = blocking(move || if parts.exists() { mounts::unmount_below(&parts) } else { Ok(()) }).await;
+        let mount_dir = self.dir(pod.uid).sub_paths(container);
+        let done = blocking(move || if mount_dir.exists() { mounts::unmount_below(&mount_dir) } else { Ok(()) }).await;
         if let Err(error) = done {
             tracing::warn!(pod = %pod.name, namespace = %pod.namespace, container, %error, "failed to unmount temporary mounts; they remain until the pod is removed");
         }
@@ -140,13 +140,13 @@ impl Engine {
             let mut binds = Vec::new();
             for (index, mount) in spec.mounts.iter().enumerate() {
                 let mut source = dir.volume(&mount.volume)?;
-                let both_ways = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, both)| *both);
+                let bidirectional = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, is_bidirectional)| *is_bidirectional);
                 if !spec.may_mount_data_dir && dir.is_host_path(&mount.volume) {
                     let target = dir.sub_paths(&spec.name).join(format!("{index}.host"));
                     host_paths::pin(&source, &target, &data_dir)?;
                     // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full
                     // control of the host anyway.
-                    if both_ways != Some(true) {
+                    if bidirectional != Some(true) {
                         source = target;
                     }
                 }
@@ -155,9 +155,9 @@ impl Engine {
                     mounts::mount_sub_path(&source, &mount.sub_path, &target)?;
                     source = target;
                 }
-                let propagation = both_ways.map(|both| host_paths::propagation(&source, both)).transpose()?;
+                let propagation = bidirectional.map(|is_bidirectional| host_paths::propagation(&source, is_bidirectional)).transpose()?;
                 let bind_options =
-                    propagation.map(|is| MountBindOptions { propagation: Some(is), ..Default::default() });
+                    propagation.map(|mode| MountBindOptions { propagation: Some(mode), ..Default::default() });
                 binds.push(Mount { bind_options, ..body::bind(&source, &mount.path, mount.read_only) });
             }
             let is_free = |path: &str| !path.is_empty() && !spec.mounts.iter().any(|m| m.path == path);
@@ -187,13 +187,13 @@ impl Engine {
             raise_oom_score(&mut body);
         }
         let id = client.create(name, body).await?;
-        self.with_pod(pod.uid, |known| known.tracked.insert(id.clone()));
+        self.with_pod(pod.uid, |pod_state| pod_state.tracked.insert(id.clone()));
         Ok(id)
     }
 
     /// Removes a container and untracks it, so that its disappearance does not trigger a listing.
     pub(super) async fn remove(&self, client: &Client, pod: &PodRef, id: &str) -> Result<(), Error> {
-        self.with_pod(pod.uid, |known| known.tracked.remove(id));
+        self.with_pod(pod.uid, |pod_state| pod_state.tracked.remove(id));
         client.remove(id).await
     }
 
@@ -210,9 +210,9 @@ impl Engine {
         created_id: String,
         mut body: ContainerCreateBody,
     ) -> Result<String, Error> {
-        let known = self.oom_score_floor.load(Ordering::Relaxed);
+        let floor_known = self.oom_score_floor.load(Ordering::Relaxed);
         let first = match self.start_or_remove(client, pod, created_id).await {
-            Err(error @ Error::Refused { .. }) if !known && raise_oom_score(&mut body) => error,
+            Err(error @ Error::Refused { .. }) if !floor_known && raise_oom_score(&mut body) => error,
             other => return other,
         };
         let again = self.create(client, pod, name, body).await?;
@@ -223,9 +223,9 @@ impl Engine {
     }
 
     async fn start_or_remove(&self, client: &Client, pod: &PodRef, id: String) -> Result<String, Error> {
-        self.with_pod(pod.uid, |known| {
-            known.starting = Some(id.clone());
-            known.died_early = false;
+        self.with_pod(pod.uid, |pod_state| {
+            pod_state.starting = Some(id.clone());
+            pod_state.died_early = false;
         });
         match client.start(&id).await {
             Ok(()) => Ok(id),
@@ -303,7 +303,7 @@ impl Engine {
         }
         let name = label_of(found, labels::CONTAINER_NAME)?.to_owned();
         let exit = self.exit(pod, found).await;
-        self.with_pod(pod.uid, |known| known.ended.insert(id.to_owned()));
+        self.with_pod(pod.uid, |pod_state| pod_state.ended.insert(id.to_owned()));
         Some(PodEvent::ContainerExited { name, id: id.to_owned(), exit })
     }
 

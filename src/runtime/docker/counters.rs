@@ -26,16 +26,16 @@ pub fn of(container: &str, pid: i64) -> Option<Counters> {
 fn read(root: &Path, table: &str, container: &str) -> Option<Counters> {
     let dir = |controller: &str| Some(root.join(controller).join(cgroup_path(table, controller, container)?));
     let cpu = match dir("cpuacct") {
-        Some(first) => number(&first.join("cpuacct.usage"))?,
+        Some(v1) => number(&v1.join("cpuacct.usage"))?,
         None => field(&dir("")?.join("cpu.stat"), "usage_usec")?.saturating_mul(1_000),
     };
-    let (dir, used, idle) = match dir("memory") {
-        Some(first) => (first, "memory.usage_in_bytes", "total_inactive_file"),
+    let (dir, used, inactive) = match dir("memory") {
+        Some(v1) => (v1, "memory.usage_in_bytes", "total_inactive_file"),
         None => (dir("")?, "memory.current", "inactive_file"),
     };
     // Inactive page cache is reclaimable, so Kubernetes excludes it from the working set.
-    let idle = field(&dir.join("memory.stat"), idle).unwrap_or_default();
-    Some(Counters { cpu, memory: number(&dir.join(used))?.saturating_sub(idle) })
+    let inactive = field(&dir.join("memory.stat"), inactive).unwrap_or_default();
+    Some(Counters { cpu, memory: number(&dir.join(used))?.saturating_sub(inactive) })
 }
 
 /// Returns a container's own cgroup in the hierarchy of `controller`, or in the v2 hierarchy for `""`. The main process

@@ -37,9 +37,9 @@ impl Writers for Docker {
     }
 
     fn freeze(&self, dir: PathBuf) -> BoxFuture<'_, Result<Frozen, String>> {
-        let ((frozen_in, frozen), (release, released)) = (oneshot::channel(), oneshot::channel());
+        let ((frozen_tx, frozen), (release, released)) = (oneshot::channel(), oneshot::channel());
         // Not cancelled at shutdown, which would leave the pod frozen.
-        let held = self.engine.tasks.spawn(hold_frozen(Arc::clone(&self.engine), dir, frozen_in, released));
+        let held = self.engine.tasks.spawn(hold_frozen(Arc::clone(&self.engine), dir, frozen_tx, released));
         let thaw: Frozen = Box::pin(async move {
             drop(release);
             held.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
@@ -54,7 +54,7 @@ async fn hold_frozen(
     frozen: oneshot::Sender<()>,
     released: oneshot::Receiver<()>,
 ) -> Result<Duration, Error> {
-    let _gate = engine.freeze_lock.write().await;
+    let _lock = engine.freeze_lock.write().await;
     let freezers = engine.freezer_files(dir).await?;
     let (list, lines) =
         (engine.frozen_list(), String::from_iter(freezers.iter().map(|one| format!("{}\n", one.0.display()))));
@@ -63,11 +63,11 @@ async fn hold_frozen(
         |error| tracing::warn!(%error, "failed to start the thaw guard; an agent crash now leaves the pod frozen"),
     );
     engine.freezes.fetch_add(1, Ordering::Relaxed);
-    let began = Instant::now();
+    let started = Instant::now();
     let held = timeout(MAX_FREEZE, engine.shutdown.run_until_cancelled(keep_frozen(&freezers, frozen, released))).await;
     thaw(&freezers, &list);
     match held {
-        Ok(Some(done)) => done.map(|()| if freezers.is_empty() { Duration::ZERO } else { began.elapsed() }),
+        Ok(Some(done)) => done.map(|()| if freezers.is_empty() { Duration::ZERO } else { started.elapsed() }),
         Ok(None) => Err(Error::Files("the agent is shutting down".into())),
         Err(_) => Err(Error::Files(format!(
             "failed to read the files being written within the freeze limit of {MAX_FREEZE:?}: the disk is too slow \
@@ -120,15 +120,15 @@ impl Engine {
 
     /// Lists the running containers and sandboxes of the pods that link to a directory.
     async fn running_on(&self, dir: PathBuf) -> Result<Vec<ContainerSummary>, Error> {
-        let inside = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
-        let pods = inside(self.config.dir.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
-        let has = |pod: &Uid| {
-            inside(self.dir(*pod).persistent()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == dir))
+        let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten();
+        let pods = entries(self.config.dir.join("pods")).filter_map(|pod| pod.file_name().to_str()?.parse().ok());
+        let links_to_dir = |pod: &Uid| {
+            entries(self.dir(*pod).persistent()).any(|link| fs::read_link(link.path()).is_ok_and(|to| to == dir))
         };
         let mut running = Vec::new();
         // Killed pods need no Docker call, so their volumes can move while it is down.
         let is_killed = |pod: &Uid| lock(&self.pods).get(pod).is_some_and(|known| known.is_killed);
-        for pod in pods.filter(has).filter(|pod| !is_killed(pod)).collect::<Vec<_>>() {
+        for pod in pods.filter(links_to_dir).filter(|pod| !is_killed(pod)).collect::<Vec<_>>() {
             let labels = [body::node_label(&self.config.node), format!("{}={pod}", labels::POD_UID)];
             running.extend(self.client()?.list(&labels).await?.into_iter().filter(is_listed_running));
         }
@@ -137,17 +137,17 @@ impl Engine {
 
     /// Thaws the containers that a crashed agent left frozen.
     pub(super) async fn thaw_leftovers(&self) {
-        let (_gate, list) = (self.freeze_lock.read().await, self.frozen_list());
+        let (_lock, list) = (self.freeze_lock.read().await, self.frozen_list());
         let lines = fs::read_to_string(&list).unwrap_or_default();
         thaw(&Vec::from_iter(lines.lines().map(|path| FreezerFile(path.into()))), &list);
     }
 
     /// Waits until nothing is frozen and briefly blocks new freezes. Docker cannot start an exec in a frozen container.
     pub(super) async fn wait_for_thaw(self: &Arc<Self>) {
-        let gate = Arc::clone(&self.freeze_lock).read_owned().await;
+        let lock_guard = Arc::clone(&self.freeze_lock).read_owned().await;
         worker::spawn(self, async move {
             sleep(EXEC_START_DELAY).await;
-            drop(gate);
+            drop(lock_guard);
         });
     }
 }

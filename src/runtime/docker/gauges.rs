@@ -27,9 +27,9 @@ pub async fn run(engine: &Engine) {
         if changed || poll.is_multiple_of(POLLS_PER_IMAGE_LIST) {
             images = list_images(engine).await.unwrap_or(images);
         }
-        let (own, daemons, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());
+        let (agent_dir, docker_root, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());
         let read = move || {
-            Ok(Gauges { memory: usage::available_memory(), volumes: fs_stats(&own), containers: fs_stats(&daemons), images })
+            Ok(Gauges { memory: usage::available_memory(), volumes: fs_stats(&agent_dir), containers: fs_stats(&docker_root), images })
         };
         if let Ok(gauges) = blocking(read).await {
             engine.reporter.send(Observation::Gauged(gauges)).await;

@@ -46,7 +46,7 @@ pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Er
     let broken = |why: String| Error::Unreachable { socket: socket.to_owned(), reason: why };
     let stream = UnixStream::connect(socket).await.map_err(|e| broken(reason(&e)))?;
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(|e| broken(e.to_string()))?;
-    let driving = tokio::spawn(connection.with_upgrades());
+    let connection_task = tokio::spawn(connection.with_upgrades());
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)
@@ -56,11 +56,11 @@ pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Er
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(body)))
         .map_err(|e| Error::InvalidResponse(e.to_string()))?;
-    let answer = sender.send_request(request).await.map_err(|e| broken(e.to_string()))?;
-    if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
-        let status = answer.status().as_u16();
-        let body = answer.into_body().collect().await.map_err(|e| broken(e.to_string()))?.to_bytes();
-        driving.abort();
+    let response = sender.send_request(request).await.map_err(|e| broken(e.to_string()))?;
+    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.map_err(|e| broken(e.to_string()))?.to_bytes();
+        connection_task.abort();
         let message = serde_json::from_slice::<serde_json::Value>(&body).ok();
         let message = message.and_then(|m| m["message"].as_str().map(str::to_owned));
         return Err(Error::Refused {
@@ -68,7 +68,7 @@ pub async fn open(socket: &str, path: &str, body: String) -> Result<Hijacked, Er
             message: message.unwrap_or_else(|| String::from_utf8_lossy(&body).into_owned()),
         });
     }
-    let upgraded = hyper::upgrade::on(answer).await.map_err(|e| broken(e.to_string()))?;
+    let upgraded = hyper::upgrade::on(response).await.map_err(|e| broken(e.to_string()))?;
     let parts = upgraded
         .downcast::<TokioIo<UnixStream>>()
         .map_err(|_| broken("the upgraded connection is not a Unix stream".into()))?;
@@ -103,9 +103,9 @@ impl Decoder for OutputDecoder {
             if bytes.is_empty() {
                 return Ok(None);
             }
-            let piece = bytes.split_to(bytes.len().min(self.remaining.1).min(MAX_CHUNK_BYTES)).freeze();
-            self.remaining.1 -= piece.len();
-            return Ok(Some(if self.remaining.0 == 2 { Frame::Error(piece) } else { Frame::Output(piece) }));
+            let chunk = bytes.split_to(bytes.len().min(self.remaining.1).min(MAX_CHUNK_BYTES)).freeze();
+            self.remaining.1 -= chunk.len();
+            return Ok(Some(if self.remaining.0 == 2 { Frame::Error(chunk) } else { Frame::Output(chunk) }));
         }
     }
 
@@ -126,10 +126,10 @@ mod tests {
 
     use super::*;
 
-    fn read(tty: bool, pieces: &[&[u8]]) -> Vec<Frame> {
+    fn read(tty: bool, chunks: &[&[u8]]) -> Vec<Frame> {
         let (mut output, mut bytes, mut frames) = (OutputDecoder { tty, remaining: (0, 0) }, BytesMut::new(), Vec::new());
-        for piece in pieces {
-            bytes.extend_from_slice(piece);
+        for chunk in chunks {
+            bytes.extend_from_slice(chunk);
             while let Some(frame) = output.decode(&mut bytes).unwrap() {
                 frames.push(frame);
             }
@@ -181,8 +181,8 @@ mod tests {
             let (mut out, mut err) = (Vec::new(), Vec::new());
             for frame in read(false, &[&whole[..at], &whole[at..]]) {
                 match frame {
-                    Frame::Output(piece) => out.extend_from_slice(&piece),
-                    Frame::Error(piece) => err.extend_from_slice(&piece),
+                    Frame::Output(chunk) => out.extend_from_slice(&chunk),
+                    Frame::Error(chunk) => err.extend_from_slice(&chunk),
                     other => panic!("{other:?}"),
                 }
             }

@@ -60,18 +60,18 @@ pub fn pin(path: &Path, target: &Path, data_dir: &Path) -> Result<(), Error> {
 /// Returns the Docker propagation mode for a path: host to container, or bidirectional. Docker rejects both on a
 /// private host mount, as is usual without systemd. In that case a host-to-container mount falls back to no
 /// propagation, and for a bidirectional one the path is made shared.
-pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
+pub fn propagation(path: &Path, bidirectional: bool) -> Result<Propagation, Error> {
     let id = locate(&open(path)?)?.mount;
     let found = mount_table()?.into_iter().find(|mount| mount.id == id);
-    if !both_ways {
+    if !bidirectional {
         let follows = found.is_some_and(|mount| mount.is_shared || mount.is_slave);
         return Ok(if follows { Propagation::RSLAVE } else { Propagation::RPRIVATE });
     }
     if !found.as_ref().is_some_and(|mount| mount.is_shared) {
         let at = |source: Option<&Path>, flag| mount(source, path, None::<&str>, flag | MsFlags::MS_REC, None::<&str>);
-        let data_dir =
+        let bound =
             if found.is_some_and(|mount| mount.point == path) { Ok(()) } else { at(Some(path), MsFlags::MS_BIND) };
-        data_dir.and_then(|()| at(None, MsFlags::MS_SHARED)).map_err(|errno| failed("share", path)(errno.into()))?;
+        bound.and_then(|()| at(None, MsFlags::MS_SHARED)).map_err(|errno| failed("share", path)(errno.into()))?;
     }
     Ok(Propagation::RSHARED)
 }
@@ -79,9 +79,9 @@ pub fn propagation(path: &Path, both_ways: bool) -> Result<Propagation, Error> {
 /// Fails if `path` is missing and would be created inside `data_dir`, where the agent would mistake it for its own
 /// file.
 pub fn check_creatable(path: &Path, data_dir: &Path) -> Result<(), Error> {
-    let there = path.ancestors().find(|above| fs::symlink_metadata(above).is_ok());
-    match there {
-        Some(above) if above != path && is_within(&open(above)?, data_dir)? => {
+    let existing = path.ancestors().find(|ancestor| fs::symlink_metadata(ancestor).is_ok());
+    match existing {
+        Some(ancestor) if ancestor != path && is_within(&open(ancestor)?, data_dir)? => {
             Err(Error::Files(format!("hostPath {path:?} would be created in the agent's data directory")))
         }
         // A dangling symlink, whose target would be created.
@@ -115,8 +115,8 @@ fn is_within(opened: &File, data_dir: &Path) -> Result<bool, Error> {
 }
 
 fn locate(opened: &File) -> Result<Location, Error> {
-    let (link, about) = (fd_path(opened), PathBuf::from(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())));
-    let text = fs::read_to_string(&about).map_err(failed("read", &about))?;
+    let (link, fdinfo) = (fd_path(opened), PathBuf::from(format!("/proc/self/fdinfo/{}", opened.as_raw_fd())));
+    let text = fs::read_to_string(&fdinfo).map_err(failed("read", &fdinfo))?;
     let mount = text.lines().find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
     let mount = mount.ok_or_else(|| Error::Files("the kernel does not report the mount ID of an open file".into()))?;
     Ok(Location { mount, path: fs::read_link(&link).map_err(failed("read", &link))? })
@@ -142,18 +142,18 @@ fn parse_mountinfo(text: &str) -> Vec<Mount> {
 
 /// Lists all paths at which a directory, or a part of it, is visible.
 fn aliases(table: &[Mount], dir: &Location) -> Vec<PathBuf> {
-    let mut places = vec![dir.path.clone()];
-    let Some(of) = table.iter().find(|mount| mount.id == dir.mount) else { return places };
-    let Ok(rest) = dir.path.strip_prefix(&of.point) else { return places };
+    let mut paths = vec![dir.path.clone()];
+    let Some(of) = table.iter().find(|mount| mount.id == dir.mount) else { return paths };
+    let Ok(rest) = dir.path.strip_prefix(&of.point) else { return paths };
     let inside = of.root.join(rest);
     for mount in table.iter().filter(|mount| mount.device == of.device) {
         if let Ok(rest) = inside.strip_prefix(&mount.root) {
-            places.push(mount.point.join(rest));
+            paths.push(mount.point.join(rest));
         } else if mount.root.starts_with(&inside) {
-            places.push(mount.point.clone());
+            paths.push(mount.point.clone());
         }
     }
-    places
+    paths
 }
 
 #[cfg(test)]
@@ -178,8 +178,8 @@ mod tests {
 
     #[test]
     fn neither_links_nor_detours_lead_to_the_data_dir() {
-        let keep = tempfile::tempdir().unwrap();
-        let at = |path: &str| keep.path().join(path);
+        let tmp = tempfile::tempdir().unwrap();
+        let at = |path: &str| tmp.path().join(path);
         let data_dir = at("var/skein");
         fs::create_dir_all(data_dir.join("pods")).unwrap();
         fs::create_dir_all(at("srv/in")).unwrap();
@@ -212,8 +212,8 @@ mod tests {
 
     #[test]
     fn nothing_is_created_in_the_data_dir() {
-        let keep = tempfile::tempdir().unwrap();
-        let at = |path: &str| keep.path().join(path);
+        let tmp = tempfile::tempdir().unwrap();
+        let at = |path: &str| tmp.path().join(path);
         let data_dir = at("skein");
         fs::create_dir(&data_dir).unwrap();
         symlink(&data_dir, at("link")).unwrap();

@@ -81,9 +81,9 @@ async fn find_or_pull(
     if never || !always && before.is_some() {
         return Ok(before.map(|found| (found, None)));
     }
-    let began = Instant::now();
+    let started = Instant::now();
     pull(&client, reference, logins).await?;
-    let pulled_in = Some(began.elapsed());
+    let pulled_in = Some(started.elapsed());
     let found = inspect(&client, reference).await?;
     if before.is_none_or(|before| before.id != found.id) {
         engine.pulled().add(&found.id);

@@ -17,10 +17,10 @@ impl Engine {
         }
         // If the daemon is unavailable, retry after the pod's next step.
         let Ok(client) = self.client() else { return };
-        let Ok(there) = client.list(&self.labels_of(pod)).await else { return };
-        let mounts = there.iter().filter(|c| is_listed_running(c)).flat_map(|c| c.mounts.iter().flatten());
-        let seen: Vec<PathBuf> = mounts.filter_map(|m| fs::canonicalize(m.source.as_ref()?).ok()).collect();
-        for path in found.into_iter().filter(|path| !seen.contains(path)) {
+        let Ok(listed) = client.list(&self.labels_of(pod)).await else { return };
+        let mounts = listed.iter().filter(|c| is_listed_running(c)).flat_map(|c| c.mounts.iter().flatten());
+        let in_use: Vec<PathBuf> = mounts.filter_map(|m| fs::canonicalize(m.source.as_ref()?).ok()).collect();
+        for path in found.into_iter().filter(|path| !in_use.contains(path)) {
             if let Err(error) = blocking(move || volumes::delete(&path)).await {
                 tracing::warn!(%error, pod = %pod.name, namespace = %pod.namespace, "failed to delete a Secret volume from disk");
             }

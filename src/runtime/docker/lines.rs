@@ -31,22 +31,22 @@ impl Lines {
     }
 
     /// Returns the part of a chunk to output.
-    pub fn decode(&mut self, piece: LogOutput, now: Wall) -> Bytes {
-        let state = &mut self.streams[usize::from(matches!(piece, LogOutput::StdErr { .. }))];
+    pub fn decode(&mut self, chunk: LogOutput, now: Wall) -> Bytes {
+        let state = &mut self.streams[usize::from(matches!(chunk, LogOutput::StdErr { .. }))];
         // Terminal output is unframed and arrives up to the end of a line.
-        let max_len = if matches!(piece, LogOutput::Console { .. }) { MAX_CHUNK_BYTES } else { usize::MAX };
-        let (piece, mut shown) = (piece.into_bytes(), Vec::new());
-        let mut rest = &piece[..];
+        let max_len = if matches!(chunk, LogOutput::Console { .. }) { MAX_CHUNK_BYTES } else { usize::MAX };
+        let (chunk, mut output) = (chunk.into_bytes(), Vec::new());
+        let mut rest = &chunk[..];
         while let Some((time, length)) = parse_timestamp(rest) {
             let (whole, more) = rest.split_at(length.saturating_add(max_len).min(rest.len()));
             if !state.repeats(time, now) {
-                shown.extend(if self.with_times && !state.is_within_a_line { whole } else { &whole[length..] });
+                output.extend(if self.with_times && !state.is_within_a_line { whole } else { &whole[length..] });
                 state.is_within_a_line = !whole.ends_with(b"\n");
             }
             rest = more;
         }
-        shown.extend(rest);
-        shown.into()
+        output.extend(rest);
+        output.into()
     }
 }
 
@@ -64,9 +64,9 @@ impl StreamState {
 }
 
 /// Parses a chunk's leading timestamp and returns it with its length.
-fn parse_timestamp(piece: &[u8]) -> Option<(jiff::Timestamp, usize)> {
-    let end = piece.iter().take(MAX_TIMESTAMP_BYTES).position(|byte| *byte == b' ')?;
-    Some((str::from_utf8(&piece[..end]).ok()?.parse().ok()?, end + 1))
+fn parse_timestamp(chunk: &[u8]) -> Option<(jiff::Timestamp, usize)> {
+    let end = chunk.iter().take(MAX_TIMESTAMP_BYTES).position(|byte| *byte == b' ')?;
+    Some((str::from_utf8(&chunk[..end]).ok()?.parse().ok()?, end + 1))
 }
 
 #[cfg(test)]
@@ -77,12 +77,12 @@ mod tests {
         format!("1970-01-01T00:00:{second:02}.000000000Z {text}")
     }
 
-    fn read(with_times: bool, now: i64, pieces: &[(u8, &str)]) -> String {
+    fn read(with_times: bool, now: i64, chunks: &[(u8, &str)]) -> String {
         let mut lines = Lines::new(with_times);
         let take = |(second, text): &(u8, &str)| {
             lines.decode(LogOutput::StdOut { message: at(*second, text).into() }, Wall::from_secs(now))
         };
-        String::from_utf8(pieces.iter().flat_map(take).collect()).unwrap()
+        String::from_utf8(chunks.iter().flat_map(take).collect()).unwrap()
     }
 
     #[test]
@@ -95,8 +95,8 @@ mod tests {
 
     #[test]
     fn repeats_are_dropped_but_lines_after_clock_reset_are_kept() {
-        let pieces = [(3, "a\n"), (4, "b\n"), (4, "c\n"), (3, "a\n"), (4, "b\n"), (4, "c\n"), (5, "d\n")];
-        assert_eq!(read(false, 9, &pieces), "a\nb\nc\nd\n");
+        let chunks = [(3, "a\n"), (4, "b\n"), (4, "c\n"), (3, "a\n"), (4, "b\n"), (4, "c\n"), (5, "d\n")];
+        assert_eq!(read(false, 9, &chunks), "a\nb\nc\nd\n");
         assert_eq!(read(false, 2, &[(8, "a\n"), (1, "b\n"), (2, "c\n")]), "a\nb\nc\n");
     }
 }

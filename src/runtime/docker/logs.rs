@@ -28,19 +28,19 @@ pub fn open(
             return Err(format!("No such container: {container}"));
         }
         let mut lines = Lines::new(options.timestamps);
-        let pieces = client.logs(&container, query(LogOptions { timestamps: true, ..options }));
-        let pieces = pieces.map_ok(move |piece| lines.decode(piece, super::now())).map_err(|e| e.to_string());
-        let pieces = pieces.try_filter(|piece| std::future::ready(!piece.is_empty()));
-        Ok(limited(pieces, options.limit_bytes).boxed())
+        let chunks = client.logs(&container, query(LogOptions { timestamps: true, ..options }));
+        let chunks = chunks.map_ok(move |chunk| lines.decode(chunk, super::now())).map_err(|e| e.to_string());
+        let chunks = chunks.try_filter(|chunk| std::future::ready(!chunk.is_empty()));
+        Ok(limited(chunks, options.limit_bytes).boxed())
     })
 }
 
 /// Returns the log tail for a termination message, with Kubernetes' limits: 80 lines and 2,048 bytes.
 pub async fn tail(engine: &Engine, container: &str) -> Option<String> {
     let options = LogOptions { tail_lines: Some(80), ..LogOptions::default() };
-    let pieces = engine.client().ok()?.logs(container, query(options));
-    let end = pieces.try_fold(Vec::new(), |mut end, piece| {
-        end.extend_from_slice(piece.as_ref());
+    let chunks = engine.client().ok()?.logs(container, query(options));
+    let end = chunks.try_fold(Vec::new(), |mut end, chunk| {
+        end.extend_from_slice(chunk.as_ref());
         end.drain(..end.len().saturating_sub(2_048));
         std::future::ready(Ok(end))
     });
@@ -62,22 +62,22 @@ fn query(options: LogOptions) -> LogsOptions {
 }
 
 /// Truncates a log stream after `limit` bytes.
-fn limited<S>(pieces: S, limit: Option<u64>) -> impl Stream<Item = Result<Bytes, String>> + Send
+fn limited<S>(chunks: S, limit: Option<u64>) -> impl Stream<Item = Result<Bytes, String>> + Send
 where
     S: Stream<Item = Result<Bytes, String>> + Send + Unpin,
 {
-    stream::unfold((pieces, limit), |(mut pieces, limit)| async move {
+    stream::unfold((chunks, limit), |(mut chunks, limit)| async move {
         if limit == Some(0) {
             return None;
         }
-        let piece = match pieces.next().await? {
-            Ok(piece) => piece,
-            Err(error) => return Some((Err(error), (pieces, Some(0)))),
+        let chunk = match chunks.next().await? {
+            Ok(chunk) => chunk,
+            Err(error) => return Some((Err(error), (chunks, Some(0)))),
         };
         let remaining = limit.map_or(usize::MAX, |left| usize::try_from(left).unwrap_or(usize::MAX));
-        let piece = piece.slice(..piece.len().min(remaining));
-        let left = limit.map(|left| left.saturating_sub(piece.len() as u64));
-        Some((Ok(piece), (pieces, left)))
+        let chunk = chunk.slice(..chunk.len().min(remaining));
+        let left = limit.map(|left| left.saturating_sub(chunk.len() as u64));
+        Some((Ok(chunk), (chunks, left)))
     })
 }
 
@@ -85,9 +85,9 @@ where
 mod tests {
     use super::*;
 
-    async fn read(pieces: &[Result<&'static str, &str>], limit: Option<u64>) -> Vec<Result<String, String>> {
-        let pieces = pieces.iter().map(|p| p.map(|t| Bytes::from_static(t.as_bytes())).map_err(str::to_owned));
-        let read = limited(stream::iter(pieces.collect::<Vec<_>>()), limit).boxed();
+    async fn read(chunks: &[Result<&'static str, &str>], limit: Option<u64>) -> Vec<Result<String, String>> {
+        let chunks = chunks.iter().map(|p| p.map(|t| Bytes::from_static(t.as_bytes())).map_err(str::to_owned));
+        let read = limited(stream::iter(chunks.collect::<Vec<_>>()), limit).boxed();
         read.map(|p| p.map(|b| String::from_utf8(b.to_vec()).unwrap())).collect().await
     }
 
@@ -97,16 +97,16 @@ mod tests {
 
     #[tokio::test]
     async fn limit_truncates_within_a_chunk() {
-        let pieces = [Ok("hello\n"), Ok("goose\n")];
-        assert_eq!(read(&pieces, None).await, [ok("hello\n"), ok("goose\n")]);
-        assert_eq!(read(&pieces, Some(8)).await, [ok("hello\n"), ok("go")]);
-        assert_eq!(read(&pieces, Some(0)).await, []);
+        let chunks = [Ok("hello\n"), Ok("goose\n")];
+        assert_eq!(read(&chunks, None).await, [ok("hello\n"), ok("goose\n")]);
+        assert_eq!(read(&chunks, Some(8)).await, [ok("hello\n"), ok("go")]);
+        assert_eq!(read(&chunks, Some(0)).await, []);
     }
 
     #[tokio::test]
     async fn an_error_ends_a_log() {
-        let pieces = [Ok("hello\n"), Err("gone"), Ok("never\n")];
-        assert_eq!(read(&pieces, None).await, [ok("hello\n"), Err("gone".into())]);
+        let chunks = [Ok("hello\n"), Err("gone"), Ok("never\n")];
+        assert_eq!(read(&chunks, None).await, [ok("hello\n"), Err("gone".into())]);
     }
 
     #[test]

@@ -244,13 +244,13 @@ impl Engine {
     }
 
     /// Places an at-most-once pod's container in a cgroup where it can be found without Docker.
-    fn with_cgroup_parent(&self, pod: &PodRef, held: bool, body: ContainerCreateBody) -> ContainerCreateBody {
-        if held { body::with_cgroup_parent(body, pod, self.systemd.load(Ordering::Relaxed)) } else { body }
+    fn with_cgroup_parent(&self, pod: &PodRef, at_most_once: bool, body: ContainerCreateBody) -> ContainerCreateBody {
+        if at_most_once { body::with_cgroup_parent(body, pod, self.systemd.load(Ordering::Relaxed)) } else { body }
     }
 
     /// Runs a closure on a pod's state, creating the state if needed.
-    fn with_pod<T>(&self, uid: Uid, what: impl FnOnce(&mut PodState) -> T) -> T {
-        what(lock(&self.pods).entry(uid).or_default())
+    fn with_pod<T>(&self, uid: Uid, f: impl FnOnce(&mut PodState) -> T) -> T {
+        f(lock(&self.pods).entry(uid).or_default())
     }
 
     /// Requests a new listing if `error` leaves the call's outcome unknown.

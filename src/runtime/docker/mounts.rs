@@ -22,8 +22,8 @@ pub fn mount_tmpfs(path: &Path, limit: Option<u64>) -> Result<(), Error> {
     let size = limit.map(|bytes| format!("size={bytes}"));
     let flags = MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
     let try_with = |options: &str| mount(Some("tmpfs"), path, Some("tmpfs"), flags, Some(options));
-    let kept = size.as_ref().map_or("noswap".to_owned(), |size| format!("noswap,{size}"));
-    match try_with(&kept) {
+    let no_swap = size.as_ref().map_or("noswap".to_owned(), |size| format!("noswap,{size}"));
+    match try_with(&no_swap) {
         // `noswap` requires Linux 6.4.
         Err(Errno::EINVAL) => try_with(&size.unwrap_or_default()),
         other => other,
@@ -64,8 +64,8 @@ fn open_or_create(root: &Dir, path: &Path) -> Result<File, Error> {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         result => return result.map_err(fails),
     }
-    let open_to = fs::metadata(safe_fs::fd_path(root)).map_err(failed("read volume of subPath", path))?.permissions();
-    safe_fs::create_dirs(root, path, |created| fs::set_permissions(created, open_to.clone())).map_err(fails)?;
+    let permissions = fs::metadata(safe_fs::fd_path(root)).map_err(failed("read volume of subPath", path))?.permissions();
+    safe_fs::create_dirs(root, path, |created| fs::set_permissions(created, permissions.clone())).map_err(fails)?;
     safe_fs::open_path(root, path).map_err(fails)
 }
 
@@ -146,10 +146,10 @@ mod tests {
 
     #[test]
     fn a_sub_path_stays_beneath_its_volume() {
-        let keep = tempfile::tempdir().unwrap();
-        let volume = keep.path().join("volume");
+        let tmp = tempfile::tempdir().unwrap();
+        let volume = tmp.path().join("volume");
         fs::create_dir_all(volume.join("in")).unwrap();
-        fs::write(keep.path().join("secret"), "x").unwrap();
+        fs::write(tmp.path().join("secret"), "x").unwrap();
         symlink("../secret", volume.join("up")).unwrap();
         symlink("/etc", volume.join("root")).unwrap();
         symlink("in", volume.join("link")).unwrap();
@@ -167,21 +167,21 @@ mod tests {
 
     #[test]
     fn created_sub_path_inherits_volume_permissions() {
-        let keep = tempfile::tempdir().unwrap();
-        fs::set_permissions(keep.path(), Permissions::from_mode(0o777)).unwrap();
-        fs::create_dir(keep.path().join("there")).unwrap();
-        let mode = |path: &str| fs::metadata(keep.path().join(path)).unwrap().permissions().mode() & 0o777;
+        let tmp = tempfile::tempdir().unwrap();
+        fs::set_permissions(tmp.path(), Permissions::from_mode(0o777)).unwrap();
+        fs::create_dir(tmp.path().join("there")).unwrap();
+        let mode = |path: &str| fs::metadata(tmp.path().join(path)).unwrap().permissions().mode() & 0o777;
         let before = mode("there");
-        resolve(keep.path(), "there/new/deep").unwrap();
+        resolve(tmp.path(), "there/new/deep").unwrap();
         assert_eq!((mode("there/new"), mode("there/new/deep")), (0o777, 0o777));
         assert_eq!(mode("there"), before, "existing directories keep their mode");
     }
 
     #[test]
     fn a_path_up_is_refused_before_anything_is_opened() {
-        let keep = tempfile::tempdir().unwrap();
+        let tmp = tempfile::tempdir().unwrap();
         for path in ["..", "/etc", "a/../../b", ""] {
-            assert!(mount_sub_path(keep.path(), path, &keep.path().join("place")).is_err(), "{path:?}");
+            assert!(mount_sub_path(tmp.path(), path, &tmp.path().join("place")).is_err(), "{path:?}");
         }
     }
 

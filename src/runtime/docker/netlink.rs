@@ -102,9 +102,9 @@ impl Netlink {
     /// Sets this IPv4 address on an interface and removes all others.
     pub async fn set_only_address(&self, index: u32, address: Ipv4Addr, length: u8) -> Result<(), NetworkError> {
         let addresses = self.handle.address();
-        let mut there = addresses.get().set_link_index_filter(index).execute();
+        let mut existing = addresses.get().set_link_index_filter(index).execute();
         let mut found = false;
-        while let Some(message) = there.try_next().await.map_err(failed("list addresses"))? {
+        while let Some(message) = existing.try_next().await.map_err(failed("list addresses"))? {
             if message.header.family != AddressFamily::Inet {
                 continue;
             }

@@ -93,8 +93,8 @@ impl Network {
         }
         netlink.add_pair(&unfinished, &namespace, &mac_of(address)).await?;
         let gateway = self.gateway();
-        let length = self.pods.prefix_len();
-        configure_inside(namespace, address, length, gateway).await?;
+        let prefix_len = self.pods.prefix_len();
+        configure_inside(namespace, address, prefix_len, gateway).await?;
         let index = netlink.index(&unfinished).await?.ok_or(NetworkError::NoNamespace(pid))?;
         netlink.attach(index, bridge).await?;
         netlink.rename_and_set_up(index, &port).await
@@ -214,10 +214,10 @@ pub async fn dial_within(namespace: &OwnedFd, at: SocketAddr) -> io::Result<TcpS
 async fn configure_inside(
     namespace: OwnedFd,
     address: Ipv4Addr,
-    length: u8,
+    prefix_len: u8,
     gateway: Ipv4Addr,
 ) -> Result<(), NetworkError> {
-    let (done_in, done) = tokio::sync::oneshot::channel();
+    let (done_tx, done) = tokio::sync::oneshot::channel();
     let inside = move || -> Result<(), NetworkError> {
         let failed = |e: io::Error| refused("enter the pod's network namespace", super::error::reason(&e));
         setns(&namespace, CloneFlags::CLONE_NEWNET).map_err(|e| failed(e.into()))?;
@@ -231,13 +231,13 @@ async fn configure_inside(
             let lo = netlink.index("lo").await?.ok_or_else(|| missing("bring up lo"))?;
             netlink.set_up(lo).await?;
             let eth0 = netlink.index("eth0").await?.ok_or_else(|| missing("bring up eth0"))?;
-            netlink.set_only_address(eth0, address, length).await?;
+            netlink.set_only_address(eth0, address, prefix_len).await?;
             netlink.set_up(eth0).await?;
             netlink.add_default_route(gateway).await
         })
     };
     let thread = std::thread::Builder::new().name("pod-network".into()).spawn(move || {
-        let _ = done_in.send(inside());
+        let _ = done_tx.send(inside());
     });
     thread.map_err(|e| refused("start a thread", super::error::reason(&e)))?;
     done.await.unwrap_or_else(|_| Err(refused("configure the pod's network", "the thread died")))

@@ -101,20 +101,20 @@ async fn call(stream: TcpStream, address: &str, service: &str) -> Result<u64, Fa
         .body(Full::new(framed(service)))
         .map_err(|e| Failure::Connection(e.to_string()))?;
     // The request and the connection are both dropped on return.
-    let answer = async { read(sender.send_request(request).await?).await };
-    tokio::pin!(answer, connection);
+    let response = async { read(sender.send_request(request).await?).await };
+    tokio::pin!(response, connection);
     tokio::select! {
         biased;
-        answer = &mut answer => answer,
+        response = &mut response => response,
         ended = &mut connection => {
             ended?;
-            answer.await
+            response.await
         }
     }
 }
 
-async fn read(answer: Response<hyper::body::Incoming>) -> Result<u64, Failure> {
-    let (head, body) = answer.into_parts();
+async fn read(response: Response<hyper::body::Incoming>) -> Result<u64, Failure> {
+    let (head, body) = response.into_parts();
     if head.status != StatusCode::OK {
         let why = format!("unexpected HTTP status code received from server: {}", head.status);
         return Err(Failure::Call(code_of(head.status), why));
@@ -226,14 +226,14 @@ mod tests {
                 1
             }
             b"\x0a\x03old" => {
-                let mut answer = Response::new(body(vec![]));
-                answer.headers_mut().extend(status_trailers("12", "unknown service grpc.health.v1.Health"));
-                return Ok(answer);
+                let mut response = Response::new(body(vec![]));
+                response.headers_mut().extend(status_trailers("12", "unknown service grpc.health.v1.Health"));
+                return Ok(response);
             }
             b"\x0a\x03web" => {
-                let mut answer = Response::new(body(vec![]));
-                *answer.status_mut() = StatusCode::NOT_FOUND;
-                return Ok(answer);
+                let mut response = Response::new(body(vec![]));
+                *response.status_mut() = StatusCode::NOT_FOUND;
+                return Ok(response);
             }
             _ => {
                 return Ok(Response::new(body(vec![Frame::trailers(status_trailers("5", "unknown service %C3%BC"))])));
@@ -258,15 +258,15 @@ mod tests {
     #[tokio::test]
     async fn serving_status_and_errors_are_reported() {
         let port = serve().await;
-        let ask = async |service| check("127.0.0.1", port, service, TIMEOUT).await;
-        assert_eq!(ask("").await, Ok("service healthy".into()));
-        assert_eq!(ask("db").await, Err("service unhealthy (responded with \"NOT_SERVING\")".into()));
+        let check_service = async |service| check("127.0.0.1", port, service, TIMEOUT).await;
+        assert_eq!(check_service("").await, Ok("service healthy".into()));
+        assert_eq!(check_service("db").await, Err("service unhealthy (responded with \"NOT_SERVING\")".into()));
         let unknown = "error: health rpc probe failed: rpc error: code = NotFound desc = unknown service ü";
-        assert_eq!(ask("nobody").await, Err(unknown.into()));
+        assert_eq!(check_service("nobody").await, Err(unknown.into()));
         let lacks = "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): ";
-        assert_eq!(ask("old").await, Err(format!("{lacks}unknown service grpc.health.v1.Health")));
+        assert_eq!(check_service("old").await, Err(format!("{lacks}unknown service grpc.health.v1.Health")));
         let web = "unexpected HTTP status code received from server: 404 Not Found";
-        assert_eq!(ask("web").await, Err(format!("{lacks}{web}")));
+        assert_eq!(check_service("web").await, Err(format!("{lacks}{web}")));
         let short = Duration::from_millis(300);
         let late = check("127.0.0.1", port, "slow", short).await;
         assert_eq!(late, Err("timeout: health rpc did not complete within 300ms".into()));

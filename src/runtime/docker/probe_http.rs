@@ -105,9 +105,9 @@ async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Pro
     let mut headers = headers.to_vec();
     for _ in 0..MAX_REDIRECTS {
         let failed = |e: String| format!("Get \"{url}\": {e}");
-        let answer = get_once(&url, &headers).await.map_err(failed)?;
-        let Some(location) = &answer.location else { return Ok(answer) };
-        let Some(next) = url.follow(location).map_err(failed)? else { return Ok(answer) };
+        let response = get_once(&url, &headers).await.map_err(failed)?;
+        let Some(location) = &response.location else { return Ok(response) };
+        let Some(next) = url.follow(location).map_err(failed)? else { return Ok(response) };
         if url::Url::parse(location).is_ok() {
             // An absolute URL overrides the user's `Host` header.
             headers.retain(|(name, _)| !name.eq_ignore_ascii_case("host"));
@@ -118,10 +118,10 @@ async fn get_following(mut url: Url, headers: &[(String, String)]) -> Result<Pro
 }
 
 /// Evaluates a response. A success carries a warning message, which is usually empty.
-fn evaluate(answer: &ProbeResponse) -> Result<String, String> {
-    match answer.status.as_u16() {
+fn evaluate(response: &ProbeResponse) -> Result<String, String> {
+    match response.status.as_u16() {
         200..300 => Ok(String::new()),
-        300..400 => Ok(format!("Probe terminated redirects, Response body: {}", answer.body)),
+        300..400 => Ok(format!("Probe terminated redirects, Response body: {}", response.body)),
         status => Err(format!("HTTP probe failed with statuscode: {status}")),
     }
 }
@@ -150,31 +150,31 @@ async fn send<S>(stream: S, request: Request<Empty<Bytes>>) -> Result<ProbeRespo
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let outcome = |error: hyper::Error| if error.is_incomplete_message() { "EOF".into() } else { error.to_string() };
+    let describe = |error: hyper::Error| if error.is_incomplete_message() { "EOF".into() } else { error.to_string() };
     let mut client = hyper::client::conn::http1::Builder::new();
     // Match Go's header case: some minimal servers match `Host:` case-sensitively.
     client.title_case_headers(true);
-    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(outcome)?;
+    let (mut sender, connection) = client.handshake(TokioIo::new(stream)).await.map_err(describe)?;
     // The request and the connection are both dropped on return.
-    let answer = async {
-        let answer = sender.send_request(request).await?;
-        let status = answer.status();
+    let response = async {
+        let response = sender.send_request(request).await?;
+        let status = response.status();
         let redirects = matches!(status.as_u16(), 301 | 302 | 303 | 307 | 308);
-        let location = answer.headers().get(LOCATION).filter(|l| redirects && !l.is_empty());
+        let location = response.headers().get(LOCATION).filter(|l| redirects && !l.is_empty());
         let location = location.map(|l| String::from_utf8_lossy(l.as_bytes()).into_owned());
-        let body = match read(answer.into_body()).await {
+        let body = match read(response.into_body()).await {
             Err(error) if location.is_none() => return Err(error),
             read => read.unwrap_or_default(),
         };
         Ok(ProbeResponse { status, location, body })
     };
-    tokio::pin!(answer, connection);
+    tokio::pin!(response, connection);
     tokio::select! {
         biased;
-        answer = &mut answer => answer.map_err(outcome),
+        response = &mut response => response.map_err(describe),
         ended = &mut connection => match ended {
-            Ok(()) => answer.await.map_err(outcome),
-            Err(error) => Err(outcome(error)),
+            Ok(()) => response.await.map_err(describe),
+            Err(error) => Err(describe(error)),
         },
     }
 }
@@ -231,19 +231,19 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(5);
 
     /// Serves each response on one connection, and returns the requests received.
-    async fn serve(answers: Vec<String>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
+    async fn serve(responses: Vec<String>) -> (u16, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let task = tokio::spawn(async move {
             let mut requested = Vec::new();
-            for answer in answers {
+            for response in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut text = Vec::new();
                 while !text.ends_with(b"\r\n\r\n") {
                     text.push(stream.read_u8().await.unwrap());
                 }
                 requested.push(String::from_utf8(text).unwrap());
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
             requested
         });
@@ -335,8 +335,8 @@ mod tests {
 
     #[tokio::test]
     async fn truncated_body_fails() {
-        let cut = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok".to_owned();
-        let (port, _) = serve(vec![cut]).await;
+        let truncated = "HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nok".to_owned();
+        let (port, _) = serve(vec![truncated]).await;
         assert!(get(url(port, "/"), &[], TIMEOUT).await.is_err());
         let long = format!("HTTP/1.1 200 OK\r\nContent-Length: 99999\r\n\r\n{}", "x".repeat(20_000));
         let (port, _) = serve(vec![long]).await;
@@ -381,7 +381,7 @@ mod tests {
     #[test]
     fn locations_are_read_as_browsers_do() {
         let from = url(80, "/a/b");
-        let leads = |to: &str| from.follow(to).map(|next| next.map(|url| url.to_string()));
+        let resolve = |to: &str| from.follow(to).map(|next| next.map(|url| url.to_string()));
         let here = |path: &str| Ok(Some(format!("http://127.0.0.1:80{path}")));
         for (to, path) in [
             ("c", "/a/c"),
@@ -391,12 +391,12 @@ mod tests {
             ("/ü b", "/%C3%BC%20b"),
             ("#c", "/a/b"),
         ] {
-            assert_eq!(leads(to), here(path), "{to}");
+            assert_eq!(resolve(to), here(path), "{to}");
         }
-        assert_eq!(leads("https://127.0.0.1/x"), Ok(Some("https://127.0.0.1:443/x".into())));
-        assert_eq!((leads("http://10.0.0.1/x"), leads("//10.0.0.1/x")), (Ok(None), Ok(None)));
-        assert_eq!(leads("ftp://127.0.0.1/x"), Err("unsupported protocol scheme \"ftp\"".into()));
-        assert!(leads("http://[/").is_err_and(|e| e.starts_with("failed to parse Location header \"http://[/\"")));
+        assert_eq!(resolve("https://127.0.0.1/x"), Ok(Some("https://127.0.0.1:443/x".into())));
+        assert_eq!((resolve("http://10.0.0.1/x"), resolve("//10.0.0.1/x")), (Ok(None), Ok(None)));
+        assert_eq!(resolve("ftp://127.0.0.1/x"), Err("unsupported protocol scheme \"ftp\"".into()));
+        assert!(resolve("http://[/").is_err_and(|e| e.starts_with("failed to parse Location header \"http://[/\"")));
     }
 
     #[tokio::test]

@@ -35,9 +35,9 @@ pub fn versioned<B>(version: &str, mut request: hyper::Request<B>) -> hyper::Req
 }
 
 /// Reparses a container response that failed to deserialize because of a Podman-only state.
-pub fn fix_podman_states<T: DeserializeOwned>(answer: Result<T, Error>) -> Result<T, Error> {
-    let Err(Error::JsonDataError { contents, .. }) = &answer else { return answer };
-    let Ok(mut found) = serde_json::from_str::<Value>(contents) else { return answer };
+pub fn fix_podman_states<T: DeserializeOwned>(response: Result<T, Error>) -> Result<T, Error> {
+    let Err(Error::JsonDataError { contents, .. }) = &response else { return response };
+    let Ok(mut found) = serde_json::from_str::<Value>(contents) else { return response };
     let states: Vec<_> = match &mut found {
         Value::Array(listed) => listed.iter_mut().filter_map(|one| one.get_mut("State")).collect(),
         one => one.pointer_mut("/State/Status").into_iter().collect(),
@@ -52,7 +52,7 @@ pub fn fix_podman_states<T: DeserializeOwned>(answer: Result<T, Error>) -> Resul
         .into();
     }
     // Deserialize the way bollard does; another deserializer would duplicate all its models in the binary.
-    serde_json::from_slice(found.to_string().as_bytes()).or(answer)
+    serde_json::from_slice(found.to_string().as_bytes()).or(response)
 }
 
 /// Returns whether the daemon lists a security option, such as `apparmor`.

@@ -41,12 +41,12 @@ impl Engine {
         }
         let id = self.launch_sandbox(&client, pod, &spec).await?;
         let connected = self.connect_sandbox(&client, pod, &spec, &id).await;
-        let result = self.with_pod(pod.uid, |known| {
-            known.starting = None;
-            if std::mem::take(&mut known.died_early) {
+        let result = self.with_pod(pod.uid, |pod_state| {
+            pod_state.starting = None;
+            if std::mem::take(&mut pod_state.died_early) {
                 return Err(Error::InvalidResponse("the sandbox died immediately after it was created".into()));
             }
-            known.sandbox = connected.is_ok().then(|| id.clone());
+            pod_state.sandbox = connected.is_ok().then(|| id.clone());
             connected
         });
         if result.is_err() {
@@ -73,7 +73,7 @@ impl Engine {
             // Inspect instead of trusting the listing, which lags behind Docker's events.
             match client.inspect(&id).await {
                 Ok(found) if self.is_complete(pod, spec, &found).await? => {
-                    self.with_pod(pod.uid, |known| known.sandbox = Some(id.clone()));
+                    self.with_pod(pod.uid, |pod_state| pod_state.sandbox = Some(id.clone()));
                     let started = wall(state_of(&found).started_at.as_deref());
                     return Ok(Some(ListedSandbox { id, address: spec.address, started }));
                 }
@@ -81,7 +81,7 @@ impl Engine {
                 _ => {}
             }
             // Suppress `SandboxDied`: the kubelet already considers the sandbox dead.
-            self.with_pod(pod.uid, |known| known.sandbox = None);
+            self.with_pod(pod.uid, |pod_state| pod_state.sandbox = None);
             self.remove(client, pod, &id).await?;
         }
         let orphans = containers.iter().filter(|c| is_listed_running(c)).filter_map(|c| c.id.as_deref());
@@ -158,7 +158,7 @@ impl Engine {
         let existing = client.list(&self.labels_of(pod)).await?;
         for id in existing.into_iter().filter(is_sandbox).filter_map(|s| s.id) {
             // Suppress `SandboxDied`.
-            self.with_pod(pod.uid, |known| known.sandbox = None);
+            self.with_pod(pod.uid, |pod_state| pod_state.sandbox = None);
             self.remove(&client, pod, &id).await?;
         }
         Ok(())
@@ -166,7 +166,7 @@ impl Engine {
 
     /// Stops and removes everything that belongs to a pod. Retries until it succeeds.
     pub(super) async fn remove_pod(&self, pod: &PodRef, grace: Duration) {
-        self.with_pod(pod.uid, |known| known.removing = true);
+        self.with_pod(pod.uid, |pod_state| pod_state.removing = true);
         worker::retry_forever("remove a pod", pod, || self.try_remove_pod(pod, grace)).await;
     }
 

@@ -73,9 +73,9 @@ async fn exec(
     engine.wait_for_thaw().await;
     let id = client.create_exec(container, command, streams).await?;
     let stream = client.start_exec(&id, streams.tty).await?;
-    let (here, there) = session_pair();
-    engine.spawn(relay_process(stream, streams, there, Process::Command(client, id)));
-    Ok(here)
+    let (client_end, server_end) = session_pair();
+    engine.spawn(relay_process(stream, streams, server_end, Process::Command(client, id)));
+    Ok(client_end)
 }
 
 /// The process behind a session.
@@ -123,14 +123,14 @@ async fn attach(engine: &Arc<Engine>, container: String, mut streams: Streams) -
     streams.stdin &= config.open_stdin.unwrap_or_default();
     let once = config.stdin_once.unwrap_or_default();
     let stream = client.attach(&container, streams).await?;
-    let (here, there) = session_pair();
-    engine.spawn(relay_process(stream, streams, there, Process::Main { client, container, once }));
-    Ok(here)
+    let (client_end, server_end) = session_pair();
+    engine.spawn(relay_process(stream, streams, server_end, Process::Main { client, container, once }));
+    Ok(client_end)
 }
 
 /// Relays data between a process and the client until the process's output ends or the client disconnects.
-async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel, process: Process) {
-    let SessionChannel { tx, rx } = talk;
+async fn relay_process(stream: Hijacked, streams: Streams, channel: SessionChannel, process: Process) {
+    let SessionChannel { tx, rx } = channel;
     let (reader, writer) = stream.into_split();
     let forward_output = async {
         let mut output =
@@ -150,8 +150,8 @@ async fn relay_process(stream: Hijacked, streams: Streams, talk: SessionChannel,
 }
 
 /// Forwards the client's input and resize requests until it disconnects.
-async fn forward_input(mut input: Option<OwnedWriteHalf>, mut hear: mpsc::Receiver<Frame>, process: &Process) {
-    while let Some(frame) = hear.recv().await {
+async fn forward_input(mut input: Option<OwnedWriteHalf>, mut rx: mpsc::Receiver<Frame>, process: &Process) {
+    while let Some(frame) = rx.recv().await {
         match frame {
             Frame::Input(bytes) => {
                 // A process that has closed its stdin is not an error; its output continues.
@@ -194,20 +194,20 @@ async fn forward(engine: &Arc<Engine>, container: &str, port: u16) -> Result<Ses
     let dialled = tokio::time::timeout(DIAL_TIMEOUT, dial).await;
     let failed = |why: String| Error::Refused { status: 502, message: format!("dial tcp {at}: {why}") };
     let stream = dialled.map_err(|_| failed("i/o timeout".into()))?.map_err(|e| failed(reason(&e)))?;
-    let (here, there) = session_pair();
+    let (client_end, server_end) = session_pair();
     engine.spawn(async move {
-        let say = there.tx.clone();
-        let done = relay(stream, there).await;
+        let status_tx = server_end.tx.clone();
+        let done = relay(stream, server_end).await;
         let ended = done.map_or_else(|error| SessionEnd::Failed(reason(&error)), |()| SessionEnd::Exit(0));
-        let _ = say.send(Frame::Ended(ended)).await;
+        let _ = status_tx.send(Frame::Ended(ended)).await;
     });
-    Ok(here)
+    Ok(client_end)
 }
 
 /// Relays a TCP connection until the server closes it or the client disconnects.
-async fn relay(stream: TcpStream, talk: SessionChannel) -> io::Result<()> {
+async fn relay(stream: TcpStream, channel: SessionChannel) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    let SessionChannel { tx, mut rx } = talk;
+    let SessionChannel { tx, mut rx } = channel;
     let (mut reader, mut writer) = stream.into_split();
     let up = async {
         while let Some(frame) = rx.recv().await {
@@ -221,11 +221,11 @@ async fn relay(stream: TcpStream, talk: SessionChannel) -> io::Result<()> {
     };
     let down = async {
         loop {
-            let mut piece = BytesMut::with_capacity(MAX_CHUNK_BYTES);
-            if reader.read_buf(&mut piece).await? == 0 {
+            let mut chunk = BytesMut::with_capacity(MAX_CHUNK_BYTES);
+            if reader.read_buf(&mut chunk).await? == 0 {
                 return Ok(());
             }
-            if tx.send(Frame::Output(Bytes::from(piece))).await.is_err() {
+            if tx.send(Frame::Output(Bytes::from(chunk))).await.is_err() {
                 return Ok(());
             }
         }

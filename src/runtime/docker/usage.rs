@@ -169,9 +169,9 @@ mod tests {
 
     #[test]
     fn usage_is_the_difference_between_two_samples() {
-        let began = Instant::now();
+        let started = Instant::now();
         let seen = |after: u64, cpu: u64, containers: &[(&str, u64)]| Sample {
-            taken: began + Duration::from_secs(after),
+            taken: started + Duration::from_secs(after),
             at: Wall(0),
             machine: Counters { cpu, memory: 7 },
             containers: containers

@@ -36,7 +36,7 @@ async fn watch_forever(engine: &Engine) {
     let mut wait = MIN_BACKOFF;
     let mut outage = Outage::default();
     loop {
-        let began = Instant::now();
+        let started = Instant::now();
         let mut session =
             Session { engine, outage: &mut outage, seen: Phases::new(), info: RuntimeInfo::default(), listed: false };
         let error = match session.run().await {
@@ -46,7 +46,7 @@ async fn watch_forever(engine: &Engine) {
         let message = error.to_string();
         *lock(&engine.client) = Err(message.clone());
         engine.network_ready.store(false, Ordering::Relaxed);
-        if began.elapsed() > MAX_BACKOFF {
+        if started.elapsed() > MAX_BACKOFF {
             wait = MIN_BACKOFF;
         }
         // Reconnect once after a broken connection before reporting `Down`.

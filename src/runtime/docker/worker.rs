@@ -59,12 +59,12 @@ pub fn act(engine: &Arc<Engine>, action: Action) {
         return;
     }
     let uid = pod.uid;
-    let start = engine.with_pod(uid, |known| {
-        if let (PodStep::RemovePod { .. }, Some(pull)) = (&step, &known.pulling) {
+    let start = engine.with_pod(uid, |pod_state| {
+        if let (PodStep::RemovePod { .. }, Some(pull)) = (&step, &pod_state.pulling) {
             pull.cancel();
         }
-        known.queue.push_back(Action { pod, step });
-        !std::mem::replace(&mut known.busy, true)
+        pod_state.queue.push_back(Action { pod, step });
+        !std::mem::replace(&mut pod_state.busy, true)
     });
     if start {
         spawn(engine, work(engine.clone(), uid));
@@ -101,7 +101,7 @@ fn next(engine: &Engine, uid: Uid) -> Option<Action> {
 }
 
 async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
-    engine.with_pod(pod.uid, |known| known.gone = false);
+    engine.with_pod(pod.uid, |pod_state| pod_state.gone = false);
     let waits = match &step {
         PodStep::StopContainer { grace, .. } | PodStep::RemovePod { grace } => !grace.is_zero(),
         step => matches!(step, PodStep::StartContainer(_)),
@@ -152,9 +152,9 @@ async fn pull(
     logins: &[RegistryAuth],
 ) -> PodEvent {
     let cancel = CancellationToken::new();
-    engine.with_pod(uid, |known| known.pulling = Some(cancel.clone()));
+    engine.with_pod(uid, |pod_state| pod_state.pulling = Some(cancel.clone()));
     let event = cancel.run_until_cancelled(images::ensure(engine, &image, always, never, logins)).await;
-    engine.with_pod(uid, |known| known.pulling = None);
+    engine.with_pod(uid, |pod_state| pod_state.pulling = None);
     event.unwrap_or_else(|| {
         let message = "the pull was cancelled because the pod is being removed".into();
         PodEvent::ImageFailed { image, kind: ImageError::PullFailed, message }

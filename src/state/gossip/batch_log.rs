@@ -92,8 +92,8 @@ impl BatchLog {
     /// Retains a batch for pulls, and drops the oldest ones beyond `MAX_RETAINED_BATCHES` or `max_bytes`.
     pub fn retain(&mut self, number: u64, raws: &RawRecords, max_bytes: usize) {
         self.retained_bytes += bytes(raws);
-        if let Some(former) = self.retained.insert(number, Arc::clone(raws)) {
-            self.retained_bytes -= bytes(&former);
+        if let Some(replaced) = self.retained.insert(number, Arc::clone(raws)) {
+            self.retained_bytes -= bytes(&replaced);
         }
         while self.retained.len() > MAX_RETAINED_BATCHES || self.retained_bytes > max_bytes {
             let Some((_, oldest)) = self.retained.pop_first() else { break };
@@ -176,10 +176,10 @@ impl BatchLog {
             return None;
         }
         let since = *self.missing_since.get_or_insert(now);
-        let waits = self.pulled.is_some_and(|(at, _)| now.since(at) < PULL_TIMEOUT);
+        let pull_pending = self.pulled.is_some_and(|(at, _)| now.since(at) < PULL_TIMEOUT);
         // If nothing has arrived yet, the running session will bring most of it.
-        let soon = self.upto == 0 && holders.keys().any(|peer| busy(*peer));
-        if now.since(since) < PULL_DELAY || waits || soon {
+        let sync_pending = self.upto == 0 && holders.keys().any(|peer| busy(*peer));
+        if now.since(since) < PULL_DELAY || pull_pending || sync_pending {
             return None;
         }
         let mut order: Vec<_> = holders.into_iter().collect();

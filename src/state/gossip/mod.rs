@@ -291,8 +291,8 @@ impl Gossip {
     }
 
     /// Picks random peers to forward a batch to, other than those in `exclude`.
-    fn random_peers(&mut self, but: &[NodeId]) -> Vec<NodeId> {
-        let others = self.connected.iter().filter(|peer| !but.contains(peer)).copied();
+    fn random_peers(&mut self, exclude: &[NodeId]) -> Vec<NodeId> {
+        let others = self.connected.iter().filter(|peer| !exclude.contains(peer)).copied();
         others.sample(&mut self.random, FANOUT)
     }
 
@@ -346,12 +346,12 @@ impl Gossip {
         now: Mono,
         holdings: &dyn RecordSet,
         out: &mut Vec<Output>,
-        go: impl FnOnce(&mut AntiEntropy, &mut Context<'_>),
+        action: impl FnOnce(&mut AntiEntropy, &mut Context<'_>),
     ) {
         let holdings = &KnownRecords { holdings, refused: &self.refused };
         let (learned, stale_refusals) = (Vec::new(), BTreeSet::new());
         let mut cx = Context { now, holdings, numbers: &self.settled, out, learned, stale_refusals };
-        go(&mut self.exchanges, &mut cx);
+        action(&mut self.exchanges, &mut cx);
         let Context { learned, stale_refusals, .. } = cx;
         for numbers in learned {
             self.logs.cover(now, &numbers, &self.connected);

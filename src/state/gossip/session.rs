@@ -202,8 +202,8 @@ impl Session {
 
     /// Initiator: compares the buckets and starts searching those that differ.
     fn compare(&mut self, peer: NodeId, theirs: Option<&Buckets>, peer_numbers: VersionVector, cx: &mut Context<'_>) {
-        let Stage::Reply(_, at_beginning) = &self.stage else { return };
-        let theirs = theirs.unwrap_or(at_beginning);
+        let Stage::Reply(_, initial_buckets) = &self.stage else { return };
+        let theirs = theirs.unwrap_or(initial_buckets);
         // Compare with the current set, so that records received since the start count too.
         let found = theirs.differing(cx.holdings);
         self.peer_versions = peer_numbers;

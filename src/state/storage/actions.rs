@@ -65,13 +65,13 @@ pub fn next(view: &Snapshot, me: &str, name: &str, local: &LocalState) -> Option
     if is_garbage(view, name, local) {
         return Some(VolumeAction::Discard);
     }
-    if let Some(volume_action) = view.with_unsaved().and_then(|unsaved| reclaim_early(&unsaved, me, name, local)) {
-        return Some(volume_action);
+    if let Some(action) = view.with_unsaved().and_then(|unsaved| reclaim_early(&unsaved, me, name, local)) {
+        return Some(action);
     }
     let binding = VolumeBinding::of(view, name)?;
     if let Some(&old) = local.generations.first().filter(|generation| **generation < binding.generation) {
-        let was_given = old + 1 == binding.generation && binding.handed_over_by.as_deref() == Some(me);
-        return Some(if was_given { VolumeAction::Demote(old) } else { VolumeAction::SetAside(old) });
+        let was_handed_over = old + 1 == binding.generation && binding.handed_over_by.as_deref() == Some(me);
+        return Some(if was_handed_over { VolumeAction::Demote(old) } else { VolumeAction::SetAside(old) });
     }
     // Data of this cluster is never ahead of the binding, but it may be ahead of the snapshot of a node that has just
     // restarted.

@@ -127,13 +127,13 @@ impl VolumeBinding {
     /// Parses a Lease; `None` if it is not a binding.
     pub fn read(entry: &Arc<Entry>) -> Option<Self> {
         let label = |name: &str| entry.labels.get(name).cloned();
-        let word = label(KIND_LABEL).filter(|_| Self::is_key(&entry.key))?;
+        let kind_label = label(KIND_LABEL).filter(|_| Self::is_key(&entry.key))?;
         let spec = entry.value()["spec"].take();
         Some(Self {
             volume: spec["holderIdentity"].as_str()?.to_owned(),
             kind: [VolumeKind::Local, VolumeKind::Nfs, VolumeKind::Foreign]
                 .into_iter()
-                .find(|sort| sort.label() == word)?,
+                .find(|candidate| candidate.label() == kind_label)?,
             claim: label(CLAIM).and_then(|uid| uid.parse().ok()),
             primary: label(PRIMARY).unwrap_or_default(),
             generation: spec["leaseTransitions"].as_u64().unwrap_or_default().try_into().ok()?,

@@ -122,8 +122,8 @@ impl Claim {
     /// Returns the replica policy. If the class is missing, the parameters recorded at provisioning apply: a class is
     /// changed by deleting and recreating it, which must not delete replicas.
     pub fn replica_policy(&self, view: &Snapshot) -> ReplicaPolicy {
-        let kept = || Some(self.volume(view)?.object["spec"]["csi"]["volumeAttributes"].clone());
-        let parameters = self.class(view).map(|mut class| class.0["parameters"].take()).or_else(kept);
+        let recorded = || Some(self.volume(view)?.object["spec"]["csi"]["volumeAttributes"].clone());
+        let parameters = self.class(view).map(|mut class| class.0["parameters"].take()).or_else(recorded);
         ReplicaPolicy::of(&self.object["metadata"]["annotations"], &parameters.unwrap_or_default())
     }
 
@@ -177,7 +177,7 @@ impl Claim {
     ///
     /// # Errors
     /// Returns the reason that a volume of this kind cannot be provisioned, or not yet.
-    pub fn source(&self, view: &Snapshot, sort: VolumeKind) -> Result<Option<DataSource>, String> {
+    pub fn source(&self, view: &Snapshot, volume_kind: VolumeKind) -> Result<Option<DataSource>, String> {
         let (spec, namespace) = (&self.object["spec"], &self.entry.key.namespace);
         if spec["volumeMode"] == "Block" {
             return Err("volumes of this class are directories: volumeMode Block is not supported".into());
@@ -188,7 +188,7 @@ impl Claim {
         let Some(from) = spec.get("dataSource").or(spec.get("dataSourceRef")) else { return Ok(None) };
         let (kind, name) = (text(&from["kind"]), text(&from["name"]));
         let is_same_namespace = from.get("namespace").is_none_or(|other| other == namespace);
-        let source = match (sort, kind) {
+        let source = match (volume_kind, kind) {
             (VolumeKind::Local, "VolumeSnapshot") if is_same_namespace => snapshots::source(view, namespace, name),
             (VolumeKind::Local, "PersistentVolumeClaim") if is_same_namespace => Self::named(view, namespace, name)
                 .and_then(|other| {

@@ -48,9 +48,9 @@ impl StorageNode {
     /// cordoned nor tainted.
     pub fn eligible(view: &Snapshot) -> impl Iterator<Item = Self> {
         let all = view.list(&kinds::NODE, None).filter_map(Self::read);
-        all.filter(|disk| {
-            let is_plain = !disk.is_cordoned() && disk.taints().all(|t| t.effect == "PreferNoSchedule");
-            capacity(&disk.node) > 0 && is_plain && disk.wal_failure().is_none()
+        all.filter(|host| {
+            let is_plain = !host.is_cordoned() && host.taints().all(|t| t.effect == "PreferNoSchedule");
+            capacity(&host.node) > 0 && is_plain && host.wal_failure().is_none()
         })
     }
 
@@ -126,7 +126,7 @@ impl StorageNode {
 
 /// Returns whether the node exists and is reachable.
 pub fn is_reachable(view: &Snapshot, node: &str) -> bool {
-    StorageNode::of(view, node).is_some_and(|disk| disk.is_reachable())
+    StorageNode::of(view, node).is_some_and(|host| host.is_reachable())
 }
 
 /// Returns when the heartbeat Lease of a node expires. A machine whose Node was deleted counts as alive until then.

@@ -63,33 +63,33 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
 /// and primary prefer the same nodes, so that a pod with several finds them together.
 pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
     let (policy, primary) = (claim.replica_policy(view), binding.primary.as_str());
-    let suits = |disk: &StorageNode| disk.name() != primary && policy.node_selector.matches(&disk.entry.labels);
-    let mut have = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
+    let is_eligible = |host: &StorageNode| host.name() != primary && policy.node_selector.matches(&host.entry.labels);
+    let mut holders = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
     // The previous primary has a replica too, even if it has not reported it yet.
-    have.extend(binding.handed_over_by.clone().filter(|former| !have.contains(former)));
-    let have = have.iter().filter_map(|node| StorageNode::of(view, node));
-    let have = have.filter(|disk| suits(disk) && disk.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
-    let mut have: Vec<StorageNode> = have.collect();
-    have.sort_by_key(|disk| !disk.is_reachable());
-    if have.len() < policy.replicas {
-        let is_new = |disk: &StorageNode| have.iter().all(|has| has.name() != disk.name());
+    holders.extend(binding.handed_over_by.clone().filter(|former| !holders.contains(former)));
+    let holders = holders.iter().filter_map(|node| StorageNode::of(view, node));
+    let holders = holders.filter(|host| is_eligible(host) && host.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
+    let mut holders: Vec<StorageNode> = holders.collect();
+    holders.sort_by_key(|host| !host.is_reachable());
+    if holders.len() < policy.replicas {
+        let is_new = |host: &StorageNode| holders.iter().all(|has| has.name() != host.name());
         let mut others: Vec<StorageNode> =
-            StorageNode::eligible(view).filter(|disk| suits(disk) && is_new(disk)).collect();
-        others.sort_by_cached_key(|disk| {
-            Uid::derived(&[&claim.entry.key.namespace, primary, disk.name()].map(str::as_bytes))
+            StorageNode::eligible(view).filter(|host| is_eligible(host) && is_new(host)).collect();
+        others.sort_by_cached_key(|host| {
+            Uid::derived(&[&claim.entry.key.namespace, primary, host.name()].map(str::as_bytes))
         });
-        have.extend(
-            others.into_iter().filter(|disk| disk::free(view, &disk.node) >= claim.size()).take(policy.replicas),
+        holders.extend(
+            others.into_iter().filter(|host| disk::free(view, &host.node) >= claim.size()).take(policy.replicas),
         );
     }
-    have.iter().take(policy.replicas).map(|disk| disk.name().to_owned()).collect()
+    holders.iter().take(policy.replicas).map(|host| host.name().to_owned()).collect()
 }
 
 /// Returns the nodes whose replicas can be deleted. None is deleted until the desired number of other replicas is
 /// healthy.
 pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String]) -> Vec<String> {
-    let (kept, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
-    let enough = kept.iter().filter(|replica| replica.is_healthy).count() >= claim.replica_policy(view).replicas;
+    let (wanted_replicas, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
+    let enough = wanted_replicas.iter().filter(|replica| replica.is_healthy).count() >= claim.replica_policy(view).replicas;
     others.into_iter().map(|replica| replica.node).filter(|node| enough || node == primary).collect()
 }
 
@@ -135,15 +135,15 @@ pub fn has(claim: &Claim, name: &str) -> bool {
 /// Returns whether a claim update only reports another sync. Each replicated volume causes two of those a minute, which
 /// should not wake every node.
 pub(super) fn is_routine_sync(event: &WatchEvent) -> bool {
-    let gist = |entry: &Entry| {
+    let normalize = |entry: &Entry| {
         let mut claim = entry.value();
         (claim["metadata"]["resourceVersion"], claim["metadata"]["managedFields"]) = (Value::Null, Value::Null);
-        let brief = |one: &Value| if text(&one["type"]).starts_with(REPLICA_CONDITION_PREFIX) { &one["status"] } else { one }.clone();
-        let conditions = items(&claim["status"]["conditions"]).map(|one| (text(&one["type"]).to_owned(), brief(one)));
+        let condense = |one: &Value| if text(&one["type"]).starts_with(REPLICA_CONDITION_PREFIX) { &one["status"] } else { one }.clone();
+        let conditions = items(&claim["status"]["conditions"]).map(|one| (text(&one["type"]).to_owned(), condense(one)));
         claim["status"]["conditions"] = Value::Object(conditions.collect());
         claim
     };
-    event.old.as_deref().zip(event.new.as_deref()).is_some_and(|(old, new)| gist(old) == gist(new))
+    event.old.as_deref().zip(event.new.as_deref()).is_some_and(|(old, new)| normalize(old) == normalize(new))
 }
 
 fn set_replica_condition(

@@ -104,9 +104,9 @@ impl Store {
     /// Returns the changes of the object at `key`, oldest first, or `None` if there is no such object.
     pub fn history(&mut self, key: &Key) -> Option<Vec<Edit>> {
         let (uid, object) = self.holder(key)?;
-        let (kept, parts) = (object.changes.clone(), object.working.clone());
+        let (changes, parts) = (object.changes.clone(), object.working.clone());
         let document = self.document(uid);
-        let edits = kept.iter().filter_map(|change| {
+        let edits = changes.iter().filter_map(|change| {
             let record = Record::read(change.record.clone()).ok()?;
             let parents: Vec<Hash> = Chunk::read(change.in_document()).ok()?.parents().collect();
             let [before, after] =
@@ -149,7 +149,7 @@ fn fields(before: &Leaves, after: &Leaves) -> Vec<FieldEdit> {
 pub fn undo(
     key: &Key,
     list_keys: ListKeys,
-    shown: &Value,
+    object_json: &Value,
     edits: &[Edit],
     name: &str,
     force: bool,
@@ -160,7 +160,7 @@ pub fn undo(
         return Err(UndoError::Birth(edit.name()));
     }
     let shape = Shape { kind: key.kind, list_keys };
-    let mut now = flatten(shape, shown);
+    let mut now = flatten(shape, object_json);
     let mut delta = Delta::new();
     for field in &edit.fields {
         let current = now.get(&field.path);

@@ -88,20 +88,20 @@ impl Store {
         for (index, raw) in records.into_iter().enumerate() {
             report.records += 1;
             let raw: Arc<[u8]> = raw.into();
-            let sorted = Record::read(Arc::clone(&raw)).map_err(|e| {
+            let parsed = Record::read(Arc::clone(&raw)).map_err(|e| {
                 if matches!(e, RecordError::Version(_) | RecordError::Kind(_)) {
                     unknown_records.push(raw);
                 }
                 e.to_string()
             });
-            if let Ok(record) = &sorted
+            if let Ok(record) = &parsed
                 && record.author == config.node
             {
                 // Never reuse the number of an earlier run, even if the clock went backwards.
                 config.incarnation = config.incarnation.max(record.incarnation.saturating_add(1));
             }
             let within = |record: Record| bounds::within(&record).map(|()| record);
-            let sorted = sorted.and_then(within).and_then(|record| match &record.body {
+            let parsed = parsed.and_then(within).and_then(|record| match &record.body {
                 Body::Ceiling { ceiling: found } => {
                     if *found > ceiling {
                         ceiling = *found;
@@ -142,7 +142,7 @@ impl Store {
                 Body::Event { .. } => Ok(()),
                 _ => group_by_object(&mut by_object, index, record),
             });
-            if let Err(reason) = sorted {
+            if let Err(reason) = parsed {
                 report.refused.push(Refusal { index, reason });
             }
         }

@@ -55,7 +55,7 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
         }
         match &object.epoch {
             Some(epoch) => restored.records.push(fresh_epoch(&mut record_writer, &store, *uid, object, epoch)),
-            None => object.changes.iter().for_each(|kept| restored.push_re_signed(&mut record_writer, &kept.record, names)),
+            None => object.changes.iter().for_each(|stored| restored.push_re_signed(&mut record_writer, &stored.record, names)),
         }
         let pod = *key.kind == kinds::POD;
         for mark in &object.marks {

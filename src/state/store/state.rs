@@ -201,8 +201,8 @@ impl Store {
     pub fn subject(&self, uid: Uid) -> Option<(&Key, Option<String>)> {
         let parts = &self.objects.get(&uid)?.working;
         // A published entry has its node parsed already.
-        let shown = self.snapshot.by_uid(uid).and_then(|entry| entry.node.clone());
-        Some((&parts.birth.key, shown.or_else(|| Some(parts.binding(&parts.intent())?.0))))
+        let published = self.snapshot.by_uid(uid).and_then(|entry| entry.node.clone());
+        Some((&parts.birth.key, published.or_else(|| Some(parts.binding(&parts.intent())?.0))))
     }
 
     /// Returns whether an object is known to have been deleted.
@@ -250,8 +250,8 @@ impl Store {
     /// Returns the uid for a new object: the one that its creator generated if that is a random uid and unused,
     /// otherwise a new one.
     pub(super) fn fresh_uid(&mut self, object: &Value) -> Uid {
-        let drawn: Option<Uid> = object["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok());
-        drawn.filter(|uid| Uid::random(uid.0) == *uid && self.is_free(*uid)).unwrap_or_else(|| self.random_uid())
+        let requested: Option<Uid> = object["metadata"]["uid"].as_str().and_then(|uid| uid.parse().ok());
+        requested.filter(|uid| Uid::random(uid.0) == *uid && self.is_free(*uid)).unwrap_or_else(|| self.random_uid())
     }
 
     pub(super) fn random_uid(&mut self) -> Uid {
@@ -298,8 +298,8 @@ impl Store {
             return Err(Rejected::UidMismatch { key: key.clone(), given, found: uid });
         }
         if let Some(revision) = when.revision {
-            let shown = self.snapshot.get(key).filter(|entry| entry.uid == uid);
-            if pending || shown.is_none_or(|entry| entry.revision != revision) {
+            let published = self.snapshot.get(key).filter(|entry| entry.uid == uid);
+            if pending || published.is_none_or(|entry| entry.revision != revision) {
                 return Err(Rejected::Stale { key: key.clone() });
             }
         }

@@ -133,26 +133,26 @@ impl Drivers {
         let (socket, _lock) = (self.socket(&record.driver)?, self.locks.lock(&record.handle).await);
         let undo = |path: &Path| UnpublishRequest { volume: record.handle.clone(), path: text(path) };
         // Remove only empty directories, so that no data is lost if the driver did not unmount.
-        let tidy = |path: &Path, levels| path.ancestors().take(levels).for_each(|dir| drop(fs::remove_dir(dir)));
+        let remove_empty_dirs = |path: &Path, levels| path.ancestors().take(levels).for_each(|dir| drop(fs::remove_dir(dir)));
         call::<_, ()>(&socket, "/csi.v1.Node/NodeUnpublishVolume", undo(&record.target)).await?;
-        tidy(&record.target, 5);
+        remove_empty_dirs(&record.target, 5);
         let Some(((users, own), staging)) = record.ref_paths().zip(record.staging.as_ref()) else { return Ok(()) };
         ignore_not_found(fs::remove_file(own))?;
         if ignore_not_found(fs::remove_dir(users)).is_ok() {
             call::<_, ()>(&socket, "/csi.v1.Node/NodeUnstageVolume", undo(staging)).await?;
-            tidy(staging, 2);
+            remove_empty_dirs(staging, 2);
         }
         Ok(())
     }
 }
 
 /// Builds the volume capability. The flag is whether the driver supports `SINGLE_NODE_MULTI_WRITER`.
-fn access(csi: &CsiVolume, counts_writers: bool) -> VolumeCapability {
+fn access(csi: &CsiVolume, multi_writer: bool) -> VolumeCapability {
     let value = match &*csi.mode {
         "ReadOnlyMany" => 3,
         "ReadWriteMany" => 5,
-        "ReadWriteOncePod" if counts_writers => 6,
-        _ if counts_writers => 7,
+        "ReadWriteOncePod" if multi_writer => 6,
+        _ if multi_writer => 7,
         _ => 1,
     };
     VolumeCapability {

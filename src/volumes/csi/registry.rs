@@ -31,15 +31,15 @@ type Socket = (PathBuf, i64, i64);
 
 impl Drivers {
     /// Tracks drivers as they register and disappear. Never returns.
-    pub async fn watch_registry(&self, volume_manager: &VolumeManager) {
+    pub async fn watch_registry(&self, manager: &VolumeManager) {
         let (mut changes, mut known) =
-            (volume_manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
-        let (registry, node) = (self.root.join("plugins_registry"), &volume_manager.config.node);
+            (manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
+        let (registry, node) = (self.root.join("plugins_registry"), &manager.config.node);
         loop {
             // Driver manifests require these directories. They are created only once a CSIDriver exists.
-            if !registry.exists() && volume_manager.handle.snapshot().list(&kinds::CSI_DRIVER, None).next().is_some() {
-                let made = ["pods", "plugins", "plugins_registry"].map(|name| fs::create_dir_all(self.root.join(name)));
-                tracing::debug!(?made, "created the directories for CSI drivers");
+            if !registry.exists() && manager.handle.snapshot().list(&kinds::CSI_DRIVER, None).next().is_some() {
+                let created = ["pods", "plugins", "plugins_registry"].map(|name| fs::create_dir_all(self.root.join(name)));
+                tracing::debug!(?created, "created the directories for CSI drivers");
             }
             let Ok(present) = sockets(&registry) else {
                 timeout(POLL_INTERVAL, changes.changed()).await.ok();
@@ -47,7 +47,7 @@ impl Drivers {
             };
             known.retain(|socket, _| present.contains(socket));
             for socket in Vec::from_iter(present.into_iter().filter(|socket| !known.contains_key(socket))) {
-                match timeout(POLL_INTERVAL, register(&socket.0)).await.unwrap_or_else(|late| Err(late.into())) {
+                match timeout(POLL_INTERVAL, register(&socket.0)).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                     Ok(found) => drop(known.insert(socket, found)),
                     Err(error) => tracing::debug!(socket = ?socket.0, ?error, "failed to register a CSI driver"),
                 }
@@ -56,17 +56,17 @@ impl Drivers {
                 .send_replace(known.values().map(|(driver, socket)| (driver.name.clone(), socket.clone())).collect());
             let all: BTreeMap<_, _> = known.values().map(|(driver, _)| (&driver.name, driver)).collect();
             let all = Vec::from_iter(all.into_values());
-            if let Err(error) = volume_manager.write(|view| drivers::announce(view, node, &all)).await {
+            if let Err(error) = manager.write(|view| drivers::announce(view, node, &all)).await {
                 tracing::debug!(%error, "failed to announce CSI drivers; will retry");
             }
-            self.expand(volume_manager).await;
+            self.expand(manager).await;
             tokio::time::sleep(REGISTRY_POLL_INTERVAL).await;
         }
     }
 
     /// Expands the file systems of volumes that were resized.
-    async fn expand(&self, volume_manager: &VolumeManager) {
-        let pending = drivers::pending_expansions(&volume_manager.handle.snapshot(), &volume_manager.config.node);
+    async fn expand(&self, manager: &VolumeManager) {
+        let pending = drivers::pending_expansions(&manager.handle.snapshot(), &manager.config.node);
         for (pod, claim, volume) in pending {
             let csi = &volume.object["spec"]["csi"];
             let (driver, handle) = (storage::text(&csi["driver"]), storage::text(&csi["volumeHandle"]));
@@ -76,16 +76,16 @@ impl Drivers {
                 .map(text)
                 .unwrap_or_default();
             let (path, size) = (text(&self.target(pod, driver, handle)), Some(Number { value: volume.size() }));
-            let grown = async {
+            let expanded = async {
                 let (_lock, expand) =
                     (self.locks.lock(handle).await, ExpandRequest { volume: handle.into(), path, size, staging });
                 call::<_, ()>(&self.socket(driver)?, "/csi.v1.Node/NodeExpandVolume", expand).await?;
-                volume_manager
+                manager
                     .write(|view| Some(drivers::expanded(&Claim::by_uid(view, claim.entry.uid)?, &volume)))
                     .await
             };
-            if let Err(why) = grown.await {
-                volume_manager.emit_event(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
+            if let Err(why) = expanded.await {
+                manager.emit_event(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }

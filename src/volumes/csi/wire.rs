@@ -37,7 +37,7 @@ pub async fn call<Q: Message + 'static, A: Message + Default + 'static>(
         let mut client = tonic::client::Grpc::with_origin(service, hyper::Uri::from_static("http://localhost"));
         let path = hyper::http::uri::PathAndQuery::from_static(method);
         match client.unary(tonic::Request::new(message), path, tonic_prost::ProstCodec::default()).await {
-            Ok(answer) => Ok(answer.into_inner()),
+            Ok(response) => Ok(response.into_inner()),
             Err(status) => {
                 Err(Error::other(format!("rpc error: code = {:?} desc = {}", status.code(), status.message())))
             }

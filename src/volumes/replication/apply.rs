@@ -74,7 +74,7 @@ impl Tree {
             FileOp::Clear(offset, length) => clear(self.file(path)?, *offset, *length),
             FileOp::SetAttributes(attributes) => attributes.write(&self.find(path)?.1),
             FileOp::Remove => self.remove(&self.find(path)?.1),
-            FileOp::Create(shape) => self.create_entry(&self.find(path)?.1, shape),
+            FileOp::Create(entry_kind) => self.create_entry(&self.find(path)?.1, entry_kind),
         }
     }
 
@@ -114,9 +114,9 @@ impl Tree {
         }
     }
 
-    fn create_entry(&mut self, dest: &Path, shape: &EntryKind) -> io::Result<()> {
+    fn create_entry(&mut self, dest: &Path, entry_kind: &EntryKind) -> io::Result<()> {
         self.remove(dest)?;
-        match shape {
+        match entry_kind {
             EntryKind::Dir => fs::create_dir(dest),
             EntryKind::File(size) => File::create_new(dest)?.set_len(*size),
             EntryKind::Symlink(target) => symlink(OsStr::from_bytes(target), dest),

@@ -80,15 +80,15 @@ impl Segment {
         let changes: Vec<_> = hashes.iter().zip(had).map(|(is, was)| (is != was).then_some(*is == ZEROS)).collect();
         let (mut ops, mut at) = (Vec::new(), 0);
         for run in changes.chunk_by(PartialEq::eq) {
-            let (piece, offset) = (&bytes[at..length.min(at + run.len() * BLOCK_BYTES)], start + at as u64);
+            let (chunk, offset) = (&bytes[at..length.min(at + run.len() * BLOCK_BYTES)], start + at as u64);
             match run[0] {
                 Some(true) => {
-                    ops.push(FileOp::Clear(offset, piece.len().try_into().expect("a run is no longer than a segment")));
+                    ops.push(FileOp::Clear(offset, chunk.len().try_into().expect("a run is no longer than a segment")));
                 }
-                Some(false) => ops.push(FileOp::Write(offset, piece.to_vec().into())),
+                Some(false) => ops.push(FileOp::Write(offset, chunk.to_vec().into())),
                 None => {}
             }
-            at += piece.len();
+            at += chunk.len();
         }
         let used = hashes.iter().rposition(|hash| *hash != ZEROS).map_or(0, |last| last + 1);
         Ok(Difference { ops, hashes: hashes[..used].concat() })

@@ -86,8 +86,8 @@ impl Rows<'_> {
         row.map(|row| minicbor::decode(row.value()).map_err(Error::other)).transpose()
     }
 
-    pub fn set_entry(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
-        self.set(key, &minicbor::to_vec(item).map_err(Error::other)?)
+    pub fn set_entry(&mut self, key: &[u8], entry: &IndexEntry) -> io::Result<()> {
+        self.set(key, &minicbor::to_vec(entry).map_err(Error::other)?)
     }
 
     /// Lists the names in a directory or the segments of a file, starting at `from`.
@@ -102,9 +102,9 @@ impl Rows<'_> {
     }
 
     /// Visits all rows.
-    pub fn for_each(&self, mut take: impl FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
+    pub fn for_each(&self, mut visit: impl FnMut(&[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
         let mut rows = self.table.iter().map_err(Error::other)?;
-        rows.try_for_each(|row| row.map_err(Error::other).and_then(|(key, value)| take(key.value(), value.value())))
+        rows.try_for_each(|row| row.map_err(Error::other).and_then(|(key, value)| visit(key.value(), value.value())))
     }
 
     /// Deletes the rows for a file's contents, or for everything below a directory.

@@ -264,7 +264,7 @@ fn is_permanent(error: &io::Error) -> bool {
     let is_tampered_with =
         matches!(error.kind(), Is::NotFound | Is::NotADirectory | Is::IsADirectory | Is::AlreadyExists);
     let is_damaged = matches!(error.kind(), Is::InvalidData | Is::UnexpectedEof);
-    let is_beyond_the_disk = matches!(
+    let is_unsupported = matches!(
         error.kind(),
         Is::InvalidInput
             | Is::InvalidFilename
@@ -273,7 +273,7 @@ fn is_permanent(error: &io::Error) -> bool {
             | Is::Unsupported
             | Is::PermissionDenied
     );
-    is_tampered_with || is_damaged || is_beyond_the_disk
+    is_tampered_with || is_damaged || is_unsupported
 }
 
 fn read_state(dir: &Path) -> Option<ReplicaState> {

@@ -169,9 +169,9 @@ impl<'a, 'r> Scan<'a, 'r> {
         } else {
             let mut is_settled = true;
             if known.as_ref().is_none_or(|known| !known.is_unchanged(found)) {
-                let item = self.read(dir, Path::new(OsStr::from_bytes(name)), &path, found, known.as_ref())?;
-                self.record(&key, &item)?;
-                is_settled = item.stamp.is_some();
+                let index_entry = self.read(dir, Path::new(OsStr::from_bytes(name)), &path, found, known.as_ref())?;
+                self.record(&key, &index_entry)?;
+                is_settled = index_entry.stamp.is_some();
             }
             self.linked.extend(number.map(|number| (number, path)));
             return Ok(is_settled && number.is_none());
@@ -249,9 +249,9 @@ impl<'a, 'r> Scan<'a, 'r> {
         Some(Stamp::of(found)).filter(|stamp| self.mode == ScanMode::Live && stamp.is_settled())
     }
 
-    fn record(&mut self, key: &[u8], item: &IndexEntry) -> io::Result<()> {
+    fn record(&mut self, key: &[u8], index_entry: &IndexEntry) -> io::Result<()> {
         self.result.touched = true;
-        self.rows.set_entry(key, item)
+        self.rows.set_entry(key, index_entry)
     }
 
     fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()> {

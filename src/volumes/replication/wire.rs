@@ -112,8 +112,8 @@ pub fn fuzz(bytes: &[u8]) {
 }
 
 /// Refuses a format that this build does not know.
-pub fn check_version(named: Option<u32>) -> io::Result<()> {
-    match named.filter(|named| *named != VERSION) {
+pub fn check_version(version: Option<u32>) -> io::Result<()> {
+    match version.filter(|version| *version != VERSION) {
         Some(other) => Err(io::Error::other(format!(
             "the replica has format {other}, but this build supports only {VERSION}; upgrade this node"
         ))),

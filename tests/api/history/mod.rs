@@ -52,8 +52,8 @@ async fn runs(seeds: u64) -> Counts {
     let mut counts = Counts::new();
     for seed in 0..seeds {
         let of_run = run(seed, None).await;
-        let of_run = of_run.unwrap_or_else(|broken| {
-            panic!("seed {seed}: {broken}\nreplay: SKEIN_SEED={seed} cargo test --test api history::replay")
+        let of_run = of_run.unwrap_or_else(|violation| {
+            panic!("seed {seed}: {violation}\nreplay: SKEIN_SEED={seed} cargo test --test api history::replay")
         });
         of_run.into_iter().for_each(|(what, n)| *counts.entry(what).or_default() += n);
     }
@@ -94,5 +94,5 @@ async fn injected_bugs_are_detected() {
 #[tokio::test]
 async fn replay() {
     let Some(seed) = std::env::var("SKEIN_SEED").ok().and_then(|s| s.parse().ok()) else { return };
-    println!("{:?}", run(seed, None).await.unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
+    println!("{:?}", run(seed, None).await.unwrap_or_else(|violation| panic!("seed {seed}: {violation}")));
 }

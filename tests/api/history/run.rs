@@ -326,9 +326,9 @@ impl Run {
         for watcher in &mut self.watchers {
             watcher.disconnect();
         }
-        let (handle, door) = channel(self.machine.view());
+        let (handle, inbox) = channel(self.machine.view());
         self.api = Arc::new(Api::new(handle, Arc::new(NoLogs), CancellationToken::new()));
-        self.inbox = door;
+        self.inbox = inbox;
         self.oracle.restarted(&self.machine.view())
     }
 }

@@ -210,8 +210,8 @@ fn a_member_that_missed_a_lost_voters_records_gets_them_after_the_removal() {
         pass(&mut world, 20);
         assert_eq!(hosts_with(&world, &honest, &[0, 1, WORKER, ACCOMPLICE]).len(), 4, "level {level}");
         assert!(world.hosts[ACCOMPLICE].displaced.is_empty(), "level {level}");
-        let is_list = |raw| matches!(Record::read(raw).expect("a record").body, Body::Manifest { .. });
-        assert_eq!(node(&world, ACCOMPLICE).records().into_iter().any(is_list), level > 7, "level {level}");
+        let is_manifest = |raw| matches!(Record::read(raw).expect("a record").body, Body::Manifest { .. });
+        assert_eq!(node(&world, ACCOMPLICE).records().into_iter().any(is_manifest), level > 7, "level {level}");
     }
 }
 
@@ -225,9 +225,9 @@ fn send_event(world: &mut World, key: &Key, uid: Uid, object: Option<&serde_json
 }
 
 fn revisions(world: &World) -> Vec<String> {
-    let lasting = world.hosts[..WORKER].iter().flat_map(|host| host.view.all());
-    let lasting = lasting.filter(|entry| ![&kinds::EVENT, &kinds::LEASE].contains(&entry.key.kind));
-    lasting.map(|entry| format!("{} {}", entry.key, entry.revision)).collect()
+    let objects = world.hosts[..WORKER].iter().flat_map(|host| host.view.all());
+    let objects = objects.filter(|entry| ![&kinds::EVENT, &kinds::LEASE].contains(&entry.key.kind));
+    objects.map(|entry| format!("{} {}", entry.key, entry.revision)).collect()
 }
 
 /// Creates the Deployment `web` on n1 and the claim `data`, which is bound to the volume `data`.
@@ -370,13 +370,13 @@ fn a_worker_cannot_bring_back_a_binding_whose_tombstone_is_collected() {
     pass(&mut world, 30);
     submit_change(&mut world, 0, admin_binding().1);
     pass(&mut world, 2);
-    let is_its_birth = |record: &Verified| matches!(&record.record().body, Body::Change { birth: Some(birth), .. } if birth.key == admin_key());
-    let kept: Vec<_> = node(&world, WORKER).records().into_iter().map(verified).filter(is_its_birth).collect();
+    let is_creation = |record: &Verified| matches!(&record.record().body, Body::Change { birth: Some(birth), .. } if birth.key == admin_key());
+    let saved: Vec<_> = node(&world, WORKER).records().into_iter().map(verified).filter(is_creation).collect();
     let uid = world.hosts[0].view.get(&admin_key()).expect("it is created").uid;
     submit_change(&mut world, 0, Change::Delete { key: admin_key(), options: DeleteOptions::default() });
     pass(&mut world, 125);
     assert!(!world.hosts[1].view.is_gone(uid), "its tombstone is collected");
-    send_records(&mut world, WORKER, 1, kept);
+    send_records(&mut world, WORKER, 1, saved);
     pass(&mut world, 15);
     assert_eq!(hosts_with(&world, &admin_key(), &[0, 1, 2]), [0; 0]);
 }

@@ -252,9 +252,9 @@ fn plaintext_annotations_are_encrypted_at_level_8() {
     }
     pass(&mut world, 40);
     for host in 0..4 {
-        let shown = world.hosts[host].view.get(&secret("shop-0")).unwrap().value();
+        let stored = world.hosts[host].view.get(&secret("shop-0")).unwrap().value();
         assert!(!is_in_clear(&world, host), "host {host}: {:?}", node(&world, host).trust_state().summary);
-        assert_eq!(shown["metadata"]["annotations"]["kapp.k14s.io/original"], SECRET_VALUE);
+        assert_eq!(stored["metadata"]["annotations"]["kapp.k14s.io/original"], SECRET_VALUE);
     }
     assert_eq!(node(&world, 0).trust_state().summary.key_ids.len(), 1);
 }

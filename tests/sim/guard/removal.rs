@@ -67,7 +67,7 @@ fn lost_nodes_writes_in_minority_are_displaced() {
     }
     let (_, stolen) = skein_node::keys_in(&world.hosts[lost].disk.registers, &world.hosts[lost].key);
     let current = node(&world, 0).trust_state().summary.current.clone();
-    assert!(!stolen.cluster.is_empty() && stolen.cluster.iter().all(|seal| Some(seal.id()) != current));
+    assert!(!stolen.cluster.is_empty() && stolen.cluster.iter().all(|key| Some(key.id()) != current));
     assert_eq!(secret_value(&world, WORKER, "mine").as_deref(), Some(SECRET_VALUE));
 }
 

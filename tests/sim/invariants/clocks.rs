@@ -31,10 +31,10 @@ pub fn check(now: Duration, hosts: &[Host]) -> Result<(), String> {
             return Err(format!("{NAME}: {} is {off} us off, and says so: {reports_skew}", host.name()));
         }
         // The node's Lease reveals which time it uses.
-        let right = WALL.0 + i64::try_from(now.as_micros()).expect("time fits in the integer") + median;
-        let shown = renewed(host).map(|time| (time.0 - right).abs());
-        if shown.is_none_or(|off| off > WRONG_CLOCK_MICROS + MAX_RENEWAL_AGE_MICROS) {
-            return Err(format!("{NAME}: {} renews its Lease {shown:?} us off", host.name()));
+        let expected = WALL.0 + i64::try_from(now.as_micros()).expect("time fits in the integer") + median;
+        let offset = renewed(host).map(|time| (time.0 - expected).abs());
+        if offset.is_none_or(|off| off > WRONG_CLOCK_MICROS + MAX_RENEWAL_AGE_MICROS) {
+            return Err(format!("{NAME}: {} renews its Lease {offset:?} us off", host.name()));
         }
     }
     Ok(())

@@ -13,9 +13,9 @@ pub const NAME: &str = "displaced objects are kept";
 pub fn check(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
         for (uid, key) in &ledger.created {
-            let shown = host.view.by_uid(*uid).is_some();
-            let kept = ledger.displaced.contains_key(uid) && has_copy_of(&host.view, key, *uid);
-            if !shown && !kept && !ledger.delete_requested.contains(uid) {
+            let exists = host.view.by_uid(*uid).is_some();
+            let has_copy = ledger.displaced.contains_key(uid) && has_copy_of(&host.view, key, *uid);
+            if !exists && !has_copy && !ledger.delete_requested.contains(uid) {
                 return Err(format!("{NAME}: {key} of uid {uid} is nowhere on {}", host.name()));
             }
         }

@@ -26,7 +26,7 @@ pub fn check(now: Duration, ledger: &Ledger, me: NodeId, before: &Snapshot, afte
         if new.is_some_and(|new| Arc::ptr_eq(new, old) || !new.terminating) || ledger.unwanted.contains(&old.uid) {
             continue;
         }
-        if !ledger.marked.get(&old.uid).is_some_and(|who| who.contains(&me)) {
+        if !ledger.marked.get(&old.uid).is_some_and(|nodes| nodes.contains(&me)) {
             continue;
         }
         let Some(set) = old.controller.filter(|set| after.by_uid(*set).is_some_and(|set| !set.terminating)) else {
@@ -34,8 +34,8 @@ pub fn check(now: Duration, ledger: &Ledger, me: NodeId, before: &Snapshot, afte
         };
         let value = old.value();
         // A pod that only just became ready was not ready when the decision was made.
-        let ripe = ledger.ready.get(&old.uid).is_some_and(|since| now > *since + Duration::from_secs(1));
-        if !ripe || !is_ready(&value) || ledger.misdated.contains(&old.uid) {
+        let was_ready = ledger.ready.get(&old.uid).is_some_and(|since| now > *since + Duration::from_secs(1));
+        if !was_ready || !is_ready(&value) || ledger.misdated.contains(&old.uid) {
             continue;
         }
         let slot = |pod: &Value| pod["metadata"]["annotations"][SLOT].clone();
@@ -46,11 +46,11 @@ pub fn check(now: Duration, ledger: &Ledger, me: NodeId, before: &Snapshot, afte
         let shares = |pod: &&Arc<Entry>| !pod.terminating && slot(&pod.value()) == slot(&value);
         let siblings: Vec<_> = after.controlled_by(set, &kinds::POD).filter(shares).collect();
         let age = first_seen(ledger, old);
-        let elder = siblings.iter().any(|pod| first_seen(ledger, pod) <= age && is_ready(&pod.value()));
+        let has_older = siblings.iter().any(|pod| first_seen(ledger, pod) <= age && is_ready(&pod.value()));
         // The leader ignores lost pods, so it never deletes another pod in favour of one.
         let counts = |pod: &Arc<Entry>| !crate::effects::is_lost(pod) && !ledger.misdated.contains(&pod.uid);
         let younger = siblings.iter().find(|pod| first_seen(ledger, pod) > age + Duration::from_secs(2) && counts(pod));
-        if let (false, Some(younger)) = (elder, younger) {
+        if let (false, Some(younger)) = (has_older, younger) {
             return Err(format!("{NAME}: {} on {:?} goes, {} stays", old.key, old.node, younger.key));
         }
     }

@@ -52,10 +52,10 @@ fn check_docker(host: &Host) -> Result<(), String> {
             return Err(format!("{NAME}: Docker of {name} runs {running} containers of {}", pod.pod.name));
         }
     }
-    let shown = host.view.on_node(name).count();
-    if shown == listed.len() {
+    let bound = host.view.on_node(name).count();
+    if bound == listed.len() {
         Ok(())
     } else {
-        Err(format!("{NAME}: {shown} pods are shown on {name}, Docker has {}", listed.len()))
+        Err(format!("{NAME}: {bound} pods are shown on {name}, Docker has {}", listed.len()))
     }
 }

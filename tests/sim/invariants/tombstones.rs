@@ -13,10 +13,10 @@ pub const NAME: &str = "no uid lives after its tombstone";
 
 /// Checks the host with index `index`.
 pub fn check(ledger: &Ledger, index: usize, host: &Host) -> Result<(), String> {
-    let buried = |entry: &&std::sync::Arc<Entry>| {
+    let tombstoned = |entry: &&std::sync::Arc<Entry>| {
         !is_exempt(entry) && ledger.tombstones.get(&entry.uid).is_some_and(|hosts| hosts.contains(&index))
     };
-    match host.view.all().find(buried) {
+    match host.view.all().find(tombstoned) {
         Some(entry) => Err(format!("{NAME}: {} shows {} of uid {}", host.name(), entry.key, entry.uid)),
         None => Ok(()),
     }
@@ -25,9 +25,9 @@ pub fn check(ledger: &Ledger, index: usize, host: &Host) -> Result<(), String> {
 /// Checks all hosts after a heal.
 pub fn at_rest(ledger: &Ledger, hosts: &[Host]) -> Result<(), String> {
     for host in hosts {
-        let mut buried =
+        let mut tombstoned =
             host.view.all().filter(|entry| !is_exempt(entry) && ledger.tombstones.contains_key(&entry.uid));
-        if let Some(entry) = buried.next() {
+        if let Some(entry) = tombstoned.next() {
             return Err(format!("{NAME}: {} still shows {} of uid {}", host.name(), entry.key, entry.uid));
         }
     }

@@ -55,8 +55,8 @@ impl<C> Task<C> {
         mut keep: impl FnMut(Change) -> C,
     ) -> Self {
         let (Some(claim), me) = (claim(view), NODES[host]) else { return Self::Idle };
-        let volume_action = actions::next(view, me, &format!("pvc-{}", claim.entry.uid), held);
-        if matches!(volume_action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..))) {
+        let action = actions::next(view, me, &format!("pvc-{}", claim.entry.uid), held);
+        if matches!(action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..))) {
             match damage::report(&claim, me, fault.map(|cause| (cause, "it fails")), now) {
                 Some(change) => return Self::Request(keep(change)),
                 None if fault == Some(Cause::Volume) => return Self::Idle,
@@ -64,7 +64,7 @@ impl<C> Task<C> {
             }
         }
         let behind = |node: &str| replicas::behind(&claim, node, replicas::BEHIND, "its disk takes nothing", Wall(0));
-        match volume_action {
+        match action {
             None => Self::Idle,
             Some(VolumeAction::Provision(binding, claim)) => {
                 Self::Provision(claim.class(view).map(|class| keep(Volume::provisioned(&binding, &claim, &class))))
@@ -204,11 +204,11 @@ impl FakeVolumes {
             {
                 return Ok(None);
             }
-            Task::Provision(made) => {
+            Task::Provision(provisioned) => {
                 if self.volumes[host].is_empty() {
                     self.begin(host, 0, Content::default())?;
                 }
-                return Ok(made);
+                return Ok(provisioned);
             }
             Task::Maintain { generation, dropped, mut synced, .. } => {
                 let sent = other.filter(|other| !refuses(other) && sync(self, *other, generation));

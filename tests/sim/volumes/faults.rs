@@ -248,9 +248,9 @@ fn a_node_whose_log_is_full_erases_a_deleted_volume_unless_it_is_retained() {
         scenario.delete(user, Key::new(&kinds::STATEFUL_SET, "default", "db"));
         scenario.delete(user, claim());
         pass(&mut scenario.world, 20);
-        let volume_action = actions::next(&scenario.world.hosts[1].view, NODES[1], &volume, &scenario.volumes.held(1));
+        let action = actions::next(&scenario.world.hosts[1].view, NODES[1], &volume, &scenario.volumes.held(1));
         assert_eq!(
-            (scenario.writers(), matches!(volume_action, Some(VolumeAction::Erase(..)))),
+            (scenario.writers(), matches!(action, Some(VolumeAction::Erase(..)))),
             (vec![], policy == "Delete")
         );
     }

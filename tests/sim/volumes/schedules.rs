@@ -168,7 +168,7 @@ fn run_on_disks(memo: &mut Memo, seed: u64, bug: Option<Bug>, disks_fail: bool) 
 fn check_schedules(memo: &mut Memo, seeds: u64) {
     let runs = (0..seeds).map(|seed| run(memo, seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}")));
     let (moves, promotions) =
-        runs.fold((0, 0), |(moves, kept), volumes| (moves + volumes.move_count(), kept + volumes.set_aside));
+        runs.fold((0, 0), |(moves, set_aside), volumes| (moves + volumes.move_count(), set_aside + volumes.set_aside));
     println!("{seeds} schedules: {moves} moves, {promotions} directories set aside; {:?} cached results", memo.count());
     assert!(moves as u64 > seeds && promotions as u64 > seeds / 10);
 }

@@ -117,9 +117,9 @@ fn write_to(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()>
     put(MAGIC)?;
     put(&[VERSION])?;
     let header = serde_json::to_vec(header).expect("the header has only string keys");
-    for piece in std::iter::once(&header).chain(records) {
-        put(&u32::try_from(piece.len()).map_err(io::Error::other)?.to_be_bytes())?;
-        put(piece)?;
+    for chunk in std::iter::once(&header).chain(records) {
+        put(&u32::try_from(chunk.len()).map_err(io::Error::other)?.to_be_bytes())?;
+        put(chunk)?;
     }
     out.write_all(&sum.finalize())?;
     out.flush()?;
@@ -169,7 +169,7 @@ pub fn parse(bytes: &[u8]) -> Result<(Header, Vec<Vec<u8>>), BackupError> {
 fn read_chunk<'a>(rest: &mut &'a [u8], what: impl Fn() -> String) -> Result<&'a [u8], BackupError> {
     let (length, after) = rest.split_first_chunk().ok_or_else(|| BackupError::Truncated(what()))?;
     let length = usize::try_from(u32::from_be_bytes(*length)).unwrap_or(usize::MAX);
-    let (piece, after) = after.split_at_checked(length).ok_or_else(|| BackupError::Truncated(what()))?;
+    let (chunk, after) = after.split_at_checked(length).ok_or_else(|| BackupError::Truncated(what()))?;
     *rest = after;
-    Ok(piece)
+    Ok(chunk)
 }

@@ -52,17 +52,17 @@ pub(super) fn wrap_keys(ring: KeyRing, key_file: Option<&Path>) -> anyhow::Resul
     Ok(WrappedKeys { ciphertext, name: key.id(), key: key_file.is_none().then_some(key) })
 }
 
-pub(super) fn unwrap_keys(enclosed: &WrappedKeys, key_file: Option<&Path>) -> anyhow::Result<KeyRing> {
-    let key = match (enclosed.key, key_file) {
+pub(super) fn unwrap_keys(wrapped: &WrappedKeys, key_file: Option<&Path>) -> anyhow::Result<KeyRing> {
+    let key = match (wrapped.key, key_file) {
         (Some(key), _) => key,
         (None, Some(file)) => read(file)?,
         (None, None) => {
             bail!("its Secrets need the key file that was passed to `agent backup --key`: pass that file with --key")
         }
     };
-    let text = hex::decode(&enclosed.ciphertext).ok().and_then(|sealed| key.decrypt(LABEL, &sealed));
+    let text = hex::decode(&wrapped.ciphertext).ok().and_then(|sealed| key.decrypt(LABEL, &sealed));
     let text =
-        text.with_context(|| format!("its Secrets need the key {}, but the given key is {}", enclosed.name, key.id()))?;
+        text.with_context(|| format!("its Secrets need the key {}, but the given key is {}", wrapped.name, key.id()))?;
     Ok(serde_json::from_slice(&text)?)
 }
 

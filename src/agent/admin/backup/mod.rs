@@ -72,8 +72,8 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Backu
     let mut ring = keys(dir)?.0;
     if let Some(KeyRing { secret_keys, .. }) = &mut ring {
         // A key may have been retired while the WAL was being read.
-        let gone: Vec<_> = former.into_iter().filter(|seal| !secret_keys.contains(seal)).collect();
-        secret_keys.splice(..0, gone);
+        let retired: Vec<_> = former.into_iter().filter(|secret_key| !secret_keys.contains(secret_key)).collect();
+        secret_keys.splice(..0, retired);
     }
     if key.is_some() && ring.as_ref().is_none_or(|ring| ring.current.is_none()) {
         bail!("--key would protect nothing: this cluster's Secrets are not encrypted yet (see `agent access ls`)");
@@ -100,7 +100,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Backu
         records: records.len(),
     };
     file::write(to, &header, &records).with_context(|| format!("failed to write {}", to.display()))?;
-    Ok(BackupReport { header, damage: log.damage.into_iter().map(|piece| piece.message).collect() })
+    Ok(BackupReport { header, damage: log.damage.into_iter().map(|damage| damage.message).collect() })
 }
 
 /// Returns the path of the socket on which a data directory's agent serves volume backups.
@@ -126,7 +126,7 @@ fn live_records(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
             _ => {}
         }
     }
-    let counts = |raw: &Vec<u8>| {
+    let is_live = |raw: &Vec<u8>| {
         let Ok(record) = Record::read(raw.as_slice()) else { return true };
         match &record.body {
             Body::Tombstone { .. } => true,
@@ -142,7 +142,7 @@ fn live_records(log: &[Vec<u8>]) -> (Vec<Vec<u8>>, BTreeMap<String, usize>) {
     for (_, kind) in kinds.iter().filter(|(uid, _)| !deleted.contains(uid)) {
         *objects.entry(kind.clone()).or_default() += 1;
     }
-    (log.iter().filter(|raw| counts(raw)).cloned().collect(), objects)
+    (log.iter().filter(|raw| is_live(raw)).cloned().collect(), objects)
 }
 
 /// Returns the key that identifies a register. Observations have one register per author.
@@ -174,15 +174,15 @@ pub struct RestoreReport {
 /// Fails without writing anything if the backup is damaged or too new, the settings conflict with it, or the data
 /// directory is not empty. Also fails if the directory cannot be written.
 pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<RestoreReport> {
-    let named = || format!("failed to load the backup {}", from.display());
-    let vault = BackupDir::is_location(from).then(|| BackupDir::open(from)).transpose().with_context(named)?;
-    let state = vault.as_ref().map_or(from.to_owned(), |vault| vault.dir.join(STATE));
-    let (header, records) = file::read(&state).with_context(named)?;
+    let context = || format!("failed to load the backup {}", from.display());
+    let backup_dir = BackupDir::is_location(from).then(|| BackupDir::open(from)).transpose().with_context(context)?;
+    let state = backup_dir.as_ref().map_or(from.to_owned(), |backup_dir| backup_dir.dir.join(STATE));
+    let (header, records) = file::read(&state).with_context(context)?;
     if header.level > features::LEVEL {
         let message = features::too_old_message(features::LEVEL, header.level);
-        bail!("{}: {message}", named());
+        bail!("{}: {message}", context());
     }
-    let ring = header.keys.as_ref().map(|enclosed| keys::unwrap_keys(enclosed, key)).transpose().with_context(named)?;
+    let ring = header.keys.as_ref().map(|wrapped| keys::unwrap_keys(wrapped, key)).transpose().with_context(context)?;
     adopt_ranges(&mut config, &header)?;
     check_empty(&config.data)?;
     let dir = DataDir::open(&config.data)?;
@@ -191,17 +191,17 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     files.sync_dir()?;
 
     let now = clock::now();
-    let genesis = node_identity::create_cluster_after(&mut files, &config, header.term, now.wall)?;
+    let boot = node_identity::create_cluster_after(&mut files, &config, header.term, now.wall)?;
     let address = std::net::Ipv4Addr::UNSPECIFIED;
-    let node = component_config::node_config(&config, &genesis, address, Vec::new());
+    let node = component_config::node_config(&config, &boot, address, Vec::new());
     let restored = store::restore(node.store, records, &header.names(), now);
     if restored.term > header.term {
         node_identity::create_cluster_after(&mut files, &config, restored.term, now.wall)?;
     }
     if let Some(key_envelope) =
-        ring.and_then(|ring| KeyEnvelope::encrypt(&ring, digest(&ring), &genesis.key, &genesis.node_id()))
+        ring.and_then(|ring| KeyEnvelope::encrypt(&ring, digest(&ring), &boot.key, &boot.node_id()))
     {
-        node_identity::install_keys(&mut files, &genesis, &key_envelope)?;
+        node_identity::install_keys(&mut files, &boot, &key_envelope)?;
     }
     let (mut log, _) = Wal::open(dir.log_files()?)?;
     for records in restored.records.chunks(RESTORE_BATCH_RECORDS) {
@@ -210,14 +210,14 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     }
     let mut volumes = Vec::new();
     for Key { name, .. } in restored.objects.iter().filter(|key| *key.kind == kinds::PERSISTENT_VOLUME) {
-        let had = vault.as_ref().map_or(Ok(false), |vault| vault.restore(name, &config.volumes));
-        volumes.push((name.clone(), had.with_context(|| format!("failed to restore volume {name}"))?));
+        let has_data = backup_dir.as_ref().map_or(Ok(false), |backup_dir| backup_dir.restore(name, &config.volumes));
+        volumes.push((name.clone(), has_data.with_context(|| format!("failed to restore volume {name}"))?));
     }
     files.remove(RESTORING)?;
     files.sync_dir()?;
     Ok(RestoreReport {
         header,
-        cluster: genesis.cluster.to_string(),
+        cluster: boot.cluster.to_string(),
         restored: restored.objects.len(),
         volumes,
         skipped: restored.omitted,

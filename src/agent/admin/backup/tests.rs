@@ -24,8 +24,8 @@ fn config(dir: &Path, name: &str) -> Config {
     settings.complete("host").unwrap()
 }
 
-fn store_of(config: &Config, genesis: &BootState, records: Vec<Vec<u8>>) -> Store {
-    let node = component_config::node_config(config, genesis, std::net::Ipv4Addr::LOCALHOST, Vec::new());
+fn store_of(config: &Config, boot: &BootState, records: Vec<Vec<u8>>) -> Store {
+    let node = component_config::node_config(config, boot, std::net::Ipv4Addr::LOCALHOST, Vec::new());
     let (store, report) = Store::open(node.store, records, clock::now());
     assert!(report.refused.is_empty(), "{:?}", report.refused);
     store
@@ -56,9 +56,9 @@ fn cluster() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
     let config = config(dir.path(), "n1");
     let data = DataDir::open(dir.path()).unwrap();
-    let genesis = founding::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
+    let boot = founding::load(&mut data.files().unwrap(), &config, clock::now().wall).unwrap();
     let (mut log, _) = Wal::open(data.log_files().unwrap()).unwrap();
-    let mut store = store_of(&config, &genesis, Vec::new());
+    let mut store = store_of(&config, &boot, Vec::new());
     create_object(&mut store, &Key::cluster(&kinds::NAMESPACE, "shop"), json!({}));
     create_object(&mut store, &settings_key(), json!({"data": {"colour": "red"}}));
     create_object(&mut store, &Key::new(&kinds::SECRET, "shop", "password"), json!({"data": {"word": "c2VzYW1l"}}));
@@ -88,9 +88,9 @@ fn restore_creates_new_cluster_with_same_objects() {
     assert_eq!(std::fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
     let identity = join_token::identity(old.path()).unwrap();
     let bytes = std::fs::read(&file).unwrap();
-    let holds = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
-    assert!(!holds(identity.key.as_bytes()) && !holds(&hex::decode(&identity.key).unwrap()));
-    assert!(!holds(b"PRIVATE KEY") && !holds(b"voted_for"));
+    let contains = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
+    assert!(!contains(identity.key.as_bytes()) && !contains(&hex::decode(&identity.key).unwrap()));
+    assert!(!contains(b"PRIVATE KEY") && !contains(b"voted_for"));
 
     let target = fresh.path().join("data");
     let mut wanted = config(&target, "m1");
@@ -102,13 +102,13 @@ fn restore_creates_new_cluster_with_same_objects() {
     check_not_interrupted(&data).unwrap();
     founding::adopt(&data.files().unwrap(), &mut wanted).unwrap();
     assert_eq!(wanted.services, report.header.services);
-    let genesis = founding::load(&mut data.files().unwrap(), &wanted, clock::now().wall).unwrap();
-    assert!(!genesis.fresh && genesis.identity.name == "m1" && genesis.identity.key != identity.key);
+    let boot = founding::load(&mut data.files().unwrap(), &wanted, clock::now().wall).unwrap();
+    assert!(!boot.fresh && boot.identity.name == "m1" && boot.identity.key != identity.key);
     assert!(
-        genesis.vote.ballot.as_ref().is_some_and(|b| b.term >= report.header.term && b.voters.only(&genesis.node_id()))
+        boot.vote.ballot.as_ref().is_some_and(|b| b.term >= report.header.term && b.voters.only(&boot.node_id()))
     );
     let (_, recovered) = Wal::open(data.log_files().unwrap()).unwrap();
-    let store = store_of(&wanted, &genesis, recovered.records);
+    let store = store_of(&wanted, &boot, recovered.records);
     assert_eq!(store.snapshot().all().count(), 3);
     assert_eq!(store.snapshot().get(&settings_key()).unwrap().value()["data"]["colour"], "blue");
 }
@@ -192,11 +192,11 @@ fn restore_rejects_non_empty_dir_and_conflicting_ranges() {
 fn backup_drops_superseded_records() {
     let old = cluster();
     let log = Wal::open(DirFiles::open(old.path().join("log")).unwrap()).unwrap().1.records;
-    let (living, _) = live_records(&[log.clone(), log.clone()].concat());
+    let (live, _) = live_records(&[log.clone(), log.clone()].concat());
     let ceilings = |records: &[Vec<u8>]| {
         let is = |raw: &&Vec<u8>| matches!(Record::read(raw.as_slice()).unwrap().body, Body::Ceiling { .. });
         records.iter().filter(is).count()
     };
-    assert!(ceilings(&log) >= 1 && ceilings(&living) <= 2);
-    assert!(living.iter().all(|raw| log.contains(raw)));
+    assert!(ceilings(&log) >= 1 && ceilings(&live) <= 2);
+    assert!(live.iter().all(|raw| log.contains(raw)));
 }

@@ -158,11 +158,11 @@ impl Upgrader {
             UpgradeRequest::Status | UpgradeRequest::Keep => Ok(None),
             UpgradeRequest::Take(offer) => self.receive_offer(offer, &mut stream).await.map(Some),
         };
-        let answer = match &done {
+        let response = match &done {
             Ok(_) => self.status().await,
             Err(why) => Err(format!("{why:#}")),
         };
-        json_codec::write(&mut stream, &answer).await?;
+        json_codec::write(&mut stream, &response).await?;
         // Wait for the caller to receive the response before the mesh shuts down.
         timeout(IDLE_TIMEOUT, stream.read_u8()).await.ok();
         match (step, done) {
@@ -199,7 +199,7 @@ impl Upgrader {
         let unsigned = "it accepts only signed builds: upgrade to a version, or put FILE.minisig next to the file";
         ensure!(self.required_keys.is_none() || signature.is_some(), unsigned);
         let staged = trial::staged(&self.data)?;
-        let taken = async {
+        let received = async {
             ignore_not_found(std::fs::remove_file(&staged))?;
             let file = tokio::fs::OpenOptions::new().write(true).create_new(true).mode(0o755).open(&staged).await;
             let file = file.with_context(|| format!("failed to write {}", staged.display()))?;
@@ -207,11 +207,11 @@ impl Upgrader {
             receive(stream, file, build).await?;
             // Verify the signature before running the build to query its level.
             self.check_signature(&staged, signature.clone().unwrap_or_default()).await?;
-            let (its, clusters) = (level_of(&staged).await?, join_token::level(&self.data)?);
-            ensure!(its >= clusters, features::too_old_message(its, clusters));
+            let (build_level, cluster_level) = (level_of(&staged).await?, join_token::level(&self.data)?);
+            ensure!(build_level >= cluster_level, features::too_old_message(build_level, cluster_level));
             Ok(taking)
         };
-        taken.await.inspect_err(|_| drop(std::fs::remove_file(&staged)))
+        received.await.inspect_err(|_| drop(std::fs::remove_file(&staged)))
     }
 
     async fn check_signature(&self, staged: &Path, signature: String) -> anyhow::Result<()> {
@@ -243,12 +243,12 @@ async fn receive(
     mut file: tokio::fs::File,
     build: &Build,
 ) -> anyhow::Result<()> {
-    let (mut bytes, mut piece) = (stream.take(build.size), vec![0; 64 << 10]);
+    let (mut bytes, mut chunk) = (stream.take(build.size), vec![0; 64 << 10]);
     let (mut hasher, mut written) = (blake3::Hasher::new(), Ok(()));
-    while let length @ 1.. = timeout(IDLE_TIMEOUT, bytes.read(&mut piece)).await?? {
-        hasher.update(&piece[..length]);
+    while let length @ 1.. = timeout(IDLE_TIMEOUT, bytes.read(&mut chunk)).await?? {
+        hasher.update(&chunk[..length]);
         if written.is_ok() {
-            written = file.write_all(&piece[..length]).await;
+            written = file.write_all(&chunk[..length]).await;
         }
     }
     written.and(file.flush().await).and(file.sync_all().await).context("failed to write the build")?;

@@ -102,7 +102,7 @@ pub fn run_role() -> io::Result<bool> {
     let Some(staged) = role_value("watch").map(PathBuf::from) else { return Ok(false) };
     let (runtime, installed) = (tokio::runtime::Builder::new_current_thread().enable_all().build()?, installed()?);
     let outcome =
-        runtime.block_on(watch(&staged)).and_then(|is_kept| is_kept.then(|| install(&staged, &installed)).transpose());
+        runtime.block_on(watch(&staged)).and_then(|is_confirmed| is_confirmed.then(|| install(&staged, &installed)).transpose());
     std::fs::remove_file(&staged).ok();
     let role = match outcome {
         Ok(None) => return Ok(true),
@@ -128,26 +128,26 @@ async fn watch(staged: &Path) -> io::Result<bool> {
         (listen(Signal::SIGUSR1)?, listen(Signal::SIGTERM)?, listen(Signal::SIGINT)?, listen(Signal::SIGPWR)?);
     let mut command = tokio::process::Command::from(command_for(staged, Some(format!("run:{}", features::LEVEL))));
     let mut child = command.env_remove("NOTIFY_SOCKET").spawn()?;
-    let (end, mut ticks) = (Instant::now() + TIMEOUT, interval(Duration::from_secs(2)));
-    let (outcome, passed_on) = loop {
+    let (deadline, mut ticks) = (Instant::now() + TIMEOUT, interval(Duration::from_secs(2)));
+    let (outcome, stop_signal) = loop {
         tokio::select! {
             _ = ticks.tick() => drop(sd_notify::notify(&[NotifyState::Watchdog])),
             _ = term.recv() => break (Ok(false), Signal::SIGTERM),
             _ = int.recv() => break (Ok(false), Signal::SIGINT),
             _ = power.recv() => break (Ok(false), Signal::SIGPWR),
-            ended = child.wait() => return Err(io::Error::other(format!("it exited ({})", ended?))),
+            status = child.wait() => return Err(io::Error::other(format!("it exited ({})", status?))),
             _ = keep.recv() => break (Ok(true), Signal::SIGINT),
-            () = sleep_until(end) => break (Err(io::Error::other("it was not confirmed healthy within a minute")), Signal::SIGINT),
+            () = sleep_until(deadline) => break (Err(io::Error::other("it was not confirmed healthy within a minute")), Signal::SIGINT),
         }
     };
     // During a machine shutdown, wait as long as the pods need.
-    stop(&mut child, passed_on, if passed_on == Signal::SIGINT { STOP_TIMEOUT } else { Duration::MAX }).await;
+    stop(&mut child, stop_signal, if stop_signal == Signal::SIGINT { STOP_TIMEOUT } else { Duration::MAX }).await;
     outcome
 }
 
-async fn stop(child: &mut Child, by: Signal, limit: Duration) {
+async fn stop(child: &mut Child, stop_signal: Signal, limit: Duration) {
     if let Some(id) = child.id().and_then(|id| i32::try_from(id).ok()) {
-        kill(Pid::from_raw(id), by).ok();
+        kill(Pid::from_raw(id), stop_signal).ok();
     }
     if timeout(limit, child.wait()).await.is_err() {
         child.kill().await.ok();

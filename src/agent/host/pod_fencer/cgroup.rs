@@ -29,8 +29,8 @@ pub fn leave_unit(name: &str) -> std::io::Result<()> {
     let mut result = Ok(());
     for (hierarchy, path) in hierarchies(&own).filter(|(_, path)| *path != "/") {
         // cgroup v2 is mounted at the root, or at `unified` in hybrid mode.
-        let named = if hierarchy.is_empty() { "unified" } else { hierarchy };
-        let root = Some(Path::new(ROOT).join(named)).filter(|root| root.is_dir());
+        let mount_name = if hierarchy.is_empty() { "unified" } else { hierarchy };
+        let root = Some(Path::new(ROOT).join(mount_name)).filter(|root| root.is_dir());
         let dir = root.unwrap_or_else(|| ROOT.into()).join("skein").join(name);
         // Writing 0 moves the calling process.
         let moved = std::fs::create_dir_all(&dir).and_then(|()| std::fs::write(dir.join(PROCESSES), "0"));
@@ -46,9 +46,9 @@ pub fn kill(pod: Uid) -> usize {
     let mut killed = 0;
     for dir in dirs(pod) {
         // cgroup v1 has no such file.
-        let at_once = std::fs::write(dir.join(KILL), "1");
+        let cgroup_killed = std::fs::write(dir.join(KILL), "1");
         let found = processes(&dir);
-        if at_once.is_err() {
+        if cgroup_killed.is_err() {
             for pid in &found {
                 // The process may have exited already.
                 let _ = send(Pid::from_raw(*pid), Signal::SIGKILL);

@@ -136,8 +136,8 @@ pub fn run(dir: &Path) -> anyhow::Result<()> {
         let now = clock::now().mono;
         // If the file is unreadable, keep the previous deadlines.
         let deadlines = read(dir, &boot).unwrap_or_else(|_| known.clone());
-        for gone in known.keys().filter(|pod| !deadlines.contains_key(pod)) {
-            cgroup::remove(*gone);
+        for removed in known.keys().filter(|pod| !deadlines.contains_key(pod)) {
+            cgroup::remove(*removed);
         }
         known = deadlines;
         for (pod, until) in &known {
@@ -151,8 +151,8 @@ pub fn run(dir: &Path) -> anyhow::Result<()> {
         if now.since(active) > IDLE_TIMEOUT {
             return Ok(());
         }
-        let over = known.values().any(|until| *until <= now);
-        std::thread::sleep(if over { EXPIRED_POLL_INTERVAL } else { POLL_INTERVAL });
+        let any_expired = known.values().any(|until| *until <= now);
+        std::thread::sleep(if any_expired { EXPIRED_POLL_INTERVAL } else { POLL_INTERVAL });
     }
 }
 

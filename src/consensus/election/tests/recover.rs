@@ -14,23 +14,23 @@ fn without_quorum(seed: u64) -> (World, u8, [u8; 2]) {
     let leader = world.leader().expect("there is a leader");
     world.propose(leader, "key");
     world.run(500);
-    let left = 1 + (seed % 3) as u8;
-    let gone: Vec<u8> = (1..=3).filter(|n| *n != left).collect();
+    let survivor = 1 + (seed % 3) as u8;
+    let gone: Vec<u8> = (1..=3).filter(|n| *n != survivor).collect();
     gone.iter().for_each(|n| world.crash(*n));
     world.run(3000);
     assert_eq!(world.leader(), None, "seed {seed}");
-    (world, left, gone.try_into().expect("two are gone"))
+    (world, survivor, gone.try_into().expect("two are gone"))
 }
 
 #[test]
 fn survivor_leads_and_others_become_voters() {
     for seed in 0..30 {
-        let (mut world, left, gone) = without_quorum(seed);
-        world.recover(left);
-        assert!(world.run_until(world.now + 1000, |world| world.leader() == Some(left)), "seed {seed}");
-        assert!(world.machine(left).committed().contains_key("key"), "the survivor keeps its registers");
+        let (mut world, survivor, gone) = without_quorum(seed);
+        world.recover(survivor);
+        assert!(world.run_until(world.now + 1000, |world| world.leader() == Some(survivor)), "seed {seed}");
+        assert!(world.machine(survivor).committed().contains_key("key"), "the survivor keeps its registers");
         world.run(3000);
-        assert_eq!(world.machine(left).ballot().voters.members, nodes([left, 4, 5]));
+        assert_eq!(world.machine(survivor).ballot().voters.members, nodes([survivor, 4, 5]));
         // Returning nodes follow as learners and change nothing.
         let before = world.leading();
         gone.iter().for_each(|n| world.start(*n));
@@ -38,14 +38,14 @@ fn survivor_leads_and_others_become_voters() {
         assert_eq!(world.leading(), before, "seed {seed}");
         for n in 1..=5 {
             let machine = world.machine(n);
-            assert_eq!(machine.generation(), world.machine(left).generation(), "node {n}");
-            assert_eq!(machine.ballot().voters.members, nodes([left, 4, 5]), "node {n}");
-            assert_eq!(machine.committed(), world.machine(left).committed(), "node {n}");
+            assert_eq!(machine.generation(), world.machine(survivor).generation(), "node {n}");
+            assert_eq!(machine.ballot().voters.members, nodes([survivor, 4, 5]), "node {n}");
+            assert_eq!(machine.committed(), world.machine(survivor).committed(), "node {n}");
         }
         // The new voters tolerate a crash and a restart like any others.
-        world.crash(left);
+        world.crash(survivor);
         assert!(world.run_until(world.now + 3000, |world| world.leader().is_some()), "seed {seed}");
-        world.start(left);
+        world.start(survivor);
         world.run(3000);
         assert_eq!(world.leading().len(), 1);
     }
@@ -57,33 +57,33 @@ fn partitioned_majority_yields_to_the_new_generation() {
         let mut world = World::settled(seed, HEALTHY, 5);
         world.run(2000);
         let others: Vec<u8> = (1..=5).filter(|n| Some(*n) != world.leader()).collect();
-        let left = others[seed as usize % 4];
-        world.isolate(&nodes([left]));
+        let survivor = others[seed as usize % 4];
+        world.isolate(&nodes([survivor]));
         world.run(2000);
         let theirs = world.leader().expect("the others have a leader");
         world.propose(theirs, "lost");
         world.run(500);
-        world.recover(left);
+        world.recover(survivor);
         world.run(2000);
         assert_eq!(world.leading().len(), 2, "each side has its own");
         world.cut_links.clear();
         world.run(5000);
         let leading = world.leading();
-        assert!(leading.len() == 1 && leading[0].1 == left, "seed {seed}: {leading:?}");
+        assert!(leading.len() == 1 && leading[0].1 == survivor, "seed {seed}: {leading:?}");
         for n in 1..=5 {
-            assert_eq!(world.machine(n).generation(), world.machine(left).generation(), "node {n}");
+            assert_eq!(world.machine(n).generation(), world.machine(survivor).generation(), "node {n}");
             assert!(!world.machine(n).committed().contains_key("lost"), "node {n}");
         }
-        assert_eq!(world.machine(left).ballot().voters.members, nodes(1..=5));
+        assert_eq!(world.machine(survivor).ballot().voters.members, nodes(1..=5));
     }
 }
 
 #[test]
 fn newer_of_two_recoveries_wins() {
     for seed in 0..30 {
-        let (mut world, left, gone) = without_quorum(seed);
+        let (mut world, survivor, gone) = without_quorum(seed);
         world.isolate(&nodes([4]));
-        world.recover(left);
+        world.recover(survivor);
         world.run(1000);
         world.recover(4);
         world.run(1000);
@@ -99,18 +99,18 @@ fn newer_of_two_recoveries_wins() {
 
 #[test]
 fn a_generation_outlives_a_crash_and_is_entered_once() {
-    let (mut world, left, _) = without_quorum(1);
-    world.recover(left);
+    let (mut world, survivor, _) = without_quorum(1);
+    world.recover(survivor);
     world.run(1000);
-    let generation = world.machine(left).generation();
+    let generation = world.machine(survivor).generation();
     for _ in 0..5 {
-        world.crash(left);
-        world.start(left);
+        world.crash(survivor);
+        world.start(survivor);
         world.run(1000);
-        world.begin_again(left);
+        world.begin_again(survivor);
         world.run(1000);
-        assert_eq!((world.machine(left).generation(), world.leading().len()), (generation, 1));
+        assert_eq!((world.machine(survivor).generation(), world.leading().len()), (generation, 1));
     }
-    assert!(generation > 0 && world.machine(left).committed().contains_key(crate::election::RECOVERY));
-    assert_eq!(world.machine(4).ballot().voters.members, nodes([left, 4, 5]));
+    assert!(generation > 0 && world.machine(survivor).committed().contains_key(crate::election::RECOVERY));
+    assert_eq!(world.machine(4).ballot().voters.members, nodes([survivor, 4, 5]));
 }

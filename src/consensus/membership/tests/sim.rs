@@ -84,8 +84,8 @@ impl SimCluster {
         sim
     }
 
-    fn random_duration(&mut self, (least, most): (u64, u64)) -> Duration {
-        ms(self.random.random_range(least..=most))
+    fn random_duration(&mut self, (min, max): (u64, u64)) -> Duration {
+        ms(self.random.random_range(min..=max))
     }
 
     fn schedule(&mut self, when: Mono, at: usize, event: Event) {

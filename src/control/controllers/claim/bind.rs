@@ -52,9 +52,9 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
         None | Some(VolumeKind::Foreign) if waits => Ok(waiting(claim)),
         None => Err("the class has no provisioner, and none of its volumes matches".into()),
         Some(VolumeKind::Foreign) => Ok(request_provisioning(claim, &class, node.as_ref())),
-        Some(sort) => choose_primary(view, claim, &class, sort, node).map(|primary| match primary.filter(|_| !waits) {
+        Some(volume_kind) => choose_primary(view, claim, &class, volume_kind, node).map(|primary| match primary.filter(|_| !waits) {
             Some(primary) => {
-                write_binding(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), sort, None, &primary))
+                write_binding(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), volume_kind, None, &primary))
             }
             None => waiting(claim),
         }),
@@ -124,16 +124,16 @@ fn choose_primary(
     view: &Snapshot,
     claim: &Claim,
     class: &Class,
-    sort: VolumeKind,
+    volume_kind: VolumeKind,
     node: Option<StorageNode>,
 ) -> Result<Option<String>, String> {
-    let disks: Vec<StorageNode> = match (claim.source(view, sort)?, node) {
+    let disks: Vec<StorageNode> = match (claim.source(view, volume_kind)?, node) {
         (Some(source), _) => Vec::from_iter(StorageNode::of(view, &source.primary)),
         (None, Some(node)) => vec![node],
         (None, None) => StorageNode::eligible(view).filter(|disk| class.allows(&disk.entry.labels)).collect(),
     };
     match disks.iter().map(|disk| (disk::free(view, &disk.node).max(0), disk.name())).max() {
-        Some((free, node)) if sort == VolumeKind::Local && free < claim.size() => {
+        Some((free, node)) if volume_kind == VolumeKind::Local && free < claim.size() => {
             let [requested, free] = [claim.size(), free].map(Quantity::binary);
             Err(format!("requested {requested}, but at most {free} is available, on node {node}"))
         }

@@ -121,13 +121,13 @@ pub fn sets_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     if old.as_ref().map(relevant_fields) == new.as_ref().map(relevant_fields) {
         return Vec::new();
     }
-    let concerned = |set: &&Arc<Entry>| {
+    let is_affected = |set: &&Arc<Entry>| {
         let Some(spec) = set.typed::<DaemonSet>().and_then(|set| set.spec) else { return false };
-        let needs = NodeRequirements::of(view, &set.key.namespace, &spec);
-        let place = |node: &Option<Node>| node.as_ref().map(|node| needs.eligibility_of(node));
-        place(&old) != place(&new)
+        let requirements = NodeRequirements::of(view, &set.key.namespace, &spec);
+        let eligibility_for = |node: &Option<Node>| node.as_ref().map(|node| requirements.eligibility_of(node));
+        eligibility_for(&old) != eligibility_for(&new)
     };
-    view.list(&kinds::DAEMON_SET, None).filter(concerned).map(|set| set.key.clone()).collect()
+    view.list(&kinds::DAEMON_SET, None).filter(is_affected).map(|set| set.key.clone()).collect()
 }
 
 /// Returns all DaemonSets if a role binding change may affect which of them run on workers.

@@ -16,53 +16,53 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(15 * 60);
 
 /// Creates the node's pod if it is missing, replaces a finished one, and deletes surplus pods.
-pub fn manage(step: &mut DaemonSetSync<'_>, node: &str, site: &NodePods) {
-    if !site.eligibility.is_settled {
+pub fn manage(sync: &mut DaemonSetSync<'_>, node: &str, node_pods: &NodePods) {
+    if !node_pods.eligibility.is_settled {
         return;
     }
-    let live = site.pods.iter().filter(|daemon| !daemon.entry.terminating);
-    if !site.eligibility.should_continue_running {
-        return delete_all(step, live);
+    let live = node_pods.pods.iter().filter(|daemon| !daemon.entry.terminating);
+    if !node_pods.eligibility.should_continue_running {
+        return delete_all(sync, live);
     }
     let (finished, running): (Vec<&DaemonPod>, Vec<&DaemonPod>) = live.partition(|daemon| pod::finished(&daemon.entry));
-    let is_free = finished.len() == site.pods.len() || step.surges && running.is_empty();
+    let is_free = finished.len() == node_pods.pods.len() || sync.surges && running.is_empty();
     let mut failures = 0;
     let mut is_ready = true;
     for daemon in finished {
-        match delete_finished(step, node, daemon) {
+        match delete_finished(sync, node, daemon) {
             Some(count) => failures = count.max(failures),
             None => is_ready = false,
         }
     }
-    if is_free && is_ready && site.eligibility.should_run {
-        step.create_pod(node, failures);
+    if is_free && is_ready && node_pods.eligibility.should_run {
+        sync.create_pod(node, failures);
     }
-    trim(step, &running);
+    trim(sync, &running);
 }
 
-fn delete_all<'a>(step: &mut DaemonSetSync<'_>, doomed: impl Iterator<Item = &'a DaemonPod>) {
-    for daemon in doomed {
-        step.delete_pod(daemon);
+fn delete_all<'a>(sync: &mut DaemonSetSync<'_>, to_delete: impl Iterator<Item = &'a DaemonPod>) {
+    for daemon in to_delete {
+        sync.delete_pod(daemon);
     }
 }
 
 /// Deletes a finished pod unless it is in backoff. Returns the number of consecutive failures, including this one.
-fn delete_finished(step: &mut DaemonSetSync<'_>, node: &str, daemon: &DaemonPod) -> Option<u32> {
-    let before = failures(daemon, step.now.wall);
-    if let Some(wait) = remaining_backoff(daemon, before, step.now.wall) {
-        step.plan.requeue_after(wait);
+fn delete_finished(sync: &mut DaemonSetSync<'_>, node: &str, daemon: &DaemonPod) -> Option<u32> {
+    let before = failures(daemon, sync.now.wall);
+    if let Some(wait) = remaining_backoff(daemon, before, sync.now.wall) {
+        sync.plan.requeue_after(wait);
         return None;
     }
-    if !step.delete_pod(daemon) {
+    if !sync.delete_pod(daemon) {
         return None;
     }
     let pod = format!("{}/{}", daemon.entry.key.namespace, daemon.entry.key.name);
     if daemon.entry.phase.as_deref() == Some("Failed") {
         let message = format!("Found failed daemon pod {pod} on node {node}, will try to kill it");
-        step.record_event(NoteType::Warning, "FailedDaemonPod", message);
+        sync.record_event(NoteType::Warning, "FailedDaemonPod", message);
     } else {
         let message = format!("Found succeeded daemon pod {pod} on node {node}, will try to delete it");
-        step.record_event(NoteType::Normal, "SucceededDaemonPod", message);
+        sync.record_event(NoteType::Normal, "SucceededDaemonPod", message);
     }
     Some(before.saturating_add(1))
 }
@@ -89,15 +89,15 @@ fn remaining_backoff(daemon: &DaemonPod, before: u32, now: Wall) -> Option<Durat
 
 /// Deletes all but the best pod of a node. During a surge, the old and the new pod both stay while the old one is ready
 /// and the new one is not yet available.
-fn trim(step: &mut DaemonSetSync<'_>, running: &[&DaemonPod]) {
-    if !step.surges {
-        return delete_all(step, running.iter().copied().skip(1));
+fn trim(sync: &mut DaemonSetSync<'_>, running: &[&DaemonPod]) {
+    if !sync.surges {
+        return delete_all(sync, running.iter().copied().skip(1));
     }
-    let (new, old): (Vec<&DaemonPod>, Vec<&DaemonPod>) = running.iter().partition(|daemon| step.is_current(daemon));
-    delete_all(step, new.iter().copied().skip(1).chain(old.iter().copied().skip(1)));
+    let (new, old): (Vec<&DaemonPod>, Vec<&DaemonPod>) = running.iter().partition(|daemon| sync.is_current(daemon));
+    delete_all(sync, new.iter().copied().skip(1).chain(old.iter().copied().skip(1)));
     if let (Some(new), Some(old)) = (new.first(), old.first())
-        && (pod::ready_since(&old.pod).is_none() || step.is_available(new))
+        && (pod::ready_since(&old.pod).is_none() || sync.is_available(new))
     {
-        step.delete_pod(old);
+        sync.delete_pod(old);
     }
 }

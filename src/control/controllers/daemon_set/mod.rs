@@ -99,7 +99,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let mut changes = std::mem::take(&mut revisions.changes);
     changes.extend(claimed.changes);
     let object = entry.value();
-    let mut step = DaemonSetSync {
+    let mut sync = DaemonSetSync {
         view,
         entry,
         spec,
@@ -112,50 +112,50 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         deleted: BTreeSet::new(),
         may_delete: None,
     };
-    let needs = NodeRequirements::of(view, &key.namespace, spec);
-    let (sites, strays) = group_by_node(view, &needs, claimed.objects);
-    for (name, site) in &sites {
-        manage::manage(&mut step, name, site);
+    let requirements = NodeRequirements::of(view, &key.namespace, spec);
+    let (by_node, strays) = group_by_node(view, &requirements, claimed.objects);
+    for (name, node_pods) in &by_node {
+        manage::manage(&mut sync, name, node_pods);
     }
-    let skipped = sites.values().filter(|site| site.eligibility.is_skipped_worker).count();
+    let skipped = by_node.values().filter(|node_pods| node_pods.eligibility.is_skipped_worker).count();
     if skipped > 0 && set.status.as_ref().and_then(|status| status.observed_generation) != set.metadata.generation {
         let message = format!(
             "Not starting pods on {skipped} worker node(s): pods of kube-system or with cluster-wide rights run there only if they \
              tolerate {}",
             fit::WORKER_TOLERATION
         );
-        step.record_event(NoteType::Normal, "WorkersSkipped", message);
+        sync.record_event(NoteType::Normal, "WorkersSkipped", message);
     }
     if !leaderless {
         for stray in &strays {
-            step.delete_pod(stray);
+            sync.delete_pod(stray);
         }
     }
     if !leaderless || edit::annotation(&object, hold::PARTITION) == Some(hold::RUN) {
-        rollout::rolling_update(&mut step, &sites);
+        rollout::rolling_update(&mut sync, &by_node);
     }
     if !leaderless {
-        let live: BTreeSet<&String> = pods(&sites).filter_map(|daemon| daemon.entry.labels.get(POD_LABEL)).collect();
+        let live: BTreeSet<&String> = pods(&by_node).filter_map(|daemon| daemon.entry.labels.get(POD_LABEL)).collect();
         let limit = usize::try_from(spec.revision_history_limit.unwrap_or(10)).unwrap_or(0);
-        step.plan.changes.extend(revisions.surplus(limit, |revision| live.contains(&revision.hash)));
+        sync.plan.changes.extend(revisions.surplus(limit, |revision| live.contains(&revision.hash)));
     }
-    status::update_status(&mut step, &set, &sites, revisions.collisions);
-    step.plan
+    status::update_status(&mut sync, &set, &by_node, revisions.collisions);
+    sync.plan
 }
 
-fn pods(sites: &BTreeMap<String, NodePods>) -> impl Iterator<Item = &DaemonPod> {
-    sites.values().flat_map(|site| &site.pods)
+fn pods(by_node: &BTreeMap<String, NodePods>) -> impl Iterator<Item = &DaemonPod> {
+    by_node.values().flat_map(|node_pods| &node_pods.pods)
 }
 
 /// Groups the pods by node, including eligible nodes without pods. Also returns the unscheduled pods whose target node
 /// no longer exists.
 fn group_by_node(
     view: &Snapshot,
-    needs: &NodeRequirements<'_>,
+    requirements: &NodeRequirements<'_>,
     pods: Vec<Arc<Entry>>,
 ) -> (BTreeMap<String, NodePods>, Vec<DaemonPod>) {
-    let fitting = needs.nodes().into_iter().map(|node| (node.key.name.clone(), needs.eligibility(node)));
-    let mut sites: BTreeMap<String, NodePods> = fitting
+    let fitting = requirements.nodes().into_iter().map(|node| (node.key.name.clone(), requirements.eligibility(node)));
+    let mut by_node: BTreeMap<String, NodePods> = fitting
         .filter(|(_, eligibility)| eligibility.should_run || eligibility.should_continue_running)
         .map(|(name, eligibility)| (name, NodePods { eligibility, pods: Vec::new() }))
         .collect();
@@ -165,16 +165,16 @@ fn group_by_node(
         let daemon = DaemonPod { pod: entry.typed().unwrap_or_default(), entry };
         let pinned = || fit::only_node(daemon.pod.spec.as_ref()?).map(str::to_owned);
         let Some(name) = daemon.entry.node.clone().or_else(pinned) else { continue };
-        if let Some(site) = sites.get_mut(&name) {
-            site.pods.push(daemon);
+        if let Some(node_pods) = by_node.get_mut(&name) {
+            node_pods.pods.push(daemon);
         } else if let Some(node) = view.get(&Key::cluster(&kinds::NODE, name.clone())) {
-            sites.insert(name, NodePods { eligibility: needs.eligibility(node), pods: vec![daemon] });
+            by_node.insert(name, NodePods { eligibility: requirements.eligibility(node), pods: vec![daemon] });
         } else if daemon.entry.node.is_none() {
             strays.push(daemon);
         }
     }
-    sites.values_mut().for_each(|site| site.pods.sort_by_cached_key(DaemonPod::rank));
-    (sites, strays)
+    by_node.values_mut().for_each(|node_pods| node_pods.pods.sort_by_cached_key(DaemonPod::rank));
+    (by_node, strays)
 }
 
 impl DaemonPod {

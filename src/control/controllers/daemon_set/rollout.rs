@@ -22,32 +22,32 @@ pub fn limits(spec: &DaemonSetSpec, nodes: i32) -> (usize, usize) {
 }
 
 /// Advances the rollout by one step on the reachable nodes.
-pub fn rolling_update(step: &mut DaemonSetSync<'_>, sites: &BTreeMap<String, NodePods>) {
-    let strategy = step.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
+pub fn rolling_update(sync: &mut DaemonSetSync<'_>, by_node: &BTreeMap<String, NodePods>) {
+    let strategy = sync.spec.update_strategy.as_ref().and_then(|strategy| strategy.type_.as_deref());
     if strategy == Some("OnDelete") {
         return;
     }
-    let nodes = sites.values().filter(|site| site.eligibility.should_run).count();
-    let (surge, unavailable) = limits(step.spec, i32::try_from(nodes).unwrap_or(i32::MAX));
-    let budget = if step.surges { surge } else { unavailable };
+    let nodes = by_node.values().filter(|node_pods| node_pods.eligibility.should_run).count();
+    let (surge, unavailable) = limits(sync.spec, i32::try_from(nodes).unwrap_or(i32::MAX));
+    let budget = if sync.surges { surge } else { unavailable };
     // Each node with an update in progress uses one unit of the budget. Replacing an unavailable old pod is free.
     let (mut busy, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
-    for (name, site) in
-        sites.iter().filter(|(_, site)| site.eligibility.is_settled && site.eligibility.should_continue_running)
+    for (name, node_pods) in
+        by_node.iter().filter(|(_, node_pods)| node_pods.eligibility.is_settled && node_pods.eligibility.should_continue_running)
     {
-        match stage(step, site) {
+        match stage(sync, node_pods) {
             Stage::Done => {}
             Stage::Busy => busy += 1,
-            Stage::OldUnavailable(old) => broken.push((name, site, old)),
-            Stage::OldAvailable(old) => healthy.push((name, site, old)),
+            Stage::OldUnavailable(old) => broken.push((name, node_pods, old)),
+            Stage::OldAvailable(old) => healthy.push((name, node_pods, old)),
         }
     }
     let remaining = budget.saturating_sub(busy);
-    for (name, site, old) in broken.into_iter().chain(healthy.into_iter().take(remaining)) {
-        if step.surges && site.eligibility.should_run {
-            step.create_pod(name, 0);
+    for (name, node_pods, old) in broken.into_iter().chain(healthy.into_iter().take(remaining)) {
+        if sync.surges && node_pods.eligibility.should_run {
+            sync.create_pod(name, 0);
         } else {
-            step.delete_pod(old);
+            sync.delete_pod(old);
         }
     }
 }
@@ -64,16 +64,16 @@ enum Stage<'a> {
     OldAvailable(&'a DaemonPod),
 }
 
-fn stage<'a>(step: &DaemonSetSync<'_>, site: &'a NodePods) -> Stage<'a> {
-    let live: Vec<&DaemonPod> = site.pods.iter().filter(|daemon| !daemon.entry.terminating).collect();
+fn stage<'a>(sync: &DaemonSetSync<'_>, node_pods: &'a NodePods) -> Stage<'a> {
+    let live: Vec<&DaemonPod> = node_pods.pods.iter().filter(|daemon| !daemon.entry.terminating).collect();
     match live[..] {
         [only] if pod::finished(&only.entry) => Stage::Busy,
-        [only] if !step.is_current(only) && step.is_available(only) => Stage::OldAvailable(only),
-        [only] if !step.is_current(only) => Stage::OldUnavailable(only),
-        [only] if step.is_available(only) => Stage::Done,
+        [only] if !sync.is_current(only) && sync.is_available(only) => Stage::OldAvailable(only),
+        [only] if !sync.is_current(only) => Stage::OldUnavailable(only),
+        [only] if sync.is_available(only) => Stage::Done,
         // With surge, a new pod that has no old pod beside it uses no budget.
-        [_] | [] if step.surges => Stage::Done,
-        [] if site.pods.is_empty() && !site.eligibility.should_run => Stage::Done,
+        [_] | [] if sync.surges => Stage::Done,
+        [] if node_pods.pods.is_empty() && !node_pods.eligibility.should_run => Stage::Done,
         _ => Stage::Busy,
     }
 }

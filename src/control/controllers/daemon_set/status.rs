@@ -12,24 +12,24 @@ use crate::controllers::pod;
 use super::{DaemonSetSync, NodePods};
 
 /// Plans a status update if it changed, and a requeue for when the next pod passes `minReadySeconds`.
-pub fn update_status(step: &mut DaemonSetSync<'_>, set: &DaemonSet, sites: &BTreeMap<String, NodePods>, collisions: i32) {
+pub fn update_status(sync: &mut DaemonSetSync<'_>, set: &DaemonSet, by_node: &BTreeMap<String, NodePods>, collisions: i32) {
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
-    for site in sites.values() {
-        let best = site.pods.first();
-        if !site.eligibility.should_run {
+    for node_pods in by_node.values() {
+        let best = node_pods.pods.first();
+        if !node_pods.eligibility.should_run {
             misplaced += i32::from(best.is_some());
             continue;
         }
         desired += 1;
         let Some(best) = best else { continue };
         current += 1;
-        updated += i32::from(step.is_current(best));
+        updated += i32::from(sync.is_current(best));
         ready += i32::from(pod::ready_since(&best.pod).is_some());
-        available += i32::from(step.is_available(best));
+        available += i32::from(sync.is_available(best));
     }
-    let waits = super::pods(sites).filter_map(|daemon| step.until_available(daemon));
+    let waits = super::pods(by_node).filter_map(|daemon| sync.until_available(daemon));
     if let Some(next) = waits.filter(|wait| *wait > Duration::ZERO).min() {
-        step.plan.requeue_after(next);
+        sync.plan.requeue_after(next);
     }
     let before = set.status.as_ref();
     let status = DaemonSetStatus {
@@ -46,8 +46,8 @@ pub fn update_status(step: &mut DaemonSetSync<'_>, set: &DaemonSet, sites: &BTre
     };
     if before != Some(&status) {
         let status = serde_json::to_value(status).expect("a status serialises");
-        let when = Precondition::same(step.entry);
-        step.plan.changes.push(Change::Status { key: step.entry.key.clone(), status, when });
+        let when = Precondition::same(sync.entry);
+        sync.plan.changes.push(Change::Status { key: sync.entry.key.clone(), status, when });
     }
 }
 

@@ -15,8 +15,8 @@ impl DeploymentSync<'_> {
         older.sort_by_key(|s| (s.revision().unwrap_or(0), s.created, s.name.clone()));
         let surplus = older.len().saturating_sub(history).min(BURST);
         let idle = |s: &&&ReplicaSetState| s.actual == 0 && s.replicas == 0 && s.live == 0 && s.observed;
-        let doomed = older.iter().take(surplus).filter(idle).filter_map(|s| s.entry.as_ref());
-        let changes: Vec<Change> = doomed
+        let to_delete = older.iter().take(surplus).filter(idle).filter_map(|s| s.entry.as_ref());
+        let changes: Vec<Change> = to_delete
             .map(|entry| {
                 let options = DeleteOptions { when: Precondition::unchanged(entry), ..DeleteOptions::default() };
                 Change::Delete { key: entry.key.clone(), options }

@@ -69,11 +69,11 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     }
     let mut nodes = Nodes::new(view, now.wall);
     let sets = claimed.objects.iter().filter_map(|e| ReplicaSetState::of(view, &mut nodes, e)).collect();
-    let mut wanted = DeploymentParams::of(spec);
+    let mut params = DeploymentParams::of(spec);
     if hold::is_hold(deployment.metadata.annotations.as_ref()) {
-        wanted.disable_surge();
+        params.disable_surge();
     }
-    let mut step = DeploymentSync::new(view, now, entry, wanted, sets, deployment.status.unwrap_or_default());
+    let mut step = DeploymentSync::new(view, now, entry, params, sets, deployment.status.unwrap_or_default());
     step.waits_for_leader = leaderless && step.rollout_needs_leader();
     step.run()
 }
@@ -255,8 +255,8 @@ impl<'a> DeploymentSync<'a> {
         let before = set.replicas;
         set.resize(replicas, &self.params);
         if before != replicas {
-            let way = if before < replicas { "up" } else { "down" };
-            let message = format!("Scaled {way} replica set {} from {before} to {replicas}", set.name);
+            let direction = if before < replicas { "up" } else { "down" };
+            let message = format!("Scaled {direction} replica set {} from {before} to {replicas}", set.name);
             self.plan.notes.push(note(self.entry, NoteType::Normal, COMPONENT, "ScalingReplicaSet", message));
         }
     }

@@ -35,8 +35,8 @@ impl DeploymentParams {
         let replicas = spec.replicas.unwrap_or(1).max(0);
         let strategy = spec.strategy.as_ref();
         let rolling = strategy.and_then(|s| s.type_.as_deref()) != Some("Recreate");
-        let fences = strategy.and_then(|s| s.rolling_update.as_ref());
-        let (surge, unavailable) = if rolling { fenceposts(fences, replicas) } else { (0, 0) };
+        let rolling_update = strategy.and_then(|s| s.rolling_update.as_ref());
+        let (surge, unavailable) = if rolling { fenceposts(rolling_update, replicas) } else { (0, 0) };
         Self {
             replicas,
             rolling,

@@ -54,15 +54,15 @@ pub fn newest(sets: &[ReplicaSetState], template: &Value, name: &str) -> Option<
 
 /// Returns the name of the ReplicaSet for a template hash.
 pub fn set_name(deployment: &str, hash: &str) -> String {
-    let kept: String = deployment.chars().take(MAX_NAME_LEN - 1 - hash.len()).collect();
-    format!("{kept}-{hash}")
+    let retained: String = deployment.chars().take(MAX_NAME_LEN - 1 - hash.len()).collect();
+    format!("{retained}-{hash}")
 }
 
 /// Builds the ReplicaSet of the Deployment's current template, with no replicas yet.
 pub fn new_set(
     entry: &Entry,
     deployment: &Value,
-    wanted: &DeploymentParams,
+    params: &DeploymentParams,
     name: &str,
     hash: &str,
 ) -> ReplicaSetState {
@@ -82,8 +82,8 @@ pub fn new_set(
         },
         "spec": {"replicas": 0, "selector": selector, "template": template},
     });
-    if wanted.min_ready_seconds != 0 {
-        object["spec"]["minReadySeconds"] = wanted.min_ready_seconds.into();
+    if params.min_ready_seconds != 0 {
+        object["spec"]["minReadySeconds"] = params.min_ready_seconds.into();
     }
     ReplicaSetState::planned(name.to_owned(), object)
 }
@@ -113,11 +113,11 @@ pub fn annotate(set: &mut ReplicaSetState, deployment: &Value, older: i64) {
 }
 
 fn appended(history: &str, revision: &str) -> String {
-    let mut kept = history;
-    while !kept.is_empty() && kept.len() + 1 + revision.len() > HISTORY_LIMIT {
-        kept = kept.split_once(',').map_or("", |(_, rest)| rest);
+    let mut retained = history;
+    while !retained.is_empty() && retained.len() + 1 + revision.len() > HISTORY_LIMIT {
+        retained = retained.split_once(',').map_or("", |(_, rest)| rest);
     }
-    if kept.is_empty() { revision.to_owned() } else { format!("{kept},{revision}") }
+    if retained.is_empty() { revision.to_owned() } else { format!("{retained},{revision}") }
 }
 
 #[cfg(test)]

@@ -25,12 +25,12 @@ impl DeploymentSync<'_> {
     /// Returns the largest size allowed for the newest set. Pods that an older set has yet to delete count against
     /// `maxSurge`.
     pub fn newest_size(&self, newest: usize) -> i32 {
-        let (set, wanted) = (&self.sets[newest], &self.params);
-        if !wanted.rolling || set.replicas >= wanted.replicas {
-            return wanted.replicas;
+        let (set, params) = (&self.sets[newest], &self.params);
+        if !params.rolling || set.replicas >= params.replicas {
+            return params.replicas;
         }
-        let room = wanted.max_pods() - sum(&self.sets, |s| s.pods());
-        set.replicas + room.clamp(0, wanted.replicas - set.replicas)
+        let headroom = params.max_pods() - sum(&self.sets, |s| s.pods());
+        set.replicas + headroom.clamp(0, params.replicas - set.replicas)
     }
 
     /// Scales down the older sets: first their unavailable pods, then as many as `maxUnavailable` allows.
@@ -51,11 +51,11 @@ impl DeploymentSync<'_> {
     }
 
     /// Scales older sets down by their unavailable pods, which a ReplicaSet deletes first.
-    fn drop_unhealthy(&mut self, older: &[usize], most: i32) -> i32 {
+    fn drop_unhealthy(&mut self, older: &[usize], max_dropped: i32) -> i32 {
         let mut dropped = 0;
         for index in older {
             let set = &self.sets[*index];
-            let drop = (set.replicas - set.available()).min(most - dropped);
+            let drop = (set.replicas - set.available()).min(max_dropped - dropped);
             if drop > 0 {
                 self.resize(*index, set.replicas - drop);
                 dropped += drop;

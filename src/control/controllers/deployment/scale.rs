@@ -75,30 +75,30 @@ impl DeploymentSync<'_> {
 }
 
 /// Returns whether `set` has all the desired replicas and they are available.
-fn saturated(set: &ReplicaSetState, wanted: &DeploymentParams) -> bool {
-    set.replicas == wanted.replicas && set.count(DESIRED) == Some(wanted.replicas) && set.available() == wanted.replicas
+fn saturated(set: &ReplicaSetState, params: &DeploymentParams) -> bool {
+    set.replicas == params.replicas && set.count(DESIRED) == Some(params.replicas) && set.available() == params.replicas
 }
 
 /// Returns the part of `to_add` that goes to `set`, limited by `left`, the part not yet distributed.
-fn share(set: &ReplicaSetState, wanted: &DeploymentParams, actual: i32, left: i32, to_add: i32) -> i32 {
+fn share(set: &ReplicaSetState, params: &DeploymentParams, actual: i32, left: i32, to_add: i32) -> i32 {
     if to_add == 0 || left == 0 {
         return 0;
     }
-    let fraction = fraction(set, wanted, actual);
+    let fraction = fraction(set, params, actual);
     if to_add > 0 { fraction.min(left) } else { fraction.max(left) }
 }
 
 /// Returns the proportional change in the size of `set`: its share of the former maximum, applied to the new maximum
 /// and rounded half up.
-fn fraction(set: &ReplicaSetState, wanted: &DeploymentParams, actual: i32) -> i32 {
-    if wanted.replicas == 0 {
+fn fraction(set: &ReplicaSetState, params: &DeploymentParams, actual: i32) -> i32 {
+    if params.replicas == 0 {
         return -set.replicas;
     }
     let former = set.count(MAX).filter(|n| *n > 0).unwrap_or(actual);
     if former <= 0 {
         return 0;
     }
-    let (part, former) = (i64::from(set.replicas) * i64::from(wanted.max_pods()), i64::from(former));
+    let (part, former) = (i64::from(set.replicas) * i64::from(params.max_pods()), i64::from(former));
     let size = (2 * part + former) / (2 * former);
     i32::try_from(size).unwrap_or(i32::MAX) - set.replicas
 }

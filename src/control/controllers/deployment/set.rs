@@ -128,9 +128,9 @@ impl ReplicaSetState {
     }
 
     /// Sets `spec.replicas` and records the Deployment's current size in the annotations.
-    pub fn resize(&mut self, replicas: i32, wanted: &DeploymentParams) {
-        self.annotate(DESIRED, &wanted.replicas.to_string());
-        self.annotate(MAX, &wanted.max_pods().to_string());
+    pub fn resize(&mut self, replicas: i32, params: &DeploymentParams) {
+        self.annotate(DESIRED, &params.replicas.to_string());
+        self.annotate(MAX, &params.max_pods().to_string());
         if self.replicas != replicas {
             self.replicas = replicas;
             self.edited = true;

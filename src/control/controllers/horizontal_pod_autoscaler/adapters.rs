@@ -80,13 +80,13 @@ impl<'a> Metric<'a> {
         view: &Snapshot,
         target: &ScaleTarget,
         pods: &Pods<'_>,
-        answers: &BTreeMap<MetricQuery, MetricResult>,
+        responses: &BTreeMap<MetricQuery, MetricResult>,
     ) -> Result<Proposal, MetricError> {
         let name = format!("{} metric {}", self.part, self.id.name);
-        let found = self.query(view, target).and_then(|question| {
-            let values = answers.get(&question).ok_or("not fetched yet")?.as_ref()?;
+        let found = self.query(view, target).and_then(|metric_query| {
+            let values = responses.get(&metric_query).ok_or("not fetched yet")?.as_ref()?;
             if values.is_empty() {
-                return Err(format!("no metrics returned from {}", question.group));
+                return Err(format!("no metrics returned from {}", metric_query.group));
             }
             if self.part == "pods" {
                 return pods.replicas_for_values(
@@ -123,16 +123,16 @@ fn segment(name: &str) -> Result<String, String> {
 /// Computes replicas from one value for the whole workload, given its desired, existing and ready replica counts.
 fn replicas_for_total(
     sum: f64,
-    goal: &MetricTarget,
+    metric_target: &MetricTarget,
     [wanted, existing, ready]: [i32; 3],
 ) -> Result<Calculation, String> {
-    if let Some(each) = amount(goal.average_value.as_ref()) {
+    if let Some(each) = amount(metric_target.average_value.as_ref()) {
         let average = sum / f64::from(existing.max(1));
         let replicas = if existing > 0 && is_within_tolerance(average / each) { wanted } else { round_up(sum / each) };
         return Ok(Calculation { replicas, current: json!({"averageValue": format_amount(average)}) });
     }
     let ratio =
-        sum / amount(goal.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
+        sum / amount(metric_target.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
     // No pod is ready while the first one starts, which must not scale the workload to zero.
     let replicas =
         if wanted > 0 && is_within_tolerance(ratio) { wanted } else { round_up(ratio * f64::from(ready.max(1))) };
@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn value_and_average_value_targets_scale_from_and_to_zero() {
-        for (sum, goal, counts, expected) in [
+        for (sum, metric_target, counts, expected) in [
             (45.0, "averageValue", [2, 2, 2], 5),
             (21.0, "averageValue", [2, 2, 2], 2),
             (0.0, "averageValue", [2, 2, 2], 0),
@@ -155,8 +155,8 @@ mod tests {
             (10.0, "value", [0, 0, 0], 1),
             (5.0, "value", [1, 1, 0], 1),
         ] {
-            let target = serde_json::from_value(json!({"type": "", goal: "10"})).unwrap();
-            assert_eq!(replicas_for_total(sum, &target, counts).unwrap().replicas, expected, "{sum} {goal} {counts:?}");
+            let target = serde_json::from_value(json!({"type": "", metric_target: "10"})).unwrap();
+            assert_eq!(replicas_for_total(sum, &target, counts).unwrap().replicas, expected, "{sum} {metric_target} {counts:?}");
         }
     }
 

@@ -52,11 +52,11 @@ impl ScaleHistory {
             self.recommendations.push_back((now, current));
         }
         let (up, down) = behavior.map_or((None, None), |b| (b.scale_up.as_ref(), b.scale_down.as_ref()));
-        let steady = self.stabilize(now, [up, down], current, wanted);
-        if steady < wanted {
+        let stabilized = self.stabilize(now, [up, down], current, wanted);
+        if stabilized < wanted {
             let why = "recent recommendations were lower than current one, applying the lowest recent recommendation";
             status_builder.set_condition("AbleToScale", true, "ScaleUpStabilized", why);
-        } else if steady > wanted {
+        } else if stabilized > wanted {
             let why = "recent recommendations were higher than current one, applying the highest recent recommendation";
             status_builder.set_condition("AbleToScale", true, "ScaleDownStabilized", why);
         } else {
@@ -68,7 +68,7 @@ impl ScaleHistory {
             );
         }
         self.recommendations.push_back((now, wanted));
-        self.limited(now, [up, down], current, steady, bounds, status_builder)
+        self.limited(now, [up, down], current, stabilized, bounds, status_builder)
     }
 
     /// Scales up only to the lowest recommendation in the scale-up window, and down only to the highest in the
@@ -99,30 +99,30 @@ impl ScaleHistory {
         [up, down]: [Option<&HPAScalingRules>; 2],
         current: i32,
         wanted: i32,
-        (least, most): (i32, i32),
+        (min_replicas, max_replicas): (i32, i32),
         status_builder: &mut StatusBuilder<'_>,
     ) -> i32 {
         if wanted > current {
             let limit = self.limit(now, Direction::Up, up, current).max(current);
-            if wanted > most.min(limit) {
-                let (reason, why) = if limit < most {
+            if wanted > max_replicas.min(limit) {
+                let (reason, why) = if limit < max_replicas {
                     ("ScaleUpLimit", "the desired replica count is increasing faster than the maximum scale rate")
                 } else {
                     ("TooManyReplicas", "the desired replica count is more than the maximum replica count")
                 };
                 status_builder.set_condition("ScalingLimited", true, reason, why);
-                return most.min(limit);
+                return max_replicas.min(limit);
             }
         } else if wanted < current {
             let limit = self.limit(now, Direction::Down, down, current).min(current);
-            if wanted < least.max(limit) {
-                let (reason, why) = if limit > least {
+            if wanted < min_replicas.max(limit) {
+                let (reason, why) = if limit > min_replicas {
                     ("ScaleDownLimit", "the desired replica count is decreasing faster than the maximum scale rate")
                 } else {
                     ("TooFewReplicas", "the desired replica count is less than the minimum replica count")
                 };
                 status_builder.set_condition("ScalingLimited", true, reason, why);
-                return least.max(limit);
+                return min_replicas.max(limit);
             }
         }
         status_builder.set_condition(
@@ -146,11 +146,11 @@ impl ScaleHistory {
             (None, Direction::Up) => vec![("Pods", 4, 15), ("Percent", 100, 15)],
             (None, Direction::Down) => vec![("Percent", 100, 15)],
         };
-        let limits = policies.into_iter().map(|(sort, value, seconds)| {
+        let limits = policies.into_iter().map(|(policy_type, value, seconds)| {
             let period = Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
             let changed: i64 = self.changes.iter().filter(|(at, _)| now.since(*at) < period).map(|(_, by)| by).sum();
             let before = i64::from(current) - changed;
-            match (direction, sort) {
+            match (direction, policy_type) {
                 (Direction::Up, "Pods") => before + value,
                 // Round as upstream does: up for the upper limit, down for the lower limit.
                 (Direction::Up, _) => (before * (100 + value) + 99).div_euclid(100),

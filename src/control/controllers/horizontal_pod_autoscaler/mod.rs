@@ -67,22 +67,22 @@ pub struct CollectedMetrics {
 
 /// Returns the metrics that the autoscalers in `view` need.
 pub fn metrics_request(view: &Snapshot) -> MetricsRequest {
-    let (mut survey, mut scalers) = (MetricsRequest::default(), BTreeMap::new());
+    let (mut request, mut scalers) = (MetricsRequest::default(), BTreeMap::new());
     for entry in view.list(&HORIZONTAL_POD_AUTOSCALER, None).filter(|entry| !entry.terminating) {
         let Some(spec) = entry.typed::<HorizontalPodAutoscaler>().and_then(|scaler| scaler.spec) else { continue };
         let Ok(target) = ScaleTarget::of(view, &entry.key.namespace, &spec.scale_target_ref) else { continue };
         let pods = target.pods(view);
         for other in pods.iter().filter_map(|pod| scalers.insert(pod.uid, &entry.key)) {
-            survey.conflicts.extend([(other.clone(), entry.key.name.clone()), (entry.key.clone(), other.name.clone())]);
+            request.conflicts.extend([(other.clone(), entry.key.name.clone()), (entry.key.clone(), other.name.clone())]);
         }
         for metric in spec.metrics.iter().flatten() {
             match Metric::of(metric) {
-                Some(metric) => survey.queries.extend(metric.query(view, &target)),
-                None => survey.nodes.extend(pods.iter().filter_map(|pod| pod.node.clone())),
+                Some(metric) => request.queries.extend(metric.query(view, &target)),
+                None => request.nodes.extend(pods.iter().filter_map(|pod| pod.node.clone())),
             }
         }
     }
-    survey
+    request
 }
 
 /// Returns an empty plan. Scaling needs metrics and is done by [`plan`].
@@ -91,7 +91,7 @@ pub fn reconcile(_: &Snapshot, _: &Key, _: Now) -> Plan {
 }
 
 /// Scales the target of the autoscaler at `key` according to the collected metrics, and updates its status.
-pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mut ScaleHistory, now: Now) -> Plan {
+pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, history: &mut ScaleHistory, now: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
     let Some(scaler) = entry.typed::<HorizontalPodAutoscaler>() else { return Plan::default() };
     let Some(spec) = &scaler.spec else { return Plan::default() };
@@ -103,8 +103,8 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mu
             status_builder.warn(&mut plan, "AbleToScale", "FailedGetScale", why);
         }
         Ok(target) if measured.conflicts.contains_key(key) => {
-            let (selector, rival) = (&target.selector, &measured.conflicts[key]);
-            let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{} {rival}]", key.name);
+            let (selector, other_hpa) = (&target.selector, &measured.conflicts[key]);
+            let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{} {other_hpa}]", key.name);
             status_builder.warn(&mut plan, "ScalingActive", "AmbiguousSelector", why);
         }
         Ok(target) => {
@@ -114,7 +114,7 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mu
                 "SucceededGetScale",
                 "the HPA controller was able to get the target's current scale",
             );
-            let (desired, reason) = decide(view, spec, &target, measured, memory, &mut status_builder, &mut plan);
+            let (desired, reason) = decide(view, spec, &target, measured, history, &mut status_builder, &mut plan);
             status_builder.replicas(target.status_replicas, desired);
             if desired != target.spec_replicas {
                 plan.changes.push(target.scaled(desired));
@@ -123,7 +123,7 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, memory: &mu
                 let message = format!("the HPA controller was able to update the target scale to {desired}");
                 status_builder.set_condition("AbleToScale", true, "SucceededRescale", message);
                 status_builder.rescaled();
-                memory.record_change(now.mono, i64::from(desired) - i64::from(target.spec_replicas));
+                history.record_change(now.mono, i64::from(desired) - i64::from(target.spec_replicas));
             }
         }
     }
@@ -137,13 +137,13 @@ fn decide(
     spec: &HorizontalPodAutoscalerSpec,
     target: &ScaleTarget,
     measured: &CollectedMetrics,
-    memory: &mut ScaleHistory,
+    history: &mut ScaleHistory,
     status_builder: &mut StatusBuilder<'_>,
     plan: &mut Plan,
 ) -> (i32, String) {
-    let (least, most) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
+    let (min_replicas, max_replicas) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
     let current = target.spec_replicas;
-    if current == 0 && least != 0 {
+    if current == 0 && min_replicas != 0 {
         status_builder.set_condition(
             "ScalingActive",
             false,
@@ -152,11 +152,11 @@ fn decide(
         );
         return (0, String::new());
     }
-    if current > most {
-        return (most, "Current number of replicas above Spec.MaxReplicas".into());
+    if current > max_replicas {
+        return (max_replicas, "Current number of replicas above Spec.MaxReplicas".into());
     }
-    if current < least {
-        return (least, "Current number of replicas below Spec.MinReplicas".into());
+    if current < min_replicas {
+        return (min_replicas, "Current number of replicas below Spec.MinReplicas".into());
     }
     let pods = usage::Pods::of(target.pods(view).into_iter(), measured, status_builder.now());
     let wanted = spec.metrics.iter().flatten().map(|metric| match Metric::of(metric) {
@@ -166,12 +166,12 @@ fn decide(
     let wanted: Vec<_> = wanted.collect();
     status_builder.metrics(wanted.iter().filter_map(|wanted| Some(wanted.as_ref().ok()?.status.clone())).collect());
     let failed = wanted.iter().find_map(|wanted| wanted.as_ref().err());
-    let most_wanted = wanted
+    let highest = wanted
         .iter()
         .filter_map(|wanted| wanted.as_ref().ok())
         .reduce(|a, b| if b.replicas > a.replicas { b } else { a });
     // A failed metric might require more replicas, so never scale down without it.
-    let known = most_wanted.filter(|wanted| failed.is_none() || wanted.replicas >= current);
+    let known = highest.filter(|wanted| failed.is_none() || wanted.replicas >= current);
     let Some(known) = known else {
         if let Some((reason, why)) = failed {
             let message = format!("the HPA was unable to compute the replica count: {why}");
@@ -181,12 +181,12 @@ fn decide(
     };
     let message = format!("the HPA was able to successfully calculate a replica count from {}", known.name);
     status_builder.set_condition("ScalingActive", true, "ValidMetricFound", message);
-    let desired = memory.normalize(
+    let desired = history.normalize(
         status_builder.now().mono,
         spec.behavior.as_ref(),
         current,
         known.replicas,
-        (least, most),
+        (min_replicas, max_replicas),
         status_builder,
     );
     let reason =

@@ -24,12 +24,12 @@ pub(super) struct ScaleTarget {
 
 impl ScaleTarget {
     /// Resolves `reference`, or returns an error message.
-    pub fn of(view: &Snapshot, namespace: &str, named: &CrossVersionObjectReference) -> Result<Self, String> {
-        let kind = kind_of(view, named)?;
-        let entry = view.get(&Key::new(kind, namespace, named.name.as_str()));
-        let entry = entry.ok_or_else(|| format!("{kind} {:?} not found", named.name))?;
+    pub fn of(view: &Snapshot, namespace: &str, reference: &CrossVersionObjectReference) -> Result<Self, String> {
+        let kind = kind_of(view, reference)?;
+        let entry = view.get(&Key::new(kind, namespace, reference.name.as_str()));
+        let entry = entry.ok_or_else(|| format!("{kind} {:?} not found", reference.name))?;
         let (scale, path) =
-            scale_of(view, entry).ok_or_else(|| format!("{kind} {:?} has no scale subresource", named.name))?;
+            scale_of(view, entry).ok_or_else(|| format!("{kind} {:?} has no scale subresource", reference.name))?;
         let count =
             |part: &str| i32::try_from(scale[part]["replicas"].as_i64().unwrap_or_default()).unwrap_or(i32::MAX);
         let selector =
@@ -62,10 +62,10 @@ impl ScaleTarget {
 }
 
 /// Finds the kind that a reference names.
-pub(super) fn kind_of(view: &Snapshot, named: &CrossVersionObjectReference) -> Result<&'static Kind, String> {
-    let version = named.api_version.as_deref().unwrap_or("v1");
+pub(super) fn kind_of(view: &Snapshot, reference: &CrossVersionObjectReference) -> Result<&'static Kind, String> {
+    let version = reference.api_version.as_deref().unwrap_or("v1");
     let (group, _) = version.split_once('/').unwrap_or(("", version));
-    view.kind_of(version, &named.kind).ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", named.kind))
+    view.kind_of(version, &reference.kind).ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))
 }
 
 /// Returns an object's Scale and the JSON path of its desired replica count.

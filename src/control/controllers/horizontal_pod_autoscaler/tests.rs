@@ -88,16 +88,16 @@ fn replica_counts_match_upstream() {
     ];
     for (pods, used, [target, current, replicas, share], why) in TABLE {
         let metric = metric("cpu", &json!({"type": "Utilization", "averageUtilization": target}));
-        let (found, shown) = calculate(pods, used, &metric, *current).unwrap();
-        assert_eq!((found, &shown["averageUtilization"]), (*replicas, &json!(share)), "{why}");
+        let (found, current_value) = calculate(pods, used, &metric, *current).unwrap();
+        assert_eq!((found, &current_value["averageUtilization"]), (*replicas, &json!(share)), "{why}");
     }
 }
 
 #[test]
 fn average_value_target_scales() {
     let amount = metric("memory", &json!({"type": "AverageValue", "averageValue": "100Mi"}));
-    let (replicas, shown) = calculate("rr", &[200, 300], &amount, 2).unwrap();
-    assert_eq!((replicas, &shown), (5, &json!({"averageValue": "262144k"})));
+    let (replicas, current_value) = calculate("rr", &[200, 300], &amount, 2).unwrap();
+    assert_eq!((replicas, &current_value), (5, &json!({"averageValue": "262144k"})));
     assert_eq!(calculate("hh", &[200, 300], &amount, 2).unwrap().0, 5, "memory used during startup counts");
 }
 
@@ -134,10 +134,10 @@ fn scaler() -> Entry {
 /// Feeds in recommendations at the given seconds and returns the replica count after each.
 fn replicas_over_time(behavior: &Value, mut current: i32, bounds: (i32, i32), wanted: &[(u64, i32)]) -> Vec<i32> {
     let behavior: Option<HorizontalPodAutoscalerBehavior> = serde_json::from_value(behavior.clone()).unwrap();
-    let (mut memory, entry, mut all) = (ScaleHistory::default(), scaler(), Vec::new());
+    let (mut history, entry, mut all) = (ScaleHistory::default(), scaler(), Vec::new());
     for (second, wanted) in wanted {
         let now = at(*second);
-        let next = memory.normalize(
+        let next = history.normalize(
             now.mono,
             behavior.as_ref(),
             current,
@@ -146,7 +146,7 @@ fn replicas_over_time(behavior: &Value, mut current: i32, bounds: (i32, i32), wa
             &mut StatusBuilder::of(&entry, now),
         );
         if next != current {
-            memory.record_change(now.mono, i64::from(next - current));
+            history.record_change(now.mono, i64::from(next - current));
         }
         current = next;
         all.push(next);

@@ -81,7 +81,7 @@ impl<'a> Pods<'a> {
         target: &MetricTarget,
         current: i32,
     ) -> Result<Calculation, String> {
-        let fair = amount(target.average_value.as_ref()).ok_or("no average value target was set")?;
+        let target_usage = amount(target.average_value.as_ref()).ok_or("no average value target was set")?;
         let rows = self.all.iter().map(|(pod, _)| {
             let used = values.get(pod.metadata.name.as_deref().unwrap_or_default()).copied();
             let state = match (pod.status.as_ref().and_then(|status| status.phase.as_deref()), used) {
@@ -89,7 +89,7 @@ impl<'a> Pods<'a> {
                 (_, None) => PodState::Unmeasured,
                 (_, Some(_)) => PodState::Ready,
             };
-            Sample { state, used: used.unwrap_or_default(), target_usage: Ok(fair) }
+            Sample { state, used: used.unwrap_or_default(), target_usage: Ok(target_usage) }
         });
         replicas_for_samples(&rows.collect::<Vec<_>>(), None, current)
     }
@@ -144,29 +144,29 @@ fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Re
     if rows.iter().all(|row| row.state != PodState::Ready) {
         return Err("did not receive metrics for targeted pods (pods might be unready)".into());
     }
-    let fair: Vec<f64> = rows.iter().map(|row| row.target_usage.clone()).collect::<Result<_, _>>()?;
-    let rows = rows.iter().zip(fair);
+    let target_usage: Vec<f64> = rows.iter().map(|row| row.target_usage.clone()).collect::<Result<_, _>>()?;
+    let rows = rows.iter().zip(target_usage);
     let ready = rows.clone().filter(|(row, _)| row.state == PodState::Ready);
-    let mut counted: Vec<(f64, f64)> = ready.map(|(row, fair)| (row.used, fair)).collect();
+    let mut counted: Vec<(f64, f64)> = ready.map(|(row, target_usage)| (row.used, target_usage)).collect();
     let measured = counted.len();
     let sums = |counted: &[(f64, f64)]| counted.iter().fold((0.0, 0.0), |sum, one| (sum.0 + one.0, sum.1 + one.1));
-    let ratio = |(used, fair): (f64, f64)| if fair > 0.0 { used / fair } else { 1.0 };
+    let ratio = |(used, target_usage): (f64, f64)| if target_usage > 0.0 { used / target_usage } else { 1.0 };
     let first = ratio(sums(&counted));
     let mut value = json!({"averageValue": format_amount(sums(&counted).0 / count(measured))});
     if let Some(share) = share {
         value["averageUtilization"] = truncate(first * share + 1e-9).into();
     }
-    counted.extend(rows.filter_map(|(row, fair)| match row.state {
+    counted.extend(rows.filter_map(|(row, target_usage)| match row.state {
         // Assume at least 100% of the request.
-        PodState::Unmeasured if first < 1.0 => Some((fair * share.map_or(1.0, |share| share.max(100.0) / share), fair)),
-        PodState::Unmeasured | PodState::Unready if first > 1.0 => Some((0.0, fair)),
+        PodState::Unmeasured if first < 1.0 => Some((target_usage * share.map_or(1.0, |share| share.max(100.0) / share), target_usage)),
+        PodState::Unmeasured | PodState::Unready if first > 1.0 => Some((0.0, target_usage)),
         _ => None,
     }));
     let second = ratio(sums(&counted));
     let replicas = round_up(second * count(counted.len()));
-    let turned = first < 1.0 && second > 1.0 || first > 1.0 && second < 1.0;
+    let is_reversed = first < 1.0 && second > 1.0 || first > 1.0 && second < 1.0;
     let contradicts = second < 1.0 && replicas > current || second > 1.0 && replicas < current;
-    let stays = is_within_tolerance(second) || turned || contradicts && counted.len() > measured;
+    let stays = is_within_tolerance(second) || is_reversed || contradicts && counted.len() > measured;
     Ok(Calculation { replicas: if stays { current } else { replicas }, current: value })
 }
 

@@ -83,13 +83,13 @@ fn surplus(sync: &Sync<'_>) -> Vec<Arc<Entry>> {
     let mut order: Vec<&Attempt> = sync.attempts.iter().filter(|a| a.state == State::Active).collect();
     let age = |a: &Attempt| (a.pod.metadata.creation_timestamp.clone().map(|t| t.0), a.entry.uid);
     order.sort_by_key(|a| (!a.is_ready(), a.entry.node.is_none(), age(a)));
-    let (mut kept, mut surplus, mut held) = (0, Vec::new(), BTreeSet::new());
+    let (mut retained, mut surplus, mut used_indexes) = (0, Vec::new(), BTreeSet::new());
     let wanted = desired_active(sync, order.len());
     for attempt in order {
         let index = attempt.index_of(sync.spec);
-        let fits = !sync.is_indexed() || index.is_some_and(|index| !sync.is_done(index) && held.insert(index));
-        if fits && kept < wanted {
-            kept += 1;
+        let fits = !sync.is_indexed() || index.is_some_and(|index| !sync.is_done(index) && used_indexes.insert(index));
+        if fits && retained < wanted {
+            retained += 1;
         } else {
             surplus.push(Arc::clone(&attempt.entry));
         }
@@ -99,10 +99,10 @@ fn surplus(sync: &Sync<'_>) -> Vec<Arc<Entry>> {
 
 /// Returns the unfinished indexes that have no pod, in ascending order.
 pub fn free_indexes<'a>(sync: &'a Sync<'_>) -> impl Iterator<Item = i32> + 'a {
-    let works = |a: &&Attempt| matches!(a.state, State::Active | State::Terminating);
-    let held: BTreeSet<i32> = sync.attempts.iter().filter(works).filter_map(|a| a.index_of(sync.spec)).collect();
+    let is_working = |a: &&Attempt| matches!(a.state, State::Active | State::Terminating);
+    let used_indexes: BTreeSet<i32> = sync.attempts.iter().filter(is_working).filter_map(|a| a.index_of(sync.spec)).collect();
     let all = 0..sync.spec.completions.unwrap_or_default();
-    all.filter(move |index| !held.contains(index) && !sync.is_done(*index))
+    all.filter(move |index| !used_indexes.contains(index) && !sync.is_done(*index))
 }
 
 fn pod(template: &Value, job: &Entry, key: &Key, index: Option<i32>) -> Value {

@@ -24,12 +24,12 @@ pub fn write(indexes: &BTreeSet<i32>) -> String {
             _ => runs.push((*index, *index)),
         }
     }
-    let shown = |(first, last): (i32, i32)| match last - first {
+    let format_run = |(first, last): (i32, i32)| match last - first {
         0 => first.to_string(),
         1 => format!("{first},{last}"),
         _ => format!("{first}-{last}"),
     };
-    runs.into_iter().map(shown).collect::<Vec<_>>().join(",")
+    runs.into_iter().map(format_run).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]

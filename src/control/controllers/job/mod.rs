@@ -142,10 +142,10 @@ impl Sync<'_> {
         *self.status.failed.get_or_insert_default() += number(done);
         let (mut succeeded, mut failed) = (succeeded, failed);
         let (indexed, before) = (self.is_indexed(), self.completed.clone());
-        let (kept, mut carried) = (limits::awaiting_replacement(self), 0);
+        let (retained, mut carried) = (limits::awaiting_replacement(self), 0);
         let mut free = Vec::new();
         for attempt in self.attempts.iter().filter(|a| a.tracked) {
-            if kept.contains(&attempt.entry.uid) {
+            if retained.contains(&attempt.entry.uid) {
                 carried += usize::from(!policy::is_ignored(self.spec, attempt));
                 continue;
             }
@@ -258,9 +258,9 @@ impl Sync<'_> {
 
     fn update_counts(&mut self, verdict: &Verdict) {
         let count = |of: &dyn Fn(&&Attempt) -> bool| number(self.attempts.iter().filter(of).count());
-        let going = *verdict == Verdict::Undecided;
-        let active = if going { count(&|a| a.state == State::Active) } else { 0 };
-        let ready = if going { count(&|a| a.state == State::Active && a.is_ready()) } else { 0 };
+        let is_undecided = *verdict == Verdict::Undecided;
+        let active = if is_undecided { count(&|a| a.state == State::Active) } else { 0 };
+        let ready = if is_undecided { count(&|a| a.state == State::Active && a.is_ready()) } else { 0 };
         let terminating = count(&|a| a.is_terminating());
         self.status.active = Some(active).filter(|n| *n > 0);
         (self.status.ready, self.status.terminating) = (Some(ready), Some(terminating));
@@ -326,9 +326,9 @@ fn left(then: Wall, now: Wall) -> Option<Duration> {
 fn split_tracked(uids: Option<Vec<String>>, tracked: &BTreeSet<String>) -> (Vec<String>, usize) {
     let uids = uids.unwrap_or_default();
     let all = uids.len();
-    let kept: Vec<String> = uids.into_iter().filter(|uid| tracked.contains(uid)).collect();
-    let done = all - kept.len();
-    (kept, done)
+    let retained: Vec<String> = uids.into_iter().filter(|uid| tracked.contains(uid)).collect();
+    let done = all - retained.len();
+    (retained, done)
 }
 
 fn number(count: usize) -> i32 {

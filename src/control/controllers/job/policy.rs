@@ -38,9 +38,9 @@ fn exit_code<'a>(attempt: &'a Attempt, rule: &PodFailurePolicyRule) -> Option<(&
     let wanted = rule.on_exit_codes.as_ref()?;
     attempt.containers().find_map(|container| {
         let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
-        let is_meant = wanted.container_name.as_ref().is_none_or(|name| *name == container.name);
+        let name_matches = wanted.container_name.as_ref().is_none_or(|name| *name == container.name);
         let fits = wanted.values.contains(&code) == (wanted.operator == "In");
-        (is_meant && code != 0 && fits).then_some((container.name.as_str(), code))
+        (name_matches && code != 0 && fits).then_some((container.name.as_str(), code))
     })
 }
 

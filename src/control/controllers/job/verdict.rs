@@ -93,12 +93,12 @@ pub fn is_decided(status: &JobStatus) -> bool {
 
 /// Fails the Job if it exceeded `maxFailedIndexes`, or if all indexes are finished and some have failed.
 fn too_many_indexes(sync: &Sync<'_>) -> Option<Verdict> {
-    let (given_up, completed) = (number(sync.failed_indexes.len()), number(sync.completed.len()));
-    if sync.spec.max_failed_indexes.is_some_and(|most| given_up > most) {
+    let (failed_count, completed) = (number(sync.failed_indexes.len()), number(sync.completed.len()));
+    if sync.spec.max_failed_indexes.is_some_and(|max_failed| failed_count > max_failed) {
         let message = "Job has exceeded the specified maximal number of failed indexes";
         return Some(failed("MaxFailedIndexesExceeded", message));
     }
-    let all = given_up > 0 && given_up + completed >= sync.spec.completions?;
+    let all = failed_count > 0 && failed_count + completed >= sync.spec.completions?;
     all.then(|| failed("FailedIndexes", "Job has failed indexes"))
 }
 

@@ -53,8 +53,8 @@ pub fn missing(
 /// Returns the owner of the slots (the Deployment, or else the set itself) if the set's pods must never run twice.
 pub fn holder(entry: &Entry, set: &ReplicaSet) -> Option<Uid> {
     let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref()?.metadata.as_ref());
-    let asks = [Some(&set.metadata), template].into_iter().flatten().any(|meta| is_hold(meta.annotations.as_ref()));
-    asks.then(|| entry.controller.unwrap_or(entry.uid))
+    let is_exclusive = [Some(&set.metadata), template].into_iter().flatten().any(|meta| is_hold(meta.annotations.as_ref()));
+    is_exclusive.then(|| entry.controller.unwrap_or(entry.uid))
 }
 
 /// Counts the distinct slots of `replicas`. An adopted pod counts as a slot of its own.

@@ -92,8 +92,8 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     } else if !surplus::may_delete(&mut nodes, &replicas, wanted) {
         plan.requeue_after(DELETE_RETRY_INTERVAL);
     } else {
-        let doomed = surplus::choose(view, entry, &replicas, &lost, wanted, leaderless);
-        surplus::delete(&mut plan, entry, doomed.into_iter().take(BURST));
+        let to_delete = surplus::choose(view, entry, &replicas, &lost, wanted, leaderless);
+        surplus::delete(&mut plan, entry, to_delete.into_iter().take(BURST));
     }
     status::update_status(&mut plan, view, entry, &set, &replicas, counted < wanted, now);
     plan

@@ -51,10 +51,10 @@ pub fn choose<'a>(
     if count == 0 {
         return Vec::new();
     }
-    let (crowd, doubles) = (pods_per_node(view, set), duplicates(replicas));
+    let (per_node, duplicate_uids) = (pods_per_node(view, set), duplicates(replicas));
     let first = |r: &Replica| leaderless && is_made_by_caretaker(&r.entry);
     let mut order: Vec<&Replica> = replicas.iter().collect();
-    order.sort_by_cached_key(|r| (!first(r), !doubles.contains(&r.entry.uid), deletion_rank(r, &crowd)));
+    order.sort_by_cached_key(|r| (!first(r), !duplicate_uids.contains(&r.entry.uid), deletion_rank(r, &per_node)));
     order.truncate(count);
     order
 }
@@ -79,8 +79,8 @@ fn duplicates(replicas: &[Replica]) -> BTreeSet<Uid> {
 }
 
 /// Plans the deletion of pods.
-pub fn delete<'a>(plan: &mut Plan, set: &Entry, doomed: impl Iterator<Item = &'a Replica>) {
-    for replica in doomed {
+pub fn delete<'a>(plan: &mut Plan, set: &Entry, to_delete: impl Iterator<Item = &'a Replica>) {
+    for replica in to_delete {
         let entry = &replica.entry;
         let options = DeleteOptions { when: Precondition::same(entry), ..DeleteOptions::default() };
         plan.changes.push(Change::Delete { key: entry.key.clone(), options });
@@ -106,7 +106,7 @@ struct DeletionRank {
     uid: Uid,
 }
 
-fn deletion_rank(replica: &Replica, crowd: &BTreeMap<String, usize>) -> DeletionRank {
+fn deletion_rank(replica: &Replica, per_node: &BTreeMap<String, usize>) -> DeletionRank {
     let Replica { entry, pod } = replica;
     let ready = pod::ready_since(pod);
     let (restarts, sidecar_restarts) = restarts(pod);
@@ -120,7 +120,7 @@ fn deletion_rank(replica: &Replica, crowd: &BTreeMap<String, usize>) -> Deletion
         },
         ready: ready.is_some(),
         cost: cost(pod),
-        neighbours: Reverse(entry.node.as_ref().and_then(|n| crowd.get(n)).copied().unwrap_or(0)),
+        neighbours: Reverse(entry.node.as_ref().and_then(|n| per_node.get(n)).copied().unwrap_or(0)),
         ready_since: newest_first(ready),
         restarts: Reverse(restarts),
         sidecar_restarts: Reverse(sidecar_restarts),
@@ -146,24 +146,24 @@ fn pods_per_node(view: &Snapshot, set: &Entry) -> BTreeMap<String, usize> {
         Some(owner) => view.controlled_by(owner, set.key.kind).map(|e| e.uid).collect(),
         None => vec![set.uid],
     };
-    let mut crowd = BTreeMap::new();
+    let mut per_node = BTreeMap::new();
     let pods = siblings.iter().flat_map(|uid| view.controlled_by(*uid, &kinds::POD));
     for node in pods.filter(|e| pod::active(e)).filter_map(|e| e.node.clone()) {
-        *crowd.entry(node).or_default() += 1;
+        *per_node.entry(node).or_default() += 1;
     }
-    crowd
+    per_node
 }
 
 /// Returns the highest restart count among containers, and among sidecars (init containers with
 /// `restartPolicy: Always`).
 fn restarts(pod: &Pod) -> (i32, i32) {
     let Some(status) = &pod.status else { return (0, 0) };
-    let most = |it: &mut dyn Iterator<Item = i32>| it.max().unwrap_or(0);
+    let max_of = |it: &mut dyn Iterator<Item = i32>| it.max().unwrap_or(0);
     let init = pod.spec.iter().flat_map(|s| s.init_containers.iter().flatten());
     let sidecars: Vec<&str> =
         init.filter(|c| c.restart_policy.as_deref() == Some("Always")).map(|c| c.name.as_str()).collect();
-    let regular = most(&mut status.container_statuses.iter().flatten().map(|s| s.restart_count));
+    let regular = max_of(&mut status.container_statuses.iter().flatten().map(|s| s.restart_count));
     let init = status.init_container_statuses.iter().flatten();
-    let sidecar = most(&mut init.filter(|s| sidecars.contains(&s.name.as_str())).map(|s| s.restart_count));
+    let sidecar = max_of(&mut init.filter(|s| sidecars.contains(&s.name.as_str())).map(|s| s.restart_count));
     (regular, sidecar)
 }

@@ -85,14 +85,14 @@ impl Members {
             let until_available = pod::until_available(&pod, min_ready, now.wall).filter(|_| running);
             let holds = hold::is_hold(pod.metadata.annotations.as_ref());
             let until_lost = nodes.until_lost(&entry).filter(|_| holds);
-            let rest = pod::rejected_at(&pod).map(|at| remaining_backoff(at, now.wall));
-            for wait in [until_available, until_lost, rest].into_iter().flatten().filter(|wait| !wait.is_zero()) {
+            let backoff = pod::rejected_at(&pod).map(|at| remaining_backoff(at, now.wall));
+            for wait in [until_available, until_lost, backoff].into_iter().flatten().filter(|wait| !wait.is_zero()) {
                 plan.requeue_after(wait);
             }
             // A pod held only by a finalizer has already been force-deleted.
             let is_held = entry.terminating && pod.metadata.deletion_grace_period_seconds == Some(0);
             let is_replaceable = until_lost == Some(Duration::ZERO) && !is_held;
-            let is_in_backoff = rest.is_some_and(|left| !left.is_zero());
+            let is_in_backoff = backoff.is_some_and(|left| !left.is_zero());
             members.insert(ordinal, Member { entry, until_available, is_in_backoff, is_replaceable });
         }
         Self(members)
@@ -116,8 +116,8 @@ impl Members {
 
 /// Returns the remaining backoff of a pod rejected at `refused`. A time in the future came from a wrong clock and is
 /// ignored.
-fn remaining_backoff(refused: Wall, now: Wall) -> Duration {
-    let left = u64::try_from((refused + REJECTION_BACKOFF).0.saturating_sub(now.0)).unwrap_or(0);
+fn remaining_backoff(rejected_at: Wall, now: Wall) -> Duration {
+    let left = u64::try_from((rejected_at + REJECTION_BACKOFF).0.saturating_sub(now.0)).unwrap_or(0);
     Some(Duration::from_micros(left)).filter(|left| *left <= REJECTION_BACKOFF).unwrap_or_default()
 }
 

@@ -55,13 +55,13 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     let Some(set) = entry.typed::<StatefulSet>() else { return Plan::default() };
     let Some(spec) = &set.spec else { return Plan::default() };
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
-    let wanted = StatefulSetParams::of(set.metadata.generation, spec);
+    let params = StatefulSetParams::of(set.metadata.generation, spec);
 
     let is_member = |pod: &Entry| ordinal(&key.name, &pod.key.name).is_some();
     let claimed = owner::claim(view, entry, &selector, &kinds::POD, is_member);
     let mut plan = Plan { changes: claimed.changes, ..Plan::default() };
     let mut nodes = Nodes::new(view, now.wall);
-    let members = Members::of(&mut plan, &mut nodes, &key.name, claimed.objects, wanted.min_ready, now);
+    let members = Members::of(&mut plan, &mut nodes, &key.name, claimed.objects, params.min_ready, now);
 
     let before = set.status.unwrap_or_default();
     let revisions = Revisions::of(view, entry, &selector, HASH, before.collision_count.unwrap_or(0));
@@ -77,7 +77,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
             view,
             entry,
             claims,
-            params: &wanted,
+            params: &params,
             members: &members,
             current,
             update,
@@ -86,12 +86,12 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
             plan: &mut plan,
         }
         .run();
-        if !leaderless && let Some(limit) = wanted.history {
+        if !leaderless && let Some(limit) = params.history {
             let live = |name: &str| name == current.name || members.all().any(|member| member.revision() == name);
             plan.changes.extend(revisions.surplus(limit, |revision| live(&revision.name)));
         }
     }
-    status::update_status(&mut plan, entry, &wanted, &before, &members, &revisions, current);
+    status::update_status(&mut plan, entry, &params, &before, &members, &revisions, current);
     plan
 }
 

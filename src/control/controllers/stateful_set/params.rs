@@ -37,7 +37,7 @@ impl StatefulSetParams {
         let start = count(spec.ordinals.as_ref().and_then(|o| o.start)).unwrap_or(0);
         let strategy = spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|s| s.type_.as_deref()) != Some("OnDelete");
-        let fences = strategy.and_then(|s| s.rolling_update.as_ref()).filter(|_| rolling);
+        let rolling_update = strategy.and_then(|s| s.rolling_update.as_ref()).filter(|_| rolling);
         Self {
             generation,
             replicas: i32::try_from(replicas).unwrap_or(i32::MAX),
@@ -45,8 +45,8 @@ impl StatefulSetParams {
             ordered: spec.pod_management_policy.as_deref() != Some("Parallel"),
             min_ready: Duration::from_secs(count(spec.min_ready_seconds).unwrap_or(0)),
             rolling,
-            partition: start + count(fences.and_then(|f| f.partition)).unwrap_or(0),
-            unavailable: fences.and_then(|f| f.max_unavailable.as_ref()).map(|most| int_or_percent(most, replicas)),
+            partition: start + count(rolling_update.and_then(|f| f.partition)).unwrap_or(0),
+            unavailable: rolling_update.and_then(|f| f.max_unavailable.as_ref()).map(|largest| int_or_percent(largest, replicas)),
             history: usize::try_from(spec.revision_history_limit.unwrap_or(10)).ok(),
         }
     }
@@ -86,18 +86,18 @@ mod tests {
         let w = params_of(json!({"replicas": 3, "ordinals": {"start": 5},
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}}));
         assert_eq!((w.ordinals, w.partition), (5..8, 7));
-        let most = params_of(json!({"replicas": i32::MAX, "ordinals": {"start": i32::MAX}}));
-        assert_eq!(most.ordinals.end, 2 * u64::from(i32::MAX.unsigned_abs()));
+        let largest = params_of(json!({"replicas": i32::MAX, "ordinals": {"start": i32::MAX}}));
+        assert_eq!(largest.ordinals.end, 2 * u64::from(i32::MAX.unsigned_abs()));
     }
 
     #[test]
     fn max_unavailable_is_at_least_one() {
-        for (most, replicas, expected) in
+        for (largest, replicas, expected) in
             [(json!(2), 5, 2), (json!("50%"), 5, 2), (json!("10%"), 5, 1), (json!(0), 5, 1)]
         {
-            let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": most}});
+            let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": largest}});
             let w = params_of(json!({"replicas": replicas, "updateStrategy": strategy}));
-            assert_eq!(w.unavailable, Some(expected), "{most} of {replicas}");
+            assert_eq!(w.unavailable, Some(expected), "{largest} of {replicas}");
         }
     }
 }

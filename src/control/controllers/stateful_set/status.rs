@@ -13,7 +13,7 @@ use super::params::StatefulSetParams;
 pub fn update_status(
     plan: &mut Plan,
     set: &Entry,
-    wanted: &StatefulSetParams,
+    params: &StatefulSetParams,
     before: &StatefulSetStatus,
     members: &Members,
     revisions: &Revisions,
@@ -22,23 +22,23 @@ pub fn update_status(
     let count = |is: &dyn Fn(&Member) -> bool| {
         i32::try_from(members.all().filter(|member| is(member)).count()).unwrap_or(i32::MAX)
     };
-    let made_from = |revision: &Revision| count(&|m| !m.entry.terminating && m.revision() == revision.name);
+    let count_of_revision = |revision: &Revision| count(&|m| !m.entry.terminating && m.revision() == revision.name);
     let update = revisions.current();
-    let (replicas, ready, updated) = (count(&|_| true), count(&Member::is_ready), made_from(update));
+    let (replicas, ready, updated) = (count(&|_| true), count(&Member::is_ready), count_of_revision(update));
     // A rollout is complete only when all desired pods exist and are updated and ready. If the existing pods sufficed,
     // pods below the partition would lose their template when deleted.
-    let is_over = wanted.rolling && [replicas, ready, updated].iter().all(|count| *count == wanted.replicas);
-    let current = if is_over { update } else { current };
+    let is_complete = params.rolling && [replicas, ready, updated].iter().all(|count| *count == params.replicas);
+    let current = if is_complete { update } else { current };
     let status = StatefulSetStatus {
         replicas,
         ready_replicas: non_zero(ready),
         available_replicas: Some(count(&Member::is_past_min_ready)),
-        current_replicas: non_zero(made_from(current)),
+        current_replicas: non_zero(count_of_revision(current)),
         updated_replicas: non_zero(updated),
         current_revision: Some(current.name.clone()),
         update_revision: Some(update.name.clone()),
         collision_count: Some(revisions.collisions),
-        observed_generation: wanted.generation,
+        observed_generation: params.generation,
         conditions: before.conditions.clone(),
     };
     if *before != status {

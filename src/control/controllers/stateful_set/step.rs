@@ -48,9 +48,9 @@ impl StatefulSetSync<'_, '_> {
         if !owned.is_empty() {
             self.plan.changes.extend(owned.into_iter().filter(|_| !self.leaderless));
         } else if self.leaderless {
-            let (members, wanted) = (self.members, self.params);
+            let (members, params) = (self.members, self.params);
             let is_available = |ordinal| members.get(ordinal).is_some_and(Member::is_available);
-            if !wanted.ordered || wanted.ordinals.clone().all(is_available) {
+            if !params.ordered || params.ordinals.clone().all(is_available) {
                 self.scale_down();
             }
         } else if self.ensure_pods() && self.scale_down() && self.params.rolling {
@@ -60,14 +60,14 @@ impl StatefulSetSync<'_, '_> {
 
     /// Ensures that each ordinal has a pod. Returns whether the step may continue.
     fn ensure_pods(&mut self) -> bool {
-        let (members, wanted) = (self.members, self.params);
+        let (members, params) = (self.members, self.params);
         let is_open = is_namespace_active(self.view, &self.entry.key.namespace);
         let mut missing = 0;
-        for ordinal in wanted.ordinals.clone() {
+        for ordinal in params.ordinals.clone() {
             if is_open && members.get(ordinal).is_none_or(|pod| pod.entry.node.is_none()) {
                 self.claim(ordinal);
             }
-            let goes_on = match members.get(ordinal) {
+            let may_continue = match members.get(ordinal) {
                 Some(member) => self.sync_pod(ordinal, member),
                 None => {
                     missing += 1;
@@ -77,7 +77,7 @@ impl StatefulSetSync<'_, '_> {
                     false
                 }
             };
-            if (wanted.ordered && !goes_on) || missing == BURST || self.is_full() {
+            if (params.ordered && !may_continue) || missing == BURST || self.is_full() {
                 return false;
             }
         }
@@ -104,8 +104,8 @@ impl StatefulSetSync<'_, '_> {
 
     /// Deletes the pods outside the ordinal range, highest first. Returns whether a rollout may proceed.
     fn scale_down(&mut self) -> bool {
-        let (members, wanted) = (self.members, self.params);
-        let is_surplus = |(ordinal, _): &(u64, &Member)| !wanted.ordinals.contains(ordinal);
+        let (members, params) = (self.members, self.params);
+        let is_surplus = |(ordinal, _): &(u64, &Member)| !params.ordinals.contains(ordinal);
         let first_unavailable = members.numbered().filter(is_surplus).find(|(_, member)| !member.is_available());
         let first_unavailable = first_unavailable.map(|(ordinal, _)| ordinal);
         for (ordinal, member) in members.numbered().rev().filter(is_surplus) {
@@ -113,12 +113,12 @@ impl StatefulSetSync<'_, '_> {
                 self.delete(member, Some(0));
             } else if !member.entry.terminating {
                 // Among unavailable pods, the lowest ordinal must recover or be deleted first.
-                let may_go = member.is_available() || first_unavailable == Some(ordinal) || !wanted.ordered;
-                if may_go && (!self.leaderless || self.is_reachable(member)) {
+                let may_delete = member.is_available() || first_unavailable == Some(ordinal) || !params.ordered;
+                if may_delete && (!self.leaderless || self.is_reachable(member)) {
                     self.delete(member, None);
                 }
             }
-            if wanted.ordered || self.is_full() {
+            if params.ordered || self.is_full() {
                 return false;
             }
         }
@@ -128,10 +128,10 @@ impl StatefulSetSync<'_, '_> {
     /// Replaces outdated pods, highest ordinal first. Without `maxUnavailable` they are replaced one at a time,
     /// regardless of the state of lower ordinals.
     fn update(&mut self) {
-        let (members, wanted) = (self.members, self.params);
-        let ordinals = wanted.partition.max(wanted.ordinals.start)..wanted.ordinals.end;
-        if let Some(most) = wanted.unavailable {
-            return self.update_in_batches(ordinals, most);
+        let (members, params) = (self.members, self.params);
+        let ordinals = params.partition.max(params.ordinals.start)..params.ordinals.end;
+        if let Some(max_unavailable) = params.unavailable {
+            return self.update_in_batches(ordinals, max_unavailable);
         }
         for ordinal in ordinals.rev() {
             match members.get(ordinal) {
@@ -142,11 +142,11 @@ impl StatefulSetSync<'_, '_> {
         }
     }
 
-    fn update_in_batches(&mut self, ordinals: Range<u64>, most: usize) {
-        let (members, wanted) = (self.members, self.params);
-        let available = members.numbered().filter(|(n, member)| wanted.ordinals.contains(n) && member.is_available());
-        let all = usize::try_from(wanted.ordinals.end - wanted.ordinals.start).unwrap_or(usize::MAX);
-        let mut spare = most.saturating_sub(all.saturating_sub(available.count()));
+    fn update_in_batches(&mut self, ordinals: Range<u64>, max_unavailable: usize) {
+        let (members, params) = (self.members, self.params);
+        let available = members.numbered().filter(|(n, member)| params.ordinals.contains(n) && member.is_available());
+        let all = usize::try_from(params.ordinals.end - params.ordinals.start).unwrap_or(usize::MAX);
+        let mut spare = max_unavailable.saturating_sub(all.saturating_sub(available.count()));
         let old = members.numbered().rev().filter(|(ordinal, _)| ordinals.contains(ordinal)).map(|(_, member)| member);
         for member in old {
             if self.is_full() {
@@ -172,8 +172,8 @@ impl StatefulSetSync<'_, '_> {
 
     /// Returns whether a pod has an old revision and is not already being replaced.
     fn is_outdated(&self, member: &Member) -> bool {
-        let is_going = member.entry.terminating || member.is_finished() || member.is_replaceable;
-        member.revision() != self.update.name && !is_going
+        let is_being_replaced = member.entry.terminating || member.is_finished() || member.is_replaceable;
+        member.revision() != self.update.name && !is_being_replaced
     }
 
     /// Plans the pod for `ordinal`, unless its name is taken. Ordinals below the partition get the older template.

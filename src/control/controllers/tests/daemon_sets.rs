@@ -191,7 +191,7 @@ fn pods_run_only_on_eligible_nodes() {
 }
 
 /// Rolls a new image out and back, checking the bounds in every intermediate state.
-fn check_rollout(seed: u64, strategy: &Value, fewest: usize, most: usize) {
+fn check_rollout(seed: u64, strategy: &Value, min_ready: usize, max_pods: usize) {
     let mut c = cluster(seed, 5);
     c.lags = seed.is_multiple_of(2);
     let mut set = daemon_set("web");
@@ -203,8 +203,8 @@ fn check_rollout(seed: u64, strategy: &Value, fewest: usize, most: usize) {
         c.settle_and(|c| {
             let all = by_node(c);
             let ready = all.values().filter(|pods| pods.iter().any(|(_, ready)| *ready)).count();
-            assert!(ready >= fewest, "seed {seed}: {all:?}");
-            assert!(c.active_pods().len() <= most, "seed {seed}: {all:?}");
+            assert!(ready >= min_ready, "seed {seed}: {all:?}");
+            assert!(c.active_pods().len() <= max_pods, "seed {seed}: {all:?}");
         });
         let expected = vec![(image.to_owned(), true)];
         assert!(by_node(&c).len() == 5 && by_node(&c).values().all(|pods| *pods == expected), "{:?}", by_node(&c));
@@ -414,7 +414,7 @@ fn random_changes_converge_to_one_pod_per_node() {
             set["spec"]["updateStrategy"]["rollingUpdate"] = json!({"maxUnavailable": 0, "maxSurge": 1});
         }
         let key = c.create(set);
-        for turn in 0..12 {
+        for iteration in 0..12 {
             for _ in 0..c.draw(12) {
                 c.step();
             }
@@ -425,7 +425,7 @@ fn random_changes_converge_to_one_pod_per_node() {
                 (1, Some(pod)) if !pod::finished(pod) && pod.node.is_some() => {
                     c.status(&pod.key, json!({"phase": "Failed"}));
                 }
-                (2, _) => c.edit(&key, |set| set_image(set, &format!("nginx:{turn}"))),
+                (2, _) => c.edit(&key, |set| set_image(set, &format!("nginx:{iteration}"))),
                 (3, _) => taint(&mut c, name, json!([{"key": "a", "effect": "NoExecute"}])),
                 _ => taint(&mut c, name, Value::Null),
             }

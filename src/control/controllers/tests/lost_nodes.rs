@@ -116,9 +116,9 @@ fn lost_pods_are_kept_uncounted_and_replaced_by_slot() {
         let (mut c, key, set) = running(seed, deployment("web", 3, "nginx:1"));
         c.lags = seed % 3 == 0;
         let (all, lost) = (c.pod_names(), on(&c, "n2"));
-        let away = PartitionedNode::unreachable(&mut c, "n2");
+        let partitioned = PartitionedNode::unreachable(&mut c, "n2");
         c.settle();
-        away.lost(&mut c);
+        partitioned.lost(&mut c);
         c.settle();
         assert_eq!((counts(&c, &set), counts(&c, &key)), ((3, 3, 3), (3, 3, 3)), "lost pods are not counted");
         assert_eq!(rollout_status(&c.value(&key)), Ok(true));
@@ -129,8 +129,8 @@ fn lost_pods_are_kept_uncounted_and_replaced_by_slot() {
             slots.sort();
             slots
         };
-        let substitutes: Vec<String> = c.pod_names().into_iter().filter(|n| !all.contains(n)).collect();
-        assert_eq!(sorted(&substitutes), sorted(&lost));
+        let replacements: Vec<String> = c.pod_names().into_iter().filter(|n| !all.contains(n)).collect();
+        assert_eq!(sorted(&replacements), sorted(&lost));
     }
 }
 
@@ -141,15 +141,15 @@ fn originals_are_kept_after_heal_and_deletion_waits_for_sync() {
         c.lags = seed % 2 == 0;
         let all = c.pod_names();
         c.wait(5);
-        let away = PartitionedNode::unreachable(&mut c, "n2");
+        let partitioned = PartitionedNode::unreachable(&mut c, "n2");
         c.wait(5);
-        away.lost(&mut c);
+        partitioned.lost(&mut c);
         c.wait(5);
-        away.returning(&mut c);
+        partitioned.returning(&mut c);
         c.wait(5);
         assert!(c.entries(&kinds::POD).iter().all(|e| !e.terminating), "seed {seed}");
         assert!(c.pod_names().len() > 3);
-        away.back(&mut c);
+        partitioned.back(&mut c);
         c.settle();
         assert_eq!(c.pod_names(), all, "seed {seed}: only replacements were stopped");
         assert_eq!((counts(&c, &set), counts(&c, &key)), ((3, 3, 3), (3, 3, 3)));
@@ -161,22 +161,22 @@ fn a_node_that_flaps_loses_no_pod() {
     let (mut c, _, _) = running(2, deployment("web", 3, "nginx:1"));
     let all = c.pod_names();
     c.wait(5);
-    let away = PartitionedNode::unreachable(&mut c, "n2");
-    away.lost(&mut c);
+    let partitioned = PartitionedNode::unreachable(&mut c, "n2");
+    partitioned.lost(&mut c);
     c.wait(5);
     let before = c.pod_names();
     // The node reappears briefly and is unreachable again before anti-entropy completes.
-    away.returning(&mut c);
+    partitioned.returning(&mut c);
     c.settle();
-    let away = PartitionedNode::unreachable(&mut c, "n2");
+    let partitioned = PartitionedNode::unreachable(&mut c, "n2");
     c.settle();
     assert_eq!(c.pod_names(), before);
-    away.lost(&mut c);
+    partitioned.lost(&mut c);
     c.settle();
     assert_eq!(c.pod_names(), before, "no second replacement is created");
-    away.returning(&mut c);
+    partitioned.returning(&mut c);
     c.settle();
-    away.back(&mut c);
+    partitioned.back(&mut c);
     c.settle();
     assert_eq!(c.pod_names(), all);
 }
@@ -186,16 +186,16 @@ fn ready_pod_wins_a_shared_slot() {
     let (mut c, _, set) = running(3, deployment("web", 3, "nginx:1"));
     let lost = on(&c, "n2");
     c.wait(5);
-    let mut away = PartitionedNode::unreachable(&mut c, "n2");
-    away.lost(&mut c);
+    let mut partitioned = PartitionedNode::unreachable(&mut c, "n2");
+    partitioned.lost(&mut c);
     c.wait(5);
-    for (_, status) in &mut away.statuses {
+    for (_, status) in &mut partitioned.statuses {
         status["conditions"][0]["status"] = "False".into();
     }
     // Its kubelet keeps reporting that the original pods are not ready.
     c.kubelets = false;
-    away.returning(&mut c);
-    away.back(&mut c);
+    partitioned.returning(&mut c);
+    partitioned.back(&mut c);
     c.settle();
     assert!(lost.iter().all(|name| is_marked(&c, name)));
     assert_eq!(counts(&c, &set), (3, 3, 3));
@@ -206,14 +206,14 @@ fn duplicates_in_a_slot_are_deleted_first() {
     let (mut c, _, _) = running(3, deployment("web", 3, "nginx:1"));
     let all = c.pod_names();
     c.wait(5);
-    let mut away = PartitionedNode::unreachable(&mut c, "n2");
-    away.lost(&mut c);
+    let mut partitioned = PartitionedNode::unreachable(&mut c, "n2");
+    partitioned.lost(&mut c);
     c.wait(5);
     // Upstream's order would delete these, because they became ready most recently.
     let late = |status: &mut Value, c: &Cluster| {
         status["conditions"][0]["lastTransitionTime"] = c.now.wall.to_string().into();
     };
-    for (_, status) in &mut away.statuses {
+    for (_, status) in &mut partitioned.statuses {
         late(status, &c);
     }
     for key in c.stored.on_node("n1").filter(|e| all.contains(&e.key.name)).map(|e| e.key.clone()).collect::<Vec<_>>() {
@@ -221,8 +221,8 @@ fn duplicates_in_a_slot_are_deleted_first() {
         late(&mut status, &c);
         c.status(&key, status);
     }
-    away.returning(&mut c);
-    away.back(&mut c);
+    partitioned.returning(&mut c);
+    partitioned.back(&mut c);
     c.settle();
     assert_eq!(c.pod_names(), all);
 }
@@ -234,8 +234,8 @@ fn a_pods_own_toleration_delays_its_loss() {
         json!([{"key": UNREACHABLE, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 20}]);
     let (mut c, _, set) = running(4, web);
     let all = c.pod_names();
-    let away = PartitionedNode::unreachable(&mut c, "n2");
-    away.lost(&mut c);
+    let partitioned = PartitionedNode::unreachable(&mut c, "n2");
+    partitioned.lost(&mut c);
     c.settle();
     assert_eq!(reconcile(Controller::ReplicaSet, &c.view, &set, c.now).requeue, Some(Duration::from_secs(20)));
     c.wait(19);
@@ -252,8 +252,8 @@ fn a_pod_that_tolerates_for_ever_is_never_lost() {
     web["spec"]["template"]["spec"]["tolerations"] = json!([{"key": UNREACHABLE, "operator": "Exists"}]);
     let (mut c, key, _) = running(4, web);
     let (all, away_pods) = (c.pod_names(), on(&c, "n2"));
-    let away = PartitionedNode::unreachable(&mut c, "n2");
-    away.lost(&mut c);
+    let partitioned = PartitionedNode::unreachable(&mut c, "n2");
+    partitioned.lost(&mut c);
     c.wait(400);
     assert_eq!(c.pod_names(), all);
     // It is still the first to be deleted on scale-down, because it is not ready.
@@ -270,16 +270,16 @@ fn scaling_continues_without_lost_node_and_converges_after_heal() {
         let (mut c, key, set) = running(5, deployment("web", 3, "nginx:1"));
         let lost = on(&c, "n2");
         c.wait(5);
-        let away = PartitionedNode::unreachable(&mut c, "n2");
-        away.lost(&mut c);
+        let partitioned = PartitionedNode::unreachable(&mut c, "n2");
+        partitioned.lost(&mut c);
         c.wait(5);
         c.edit(&key, |d| d["spec"]["replicas"] = to.into());
         c.settle();
         assert_eq!(counts(&c, &set), (to, to, to), "{name}");
         assert!(!lost.iter().any(|name| is_marked(&c, name)), "{name}");
-        away.returning(&mut c);
+        partitioned.returning(&mut c);
         c.settle();
-        away.back(&mut c);
+        partitioned.back(&mut c);
         c.settle();
         assert_eq!(counts(&c, &set), (to, to, to), "{name}");
         assert_eq!(rollout_status(&c.value(&key)), Ok(true));
@@ -311,11 +311,11 @@ fn rollout_continues_when_node_is_lost_midway() {
             c.step();
         }
         c.lags = seed % 2 == 1;
-        let away = PartitionedNode::unreachable(&mut c, "n2");
+        let partitioned = PartitionedNode::unreachable(&mut c, "n2");
         for _ in 0..c.draw(20) {
             c.step();
         }
-        away.lost(&mut c);
+        partitioned.lost(&mut c);
         c.settle();
         assert_eq!(rollout_status(&c.value(&key)), Ok(true), "seed {seed}");
         assert_eq!((counts(&c, &key), c.sizes().len()), ((4, 4, 4), 1), "seed {seed}");
@@ -323,9 +323,9 @@ fn rollout_continues_when_node_is_lost_midway() {
         let of_old = |v: &Value| v["metadata"]["ownerReferences"][0]["uid"] == old;
         let left: Vec<_> = c.entries(&kinds::POD).into_iter().filter(|e| of_old(&e.value())).collect();
         assert!(left.iter().all(|e| e.terminating), "seed {seed}: old pods are marked for deletion");
-        away.returning(&mut c);
+        partitioned.returning(&mut c);
         c.settle();
-        away.back(&mut c);
+        partitioned.back(&mut c);
         c.settle();
         assert_eq!((counts(&c, &key), c.pod_names().len()), ((4, 4, 4), 4), "seed {seed}");
         assert_eq!(rollout_status(&c.value(&key)), Ok(true), "seed {seed}");
@@ -338,13 +338,13 @@ fn recreate_waits_for_lost_pods() {
     web["spec"]["strategy"] = json!({"type": "Recreate"});
     let (mut c, key, _) = running(7, web);
     let lost = on(&c, "n2");
-    let away = PartitionedNode::unreachable(&mut c, "n2");
-    away.lost(&mut c);
+    let partitioned = PartitionedNode::unreachable(&mut c, "n2");
+    partitioned.lost(&mut c);
     c.edit(&key, |d| set_image(d, "nginx:2"));
     c.settle();
     assert_eq!((c.pod_names(), c.ready()), (lost, 0));
-    away.returning(&mut c);
-    away.back(&mut c);
+    partitioned.returning(&mut c);
+    partitioned.back(&mut c);
     c.settle();
     assert_eq!((rollout_status(&c.value(&key)), c.ready()), (Ok(true), 3));
 }
@@ -357,16 +357,16 @@ fn deleted_pods_stay_terminating_until_node_returns() {
     for owner in owners {
         let (mut c, key, set) = running(8, deployment("web", 3, "nginx:1"));
         let lost = on(&c, "n2");
-        let away = PartitionedNode::unreachable(&mut c, "n2");
-        away.lost(&mut c);
+        let partitioned = PartitionedNode::unreachable(&mut c, "n2");
+        partitioned.lost(&mut c);
         c.settle();
         let subject = owner(&key, &set);
         c.delete(&subject, Propagation::Background);
         c.settle();
         assert!(lost.iter().all(|name| is_marked(&c, name)), "{subject}");
         assert!(c.exists(&namespace));
-        away.returning(&mut c);
-        away.back(&mut c);
+        partitioned.returning(&mut c);
+        partitioned.back(&mut c);
         c.settle();
         assert!(!lost.iter().any(|name| c.pod_names().contains(name)), "{subject}");
         assert_eq!(c.exists(&namespace), subject != namespace);
@@ -378,8 +378,8 @@ fn removing_lost_node_deletes_only_its_pods() {
     let (mut c, _, set) = running(9, deployment("web", 3, "nginx:1"));
     let lost = on(&c, "n2");
     c.wait(5);
-    let away = PartitionedNode::unreachable(&mut c, "n2");
-    away.lost(&mut c);
+    let partitioned = PartitionedNode::unreachable(&mut c, "n2");
+    partitioned.lost(&mut c);
     c.wait(5);
     let kept: Vec<String> = c.pod_names().into_iter().filter(|n| !lost.contains(n)).collect();
     c.apply(Change::Remove { key: Key::cluster(&kinds::NODE, "n2"), when: Precondition::default() }).unwrap();

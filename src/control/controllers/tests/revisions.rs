@@ -42,9 +42,9 @@ impl History {
         for change in self.read().changes {
             self.cluster.apply(change).unwrap();
         }
-        let kept = self.read();
-        assert!(kept.changes.is_empty(), "{:#?}", kept.changes);
-        kept.current().clone()
+        let revisions = self.read();
+        assert!(revisions.changes.is_empty(), "{:#?}", revisions.changes);
+        revisions.current().clone()
     }
 
     fn roll_out(&mut self, image: &str) -> Revision {

@@ -21,11 +21,11 @@ fn check_rollout(seed: u64, replicas: i32, surge: &Value, unavailable: &Value, b
     c.settle();
     c.lags = seed % 4 == 3;
     let replicas = usize::try_from(replicas).unwrap();
-    let (most, fewest) = (replicas + bounds.0, replicas - bounds.1);
+    let (max_pods, min_ready) = (replicas + bounds.0, replicas - bounds.1);
     let what = format!("seed {seed}, {replicas} replicas, surge {surge}, unavailable {unavailable}");
     let check = |c: &Cluster| {
-        assert!(c.lags || c.active_pods().len() <= most, "{what}: {} pods", c.active_pods().len());
-        assert!(c.ready() >= fewest, "{what}: {} ready", c.ready());
+        assert!(c.lags || c.active_pods().len() <= max_pods, "{what}: {} pods", c.active_pods().len());
+        assert!(c.ready() >= min_ready, "{what}: {} ready", c.ready());
     };
     c.edit(&key, |d| set_image(d, "nginx:2"));
     c.settle_and(check);

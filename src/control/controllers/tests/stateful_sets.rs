@@ -411,9 +411,9 @@ fn with_a_lost_pod(mut set: Value) -> (Cluster, Key, PartitionedNode, Key, Value
         let lost: Vec<Key> = c.stored.on_node("n2").map(|e| e.key.clone()).collect();
         if let [lost] = lost.as_slice() {
             let uid = c.value(lost)["metadata"]["uid"].clone();
-            let away = PartitionedNode::unreachable(&mut c, "n2");
-            away.lost(&mut c);
-            return (c, key, away, lost.clone(), uid);
+            let partitioned = PartitionedNode::unreachable(&mut c, "n2");
+            partitioned.lost(&mut c);
+            return (c, key, partitioned, lost.clone(), uid);
         }
     }
     unreachable!("some seed puts one pod on n2")
@@ -421,12 +421,12 @@ fn with_a_lost_pod(mut set: Value) -> (Cluster, Key, PartitionedNode, Key, Value
 
 #[test]
 fn a_lost_pod_may_run_and_keeps_its_name() {
-    let (mut c, key, away, lost, uid) = with_a_lost_pod(stateful_set("db", 3));
+    let (mut c, key, partitioned, lost, uid) = with_a_lost_pod(stateful_set("db", 3));
     c.wait(600);
     assert_eq!((&c.value(&lost)["metadata"]["uid"], status(&c, &key, "readyReplicas")), (&uid, 2));
     assert!(!c.stored.get(&lost).unwrap().terminating);
-    away.returning(&mut c);
-    away.back(&mut c);
+    partitioned.returning(&mut c);
+    partitioned.back(&mut c);
     c.wait(2);
     assert_eq!((&c.value(&lost)["metadata"]["uid"], c.ready()), (&uid, 3));
 }

@@ -152,7 +152,7 @@ fn racing_claims_bind_each_volume_once() {
 
 #[test]
 fn pending_claim_reports_reason() {
-    for (size, more, reason, words) in [
+    for (size, more, reason, suffix) in [
         ("1Gi", json!({}), "WaitForFirstConsumer", "waiting for first consumer to be created before binding"),
         ("1Ti", json!({}), "ProvisioningFailed", "requested 1Ti, but at most 10Gi is available, on node n2"),
         (
@@ -169,7 +169,7 @@ fn pending_claim_reports_reason() {
         volume(&mut c, "small", "1Gi", json!({}));
         claim(&mut c, "data", size, more);
         c.settle();
-        assert!(c.messages(reason).last().is_some_and(|message| message.ends_with(words)), "{:?}", c.notes);
+        assert!(c.messages(reason).last().is_some_and(|message| message.ends_with(suffix)), "{:?}", c.notes);
     }
 }
 
@@ -372,25 +372,25 @@ fn missing_replica_falls_back_to_older_one() {
 #[test]
 fn routine_sync_does_not_wake_other_nodes() {
     let (mut c, key, name) = with_local();
-    let is_news = |c: &mut Cluster, change: &dyn Fn(&mut Cluster)| {
+    let wakes_nodes = |c: &mut Cluster, change: &dyn Fn(&mut Cluster)| {
         let old = c.view.get(&key).cloned();
         change(c);
         c.settle();
         storage::is_storage_event(&WatchEvent { revision: c.view.revision(), old, new: c.view.get(&key).cloned() })
     };
-    let syncs = ["n2", "n3", "n2"].map(|node| is_news(&mut c, &|c| report_sync(c, node)));
+    let syncs = ["n2", "n3", "n2"].map(|node| wakes_nodes(&mut c, &|c| report_sync(c, node)));
     assert_eq!(syncs, [true, true, false]);
     assert!(
-        is_news(&mut c, &|c| c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into()))
+        wakes_nodes(&mut c, &|c| c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into()))
     );
 
-    let grounds = actions::input_revisions(&c.view, &name);
+    let revisions = actions::input_revisions(&c.view, &name);
     claim(&mut c, "other", "1Gi", json!({}));
     c.settle();
-    assert_eq!(actions::input_revisions(&c.view, &name), grounds);
+    assert_eq!(actions::input_revisions(&c.view, &name), revisions);
     c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "1".into());
     c.settle();
-    assert_ne!(actions::input_revisions(&c.view, &name), grounds);
+    assert_ne!(actions::input_revisions(&c.view, &name), revisions);
 }
 
 #[test]
@@ -435,8 +435,8 @@ fn released_volume_is_deleted_once_its_node_has_left() {
 fn foreign_data_is_set_aside_unless_snapshot_is_stale() {
     let (mut c, _, name) = with_local();
     let aside = |c: &Cluster, node: &str, generation: u32, may_be_foreign: bool| {
-        let held = LocalState { generations: [generation].into(), may_be_foreign, ..LocalState::default() };
-        matches!(actions::next(&c.view, node, &name, &held), Some(VolumeAction::SetAside(it)) if it == generation)
+        let local_state = LocalState { generations: [generation].into(), may_be_foreign, ..LocalState::default() };
+        matches!(actions::next(&c.view, node, &name, &local_state), Some(VolumeAction::SetAside(it)) if it == generation)
     };
     assert!(aside(&c, "n2", 0, true) && aside(&c, "n2", 1, true) && aside(&c, "n1", 2, true));
     assert!(!aside(&c, "n2", 1, false), "its view is behind its disk");
@@ -450,10 +450,10 @@ fn draft_volume_is_discarded_with_its_claim() {
     let mut c = with_disks();
     let key = claim(&mut c, "data", "1Gi", json!({}));
     c.settle();
-    let (uid, held) = (data(&c).entry.uid, LocalState { has_draft: true, ..LocalState::default() });
+    let (uid, local_state) = (data(&c).entry.uid, LocalState { has_draft: true, ..LocalState::default() });
     let mut view = c.view.clone();
-    assert!(actions::next(&view, "n1", &format!("pvc-{uid}"), &held).is_none());
+    assert!(actions::next(&view, "n1", &format!("pvc-{uid}"), &local_state).is_none());
     view.publish(&key, None, view.revision().next());
     view.set_gone(uid, false);
-    assert!(matches!(actions::next(&view, "n1", &format!("pvc-{uid}"), &held), Some(VolumeAction::Discard)));
+    assert!(matches!(actions::next(&view, "n1", &format!("pvc-{uid}"), &local_state), Some(VolumeAction::Discard)));
 }

@@ -74,9 +74,9 @@ impl Outage {
 pub fn promote(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Outage, now: Wall) -> Option<Plan> {
     let is_wanted = request(claim).is_some() || outage.due.is_some_and(|due| due <= now);
     let to = is_wanted.then(|| best_replica(view, binding, claim)).flatten().map(|(node, _)| node);
-    let is_asked = binding.forced && binding.to == to;
+    let is_recorded = binding.forced && binding.to == to;
     (to.is_some() || binding.forced).then(|| {
-        plan_changes((!is_asked).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write()))
+        plan_changes((!is_recorded).then(|| VolumeBinding { forced: to.is_some(), to, ..binding.clone() }.write()))
     })
 }
 
@@ -111,12 +111,12 @@ fn request(claim: &Claim) -> Option<&str> {
 /// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
 fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Option<(String, Wall)> {
     let request = request(claim);
-    let is_meant =
-        |copy: &ReplicaStatus| copy.node != binding.primary && request.is_none_or(|it| it == "true" || it == copy.node);
-    let ranked = replicas::known(claim).into_iter().filter(is_meant).filter_map(|copy| {
-        let is_idle =
-            StorageNode::of(view, &copy.node).filter(StorageNode::can_take_volumes)?.runtime_failure().is_some();
-        (!is_idle || request.is_some()).then_some(((copy.is_missing, is_idle), copy.node, copy.as_of?))
+    let is_candidate =
+        |replica: &ReplicaStatus| replica.node != binding.primary && request.is_none_or(|it| it == "true" || it == replica.node);
+    let ranked = replicas::known(claim).into_iter().filter(is_candidate).filter_map(|replica| {
+        let lacks_runtime =
+            StorageNode::of(view, &replica.node).filter(StorageNode::can_take_volumes)?.runtime_failure().is_some();
+        (!lacks_runtime || request.is_some()).then_some(((replica.is_missing, lacks_runtime), replica.node, replica.as_of?))
     });
     ranked.min_by_key(|(rank, ..)| *rank).map(|(_, node, of)| (node, of))
 }

@@ -79,7 +79,7 @@ fn destination<'a>(view: &'a Snapshot, binding: &VolumeBinding, claim: &'a Claim
 /// to the primary or elsewhere.
 fn abort_move(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, to: &str, now: Wall) -> Option<Plan> {
     let known = replicas::known(claim);
-    let is_failing = |node: &str| known.iter().any(|copy| copy.node == node && copy.is_failing);
+    let is_failing = |node: &str| known.iter().any(|replica| replica.node == node && replica.is_failing);
     if !is_failing(to) {
         return None;
     }

@@ -15,7 +15,7 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
         |volume: &str| Vec::from_iter(view.tied(&PERSISTENT_VOLUME_CLAIM, None, volume).map(|c| c.key.clone()));
     let (kind, mut keys) = (event.key().kind, Vec::new());
     let any_waits = || view.tied(&PERSISTENT_VOLUME_CLAIM, None, "").next().is_some();
-    let mut offers = *kind == STORAGE_CLASS
+    let mut may_unblock = *kind == STORAGE_CLASS
         || kind.group == snapshots::GROUP
         || *kind == NODE && any_waits() && node_storage_changed(event);
     for entry in sides(event) {
@@ -26,14 +26,14 @@ pub fn claims(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
             keys.push(claim(text(&named["namespace"]), text(&named["name"])));
             keys.extend(naming(&entry.key.name));
             // The volume may be available for binding, or be the data source of another claim.
-            offers |= named.is_null() || event.old.is_none();
+            may_unblock |= named.is_null() || event.old.is_none();
         } else if let Some(binding) = VolumeBinding::read(entry) {
             keys.extend(binding.claim.and_then(|uid| view.by_uid(uid)).map(|claim| claim.key.clone()));
             keys.extend(naming(&binding.volume));
-            offers |= binding.claim.is_none() || event.new.is_none();
+            may_unblock |= binding.claim.is_none() || event.new.is_none();
         }
     }
-    if offers {
+    if may_unblock {
         keys.extend(naming(""));
     }
     keys
@@ -72,12 +72,12 @@ pub fn volumes(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
             names.extend(VolumeBinding::read(entry).map(|binding| binding.volume));
         }
     }
-    let any_is_there = || {
+    let has_volumes = || {
         view.list(&PERSISTENT_VOLUME, None).next().is_some()
             || VolumeBinding::of_node(view, &event.key().name).next().is_some()
     };
     // Any volume may have a replica or a pod on that node, and replicas are not indexed.
-    if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || *kind == NODE && any_is_there() && node_storage_changed(event) {
+    if *kind == CSI_DRIVER || *kind == STORAGE_CLASS || *kind == NODE && has_volumes() && node_storage_changed(event) {
         names.extend(view.list(&PERSISTENT_VOLUME, None).map(|volume| volume.key.name.clone()));
         names.extend(VolumeBinding::of_node(view, &event.key().name).map(|binding| binding.volume));
     }

@@ -117,21 +117,21 @@ fn unhelpful_preemption_reports_reason() {
 fn waits_for_terminating_pods() {
     let mut cluster = Cluster::of(1);
     cluster.bound("a", "n1", ranked(0, "2"));
-    let going = |reason: &str, grace: i64| {
+    let terminating = |reason: &str, grace: i64| {
         let mut pod = ranked(5, "2");
         pod["metadata"] = json!({"deletionTimestamp": "2025-01-01T00:00:00Z", "deletionGracePeriodSeconds": grace});
         pod["status"] = json!({"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": reason}]});
         pod
     };
-    cluster.bound("b", "n1", going("EvictionByEvictionAPI", 3_600));
+    cluster.bound("b", "n1", terminating("EvictionByEvictionAPI", 3_600));
     assert_eq!(chosen(&cluster, ranked(9, "2")), on("n1", &["a"]), "an hour is too long");
-    cluster.bound("b", "n1", going("EvictionByEvictionAPI", 30));
+    cluster.bound("b", "n1", terminating("EvictionByEvictionAPI", 30));
     let message = "not eligible due to terminating pods that leave enough room.";
     assert_eq!(chosen(&cluster, ranked(9, "2")), Err(message.into()));
     assert_eq!(chosen(&cluster, ranked(9, "3")), on("n1", &["a"]));
     let waiting = with(ranked(9, "3"), ["status", "nominatedNodeName"], json!("n1"));
     assert_eq!(chosen(&cluster, waiting.clone()), on("n1", &["a"]), "nothing has been preempted for it yet");
-    cluster.bound("b", "n1", going("PreemptionByScheduler", 30));
+    cluster.bound("b", "n1", terminating("PreemptionByScheduler", 30));
     let message = "not eligible due to a terminating pod on the nominated node.";
     assert_eq!(chosen(&cluster, waiting), Err(message.into()));
 }
@@ -142,12 +142,12 @@ fn nominated_resources_are_reserved() {
     cluster.bound("a", "n1", ranked(0, "2"));
     cluster.bound("b", "n2", ranked(0, "4"));
     let mut view = View::of(&cluster.snapshot);
-    let kept = typed("kept", with(ranked(5, "2"), ["status", "nominatedNodeName"], json!("n1")));
-    view.nominate(&kept, "n1");
+    let nominated = typed("kept", with(ranked(5, "2"), ["status", "nominatedNodeName"], json!("n1")));
+    view.nominate(&nominated, "n1");
     assert!(schedule(&view, &typed("equal", ranked(5, "1"))).is_err());
     assert_eq!(schedule(&view, &typed("higher", ranked(6, "1"))), Ok("n1".into()));
-    assert_eq!(schedule(&view, &kept), Ok("n1".into()));
-    view.withdraw(&kept);
+    assert_eq!(schedule(&view, &nominated), Ok("n1".into()));
+    view.withdraw(&nominated);
     assert_eq!(schedule(&view, &typed("equal", ranked(5, "1"))), Ok("n1".into()));
 }
 
@@ -196,22 +196,22 @@ fn victim_set_is_sufficient_and_minimal() {
             let Ok(found) = preempt(&mut view, &new) else { continue };
             assert_eq!(schedule(&view, &new), before, "seed {seed}: the view is as it was");
             preemptions += 1;
-            let mut lifted: Vec<_> = gone.iter().filter_map(|uid| Some((*uid, view.remove_pod(*uid)?))).collect();
+            let mut removed: Vec<_> = gone.iter().filter_map(|uid| Some((*uid, view.remove_pod(*uid)?))).collect();
             for victim in &found.victims {
                 assert!(gone.insert(victim.uid), "seed {seed}: {} is already a victim", victim.key);
                 let taken = view.remove_pod(victim.uid).unwrap();
                 assert!(taken.1.priority < new.spec.as_ref().unwrap().priority.unwrap());
-                lifted.push((victim.uid, taken));
+                removed.push((victim.uid, taken));
             }
             let fits = |view: &View| filter::Filter::of(view, &new).misfits(view.node(&found.node).unwrap()).is_empty();
             assert!(fits(&view), "seed {seed}");
             for victim in &found.victims {
-                let taken = lifted.iter().find(|(uid, _)| *uid == victim.uid).unwrap().1.clone();
+                let taken = removed.iter().find(|(uid, _)| *uid == victim.uid).unwrap().1.clone();
                 view.restore(victim.uid, taken);
                 assert!(!fits(&view), "seed {seed}: {} could stay", victim.key);
                 view.remove_pod(victim.uid);
             }
-            lifted.into_iter().for_each(|(uid, taken)| view.restore(uid, taken));
+            removed.into_iter().for_each(|(uid, taken)| view.restore(uid, taken));
             found.victims.iter().for_each(|victim| view.assume_terminating(victim.uid));
             view.nominate(&new, &found.node);
         }

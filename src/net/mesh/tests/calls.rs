@@ -93,14 +93,14 @@ async fn too_many_calls_are_refused_and_the_connection_lives() {
     open.clear();
     // The peer must first notice that the calls have closed.
     let until = Instant::now() + TEST_TIMEOUT;
-    let mut heard = None;
-    while heard != Some(b'x') && Instant::now() < until {
+    let mut received = None;
+    while received != Some(b'x') && Instant::now() < until {
         tokio::time::sleep(Duration::from_millis(10)).await;
         let Ok(mut stream) = one.mesh.call("n2", target()).await else { continue };
         stream.write_all(b"x").await.unwrap();
-        heard = timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap().ok();
+        received = timeout(TEST_TIMEOUT, stream.read_u8()).await.unwrap().ok();
     }
-    assert_eq!(heard, Some(b'x'));
+    assert_eq!(received, Some(b'x'));
 }
 
 /// Prints latency and throughput without asserting on them. Run it in a release build.
@@ -110,11 +110,11 @@ async fn benchmark() {
     let (one, mut two) = pair().await;
     let mut events = std::mem::replace(&mut two.events, mpsc::channel(1).1);
     let mut times = Vec::new();
-    let (done_in, mut done) = mpsc::channel::<usize>(1);
+    let (done_tx, mut done) = mpsc::channel::<usize>(1);
     tokio::spawn(async move {
         while let Some(event) = events.recv().await {
             if let Event::Call { mut stream, .. } = event {
-                let done = done_in.clone();
+                let done = done_tx.clone();
                 tokio::spawn(async move {
                     let _ = stream.write_u8(1).await;
                     let _ = stream.flush().await;

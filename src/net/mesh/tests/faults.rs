@@ -67,8 +67,8 @@ async fn only_host_without_agent_reports_refused() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn silent_peer_is_gone_without_reset_and_redialed() {
     let (a, b) = (free(), free());
-    let line = FlakyLink::to(b).await;
-    let mut one = Node::start(1, a, directory(&[(2, Some(line.address))])).await;
+    let link = FlakyLink::to(b).await;
+    let mut one = Node::start(1, a, directory(&[(2, Some(link.address))])).await;
     let mut two = Node::start(2, b, directory(&[(1, None)])).await;
     one.connected(two.id).await;
     two.connected(one.id).await;
@@ -82,13 +82,13 @@ async fn silent_peer_is_gone_without_reset_and_redialed() {
             () = &mut quiet => break,
         }
     }
-    line.set(false);
+    link.set(false);
     let start = Instant::now();
     assert!(!one.gone(two.id).await);
     let took = start.elapsed();
     assert!((1_700..3_000).contains(&took.as_millis()), "{took:?}");
     assert!(!two.gone(one.id).await);
-    line.set(true);
+    link.set(true);
     let start = Instant::now();
     one.connected(two.id).await;
     two.connected(one.id).await;

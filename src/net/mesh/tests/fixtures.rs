@@ -64,10 +64,10 @@ pub fn directory(peers: &[(u8, Option<SocketAddrV4>)]) -> Directory {
 impl Node {
     /// Starts a node.
     pub async fn start(n: u8, address: SocketAddrV4, directory: Directory) -> Self {
-        let (events_in, events) = mpsc::channel(1_024);
+        let (events_tx, events) = mpsc::channel(1_024);
         let stop = CancellationToken::new();
         let config = Config { key: key(n), listen: address, discover: false };
-        let mesh = Mesh::start(config, directory, events_in, stop.clone()).await.unwrap();
+        let mesh = Mesh::start(config, directory, events_tx, stop.clone()).await.unwrap();
         Self { id: id(n), mesh, events, address, stop, heartbeats: Vec::new() }
     }
 
@@ -174,10 +174,10 @@ impl FlakyLink {
         let address = free();
         let listener = TcpListener::bind(address).await.unwrap();
         let flows = Arc::new(watch::Sender::new(true));
-        let carrying = flows.clone();
+        let forwarding = flows.clone();
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
-                let flows = carrying.clone();
+                let flows = forwarding.clone();
                 tokio::spawn(async move {
                     if let Ok(far) = TcpStream::connect(to).await {
                         let ((a, b), (c, d)) = (near.into_split(), far.into_split());

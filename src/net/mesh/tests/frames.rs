@@ -41,8 +41,8 @@ async fn a_removed_member_is_cut_off_at_once() {
     assert!(!one.gone(two.id).await);
     assert!(two.gone(one.id).await);
     two.mesh.send(one.id, Lane::Control, Bytes::from_static(b"let me in"));
-    let heard = tokio::time::timeout(Duration::from_millis(1_500), one.events.recv()).await;
-    assert!(heard.is_err(), "{}", heard.unwrap().map_or_else(String::new, |e| name(&e)));
+    let received = tokio::time::timeout(Duration::from_millis(1_500), one.events.recv()).await;
+    assert!(received.is_err(), "{}", received.unwrap().map_or_else(String::new, |e| name(&e)));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -35,7 +35,7 @@ async fn connect(mut listener: BoxedTransport, mut dialer: BoxedTransport) -> [P
         }
     };
     let dial = dialer.dial(address, DialOpts { role: Endpoint::Dialer, port_use: PortUse::New }).unwrap();
-    let taken = tokio::spawn(async move {
+    let accepted = tokio::spawn(async move {
         loop {
             if let TransportEvent::Incoming { upgrade, .. } = listener.select_next_some().await {
                 break upgrade.await.unwrap().0;
@@ -45,7 +45,7 @@ async fn connect(mut listener: BoxedTransport, mut dialer: BoxedTransport) -> [P
     let (found, mut connection) = dial.await.unwrap();
     // The negotiation is sent on the first poll.
     tokio::spawn(async move { poll_fn(|cx| connection.poll_unpin(cx)).await.map(drop) });
-    [taken.await.unwrap(), found]
+    [accepted.await.unwrap(), found]
 }
 
 #[tokio::test]
@@ -53,8 +53,8 @@ async fn falls_back_to_noise_for_older_builds() {
     let keys = [1, 2].map(|n| identity::keypair(&key(n)));
     let [one, two] = [0, 1].map(|n: usize| keys[n].public().to_peer_id());
     let ours = || transport::build(&keys[0], tokio::sync::mpsc::channel(1).0).unwrap();
-    let met = [connect(ours(), older(&keys[1])), connect(older(&keys[1]), ours())].map(|met| timeout(TEST_TIMEOUT, met));
-    let [dialled, dialling] = met;
+    let connections = [connect(ours(), older(&keys[1])), connect(older(&keys[1]), ours())].map(|connections| timeout(TEST_TIMEOUT, connections));
+    let [dialled, dialling] = connections;
     assert_eq!(dialled.await.unwrap(), [two, one]);
     assert_eq!(dialling.await.unwrap(), [one, two]);
 }

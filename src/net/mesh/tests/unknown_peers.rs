@@ -21,9 +21,9 @@ async fn raw_connection_is_closed_without_leaking_data() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let mut raw = TcpStream::connect(one.address).await.unwrap();
     raw.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    let mut heard = Vec::new();
-    let _ = timeout(TEST_TIMEOUT, raw.read_to_end(&mut heard)).await.expect("it is closed");
-    assert!(heard.len() < 64, "{heard:?}");
+    let mut received = Vec::new();
+    let _ = timeout(TEST_TIMEOUT, raw.read_to_end(&mut received)).await.expect("it is closed");
+    assert!(received.len() < 64, "{received:?}");
     assert!(one.events.try_recv().is_err());
 }
 
@@ -34,22 +34,22 @@ async fn unknown_peer_may_only_call_join() {
     let target = Call::Tcp("10.240.0.2:80".parse().unwrap());
     let refused = two.mesh.call_address(&[one.address], None, target, TEST_TIMEOUT).await;
     if let Ok((_, mut stream)) = refused {
-        let mut nothing = Vec::new();
-        let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut nothing)).await.expect("the call is dropped");
-        assert!(nothing.is_empty());
+        let mut received = Vec::new();
+        let _ = timeout(TEST_TIMEOUT, stream.read_to_end(&mut received)).await.expect("the call is dropped");
+        assert!(received.is_empty());
     }
     let (reached, mut stream) =
         two.mesh.call_address(&[one.address], Some(one.id), Call::Join, TEST_TIMEOUT).await.unwrap();
     assert_eq!(reached, one.id);
     stream.write_all(b"please").await.unwrap();
-    let Event::Call { from, call: Call::Join, stream: mut asked, .. } = one.next().await else {
+    let Event::Call { from, call: Call::Join, stream: mut incoming, .. } = one.next().await else {
         panic!("a call to join")
     };
     assert_eq!(from, two.id);
-    let mut please = [0; 6];
-    asked.read_exact(&mut please).await.unwrap();
-    asked.write_all(b"welcome").await.unwrap();
-    asked.shutdown().await.unwrap();
+    let mut request = [0; 6];
+    incoming.read_exact(&mut request).await.unwrap();
+    incoming.write_all(b"welcome").await.unwrap();
+    incoming.shutdown().await.unwrap();
     let mut answer = String::new();
     timeout(TEST_TIMEOUT, stream.read_to_string(&mut answer)).await.unwrap().unwrap();
     assert_eq!(answer, "welcome");
@@ -74,12 +74,12 @@ async fn admitted_peer_keeps_its_connection() {
     let mut one = Node::start(1, free(), Directory::new()).await;
     let mut two = Node::start(2, free(), Directory::new()).await;
     let call = two.mesh.call_address(&[one.address], Some(one.id), Call::Join, TEST_TIMEOUT).await.unwrap();
-    let asked = one.next().await;
+    let incoming = one.next().await;
     one.mesh.set_directory(Arc::new(directory(&[(2, Some(two.address))])));
     two.mesh.set_directory(Arc::new(directory(&[(1, Some(one.address))])));
     one.connected(two.id).await;
     two.connected(one.id).await;
-    drop((call, asked));
+    drop((call, incoming));
     one.mesh.send(two.id, Lane::Bulk, Bytes::from_static(b"all records"));
     assert_eq!(two.frame(one.id).await.as_ref(), b"all records");
 }
@@ -88,12 +88,12 @@ async fn admitted_peer_keeps_its_connection() {
 async fn unexpected_key_is_refused() {
     let one = Node::start(1, free(), Directory::new()).await;
     let two = Node::start(2, free(), Directory::new()).await;
-    let nobody = free();
-    let addresses = [nobody, one.address];
+    let unreachable_address = free();
+    let addresses = [unreachable_address, one.address];
     let Err(why) = two.mesh.call_address(&addresses, Some(id(9)), Call::Join, TEST_TIMEOUT).await else {
         panic!("another node was accepted as the expected one")
     };
-    assert!(why.contains(&format!("{nobody}: ")) && why.contains("refused"), "{why}");
+    assert!(why.contains(&format!("{unreachable_address}: ")) && why.contains("refused"), "{why}");
     assert!(why.contains(&format!("another node answers there, {}", one.id)), "{why}");
 }
 

@@ -133,11 +133,11 @@ impl TunnelConns {
                 .header("call", serde_json::to_string(call).ok()?)
                 .body(())
                 .ok()?;
-            let Ok((answer, out)) = timeout_at(since + wait, sender).await.ok()??.send_request(request, false) else {
+            let Ok((response, out)) = timeout_at(since + wait, sender).await.ok()??.send_request(request, false) else {
                 continue;
             };
-            match answer.await {
-                Ok(answer) => return Some(Box::new(H2Stream::of_caller(answer.into_body(), out))),
+            match response.await {
+                Ok(response) => return Some(Box::new(H2Stream::of_caller(response.into_body(), out))),
                 // The peer dropped the call. Callers expect a stream that ends immediately in that case.
                 Err(error) if error.is_reset() => return Some(Box::new(tokio::io::duplex(1).0)),
                 Err(error) => tracing::debug!(node, %error, "a tunnel connection closed"),
@@ -234,8 +234,8 @@ impl TunnelConns {
         let sender: Dialled = std::future::ready(Some(sender)).boxed().shared();
         let release = async move {
             leaving.cancelled().await;
-            let (answer, _out) = own.send_request(hyper::Request::post("https://trunk/").body(()).ok()?, true).ok()?;
-            answer.await.ok().map(drop)
+            let (response, _out) = own.send_request(hyper::Request::post("https://trunk/").body(()).ok()?, true).ok()?;
+            response.await.ok().map(drop)
         };
         let release = Some(Arc::new(AbortOnDropHandle::new(tokio::spawn(release))));
         let tunnel_conn = TunnelConn { since: Instant::now(), wait: DIAL_WAIT, sender, _release: release };
@@ -258,9 +258,9 @@ impl TunnelConns {
                 () = &mut removed => return Ok(()),
                 next = connection.accept() => {
                     let Some(next) = next else { return Ok(()) };
-                    let (request, answer) = next.map_err(io::Error::other)?;
+                    let (request, response) = next.map_err(io::Error::other)?;
                     match request.headers().get("call").map(|call| serde_json::from_slice(call.as_bytes())) {
-                        Some(Ok(call)) => on_call(from, call, Box::new(H2Stream::of_callee(request.into_body(), answer))),
+                        Some(Ok(call)) => on_call(from, call, Box::new(H2Stream::of_callee(request.into_body(), response))),
                         Some(Err(_)) => {}
                         None => released.cancel(),
                     }

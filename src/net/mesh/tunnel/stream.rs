@@ -31,13 +31,13 @@ impl H2Stream {
         Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Open(out), finished: false }
     }
 
-    pub fn of_callee(incoming: RecvStream, answer: SendResponse<Bytes>) -> Self {
-        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Pending(answer), finished: false }
+    pub fn of_callee(incoming: RecvStream, respond: SendResponse<Bytes>) -> Self {
+        Self { incoming: Some(incoming), unread: Bytes::new(), out: Out::Pending(respond), finished: false }
     }
 
     fn out(&mut self) -> io::Result<&mut SendStream<Bytes>> {
-        if let Out::Pending(answer) = &mut self.out {
-            self.out = Out::Open(answer.send_response(hyper::Response::new(()), false).map_err(broken)?);
+        if let Out::Pending(respond) = &mut self.out {
+            self.out = Out::Open(respond.send_response(hyper::Response::new(()), false).map_err(broken)?);
         }
         if let Out::Open(out) = &mut self.out { Ok(out) } else { Err(io::ErrorKind::NotConnected.into()) }
     }

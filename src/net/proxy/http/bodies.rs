@@ -97,21 +97,21 @@ impl Body for RequestBody {
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Next {
         match self.get_mut() {
             Self::Buffered(bytes) => take_frame(bytes),
-            Self::Streaming(coming) => coming.next(cx),
+            Self::Streaming(streaming) => streaming.next(cx),
         }
     }
 
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Buffered(bytes) => bytes.is_empty(),
-            Self::Streaming(coming) => coming.body.is_end_stream(),
+            Self::Streaming(streaming) => streaming.body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Streaming(coming) => coming.body.size_hint(),
+            Self::Streaming(streaming) => streaming.body.size_hint(),
         }
     }
 }

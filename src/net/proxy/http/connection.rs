@@ -82,13 +82,13 @@ pub(in crate::proxy) async fn serve(
     }
     match timeout(FIRST_REQUEST_TIMEOUT, Box::pin(tls::accept(stream, listen, shared))).await?? {
         (name, TlsAccepted::Http(stream)) => serve_requests(stream, client, listen, Some(name), shared).await,
-        (name, greeted) => Box::pin(forward_tls_route(greeted, &name, client, listen, shared)).await,
+        (name, accepted) => Box::pin(forward_tls_route(accepted, &name, client, listen, shared)).await,
     }
 }
 
 /// Forwards a connection according to a TLSRoute.
 async fn forward_tls_route(
-    greeted: TlsAccepted,
+    accepted: TlsAccepted,
     name: &str,
     client: Client,
     listen: Listen,
@@ -103,7 +103,7 @@ async fn forward_tls_route(
         .map(|(t, to)| (t, to.clone()));
     let (target, upstream) = found.ok_or(io::ErrorKind::NotFound)?;
     let (_pick, mut server) = dial(&target, client, shared, None).await?;
-    match greeted {
+    match accepted {
         TlsAccepted::Passthrough(mut stream, hello) => {
             server.send(&hello).await?;
             server.forward(&mut stream).await

@@ -57,17 +57,17 @@ async fn route(record: &mut RequestRecord, request: Request<Incoming>) -> Result
     )?;
     let rule = &web.rules[route_match.rule];
     record.route.clone_from(&rule.source);
-    let share = pick_weighted(&rule.backends, if rule.backends.len() > 1 { rand::random() } else { 0 });
-    let steps = [&rule.filters[..], share.map_or(&[], |share| &share.filters)];
+    let weighted = pick_weighted(&rule.backends, if rule.backends.len() > 1 { rand::random() } else { 0 });
+    let steps = [&rule.filters[..], weighted.map_or(&[], |weighted| &weighted.filters)];
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
     let mut chain =
         FilterChain { record, route_match, host: &host, path: &path, head, body: RequestBody::of(body), origin: None };
-    let own = if steps.iter().all(|filters| filters.is_empty()) { None } else { Box::pin(chain.run(steps)).await? };
+    let local_response = if steps.iter().all(|filters| filters.is_empty()) { None } else { Box::pin(chain.run(steps)).await? };
     let FilterChain { head, body, origin, .. } = chain;
-    let mut response = match own {
+    let mut response = match local_response {
         Some(response) => response,
         None => {
-            let to = share.ok_or(500_u16)?.to.as_ref().map_err(|status| *status)?;
+            let to = weighted.ok_or(500_u16)?.to.as_ref().map_err(|status| *status)?;
             let response = upstream::send(&connection, to, rule, head, body).await;
             response
                 .inspect_err(|error| {

@@ -83,8 +83,8 @@ impl FilterChain<'_> {
     }
 
     fn limit(&mut self, limit: u64) -> Result<(), u16> {
-        if let RequestBody::Streaming(coming) = &mut self.body {
-            coming.left = limit;
+        if let RequestBody::Streaming(streaming) = &mut self.body {
+            streaming.left = limit;
         }
         if self.body.size_hint().lower() > limit { Err(413) } else { Ok(()) }
     }
@@ -133,16 +133,16 @@ impl FilterChain<'_> {
             &target,
             &escaped,
         ];
-        let mut pieces = template.split('$');
-        let first = pieces.next();
-        let filled = |piece| {
+        let mut parts = template.split('$');
+        let first = parts.next();
+        let filled = |part| {
             VARIABLES
                 .into_iter()
                 .zip(values)
-                .find_map(|(name, value)| Some([value, str::strip_prefix(piece, name)?]))
-                .unwrap_or(["$", piece])
+                .find_map(|(name, value)| Some([value, str::strip_prefix(part, name)?]))
+                .unwrap_or(["$", part])
         };
-        first.into_iter().chain(pieces.flat_map(filled)).collect()
+        first.into_iter().chain(parts.flat_map(filled)).collect()
     }
 
     /// Records the allowed origin, and responds if this is a CORS preflight request.
@@ -175,12 +175,12 @@ impl FilterChain<'_> {
             self.auth_request(auth).ok_or(500_u16)?,
         );
         // Many servers treat underscores in header names as dashes.
-        let is_vouched = |name: &HeaderName| {
+        let is_auth_header = |name: &HeaderName| {
             auth.headers
                 .iter()
                 .any(|ours| ours.replace('_', "-").eq_ignore_ascii_case(&name.as_str().replace('_', "-")))
         };
-        for forged in self.head.headers.keys().filter(|name| is_vouched(name)).cloned().collect::<Vec<_>>() {
+        for forged in self.head.headers.keys().filter(|name| is_auth_header(name)).cloned().collect::<Vec<_>>() {
             self.head.headers.remove(forged);
         }
         let refusals = &self.record.connection.shared.gateway.refusals;
@@ -194,7 +194,7 @@ impl FilterChain<'_> {
                 self.head.headers.extend(
                     auth_headers
                         .iter()
-                        .filter(|(name, _)| is_vouched(name))
+                        .filter(|(name, _)| is_auth_header(name))
                         .map(|(name, value)| (name.clone(), value.clone())),
                 );
                 return Ok(None);
@@ -232,10 +232,10 @@ impl FilterChain<'_> {
 
     fn mirror(&mut self, to: Upstream) {
         let Ok(permit) = MIRRORS.try_acquire() else { return };
-        let (whole, body) = oneshot::channel();
+        let (body_tx, body) = oneshot::channel();
         match &mut self.body {
-            RequestBody::Buffered(bytes) => drop(whole.send(bytes.clone())),
-            RequestBody::Streaming(coming) => coming.mirrors.push(whole),
+            RequestBody::Buffered(bytes) => drop(body_tx.send(bytes.clone())),
+            RequestBody::Streaming(streaming) => streaming.mirrors.push(body_tx),
         }
         let (connection, head) = (Arc::clone(&self.record.connection), self.head.clone());
         tokio::spawn(tokio::time::timeout(SUBREQUEST_TIMEOUT, async move {

@@ -42,10 +42,10 @@ impl RequestInfo for RequestHead<'_> {
 pub(super) fn receive(head: &mut Parts, connection: &Connection) -> Result<HeaderValue, u16> {
     let headers = &mut head.headers;
     let count = |name| headers.get_all(name).iter().count();
-    let is_odd = |coding: &HeaderValue| {
+    let is_ambiguous = |coding: &HeaderValue| {
         !coding.as_bytes().eq_ignore_ascii_case(b"chunked") || count(TRANSFER_ENCODING) + count(CONTENT_LENGTH) > 1
     };
-    if count(HOST) > 1 || headers.get(TRANSFER_ENCODING).is_some_and(is_odd) || head.method == Method::CONNECT {
+    if count(HOST) > 1 || headers.get(TRANSFER_ENCODING).is_some_and(is_ambiguous) || head.method == Method::CONNECT {
         return Err(400);
     }
     if count(HOPS) > MAX_HOPS {
@@ -116,13 +116,13 @@ fn set_forwarded(headers: &mut HeaderMap, host: &HeaderValue, connection: &Conne
 
 /// Removes hop-by-hop headers (RFC 9110, 7.6.1).
 pub(super) fn strip(headers: &mut HeaderMap) {
-    let is_own = |name: &&HeaderName| {
+    let is_hop_by_hop = |name: &&HeaderName| {
         matches!(
             name.as_str(),
             "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
         )
     };
-    while let Some(name) = headers.keys().find(is_own).cloned() {
+    while let Some(name) = headers.keys().find(is_hop_by_hop).cloned() {
         match headers.remove(&name) {
             Some(named) if name == CONNECTION => {
                 // `Transfer-Encoding` is removed by its own branch, together with `Content-Length`.

@@ -155,8 +155,8 @@ impl PooledConn {
         is_new: bool,
         pool: Option<&Arc<Shared>>,
     ) -> Self {
-        if let Some((shared, twin)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, conn.share()?))) {
-            shared.gateway.pool.put((address, upstream.clone()), twin);
+        if let Some((shared, shared_conn)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, conn.share()?))) {
+            shared.gateway.pool.put((address, upstream.clone()), shared_conn);
         }
         let return_to = pool.filter(|_| !upstream.h2).map(|shared| (Arc::clone(shared), upstream));
         Self { address, pick, is_new, conn: Some(conn), return_to }

@@ -49,7 +49,7 @@ pub(super) async fn accept(
         StartHandshake::from_parts(accepted, stream).into_stream(config).await?.shutdown().await?;
         return Err(io::Error::other("connection closed after answering an ACME challenge"));
     }
-    let sites = || web.port(listen).into_iter().flat_map(|entrance| entrance.sites(&name));
+    let sites = || web.port(listen).into_iter().flat_map(|gateway_port| gateway_port.sites(&name));
     let mode = sites().next().map(|site| site.mode).unwrap_or_default();
     if mode == Mode::Pass {
         return Ok((name, TlsAccepted::Passthrough(stream, read)));
@@ -72,12 +72,12 @@ pub(super) async fn accept(
 async fn read_client_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     let (mut acceptor, mut read) = (Acceptor::default(), Vec::new());
     // Read no more than the acceptor consumes in one call, so that nothing is left over once it has enough.
-    let mut piece = [0; 2_048];
+    let mut chunk = [0; 2_048];
     while read.len() < BUFFER_BYTES
-        && let length @ 1.. = stream.read(&mut piece).await?
+        && let length @ 1.. = stream.read(&mut chunk).await?
     {
-        read.extend(&piece[..length]);
-        acceptor.read_tls(&mut &piece[..length])?;
+        read.extend(&chunk[..length]);
+        acceptor.read_tls(&mut &chunk[..length])?;
         if let Some(accepted) = acceptor.accept().map_err(|(error, _)| io::Error::other(error))? {
             return Ok((accepted, read));
         }

@@ -38,13 +38,13 @@ pub(super) struct Connectors(Mutex<BTreeMap<Upstream, Arc<ClientConfig>>>);
 impl Connectors {
     /// Starts TLS on `stream` if the upstream requires it.
     pub async fn secure(&self, stream: Stream, upstream: &Upstream, web: &GatewayConfig) -> io::Result<Stream> {
-        let Some(trust) = &upstream.tls else { return Ok(stream) };
+        let Some(tls) = &upstream.tls else { return Ok(stream) };
         let config = match lock(&self.0).entry(upstream.clone()) {
             Entry::Occupied(known) => Arc::clone(known.get()),
-            Entry::Vacant(slot) => Arc::clone(slot.insert(config(BackendVerifier::of(trust, web)?, upstream.h2))),
+            Entry::Vacant(slot) => Arc::clone(slot.insert(config(BackendVerifier::of(tls, web)?, upstream.h2))),
         };
         // rustls sends no SNI for an IP address.
-        let name = ServerName::try_from(trust.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
+        let name = ServerName::try_from(tls.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
         Ok(Box::new(tokio::time::timeout(HANDSHAKE_TIMEOUT, TlsConnector::from(config).connect(name, stream)).await??))
     }
 
@@ -77,9 +77,9 @@ struct BackendVerifier {
 
 impl BackendVerifier {
     /// Creates a verifier. Fails if the CA bundle has left the routes since the request matched its rule.
-    fn of(trust: &BackendTls, web: &GatewayConfig) -> io::Result<Self> {
+    fn of(tls: &BackendTls, web: &GatewayConfig) -> io::Result<Self> {
         let mut pinned = Vec::new();
-        let roots = match &trust.roots {
+        let roots = match &tls.roots {
             Roots::Any => None,
             Roots::System => Some(system_roots()),
             Roots::Given(hash) => {
@@ -90,7 +90,7 @@ impl BackendVerifier {
                 Some(roots)
             }
         };
-        let names = if trust.alt_names.is_empty() { vec![trust.name.clone()] } else { trust.alt_names.clone() };
+        let names = if tls.alt_names.is_empty() { vec![tls.name.clone()] } else { tls.alt_names.clone() };
         Ok(Self { roots, pinned, names, algorithms: ring::default_provider().signature_verification_algorithms })
     }
 
@@ -175,7 +175,7 @@ mod tests {
         };
         let (own, other) = (generate(), generate());
         let web = GatewayConfig { authorities: [("own".into(), own.pem())].into(), ..GatewayConfig::default() };
-        for (shown, name, year, expected) in [
+        for (presented, name, year, expected) in [
             (&own, "a.test", 2029, true),
             (&other, "a.test", 2029, false),
             (&own, "b.test", 2029, false),
@@ -187,7 +187,7 @@ mod tests {
             )
             .unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
-            let verdict = verifier.verify_server_cert(shown.der(), &[], &name.try_into().unwrap(), &[], now);
+            let verdict = verifier.verify_server_cert(presented.der(), &[], &name.try_into().unwrap(), &[], now);
             assert_eq!(verdict.is_ok(), expected, "{name} in {year}");
         }
     }

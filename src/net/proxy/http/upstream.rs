@@ -63,7 +63,7 @@ pub(super) async fn send(
     }
     set_target(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
     loop {
-        let again = if let (1.., RequestBody::Buffered(bytes)) = (left, &body) {
+        let replay = if let (1.., RequestBody::Buffered(bytes)) = (left, &body) {
             Some((head.clone(), bytes.clone()))
         } else {
             None
@@ -71,9 +71,9 @@ pub(super) async fn send(
         let until = deadline.into_iter().chain(rule.attempt_timeout.map(|attempt| Instant::now() + attempt)).min();
         let connected = until.into_iter().chain(rule.connect_timeout.map(|connect| Instant::now() + connect)).min();
         // Dial errors are not retried: the dial has already tried all endpoints.
-        let conn = match pooled(connection, to, again.is_some()) {
+        let conn = match pooled(connection, to, replay.is_some()) {
             Ok(conn) => conn,
-            Err(first) => Box::pin(within(connected, connect(connection, to, first, again.is_some()))).await?,
+            Err(first) => Box::pin(within(connected, connect(connection, to, first, replay.is_some()))).await?,
         };
         if !connection.shared.config.pods.contains(conn.address.ip()) {
             head.headers.append(HOPS, HeaderValue::from_static("1"));
@@ -84,7 +84,7 @@ pub(super) async fn send(
             Err(error) => error.kind() != ErrorKind::TimedOut || rule.retries.is_some(),
         };
         let pause = rule.backoff.unwrap_or_default();
-        match again.filter(|_| has_failed && deadline.is_none_or(|deadline| Instant::now() + pause < deadline)) {
+        match replay.filter(|_| has_failed && deadline.is_none_or(|deadline| Instant::now() + pause < deadline)) {
             Some((same, bytes)) => (head, body, left) = (same, RequestBody::Buffered(bytes), left - 1),
             None => return outcome,
         }
@@ -123,26 +123,26 @@ async fn attempt(
     idle_timeout: Option<Duration>,
 ) -> io::Result<Response<ResponseBody>> {
     let progress =
-        if let RequestBody::Streaming(coming) = request.body() { Some(Arc::clone(&coming.progress)) } else { None };
-    let is = |flag: fn(&Progress) -> &AtomicBool| {
+        if let RequestBody::Streaming(streaming) = request.body() { Some(Arc::clone(&streaming.progress)) } else { None };
+    let take_flag = |flag: fn(&Progress) -> &AtomicBool| {
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };
     let mut response = conn.send(request);
     let outcome = loop {
-        let quiet = idle_timeout
+        let idle_deadline = idle_timeout
             .map(|idle_timeout| Instant::now() + idle_timeout)
-            .filter(|quiet| until.is_none_or(|until| *quiet < until));
-        match within(quiet.or(until), &mut response).await {
+            .filter(|idle_deadline| until.is_none_or(|until| *idle_deadline < until));
+        match within(idle_deadline.or(until), &mut response).await {
             // A backend that is still receiving the body is not idle.
-            Err(error) if error.kind() == ErrorKind::TimedOut && quiet.is_some() && is(|p| &p.moved) => {}
+            Err(error) if error.kind() == ErrorKind::TimedOut && idle_deadline.is_some() && take_flag(|p| &p.moved) => {}
             outcome => break outcome,
         }
     };
     drop(response);
     match outcome {
         Ok(response) => Ok(response.map(|body| ResponseBody::of(body, conn, until, idle_timeout))),
-        Err(_) if is(|p| &p.too_long) => Err(ErrorKind::FileTooLarge.into()),
-        Err(_) if is(|p| &p.broken) => Err(ErrorKind::InvalidInput.into()),
+        Err(_) if take_flag(|p| &p.too_long) => Err(ErrorKind::FileTooLarge.into()),
+        Err(_) if take_flag(|p| &p.broken) => Err(ErrorKind::InvalidInput.into()),
         Err(error) => {
             // Eject the endpoint so that the retry goes elsewhere. A closed pooled connection says nothing about its
             // health.

@@ -81,11 +81,11 @@ impl Node {
 
     /// Starts a new term if tombstones keep a write from fitting, because only a new term drops them.
     pub(super) fn compact_registers(&mut self, now: Now) {
-        let leading = &self.cluster.leadership;
-        let is_needed = leading.budget.term == leading.leads() && leading.budget.usage.needs_compaction;
+        let leadership = &self.cluster.leadership;
+        let is_needed = leadership.budget.term == leadership.leads() && leadership.budget.usage.needs_compaction;
         let is_rotating = self.trust_state().summary.key_ids.len() > 1;
         let interval = if is_rotating { COMPACTION_INTERVAL_IN_ROTATION } else { COMPACTION_INTERVAL };
-        let is_due = leading.since().is_some_and(|since| now.mono >= since + interval);
+        let is_due = leadership.since().is_some_and(|since| now.mono >= since + interval);
         if is_needed && is_due && self.cluster.no_join_pending() {
             tracing::info!("starting a new term to drop deleted registers");
             self.elect(now, election::Input::NewTerm);
@@ -93,14 +93,14 @@ impl Node {
     }
 
     fn check_register(&mut self, demand: &Demand) -> Result<Charge, String> {
-        let leading = &mut self.cluster.leadership;
-        if leading.budget.term != leading.leads() {
-            let usage = count(leading.election.held(), self.ledger.store.snapshot());
-            leading.budget = Budget { term: leading.leads(), usage };
+        let leadership = &mut self.cluster.leadership;
+        if leadership.budget.term != leadership.leads() {
+            let usage = count(leadership.election.held(), self.ledger.store.snapshot());
+            leadership.budget = Budget { term: leadership.leads(), usage };
         }
-        let is_large = leading.may_use(Feature::VolumeBindings);
-        let state = StateSize { bytes: leading.election.state_bytes(), is_large };
-        leading.budget.usage.check(demand, state)
+        let is_large = leadership.may_use(Feature::VolumeBindings);
+        let state = StateSize { bytes: leadership.election.state_bytes(), is_large };
+        leadership.budget.usage.check(demand, state)
     }
 }
 

@@ -121,19 +121,19 @@ impl Usage {
         let used = |(_, tally): (&String, &Tally)| tally.all - ignored(tally);
         let growth = bytes.saturating_sub(old.map_or(0, |old| old.bytes));
         let headroom = live.map(|(_, ceiling)| ceiling).filter(|ceiling| bytes <= *ceiling);
-        let is_full = |limit: usize| format!("{} cannot grow: {limit} bytes", pool.describe(owner));
+        let full_message = |limit: usize| format!("{} cannot grow: {limit} bytes", pool.describe(owner));
 
         let (capacity, reserve) = capacity_and_reserve(state.is_large);
         let limit = capacity - if headroom.is_some() || owner == SYSTEM_NAMESPACE { reserve / 2 } else { reserve };
         let freed: usize = self.tallies.values().flat_map(BTreeMap::values).map(ignored).sum();
         if state.bytes.saturating_sub(freed) + growth > limit {
-            return Err(format!("{} is the limit of all that the voters keep", is_full(limit)));
+            return Err(format!("{} is the limit of all that the voters keep", full_message(limit)));
         }
         // A leader of an older build would refuse even renewals above this.
         if !state.is_large && matches!(pool, Pool::Leases | Pool::Bindings) {
             let all: usize = self.tallies_of(Pool::Leases).chain(self.tallies_of(Pool::Bindings)).map(used).sum();
             if all + growth > MAX_TOTAL_LEASE_BYTES {
-                let full = is_full(MAX_TOTAL_LEASE_BYTES);
+                let full = full_message(MAX_TOTAL_LEASE_BYTES);
                 return Err(format!(
                     "{full} is the limit of all Leases and volume bindings until all nodes are upgraded"
                 ));

@@ -99,8 +99,8 @@ impl Cluster {
     /// Returns whether the cluster may keep Leases in registers without this node knowing: it has just started, perhaps
     /// as a new member, and has not received the committed state yet.
     fn may_have_missed_leases(&self) -> bool {
-        let heard = self.leadership.commit_stamp() != Stamp::default() && !self.leases.is_starting;
-        Feature::Leases.is_enabled(self.levels.own) && !self.leadership.may_use(Feature::Leases) && !heard
+        let has_committed_state = self.leadership.commit_stamp() != Stamp::default() && !self.leases.is_starting;
+        Feature::Leases.is_enabled(self.levels.own) && !self.leadership.may_use(Feature::Leases) && !has_committed_state
     }
 
     fn prepare(&mut self, now: Now, ledger: &mut Ledger, change: Change) -> Result<PreparedWrite, Rejected> {
@@ -136,8 +136,8 @@ impl Node {
     pub(crate) fn write_lease(&mut self, now: Now, change: Change, waiter: Waiter) -> Result<(), Rejected> {
         match self.cluster.prepare(now, &mut self.ledger, change)? {
             PreparedWrite::Unchanged(committed) => self.notify_committed(now, waiter, committed),
-            PreparedWrite::Send(ask) => {
-                let OutgoingWrite { key, creates, leader, outcome, result_version, write } = *ask;
+            PreparedWrite::Send(outgoing) => {
+                let OutgoingWrite { key, creates, leader, outcome, result_version, write } = *outgoing;
                 // Rejecting synchronously makes a controller back off before it retries.
                 if let Some(value) = write.record.as_deref().filter(|_| creates && self.cluster.leadership.is_leader())
                     && let Err(message) = self.charge_lease(now, &write.register, value, true)
@@ -161,11 +161,11 @@ impl Node {
     }
 
     /// Handles the leader's response.
-    pub(crate) fn on_lease_response(&mut self, now: Now, from: NodeId, id: u64, answer: Result<Stamp, Refusal>) {
+    pub(crate) fn on_lease_response(&mut self, now: Now, from: NodeId, id: u64, result: Result<Stamp, Refusal>) {
         let Some(pending) = self.cluster.leases.pending.get_mut(&id).filter(|pending| pending.leader == from) else {
             return;
         };
-        match answer {
+        match result {
             Ok(stamp) => pending.decided = pending.decided.or(Some(stamp)),
             Err(refusal) if pending.decided.is_none() => self.fail_lease_write(now, id, refusal),
             Err(_) => {}
@@ -182,8 +182,8 @@ impl Node {
             Refusal::QueueFull(message) => Rejected::NoLeader { key, message },
             Refusal::OverBudget(message) => Rejected::NoSpace { key, message },
             Refusal::RegistersFull => {
-                let most = record::MAX_TOTAL_LEASE_BYTES;
-                let message = format!("all Leases together may have {most} bytes, and there is no room for more");
+                let limit = record::MAX_TOTAL_LEASE_BYTES;
+                let message = format!("all Leases together may have {limit} bytes, and there is no room for more");
                 Rejected::NoSpace { key, message }
             }
             Refusal::Unknown => {
@@ -203,8 +203,8 @@ impl Node {
         if self.cluster.leases.pending.is_empty() {
             return;
         }
-        let in_effect = self.cluster.leadership.commit_stamp();
-        let done = |pending: &PendingLeaseWrite| pending.decided.is_some_and(|stamp| stamp <= in_effect);
+        let commit_stamp = self.cluster.leadership.commit_stamp();
+        let done = |pending: &PendingLeaseWrite| pending.decided.is_some_and(|stamp| stamp <= commit_stamp);
         let done: Vec<u64> = self
             .cluster
             .leases

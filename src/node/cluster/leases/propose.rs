@@ -32,12 +32,12 @@ pub enum LeaseRequester {
 impl Node {
     /// Handles a Lease write from another member.
     pub(crate) fn on_lease_request(&mut self, now: Now, from: NodeId, id: u64, write: LeaseWrite) {
-        let taken = self.cluster.leases.recent_ids.entry(from).or_default();
-        if !taken.insert(id) {
+        let recent_ids = self.cluster.leases.recent_ids.entry(from).or_default();
+        if !recent_ids.insert(id) {
             return;
         }
-        if taken.len() > MAX_RECENT_IDS {
-            taken.pop_first();
+        if recent_ids.len() > MAX_RECENT_IDS {
+            recent_ids.pop_first();
         }
         if self.cluster.leadership.is_leader() && !self.authorize_lease_write(now, from, &write) {
             return self.respond_to_lease_write(now, LeaseRequester::Remote(from, id), Err(Refusal::Stale));

@@ -145,12 +145,12 @@ impl LeaseWrite {
             return false;
         }
         let Some((record, object)) = Record::read(bytes) else { return false };
-        let named = key_of(&object).map(|key| register_of(&key)) == Some(self.register.clone());
-        let follows = match self.expected {
+        let is_named_correctly = key_of(&object).map(|key| register_of(&key)) == Some(self.register.clone());
+        let is_next_version = match self.expected {
             None => record.version == 1,
             Some(version) => Some(version.uid) == uid_of(&object) && record.version == version.number.saturating_add(1),
         };
-        named && follows
+        is_named_correctly && is_next_version
     }
 }
 
@@ -212,8 +212,8 @@ pub fn decode_request(bytes: &[u8]) -> Result<(u64, LeaseWrite), minicbor::decod
 }
 
 /// Encodes the leader's response.
-pub fn encode_response(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
-    let refusal = match answer {
+pub fn encode_response(id: u64, result: &Result<Stamp, Refusal>) -> Vec<u8> {
+    let refusal = match result {
         Ok(_) => 0,
         Err(Refusal::Stale) => 1,
         Err(Refusal::NotLeader | Refusal::QueueFull(_)) => 2,
@@ -221,11 +221,11 @@ pub fn encode_response(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
         Err(Refusal::Unknown) => 4,
         Err(Refusal::Malformed) => 5,
     };
-    let message = match answer {
+    let message = match result {
         Err(Refusal::OverBudget(message) | Refusal::QueueFull(message)) => Some(message.clone()),
         _ => None,
     };
-    let Stamp { term, seq } = answer.as_ref().copied().unwrap_or_default();
+    let Stamp { term, seq } = result.as_ref().copied().unwrap_or_default();
     minicbor::to_vec(WireResponse { id, refusal, term: term.0, seq, message }).expect("writing to a Vec cannot fail")
 }
 
@@ -235,7 +235,7 @@ pub fn encode_response(id: u64, answer: &Result<Stamp, Refusal>) -> Vec<u8> {
 /// If `bytes` is not a valid response.
 pub fn decode_response(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), minicbor::decode::Error> {
     let WireResponse { id, refusal, term, seq, message } = minicbor::decode(bytes)?;
-    let answer = match refusal {
+    let result = match refusal {
         0 => Ok(Stamp { term: Term(term), seq }),
         1 => Err(Refusal::Stale),
         2 => Err(message.map_or(Refusal::NotLeader, Refusal::QueueFull)),
@@ -244,7 +244,7 @@ pub fn decode_response(bytes: &[u8]) -> Result<(u64, Result<Stamp, Refusal>), mi
         // An unknown code from a newer leader could mean anything.
         _ => Err(Refusal::Unknown),
     };
-    Ok((id, answer))
+    Ok((id, result))
 }
 
 #[cfg(test)]

@@ -9,12 +9,12 @@ use super::super::value::{List, Val, compare, values_equal};
 use super::{arithmetic, count};
 
 /// Calls a function whose receiver or first argument is a list.
-pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
+pub fn call<'a>(evaluator: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
     let Some(Val::List(list)) = values.first() else { return no_overload() };
     if name == "size" {
         return Ok(count(list.len()));
     }
-    run.budget.spend(list.len() as u64 + values[0].weight())?;
+    evaluator.budget.spend(list.len() as u64 + values[0].weight())?;
     match (name, &values[1..]) {
         ("isSorted", []) => is_sorted(list),
         ("sum", []) => sum(list),
@@ -25,15 +25,15 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
             let items: Vec<_> = list.iter().collect();
             Ok(index_value(items.iter().rposition(|item| values_equal(item, wanted))))
         }
-        ("join", []) => join(run, list, ""),
-        ("join", [Val::Text(between)]) => join(run, list, between),
-        ("sets.contains", [Val::List(other)]) => contains_all(run, list, other),
-        ("sets.equivalent", [Val::List(other)]) => match contains_all(run, list, other)? {
-            Val::Bool(true) => contains_all(run, other, list),
+        ("join", []) => join(evaluator, list, ""),
+        ("join", [Val::Text(separator)]) => join(evaluator, list, separator),
+        ("sets.contains", [Val::List(other)]) => contains_all(evaluator, list, other),
+        ("sets.equivalent", [Val::List(other)]) => match contains_all(evaluator, list, other)? {
+            Val::Bool(true) => contains_all(evaluator, other, list),
             no => Ok(no),
         },
         ("sets.intersects", [Val::List(other)]) => {
-            run.budget.spend((list.len() as u64).saturating_mul(other.len() as u64))?;
+            evaluator.budget.spend((list.len() as u64).saturating_mul(other.len() as u64))?;
             Ok(Val::Bool(list.iter().any(|item| other.iter().any(|o| values_equal(&item, &o)))))
         }
         _ => no_overload(),
@@ -45,8 +45,8 @@ fn index_value<'a>(at: Option<usize>) -> Val<'a> {
 }
 
 /// Returns whether `list` contains every element of `part`.
-fn contains_all<'a>(run: &mut Evaluator<'a, '_>, list: &List<'a>, part: &List<'a>) -> EvalResult<'a> {
-    run.budget.spend((list.len() as u64).saturating_mul(part.len() as u64))?;
+fn contains_all<'a>(evaluator: &mut Evaluator<'a, '_>, list: &List<'a>, part: &List<'a>) -> EvalResult<'a> {
+    evaluator.budget.spend((list.len() as u64).saturating_mul(part.len() as u64))?;
     Ok(Val::Bool(part.iter().all(|wanted| list.iter().any(|item| values_equal(&item, &wanted)))))
 }
 
@@ -82,13 +82,13 @@ fn extreme<'a>(list: &List<'a>, wanted: Ordering) -> EvalResult<'a> {
     })
 }
 
-fn join<'a>(run: &mut Evaluator<'a, '_>, list: &List<'a>, between: &str) -> EvalResult<'a> {
-    run.budget.spend((list.len() as u64).saturating_mul(between.len() as u64) / 10)?;
+fn join<'a>(evaluator: &mut Evaluator<'a, '_>, list: &List<'a>, separator: &str) -> EvalResult<'a> {
+    evaluator.budget.spend((list.len() as u64).saturating_mul(separator.len() as u64) / 10)?;
     let mut found = String::new();
     for (at, item) in list.iter().enumerate() {
         let Val::Text(text) = item else { return no_overload() };
         if at > 0 {
-            found.push_str(between);
+            found.push_str(separator);
         }
         found.push_str(&text);
     }

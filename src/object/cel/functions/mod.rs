@@ -167,8 +167,8 @@ pub fn lookup(name: &str, method: bool, args: usize) -> FunctionSupport {
 
 /// Returns the qualified name of a namespaced function, such as `optional.of`.
 pub fn qualified_name(call: &Call) -> Option<String> {
-    let Some(Expr::Name(family)) = &call.target else { return None };
-    NAMESPACES.contains(&family.name.as_str()).then(|| format!("{}.{}", family.name, call.name))
+    let Some(Expr::Name(namespace)) = &call.target else { return None };
+    NAMESPACES.contains(&namespace.name.as_str()).then(|| format!("{}.{}", namespace.name, call.name))
 }
 
 /// Returns whether `name` is a function namespace that is not implemented.
@@ -177,25 +177,25 @@ pub fn is_unsupported_namespace(name: &str) -> bool {
 }
 
 /// Calls a function.
-pub fn call<'a>(run: &mut Evaluator<'a, '_>, call: &'a Call) -> EvalResult<'a> {
+pub fn call<'a>(evaluator: &mut Evaluator<'a, '_>, call: &'a Call) -> EvalResult<'a> {
     let mut values = Vec::with_capacity(1 + call.args.len());
     if let Some(target) = &call.target {
-        values.push(run.eval(target)?);
+        values.push(evaluator.eval(target)?);
     }
     if let ("or" | "orValue", [Val::Optional(Some(value))]) = (&*call.name, &*values) {
         // Short-circuit: the alternative is not evaluated.
         return Ok(if call.name == "or" { values[0].clone() } else { (**value).clone() });
     }
     for arg in &call.args {
-        values.push(run.eval(arg)?);
+        values.push(evaluator.eval(arg)?);
     }
     let found = call_generic(&call.name, &values)?;
     if let Some(found) = found {
         return Ok(found);
     }
     match values.first() {
-        Some(Val::Text(_)) => strings::call(run, &call.name, &values),
-        Some(Val::List(_)) => lists::call(run, &call.name, &values),
+        Some(Val::Text(_)) => strings::call(evaluator, &call.name, &values),
+        Some(Val::List(_)) => lists::call(evaluator, &call.name, &values),
         _ => kubernetes::call(&call.name, &values),
     }
 }

@@ -17,9 +17,9 @@ use super::{count, kubernetes};
 const REGEX_COMPILE_COST: u64 = 10_000;
 
 /// Calls a function whose receiver or first argument is a string.
-pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
+pub fn call<'a>(evaluator: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
     let Some(Val::Text(text)) = values.first() else { return no_overload() };
-    run.budget.spend(text.len() as u64 / 10)?;
+    evaluator.budget.spend(text.len() as u64 / 10)?;
     match (name, &values[1..]) {
         ("size", []) => Ok(count(text.chars().count())),
         ("contains", [Val::Text(part)]) => Ok(Val::Bool(text.contains(&**part))),
@@ -42,41 +42,41 @@ pub fn call<'a>(run: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> 
         ("indexOf", [Val::Text(wanted), Val::Int(from)]) => index(text, wanted, *from),
         ("lastIndexOf", [Val::Text(wanted)]) => last_index(text, wanted, i64::MAX),
         ("lastIndexOf", [Val::Text(wanted), Val::Int(to)]) => last_index(text, wanted, *to),
-        ("split", [Val::Text(by)]) => split(run, text, by, -1),
-        ("split", [Val::Text(by), Val::Int(limit)]) => split(run, text, by, *limit),
-        ("replace", [Val::Text(from), Val::Text(to)]) => replace(run, text, from, to, -1),
-        ("replace", [Val::Text(from), Val::Text(to), Val::Int(limit)]) => replace(run, text, from, to, *limit),
-        ("matches", [Val::Text(source)]) => Ok(Val::Bool(regex_for(run, source, text)?.is_match(text))),
+        ("split", [Val::Text(separator)]) => split(evaluator, text, separator, -1),
+        ("split", [Val::Text(separator), Val::Int(limit)]) => split(evaluator, text, separator, *limit),
+        ("replace", [Val::Text(from), Val::Text(to)]) => replace(evaluator, text, from, to, -1),
+        ("replace", [Val::Text(from), Val::Text(to), Val::Int(limit)]) => replace(evaluator, text, from, to, *limit),
+        ("matches", [Val::Text(source)]) => Ok(Val::Bool(regex_for(evaluator, source, text)?.is_match(text))),
         ("find", [Val::Text(source)]) => {
-            Ok(Val::text(regex_for(run, source, text)?.find(text).map_or("", |found| found.as_str())))
+            Ok(Val::text(regex_for(evaluator, source, text)?.find(text).map_or("", |found| found.as_str())))
         }
-        ("findAll", [Val::Text(source)]) => find_all(run, source, text, -1),
-        ("findAll", [Val::Text(source), Val::Int(limit)]) => find_all(run, source, text, *limit),
+        ("findAll", [Val::Text(source)]) => find_all(evaluator, source, text, -1),
+        ("findAll", [Val::Text(source), Val::Int(limit)]) => find_all(evaluator, source, text, *limit),
         ("format", [Val::List(list)]) => {
-            let given: Vec<_> = list.iter().collect();
-            run.budget.spend(given.iter().map(|value| 1 + value.weight()).sum())?;
-            formatted(text, &given).map(Val::text)
+            let args: Vec<_> = list.iter().collect();
+            evaluator.budget.spend(args.iter().map(|value| 1 + value.weight()).sum())?;
+            formatted(text, &args).map(Val::text)
         }
         _ => kubernetes::call_on_string(name, text),
     }
 }
 
 /// Returns the compiled regular expression, and charges the cost of matching it against `text`.
-fn regex_for<'a>(run: &mut Evaluator<'a, '_>, source: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, EvalError> {
+fn regex_for<'a>(evaluator: &mut Evaluator<'a, '_>, source: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, EvalError> {
     let (length, size) = (1 + text.len() as u64 / 10, 1 + source.len() as u64 / 4);
-    run.budget.spend(length.saturating_mul(size))?;
-    if let Some(known) = run.patterns.get(&**source).and_then(|pattern| pattern.regex()) {
+    evaluator.budget.spend(length.saturating_mul(size))?;
+    if let Some(known) = evaluator.patterns.get(&**source).and_then(|pattern| pattern.regex()) {
         return Ok(Cow::Borrowed(known));
     }
-    run.budget.spend(REGEX_COMPILE_COST)?;
+    evaluator.budget.spend(REGEX_COMPILE_COST)?;
     pattern(source).map(Cow::Owned).map_err(|why| EvalError::Error(format!("error parsing regexp: {why}")))
 }
 
-fn find_all<'a>(run: &mut Evaluator<'a, '_>, source: &Text<'a>, text: &str, limit: i64) -> EvalResult<'a> {
+fn find_all<'a>(evaluator: &mut Evaluator<'a, '_>, source: &Text<'a>, text: &str, limit: i64) -> EvalResult<'a> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    let regex = regex_for(run, source, text)?;
+    let regex = regex_for(evaluator, source, text)?;
     let found: Vec<_> = regex.find_iter(text).take(limit).map(|found| Val::text(found.as_str())).collect();
-    run.budget.spend(found.len() as u64)?;
+    evaluator.budget.spend(found.len() as u64)?;
     Ok(Val::list(found))
 }
 
@@ -125,27 +125,27 @@ fn last_index<'a>(text: &str, wanted: &str, to: i64) -> EvalResult<'a> {
     Ok(char_index(text, text[..end].rfind(wanted)))
 }
 
-fn split<'a>(run: &mut Evaluator<'a, '_>, text: &str, by: &str, limit: i64) -> EvalResult<'a> {
+fn split<'a>(evaluator: &mut Evaluator<'a, '_>, text: &str, separator: &str, limit: i64) -> EvalResult<'a> {
     let parts: Vec<Val<'a>> = match usize::try_from(limit) {
         Ok(0) => Vec::new(),
-        Ok(limit) if by.is_empty() => {
-            let cut = byte_offset(text, i64::try_from(limit - 1).unwrap_or(i64::MAX));
-            let (singles, rest) = text.split_at(cut);
+        Ok(limit) if separator.is_empty() => {
+            let split_at = byte_offset(text, i64::try_from(limit - 1).unwrap_or(i64::MAX));
+            let (singles, rest) = text.split_at(split_at);
             let singles = singles.chars().map(|c| Val::text(c.to_string()));
             singles.chain((!rest.is_empty()).then(|| Val::text(rest))).collect()
         }
-        Ok(limit) => text.splitn(limit, by).map(Val::text).collect(),
-        Err(_) if by.is_empty() => text.chars().map(|c| Val::text(c.to_string())).collect(),
-        Err(_) => text.split(by).map(Val::text).collect(),
+        Ok(limit) => text.splitn(limit, separator).map(Val::text).collect(),
+        Err(_) if separator.is_empty() => text.chars().map(|c| Val::text(c.to_string())).collect(),
+        Err(_) => text.split(separator).map(Val::text).collect(),
     };
-    run.budget.spend(parts.len() as u64)?;
+    evaluator.budget.spend(parts.len() as u64)?;
     Ok(Val::list(parts))
 }
 
-fn replace<'a>(run: &mut Evaluator<'a, '_>, text: &str, from: &str, to: &str, limit: i64) -> EvalResult<'a> {
+fn replace<'a>(evaluator: &mut Evaluator<'a, '_>, text: &str, from: &str, to: &str, limit: i64) -> EvalResult<'a> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     let found = text.matches(from).take(limit).count() as u64;
-    run.budget.spend(found.saturating_mul(to.len() as u64) / 10)?;
+    evaluator.budget.spend(found.saturating_mul(to.len() as u64) / 10)?;
     Ok(Val::text(text.replacen(from, to, limit)))
 }
 
@@ -186,8 +186,8 @@ pub fn display(value: &Val<'_>) -> String {
 }
 
 /// Implements `format`: substitutes values for clauses such as `%s`, `%d` and `%.2f`.
-fn formatted(text: &str, given: &[Val<'_>]) -> Result<String, EvalError> {
-    let (mut found, mut rest, mut given) = (String::new(), text, given.iter());
+fn formatted(text: &str, args: &[Val<'_>]) -> Result<String, EvalError> {
+    let (mut found, mut rest, mut args) = (String::new(), text, args.iter());
     while let Some((before, after)) = rest.split_once('%') {
         found.push_str(before);
         if let Some(after) = after.strip_prefix('%') {
@@ -197,17 +197,17 @@ fn formatted(text: &str, given: &[Val<'_>]) -> Result<String, EvalError> {
         }
         let verb = after.find(|c: char| c != '.' && !c.is_ascii_digit()).ok_or("unexpected end of format string")?;
         let digits = after[..verb].strip_prefix('.').unwrap_or("6").parse().unwrap_or(6_usize).min(100);
-        let sign = after[verb..].chars().next().unwrap_or_default();
-        let value = given.next().ok_or("index out of range in the arguments of format")?;
-        found.push_str(&format_clause(sign, digits, value)?);
-        rest = &after[verb + sign.len_utf8()..];
+        let conversion = after[verb..].chars().next().unwrap_or_default();
+        let value = args.next().ok_or("index out of range in the arguments of format")?;
+        found.push_str(&format_clause(conversion, digits, value)?);
+        rest = &after[verb + conversion.len_utf8()..];
     }
     found.push_str(rest);
     Ok(found)
 }
 
-fn format_clause(sign: char, digits: usize, value: &Val<'_>) -> Result<String, EvalError> {
-    Ok(match (sign, value) {
+fn format_clause(conversion: char, digits: usize, value: &Val<'_>) -> Result<String, EvalError> {
+    Ok(match (conversion, value) {
         ('s', value) => display(value),
         ('d', Val::Int(_) | Val::Uint(_)) => display(value),
         ('f', _) if double(value).is_some() => format!("{:.digits$}", double(value).unwrap_or_default()),
@@ -220,11 +220,11 @@ fn format_clause(sign: char, digits: usize, value: &Val<'_>) -> Result<String, E
         ('x', Val::Text(text)) => hex::encode(text.as_bytes()),
         ('X', Val::Text(text)) => hex::encode_upper(text.as_bytes()),
         ('d' | 'f' | 'e' | 'b' | 'o' | 'x' | 'X', _) => {
-            return Err(EvalError::Error(format!("%{sign} cannot format a value of type {}", value.type_name())));
+            return Err(EvalError::Error(format!("%{conversion} cannot format a value of type {}", value.type_name())));
         }
         _ => {
             return Err(EvalError::Error(format!(
-                "could not parse formatting clause: unrecognized formatting clause {sign:?}"
+                "could not parse formatting clause: unrecognized formatting clause {conversion:?}"
             )));
         }
     })

@@ -52,8 +52,8 @@ pub(super) fn probes(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 }
 
 pub(super) fn process(pod: &Pod<'_>, _: u64) -> Option<Violation> {
-    let is_one = |of: &Value| of["securityContext"]["windowsOptions"]["hostProcess"] == true;
-    let setters = setters(is_one(pod.spec), &pod.containers_where(|container| is_one(container)));
+    let is_host_process = |of: &Value| of["securityContext"]["windowsOptions"]["hostProcess"] == true;
+    let setters = setters(is_host_process(pod.spec), &pod.containers_where(|container| is_host_process(container)));
     (!setters.is_empty()).then(|| {
         let detail = format!("{} must not set securityContext.windowsOptions.hostProcess=true", setters.join(" and "));
         Violation { reason: "hostProcess", detail }

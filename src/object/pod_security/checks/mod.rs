@@ -91,8 +91,8 @@ impl<'a> Pod<'a> {
     }
 
     /// Returns the names of the containers that match a predicate.
-    fn containers_where(&self, holds: impl FnMut(&&'a Value) -> bool) -> Vec<&'a str> {
-        self.containers().filter(holds).map(|container| text(&container["name"])).collect()
+    fn containers_where(&self, predicate: impl FnMut(&&'a Value) -> bool) -> Vec<&'a str> {
+        self.containers().filter(predicate).map(|container| text(&container["name"])).collect()
     }
 }
 

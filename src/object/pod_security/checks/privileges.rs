@@ -56,15 +56,15 @@ pub(super) fn added_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
 }
 
 pub(super) fn restricted_capabilities(pod: &Pod<'_>, _: u64) -> Option<Violation> {
-    let keeps = pod.containers_where(|container| {
+    let missing_drop = pod.containers_where(|container| {
         let dropped = container["securityContext"]["capabilities"]["drop"].as_array();
         !dropped.is_some_and(|all| all.iter().any(|capability| capability == "ALL"))
     });
     let (adds, capabilities) = added(pod, &["NET_BIND_SERVICE"]);
-    let keeps = (!keeps.is_empty())
-        .then(|| format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", containers(&keeps)));
+    let missing_drop = (!missing_drop.is_empty())
+        .then(|| format!("{} must set securityContext.capabilities.drop=[\"ALL\"]", containers(&missing_drop)));
     let adds = (!adds.is_empty()).then(|| must_not_add(&adds, &capabilities));
-    let details: Vec<_> = keeps.into_iter().chain(adds).collect();
+    let details: Vec<_> = missing_drop.into_iter().chain(adds).collect();
     (!details.is_empty()).then(|| Violation { reason: "unrestricted capabilities", detail: details.join("; ") })
 }
 

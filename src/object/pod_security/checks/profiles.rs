@@ -43,9 +43,9 @@ fn bad_types<'a>(pod: &Pod<'a>, field: &str) -> (Vec<String>, BTreeSet<&'a str>)
 
 pub(super) fn app_armor(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     let (mut setters, types) = bad_types(pod, "appArmorProfile");
-    let is_fine = |profile: &str| ["", "runtime/default"].contains(&profile) || profile.starts_with("localhost/");
+    let is_allowed = |profile: &str| ["", "runtime/default"].contains(&profile) || profile.starts_with("localhost/");
     let annotations = pod.annotations.as_object().into_iter().flatten();
-    let bad = annotations.filter(|(name, value)| name.starts_with(APP_ARMOR_ANNOTATION) && !is_fine(text(value)));
+    let bad = annotations.filter(|(name, value)| name.starts_with(APP_ARMOR_ANNOTATION) && !is_allowed(text(value)));
     let bad: BTreeSet<_> = bad.map(|(name, value)| format!("{name}={:?}", text(value))).collect();
     if !bad.is_empty() {
         setters.push(plural("annotation", "annotations", bad.len()).to_owned());
@@ -114,13 +114,13 @@ fn must_not_be(setters: &[String], types: &BTreeSet<&str>) -> Violation {
 }
 
 fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
-    let is_fine =
+    let is_allowed =
         |profile: &str| ["runtime/default", "docker/default"].contains(&profile) || profile.starts_with("localhost/");
     let of_containers =
         pod.containers().map(|container| format!("{SECCOMP_ANNOTATION_OF}{}", text(&container["name"])));
     let names = [SECCOMP_ANNOTATION.to_owned()].into_iter().chain(of_containers);
     let given = names.filter_map(|name| pod.annotations[&name].as_str().map(|profile| (name, profile)));
-    let bad = given.filter(|(_, profile)| !is_fine(profile)).map(|(name, profile)| format!("{name}={profile:?}"));
+    let bad = given.filter(|(_, profile)| !is_allowed(profile)).map(|(name, profile)| format!("{name}={profile:?}"));
     let bad = Vec::from_iter(BTreeSet::from_iter(bad));
     (!bad.is_empty()).then(|| {
         let what = plural("annotation", "annotations", bad.len());
@@ -133,8 +133,8 @@ pub(super) fn restricted_seccomp(pod: &Pod<'_>, _: u64) -> Option<Violation> {
     if !setters.is_empty() {
         return Some(must_not_be(&setters, &types));
     }
-    let is_given = |of: &Value| of["securityContext"]["seccompProfile"].is_object();
-    let unset = pod.containers_where(|container| !is_given(pod.spec) && !is_given(container));
+    let is_set = |of: &Value| of["securityContext"]["seccompProfile"].is_object();
+    let unset = pod.containers_where(|container| !is_set(pod.spec) && !is_set(container));
     (!unset.is_empty()).then(|| {
         let subjects = containers(&unset);
         let detail = format!(

@@ -147,14 +147,14 @@ fn process_privileges_are_checked() {
     let strict = r#"unrestricted capabilities (container "c" must not include "BPF", "CHOWN", "NET_RAW" in securityContext.capabilities.add)"#;
     check("restricted", &raw, strict);
     check("restricted", &[(&*of_c("capabilities"), adds(json!(["NET_BIND_SERVICE"])))], "");
-    let kept = [
+    let not_dropped = [
         (&*of_c("capabilities"), Value::Null),
         ("/spec/containers/1/securityContext/capabilities", json!({"add": ["KILL"], "drop": ["all"]})),
     ];
-    check("baseline", &kept, "");
+    check("baseline", &not_dropped, "");
     check(
         "restricted",
-        &kept,
+        &not_dropped,
         r#"unrestricted capabilities (containers "c", "d" must set securityContext.capabilities.drop=["ALL"]; container "d" must not include "KILL" in securityContext.capabilities.add)"#,
     );
 
@@ -214,15 +214,15 @@ fn kernel_confinement_is_checked() {
     check("baseline", &[(&*of_c("procMount"), json!("Default"))], "");
 
     let options = |kind: &str, user: &str, role: &str| json!({"type": kind, "user": user, "role": role});
-    let place = "/spec/securityContext/seLinuxOptions";
-    check("baseline", &[(place, options("container_engine_t", "", ""))], "");
+    let pointer = "/spec/securityContext/seLinuxOptions";
+    check("baseline", &[(pointer, options("container_engine_t", "", ""))], "");
     let set = "set forbidden securityContext.seLinuxOptions:";
     check(
         "baseline:v1.30",
-        &[(place, options("container_engine_t", "", ""))],
+        &[(pointer, options("container_engine_t", "", ""))],
         &format!(r#"seLinuxOptions (pod {set} type "container_engine_t")"#),
     );
-    let both = [(place, options("a", "u", "")), (&*of_c("seLinuxOptions"), options("b", "", "r"))];
+    let both = [(pointer, options("a", "u", "")), (&*of_c("seLinuxOptions"), options("b", "", "r"))];
     check(
         "baseline",
         &both,

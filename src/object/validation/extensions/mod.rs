@@ -122,9 +122,9 @@ fn versions(spec: &Field<'_>, causes: &mut Causes) {
         return causes.required(&versions, "must have at least one version");
     }
     let all: Vec<Field<'_>> = versions.items().collect();
-    let shown = |field: &Field<'_>| field.value["name"].as_str().unwrap_or_default().to_owned();
-    let list = all.iter().map(|v| format!("{:?}", shown(v))).collect::<Vec<_>>().join(" ");
-    let distinct: BTreeSet<String> = all.iter().map(shown).collect();
+    let version_name = |field: &Field<'_>| field.value["name"].as_str().unwrap_or_default().to_owned();
+    let list = all.iter().map(|v| format!("{:?}", version_name(v))).collect::<Vec<_>>().join(" ");
+    let distinct: BTreeSet<String> = all.iter().map(version_name).collect();
     if distinct.len() < all.len() {
         causes.invalid_as(&versions, &format!("[{list}]"), "must contain unique version names");
     }

@@ -11,10 +11,10 @@ const REASONS: &[&str] = &["FieldValueDuplicate", "FieldValueForbidden", "FieldV
 
 /// Checks the rules of a version's schema. Returns the unsupported functions that they use.
 pub(super) fn check(schema: &Field<'_>, causes: &mut Causes) -> Vec<String> {
-    let read = Schema::of(schema.value);
-    let mut place = Checker { causes, unsupported: Vec::new() };
-    place.check_level(schema, &read, StaticType::Object(&read), None);
-    place.unsupported
+    let parsed = Schema::of(schema.value);
+    let mut checker = Checker { causes, unsupported: Vec::new() };
+    checker.check_level(schema, &parsed, StaticType::Object(&parsed), None);
+    checker.unsupported
 }
 
 struct Checker<'c> {
@@ -25,17 +25,17 @@ struct Checker<'c> {
 impl Checker<'_> {
     /// Checks the rules of `schema` and its nested schemas. `uncorrelatable` is the path of an enclosing list whose
     /// elements cannot be correlated with old values.
-    fn check_level(&mut self, place: &Field<'_>, schema: &Schema, shape: StaticType<'_>, uncorrelatable: Option<&str>) {
+    fn check_level(&mut self, node: &Field<'_>, schema: &Schema, self_type: StaticType<'_>, uncorrelatable: Option<&str>) {
         if !schema.has_cel_rules {
             return;
         }
-        for (rule, field) in schema.validations.iter().zip(place.child(RULES).items()) {
+        for (rule, field) in schema.validations.iter().zip(node.child(RULES).items()) {
             self.options(&field);
             if rule.text.is_empty() {
                 self.causes.required(&field.child("rule"), "rule is not specified");
                 continue;
             }
-            match rule.compile(shape) {
+            match rule.compile(self_type) {
                 Ok(compiled) => {
                     if let Some(list) = uncorrelatable.filter(|_| compiled.is_transition() && !rule.optional_old_self) {
                         let why =
@@ -49,25 +49,25 @@ impl Checker<'_> {
                 Err((_, CompileError::Unsupported(name))) => self.unsupported.push(name),
             }
         }
-        for (name, property) in place.child("properties").entries() {
+        for (name, property) in node.child("properties").entries() {
             if let Some(inner) = schema.properties.get(name) {
                 self.check_level(&property, inner, StaticType::Of(inner), uncorrelatable);
             }
         }
         if let Some(inner) = &schema.values {
-            self.check_level(&place.child("additionalProperties"), inner, StaticType::Of(inner), uncorrelatable);
+            self.check_level(&node.child("additionalProperties"), inner, StaticType::Of(inner), uncorrelatable);
         }
         if let Some(inner) = &schema.items {
             let uncorrelatable = if matches!(schema.list, ListType::Map(_)) {
                 uncorrelatable
             } else {
-                Some(uncorrelatable.unwrap_or(&place.path))
+                Some(uncorrelatable.unwrap_or(&node.path))
             };
-            self.check_level(&place.child("items"), inner, StaticType::Of(inner), uncorrelatable);
+            self.check_level(&node.child("items"), inner, StaticType::Of(inner), uncorrelatable);
         }
-        for (inner, also) in schema.rules.all_of.iter().zip(place.child("allOf").items()) {
+        for (inner, subschema) in schema.rules.all_of.iter().zip(node.child("allOf").items()) {
             // An `allOf` schema only adds constraints and does not declare fields.
-            self.check_level(&also, inner, StaticType::Any, uncorrelatable);
+            self.check_level(&subschema, inner, StaticType::Any, uncorrelatable);
         }
     }
 

@@ -69,7 +69,7 @@ fn allowed_by_root(schema: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-fn level(schema: &Field<'_>, place: Level, depth: usize, causes: &mut Causes) {
+fn level(schema: &Field<'_>, position: Level, depth: usize, causes: &mut Causes) {
     if depth > MAX_DEPTH {
         return causes.invalid_as(schema, "schema", &format!("must not be nested more than {MAX_DEPTH} levels deep"));
     }
@@ -77,7 +77,7 @@ fn level(schema: &Field<'_>, place: Level, depth: usize, causes: &mut Causes) {
         return causes.invalid(schema, "must be a schema");
     }
     let flag = |name: &str| schema.child(name).is_true();
-    kind(schema, place, causes);
+    kind(schema, position, causes);
     keywords(schema, causes);
     if flag("x-kubernetes-embedded-resource")
         && !flag("x-kubernetes-preserve-unknown-fields")
@@ -111,10 +111,10 @@ fn level(schema: &Field<'_>, place: Level, depth: usize, causes: &mut Causes) {
     }
     lists(schema, causes);
     for name in ["allOf", "anyOf", "oneOf"] {
-        for (at, junct) in schema.child(name).items().enumerate() {
+        for (at, branch) in schema.child(name).items().enumerate() {
             // The junctor patterns of `x-kubernetes-int-or-string` may specify a type.
             let one = is_int_or_string(schema.value, name, at);
-            junctor_branch(&junct, schema.value, one, depth + 1, causes);
+            junctor_branch(&branch, schema.value, one, depth + 1, causes);
         }
     }
     if schema.has("not") {
@@ -123,14 +123,14 @@ fn level(schema: &Field<'_>, place: Level, depth: usize, causes: &mut Causes) {
     default(schema, causes);
 }
 
-fn kind(schema: &Field<'_>, place: Level, causes: &mut Causes) {
+fn kind(schema: &Field<'_>, position: Level, causes: &mut Causes) {
     let kind = schema.child("type");
     let int_or_string = schema.child("x-kubernetes-int-or-string").is_true();
-    let free = int_or_string || schema.child("x-kubernetes-preserve-unknown-fields").is_true();
-    match (kind.text(), place) {
+    let is_untyped = int_or_string || schema.child("x-kubernetes-preserve-unknown-fields").is_true();
+    match (kind.text(), position) {
         ("", Level::Root) => causes.required(&kind, "must not be empty at the root"),
-        ("", Level::Field) if !free => causes.required(&kind, "must not be empty for specified object fields"),
-        ("", Level::Item) if !free => causes.required(&kind, "must not be empty for specified array items"),
+        ("", Level::Field) if !is_untyped => causes.required(&kind, "must not be empty for specified object fields"),
+        ("", Level::Item) if !is_untyped => causes.required(&kind, "must not be empty for specified array items"),
         ("", _) => {}
         ("object", _) if !int_or_string => {}
         (_, Level::Root) => causes.invalid(&kind, "must be object at the root"),
@@ -233,8 +233,8 @@ fn junctor_branch(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth:
         junctor_branch(&items, &outer["items"], false, depth + 1, causes);
     }
     for name in ["allOf", "anyOf", "oneOf"] {
-        for junct in schema.child(name).items() {
-            junctor_branch(&junct, outer, may_have_type && name == "anyOf", depth + 1, causes);
+        for branch in schema.child(name).items() {
+            junctor_branch(&branch, outer, may_have_type && name == "anyOf", depth + 1, causes);
         }
     }
     if schema.has("not") {
@@ -248,14 +248,14 @@ fn default(schema: &Field<'_>, causes: &mut Causes) {
     if !default.is_set() {
         return;
     }
-    let read = Schema::of(schema.value);
+    let parsed = Schema::of(schema.value);
     let mut pruned = default.value.clone();
-    let unknown = custom::prune(&mut pruned, &Schema { embedded: read.embedded, ..read.clone() });
+    let unknown = custom::prune(&mut pruned, &Schema { embedded: parsed.embedded, ..parsed.clone() });
     if !unknown.is_empty() {
         causes.invalid(&default, "must not have unspecified fields");
     }
-    custom::defaults(&mut pruned, &read);
-    for cause in custom::validate_value(&pruned, &read) {
+    custom::defaults(&mut pruned, &parsed);
+    for cause in custom::validate_value(&pruned, &parsed) {
         let path = if cause.field.is_empty() || cause.field == "<nil>" {
             default.path.clone()
         } else {

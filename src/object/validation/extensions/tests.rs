@@ -86,8 +86,8 @@ fn names_and_versions_are_checked() {
             "spec.versions[0].additionalPrinterColumns[0].type: Unsupported value: \"text\": supported values: \"boolean\", \"date\", \"integer\", \"number\", \"string\"",
         ),
     ];
-    for (edit, fault) in table {
-        assert_eq!(errors(edit), [*fault]);
+    for (edit, expected) in table {
+        assert_eq!(errors(edit), [*expected]);
     }
     let own = errors(|c| {
         c["metadata"]["name"] = json!("widgets.policy");
@@ -107,7 +107,7 @@ fn names_and_versions_are_checked() {
 #[test]
 fn schemas_must_be_structural() {
     let at = "spec.validation.openAPIV3Schema.properties[spec].properties[size]";
-    for (schema, fault) in [
+    for (schema, expected) in [
         (json!({}), "type: Required value: must not be empty for specified object fields"),
         (
             json!({"type": "whole"}),
@@ -148,7 +148,7 @@ fn schemas_must_be_structural() {
         ),
         (json!({"type": "string", "$ref": "#/x"}), "$ref: Forbidden: $ref is not supported"),
     ] {
-        assert_eq!(schema_errors(&schema), [format!("{at}.{fault}")]);
+        assert_eq!(schema_errors(&schema), [format!("{at}.{expected}")]);
     }
     assert!(
         schema_errors(&json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}))
@@ -185,7 +185,7 @@ fn invalid_rules_are_rejected() {
         json!({"type": "object", "x-kubernetes-validations": [rule],
             "properties": {"a": {"type": "string"}, "n": {"type": "integer"}, "my-name": {"type": "string"}}})
     };
-    for (rule, fault) in [
+    for (rule, expected) in [
         (
             json!({"rule": "self.a =="}),
             "rule: Invalid value: \"self.a ==\": compilation failed: ERROR: <input>:1:10: Syntax error",
@@ -221,25 +221,25 @@ fn invalid_rules_are_rejected() {
         (json!({"rule": "true", "reason": "Because"}), "reason: Unsupported value: \"Because\""),
         (json!({"message": "x"}), "rule: Required value"),
     ] {
-        let (faults, warnings) = rule_diagnostics(&spec(rule));
-        assert!(faults.len() == 1 && faults[0].starts_with(&format!("{at}.{fault}")), "{faults:#?}");
+        let (rule_errors, warnings) = rule_diagnostics(&spec(rule));
+        assert!(rule_errors.len() == 1 && rule_errors[0].starts_with(&format!("{at}.{expected}")), "{rule_errors:#?}");
         assert!(warnings.is_empty());
     }
     let good = "has(self.a) && self.my__dash__name.size() < self.n && oldSelf.n <= self.n";
     assert_eq!(rule_diagnostics(&spec(json!({"rule": good}))), (vec![], vec![]));
     let of_items = json!({"type": "array", "items": spec(json!({"rule": "self.n == oldSelf.n"}))});
-    let (faults, _) = rule_diagnostics(&of_items);
+    let (rule_errors, _) = rule_diagnostics(&of_items);
     assert!(
-        faults[0]
+        rule_errors[0]
             .ends_with("uncorrelatable portion of the schema within spec.validation.openAPIV3Schema.properties[spec]")
     );
 }
 
 #[test]
 fn unsupported_rules_cause_a_warning() {
-    let (faults, warnings) =
+    let (rule_errors, warnings) =
         rule_diagnostics(&json!({"type": "string", "x-kubernetes-validations": [{"rule": "isSemver(self)"}]}));
-    assert!(faults.is_empty());
+    assert!(rule_errors.is_empty());
     assert_eq!(
         warnings,
         ["spec.validation.openAPIV3Schema: x-kubernetes-validations rules that use \"isSemver\" are stored but \

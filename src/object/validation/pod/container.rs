@@ -97,16 +97,16 @@ fn ports(ports: &Field<'_>, causes: &mut Causes) {
     for port in ports.items() {
         let name = port.child("name");
         if !name.text().is_empty() {
-            let faults = names::port_name(name.text());
-            if faults.is_empty() && !used.insert(name.text()) {
+            let errors = names::port_name(name.text());
+            if errors.is_empty() && !used.insert(name.text()) {
                 causes.duplicate(&name);
             }
-            causes.invalid_each(&name, faults);
+            causes.invalid_each(&name, errors);
         }
-        let own = port.child("containerPort");
-        match own.number().unwrap_or_default() {
-            0 => causes.required(&own, ""),
-            number => causes.invalid_each(&own, names::port_number(number)),
+        let container_port = port.child("containerPort");
+        match container_port.number().unwrap_or_default() {
+            0 => causes.required(&container_port, ""),
+            number => causes.invalid_each(&container_port, names::port_number(number)),
         }
         let host = port.child("hostPort");
         match host.number().unwrap_or_default() {

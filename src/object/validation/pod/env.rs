@@ -124,7 +124,7 @@ pub(super) fn resource_ref(reference: &Field<'_>, volume: bool, causes: &mut Cau
 
 fn divisor(resource: &str, divisor: &Field<'_>, causes: &mut Causes) {
     let Ok(quantity) = Quantity::of(divisor.value) else { return };
-    let written = quantity.to_string();
+    let canonical = quantity.to_string();
     let sizes = ["1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei"];
     let (allowed, of): (&[&str], _) = match resource.split_once('.').map_or("", |(_, r)| r) {
         "cpu" => (&["1m", "1"], "values 1m and 1 are supported with the cpu resource".to_owned()),
@@ -134,7 +134,7 @@ fn divisor(resource: &str, divisor: &Field<'_>, causes: &mut Causes) {
         }
         _ => return,
     };
-    if !quantity.is_zero() && !allowed.contains(&written.as_str()) {
+    if !quantity.is_zero() && !allowed.contains(&canonical.as_str()) {
         let shown = crate::validation::field::quoted(resource);
         causes.invalid_as(divisor, &shown, &format!("only divisor's {of}"));
     }

@@ -82,8 +82,8 @@ pub(in crate::validation) fn port_number_or_name(port: &Field<'_>, causes: &mut 
         causes.invalid_each(port, names::port_name(port.text()));
     } else {
         let number = port.number().unwrap_or_default();
-        for fault in names::port_number(number) {
-            causes.invalid_as(port, &number.to_string(), &fault);
+        for error in names::port_number(number) {
+            causes.invalid_as(port, &number.to_string(), &error);
         }
     }
 }

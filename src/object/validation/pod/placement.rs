@@ -24,9 +24,9 @@ pub(super) fn tolerations(tolerations: &Field<'_>, causes: &mut Causes) {
         }
         match operator.text() {
             "" | "Equal" => {
-                let faults = names::label_value(value.text());
-                if !faults.is_empty() {
-                    causes.invalid_as(&operator, &quoted(value.text()), &faults.join(";"));
+                let errors = names::label_value(value.text());
+                if !errors.is_empty() {
+                    causes.invalid_as(&operator, &quoted(value.text()), &errors.join(";"));
                 }
             }
             "Exists" if !value.text().is_empty() => {

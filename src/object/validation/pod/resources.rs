@@ -27,10 +27,10 @@ pub(super) fn requirements(resources: &Field<'_>, causes: &mut Causes) {
             _ => {}
         }
     }
-    let names_huge = |list: &Field<'_>| list.entries().any(|(name, _)| name.starts_with("hugepages-"));
-    let names_compute = |list: &Field<'_>| list.entries().any(|(name, _)| name == "cpu" || name == "memory");
+    let has_huge_pages = |list: &Field<'_>| list.entries().any(|(name, _)| name.starts_with("hugepages-"));
+    let has_compute = |list: &Field<'_>| list.entries().any(|(name, _)| name == "cpu" || name == "memory");
     let lists = [limits, requests];
-    if lists.iter().any(names_huge) && !lists.iter().any(names_compute) {
+    if lists.iter().any(has_huge_pages) && !lists.iter().any(has_compute) {
         causes.forbidden(resources, "HugePages require cpu or memory");
     }
 }
@@ -50,10 +50,10 @@ fn quantity(name: &str, amount: &Field<'_>, causes: &mut Causes) {
 /// Checks the name of a container resource. Errors are reported on the field `amount`.
 pub(in crate::validation) fn container_resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
     let shown = quoted(name);
-    let faults = names::qualified_name(name);
-    let malformed = !faults.is_empty();
-    for fault in faults {
-        causes.invalid_as(amount, &shown, &fault);
+    let errors = names::qualified_name(name);
+    let malformed = !errors.is_empty();
+    for error in errors {
+        causes.invalid_as(amount, &shown, &error);
     }
     if !name.contains('/') {
         if !malformed && !is_standard(name) {

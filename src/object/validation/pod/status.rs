@@ -34,11 +34,11 @@ fn stays_terminated(now: &Field<'_>, was: &Field<'_>, policy: &str, spec: &Field
     }
     let init = spec.child("initContainers");
     for (i, old) in was.items().enumerate() {
-        let ended = old.child("state").child("terminated");
+        let terminated = old.child("state").child("terminated");
         let name = old.child("name").text();
-        let failed = ended.child("exitCode").number() != Some(0);
+        let failed = terminated.child("exitCode").number() != Some(0);
         let mut sidecars = init.items().filter(|c| c.child("restartPolicy").text() == "Always");
-        if !ended.is_set() || (failed && policy == "OnFailure") || sidecars.any(|c| c.child("name").text() == name) {
+        if !terminated.is_set() || (failed && policy == "OnFailure") || sidecars.any(|c| c.child("name").text() == name) {
             continue;
         }
         let runs = |c: Field<'_>| c.child("name").text() == name && !c.child("state").has("terminated");

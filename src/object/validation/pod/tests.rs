@@ -470,20 +470,20 @@ fn status_updates_are_checked() {
 
 #[test]
 fn metadata_is_checked() {
-    let faults = |metadata: Value| {
+    let errors = |metadata: Value| {
         let mut pod = pod(with(json!({})));
         pod["metadata"] = metadata;
         on_create(&kinds::POD, &pod).iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(
-        faults(json!({"namespace": "shop"})),
+        errors(json!({"namespace": "shop"})),
         ["metadata.name: Required value: name or generateName is required"]
     );
-    assert_eq!(faults(json!({"name": "a"})), ["metadata.namespace: Required value"]);
-    assert_eq!(faults(json!({"name": "a-1", "generateName": "a-", "namespace": "shop"})), [""; 0]);
+    assert_eq!(errors(json!({"name": "a"})), ["metadata.namespace: Required value"]);
+    assert_eq!(errors(json!({"name": "a-1", "generateName": "a-", "namespace": "shop"})), [""; 0]);
     let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "x", "uid": "u", "controller": true});
     assert_eq!(
-        faults(json!({"name": "a", "namespace": "shop", "labels": {"a b": "x"}, "finalizers": ["mine"],
+        errors(json!({"name": "a", "namespace": "shop", "labels": {"a b": "x"}, "finalizers": ["mine"],
             "ownerReferences": [owner, owner]})),
         [
             "metadata.labels: Invalid value: \"a b\": name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character (e.g. 'MyName',  or 'my.name',  or '123-abc', regex used for validation is '([A-Za-z0-9][-A-Za-z0-9_.]*)?[A-Za-z0-9]')".to_owned(),
@@ -492,7 +492,7 @@ fn metadata_is_checked() {
         ]
     );
     let long = json!({"name": "a", "namespace": "shop", "annotations": {"a": "x".repeat(1 << 18)}});
-    assert_eq!(faults(long), ["metadata.annotations: Too long: may not be more than 262144 bytes"]);
+    assert_eq!(errors(long), ["metadata.annotations: Too long: may not be more than 262144 bytes"]);
 }
 
 #[test]

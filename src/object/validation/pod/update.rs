@@ -41,14 +41,14 @@ pub(in crate::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes:
 fn deadline(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) -> bool {
     match (new.number(), old.number()) {
         (Some(seconds), before) => {
-            let faults = names::in_range(seconds, 0, i64::from(i32::MAX));
-            let later = faults.is_empty() && before.is_some_and(|b| b < seconds);
-            let fine = faults.is_empty() && !later;
-            causes.invalid_each(new, faults);
-            if later {
+            let errors = names::in_range(seconds, 0, i64::from(i32::MAX));
+            let increased = errors.is_empty() && before.is_some_and(|b| b < seconds);
+            let valid = errors.is_empty() && !increased;
+            causes.invalid_each(new, errors);
+            if increased {
                 causes.invalid(new, "must be less than or equal to previous value");
             }
-            fine
+            valid
         }
         (None, Some(_)) => {
             causes.invalid(new, "must not update from a positive integer to nil value");

@@ -20,9 +20,9 @@ pub(super) fn service(root: &Field<'_>, causes: &mut Causes) {
     }
     of_type(&spec, kind, headless, causes);
     let mut used = BTreeSet::new();
-    let several = spec.child("ports").len() > 1;
+    let multiple_ports = spec.child("ports").len() > 1;
     for port in spec.child("ports").items() {
-        service_port(&port, several, &mut used, causes);
+        service_port(&port, multiple_ports, &mut used, causes);
     }
     meta::labels(&spec.child("selector"), causes);
     affinity(&spec, causes);
@@ -100,20 +100,20 @@ fn of_type(spec: &Field<'_>, kind: &str, headless: bool, causes: &mut Causes) {
     }
 }
 
-fn service_port<'a>(port: &Field<'a>, several: bool, used: &mut BTreeSet<&'a str>, causes: &mut Causes) {
+fn service_port<'a>(port: &Field<'a>, multiple_ports: bool, used: &mut BTreeSet<&'a str>, causes: &mut Causes) {
     let name = port.child("name");
     if !name.text().is_empty() {
         causes.invalid_each(&name, names::dns_label(name.text()));
         if !used.insert(name.text()) {
             causes.duplicate(&name);
         }
-    } else if several {
+    } else if multiple_ports {
         causes.required(&name, "");
     }
     let number = port.child("port");
     let value = number.number().unwrap_or_default();
-    for fault in names::port_number(value) {
-        causes.invalid_as(&number, &value.to_string(), &fault);
+    for error in names::port_number(value) {
+        causes.invalid_as(&number, &value.to_string(), &error);
     }
     causes.one_of(&port.child("protocol"), PROTOCOLS);
     port_number_or_name(&port.child("targetPort"), causes);
@@ -159,13 +159,13 @@ fn addresses(spec: &Field<'_>, headless: bool, causes: &mut Causes) {
             }
             continue;
         }
-        let faults = names::ip_address(ip.text());
+        let errors = names::ip_address(ip.text());
         let family = spec.value["ipFamilies"][i].as_str().unwrap_or_default();
         let is_v6 = ip.text().parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6());
-        if faults.is_empty() && !headless && ((family == "IPv4" && is_v6) || (family == "IPv6" && !is_v6)) {
+        if errors.is_empty() && !headless && ((family == "IPv4" && is_v6) || (family == "IPv6" && !is_v6)) {
             causes.invalid(&ip, &format!("expected an {family} value as indicated by `ipFamilies[{i}]`"));
         }
-        causes.invalid_each(&ip, faults);
+        causes.invalid_each(&ip, errors);
     }
     if list.len() > 2 {
         causes.invalid_as(&list, &go_list(list.value), "may only hold up to 2 values");

@@ -83,7 +83,7 @@ impl Allocations {
         let taken = |users: Option<&BTreeSet<Uid>>| users.is_some_and(|users| users.iter().any(&is_older));
         let previous: Option<Ipv4Addr> = addresses(intent).next();
         let lacks = lacks_address(intent);
-        let mut given: BTreeSet<u16> = node_ports(intent).into_iter().collect();
+        let mut assigned: BTreeSet<u16> = node_ports(intent).into_iter().collect();
         let Some(Value::Object(spec)) = intent.get_mut("spec") else { return Ok(moves) };
         if lacks || previous.is_some_and(|previous| taken(self.addresses.get(&previous))) {
             let address = self.free_address(key, uid)?.to_string();
@@ -95,14 +95,14 @@ impl Allocations {
         for (i, port) in spec.get_mut("ports").and_then(Value::as_array_mut).into_iter().flatten().enumerate() {
             let Some(previous) = port["nodePort"].as_u64().and_then(|n| u16::try_from(n).ok()) else { continue };
             if taken(self.node_ports.get(&previous)) {
-                let number = self.free_port(key, uid, i, &given)?;
-                given.insert(number);
+                let number = self.free_port(key, uid, i, &assigned)?;
+                assigned.insert(number);
                 moves.push(format!("nodePort {previous} becomes {number}"));
                 port["nodePort"] = number.into();
             }
         }
         if let Some(previous) = health_port(spec).filter(|previous| taken(self.node_ports.get(previous))) {
-            let number = self.free_port(key, uid, given.len(), &given)?;
+            let number = self.free_port(key, uid, assigned.len(), &assigned)?;
             moves.push(format!("{HEALTH_PORT_FIELD} {previous} becomes {number}"));
             spec.insert(HEALTH_PORT_FIELD.into(), number.into());
         }
@@ -161,7 +161,7 @@ impl Allocations {
         let address = match requested.or_else(|| previous.clone()) {
             Some(none) if none == "None" => none,
             // Keep the address even if it collides: the leader resolves collisions.
-            Some(kept) if Some(&kept) == previous.as_ref() => kept,
+            Some(unchanged) if Some(&unchanged) == previous.as_ref() => unchanged,
             Some(requested) => self.check_address(key, uid, requested)?,
             None => self.free_address(key, uid)?.to_string(),
         };
@@ -211,31 +211,31 @@ impl Allocations {
         old: Option<&Map<String, Value>>,
     ) -> Result<(), Rejected> {
         let kind = service_type(spec);
-        let needs = kind == "NodePort"
+        let needs_node_port = kind == "NodePort"
             || kind == "LoadBalancer" && spec.get("allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
         let previous = old.map(ports_by_name).unwrap_or_default();
-        let had_type = old.map(service_type);
+        let previous_type = old.map(service_type);
         let Some(Value::Array(ports)) = spec.get_mut("ports") else { return Ok(()) };
-        let mut given: BTreeSet<u16> = BTreeSet::new();
+        let mut assigned: BTreeSet<u16> = BTreeSet::new();
         for (i, port) in ports.iter_mut().enumerate() {
             let name = port["name"].as_str().unwrap_or_default();
             let requested = port["nodePort"].as_u64().filter(|n| *n != 0);
             let before = previous.get(name).copied();
-            let allows = matches!(&*kind, "NodePort" | "LoadBalancer");
+            let allows_node_port = matches!(&*kind, "NodePort" | "LoadBalancer");
             let number = match requested {
                 // A type change drops the previous port, unless a different one is requested.
-                Some(n) if !allows && before.map(u64::from) == Some(n) && had_type.as_deref() != Some(&*kind) => None,
+                Some(n) if !allows_node_port && before.map(u64::from) == Some(n) && previous_type.as_deref() != Some(&*kind) => None,
                 // Keep the port even if it collides: the leader resolves collisions.
-                Some(n) if allows && before.map(u64::from) == Some(n) => before,
+                Some(n) if allows_node_port && before.map(u64::from) == Some(n) => before,
                 Some(n) => Some(self.check_port(key, uid, &format!("spec.ports[{i}].nodePort"), n)?),
-                None => before.filter(|n| allows && !given.contains(n)),
+                None => before.filter(|n| allows_node_port && !assigned.contains(n)),
             };
             let number = match number {
-                None if needs => Some(self.free_port(key, uid, i, &given)?),
+                None if needs_node_port => Some(self.free_port(key, uid, i, &assigned)?),
                 number => number,
             };
             if let (Some(number), Value::Object(port)) = (number, &mut *port) {
-                given.insert(number);
+                assigned.insert(number);
                 port.insert("nodePort".into(), number.into());
             } else if let Value::Object(port) = port {
                 port.remove("nodePort");
@@ -248,7 +248,7 @@ impl Allocations {
                     self.check_port(key, uid, "spec.healthCheckNodePort", requested)?
                 }
                 (_, Some(before)) => before,
-                (_, None) => self.free_port(key, uid, given.len(), &given)?,
+                (_, None) => self.free_port(key, uid, assigned.len(), &assigned)?,
             };
             spec.insert(HEALTH_PORT_FIELD.into(), number.into());
         }
@@ -271,12 +271,12 @@ impl Allocations {
         Ok(port)
     }
 
-    fn free_port(&self, key: &Key, uid: Uid, i: usize, given: &BTreeSet<u16>) -> Result<u16, Rejected> {
+    fn free_port(&self, key: &Key, uid: Uid, i: usize, assigned: &BTreeSet<u16>) -> Result<u16, Rejected> {
         let size = u32::from(self.ports.end() - self.ports.start()) + 1;
         // Start the search at a different offset for each port of the Service.
         let start = hash(uid).wrapping_add(u32::try_from(i).unwrap_or(0).wrapping_mul(7_919)) % size;
         let candidates = (0..size).filter_map(|n| u16::try_from((start + n) % size).ok());
-        let free = |port: &u16| !self.node_ports.contains_key(port) && !given.contains(port);
+        let free = |port: &u16| !self.node_ports.contains_key(port) && !assigned.contains(port);
         candidates.map(|n| self.ports.start() + n).find(free).ok_or_else(|| {
             let message = "failed to allocate a nodePort: range is full".to_owned();
             invalid(key, &format!("spec.ports[{i}].nodePort"), "0".into(), message)

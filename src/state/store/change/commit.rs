@@ -86,9 +86,9 @@ impl Store {
             return Committed { entry: Arc::clone(old), removed: true };
         }
         let node = self.record_writer.node;
-        let drafted = plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
+        let draft_observation = plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
         let seen = self.objects.get(&plan.uid).and_then(observation);
-        let value = render(plan.uid, &plan.after, drafted.as_ref().or(seen));
+        let value = render(plan.uid, &plan.after, draft_observation.as_ref().or(seen));
         let value = self.reachability.project(&plan.key, self.decrypted(&plan.after, value));
         let entry = match old {
             Some(old) => entry_of(&plan.key, old.revision, value),
@@ -99,9 +99,9 @@ impl Store {
     }
 
     fn unchanged(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
-        let waits = self.publish_queue.has(uid);
+        let is_pending = self.publish_queue.has(uid);
         match self.committed(key, uid) {
-            Some(committed) if !waits => Receipt::Unchanged(committed),
+            Some(committed) if !is_pending => Receipt::Unchanged(committed),
             // The matching state is not durable yet, so the response must wait for it.
             _ => self.respond_when_durable(key, uid),
         }
@@ -137,8 +137,8 @@ impl Store {
     }
 
     fn publish_now(&mut self, key: &skein_object::Key, uid: Uid) -> Receipt {
-        let shown = self.objects.get(&uid).is_some_and(|object| object.published.is_some());
-        if !shown || !self.revisions.has(2) {
+        let is_published = self.objects.get(&uid).is_some_and(|object| object.published.is_some());
+        if !is_published || !self.revisions.has(2) {
             return self.respond_when_durable(key, uid);
         }
         self.publish(key);
@@ -281,12 +281,12 @@ impl Store {
         }
         let written = document.write_empty(&self.actor());
         // Merge repairs apply only while the document is forked, so joining could undo them.
-        let stays = to_json(&materialize(self.shape(key), key, &document).intent) == parts.intent;
-        if stays {
+        let is_unchanged = to_json(&materialize(self.shape(key), key, &document).intent) == parts.intent;
+        if is_unchanged {
             self.store_written(uid, None, false, written);
             self.documents.put(uid, document);
         }
-        stays
+        is_unchanged
     }
 
     fn store_written(&mut self, uid: Uid, birth: Option<&Birth>, spec: bool, written: LocalChange) {
@@ -295,8 +295,8 @@ impl Store {
         let base = self.objects.get(&uid).and_then(|object| object.epoch.as_ref()).map(|epoch| epoch.name);
         let draft = Draft::Change { uid, birth, spec, chunk: &chunk, base, parents: Some(&parents) };
         let record = self.record_writer.write(draft);
-        let kept = StoredChange { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
-        self.objects.get_mut(&uid).expect("the document's object exists").add_change(kept);
+        let stored = StoredChange { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
+        self.objects.get_mut(&uid).expect("the document's object exists").add_change(stored);
         self.save_and_announce(record);
     }
 
@@ -313,7 +313,7 @@ impl Store {
                     let held: BTreeSet<Serial> = object.former.iter().filter_map(serial_of).collect();
                     parents.extend(epoch.decision.heads.iter().filter(|head| held.contains(head)));
                 }
-                _ => parents.extend(object.changes.iter().rfind(|kept| kept.hash == hash).map(StoredChange::serial)),
+                _ => parents.extend(object.changes.iter().rfind(|stored| stored.hash == hash).map(StoredChange::serial)),
             }
         }
         parents.into_iter().collect()
@@ -324,7 +324,7 @@ impl Store {
         self.documents.take(uid).unwrap_or_else(|| {
             let Some(object) = self.objects.get(&uid) else { return Document::default() };
             let birth = object.epoch.iter().flat_map(|epoch| epoch.chunks());
-            let read = |kept: &StoredChange| Chunk::read(kept.in_document()).ok();
+            let read = |stored: &StoredChange| Chunk::read(stored.in_document()).ok();
             Document::of(&birth.chain(object.changes.iter().filter_map(read)).collect::<Vec<_>>())
         })
     }

@@ -37,7 +37,7 @@ impl Store {
         let given = if let Value::Object(given) = status { given } else { Map::new() };
         let given = if author == Author::Kubelet { given } else { self.strip_projected(&key, uid, found, given) };
         let mut plan = self.plan_for(key, uid, found);
-        let is_recounted = class::is_recomputed(plan.key.kind);
+        let is_recomputed = class::is_recomputed(plan.key.kind);
         let changed = match class {
             StatusClass::Observation => {
                 let value = sized_json(&plan.key, &Value::Object(given))?;
@@ -47,14 +47,14 @@ impl Store {
             }
             StatusClass::Decision => {
                 let decided = self.decide_status(&mut plan, found, author, term, given)?;
-                let taken_back = is_recounted && self.clear_client_fields(&mut plan);
-                decided || taken_back
+                let cleared = is_recomputed && self.clear_client_fields(&mut plan);
+                decided || cleared
             }
             StatusClass::Client => {
                 let given = Value::Object(given);
                 check_size(&plan.key, &given)?;
                 let given = given.as_object().expect("the status was just wrapped in an object");
-                let overruled = is_recounted && self.override_status(&mut plan, given)?;
+                let overruled = is_recomputed && self.override_status(&mut plan, given)?;
                 self.plan_client_status(&mut plan, found, given) || overruled
             }
         };
@@ -64,14 +64,14 @@ impl Store {
     /// Removes projected values from a status that a caller has read and is writing back.
     fn strip_projected(&self, key: &Key, uid: Uid, found: &Object, given: Map<String, Value>) -> Map<String, Value> {
         let own = render(uid, &found.working, observation(found));
-        let shown = self.reachability.project(key, own.clone());
-        if shown["status"] == own["status"] {
+        let projected = self.reachability.project(key, own.clone());
+        if projected["status"] == own["status"] {
             return given;
         }
         let parts = |object: &Value| object["status"].as_object().map(by_part).unwrap_or_default();
-        let (own, shown) = (parts(&own), parts(&shown));
+        let (own, projected) = (parts(&own), parts(&projected));
         let is_projected =
-            |part: &String, value: &Value| shown.get(part) == Some(value) && own.get(part) != Some(value);
+            |part: &String, value: &Value| projected.get(part) == Some(value) && own.get(part) != Some(value);
         let given = by_part(&given).into_iter().filter_map(|(part, value)| {
             if is_projected(&part, &value) {
                 own.get(&part).map(|own| (part, own.clone()))

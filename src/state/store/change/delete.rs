@@ -74,8 +74,8 @@ impl Store {
         options: &DeleteOptions,
     ) -> Result<(), Rejected> {
         match (mark.grace, options.grace_seconds.map(normalize_grace)) {
-            (Some(had), Some(grace)) if grace < had => {
-                let at = mark.at.saturating_sub(had).saturating_add(grace);
+            (Some(current_grace), Some(grace)) if grace < current_grace => {
+                let at = mark.at.saturating_sub(current_grace).saturating_add(grace);
                 plan.after.mark = Some(Arc::new(DeletionMark { at, grace: Some(grace), ..mark.clone() }));
                 plan.writes.push(Write::Mark);
             }
@@ -83,9 +83,9 @@ impl Store {
                 // Only finalizers remain. A different propagation policy may remove one of them.
                 let before = plan.after.finalizers(&intent);
                 let wanted = with_propagation(before.clone(), options.propagation);
-                let left: Vec<String> = before.iter().filter(|name| wanted.contains(name)).cloned().collect();
-                if left != before {
-                    return self.set_finalizers_and_finish(plan, intent, left);
+                let remaining: Vec<String> = before.iter().filter(|name| wanted.contains(name)).cloned().collect();
+                if remaining != before {
+                    return self.set_finalizers_and_finish(plan, intent, remaining);
                 }
             }
             _ => {}
@@ -143,8 +143,8 @@ fn normalize_grace(grace: i64) -> i64 {
 /// Returns a pod's grace period in seconds: zero if the pod is unbound or has terminated.
 fn pod_grace(found: &Object, intent: &Map<String, Value>, options: &DeleteOptions) -> i64 {
     let bound = found.working.binding(intent).is_some();
-    let ended = matches!(phase(&found.working, observation(found)).as_deref(), Some("Succeeded" | "Failed"));
-    if !bound || ended {
+    let terminated = matches!(phase(&found.working, observation(found)).as_deref(), Some("Succeeded" | "Failed"));
+    if !bound || terminated {
         return 0;
     }
     let own = || intent.get("spec").and_then(|spec| spec["terminationGracePeriodSeconds"].as_i64());

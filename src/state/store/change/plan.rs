@@ -166,8 +166,8 @@ impl Store {
         let old = found.working.intent();
         let mut intent = intent_of(key.kind, object);
         if key.kind.is_custom() {
-            let shown = status::compose(&found.working, &old, None, |_| true).map(Value::Object);
-            keep_status(&old, shown.as_ref(), &mut intent);
+            let published = status::compose(&found.working, &old, None, |_| true).map(Value::Object);
+            keep_status(&old, published.as_ref(), &mut intent);
         }
         keep_creation_fields(&key, &old, &mut intent);
         self.encrypt(&key, Some(found), &mut intent)?;
@@ -183,8 +183,8 @@ impl Store {
             }
         }
         let mut intent = Value::Object(intent);
-        if let Some(shown) = found.published.as_ref().filter(|shown| shown.intent != found.working.intent) {
-            intent = self.rebase_onto_pending(&key, shown, &found.working, &intent);
+        if let Some(published) = found.published.as_ref().filter(|published| published.intent != found.working.intent) {
+            intent = self.rebase_onto_pending(&key, published, &found.working, &intent);
         }
         let bytes = to_json(&intent);
         if bytes == found.working.intent {
@@ -292,8 +292,8 @@ pub(in crate::store) fn is_finished(parts: &Parts, intent: &Map<String, Value>) 
     let Some(mark) = &parts.mark else { return false };
     let kind = parts.birth.key.kind;
     // A pod with a remaining grace period is removed by its kubelet once its containers have stopped.
-    let may_go = *kind != kinds::POD || mark.grace == Some(0);
-    may_go && !class::has_builtin_finalizer(kind) && parts.finalizers(intent).is_empty()
+    let grace_elapsed = *kind != kinds::POD || mark.grace == Some(0);
+    grace_elapsed && !class::has_builtin_finalizer(kind) && parts.finalizers(intent).is_empty()
 }
 
 /// Rejects an object that is too large or too deeply nested to store.
@@ -333,8 +333,8 @@ fn too_large(key: &Key, size: usize, limit: usize) -> Rejected {
 ///
 /// With a status subresource, an update omits the status or repeats the published one. Without one, an update may
 /// replace the status, and `null` removes it.
-fn keep_status(old: &Map<String, Value>, shown: Option<&Value>, new: &mut Map<String, Value>) {
-    match new.remove("status").filter(|given| Some(given) != shown) {
+fn keep_status(old: &Map<String, Value>, published: Option<&Value>, new: &mut Map<String, Value>) {
+    match new.remove("status").filter(|given| Some(given) != published) {
         None => new.extend(old.get("status").map(|status| ("status".to_owned(), status.clone()))),
         Some(Value::Null) => {}
         Some(other) => drop(new.insert("status".into(), other)),

@@ -156,8 +156,8 @@ impl Store {
         check(&key, &object)?;
         let is_terminating = before["metadata"]["deletionTimestamp"].is_string();
         let held: BTreeSet<String> = finalizers(&before).into_iter().collect();
-        let left = finalizers(&object);
-        let added = left.iter().filter(|name| !held.contains(*name)).map(|name| format!("{name:?}"));
+        let remaining = finalizers(&object);
+        let added = remaining.iter().filter(|name| !held.contains(*name)).map(|name| format!("{name:?}"));
         let added: Vec<String> = added.collect();
         if is_terminating && !added.is_empty() {
             let value = format!("[]string{{{}}}", added.join(", "));
@@ -165,7 +165,7 @@ impl Store {
                 format!("no new finalizers can be added if the object is being deleted, found new finalizers {value}");
             return Err(Rejected::Invalid { key, field: "metadata.finalizers".into(), value, message });
         }
-        let after = if is_terminating && left.is_empty() {
+        let after = if is_terminating && remaining.is_empty() {
             QuorumEffect::Gone
         } else if json::write(&object) == json::write(&without_revision(before)) {
             QuorumEffect::Same
@@ -179,7 +179,7 @@ impl Store {
         let mut object = without_revision(self.published_decided(key, &options.when)?.value());
         let before = finalizers(&object);
         let wanted = with_propagation(before.clone(), options.propagation);
-        let left: Vec<String> = if object["metadata"]["deletionTimestamp"].is_string() {
+        let remaining: Vec<String> = if object["metadata"]["deletionTimestamp"].is_string() {
             // A repeated delete may remove a propagation finalizer but never adds one.
             before.iter().filter(|name| wanted.contains(name)).cloned().collect()
         } else {
@@ -189,7 +189,7 @@ impl Store {
             wanted
         };
         let after =
-            if left.is_empty() { QuorumEffect::Gone } else { QuorumEffect::Object(with_finalizers(object, left)) };
+            if remaining.is_empty() { QuorumEffect::Gone } else { QuorumEffect::Object(with_finalizers(object, remaining)) };
         self.quorum_write(key, &options.when, after)
     }
 

@@ -32,8 +32,8 @@ pub fn origin(key: &Key, intent: &Map<String, Value>, namespace: Option<Uid>) ->
     if *key.kind == kinds::SERVICE && (&*key.namespace, &*key.name) == API_SERVICE {
         return Some(Uid::derived(&[b"service", namespace_uid, key.name.as_bytes()]));
     }
-    if let Some(of) = displaced::of_intent(intent) {
-        return Some(Uid::derived(&[b"displaced", namespace_uid, &of.0]));
+    if let Some(original) = displaced::of_intent(intent) {
+        return Some(Uid::derived(&[b"displaced", namespace_uid, &original.0]));
     }
     if *key.kind == kinds::NODE {
         let id = hex::decode(meta["annotations"][NODE_ID].as_str()?).ok()?;

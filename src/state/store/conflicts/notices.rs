@@ -82,10 +82,10 @@ impl Store {
     /// Lists the actors that this node has used for an object, in this and earlier runs.
     fn own_actors(&self, uid: Uid) -> Vec<Actor> {
         let mut actors = vec![self.actor()];
-        for kept in self.objects.get(&uid).map(|object| &*object.changes).unwrap_or_default() {
+        for stored in self.objects.get(&uid).map(|object| &*object.changes).unwrap_or_default() {
             let ours =
-                Record::read(std::sync::Arc::clone(&kept.record)).is_ok_and(|r| r.author == self.record_writer.node);
-            if let (true, Ok(chunk)) = (ours, Chunk::read(kept.in_document())) {
+                Record::read(std::sync::Arc::clone(&stored.record)).is_ok_and(|r| r.author == self.record_writer.node);
+            if let (true, Ok(chunk)) = (ours, Chunk::read(stored.in_document())) {
                 actors.push(chunk.actor());
             }
         }
@@ -93,13 +93,13 @@ impl Store {
     }
 
     /// Returns whether the merge fell back to a single branch whose head is not this node's last change to the object.
-    fn lost_to_fallback(&self, uid: Uid, settled: &Repaired) -> bool {
+    fn lost_to_fallback(&self, uid: Uid, repaired: &Repaired) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
-        let last = object.changes.iter().rfind(|kept| {
-            Record::read(std::sync::Arc::clone(&kept.record))
+        let last = object.changes.iter().rfind(|stored| {
+            Record::read(std::sync::Arc::clone(&stored.record))
                 .is_ok_and(|record| record.author == self.record_writer.node)
         });
-        last.is_some_and(|kept| Some(kept.hash) != settled.fallback)
+        last.is_some_and(|stored| Some(stored.hash) != repaired.fallback)
     }
 }
 
@@ -109,15 +109,15 @@ fn conflict_message(key: &Key, lost_edit: &FieldConflict) -> String {
         // Never quote any value from a Secret.
         return format!("concurrent changes to {path}: the other node's value is kept, this node's is dropped");
     }
-    let (kept, lost) = (format_value(&lost_edit.kept), format_value(&lost_edit.lost));
-    format!("concurrent changes to {path}: {kept} is kept, {lost} is dropped")
+    let (winner, lost) = (format_value(&lost_edit.kept), format_value(&lost_edit.lost));
+    format!("concurrent changes to {path}: {winner} is kept, {lost} is dropped")
 }
 
 fn dropped_message(shape: Shape, path: &str, document: &Document) -> String {
-    let shown_path = format_path(path);
+    let field_path = format_path(path);
     match document.leaves().get(path).filter(|_| *shape.kind != kinds::SECRET) {
-        Some(leaf) => format!("{shown_path} is invalid after a merge: {} is dropped", format_value(leaf)),
-        None => format!("{shown_path} is invalid after a merge and is dropped"),
+        Some(leaf) => format!("{field_path} is invalid after a merge: {} is dropped", format_value(leaf)),
+        None => format!("{field_path} is invalid after a merge and is dropped"),
     }
 }
 
@@ -145,19 +145,19 @@ fn format_value(leaf: &Leaf) -> String {
 
 /// Formats a leaf path as a field path, such as `spec.template.spec.containers[web].image`.
 fn format_path(path: &str) -> String {
-    let mut shown = String::new();
+    let mut formatted = String::new();
     for segment in parse(path).into_iter().flatten() {
         match segment {
-            Segment::Key(key) if key.contains(['.', '/']) => shown.push_str(&format!("[{key}]")),
-            Segment::Key(key) if shown.is_empty() => shown.push_str(&key),
+            Segment::Key(key) if key.contains(['.', '/']) => formatted.push_str(&format!("[{key}]")),
+            Segment::Key(key) if formatted.is_empty() => formatted.push_str(&key),
             Segment::Key(key) => {
-                shown.push('.');
-                shown.push_str(&key);
+                formatted.push('.');
+                formatted.push_str(&key);
             }
-            Segment::Element(id) => shown.push_str(&format!("[{}]", id.replace('"', ""))),
+            Segment::Element(id) => formatted.push_str(&format!("[{}]", id.replace('"', ""))),
         }
     }
-    shown
+    formatted
 }
 
 #[cfg(test)]

@@ -146,10 +146,10 @@ impl Store {
             alive.into_iter().partition(|(_, object)| in_deleted_namespace(object));
         live.sort_by_key(|(uid, object)| object.seniority(*uid));
         let survivor = live.first().map(|(uid, _)| *uid);
-        let ended: Vec<Uid> =
+        let finished: Vec<Uid> =
             dead.iter().chain(&live).filter(|(_, o)| self.is_finished(&o.working)).map(|(uid, _)| *uid).collect();
-        if !ended.is_empty() {
-            ended.into_iter().for_each(|uid| self.finish_deletion(uid));
+        if !finished.is_empty() {
+            finished.into_iter().for_each(|uid| self.finish_deletion(uid));
             return Progress::Wait;
         }
         let dead: Vec<Uid> = dead.into_iter().map(|(uid, _)| uid).collect();
@@ -178,18 +178,18 @@ impl Store {
             warn(key, by, "NameTaken", message);
             return Progress::Done;
         }
-        let mut kept = None;
+        let mut saved_copy = None;
         if wants_copy(key, &parts) {
             match self.ensure_copy(term, key, uid, &parts) {
-                Ok(Some(found)) => kept = Some(found),
+                Ok(Some(found)) => saved_copy = Some(found),
                 Ok(None) => return Progress::Wait,
-                Err(why) => {
+                Err(error) => {
                     let about = by.unwrap_or(uid);
                     warn(
                         key,
                         about,
                         "NameTaken",
-                        format!("another {kind} {name:?} stays hidden: failed to copy it: {why}"),
+                        format!("another {kind} {name:?} stays hidden: failed to copy it: {error}"),
                     );
                     return Progress::Done;
                 }
@@ -203,15 +203,15 @@ impl Store {
                 return Progress::Wait;
             }
         }
-        if let Some((copy, copy_uid)) = kept {
-            let kept = format!("a copy is kept in {} {}/{}", copy.kind.singular, copy.namespace, copy.name);
+        if let Some((copy, copy_uid)) = saved_copy {
+            let saved_copy = format!("a copy is kept in {} {}/{}", copy.kind.singular, copy.namespace, copy.name);
             let (about, about_uid, message) = match by {
                 Some(by) => (
                     key,
                     by,
                     format!(
                         "another {kind} {name:?} was created at {created} during a partition: this one is older and \
-                         stays; {kept}"
+                         stays; {saved_copy}"
                     ),
                 ),
                 None => (
@@ -219,7 +219,7 @@ impl Store {
                     copy_uid,
                     format!(
                         "{kind} {name:?} was created in namespace {:?}, which the other side of a partition \
-                         deleted; {kept}",
+                         deleted; {saved_copy}",
                         key.namespace
                     ),
                 ),
@@ -315,6 +315,6 @@ fn wants_copy(key: &Key, parts: &Parts) -> bool {
     let intent = parts.intent();
     let owners = intent.get("metadata").and_then(|meta| meta["ownerReferences"].as_array());
     let controlled = owners.into_iter().flatten().any(|owner| owner["controller"] == true);
-    let given = *key.kind == kinds::SERVICE_ACCOUNT && key.name == DEFAULT_ACCOUNT || *key.kind == kinds::LEASE;
-    parts.mark.is_none() && !controlled && !given
+    let auto_created = *key.kind == kinds::SERVICE_ACCOUNT && key.name == DEFAULT_ACCOUNT || *key.kind == kinds::LEASE;
+    parts.mark.is_none() && !controlled && !auto_created
 }

@@ -47,7 +47,7 @@ impl Cache {
 
     /// Returns whether a document is cached.
     pub fn has(&self, uid: Uid) -> bool {
-        self.entries.iter().any(|(alive, _)| *alive == uid)
+        self.entries.iter().any(|(cached, _)| *cached == uid)
     }
 
     /// Evicts idle documents.
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn cache_is_bounded_by_count_and_size() {
         let uid = |n: u8| Uid([n; 16]);
-        let alive = |cache: &Cache| (0..200).filter(|n| cache.has(uid(*n))).count();
+        let cached_count = |cache: &Cache| (0..200).filter(|n| cache.has(uid(*n))).count();
         let document = |bytes: usize| {
             let mut document = Document::default();
             let leaf = Leaf::Text("x".repeat(bytes));
@@ -89,12 +89,12 @@ mod tests {
         };
         let mut cache = Cache::default();
         (0..200).for_each(|n| cache.put(uid(n), document(10)));
-        assert_eq!(alive(&cache), MAX_DOCUMENTS);
+        assert_eq!(cached_count(&cache), MAX_DOCUMENTS);
         (0..10).for_each(|n| cache.put(uid(n), document(1 << 20)));
-        assert_eq!(alive(&cache), 3);
+        assert_eq!(cached_count(&cache), 3);
         assert!(cache.take(uid(9)).is_some());
         cache.put(uid(9), document(8 << 20));
-        assert_eq!(alive(&cache), 1);
+        assert_eq!(cached_count(&cache), 1);
         assert!(cache.take(uid(9)).is_some());
         assert_eq!(cache.bytes, 0);
     }

@@ -47,11 +47,11 @@ impl Document {
             |head: &automerge::ChangeHash| self.doc.get_change_by_hash(head).map_or(0, |change| change.max_op());
         let mut heads: Vec<_> = self.doc.get_heads().into_iter().map(|head| (written(&head), head)).collect();
         heads.sort_unstable_by(|one, other| other.cmp(one));
-        let side = |(_, head): &(u64, automerge::ChangeHash)| {
+        let branch = |(_, head): &(u64, automerge::ChangeHash)| {
             let leaves = guarded(|| leaves_in(self.doc.map_range_at(ROOT, .., &[*head]))).ok()?;
             Some(Branch { head: head.0, leaves })
         };
-        heads.iter().take(MAX_BRANCHES).filter_map(side).collect()
+        heads.iter().take(MAX_BRANCHES).filter_map(branch).collect()
     }
 
     /// Lists the values that lost to concurrent writes.
@@ -114,7 +114,7 @@ mod tests {
         let kept = if conflicts[0].loser == actor(1) { ("b", 2) } else { ("a", 1) };
         assert_eq!(conflicts[0].kept, Leaf::Text(kept.0.into()));
         assert_eq!(b.author("/x"), Some(actor(kept.1)));
-        let seen: Vec<_> = a.branches().into_iter().map(|side| side.leaves["/x"].clone()).collect();
+        let seen: Vec<_> = a.branches().into_iter().map(|branch| branch.leaves["/x"].clone()).collect();
         assert_eq!((seen.len(), seen.contains(&conflicts[0].lost)), (2, true));
         write(&mut b, 2, "/y", "both");
         assert!(!b.is_forked(), "the next write joins the branches");

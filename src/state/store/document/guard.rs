@@ -20,9 +20,9 @@ thread_local! {
 pub fn guarded<T>(work: impl FnOnce() -> T) -> Result<T, String> {
     install_hook();
     DEPTH.set(DEPTH.get() + 1);
-    let done = catch_unwind(AssertUnwindSafe(work));
+    let result = catch_unwind(AssertUnwindSafe(work));
     DEPTH.set(DEPTH.get() - 1);
-    done.map_err(|_| "automerge panicked".into())
+    result.map_err(|_| "automerge panicked".into())
 }
 
 /// Installs a panic hook that ignores panics inside [`guarded`] and passes all others to the previous hook.

@@ -123,8 +123,8 @@ impl Builder {
         self.depth += 1;
         let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
         let value = if class::is_set(&path) {
-            let said = node.leaf.and_then(|leaf| self.leaf(leaf));
-            said.filter(|said| set_id(said).as_deref() == Some(id))
+            let element_value = node.leaf.and_then(|leaf| self.leaf(leaf));
+            element_value.filter(|element_value| set_id(element_value).as_deref() == Some(id))
         } else {
             let keys = (self.shape.list_keys)(self.shape.kind, &path);
             let value = Value::Object(self.map(&node.keys));

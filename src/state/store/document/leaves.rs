@@ -227,14 +227,14 @@ impl<'a> Walk<'a> {
 
     fn except_in_list(&mut self, rest: &mut Map<String, Value>, map: &'a Map<String, Value>, list: &str, field: &str) {
         let Some((list_key, Value::Array(items))) = map.get_key_value(list) else { return };
-        let Some(Value::Array(left)) = rest.get_mut(list) else { return };
+        let Some(Value::Array(remaining)) = rest.get_mut(list) else { return };
         self.below(list_key, |walk| {
             let Some(ids) = element_ids(walk.shape, &walk.path, items) else { return };
-            for ((id, item), left) in ids.iter().zip(items).zip(left) {
+            for ((id, item), remaining) in ids.iter().zip(items).zip(remaining) {
                 let Some((key, value)) = item.as_object().and_then(|m| m.get_key_value(field)) else { continue };
                 walk.element(id, |walk| walk.below(key, |walk| walk.value(value)));
-                if let Value::Object(left) = left {
-                    left.remove(field);
+                if let Value::Object(remaining) = remaining {
+                    remaining.remove(field);
                 }
             }
         });

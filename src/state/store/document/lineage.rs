@@ -38,17 +38,17 @@ struct ChangeNode {
 impl Lineage {
     /// Adds applied changes, given in any order. Changes with missing parents are skipped.
     pub fn add<'a>(&mut self, changes: impl IntoIterator<Item = &'a Change>) {
-        let mut left: Vec<&Change> = changes.into_iter().collect();
+        let mut pending: Vec<&Change> = changes.into_iter().collect();
         loop {
-            let before = left.len();
-            left.retain(|change| {
+            let before = pending.len();
+            pending.retain(|change| {
                 let is_ready = change.deps().iter().all(|parent| self.nodes.contains_key(&parent.0));
                 if is_ready {
                     self.add_one(change);
                 }
                 !is_ready
             });
-            if left.is_empty() || left.len() == before {
+            if pending.is_empty() || pending.len() == before {
                 return;
             }
         }
@@ -84,8 +84,8 @@ impl Lineage {
         if change.start_op().get() != last.saturating_add(1) {
             return Err(LineageError::Invalid("its operations are not numbered from one above the highest"));
         }
-        let former = change.seq().saturating_sub(1);
-        if former != self.last_seq_of(change.actor_id(), parents, former) {
+        let previous_seq = change.seq().saturating_sub(1);
+        if previous_seq != self.last_seq_of(change.actor_id(), parents, previous_seq) {
             return Err(LineageError::Invalid("it does not build on its author's previous change"));
         }
         match self.by_number.get(&(change.actor_id().clone(), change.seq())) {
@@ -116,9 +116,9 @@ impl Lineage {
     pub fn descendants(&self, hash: Hash) -> BTreeSet<Hash> {
         let mut found = BTreeSet::from([hash]);
         loop {
-            let builds = |node: &ChangeNode| node.parents.iter().any(|parent| found.contains(parent));
+            let is_child = |node: &ChangeNode| node.parents.iter().any(|parent| found.contains(parent));
             let more: Vec<Hash> =
-                self.nodes.iter().filter(|(h, p)| !found.contains(*h) && builds(p)).map(|(h, _)| *h).collect();
+                self.nodes.iter().filter(|(h, p)| !found.contains(*h) && is_child(p)).map(|(h, _)| *h).collect();
             if more.is_empty() {
                 return found;
             }

@@ -97,9 +97,9 @@ impl Document {
     fn check_preds(&self, change: &Change) -> Result<(), DocumentError> {
         let Scanned { actors, ops } = scanned(change.raw_bytes())?;
         let (heads, doc) = (change.deps(), &self.doc);
-        let now = BTreeSet::from_iter(doc.get_heads()) == heads.iter().copied().collect();
+        let at_heads = BTreeSet::from_iter(doc.get_heads()) == heads.iter().copied().collect();
         for op in ops.iter().filter(|op| !op.preds.is_empty()) {
-            let values = if now { doc.get_all(ROOT, op.key) } else { doc.get_all_at(ROOT, op.key, heads) };
+            let values = if at_heads { doc.get_all(ROOT, op.key) } else { doc.get_all_at(ROOT, op.key, heads) };
             let values = values.map_err(|e| DocumentError::Refused(e.to_string()))?;
             let existed = |(number, actor): &(u64, usize)| {
                 values
@@ -304,9 +304,9 @@ mod tests {
         let delta: Delta = leaves.into_iter().enumerate().map(|(n, leaf)| (format!("/{n:02}"), Some(leaf))).collect();
         let mut document = Document::default();
         let chunk = Chunk::read(&document.write(&actor(1), delta).unwrap().chunk).unwrap();
-        let alive = Document::of(std::slice::from_ref(&chunk));
-        assert_eq!(alive.leaves().len(), 13);
-        assert_eq!(chunk.sole_leaves().as_ref(), Some(alive.leaves()));
+        let loaded = Document::of(std::slice::from_ref(&chunk));
+        assert_eq!(loaded.leaves().len(), 13);
+        assert_eq!(chunk.sole_leaves().as_ref(), Some(loaded.leaves()));
         let next = Chunk::read(&document.write(&actor(1), put("/x", "1")).unwrap().chunk).unwrap();
         assert_eq!(next.sole_leaves(), None, "the change has a parent");
         let nothing = Chunk::read(&Document::default().write_empty(&actor(1)).chunk).unwrap();

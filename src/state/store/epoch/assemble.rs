@@ -125,42 +125,42 @@ impl Assembled {
             own
         });
         let mut images = ImageBuilder::new(uid, Arc::clone(epoch), &[]);
-        let mut images_made = Vec::new();
+        let mut built_images = Vec::new();
         loop {
             let before = late.len();
             late.retain_mut(|(at, reason)| match images.image(&found[*at]) {
                 Ok(image) => {
                     images.add(found[*at].serial, image.clone());
-                    images_made.push((*at, image));
+                    built_images.push((*at, image));
                     false
                 }
-                Err(none) => {
-                    *reason = none;
+                Err(error) => {
+                    *reason = error;
                     true
                 }
             });
             if late.len() == before {
                 self.unplaced.extend(late);
-                return images_made;
+                return built_images;
             }
         }
     }
 
     /// Builds the document from the images and the epoch's own changes, skipping those that cannot be placed.
     fn fill(&mut self, late: &[(usize, Chunk)], found: &[ChangeRecord], own: &[usize], misnamed: BTreeSet<Hash>) {
-        let begins: Vec<Chunk> = self.epoch.iter().flat_map(|epoch| epoch.chunks()).collect();
-        let fixed = begins.iter().chain(late.iter().map(|(_, image)| image)).map(|chunk| (chunk, evict::FIXED));
+        let initial_chunks: Vec<Chunk> = self.epoch.iter().flat_map(|epoch| epoch.chunks()).collect();
+        let fixed = initial_chunks.iter().chain(late.iter().map(|(_, image)| image)).map(|chunk| (chunk, evict::FIXED));
         let ranked = own.iter().map(|at| (&found[*at].chunk, evict::rank_of(&found[*at])));
         let all: Vec<(&Chunk, Rank)> = fixed.chain(ranked).collect();
-        let gone = evicted(&all, misnamed);
-        let mut seen = gone.clone();
+        let evicted_hashes = evicted(&all, misnamed);
+        let mut seen = evicted_hashes.clone();
         let chunks: Vec<Chunk> =
             all.iter().filter(|(chunk, _)| seen.insert(chunk.hash())).map(|(chunk, _)| (*chunk).clone()).collect();
         self.document = Document::of(&chunks);
         let decided = self.spec_changes;
         for (at, image) in late.iter().map(|(at, image)| (at, Some(image))).chain(own.iter().map(|at| (at, None))) {
             let hash = image.map_or_else(|| found[*at].chunk.hash(), Chunk::hash);
-            if gone.contains(&hash) {
+            if evicted_hashes.contains(&hash) {
                 // The WAL may still contain evicted changes.
             } else if self.document.has(hash) {
                 self.keep(&found[*at], image);

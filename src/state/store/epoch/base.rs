@@ -35,15 +35,15 @@ pub(in crate::store) fn compute_base(
 ) -> Option<EpochBase> {
     let mut chunks: Vec<Chunk> = former.iter().flat_map(|former| former.chunks()).collect();
     let mut seen = BTreeSet::new();
-    for kept in decided.iter().filter(|kept| seen.insert(kept.hash)) {
-        chunks.push(Chunk::read(kept.in_document()).ok()?);
+    for stored in decided.iter().filter(|stored| seen.insert(stored.hash)) {
+        chunks.push(Chunk::read(stored.in_document()).ok()?);
     }
     let document = Document::of(&chunks);
-    if document.is_forked() || !decided.iter().all(|kept| document.has(kept.hash)) {
+    if document.is_forked() || !decided.iter().all(|stored| document.has(stored.hash)) {
         return None;
     }
     let tips: BTreeSet<Hash> = tips(former, decided)?.into_iter().collect();
-    let at = decided.iter().filter(|kept| tips.contains(&kept.hash)).map(StoredChange::serial).min();
+    let at = decided.iter().filter(|stored| tips.contains(&stored.hash)).map(StoredChange::serial).min();
     let heads = match (at, former) {
         (Some(at), _) => vec![at],
         (None, Some(former)) => former.decision.heads.clone(),
@@ -52,16 +52,16 @@ pub(in crate::store) fn compute_base(
     let generation = former.map_or(0, |former| former.decision.generation) + spec_changes(decided);
     let leaves = document.leaves().iter().map(|(path, leaf)| (path.clone(), Some(leaf.clone())));
     let chunk = Document::default().write_once(&Actor::of_epoch(uid, number, &heads), leaves.collect()).chunk;
-    let taken = chunk.len() <= MAX_BASE_BYTES && Chunk::of_peer(&chunk).is_ok();
-    taken.then_some(EpochBase { heads, generation, chunk })
+    let is_valid = chunk.len() <= MAX_BASE_BYTES && Chunk::of_peer(&chunk).is_ok();
+    is_valid.then_some(EpochBase { heads, generation, chunk })
 }
 
 /// Returns the heads among an epoch's changes, or `None` if a change cannot be parsed.
 fn tips(epoch: Option<&Epoch>, changes: &[StoredChange]) -> Option<BTreeSet<Hash>> {
     let mut tips: BTreeSet<Hash> = epoch.iter().map(|epoch| epoch.mark.hash()).collect();
-    tips.extend(changes.iter().map(|kept| kept.hash));
-    for kept in changes {
-        for parent in Chunk::read(kept.in_document()).ok()?.parents() {
+    tips.extend(changes.iter().map(|stored| stored.hash));
+    for stored in changes {
+        for parent in Chunk::read(stored.in_document()).ok()?.parents() {
             tips.remove(&parent);
         }
     }
@@ -73,13 +73,13 @@ pub(in crate::store) fn compactable_prefix(epoch: Option<&Epoch>, changes: &[Sto
     let mut tips: BTreeSet<Hash> = epoch.iter().map(|epoch| epoch.mark.hash()).collect();
     let mut joined = 0;
     let mut seen = BTreeSet::new();
-    for (at, kept) in changes.iter().enumerate() {
-        let Ok(chunk) = Chunk::read(kept.in_document()) else { break };
-        if seen.insert(kept.hash) {
+    for (at, stored) in changes.iter().enumerate() {
+        let Ok(chunk) = Chunk::read(stored.in_document()) else { break };
+        if seen.insert(stored.hash) {
             for parent in chunk.parents() {
                 tips.remove(&parent);
             }
-            tips.insert(kept.hash);
+            tips.insert(stored.hash);
         }
         if tips.len() == 1 {
             joined = at + 1;

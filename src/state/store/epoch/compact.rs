@@ -81,7 +81,7 @@ impl Store {
         let Some(base) = compute_base(at.uid, next, former, decided) else { return false };
         let watermark = self.watermark();
         let mut clock = former.map_or_else(VectorClock::default, |former| former.decision.clock.clone());
-        decided.iter().for_each(|kept| clock.raise(kept.serial(), watermark));
+        decided.iter().for_each(|stored| clock.raise(stored.serial(), watermark));
         clock.prune(watermark);
         if clock.runs.len() > MAX_RUNS || clock.ended.len() > MAX_RUNS {
             return false;
@@ -123,11 +123,11 @@ fn needs_compaction(object: &Object) -> bool {
         return true;
     }
     let max = MAX_GROWTH_FACTOR * (object.working.intent.len() + RECORD_OVERHEAD_BYTES);
-    let size = |kept: &StoredChange| kept.record.len() + kept.image.as_ref().map_or(0, |image| image.chunk.len());
+    let size = |stored: &StoredChange| stored.record.len() + stored.image.as_ref().map_or(0, |image| image.chunk.len());
     let bytes: usize = object.changes.iter().map(size).sum();
     // Each compaction retains the previous decision, which is far larger than the JSON if many short leaves have long
     // paths.
-    let left = object.epoch.as_ref().map_or(0, |epoch| 2 * epoch.record.len());
+    let retained_floor = object.epoch.as_ref().map_or(0, |epoch| 2 * epoch.record.len());
     let former: usize = object.former.iter().map(|record| record.len()).sum();
-    bytes > MIN_COMPACTION_BYTES.max(max) || bytes + former > MIN_RETAINED_BYTES.max(max).max(left)
+    bytes > MIN_COMPACTION_BYTES.max(max) || bytes + former > MIN_RETAINED_BYTES.max(max).max(retained_floor)
 }

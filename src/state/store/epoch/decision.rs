@@ -156,7 +156,7 @@ impl Epoch {
     }
 
     fn read(uid: Uid, birth: &Birth, decision: &EpochDecision, raw: &Arc<[u8]>) -> Result<Self, DocumentError> {
-        let refused = |why: &str| Err(DocumentError::Refused(why.into()));
+        let refused = |reason: &str| Err(DocumentError::Refused(reason.into()));
         if !(2..=MAX_EPOCH).contains(&decision.number) {
             return refused("invalid epoch number");
         }

@@ -70,8 +70,8 @@ impl ChangeRecord {
         let (record, chunk, spec) = (Arc::clone(&self.record), self.at.clone(), self.spec);
         let written = self.chunk.hash();
         let Some(image) = image else { return StoredChange { hash: written, record, chunk, spec, image: None } };
-        let kept = Image { of: written, chunk: image.bytes().to_vec() };
-        StoredChange { hash: image.hash(), record, chunk, spec, image: Some(Arc::new(kept)) }
+        let stored = Image { of: written, chunk: image.bytes().to_vec() };
+        StoredChange { hash: image.hash(), record, chunk, spec, image: Some(Arc::new(stored)) }
     }
 }
 
@@ -105,9 +105,9 @@ impl ImageBuilder {
     pub fn new(uid: Uid, epoch: Arc<Epoch>, changes: &[StoredChange]) -> Self {
         let chunks = BTreeMap::from([(epoch.name.hash, epoch.chunk.clone())]);
         let mut images = Self { uid, epoch, by_serial: BTreeMap::new(), chunks, last: None };
-        for kept in changes.iter().filter(|kept| kept.image.is_some()) {
-            if let Ok(chunk) = Chunk::read(kept.in_document()) {
-                images.add(kept.serial(), chunk);
+        for stored in changes.iter().filter(|stored| stored.image.is_some()) {
+            if let Ok(chunk) = Chunk::read(stored.in_document()) {
+                images.add(stored.serial(), chunk);
             }
         }
         images
@@ -115,7 +115,7 @@ impl ImageBuilder {
 
     /// Returns whether this builder is for the given object and epoch, and knows all the images among `changes`.
     pub fn fits(&self, uid: Uid, epoch: &Epoch, changes: &[StoredChange]) -> bool {
-        let images = changes.iter().filter(|kept| kept.image.is_some()).count();
+        let images = changes.iter().filter(|stored| stored.image.is_some()).count();
         self.uid == uid && Arc::ptr_eq(&self.epoch.record, &epoch.record) && self.chunks.len() == images + 1
     }
 

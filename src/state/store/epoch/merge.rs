@@ -37,7 +37,7 @@ impl Store {
     /// Returns whether a record is among an object's stored changes.
     pub(in crate::store) fn has_change(&self, uid: Uid, found: &ChangeRecord) -> bool {
         let written = found.chunk.hash();
-        let is = |kept: &StoredChange| kept.original_hash() == written && kept.record == found.record;
+        let is = |stored: &StoredChange| stored.original_hash() == written && stored.record == found.record;
         self.objects.get(&uid).is_some_and(|object| object.changes.iter().any(is))
     }
 
@@ -175,7 +175,7 @@ impl Store {
     fn rebuild(&mut self, uid: Uid, mut epochs: Vec<Epoch>, more: Vec<Record>) {
         let Some(object) = self.objects.get(&uid) else { return };
         epochs.extend(object.epoch.as_deref().cloned());
-        let raws = object.former.iter().chain(object.changes.iter().map(|kept| &kept.record));
+        let raws = object.former.iter().chain(object.changes.iter().map(|stored| &stored.record));
         let mut records: Vec<Record> = raws.filter_map(|raw| Record::read(Arc::clone(raw)).ok()).collect();
         records.extend(more);
         epochs.extend(records.iter().filter_map(|record| Epoch::of(record)?.1.ok()));
@@ -235,13 +235,13 @@ impl Store {
 /// rebasing relies on it if the change turns out to be late.
 fn place_current(object: &Object, found: &ChangeRecord) -> Placement {
     let written = found.chunk.hash();
-    if object.changes.iter().any(|kept| kept.hash == written) {
+    if object.changes.iter().any(|stored| stored.hash == written) {
         return Placement::Duplicate;
     }
     let mut expected: BTreeSet<Serial> = BTreeSet::new();
     for parent in found.chunk.parents() {
         let records: Vec<Serial> =
-            object.changes.iter().filter(|kept| kept.hash == parent).map(StoredChange::serial).collect();
+            object.changes.iter().filter(|stored| stored.hash == parent).map(StoredChange::serial).collect();
         match object.epoch.as_ref().filter(|epoch| epoch.begins_with(parent)) {
             Some(epoch) => expected.extend(&epoch.decision.heads),
             None if records.is_empty() => return Placement::Waiting,

@@ -40,8 +40,8 @@ impl EpochState {
     }
 
     /// Drops the cached images unless `is_active` returns `true` for their object.
-    pub fn keep_images_if(&mut self, is_written: impl FnOnce(Uid) -> bool) {
-        self.images.take_if(|images| !is_written(images.uid));
+    pub fn keep_images_if(&mut self, is_active: impl FnOnce(Uid) -> bool) {
+        self.images.take_if(|images| !is_active(images.uid));
     }
 
     /// Records an invalid decision.

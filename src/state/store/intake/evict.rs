@@ -57,9 +57,9 @@ pub(in crate::store) fn evicted(changes: &[(&Chunk, Rank)], misnamed: BTreeSet<H
 fn add_descendants(changes: &[(&Chunk, Rank)], evicted: &mut BTreeSet<Hash>) {
     while !evicted.is_empty() {
         let before = evicted.len();
-        let builds = |chunk: &Chunk| chunk.parents().any(|parent| evicted.contains(&parent));
+        let is_child = |chunk: &Chunk| chunk.parents().any(|parent| evicted.contains(&parent));
         let more: Vec<Hash> =
-            changes.iter().filter(|(chunk, _)| builds(chunk)).map(|(chunk, _)| chunk.hash()).collect();
+            changes.iter().filter(|(chunk, _)| is_child(chunk)).map(|(chunk, _)| chunk.hash()).collect();
         evicted.extend(more);
         if evicted.len() == before {
             break;
@@ -111,9 +111,9 @@ impl Store {
 
     fn document_without(&self, uid: Uid, gone: &BTreeSet<Hash>) -> Document {
         let Some(object) = self.objects.get(&uid) else { return Document::default() };
-        let left = object.changes.iter().filter(|stored| !gone.contains(&stored.hash));
-        let left = left.filter_map(|stored| Chunk::read(stored.in_document()).ok());
-        Document::of(&object.epoch.iter().flat_map(|epoch| epoch.chunks()).chain(left).collect::<Vec<_>>())
+        let remaining = object.changes.iter().filter(|stored| !gone.contains(&stored.hash));
+        let remaining = remaining.filter_map(|stored| Chunk::read(stored.in_document()).ok());
+        Document::of(&object.epoch.iter().flat_map(|epoch| epoch.chunks()).chain(remaining).collect::<Vec<_>>())
     }
 
     /// Removes changes from an object and recomputes its creation metadata from the remaining changes and `instead`.

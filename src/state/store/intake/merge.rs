@@ -138,11 +138,11 @@ impl Store {
     /// Retries the waiting records of an object until no more can be merged.
     fn retry(&mut self, uid: Uid) {
         loop {
-            let mut moved = false;
+            let mut progressed = false;
             for record in self.waiting.take(uid) {
-                moved |= self.apply_or_refuse(&record) == Ok(Merged::New);
+                progressed |= self.apply_or_refuse(&record) == Ok(Merged::New);
             }
-            if !moved {
+            if !progressed {
                 return;
             }
         }
@@ -240,12 +240,12 @@ impl Store {
             after.birth = Arc::new(earlier_birth(&after.birth, birth));
         }
         let (shape, key) = (self.shape(&after.birth.key), after.birth.key.clone());
-        let settled = materialize(shape, &key, &merged);
+        let repaired = materialize(shape, &key, &merged);
         if merged.is_forked() {
             let before = materialize(shape, &key, &document);
-            self.note_losses(&key, uid, (&document, &before), (&merged, &settled));
+            self.note_losses(&key, uid, (&document, &before), (&merged, &repaired));
         }
-        after.intent = to_json(&settled.intent);
+        after.intent = to_json(&repaired.intent);
         after.spec_changes += u64::from(found.spec);
         if !is_new {
             self.documents.put(uid, merged);
@@ -371,11 +371,11 @@ impl Store {
         self.held.remove_all(before.iter().filter_map(|register| register.record.as_ref()));
         record.iter().for_each(|record| self.index_record(uid, record));
         let Some(object) = self.objects.get(&uid) else { return false };
-        let shown = object.published.as_ref().map(|shown| shown.birth.key.clone());
+        let published = object.published.as_ref().map(|published| published.birth.key.clone());
         if author == self.record_writer.node {
             self.forget_observation(uid);
         }
-        if let Some(key) = shown {
+        if let Some(key) = published {
             self.publish_or_queue(&key);
         }
         true

@@ -178,7 +178,7 @@ impl Store {
     pub fn cost(&self, record: &Verified) -> u64 {
         let record = record.record();
         let bytes = record.raw.len() as u64;
-        let (uid, times) = match &record.body {
+        let (uid, factor) = match &record.body {
             Body::Change { uid, base, .. } => {
                 let epoch = self.objects.get(uid).and_then(|object| object.epoch.as_ref());
                 // A late change first needs its image, which is computed in a separate document.
@@ -189,9 +189,9 @@ impl Store {
             _ => return 20 + bytes / 50,
         };
         let history = self.objects.get(uid).map_or(&[][..], |object| &object.changes);
-        let former: usize = history.iter().map(|kept| kept.chunk.len()).sum();
+        let history_bytes: usize = history.iter().map(|stored| stored.chunk.len()).sum();
         // An operation takes 10 to 20 bytes and up to 22 us. Then the whole document is saved and loaded.
-        times * (100 + bytes + 2 * history.len() as u64 + former as u64 / 10)
+        factor * (100 + bytes + 2 * history.len() as u64 + history_bytes as u64 / 10)
     }
 
     pub(in crate::store) fn refused(&mut self, record: &Record, error: MergeError) -> MergeError {

@@ -60,7 +60,7 @@ impl Store {
         if !self.has_better_name(uid, birth) || found.base.is_some() {
             return RenameOutcome::Refused;
         }
-        if !chunk.parents().all(|parent| object.changes.iter().any(|kept| kept.hash == parent)) {
+        if !chunk.parents().all(|parent| object.changes.iter().any(|stored| stored.hash == parent)) {
             return RenameOutcome::Waiting;
         }
         // A change that depends on changes it would evict would be evicted with them.
@@ -83,8 +83,8 @@ impl Store {
         self.epochs.forget_images();
         self.quarantine.forget_object(uid);
         let Some(object) = self.objects.get(&uid) else { return };
-        let former = object.working.birth.key.clone();
-        self.reallocate(uid, &former, None);
+        let old_key = object.working.birth.key.clone();
+        self.reallocate(uid, &old_key, None);
         self.publish_queue.forget_parts(uid);
         let Some(object) = self.objects.get_mut(&uid) else { return };
         let gone = std::mem::take(&mut object.changes);
@@ -93,10 +93,10 @@ impl Store {
         object.working.intent = to_json(&Value::Object(Map::new()));
         object.working.spec_changes = 0;
         (object.published, object.pending) = (None, 0);
-        self.remove_name(&former, uid);
+        self.remove_name(&old_key, uid);
         self.register_birth(uid, birth);
-        self.queue_publish_detached(&former, PublishAction::Refresh);
-        for record in gone.into_iter().filter_map(|kept| Record::read(kept.record).ok()) {
+        self.queue_publish_detached(&old_key, PublishAction::Refresh);
+        for record in gone.into_iter().filter_map(|stored| Record::read(stored.record).ok()) {
             self.refuse_change(&record, "it or one of its dependencies gives the object the wrong name");
         }
     }

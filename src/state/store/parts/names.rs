@@ -15,9 +15,9 @@ pub(in crate::store) struct NameIndex(BTreeMap<Key, SmallMap<Uid, ()>>);
 impl NameIndex {
     /// Adds an object at `key`. Returns whether another object has the same key.
     pub fn add(&mut self, key: &Key, uid: Uid) -> bool {
-        let namesakes = self.0.entry(key.clone()).or_default();
-        namesakes.insert(uid, ());
-        namesakes.keys().nth(1).is_some()
+        let uids = self.0.entry(key.clone()).or_default();
+        uids.insert(uid, ());
+        uids.keys().nth(1).is_some()
     }
 
     /// Removes an object from `key`. Returns whether it was the last one there.

@@ -209,7 +209,7 @@ impl StoredChange {
 
 /// Counts the distinct changes that touch the spec. Several records may hold the same change.
 pub fn spec_changes(changes: &[StoredChange]) -> u64 {
-    let specs: BTreeSet<Hash> = changes.iter().filter(|kept| kept.spec).map(|kept| kept.hash).collect();
+    let specs: BTreeSet<Hash> = changes.iter().filter(|stored| stored.spec).map(|stored| stored.hash).collect();
     specs.len() as u64
 }
 
@@ -261,10 +261,10 @@ impl Object {
     /// Stores a deletion mark. Returns the marks that it replaces, or `None` if it is redundant.
     pub fn add_mark(&mut self, mark: DeletionMark, record: Arc<[u8]>) -> Option<Vec<StoredMark>> {
         let new = StoredMark { mark, record };
-        if self.marks.iter().any(|kept| kept.covers(&new)) {
+        if self.marks.iter().any(|stored| stored.covers(&new)) {
             return None;
         }
-        let replaced = self.marks.extract_if(.., |kept| new.covers(kept)).collect();
+        let replaced = self.marks.extract_if(.., |stored| new.covers(stored)).collect();
         self.marks.push(new);
         Some(replaced)
     }

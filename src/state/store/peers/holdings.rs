@@ -65,8 +65,8 @@ impl Store {
             let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| address(&epoch.record));
             let changes = object.map(|object| &*object.changes).unwrap_or_default();
             let changes = changes.iter().map(|stored| address(&stored.record));
-            let places: BTreeMap<_, usize> = epoch.into_iter().chain(changes).zip(0..).collect();
-            records.sort_by_key(|record| places.get(&address(record)).copied().unwrap_or(usize::MAX));
+            let positions: BTreeMap<_, usize> = epoch.into_iter().chain(changes).zip(0..).collect();
+            records.sort_by_key(|record| positions.get(&address(record)).copied().unwrap_or(usize::MAX));
         }
         by_object.into_values().flatten().collect()
     }
@@ -119,12 +119,12 @@ impl Store {
         if Arc::ptr_eq(&before.registers, &now.registers) && Arc::ptr_eq(&before.client_status, &now.client_status) {
             return;
         }
-        let mut still: BTreeSet<_> = BTreeSet::new();
+        let mut remaining: BTreeSet<_> = BTreeSet::new();
         visit_parts(now, &mut |record| {
-            still.insert(address(record));
+            remaining.insert(address(record));
         });
         visit_parts(before, &mut |record| {
-            if !still.contains(&address(record)) {
+            if !remaining.contains(&address(record)) {
                 self.held.remove(record);
             }
         });

@@ -33,8 +33,8 @@ impl Range {
     /// Creates the range for the first `depth` digits of `path`. Returns `None` if `depth` is too large or the
     /// remaining digits are not zero.
     pub fn new(path: u64, depth: u8) -> Option<Self> {
-        let behind = u64::MAX.checked_shr(4 * u32::from(depth)).unwrap_or(0);
-        (depth <= Self::MAX_DEPTH && path & behind == 0).then_some(Self { path, depth })
+        let suffix_mask = u64::MAX.checked_shr(4 * u32::from(depth)).unwrap_or(0);
+        (depth <= Self::MAX_DEPTH && path & suffix_mask == 0).then_some(Self { path, depth })
     }
 
     /// Returns the left-aligned prefix.
@@ -61,15 +61,15 @@ impl Range {
     /// Returns the enclosing range, or `None` for [`Self::ALL`].
     pub fn parent(self) -> Option<Self> {
         let depth = self.depth.checked_sub(1)?;
-        let behind = u64::MAX.checked_shr(4 * u32::from(depth)).unwrap_or(0);
-        Some(Self { path: self.path & !behind, depth })
+        let suffix_mask = u64::MAX.checked_shr(4 * u32::from(depth)).unwrap_or(0);
+        Some(Self { path: self.path & !suffix_mask, depth })
     }
 
     /// Returns the smallest and largest id in the range.
     pub fn ends(self) -> RangeInclusive<RecordId> {
-        let behind = u64::MAX.checked_shr(4 * u32::from(self.depth)).unwrap_or(0);
+        let suffix_mask = u64::MAX.checked_shr(4 * u32::from(self.depth)).unwrap_or(0);
         let end = |high: u64, low: u64| RecordId((u128::from(high) << 64 | u128::from(low)).to_be_bytes());
-        end(self.path, 0)..=end(self.path | behind, u64::MAX)
+        end(self.path, 0)..=end(self.path | suffix_mask, u64::MAX)
     }
 
     /// Returns the index of the subrange that contains `id`.

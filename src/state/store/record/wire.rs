@@ -255,10 +255,10 @@ struct EventBody<'a> {
 }
 
 /// Encodes a draft as the record kind and body of the record `serial`. `attribution` is used only for changes.
-pub(in crate::store) fn encode(draft: Draft<'_>, credit: &Attribution, serial: Serial) -> (u8, Vec<u8>) {
+pub(in crate::store) fn encode(draft: Draft<'_>, attribution: &Attribution, serial: Serial) -> (u8, Vec<u8>) {
     match draft {
         Draft::Change { uid, birth, spec, chunk, base, parents } => {
-            let AttributionBody { at, author, user, node } = credit.body();
+            let AttributionBody { at, author, user, node } = attribution.body();
             let (uid, birth, base) = (uid.0, birth.map(birth_body), base.map(|name| name.hash));
             let parents = parents.map(|parents| parents.iter().map(|parent| serial_body(*parent, serial)).collect());
             (CHANGE, to_cbor(&ChangeBody { uid, birth, spec, chunk, base, parents, at, author, user, node }))

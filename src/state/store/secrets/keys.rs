@@ -51,7 +51,7 @@ impl SecretKeys {
         let names = self.named.iter().flat_map(|(id, names)| names.keys().filter(move |name| !has(id, name)));
         names
             .filter_map(|name| name.split_once('/'))
-            .map(|(space, name)| Key::new(&kinds::SECRET, space, name))
+            .map(|(namespace, name)| Key::new(&kinds::SECRET, namespace, name))
             .collect()
     }
 

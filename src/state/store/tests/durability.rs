@@ -93,10 +93,10 @@ fn no_revision_exceeds_the_durable_ceiling() {
     let mut rig = Rig::new(1);
     rig.wait(Duration::from_secs(5 * 3_600));
     rig.create(config_map("a", json!({})));
-    let shown = rig.store.snapshot().revision();
+    let published = rig.store.snapshot().revision();
     rig.crash();
     let found = rig.store.snapshot().all().map(|entry| entry.revision).min().unwrap();
-    assert!(found > shown);
+    assert!(found > published);
 }
 
 #[test]
@@ -119,11 +119,11 @@ fn a_store_opened_from_its_live_records_is_the_same() {
 fn early_wal_rewrite_keeps_the_ceiling() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
-    let shown = rig.store.snapshot().revision();
+    let published = rig.store.snapshot().revision();
     rig.crash();
     rig.disk = rig.store.records().collect();
     rig.crash();
-    assert!(rig.entry(&pod_key("a")).revision > shown);
+    assert!(rig.entry(&pod_key("a")).revision > published);
 }
 
 #[test]
@@ -162,25 +162,25 @@ fn populated_rig() -> Rig {
 fn corrupt_records_are_reported_and_skipped() {
     let rig = populated_rig();
     let visible = rig.visible();
-    let (mut opened, mut hidden) = (0, 0);
+    let (mut opened, mut with_refusals) = (0, 0);
     for at in 0..rig.disk.len() {
         for damage in [None, Some(0), Some(20), Some(90), Some(150)] {
             let mut disk = rig.disk.clone();
             match damage {
                 None => disk[at].truncate(30),
                 Some(byte) => {
-                    let place = byte % disk[at].len();
-                    disk[at][place] ^= 0x10;
+                    let offset = byte % disk[at].len();
+                    disk[at][offset] ^= 0x10;
                 }
             }
             let (store, report) = Store::open(config(1, 9), disk, rig.now);
             opened += 1;
-            let shown = store.snapshot().all().count();
-            assert!(shown + 2 >= visible.len(), "one record holds at most an object");
-            hidden += usize::from(!report.refused.is_empty());
+            let published = store.snapshot().all().count();
+            assert!(published + 2 >= visible.len(), "one record holds at most an object");
+            with_refusals += usize::from(!report.refused.is_empty());
         }
     }
-    assert!(hidden > opened / 3);
+    assert!(with_refusals > opened / 3);
 }
 
 #[test]
@@ -310,15 +310,15 @@ fn unpublished_lease_is_stale_not_missing_after_restart() {
     let key = Key::new(&kinds::LEASE, "default", "contest");
     let lease = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "spec": {"holderIdentity": "a"},
         "metadata": {"name": "contest", "namespace": "default", "uid": "5e0f4a3c-28f5-4f5e-9d3e-0d1b3f1f2a10"}});
-    let ask = |rig: &mut Rig| {
+    let plan_update = |rig: &mut Rig| {
         let change = Change::Update { key: key.clone(), object: lease.clone(), when: Precondition::default() };
         rig.store.plan_decided(rig.now, change)
     };
-    assert!(matches!(ask(&mut rig), Err(Rejected::NotFound { .. })));
+    assert!(matches!(plan_update(&mut rig), Err(Rejected::NotFound { .. })));
     rig.crash();
     rig.store.publish_decided(rig.now, &key, Some(&lease));
     assert!(rig.store.snapshot().get(&key).is_none(), "no revision ceiling is durable yet");
-    assert!(matches!(ask(&mut rig), Err(Rejected::Stale { .. })));
+    assert!(matches!(plan_update(&mut rig), Err(Rejected::Stale { .. })));
     rig.flush();
-    assert!(ask(&mut rig).is_ok());
+    assert!(plan_update(&mut rig).is_ok());
 }

@@ -444,8 +444,8 @@ fn late_and_covered_changes_merge_into_valid_object() {
     let mut nodes = [a, b];
     converge(&mut nodes);
     assert_converged(&nodes);
-    let shown = nodes[0].get(&deployment_key("web")).unwrap();
-    assert_eq!(shown["spec"]["template"]["spec"]["containers"].as_array().map(Vec::len), Some(1));
+    let published = nodes[0].get(&deployment_key("web")).unwrap();
+    assert_eq!(published["spec"]["template"]["spec"]["containers"].as_array().map(Vec::len), Some(1));
     nodes.iter_mut().for_each(|node| assert_eq!(node.crash().refused, []));
     assert_converged(&nodes);
 }
@@ -523,8 +523,8 @@ fn a_crash_at_any_write_leaves_the_old_history_or_the_new_one() {
     };
     for stop in 0.. {
         let (a, b, acknowledged, crashed) = scenario(stop);
-        let shown: u64 = data(&a, "x")["k"].as_str().unwrap().parse().unwrap();
-        assert!(shown >= acknowledged.parse().unwrap(), "{shown} at {stop}");
+        let published: u64 = data(&a, "x")["k"].as_str().unwrap().parse().unwrap();
+        assert!(published >= acknowledged.parse().unwrap(), "{published} at {stop}");
         let mut nodes = [a, b];
         converge(&mut nodes);
         assert_converged(&nodes);
@@ -597,14 +597,14 @@ fn changes_from_older_version_are_still_read() {
     b.merge_all_from(&a);
     let uid = b.entry(&map_key("x")).uid;
     set(&mut b, "x", "l", "1");
-    for kept in &mut b.store.objects.get_mut(&uid).unwrap().changes {
-        kept.record = without_parents(&config(b.n, 1), &kept.record);
-        let Ok(Body::Change { chunk, parents: None, .. }) = Record::read(kept.record.clone()).map(|r| r.body) else {
+    for stored in &mut b.store.objects.get_mut(&uid).unwrap().changes {
+        stored.record = without_parents(&config(b.n, 1), &stored.record);
+        let Ok(Body::Change { chunk, parents: None, .. }) = Record::read(stored.record.clone()).map(|r| r.body) else {
             panic!("an old record");
         };
-        kept.chunk = chunk;
+        stored.chunk = chunk;
     }
-    let late: Vec<_> = b.store.objects[&uid].changes.iter().map(|kept| kept.record.clone()).collect();
+    let late: Vec<_> = b.store.objects[&uid].changes.iter().map(|stored| stored.record.clone()).collect();
     let mut c = Rig::new(3);
     for record in &late {
         assert_eq!(c.merge(record), Ok(Merged::New));

@@ -121,8 +121,8 @@ impl LongRun {
         assert_converged(&self.nodes);
         assert_eq!(self.nodes[0].get(&map_key("m0")).unwrap()["data"]["away"], "mine");
         let newest = format!("{:040}", self.edits);
-        let shown = self.nodes[last].visible();
-        assert!(shown.iter().any(|object| object.to_string().contains(&newest)), "the last edit is there");
+        let published = self.nodes[last].visible();
+        assert!(published.iter().any(|object| object.to_string().contains(&newest)), "the last edit is there");
         let fresh = self.fresh();
         let held = self.nodes.iter().map(Self::held).max().unwrap();
         println!(

@@ -289,16 +289,16 @@ impl History {
         }
         self.sync_all();
         let held = |rig: &Rig| rig.store.record_ids().into_iter().collect::<std::collections::BTreeSet<_>>();
-        let (shown, ids) = (self.replicas[0].rig.visible(), held(&self.replicas[0].rig));
+        let (expected, ids) = (self.replicas[0].rig.visible(), held(&self.replicas[0].rig));
         let late = |object: &super::super::parts::Object| object.changes.iter().any(|kept| kept.image.is_some());
         if self.replicas[0].rig.store.objects.values().any(late) {
             self.count("histories with late changes");
         }
         for replica in &self.replicas {
             let rig = &replica.rig;
-            assert_same(&rig.visible(), &shown, seed, "another replica");
+            assert_same(&rig.visible(), &expected, seed, "another replica");
             assert_eq!(held(rig), ids, "seed {seed}: replica {}", rig.n);
-            assert_same(&replica.reopened().visible(), &shown, seed, "started again");
+            assert_same(&replica.reopened().visible(), &expected, seed, "started again");
         }
         // A new replica receives everything in a different order, which checks commutativity and associativity.
         let mut last = Replica::new(9, 0);
@@ -309,7 +309,7 @@ impl History {
         }
         last.rig.flush();
         assert_eq!(last.rig.store.waiting(), 0);
-        assert_same(&last.rig.visible(), &shown, seed, "another order");
+        assert_same(&last.rig.visible(), &expected, seed, "another order");
         for entry in self.replicas[0].rig.store.snapshot().all() {
             let causes = validation::on_create(entry.key.kind, &entry.value());
             assert!(causes.is_empty(), "seed {seed}: {}: {causes:?}\n{:#}", entry.key, entry.value());

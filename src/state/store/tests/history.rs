@@ -49,9 +49,9 @@ fn history(rig: &mut Rig) -> Vec<Edit> {
 }
 
 fn try_undo(rig: &mut Rig, name: &str, force: bool) -> Result<Value, UndoError> {
-    let shown = rig.store.snapshot().get(&web()).unwrap().value();
+    let published = rig.store.snapshot().get(&web()).unwrap().value();
     let edits = history(rig);
-    undo(&web(), list_keys, &shown, &edits, name, force)
+    undo(&web(), list_keys, &published, &edits, name, force)
 }
 
 #[test]
@@ -106,9 +106,9 @@ fn undo_keeps_later_changes() {
     let wanted = try_undo(&mut rig, &image, false).unwrap();
     assert_eq!(wanted["spec"]["template"]["spec"]["containers"][0]["image"], "web:1");
     assert_eq!(wanted["spec"]["replicas"], 5);
-    let mut shown = rig.store.snapshot().get(&web()).unwrap().value();
-    shown["spec"]["template"]["spec"]["containers"][0]["image"] = "web:1".into();
-    assert_eq!(wanted, shown, "nothing else is touched");
+    let mut published = rig.store.snapshot().get(&web()).unwrap().value();
+    published["spec"]["template"]["spec"]["containers"][0]["image"] = "web:1".into();
+    assert_eq!(wanted, published, "nothing else is touched");
     commit_by(&mut rig, "bob", Change::Update { key: web(), object: wanted, when: Precondition::default() });
     assert_eq!(history(&mut rig).len(), 4, "the undo is a new change");
     assert_eq!(try_undo(&mut rig, &image, false), Err(UndoError::Nothing(image)));

@@ -401,8 +401,8 @@ fn malformed_objects_never_cause_a_panic() {
 
 #[test]
 fn conflicting_names_for_one_uid_converge_in_any_order() {
-    let namespace_uid = Rig::new(1);
-    let (uid, younger) = odd_birth(&namespace_uid);
+    let base = Rig::new(1);
+    let (uid, younger) = odd_birth(&base);
     let older = Birth { key: map_key("elder"), created: Wall(3), ..younger.clone() };
     let (mut faulty, mut other) = (FaultyMember::new(2, 1), FaultyMember::new(3, 1));
     let (mut one, mut two) = (Document::default(), Document::default());
@@ -423,7 +423,7 @@ fn conflicting_names_for_one_uid_converge_in_any_order() {
     for flush in [true, false] {
         for order in permutations(records.len()) {
             let mut rig = Rig::bare(7);
-            rig.merge_all_from(&namespace_uid);
+            rig.merge_all_from(&base);
             for at in &order {
                 let _ = rig.merge(&records[*at]);
                 if flush {
@@ -432,8 +432,8 @@ fn conflicting_names_for_one_uid_converge_in_any_order() {
             }
             rig.flush();
             assert_eq!(rig.get(&map_key("odd")), None, "{order:?}");
-            let shown = rig.get(&map_key("elder")).expect("the object exists");
-            assert_eq!(shown["data"], json!({"a": "first", "b": "second"}), "{order:?}");
+            let published = rig.get(&map_key("elder")).expect("the object exists");
+            assert_eq!(published["data"], json!({"a": "first", "b": "second"}), "{order:?}");
             outcomes.insert((format!("{:?}", rig.visible()), format!("{:?}", rig.store.held().sum())));
             let before = rig.visible();
             assert_eq!(rig.crash().refused, [], "{order:?}");

@@ -40,13 +40,13 @@ fn client_values_for_server_managed_fields_are_ignored() {
 fn creator_may_choose_an_unused_random_uid() {
     const CHOSEN_UID: &str = "11111111-1111-4111-8111-111111111111";
     let mut rig = Rig::new(1);
-    let drawn = |name: &str| {
+    let with_chosen_uid = |name: &str| {
         let mut object = pod(name);
         object["metadata"]["uid"] = CHOSEN_UID.into();
         object
     };
-    assert_eq!(rig.create(drawn("a"))["metadata"]["uid"], CHOSEN_UID);
-    assert_ne!(rig.create(drawn("b"))["metadata"]["uid"], CHOSEN_UID);
+    assert_eq!(rig.create(with_chosen_uid("a"))["metadata"]["uid"], CHOSEN_UID);
+    assert_ne!(rig.create(with_chosen_uid("b"))["metadata"]["uid"], CHOSEN_UID);
 }
 
 #[test]
@@ -241,15 +241,15 @@ fn namespace_uids_are_derived_and_pod_uids_are_random() {
 fn a_dry_run_answers_the_same_and_leaves_no_trace() {
     let mut rig = Rig::new(1);
     let dry = |rig: &Rig, change| rig.store.dry_run(rig.now, Author::Client, Term(1), change);
-    let would = dry(&rig, create(deployment("web", 1, "a"))).unwrap().entry.value();
+    let preview = dry(&rig, create(deployment("web", 1, "a"))).unwrap().entry.value();
     assert_eq!(rig.get(&deployment_key("web")), None);
-    assert_eq!(would["metadata"].get("resourceVersion"), None);
+    assert_eq!(preview["metadata"].get("resourceVersion"), None);
     let created = rig.create(deployment("web", 1, "a"));
-    assert_eq!(would["spec"], created["spec"]);
-    let would = dry(&rig, update(deployment("web", 2, "a"))).unwrap();
-    assert_eq!(would.entry.value()["metadata"]["generation"], 2);
-    let would = dry(&rig, delete(&deployment_key("web"))).unwrap();
-    assert!(would.removed);
+    assert_eq!(preview["spec"], created["spec"]);
+    let preview = dry(&rig, update(deployment("web", 2, "a"))).unwrap();
+    assert_eq!(preview.entry.value()["metadata"]["generation"], 2);
+    let preview = dry(&rig, delete(&deployment_key("web"))).unwrap();
+    assert!(preview.removed);
     assert_eq!(rig.get(&deployment_key("web")), Some(created));
     assert!(dry(&rig, create(deployment("web", 1, "a"))).is_err());
     assert_eq!(rig.store.take_batch(), None);
@@ -322,9 +322,9 @@ fn projections_are_computed_not_written() {
     }
     let before = rig.disk.len();
     rig.store.project(rig.now, &lease, Some(object.clone()));
-    let shown = rig.entry(&lease).revision;
+    let published = rig.entry(&lease).revision;
     rig.store.project(rig.now, &lease, Some(object));
-    assert_eq!(rig.entry(&lease).revision, shown, "no difference, no revision");
+    assert_eq!(rig.entry(&lease).revision, published, "no difference, no revision");
     rig.store.project(rig.now, &lease, None);
     assert_eq!(rig.get(&lease), None);
     rig.flush();

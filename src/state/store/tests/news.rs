@@ -74,11 +74,11 @@ fn latest_observation_is_broadcast_once_with_its_disk_bytes() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     rig.store.take_news();
-    let see = |rig: &mut Rig, v: u64| {
+    let observe = |rig: &mut Rig, v: u64| {
         rig.submit_as(Author::Kubelet, status(&pod_key("a"), json!({"phase": "Running", "v": v}))).unwrap();
     };
-    see(&mut rig, 1);
-    see(&mut rig, 2);
+    observe(&mut rig, 1);
+    observe(&mut rig, 2);
     let news = rig.store.take_news();
     assert_eq!((news.len(), news[0].after, news[0].records.len()), (1, None, 1));
     assert!(rig.store.take_news().is_empty());
@@ -87,7 +87,7 @@ fn latest_observation_is_broadcast_once_with_its_disk_bytes() {
     assert!(!batch.urgent);
     assert_eq!(batch.records, raws(&news));
     rig.store.persisted(batch.id);
-    see(&mut rig, 2);
+    observe(&mut rig, 2);
     assert!(rig.store.take_news().is_empty(), "nothing new");
 }
 
@@ -169,7 +169,7 @@ proptest! {
         steps in prop::collection::vec((0..3_usize, any_event()), 1..60),
     ) {
         let mut rigs = [Rig::new(1), Rig::new(2), Rig::new(3)];
-        let mut underway: [Vec<Verified>; 3] = Default::default();
+        let mut in_flight: [Vec<Verified>; 3] = Default::default();
         for (at, step) in &steps {
             for rig in &mut rigs {
                 rig.wait(Duration::from_millis(300));
@@ -180,13 +180,13 @@ proptest! {
                 NodeEvent::Reach(node, reach) => rig.store.set_reach(rig.now, &format!("n{node}"), *reach),
                 NodeEvent::Receive(n) => {
                     for i in 0..*n {
-                        let left = underway[*at].len();
+                        let left = in_flight[*at].len();
                         if left == 0 { break; }
-                        let record = underway[*at].swap_remove(usize::from(i) * 31 % left);
+                        let record = in_flight[*at].swap_remove(usize::from(i) * 31 % left);
                         rig.store.merge(rig.now, record).unwrap();
                     }
                 }
-                NodeEvent::Lose(n) => underway[*at].truncate(usize::from(*n) / 2),
+                NodeEvent::Lose(n) => in_flight[*at].truncate(usize::from(*n) / 2),
                 NodeEvent::Crash => {
                     rig.crash();
                 }
@@ -197,7 +197,7 @@ proptest! {
             rig.check_index();
             for news in sent {
                 prop_assert_eq!(news.after, None, "all is durable");
-                for (to, queue) in underway.iter_mut().enumerate().filter(|(to, _)| to != at) {
+                for (to, queue) in in_flight.iter_mut().enumerate().filter(|(to, _)| to != at) {
                     prop_assert!(to < 3);
                     queue.extend(news.records.clone());
                 }

@@ -30,8 +30,8 @@ fn rig() -> Rig {
 fn bound(rig: &mut Rig, name: &str) {
     rig.create(pod(name));
     rig.commit_as(Author::Leader, bind(&pod_key(name), "n2")).unwrap();
-    let seen = json!({"phase": "Running", "conditions": [ready("Ready"), ready("ContainersReady")]});
-    rig.commit_as(Author::Kubelet, status(&pod_key(name), seen)).unwrap();
+    let observed = json!({"phase": "Running", "conditions": [ready("Ready"), ready("ContainersReady")]});
+    rig.commit_as(Author::Kubelet, status(&pod_key(name), observed)).unwrap();
 }
 
 fn reach(rig: &mut Rig, reach: Reach) {
@@ -175,10 +175,10 @@ fn written_back_status_does_not_store_projected_values() {
         let plain = [node_key(), pod_key("p")].map(|key| rig.get(&key).unwrap()["status"].clone());
         reach(&mut rig, Reach::Lost);
         for key in [node_key(), pod_key("p")] {
-            let mut seen = rig.get(&key).unwrap()["status"].clone();
-            assert!(matches!(rig.submit_as(author, status(&key, seen.clone())), Ok(Receipt::Unchanged(_))), "{key}");
-            seen["conditions"].as_array_mut().unwrap().push(json!({"type": "x/gate", "status": "True"}));
-            rig.commit_as(author, status(&key, seen)).unwrap();
+            let mut observed = rig.get(&key).unwrap()["status"].clone();
+            assert!(matches!(rig.submit_as(author, status(&key, observed.clone())), Ok(Receipt::Unchanged(_))), "{key}");
+            observed["conditions"].as_array_mut().unwrap().push(json!({"type": "x/gate", "status": "True"}));
+            rig.commit_as(author, status(&key, observed)).unwrap();
         }
         reach(&mut rig, Reach::Reachable);
         for (key, plain) in [node_key(), pod_key("p")].iter().zip(plain) {

@@ -161,12 +161,12 @@ fn leader_status_is_published_when_durable_and_later_term_wins() {
 
 #[test]
 fn client_override_lasts_until_controller_writes_again() {
-    for counter in [Author::Leader, Author::Caretaker] {
+    for controller in [Author::Leader, Author::Caretaker] {
         let (mut rig, key) = (Rig::new(1), deployment_key("web"));
         rig.create(deployment("web", 2, "a"));
         let counted =
             json!({"replicas": 2, "readyReplicas": 2, "conditions": [{"type": "Available", "status": "True"}]});
-        rig.commit_as(counter, status(&key, counted.clone())).unwrap();
+        rig.commit_as(controller, status(&key, counted.clone())).unwrap();
         let again = rig.submit_as(Author::Client, status(&key, counted.clone())).unwrap();
         assert!(matches!(again, Receipt::Unchanged(_)));
         // Change one field, remove one, add one, and drop the condition.
@@ -175,7 +175,7 @@ fn client_override_lasts_until_controller_writes_again() {
         rig.crash();
         rig.flush();
         assert_eq!(published_status(&rig, &key), written);
-        rig.commit_as(counter, status(&key, counted.clone())).unwrap();
+        rig.commit_as(controller, status(&key, counted.clone())).unwrap();
         assert_eq!(published_status(&rig, &key), counted);
         rig.crash();
         rig.flush();
@@ -218,9 +218,9 @@ fn binding_sets_pod_scheduled_until_kubelet_reports() {
     rig.commit_as(Author::Leader, bind(&key, "n1")).unwrap();
     assert_eq!(published_status(&rig, &key)["conditions"].as_array().unwrap().len(), 1);
     assert_eq!(published_status(&rig, &key)["conditions"][0]["status"], "True");
-    let seen = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
-    rig.commit_as(Author::Kubelet, status(&key, json!({"phase": "Running", "conditions": [seen]}))).unwrap();
-    assert_eq!(published_status(&rig, &key)["conditions"], json!([seen]));
+    let observed = json!({"type": "PodScheduled", "status": "True", "lastTransitionTime": "2020-01-01T00:00:00Z"});
+    rig.commit_as(Author::Kubelet, status(&key, json!({"phase": "Running", "conditions": [observed]}))).unwrap();
+    assert_eq!(published_status(&rig, &key)["conditions"], json!([observed]));
 }
 
 #[test]
@@ -277,11 +277,11 @@ fn client_adds_and_removes_extended_resources() {
 
 #[test]
 fn client_can_fail_a_pod_unless_it_succeeded() {
-    for (seen, shown) in [("Running", "Failed"), ("Succeeded", "Succeeded")] {
+    for (observed, expected) in [("Running", "Failed"), ("Succeeded", "Succeeded")] {
         let (mut rig, key) = (Rig::new(1), pod_key("p"));
         rig.create(pod("p"));
-        rig.commit_as(Author::Kubelet, status(&key, json!({"phase": seen}))).unwrap();
+        rig.commit_as(Author::Kubelet, status(&key, json!({"phase": observed}))).unwrap();
         rig.commit(status(&key, json!({"phase": "Failed"}))).unwrap();
-        assert_eq!(rig.get(&key).unwrap()["status"]["phase"], shown);
+        assert_eq!(rig.get(&key).unwrap()["status"]["phase"], expected);
     }
 }

@@ -97,8 +97,8 @@ impl World {
             1..=3 => (Key::new(&kinds::REPLICA_SET, "shop", name.clone()), owned(&name)),
             _ => (map_key(&name), config_map(&name, json!({"k": self.number.to_string()}))),
         };
-        let shown = rig.store.snapshot().get(&key).map(|entry| entry.uid);
-        let change = match shown {
+        let published_uid = rig.store.snapshot().get(&key).map(|entry| entry.uid);
+        let change = match published_uid {
             None => create(object),
             Some(uid) if self.random.random_bool(0.5) => {
                 self.deleted.insert(uid);
@@ -362,20 +362,20 @@ fn run_scenario(seed: u64) -> usize {
         world.step();
     }
     // One node goes offline and writes alone. The others continue, and for some seeds move the watermark past it.
-    let sleeper = world.random.random_range(0..world.rigs.len());
-    world.offline = Some(sleeper);
+    let offline_node = world.random.random_range(0..world.rigs.len());
+    world.offline = Some(offline_node);
     for _ in 0..5 {
-        world.write(sleeper);
-        world.broadcast(sleeper);
+        world.write(offline_node);
+        world.broadcast(offline_node);
     }
     for _ in 0..60 {
         world.step();
     }
     if seed.is_multiple_of(2) {
-        let slept = world.rigs[sleeper].store.watermark_progress().acked;
+        let acked_before = world.rigs[offline_node].store.watermark_progress().acked;
         for _ in 0..400 {
             world.step();
-            if world.register.floor > slept {
+            if world.register.floor > acked_before {
                 break;
             }
             if world.random.random_bool(0.3) {
@@ -406,37 +406,37 @@ fn run_scenario(seed: u64) -> usize {
 /// Builds a cluster of two in which a deletion reached both nodes. One then went offline while the other collected the
 /// tombstone. Returns the offline node, the online node and the register.
 fn cluster_with_stale_node() -> (Rig, Rig, Watermark) {
-    let (mut awake, mut sleeper) = (Rig::new(1), Rig::bare(2));
-    awake.create(config_map("x", json!({"k": "0"})));
-    sleeper.merge_all_from(&awake);
-    awake.commit(remove(&map_key("x"))).unwrap();
-    sleeper.merge_all_from(&awake);
-    let batch = awake.store.close_gc_batch(awake.now).expect("there is a tombstone");
-    awake.flush();
+    let (mut online_node, mut offline_node) = (Rig::new(1), Rig::bare(2));
+    online_node.create(config_map("x", json!({"k": "0"})));
+    offline_node.merge_all_from(&online_node);
+    online_node.commit(remove(&map_key("x"))).unwrap();
+    offline_node.merge_all_from(&online_node);
+    let batch = online_node.store.close_gc_batch(online_node.now).expect("there is a tombstone");
+    online_node.flush();
     let register = Watermark::default().advanced(0, batch).collected(1, 1).collected(1, 1);
-    awake.store.ack(1);
-    awake.store.set_watermark(awake.now, register.clone());
-    awake.flush();
-    assert_eq!((awake.store.tombstones(), awake.store.batches.records().count()), (0, 0));
-    (sleeper, awake, register)
+    online_node.store.ack(1);
+    online_node.store.set_watermark(online_node.now, register.clone());
+    online_node.flush();
+    assert_eq!((online_node.store.tombstones(), online_node.store.batches.records().count()), (0, 0));
+    (offline_node, online_node, register)
 }
 
 #[test]
 fn rejoined_node_does_not_resurrect_object_from_disk() {
-    let (mut sleeper, awake, register) = cluster_with_stale_node();
-    sleeper.store.set_watermark(sleeper.now, register.clone());
-    assert!(sleeper.store.is_too_old());
-    let ids = awake.store.record_ids().into_iter().collect();
-    let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
-    let displaced = sleeper.store.rejoin(sleeper.now, cluster);
+    let (mut offline_node, online_node, register) = cluster_with_stale_node();
+    offline_node.store.set_watermark(offline_node.now, register.clone());
+    assert!(offline_node.store.is_too_old());
+    let ids = online_node.store.record_ids().into_iter().collect();
+    let cluster = online_node.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
+    let displaced = offline_node.store.rejoin(offline_node.now, cluster);
     assert_eq!(displaced.iter().map(|d| d.kind).collect::<Vec<_>>(), [DisplacedKind::Deleted]);
-    sleeper.store.ack(1);
-    sleeper.flush();
-    assert!(!sleeper.store.is_too_old());
-    sleeper.crash();
-    assert_eq!(sleeper.visible(), awake.visible());
+    offline_node.store.ack(1);
+    offline_node.flush();
+    assert!(!offline_node.store.is_too_old());
+    offline_node.crash();
+    assert_eq!(offline_node.visible(), online_node.visible());
     assert_eq!(
-        sleeper.store.watermark_progress(),
+        offline_node.store.watermark_progress(),
         WatermarkProgress { acked: 1, floor: 1, cleared: 1 },
         "the progress is restored without the register"
     );
@@ -444,17 +444,17 @@ fn rejoined_node_does_not_resurrect_object_from_disk() {
 
 #[test]
 fn compacted_changes_are_not_reported_as_local_only() {
-    let (mut sleeper, mut awake, register) = cluster_with_stale_node();
-    awake.create(config_map("y", json!({"k": "0"})));
-    awake.create(config_map("z", json!({"k": "0"})));
-    (1..5).for_each(|n| set(&mut awake, "y", "k", &n.to_string()));
-    sleeper.merge_all_from(&awake);
-    assert!(compact(&mut awake, "y"));
-    set(&mut sleeper, "z", "own", "1");
-    sleeper.store.set_watermark(sleeper.now, register);
-    let ids = awake.store.record_ids().into_iter().collect();
-    let cluster = awake.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
-    let displaced = sleeper.store.rejoin(sleeper.now, cluster);
+    let (mut offline_node, mut online_node, register) = cluster_with_stale_node();
+    online_node.create(config_map("y", json!({"k": "0"})));
+    online_node.create(config_map("z", json!({"k": "0"})));
+    (1..5).for_each(|n| set(&mut online_node, "y", "k", &n.to_string()));
+    offline_node.merge_all_from(&online_node);
+    assert!(compact(&mut online_node, "y"));
+    set(&mut offline_node, "z", "own", "1");
+    offline_node.store.set_watermark(offline_node.now, register);
+    let ids = online_node.store.record_ids().into_iter().collect();
+    let cluster = online_node.store.records_of(&ids).into_iter().map(|raw| Verified::read(raw).unwrap()).collect();
+    let displaced = offline_node.store.rejoin(offline_node.now, cluster);
     let names: Vec<_> =
         displaced.iter().filter(|d| d.kind != DisplacedKind::Deleted).map(|d| d.key.name.as_str()).collect();
     assert_eq!(names, ["z"], "the cluster has the changes that the decision covers");
@@ -462,31 +462,31 @@ fn compacted_changes_are_not_reported_as_local_only() {
 
 #[test]
 fn reported_gc_progress_is_durable() {
-    let (mut sleeper, _, register) = cluster_with_stale_node();
-    sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
-    sleeper.store.ack(1);
-    assert_eq!(sleeper.store.watermark_progress(), WatermarkProgress::default(), "not durable yet");
-    sleeper.flush();
-    assert_eq!(sleeper.store.watermark_progress().acked, 1);
-    sleeper.store.set_watermark(sleeper.now, register);
-    assert_eq!(sleeper.store.watermark_progress().floor, 0);
-    sleeper.flush();
-    assert_eq!(sleeper.store.watermark_progress(), WatermarkProgress { acked: 1, floor: 1, cleared: 1 });
+    let (mut offline_node, _, register) = cluster_with_stale_node();
+    offline_node.store.set_watermark(offline_node.now, Watermark::default().advanced(0, RecordId([7; 16])));
+    offline_node.store.ack(1);
+    assert_eq!(offline_node.store.watermark_progress(), WatermarkProgress::default(), "not durable yet");
+    offline_node.flush();
+    assert_eq!(offline_node.store.watermark_progress().acked, 1);
+    offline_node.store.set_watermark(offline_node.now, register);
+    assert_eq!(offline_node.store.watermark_progress().floor, 0);
+    offline_node.flush();
+    assert_eq!(offline_node.store.watermark_progress(), WatermarkProgress { acked: 1, floor: 1, cleared: 1 });
 }
 
 #[test]
 fn lost_records_retract_the_ack() {
-    let (mut sleeper, _, _) = cluster_with_stale_node();
-    sleeper.store.set_watermark(sleeper.now, Watermark::default().advanced(0, RecordId([7; 16])));
-    sleeper.store.ack(1);
-    sleeper.flush();
-    sleeper.store.mark_records_lost();
-    assert_eq!(sleeper.store.watermark_progress().acked, 0);
-    assert!(!sleeper.store.is_too_old(), "the floor is still 0");
-    sleeper.flush();
-    sleeper.store.ack(1);
-    sleeper.flush();
-    assert_eq!(sleeper.store.watermark_progress().acked, 1, "after the next exchange");
+    let (mut offline_node, _, _) = cluster_with_stale_node();
+    offline_node.store.set_watermark(offline_node.now, Watermark::default().advanced(0, RecordId([7; 16])));
+    offline_node.store.ack(1);
+    offline_node.flush();
+    offline_node.store.mark_records_lost();
+    assert_eq!(offline_node.store.watermark_progress().acked, 0);
+    assert!(!offline_node.store.is_too_old(), "the floor is still 0");
+    offline_node.flush();
+    offline_node.store.ack(1);
+    offline_node.flush();
+    assert_eq!(offline_node.store.watermark_progress().acked, 1, "after the next exchange");
 }
 
 #[test]

@@ -92,12 +92,12 @@ impl GcState {
 
     /// Lowers the ack to the floor. Returns whether it was higher.
     pub(super) fn retract_ack(&mut self) -> bool {
-        let doubted = self.acked > self.watermark.floor;
-        if doubted {
+        let retracted = self.acked > self.watermark.floor;
+        if retracted {
             self.acked = self.watermark.floor;
             self.durable = self.progress();
         }
-        doubted
+        retracted
     }
 
     /// Returns the draft of a record of this node's progress.
@@ -196,8 +196,8 @@ impl GcState {
         let obsolete: Vec<RecordId> = obsolete.map(|(id, _)| *id).collect();
         let obsolete: Vec<GcBatch> = obsolete.iter().filter_map(|id| self.by_id.remove(id)).collect();
         if !dropped.is_empty() || !obsolete.is_empty() {
-            let still = self.by_id.values().filter(|batch| batch.dropped);
-            self.collected = still.flat_map(|batch| batch.uids.iter().copied()).collect();
+            let remaining = self.by_id.values().filter(|batch| batch.dropped);
+            self.collected = remaining.flat_map(|batch| batch.uids.iter().copied()).collect();
         }
         DueWork { dropped, obsolete }
     }

@@ -81,9 +81,9 @@ impl Store {
 
     /// Drops the records that `accepts` rejects and that no object depends on: waiting records and manifests. Returns
     /// whether objects have rejected records too, which requires [`Store::disown`].
-    pub fn drop_unused(&mut self, counts: impl Fn(&Record) -> bool) -> bool {
-        self.waiting.retain(&counts);
-        let is_void = |raw: &Arc<[u8]>| Record::read(Arc::clone(raw)).is_ok_and(|record| !counts(&record));
+    pub fn drop_unused(&mut self, accepts: impl Fn(&Record) -> bool) -> bool {
+        self.waiting.retain(&accepts);
+        let is_void = |raw: &Arc<[u8]>| Record::read(Arc::clone(raw)).is_ok_and(|record| !accepts(&record));
         for (_, manifest) in self.manifests.0.extract_if(.., |_, manifest| is_void(&manifest.record)) {
             self.held.remove(&manifest.record);
         }

@@ -79,13 +79,13 @@ impl Store {
 
     /// Discards the records that `accepts` rejects, and everything that depends on them. Returns the discarded changes
     /// to intent, or `None` if no record was rejected.
-    pub fn disown(&mut self, now: Now, counts: impl Fn(&Record) -> bool) -> Option<Vec<Displaced>> {
-        self.waiting.retain(&counts);
+    pub fn disown(&mut self, now: Now, accepts: impl Fn(&Record) -> bool) -> Option<Vec<Displaced>> {
+        self.waiting.retain(&accepts);
         let all = self.live_records().into_iter().filter_map(Verified::held);
         let shared =
             all.filter(|held| held.record().body.uid().is_some() || matches!(held.record().body, Body::Sealed { .. }));
-        let (kept, void): (Vec<_>, Vec<_>) = shared.partition(|held| counts(held.record()));
-        (!void.is_empty()).then(|| self.rejoin(now, kept))
+        let (accepted, rejected): (Vec<_>, Vec<_>) = shared.partition(|held| accepts(held.record()));
+        (!rejected.is_empty()).then(|| self.rejoin(now, accepted))
     }
 
     /// Returns the run and sequence number of the latest stored record by `author`.
@@ -175,8 +175,8 @@ impl LocalOnly<'_> {
         let (mut is_created, mut has_intent_change) = (false, false);
         visit_documents(object, &mut |record| {
             let Ok(read) = Record::read(Arc::clone(record)) else { return };
-            let counts = |epoch: &Epoch| epoch.coverage(Serial::of(&read)) == Coverage::Covered;
-            if self.forgets(record) && !self.epochs.get(&uid).is_some_and(counts) {
+            let accepts = |epoch: &Epoch| epoch.coverage(Serial::of(&read)) == Coverage::Covered;
+            if self.forgets(record) && !self.epochs.get(&uid).is_some_and(accepts) {
                 has_intent_change |= !matches!(read.body, Body::Epoch { .. });
                 is_created |= matches!(read.body, Body::Change { birth: Some(_), .. });
             }

@@ -70,11 +70,11 @@ impl Tombstones {
 
     /// Drops a collected tombstone. Also drops its origin's counter if the latest incarnation has neither an object nor
     /// a tombstone. `exists` returns whether an object exists.
-    pub fn drop_collected(&mut self, uid: Uid, lives: impl Fn(Uid) -> bool) -> Option<Tombstone> {
+    pub fn drop_collected(&mut self, uid: Uid, exists: impl Fn(Uid) -> bool) -> Option<Tombstone> {
         let tombstone = self.by_uid.remove(&uid)?;
         if let Some(origin) = tombstone.birth.origin {
             let top = self.incarnations.get(&origin).map(|incarnation| uid::of_incarnation(origin, *incarnation));
-            if top.is_some_and(|top| !lives(top) && !self.has(top)) {
+            if top.is_some_and(|top| !exists(top) && !self.has(top)) {
                 self.incarnations.remove(&origin);
             }
         }
@@ -106,9 +106,9 @@ impl Tombstones {
 
     /// Returns whether a tombstone is what remembers the highest incarnation of a name. Such a tombstone is kept
     /// forever, or as long as its namespace exists.
-    pub fn pins_incarnation(&self, birth: &Birth, lives: impl Fn(Uid) -> bool) -> bool {
+    pub fn pins_incarnation(&self, birth: &Birth, exists: impl Fn(Uid) -> bool) -> bool {
         let highest = |origin| self.incarnations.get(&origin) == Some(&birth.incarnation);
-        uid::is_by_name(birth.key.kind) && birth.origin.is_some_and(highest) && birth.namespace.is_none_or(lives)
+        uid::is_by_name(birth.key.kind) && birth.origin.is_some_and(highest) && birth.namespace.is_none_or(exists)
     }
 }
 

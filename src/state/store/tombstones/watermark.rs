@@ -70,8 +70,8 @@ impl Watermark {
     /// Decodes the register's value. Returns `None` if it is invalid for this version.
     pub fn of_bytes(bytes: &[u8]) -> Option<Self> {
         let watermark: Self = crate::store::record::of_cbor(bytes).ok()?;
-        let sound = watermark.cleared <= watermark.floor && watermark.floor <= watermark.number;
-        (sound && watermark.names.len() <= MAX_NAMES).then_some(watermark)
+        let is_consistent = watermark.cleared <= watermark.floor && watermark.floor <= watermark.number;
+        (is_consistent && watermark.names.len() <= MAX_NAMES).then_some(watermark)
     }
 
     /// Returns a key that only grows, so that the later of two register values compares higher.

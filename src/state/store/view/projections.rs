@@ -79,15 +79,15 @@ impl Projections {
     }
 
     /// Replaces a published projection with a copy that has a new `uid` and creation time.
-    fn renew(&mut self, shown: &Entry, uid: Uid, created: String) {
-        let before = shown.uid;
-        let computed = self.renewed.get(&shown.key).filter(|old| old.uid == before).map_or(before, |old| old.computed);
+    fn renew(&mut self, published: &Entry, uid: Uid, created: String) {
+        let before = published.uid;
+        let computed = self.renewed.get(&published.key).filter(|old| old.uid == before).map_or(before, |old| old.computed);
         let renewed = Renewed { computed, uid, created };
-        let mut object = without_revision(shown.value());
+        let mut object = without_revision(published.value());
         object["metadata"]["uid"] = computed.to_string().into();
         renewed.apply_to(&mut object);
-        self.objects.insert(shown.key.clone(), to_json(&object));
-        self.renewed.insert(shown.key.clone(), renewed);
+        self.objects.insert(published.key.clone(), to_json(&object));
+        self.renewed.insert(published.key.clone(), renewed);
     }
 }
 

@@ -37,46 +37,46 @@ impl Store {
         self.revisions.persisted(id);
         let saved = self.outbox.persisted(id);
         self.batches.persisted(id);
-        let mut answers = Vec::new();
-        while let Some(step) = self.publish_queue.pop(id) {
-            let answer = self.run_publication(&step);
-            answers.extend(step.ticket.zip(answer));
+        let mut responses = Vec::new();
+        while let Some(publication) = self.publish_queue.pop(id) {
+            let response = self.run_publication(&publication);
+            responses.extend(publication.ticket.zip(response));
         }
         self.index_saved(&saved);
-        answers
+        responses
     }
 
     /// Executes a queued publication. Returns the response for its ticket, which exists whatever happened to the
     /// object.
-    fn run_publication(&mut self, step: &Publication) -> Option<Committed> {
-        let last = self.snapshot.get(&step.key).cloned();
+    fn run_publication(&mut self, publication: &Publication) -> Option<Committed> {
+        let last = self.snapshot.get(&publication.key).cloned();
         let gone = |entry| Committed { entry, removed: true };
-        match &step.action {
+        match &publication.action {
             PublishAction::Parts { uid, parts, changes_intent } => {
-                let hidden = parts.gone.then(|| self.committed(&step.key, *uid)).flatten();
+                let hidden = parts.gone.then(|| self.committed(&publication.key, *uid)).flatten();
                 self.apply_durable(*uid, parts, *changes_intent);
-                self.publish(&step.key);
-                step.ticket?;
-                let published = hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&step.key, *uid));
+                self.publish(&publication.key);
+                publication.ticket?;
+                let published = hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&publication.key, *uid));
                 published.or_else(|| {
-                    let value = self.reachability.project(&step.key, self.decrypted(parts, render(*uid, parts, None)));
+                    let value = self.reachability.project(&publication.key, self.decrypted(parts, render(*uid, parts, None)));
                     let entry = last.filter(|last| last.uid == *uid);
-                    Some(gone(entry.unwrap_or_else(|| entry_of(&step.key, self.snapshot.revision(), value))))
+                    Some(gone(entry.unwrap_or_else(|| entry_of(&publication.key, self.snapshot.revision(), value))))
                 })
             }
             PublishAction::Current { uid, last: before } => {
-                self.publish(&step.key);
+                self.publish(&publication.key);
                 let last = last.filter(|last| last.uid == *uid).or_else(|| before.clone());
-                self.committed(&step.key, *uid).or_else(|| last.map(gone))
+                self.committed(&publication.key, *uid).or_else(|| last.map(gone))
             }
             PublishAction::Ephemeral(before) => {
-                self.publish(&step.key);
-                let published = self.snapshot.get(&step.key).cloned();
+                self.publish(&publication.key);
+                let published = self.snapshot.get(&publication.key).cloned();
                 let published = published.map(|entry| Committed { entry, removed: false });
                 published.or_else(|| Some(gone(last.unwrap_or_else(|| Arc::clone(before)))))
             }
             PublishAction::Refresh => {
-                self.publish(&step.key);
+                self.publish(&publication.key);
                 None
             }
         }
@@ -107,13 +107,13 @@ impl Store {
     }
 
     /// Queues a change for publication once it is durable.
-    pub(in crate::store) fn queue_publish(&mut self, key: &Key, what: PublishAction) -> Ticket {
-        self.publish_queue.push(self.outbox.last(), key, what)
+    pub(in crate::store) fn queue_publish(&mut self, key: &Key, publish_action: PublishAction) -> Ticket {
+        self.publish_queue.push(self.outbox.last(), key, publish_action)
     }
 
     /// Queues a merged record for publication once it is durable, without a waiting caller.
-    pub(in crate::store) fn queue_publish_detached(&mut self, key: &Key, what: PublishAction) {
-        self.publish_queue.push_detached(self.outbox.last(), key, what);
+    pub(in crate::store) fn queue_publish_detached(&mut self, key: &Key, publish_action: PublishAction) {
+        self.publish_queue.push_detached(self.outbox.last(), key, publish_action);
     }
 
     /// Defers the response until all pending writes are durable.

@@ -78,14 +78,14 @@ impl PublishQueue {
 
     /// Removes `ticket` from the most recent publication, if it has that ticket.
     pub fn detach(&mut self, ticket: Ticket) {
-        if let Some(step) = self.queue.back_mut().filter(|step| step.ticket == Some(ticket)) {
-            step.ticket = None;
+        if let Some(publication) = self.queue.back_mut().filter(|publication| publication.ticket == Some(ticket)) {
+            publication.ticket = None;
         }
     }
 
     /// Takes the next publication whose batch is durable.
     pub fn pop(&mut self, durable: PersistId) -> Option<Publication> {
-        self.queue.pop_front_if(|step| step.batch <= durable)
+        self.queue.pop_front_if(|publication| publication.batch <= durable)
     }
 
     /// Returns the number of queued publications.
@@ -97,27 +97,27 @@ impl PublishQueue {
     pub fn changed_objects(&self) -> impl Iterator<Item = Uid> {
         self.queue
             .iter()
-            .filter_map(|step| if let PublishAction::Parts { uid, .. } = step.action { Some(uid) } else { None })
+            .filter_map(|publication| if let PublishAction::Parts { uid, .. } = publication.action { Some(uid) } else { None })
     }
 
     /// Returns whether an object has a queued publication.
     pub fn has(&self, uid: Uid) -> bool {
-        self.queue.iter().any(|step| step.is_about(uid))
+        self.queue.iter().any(|publication| publication.is_about(uid))
     }
 
     /// Handles the removal of an object with queued publications. They respond with its state at that time, or else
     /// with `last`.
     pub fn object_removed(&mut self, uid: Uid, last: Option<&Arc<Entry>>) {
-        for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.action = PublishAction::Current { uid, last: last.cloned() };
+        for publication in self.queue.iter_mut().filter(|publication| publication.is_about(uid)) {
+            publication.action = PublishAction::Current { uid, last: last.cloned() };
         }
     }
 
     /// Discards an object's queued states. Waiting callers get its state at the time of publication.
     pub fn forget_parts(&mut self, uid: Uid) {
-        for step in self.queue.iter_mut().filter(|step| step.is_about(uid)) {
-            step.action =
-                if step.ticket.is_some() { PublishAction::Current { uid, last: None } } else { PublishAction::Refresh };
+        for publication in self.queue.iter_mut().filter(|publication| publication.is_about(uid)) {
+            publication.action =
+                if publication.ticket.is_some() { PublishAction::Current { uid, last: None } } else { PublishAction::Refresh };
         }
     }
 }

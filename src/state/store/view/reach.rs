@@ -139,9 +139,9 @@ impl Store {
 
 fn project_node(state: &ReachState, object: &mut Value) {
     let own = object["spec"]["taints"].as_array().cloned().unwrap_or_default();
-    let place = |taint: &Value| (taint["key"].clone(), taint["effect"].clone());
+    let identity = |taint: &Value| (taint["key"].clone(), taint["effect"].clone());
     let mut taints = state.taints();
-    taints.retain(|taint| own.iter().all(|known| place(known) != place(taint)));
+    taints.retain(|taint| own.iter().all(|known| identity(known) != identity(taint)));
     let all: Vec<Value> = own.into_iter().chain(taints).collect();
     if !all.is_empty() {
         map_of(object, "spec").insert("taints".into(), all.into());

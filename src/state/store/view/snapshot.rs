@@ -428,9 +428,9 @@ impl Snapshot {
         if *key.kind == kinds::POD {
             let finished =
                 |e: &&Arc<Entry>| !e.terminating && matches!(e.phase.as_deref(), Some("Succeeded" | "Failed"));
-            let place = |e: &Arc<Entry>| (e.revision, Arc::clone(&shared));
-            old.iter().filter(finished).for_each(|old| drop(self.finished.remove(&place(old))));
-            new.iter().filter(finished).for_each(|new| drop(self.finished.insert(place(new))));
+            let sort_key = |e: &Arc<Entry>| (e.revision, Arc::clone(&shared));
+            old.iter().filter(finished).for_each(|old| drop(self.finished.remove(&sort_key(old))));
+            new.iter().filter(finished).for_each(|new| drop(self.finished.insert(sort_key(new))));
         }
         match &new {
             Some(entry) => {

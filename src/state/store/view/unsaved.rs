@@ -30,10 +30,10 @@ impl Store {
     pub fn attach_unsaved(&mut self, wanted: impl Fn(&Key, bool) -> bool) -> bool {
         let mut unsaved = BTreeMap::new();
         for uid in self.publish_queue.changed_objects() {
-            let (Some(shown), Some(object)) = (self.snapshot.by_uid(uid), self.objects.get(&uid)) else { continue };
-            let (key, parts) = (&shown.key, &object.working);
+            let (Some(published), Some(object)) = (self.snapshot.by_uid(uid), self.objects.get(&uid)) else { continue };
+            let (key, parts) = (&published.key, &object.working);
             if !unsaved.contains_key(key) && wanted(key, parts.gone || parts.mark.is_some()) {
-                let entry = || entry_of(key, shown.revision.next(), render(uid, parts, observation(object)));
+                let entry = || entry_of(key, published.revision.next(), render(uid, parts, observation(object)));
                 let is_displaced = self.tombstones.get(uid).is_some_and(|tombstone| tombstone.displaced);
                 unsaved.insert(key.clone(), Unsaved { uid, entry: (!parts.gone).then(entry), is_displaced });
             }
@@ -59,7 +59,7 @@ impl Snapshot {
     pub fn with_unsaved(&self) -> Option<Self> {
         let mut view = self.has_unsaved().then(|| self.clone())?;
         for (key, Unsaved { uid, entry, is_displaced }) in std::mem::take(&mut view.unsaved).iter() {
-            if view.get(key).is_some_and(|shown| shown.uid == *uid) {
+            if view.get(key).is_some_and(|published| published.uid == *uid) {
                 view.publish(key, entry.clone(), view.revision().next());
                 if entry.is_none() {
                     view.set_gone(*uid, *is_displaced);

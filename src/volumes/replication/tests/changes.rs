@@ -85,11 +85,11 @@ fn write_that_continues_after_setting_ctime_is_fully_copied() {
 #[test]
 #[ignore = "long: writes 20 GiB"]
 fn long_dense_ten_gigabyte_file_sends_one_block() {
-    let (pair, mut piece) = (Pair::new(), noise(&mut StdRng::seed_from_u64(1), 1 << 20));
+    let (pair, mut chunk) = (Pair::new(), noise(&mut StdRng::seed_from_u64(1), 1 << 20));
     let file = File::create_new(pair.from.join("file")).unwrap();
     for number in 0..10_u64 << 10 {
-        piece[..8].copy_from_slice(&number.to_be_bytes());
-        file.write_all_at(&piece, number << 20).unwrap();
+        chunk[..8].copy_from_slice(&number.to_be_bytes());
+        file.write_all_at(&chunk, number << 20).unwrap();
     }
     std::thread::sleep(SETTLE_TIME);
     assert!(pair.run(&no_freeze).unwrap().sent > 10 << 30);
@@ -98,11 +98,11 @@ fn long_dense_ten_gigabyte_file_sends_one_block() {
     let report = pair.run(&stopwatch).unwrap();
     println!("{report:?}");
     assert!(report.sent < 9_000 && report.frozen < Duration::from_millis(200));
-    let (copy, mut read) = (File::open(pair.to.data().join("file")).unwrap(), piece.clone());
+    let (copy, mut read) = (File::open(pair.to.data().join("file")).unwrap(), chunk.clone());
     for number in 0..10_u64 << 10 {
-        file.read_exact_at(&mut piece, number << 20)
+        file.read_exact_at(&mut chunk, number << 20)
             .and_then(|()| copy.read_exact_at(&mut read, number << 20))
             .unwrap();
-        assert!(piece == read, "megabyte {number}");
+        assert!(chunk == read, "megabyte {number}");
     }
 }

@@ -15,7 +15,7 @@ fn attributes(mode: u32) -> Attributes {
 
 /// The contents of the golden file `journal`: every kind of operation.
 fn journal() -> Vec<Message> {
-    let steps = [
+    let ops = [
         ("./gone", FileOp::Remove),
         ("./folder", FileOp::Create(EntryKind::Dir)),
         ("./folder/file", FileOp::Create(EntryKind::File(4))),
@@ -27,7 +27,7 @@ fn journal() -> Vec<Message> {
         ("./pipe", FileOp::Create(EntryKind::Special(0o010_000, 0))),
         ("./second", FileOp::Create(EntryKind::Link(b"./folder/file".to_vec().into()))),
     ];
-    steps.map(|(path, step)| Message::Op(path.as_bytes().to_vec().into(), step)).into()
+    ops.map(|(path, op)| Message::Op(path.as_bytes().to_vec().into(), op)).into()
 }
 
 /// The contents of the golden file `talk`: all other messages.
@@ -35,8 +35,8 @@ fn control_messages() -> Vec<Message> {
     let item =
         IndexEntry { kind: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
-    let has = [None, Some(7)].map(|job| Message::Hello(job, None));
-    has.into_iter()
+    let hellos = [None, Some(7)].map(|sync_id| Message::Hello(sync_id, None));
+    hellos.into_iter()
         .chain([
             Message::Describe,
             row,
@@ -113,8 +113,8 @@ fn a_later_format_is_refused_and_left_as_it_is() {
         .write_all(&Message::Hello(None, Some(2)).frame())
         .and_then(|()| there.shutdown(std::net::Shutdown::Write))
         .unwrap();
-    let job = SyncJob { dir: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &no_freeze };
-    assert_eq!(job.send(&here).unwrap_err().to_string(), refusal);
+    let sync_id = SyncJob { dir: &pair.from, spool: pair.top.path(), index: &pair.index, freeze: &no_freeze };
+    assert_eq!(sync_id.send(&here).unwrap_err().to_string(), refusal);
 }
 
 #[test]

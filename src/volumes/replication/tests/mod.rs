@@ -69,15 +69,15 @@ fn listing(root: &Path) -> Vec<String> {
 
 /// A [`Freeze`] that only measures its duration.
 fn stopwatch() -> io::Result<Thaw> {
-    let began = std::time::Instant::now();
-    Ok(Box::new(move || Ok(began.elapsed())))
+    let started = std::time::Instant::now();
+    Ok(Box::new(move || Ok(started.elapsed())))
 }
 
 /// Feeds `bytes` to a replica as a sync. Returns the result and the stream with the replica's responses.
-fn receive(copy: &Replica, bytes: &[u8]) -> (io::Result<()>, UnixStream) {
+fn receive(replica: &Replica, bytes: &[u8]) -> (io::Result<()>, UnixStream) {
     let (mut here, there) = UnixStream::pair().unwrap();
     here.write_all(bytes).and_then(|()| here.shutdown(std::net::Shutdown::Write)).unwrap();
-    (copy.receive(&there), here)
+    (replica.receive(&there), here)
 }
 
 fn noise(random: &mut StdRng, length: usize) -> Vec<u8> {
@@ -124,10 +124,10 @@ fn replica_matches_source_as_of_the_freeze() {
             if round % 5 == 4 {
                 pair.index = Index::temporary(pair.top.path()).unwrap();
             }
-            let then = RefCell::new(listing(&pair.from));
+            let expected = RefCell::new(listing(&pair.from));
             let freeze = || -> io::Result<Thaw> {
                 mutate(&mut random.borrow_mut(), &pair.from);
-                then.replace(listing(&pair.from));
+                expected.replace(listing(&pair.from));
                 let from = pair.from.clone();
                 Ok(Box::new(move || {
                     mutate(&mut StdRng::seed_from_u64(seed * 100 + round), &from);
@@ -135,7 +135,7 @@ fn replica_matches_source_as_of_the_freeze() {
                 }))
             };
             pair.run(&freeze).unwrap();
-            assert_eq!(listing(&pair.to.data()), then.take(), "seed {seed}, round {round}");
+            assert_eq!(listing(&pair.to.data()), expected.take(), "seed {seed}, round {round}");
         }
     }
 }
@@ -187,10 +187,10 @@ fn huge_sparse_file_sends_only_changes_and_keeps_holes() {
     pair.run(&no_freeze).unwrap();
     file.write_all_at(b"new", (10 << 30) + 5_000_000).unwrap();
     assert!(pair.run(&no_freeze).unwrap().sent < 9_000);
-    let (copy, mut read) = (File::open(pair.to.data().join("disk")).unwrap(), [0; 3]);
-    copy.read_exact_at(&mut read, (10 << 30) + 5_000_000).unwrap();
-    assert_eq!((&read, copy.metadata().unwrap().len()), (b"new", 1 << 40));
-    assert!(copy.metadata().unwrap().blocks() * 512 < 9 << 20);
+    let (replica_file, mut read) = (File::open(pair.to.data().join("disk")).unwrap(), [0; 3]);
+    replica_file.read_exact_at(&mut read, (10 << 30) + 5_000_000).unwrap();
+    assert_eq!((&read, replica_file.metadata().unwrap().len()), (b"new", 1 << 40));
+    assert!(replica_file.metadata().unwrap().blocks() * 512 < 9 << 20);
 }
 
 #[test]

@@ -133,7 +133,7 @@ impl Scenario {
         let start = state::revisions(&world);
         let mut attacker = attacker.map(|seed| Attacker::new(seed, &world));
         let mut steps = 0..;
-        let mut go_on = |world: &mut World, count: usize, is_removed: bool| {
+        let mut advance = |world: &mut World, count: usize, is_removed: bool| {
             for step in steps.by_ref().take(count) {
                 if let Some(attacker) = &mut attacker {
                     attacker.attack(world, step, is_removed);
@@ -148,12 +148,12 @@ impl Scenario {
         };
         // Forged batch numbers can delay a forwarded record until the next anti-entropy session.
         let rest = if self.hosts == LARGE_CLUSTER_HOSTS { 35 } else { 5 };
-        go_on(&mut world, 100, false);
+        advance(&mut world, 100, false);
         pass(&mut world, rest);
         let before = State::of(&world, &start);
-        go_on(&mut world, 10, false);
+        advance(&mut world, 10, false);
         remove(&mut world, WORKER, self.lost);
-        go_on(&mut world, 40, true);
+        advance(&mut world, 40, true);
         pass(&mut world, rest.max(15));
         sent.extend(attacker.into_iter().flat_map(|attacker| attacker.sent));
         [before, State::of(&world, &start)]

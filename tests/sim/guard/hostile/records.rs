@@ -119,9 +119,9 @@ impl Attacker {
     /// Writes, overwrites or deletes an Event that has the uid of another object.
     fn event(&mut self, world: &World, record_writer: &mut RecordWriter) -> Arc<[u8]> {
         let victim = self.victim(world);
-        let shown: Vec<_> = world.hosts[0].view.list(&kinds::EVENT, None).collect();
-        let (key, mut object) = if !shown.is_empty() && self.chance(0.3) {
-            let event = self.pick(&shown);
+        let events: Vec<_> = world.hosts[0].view.list(&kinds::EVENT, None).collect();
+        let (key, mut object) = if !events.is_empty() && self.chance(0.3) {
+            let event = self.pick(&events);
             (event.key.clone(), event.value())
         } else {
             let key = Key::new(&kinds::EVENT, "default", self.pick(&["web", "other", "data", "n1"]));

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_the_pod() {
+    fn hostname_and_host_aliases() {
         let spec = build(&json!({"containers": [], "subdomain": "db",
             "hostAliases": [{"ip": "192.0.2.9", "hostnames": ["a", "b"]}]}));
         assert_eq!(spec.hostname, "web-0");

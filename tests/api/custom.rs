@@ -258,7 +258,7 @@ async fn every_version_shows_every_object() {
 }
 
 #[tokio::test]
-async fn an_object_is_changed_through_a_version_that_is_not_its_own() {
+async fn object_is_writable_through_any_served_version() {
     let cluster = started().await;
     let (mut definition, first) = fixture();
     // With schema defaults, an object is re-encoded for each reader. Without them it is served as stored.
@@ -422,7 +422,7 @@ async fn deleting_a_crd_deletes_its_objects() {
 }
 
 #[tokio::test]
-async fn owners_and_namespaces_take_custom_objects_with_them() {
+async fn custom_objects_are_deleted_with_their_owner_or_namespace() {
     let cluster = defined().await;
     cluster.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let shop = "/apis/example.com/v1/namespaces/shop/widgets";
@@ -443,7 +443,7 @@ async fn owners_and_namespaces_take_custom_objects_with_them() {
 }
 
 #[tokio::test]
-async fn objects_are_there_after_a_crash() {
+async fn custom_objects_survive_a_crash() {
     let mut cluster = with_first().await;
     let (_, reported) = cluster.patch("merge", &format!("{FIRST}/status"), &json!({"status": {"replicas": 2}})).await;
     cluster.crash(0).await;
@@ -537,7 +537,7 @@ async fn invalid_rules_are_rejected_and_unsupported_ones_warn() {
 }
 
 #[tokio::test]
-async fn a_large_definition_is_one_value_and_a_broken_one_breaks_no_other() {
+async fn large_or_broken_crd_does_not_affect_others() {
     let cluster = defined().await;
     let (mut large, _) = fixture();
     let fields: serde_json::Map<String, Value> =

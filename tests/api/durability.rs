@@ -68,7 +68,7 @@ async fn a_request_that_dies_with_the_agent_is_not_acknowledged() {
 }
 
 #[tokio::test]
-async fn pods_stay_where_they_are_through_a_crash() {
+async fn pods_keep_running_through_an_agent_crash() {
     let mut cluster = Cluster::new().await;
     cluster.create(DEPLOYMENTS, &deployment("web", 3)).await;
     let web = format!("{DEPLOYMENTS}/web");

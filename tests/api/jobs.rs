@@ -133,7 +133,7 @@ async fn eviction_fails_with_two_budgets_and_succeeds_with_none() {
 }
 
 #[tokio::test]
-async fn a_kind_on_which_nothing_acts_is_stored_with_a_warning() {
+async fn unimplemented_kind_is_stored_with_a_warning() {
     let cluster = Cluster::new().await;
     let warnings = |body: Value, path: &str| {
         let request = Request::post(path).header("content-type", "application/json").body(Body::from(body.to_string()));
@@ -151,7 +151,7 @@ async fn a_kind_on_which_nothing_acts_is_stored_with_a_warning() {
 }
 
 #[tokio::test]
-async fn a_cron_job_runs_when_its_time_has_come() {
+async fn cron_job_runs_on_schedule() {
     let cluster = Cluster::new().await;
     set_exit_code(&cluster, "pi:1", 0);
     let spec = job("", "pi:1", &json!({}))["spec"].clone();

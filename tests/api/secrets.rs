@@ -8,7 +8,7 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 
 #[tokio::test]
-async fn a_secret_for_a_token_is_filled_once_its_account_is_there() {
+async fn token_secret_is_populated_once_its_service_account_exists() {
     let cluster = Cluster::new().await;
     let annotations = json!({"kubernetes.io/service-account.name": "ci"});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",

@@ -393,7 +393,7 @@ async fn unreachable_webhook_blocks_pods_unless_ignored() {
 }
 
 #[tokio::test]
-async fn a_webhook_is_asked_only_if_its_conditions_hold() {
+async fn webhook_is_called_only_if_its_conditions_hold() {
     let validator = Server::start(|_| json!({"allowed": false})).await;
     let cluster = started().await;
     let mut hook = validator.hook("judge.test.dev");

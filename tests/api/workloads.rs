@@ -25,7 +25,7 @@ fn running(cluster: &Cluster) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_deployment_leads_to_running_pods() {
+async fn deployment_creates_running_pods() {
     let cluster = Cluster::new().await;
     cluster.create(DEPLOYMENTS, &deployment("web", 3)).await;
     let web = cluster.until(WEB, |d| d["status"]["availableReplicas"] == 3).await;
@@ -45,7 +45,7 @@ async fn a_deployment_leads_to_running_pods() {
 }
 
 #[tokio::test]
-async fn a_deployment_is_scaled_up_down_and_to_nothing() {
+async fn deployment_scales_up_down_and_to_zero() {
     let cluster = Cluster::new().await;
     cluster.create(DEPLOYMENTS, &deployment("web", 1)).await;
     for replicas in [4, 2, 0] {
@@ -60,7 +60,7 @@ async fn a_deployment_is_scaled_up_down_and_to_nothing() {
 }
 
 #[tokio::test]
-async fn a_new_image_rolls_and_the_old_pods_go() {
+async fn new_image_replaces_the_old_pods() {
     let cluster = Cluster::new().await;
     cluster.machine().docker.set_image("app:2", Image::default());
     cluster.create(DEPLOYMENTS, &deployment("web", 3)).await;
@@ -74,7 +74,7 @@ async fn a_new_image_rolls_and_the_old_pods_go() {
 }
 
 #[tokio::test]
-async fn a_daemon_set_runs_rolls_and_goes_back_as_kubectl_asks() {
+async fn daemon_set_runs_updates_and_rolls_back() {
     const SETS: &str = "/apis/apps/v1/namespaces/default/daemonsets";
     const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
     let cluster = Cluster::new().await;
@@ -106,7 +106,7 @@ async fn a_daemon_set_runs_rolls_and_goes_back_as_kubectl_asks() {
 }
 
 #[tokio::test]
-async fn a_replication_controller_runs_scales_and_says_why_pods_are_missing() {
+async fn replication_controller_scales_and_reports_missing_pods() {
     const CONTROLLERS: &str = "/api/v1/namespaces/default/replicationcontrollers";
     let cluster = started().await;
     let quota = json!({"metadata": {"name": "few"}, "spec": {"hard": {"pods": "2"}}});

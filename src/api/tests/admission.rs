@@ -50,7 +50,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn a_guard_that_could_never_match_is_refused() {
+async fn invalid_webhook_or_policy_is_rejected() {
     let (cluster, maps) = (Cluster::new().await, rule("CREATE", "configmaps"));
     let (hooks, policy) = (webhooks(&maps), policy(&maps, "false"));
     let (selector, rules) = (malformed_selector(), json!([rule("create", "configmaps")]));
@@ -79,7 +79,7 @@ async fn a_guard_that_could_never_match_is_refused() {
 }
 
 #[tokio::test]
-async fn a_stored_guard_with_a_malformed_selector_follows_its_failure_policy() {
+async fn stored_malformed_selector_follows_failure_policy() {
     let maps = rule("CREATE", "configmaps");
     for (failure_policy, codes) in [("Fail", [500, 422, 422, 422]), ("Ignore", [201; 4])] {
         for (broken, expected) in ["webhook", "policy", "binding", "params"].into_iter().zip(codes) {

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn wanted_is_odd_and_bounded() {
+    fn target_voter_count_is_odd_and_bounded() {
         let of = |max_voters: usize| (0..7).map(|members| target_voter_count(members, max_voters)).collect::<Vec<_>>();
         assert_eq!(of(3), [1, 1, 1, 3, 3, 3, 3]);
         assert_eq!(of(5), [1, 1, 1, 3, 3, 5, 5]);

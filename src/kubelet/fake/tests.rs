@@ -88,7 +88,7 @@ impl Driver for FakeDriver {
 }
 
 #[test]
-fn the_fake_keeps_the_contract() {
+fn fake_runtime_passes_contract_suite() {
     for (name, scenario) in SCENARIOS {
         eprintln!("{name}");
         let mut driver = FakeDriver::new(7, Knobs::default());

@@ -60,7 +60,7 @@ fn liveness_failure_restarts_and_emits_event() {
 }
 
 #[test]
-fn a_startup_probe_gives_time_and_then_kills() {
+fn startup_probe_failure_restarts_container() {
     let mut harness = setup(false);
     let mut spec =
         probed("startupProbe", &json!({"tcpSocket": {"port": 80}, "periodSeconds": 2, "failureThreshold": 5}));

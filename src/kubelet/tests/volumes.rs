@@ -19,7 +19,7 @@ fn mounted() -> Value {
 }
 
 #[test]
-fn a_pod_waits_for_its_config_map_and_starts_when_it_comes() {
+fn pod_waits_for_missing_config_map() {
     let mut harness = Harness::new();
     harness.pod("web", mounted());
     harness.secs(20);
@@ -80,7 +80,7 @@ fn labels_in_files_follow_the_pod() {
 }
 
 #[test]
-fn a_missing_key_in_the_environment_holds_the_container_until_it_comes() {
+fn missing_env_key_blocks_container_until_it_appears() {
     let mut harness = Harness::new();
     let mut spec = web();
     spec["containers"][0]["env"] =

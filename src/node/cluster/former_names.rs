@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn data_that_is_labelled_with_a_former_name_reserves_it() {
+    fn data_labeled_with_a_former_name_reserves_it() {
         let view = view(&kinds::PERSISTENT_VOLUME, "kept", json!({"metadata": {"labels": {PRIMARY: "n2"}}}));
         assert!(try_join(&view, Role::Worker, "n2", false).is_err());
         assert!(try_join(&view, Role::Worker, "n2", true).is_ok());

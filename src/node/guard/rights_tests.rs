@@ -29,7 +29,7 @@ fn view_with(binding: &VolumeBinding) -> (Snapshot, Key) {
 }
 
 #[test]
-fn a_promoted_worker_cannot_say_that_the_former_primary_handed_over() {
+fn promoted_worker_cannot_claim_that_the_former_primary_handed_over() {
     let (view, key) = view_with(&VolumeBinding {
         to: Some("n4".into()),
         forced: true,

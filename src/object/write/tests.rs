@@ -157,7 +157,7 @@ fn names_are_given_or_generated() {
 }
 
 #[test]
-fn suffixes_have_five_letters_that_spell_no_words() {
+fn suffix_has_five_characters_from_the_alphabet() {
     for random in [0, 1, 26, 27, 12_345_678_901, u64::MAX] {
         let suffix = suffix(random);
         assert_eq!(suffix.len(), SUFFIX_LENGTH);

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_links_nor_detours_lead_to_the_data_dir() {
+    fn symlinks_and_dot_dot_cannot_reach_data_dir() {
         let tmp = tempfile::tempdir().unwrap();
         let at = |path: &str| tmp.path().join(path);
         let data_dir = at("var/skein");

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn the_kernels_escapes_are_undone() {
+    fn mountinfo_escapes_are_decoded() {
         assert_eq!(unescape(r"/a\040b\134c"), r"/a b\c");
         assert_eq!(unescape(r"/end\04"), r"/end\04");
         assert_eq!(unescape(r"/plain\"), r"/plain\");

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_status_decides() {
+    async fn status_code_determines_result() {
         for (code, expected) in [
             (200, Ok(String::new())),
             (399, Ok("Probe terminated redirects, Response body: ".into())),

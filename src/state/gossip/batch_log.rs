@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_newest_batches_are_kept() {
+    fn only_the_newest_batches_are_retained() {
         let mut log = BatchLog::new(1, at(0));
         let small: RawRecords = [Arc::from([0; 10].as_slice())].into();
         (1..=300).for_each(|n| log.retain(n, &small, 1 << 20));

@@ -23,7 +23,7 @@ fn a_sole_voter_leads_after_its_own_saves() {
 }
 
 #[test]
-fn one_grows_to_three() {
+fn voter_set_grows_with_the_members() {
     for members in 2..=5 {
         let mut world = World::new(7, HEALTHY);
         world.max_voters = 5;
@@ -39,7 +39,7 @@ fn one_grows_to_three() {
 }
 
 #[test]
-fn a_witness_votes_where_it_makes_the_number_odd() {
+fn witness_votes_if_that_makes_the_voter_count_odd() {
     for (others, votes) in [(2, true), (3, false), (6, true)] {
         for witness in 2..=others + 1 {
             let mut world = World::new(7, HEALTHY);
@@ -78,7 +78,7 @@ fn removed_member_stops_voting() {
 }
 
 #[test]
-fn a_voter_that_is_gone_for_good_is_replaced() {
+fn permanently_lost_voter_is_replaced() {
     for voters in [3, 5] {
         let mut world = World::settled(3, HEALTHY, voters);
         world.run(2000);

@@ -122,7 +122,7 @@ fn random_faults_break_nothing() {
 }
 
 #[test]
-fn a_broken_rule_is_caught() {
+fn simulation_catches_each_disabled_rule() {
     let rules = [
         Rule::VoteOnce,
         Rule::SaveFirst,

@@ -70,7 +70,7 @@ fn pod_is_created_from_template() {
 }
 
 #[test]
-fn status_counts_what_the_view_shows() {
+fn status_reports_pod_counts() {
     let mut c = Cluster::new(2);
     let key = c.create(replica_set("web", 3));
     c.settle();

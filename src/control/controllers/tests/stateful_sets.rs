@@ -232,7 +232,7 @@ fn rollout_replaces_one_pod_at_a_time_in_reverse() {
 }
 
 #[test]
-fn below_the_partition_pods_keep_the_old_template_even_new_ones() {
+fn pods_below_partition_keep_old_template() {
     let mut c = Cluster::new(5);
     let key = c.create(stateful_set("db", 3));
     c.settle();

@@ -110,7 +110,7 @@ fn a_pod_with_cluster_wide_rights_stays_off_workers() {
 }
 
 #[test]
-fn a_privileged_pod_does_not_share_the_verdict_of_an_ordinary_one() {
+fn privileged_pod_has_own_equivalence_class() {
     let view = View::of(&only_a_worker().snapshot);
     let system = typed("a", json!({"metadata": {"namespace": "kube-system"}}));
     assert_ne!(equivalence_hash(&view, &system), equivalence_hash(&view, &typed("b", json!({}))));

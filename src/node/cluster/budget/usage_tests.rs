@@ -23,7 +23,7 @@ fn fill(usage: &mut Usage, pool: Pool, owner: &str, value_bytes: usize, is_large
 }
 
 #[test]
-fn thirty_greedy_owners_leave_room_for_another_in_every_pool() {
+fn thirty_greedy_owners_leave_capacity_for_another_in_every_pool() {
     let mut usage = Usage::default();
     for pool in POOLS {
         for n in 0..30 {

@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn busy_namespaces_leave_room_in_the_queue() {
+    fn busy_namespaces_do_not_fill_the_queue() {
         let registers: Vec<String> = (0..20).map(|n| format!("lease/busy-{n}/lock")).collect();
         let mut queue: Vec<&str> = Vec::new();
         for register in &registers {

@@ -50,7 +50,7 @@ fn numbers(world: &World, at: usize) -> VersionVector {
 }
 
 #[test]
-fn all_agree_after_a_storm() {
+fn nodes_converge_after_random_faults() {
     let (mut worst, mut sum, mut pulls, mut exchanges) = (ms(0), Faults::default(), 0, 0);
     for seed in 0..25 {
         let (mut world, faults) = run_with_faults(seed);

@@ -161,7 +161,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 16, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn an_exchange_finds_what_a_full_comparison_finds(
+    fn anti_entropy_matches_full_comparison(
         common in prop_oneof![Just(0), 0..500_u32, 3_000..12_000_u32],
         only in (0..60_usize, 0..60_usize),
         initiator in 0..2_usize,

@@ -53,7 +53,7 @@ fn realistic_pod(rig: &mut Rig, i: usize) {
 
 #[test]
 #[ignore = "measures"]
-fn how_much_memory_pods_take() {
+fn measure_pod_memory() {
     let count = std::env::var("SKEIN_OBJECTS").ok().and_then(|n| n.parse().ok()).unwrap_or(10_000);
     let mut rig = Rig::new(1);
     let before = resident();

@@ -15,7 +15,7 @@ fn report(what: &str, from: Instant, n: u32) {
 
 #[test]
 #[ignore = "measures"]
-fn how_long_things_take() {
+fn measure_store_operations() {
     const N: u32 = 10_000;
     let mut rig = Rig::new(1);
     let from = Instant::now();
@@ -71,7 +71,7 @@ fn how_long_things_take() {
 
 #[test]
 #[ignore = "measures"]
-fn how_long_a_status_takes() {
+fn measure_status_writes() {
     let mut rig = Rig::new(1);
     for i in 0..1_000 {
         rig.create(pod(&format!("p{i}")));

@@ -178,8 +178,9 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let wal_writer = WalWriter::spawn(log, move |report| drop(reporter.blocking_send(report)));
     let (vote, registers) = (startup.boot.vote.clone(), startup.boot.registers.clone());
     let (files, vote_unsaved) = (startup.files()?, startup.boot.vote_unsaved);
-    let vote_writer =
-        VoteWriter::spawn(files, vote, registers, vote_unsaved, move |report| drop(vote_reporter.blocking_send(report)));
+    let vote_writer = VoteWriter::spawn(files, vote, registers, vote_unsaved, move |report| {
+        drop(vote_reporter.blocking_send(report))
+    });
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
     startup.watch(watched);
     let (resolver_tx, resolver) = watch::channel(host_info::resolv_conf(startup.config.dns_address()));
@@ -233,7 +234,8 @@ impl StartupContext<'_> {
     /// Returns this host's address and the seed addresses of members.
     fn find_addresses(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
         let address_book = AddressBook::read(self.dir.path());
-        let (last, seen) = address_book.map_or((None, Vec::new()), |address_book| (Some(*address_book.own.ip()), address_book.others));
+        let (last, seen) =
+            address_book.map_or((None, Vec::new()), |address_book| (Some(*address_book.own.ip()), address_book.others));
         let seeds = self.seeds(&seen);
         let found = address::find(self.config.address, &seeds, last);
         if found.is_none() {
@@ -403,7 +405,9 @@ impl StartupContext<'_> {
         match (first, admin) {
             (Err(reason), None) if certificates.ca_provider.signer().is_some() => return Err(anyhow!(reason)),
             (_, Some(admin)) => {
-                if let Err(error) = kubeconfig_writer.write(&admin, &kubeconfig_writer.contexts(&handle.snapshot(), address)) {
+                if let Err(error) =
+                    kubeconfig_writer.write(&admin, &kubeconfig_writer.contexts(&handle.snapshot(), address))
+                {
                     // The write is retried on the next change.
                     tracing::warn!("{error:#}");
                 }
@@ -456,7 +460,14 @@ impl StartupContext<'_> {
         let dir = self.dir.path().to_owned();
         let (host_address, directory) = (address.subscribe(), directory.subscribe());
         let own = (self.config.address, self.config.mesh_port);
-        self.tasks.spawn(address_book::maintain(dir, own, host_address, directory, address_book, self.shutdown.clone()));
+        self.tasks.spawn(address_book::maintain(
+            dir,
+            own,
+            host_address,
+            directory,
+            address_book,
+            self.shutdown.clone(),
+        ));
         let (given, api) = (self.config.address, self.config.api_port);
         self.tasks.spawn(address::follow(given, api, known, address, self.shutdown.clone()));
     }

@@ -181,8 +181,16 @@ mod tests {
     #[test]
     fn certificate_is_revoked_with_its_user_or_member() {
         let (admin, user) = (issued(), skein_auth::trust::ca::ADMIN);
-        assert!(!is_accepted(&admin, &trust_state_with(CredentialEntry::UserRevoked { user: user.into(), at: day(0) }), 1));
-        assert!(is_accepted(&admin, &trust_state_with(CredentialEntry::UserRevoked { user: user.into(), at: Wall(0) }), 1));
+        assert!(!is_accepted(
+            &admin,
+            &trust_state_with(CredentialEntry::UserRevoked { user: user.into(), at: day(0) }),
+            1
+        ));
+        assert!(is_accepted(
+            &admin,
+            &trust_state_with(CredentialEntry::UserRevoked { user: user.into(), at: Wall(0) }),
+            1
+        ));
         let removal = Removal { at: day(0), by: id(1), lost: None, manifest: None }.sign(&signed_member(2, 1), &key(1));
         let members = Members::of(cluster(), [&signed_member(1, 1)[..], &removal]);
         assert!(!is_accepted(&admin, &TrustState { members, ..TrustState::default() }, 1));

@@ -85,13 +85,7 @@ impl Api {
 impl Api {
     /// Applies upstream's `DenyServiceExternalIPs`, since an external IP intercepts all pod and node traffic to that
     /// address. Users who may create `services/externalips` in all namespaces, such as `cluster-admin`, are exempt.
-    fn check_external_ips(
-        &self,
-        user: &User,
-        key: &Key,
-        before: Option<&Value>,
-        after: &Value,
-    ) -> Result<(), Status> {
+    fn check_external_ips(&self, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), Status> {
         let stored = before.and_then(|before| before["spec"]["externalIPs"].as_array());
         let mut wanted = after["spec"]["externalIPs"].as_array().into_iter().flatten();
         let right = Attributes {

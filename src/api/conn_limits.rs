@@ -61,7 +61,12 @@ impl ConnLimiter {
     pub fn new(connections: usize) -> Arc<Self> {
         let shared = (connections / 2).clamp(1, MAX_UNAUTHENTICATED);
         let max_authenticated = connections.saturating_sub(shared);
-        Arc::new(Self { max_authenticated, max_unauthenticated: shared, state: Mutex::default(), closed: Notify::new() })
+        Arc::new(Self {
+            max_authenticated,
+            max_unauthenticated: shared,
+            state: Mutex::default(),
+            closed: Notify::new(),
+        })
     }
 
     /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.

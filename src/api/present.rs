@@ -49,7 +49,13 @@ impl Renderer {
     /// # Errors
     /// 406 if no format is acceptable, 400 for an invalid `includeObject`.
     pub fn of(kind: &'static Kind, headers: &HeaderMap, params: &Params, now: Wall) -> Result<Self, Status> {
-        Ok(Self { kind, version: None, negotiated: negotiate(headers, OBJECTS)?, include: Include::parse(params)?, now })
+        Ok(Self {
+            kind,
+            version: None,
+            negotiated: negotiate(headers, OBJECTS)?,
+            include: Include::parse(params)?,
+            now,
+        })
     }
 
     /// Sets the version of a custom kind.

@@ -81,7 +81,9 @@ impl HttpClient for Client {
         request: Request<BodyWrapper<Bytes>>,
     ) -> BoxFuture<'static, Result<BytesResponse, instant_acme::Error>> {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, self.clone().send(request));
-        response.map(|response| response.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(instant_acme::Error::Other)).boxed()
+        response
+            .map(|response| response.unwrap_or_else(|elapsed| Err(elapsed.into())).map_err(instant_acme::Error::Other))
+            .boxed()
     }
 }
 

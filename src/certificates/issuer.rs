@@ -54,9 +54,8 @@ impl CertIssuer {
             let (orders, mut read) =
                 tokio::task::spawn_blocking(move || Reader::track(&view, certificates::orders)).await.ok()?;
             pause = MIN_SCAN_INTERVAL + started.elapsed() * 10;
-            let ours = orders
-                .iter()
-                .filter(|order| if order.acme.is_some() { is_leader } else { (self.ca)().is_some() });
+            let ours =
+                orders.iter().filter(|order| if order.acme.is_some() { is_leader } else { (self.ca)().is_some() });
             match queue.next(ours, (self.clock)()) {
                 Some((order, Duration::ZERO)) => {
                     if let Err(why) = self.run_order(order, &mut queue).await {
@@ -68,7 +67,9 @@ impl CertIssuer {
                     let changed = self.handle.wait_until(|view| {
                         read.is_stale(view) || !orders.is_empty() && leads(view, &self.node) != is_leader
                     });
-                    timeout(next.map_or(MAX_SCAN_INTERVAL, |(_, wait)| wait.min(MAX_SCAN_INTERVAL)), changed).await.ok();
+                    timeout(next.map_or(MAX_SCAN_INTERVAL, |(_, wait)| wait.min(MAX_SCAN_INTERVAL)), changed)
+                        .await
+                        .ok();
                 }
             }
         }

@@ -57,7 +57,10 @@ pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Resul
     println!("Cluster  {} (a new one) in {}", short(&done.cluster), data.display());
     println!("Objects  {}", done.restored);
     for (name, has_data) in &done.volumes {
-        println!("Volume   {name}: {}", if *has_data { "on this machine now" } else { "its data is not in the backup" });
+        println!(
+            "Volume   {name}: {}",
+            if *has_data { "on this machine now" } else { "its data is not in the backup" }
+        );
     }
     let mut skipped: BTreeMap<(String, &str), usize> = BTreeMap::new();
     for (key, why) in &done.skipped {

@@ -39,7 +39,10 @@ pub fn install(config: &Config, flags: &[(String, String)], join_options: Option
             systemctl(&["is-active", UNIT]).is_err(),
             "the agent is already running: to join another cluster, run `agent uninstall` first"
         );
-        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(agent::prepare(config, join_options))?;
+        tokio::runtime::Builder::new_multi_thread()
+            .enable_all()
+            .build()?
+            .block_on(agent::prepare(config, join_options))?;
     }
     if !flags.is_empty() {
         write(config::FILE, settings.as_bytes(), 0o644)?;

@@ -109,7 +109,7 @@ enum Command {
         #[arg(long, env = "SKEIN_RELEASE_KEY", value_name = "KEY|FILE", value_delimiter = ',')]
         release_key: Option<Vec<String>>,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
     /// Print a shell completion script
     Completions {
@@ -131,7 +131,7 @@ enum Command {
     /// Show the status of this agent and its cluster
     Status {
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
@@ -139,7 +139,7 @@ enum Command {
     /// Print the cluster's admin kubeconfig
     Kubeconfig {
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
     /// Write this node's copy of the cluster state to a file
     ///
@@ -158,7 +158,7 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         key: Option<PathBuf>,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
     /// Create a new cluster on this machine from a backup
     ///
@@ -178,12 +178,12 @@ enum Command {
         /// The object as KIND/NAME, such as deployment/web
         object: String,
         #[command(flatten)]
-        primary: history::NamespaceArgs,
+        scope: history::NamespaceArgs,
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
     #[command(hide = true, name = agent::host::pod_fencer::COMMAND)]
     PodFencer {
@@ -202,9 +202,9 @@ enum Command {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        primary: history::NamespaceArgs,
+        scope: history::NamespaceArgs,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
     /// Manage local volumes
     Volume {
@@ -222,12 +222,12 @@ enum Command {
         #[arg(long)]
         lost: bool,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
     /// Remove this machine from its cluster; drain it first
     Leave {
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
     /// List and revoke certificates, and rotate the CA or the Secret encryption key
     Access {
@@ -242,7 +242,7 @@ enum Command {
         /// The new pace; omit it to show the current one
         pace: Option<access::Pace>,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
     /// Show or change cluster-wide settings
     ///
@@ -265,7 +265,7 @@ enum Command {
         #[arg(long)]
         force: bool,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
 }
 
@@ -305,9 +305,9 @@ pub fn main() -> ExitCode {
         Command::Uninstall { delete_volumes, force, settings } => {
             complete(settings, cli.config).and_then(|config| install::uninstall(config, force, delete_volumes))
         }
-        Command::Upgrade { to, releases, release_key, place } => from_file(cli.config.clone()).and_then(|file| {
+        Command::Upgrade { to, releases, release_key, data_dir } => from_file(cli.config.clone()).and_then(|file| {
             let keys = release_key.or(file.release_key).unwrap_or_default();
-            upgrade::run(&resolve_data_dir(place, cli.config)?, &to, releases.as_deref(), &keys)
+            upgrade::run(&resolve_data_dir(data_dir, cli.config)?, &to, releases.as_deref(), &keys)
         }),
         Command::Completions { shell } => {
             let mut text = Vec::new();
@@ -316,34 +316,40 @@ pub fn main() -> ExitCode {
         }
         Command::Manual { dir } => clap_mangen::generate_to(Cli::command(), dir).map_err(Into::into),
         Command::Level => writeln!(std::io::stdout(), "{}", skein_base::features::LEVEL).map_err(Into::into),
-        Command::Token { command: token::Command::Create { ttl, role, from, name, place } } => {
-            resolve_data_dir(place, cli.config).and_then(|path| token::create(&path, ttl, role, from, name.as_deref()))
+        Command::Token { command: token::Command::Create { ttl, role, from, name, data_dir } } => {
+            resolve_data_dir(data_dir, cli.config)
+                .and_then(|path| token::create(&path, ttl, role, from, name.as_deref()))
         }
-        Command::Status { place, output } => resolve_data_dir(place, cli.config).and_then(|path| status::run(&path, output)),
-        Command::Kubeconfig { place } => resolve_data_dir(place, cli.config).and_then(|path| kubeconfig::run(&path)),
-        Command::Backup { file, volumes, key, place } => resolve_data_dir(place, cli.config).and_then(|path| {
+        Command::Status { data_dir, output } => {
+            resolve_data_dir(data_dir, cli.config).and_then(|path| status::run(&path, output))
+        }
+        Command::Kubeconfig { data_dir } => {
+            resolve_data_dir(data_dir, cli.config).and_then(|path| kubeconfig::run(&path))
+        }
+        Command::Backup { file, volumes, key, data_dir } => resolve_data_dir(data_dir, cli.config).and_then(|path| {
             file.map_or(Ok(()), |file| backup::create(&path, &file, key.as_deref()))?;
             volumes.map_or(Ok(()), |to| backup::create_with_volumes(&path, &to, key.as_deref()))
         }),
-        Command::Volume { command: volume::Command::Promote { claim, namespace, to, place } } => {
-            resolve_data_dir(place, cli.config).and_then(|path| volume::promote(&path, &namespace, &claim, to.as_deref()))
+        Command::Volume { command: volume::Command::Promote { claim, namespace, to, data_dir } } => {
+            resolve_data_dir(data_dir, cli.config)
+                .and_then(|path| volume::promote(&path, &namespace, &claim, to.as_deref()))
         }
         Command::Restore { file, key, settings } => {
             complete(settings, cli.config).and_then(|c| backup::restore(c, &file, key.as_deref()))
         }
-        Command::Remove { node, lost, place } => resolve_data_dir(place, cli.config)
+        Command::Remove { node, lost, data_dir } => resolve_data_dir(data_dir, cli.config)
             .and_then(|path| access::run(&path, &AdminCommand::Remove { node: Some(node), lost })),
-        Command::Leave { place } => resolve_data_dir(place, cli.config).and_then(|path| access::leave(&path)),
+        Command::Leave { data_dir } => resolve_data_dir(data_dir, cli.config).and_then(|path| access::leave(&path)),
         Command::Access { command, data } => {
             resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|path| access::run(&path, &command.into()))
         }
         Command::Settings { command, data } => {
             resolve_data_dir(DataDirArgs { data }, cli.config).and_then(|path| settings::run(&path, &command))
         }
-        Command::Pace { pace, place } => resolve_data_dir(place, cli.config)
+        Command::Pace { pace, data_dir } => resolve_data_dir(data_dir, cli.config)
             .and_then(|path| access::run(&path, &AdminCommand::Pace(pace.map(|pace| pace == access::Pace::Slow)))),
-        Command::History { object, primary, output, place } => {
-            resolve_data_dir(place, cli.config).and_then(|path| history::show(&path, &object, &primary, output))
+        Command::History { object, scope, output, data_dir } => {
+            resolve_data_dir(data_dir, cli.config).and_then(|path| history::show(&path, &object, &scope, output))
         }
         Command::PodFencer { dir } => {
             agent::host::open_files::restore_default();
@@ -354,10 +360,11 @@ pub fn main() -> ExitCode {
             agent::host::heap::start_trimming();
             agent::traffic::run_data_path(|reporter, json| log_to(move || reporter.clone(), json))
         }
-        Command::Undo { object, change, force, primary, place } => {
-            resolve_data_dir(place, cli.config).and_then(|path| history::undo(&path, &object, &primary, &change, force))
+        Command::Undo { object, change, force, scope, data_dir } => resolve_data_dir(data_dir, cli.config)
+            .and_then(|path| history::undo(&path, &object, &scope, &change, force)),
+        Command::Recover { force, data_dir } => {
+            resolve_data_dir(data_dir, cli.config).and_then(|path| recover::run(&path, force))
         }
-        Command::Recover { force, place } => resolve_data_dir(place, cli.config).and_then(|path| recover::run(&path, force)),
     };
     match result {
         Ok(()) => ExitCode::SUCCESS,

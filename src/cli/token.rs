@@ -36,7 +36,7 @@ pub enum Command {
         #[arg(long)]
         name: Option<String>,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
 }
 

@@ -178,7 +178,8 @@ impl Node<'_> {
         let is_healthy = |status: &UpgradeStatus| status.build == *build && (status.ready || !before.ready);
         self.until(trial::TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && status.on_trial).await?;
         self.request(&UpgradeRequest::Keep).await?;
-        let after = self.until(trial::TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && !status.on_trial).await?;
+        let after =
+            self.until(trial::TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && !status.on_trial).await?;
         Ok(format!("upgraded from {} to {}", before.version.escape_debug(), after.version.escape_debug()))
     }
 

@@ -28,7 +28,7 @@ pub enum Command {
         #[arg(long, value_name = "NODE")]
         to: Option<String>,
         #[command(flatten)]
-        place: DataDirArgs,
+        data_dir: DataDirArgs,
     },
 }
 

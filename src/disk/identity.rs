@@ -46,10 +46,10 @@ pub struct Identity {
     /// The CA key in PEM, on members that sign for others, until it moves into the key envelope.
     #[serde(default)]
     #[serde(rename = "authority_key")]
-pub ca_key: Option<String>,
+    pub ca_key: Option<String>,
     /// The CA certificate, in PEM.
     #[serde(rename = "authority")]
-pub ca_cert: String,
+    pub ca_cert: String,
     /// The chain of signed membership records from this member up to the cluster's first node, in hexadecimal. Empty in
     /// files from the single-node release.
     #[serde(default)]

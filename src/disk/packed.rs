@@ -62,7 +62,8 @@ fn should_pack(registers: &Registers) -> bool {
     // A node that has just joined has only uncommitted registers.
     let uncommitted = || registers.iter().find(|(name, _)| election::settled_name(name) == Some(features::REGISTER));
     let level = registers.get(features::REGISTER).or_else(|| uncommitted().map(|(_, register)| register));
-    let is_allowed = Feature::VolumeBindings.is_enabled(features::decode_level(level.map(|register| register.value.as_slice())));
+    let is_allowed =
+        Feature::VolumeBindings.is_enabled(features::decode_level(level.map(|register| register.value.as_slice())));
     // Below that level, the committed and uncommitted Leases together cannot be this large.
     bytes > 2 * MAX_ALL || is_allowed && bytes > MAX_PLAIN_BYTES
 }

@@ -228,7 +228,8 @@ fn read_entries(journal: &[u8], sum: u32) -> Vec<JournalEntry> {
         let length = usize::try_from(word(&header[..4])).unwrap_or(usize::MAX);
         let Some((payload, tail)) = tail.split_at_checked(length) else { break };
         let found = word(&header[4..]);
-        let entry = (checksum(last, payload) == found).then(|| minicbor::decode::<JournalEntry>(payload).ok()).flatten();
+        let entry =
+            (checksum(last, payload) == found).then(|| minicbor::decode::<JournalEntry>(payload).ok()).flatten();
         let Some(entry) = entry else { break };
         entries.push(entry);
         (last, rest) = (found, tail);
@@ -281,7 +282,8 @@ mod tests {
 
     #[test]
     fn fuzz_target_reads_valid_frames() {
-        let entry = JournalEntry { edits: vec![edit("a", &[], &register(1, "abc"))], committed: Some(Stamp::default()) };
+        let entry =
+            JournalEntry { edits: vec![edit("a", &[], &register(1, "abc"))], committed: Some(Stamp::default()) };
         let payload = minicbor::to_vec(entry).expect("encodes");
         let frame = [&u16::try_from(payload.len()).expect("short").to_le_bytes()[..], &payload].concat();
         assert_eq!(fuzz(&[&frame[..], &frame, b"\x05\x00nodes"].concat()), 2);

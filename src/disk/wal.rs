@@ -267,8 +267,7 @@ fn unless_read_only(synced: io::Result<()>) -> io::Result<()> {
 fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     let mut recovered = Recovered::default();
     // Segments that a compaction replaced do not count as missing.
-    let compacted =
-        segments.first().filter(|(_, scan)| scan.header.as_ref().is_some_and(|header| header.compacted));
+    let compacted = segments.first().filter(|(_, scan)| scan.header.as_ref().is_some_and(|header| header.compacted));
     let first = compacted.map_or(0, |(number, _)| *number);
     let listed_before =
         segments.iter().filter_map(|(_, scan)| scan.header.as_ref()).flat_map(|p| p.earlier.iter().copied());
@@ -280,7 +279,8 @@ fn recover(segments: &mut [(u64, SegmentScan)]) -> Recovered {
     for (number, scan) in segments {
         let name = segment_name(*number);
         let listed = expected.remove(number);
-        let (durable_end, end) = (listed.map_or(scan.synced_end, |durable_len| durable_len.max(scan.synced_end)), scan.end);
+        let (durable_end, end) =
+            (listed.map_or(scan.synced_end, |durable_len| durable_len.max(scan.synced_end)), scan.end);
         for gap in &scan.gaps {
             let prefix = format!("{name}: {} bytes at offset {} are", gap.to - gap.from, gap.from);
             // Bytes past the length that a later header lists were abandoned by their writer.

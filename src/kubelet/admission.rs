@@ -19,7 +19,9 @@ pub(super) type Refusal = (&'static str, String);
 
 /// Checks a new pod against the pods already admitted. Returns the rejection, if any.
 pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, Worker>, pod: &Pod) -> Option<Refusal> {
-    if let Some(entry) = sysctls(pod.spec.as_ref()?).find(|entry| !sysctl::is_allowed(&entry.name, &config.options.sysctls)) {
+    if let Some(entry) =
+        sysctls(pod.spec.as_ref()?).find(|entry| !sysctl::is_allowed(&entry.name, &config.options.sysctls))
+    {
         return Some(("SysctlForbidden", format!("forbidden sysctl: {:?} not allowlisted", entry.name)));
     }
     let mut node: Node = view.get(&Key::cluster(&kinds::NODE, &config.node))?.typed()?;

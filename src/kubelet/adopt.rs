@@ -38,7 +38,11 @@ impl Worker {
         self.restored_address = initial_status.pod_ip.as_deref().and_then(|ip| ip.parse().ok());
         // The pod may have files on disk even if nothing is running.
         self.has_runtime_state |= initial_status.start_time.is_some();
-        let lists = [&initial_status.container_statuses, &initial_status.init_container_statuses, &initial_status.ephemeral_container_statuses];
+        let lists = [
+            &initial_status.container_statuses,
+            &initial_status.init_container_statuses,
+            &initial_status.ephemeral_container_statuses,
+        ];
         for status in lists.into_iter().flatten().flatten() {
             if let Some(slot) = self.slot_mut(&status.name) {
                 restore_slot(slot, status, cx.now);

@@ -176,7 +176,10 @@ impl Worker {
         self.volumes.written = Some(volumes.clone());
         let address = self.address.filter(|_| !self.host_network());
         let sandbox = sandbox_spec(cx.config, pod, spec, address, [volumes, persistent].concat());
-        Some((PendingStep::Sandbox, PodStep::CreateSandbox(SandboxSpec { at_most_once: self.slot.is_some(), ..sandbox })))
+        Some((
+            PendingStep::Sandbox,
+            PodStep::CreateSandbox(SandboxSpec { at_most_once: self.slot.is_some(), ..sandbox }),
+        ))
     }
 
     /// Resolves the pod's persistent volumes. `FailedMount` is emitted only from the second try, since a new claim
@@ -303,7 +306,12 @@ impl Worker {
         let user = slot.puller.user();
         let built = self.pid_namespace_target(pod, slot).and_then(|pid_namespace_of| {
             let built = container_spec(cx.view, &self.downward_api(cx, pod), spec, &slot.container, attempt, user)?;
-            Ok(ContainerSpec { at_most_once: self.slot.is_some(), pid_namespace_of, devices: slot.devices.clone(), ..built })
+            Ok(ContainerSpec {
+                at_most_once: self.slot.is_some(),
+                pid_namespace_of,
+                devices: slot.devices.clone(),
+                ..built
+            })
         });
         match built {
             Ok(spec) => {

@@ -98,7 +98,8 @@ pub(super) fn assign(all: &[Device], workers: &mut BTreeMap<Uid, Worker>, pod: U
 fn take(slot: &mut ContainerSlot, resource: &str, candidates: &[Device]) -> Option<Refusal> {
     let wanted = usize::try_from(request(&slot.container, resource)?.value()).ok()?;
     let missing = wanted.saturating_sub(slot.devices.iter().filter(|device| device.resource == resource).count());
-    let found: Vec<Device> = candidates.iter().filter(|device| device.resource == resource).take(missing).cloned().collect();
+    let found: Vec<Device> =
+        candidates.iter().filter(|device| device.resource == resource).take(missing).cloned().collect();
     let available = found.len();
     slot.devices.extend(found);
     let why =

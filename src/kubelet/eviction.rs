@@ -90,7 +90,8 @@ pub(super) fn over_limit(worker: &Worker, disk_usage: &DiskUsage) -> Option<Stri
         return Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {max}."));
     }
     worker.slots.iter().find_map(|slot| {
-        let max = limit(&slot.container, STORAGE).filter(|max| exceeds(disk_usage.containers.get(slot.name()), *max))?;
+        let max =
+            limit(&slot.container, STORAGE).filter(|max| exceeds(disk_usage.containers.get(slot.name()), *max))?;
         Some(format!("Container {} exceeded its local ephemeral storage limit \"{max}\".", slot.name()))
     })
 }

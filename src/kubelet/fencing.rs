@@ -71,7 +71,8 @@ impl Worker {
         let lists = self.published.iter().flat_map(|status| {
             [&status.init_container_statuses, &status.container_statuses, &status.ephemeral_container_statuses]
         });
-        let published_ids = lists.flatten().flatten().filter_map(|container| container.container_id.as_deref().map(raw_id));
+        let published_ids =
+            lists.flatten().flatten().filter_map(|container| container.container_id.as_deref().map(raw_id));
         let running = self.slots.iter().filter_map(|slot| Some(slot.running()?.id.as_str()));
         published_ids.chain(running).map(str::to_owned).collect()
     }

@@ -88,7 +88,8 @@ impl Worker {
         if was_in_flight && !ok {
             self.note_on(cx, &name, Warning, "Unhealthy", format!("{} probe failed: {message}", kind_name(kind)));
         }
-        if was_in_flight && ok && !message.is_empty() && self.slots[i].running().is_some_and(|r| r.probes.is_http(kind)) {
+        if was_in_flight && ok && !message.is_empty() && self.slots[i].running().is_some_and(|r| r.probes.is_http(kind))
+        {
             // The probe was redirected to another host, so its success says little about this container.
             self.note_on(cx, &name, Warning, "ProbeWarning", format!("{} probe warning: {message}", kind_name(kind)));
         }

@@ -397,7 +397,8 @@ impl Kubelet {
     /// Blocks pods whose claims a force-deleted pod may still be writing to.
     fn block_claims_in_use(&mut self) {
         let force_deleted = self.workers.values().filter(|w| w.object.is_none() && w.has_runtime_state);
-        let force_deleted: Vec<_> = force_deleted.map(|w| (w.pod.namespace.clone(), w.slot_known, w.volumes.claims.clone())).collect();
+        let force_deleted: Vec<_> =
+            force_deleted.map(|w| (w.pod.namespace.clone(), w.slot_known, w.volumes.claims.clone())).collect();
         for Worker { pod, volumes, .. } in self.workers.values_mut() {
             volumes.in_use = force_deleted.iter().any(|(namespace, known, their_claims)| {
                 *namespace == pod.namespace && volumes.claims.iter().any(|claim| !known || their_claims.contains(claim))

@@ -12,7 +12,7 @@ use skein_base::ids::Revision;
 use skein_base::time::Now;
 use skein_object::time::KubeTime;
 use skein_object::{Key, kinds};
-use skein_state::storage::disk::{WAL_UNWRITABLE, RUNTIME_DOWN, VOLUMES_DAMAGED};
+use skein_state::storage::disk::{RUNTIME_DOWN, VOLUMES_DAMAGED, WAL_UNWRITABLE};
 use skein_state::store::Snapshot;
 
 use super::action::RuntimeInfo;

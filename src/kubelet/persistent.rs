@@ -185,7 +185,11 @@ impl VolumeResolver<'_> {
         let on_root_mismatch =
             context.and_then(|context| context.fs_group_change_policy.as_deref()) == Some("OnRootMismatch");
         let group = fs_group(self.pod).filter(|_| owned && !is_read_only(self.volume));
-        VolumeSpec { name: self.volume.name.clone(), source: VolumeSource::Persistent { source, on_root_mismatch }, group }
+        VolumeSpec {
+            name: self.volume.name.clone(),
+            source: VolumeSource::Persistent { source, on_root_mismatch },
+            group,
+        }
     }
 
     fn csi(&self, spec: &Value, volume: Option<&Volume>) -> Result<VolumeSpec, String> {

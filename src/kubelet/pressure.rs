@@ -87,7 +87,8 @@ impl Pressure {
             actions.push(HostAction::RemoveImages(images));
         } else if now.mono >= self.next[1] {
             let under_pressure = self.disks.iter().any(|disk| disk.shortage.is_some());
-            let measured = running().filter(|worker| under_pressure || worker.spec().is_some_and(eviction::has_storage_limit));
+            let measured =
+                running().filter(|worker| under_pressure || worker.spec().is_some_and(eviction::has_storage_limit));
             let pods: Vec<_> = measured.map(|worker| worker.pod.clone()).collect();
             if !pods.is_empty() {
                 self.next[1] = now.mono + MEASURE_TIMEOUT;
@@ -129,8 +130,9 @@ impl Pressure {
             }
         };
         self.next[1] = now + DISK_MEASURE_INTERVAL;
-        let over =
-            disk_usage.iter().filter_map(|(uid, disk_usage)| Some((*uid, eviction::over_limit(workers.get(uid)?, disk_usage)?)));
+        let over = disk_usage
+            .iter()
+            .filter_map(|(uid, disk_usage)| Some((*uid, eviction::over_limit(workers.get(uid)?, disk_usage)?)));
         let over: Vec<_> = over.collect();
         if !over.is_empty() {
             return over;
@@ -138,7 +140,10 @@ impl Pressure {
         // Count only the usage on disks that are under pressure.
         let under_pressure = self.disks.each_ref().map(|disk| disk.shortage.is_some());
         let used = disk_usage.iter().map(|(uid, disk_usage)| {
-            let parts = [&disk_usage.volumes, &disk_usage.containers].into_iter().zip(under_pressure).filter(|(_, under_pressure)| *under_pressure);
+            let parts = [&disk_usage.volumes, &disk_usage.containers]
+                .into_iter()
+                .zip(under_pressure)
+                .filter(|(_, under_pressure)| *under_pressure);
             (*uid, parts.flat_map(|(sizes, _)| sizes.values()).sum())
         });
         let used = used.collect();

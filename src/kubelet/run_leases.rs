@@ -82,7 +82,8 @@ impl Kubelet {
     /// have finished and been cleaned up.
     pub fn deadlines(&self) -> BTreeMap<Uid, Mono> {
         let is_pending = |worker: &&Worker| !worker.terminal || worker.sandboxed;
-        let at_most_once = self.workers.values().filter(|worker| worker.slot.is_some() && worker.leased).filter(is_pending);
+        let at_most_once =
+            self.workers.values().filter(|worker| worker.slot.is_some() && worker.leased).filter(is_pending);
         at_most_once.map(|worker| (worker.pod.uid, worker.lease.unwrap_or_default())).collect()
     }
 }

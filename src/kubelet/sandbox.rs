@@ -33,7 +33,15 @@ pub(super) fn sandbox_spec(
     // Filter again: a pod started by an older agent did not pass sysctl admission.
     let allowed = sysctls(spec).filter(|entry| sysctl::is_allowed(&entry.name, &config.options.sysctls));
     let sysctls = allowed.map(|entry| (sysctl::dotted(&entry.name), entry.value.clone())).collect();
-    SandboxSpec { hostname, address, dns: dns(config, namespace, spec), volumes, host_aliases, at_most_once: false, sysctls }
+    SandboxSpec {
+        hostname,
+        address,
+        dns: dns(config, namespace, spec),
+        volumes,
+        host_aliases,
+        at_most_once: false,
+        sysctls,
+    }
 }
 
 /// Lists the sysctls that a pod requests.

@@ -138,7 +138,8 @@ impl Worker {
 
     /// Resends `Output::Finished` if the object still exists and has no finalizers.
     fn resend_finished(&mut self, cx: &mut Context<'_>, finished: Mono) {
-        let has_finalizers = self.object.as_ref().is_some_and(|p| p.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty()));
+        let has_finalizers =
+            self.object.as_ref().is_some_and(|p| p.metadata.finalizers.as_ref().is_some_and(|f| !f.is_empty()));
         if has_finalizers {
             return;
         }

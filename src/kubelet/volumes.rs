@@ -246,7 +246,8 @@ fn pick(
     kind: &str,
 ) -> Result<Vec<FileSpec>, String> {
     let Some(items) = items.filter(|items| !items.is_empty()) else {
-        let file = |(k, v): (&String, &Vec<u8>)| FileSpec { path: k.clone(), bytes: v.clone(), mode: mode_bits(None, mode) };
+        let file =
+            |(k, v): (&String, &Vec<u8>)| FileSpec { path: k.clone(), bytes: v.clone(), mode: mode_bits(None, mode) };
         return Ok(data.iter().map(file).collect());
     };
     let mut out = Vec::new();

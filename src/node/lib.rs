@@ -158,8 +158,16 @@ impl Node {
         let (store, report) = Store::open_with(config.store, keys, is_worker, records, now);
         let dispatched = store.snapshot().revision();
         let ledger = Ledger::new(store, config.name, config.ballot.term, is_worker);
-        let mut node =
-            Self { ledger, cluster, leader_tasks, guard, host, slice: Slice::default(), has_backlog: false, dispatched };
+        let mut node = Self {
+            ledger,
+            cluster,
+            leader_tasks,
+            guard,
+            host,
+            slice: Slice::default(),
+            has_backlog: false,
+            dispatched,
+        };
         node.reload_trust_state(now);
         node.cluster.reload_watermark(now, &mut node.ledger);
         node.cluster.publish_all_leases(now, &mut node.ledger);

@@ -20,8 +20,8 @@ impl Node {
             leases::dry_run(now, &mut self.ledger.store, request.change).map(|c| self.ledger.out.answer(id, Ok(c)))
         } else if request.dry_run {
             let dry_run_result = self.with_credentials(now, request.change);
-            let dry_run_result =
-                dry_run_result.and_then(|change| self.ledger.store.dry_run(now, Author::Client, self.ledger.term, change));
+            let dry_run_result = dry_run_result
+                .and_then(|change| self.ledger.store.dry_run(now, Author::Client, self.ledger.term, change));
             dry_run_result.map(|c| self.ledger.out.answer(id, Ok(c)))
         } else {
             let change = request.change;

@@ -166,7 +166,8 @@ mod tests {
 
     fn filled(spec: &Value) -> Result<Value, String> {
         let high = json!({"metadata": {"name": "high"}, "value": 9, "preemptionPolicy": "Never"});
-        let global_default = |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value, "globalDefault": true});
+        let global_default =
+            |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value, "globalDefault": true});
         let sandboxed = json!({"metadata": {"name": "sandboxed"}, "handler": "x", "overhead": {"podFixed": {"cpu": "10m"}},
             "scheduling": {"nodeSelector": {"kvm": "yes"}, "tolerations": [{"key": "kvm", "operator": "Exists"}]}});
         let all = [high, global_default("b", 5), global_default("a", 4)];

@@ -60,7 +60,9 @@ impl Machine {
                 .is_some_and(|own| StorageNode::read(own).is_some_and(|disk| disk.wal_failure().is_some())),
             fencing_peers: peers
                 .clone()
-                .filter(|member| member.annotation(DATA_PATH).is_some_and(|capabilities| capabilities.contains(FENCING)))
+                .filter(|member| {
+                    member.annotation(DATA_PATH).is_some_and(|capabilities| capabilities.contains(FENCING))
+                })
                 .map(|member| member.name.clone())
                 .collect(),
             peers: peers

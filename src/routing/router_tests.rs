@@ -113,7 +113,10 @@ fn a_pods_node_is_known_by_its_range() {
         assert_eq!(routes.node_of(address.into()), expected, "{address:?}");
     }
     remove(&mut view, &Key::new(&kinds::NODE, "", "n2"));
-    assert_eq!(router.update(&view).expect("removing a node should change the routes").node_of([10, 240, 1, 9].into()), None);
+    assert_eq!(
+        router.update(&view).expect("removing a node should change the routes").node_of([10, 240, 1, 9].into()),
+        None
+    );
 }
 
 #[test]

@@ -115,7 +115,8 @@ fn workloads(reader: &Reader, namespace: &str) -> Vec<Workload> {
     }
     let kinds = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET].into_iter();
     let all = kinds.flat_map(|kind| reader.any(kind).list(kind, Some(namespace)));
-    all.filter_map(|entry| Some((Arc::clone(entry), entry.typed::<PartialWorkload>()?.spec.template.metadata.labels))).collect()
+    all.filter_map(|entry| Some((Arc::clone(entry), entry.typed::<PartialWorkload>()?.spec.template.metadata.labels)))
+        .collect()
 }
 
 /// Returns the workloads whose pods `service` selects.

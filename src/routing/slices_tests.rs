@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use crate::fixtures::{CREATED, pod, remove, service, service_key, upsert, terminating, uid, unready, view, web};
+use crate::fixtures::{CREATED, pod, remove, service, service_key, terminating, uid, unready, upsert, view, web};
 
 use super::*;
 

@@ -124,7 +124,7 @@ fn standby_node(view: &Snapshot, namespace: &str, endpoint: &Endpoint) -> Option
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::fixtures::{node, pod, service_key, upsert, terminating, unready, view, web};
+    use crate::fixtures::{node, pod, service_key, terminating, unready, upsert, view, web};
     use crate::{endpoint_slices, routes};
 
     use super::*;

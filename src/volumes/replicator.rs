@@ -78,8 +78,7 @@ impl Replicator {
         }
         for (host, node) in surplus {
             if host.is_none()
-                || host.is_some_and(|host| host.is_reachable())
-                    && manager.discard_remote(binding, &node).await.is_ok()
+                || host.is_some_and(|host| host.is_reachable()) && manager.discard_remote(binding, &node).await.is_ok()
             {
                 self.replicas.remove(&node);
                 std::fs::remove_file(volume_dir.index(&node)).ok();

@@ -151,13 +151,16 @@ impl VolumeManager {
         let cluster = self.cluster;
         let (set_aside, replica, state) = run_detached(move || {
             let is_foreign = volume_dir.belongs_to(cluster) == Some(false) && volume_dir.replica().state().is_some();
-            let (set_aside, replica) =
-                (is_foreign.then(|| volume_dir.set_replica_aside()).transpose()?, volume_dir.prepare_replica(volume_uid)?);
+            let (set_aside, replica) = (
+                is_foreign.then(|| volume_dir.set_replica_aside()).transpose()?,
+                volume_dir.prepare_replica(volume_uid)?,
+            );
             volume_dir.assign_to(cluster);
             Ok((set_aside, replica.clone(), replica.state()))
         })
         .await?;
-        if let Some((set_aside, claim)) = set_aside.zip(binding.claim.and_then(|uid| Claim::by_uid(&self.handle.snapshot(), uid)))
+        if let Some((set_aside, claim)) =
+            set_aside.zip(binding.claim.and_then(|uid| Claim::by_uid(&self.handle.snapshot(), uid)))
         {
             let (me, set_aside) = (&self.config.node, set_aside.display());
             let message = format!(

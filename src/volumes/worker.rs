@@ -72,11 +72,7 @@ impl VolumeWorker {
                 Err((reason, error)) => {
                     // Do not report the first failure: another node may just not have seen the latest change yet.
                     if backoff > SHORT_POLL_INTERVAL {
-                        self.emit_event(
-                            Warning,
-                            reason,
-                            format!("On node {}: {error}", self.manager.config.node),
-                        );
+                        self.emit_event(Warning, reason, format!("On node {}: {error}", self.manager.config.node));
                     }
                     sleep(backoff).await;
                     backoff = MAX_BACKOFF.min(backoff * 2);
@@ -102,8 +98,7 @@ impl VolumeWorker {
             // Treat an unreadable disk as holding no usable data.
             Err(_) => (actions::LocalState::default(), true),
         };
-        let action =
-            actions::next(&self.manager.handle.snapshot(), &self.manager.config.node, &self.name, &local);
+        let action = actions::next(&self.manager.handle.snapshot(), &self.manager.config.node, &self.name, &local);
         if !matches!(
             action,
             Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::ReportMissing(_))
@@ -113,10 +108,7 @@ impl VolumeWorker {
         }
         let Some(action) = action else { return Ok(is_here.then_some(POLL_INTERVAL)) };
         if local.may_be_foreign
-            && matches!(
-                action,
-                VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::Promote(_)
-            )
+            && matches!(action, VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::Promote(_))
         {
             let volume_dir = self.volume_dir.clone();
             tokio::task::spawn_blocking(move || volume_dir.assign_to(cluster)).await.ok();
@@ -197,8 +189,9 @@ impl VolumeWorker {
         let (generation, size) = (binding.generation, volume.size());
         if self.limited.replace((generation, size)) != Some((generation, size)) {
             let claim_name = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
-            if let Err(why) =
-                self.with_dir(move |volume_dir| quota::set_limit(&volume_dir.data(generation), size.unsigned_abs())).await
+            if let Err(why) = self
+                .with_dir(move |volume_dir| quota::set_limit(&volume_dir.data(generation), size.unsigned_abs()))
+                .await
             {
                 let (dir, size) = (self.volume_dir.data(generation), Quantity::binary(size));
                 self.emit_event(
@@ -229,17 +222,14 @@ impl VolumeWorker {
         let fault = fault.or(self.runtime_fault().map(|why| (Cause::Runtime, why)));
         let (manager, fault) = (&self.manager, fault.as_ref().map(|(cause, why)| (*cause, why.as_str())));
         manager.set_damaged(&self.name, fault.is_some()).await;
-        self.report(|claim| damage::report(claim, &manager.config.node, fault, (manager.clock)()))
-            .await?;
+        self.report(|claim| damage::report(claim, &manager.config.node, fault, (manager.clock)())).await?;
         Ok(is_healthy)
     }
 
     /// Returns why the container runtime is down, once that has lasted for [`RUNTIME_GRACE`].
     fn runtime_fault(&mut self) -> Option<String> {
-        let (me, host) = (
-            &self.manager.config.node,
-            StorageNode::of(&self.manager.handle.snapshot(), &self.manager.config.node),
-        );
+        let (me, host) =
+            (&self.manager.config.node, StorageNode::of(&self.manager.handle.snapshot(), &self.manager.config.node));
         let why = host.as_ref().and_then(StorageNode::runtime_failure);
         self.runtime_down_since = why.map(|_| self.runtime_down_since.unwrap_or_else(Instant::now));
         // A restart of the agent must not restart the wait of `promote-after`.
@@ -299,8 +289,7 @@ impl VolumeWorker {
     }
 
     async fn decline(&self) -> io::Result<()> {
-        self.report(|claim| replicas::missing(claim, &self.manager.config.node, (self.manager.clock)()))
-            .await
+        self.report(|claim| replicas::missing(claim, &self.manager.config.node, (self.manager.clock)())).await
     }
 
     async fn demote(&self, generation: u32) -> io::Result<()> {

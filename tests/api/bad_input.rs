@@ -107,7 +107,8 @@ async fn refuse_all(cluster: &Cluster) {
         let bytes = response.into_body().collect().await.expect("a whole body").to_bytes();
         let answer = String::from_utf8_lossy(&bytes[..bytes.len().min(2_000)]).into_owned();
         if found != code || !answer.contains(expected_text) || bytes.len() > 64 << 10 {
-            wrong.push(format!("{method} {path} {media} {start}: {found}, not {code} with {expected_text:?}: {answer}"));
+            wrong
+                .push(format!("{method} {path} {media} {start}: {found}, not {code} with {expected_text:?}: {answer}"));
         }
     }
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));

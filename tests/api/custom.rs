@@ -530,7 +530,8 @@ async fn invalid_rules_are_rejected_and_unsupported_ones_warn() {
     assert!(code == 422 && reported[0].starts_with(&format!("{at}: {why}")), "{reported:?}");
     let semantic = with_rules(&json!([{"rule": "isSemver(self.color)"}]));
     let request = Request::post(DEFINITIONS).header("content-type", "application/json");
-    let (code, warnings, _) = send_with_warnings(&cluster, request.body(Body::from(semantic.to_string())).unwrap()).await;
+    let (code, warnings, _) =
+        send_with_warnings(&cluster, request.body(Body::from(semantic.to_string())).unwrap()).await;
     assert_eq!(code, 201);
     assert!(warnings[0].contains("are stored but not enforced"), "{warnings:?}");
     cluster.create(WIDGETS, &fixture().1).await;

@@ -69,7 +69,11 @@ async fn pod_violating_the_enforced_level_is_rejected() {
     let message = status["message"].as_str().unwrap_or_default();
     assert!(code == 403 && message.contains("container \"sh\" must set"), "{status}");
     let other = "/api/v1/namespaces/default/pods";
-    assert_eq!(post_with_warnings(&cluster, other, &on_host("free")).await, (201, vec![]), "without labels every pod is admitted");
+    assert_eq!(
+        post_with_warnings(&cluster, other, &on_host("free")).await,
+        (201, vec![]),
+        "without labels every pod is admitted"
+    );
 }
 
 #[tokio::test]
@@ -77,7 +81,10 @@ async fn warn_level_admits_with_a_warning() {
     let cluster = Cluster::new().await;
     shop(&cluster, &[("warn", "baseline")]).await;
     let warning = "299 - \"would violate PodSecurity \"baseline:latest\": host namespaces (hostPID=true)\"";
-    assert_eq!(post_with_warnings(&cluster, &path("/api/v1", "pods"), &on_host("a")).await, (201, vec![warning.to_owned()]));
+    assert_eq!(
+        post_with_warnings(&cluster, &path("/api/v1", "pods"), &on_host("a")).await,
+        (201, vec![warning.to_owned()])
+    );
     assert_eq!(post_with_warnings(&cluster, &path("/api/v1", "pods"), &pod("b")).await, (201, vec![]));
 }
 

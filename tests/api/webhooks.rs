@@ -292,7 +292,8 @@ async fn failing_webhook_follows_its_failure_policy() {
     let (code, message) = create_with_hook(untrusted).await;
     assert!(code == 500 && message.contains("failed to verify certificate"), "{message}");
     let mut missing_service = slow.hook("nobody.test.dev");
-    missing_service["clientConfig"] = json!({"service": {"namespace": "default", "name": "none"}, "caBundle": slow.ca_bundle});
+    missing_service["clientConfig"] =
+        json!({"service": {"namespace": "default", "name": "none"}, "caBundle": slow.ca_bundle});
     let (code, message) = create_with_hook(missing_service).await;
     let text = "failed to call webhook: Post \"https://none.default.svc:443/?timeout=10s\": service \"none\" not found";
     assert!(code == 500 && message.ends_with(text), "{message}");
@@ -455,7 +456,9 @@ async fn a_renamed_object_is_validated_under_its_new_name() {
     let validator = Server::start(|_| json!({"allowed": true})).await;
     let cluster = started().await;
     let named = json!([{"name": "ours", "expression": "request.name in ['x', 'y', 'renamed']"}]);
-    for (path, mut hook) in [(MUTATING, renamer.hook("rename.test.dev")), (VALIDATING, validator.hook("judge.test.dev"))] {
+    for (path, mut hook) in
+        [(MUTATING, renamer.hook("rename.test.dev")), (VALIDATING, validator.hook("judge.test.dev"))]
+    {
         hook["matchConditions"] = named.clone();
         cluster.create(path, &configuration("one", &[hook])).await;
     }

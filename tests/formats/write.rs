@@ -23,7 +23,7 @@ use skein_consensus::election::{self, Ballot, Register, Registers, Stamp, Voters
 use skein_consensus::membership;
 use skein_node::leases::record as lease_record;
 use skein_node::message::{
-    Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RunLease, SlotReport as HeldSlots, encode,
+    Heartbeat, LeaderRequest, LeaseWrite, Message, ProgressReport, Refusal, RunLease, SlotReport, encode,
 };
 use skein_node::{Order, keys_in};
 use skein_object::hold::Slot;
@@ -78,8 +78,7 @@ fn data_dir(dir: &Path) -> BootState {
     // A second member, admitted with a token.
     let joiner = ed25519_dalek::SigningKey::from_bytes(&[2; 32]);
     let id = NodeId(joiner.verifying_key().to_bytes());
-    let request =
-        JoinRequest { token: token(&boot).text(&boot.key), id, name: "n2".into(), level: 1, address: None };
+    let request = JoinRequest { token: token(&boot).text(&boot.key), id, name: "n2".into(), level: 1, address: None };
     let members = trust::Members::of(boot.cluster, boot.registers.values().map(|r| r.value.as_slice()));
     let member = members.admit(&boot.settings, &request, boot.node_id(), WALL).unwrap().sign(&boot.key);
     let stamp = Stamp { term: Term(3), seq: 2 };
@@ -88,10 +87,8 @@ fn data_dir(dir: &Path) -> BootState {
     boot.registers.insert(features::REGISTER.into(), level);
     let key = EncryptionKey([5; 32]);
     let ring = KeyRing { serial: 1, secret_keys: vec![key], current: Some(key.id()), since: WALL, ca: None };
-    let value =
-        ring::json(&KeyEnvelope::encrypt(&ring, ring::digest(&ring), &boot.key, &boot.node_id()).unwrap());
-    boot
-        .registers
+    let value = ring::json(&KeyEnvelope::encrypt(&ring, ring::digest(&ring), &boot.key, &boot.node_id()).unwrap());
+    boot.registers
         .insert(KeyEnvelope::register(&boot.node_id()), Register { stamp: Stamp { term: Term(3), seq: 4 }, value });
     let voters = Voters { term: Term(3), version: 2, members: [boot.node_id(), id].into(), ..Voters::default() };
     let registry = Registry { voters: voters.clone(), registers: boot.registers.clone() };
@@ -249,7 +246,7 @@ fn write_frames(to: &Path, boot: &BootState) {
     messages.push(Message::LeaseResponse { id: 5, answer: Ok(Stamp { term: Term(3), seq: 9 }) });
     messages.push(Message::LeaseResponse { id: 6, answer: Err(Refusal::Stale) });
     let slots = vec![(Slot("d/0".into()), Uid([4; 16]))];
-    messages.push(Message::Held { run: 3, held: HeldSlots { number: 7, complete: true, slots } });
+    messages.push(Message::Held { run: 3, held: SlotReport { number: 7, complete: true, slots } });
     let leased = vec![RunLease { slot: Slot("d/0".into()), pod: Uid([4; 16]), millis: 14_900 }];
     messages.push(Message::Leased { term: Term(3), run: 3, number: 7, leased });
     messages.push(Message::Vouch { term: Term(3), at: 1_234_567 });
@@ -269,8 +266,7 @@ fn write_frames(to: &Path, boot: &BootState) {
 
 fn recovery(boot: &BootState) -> Vec<u8> {
     let (term, generation) = (Term(1_000_003), 1 << 24);
-    trust::recovery::Recovery { cluster: boot.cluster, generation, term, by: boot.node_id(), at: WALL }
-        .sign(&boot.key)
+    trust::recovery::Recovery { cluster: boot.cluster, generation, term, by: boot.node_id(), at: WALL }.sign(&boot.key)
 }
 
 fn lease() -> LeaseWrite {

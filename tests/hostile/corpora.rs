@@ -131,7 +131,9 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("gossip", gossip),
         (
             "numbers",
-            vec![skein_state::gossip::encode_version_vector(&[(member::id(1), (1, 7)), (member::id(2), (3, 9))].into())],
+            vec![skein_state::gossip::encode_version_vector(
+                &[(member::id(1), (1, 7)), (member::id(2), (3, 9))].into(),
+            )],
         ),
         (
             "membership",

@@ -149,7 +149,11 @@ impl Victim {
             let records: Vec<Vec<u8>> = self.node.records().iter().map(|record| record.to_vec()).collect();
             self.disk.set_len(0).unwrap();
             self.counts.persisted -= records.len() as u64;
-            self.apply_effects(vec![Effect::Persist { id: skein_base::ids::PersistId::default(), records, urgent: true }]);
+            self.apply_effects(vec![Effect::Persist {
+                id: skein_base::ids::PersistId::default(),
+                records,
+                urgent: true,
+            }]);
         }
         self.disk.seek(SeekFrom::Start(0)).unwrap();
         let mut reader = BufReader::new(&self.disk);

@@ -88,7 +88,10 @@ fn either_of_two_nodes_continues_alone() {
         pass(&mut world, 30);
         for host in [0, 1] {
             assert_eq!((ready(&world, host, "web").len(), ready(&world, host, "new").len()), (4, 3));
-            assert_eq!((ready_replicas(&world, host, "web"), ready_replicas(&world, host, "new")), (4.into(), 3.into()));
+            assert_eq!(
+                (ready_replicas(&world, host, "web"), ready_replicas(&world, host, "new")),
+                (4.into(), 3.into())
+            );
         }
     }
 }

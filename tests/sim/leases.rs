@@ -421,7 +421,8 @@ fn of_two_writes_on_the_same_state_one_is_refused() {
         object["spec"]["holderIdentity"] = format!("at-once-{host}").into();
         let change = Change::Update { key: key("a"), object, when: Precondition::unchanged(&entry) };
         let request = Request { change, dry_run: false, user: None };
-        cluster.world
+        cluster
+            .world
             .deliver(host, Input::Request { id: RequestId(2 * SCENARIO_REQUEST_BASE + host as u64), request })
             .expect("invariants hold");
     }

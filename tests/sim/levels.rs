@@ -67,6 +67,9 @@ fn a_raised_level_is_on_every_disk_at_once() {
     // Nothing else is written at this level.
     (0..3).for_each(|host| replace(&mut world, host, FIRST_LEVEL + 2));
     for host in &world.hosts {
-        assert_eq!(host.disk.registers[skein_base::features::REGISTER].value, skein_base::features::encode_level(FIRST_LEVEL + 2));
+        assert_eq!(
+            host.disk.registers[skein_base::features::REGISTER].value,
+            skein_base::features::encode_level(FIRST_LEVEL + 2)
+        );
     }
 }

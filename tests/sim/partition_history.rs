@@ -104,7 +104,10 @@ fn each_side_reports_changes_of_both() {
         assert_eq!((healed.dropped.count, &*healed.dropped.first), (1, &["configmap default/shared".to_owned()][..]));
         let surplus = healed.pods.made_here[0] + healed.pods.made_there[0];
         assert!(surplus > 0 && healed.pods.made_here[1] + healed.pods.made_there[1] > 0, "{healed:?}");
-        assert_eq!(healed.pods.stopped.count, surplus, "every replacement of a surviving pod should be stopped: {healed:?}");
+        assert_eq!(
+            healed.pods.stopped.count, surplus,
+            "every replacement of a surviving pod should be stopped: {healed:?}"
+        );
         assert_eq!(heal_reporters(&world, host).len(), 2, "one of each side");
     }
 }

@@ -62,11 +62,7 @@ fn starts(world: &World) -> usize {
 /// Returns a host that runs a pod and is not the leader.
 fn follower_with_a_pod(world: &World) -> usize {
     let leader = leader(world);
-    running(world)
-        .iter()
-        .map(|(_, host)| *host)
-        .find(|host| *host != leader)
-        .expect("some follower runs a pod")
+    running(world).iter().map(|(_, host)| *host).find(|host| *host != leader).expect("some follower runs a pod")
 }
 
 fn edit(world: &mut World, host: usize, edit: impl FnOnce(&mut serde_json::Value)) {

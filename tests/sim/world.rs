@@ -303,8 +303,11 @@ impl World {
 
     /// Processes the next event.
     fn step(&mut self, end: Duration) -> Result<ControlFlow<()>, String> {
-        let dockers =
-            self.hosts.iter().enumerate().filter_map(|(i, h)| Some((h.sim_time_of(h.docker.next_due()?).max(self.now), i)));
+        let dockers = self
+            .hosts
+            .iter()
+            .enumerate()
+            .filter_map(|(i, h)| Some((h.sim_time_of(h.docker.next_due()?).max(self.now), i)));
         let docker = dockers.min();
         let other = self.due.keys().next().map(|(at, _)| *at);
         let next = [docker.map(|(at, _)| at), other].into_iter().flatten().min().unwrap_or(end);

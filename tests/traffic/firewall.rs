@@ -48,7 +48,10 @@ fn kernel_and_proxy_agree_on_policy_even_after_flush() {
                 ..Policy::default()
             };
             assert_eq!(policy.allows(Protocol::Tcp, client.address, to), allowed);
-            firewall.apply(Rules { policy: Arc::new(policy), ..Rules::default() }).await.expect("nft accepts the rules");
+            firewall
+                .apply(Rules { policy: Arc::new(policy), ..Rules::default() })
+                .await
+                .expect("nft accepts the rules");
             run("ip link set br0 type bridge nf_call_iptables 1");
             let reached =
                 client.within(move || TcpStream::connect_timeout(&to.into(), Duration::from_millis(500)).is_ok());

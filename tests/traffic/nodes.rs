@@ -12,8 +12,8 @@ use skein_net::proxy::Config;
 use skein_routing::Routes;
 
 use crate::lab::{
-    Mesh, Pod, TEST_TIMEOUT, Traffic, assert_round_trip, call, endpoint, eventually, remote_pod, fetch, greet, greet_and_echo,
-    machine, mirror, tcp, udp, udp_request, vip,
+    Mesh, Pod, TEST_TIMEOUT, Traffic, assert_round_trip, call, endpoint, eventually, fetch, greet, greet_and_echo,
+    machine, mirror, remote_pod, tcp, udp, udp_request, vip,
 };
 
 const NO_DELAY: Duration = Duration::ZERO;
@@ -32,7 +32,10 @@ fn a_service_reaches_pods_of_other_nodes() {
         let (client, a, b) = (Pod::new(5), Pod::new(6), Pod::new(7));
         let _servers = [a.serve(8080, greet), b.serve(8080, greet)];
         let traffic = traffic(&[("n2", NO_DELAY), ("n3", NO_DELAY)]).await;
-        traffic.route_to(vec![(tcp(vip(1, 80)), vec![endpoint(remote_pod(6, 8080), "n2"), endpoint(remote_pod(7, 8080), "n3")])]);
+        traffic.route_to(vec![(
+            tcp(vip(1, 80)),
+            vec![endpoint(remote_pod(6, 8080), "n2"), endpoint(remote_pod(7, 8080), "n3")],
+        )]);
         wait_until_open(vip(1, 80));
         let names: Vec<_> = client.within(|| (0..40).map(|_| fetch(vip(1, 80)).expect("an answer")).collect());
         for pod in [&a, &b] {

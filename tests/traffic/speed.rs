@@ -174,7 +174,8 @@ fn compare_with_haproxy() {
         eventually("both answer", || {
             try_run(&format!("curl -sf -m 2 http://{} && curl -sf -m 2 http://{}", vip(1, 80), vip(2, 80))).0
         });
-        let pids = ["pid1", "pid2"].map(|name| std::fs::read_to_string(path(name)).expect("the pid file exists").trim().to_owned());
+        let pids = ["pid1", "pid2"]
+            .map(|name| std::fs::read_to_string(path(name)).expect("the pid file exists").trim().to_owned());
         let only = std::env::var("ONLY").unwrap_or_default();
         client.within(move || {
             let (own, gateway) = ([std::process::id().to_string()], |port| SocketAddrV4::new(GATEWAY, port));

@@ -173,6 +173,8 @@ fn idle_flows_expire_and_large_datagrams_are_intact() {
             let mut buffer = vec![0; 65_536];
             socket.recv(&mut buffer)
         };
-        eventually("the flow slot is free again", || send_large().is_ok_and(|length| length == 40_000 + "10.240.0.5 ".len()));
+        eventually("the flow slot is free again", || {
+            send_large().is_ok_and(|length| length == 40_000 + "10.240.0.5 ".len())
+        });
     });
 }

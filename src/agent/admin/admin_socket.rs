@@ -215,8 +215,7 @@ fn members(trust_state: &TrustState, own: &str) -> String {
 /// Formats the table for `agent access ls`. User names are escaped, because users choose them.
 fn list(trust_state: &TrustState, now: Wall) -> String {
     let mut rows = vec![["SERIAL", "USER", "FROM", "USED", "HOLDS UNTIL"].map(String::from)];
-    let ca_issued =
-        trust_state.ca_bundle().and_then(|all| Credential::of_pem(&all.current)).map(|ca| ca.issued);
+    let ca_issued = trust_state.ca_bundle().and_then(|all| Credential::of_pem(&all.current)).map(|ca| ca.issued);
     for entry in trust_state.credentials.0.values() {
         let CredentialEntry::Seen { credential, used, .. } = entry else { continue };
         let from = credential

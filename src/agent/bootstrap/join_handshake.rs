@@ -87,10 +87,10 @@ pub struct Admitted {
     pub admission: Admission,
     /// The CA certificate, in PEM.
     #[serde(rename = "authority")]
-pub ca_cert: String,
+    pub ca_cert: String,
     /// The CA key in PEM, sent only in a small cluster.
     #[serde(rename = "authority_key")]
-pub ca_key: Option<String>,
+    pub ca_key: Option<String>,
     /// The members' addresses.
     pub addresses: Vec<SocketAddrV4>,
 }

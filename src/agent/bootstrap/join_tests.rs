@@ -102,8 +102,7 @@ impl Cluster {
         let mesh = Mesh::start(mesh_config, Directory::new(), events_tx, stop.clone()).await.unwrap();
         let (joins, mut join_requests) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
-        let ca_provider =
-            CaProvider::new(boot.node_id(), &boot.identity.ca_cert, None, handle.trust_states()).unwrap();
+        let ca_provider = CaProvider::new(boot.node_id(), &boot.identity.ca_cert, None, handle.trust_states()).unwrap();
         let upgrader = Arc::new(Upgrader::new("n1".into(), dir.path().into(), handle.clone(), stop.clone()));
         let join_server = JoinServer {
             chain: boot.identity.chain.clone(),
@@ -120,7 +119,14 @@ impl Cluster {
         );
         let address_book = watch::Sender::new(address_book).subscribe();
         let call_server = CallServer::new(
-            LocalServices { data_path, containers: Arc::new(NoLogs), volume_manager: None, handle, api: None, upgrader },
+            LocalServices {
+                data_path,
+                containers: Arc::new(NoLogs),
+                volume_manager: None,
+                handle,
+                api: None,
+                upgrader,
+            },
             ca_provider,
             join_server,
             address_book,

@@ -141,7 +141,8 @@ pub fn cluster_in(files: &dyn Files) -> Result<Option<ClusterId>, BootstrapError
 /// read.
 pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), BootstrapError> {
     let Some(identity) = checksummed::read::<Identity>(files, IDENTITY)? else { return Ok(()) };
-    let differ = |what, stored: String, configured: String| Err(BootstrapError::SettingMismatch { what, stored, configured });
+    let differ =
+        |what, stored: String, configured: String| Err(BootstrapError::SettingMismatch { what, stored, configured });
     if let Some(given) = &config.given.node_name
         && !is_name_for(&identity.name, given)
     {
@@ -460,11 +461,7 @@ fn own_records(identity: &Identity) -> Registers {
 ///
 /// # Errors
 /// Fails if the registers or the identity cannot be read or written.
-pub fn install_keys(
-    files: &mut dyn Files,
-    boot: &BootState,
-    key_envelope: &KeyEnvelope,
-) -> Result<(), BootstrapError> {
+pub fn install_keys(files: &mut dyn Files, boot: &BootState, key_envelope: &KeyEnvelope) -> Result<(), BootstrapError> {
     let identity = Identity { key_envelope: serde_json::to_string(key_envelope).ok(), ..boot.identity.clone() };
     let registry = Registry { registers: own_records(&identity), ..known_registry(files)?.unwrap_or_default() };
     checksummed::write(files, REGISTERS, &registry)?;

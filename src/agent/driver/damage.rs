@@ -40,7 +40,8 @@ impl DamageReport {
         for torn in &recovered.torn {
             tracing::info!("{torn}: the write was never acknowledged");
         }
-        let damaged = recovered.damage.iter().map(|range| format!("{}{}", range.message, describe_subject(&range.bytes)));
+        let damaged =
+            recovered.damage.iter().map(|range| format!("{}{}", range.message, describe_subject(&range.bytes)));
         let refused = report.refused.iter().map(|r| format!("record {} is refused: {}", r.index, r.reason));
         let fresh: Vec<String> = damaged.chain(refused).collect();
         for line in &fresh {

@@ -207,7 +207,9 @@ impl Driver {
             effects.into_iter().partition(|effect| matches!(effect, Effect::Act(_)));
         for effect in others.into_iter().chain(actions) {
             match effect {
-                Effect::Persist { id, records, urgent } => self.wal_writer.write(WalJob::Append { id, records, urgent }),
+                Effect::Persist { id, records, urgent } => {
+                    self.wal_writer.write(WalJob::Append { id, records, urgent })
+                }
                 Effect::Displaced { name, text } => self.displaced_files.save(name, text),
                 Effect::Save { id, ballot, registers } => self.vote_writer.save(id, ballot, registers),
                 Effect::Deadlines(deadlines) => self.deadlines.write(&deadlines),

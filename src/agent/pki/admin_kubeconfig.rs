@@ -79,8 +79,9 @@ impl KubeconfigWriter {
         let own = context(&self.node.0, SocketAddr::from((address, self.node.1)));
         let nodes = view.list(&kinds::NODE, None).map(|node| (node.key.name.clone(), node.value()));
         let trust_state = self.handle.trust_state();
-        let others =
-            nodes.filter(|(name, _)| *name != self.node.0 && trust_state.members.workers().all(|worker| worker.name != *name));
+        let others = nodes.filter(|(name, _)| {
+            *name != self.node.0 && trust_state.members.workers().all(|worker| worker.name != *name)
+        });
         let others = others.filter_map(|(name, node)| Some(context(&name, server(&node)?)));
         [own].into_iter().chain(others).collect()
     }

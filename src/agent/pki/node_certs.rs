@@ -74,7 +74,7 @@ pub struct NodeCerts {
     /// The certificate of the signing CA; `None` if written by an older build, which had only one CA.
     #[serde(default)]
     #[serde(rename = "authority")]
-ca_cert: Option<String>,
+    ca_cert: Option<String>,
     /// The API server's certificate and key.
     server: CertKeyPair,
     /// The admin's client certificate and key.
@@ -448,7 +448,12 @@ mod tests {
         stored_with(AtRest::new(&key(2), KeyStorage::File), own, remote_ca, files)
     }
 
-    fn stored_with(at_rest: AtRest, own: Option<&Ca>, remote_ca: Option<Arc<Ca>>, files: &MemoryFiles) -> NodeCertManager {
+    fn stored_with(
+        at_rest: AtRest,
+        own: Option<&Ca>,
+        remote_ca: Option<Arc<Ca>>,
+        files: &MemoryFiles,
+    ) -> NodeCertManager {
         let peer = Peer { name: "n1".into(), addresses: Vec::new() };
         let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
         let trust_state =

@@ -122,7 +122,8 @@ impl StatusWriter {
             let (status_plan, mut read) = tokio::task::spawn_blocking(plan).await.ok()?;
             let pause = started.elapsed() * 4;
             events.sync(&self.handle, status_plan.notes);
-            let due = status_plan.requeue_at.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
+            let due =
+                status_plan.requeue_at.map_or(EVENT_REPEAT_INTERVAL, |at| at.since(now).min(EVENT_REPEAT_INTERVAL));
             let wait = if self.commit(status_plan.changes).await { due } else { RETRY_INTERVAL };
             sleep(pause).await;
             timeout(wait, self.handle.wait_until(|view| read.is_stale(view))).await.ok();

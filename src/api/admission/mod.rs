@@ -33,7 +33,8 @@ impl Api {
     /// Returns whether the rules of any mutating webhook match the request, ignoring the object's content.
     pub(super) fn has_mutators(&self, proposed: &ProposedWrite<'_>) -> bool {
         let hooks = self.hooks.current(&self.handle);
-        !proposed.is_exempt() && hooks.mutating.iter().any(|hook| self.matched_version(&hook.matcher, proposed).is_some())
+        !proposed.is_exempt()
+            && hooks.mutating.iter().any(|hook| self.matched_version(&hook.matcher, proposed).is_some())
     }
 
     /// Returns whether the rules of any validating webhook or policy match the request, ignoring the object's content.

@@ -88,7 +88,11 @@ impl ProposedWrite<'_> {
 impl Api {
     /// Returns the version in which a webhook or policy with these rules sees the write: that of the request or an
     /// equivalent one. Returns `None` if no rule matches.
-    pub(super) fn matched_version(&self, matcher: &RequestMatcher, proposed: &ProposedWrite<'_>) -> Option<&'static Kind> {
+    pub(super) fn matched_version(
+        &self,
+        matcher: &RequestMatcher,
+        proposed: &ProposedWrite<'_>,
+    ) -> Option<&'static Kind> {
         let (operation, kind, subresource) = (proposed.operation, proposed.key.kind, proposed.subresource());
         if !kind.is_custom() {
             return matcher.matching_version(operation, kind, subresource, served_versions(kind));

@@ -42,7 +42,8 @@ impl Unprivileged {
     pub fn count(&mut self, bucket: Bucket, now: Wall, event: impl FnOnce() -> Value) -> Option<Value> {
         self.since.get_or_insert(now);
         let has_capacity = self.buckets.len() < MAX_BUCKETS || self.buckets.contains_key(&bucket);
-        let (requests, example) = self.buckets.entry(if has_capacity { bucket } else { Bucket::default() }).or_default();
+        let (requests, example) =
+            self.buckets.entry(if has_capacity { bucket } else { Bucket::default() }).or_default();
         *requests += 1;
         if *requests <= MAX_EVENTS {
             return Some(event());

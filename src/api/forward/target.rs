@@ -64,7 +64,8 @@ impl Target {
     ) -> Result<(), ForwardError> {
         let session = Session::Forward { container: self.container.clone(), port };
         let started = self.containers.start_session(&self.node, session).await;
-        let SessionChannel { tx, mut rx } = started.map_err(|why| ForwardError::Unreachable(self.failed(port, &why)))?;
+        let SessionChannel { tx, mut rx } =
+            started.map_err(|why| ForwardError::Unreachable(self.failed(port, &why)))?;
         let up = async {
             while let Some(frame) = input.recv().await {
                 if tx.send(frame).await.is_err() {

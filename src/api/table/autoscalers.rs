@@ -18,7 +18,15 @@ pub(super) fn cells(object: &Value, now: Wall) -> Vec<Value> {
     let min_replicas = spec["minReplicas"].as_i64().map_or_else(|| UNSET.to_owned(), |n| n.to_string());
     let targets = targets(&spec["metrics"], &status["currentMetrics"]);
     let (max_replicas, current_replicas) = (count(&spec["maxReplicas"]), count(&status["currentReplicas"]));
-    vec![name(object), target.into(), targets.into(), min_replicas.into(), max_replicas.into(), current_replicas.into(), age(object, now)]
+    vec![
+        name(object),
+        target.into(),
+        targets.into(),
+        min_replicas.into(),
+        max_replicas.into(),
+        current_replicas.into(),
+        age(object, now),
+    ]
 }
 
 /// Formats the current and target values of the first metrics, as in `cpu: 10%/50%, 3/5 (avg)`.

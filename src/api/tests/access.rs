@@ -455,7 +455,11 @@ async fn approving_and_signing_require_signer_permission() {
         "verbs": ["approve"]});
     cluster.role("approver", &json!([approval, signers])).await;
     assert_eq!(decide("approval", approved).await.0, 200);
-    assert_eq!(decide("status", json!({"certificate": "LS0tLS0="})).await.0, 403, "approve permission does not allow signing");
+    assert_eq!(
+        decide("status", json!({"certificate": "LS0tLS0="})).await.0,
+        403,
+        "approve permission does not allow signing"
+    );
 }
 
 #[tokio::test]

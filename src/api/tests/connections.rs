@@ -260,7 +260,8 @@ async fn invalid_certificates_give_clear_error() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let tls = Tls { chain: "rubbish".into(), key: "rubbish".into(), client_ca: "rubbish".into() };
     let cluster = Cluster::new().await;
-    let served = serve(Config { listener, tls }, cluster.handle.clone(), Arc::new(FakeContainers), cluster.shutdown.clone());
+    let served =
+        serve(Config { listener, tls }, cluster.handle.clone(), Arc::new(FakeContainers), cluster.shutdown.clone());
     assert_eq!(
         served.await.unwrap_err().to_string(),
         "failed to load the API server's certificates: no certificate in the PEM text"

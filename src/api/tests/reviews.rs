@@ -34,7 +34,10 @@ async fn access_reviews_match_real_authorization() {
     let path = |path: &str| json!({"path": path, "verb": "get"});
     let own = "SelfSubjectAccessReview";
     assert_eq!(is_allowed(own, json!({"resourceAttributes": pods})).await, Some(true));
-    assert_eq!(is_allowed(own, json!({"resourceAttributes": {"verb": "impersonate", "resource": "users"}})).await, Some(true));
+    assert_eq!(
+        is_allowed(own, json!({"resourceAttributes": {"verb": "impersonate", "resource": "users"}})).await,
+        Some(true)
+    );
     assert_eq!(is_allowed(own, json!({"nonResourceAttributes": path("/skein.dev/recover")})).await, Some(true));
 
     let of = "SubjectAccessReview";

@@ -132,13 +132,16 @@ impl Request<'_> {
         let proposed = self.proposed(operation, key, apply_options.part);
         let mutated = self.may_be_mutated(&proposed);
         let first = if mutated { rules.lenient() } else { rules };
-        let mut written = write::apply(first, key, current, body, apply_options).map_err(|e| errors::of_write(e, key))?;
+        let mut written =
+            write::apply(first, key, current, body, apply_options).map_err(|e| errors::of_write(e, key))?;
         let old = current.unwrap_or(&Value::Null);
         self.api.classify(&proposed, &mut written.object)?;
         if mutated {
             let owners = written.object["metadata"]["managedFields"].clone();
             let decode = |object: &[u8]| match current {
-                Some(current) => write::update(rules, current, object, JSON, apply_options.part, FieldValidation::Ignore),
+                Some(current) => {
+                    write::update(rules, current, object, JSON, apply_options.part, FieldValidation::Ignore)
+                }
                 None => write::create(rules, &key.namespace, object, JSON, FieldValidation::Ignore, ""),
             };
             written = self.mutate(&proposed, written, old, decode).await?;

@@ -30,7 +30,12 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         let message = "Required value: is required for apply patch";
         return Err(Status::missing_option("PatchOptions", "fieldManager", message));
     }
-    let apply_options = ApplyOptions { part, validation: options.validation, by: options.write_info(part), force: params.flag("force") };
+    let apply_options = ApplyOptions {
+        part,
+        validation: options.validation,
+        by: options.write_info(part),
+        force: params.flag("force"),
+    };
     let bytes = body::read(headers, call.body).await?;
     let webhook_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();

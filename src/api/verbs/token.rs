@@ -38,7 +38,8 @@ const TOKEN: Action = Action { subresource: "token", group: GROUP, kind: KIND };
 pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, Status> {
     let form = negotiate(&call.head.headers, FULL_ONLY)?.form;
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
-    let shape = schema::definition("io.k8s.api.authentication.v1.TokenRequest").expect("the schema defines TokenRequest");
+    let shape =
+        schema::definition("io.k8s.api.authentication.v1.TokenRequest").expect("the schema defines TokenRequest");
     let target = Target { group: GROUP, version: "v1", kind: KIND, shape };
     let user = call.identity.clone();
     let mut decoded = read(&target, &options, call).await?;

@@ -55,7 +55,8 @@ pub fn check(
 
 fn role(rules: &Rules, user: &User, key: &Key, before: Option<&Value>, after: &Value) -> Result<(), EscalationError> {
     let same = |field: &str| before.is_some_and(|before| before.get(field) == after.get(field));
-    if same("rules") && same("aggregationRule") || is_allowed(rules, user, key, "escalate", key.kind.plural, &key.name) {
+    if same("rules") && same("aggregationRule") || is_allowed(rules, user, key, "escalate", key.kind.plural, &key.name)
+    {
         return Ok(());
     }
     let wanted: Vec<PolicyRule> = serde_json::from_value(after["rules"].clone()).unwrap_or_default();

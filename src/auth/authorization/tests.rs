@@ -178,7 +178,8 @@ fn defaults_let_anybody_see_the_version_and_users_discover() {
     assert!(!rules.decide(&anybody, &path("/api")).allowed);
     assert!(rules.decide(&jane, &path("/apis/apps/v1")).allowed);
     assert!(!rules.decide(&jane, &path("/skein.dev/recover")).allowed);
-    let review = Attributes { group: "authorization.k8s.io", ..attributes("create", "selfsubjectaccessreviews", "", "") };
+    let review =
+        Attributes { group: "authorization.k8s.io", ..attributes("create", "selfsubjectaccessreviews", "", "") };
     assert!(rules.decide(&jane, &review).allowed && !rules.decide(&anybody, &review).allowed);
 }
 

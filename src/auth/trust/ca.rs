@@ -46,7 +46,7 @@ pub struct CaBundle {
     /// Each CA cross-signed by its predecessor, newest first, so that a client that knows only a former CA still trusts
     /// the servers.
     #[serde(rename = "bridges")]
-pub cross_signed: Vec<String>,
+    pub cross_signed: Vec<String>,
 }
 
 impl CaBundle {
@@ -122,7 +122,8 @@ impl Ca {
     pub fn of_pem(certificate: &str, key: &str) -> Result<Self, TrustError> {
         let key = KeyPair::from_pem(key).map_err(certificate_error(|| "the CA key".into()))?;
         let public = key.subject_public_key_info();
-        let issuer = Issuer::from_ca_cert_pem(certificate, key).map_err(certificate_error(|| "the CA certificate".into()))?;
+        let issuer =
+            Issuer::from_ca_cert_pem(certificate, key).map_err(certificate_error(|| "the CA certificate".into()))?;
         let der = CertificateDer::from_pem_slice(certificate.as_bytes());
         let der = der.map_err(|e| TrustError::Unreadable(e.to_string()))?;
         let parsed = parse_x509_certificate(&der).map_err(|e| TrustError::Unreadable(e.to_string()))?.1;

@@ -73,7 +73,7 @@ pub enum CredentialEntry {
     },
     /// The revocation of all of a user's certificates issued up to a point in time.
     #[serde(rename = "barred")]
-UserRevoked {
+    UserRevoked {
         /// The user name.
         user: String,
         /// Certificates issued at or before this time are revoked.

@@ -31,14 +31,14 @@ pub struct KeyRing {
     pub serial: u64,
     /// The encryption keys for Secrets, oldest first.
     #[serde(rename = "seals")]
-pub secret_keys: Vec<EncryptionKey>,
+    pub secret_keys: Vec<EncryptionKey>,
     /// The key used for encryption: the newest, once every trusted member has it.
     pub current: Option<KeyId>,
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates and key, once a member that held the key has handed it over.
     #[serde(rename = "authority")]
-pub ca: Option<(CaBundle, PrivateKeyPem)>,
+    pub ca: Option<(CaBundle, PrivateKeyPem)>,
 }
 
 /// A private key in PEM. Its `Debug` output is redacted.
@@ -58,14 +58,14 @@ pub struct KeyRingSummary {
     pub serial: u64,
     /// The ids of the ring's keys.
     #[serde(rename = "seals")]
-pub key_ids: Vec<KeyId>,
+    pub key_ids: Vec<KeyId>,
     /// The key used for encryption.
     pub current: Option<KeyId>,
     /// The creation time of the newest key.
     pub since: Wall,
     /// The CA certificates.
     #[serde(rename = "authorities")]
-pub ca_bundle: Option<CaBundle>,
+    pub ca_bundle: Option<CaBundle>,
 }
 
 /// A worker's keys, by the cluster key they are derived from and then by the Secret's `namespace/name`.
@@ -107,7 +107,7 @@ pub struct KeyEnvelope {
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub secrets: BTreeSet<String>,
     #[serde(rename = "sealed")]
-ciphertext: String,
+    ciphertext: String,
 }
 
 impl KeyEnvelope {
@@ -137,7 +137,8 @@ impl KeyEnvelope {
     /// Decrypts the envelope with the recipient's key.
     pub fn decrypt<T: DeserializeOwned>(&self, key: &SigningKey) -> Option<T> {
         let label = Self::register(&NodeId(key.verifying_key().to_bytes()));
-        let text = EncryptionKey::between(key, &self.from)?.decrypt(&label, &STANDARD.decode(&self.ciphertext).ok()?)?;
+        let text =
+            EncryptionKey::between(key, &self.from)?.decrypt(&label, &STANDARD.decode(&self.ciphertext).ok()?)?;
         serde_json::from_slice(&text).ok()
     }
 }

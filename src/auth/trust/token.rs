@@ -129,7 +129,8 @@ impl Token {
             return Err(BadToken::Damaged);
         }
         let (body, signature) = split_end(bytes, SIGNATURE_BYTES)?;
-        let token = Self::of_body(body).filter(|token| token.is_restricted() == is_restricted).ok_or(BadToken::Damaged)?;
+        let token =
+            Self::of_body(body).filter(|token| token.is_restricted() == is_restricted).ok_or(BadToken::Damaged)?;
         token.verify(body, signature)?;
         Ok(token)
     }

@@ -38,7 +38,8 @@ impl Election {
             // A term cannot have two leaders. One of them is lying, and there is no reason to prefer the second.
             return false;
         }
-        if let RoleState::Follower(Follower { leader: Some(_), last_heard: Some(heard), gone: false, .. }) = self.state {
+        if let RoleState::Follower(Follower { leader: Some(_), last_heard: Some(heard), gone: false, .. }) = self.state
+        {
             self.timeout.record_silence(self.now, self.now.since(heard));
         }
         let deadline = Some(self.now + self.follower_timeout(Some(&leader)));
@@ -65,7 +66,8 @@ impl Election {
     /// Accepts register writes that follow without a gap. The first write of a term replaces the whole state.
     pub(super) fn on_write(&mut self, from: NodeId, term: Term, after: u64, upto: u64, registers: Registers) {
         let is_in_range = |seq: u64| seq > after && seq <= upto;
-        let is_valid = registers.values().all(|register| register.stamp.term == term && is_in_range(register.stamp.seq));
+        let is_valid =
+            registers.values().all(|register| register.stamp.term == term && is_in_range(register.stamp.seq));
         if !is_valid || newest(&registers).seq != upto || !self.accept_leader(from, term) {
             return;
         }

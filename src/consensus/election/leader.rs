@@ -63,7 +63,15 @@ pub(super) struct Peer {
 impl Peer {
     /// Creates the state for a new peer, which counts as having just responded.
     fn new(now: Mono) -> Self {
-        Self { last_heard: now, gone: false, seat: None, voters: VotersId::default(), held: None, sent: 0, transfer: None }
+        Self {
+            last_heard: now,
+            gone: false,
+            seat: None,
+            voters: VotersId::default(),
+            held: None,
+            sent: 0,
+            transfer: None,
+        }
     }
 
     /// Returns the sequence number up to which the peer has the writes of `term` on disk.
@@ -335,7 +343,8 @@ impl Election {
         let timeout = self.election_timeout() + self.timing.election_timeout;
         let RoleState::Leader(leader) = &self.state else { return };
         let has_responded = |voter: &NodeId| {
-            *voter == self.me || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.last_heard) <= timeout)
+            *voter == self.me
+                || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.last_heard) <= timeout)
         };
         if !self.ballot.voters.has_majority(has_responded) {
             return self.step_down();

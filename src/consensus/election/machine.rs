@@ -227,7 +227,9 @@ impl Election {
                 follower.deadline = follower.deadline.map(|deadline| deadline + time);
             }
             RoleState::Candidate { deadline, .. } => *deadline = *deadline + time,
-            RoleState::Leader(leader) => leader.peers.values_mut().for_each(|peer| peer.last_heard = peer.last_heard + time),
+            RoleState::Leader(leader) => {
+                leader.peers.values_mut().for_each(|peer| peer.last_heard = peer.last_heard + time)
+            }
             _ => {}
         }
     }

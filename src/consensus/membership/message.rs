@@ -1,6 +1,6 @@
 //! Failure detector messages and their wire format.
 
-use minicbor::decode::Error as Bad;
+use minicbor::decode::Error as DecodeError;
 use minicbor::{Decode, Encode};
 
 use skein_base::ids::NodeId;
@@ -99,8 +99,8 @@ mod node {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<NodeId, Bad> {
-        d.bytes()?.try_into().map(NodeId).map_err(|_| Bad::message("a node id has 32 bytes"))
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<NodeId, DecodeError> {
+        d.bytes()?.try_into().map(NodeId).map_err(|_| DecodeError::message("a node id has 32 bytes"))
     }
 }
 
@@ -116,10 +116,10 @@ mod nodes {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<NodeId>, Bad> {
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<NodeId>, DecodeError> {
         let (nodes, rest) = d.bytes()?.as_chunks::<32>();
         if !rest.is_empty() || nodes.len() > MAX_ACCUSERS {
-            return Err(Bad::message("not a list of accusers"));
+            return Err(DecodeError::message("not a list of accusers"));
         }
         Ok(nodes.iter().copied().map(NodeId).collect())
     }
@@ -137,9 +137,9 @@ mod rumours {
         rumours.iter().try_for_each(|rumour| rumour.encode(e, cx))
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, cx: &mut C) -> Result<Vec<Rumour>, Bad> {
+    pub fn decode<C>(d: &mut Decoder<'_>, cx: &mut C) -> Result<Vec<Rumour>, DecodeError> {
         let Some(count) = d.array()?.filter(|count| *count <= MAX_RUMOURS as u64) else {
-            return Err(Bad::message("too many rumours"));
+            return Err(DecodeError::message("too many rumours"));
         };
         (0..count).map(|_| Rumour::decode(d, cx)).collect()
     }

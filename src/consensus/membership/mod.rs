@@ -148,8 +148,16 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let (probe_interval, unreachable_after, lost_after) = (Duration::from_millis(400), Duration::from_secs(2), Duration::from_secs(5));
-        Self { probe_interval, unreachable_after, lost_after, refused_grace: Duration::from_secs(30), direct: 16, local_health: true }
+        let (probe_interval, unreachable_after, lost_after) =
+            (Duration::from_millis(400), Duration::from_secs(2), Duration::from_secs(5));
+        Self {
+            probe_interval,
+            unreachable_after,
+            lost_after,
+            refused_grace: Duration::from_secs(30),
+            direct: 16,
+            local_health: true,
+        }
     }
 }
 
@@ -366,8 +374,11 @@ fn update_state(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Opti
     let silence = peer.silence(now);
     let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSAL_TTL);
     // A refused connection does not bring back a member that is already lost.
-    let lost_timeout =
-        if refuses && peer.state != State::Lost { config.refused_grace } else { config.unreachable_after + config.lost_after };
+    let lost_timeout = if refuses && peer.state != State::Lost {
+        config.refused_grace
+    } else {
+        config.unreachable_after + config.lost_after
+    };
     let is_degraded = peer.is_degraded(now, silence >= config.unreachable_after);
     let state = if silence >= lost_timeout && !peer.is_vouched_for(now) {
         State::Lost

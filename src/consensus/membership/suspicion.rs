@@ -140,7 +140,9 @@ impl MemberRecord {
             self.unreachable_since.get_or_insert(now);
         }
         let lost_timeout = match self.state {
-            State::Alive | State::Unreachable if refuses => config.refused_grace.saturating_sub(config.unreachable_after),
+            State::Alive | State::Unreachable if refuses => {
+                config.refused_grace.saturating_sub(config.unreachable_after)
+            }
             _ => config.lost_after,
         };
         let state = match self.unreachable_since {

@@ -225,7 +225,8 @@ impl Swim {
             self.records.entry(from).and_modify(MemberRecord::clear_suspicion);
             if was_away && !self.workers.is_empty() && self.priority_probes.is_empty() {
                 // A partition may have healed, and no refutation will clear suspicions that only workers raised.
-                self.priority_probes.extend(self.records.iter().filter(|(_, s)| !s.is_unsuspected()).map(|(id, _)| *id));
+                self.priority_probes
+                    .extend(self.records.iter().filter(|(_, s)| !s.is_unsuspected()).map(|(id, _)| *id));
             }
         }
         answered

@@ -88,5 +88,7 @@ pub fn affected_keys(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     }
     let changed_adapter = Server::Adapter(Key::new(&kinds::SERVICE, &*key.namespace, &*key.name));
     let all = view.list(&kinds::API_SERVICE, None);
-    all.filter(|entry| is_required_deleted || adapter::server(&entry.value()) == changed_adapter).map(|entry| entry.key.clone()).collect()
+    all.filter(|entry| is_required_deleted || adapter::server(&entry.value()) == changed_adapter)
+        .map(|entry| entry.key.clone())
+        .collect()
 }

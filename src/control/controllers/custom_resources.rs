@@ -29,11 +29,17 @@ pub fn may_without_leader(_: &Snapshot, change: &Change) -> bool {
 pub fn name_conflicts(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let names = |entry: &Entry| {
         let definition = Definition::names_only(&entry.json)?;
-        Some((definition.resource_names().map(str::to_owned).collect::<Vec<_>>(), definition.kind, definition.list_kind))
+        Some((
+            definition.resource_names().map(str::to_owned).collect::<Vec<_>>(),
+            definition.kind,
+            definition.list_kind,
+        ))
     };
     let same_names = |before: &Entry| event.new.as_ref().is_some_and(|after| names(before) == names(after));
     match &event.old {
-        Some(before) if !same_names(before) => crds_in_group(view, &before.key).map(|entry| entry.key.clone()).collect(),
+        Some(before) if !same_names(before) => {
+            crds_in_group(view, &before.key).map(|entry| entry.key.clone()).collect()
+        }
         _ => Vec::new(),
     }
 }

@@ -73,7 +73,7 @@ use std::time::Duration;
 pub use affected::{affected, always, keys_for_entry};
 pub use caretaker::{MADE_BY_CARETAKER, is_made_by_caretaker, reconcile_as_caretaker};
 pub use horizontal_pod_autoscaler::{
-    CollectedMetrics, MetricQuery, MetricResult, MetricsRequest, PodUsage, ScaleHistory as Load, metrics_request,
+    CollectedMetrics, MetricQuery, MetricResult, MetricsRequest, PodUsage, ScaleHistory, metrics_request,
     plan as scale_by_load,
 };
 pub use registry::Controller;

@@ -23,7 +23,8 @@ pub fn misplaced(
     set: &Entry,
     back: &BTreeSet<String>,
 ) -> Option<(Arc<Entry>, String)> {
-    let (crowded, max_count) = view.siblings(set.uid).max_by_key(|(_, count)| *count).filter(|(_, max_count)| *max_count > 1)?;
+    let (crowded, max_count) =
+        view.siblings(set.uid).max_by_key(|(_, count)| *count).filter(|(_, max_count)| *max_count > 1)?;
     let deployment = cluster.by_uid(set.controller?).filter(|owner| is_stable_deployment(owner))?;
     let mut on_crowded = cluster.controlled_by(set.uid, &kinds::POD).filter(|pod| pod.node.as_deref() == Some(crowded));
     let entry = on_crowded.find(|pod| may_move(view, pod))?;

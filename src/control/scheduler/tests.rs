@@ -203,7 +203,8 @@ fn three_replicas_spread_over_three_equal_nodes() {
             cluster.bound(&format!("old-{i}"), &node, owned_by("web"));
         }
         // In a rollout, the new pods spread among themselves, regardless of old pods behind the same Service.
-        cluster.publish(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
+        cluster
+            .publish(json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"selector": {"app": "web"}}}));
         let mut view = View::of(&cluster.snapshot);
         assert_eq!(burst(&mut view, pods("next")), each, "seed {seed}: beside the old ones");

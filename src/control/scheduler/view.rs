@@ -225,11 +225,7 @@ impl View {
 
     fn remove_placement(&mut self, uid: Uid) -> Option<Placement> {
         let (node, info) = self.placements.remove(&uid)?;
-        info
-            .anti_affinity
-            .iter()
-            .flat_map(index_labels)
-            .for_each(|label| self.anti_affinity_index.remove(label, &uid));
+        info.anti_affinity.iter().flat_map(index_labels).for_each(|label| self.anti_affinity_index.remove(label, &uid));
         if let Some(controller) = info.controller {
             self.count_sibling(controller, &node, -1);
         }

@@ -82,7 +82,10 @@ fn check(files: &MemoryFiles, run: &Run, what: &str) {
     assert_eq!(again.damage, [], "{what}, the second time");
     // A record duplicated after a failed sync may now appear only once.
     let lost = recovered.records.iter().filter(|record| !again.records.contains(record)).count();
-    assert!(lost == 0 && again.records.last() == Some(&last), "{what}: {lost} records that were recovered before are lost");
+    assert!(
+        lost == 0 && again.records.last() == Some(&last),
+        "{what}: {lost} records that were recovered before are lost"
+    );
 }
 
 /// Checks recovery after every possible power cut, and returns the number of crashes tried.
@@ -120,7 +123,12 @@ fn after_every_operation(failing: &[Option<u64>], step: usize, thorough: bool) -
             fails.iter().for_each(|number| files.fail_at(*number));
             files.die_at(last_operation);
             let run = workload(&files);
-            crashes += every_crash(&files, &run, &format!("operation {fails:?} fails, killed after {last_operation}"), thorough);
+            crashes += every_crash(
+                &files,
+                &run,
+                &format!("operation {fails:?} fails, killed after {last_operation}"),
+                thorough,
+            );
         }
     }
     crashes

@@ -97,7 +97,8 @@ impl Daemon {
         }
         self.starts.push(start);
         let containers = &mut self.pod(pod).containers;
-        let overlapping = containers.iter().find(|c| c.listed.name == spec.name && c.is_running()).map(|c| c.listed.attempt);
+        let overlapping =
+            containers.iter().find(|c| c.listed.name == spec.name && c.is_running()).map(|c| c.listed.attempt);
         containers.push(Container {
             listed: ListedContainer {
                 id: id.to_owned(),

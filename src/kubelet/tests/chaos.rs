@@ -26,7 +26,10 @@ fn run_scenario(seed: u64) -> BTreeMap<&'static str, u64> {
     let mut rng = StdRng::seed_from_u64(seed);
     // Raise the crash and duplicate rates: a late event of a dead run must not affect its successor.
     let duplicate_delay = Latency(Duration::from_millis(100), Duration::from_secs(20));
-    let mut harness = Harness::with_faults(seed, Knobs { crash: 150, vanish: 50, duplicate: 400, duplicate_delay, ..Knobs::faulty() });
+    let mut harness = Harness::with_faults(
+        seed,
+        Knobs { crash: 150, vanish: 50, duplicate: 400, duplicate_delay, ..Knobs::faulty() },
+    );
     harness.fake.set_image("far:1", Image { local: false, ..Image::default() });
     let mut alive = Vec::new();
     let (mut down, mut lost) = (false, false);

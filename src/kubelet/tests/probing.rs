@@ -71,7 +71,9 @@ fn startup_probe_failure_restarts_container() {
     assert_eq!((&web["started"], &web["ready"], &web["restartCount"]), (&json!(false), &json!(false), &json!(0)));
     harness.secs(4);
     assert_eq!(harness.container("web")["restartCount"], 1);
-    assert!(harness.events("web").contains(&"Killing: Container web failed startup probe, will be restarted".to_owned()));
+    assert!(
+        harness.events("web").contains(&"Killing: Container web failed startup probe, will be restarted".to_owned())
+    );
     harness.fake.set_healthy("app:1", true);
     harness.secs(3);
     let web = harness.container("web");

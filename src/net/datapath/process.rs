@@ -198,7 +198,9 @@ impl Process {
                     drop(tokio::spawn(async move { process.session.run(stream).await }));
                 }
                 Hello::Attach(_) => drop(send(&mut stream, &false).await),
-                Hello::TunnelConn => drop(self.tasks.spawn(async move { process.serve_tunnel_conn(stream, weak).await })),
+                Hello::TunnelConn => {
+                    drop(self.tasks.spawn(async move { process.serve_tunnel_conn(stream, weak).await }))
+                }
                 Hello::Call(from, call) => drop(tokio::spawn(async move {
                     process.serving.cancelled().await;
                     process.dispatch_call(&weak, from, &call, Box::new(stream));

@@ -4,7 +4,7 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, Res
 use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use skein_routing::answer::{Data, Kind, Record as Fact, TTL, answer};
+use skein_routing::answer::{Data, Kind, Record as ClusterRecord, TTL, answer};
 use skein_routing::{Answer, Question, Routes};
 
 /// Maximum UDP response size, whatever the client advertises. It avoids fragmentation on any network (DNS flag day
@@ -171,7 +171,7 @@ struct Zone<'a> {
 
 impl Zone<'_> {
     /// Adds records to `message`. Returns `None` if a name cannot be encoded.
-    fn add(&self, message: &mut Message, answers: &[Fact], additional: &[Fact]) -> Option<()> {
+    fn add(&self, message: &mut Message, answers: &[ClusterRecord], additional: &[ClusterRecord]) -> Option<()> {
         message.metadata.authoritative = true;
         for fact in answers {
             message.add_answer(self.record(fact)?);
@@ -191,12 +191,12 @@ impl Zone<'_> {
     fn add_soa(&self, message: &mut Message, code: ResponseCode) -> Option<()> {
         message.metadata.authoritative = true;
         message.metadata.response_code = code;
-        let head = Fact { name: self.domain.to_owned(), data: Data::Soa };
+        let head = ClusterRecord { name: self.domain.to_owned(), data: Data::Soa };
         message.add_authority(self.record(&head)?);
         Some(())
     }
 
-    fn record(&self, fact: &Fact) -> Option<Record> {
+    fn record(&self, fact: &ClusterRecord) -> Option<Record> {
         let data = match &fact.data {
             Data::A(address) => RData::A(A(*address)),
             Data::Cname(target) => RData::CNAME(CNAME(name(target)?)),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use skein_routing::routes::Name as Meaning;
+use skein_routing::routes::Name as RouteName;
 
 use super::*;
 
@@ -15,11 +15,11 @@ const CROWD: &str = "crowd.shop.svc.cluster.local.";
 fn routes() -> Routes {
     let crowd = (0..200).map(|i| Ipv4Addr::new(10, 240, 0, i)).collect();
     let names = BTreeMap::from([
-        ("web.shop.svc.cluster.local", Meaning::Addresses(vec![[10, 96, 7, 7].into()])),
-        ("crowd.shop.svc.cluster.local", Meaning::Addresses(crowd)),
-        ("out.shop.svc.cluster.local", Meaning::Alias("example.com".into())),
-        ("bad.shop.svc.cluster.local", Meaning::Alias("x".repeat(70))),
-        ("_http._tcp.web.shop.svc.cluster.local", Meaning::Service(vec![("web.shop.svc.cluster.local".into(), 80)])),
+        ("web.shop.svc.cluster.local", RouteName::Addresses(vec![[10, 96, 7, 7].into()])),
+        ("crowd.shop.svc.cluster.local", RouteName::Addresses(crowd)),
+        ("out.shop.svc.cluster.local", RouteName::Alias("example.com".into())),
+        ("bad.shop.svc.cluster.local", RouteName::Alias("x".repeat(70))),
+        ("_http._tcp.web.shop.svc.cluster.local", RouteName::Service(vec![("web.shop.svc.cluster.local".into(), 80)])),
     ]);
     let names = names.into_iter().map(|(name, name_data)| (name.to_owned(), Arc::new(name_data))).collect();
     Routes { names, ..Routes::default() }

@@ -101,7 +101,10 @@ async fn without_an_answer_there_is_an_error() {
     let answer = forwarded(vec![server(failing).await]).await.expect("SERVFAIL should be passed on");
     assert_eq!(answer.metadata.response_code, ResponseCode::ServFail);
     let own = SocketAddr::from((Ipv4Addr::new(10, 96, 0, 10), 53));
-    assert!(matches!(forwarded(vec![own]).await, Err(ForwardError::NoServer)), "the server's own address must be skipped");
+    assert!(
+        matches!(forwarded(vec![own]).await, Err(ForwardError::NoServer)),
+        "the server's own address must be skipped"
+    );
 }
 
 #[tokio::test]

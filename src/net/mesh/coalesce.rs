@@ -50,7 +50,10 @@ impl<C: AsyncRead + AsyncWrite + Send + Unpin + 'static> OutboundConnectionUpgra
     }
 }
 
-fn wrap_muxer<C>(muxer: Ready<io::Result<yamux::Muxer<Shared<C>>>>, io: Shared<C>) -> Ready<io::Result<CoalescingMuxer<C>>> {
+fn wrap_muxer<C>(
+    muxer: Ready<io::Result<yamux::Muxer<Shared<C>>>>,
+    io: Shared<C>,
+) -> Ready<io::Result<CoalescingMuxer<C>>> {
     future::ready(muxer.into_inner().map(|muxer| CoalescingMuxer { muxer, io }))
 }
 

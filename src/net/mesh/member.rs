@@ -62,8 +62,8 @@ impl Member {
         self.links.send_modify(|links| {
             let is_simultaneous =
                 |other: &&Arc<Link>| link.since.duration_since(other.since) < limits::SIMULTANEOUS_DIAL_WINDOW;
-            let keeps_current =
-                !preferred && links.live.last().filter(is_simultaneous).is_some_and(|last| last.dialled != link.dialled);
+            let keeps_current = !preferred
+                && links.live.last().filter(is_simultaneous).is_some_and(|last| last.dialled != link.dialled);
             let index = links.live.len() - usize::from(keeps_current);
             links.live.insert(index, link.clone());
         });

@@ -115,7 +115,11 @@ impl RemoteFlow {
     }
 }
 
-async fn forward_over_stream(stream: Stream, inbox: &mut mpsc::Receiver<Vec<u8>>, reply_path: &ReplyPath) -> io::Result<()> {
+async fn forward_over_stream(
+    stream: Stream,
+    inbox: &mut mpsc::Receiver<Vec<u8>>,
+    reply_path: &ReplyPath,
+) -> io::Result<()> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     let to_pod = async {
         while let Some(datagram) = inbox.recv().await {

@@ -73,7 +73,9 @@ impl Clock {
         let samples = self.peers.entry(from).or_default();
         let offset = offset_of(now, wall);
         match samples.offsets.back_mut() {
-            Some((at, least_delayed)) if now.mono.since(*at) < SAMPLE_INTERVAL => *least_delayed = offset.max(*least_delayed),
+            Some((at, least_delayed)) if now.mono.since(*at) < SAMPLE_INTERVAL => {
+                *least_delayed = offset.max(*least_delayed)
+            }
             _ => samples.offsets.push_back((now.mono, offset)),
         }
         if samples.offsets.len() > MAX_SAMPLES {
@@ -103,7 +105,8 @@ impl Clock {
         if self.peers.len() < MIN_PEERS {
             return 0;
         }
-        let least_delayed = self.peers.values().filter_map(|samples| samples.offsets.iter().map(|(_, offset)| *offset).max());
+        let least_delayed =
+            self.peers.values().filter_map(|samples| samples.offsets.iter().map(|(_, offset)| *offset).max());
         let mut all: Vec<i64> = least_delayed.chain([self.own_offset]).collect();
         all.sort_unstable();
         // With an even number of clocks, anything between the middle two counts as correct.

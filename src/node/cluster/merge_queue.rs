@@ -93,7 +93,8 @@ impl MergeQueue {
             Source::Exchange => (true, None),
             Source::Batch(relay) => (false, relay),
         };
-        let items = records.into_iter().map(|record| QueueItem::Record { from, record: Box::new(record), is_from_session });
+        let items =
+            records.into_iter().map(|record| QueueItem::Record { from, record: Box::new(record), is_from_session });
         self.queue.extend(items.chain([QueueItem::End(relay)]));
     }
 

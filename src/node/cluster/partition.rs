@@ -146,7 +146,8 @@ impl Partition {
         ];
         let categories = categories.iter().filter(|(names, _)| names.count > 0);
         lines.extend(
-            categories.map(|(names, what)| format!("{what}: {}{}", names.count, format_examples(&names.first, names.count))),
+            categories
+                .map(|(names, what)| format!("{what}: {}{}", names.count, format_examples(&names.first, names.count))),
         );
         lines.extend(self.pods.summary());
         lines

@@ -121,7 +121,12 @@ impl PartitionHistory {
     /// Records that a member has become unreachable.
     pub fn on_unreachable(&mut self, now: Now, id: NodeId, name: String) {
         let open = self.open.get_or_insert_with(|| OpenPartition { since: now, ..OpenPartition::default() });
-        let away = open.away.entry(id).or_insert_with(|| AbsentMember { name, lost: false, returned_at: None, synced_at: None });
+        let away = open.away.entry(id).or_insert_with(|| AbsentMember {
+            name,
+            lost: false,
+            returned_at: None,
+            synced_at: None,
+        });
         (away.returned_at, away.synced_at) = (None, None);
     }
 
@@ -219,7 +224,9 @@ impl PartitionHistory {
     /// whether everything that a member held on its return is visible here.
     pub fn tick(&mut self, now: Now, is_synced: impl Fn(&NodeId) -> bool) -> Option<Partition> {
         let open = self.open.as_mut()?;
-        for (id, away) in open.away.iter_mut().filter(|(_, away)| away.returned_at.is_some() && away.synced_at.is_none()) {
+        for (id, away) in
+            open.away.iter_mut().filter(|(_, away)| away.returned_at.is_some() && away.synced_at.is_none())
+        {
             away.synced_at = is_synced(id).then_some(now.mono);
         }
         if !open.is_over(now.mono) {
@@ -238,8 +245,14 @@ impl PartitionHistory {
         let is_reporter = healed.is_reporter;
         if !still_away.is_empty() {
             let OpenPartition { since, here, caretaker, .. } = healed;
-            self.open =
-                Some(OpenPartition { since, away: still_away, here, is_reporter, caretaker, ..OpenPartition::default() });
+            self.open = Some(OpenPartition {
+                since,
+                away: still_away,
+                here,
+                is_reporter,
+                caretaker,
+                ..OpenPartition::default()
+            });
         }
         is_reporter.then_some(partition)
     }

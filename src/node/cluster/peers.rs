@@ -399,7 +399,10 @@ impl Cluster {
             .contacts
             .keys()
             .map(|id| {
-                (self.peers.name_of(id), self.peers.reach(id, acting_since, self.is_in_grace_period(now, id, sees_half)))
+                (
+                    self.peers.name_of(id),
+                    self.peers.reach(id, acting_since, self.is_in_grace_period(now, id, sees_half)),
+                )
             })
             .collect();
         for (name, reach) in reaches {

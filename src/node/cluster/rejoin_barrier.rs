@@ -55,7 +55,14 @@ pub(crate) struct RejoinBarrier {
 
 impl RejoinBarrier {
     pub fn new(now: Mono) -> Self {
-        Self { last_return: None, since: None, budget: MAX_PAUSE, budget_updated: now, is_exhausted: false, exempt: BTreeSet::new() }
+        Self {
+            last_return: None,
+            since: None,
+            budget: MAX_PAUSE,
+            budget_updated: now,
+            is_exhausted: false,
+            exempt: BTreeSet::new(),
+        }
     }
 
     /// Records a sign that an unreachable member is back or about to be.

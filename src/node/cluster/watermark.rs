@@ -146,7 +146,11 @@ impl Watermarks {
         let known = self.reported.get(&from).copied();
         let peer_state = match known {
             Some(known) if known.report == report => known,
-            _ => PeerProgress { report, since: now.mono, previous_ack: known.map_or(0, |known| known.report.progress.acked) },
+            _ => PeerProgress {
+                report,
+                since: now.mono,
+                previous_ack: known.map_or(0, |known| known.report.progress.acked),
+            },
         };
         self.reported.insert(from, peer_state);
         if ask {
@@ -293,7 +297,8 @@ impl Cluster {
     fn rejoin(&mut self, now: Now, ledger: &mut Ledger, peer: NodeId) {
         let Some(shadow) = self.watermarks.shadow.take() else { return };
         // Some records may have arrived before the removal or the manifest that voids them.
-        let (mut records, counts) = (shadow.into_records(), removals::validity_filter(&self.peers.members, &ledger.store));
+        let (mut records, counts) =
+            (shadow.into_records(), removals::validity_filter(&self.peers.members, &ledger.store));
         records.retain(move |record| counts(record.record()));
         let displaced = ledger.store.rejoin(now, records);
         tracing::warn!(

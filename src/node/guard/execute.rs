@@ -198,12 +198,7 @@ impl Node {
 }
 
 /// Installs a new CA in the key ring.
-pub(super) fn rotate_ca(
-    ring: &mut KeyRing,
-    rotation: CaRotation,
-    overlap: Duration,
-    now: Now,
-) -> Result<(), Declined> {
+pub(super) fn rotate_ca(ring: &mut KeyRing, rotation: CaRotation, overlap: Duration, now: Now) -> Result<(), Declined> {
     let CaRotation { replaces, certificate, key, cross_signed } = rotation;
     let former = match ring.ca.take() {
         Some((former, _)) if former.current != replaces => {

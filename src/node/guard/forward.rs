@@ -132,7 +132,10 @@ impl Node {
     pub(super) fn expire_orders(&mut self, now: Now) {
         let expired: Vec<_> = self.guard.forwarder.pending.extract_if(.., |_, (_, until)| *until <= now.mono).collect();
         for (_, (request, _)) in expired {
-            self.respond_to_order(OrderRequester::Local(request), Err(Declined::transient("the leader does not answer")));
+            self.respond_to_order(
+                OrderRequester::Local(request),
+                Err(Declined::transient("the leader does not answer")),
+            );
         }
     }
 }

@@ -153,7 +153,8 @@ impl Node {
 
     pub(super) fn on_forwarded_response(&mut self, now: Now, id: u64, done: OrderResult) {
         let Some(ForwardedWrites(all)) = &mut self.ledger.forwarded_writes else { return };
-        let Some((key, pending)) = all.iter_mut().find(|(_, pending)| pending.sent.is_some_and(|(sent, _)| sent == id)) else {
+        let Some((key, pending)) = all.iter_mut().find(|(_, pending)| pending.sent.is_some_and(|(sent, _)| sent == id))
+        else {
             return;
         };
         let key = key.clone();

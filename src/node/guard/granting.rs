@@ -107,7 +107,8 @@ impl Granting {
                 worker.inputs = Some((inputs, ring.clone()));
             }
             if !worker.is_logged {
-                let (leader, legacy) = (NodeId(cx.key.verifying_key().to_bytes()), secrets_in_register(cx.registers, &member.id));
+                let (leader, legacy) =
+                    (NodeId(cx.key.verifying_key().to_bytes()), secrets_in_register(cx.registers, &member.id));
                 let changes = grant_log::append(cx.view, &leader, member, worker.secrets.iter().chain(&legacy));
                 worker.is_logged = changes.is_empty();
                 self.changed |= worker.is_logged;

@@ -80,8 +80,13 @@ impl Rig {
         let leader = key(1);
         for _ in 0..ticks {
             self.now = self.now + Duration::from_millis(100);
-            let cx =
-                Context { view: &self.view, registers: &self.registers, ring: &self.ring, key: &leader, sends_grants: true };
+            let cx = Context {
+                view: &self.view,
+                registers: &self.registers,
+                ring: &self.ring,
+                key: &leader,
+                sends_grants: true,
+            };
             for output in self.granting.poll(self.now, &cx, &self.workers.iter().collect::<Vec<_>>()) {
                 match output {
                     Output::Log(Change::Create { key, object } | Change::Update { key, object, .. }) => {

@@ -131,7 +131,8 @@ impl Node {
         // A leader that does not know all of a worker's pods yet would revoke keys that they need.
         let unsynced = peers.unsynced_since(self.cluster.leadership.since().unwrap_or(now.mono));
         let is_known = |id: &NodeId| peers.is_alive(id) && peers.is_synced(id) && unsynced.binary_search(id).is_err();
-        let workers: Vec<&Member> = peers.members.workers().filter(|worker| !sends_grants || is_known(&worker.id)).collect();
+        let workers: Vec<&Member> =
+            peers.members.workers().filter(|worker| !sends_grants || is_known(&worker.id)).collect();
         self.guard.granting.retain(|id| peers.members.get(id).is_some());
         let (view, registers) = (self.ledger.store.snapshot(), self.cluster.leadership.registers());
         let cx = Context { view, registers, ring, key: &self.guard.key, sends_grants };

@@ -43,7 +43,7 @@ pub enum Order {
     RotateCa {
         /// The new CA.
         #[serde(rename = "succession")]
-rotation: CaRotation,
+        rotation: CaRotation,
         /// The time for which client certificates from former CAs stay valid.
         overlap: Duration,
     },
@@ -65,12 +65,12 @@ rotation: CaRotation,
 pub struct CaRotation {
     /// The certificate of the CA being replaced.
     #[serde(rename = "after")]
-pub replaces: String,
+    pub replaces: String,
     /// The new CA certificate.
     pub certificate: String,
     /// The new CA's private key.
     pub key: PrivateKeyPem,
     /// The new certificate cross-signed by the former CA, or empty if that key is no longer available.
     #[serde(rename = "bridge")]
-pub cross_signed: String,
+    pub cross_signed: String,
 }

@@ -101,8 +101,12 @@ impl Node {
         }
         let voters = self.cluster.leadership.voters();
         let remains = |id: &_| *id != member.id && is_reachable(id);
-        if voters.members.len() > 1 && !voters.has_majority(remains) && voters.members.iter().any(|id| !is_reachable(id)) {
-            let unreachable: Vec<_> = voters.members.iter().filter(|id| !is_reachable(id)).map(|id| peers.name_of(id)).collect();
+        if voters.members.len() > 1
+            && !voters.has_majority(remains)
+            && voters.members.iter().any(|id| !is_reachable(id))
+        {
+            let unreachable: Vec<_> =
+                voters.members.iter().filter(|id| !is_reachable(id)).map(|id| peers.name_of(id)).collect();
             let unreachable = unreachable.join(", ");
             return Err(Declined::permanent(format!(
                 "without node {name} no majority of the voters would answer: bring back or remove {unreachable} first"
@@ -166,7 +170,8 @@ impl Node {
     /// Returns a warning that names the trusted members that cannot receive the new key now, if there are any.
     fn stale_key_warning(&self, removed: &Member) -> Option<String> {
         let (me, peers) = (self.ledger.store.node_id(), &self.cluster.peers);
-        let unreachable = peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.is_alive(&it.id));
+        let unreachable =
+            peers.members.trusted().filter(|it| ![me, removed.id].contains(&it.id) && !peers.is_alive(&it.id));
         let unreachable = unreachable.map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
         (!unreachable.is_empty()).then(|| {
             format!("These members do not answer and keep the old key until they are back, so change no Secret there: {unreachable}")

@@ -67,8 +67,7 @@ impl Node {
     pub(super) fn next_rotation_step(&mut self, now: Now, mut ring: KeyRing) -> Option<KeyRing> {
         let newest = ring.secret_keys.last().map(skein_base::crypto::EncryptionKey::id);
         let is_expired = |(_, until): &(String, _)| *until <= now.wall;
-        if let Some((ca_bundle, _)) =
-            ring.ca.as_mut().filter(|(ca_bundle, _)| ca_bundle.former.iter().any(is_expired))
+        if let Some((ca_bundle, _)) = ring.ca.as_mut().filter(|(ca_bundle, _)| ca_bundle.former.iter().any(is_expired))
         {
             ca_bundle.former.retain(|former| !is_expired(former));
         } else if newest.is_none() || ring.secret_keys.len() == 1 && now.wall >= ring.since + KEY_LIFETIME {

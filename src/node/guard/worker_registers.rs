@@ -45,7 +45,8 @@ impl Node {
                 continue;
             }
             // Leaders of older builds compute the same digest, and read the oldest key from its start.
-            let digest = format!("{}{}", key_ids.first().map_or("", String::as_str), grant::digest_of(&key_ids, secrets));
+            let digest =
+                format!("{}{}", key_ids.first().map_or("", String::as_str), grant::digest_of(&key_ids, secrets));
             if KeyEnvelope::read(old).is_some_and(|old| old.digest == digest) {
                 continue;
             }

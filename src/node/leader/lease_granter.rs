@@ -108,7 +108,9 @@ impl LeaseGranter {
 
     /// Returns whether the holder's node has reported that it does not run the pod.
     fn has_ended(&self, slot: &Slot, holder: Holder) -> bool {
-        self.reports.get(&holder.node()).is_some_and(|(_, report)| report.complete && !report.contains(slot, holder.pod()))
+        self.reports
+            .get(&holder.node())
+            .is_some_and(|(_, report)| report.complete && !report.contains(slot, holder.pod()))
     }
 
     /// Returns whether every lease for `slot` has expired, given that this node has led `since` then.

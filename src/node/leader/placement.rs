@@ -189,7 +189,8 @@ impl Placement {
 
     /// Returns whether more pods are due than fit into the last iteration.
     pub fn has_more(&self) -> bool {
-        self.pending_bindings == 0 && (self.scan_cursor.is_some() || !self.active.is_empty() || self.retry_cursor.is_some())
+        self.pending_bindings == 0
+            && (self.scan_cursor.is_some() || !self.active.is_empty() || self.retry_cursor.is_some())
     }
 
     /// Takes up to `limit` pods to try in this iteration, in order of rank.
@@ -339,7 +340,8 @@ impl LeaderTasks {
                 let node = self.try_preemption(now, ledger, cycle, &pod, &mut why);
                 let reason = why.to_string();
                 // Do not cache the result: each pod with the same requirements needs its own preemption.
-                let requirements_hash = if node.is_none() { scheduler::equivalence_hash(&cycle.view, &pod) } else { None };
+                let requirements_hash =
+                    if node.is_none() { scheduler::equivalence_hash(&cycle.view, &pod) } else { None };
                 cycle.failures.extend(requirements_hash.map(|requirements_hash| (requirements_hash, hash(&reason))));
                 let is_nomination_changed = node != nominated(&pod);
                 self.report_unschedulable(
@@ -402,11 +404,17 @@ impl LeaderTasks {
         let status = &entry.value()["status"];
         let (condition, known) = unschedulable_condition(status, &reason, now);
         // To a new leader every pod is new, and the loss of the former leader's node has just changed every reason.
-        let is_reason_update = is_first && !known && !is_nomination_changed && status["conditions"][0]["reason"] == "Unschedulable";
+        let is_reason_update =
+            is_first && !known && !is_nomination_changed && status["conditions"][0]["reason"] == "Unschedulable";
         let has_to_wait = is_reason_update && !self.placement.may_update_reason(now.mono);
-        self.placement
-            .unschedulable
-            .insert(position, UnschedulablePod { requirements_hash, reason_hash: if has_to_wait { 0 } else { reason_hash }, reported_at: now.mono });
+        self.placement.unschedulable.insert(
+            position,
+            UnschedulablePod {
+                requirements_hash,
+                reason_hash: if has_to_wait { 0 } else { reason_hash },
+                reported_at: now.mono,
+            },
+        );
         if has_to_wait {
             return;
         }

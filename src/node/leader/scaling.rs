@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
-use skein_control::controllers::{self, CollectedMetrics, Controller, Load, Plan};
+use skein_control::controllers::{self, CollectedMetrics, Controller, Plan, ScaleHistory};
 use skein_object::Key;
 use skein_object::kinds::HORIZONTAL_POD_AUTOSCALER;
 use skein_state::store::Snapshot;
@@ -28,7 +28,7 @@ pub(super) struct Scaling {
     measured: CollectedMetrics,
     /// The autoscalers that have not processed the latest metrics yet.
     fresh: BTreeSet<Key>,
-    histories: BTreeMap<Uid, Load>,
+    histories: BTreeMap<Uid, ScaleHistory>,
 }
 
 impl Scaling {

@@ -197,7 +197,10 @@ impl Node {
         let updates = changes.iter().filter(|change| matches!(change, Change::Update { .. }));
         let updates = updates.map(|change| change.key().clone()).collect();
         let requeue = requeue.map(|wait| now.mono + wait);
-        self.leader_tasks.work.busy.insert(work.clone(), Busy { changes: changes.len() + 1, updates, requeue_at: requeue });
+        self.leader_tasks
+            .work
+            .busy
+            .insert(work.clone(), Busy { changes: changes.len() + 1, updates, requeue_at: requeue });
         let is_noop = changes.is_empty();
         let mut refused = false;
         for change in changes {

@@ -8,7 +8,7 @@ mod policy;
 pub use conditions::{Conditions, VARIABLES};
 pub use hook::{Hook, WebhookTarget};
 pub use matcher::{MatchError, RequestMatcher, served_versions};
-pub use policy::{Binding, Denied, ParamNotFoundAction, ParamRef, Policy, compile_errors as policy_faults};
+pub use policy::{Binding, Denied, ParamNotFoundAction, ParamRef, Policy, compile_errors as policy_compile_errors};
 
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

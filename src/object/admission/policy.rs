@@ -155,7 +155,8 @@ impl Policy {
         for (name, compiled) in &self.variables {
             names.push(("variables", Val::map(variables.clone())));
             // A variable that fails to evaluate causes an error only where it is used.
-            if let Ok(Ok(value)) = compiled.as_ref().map(|program| program.run_within(&names, &mut budget, PER_CALL_LIMIT))
+            if let Ok(Ok(value)) =
+                compiled.as_ref().map(|program| program.run_within(&names, &mut budget, PER_CALL_LIMIT))
             {
                 variables.push((Val::text(name.as_str()), value));
             }

@@ -136,7 +136,12 @@ impl Parser {
         self.chain("&&", |parser| parser.binary(0), Expr::And)
     }
 
-    fn chain(&mut self, symbol: &str, inner: impl Fn(&mut Self) -> Parsed, outer: impl Fn(Vec<Expr>) -> Expr) -> Parsed {
+    fn chain(
+        &mut self,
+        symbol: &str,
+        inner: impl Fn(&mut Self) -> Parsed,
+        outer: impl Fn(Vec<Expr>) -> Expr,
+    ) -> Parsed {
         let mut parts = vec![inner(self)?];
         while self.eat(symbol) {
             parts.push(inner(self)?);
@@ -312,23 +317,25 @@ mod tests {
 
     /// Formats an expression with parentheses around each binary operation.
     fn format_expr(expr: &Expr) -> String {
-        let all = |all: &[Expr], symbol: &str| all.iter().map(shape).collect::<Vec<_>>().join(symbol);
+        let all = |all: &[Expr], symbol: &str| all.iter().map(format_expr).collect::<Vec<_>>().join(symbol);
         match expr {
             Expr::Literal(Literal::Int(number)) => number.to_string(),
             Expr::Name(name) => name.name.clone(),
-            Expr::Select(select) => format!("{}.{}", shape(&select.of), select.field),
+            Expr::Select(select) => format!("{}.{}", format_expr(&select.of), select.field),
             Expr::And(parts) => format!("({})", all(parts, " && ")),
             Expr::Or(parts) => format!("({})", all(parts, " || ")),
-            Expr::If(parts) => format!("({} ? {} : {})", shape(&parts[0]), shape(&parts[1]), shape(&parts[2])),
-            Expr::Not(inner) => format!("!{}", shape(inner)),
-            Expr::Minus(inner) => format!("-{}", shape(inner)),
-            Expr::Binary(op, parts) => format!("({} {op:?} {})", shape(&parts[0]), shape(&parts[1])),
+            Expr::If(parts) => {
+                format!("({} ? {} : {})", format_expr(&parts[0]), format_expr(&parts[1]), format_expr(&parts[2]))
+            }
+            Expr::Not(inner) => format!("!{}", format_expr(inner)),
+            Expr::Minus(inner) => format!("-{}", format_expr(inner)),
+            Expr::Binary(op, parts) => format!("({} {op:?} {})", format_expr(&parts[0]), format_expr(&parts[1])),
             Expr::Loop(inner) => format!(
                 "{:?}({} of {}: {})",
                 inner.kind,
                 inner.names.join(", "),
-                shape(&inner.over),
-                shape(&inner.body)
+                format_expr(&inner.over),
+                format_expr(&inner.body)
             ),
             other => format!("{other:?}"),
         }

@@ -94,7 +94,8 @@ impl Lexer {
             return Ok(TokenKind::Name(self.take_while(|c| c.is_ascii_alphanumeric() || c == '_')));
         }
         let starts_here = |symbol: &&&str| symbol.chars().enumerate().all(|(ahead, c)| self.peek(ahead) == Some(c));
-        let symbol = PUNCTUATION.iter().find(starts_here).ok_or_else(|| format!("token recognition error at: '{first}'"))?;
+        let symbol =
+            PUNCTUATION.iter().find(starts_here).ok_or_else(|| format!("token recognition error at: '{first}'"))?;
         self.at += symbol.len();
         Ok(TokenKind::Punct(symbol))
     }

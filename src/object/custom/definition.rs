@@ -175,8 +175,8 @@ impl Version {
             selector: scale["labelSelectorPath"].as_str().map(str::to_owned),
         });
         let default_warning = format!("{}/{name} {} is deprecated", definition.group, definition.kind);
-        let warning =
-            (version["deprecated"] == true).then(|| version["deprecationWarning"].as_str().map_or(default_warning, str::to_owned));
+        let warning = (version["deprecated"] == true)
+            .then(|| version["deprecationWarning"].as_str().map_or(default_warning, str::to_owned));
         let selectable = version["selectableFields"].as_array().into_iter().flatten();
         Some(Self {
             kind,

@@ -94,7 +94,8 @@ impl SchemaValidator {
                 .iter()
                 .map(|v| v.as_str().map_or_else(|| format!("{:?}", v.to_string()), |s| format!("{s:?}")))
                 .collect();
-            let message = format!("Unsupported value: {}: supported values: {}", display_value(value), allowed.join(", "));
+            let message =
+                format!("Unsupported value: {}: supported values: {}", display_value(value), allowed.join(", "));
             self.add(CauseReason::FieldValueNotSupported, path, message);
         }
         match value {
@@ -267,8 +268,10 @@ impl SchemaValidator {
                 let keys: Vec<Option<Value>> = items.iter().map(key).collect();
                 for (at, this) in keys.iter().enumerate() {
                     let Some(value) = this.as_ref().filter(|_| keys[..at].contains(this)) else { continue };
-                    let message =
-                        format!("Duplicate value: {}", if value.is_object() { go_object(value) } else { display_value(value) });
+                    let message = format!(
+                        "Duplicate value: {}",
+                        if value.is_object() { go_object(value) } else { display_value(value) }
+                    );
                     self.add(CauseReason::FieldValueDuplicate, &format!("{path}[{at}]"), message);
                 }
                 if let Some(inner) = schema.items.as_deref() {

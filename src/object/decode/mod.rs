@@ -121,7 +121,9 @@ pub fn decode_with(
 /// All of `field_errors` in one message, if validation is strict.
 pub fn apply_field_validation(field_errors: Vec<String>, validation: FieldValidation) -> Result<Vec<String>, String> {
     match validation {
-        FieldValidation::Strict if !field_errors.is_empty() => Err(format!("strict decoding error: {}", field_errors.join(", "))),
+        FieldValidation::Strict if !field_errors.is_empty() => {
+            Err(format!("strict decoding error: {}", field_errors.join(", ")))
+        }
         FieldValidation::Strict | FieldValidation::Ignore => Ok(Vec::new()),
         FieldValidation::Warn => Ok(field_errors),
     }
@@ -146,7 +148,9 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
         "application/yaml" | "application/x-yaml" | "text/yaml" => {
             Raw::yaml(body).map_err(|e| unrecognized(format!("error converting YAML to JSON: yaml: {e}")))?
         }
-        protobuf::MEDIA_TYPE if &*target.shape.name != kinds::CUSTOM => read_protobuf(target, body).map_err(unrecognized)?,
+        protobuf::MEDIA_TYPE if &*target.shape.name != kinds::CUSTOM => {
+            read_protobuf(target, body).map_err(unrecognized)?
+        }
         _ => return Err(DecodeError::MediaType(UNKNOWN_FORMAT.into())),
     };
     match raw {

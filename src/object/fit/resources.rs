@@ -44,7 +44,8 @@ pub fn requests_while_resized(spec: &PodSpec, status: &PodStatus) -> Resources {
     let infeasible = conditions.any(|c| c.type_ == "PodResizePending" && c.reason.as_deref() == Some("Infeasible"));
     requests_with(spec, &|container| {
         let mut statuses = status.container_statuses.iter().chain(&status.init_container_statuses).flatten();
-        let mut allocated = amounts(statuses.find(|s| s.name == container.name).and_then(|s| s.allocated_resources.as_ref()));
+        let mut allocated =
+            amounts(statuses.find(|s| s.name == container.name).and_then(|s| s.allocated_resources.as_ref()));
         if !infeasible {
             raise(&mut allocated, &container_requests(container));
         }

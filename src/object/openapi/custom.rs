@@ -86,8 +86,10 @@ fn list(kind: &Kind, list_kind: &str, item: &str) -> Value {
     properties.insert("items".into(), items);
     let description = "Standard list metadata. More info: \
                  https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds";
-    properties
-        .insert("metadata".into(), json!({"allOf": [{"$ref": format!("{META}.ListMeta")}], "description": description}));
+    properties.insert(
+        "metadata".into(),
+        json!({"allOf": [{"$ref": format!("{META}.ListMeta")}], "description": description}),
+    );
     json!({"type": "object", "description": format!("{list_kind} is a list of {}", kind.kind), "required": ["items"],
         "properties": properties, "x-kubernetes-group-version-kind": gvk(kind, list_kind)})
 }

@@ -50,7 +50,9 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
             Subresource::Exec | Subresource::Attach | Subresource::PortForward => {
                 vec![("get", connect("Get", &target)), ("post", connect("Post", &target))]
             }
-            Subresource::Proxy => METHODS.iter().map(|method| (*method, connect(&capitalize(method), &target))).collect(),
+            Subresource::Proxy => {
+                METHODS.iter().map(|method| (*method, connect(&capitalize(method), &target))).collect()
+            }
             Subresource::Status
             | Subresource::Scale
             | Subresource::Approval
@@ -243,12 +245,14 @@ fn schema(definition: &str) -> Value {
 }
 
 fn body(media_types: &[&str], definition: &str, required: bool) -> Value {
-    let content: Map<String, Value> = media_types.iter().map(|media_type| ((*media_type).to_owned(), schema(definition))).collect();
+    let content: Map<String, Value> =
+        media_types.iter().map(|media_type| ((*media_type).to_owned(), schema(definition))).collect();
     if required { json!({"content": content, "required": true}) } else { json!({"content": content}) }
 }
 
 fn responses(codes: &[(&str, &str)], definition: &str, media_types: &[&str]) -> Value {
-    let content: Map<String, Value> = media_types.iter().map(|media_type| ((*media_type).to_owned(), schema(definition))).collect();
+    let content: Map<String, Value> =
+        media_types.iter().map(|media_type| ((*media_type).to_owned(), schema(definition))).collect();
     let mut responses: Map<String, Value> = codes
         .iter()
         .map(|(code, text)| ((*code).to_owned(), json!({"description": text, "content": content})))

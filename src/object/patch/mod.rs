@@ -70,7 +70,12 @@ pub enum PatchError {
 ///
 /// # Errors
 /// [`PatchError`], with upstream's messages.
-pub fn apply(current: &Value, patch: &[u8], patch_type: PatchType, shape: &'static Struct) -> Result<Patched, PatchError> {
+pub fn apply(
+    current: &Value,
+    patch: &[u8],
+    patch_type: PatchType,
+    shape: &'static Struct,
+) -> Result<Patched, PatchError> {
     match patch_type {
         PatchType::Json => json::apply(current, patch),
         PatchType::Merge => {

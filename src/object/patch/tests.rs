@@ -126,8 +126,9 @@ fn patch_resource_version_is_reported() {
 
 #[test]
 fn patch_field_errors_are_reported() {
-    let field_errors =
-        |patch_type, patch: &str| apply(&json!({}), patch.as_bytes(), patch_type, schema::of(&kinds::POD)).unwrap().field_errors;
+    let field_errors = |patch_type, patch: &str| {
+        apply(&json!({}), patch.as_bytes(), patch_type, schema::of(&kinds::POD)).unwrap().field_errors
+    };
     let twice = r#"{"spec":{"nodeName":"a","nodeName":"b"}}"#;
     assert_eq!(field_errors(PatchType::Merge, twice), [r#"duplicate field "spec.nodeName""#]);
     assert_eq!(field_errors(PatchType::Strategic, twice), [r#"duplicate field "spec.nodeName""#]);

@@ -32,7 +32,8 @@ impl ExistingPodsCheck {
     pub fn check_pod(&mut self, name: &str, pod: &Value) {
         self.seen += 1;
         let pod = Pod { annotations: &pod["metadata"]["annotations"], spec: &pod["spec"] };
-        let reasons: Vec<_> = checks::violations(self.standard, &pod).iter().map(|violation| violation.reason).collect();
+        let reasons: Vec<_> =
+            checks::violations(self.standard, &pod).iter().map(|violation| violation.reason).collect();
         if reasons.is_empty() {
             return;
         }

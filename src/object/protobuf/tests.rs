@@ -201,7 +201,9 @@ fn field_numbers_agree_with_the_schema() {
 
 fn field_matches_shape(field: &Field, shape: &Shape) -> bool {
     match (field.cardinality, shape) {
-        (Cardinality::List, Shape::List(inner)) | (Cardinality::Map, Shape::Map(inner)) => kind_matches_shape(&field.kind, inner),
+        (Cardinality::List, Shape::List(inner)) | (Cardinality::Map, Shape::Map(inner)) => {
+            kind_matches_shape(&field.kind, inner)
+        }
         (Cardinality::Once, shape) => kind_matches_shape(&field.kind, shape),
         _ => false,
     }

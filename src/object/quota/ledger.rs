@@ -67,14 +67,14 @@ struct ChargeGroup {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     class: Option<Class>,
     #[serde(rename = "takes")]
-usage: BTreeMap<String, resource::Quantity>,
+    usage: BTreeMap<String, resource::Quantity>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     grows: bool,
     /// The `apiVersion`, kind and name of the object.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     named: Option<[String; 3]>,
     #[serde(rename = "of")]
-uids: String,
+    uids: String,
 }
 
 /// All charges of a namespace.

@@ -170,7 +170,11 @@ pub(super) fn endpoint_slice_update(new: &Field<'_>, old: &Field<'_>, causes: &m
 pub(super) fn event(root: &Field<'_>, causes: &mut Causes) {
     let namespace = root.child("metadata").child("namespace").text();
     let involved_namespace = root.child("involvedObject").child("namespace");
-    let fits = if involved_namespace.text().is_empty() { namespace == "default" } else { namespace == involved_namespace.text() };
+    let fits = if involved_namespace.text().is_empty() {
+        namespace == "default"
+    } else {
+        namespace == involved_namespace.text()
+    };
     if !fits && !namespace.is_empty() {
         causes.invalid_as(&involved_namespace, &quoted(involved_namespace.text()), "does not match event.namespace");
     }

@@ -1,6 +1,6 @@
 //! Validation of ValidatingAdmissionPolicies and their bindings (`pkg/apis/admissionregistration/validation`).
 
-use crate::admission::policy_faults;
+use crate::admission::policy_compile_errors;
 
 use super::field::{Causes, Field};
 use super::selector::label_selector;
@@ -19,7 +19,7 @@ pub(super) fn policy(root: &Field<'_>, causes: &mut Causes) {
         causes.required(&spec.child("validations"), "validations or auditAnnotations must contain at least one item");
     }
     condition_expressions(&spec.child("matchConditions"), causes);
-    for (list, at, field, why) in policy_faults(spec.value) {
+    for (list, at, field, why) in policy_compile_errors(spec.value) {
         if let Some(item) = spec.child(list).items().nth(at) {
             causes.invalid(&item.child(field), &format!("compilation failed: {why}"));
         }

@@ -1,6 +1,6 @@
 //! Client-only validation and warnings for StatefulSets.
 
-use super::apps::{amount, at_most_100_percent, number_or_percent, go_int_or_string};
+use super::apps::{amount, at_most_100_percent, go_int_or_string, number_or_percent};
 use super::field::{Causes, Field};
 use super::meta;
 

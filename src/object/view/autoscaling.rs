@@ -126,7 +126,9 @@ fn v2_current(metric: &Value) -> Value {
 
 /// Converts a v2 metric to v1. A metric of an unknown type is left unchanged.
 fn to_v1(metric: &Value, values: &str) -> Value {
-    let Some((metric_type, member, names)) = METRIC_TYPES.iter().find(|(metric_type, ..)| metric["type"] == *metric_type) else {
+    let Some((metric_type, member, names)) =
+        METRIC_TYPES.iter().find(|(metric_type, ..)| metric["type"] == *metric_type)
+    else {
         return metric.clone();
     };
     let from = &metric[*member];
@@ -143,7 +145,9 @@ fn to_v1(metric: &Value, values: &str) -> Value {
 
 /// Converts a v1 metric to v2.
 fn to_v2(metric: &Value, values: &str) -> Value {
-    let Some((metric_type, member, names)) = METRIC_TYPES.iter().find(|(metric_type, ..)| metric["type"] == *metric_type) else {
+    let Some((metric_type, member, names)) =
+        METRIC_TYPES.iter().find(|(metric_type, ..)| metric["type"] == *metric_type)
+    else {
         return metric.clone();
     };
     let from = &metric[*member];

@@ -115,7 +115,8 @@ pub fn create_value(kind: &'static Kind, namespace: &str, object: Value) -> Resu
     let raw = Raw::from(object);
     decode::check_kind(&rules.target(Part::Spec), &raw).map_err(WriteError::BadRequest)?;
     let (object, field_errors) = rules.typed(Part::Spec, raw).map_err(WriteError::BadRequest)?;
-    let warnings = decode::apply_field_validation(field_errors, FieldValidation::Strict).map_err(WriteError::BadRequest)?;
+    let warnings =
+        decode::apply_field_validation(field_errors, FieldValidation::Strict).map_err(WriteError::BadRequest)?;
     let object = prepare_create(rules, namespace, object, "")?;
     Ok(Written { object, warnings, revision: None })
 }
@@ -202,7 +203,9 @@ pub fn patch<'a>(
     let target = rules.target(part);
     let patched = match part {
         Part::Scale => patch::apply(&rules.scale(current), patch, patch_type, target.shape)?,
-        _ if kind.is_view() => patch::apply(&view::from_stored(kind, current.clone()), patch, patch_type, target.shape)?,
+        _ if kind.is_view() => {
+            patch::apply(&view::from_stored(kind, current.clone()), patch, patch_type, target.shape)?
+        }
         _ => patch::apply(current, patch, patch_type, target.shape)?,
     };
     let reject = |why: String| WriteError::bad_patch(&patched.error_text, &why);

@@ -96,7 +96,8 @@ impl Annotations {
 
     /// Applies `backend-protocol`. Like nginx, does not verify the backend's certificate.
     pub fn with_protocol(&self, upstream: Upstream) -> Upstream {
-        let name = if let BackendAddress::Named(host, _) = &upstream.destination { host.clone() } else { String::new() };
+        let name =
+            if let BackendAddress::Named(host, _) = &upstream.destination { host.clone() } else { String::new() };
         let tls = self.tls.then(|| Box::new(BackendTls { name, alt_names: Vec::new(), roots: Roots::Any }));
         Upstream { h2: upstream.h2 || self.h2, tls, ..upstream }
     }
@@ -218,15 +219,17 @@ impl<'a> AnnotationParser<'a> {
         let mut headers = Vec::new();
         if let Some(name) = self.parsed::<String>("canary-by-header") {
             let words = self.read("canary-by-header-value", Some).map_or(WORDS.to_vec(), |value| vec![(value, true)]);
-            headers
-                .extend(words.into_iter().map(|(word, to_canary)| ((name.clone(), Matcher::Exact(word.into())), to_canary)));
+            headers.extend(
+                words.into_iter().map(|(word, to_canary)| ((name.clone(), Matcher::Exact(word.into())), to_canary)),
+            );
         }
         if let Some(name) = self.text("canary-by-cookie") {
             let test = |word| {
                 Some(Matcher::Pattern(format!("(^|; *){}={word}(;|$)", regex::escape(&name)).try_into().ok()?, 0))
             };
-            headers
-                .extend(WORDS.into_iter().filter_map(|(word, to_canary)| Some((("cookie".into(), test(word)?), to_canary))));
+            headers.extend(
+                WORDS.into_iter().filter_map(|(word, to_canary)| Some((("cookie".into(), test(word)?), to_canary))),
+            );
         }
         let total = self.parsed("canary-weight-total").unwrap_or(100_u32).max(1);
         Canary { weight: self.parsed("canary-weight").unwrap_or(0), total, headers }

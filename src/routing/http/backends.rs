@@ -160,7 +160,8 @@ impl<'a> Backends<'a> {
             if !items(&object.spec()["targetRefs"]).any(is_target) {
                 continue;
             }
-            let trust = known.get_or_insert_with(|| parse_backend_tls(self.reader, object, &mut self.authorities)).clone();
+            let trust =
+                known.get_or_insert_with(|| parse_backend_tls(self.reader, object, &mut self.authorities)).clone();
             let accepted = match (&first, &trust) {
                 (Some(_), _) => Err(("Conflicted", format!("an older policy targets Service {namespace}/{name}"))),
                 (None, Err((_, why))) => Err(("NoValidCACertificate", why.clone())),

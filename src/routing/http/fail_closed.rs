@@ -50,7 +50,13 @@ impl IngressCompiler<'_, '_> {
         }
     }
 
-    pub(super) fn close(&mut self, ingress: &Object, host: &str, matchers: impl IntoIterator<Item = Matcher>, why: &str) {
+    pub(super) fn close(
+        &mut self,
+        ingress: &Object,
+        host: &str,
+        matchers: impl IntoIterator<Item = Matcher>,
+        why: &str,
+    ) {
         let rule =
             self.builder.rule(Rule { source: ingress.title(), filters: vec![Filter::Fail(503)], ..Rule::default() });
         // An existing rule with the identical match is older and stays.

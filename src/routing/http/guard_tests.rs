@@ -48,7 +48,9 @@ impl Compiled {
     /// Returns the status for a client outside every range, or the path that reaches the backend.
     fn get(&self, path: &str) -> String {
         let gateway_port = self.0.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).unwrap();
-        let Ok(route_match) = gateway_port.choose(None, "a.test", &normalize(path).unwrap(), &Get) else { return "404".into() };
+        let Ok(route_match) = gateway_port.choose(None, "a.test", &normalize(path).unwrap(), &Get) else {
+            return "404".into();
+        };
         let (rule, mut sent) = (&self.0.rules[route_match.rule], path.to_owned());
         let backend = rule.backends.iter().rfind(|backend| backend.weight > 0);
         for filter in rule.filters.iter().chain(backend.iter().flat_map(|backend| &backend.filters)) {

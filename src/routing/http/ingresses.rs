@@ -354,7 +354,13 @@ impl IngressCompiler<'_, '_> {
     }
 
     /// Adds a canary, which inherits all guards and rewrites of its main Ingress.
-    fn canary(&mut self, host: &str, main: &RouteMatch, weighted: WeightedBackend, canary: &Canary) -> Result<(), String> {
+    fn canary(
+        &mut self,
+        host: &str,
+        main: &RouteMatch,
+        weighted: WeightedBackend,
+        canary: &Canary,
+    ) -> Result<(), String> {
         let never = self.builder.web.rules[main.rule].clone();
         let always = Rule { backends: vec![weighted.clone()], ..never.clone() };
         let (never, always) = (self.builder.rule(never), self.builder.rule(always));
@@ -382,7 +388,8 @@ impl IngressCompiler<'_, '_> {
         route_match: &RouteMatch,
         claimant: Option<&Object>,
     ) -> Result<(), String> {
-        let (mut conflict, redirects) = (None, self.builder.web.rules[route_match.rule].filters.contains(&Filter::Secure));
+        let (mut conflict, redirects) =
+            (None, self.builder.web.rules[route_match.rule].filters.contains(&Filter::Secure));
         for (listen, tls) in &self.listeners {
             match self.builder.site(*listen, *tls, Mode::Http, host) {
                 // A redirect to HTTPS must not lead to a failed handshake.

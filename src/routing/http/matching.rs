@@ -165,7 +165,8 @@ impl RouteMatch {
 
     /// Returns the estimated memory use in bytes.
     pub(super) fn size(&self) -> usize {
-        let size = |matcher: &Matcher| if let Matcher::Pattern(..) = matcher { MAX_PATTERN_BYTES } else { matcher.length() };
+        let size =
+            |matcher: &Matcher| if let Matcher::Pattern(..) = matcher { MAX_PATTERN_BYTES } else { matcher.length() };
         let others = self.headers.iter().chain(&self.query).map(|(name, matcher)| name.len() + size(matcher));
         MATCH_OVERHEAD_BYTES + size(&self.path) + others.sum::<usize>()
     }
@@ -179,7 +180,10 @@ impl RouteMatch {
                 .headers
                 .iter()
                 .all(|(name, matcher)| request.header(name).is_some_and(|value| matcher.matches(&value, &[])))
-            && self.query.iter().all(|(name, matcher)| parameter(name).is_some_and(|(_, value)| matcher.matches(&value, &[])))
+            && self
+                .query
+                .iter()
+                .all(|(name, matcher)| parameter(name).is_some_and(|(_, value)| matcher.matches(&value, &[])))
     }
 
     fn rank(&self) -> impl Ord + use<> {
@@ -233,7 +237,9 @@ impl Paths {
     pub(super) fn find<'a>(&'a self, path: &str, request: &impl RequestInfo) -> Option<&'a RouteMatch> {
         let (canonical, alternatives) = (encoding::canonical(path), encoding::alternatives(path));
         let path = &*canonical;
-        let first = |list: &'a Vec<RouteMatch>| list.iter().find(|route_match| route_match.matches(path, &alternatives, request));
+        let first = |list: &'a Vec<RouteMatch>| {
+            list.iter().find(|route_match| route_match.matches(path, &alternatives, request))
+        };
         self.exact.get(path).and_then(first).or_else(|| {
             let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
             let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));

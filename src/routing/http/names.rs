@@ -43,7 +43,9 @@ impl Builder<'_> {
         let mut host = host.to_owned();
         for _ in 0..MAX_ALIASES {
             host = host.trim_end_matches('.').to_ascii_lowercase();
-            let Some((key, name)) = self.service_named(&host)? else { return self.resolve_external(host, port, purpose) };
+            let Some((key, name)) = self.service_named(&host)? else {
+                return self.resolve_external(host, port, purpose);
+            };
             let entry = self.reader.get(&kinds::SERVICE, &key.namespace, &key.name);
             let spec = entry.map(|entry| entry.value()["spec"].take()).unwrap_or_default();
             if key.namespace != namespace {

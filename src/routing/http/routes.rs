@@ -48,7 +48,8 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
     }
     let parent_gateways: Vec<_> =
         parents.iter().filter(|(.., attached_to)| attached_to.is_ok()).map(|(_, n, _)| &gateways[*n].object).collect();
-    let attached_to = parents.iter().flat_map(|(_, n, attached_to)| attached_to.iter().flatten().map(move |index| (*n, *index)));
+    let attached_to =
+        parents.iter().flat_map(|(_, n, attached_to)| attached_to.iter().flatten().map(move |index| (*n, *index)));
     let copies = attached_to.map(|(n, index)| hosts(&gateways[n].listeners[index], route).len()).sum();
     let (route_matches, resolved) = rules::compile(builder, route, &parent_gateways, copies);
     let closed = match &route_matches {
@@ -64,7 +65,9 @@ fn attach_one(builder: &mut Builder, gateways: &mut [Gateway], names: &GatewayIn
             listener.attached += u32::from(route_matches.is_ok() && counted.insert((n, index)));
             let (hosts, Some(listen)) = (hosts(listener, route), listener.open) else { continue };
             let added = route_matches.as_ref().unwrap_or(&closed);
-            for (host, route_match) in hosts.iter().flat_map(|host| added.iter().map(move |route_match| (host, route_match))) {
+            for (host, route_match) in
+                hosts.iter().flat_map(|host| added.iter().map(move |route_match| (host, route_match)))
+            {
                 if let Some(rival) = builder.add_match(listen, listener.host(), host, route_match.clone()) {
                     builder.enforce_guards(route, route_match.rule, rival);
                     if accepted.is_true {

@@ -63,7 +63,7 @@ pub fn pick_weighted(backends: &[WeightedBackend], random: u64) -> Option<&Weigh
 pub struct Upstream {
     /// The backend's address.
     #[serde(rename = "place")]
-pub destination: BackendAddress,
+    pub destination: BackendAddress,
     /// Whether to use HTTP/2.
     pub h2: bool,
     /// TLS settings, or `None` for plaintext.

@@ -244,8 +244,10 @@ fn gateway_status_reports_usable_addresses() {
             &format!("gatewayClassName: skein, addresses: [{requested}], listeners: [{HTTP}]"),
         );
         gateway_object["metadata"]["generation"] = 7.into();
-        let status =
-            &named(&cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9-192.0.2.10"})), gateway_object]), "door")["status"];
+        let status = &named(
+            &cluster([node(2, json!({LAN_ADDRESSES: "192.0.2.9-192.0.2.10"})), gateway_object]),
+            "door",
+        )["status"];
         let addresses: String = items(&status["addresses"]).map(|address| text(&address["value"])).collect();
         let listener = &status["listeners"][0];
         assert_eq!(

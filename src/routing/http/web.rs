@@ -78,9 +78,14 @@ impl GatewayConfig {
 
     /// Iterates over the Services that a port's rules lead to, possibly with duplicates.
     pub fn services<'a>(&'a self, gateway_port: &'a GatewayPort) -> impl Iterator<Item = Listen> {
-        let route_matches = gateway_port.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::all_matches);
+        let route_matches =
+            gateway_port.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::all_matches);
         route_matches.flat_map(|route_match| &self.rules[route_match.rule].backends).filter_map(|backend| {
-            if let BackendAddress::Service(listen) = backend.to.as_ref().ok()?.destination { Some(listen) } else { None }
+            if let BackendAddress::Service(listen) = backend.to.as_ref().ok()?.destination {
+                Some(listen)
+            } else {
+                None
+            }
         })
     }
 

@@ -50,7 +50,8 @@ impl Policy {
             }
         }
         let peers = std::mem::take(&mut builder.peers);
-        let remote = if local_pods.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
+        let remote =
+            if local_pods.is_empty() { RemoteIngress::default() } else { builder.remote_ingress(&policies, own) };
         Self { guarded: Some(own), pods, peers, remote }
     }
 }

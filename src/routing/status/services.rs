@@ -87,8 +87,12 @@ pub fn write_status(
     if let Some(why) = &problem {
         plan.warn(&service.entry, "SyncLoadBalancerFailed", why.clone());
     }
-    let condition =
-        Condition { name: LOAD_BALANCER_CONDITION, is_true: !addresses.is_empty(), reason, message: problem.unwrap_or_default() };
+    let condition = Condition {
+        name: LOAD_BALANCER_CONDITION,
+        is_true: !addresses.is_empty(),
+        reason,
+        message: problem.unwrap_or_default(),
+    };
     let conditions = plan.conditions(service, &service.value["status"]["conditions"], &[condition]);
     let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address, "ipMode": "VIP"})).collect();
     let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };

@@ -71,8 +71,11 @@ impl Engine {
         let mounts = self.mounts(pod, &spec).await?;
         let (mounts, binds) = self.relabel(pod, &spec, mounts);
         let name = body::container_name(pod, &spec.name, spec.attempt);
-        let mut body =
-            self.with_cgroup_parent(pod, spec.at_most_once, body::container(&self.config.node, pod, &spec, &sandbox, mounts));
+        let mut body = self.with_cgroup_parent(
+            pod,
+            spec.at_most_once,
+            body::container(&self.config.node, pod, &spec, &sandbox, mounts),
+        );
         body.host_config.get_or_insert_default().binds = Some(binds).filter(|binds| !binds.is_empty());
         self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
 
@@ -140,7 +143,11 @@ impl Engine {
             let mut binds = Vec::new();
             for (index, mount) in spec.mounts.iter().enumerate() {
                 let mut source = dir.volume(&mount.volume)?;
-                let bidirectional = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, is_bidirectional)| *is_bidirectional);
+                let bidirectional = spec
+                    .propagation
+                    .iter()
+                    .find(|(path, _)| *path == mount.path)
+                    .map(|(_, is_bidirectional)| *is_bidirectional);
                 if !spec.may_mount_data_dir && dir.is_host_path(&mount.volume) {
                     let target = dir.sub_paths(&spec.name).join(format!("{index}.host"));
                     host_paths::pin(&source, &target, &data_dir)?;
@@ -155,7 +162,9 @@ impl Engine {
                     mounts::mount_sub_path(&source, &mount.sub_path, &target)?;
                     source = target;
                 }
-                let propagation = bidirectional.map(|is_bidirectional| host_paths::propagation(&source, is_bidirectional)).transpose()?;
+                let propagation = bidirectional
+                    .map(|is_bidirectional| host_paths::propagation(&source, is_bidirectional))
+                    .transpose()?;
                 let bind_options =
                     propagation.map(|mode| MountBindOptions { propagation: Some(mode), ..Default::default() });
                 binds.push(Mount { bind_options, ..body::bind(&source, &mount.path, mount.read_only) });

@@ -22,7 +22,7 @@ use crate::{Frozen, Writers};
 use super::cgroup::{FreezerFile, ThawGuard};
 use super::container::state_of;
 use super::error::Error;
-use super::sandbox::{is_sandbox, is_listed_running};
+use super::sandbox::{is_listed_running, is_sandbox};
 use super::volumes::failed;
 use super::{Docker, Engine, body, lock, worker};
 

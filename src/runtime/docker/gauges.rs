@@ -29,7 +29,12 @@ pub async fn run(engine: &Engine) {
         }
         let (agent_dir, docker_root, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());
         let read = move || {
-            Ok(Gauges { memory: usage::available_memory(), volumes: fs_stats(&agent_dir), containers: fs_stats(&docker_root), images })
+            Ok(Gauges {
+                memory: usage::available_memory(),
+                volumes: fs_stats(&agent_dir),
+                containers: fs_stats(&docker_root),
+                images,
+            })
         };
         if let Ok(gauges) = blocking(read).await {
             engine.reporter.send(Observation::Gauged(gauges)).await;

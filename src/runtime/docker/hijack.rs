@@ -127,7 +127,8 @@ mod tests {
     use super::*;
 
     fn read(tty: bool, chunks: &[&[u8]]) -> Vec<Frame> {
-        let (mut output, mut bytes, mut frames) = (OutputDecoder { tty, remaining: (0, 0) }, BytesMut::new(), Vec::new());
+        let (mut output, mut bytes, mut frames) =
+            (OutputDecoder { tty, remaining: (0, 0) }, BytesMut::new(), Vec::new());
         for chunk in chunks {
             bytes.extend_from_slice(chunk);
             while let Some(frame) = output.decode(&mut bytes).unwrap() {

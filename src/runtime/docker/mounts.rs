@@ -64,7 +64,8 @@ fn open_or_create(root: &Dir, path: &Path) -> Result<File, Error> {
         Err(error) if error.kind() == ErrorKind::NotFound => {}
         result => return result.map_err(fails),
     }
-    let permissions = fs::metadata(safe_fs::fd_path(root)).map_err(failed("read volume of subPath", path))?.permissions();
+    let permissions =
+        fs::metadata(safe_fs::fd_path(root)).map_err(failed("read volume of subPath", path))?.permissions();
     safe_fs::create_dirs(root, path, |created| fs::set_permissions(created, permissions.clone())).map_err(fails)?;
     safe_fs::open_path(root, path).map_err(fails)
 }

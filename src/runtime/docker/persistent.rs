@@ -29,8 +29,10 @@ impl Engine {
         }
         let Some(group) = volume.group else { return Ok(()) };
         let path = dir.volume(&volume.name)?;
-        blocking(move || safe_fs::apply_fs_group(&path, group, on_root_mismatch).map_err(failed("set the group of", &path)))
-            .await
+        blocking(move || {
+            safe_fs::apply_fs_group(&path, group, on_root_mismatch).map_err(failed("set the group of", &path))
+        })
+        .await
     }
 
     pub(super) async fn unmount_persistent(&self, pod: &PodRef) -> Result<(), Error> {

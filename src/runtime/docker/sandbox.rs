@@ -104,8 +104,11 @@ impl Engine {
 
     async fn launch_sandbox(&self, client: &Client, pod: &PodRef, spec: &SandboxSpec) -> Result<String, Error> {
         let name = body::sandbox_name(pod);
-        let body =
-            self.with_cgroup_parent(pod, spec.at_most_once, body::sandbox(&self.config.node, pod, spec, &images::pause()));
+        let body = self.with_cgroup_parent(
+            pod,
+            spec.at_most_once,
+            body::sandbox(&self.config.node, pod, spec, &images::pause()),
+        );
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let mut tries = NAME_CONFLICT_RETRIES;
         let created = loop {

@@ -141,7 +141,13 @@ impl BatchLogs {
     }
 
     /// Records the version vector of a connected peer.
-    pub fn on_version_vector(&mut self, now: Mono, from: NodeId, numbers: &VersionVector, connected: &BTreeSet<NodeId>) {
+    pub fn on_version_vector(
+        &mut self,
+        now: Mono,
+        from: NodeId,
+        numbers: &VersionVector,
+        connected: &BTreeSet<NodeId>,
+    ) {
         for (node, (incarnation, number)) in numbers {
             let origin = Origin { node: *node, incarnation: *incarnation };
             if let Some(log) = self.log(now, origin, connected) {

@@ -1,6 +1,6 @@
 //! CBOR codecs for the types in gossip messages that have no encoding of their own.
 
-use minicbor::decode::Error as Bad;
+use minicbor::decode::Error as DecodeError;
 use minicbor::{Decoder, Encoder};
 
 use skein_base::ids::NodeId;
@@ -26,22 +26,22 @@ pub fn decode_version_vector(bytes: &[u8]) -> Result<VersionVector, Malformed> {
     numbers::decode(&mut Decoder::new(bytes), &mut ()).map_err(|e| Malformed(e.to_string()))
 }
 
-fn node(decoder: &mut Decoder<'_>) -> Result<NodeId, Bad> {
+fn node(decoder: &mut Decoder<'_>) -> Result<NodeId, DecodeError> {
     let bytes = decoder.bytes()?;
-    let bytes = bytes.try_into().map_err(|_| Bad::message("a node id has 32 bytes"))?;
+    let bytes = bytes.try_into().map_err(|_| DecodeError::message("a node id has 32 bytes"))?;
     Ok(NodeId(bytes))
 }
 
-fn length(decoder: &mut Decoder<'_>, max: u64) -> Result<u64, Bad> {
+fn length(decoder: &mut Decoder<'_>, max: u64) -> Result<u64, DecodeError> {
     match decoder.array()? {
         Some(length) if length <= max => Ok(length),
-        _ => Err(Bad::message("too long")),
+        _ => Err(DecodeError::message("too long")),
     }
 }
 
 /// `[[node, incarnation, number]]`.
 pub(super) mod numbers {
-    use minicbor::decode::Error as Bad;
+    use minicbor::decode::Error as DecodeError;
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
@@ -55,11 +55,11 @@ pub(super) mod numbers {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<VersionVector, Bad> {
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<VersionVector, DecodeError> {
         let mut numbers = VersionVector::new();
         for _ in 0..length(d, MAX_ORIGINS)? {
             if length(d, 3)? != 3 {
-                return Err(Bad::message("a number has three fields"));
+                return Err(DecodeError::message("a number has three fields"));
             }
             numbers.insert(node(d)?, (d.u64()?, d.u64()?));
         }
@@ -69,7 +69,7 @@ pub(super) mod numbers {
 
 /// `[node, incarnation]`.
 pub(super) mod origin {
-    use minicbor::decode::Error as Bad;
+    use minicbor::decode::Error as DecodeError;
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
@@ -81,9 +81,9 @@ pub(super) mod origin {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Origin, Bad> {
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Origin, DecodeError> {
         if length(d, 2)? != 2 {
-            return Err(Bad::message("an origin has two fields"));
+            return Err(DecodeError::message("an origin has two fields"));
         }
         Ok(Origin { node: node(d)?, incarnation: d.u64()? })
     }
@@ -91,7 +91,7 @@ pub(super) mod origin {
 
 /// Ids, concatenated into one byte string.
 pub(super) mod ids {
-    use minicbor::decode::Error as Bad;
+    use minicbor::decode::Error as DecodeError;
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
@@ -104,13 +104,13 @@ pub(super) mod ids {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<RecordId>, Bad> {
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<RecordId>, DecodeError> {
         let (ids, rest) = d.bytes()?.as_chunks::<16>();
         if !rest.is_empty() {
-            return Err(Bad::message("not a list of ids"));
+            return Err(DecodeError::message("not a list of ids"));
         }
         if ids.len() > MAX_FRAME_IDS {
-            return Err(Bad::message(format!("{} ids are listed, at most {MAX_FRAME_IDS} may be", ids.len())));
+            return Err(DecodeError::message(format!("{} ids are listed, at most {MAX_FRAME_IDS} may be", ids.len())));
         }
         Ok(ids.iter().map(|id| RecordId(*id)).collect())
     }
@@ -118,7 +118,7 @@ pub(super) mod ids {
 
 /// Ranges, concatenated into one byte string. Each is its prefix followed by its depth.
 pub(super) mod ranges {
-    use minicbor::decode::Error as Bad;
+    use minicbor::decode::Error as DecodeError;
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
@@ -131,13 +131,16 @@ pub(super) mod ranges {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<Range>, Bad> {
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<Range>, DecodeError> {
         let (ranges, rest) = d.bytes()?.as_chunks::<9>();
         if !rest.is_empty() {
-            return Err(Bad::message("not a list of ranges"));
+            return Err(DecodeError::message("not a list of ranges"));
         }
         if ranges.len() > MAX_FRAME_RANGES {
-            return Err(Bad::message(format!("{} ranges are listed, at most {MAX_FRAME_RANGES} may be", ranges.len())));
+            return Err(DecodeError::message(format!(
+                "{} ranges are listed, at most {MAX_FRAME_RANGES} may be",
+                ranges.len()
+            )));
         }
         ranges.iter().map(of_bytes).collect()
     }
@@ -148,15 +151,15 @@ pub(super) mod ranges {
         bytes
     }
 
-    pub fn of_bytes(bytes: &[u8; 9]) -> Result<Range, Bad> {
+    pub fn of_bytes(bytes: &[u8; 9]) -> Result<Range, DecodeError> {
         let [path @ .., depth] = *bytes;
-        Range::new(u64::from_be_bytes(path), depth).ok_or_else(|| Bad::message("not a range"))
+        Range::new(u64::from_be_bytes(path), depth).ok_or_else(|| DecodeError::message("not a range"))
     }
 }
 
 /// Probes, concatenated into one byte string. Each is its range followed by its subrange sums.
 pub(super) mod probes {
-    use minicbor::decode::Error as Bad;
+    use minicbor::decode::Error as DecodeError;
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
@@ -178,19 +181,22 @@ pub(super) mod probes {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<Probe>, Bad> {
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Vec<Probe>, DecodeError> {
         let (probes, rest) = d.bytes()?.as_chunks::<BYTES>();
         if !rest.is_empty() {
-            return Err(Bad::message("not a list of probes"));
+            return Err(DecodeError::message("not a list of probes"));
         }
         if probes.len() > MAX_PROBES {
-            return Err(Bad::message(format!("{} ranges are probed, at most {MAX_PROBES} may be", probes.len())));
+            return Err(DecodeError::message(format!(
+                "{} ranges are probed, at most {MAX_PROBES} may be",
+                probes.len()
+            )));
         }
         probes.iter().map(of_bytes).collect()
     }
 
-    fn of_bytes(bytes: &[u8; BYTES]) -> Result<Probe, Bad> {
-        let (range, sums) = bytes.split_first_chunk::<9>().ok_or_else(|| Bad::message("not a probe"))?;
+    fn of_bytes(bytes: &[u8; BYTES]) -> Result<Probe, DecodeError> {
+        let (range, sums) = bytes.split_first_chunk::<9>().ok_or_else(|| DecodeError::message("not a probe"))?;
         let (sums, _) = sums.as_chunks::<8>();
         let mut probe = Probe { range: ranges::of_bytes(range)?, sums: [0; PARTS] };
         probe.sums.iter_mut().zip(sums).for_each(|(sum, bytes)| *sum = u64::from_be_bytes(*bytes));
@@ -202,7 +208,7 @@ pub(super) mod probes {
 pub(super) mod records {
     use std::sync::Arc;
 
-    use minicbor::decode::Error as Bad;
+    use minicbor::decode::Error as DecodeError;
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
@@ -227,7 +233,7 @@ pub(super) mod records {
         Ok(())
     }
 
-    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Records, Bad> {
+    pub fn decode<C>(d: &mut Decoder<'_>, _: &mut C) -> Result<Records, DecodeError> {
         let count = length(d, MAX_FRAME_RECORDS as u64)?;
         let raws: Result<Vec<Arc<[u8]>>, _> = (0..count).map(|_| d.bytes().map(Arc::from)).collect();
         Ok(Records::Raw(raws?.into()))

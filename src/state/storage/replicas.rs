@@ -68,7 +68,8 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
     // The previous primary has a replica too, even if it has not reported it yet.
     holders.extend(binding.handed_over_by.clone().filter(|former| !holders.contains(former)));
     let holders = holders.iter().filter_map(|node| StorageNode::of(view, node));
-    let holders = holders.filter(|host| is_eligible(host) && host.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
+    let holders = holders
+        .filter(|host| is_eligible(host) && host.lost_since().is_none_or(|since| now < since + LOST_NODE_TIMEOUT));
     let mut holders: Vec<StorageNode> = holders.collect();
     holders.sort_by_key(|host| !host.is_reachable());
     if holders.len() < policy.replicas {
@@ -88,8 +89,10 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
 /// Returns the nodes whose replicas can be deleted. None is deleted until the desired number of other replicas is
 /// healthy.
 pub fn surplus(view: &Snapshot, claim: &Claim, primary: &str, wanted: &[String]) -> Vec<String> {
-    let (wanted_replicas, others): (Vec<_>, Vec<_>) = known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
-    let enough = wanted_replicas.iter().filter(|replica| replica.is_healthy).count() >= claim.replica_policy(view).replicas;
+    let (wanted_replicas, others): (Vec<_>, Vec<_>) =
+        known(claim).into_iter().partition(|replica| wanted.contains(&replica.node));
+    let enough =
+        wanted_replicas.iter().filter(|replica| replica.is_healthy).count() >= claim.replica_policy(view).replicas;
     others.into_iter().map(|replica| replica.node).filter(|node| enough || node == primary).collect()
 }
 
@@ -123,7 +126,10 @@ pub fn dropped(claim: &Claim, node: &str) -> Option<Change> {
 /// Returns the change that removes all replica conditions. Those of a restored claim describe the old cluster.
 pub fn all_dropped(claim: &Claim) -> Option<Change> {
     let mut status = claim.object["status"].clone();
-    status.get_mut("conditions")?.as_array_mut()?.retain(|condition| !text(&condition["type"]).starts_with(REPLICA_CONDITION_PREFIX));
+    status
+        .get_mut("conditions")?
+        .as_array_mut()?
+        .retain(|condition| !text(&condition["type"]).starts_with(REPLICA_CONDITION_PREFIX));
     (status != claim.object["status"]).then(|| update_status(&claim.entry, status))
 }
 
@@ -138,8 +144,11 @@ pub(super) fn is_routine_sync(event: &WatchEvent) -> bool {
     let normalize = |entry: &Entry| {
         let mut claim = entry.value();
         (claim["metadata"]["resourceVersion"], claim["metadata"]["managedFields"]) = (Value::Null, Value::Null);
-        let condense = |one: &Value| if text(&one["type"]).starts_with(REPLICA_CONDITION_PREFIX) { &one["status"] } else { one }.clone();
-        let conditions = items(&claim["status"]["conditions"]).map(|one| (text(&one["type"]).to_owned(), condense(one)));
+        let condense = |one: &Value| {
+            if text(&one["type"]).starts_with(REPLICA_CONDITION_PREFIX) { &one["status"] } else { one }.clone()
+        };
+        let conditions =
+            items(&claim["status"]["conditions"]).map(|one| (text(&one["type"]).to_owned(), condense(one)));
         claim["status"]["conditions"] = Value::Object(conditions.collect());
         claim
     };

@@ -29,7 +29,8 @@ pub fn definition_key(plural: &str) -> Key {
 
 /// Returns the manifest of a snapshot CRD.
 pub fn definition(key: &Key) -> Option<Value> {
-    let all: Vec<Value> = serde_yaml_ng::from_str(include_str!("snapshots.yaml")).expect("snapshots.yaml is a list of CRDs");
+    let all: Vec<Value> =
+        serde_yaml_ng::from_str(include_str!("snapshots.yaml")).expect("snapshots.yaml is a list of CRDs");
     all.into_iter().find(|definition| definition["metadata"]["name"] == key.name)
 }
 

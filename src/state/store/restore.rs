@@ -55,7 +55,10 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
         }
         match &object.epoch {
             Some(epoch) => restored.records.push(fresh_epoch(&mut record_writer, &store, *uid, object, epoch)),
-            None => object.changes.iter().for_each(|stored| restored.push_re_signed(&mut record_writer, &stored.record, names)),
+            None => object
+                .changes
+                .iter()
+                .for_each(|stored| restored.push_re_signed(&mut record_writer, &stored.record, names)),
         }
         let pod = *key.kind == kinds::POD;
         for mark in &object.marks {
@@ -76,7 +79,12 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
 }
 
 impl Restored {
-    fn push_re_signed(&mut self, record_writer: &mut RecordWriter, raw: &std::sync::Arc<[u8]>, names: &BTreeMap<NodeId, String>) {
+    fn push_re_signed(
+        &mut self,
+        record_writer: &mut RecordWriter,
+        raw: &std::sync::Arc<[u8]>,
+        names: &BTreeMap<NodeId, String>,
+    ) {
         let Ok(record) = Record::read(raw.clone()) else { return };
         self.records.push(record_writer.re_sign(&record, names.get(&record.author).map(String::as_str)).to_vec());
     }

@@ -26,7 +26,7 @@ use skein_kubelet::persistent::CsiVolume;
 
 use super::locks::Locks;
 
-use wire::{VolumeCapability, Capabilities, Mount, Number, PublishRequest, StageRequest, UnpublishRequest, call};
+use wire::{Capabilities, Mount, Number, PublishRequest, StageRequest, UnpublishRequest, VolumeCapability, call};
 
 /// Capabilities of a driver's node service.
 const STAGE_UNSTAGE_VOLUME: i64 = 1;
@@ -98,17 +98,27 @@ impl Drivers {
         let draft = link.with_extension("csi-new");
         fs::write(&draft, serde_json::to_vec(&record)?)?;
         fs::rename(draft, link.with_extension("csi"))?;
-        let CsiVolume { handle: volume, publish_context, context, read_only, publish_secret: secrets, .. } = csi.clone();
+        let CsiVolume { handle: volume, publish_context, context, read_only, publish_secret: secrets, .. } =
+            csi.clone();
         let (access, staging) = (
             Some(access(csi, has_capability(SINGLE_NODE_MULTI_WRITER))),
             record.staging.as_deref().map(text).unwrap_or_default(),
         );
-        let publish =
-            PublishRequest { volume, publish_context, staging, target: text(&record.target), access, read_only, secrets, context };
+        let publish = PublishRequest {
+            volume,
+            publish_context,
+            staging,
+            target: text(&record.target),
+            access,
+            read_only,
+            secrets,
+            context,
+        };
         if let Some((users, own)) = record.ref_paths() {
             let PublishRequest { volume, publish_context, staging, access, context, .. } = publish.clone();
             create_private(Path::new(&staging)).and(create_private(&users)).and_then(|()| fs::write(own, ""))?;
-            let stage = StageRequest { volume, publish_context, staging, access, secrets: csi.stage_secret.clone(), context };
+            let stage =
+                StageRequest { volume, publish_context, staging, access, secrets: csi.stage_secret.clone(), context };
             call::<_, ()>(&socket, "/csi.v1.Node/NodeStageVolume", stage).await?;
         }
         create_private(record.target.parent().expect("the target has a parent directory"))?;
@@ -133,7 +143,8 @@ impl Drivers {
         let (socket, _lock) = (self.socket(&record.driver)?, self.locks.lock(&record.handle).await);
         let undo = |path: &Path| UnpublishRequest { volume: record.handle.clone(), path: text(path) };
         // Remove only empty directories, so that no data is lost if the driver did not unmount.
-        let remove_empty_dirs = |path: &Path, levels| path.ancestors().take(levels).for_each(|dir| drop(fs::remove_dir(dir)));
+        let remove_empty_dirs =
+            |path: &Path, levels| path.ancestors().take(levels).for_each(|dir| drop(fs::remove_dir(dir)));
         call::<_, ()>(&socket, "/csi.v1.Node/NodeUnpublishVolume", undo(&record.target)).await?;
         remove_empty_dirs(&record.target, 5);
         let Some(((users, own), staging)) = record.ref_paths().zip(record.staging.as_ref()) else { return Ok(()) };

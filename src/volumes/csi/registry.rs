@@ -32,13 +32,13 @@ type Socket = (PathBuf, i64, i64);
 impl Drivers {
     /// Tracks drivers as they register and disappear. Never returns.
     pub async fn watch_registry(&self, manager: &VolumeManager) {
-        let (mut changes, mut known) =
-            (manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
+        let (mut changes, mut known) = (manager.changes.subscribe(), BTreeMap::<Socket, (Driver, PathBuf)>::new());
         let (registry, node) = (self.root.join("plugins_registry"), &manager.config.node);
         loop {
             // Driver manifests require these directories. They are created only once a CSIDriver exists.
             if !registry.exists() && manager.handle.snapshot().list(&kinds::CSI_DRIVER, None).next().is_some() {
-                let created = ["pods", "plugins", "plugins_registry"].map(|name| fs::create_dir_all(self.root.join(name)));
+                let created =
+                    ["pods", "plugins", "plugins_registry"].map(|name| fs::create_dir_all(self.root.join(name)));
                 tracing::debug!(?created, "created the directories for CSI drivers");
             }
             let Ok(present) = sockets(&registry) else {
@@ -80,9 +80,7 @@ impl Drivers {
                 let (_lock, expand) =
                     (self.locks.lock(handle).await, ExpandRequest { volume: handle.into(), path, size, staging });
                 call::<_, ()>(&self.socket(driver)?, "/csi.v1.Node/NodeExpandVolume", expand).await?;
-                manager
-                    .write(|view| Some(drivers::expanded(&Claim::by_uid(view, claim.entry.uid)?, &volume)))
-                    .await
+                manager.write(|view| Some(drivers::expanded(&Claim::by_uid(view, claim.entry.uid)?, &volume))).await
             };
             if let Err(why) = expanded.await {
                 manager.emit_event(&claim.entry, NoteType::Warning, "VolumeResizeFailed", why.to_string());

@@ -127,5 +127,9 @@ fn read(file: &File, start: u64, length: usize, bytes: &mut Vec<u8>) -> io::Resu
 
 fn hash(block: &[u8]) -> Hash {
     static EMPTY: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
-    if block == EMPTY { ZEROS } else { *blake3::hash(block).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes") }
+    if block == EMPTY {
+        ZEROS
+    } else {
+        *blake3::hash(block).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes")
+    }
 }

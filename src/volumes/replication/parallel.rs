@@ -14,17 +14,17 @@ pub fn count() -> usize {
 
 /// Applies `work` to all items and returns the results in order. Each thread gets one element of `states`; the calling
 /// thread gets the first.
-pub fn map<Item: Sync, Tool: Send, Done: Send>(
+pub fn map<Item: Sync, Scratch: Send, Output: Send>(
     items: &[Item],
-    states: &mut [Tool],
-    work: impl Fn(&Item, &mut Tool) -> Done + Sync,
-) -> Vec<Done> {
+    states: &mut [Scratch],
+    work: impl Fn(&Item, &mut Scratch) -> Output + Sync,
+) -> Vec<Output> {
     let (own, others) = states.split_first_mut().expect("there is a state for the calling thread");
     if others.is_empty() {
         return items.iter().map(|item| work(item, own)).collect();
     }
     let next = AtomicUsize::new(0);
-    let share = &|state: &mut Tool| {
+    let share = &|state: &mut Scratch| {
         let taken = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         Vec::from_iter(taken.map_while(|at| Some((at, work(items.get(at)?, state)))))
     };

@@ -166,7 +166,9 @@ impl Run {
         let outcomes = std::mem::take(&mut *self.outcomes.lock().expect("the lock is not poisoned"));
         for (method, foreign, code, answer) in outcomes {
             match code {
-                200 | 201 if foreign => return Err(format!("a write with another node's resourceVersion was accepted: {answer}")),
+                200 | 201 if foreign => {
+                    return Err(format!("a write with another node's resourceVersion was accepted: {answer}"));
+                }
                 200 | 201 => self.count("writes"),
                 404 | 409 => self.count("refused writes"),
                 _ => return Err(format!("{method} answers {code}: {answer}")),

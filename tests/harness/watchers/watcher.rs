@@ -185,7 +185,8 @@ impl Watcher {
         while let Some(session) = &mut self.session {
             if let Some(end) = session.rest.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = session.rest.drain(..=end).collect();
-                let line: Value = serde_json::from_slice(&line).map_err(|e| format!("a watch line is not valid JSON: {e}"))?;
+                let line: Value =
+                    serde_json::from_slice(&line).map_err(|e| format!("a watch line is not valid JSON: {e}"))?;
                 count += 1;
                 let is_event = line["type"] != "ERROR" && line["type"] != "BOOKMARK";
                 match if is_event { delivery() } else { Delivery::Intact } {
@@ -204,7 +205,9 @@ impl Watcher {
             // Nothing more can become ready: all other tasks have already run in this step.
             match tokio::task::unconstrained(session.stream.next()).now_or_never() {
                 Some(Some(chunk)) => session.rest.extend_from_slice(&chunk.map_err(|e| e.to_string())?),
-                Some(None) if session.must_expire => return Err("a watch from an unknown version ended without an error".into()),
+                Some(None) if session.must_expire => {
+                    return Err("a watch from an unknown version ended without an error".into());
+                }
                 Some(None) => self.disconnect(),
                 None => {
                     late.take().map_or(Ok(()), |late| self.apply_event(oracle, &late))?;

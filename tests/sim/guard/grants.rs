@@ -80,7 +80,8 @@ fn rotate(world: &mut World) -> Vec<Grant> {
 
 fn grants_on_disk(world: &World) -> Vec<Grant> {
     let worker = &world.hosts[WORKER];
-    let stored = worker.disk.grant.iter().map(|envelope| grant::decrypt(envelope, &worker.key).expect("the envelope decrypts"));
+    let stored =
+        worker.disk.grant.iter().map(|envelope| grant::decrypt(envelope, &worker.key).expect("the envelope decrypts"));
     stored.chain([keys_in(&worker.disk.registers, &worker.key).1.named]).collect()
 }
 
@@ -219,7 +220,10 @@ fn lost_voters_keys_decrypt_nothing_new_while_another_voter_is_off() {
         let records = world.hosts[0].disk.durable.clone();
         let (store, _) = skein_state::store::Store::open_with(config, stolen, false, records, thief.clock(world.now));
         for name in ["new", "changed"] {
-            assert!(store.snapshot().is_undecryptable(&secret(name)), "level {level}: the old key ring decrypts {name}");
+            assert!(
+                store.snapshot().is_undecryptable(&secret(name)),
+                "level {level}: the old key ring decrypts {name}"
+            );
         }
         assert!(report.contains("do not answer") && report.contains("n4"), "{report}");
 

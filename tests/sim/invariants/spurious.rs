@@ -10,7 +10,8 @@ use crate::host::Host;
 
 /// Checks a host that calls webhooks while serving `view`.
 pub fn webhooks(view: &Snapshot) -> Result<(), String> {
-    let webhook_kinds = [&MUTATING_WEBHOOK_CONFIGURATION, &VALIDATING_WEBHOOK_CONFIGURATION, &VALIDATING_ADMISSION_POLICY];
+    let webhook_kinds =
+        [&MUTATING_WEBHOOK_CONFIGURATION, &VALIDATING_WEBHOOK_CONFIGURATION, &VALIDATING_ADMISSION_POLICY];
     if webhook_kinds.iter().any(|kind| view.list(kind, None).next().is_some()) {
         Ok(())
     } else {

@@ -249,9 +249,6 @@ fn a_node_whose_log_is_full_erases_a_deleted_volume_unless_it_is_retained() {
         scenario.delete(user, claim());
         pass(&mut scenario.world, 20);
         let action = actions::next(&scenario.world.hosts[1].view, NODES[1], &volume, &scenario.volumes.held(1));
-        assert_eq!(
-            (scenario.writers(), matches!(action, Some(VolumeAction::Erase(..)))),
-            (vec![], policy == "Delete")
-        );
+        assert_eq!((scenario.writers(), matches!(action, Some(VolumeAction::Erase(..)))), (vec![], policy == "Delete"));
     }
 }

@@ -26,7 +26,7 @@ const LABEL: &str = "backup";
 pub struct WrappedKeys {
     /// The encrypted key ring without the CA, in hexadecimal.
     #[serde(rename = "sealed")]
-ciphertext: String,
+    ciphertext: String,
     /// The id of the wrapping key.
     name: KeyId,
     /// The wrapping key, unless it is kept in a separate file.

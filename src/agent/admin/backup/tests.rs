@@ -104,9 +104,7 @@ fn restore_creates_new_cluster_with_same_objects() {
     assert_eq!(wanted.services, report.header.services);
     let boot = founding::load(&mut data.files().unwrap(), &wanted, clock::now().wall).unwrap();
     assert!(!boot.fresh && boot.identity.name == "m1" && boot.identity.key != identity.key);
-    assert!(
-        boot.vote.ballot.as_ref().is_some_and(|b| b.term >= report.header.term && b.voters.only(&boot.node_id()))
-    );
+    assert!(boot.vote.ballot.as_ref().is_some_and(|b| b.term >= report.header.term && b.voters.only(&boot.node_id())));
     let (_, recovered) = Wal::open(data.log_files().unwrap()).unwrap();
     let store = store_of(&wanted, &boot, recovered.records);
     assert_eq!(store.snapshot().all().count(), 3);

@@ -139,7 +139,15 @@ pub struct Upgrader {
 impl Upgrader {
     /// Creates the upgrader for a node with the data directory `data`.
     pub fn new(node: String, data: PathBuf, handle: Handle, start_trial: CancellationToken) -> Self {
-        Self { node, data, handle, start_trial, running_build: OnceCell::new(), receive_lock: Mutex::new(()), required_keys: None }
+        Self {
+            node,
+            data,
+            handle,
+            start_trial,
+            running_build: OnceCell::new(),
+            receive_lock: Mutex::new(()),
+            required_keys: None,
+        }
     }
 
     /// Accepts only builds that are signed with one of `keys`, if there are any.
@@ -176,11 +184,17 @@ impl Upgrader {
     async fn status(&self) -> Result<UpgradeStatus, String> {
         let read = || async { tokio::task::spawn_blocking(|| Build::of("/proc/self/exe".as_ref())).await? };
         Ok(UpgradeStatus {
-            build: self.running_build.get_or_try_init(read).await.map_err(|why: anyhow::Error| why.to_string())?.clone(),
+            build: self
+                .running_build
+                .get_or_try_init(read)
+                .await
+                .map_err(|why: anyhow::Error| why.to_string())?
+                .clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             on_trial: trial::is_active(),
             ready: host_info::is_ready(&self.handle.snapshot(), &self.node),
-            failed: trial::failure().filter(|_| self.receive_lock.try_lock().is_ok() && !self.start_trial.is_cancelled()),
+            failed: trial::failure()
+                .filter(|_| self.receive_lock.try_lock().is_ok() && !self.start_trial.is_cancelled()),
         })
     }
 
@@ -189,7 +203,8 @@ impl Upgrader {
         Offer { build, signature }: &Offer,
         stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     ) -> anyhow::Result<tokio::sync::MutexGuard<'_, ()>> {
-        let taking = self.receive_lock.try_lock().ok().filter(|_| !trial::is_active() && !self.start_trial.is_cancelled());
+        let taking =
+            self.receive_lock.try_lock().ok().filter(|_| !trial::is_active() && !self.start_trial.is_cancelled());
         let taking = taking.context("another upgrade is under way")?;
         ensure!(
             build.size <= MAX_BUILD_BYTES,

@@ -101,8 +101,9 @@ pub fn run_role() -> io::Result<bool> {
     }
     let Some(staged) = role_value("watch").map(PathBuf::from) else { return Ok(false) };
     let (runtime, installed) = (tokio::runtime::Builder::new_current_thread().enable_all().build()?, installed()?);
-    let outcome =
-        runtime.block_on(watch(&staged)).and_then(|is_confirmed| is_confirmed.then(|| install(&staged, &installed)).transpose());
+    let outcome = runtime
+        .block_on(watch(&staged))
+        .and_then(|is_confirmed| is_confirmed.then(|| install(&staged, &installed)).transpose());
     std::fs::remove_file(&staged).ok();
     let role = match outcome {
         Ok(None) => return Ok(true),

@@ -42,7 +42,10 @@ fn time_to_stable_leader(graph: u32) -> u64 {
 #[test]
 fn connected_majority_has_one_stable_leader() {
     assert!(
-        (0..1024).step_by(41).filter(|graph| has_majority(*graph)).all(|graph| time_to_stable_leader(graph) <= MAX_ELECTION_MILLIS)
+        (0..1024)
+            .step_by(41)
+            .filter(|graph| has_majority(*graph))
+            .all(|graph| time_to_stable_leader(graph) <= MAX_ELECTION_MILLIS)
     );
 }
 

@@ -8,7 +8,7 @@ use skein_base::time::Mono;
 use crate::election::rule::Rule;
 use crate::election::{Election, Input, Message, Output, ProposalError, ProposalId, Role, Timing};
 
-use super::world::{HEALTHY, Faults, World, node, nodes};
+use super::world::{Faults, HEALTHY, World, node, nodes};
 
 #[test]
 fn a_sole_voter_leads_after_its_own_saves() {

@@ -7,7 +7,7 @@ use rand::RngExt;
 
 use crate::election::rule::Rule;
 
-use super::world::{HEALTHY, Faults, FAULTY, World, node};
+use super::world::{FAULTY, Faults, HEALTHY, World, node};
 
 /// Delays so long that a voter campaigns before it hears of another candidate.
 const LONG_DELAYS: Faults = Faults { delay: 300, ..FAULTY };
@@ -92,7 +92,11 @@ fn heal(world: &mut World) {
     assert_eq!(leading.len(), 1, "there is exactly one leader");
     let leader = leading[0].1;
     let voters = &world.machine(leader).ballot().voters;
-    assert_eq!(voters.members.len(), crate::election::voters::target_voter_count(usize::from(members), world.max_voters), "voters");
+    assert_eq!(
+        voters.members.len(),
+        crate::election::voters::target_voter_count(usize::from(members), world.max_voters),
+        "voters"
+    );
     for n in 1..=members {
         assert_eq!(world.machine(n).committed(), world.machine(leader).committed(), "of node {n}");
         assert_eq!(&world.machine(n).ballot().voters, voters, "of node {n}");

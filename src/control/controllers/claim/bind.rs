@@ -52,12 +52,15 @@ pub fn next(view: &Snapshot, claim: &Claim) -> Plan {
         None | Some(VolumeKind::Foreign) if waits => Ok(waiting(claim)),
         None => Err("the class has no provisioner, and none of its volumes matches".into()),
         Some(VolumeKind::Foreign) => Ok(request_provisioning(claim, &class, node.as_ref())),
-        Some(volume_kind) => choose_primary(view, claim, &class, volume_kind, node).map(|primary| match primary.filter(|_| !waits) {
-            Some(primary) => {
-                write_binding(claim, &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), volume_kind, None, &primary))
-            }
-            None => waiting(claim),
-        }),
+        Some(volume_kind) => {
+            choose_primary(view, claim, &class, volume_kind, node).map(|primary| match primary.filter(|_| !waits) {
+                Some(primary) => write_binding(
+                    claim,
+                    &VolumeBinding::new(&format!("pvc-{}", claim.entry.uid), volume_kind, None, &primary),
+                ),
+                None => waiting(claim),
+            })
+        }
     };
     planned.unwrap_or_else(|why| {
         let message = format!("failed to provision volume with StorageClass {name:?}: {why}");

@@ -32,8 +32,9 @@ pub fn rolling_update(sync: &mut DaemonSetSync<'_>, by_node: &BTreeMap<String, N
     let budget = if sync.surges { surge } else { unavailable };
     // Each node with an update in progress uses one unit of the budget. Replacing an unavailable old pod is free.
     let (mut busy, mut broken, mut healthy) = (0, Vec::new(), Vec::new());
-    for (name, node_pods) in
-        by_node.iter().filter(|(_, node_pods)| node_pods.eligibility.is_settled && node_pods.eligibility.should_continue_running)
+    for (name, node_pods) in by_node
+        .iter()
+        .filter(|(_, node_pods)| node_pods.eligibility.is_settled && node_pods.eligibility.should_continue_running)
     {
         match stage(sync, node_pods) {
             Stage::Done => {}

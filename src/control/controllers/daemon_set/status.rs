@@ -12,7 +12,12 @@ use crate::controllers::pod;
 use super::{DaemonSetSync, NodePods};
 
 /// Plans a status update if it changed, and a requeue for when the next pod passes `minReadySeconds`.
-pub fn update_status(sync: &mut DaemonSetSync<'_>, set: &DaemonSet, by_node: &BTreeMap<String, NodePods>, collisions: i32) {
+pub fn update_status(
+    sync: &mut DaemonSetSync<'_>,
+    set: &DaemonSet,
+    by_node: &BTreeMap<String, NodePods>,
+    collisions: i32,
+) {
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);
     for node_pods in by_node.values() {
         let best = node_pods.pods.first();

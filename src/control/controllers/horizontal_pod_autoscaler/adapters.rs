@@ -131,8 +131,8 @@ fn replicas_for_total(
         let replicas = if existing > 0 && is_within_tolerance(average / each) { wanted } else { round_up(sum / each) };
         return Ok(Calculation { replicas, current: json!({"averageValue": format_amount(average)}) });
     }
-    let ratio =
-        sum / amount(metric_target.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
+    let ratio = sum
+        / amount(metric_target.value.as_ref()).ok_or("neither a value target nor an average value target was set")?;
     // No pod is ready while the first one starts, which must not scale the workload to zero.
     let replicas =
         if wanted > 0 && is_within_tolerance(ratio) { wanted } else { round_up(ratio * f64::from(ready.max(1))) };
@@ -156,7 +156,11 @@ mod tests {
             (5.0, "value", [1, 1, 0], 1),
         ] {
             let target = serde_json::from_value(json!({"type": "", metric_target: "10"})).unwrap();
-            assert_eq!(replicas_for_total(sum, &target, counts).unwrap().replicas, expected, "{sum} {metric_target} {counts:?}");
+            assert_eq!(
+                replicas_for_total(sum, &target, counts).unwrap().replicas,
+                expected,
+                "{sum} {metric_target} {counts:?}"
+            );
         }
     }
 

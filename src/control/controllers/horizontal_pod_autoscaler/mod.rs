@@ -73,7 +73,9 @@ pub fn metrics_request(view: &Snapshot) -> MetricsRequest {
         let Ok(target) = ScaleTarget::of(view, &entry.key.namespace, &spec.scale_target_ref) else { continue };
         let pods = target.pods(view);
         for other in pods.iter().filter_map(|pod| scalers.insert(pod.uid, &entry.key)) {
-            request.conflicts.extend([(other.clone(), entry.key.name.clone()), (entry.key.clone(), other.name.clone())]);
+            request
+                .conflicts
+                .extend([(other.clone(), entry.key.name.clone()), (entry.key.clone(), other.name.clone())]);
         }
         for metric in spec.metrics.iter().flatten() {
             match Metric::of(metric) {
@@ -104,7 +106,8 @@ pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, history: &m
         }
         Ok(target) if measured.conflicts.contains_key(key) => {
             let (selector, other_hpa) = (&target.selector, &measured.conflicts[key]);
-            let why = format!("pods by selector {selector} are controlled by multiple HPAs: [{} {other_hpa}]", key.name);
+            let why =
+                format!("pods by selector {selector} are controlled by multiple HPAs: [{} {other_hpa}]", key.name);
             status_builder.warn(&mut plan, "ScalingActive", "AmbiguousSelector", why);
         }
         Ok(target) => {

@@ -65,7 +65,8 @@ impl ScaleTarget {
 pub(super) fn kind_of(view: &Snapshot, reference: &CrossVersionObjectReference) -> Result<&'static Kind, String> {
     let version = reference.api_version.as_deref().unwrap_or("v1");
     let (group, _) = version.split_once('/').unwrap_or(("", version));
-    view.kind_of(version, &reference.kind).ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))
+    view.kind_of(version, &reference.kind)
+        .ok_or_else(|| format!("no matches for kind {:?} in group {group:?}", reference.kind))
 }
 
 /// Returns an object's Scale and the JSON path of its desired replica count.

@@ -158,7 +158,9 @@ fn replicas_for_samples(rows: &[Sample], share: Option<f64>, current: i32) -> Re
     }
     counted.extend(rows.filter_map(|(row, target_usage)| match row.state {
         // Assume at least 100% of the request.
-        PodState::Unmeasured if first < 1.0 => Some((target_usage * share.map_or(1.0, |share| share.max(100.0) / share), target_usage)),
+        PodState::Unmeasured if first < 1.0 => {
+            Some((target_usage * share.map_or(1.0, |share| share.max(100.0) / share), target_usage))
+        }
         PodState::Unmeasured | PodState::Unready if first > 1.0 => Some((0.0, target_usage)),
         _ => None,
     }));
@@ -179,7 +181,11 @@ impl Source<'_> {
                 Some(share) => self.requested(pod).map(|request| request * share / 100.0),
                 None => Ok(amount(target.average_value.as_ref()).unwrap_or_default()),
             };
-            Sample { state: self.pod_state(pod, *measured, used, pods.now.wall), used: used.unwrap_or_default(), target_usage }
+            Sample {
+                state: self.pod_state(pod, *measured, used, pods.now.wall),
+                used: used.unwrap_or_default(),
+                target_usage,
+            }
         });
         replicas_for_samples(&rows.collect::<Vec<_>>(), share, current)
     }

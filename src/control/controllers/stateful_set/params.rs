@@ -46,7 +46,9 @@ impl StatefulSetParams {
             min_ready: Duration::from_secs(count(spec.min_ready_seconds).unwrap_or(0)),
             rolling,
             partition: start + count(rolling_update.and_then(|f| f.partition)).unwrap_or(0),
-            unavailable: rolling_update.and_then(|f| f.max_unavailable.as_ref()).map(|largest| int_or_percent(largest, replicas)),
+            unavailable: rolling_update
+                .and_then(|f| f.max_unavailable.as_ref())
+                .map(|largest| int_or_percent(largest, replicas)),
             history: usize::try_from(spec.revision_history_limit.unwrap_or(10)).ok(),
         }
     }

@@ -248,7 +248,8 @@ struct PodCase {
     created: u32,
 }
 
-const GOOD: PodCase = PodCase { node: Some("n1"), phase: "Running", ready: Some(10), cost: 0, restarts: 0, created: 10 };
+const GOOD: PodCase =
+    PodCase { node: Some("n1"), phase: "Running", ready: Some(10), cost: 0, restarts: 0, created: 10 };
 
 /// Returns whether scaling down deletes `first` rather than `second`, in either creation order.
 fn deleted_first(first: PodCase, second: PodCase) -> bool {

@@ -380,9 +380,8 @@ fn routine_sync_does_not_wake_other_nodes() {
     };
     let syncs = ["n2", "n3", "n2"].map(|node| wakes_nodes(&mut c, &|c| report_sync(c, node)));
     assert_eq!(syncs, [true, true, false]);
-    assert!(
-        wakes_nodes(&mut c, &|c| c.edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into()))
-    );
+    assert!(wakes_nodes(&mut c, &|c| c
+        .edit(&key, |claim| claim["metadata"]["annotations"]["skein.dev/copies"] = "2".into())));
 
     let revisions = actions::input_revisions(&c.view, &name);
     claim(&mut c, "other", "1Gi", json!({}));

@@ -111,12 +111,17 @@ fn request(claim: &Claim) -> Option<&str> {
 /// Finds the newest replica on a node that can take the volume. One whose node cannot run the pod is promoted only on request.
 fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Option<(String, Wall)> {
     let request = request(claim);
-    let is_candidate =
-        |replica: &ReplicaStatus| replica.node != binding.primary && request.is_none_or(|it| it == "true" || it == replica.node);
+    let is_candidate = |replica: &ReplicaStatus| {
+        replica.node != binding.primary && request.is_none_or(|it| it == "true" || it == replica.node)
+    };
     let ranked = replicas::known(claim).into_iter().filter(is_candidate).filter_map(|replica| {
         let lacks_runtime =
             StorageNode::of(view, &replica.node).filter(StorageNode::can_take_volumes)?.runtime_failure().is_some();
-        (!lacks_runtime || request.is_some()).then_some(((replica.is_missing, lacks_runtime), replica.node, replica.as_of?))
+        (!lacks_runtime || request.is_some()).then_some((
+            (replica.is_missing, lacks_runtime),
+            replica.node,
+            replica.as_of?,
+        ))
     });
     ranked.min_by_key(|(rank, ..)| *rank).map(|(_, node, of)| (node, of))
 }

@@ -234,7 +234,8 @@ impl TunnelConns {
         let sender: Dialled = std::future::ready(Some(sender)).boxed().shared();
         let release = async move {
             leaving.cancelled().await;
-            let (response, _out) = own.send_request(hyper::Request::post("https://trunk/").body(()).ok()?, true).ok()?;
+            let (response, _out) =
+                own.send_request(hyper::Request::post("https://trunk/").body(()).ok()?, true).ok()?;
             response.await.ok().map(drop)
         };
         let release = Some(Arc::new(AbortOnDropHandle::new(tokio::spawn(release))));

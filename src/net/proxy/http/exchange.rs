@@ -62,7 +62,8 @@ async fn route(record: &mut RequestRecord, request: Request<Incoming>) -> Result
     let upgrade = head.extensions.remove::<OnUpgrade>().filter(|_| head.headers.contains_key(UPGRADE));
     let mut chain =
         FilterChain { record, route_match, host: &host, path: &path, head, body: RequestBody::of(body), origin: None };
-    let local_response = if steps.iter().all(|filters| filters.is_empty()) { None } else { Box::pin(chain.run(steps)).await? };
+    let local_response =
+        if steps.iter().all(|filters| filters.is_empty()) { None } else { Box::pin(chain.run(steps)).await? };
     let FilterChain { head, body, origin, .. } = chain;
     let mut response = match local_response {
         Some(response) => response,

@@ -152,8 +152,9 @@ impl FilterChain<'_> {
             .filter(|origin| origin.to_str().is_ok_and(|origin| cors.allows(origin)));
         let method =
             requested.get(header::ACCESS_CONTROL_REQUEST_METHOD).filter(|_| self.head.method == Method::OPTIONS)?;
-        let allowed =
-            |list: &str, requested: Option<&HeaderValue>| if list == "*" { requested.cloned() } else { non_empty_header(list) };
+        let allowed = |list: &str, requested: Option<&HeaderValue>| {
+            if list == "*" { requested.cloned() } else { non_empty_header(list) }
+        };
         let granted = [
             (header::ACCESS_CONTROL_ALLOW_METHODS, allowed(&cors.methods, Some(method))),
             (

@@ -122,8 +122,11 @@ async fn attempt(
     until: Option<Instant>,
     idle_timeout: Option<Duration>,
 ) -> io::Result<Response<ResponseBody>> {
-    let progress =
-        if let RequestBody::Streaming(streaming) = request.body() { Some(Arc::clone(&streaming.progress)) } else { None };
+    let progress = if let RequestBody::Streaming(streaming) = request.body() {
+        Some(Arc::clone(&streaming.progress))
+    } else {
+        None
+    };
     let take_flag = |flag: fn(&Progress) -> &AtomicBool| {
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };
@@ -134,7 +137,8 @@ async fn attempt(
             .filter(|idle_deadline| until.is_none_or(|until| *idle_deadline < until));
         match within(idle_deadline.or(until), &mut response).await {
             // A backend that is still receiving the body is not idle.
-            Err(error) if error.kind() == ErrorKind::TimedOut && idle_deadline.is_some() && take_flag(|p| &p.moved) => {}
+            Err(error) if error.kind() == ErrorKind::TimedOut && idle_deadline.is_some() && take_flag(|p| &p.moved) => {
+            }
             outcome => break outcome,
         }
     };
@@ -215,7 +219,11 @@ async fn connect(
     ))
 }
 
-async fn connect_direct(Connection { shared, client, .. }: &Connection, key: Key, repeatable: bool) -> io::Result<PooledConn> {
+async fn connect_direct(
+    Connection { shared, client, .. }: &Connection,
+    key: Key,
+    repeatable: bool,
+) -> io::Result<PooledConn> {
     if let Some(conn) = shared.gateway.pool.take(&key, repeatable) {
         return Ok(PooledConn::new(conn, key, None, false, Some(shared)));
     }

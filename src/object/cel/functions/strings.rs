@@ -62,7 +62,11 @@ pub fn call<'a>(evaluator: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>
 }
 
 /// Returns the compiled regular expression, and charges the cost of matching it against `text`.
-fn regex_for<'a>(evaluator: &mut Evaluator<'a, '_>, source: &Text<'a>, text: &str) -> Result<Cow<'a, Regex>, EvalError> {
+fn regex_for<'a>(
+    evaluator: &mut Evaluator<'a, '_>,
+    source: &Text<'a>,
+    text: &str,
+) -> Result<Cow<'a, Regex>, EvalError> {
     let (length, size) = (1 + text.len() as u64 / 10, 1 + source.len() as u64 / 4);
     evaluator.budget.spend(length.saturating_mul(size))?;
     if let Some(known) = evaluator.patterns.get(&**source).and_then(|pattern| pattern.regex()) {

@@ -60,12 +60,18 @@ static BASELINE: [Check; 12] = [
 
 static RESTRICTED: [Check; 7] = [
     check("allowPrivilegeEscalation", 8, privileges::escalation),
-    Check { overrides: "capabilities_baseline", ..check("capabilities_restricted", 22, privileges::restricted_capabilities) },
+    Check {
+        overrides: "capabilities_baseline",
+        ..check("capabilities_restricted", 22, privileges::restricted_capabilities)
+    },
     Check { overrides: "procMount", ..check("procMount_restricted", 35, profiles::proc_mount) },
     Check { overrides: "hostPathVolumes", ..check("restrictedVolumes", 0, volumes::restricted) },
     check("runAsNonRoot", 0, privileges::non_root),
     check("runAsUser", 23, privileges::user),
-    Check { overrides: "seccompProfile_baseline", ..check("seccompProfile_restricted", 19, profiles::restricted_seccomp) },
+    Check {
+        overrides: "seccompProfile_baseline",
+        ..check("seccompProfile_restricted", 19, profiles::restricted_seccomp)
+    },
 ];
 
 /// Returns the violations of `standard` by `pod`.

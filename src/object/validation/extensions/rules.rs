@@ -25,7 +25,13 @@ struct Checker<'c> {
 impl Checker<'_> {
     /// Checks the rules of `schema` and its nested schemas. `uncorrelatable` is the path of an enclosing list whose
     /// elements cannot be correlated with old values.
-    fn check_level(&mut self, node: &Field<'_>, schema: &Schema, self_type: StaticType<'_>, uncorrelatable: Option<&str>) {
+    fn check_level(
+        &mut self,
+        node: &Field<'_>,
+        schema: &Schema,
+        self_type: StaticType<'_>,
+        uncorrelatable: Option<&str>,
+    ) {
         if !schema.has_cel_rules {
             return;
         }

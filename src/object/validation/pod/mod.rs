@@ -125,7 +125,8 @@ fn host_network_ports(spec: &Field<'_>, is_pod: bool, causes: &mut Causes) {
     }
     for port in spec.child("containers").items().flat_map(|c| c.child("ports").items().collect::<Vec<_>>()) {
         let (host, container_port) = (port.child("hostPort"), port.child("containerPort"));
-        let (host_number, container_number) = (host.number().unwrap_or_default(), container_port.number().unwrap_or_default());
+        let (host_number, container_number) =
+            (host.number().unwrap_or_default(), container_port.number().unwrap_or_default());
         if (is_pod || host_number != 0) && host_number != container_number {
             causes.invalid_as(&host, &host_number.to_string(), "must match `containerPort` when `hostNetwork` is true");
         }

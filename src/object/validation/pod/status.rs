@@ -38,7 +38,8 @@ fn stays_terminated(now: &Field<'_>, was: &Field<'_>, policy: &str, spec: &Field
         let name = old.child("name").text();
         let failed = terminated.child("exitCode").number() != Some(0);
         let mut sidecars = init.items().filter(|c| c.child("restartPolicy").text() == "Always");
-        if !terminated.is_set() || (failed && policy == "OnFailure") || sidecars.any(|c| c.child("name").text() == name) {
+        if !terminated.is_set() || (failed && policy == "OnFailure") || sidecars.any(|c| c.child("name").text() == name)
+        {
             continue;
         }
         let runs = |c: Field<'_>| c.child("name").text() == name && !c.child("state").has("terminated");

@@ -156,8 +156,10 @@ impl Allocations {
             }
             return Ok(());
         }
-        let requested = string_field(spec, "clusterIP").or_else(|| spec.get("clusterIPs")?[0].as_str().map(str::to_owned));
-        let previous = old.filter(|old| service_type(old) != "ExternalName").and_then(|old| string_field(old, "clusterIP"));
+        let requested =
+            string_field(spec, "clusterIP").or_else(|| spec.get("clusterIPs")?[0].as_str().map(str::to_owned));
+        let previous =
+            old.filter(|old| service_type(old) != "ExternalName").and_then(|old| string_field(old, "clusterIP"));
         let address = match requested.or_else(|| previous.clone()) {
             Some(none) if none == "None" => none,
             // Keep the address even if it collides: the leader resolves collisions.
@@ -197,7 +199,9 @@ impl Allocations {
         let size = u32::from(self.range.broadcast()) - first + 1;
         let start = hash(uid) % size;
         let candidates = (0..size).map(|i| Ipv4Addr::from(first + (start + i) % size));
-        let free = |a: &Ipv4Addr| !self.is_network_or_broadcast(*a) && !self.reserved.contains(a) && !self.addresses.contains_key(a);
+        let free = |a: &Ipv4Addr| {
+            !self.is_network_or_broadcast(*a) && !self.reserved.contains(a) && !self.addresses.contains_key(a)
+        };
         candidates.into_iter().find(free).ok_or_else(|| {
             invalid(key, "spec.clusterIPs", "[]string(nil)".into(), "failed to allocate IP: range is full".into())
         })
@@ -224,7 +228,13 @@ impl Allocations {
             let allows_node_port = matches!(&*kind, "NodePort" | "LoadBalancer");
             let number = match requested {
                 // A type change drops the previous port, unless a different one is requested.
-                Some(n) if !allows_node_port && before.map(u64::from) == Some(n) && previous_type.as_deref() != Some(&*kind) => None,
+                Some(n)
+                    if !allows_node_port
+                        && before.map(u64::from) == Some(n)
+                        && previous_type.as_deref() != Some(&*kind) =>
+                {
+                    None
+                }
                 // Keep the port even if it collides: the leader resolves collisions.
                 Some(n) if allows_node_port && before.map(u64::from) == Some(n) => before,
                 Some(n) => Some(self.check_port(key, uid, &format!("spec.ports[{i}].nodePort"), n)?),

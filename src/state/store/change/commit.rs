@@ -86,7 +86,8 @@ impl Store {
             return Committed { entry: Arc::clone(old), removed: true };
         }
         let node = self.record_writer.node;
-        let draft_observation = plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
+        let draft_observation =
+            plan.observed.map(|value| Register::draft(Stamp { major: 0, minor: 0, author: node }, value));
         let seen = self.objects.get(&plan.uid).and_then(observation);
         let value = render(plan.uid, &plan.after, draft_observation.as_ref().or(seen));
         let value = self.reachability.project(&plan.key, self.decrypted(&plan.after, value));
@@ -313,7 +314,9 @@ impl Store {
                     let held: BTreeSet<Serial> = object.former.iter().filter_map(serial_of).collect();
                     parents.extend(epoch.decision.heads.iter().filter(|head| held.contains(head)));
                 }
-                _ => parents.extend(object.changes.iter().rfind(|stored| stored.hash == hash).map(StoredChange::serial)),
+                _ => {
+                    parents.extend(object.changes.iter().rfind(|stored| stored.hash == hash).map(StoredChange::serial))
+                }
             }
         }
         parents.into_iter().collect()

@@ -10,7 +10,8 @@ use skein_object::{Key, kinds};
 
 use crate::store::class::{self, StatusClass};
 use crate::store::parts::{
-    ClientField, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, from_parts, observation, render, to_json,
+    ClientField, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, from_parts, observation, render,
+    to_json,
 };
 use crate::store::record::{Body, MAX_FIELDS, Record};
 use crate::store::state::Store;

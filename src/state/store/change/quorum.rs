@@ -188,8 +188,11 @@ impl Store {
             object["metadata"]["deletionGracePeriodSeconds"] = 0.into();
             wanted
         };
-        let after =
-            if remaining.is_empty() { QuorumEffect::Gone } else { QuorumEffect::Object(with_finalizers(object, remaining)) };
+        let after = if remaining.is_empty() {
+            QuorumEffect::Gone
+        } else {
+            QuorumEffect::Object(with_finalizers(object, remaining))
+        };
         self.quorum_write(key, &options.when, after)
     }
 

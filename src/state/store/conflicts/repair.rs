@@ -45,7 +45,8 @@ pub fn materialize(shape: Shape, key: &Key, document: &Document) -> Repaired {
         let dropped = dropped_leaves(shape, document.leaves(), &intent);
         return Repaired { intent, dropped, fallback: None };
     }
-    let valid = |branch: crate::store::document::Branch| Some((branch.head, repaired(key, inflate(shape, &branch.leaves))?));
+    let valid =
+        |branch: crate::store::document::Branch| Some((branch.head, repaired(key, inflate(shape, &branch.leaves))?));
     match document.branches().into_iter().find_map(valid) {
         Some((head, intent)) => Repaired { intent, dropped: BTreeSet::new(), fallback: Some(head) },
         // No branch is valid either, so keep the merged object.

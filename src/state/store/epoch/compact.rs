@@ -8,7 +8,7 @@ use crate::store::record::{Draft, Record};
 use crate::store::state::Store;
 use crate::store::tombstones::RETAINED_WATERMARKS;
 
-use super::base::{compute_base, compactable_prefix};
+use super::base::{compactable_prefix, compute_base};
 use super::decision::{Epoch, EpochDecision, MAX_EPOCH, MAX_RUNS, VectorClock};
 
 /// A history with more changes than this is compacted.

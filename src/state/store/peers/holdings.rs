@@ -198,7 +198,7 @@ pub(in crate::store) fn visit_documents(object: &Object, visit: &mut dyn FnMut(&
 pub(in crate::store) fn visit_parts(parts: &Parts, visit: &mut dyn FnMut(&Arc<[u8]>)) {
     parts.registers.values().filter_map(|register| register.record.as_ref()).for_each(&mut *visit);
     let mut client_records: Vec<&Arc<[u8]>> = Vec::new();
-    for record in parts.client_status.values().filter_map(|client_records| client_records.record.as_ref()) {
+    for record in parts.client_status.values().filter_map(|field| field.record.as_ref()) {
         // One record may hold several fields.
         if !client_records.iter().any(|known| Arc::ptr_eq(known, record)) {
             client_records.push(record);

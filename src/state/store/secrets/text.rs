@@ -51,8 +51,10 @@ pub(super) fn values(secret: &mut Map<String, Value>, all_annotations: bool) -> 
             "metadata" => content.get_mut("annotations").and_then(Value::as_object_mut),
             _ => None,
         };
-        for (name, value) in
-            map.into_iter().flatten().filter(|(name, _)| part == "data" || !PLAINTEXT_ANNOTATIONS.contains(&name.as_str()))
+        for (name, value) in map
+            .into_iter()
+            .flatten()
+            .filter(|(name, _)| part == "data" || !PLAINTEXT_ANNOTATIONS.contains(&name.as_str()))
         {
             let label = format!("{part}/{name}");
             if let Value::String(text) = value

@@ -178,5 +178,8 @@ fn writing_the_merged_state_is_a_no_op() {
     b.update(config_map("x", json!({"k": "0", "b": "1"})));
     sync_with_notes(&mut a, &mut b);
     let merged = config_map("x", json!({"k": "0", "a": "1", "b": "1"}));
-    assert!(matches!(a.submit_as(Author::Client, update(merged)), Ok(Receipt::Unchanged(_))), "the write changes nothing");
+    assert!(
+        matches!(a.submit_as(Author::Client, update(merged)), Ok(Receipt::Unchanged(_))),
+        "the write changes nothing"
+    );
 }

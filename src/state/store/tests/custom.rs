@@ -76,7 +76,11 @@ fn status_works_with_and_without_subresource() {
     let labelled = update_widget(&mut a, read);
     assert_eq!((&labelled["status"], &labelled["metadata"]["generation"]), (&json!({"ready": true}), &json!(1)));
     a.commit(status(&key(), json!({"ready": false}))).unwrap();
-    assert_eq!(a.get(&key()).unwrap()["status"], json!({"ready": false}), "the written-back status does not hide later updates");
+    assert_eq!(
+        a.get(&key()).unwrap()["status"],
+        json!({"ready": false}),
+        "the written-back status does not hide later updates"
+    );
 
     let other = Key::new(kind("v1"), "shop", "other");
     let mut object = widget(json!({}));

@@ -553,7 +553,8 @@ fn edit_history_starts_at_current_epoch() {
     set(&mut a, "x", "k", "2");
     send_missing(&b, &mut a);
     let edits: Vec<_> = a.store.history(&map_key("x")).unwrap();
-    let fields: Vec<_> = edits.iter().map(|edit| (edit.is_creation, edit.fields[0].field(), edit.fields[0].old_value())).collect();
+    let fields: Vec<_> =
+        edits.iter().map(|edit| (edit.is_creation, edit.fields[0].field(), edit.fields[0].old_value())).collect();
     assert_eq!(fields, [(false, "data.k".into(), Some(json!("1"))), (false, "data.late".into(), None)]);
     // A late change keeps its name in the history.
     let before = b.store.history(&map_key("x")).unwrap();

@@ -227,7 +227,12 @@ impl History {
         let object = write::create_value(key.kind, &key.namespace, fresh(key, &mut self.random)).unwrap().object;
         let existed_before =
             self.replicas[at].rig.store.tombstones.iter().any(|(_, tombstone)| tombstone.birth.key == *key);
-        self.commit_and_count(at, if existed_before { "created again" } else { "created" }, Author::Client, create(object));
+        self.commit_and_count(
+            at,
+            if existed_before { "created again" } else { "created" },
+            Author::Client,
+            create(object),
+        );
     }
 
     fn delete(&mut self, at: usize, key: &Key) {

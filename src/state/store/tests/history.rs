@@ -59,11 +59,15 @@ fn history_records_user_field_and_time() {
     let mut rig = changed();
     rig.crash();
     let edits = history(&mut rig);
-    assert!(edits[0].is_creation && edits[0].fields.iter().any(|f| f.field() == "metadata.labels[app.kubernetes.io/name]"));
+    assert!(
+        edits[0].is_creation && edits[0].fields.iter().any(|f| f.field() == "metadata.labels[app.kubernetes.io/name]")
+    );
     let listed: Vec<_> = edits[1..]
         .iter()
         .flat_map(|edit| {
-            edit.fields.iter().map(|f| (edit.attribution.user.clone().unwrap(), f.field(), f.old_value(), f.new_value()))
+            edit.fields
+                .iter()
+                .map(|f| (edit.attribution.user.clone().unwrap(), f.field(), f.old_value(), f.new_value()))
         })
         .collect();
     let image = "spec.template.spec.containers[web].image".to_owned();
@@ -95,7 +99,8 @@ fn history_shows_losing_change_as_its_author_saw_it() {
     }
     rig.flush();
     let edits = history(&mut rig);
-    let last: Vec<_> = edits[edits.len() - 2..].iter().map(|e| (e.fields[0].old_value(), e.fields[0].new_value())).collect();
+    let last: Vec<_> =
+        edits[edits.len() - 2..].iter().map(|e| (e.fields[0].old_value(), e.fields[0].new_value())).collect();
     assert_eq!(last, [(Some(json!(5)), Some(json!(7))), (Some(json!(5)), Some(json!(9)))]);
 }
 
@@ -214,7 +219,8 @@ fn restore_keeps_objects_and_histories_but_not_nodes() {
     let restored = restore(config(9, 1), old.disk.clone(), &names, old.now);
     assert!(restored.refused.is_empty(), "{:?}", restored.refused);
     assert_eq!(restored.term, Term(41));
-    let left: BTreeMap<String, &str> = restored.omitted.iter().map(|(key, reason)| (key.name.clone(), *reason)).collect();
+    let left: BTreeMap<String, &str> =
+        restored.omitted.iter().map(|(key, reason)| (key.name.clone(), *reason)).collect();
     assert_eq!(left.keys().collect::<Vec<_>>(), ["done", "n1", "owned"]);
     assert!(left["owned"].contains("controller") && left["done"].contains("finished"));
 
@@ -227,7 +233,8 @@ fn restore_keeps_objects_and_histories_but_not_nodes() {
     let bare = store.snapshot().get(&key("bare")).unwrap().value();
     assert_eq!((&bare["spec"]["nodeName"], &bare["status"]["phase"]), (&Value::Null, &json!("Pending")));
     let edits = store.history(&web()).unwrap();
-    let listed: Vec<_> = edits.iter().map(|e| (e.node, e.attribution.node.as_deref(), e.attribution.user.as_deref())).collect();
+    let listed: Vec<_> =
+        edits.iter().map(|e| (e.node, e.attribution.node.as_deref(), e.attribution.user.as_deref())).collect();
     let new = config(9, 1).node;
     assert_eq!(listed, [(new, Some("n1"), None), (new, Some("n1"), Some(ANN)), (new, Some("n1"), Some("bob"))]);
 

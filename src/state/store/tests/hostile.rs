@@ -463,7 +463,8 @@ fn pending_write_is_answered_when_object_is_renamed() {
     let first = faulty.write(&mut one, "/data/a", "younger");
     rig.merge(&faulty.sign(uid, Some(&younger), &first)).unwrap();
     rig.flush();
-    let Receipt::Pending(ticket) = rig.submit_as(Author::Client, update(config_map("odd", json!({"a": "mine"})))).unwrap()
+    let Receipt::Pending(ticket) =
+        rig.submit_as(Author::Client, update(config_map("odd", json!({"a": "mine"})))).unwrap()
     else {
         panic!("expected a pending write")
     };

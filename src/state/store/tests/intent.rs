@@ -125,12 +125,14 @@ fn generation_counts_changes_of_the_spec() {
 fn nothing_is_published_before_it_is_durable() {
     let mut rig = Rig::new(1);
     let key = map_key("a");
-    let Ok(Receipt::Pending(created)) = rig.submit_as(Author::Client, create(config_map("a", json!({"x": "1"})))) else {
+    let Ok(Receipt::Pending(created)) = rig.submit_as(Author::Client, create(config_map("a", json!({"x": "1"}))))
+    else {
         panic!()
     };
     let first = rig.store.take_batch().unwrap();
     assert!(first.urgent);
-    let Ok(Receipt::Pending(changed)) = rig.submit_as(Author::Client, update(config_map("a", json!({"x": "2"})))) else {
+    let Ok(Receipt::Pending(changed)) = rig.submit_as(Author::Client, update(config_map("a", json!({"x": "2"}))))
+    else {
         panic!()
     };
     let second = rig.store.take_batch().unwrap();

@@ -22,7 +22,8 @@ fn ready(kind: &str) -> Value {
 fn rig() -> Rig {
     let mut rig = Rig::new(1);
     rig.create(node(json!([{"key": "mine", "effect": "NoSchedule"}])));
-    rig.commit_as(Author::Kubelet, status(&node_key(), json!({"conditions": [ready("Ready"), ready("Other")]}))).unwrap();
+    rig.commit_as(Author::Kubelet, status(&node_key(), json!({"conditions": [ready("Ready"), ready("Other")]})))
+        .unwrap();
     bound(&mut rig, "p");
     rig
 }
@@ -176,7 +177,10 @@ fn written_back_status_does_not_store_projected_values() {
         reach(&mut rig, Reach::Lost);
         for key in [node_key(), pod_key("p")] {
             let mut observed = rig.get(&key).unwrap()["status"].clone();
-            assert!(matches!(rig.submit_as(author, status(&key, observed.clone())), Ok(Receipt::Unchanged(_))), "{key}");
+            assert!(
+                matches!(rig.submit_as(author, status(&key, observed.clone())), Ok(Receipt::Unchanged(_))),
+                "{key}"
+            );
             observed["conditions"].as_array_mut().unwrap().push(json!({"type": "x/gate", "status": "True"}));
             rig.commit_as(author, status(&key, observed)).unwrap();
         }

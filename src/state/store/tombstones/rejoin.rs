@@ -191,8 +191,10 @@ impl LocalOnly<'_> {
         if has_intent_change && !object.working.gone {
             let key = object.working.birth.key.clone();
             let kind = if is_created { DisplacedKind::Created } else { DisplacedKind::Changed };
-            let object =
-                strip_server_fields(&key, store.decrypted(&object.working, render(uid, &object.working, observation(object))));
+            let object = strip_server_fields(
+                &key,
+                store.decrypted(&object.working, render(uid, &object.working, observation(object))),
+            );
             self.displaced.push(Displaced { key, kind, object });
         }
         self.forgotten.len() > before

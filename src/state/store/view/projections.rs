@@ -81,7 +81,8 @@ impl Projections {
     /// Replaces a published projection with a copy that has a new `uid` and creation time.
     fn renew(&mut self, published: &Entry, uid: Uid, created: String) {
         let before = published.uid;
-        let computed = self.renewed.get(&published.key).filter(|old| old.uid == before).map_or(before, |old| old.computed);
+        let computed =
+            self.renewed.get(&published.key).filter(|old| old.uid == before).map_or(before, |old| old.computed);
         let renewed = Renewed { computed, uid, created };
         let mut object = without_revision(published.value());
         object["metadata"]["uid"] = computed.to_string().into();

@@ -57,9 +57,11 @@ impl Store {
                 self.apply_durable(*uid, parts, *changes_intent);
                 self.publish(&publication.key);
                 publication.ticket?;
-                let published = hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&publication.key, *uid));
+                let published =
+                    hidden.map(|hidden| gone(hidden.entry)).or_else(|| self.committed(&publication.key, *uid));
                 published.or_else(|| {
-                    let value = self.reachability.project(&publication.key, self.decrypted(parts, render(*uid, parts, None)));
+                    let value =
+                        self.reachability.project(&publication.key, self.decrypted(parts, render(*uid, parts, None)));
                     let entry = last.filter(|last| last.uid == *uid);
                     Some(gone(entry.unwrap_or_else(|| entry_of(&publication.key, self.snapshot.revision(), value))))
                 })

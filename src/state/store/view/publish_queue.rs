@@ -95,9 +95,9 @@ impl PublishQueue {
 
     /// Lists the objects with queued changes, once per change.
     pub fn changed_objects(&self) -> impl Iterator<Item = Uid> {
-        self.queue
-            .iter()
-            .filter_map(|publication| if let PublishAction::Parts { uid, .. } = publication.action { Some(uid) } else { None })
+        self.queue.iter().filter_map(|publication| {
+            if let PublishAction::Parts { uid, .. } = publication.action { Some(uid) } else { None }
+        })
     }
 
     /// Returns whether an object has a queued publication.
@@ -116,8 +116,11 @@ impl PublishQueue {
     /// Discards an object's queued states. Waiting callers get its state at the time of publication.
     pub fn forget_parts(&mut self, uid: Uid) {
         for publication in self.queue.iter_mut().filter(|publication| publication.is_about(uid)) {
-            publication.action =
-                if publication.ticket.is_some() { PublishAction::Current { uid, last: None } } else { PublishAction::Refresh };
+            publication.action = if publication.ticket.is_some() {
+                PublishAction::Current { uid, last: None }
+            } else {
+                PublishAction::Refresh
+            };
         }
     }
 }

@@ -36,7 +36,8 @@ fn control_messages() -> Vec<Message> {
         IndexEntry { kind: EntryKind::File(3), attributes: Some(attributes(0o600)), stamp: Some(Stamp(7, 8, 9)) };
     let row = Message::Row(b".\0file".to_vec().into(), minicbor::to_vec(item).unwrap().into());
     let hellos = [None, Some(7)].map(|sync_id| Message::Hello(sync_id, None));
-    hellos.into_iter()
+    hellos
+        .into_iter()
         .chain([
             Message::Describe,
             row,

@@ -212,8 +212,12 @@ impl Attacker {
 
     fn order(&mut self, world: &World) -> Order {
         let key = PrivateKeyPem("key".into());
-        let rotation =
-            CaRotation { replaces: "first".into(), certificate: "own".into(), key: key.clone(), cross_signed: String::new() };
+        let rotation = CaRotation {
+            replaces: "first".into(),
+            certificate: "own".into(),
+            key: key.clone(),
+            cross_signed: String::new(),
+        };
         let kind = if self.chance(0.5) { OrderKind::ForwardedWrite } else { self.pick(OrderKind::ALL) };
         let order = match kind {
             // The worker may remove itself, which the scenario does separately.

@@ -154,9 +154,17 @@ impl Memo {
         let established = step.established.then(|| next.value());
         let sent = step.sent.into_iter().filter_map(|(to, message)| self.message_number(me, to, message)).collect();
         let next = self.local_number(next);
-        let outcome =
-            Outcome { local: next, sent, committed: step.committed, leads, established, regressed: step.regressed, is_within_bounds };
-        (outcome.is_within_bounds && (outcome.local != local || !outcome.sent.is_empty() || outcome.regressed)).then_some(outcome)
+        let outcome = Outcome {
+            local: next,
+            sent,
+            committed: step.committed,
+            leads,
+            established,
+            regressed: step.regressed,
+            is_within_bounds,
+        };
+        (outcome.is_within_bounds && (outcome.local != local || !outcome.sent.is_empty() || outcome.regressed))
+            .then_some(outcome)
     }
 
     fn local_number(&mut self, local: Local) -> u32 {

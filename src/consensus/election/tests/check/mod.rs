@@ -16,8 +16,16 @@ use stateright::{Checker, HasDiscoveries, Model};
 use cluster::{Bounds, Cluster};
 
 /// Three voters and no membership change.
-const STEADY: Bounds =
-    Bounds { voters: 3, members: 3, elections: 1, versions: 1, crashes: 0, pre_vote: false, slow_disk: false, disabled_rule: None };
+const STEADY: Bounds = Bounds {
+    voters: 3,
+    members: 3,
+    elections: 1,
+    versions: 1,
+    crashes: 0,
+    pre_vote: false,
+    slow_disk: false,
+    disabled_rule: None,
+};
 /// Two voters, and a third member to be added.
 const GROWING: Bounds = Bounds { voters: 2, versions: 2, ..STEADY };
 /// Three voters, one of which is no longer a member. Removing it leaves a surplus voter.

@@ -344,3 +344,7 @@ impl Node {
         *last = (*last).max(at);
     }
 }
+
+#[cfg(test)]
+#[path = "lease_granter_tests.rs"]
+mod tests;

@@ -8,8 +8,8 @@ fn node(n: u8) -> NodeId {
     NodeId([n; 32])
 }
 
-fn held(number: u64, complete: bool, pods: &[u8]) -> Held {
-    Held { number, complete, slots: pods.iter().map(|pod| (slot(), Uid([*pod; 16]))).collect() }
+fn report(number: u64, complete: bool, pods: &[u8]) -> SlotReport {
+    SlotReport { number, complete, slots: pods.iter().map(|pod| (slot(), Uid([*pod; 16]))).collect() }
 }
 
 fn at(millis: u64) -> Mono {
@@ -27,31 +27,33 @@ fn holder_round_trips() {
 
 #[test]
 fn pod_has_ended_when_a_complete_report_omits_it() {
-    let mut granting = Granting::default();
+    let mut granter = LeaseGranter::default();
     let holder = Holder::new(Uid([1; 16]), node(7));
-    assert!(!granting.has_ended(&slot(), holder), "no report has arrived");
-    for (report, ended) in [(held(1, true, &[1]), false), (held(2, false, &[]), false), (held(3, true, &[2]), true)] {
-        assert!(granting.hear(node(7), 1, report));
-        assert_eq!(granting.has_ended(&slot(), holder), ended);
+    assert!(!granter.has_ended(&slot(), holder), "no report has arrived");
+    for (report, ended) in
+        [(report(1, true, &[1]), false), (report(2, false, &[]), false), (report(3, true, &[2]), true)]
+    {
+        assert!(granter.record_report(node(7), 1, report));
+        assert_eq!(granter.has_ended(&slot(), holder), ended);
     }
 }
 
 #[test]
 fn outdated_reports_are_ignored() {
-    let mut granting = Granting::default();
-    assert!(granting.hear(node(7), 2, held(5, true, &[1])));
-    assert!(!granting.hear(node(7), 2, held(4, true, &[])));
-    assert!(!granting.hear(node(7), 1, held(9, true, &[])), "the report is from an earlier run");
-    assert!(granting.hear(node(7), 3, held(1, true, &[])));
+    let mut granter = LeaseGranter::default();
+    assert!(granter.record_report(node(7), 2, report(5, true, &[1])));
+    assert!(!granter.record_report(node(7), 2, report(4, true, &[])));
+    assert!(!granter.record_report(node(7), 1, report(9, true, &[])), "the report is from an earlier run");
+    assert!(granter.record_report(node(7), 3, report(1, true, &[])));
 }
 
 #[test]
 fn slot_expires_one_lease_after_the_last_grant_and_the_election() {
-    let mut granting = Granting::default();
+    let mut granter = LeaseGranter::default();
     let leader_since = at(0);
-    assert!(!granting.has_expired(&slot(), leader_since, at(15_749)));
-    assert!(granting.has_expired(&slot(), leader_since, at(15_750)), "leases of earlier leaders have ended");
-    granting.granted.insert(slot(), at(30_000));
-    assert!(!granting.has_expired(&slot(), leader_since, at(30_749)));
-    assert!(granting.has_expired(&slot(), leader_since, at(30_750)));
+    assert!(!granter.has_expired(&slot(), leader_since, at(15_749)));
+    assert!(granter.has_expired(&slot(), leader_since, at(15_750)), "leases of earlier leaders have ended");
+    granter.granted.insert(slot(), at(30_000));
+    assert!(!granter.has_expired(&slot(), leader_since, at(30_749)));
+    assert!(granter.has_expired(&slot(), leader_since, at(30_750)));
 }

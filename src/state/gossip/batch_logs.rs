@@ -170,6 +170,8 @@ impl BatchLogs {
     /// Drops the batches retained for pulls.
     pub fn clear_retained(&mut self) {
         self.logs.values_mut().for_each(BatchLog::clear_retained);
+        self.retained.clear();
+        self.retained_bytes = 0;
     }
 
     /// Forgets what a disconnected peer has reported.
@@ -316,5 +318,17 @@ mod tests {
         // The number of batches is bounded too.
         (0..600_000_u64).for_each(|n| logs.retain(node(2), n, &raws(1)));
         assert!(logs.retained.len() <= MAX_RETAINED_BATCHES * 1_000 && logs.retained_bytes == all(&logs));
+    }
+
+    #[test]
+    fn cleared_batches_free_their_share_of_the_budget() {
+        let me = Origin { node: node(1), incarnation: 1 };
+        let mut logs = BatchLogs::new(me);
+        let batch: RawRecords = [Arc::from(vec![0; 32 << 10])].into();
+        for _ in 0..2 * MAX_TOTAL_BYTES / (32 << 10) {
+            let (_, number) = logs.publish(&batch);
+            assert!(is_retained(&logs, me, number), "batch {number}");
+            logs.clear_retained();
+        }
     }
 }

@@ -71,12 +71,12 @@ impl ConnLimiter {
 
     /// Admits a new, unauthenticated connection. One address may use at most half of the shared pool.
     pub fn admit(self: &Arc<Self>, from: IpAddr) -> Arc<ConnPermit> {
-        let (from, ended) = (host(from), CancellationToken::new());
+        let (from, evicted) = (host(from), CancellationToken::new());
         let mut state = self.lock_state();
         state.last_seq += 1;
         let seq = state.last_seq;
         let of_address = state.unauthenticated.entry(from).or_default();
-        of_address.insert(seq, ended.clone());
+        of_address.insert(seq, evicted.clone());
         let oldest =
             of_address.keys().next().filter(|_| of_address.len() > self.max_unauthenticated.div_ceil(2)).copied();
         let full = state.unauthenticated.values().map(BTreeMap::len).sum::<usize>() > self.max_unauthenticated;
@@ -86,7 +86,7 @@ impl ConnLimiter {
             state.closing += 1;
         }
         drop(state);
-        Arc::new(ConnPermit { limiter: Arc::clone(self), from, seq, ended })
+        Arc::new(ConnPermit { limiter: Arc::clone(self), from, seq, ended: evicted.child_token(), evicted })
     }
 
     /// Waits until at most `MAX_CLOSING` evicted connections are still open.
@@ -116,7 +116,9 @@ pub struct ConnPermit {
     limiter: Arc<ConnLimiter>,
     from: IpAddr,
     seq: u64,
-    /// Cancelled when the connection must be closed.
+    /// Cancelled when the limiter has taken the slot away.
+    evicted: CancellationToken,
+    /// Cancelled when the connection must be closed, after an eviction or a revocation.
     pub ended: CancellationToken,
 }
 
@@ -133,7 +135,7 @@ impl ConnPermit {
 impl Drop for ConnPermit {
     fn drop(&mut self) {
         let mut state = self.limiter.lock_state();
-        if self.ended.is_cancelled() {
+        if self.evicted.is_cancelled() {
             state.closing -= 1;
             self.limiter.closed.notify_one();
         } else if state.remove(self.from, self.seq).is_none() {
@@ -163,6 +165,16 @@ mod tests {
         let others: Vec<_> = (3..100).map(|n| limiter.admit(at(&format!("192.0.2.{n}")))).collect();
         assert_eq!((open(&others), open(&many)), (97, 2), "the busiest address is evicted first");
         assert!(!first.ended.is_cancelled(), "an address with a single connection keeps it");
+    }
+
+    #[test]
+    fn revoked_connections_release_their_slots() {
+        let limiter = ConnLimiter::new(200);
+        let permits = [limiter.admit(at("192.0.2.1")), limiter.admit(at("192.0.2.1"))];
+        permits[0].promote();
+        permits.into_iter().for_each(|permit| permit.ended.cancel());
+        let state = limiter.lock_state();
+        assert_eq!((state.authenticated, state.unauthenticated.len(), state.closing), (0, 0, 0));
     }
 
     #[test]

@@ -78,7 +78,7 @@ pub fn component(time: Timestamp, name: &str, zone: Option<&str>) -> Result<i64,
 /// Parses a UTC offset such as `+02:00`.
 fn offset(zone: &str) -> Option<Offset> {
     let (hours, minutes) = zone.strip_prefix(['+', '-']).unwrap_or(zone).split_once(':')?;
-    let seconds = hours.parse::<i32>().ok()?.checked_mul(3_600)? + minutes.parse::<u8>().map(i32::from).ok()? * 60;
+    let seconds = i32::from(hours.parse::<i16>().ok()?) * 3_600 + minutes.parse::<u8>().map(i32::from).ok()? * 60;
     Offset::from_seconds(if zone.starts_with('-') { -seconds } else { seconds }).ok()
 }
 
@@ -127,5 +127,11 @@ mod tests {
         assert_eq!(all(None), [2024, 2, 1, 5, 23]);
         assert_eq!(all(Some("+01:00")), [2024, 2, 2, 6, 0]);
         assert!(component(time, "getHours", Some("Mars")).is_err());
+    }
+
+    #[test]
+    fn offsets_out_of_range_are_rejected() {
+        assert_eq!(offset("-02:30").map(Offset::seconds), Some(-9_000));
+        assert_eq!([offset("26:00"), offset("596523:59")], [None, None]);
     }
 }

@@ -92,7 +92,7 @@ mod node {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    use super::{Bad, NodeId};
+    use super::{DecodeError, NodeId};
 
     pub fn encode<C, W: Write>(node: &NodeId, e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.bytes(&node.0)?;
@@ -109,7 +109,7 @@ mod nodes {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};
 
-    use super::{Bad, MAX_ACCUSERS, NodeId};
+    use super::{DecodeError, MAX_ACCUSERS, NodeId};
 
     pub fn encode<C, W: Write>(nodes: &[NodeId], e: &mut Encoder<W>, _: &mut C) -> Result<(), Error<W::Error>> {
         e.bytes(&nodes.iter().flat_map(|node| node.0).collect::<Vec<u8>>())?;
@@ -130,7 +130,7 @@ mod rumours {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decode, Decoder, Encode, Encoder};
 
-    use super::{Bad, MAX_RUMOURS, Rumour};
+    use super::{DecodeError, MAX_RUMOURS, Rumour};
 
     pub fn encode<C, W: Write>(rumours: &[Rumour], e: &mut Encoder<W>, cx: &mut C) -> Result<(), Error<W::Error>> {
         e.array(rumours.len() as u64)?;

@@ -199,7 +199,7 @@ impl Process {
                 }
                 Hello::Attach(_) => drop(send(&mut stream, &false).await),
                 Hello::TunnelConn => {
-                    drop(self.tasks.spawn(async move { process.serve_tunnel_conn(stream, weak).await }))
+                    drop(self.tasks.spawn(async move { process.serve_tunnel_conn(stream, weak).await }));
                 }
                 Hello::Call(from, call) => drop(tokio::spawn(async move {
                     process.serving.cancelled().await;

@@ -146,7 +146,7 @@ impl Listener {
     fn start_local(&mut self, client: Client, server: UdpSocket, pick: Pick, permit: OwnedSemaphorePermit) {
         let (address, server, reply_path) = (pick.address, Arc::new(server), self.reply_path(client, pick));
         let (idle_timer, target) = (Arc::clone(&reply_path.idle_timer), Arc::clone(&reply_path.pick.target));
-        let local_flow = LocalFlow { server: Arc::clone(&server), reply_path: reply_path };
+        let local_flow = LocalFlow { server: Arc::clone(&server), reply_path };
         let number = self.number();
         let task = self.tasks.spawn(async move {
             local_flow.run().await;
@@ -170,7 +170,7 @@ impl Listener {
         sender.send(datagram);
         let (address, reply_path) = (pick.address, self.reply_path(Client { identity, ..client }, pick));
         let (idle_timer, target) = (Arc::clone(&reply_path.idle_timer), Arc::clone(&reply_path.pick.target));
-        let remote_flow = RemoteFlow { shared: Arc::clone(&self.shared), inbox, reply_path: reply_path };
+        let remote_flow = RemoteFlow { shared: Arc::clone(&self.shared), inbox, reply_path };
         let number = self.number();
         let task = self.tasks.spawn(async move {
             let undelivered = remote_flow.run().await;

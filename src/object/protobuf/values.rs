@@ -87,7 +87,7 @@ fn schema_union(reader: &mut Reader, message: &[u8], definition: &str) -> Result
         match (field?, definition.rsplit("Or").next()) {
             ((1, wire), Some("Bool")) => flag = wire.int()? != 0,
             ((2, wire), Some("Bool")) | ((1, wire), _) => {
-                schema = Some(reader.object(JSON_SCHEMA_PROPS, wire.bytes()?)?)
+                schema = Some(reader.object(JSON_SCHEMA_PROPS, wire.bytes()?)?);
             }
             ((2, wire), Some("StringArray")) => list.push(Raw::String(wire.text()?.to_owned())),
             ((2, wire), _) => list.push(reader.object(JSON_SCHEMA_PROPS, wire.bytes()?)?),

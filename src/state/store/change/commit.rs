@@ -315,7 +315,7 @@ impl Store {
                     parents.extend(epoch.decision.heads.iter().filter(|head| held.contains(head)));
                 }
                 _ => {
-                    parents.extend(object.changes.iter().rfind(|stored| stored.hash == hash).map(StoredChange::serial))
+                    parents.extend(object.changes.iter().rfind(|stored| stored.hash == hash).map(StoredChange::serial));
                 }
             }
         }

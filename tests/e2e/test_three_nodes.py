@@ -485,8 +485,12 @@ class Story(unittest.TestCase):
         sh(*ask, "cp", str(source), f"{pod}:/tmp/big")
         sh(*ask, "cp", f"{pod}:/tmp/big", f"{source}.back")
         self.assertEqual(Path(f"{source}.back").read_bytes(), source.read_bytes())
-        text = sh("script", "-qec", f"{' '.join(ask)} exec -it {pod} -- sh -c 'stty rows 33; stty size; test -t 0 && echo terminal'",
-                  "/dev/null")
+        # The input stays open: at its end `script` would type an EOF character, which the terminal echoes.
+        session = f"{' '.join(ask)} exec -it {pod} -- sh -c 'stty rows 33; stty size; test -t 0 && echo terminal'"
+        with subprocess.Popen(["timeout", "180", "script", "-qec", session, "/dev/null"], stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                              text=True) as script:
+            text = script.stdout.read()
+            self.assertEqual(script.wait(), 0, text)
         self.assertRegex(text, r"33 \d+\s+terminal")
         code, text = said(*ask, "exec", pod, "-c", "nope", "--", "ls")
         self.assertEqual((code, text.strip()), (1, f"Error from server (BadRequest): container nope is not valid for pod {pod}"))

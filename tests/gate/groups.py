@@ -66,7 +66,7 @@ def jobs(group: str, binaries: Binaries) -> list[Job]:
         return [rust(group, name, binaries, name in IO_CRATES) for name in sorted(binaries) if name not in INTEGRATION]
     if group == "seeds":
         job = rust(group, "sim", binaries, False)
-        only = ("--exact", "every_seed_keeps_every_promise")
+        only = ("--exact", "invariants_hold_for_every_seed")
         return [replace(job, command=job.command + only, env=job.env | {"SKEIN_SEEDS": str(QUICK_SEEDS)})]
     return lint() if group == "lint" else long()
 

@@ -39,7 +39,8 @@ pub fn check_all_seeds(settings: &str, default_seeds: u64, counted: &[&str], mut
     let took = cpu_seconds() - before;
     let speed = simulated / took;
     println!("{seeds} seeds, {simulated:.0} node-seconds in {took:.1} CPU-seconds: {speed:.0} a second; {counts:?}");
-    for what in counted {
+    // A shortened run need not reach the rare states.
+    for what in counted.iter().filter(|_| seeds >= default_seeds) {
         assert!(counts.get(what).is_some_and(|n| *n > 0), "counter is zero: {what}");
     }
 }

@@ -135,7 +135,7 @@ class Story(unittest.TestCase):
         snapshot("before", REDIS)
         snapshot("mistyped", "nothing")
         kubectl("wait", "volumesnapshot/before", "--for=jsonpath={.status.readyToUse}=true")
-        says("volumesnapshot", "mistyped", 'persistentvolumeclaim "nothing" is not there')
+        says("volumesnapshot", "mistyped", 'persistentvolumeclaim "nothing" not found')
         inside("redis-0", "echo after > /data/note")
         claim("old", "2Gi", OFTEN, dataSource={"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "before"})
         run("old")

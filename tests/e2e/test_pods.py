@@ -213,7 +213,8 @@ class Story(unittest.TestCase):
         restart({"least-memory": "1000Ti"})
         says("hoards", 'Usage of EmptyDir volume "v" exceeds the limit "10Mi"')
         says("eats", "The node was low on resource: memory")
-        eventually("kubectl to show it", lambda: "Evicted" in kubectl("get", "pod", "eats"))
+        # The STATUS column says so only until the container has exited, as in Kubernetes.
+        eventually("its status to say so", lambda: get("pod", "eats")["status"]["reason"] == "Evicted")
         self.assertEqual((condition("MemoryPressure"), set(settled())), ("True", set(before)))
 
     def test_09_a_daemon_that_a_client_calls_failed_is_replaced(self):

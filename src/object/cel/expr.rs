@@ -169,6 +169,8 @@ pub enum Binding {
     Flat,
 }
 
+/// A syntax error: the character offset and the message.
+pub type SyntaxError = (usize, String);
 /// Escapes (`__dot__` and others) for field names that are not valid CEL identifiers.
 const ESCAPES: &[(&str, &str)] = &[("underscores", "__"), ("dot", "."), ("dash", "-"), ("slash", "/")];
 /// CEL reserved words.

@@ -1,7 +1,6 @@
 //! CEL macro expansion: comprehensions, variable bindings and `has()`.
 
-use super::expr::{Bind, Binding, Call, Comprehension, ComprehensionKind, Expr, SelectMode};
-use super::parse::SyntaxError;
+use super::expr::{Bind, Binding, Call, Comprehension, ComprehensionKind, Expr, SelectMode, SyntaxError};
 
 /// Expands `call` if it is a macro, and otherwise returns it as a plain call.
 pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {

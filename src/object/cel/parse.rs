@@ -1,7 +1,7 @@
 //! A recursive-descent parser for CEL. Nesting depth is limited, so that walking the syntax tree cannot overflow the
 //! stack.
 
-use super::expr::{Call, Expr, Index, Literal, Name, Op, Select, SelectMode, is_reserved, unescape};
+use super::expr::{Call, Expr, Index, Literal, Name, Op, Select, SelectMode, SyntaxError, is_reserved, unescape};
 use super::macros::expand;
 use super::token::{Token, TokenKind, tokens};
 
@@ -22,9 +22,6 @@ const PRECEDENCE: &[&[(&str, Op)]] = &[
     &[("+", Op::Add), ("-", Op::Subtract)],
     &[("*", Op::Multiply), ("/", Op::Divide), ("%", Op::Modulo)],
 ];
-
-/// A syntax error: the character offset and the message.
-pub type SyntaxError = (usize, String);
 
 /// An expression and its nesting depth.
 struct Subtree {

@@ -7,9 +7,9 @@ use skein_base::time::Mono;
 
 use super::machine::{Election, RoleState};
 use super::message::Message;
-use super::register::{MAX_VALUE, OVERHEAD, Register, Registers, Stamp, is_valid_key, newest};
+use super::register::{MAX_VALUE, OVERHEAD, Register, Registers, Stamp, is_valid_key, newest, payload};
 use super::rule::Rule;
-use super::transfer::{MAX_TRANSFERS, Transfer, payload};
+use super::transfer::{MAX_TRANSFERS, Transfer};
 use super::voters::VotersId;
 use super::{Output, ProposalError, ProposalId};
 

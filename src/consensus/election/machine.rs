@@ -10,8 +10,8 @@ use skein_base::ids::{NodeId, Term};
 use skein_base::time::Mono;
 
 use super::leader::Leader;
-use super::message::Message;
-use super::recall::{AckedState, Recall};
+use super::message::{AckedState, Message};
+use super::recall::Recall;
 use super::register::{MAX_ALL, MAX_STATE, RegisterSet, Registers, Stamp, size};
 use super::rule::Rule;
 use super::save::{Durable, Saver};
@@ -228,7 +228,7 @@ impl Election {
             }
             RoleState::Candidate { deadline, .. } => *deadline = *deadline + time,
             RoleState::Leader(leader) => {
-                leader.peers.values_mut().for_each(|peer| peer.last_heard = peer.last_heard + time)
+                leader.peers.values_mut().for_each(|peer| peer.last_heard = peer.last_heard + time);
             }
             _ => {}
         }

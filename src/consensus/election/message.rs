@@ -4,9 +4,7 @@ use minicbor::{Decode, Encode};
 
 use skein_base::ids::Term;
 
-use super::recall::AckedState;
-use super::register::{MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, Registers, Stamp, size};
-use super::transfer::{LARGE_PAYLOAD, payload};
+use super::register::{LARGE_PAYLOAD, MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, Registers, Stamp, payload, size};
 use super::voters::{Voters, VotersId};
 use super::wire;
 
@@ -286,4 +284,33 @@ fn check_registers(registers: &Registers) -> Result<(), BadMessage> {
         }
     }
     if size(registers) > MAX_STATE { Err(BadMessage::OutOfBounds("registers")) } else { Ok(()) }
+}
+
+/// The newest durable state that a peer has reported to this node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(map)]
+pub struct AckedState {
+    /// The peer's voter incarnation.
+    #[n(0)]
+    pub seat: u64,
+    /// The newest term that the peer took part in.
+    #[cbor(n(1), with = "wire::term")]
+    pub term: Term,
+    /// The newest configuration.
+    #[n(2)]
+    pub voters: VotersId,
+    /// The stamp of the newest register state.
+    #[n(3)]
+    pub held: Stamp,
+}
+
+impl AckedState {
+    pub(super) fn merge(self, other: Self) -> Self {
+        Self {
+            seat: self.seat,
+            term: self.term.max(other.term),
+            voters: self.voters.max(other.voters),
+            held: self.held.max(other.held),
+        }
+    }
 }

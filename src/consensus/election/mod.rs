@@ -70,12 +70,10 @@ use std::collections::BTreeSet;
 use skein_base::ids::{NodeId, Term};
 
 pub use machine::Election;
-pub use message::{BadMessage, MAX_MESSAGE_BYTES, Message};
-pub use recall::AckedState;
+pub use message::{AckedState, BadMessage, MAX_MESSAGE_BYTES, Message};
 pub use recover::{Generation, RECOVERY};
-pub use register::{MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, OVERHEAD, Register, Registers, Stamp};
+pub use register::{LARGE_PAYLOAD, MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, OVERHEAD, Register, Registers, Stamp};
 pub use register::{paired, settle, settled, settled_name};
-pub use transfer::LARGE_PAYLOAD;
 pub use voters::{Ballot, LEGACY_MAX_VOTERS, MAX_VOTERS, Voters, VotersId};
 
 /// Sequence number of a save.

@@ -9,38 +9,18 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use minicbor::{Decode, Encode};
-
-use skein_base::ids::{NodeId, Term};
+use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
+use super::Output;
 use super::machine::{Election, RESEND_INTERVAL, RoleState};
-use super::message::Message;
+use super::message::{AckedState, Message};
 use super::register::{Registers, Stamp, newest};
 use super::rule::Rule;
 use super::voters::VotersId;
-use super::{Output, wire};
 
 /// Interval at which a peer that did not respond in time is asked again.
 const SLOW_RESEND_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The newest durable state that a peer has reported to this node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-#[cbor(map)]
-pub struct AckedState {
-    /// The peer's voter incarnation.
-    #[n(0)]
-    pub seat: u64,
-    /// The newest term that the peer took part in.
-    #[cbor(n(1), with = "wire::term")]
-    pub term: Term,
-    /// The newest configuration.
-    #[n(2)]
-    pub voters: VotersId,
-    /// The stamp of the newest register state.
-    #[n(3)]
-    pub held: Stamp,
-}
 
 /// Progress of the rollback check after a restart.
 #[derive(Clone, Debug, Default)]
@@ -155,16 +135,5 @@ impl Election {
             self.step_down();
         }
         self.emit(Output::Unseated);
-    }
-}
-
-impl AckedState {
-    fn merge(self, other: Self) -> Self {
-        Self {
-            seat: self.seat,
-            term: self.term.max(other.term),
-            voters: self.voters.max(other.voters),
-            held: self.held.max(other.held),
-        }
     }
 }

@@ -24,6 +24,8 @@ pub const MAX_KEY: usize = 256;
 pub const MAX_VALUE: usize = 64 * 1024;
 /// Maximum total size of the registers in bytes, including [`OVERHEAD`] for each, while older builds may be members.
 pub const MAX_ALL: usize = 1024 * 1024;
+/// Bytes of keys and values above which a message counts as large.
+pub const LARGE_PAYLOAD: usize = 128 * 1024;
 /// Maximum total size after [`allow_large_state`](super::Election::allow_large_state). The state is sent in one
 /// message, which must fit into a frame of 5 MiB.
 pub const MAX_STATE: usize = 4_992 * 1024;
@@ -310,4 +312,9 @@ pub fn settled(before: &Registers, now: &Registers) -> Option<Stamp> {
 /// Returns the stamp of the newest register.
 pub(super) fn newest(registers: &Registers) -> Stamp {
     registers.values().map(|register| register.stamp).max().unwrap_or_default()
+}
+
+/// Returns the total bytes of keys and values, a lower bound of the size on the wire.
+pub(super) fn payload(registers: &Registers) -> usize {
+    registers.iter().map(|(key, register)| key.len() + register.value.len()).sum()
 }

@@ -10,10 +10,8 @@ use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
 use super::machine::Election;
-use super::register::Registers;
+use super::register::{LARGE_PAYLOAD, payload};
 
-/// Bytes of keys and values above which a message counts as large.
-pub const LARGE_PAYLOAD: usize = 128 * 1024;
 /// Number of concurrent large transfers at which learners have to wait.
 pub(super) const MAX_TRANSFERS: usize = 4;
 /// Time after which an unacknowledged transfer no longer makes others wait.
@@ -21,11 +19,6 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time allowed for each started mebibyte before the first retry.
 const RETRY_PER_MIB: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-
-/// Returns the total bytes of keys and values, a lower bound of the size on the wire.
-pub(super) fn payload(registers: &Registers) -> usize {
-    registers.iter().map(|(key, register)| key.len() + register.value.len()).sum()
-}
 
 /// A large [`Message::Write`](super::Message::Write) that the leader has sent to one member.
 #[derive(Clone, Copy, Debug)]

@@ -7,6 +7,7 @@ use minicbor::{Decode, Encode};
 use crate::store::{MAX_RECORD_BYTES, Range, RecordId, Verified};
 
 use super::fingerprint::{Buckets, Fingerprint, Mask, Probe};
+use super::wire::Malformed;
 use super::{Origin, VersionVector, wire};
 
 /// Maximum size of the records or ids in one message, in bytes. A larger record is sent alone.
@@ -225,11 +226,6 @@ pub enum SessionStep {
         ids: Vec<RecordId>,
     },
 }
-
-/// Error returned for bytes that are not a valid gossip message.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("malformed gossip message: {0}")]
-pub struct Malformed(pub String);
 
 impl Message {
     /// Returns whether the message carries any records.

@@ -80,8 +80,8 @@ use batch_logs::{BatchLogs, ReceivedBatch};
 use refused::{KnownRecords, RefusedIds};
 use session::Context;
 
-pub use message::{Batch, Malformed, Message, Part, Records, SessionId, SessionStep};
-pub use wire::{decode_version_vector, encode_version_vector};
+pub use message::{Batch, Message, Part, Records, SessionId, SessionStep};
+pub use wire::{Malformed, decode_version_vector, encode_version_vector};
 
 /// One run of a node: the source of a numbered sequence of batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,6 @@ use minicbor::{Decoder, Encoder};
 use skein_base::ids::NodeId;
 
 use super::VersionVector;
-use super::message::Malformed;
 
 /// Maximum number of origins in a version vector.
 const MAX_ORIGINS: u64 = 64;
@@ -239,3 +238,8 @@ pub(super) mod records {
         Ok(Records::Raw(raws?.into()))
     }
 }
+
+/// Error returned for bytes that are not a valid gossip message.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed gossip message: {0}")]
+pub struct Malformed(pub String);

@@ -12,6 +12,7 @@ use skein_object::{Key, Selector, kinds};
 
 use crate::store::{Change, Entry, Snapshot};
 
+use super::class::VolumeKind;
 use super::{Volume, create, delete, update};
 
 /// The label that names the node with the data. Set on bindings, volumes and snapshot contents.
@@ -24,27 +25,6 @@ const CLAIM: &str = "claim";
 const TO: &str = "to";
 const FORCED: &str = "forced";
 const HANDED_OVER_BY: &str = "given-by";
-
-/// The kind of a volume, which determines who creates and deletes its data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum VolumeKind {
-    /// Managed by the primary node, on its own disk.
-    Local,
-    /// Managed by the primary node, on an NFS server. Pods may run anywhere.
-    Nfs,
-    /// Managed externally. There is no primary node.
-    Foreign,
-}
-
-impl VolumeKind {
-    fn label(self) -> &'static str {
-        match self {
-            Self::Local => "local",
-            Self::Nfs => "nfs",
-            Self::Foreign => "foreign",
-        }
-    }
-}
 
 /// The quorum-decided state of one volume.
 #[derive(Clone, Debug, PartialEq)]

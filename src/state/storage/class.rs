@@ -9,7 +9,7 @@ use skein_object::{Key, kinds};
 
 use crate::store::Snapshot;
 
-use super::{VolumeKind, items, text};
+use super::{items, text};
 
 /// The class that every cluster has.
 pub const BUILT_IN: &str = "local";
@@ -73,4 +73,25 @@ pub fn default(view: &Snapshot) -> Option<String> {
 pub fn built_in(view: &Snapshot) -> Value {
     json!({"metadata": {"annotations": {DEFAULT: default(view).is_none().to_string()}}, "provisioner": LOCAL,
         "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true})
+}
+
+/// The kind of a volume, which determines who creates and deletes its data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VolumeKind {
+    /// Managed by the primary node, on its own disk.
+    Local,
+    /// Managed by the primary node, on an NFS server. Pods may run anywhere.
+    Nfs,
+    /// Managed externally. There is no primary node.
+    Foreign,
+}
+
+impl VolumeKind {
+    pub(super) fn label(self) -> &'static str {
+        match self {
+            Self::Local => "local",
+            Self::Nfs => "nfs",
+            Self::Foreign => "foreign",
+        }
+    }
 }

@@ -34,8 +34,9 @@ use skein_object::{Key, Kind, Quantity, Selector, kinds};
 
 use crate::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
-pub use binding::{PRIMARY, VolumeBinding, VolumeKind};
+pub use binding::{PRIMARY, VolumeBinding};
 pub use claim::{CLAIM_PROTECTION, Claim, DataSource, PROMOTE};
+pub use class::VolumeKind;
 pub use volume::{VOLUME_PROTECTION, Volume};
 
 /// Adds the protection finalizer to a claim or volume, and the default class to a claim without one.

@@ -19,8 +19,9 @@ use crate::store::state::{Receipt, Store, entry_of};
 use crate::store::tombstones::Tombstone;
 use crate::store::view::{Entry, PublishAction};
 
+use super::author::Author;
 use super::plan::{Plan, Planned, Write};
-use super::request::{Author, Change, Committed, Rejected};
+use super::request::{Change, Committed, Rejected};
 
 impl Store {
     /// Commits a change. `term` is the leader's term, which stamps decisions.

@@ -16,8 +16,9 @@ use crate::store::parts::{
 use crate::store::record::{Body, MAX_FIELDS, Record};
 use crate::store::state::Store;
 
+use super::author::Author;
 use super::plan::{Plan, Planned, Write, check_size, sized_json};
-use super::request::{Author, Precondition, Rejected};
+use super::request::{Precondition, Rejected};
 use super::shared_status::without_client_conditions;
 use super::uid::NODE_ID;
 

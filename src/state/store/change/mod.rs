@@ -9,6 +9,7 @@
 //! dry run and a commit always agree. `decide` does the same for status and bindings, `delete` for deletions, and
 //! `quorum` for objects stored in quorum registers. `shared_status` handles status that both a controller and clients
 //! write. `uid` derives uids, and `allocate` assigns ClusterIPs and NodePorts. `commit` executes a plan.
+//! `author` names the originator of a change.
 //!
 //! Invariants:
 //! - A rejected change has no effect.
@@ -16,6 +17,7 @@
 //! - An object that both sides of a partition may create automatically has a derived uid, so the two merge into one.
 
 mod allocate;
+mod author;
 mod commit;
 mod decide;
 mod delete;
@@ -26,9 +28,10 @@ mod shared_status;
 pub(super) mod uid;
 
 pub(super) use allocate::Allocations;
+pub use author::Author;
 pub use plan::MAX_OBJECT_BYTES;
 pub(super) use plan::check_size;
 pub(super) use quorum::QuorumObjects;
 pub use quorum::{QuorumEffect, QuorumWrite};
-pub use request::{Author, Change, Committed, DeleteOptions, Precondition, Propagation, Rejected};
+pub use request::{Change, Committed, DeleteOptions, Precondition, Propagation, Rejected};
 pub use uid::has_random_uid;

@@ -14,7 +14,8 @@ use crate::store::parts::{Birth, Object, Parts, Register, Slot, Stamp, intent_of
 use crate::store::record::{MAX_FINALIZERS, MAX_RECORD_BYTES};
 use crate::store::state::Store;
 
-use super::request::{Author, Change, Precondition, Rejected};
+use super::author::Author;
+use super::request::{Change, Precondition, Rejected};
 use super::uid;
 
 /// Maximum size of an object as compact JSON, in bytes.

@@ -9,19 +9,6 @@ use skein_object::Key;
 
 use crate::store::view::Entry;
 
-/// The originator of a change. Together with the rules in `class`, it selects the document or register to write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Author {
-    /// An API client.
-    Client,
-    /// The leader's scheduler and controllers.
-    Leader,
-    /// This node's kubelet.
-    Kubelet,
-    /// The scheduler and controllers of a caretaker (an acting leader without a quorum).
-    Caretaker,
-}
-
 /// A request to change one object. Its payload has already been defaulted and validated by `skein_object::write`.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {

@@ -10,6 +10,7 @@ use skein_base::ids::{NodeId, Uid};
 use crate::store::epoch::{EpochName, Serial};
 
 use super::guard::guarded;
+use super::hash::Hash;
 use super::leaves::{Delta, Leaf, Leaves};
 use super::leb::Reader;
 use super::scan::{self, Put, Scanned};
@@ -17,8 +18,6 @@ use super::scan::{self, Put, Scanned};
 /// Maximum cost of applying a peer's change: one per operation, plus five per operation that it overwrites. This takes
 /// at most about 50 ms. Local writes are split to stay within it (`Document::affordable`).
 pub(super) const MAX_COST: usize = 12_288;
-/// The hash of a change.
-pub type Hash = [u8; 32];
 
 /// The reason a change was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

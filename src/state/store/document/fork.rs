@@ -5,8 +5,9 @@
 
 use automerge::{ROOT, ReadDoc, Value};
 
-use super::chunk::{Actor, Hash};
+use super::chunk::Actor;
 use super::guard::guarded;
+use super::hash::Hash;
 use super::leaves::{Leaf, Leaves};
 use super::live::{Document, leaf_of, leaves_in};
 

@@ -13,8 +13,8 @@ use serde_json::{Map, Number, Value};
 
 use crate::store::class;
 
-use super::leaves::{Leaf, Leaves, MAX_DEPTH, Shape, depth, element_id, set_id};
-use super::path::{self, Segment};
+use super::leaves::{Leaf, Leaves, Shape, depth, element_id, set_id};
+use super::path::{self, MAX_DEPTH, Segment};
 
 /// Builds the object that `leaves` describe.
 pub fn inflate(shape: Shape, leaves: &Leaves) -> Value {

@@ -14,9 +14,6 @@ use crate::store::class::{self, Atom};
 
 use super::path::{push_element, push_key};
 
-/// Maximum nesting depth of an object. Stays below the JSON parser's limit of 128.
-pub const MAX_DEPTH: usize = 100;
-
 /// Maximum number of keys in a map that merges by key. A larger map is a single leaf.
 pub const MAX_KEYS: usize = 2_048;
 

@@ -1,6 +1,6 @@
 //! Bounded decoding of the LEB128 numbers and run-length encoded columns in a change chunk.
 
-use super::scan::ScanError;
+use super::scan_error::ScanError;
 
 /// A cursor over the remaining input.
 pub struct Reader<'a>(pub &'a [u8]);

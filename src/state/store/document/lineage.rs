@@ -9,7 +9,7 @@ use std::sync::Arc;
 use automerge::{ActorId, Change};
 use imbl::OrdMap;
 
-use super::chunk::Hash;
+use super::hash::Hash;
 
 /// The reason a change does not fit into the graph.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use automerge::transaction::{CommitOptions, Transactable};
 use automerge::{Automerge, Change, ChangeHash, ObjId, ROOT, ReadDoc, ScalarValue};
 
-use super::chunk::{Actor, Chunk, DocumentError, Hash, MAX_COST, scanned};
+use super::chunk::{Actor, Chunk, DocumentError, MAX_COST, scanned};
 use super::guard::guarded;
+use super::hash::Hash;
 use super::leaves::{self, Delta, Leaf, Leaves};
 use super::lineage::{Lineage, LineageError};
 use super::scan::Scanned;

@@ -4,7 +4,8 @@
 //! keyed list element. That id is the JSON values of the element's key fields, joined by commas. A bare `#` denotes the
 //! list's order. Within a segment, `~`, `/` and `#` are escaped as `~0`, `~1` and `~2`.
 
-use super::leaves::MAX_DEPTH;
+/// Maximum nesting depth of an object. Stays below the JSON parser's limit of 128.
+pub const MAX_DEPTH: usize = 100;
 
 /// One segment of a leaf path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,6 +8,7 @@
 use std::collections::BTreeSet;
 
 use super::leb::{Reader, deltas, falses, numbers, texts};
+use super::scan_error::ScanError;
 
 /// Maximum number of operations in a change, and of their predecessors in total. Applies to local changes too.
 pub const MAX_ROWS: usize = 1 << 18;
@@ -22,29 +23,6 @@ const MAX_NUMBER: u64 = 1 << 31;
 
 const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
 const CHANGE: u8 = 1;
-
-/// The reason a chunk was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ScanError {
-    /// The bytes are not an uncompressed change chunk.
-    #[error("not an uncompressed change chunk")]
-    NotAChange,
-    /// The chunk is truncated or its lengths are inconsistent.
-    #[error("malformed change chunk")]
-    Malformed,
-    /// The chunk is well-formed but uses a feature that Skein never writes.
-    #[error("unsupported change chunk with {0}")]
-    Unsupported(&'static str),
-    /// A column expands to too many rows.
-    #[error("change expands to more than {max} rows")]
-    TooManyRows {
-        /// The row limit.
-        max: usize,
-    },
-    /// A list or string in the chunk exceeds its limit.
-    #[error("change chunk with too many or too long {0}")]
-    TooLong(&'static str),
-}
 
 /// The parsed contents of a chunk.
 #[derive(Debug, Default)]

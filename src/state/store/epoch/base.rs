@@ -7,7 +7,8 @@ use skein_base::ids::Uid;
 use crate::store::document::{Actor, Chunk, Document, Hash};
 use crate::store::parts::{StoredChange, spec_changes};
 
-use super::decision::{Epoch, Serial};
+use super::decision::Epoch;
+use super::ids::Serial;
 
 /// Maximum size of a base change, in bytes. A record is limited to 4 MiB and has other fields too.
 const MAX_BASE_BYTES: usize = 3 << 20;

@@ -18,37 +18,12 @@ use crate::store::parts::Birth;
 use crate::store::record::{Body, Record};
 use crate::store::tombstones::RETAINED_WATERMARKS;
 
+use super::ids::{EpochName, Serial};
+
 /// Maximum epoch number. A higher one can only be an attempt to outrank all future decisions, and is rejected.
 pub const MAX_EPOCH: u64 = 1 << 40;
 /// Maximum number of entries in each of a clock's two maps, `runs` and `ended`.
 pub const MAX_RUNS: usize = 4_096;
-
-/// Identifies a record by its author, the author's run, and its sequence number.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Serial {
-    /// The node that wrote the record.
-    pub author: NodeId,
-    /// The node's run.
-    pub incarnation: u64,
-    /// The sequence number within the run.
-    pub seq: u64,
-}
-
-impl Serial {
-    /// Returns the serial of `record`.
-    pub fn of(record: &Record) -> Self {
-        Self { author: record.author, incarnation: record.incarnation, seq: record.seq }
-    }
-}
-
-/// Identifies an epoch. An object's first epoch, in which it was created, has no name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EpochName {
-    /// The epoch number, starting at 2.
-    pub number: u64,
-    /// The hash of the base change, which depends on the object, the number, the heads and the contents.
-    pub hash: Hash,
-}
 
 /// The relation of a change to an epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,6 +34,13 @@ pub enum Coverage {
     Late,
     /// The change's run has been pruned from the clock, so its coverage is unknown.
     TooLate,
+}
+
+impl Serial {
+    /// Returns the serial of `record`.
+    pub fn of(record: &Record) -> Self {
+        Self { author: record.author, incarnation: record.incarnation, seq: record.seq }
+    }
 }
 
 /// A vector clock that exactly summarizes the records in a history.

@@ -14,7 +14,8 @@ use crate::store::document::{Actor, Chunk, Document, DocumentError, Hash};
 use crate::store::parts::{Birth, Image, StoredChange};
 use crate::store::record::{Body, Record};
 
-use super::decision::{Coverage, Epoch, EpochName, Serial};
+use super::decision::{Coverage, Epoch};
+use super::ids::{EpochName, Serial};
 
 /// A parsed change record.
 #[derive(Clone, Debug)]

@@ -16,7 +16,8 @@ use crate::store::state::Store;
 
 use super::assemble::assemble;
 use super::base::compute_base;
-use super::decision::{Coverage, Epoch, MAX_EPOCH, Serial};
+use super::decision::{Coverage, Epoch, MAX_EPOCH};
+use super::ids::Serial;
 use super::images::{ChangeRecord, ImageError};
 
 /// The way an incoming change fits into an object's history.

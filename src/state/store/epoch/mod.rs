@@ -24,13 +24,15 @@ mod assemble;
 mod base;
 mod compact;
 mod decision;
+mod ids;
 mod images;
 mod merge;
 mod pending;
 
 pub(super) use assemble::assemble;
 pub use compact::CompactionCandidate;
-pub use decision::{Coverage, Epoch, EpochDecision, EpochName, MAX_EPOCH, MAX_RUNS, Serial, VectorClock};
+pub use decision::{Coverage, Epoch, EpochDecision, MAX_EPOCH, MAX_RUNS, VectorClock};
+pub use ids::{EpochName, Serial};
 pub(super) use images::{ChangeRecord, ImageError};
 pub(super) use merge::Placement;
 pub(super) use pending::EpochState;

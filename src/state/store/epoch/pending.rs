@@ -8,7 +8,8 @@ use skein_base::ids::Uid;
 use crate::store::document::Chunk;
 use crate::store::parts::StoredChange;
 
-use super::decision::{Epoch, Serial};
+use super::decision::Epoch;
+use super::ids::Serial;
 use super::images::ImageBuilder;
 
 /// In-progress epoch state.

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use minicbor::{Decode, Encode};
-use sha2::{Digest, Sha256};
 
 use skein_base::ids::{NodeId, Uid};
 use skein_object::Key;
@@ -20,6 +19,7 @@ use crate::store::parts::{Birth, DeletionMark, Slot};
 use crate::store::tombstones::Watermark;
 
 use super::attribution::Attribution;
+use super::id::{RecordId, SIGNATURE_BYTES};
 use super::wire;
 
 /// Maximum size of a record, in bytes.
@@ -28,7 +28,6 @@ pub const MAX_RECORD_BYTES: usize = 4 << 20;
 const VERSION: u8 = 1;
 /// The epoch number in every record that does not belong to a later epoch of a document.
 const FIRST_EPOCH: u64 = 1;
-const SIGNATURE_BYTES: usize = 64;
 /// Domain separation prefix for signatures, so that a signature made for another purpose is not valid here.
 pub(in crate::store) const CONTEXT: &[u8] = b"skein record 1\0";
 
@@ -161,10 +160,6 @@ pub enum Body {
     },
 }
 
-/// A record's id, which nodes use to compare their records: a hash of its signature, which is unique to the record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RecordId(pub [u8; 16]);
-
 /// A record with a valid signature. `trust` decides separately whether its author is a member.
 #[derive(Clone, Debug)]
 pub struct Verified(Record);
@@ -202,17 +197,6 @@ impl Verified {
     /// Returns the record's id.
     pub fn id(&self) -> RecordId {
         RecordId::of(&self.0.raw)
-    }
-}
-
-impl RecordId {
-    /// Computes the id of an encoded record.
-    pub fn of(raw: &[u8]) -> Self {
-        let signature = &raw[raw.len().saturating_sub(SIGNATURE_BYTES)..];
-        let digest = Sha256::digest(signature);
-        let mut id = [0; 16];
-        id.copy_from_slice(&digest[..16]);
-        Self(id)
     }
 }
 

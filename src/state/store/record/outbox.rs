@@ -7,7 +7,7 @@ use skein_base::ids::PersistId;
 
 use crate::store::state::Batch;
 
-use super::envelope::RecordId;
+use super::id::RecordId;
 
 /// A record above this size counts as large. A few large records are enough to make an early cleanup worthwhile.
 const LARGE_RECORD_BYTES: usize = 64 << 10;

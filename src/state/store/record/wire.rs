@@ -17,7 +17,8 @@ use crate::store::parts::{Birth, DeletionMark, Slot};
 use crate::store::tombstones::Watermark;
 
 use super::attribution::{Attribution, AttributionBody};
-use super::envelope::{Body, Draft, RecordError, RecordId, of_cbor, to_cbor};
+use super::envelope::{Body, Draft, RecordError, of_cbor, to_cbor};
+use super::id::RecordId;
 
 /// The record kind of a document change.
 const CHANGE: u8 = 1;

@@ -17,7 +17,7 @@ use serde_json::Value;
 use skein_base::ids::Uid;
 use skein_object::{Key, Kind, kinds};
 
-use super::snapshot::Entry;
+use super::entry::Entry;
 use super::visits;
 
 /// Maximum number of entries scanned per list when choosing the shortest list for an insert.

@@ -13,6 +13,7 @@
 //! - Revisions increase and are never reused, even across a crash.
 //! - Every ticket is answered, whatever happens to its object in the meantime.
 
+mod entry;
 mod ephemeral;
 mod facets;
 mod projections;
@@ -26,11 +27,12 @@ mod unsaved;
 mod visits;
 mod watch_history;
 
+pub use entry::{Entry, WatchEvent};
 pub(super) use ephemeral::Ephemerals;
 pub(super) use projections::Projections;
 pub(super) use publish_queue::{PublishAction, PublishQueue};
 pub use reach::{NODE_UNREACHABLE, RETURNING, Reach, UNREACHABLE};
 pub(super) use reach::{Reachability, strip_taints};
 pub(super) use revision::Revisions;
-pub use snapshot::{Entry, Snapshot, TooOld, WatchEvent};
+pub use snapshot::{Snapshot, TooOld};
 pub use visits::visits;

@@ -16,7 +16,7 @@ use crate::store::change::{Change, Committed, Precondition, Rejected};
 use crate::store::parts::to_json;
 use crate::store::state::{Store, without_revision};
 
-use super::snapshot::Entry;
+use super::entry::Entry;
 
 /// The computed objects, by key.
 #[derive(Debug, Default)]

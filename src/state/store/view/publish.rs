@@ -13,8 +13,8 @@ use crate::store::parts::{Parts, observation, render};
 use crate::store::record::Draft;
 use crate::store::state::{Batch, Receipt, Store, Ticket, entry_of};
 
+use super::entry::Entry;
 use super::publish_queue::{Publication, PublishAction};
-use super::snapshot::Entry;
 
 impl Store {
     /// Takes the records added since the last call, or returns `None` if there is nothing to write. The caller must

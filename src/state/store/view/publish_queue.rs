@@ -9,7 +9,7 @@ use skein_object::Key;
 use crate::store::parts::Parts;
 use crate::store::state::Ticket;
 
-use super::snapshot::Entry;
+use super::entry::Entry;
 
 /// A publication that waits for a batch to become durable.
 #[derive(Debug)]

@@ -11,7 +11,8 @@ use skein_object::kinds::RESOURCE_QUOTA;
 use skein_object::quota::{Cost, Tally, is_counted, may_grow};
 use skein_object::{Key, Kind};
 
-use super::snapshot::{Entry, Snapshot};
+use super::entry::Entry;
+use super::snapshot::Snapshot;
 
 /// The usage totals, by namespace.
 #[derive(Clone, Debug, Default)]

@@ -12,7 +12,8 @@ use skein_object::Key;
 use crate::store::parts::{observation, render};
 use crate::store::state::{Store, entry_of};
 
-use super::snapshot::{Entry, Snapshot};
+use super::entry::Entry;
+use super::snapshot::Snapshot;
 
 /// The unsaved state of a published object.
 #[derive(Clone, Debug, PartialEq)]

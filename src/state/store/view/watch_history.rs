@@ -11,7 +11,7 @@ use imbl::{OrdMap, Vector};
 use skein_base::ids::Revision;
 use skein_object::Kind;
 
-use super::snapshot::{Entry, WatchEvent};
+use super::entry::{Entry, WatchEvent};
 
 /// Maximum number of events retained per kind. A watcher that falls further behind has to list again.
 pub const MAX_EVENTS: usize = 1_024;

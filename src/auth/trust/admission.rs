@@ -11,7 +11,8 @@ use skein_base::time::Wall;
 use skein_object::validation::names;
 
 use super::invitation::Presented;
-use super::member::{ClusterSettings, Member, Members, Role, SignedMember};
+use super::member::{ClusterSettings, Member, Members, SignedMember};
+use super::role::Role;
 use super::token::{BadToken, Token};
 
 /// Maximum length of a node name, including any suffix.

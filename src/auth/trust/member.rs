@@ -20,11 +20,11 @@ use skein_base::ids::{ClusterId, NodeId};
 use skein_base::time::Wall;
 
 use super::removal::Removal;
+use super::role::Role;
 use super::signed::{self, SIGNATURE_BYTES};
 use super::token::TokenId;
 
-/// Maximum size of a signed record.
-pub const MAX_MEMBER_BYTES: usize = 1024;
+pub use super::signed::MAX_MEMBER_BYTES;
 
 /// Name prefix of the quorum registers that hold membership records. The member's id follows.
 pub const REGISTERS: &str = "member/";
@@ -53,29 +53,6 @@ pub struct Member {
     pub by: NodeId,
     /// The role it was admitted with.
     pub role: Role,
-}
-
-/// The role of a member.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Role {
-    /// Trusted with the whole cluster, and eligible to vote and lead.
-    #[default]
-    Voter,
-    /// Like a voter, but runs no pods.
-    Witness,
-    /// Runs the pods assigned to it, and is trusted with nothing else.
-    Worker,
-}
-
-impl Role {
-    pub(super) fn number(self) -> u8 {
-        self as u8
-    }
-
-    /// Decodes a role. An unknown role gets the fewest rights.
-    pub(super) fn of(number: u8) -> Self {
-        [Self::Voter, Self::Witness].into_iter().find(|role| role.number() == number).unwrap_or(Self::Worker)
-    }
 }
 
 /// A signed membership record: CBOR followed by a 64-byte signature.

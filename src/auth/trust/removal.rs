@@ -8,8 +8,8 @@ use minicbor::{Decode, Encode};
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 
-use super::member::MAX_MEMBER_BYTES;
 use super::signed;
+use super::signed::MAX_MEMBER_BYTES;
 
 const CONTEXT: &[u8] = b"skein removal 1\0";
 

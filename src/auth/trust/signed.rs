@@ -5,6 +5,8 @@ use ed25519_dalek::{Signature, Signer as _, SigningKey, VerifyingKey};
 
 use skein_base::ids::NodeId;
 
+/// Maximum size of a signed record.
+pub const MAX_MEMBER_BYTES: usize = 1024;
 pub(super) const SIGNATURE_BYTES: usize = 64;
 
 pub(super) fn sign(context: &[u8], mut body: Vec<u8>, key: &SigningKey) -> Vec<u8> {

@@ -22,7 +22,7 @@ use sha2::{Digest, Sha256};
 use skein_base::ids::{ClusterId, NodeId};
 use skein_base::time::Wall;
 
-use super::member::Role;
+use super::role::Role;
 
 /// Maximum number of addresses in a token. Further ones are dropped to keep it short.
 pub const MAX_ADDRESSES: usize = 8;

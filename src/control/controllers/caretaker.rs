@@ -5,9 +5,9 @@
 
 use skein_base::time::Now;
 use skein_object::Key;
-use skein_state::store::{Change, Entry, Snapshot};
+use skein_state::store::{Entry, Snapshot};
 
-use super::registry::Reconcile;
+use super::registry::CaretakerPolicy;
 use super::{Controller, Plan};
 
 /// Annotation on pods created by a caretaker.
@@ -16,19 +16,6 @@ pub const MADE_BY_CARETAKER: &str = "skein.dev/made-by-caretaker";
 /// Returns whether a caretaker created `pod`.
 pub fn is_made_by_caretaker(pod: &Entry) -> bool {
     pod.value()["metadata"]["annotations"][MADE_BY_CARETAKER].is_string()
-}
-
-/// The part of a controller's work that a caretaker performs.
-#[derive(Debug)]
-pub enum CaretakerPolicy {
-    /// Everything that a leader does.
-    All,
-    /// Only those of the leader's changes that the predicate allows.
-    Filtered(fn(&Snapshot, &Change) -> bool),
-    /// A separate reconcile function, used instead of the leader's.
-    Custom(Reconcile),
-    /// No changes.
-    Nothing,
 }
 
 /// Like [`super::reconcile`], but limited to what a caretaker may do.

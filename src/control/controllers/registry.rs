@@ -16,7 +16,6 @@ use skein_object::{Key, Kind, Note, Selector, kinds};
 use skein_state::storage::snapshots;
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
-use super::caretaker::CaretakerPolicy;
 use super::{
     Plan, api_service, claim, cluster_role, cron_job, custom_resources, daemon_set, deployment, disruption,
     ephemeral_volume, garbage, horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class, replica_set,
@@ -135,6 +134,19 @@ pub struct Watch {
 /// Builds the Event for an object whose planned change was rejected with the given message. Returns `None` where
 /// upstream records none either.
 pub type Refused = fn(&Entry, &Change, &str) -> Option<Note>;
+
+/// The part of a controller's work that a caretaker performs.
+#[derive(Debug)]
+pub enum CaretakerPolicy {
+    /// Everything that a leader does.
+    All,
+    /// Only those of the leader's changes that the predicate allows.
+    Filtered(fn(&Snapshot, &Change) -> bool),
+    /// A separate reconcile function, used instead of the leader's.
+    Custom(Reconcile),
+    /// No changes.
+    Nothing,
+}
 
 /// The registry entry of one controller.
 #[derive(Debug)]

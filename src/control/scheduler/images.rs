@@ -1,23 +1,14 @@
 //! Image locality scoring: prefers nodes that already have a pod's images.
 
-use std::collections::BTreeMap;
+use k8s_openapi::api::core::v1::PodSpec;
 
-use k8s_openapi::api::core::v1::{Node, PodSpec};
-
-use super::score::MAX_SCORE;
-use super::view::NodeView;
+use super::node_images::short;
+use super::view::{MAX_SCORE, NodeView};
 
 /// Upstream's thresholds: a total below `MIN_IMAGE_BYTES` scores nothing, and the score is capped at `MAX_IMAGE_BYTES`
 /// per container.
 const MIN_IMAGE_BYTES: i64 = 23 << 20;
 const MAX_IMAGE_BYTES: i64 = 1_000 << 20;
-
-/// Returns the sizes of a node's images in bytes, by name.
-pub(super) fn of_node(node: &Node) -> BTreeMap<String, i64> {
-    let images = node.status.iter().flat_map(|status| status.images.iter().flatten());
-    let sized = images.map(|image| (&image.names, image.size_bytes.unwrap_or_default().clamp(0, 1 << 40)));
-    sized.flat_map(|(names, size)| names.iter().flatten().map(move |name| (short(name).to_owned(), size))).collect()
-}
 
 /// Scores `nodes`. Each image is weighted by the fraction of nodes that have it, so that the first node to pull it does
 /// not attract all its pods.
@@ -33,9 +24,4 @@ pub(super) fn scores(spec: &PodSpec, nodes: &[&NodeView]) -> Vec<i64> {
     sums.into_iter()
         .map(|sum| MAX_SCORE * (sum.min(max_bytes) - MIN_IMAGE_BYTES).max(0) / (max_bytes - MIN_IMAGE_BYTES))
         .collect()
-}
-
-/// Strips the default registry, namespace and tag from an image name.
-fn short(name: &str) -> &str {
-    name.trim_start_matches("docker.io/").trim_start_matches("library/").trim_end_matches(":latest")
 }

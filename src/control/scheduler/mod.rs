@@ -9,6 +9,7 @@ mod equivalence;
 mod filter;
 mod images;
 mod indexes;
+mod node_images;
 mod preempt;
 mod queue;
 mod rebalance;

@@ -8,10 +8,8 @@ use skein_base::ids::Uid;
 use skein_object::fit;
 use skein_state::store::Entry;
 
-use super::view::{IncomingPod, NodeView, View};
+use super::view::{IncomingPod, MAX_SCORE, NodeView, View};
 use super::{affinity, images, spread, workers};
-
-pub(super) const MAX_SCORE: i64 = 100;
 
 /// Weights of upstream's default profile.
 const LEAST_ALLOCATED: i64 = 1;

@@ -18,10 +18,11 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
 
-use super::images;
 use super::indexes::{ANY, ByLabel, index_labels, pairs};
+use super::node_images;
 use super::workers::Workers;
 
+pub(super) const MAX_SCORE: i64 = 100;
 /// Longest grace period, in seconds, for which a pod waits for a terminating pod instead of preempting others.
 const MAX_AWAITED_GRACE_SECS: i64 = 60;
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -424,7 +425,7 @@ impl NodeView {
             allocatable,
             is_open: fit::is_open(&node),
             is_worker: fit::is_worker(&node),
-            images: images::of_node(&node),
+            images: node_images::of_node(&node),
             node,
             usage: Usage::default(),
             staying: BTreeMap::new(),

@@ -200,8 +200,8 @@ impl<'a> DeploymentSync<'a> {
     }
 
     fn adopt_revision(&mut self, newest: usize) {
-        if let Some(revision) = edit::annotation(&self.sets[newest].object, revision::REVISION) {
-            self.edited |= edit::annotate(&mut self.object, revision::REVISION, revision);
+        if let Some(revision) = edit::annotation(&self.sets[newest].object, set::REVISION) {
+            self.edited |= edit::annotate(&mut self.object, set::REVISION, revision);
         }
     }
 

@@ -7,10 +7,8 @@ use skein_state::store::Entry;
 
 use super::super::{edit, names, owner};
 use super::params::DeploymentParams;
-use super::set::{DESIRED, MAX, ReplicaSetState};
+use super::set::{DESIRED, MAX, REVISION, ReplicaSetState};
 
-/// Annotation with the revision number, on ReplicaSets and on the Deployment.
-pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Annotation with the former revisions of a ReplicaSet that was rolled back to, comma-separated and oldest first.
 const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 /// Maximum length of the history annotation in characters. The oldest revisions are dropped first.

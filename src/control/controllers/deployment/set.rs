@@ -13,8 +13,9 @@ use skein_state::store::{Change, Entry, Snapshot};
 use super::super::node::Nodes;
 use super::super::{edit, pod};
 use super::params::DeploymentParams;
-use super::revision;
 
+/// Annotation with the revision number, on ReplicaSets and on the Deployment.
+pub const REVISION: &str = "deployment.kubernetes.io/revision";
 /// Annotation with the Deployment's `spec.replicas` when this set was last scaled. Distinguishes scaling from a
 /// rollout.
 pub const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
@@ -114,7 +115,7 @@ impl ReplicaSetState {
 
     /// Returns the revision: 0 if the annotation is missing, `None` if it is not a number.
     pub fn revision(&self) -> Option<i64> {
-        edit::annotation(&self.object, revision::REVISION).map_or(Some(0), |r| r.parse().ok())
+        edit::annotation(&self.object, REVISION).map_or(Some(0), |r| r.parse().ok())
     }
 
     /// Parses the [`DESIRED`] or [`MAX`] annotation.

@@ -1,5 +1,6 @@
 //! The pods of a Job. Each pod is one attempt.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::batch::v1::JobSpec;
@@ -12,7 +13,7 @@ use skein_state::store::Entry;
 use crate::controllers::node::Nodes;
 use crate::controllers::{Plan, edit, pod};
 
-use super::TRACKING;
+use super::{Sync, TRACKING};
 
 /// The annotation and label with an indexed pod's index.
 pub const INDEX: &str = "batch.kubernetes.io/job-completion-index";
@@ -108,4 +109,13 @@ impl Attempt {
         let created = metadata.creation_timestamp.as_ref().map(Wall::of);
         terminated.map(Wall::of).max().or(deleted).or(created).unwrap_or(Wall(0))
     }
+}
+
+/// Returns the unfinished indexes that have no pod, in ascending order.
+pub fn free_indexes<'a>(sync: &'a Sync<'_>) -> impl Iterator<Item = i32> + 'a {
+    let is_working = |a: &&Attempt| matches!(a.state, State::Active | State::Terminating);
+    let used_indexes: BTreeSet<i32> =
+        sync.attempts.iter().filter(is_working).filter_map(|a| a.index_of(sync.spec)).collect();
+    let all = 0..sync.spec.completions.unwrap_or_default();
+    all.filter(move |index| !used_indexes.contains(index) && !sync.is_done(*index))
 }

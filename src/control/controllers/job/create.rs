@@ -11,7 +11,7 @@ use skein_state::store::{Change, Entry};
 
 use crate::controllers::{BURST, is_namespace_active, names, pod as pods};
 
-use super::attempts::{Attempt, INDEX, State};
+use super::attempts::{Attempt, INDEX, State, free_indexes};
 use super::limits::{self, Failures};
 use super::{Sync, TRACKING, backoff, number};
 
@@ -95,15 +95,6 @@ fn surplus(sync: &Sync<'_>) -> Vec<Arc<Entry>> {
         }
     }
     surplus
-}
-
-/// Returns the unfinished indexes that have no pod, in ascending order.
-pub fn free_indexes<'a>(sync: &'a Sync<'_>) -> impl Iterator<Item = i32> + 'a {
-    let is_working = |a: &&Attempt| matches!(a.state, State::Active | State::Terminating);
-    let used_indexes: BTreeSet<i32> =
-        sync.attempts.iter().filter(is_working).filter_map(|a| a.index_of(sync.spec)).collect();
-    let all = 0..sync.spec.completions.unwrap_or_default();
-    all.filter(move |index| !used_indexes.contains(index) && !sync.is_done(*index))
 }
 
 fn pod(template: &Value, job: &Entry, key: &Key, index: Option<i32>) -> Value {

@@ -10,8 +10,8 @@ use serde_json::Value;
 
 use skein_base::ids::Uid;
 
-use super::attempts::{Attempt, State};
-use super::{Sync, backoff, create, policy, verdict};
+use super::attempts::{Attempt, State, free_indexes};
+use super::{Sync, backoff, policy, verdict};
 
 /// Annotation with the number of counted failures of the index before this pod.
 const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
@@ -77,7 +77,7 @@ pub fn awaiting_replacement(sync: &Sync<'_>) -> BTreeSet<Uid> {
 pub fn due_indexes(sync: &mut Sync<'_>) -> Vec<(i32, Failures)> {
     let newest = newest(sync);
     let next = |index| newest.get(&index).map_or_else(Default::default, |last| after(sync, last));
-    let free: Vec<_> = create::free_indexes(sync).map(|index| (index, next(index))).collect();
+    let free: Vec<_> = free_indexes(sync).map(|index| (index, next(index))).collect();
     if let Some(soonest) = free.iter().filter_map(|(_, (_, wait))| *wait).min() {
         sync.plan.requeue_after(soonest);
     }

@@ -10,23 +10,13 @@
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use skein_base::ids::Uid;
 use skein_base::time::Wall;
 
-use super::devices::Device;
 use super::gauges::{Gauges, PodUsage};
-use super::persistent::PersistentSource;
+use super::host_device::Device;
+use super::persistent_source::PersistentSource;
 
-/// A reference to a pod.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct PodRef {
-    /// The pod's namespace.
-    pub namespace: String,
-    /// The pod's name.
-    pub name: String,
-    /// The pod's UID.
-    pub uid: Uid,
-}
+pub use super::pod_ref::PodRef;
 
 /// A step to run for one pod.
 #[derive(Clone, Debug, PartialEq)]

@@ -10,12 +10,9 @@ use skein_object::{Key, Quantity, kinds, sysctl};
 use skein_state::store::Snapshot;
 
 use super::Config;
-use super::pod::Worker;
+use super::pod::{Refusal, Worker};
 use super::resources::Capacity;
 use super::sandbox::sysctls;
-
-/// Reason and message of a rejection, in upstream's wording.
-pub(super) type Refusal = (&'static str, String);
 
 /// Checks a new pod against the pods already admitted. Returns the rejection, if any.
 pub(super) fn refusal(view: &Snapshot, config: &Config, workers: &BTreeMap<Uid, Worker>, pod: &Pod) -> Option<Refusal> {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
 
-use super::action::PodRef;
+use super::pod_ref::PodRef;
 
 /// The host's available resources, reported by the runtime every few seconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -42,12 +42,15 @@ mod fencing;
 mod fields;
 pub mod gauges;
 mod hooks;
+mod host_device;
 mod image;
 mod launch;
 pub mod node_status;
 mod observe;
 pub mod persistent;
+mod persistent_source;
 mod pod;
+mod pod_ref;
 mod pressure;
 mod probes;
 mod pull_secrets;
@@ -67,10 +70,11 @@ mod volumes;
 pub use run_leases::{SlotClaim, SlotClaims};
 pub use volumes::secrets_of;
 
-use action::{Action, DnsSpec, ListedPod, Observation, PodRef};
+use action::{Action, DnsSpec, ListedPod, Observation};
 use address::Addresses;
 use node_status::{NodeReport, RuntimeState};
 use pod::{Context, Worker};
+use pod_ref::PodRef;
 use pressure::Pressure;
 use resources::Capacity;
 use shutdown::Shutdown;
@@ -110,7 +114,7 @@ pub struct Options {
     /// Sysctls allowed in addition to the safe set: full names, or prefixes followed by `*`.
     pub sysctls: Vec<String>,
     /// Host devices that pods may request.
-    pub devices: Vec<devices::Device>,
+    pub devices: Vec<host_device::Device>,
     /// Eviction threshold for available memory, in bytes.
     pub min_free_memory: u64,
     /// Eviction threshold for free disk space, in bytes. `None` derives it from the disk's size.

@@ -1,7 +1,5 @@
 //! Resolves a pod's persistent volumes: claims, NFS shares and CSI volumes. This happens once per sandbox.
 
-use std::collections::BTreeMap;
-
 use k8s_openapi::api::core::v1::{Pod, Volume as PodVolume};
 use serde_json::{Value, json};
 
@@ -11,93 +9,10 @@ use skein_state::store::Snapshot;
 
 use super::action::{VolumeSource, VolumeSpec};
 use super::env::secret;
+use super::persistent_source::is_persistent;
 use super::volumes::fs_group;
 
-/// A map from names to string values.
-pub type StringMap = BTreeMap<String, String>;
-
-/// The location of a volume that outlives its pod.
-#[derive(Clone, Debug, PartialEq)]
-pub enum PersistentSource {
-    /// A built-in volume whose primary is this node.
-    Local {
-        /// The volume's name.
-        volume: String,
-        /// The volume generation from its binding.
-        generation: u32,
-    },
-    /// A directory created by the node's administrator (a `local` PersistentVolume).
-    Dir(String),
-    /// A directory on an NFS server.
-    Nfs(NfsShare),
-    /// A volume mounted by a CSI driver.
-    Csi(Box<CsiVolume>),
-}
-
-/// A directory on an NFS server.
-#[derive(Clone, Debug, PartialEq)]
-pub struct NfsShare {
-    /// The server's name or address.
-    pub server: String,
-    /// The exported path.
-    pub path: String,
-    /// Mount options.
-    pub options: Vec<String>,
-}
-
-impl NfsShare {
-    /// Reads `server`, `path` and `readOnly`, and a list of options.
-    pub fn of(nfs: &Value, options: &Value) -> Self {
-        let options = items(options).map(text).chain((nfs["readOnly"] == true).then_some("ro"));
-        Self {
-            server: text(&nfs["server"]).into(),
-            path: text(&nfs["path"]).into(),
-            options: options.map(Into::into).collect(),
-        }
-    }
-}
-
-/// The volume parameters passed to a CSI driver.
-#[derive(Clone, Default, PartialEq)]
-pub struct CsiVolume {
-    /// The driver's name.
-    pub driver: String,
-    /// The driver's ID for the volume.
-    pub handle: String,
-    /// Whether this is an inline ephemeral volume, which is not staged.
-    pub inline: bool,
-    /// The volume's first access mode.
-    pub mode: String,
-    /// The file system type.
-    pub fs_type: String,
-    /// Mount options.
-    pub options: Vec<String>,
-    /// Whether the volume is read-only.
-    pub read_only: bool,
-    /// The volume attributes, plus pod information if the driver sets `podInfoOnMount`.
-    pub context: StringMap,
-    /// The attachment metadata (CSI `publish_context`).
-    pub publish_context: StringMap,
-    /// Secret data for `NodeStageVolume`.
-    pub stage_secret: StringMap,
-    /// Secret data for `NodePublishVolume`.
-    pub publish_secret: StringMap,
-}
-
-/// Omits the secrets, because steps are logged.
-impl std::fmt::Debug for CsiVolume {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("CsiVolume").field("driver", &self.driver).field("handle", &self.handle).finish_non_exhaustive()
-    }
-}
-
-/// Returns whether a volume is a claim, a generic ephemeral volume, an NFS share or a CSI volume.
-pub(super) fn is_persistent(volume: &PodVolume) -> bool {
-    volume.persistent_volume_claim.is_some()
-        || volume.ephemeral.is_some()
-        || volume.nfs.is_some()
-        || volume.csi.is_some()
-}
+pub use super::persistent_source::{CsiVolume, NfsShare, PersistentSource, StringMap};
 
 /// Returns whether the volume is a claim with `readOnly` set.
 pub(super) fn is_read_only(volume: &PodVolume) -> bool {

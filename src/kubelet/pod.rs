@@ -20,11 +20,11 @@ use skein_base::time::{Mono, Now, Wall};
 use skein_object::{Key, Note, NoteType, hold, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use super::action::{Action, Exit, ListedSandbox, PodRef, PodStep, VolumeSpec};
+use super::action::{Action, Exit, ListedSandbox, PodStep, VolumeSpec};
 use super::address::Addresses;
-use super::admission::Refusal;
 use super::conditions::Transitions;
 use super::fields::DownwardApi;
+use super::pod_ref::PodRef;
 use super::resize::Resize;
 use super::resources::Capacity;
 use super::restart::{Policy, Retry};
@@ -33,6 +33,9 @@ use super::teardown::Teardown;
 use super::tokens::Tokens;
 use super::volumes::references;
 use super::{Config, Output, ephemeral, persistent};
+
+/// Reason and message of a rejection, in upstream's wording.
+pub(super) type Refusal = (&'static str, String);
 
 /// Time after which an unanswered step is considered lost, although the runtime should answer every step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(600);

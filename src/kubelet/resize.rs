@@ -13,9 +13,8 @@ use k8s_openapi::api::core::v1::{Container, PodSpec};
 use skein_object::NoteType::{Normal, Warning};
 
 use super::action::PodStep;
-use super::admission::Refusal;
 use super::decide::NextStep;
-use super::pod::{Context, PendingStep, Worker};
+use super::pod::{Context, PendingStep, Refusal, Worker};
 use super::resources::{limit, request, resources};
 use super::restart::Retry;
 use super::slot::{ContainerSlot, Kill, RestartMode};

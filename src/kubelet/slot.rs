@@ -8,7 +8,7 @@ use skein_base::time::{Mono, Now, Wall};
 use skein_object::time::KubeTime;
 
 use super::action::{ContainerState, Exit, ListedContainer};
-use super::devices::Device;
+use super::host_device::Device;
 use super::image::Puller;
 use super::launch;
 use super::probes::Probes;

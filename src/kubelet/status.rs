@@ -11,7 +11,7 @@ use skein_object::disruption::TARGET;
 use skein_object::time::KubeTime;
 
 use super::Output;
-use super::persistent::is_persistent;
+use super::persistent_source::is_persistent;
 use super::pod::{Context, Worker};
 use super::resources::qos_class;
 use super::restart::Policy;

@@ -12,7 +12,7 @@ use skein_state::store::Snapshot;
 use super::action::{FileSpec, VolumeSource, VolumeSpec};
 use super::env::{config_map, require, secret};
 use super::fields::DownwardApi;
-use super::persistent::is_persistent;
+use super::persistent_source::is_persistent;
 use super::tokens::{TokenMinter, account_key};
 
 const DEFAULT_MODE: i32 = 0o644;

@@ -7,9 +7,10 @@ use skein_base::ids::Uid;
 use skein_base::time::Wall;
 
 use crate::action::{
-    Action, ContainerSpec, DnsSpec, Exit, ListedPod, ListedSandbox, Observation, PodEvent, PodRef, PodStep,
-    ProbeHandler, ProbeId, ProbeKind, ProbeSpec, SandboxSpec, VolumeSpec,
+    Action, ContainerSpec, DnsSpec, Exit, ListedPod, ListedSandbox, Observation, PodEvent, PodStep, ProbeHandler,
+    ProbeId, ProbeKind, ProbeSpec, SandboxSpec, VolumeSpec,
 };
+use crate::pod_ref::PodRef;
 
 use super::{Behaviour, Driver, OBSERVATION_TIMEOUT};
 

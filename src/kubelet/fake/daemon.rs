@@ -6,9 +6,9 @@ use skein_base::ids::Uid;
 use skein_base::time::{Mono, Wall};
 
 use crate::action::{
-    ContainerSpec, ContainerState, Exit, ListedContainer, ListedPod, ListedSandbox, MountSpec, PodRef, VolumeSource,
-    VolumeSpec,
+    ContainerSpec, ContainerState, Exit, ListedContainer, ListedPod, ListedSandbox, MountSpec, VolumeSource, VolumeSpec,
 };
+use crate::pod_ref::PodRef;
 
 use super::knobs::Life;
 

@@ -18,7 +18,9 @@ use rand::rngs::StdRng;
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now, Wall};
 
-use crate::action::{Action, Observation, PodEvent, PodRef, PodStep, ProbeSpec, RuntimeInfo};
+use crate::action::{Action, Observation, PodEvent, PodStep, ProbeSpec, RuntimeInfo};
+
+use super::pod_ref::PodRef;
 
 pub use daemon::Start;
 pub use knobs::{Faults, Image, Knobs, Latency, Life};

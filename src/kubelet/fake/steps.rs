@@ -6,9 +6,10 @@ use skein_base::ids::Uid;
 use skein_base::time::Mono;
 
 use crate::action::{
-    ContainerSpec, ContainerState, Exit, ImageError, ListedSandbox, Observation, PodEvent, PodRef, PodStep,
-    ProbeHandler, ProbeId, ProbeKind, ProbeSpec, SandboxSpec,
+    ContainerSpec, ContainerState, Exit, ImageError, ListedSandbox, Observation, PodEvent, PodStep, ProbeHandler,
+    ProbeId, ProbeKind, ProbeSpec, SandboxSpec,
 };
+use crate::pod_ref::PodRef;
 
 use super::knobs::{self, Life, occurs};
 use super::{FakeRuntime, Scheduled};

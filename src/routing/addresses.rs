@@ -10,8 +10,8 @@ use std::str::FromStr;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
+use super::listen::Listen;
 use super::members::{LAN_ADDRESSES, Member};
-use super::routes::Listen;
 
 /// Condition reason of a load balancer whose ports are opened on all nodes.
 pub const ON_NODES: &str = "NodeAddresses";

@@ -18,10 +18,10 @@ use skein_base::time::Wall;
 use skein_object::{Key, Note, kinds};
 use skein_state::store::{Entry, Snapshot};
 
+use super::events::warning;
 use super::http::{self, TlsPair};
 use super::members::{self, ACME, Member};
 use super::reader::{Object, Reader, text};
-use super::status::warning;
 
 /// Directory URL of Let's Encrypt.
 pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";

@@ -8,9 +8,10 @@ use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 use super::http::GatewayConfig;
+use super::listen::Listen;
 use super::machine::Machine;
 use super::policy::Policy;
-use super::routes::{Backends, Listen, Name, Routes};
+use super::routes::{Backends, Name, Routes};
 use super::writers::{Generations, Writers};
 
 /// The difference between two [`Routes`]. A listener or name mapped to `None` was removed.

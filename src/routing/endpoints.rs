@@ -6,11 +6,10 @@ use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
 use skein_object::{Key, kinds};
-use skein_state::store::Snapshot;
-use skein_state::store::class::{MANAGED_BY, MANAGER};
+use skein_state::store::class::{MANAGED_BY, MANAGER, is_projection};
+use skein_state::store::{Entry, Snapshot};
 
-use super::mirror::is_written;
-use super::slices::SERVICE_NAME;
+use super::slice_names::SERVICE_NAME;
 
 /// Maximum number of addresses in an Endpoints object, as upstream. The excess is dropped and flagged with
 /// [`OVER_CAPACITY`].
@@ -100,6 +99,11 @@ fn address(endpoint: &Value) -> Value {
         }
     }
     address
+}
+
+/// Returns whether an Endpoints object was written by a client rather than projected.
+pub(super) fn is_written(entry: &Entry) -> bool {
+    !is_projection(&entry.key, entry.labels.get(MANAGED_BY).map(String::as_str))
 }
 
 #[cfg(test)]

@@ -25,7 +25,8 @@ use serde::{Deserialize, Serialize};
 use skein_base::ids::Uid;
 use skein_base::time::Mono;
 
-use super::routes::{Listen, Routes};
+use super::listen::Listen;
+use super::routes::Routes;
 use super::writers::{Generations, Writer};
 
 /// Time for which a deleted pod is still tracked. Its containers keep running if Docker is unresponsive.

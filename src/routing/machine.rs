@@ -15,9 +15,10 @@ use skein_state::store::Entry;
 use super::addresses::Pool;
 use super::fence::Freshness;
 use super::lan::Fitness;
+use super::listen::Listen;
 use super::members::{self, DATA_PATH, FENCING};
 use super::reader::Reader;
-use super::routes::{Backends, Endpoint, Listen, Routes};
+use super::routes::{Backends, Endpoint, Routes};
 use super::slices::address;
 
 /// This node's view of itself and its peers.

@@ -10,8 +10,8 @@ use serde_json::Value;
 use skein_object::kinds;
 use skein_state::store::{Change, Entry, Precondition};
 
+use super::listen::Listen;
 use super::reader::{Reader, items, number, text};
-use super::routes::Listen;
 use super::settings;
 
 /// Node annotation: comma-separated data path capabilities (`trunks`, `packets`, [`FENCING`]). Older agents have none.

@@ -8,20 +8,15 @@ use serde_json::{Value, json};
 use skein_base::ids::Uid;
 use skein_object::validation::names::special_address;
 use skein_object::{Key, kinds};
-use skein_state::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, MIRROR_MANAGER, is_projection};
+use skein_state::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, MIRROR_MANAGER};
 use skein_state::store::{Entry, Snapshot};
 
-use super::endpoints::MAX_ADDRESSES;
+use super::endpoints::{MAX_ADDRESSES, is_written};
 use super::reader::items;
-use super::slices::{SERVICE_NAME, suffix};
+use super::slice_names::{SERVICE_NAME, suffix};
 
 /// Label on Endpoints whose author also writes the slices.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
-
-/// Returns whether an Endpoints object was written by a client rather than projected.
-pub(super) fn is_written(entry: &Entry) -> bool {
-    !is_projection(&entry.key, entry.labels.get(MANAGED_BY).map(String::as_str))
-}
 
 /// Computes one slice per subset and address family.
 pub(super) fn slices(view: &Snapshot, service: &Key) -> Vec<Value> {

@@ -11,8 +11,9 @@ use skein_base::transport::Protocol;
 use skein_object::Key;
 use skein_state::store::class::LOAD_BALANCER_CONDITION;
 
-use super::router::Config;
-use super::routes::{Backends, Endpoint, Listen, Name};
+use super::config::Config;
+use super::listen::Listen;
+use super::routes::{Backends, Endpoint, Name};
 use super::{addresses, sleep};
 
 /// Kubernetes' default for `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.

@@ -1,11 +1,9 @@
 //! Computes the routes of all Services, with a cache that recomputes only what changed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use imbl::OrdMap;
-use ipnet::Ipv4Net;
 use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
@@ -13,29 +11,14 @@ use skein_base::ids::Revision;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot};
 
+use super::listen::Listen;
 use super::pod_address::range_of;
 use super::project::{ServiceRoutes, service_routes};
-use super::routes::{Backends, Listen, Name, Routes};
-use super::slices::{SERVICE_NAME, zone_of};
+use super::routes::{Backends, Name, Routes};
+use super::slice_names::SERVICE_NAME;
+use super::slices::zone_of;
 
-/// Routing settings that do not come from cluster objects.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Config {
-    /// This node's name, for `internalTrafficPolicy: Local` and `externalTrafficPolicy: Local`.
-    pub node: String,
-    /// The cluster's DNS domain, in lower case and without the trailing dot.
-    pub cluster_domain: String,
-    /// The ClusterIP range. No endpoint may lie within it.
-    pub service_range: Ipv4Net,
-}
-
-impl Config {
-    /// Creates the configuration for `node` with the defaults `cluster.local` and 10.96.0.0/16.
-    pub fn of(node: impl Into<String>) -> Self {
-        let service_range = Ipv4Net::new_assert(Ipv4Addr::new(10, 96, 0, 0), 16);
-        Self { node: node.into(), cluster_domain: "cluster.local".into(), service_range }
-    }
-}
+pub use super::config::Config;
 
 /// Computes the routes for the whole snapshot, reusing the `Arc`s of unchanged parts from `previous`.
 ///

@@ -4,7 +4,8 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use crate::fixtures::{self, namespace, pod, remove, service, service_key, upsert, view, web};
-use crate::routes::{Backends, Listen};
+use crate::listen::Listen;
+use crate::routes::Backends;
 use crate::{affected, endpoint_slices};
 
 use super::*;

@@ -14,9 +14,9 @@ use skein_state::store::{Change, Precondition};
 
 use super::addresses::Pool;
 use super::certificates::LETS_ENCRYPT;
+use super::events::warning;
 use super::members::{self, ACME, CLOUD_PROVIDER, DATA_PATH, LAN_ADDRESSES, Member};
 use super::reader::{Reader, text};
-use super::status::warning;
 
 /// The namespace whose annotations hold the settings.
 pub const NAMESPACE: &str = "kube-system";

@@ -11,18 +11,18 @@ use k8s_openapi::api::discovery::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde_json::Value;
-use sha2::{Digest, Sha256};
 
 use skein_base::ids::Uid;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, SLICE_MANAGER};
 use skein_state::store::{Entry, Snapshot, WatchEvent};
 
-use super::mirror;
 use super::pod_address::{PodRanges, range_of};
+use super::slice_names::suffix;
+use super::{endpoints, mirror};
 
-/// The label that names a slice's Service.
-pub const SERVICE_NAME: &str = "kubernetes.io/service-name";
+pub use super::slice_names::SERVICE_NAME;
+
 /// Maximum number of endpoints in one slice, matching upstream's default.
 pub const MAX_ENDPOINTS: usize = 100;
 
@@ -76,7 +76,7 @@ pub fn affected(view: &Snapshot, event: &WatchEvent) -> Vec<Key> {
     if key.kind == &kinds::SERVICE {
         return vec![key.clone()];
     }
-    if key.kind == &kinds::ENDPOINTS && event.old.iter().chain(&event.new).any(|side| mirror::is_written(side)) {
+    if key.kind == &kinds::ENDPOINTS && event.old.iter().chain(&event.new).any(|side| endpoints::is_written(side)) {
         return vec![Key::new(&kinds::SERVICE, &*key.namespace, &*key.name)];
     }
     let zone = |side: &Option<Arc<Entry>>| side.as_ref().and_then(|node| node.labels.get(ZONE).cloned());
@@ -268,13 +268,6 @@ impl<'a> SelectorService<'a> {
         labels.insert(COMPUTED_BY.into(), MANAGER.into());
         labels
     }
-}
-
-/// Returns a deterministic five-character suffix from the alphabet of Kubernetes' generated names.
-pub(super) fn suffix(service: Uid, index: usize) -> String {
-    const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
-    let digest = Sha256::new().chain_update(service.0).chain_update((index as u64).to_be_bytes()).finalize();
-    digest.iter().take(5).map(|byte| char::from(ALPHABET[usize::from(*byte) % ALPHABET.len()])).collect()
 }
 
 /// Returns the pod's address, unless it has none or has finished.

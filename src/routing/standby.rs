@@ -13,11 +13,12 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{NODE_UNREACHABLE, Snapshot, UNREACHABLE};
 
+use super::config::Config;
 use super::project::service_routes;
 use super::reader::mentions;
-use super::router::Config;
 use super::routes::{Backends, Name, Routes};
-use super::slices::{SERVICE_NAME, zone_of};
+use super::slice_names::SERVICE_NAME;
+use super::slices::zone_of;
 
 /// Adds standby endpoints to routes.
 #[derive(Debug)]

@@ -8,7 +8,7 @@ use ipnet::{IpNet, Ipv4Net};
 
 use crate::reader::{Object, text};
 
-use super::builder::Rejection;
+use super::conditions::Rejection;
 use super::guards::{self, NGINX as PREFIX};
 use super::matching::Matcher;
 use super::rule::{Auth, BackendAddress, BackendTls, Cors, Filter, PathRewrite, Roots, Rule, Upstream, VARIABLES};

@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use skein_base::transport::Protocol;
 use skein_object::{gateway, kinds};
 
+use crate::listen::Listen;
 use crate::reader::{Object, Reader, items, number, text};
-use crate::routes::Listen;
 
-use super::builder::{Condition, ParentStatuses, Rejection};
+use super::conditions::{Condition, ParentStatuses, Rejection};
 use super::guards;
 use super::rule::{BackendAddress, BackendTls, Roots, Upstream};
 

@@ -9,39 +9,19 @@ use skein_object::{Key, Note, kinds};
 
 use crate::addresses::Pool;
 use crate::certificates::{CertRequest, OrderState};
+use crate::events::warning;
+use crate::listen::Listen;
 use crate::members::{self, Member};
 use crate::reader::{Object, Reader, text};
-use crate::routes::Listen;
-use crate::status::warning;
 
 use super::backends::Backends;
+use super::conditions::{Condition, ParentStatuses, Rejection};
 use super::gateways::{self, Gateway};
 use super::matching::RouteMatch;
 use super::pairs::TlsPair;
 use super::rule::{Filter, Rule};
 use super::web::{GatewayConfig, GatewayPort, Mode, Site};
 use super::{ingresses, routes};
-
-/// The reason and message of a failed condition.
-pub type Rejection = (&'static str, String);
-
-/// The reference and conditions for each parent of a route or ancestor of a policy.
-pub type ParentStatuses = Vec<(Value, Vec<Condition>)>;
-
-#[derive(Clone, Debug)]
-pub(crate) struct Condition {
-    pub name: &'static str,
-    pub is_true: bool,
-    pub reason: &'static str,
-    pub message: String,
-}
-
-impl Condition {
-    pub fn of(name: &'static str, verdict: Result<(), Rejection>) -> Self {
-        let (is_true, (reason, message)) = (verdict.is_ok(), verdict.err().unwrap_or((name, String::new())));
-        Self { name, is_true, reason, message }
-    }
-}
 
 /// The compilation result for each object, from which statuses are written.
 #[derive(Default)]

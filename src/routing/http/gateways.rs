@@ -7,11 +7,12 @@ use serde_json::Value;
 use skein_base::transport::Protocol;
 use skein_object::{Selector, gateway, kinds};
 
+use crate::listen::Listen;
 use crate::reader::{Object, Reader, items, number, text};
-use crate::routes::Listen;
 
 use super::CONTROLLER;
-use super::builder::{Builder, Condition, Rejection};
+use super::builder::Builder;
+use super::conditions::{Condition, Rejection};
 use super::web::Mode;
 
 /// A Gateway whose class names this controller.

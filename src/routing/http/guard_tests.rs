@@ -8,8 +8,8 @@ use skein_base::time::Wall;
 use skein_base::transport::Protocol;
 
 use crate::fixtures::{node, settle, view, web, yaml_object};
+use crate::listen::Listen;
 use crate::reader::Reader;
-use crate::routes::Listen;
 use crate::status;
 
 use super::*;

@@ -9,8 +9,8 @@ use skein_object::{Kind, kinds};
 use skein_state::store::Snapshot;
 
 use crate::certificates::CertRequest;
+use crate::listen::Listen;
 use crate::reader::{Object, Reader, items, text, texts};
-use crate::routes::Listen;
 
 use super::annotations::{Annotations, Canary};
 use super::builder::Builder;

@@ -15,6 +15,7 @@
 mod annotations;
 mod backends;
 mod builder;
+mod conditions;
 mod encoding;
 mod expression;
 mod fail_closed;
@@ -45,7 +46,8 @@ pub use rule::{
 };
 pub use web::{GatewayConfig, GatewayPort, Mode, Site};
 
-pub(super) use builder::{Condition, Report, compile};
+pub(super) use builder::{Report, compile};
+pub(super) use conditions::Condition;
 pub(super) use gateways::Gateway;
 pub(super) use ingresses::default_class;
 

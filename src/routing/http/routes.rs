@@ -9,7 +9,8 @@ use skein_object::{Key, gateway};
 use crate::certificates::CertRequest;
 use crate::reader::{Object, Reader, items, text};
 
-use super::builder::{Builder, Condition, ParentStatuses, Rejection};
+use super::builder::Builder;
+use super::conditions::{Condition, ParentStatuses, Rejection};
 use super::gateways::{Gateway, Listener};
 use super::matching::intersection;
 use super::rules;

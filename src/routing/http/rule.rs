@@ -5,7 +5,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
-use crate::routes::Listen;
+use crate::listen::Listen;
 
 /// The nginx variables that the gateway substitutes in URLs.
 pub const VARIABLES: [&str; 6] =

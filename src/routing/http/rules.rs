@@ -5,7 +5,8 @@ use serde_json::Value;
 use crate::reader::{Object, duration, items, number, text, texts};
 
 use super::backends::Backends;
-use super::builder::{Builder, Rejection};
+use super::builder::Builder;
+use super::conditions::Rejection;
 use super::encoding::canonical_expression;
 use super::expression::literal_prefix;
 use super::matching::{MAX_OBJECT_BYTES, Matcher, Pattern, RouteMatch};

@@ -6,9 +6,9 @@ use skein_base::transport::Protocol;
 use skein_state::store::Snapshot;
 
 use crate::fixtures::{named, node, settle, upsert, view, web, yaml_object};
+use crate::listen::Listen;
 use crate::members::LAN_ADDRESSES;
 use crate::reader::{Reader, items, text};
-use crate::routes::Listen;
 
 use super::matching::Matcher;
 use super::*;

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::listen::Listen;
 use crate::reader::Reader;
-use crate::routes::Listen;
 
 use super::matching::{Hosts, Paths, RequestInfo, RouteMatch};
 use super::pairs::TlsPair;

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use skein_base::transport::Protocol;
 
-use crate::routes::{Backends, Listen, Routes};
+use crate::listen::Listen;
+use crate::routes::{Backends, Routes};
 
 use super::{AllowRule, Policy};
 

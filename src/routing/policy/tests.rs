@@ -3,8 +3,9 @@ use std::sync::Arc;
 use serde_json::json;
 
 use crate::fixtures::{namespace, node, pod, upsert, view, yaml_object};
+use crate::listen::Listen;
 use crate::reader::Reader;
-use crate::routes::{Backends, Endpoint, Listen, Routes};
+use crate::routes::{Backends, Endpoint, Routes};
 
 use super::*;
 

@@ -12,15 +12,17 @@ use std::net::Ipv4Addr;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
-use skein_object::{Note, NoteType};
+use skein_object::Note;
 use skein_state::store::{Change, Entry, Precondition};
 
 use super::addresses::{self, Allocation};
 use super::http::{self, Condition};
+use super::listen::Listen;
 use super::members::{self, Member};
 use super::reader::{Object, Reader, items};
-use super::routes::Listen;
 use super::{certificates, settings, sleep};
+
+pub use super::events::warning;
 
 /// Maximum number of node addresses in a status, as limited by the Gateway API.
 const MAX_STATUS_ADDRESSES: usize = 16;
@@ -57,20 +59,6 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
     web::ensure_classes(reader, &mut plan);
     sleep::plan(reader, &mut plan);
     plan
-}
-
-/// Builds a warning Event about an object.
-pub fn warning(about: &Entry, reason: &'static str, message: String) -> Note {
-    let (regarding, uid) = (about.key.clone(), about.uid);
-    Note {
-        regarding,
-        uid,
-        field_path: String::new(),
-        kind: NoteType::Warning,
-        reason,
-        message,
-        component: "skein-traffic",
-    }
 }
 
 impl StatusPlan {

@@ -10,10 +10,10 @@ use skein_state::store::class::LOAD_BALANCER_CONDITION;
 
 use crate::addresses::{AddressRequest, Allocation, ON_NODES};
 use crate::http::Condition;
+use crate::listen::Listen;
 use crate::members::{CLOUD_PROVIDER, Member};
 use crate::reader::{Object, Reader, items, number, text};
-use crate::routes::Listen;
-use crate::slices::SERVICE_NAME;
+use crate::slice_names::SERVICE_NAME;
 
 use super::{StatusPlan, reachable_addresses};
 

@@ -7,12 +7,13 @@ use skein_object::{Key, gateway, kinds};
 use skein_state::storage;
 
 use crate::addresses::{AddressRequest, Allocation};
+use crate::events::warning;
 use crate::http::{self, CLASS, CONTROLLER, Condition, DEFAULT_CLASS, Gateway, Report};
+use crate::listen::Listen;
 use crate::members::Member;
 use crate::reader::{Object, Reader, items};
-use crate::routes::Listen;
 
-use super::{StatusPlan, reachable_addresses, warning};
+use super::{StatusPlan, reachable_addresses};
 
 const INGRESS_PORTS: [Listen; 2] =
     [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];

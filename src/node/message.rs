@@ -12,19 +12,18 @@ use serde::de::DeserializeOwned;
 use skein_auth::trust::grant::GrantMessage;
 use skein_auth::trust::recovery::MAX_RECOVERY_BYTES;
 use skein_auth::trust::{Admission, Declined, JoinRequest, SignedMember};
-use skein_base::ids::{Term, Uid};
+use skein_base::ids::Term;
 use skein_base::time::Wall;
 use skein_base::transport::Lane;
 use skein_consensus::{election, membership};
-use skein_object::hold::Slot;
 use skein_state::gossip;
 use skein_state::store::WatermarkProgress;
 
 use super::cluster::leases::record;
 use super::{Order, OrderResult, run_leases};
 
-pub use super::cluster::ProgressReport;
 pub use super::cluster::leases::record::{LeaseWrite, Refusal};
+pub use super::run_leases::{RunLease, SlotReport};
 
 /// A message to a peer.
 #[derive(Clone, Debug)]
@@ -135,33 +134,13 @@ pub enum Message {
     },
 }
 
-/// A node's report of the exactly-one slots that it holds or wants to start.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlotReport {
-    /// Sequence number of the report within one run of the agent.
-    pub number: u64,
-    /// Whether it is certain that no unlisted exactly-one pod runs on the node.
-    pub complete: bool,
-    /// The slots, each with the pod that requests it.
-    pub slots: Vec<(Slot, Uid)>,
-}
-
-impl SlotReport {
-    /// Returns whether the report lists `pod` for `slot`.
-    pub fn contains(&self, slot: &Slot, pod: Uid) -> bool {
-        self.slots.iter().any(|(s, p)| s == slot && *p == pod)
-    }
-}
-
-/// A run-lease.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct RunLease {
-    /// The slot.
-    pub slot: Slot,
-    /// The pod.
-    pub pod: Uid,
-    /// The duration in milliseconds, measured from the time of the request.
-    pub millis: u64,
+/// A member's report of its own watermark progress.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProgressReport {
+    /// The member's progress.
+    pub progress: WatermarkProgress,
+    /// Whether the member is in a full resync and offers no records of its own.
+    pub blank: bool,
 }
 
 /// A request that only the leader can serve.

@@ -7,8 +7,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use skein_auth::trust::ClusterSettings;
-use skein_base::ids::{NodeId, Term};
+use skein_base::ids::{NodeId, Term, Uid};
 use skein_base::time::Mono;
+use skein_object::hold::Slot;
 use skein_state::store::record::{Draft, RecordWriter};
 use skein_state::store::{MAX_RECORD_BYTES, PARTS, Range, RecordId, Sum, Verified};
 

@@ -5,10 +5,37 @@ use minicbor::{Decode, Encode};
 use skein_base::ids::{Term, Uid};
 use skein_object::hold::{MAX_SLOT_BYTES, Slot};
 
-use super::message::{RunLease, SlotReport};
-
 /// Maximum number of slots in a message. More than a node can have pods.
 const MAX_SLOTS: usize = 4_096;
+
+/// A node's report of the exactly-one slots that it holds or wants to start.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SlotReport {
+    /// Sequence number of the report within one run of the agent.
+    pub number: u64,
+    /// Whether it is certain that no unlisted exactly-one pod runs on the node.
+    pub complete: bool,
+    /// The slots, each with the pod that requests it.
+    pub slots: Vec<(Slot, Uid)>,
+}
+
+impl SlotReport {
+    /// Returns whether the report lists `pod` for `slot`.
+    pub fn contains(&self, slot: &Slot, pod: Uid) -> bool {
+        self.slots.iter().any(|(s, p)| s == slot && *p == pod)
+    }
+}
+
+/// A run-lease.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RunLease {
+    /// The slot.
+    pub slot: Slot,
+    /// The pod.
+    pub pod: Uid,
+    /// The duration in milliseconds, measured from the time of the request.
+    pub millis: u64,
+}
 
 type DecodeError = minicbor::decode::Error;
 

@@ -74,7 +74,7 @@ impl Clock {
         let offset = offset_of(now, wall);
         match samples.offsets.back_mut() {
             Some((at, least_delayed)) if now.mono.since(*at) < SAMPLE_INTERVAL => {
-                *least_delayed = offset.max(*least_delayed)
+                *least_delayed = offset.max(*least_delayed);
             }
             _ => samples.offsets.push_back((now.mono, offset)),
         }

@@ -62,7 +62,6 @@ pub(super) use join::JoinRequester;
 pub(super) use leadership::Leadership;
 pub use leadership::{LEADER, leads};
 pub(super) use peers::MESH_ADDRESS;
-pub use watermark::ProgressReport;
 pub(super) use watermark::REGISTER as WATERMARK;
 pub(super) use worker_limits::check_types;
 

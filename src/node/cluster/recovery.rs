@@ -152,7 +152,7 @@ impl Node {
                 self.cluster.leadership.send_generation_proof(&mut self.ledger.out, from);
             }
             None if proof.is_empty() && own > 0 => {
-                self.cluster.leadership.send_generation_proof(&mut self.ledger.out, from)
+                self.cluster.leadership.send_generation_proof(&mut self.ledger.out, from);
             }
             // Do not answer a proof that cannot be verified: the peer could not verify the reply either.
             _ => {}

@@ -20,7 +20,7 @@ use skein_state::store::{Store, Watermark, WatermarkProgress};
 
 use crate::Effect;
 use crate::ledger::Ledger;
-use crate::message::Message;
+use crate::message::{Message, ProgressReport};
 
 use super::pace::Pace;
 use super::shadow::Shadow;
@@ -48,15 +48,6 @@ pub(crate) struct Watermarks {
     displaced: Vec<Effect>,
     /// Whether the register may be ahead of the store.
     pub(super) needs_reload: bool,
-}
-
-/// A member's report of its own watermark progress.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ProgressReport {
-    /// The member's progress.
-    pub progress: WatermarkProgress,
-    /// Whether the member is in a full resync and offers no records of its own.
-    pub blank: bool,
 }
 
 /// The last report received from a member.

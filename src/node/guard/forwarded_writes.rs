@@ -7,12 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use skein_auth::trust::ring::digest;
 use skein_auth::trust::{Declined, Member};
-use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
 use skein_object::{Key, kinds};
 use skein_state::store::{Author, Change, Committed, Entry, Rejected, Snapshot};
@@ -21,6 +19,7 @@ use crate::Node;
 use crate::ledger::Waiter;
 use crate::message::Message;
 
+use super::order::ForwardedWrite;
 use super::{Order, OrderResult, rights};
 
 /// Interval at which an unanswered write is sent again.
@@ -29,21 +28,6 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(2);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum wait for an accepted change to replicate back to this node.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A change that a worker forwards to the leader. Resource versions are local to each node, so it describes the
-/// difference and not a base version.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum ForwardedWrite {
-    /// Creates the object.
-    Create(Value),
-    /// Applies a merge patch.
-    Edit(Uid, Value),
-    /// Replaces the status if it still has the given digest.
-    Report(Uid, String, Value),
-    /// Deletes the object.
-    Delete(Uid),
-}
 
 /// The forwarded writes in flight, by object.
 #[derive(Default)]

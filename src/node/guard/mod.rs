@@ -57,10 +57,9 @@ use granting::Granting;
 use grants::OwnGrant;
 use rotation::KeyRotation;
 
-pub use forwarded_writes::ForwardedWrite;
 pub(super) use forwarded_writes::ForwardedWrites;
 pub use grant_log::granted_report;
-pub use order::{CaRotation, Order, OrderResult};
+pub use order::{CaRotation, ForwardedWrite, Order, OrderResult};
 
 /// The register that holds `slow` while the slow probe rate (`agent pace slow`) is on.
 const PACE_REGISTER: &str = "pace";

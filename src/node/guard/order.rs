@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use skein_auth::trust::ring::PrivateKeyPem;
 use skein_auth::trust::{Credential, Declined};
-
-use super::ForwardedWrite;
+use skein_base::ids::Uid;
 
 /// The result of an order: a message for the requester, or the reason it was declined.
 pub type OrderResult = Result<String, Declined>;
@@ -73,4 +73,19 @@ pub struct CaRotation {
     /// The new certificate cross-signed by the former CA, or empty if that key is no longer available.
     #[serde(rename = "bridge")]
     pub cross_signed: String,
+}
+
+/// A change that a worker forwards to the leader. Resource versions are local to each node, so it describes the
+/// difference and not a base version.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ForwardedWrite {
+    /// Creates the object.
+    Create(Value),
+    /// Applies a merge patch.
+    Edit(Uid, Value),
+    /// Replaces the status if it still has the given digest.
+    Report(Uid, String, Value),
+    /// Deletes the object.
+    Delete(Uid),
 }

@@ -14,7 +14,7 @@ use skein_object::hold::Slot;
 
 use crate::Effect;
 use crate::ledger::Ledger;
-use crate::message::{RunLease, SlotReport};
+use crate::run_leases::{RunLease, SlotReport};
 
 use super::Host;
 

@@ -30,7 +30,8 @@ use crate::cluster::budget::{Demand, Pool, SLOT_REGISTERS as REGISTERS};
 use crate::cluster::{Cluster, Leadership};
 use crate::host::RUN_LEASE;
 use crate::ledger::Outbox;
-use crate::message::{Message, RunLease, SlotReport};
+use crate::message::Message;
+use crate::run_leases::{RunLease, SlotReport};
 
 /// Interval at which voters are asked to vouch while any node requests leases.
 const VOUCH_INTERVAL: Duration = Duration::from_secs(1);

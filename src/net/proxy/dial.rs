@@ -19,8 +19,8 @@ use super::access::Client;
 use super::chunked::ChunkedStream;
 use super::relay::relay;
 use super::shared::Shared;
+use super::socket_options::prepare;
 use super::target::{Pick, Target};
-use super::tcp::prepare;
 use super::tunnel::tunnel;
 
 /// Status byte from the remote node: its dial succeeded.

@@ -21,7 +21,7 @@ use super::datagrams::{self, IdleTimer};
 use super::dial::{DIALLED, FORBIDDEN};
 use super::relay::reset;
 use super::shared::{Config, LogLimiter};
-use super::tcp::prepare;
+use super::socket_options::prepare;
 use super::tunnel::tunnel;
 
 /// Serves calls from other nodes. Cheap to clone.

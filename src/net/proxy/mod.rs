@@ -39,6 +39,7 @@ mod packets;
 mod relay;
 mod server;
 mod shared;
+mod socket_options;
 mod sockets;
 mod target;
 mod tcp;

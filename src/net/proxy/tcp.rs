@@ -2,11 +2,10 @@
 
 use std::io;
 use std::net::SocketAddrV4;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use socket2::{SockRef, TcpKeepalive};
+use socket2::SockRef;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
@@ -19,13 +18,10 @@ use super::dispatch::{Disposition, dispatch};
 use super::http;
 use super::relay::reset;
 use super::shared::Shared;
+use super::socket_options::prepare;
 
 /// Delay before accepting again when out of file descriptors or memory.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Idle time before TCP keepalive probes start.
-const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
-/// Interval between keepalive probes, and the number after which the peer is considered dead.
-const KEEPALIVE_PROBES: (Duration, u32) = (Duration::from_secs(10), 3);
 
 /// Accepts connections for `listen` or, if that is `None`, those redirected on their way to another node's pod.
 pub(super) async fn serve(listener: Arc<TcpListener>, listen: Option<Listen>, shared: Arc<Shared>) {
@@ -107,17 +103,4 @@ async fn to_pod(identity: std::net::Ipv4Addr, to: SocketAddrV4, shared: &Shared)
     let node = node.filter(|node| *node != shared.config.node && !shared.config.own_pods.contains(to.ip()));
     let node = node.ok_or_else(|| io::Error::other(format!("{to} is not a pod on another node")))?;
     timeout(shared.config.dial_timeout, call(shared, &node, Protocol::Tcp, identity, to)).await?.map(Server::Remote)
-}
-
-/// Enables `TCP_NODELAY` and keepalive on a socket.
-pub(super) fn prepare(socket: &impl AsFd) {
-    // Neither can fail on an open socket, and neither is worth dropping a connection for.
-    let socket = SockRef::from(socket);
-    let _ = socket.set_tcp_nodelay(true);
-    let _ = socket.set_tcp_keepalive(&keepalive());
-}
-
-fn keepalive() -> TcpKeepalive {
-    let (interval, retries) = KEEPALIVE_PROBES;
-    TcpKeepalive::new().with_time(KEEPALIVE_TIME).with_interval(interval).with_retries(retries)
 }

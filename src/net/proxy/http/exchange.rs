@@ -15,10 +15,11 @@ use skein_routing::http::{CHALLENGE_PATH, normalize, pick_weighted};
 
 use crate::proxy::shared::lock;
 
-use super::bodies::{RequestBody, ResponseBody};
-use super::connection::Connection;
+use super::bodies::ResponseBody;
+use super::connection_state::Connection;
 use super::filters::{self, FilterChain};
 use super::log::RequestRecord;
+use super::request_body::RequestBody;
 use super::{headers, upstream};
 
 pub(super) async fn handle(connection: Arc<Connection>, request: Request<Incoming>) -> Response<ResponseBody> {

@@ -16,8 +16,9 @@ use skein_routing::http::{
     Auth, CHALLENGE_PATH, Cors, Filter, PathRewrite, Redirect, RouteMatch, Rule, Upstream, VARIABLES, normalize,
 };
 
-use super::bodies::{RequestBody, ResponseBody};
+use super::bodies::ResponseBody;
 use super::log::RequestRecord;
+use super::request_body::RequestBody;
 use super::{headers, upstream};
 
 /// Timeout for mirror and auth subrequests.

@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Method, Version};
 
 use skein_routing::http::{HeaderEdit, RequestInfo};
 
-use super::connection::Connection;
+use super::connection_state::Connection;
 
 /// Header counting how often a request was sent to a non-pod address, which may be a gateway of this cluster. Detects
 /// loops.

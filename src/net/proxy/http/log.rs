@@ -14,7 +14,7 @@ use hyper::{Method, Request, Uri};
 
 use crate::proxy::shared::{LogLimiter, lock};
 
-use super::connection::Connection;
+use super::connection_state::Connection;
 
 /// File size in bytes at which the log is rotated. Also the limit on bytes buffered for a slow disk.
 const MAX_LOG_BYTES: usize = 4 << 20;

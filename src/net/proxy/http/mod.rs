@@ -5,11 +5,13 @@
 
 mod bodies;
 mod connection;
+mod connection_state;
 mod exchange;
 mod filters;
 mod headers;
 mod log;
 mod pool;
+mod request_body;
 mod resolve;
 mod tls;
 mod trust;

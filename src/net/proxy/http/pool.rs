@@ -24,8 +24,8 @@ use skein_routing::http::Upstream;
 use crate::proxy::shared::{Shared, lock};
 use crate::proxy::target::Pick;
 
-use super::bodies::RequestBody;
-use super::connection::BUFFER_BYTES;
+use super::connection_state::BUFFER_BYTES;
+use super::request_body::RequestBody;
 
 /// Maximum number of pooled connections in total.
 const MAX_IDLE_CONNECTIONS: usize = 1_024;

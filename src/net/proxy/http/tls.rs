@@ -20,7 +20,7 @@ use skein_routing::routes::Listen;
 
 use crate::proxy::shared::{Shared, lock};
 
-use super::connection::BUFFER_BYTES;
+use super::connection_state::BUFFER_BYTES;
 
 /// ALPN protocol of the ACME TLS-ALPN-01 challenge (RFC 8737).
 const ACME: &[u8] = b"acme-tls/1";

@@ -19,13 +19,14 @@ use skein_routing::routes::Listen;
 
 use crate::proxy::dial::dial;
 use crate::proxy::shared::Shared;
+use crate::proxy::socket_options::prepare;
 use crate::proxy::target::Pick;
-use crate::proxy::tcp::prepare;
 
-use super::bodies::{Progress, RequestBody, ResponseBody};
-use super::connection::{BUFFER_BYTES, Connection};
+use super::bodies::ResponseBody;
+use super::connection_state::{BUFFER_BYTES, Connection};
 use super::headers::HOPS;
 use super::pool::{BackendConn, Key, PooledConn};
+use super::request_body::{Progress, RequestBody};
 use super::resolve;
 
 /// Number of retries for idempotent requests if the route sets none.

@@ -18,7 +18,7 @@ use skein_io::safe_fs;
 use skein_kubelet::action::FileSpec;
 
 use super::error::Error;
-use super::volumes::{failed, is_plain};
+use super::paths::{failed, is_plain};
 
 const DATA: &str = "..data";
 const NEXT: &str = "..data_tmp";

@@ -319,3 +319,7 @@ impl Client {
         }
     }
 }
+
+pub(super) fn label_of<'a>(found: &'a ContainerInspectResponse, name: &str) -> Option<&'a str> {
+    found.config.as_ref()?.labels.as_ref()?.get(name).map(String::as_str)
+}

@@ -9,7 +9,7 @@ use skein_kubelet::action::{ContainerSpec, PodRef, Profile, SecuritySpec};
 
 use super::Engine;
 use super::error::Error;
-use super::volumes::{failed, is_plain};
+use super::paths::{failed, is_plain};
 
 impl Engine {
     /// Adds the confinement to a container's host configuration. Fails if a requested host profile cannot be enforced.

@@ -7,7 +7,7 @@ use bollard::models::{ContainerCreateBody, ContainerInspectResponse, Mount, Moun
 
 use skein_kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 
-use super::client::Client;
+use super::client::{Client, label_of};
 use super::error::Error;
 use super::{Engine, blocking, body, host_paths, logs, mounts, now, wall, worker};
 
@@ -354,10 +354,6 @@ pub(super) fn is_running(found: &ContainerInspectResponse) -> bool {
 
 pub(super) fn state_of(found: &ContainerInspectResponse) -> bollard::models::ContainerState {
     found.state.clone().unwrap_or_default()
-}
-
-pub(super) fn label_of<'a>(found: &'a ContainerInspectResponse, name: &str) -> Option<&'a str> {
-    found.config.as_ref()?.labels.as_ref()?.get(name).map(String::as_str)
 }
 
 pub(super) fn attempt_of(found: &ContainerInspectResponse) -> u32 {

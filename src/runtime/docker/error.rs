@@ -4,6 +4,8 @@ use std::error::Error as _;
 use std::io;
 use std::time::Duration;
 
+use skein_io::iptables::FirewallError;
+
 /// A call to the daemon failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -42,7 +44,7 @@ pub enum Error {
     Files(String),
     /// Setting up the pod's network failed.
     #[error("{0}")]
-    Network(#[from] super::network::NetworkError),
+    Network(#[from] NetworkError),
 }
 
 impl Error {
@@ -114,6 +116,30 @@ pub fn reason(error: &io::Error) -> String {
 
 fn one_line(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+/// An error while setting up a pod's network.
+#[derive(Debug, thiserror::Error)]
+pub enum NetworkError {
+    /// The kernel rejected an operation.
+    #[error("failed to {what}: {reason}")]
+    Refused {
+        /// The operation.
+        what: String,
+        /// The kernel's error.
+        reason: String,
+    },
+    /// The sandbox died before its network was set up.
+    #[error("the sandbox's process {0} has no network namespace of its own")]
+    NoNamespace(u32),
+    /// Adding the firewall rules failed.
+    #[error(transparent)]
+    Firewall(#[from] FirewallError),
+}
+
+/// Builds a [`NetworkError::Refused`].
+pub fn refused(what: impl Into<String>, reason: impl Into<String>) -> NetworkError {
+    NetworkError::Refused { what: what.into(), reason: reason.into() }
 }
 
 #[cfg(test)]

@@ -22,8 +22,8 @@ use crate::{Frozen, Writers};
 use super::cgroup::{FreezerFile, ThawGuard};
 use super::container::state_of;
 use super::error::Error;
+use super::paths::failed;
 use super::sandbox::{is_listed_running, is_sandbox};
-use super::volumes::failed;
 use super::{Docker, Engine, body, lock, worker};
 
 /// Maximum duration of a freeze, however slow the disk is.

@@ -17,7 +17,7 @@ use skein_object::pod_security::{data_dir_error, paths_overlap};
 
 use super::error::Error;
 use super::mounts::{create_mount_point, unescape};
-use super::volumes::failed;
+use super::paths::failed;
 
 /// One line of /proc/self/mountinfo.
 struct Mount {

@@ -8,8 +8,8 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use skein_base::ids::Uid;
 use skein_kubelet::action::{ContainerState, ListedContainer, ListedPod, ListedSandbox, PodRef, labels};
 
-use super::client::Client;
-use super::container::{attempt_of, is_running, label_of, state_of};
+use super::client::{Client, label_of};
+use super::container::{attempt_of, is_running, state_of};
 use super::error::Error;
 use super::{Engine, body, wall};
 

@@ -11,8 +11,7 @@ use skein_io::{LogOptions, LogStream};
 use skein_kubelet::action::labels;
 
 use super::Engine;
-use super::client::READ_TIMEOUT;
-use super::container::label_of;
+use super::client::{READ_TIMEOUT, label_of};
 use super::lines::Lines;
 
 /// Opens the log of a container managed by this node.

@@ -11,7 +11,8 @@ use walkdir::os::unix::MetadataExt;
 use skein_kubelet::action::{PodRef, labels};
 use skein_kubelet::gauges::{DiskUsage, PodUsage};
 
-use super::container::{is_running, label_of};
+use super::client::label_of;
+use super::container::is_running;
 use super::error::Error;
 use super::{Engine, blocking, usage};
 

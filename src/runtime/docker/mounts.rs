@@ -11,7 +11,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use skein_io::safe_fs;
 
 use super::error::Error;
-use super::volumes::{failed, is_plain};
+use super::paths::{failed, is_plain};
 
 /// Mounts a tmpfs of at most `limit` bytes at `path`, unless something is already mounted there. Uses `noswap` if the
 /// kernel supports it.

@@ -9,8 +9,7 @@ use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::link::{InfoData, InfoVeth, LinkAttribute, LinkMessage};
 use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, RouteMessageBuilder};
 
-use super::error::reason;
-use super::network::{NetworkError, refused};
+use super::error::{NetworkError, reason, refused};
 
 /// A netlink connection in the network namespace of the thread that opened it.
 pub struct Netlink {

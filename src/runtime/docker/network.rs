@@ -15,28 +15,10 @@ use nix::sched::{CloneFlags, setns};
 use tokio::net::{TcpSocket, TcpStream};
 
 use skein_base::ids::Uid;
-use skein_io::iptables::{FirewallError, allow_forwarding};
+use skein_io::iptables::allow_forwarding;
 
+use super::error::{NetworkError, refused};
 use super::netlink::{Netlink, controller_of, name_of};
-
-/// An error while setting up a pod's network.
-#[derive(Debug, thiserror::Error)]
-pub enum NetworkError {
-    /// The kernel rejected an operation.
-    #[error("failed to {what}: {reason}")]
-    Refused {
-        /// The operation.
-        what: String,
-        /// The kernel's error.
-        reason: String,
-    },
-    /// The sandbox died before its network was set up.
-    #[error("the sandbox's process {0} has no network namespace of its own")]
-    NoNamespace(u32),
-    /// Adding the firewall rules failed.
-    #[error(transparent)]
-    Firewall(#[from] FirewallError),
-}
 
 /// The pod network of one node.
 #[derive(Clone, Debug)]
@@ -241,11 +223,6 @@ async fn configure_inside(
     });
     thread.map_err(|e| refused("start a thread", super::error::reason(&e)))?;
     done.await.unwrap_or_else(|_| Err(refused("configure the pod's network", "the thread died")))
-}
-
-/// Builds a [`NetworkError::Refused`].
-pub fn refused(what: impl Into<String>, reason: impl Into<String>) -> NetworkError {
-    NetworkError::Refused { what: what.into(), reason: reason.into() }
 }
 
 #[cfg(test)]

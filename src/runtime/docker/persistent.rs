@@ -5,7 +5,7 @@ use skein_kubelet::action::{PodRef, VolumeSource, VolumeSpec};
 use skein_kubelet::persistent::PersistentSource;
 
 use super::error::Error;
-use super::volumes::failed;
+use super::paths::failed;
 use super::{Engine, blocking};
 
 impl Engine {

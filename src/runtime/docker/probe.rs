@@ -1,17 +1,15 @@
 //! Runs single probe attempts. Messages match those of Kubernetes, which come from Go's libraries.
 
-use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::net::{TcpStream, lookup_host};
 use tokio::time::timeout;
 
 use skein_kubelet::action::{Observation, PodEvent, PodRef, ProbeHandler, ProbeKind, ProbeSpec};
 
-use super::error::{Error, reason};
+use super::error::Error;
+use super::probe_dial::{dial, join_host_port};
 use super::{Engine, probe_grpc, probe_http};
 
 /// Maximum output kept from an exec probe, as in the kubelet (pkg/probe/exec).
@@ -95,32 +93,6 @@ async fn exec(engine: &Engine, container: &str, command: &[String], limit: Durat
     }
 }
 
-/// Opens a TCP connection. Errors use Go's wording.
-pub async fn dial(host: &str, port: u16) -> Result<TcpStream, String> {
-    let to = join_host_port(host, port);
-    let bare = host.trim_start_matches('[').trim_end_matches(']');
-    let addresses = lookup_host((bare, port)).await.map_err(|_| format!("dial tcp: lookup {host}: no such host"))?;
-    let mut last = format!("dial tcp: lookup {host}: no such host");
-    for address in addresses {
-        match connect(address).await {
-            Ok(stream) => return Ok(stream),
-            Err(error) => last = format!("dial tcp {to}: connect: {}", reason(&error)),
-        }
-    }
-    Err(last)
-}
-
-async fn connect(address: SocketAddr) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
-    Ok(stream)
-}
-
-/// Host and port as Go joins them: brackets around IPv6.
-pub fn join_host_port(host: &str, port: u16) -> String {
-    if host.contains(':') && !host.starts_with('[') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::net::TcpListener;
@@ -180,12 +152,5 @@ mod tests {
         assert_eq!(try_it(ProbeKind::PreStop, exec).await, Some(false), "a hook is not tried again");
         drop(listener);
         assert_eq!(try_it(ProbeKind::Readiness, tcp).await, Some(false));
-    }
-
-    #[test]
-    fn hosts_and_ports_are_joined_as_go_does() {
-        assert_eq!(join_host_port("10.0.0.1", 80), "10.0.0.1:80");
-        assert_eq!(join_host_port("::1", 80), "[::1]:80");
-        assert_eq!(join_host_port("[::1]", 80), "[::1]:80");
     }
 }

@@ -11,7 +11,7 @@ use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_f
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::probe::{dial, join_host_port};
+use super::probe_dial::{dial, join_host_port};
 use super::probe_http::AGENT;
 
 const METHOD: &str = "/grpc.health.v1.Health/Check";

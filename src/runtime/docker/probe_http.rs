@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use skein_io::tls::insecure_client_config;
 
-use super::probe::{dial, join_host_port};
+use super::probe_dial::{dial, join_host_port};
 
 /// Maximum number of redirects, as in Go's client.
 const MAX_REDIRECTS: usize = 10;

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 
 use skein_kubelet::action::{ListedSandbox, PodEvent, PodRef, SandboxSpec, labels};
 
-use super::client::Client;
-use super::container::{NAME_CONFLICT_DELAY, NAME_CONFLICT_RETRIES, is_running, label_of, state_of};
+use super::client::{Client, label_of};
+use super::container::{NAME_CONFLICT_DELAY, NAME_CONFLICT_RETRIES, is_running, state_of};
 use super::error::Error;
 use super::{Engine, blocking, body, images, wall, worker};
 

@@ -17,8 +17,8 @@ use tokio_util::codec::FramedRead;
 use skein_io::{Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Streams, session_pair};
 use skein_kubelet::action::labels;
 
-use super::client::Client;
-use super::container::{is_running, label_of};
+use super::client::{Client, label_of};
+use super::container::is_running;
 use super::error::{Error, reason};
 use super::hijack::{Hijacked, OutputDecoder};
 use super::{Engine, network};

@@ -15,13 +15,14 @@ use std::ffi::OsStr;
 use std::fs;
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::{FileTypeExt, PermissionsExt, chown, symlink};
-use std::path::{Component, Path, PathBuf};
+use std::path::{Path, PathBuf};
 
 use skein_base::ids::Uid;
 use skein_io::safe_fs;
 use skein_kubelet::action::{DnsSpec, FileSpec, SandboxSpec, VolumeSource, VolumeSpec};
 
-use super::error::{Error, reason};
+use super::error::Error;
+use super::paths::failed;
 use super::{atomic_writer, host_paths, mounts};
 
 /// Maximum size of a termination message. As in Kubernetes, the end is kept.
@@ -227,17 +228,6 @@ pub fn delete(dir: &Path) -> Result<(), Error> {
 /// Reduces a container name to a file name. Pod specs are validated, but names from the daemon are not.
 fn file_name(name: &str) -> &OsStr {
     Path::new(name).file_name().unwrap_or(OsStr::new("-"))
-}
-
-/// Returns whether a path is relative, non-empty and free of `..`.
-pub fn is_plain(path: &Path) -> bool {
-    let goes_down = |part: Component| matches!(part, Component::Normal(_) | Component::CurDir);
-    path.components().next().is_some() && path.components().all(goes_down)
-}
-
-/// Returns a closure that converts an I/O error into an [`Error`] naming the operation and path.
-pub fn failed<'a>(what: &'a str, path: &'a Path) -> impl Fn(io::Error) -> Error + 'a {
-    move |error| Error::Files(format!("failed to {what} {}: {}", path.display(), reason(&error)))
 }
 
 /// Creates a directory with exactly these permissions, regardless of the umask. With a group, it also sets the setgid

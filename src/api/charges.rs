@@ -170,7 +170,7 @@ impl Charges {
             match answer.try_recv() {
                 Ok(answer) => return answer,
                 Err(oneshot::error::TryRecvError::Empty) => {
-                    queue.process(&mut state, handle, &request.key.namespace).await
+                    queue.process(&mut state, handle, &request.key.namespace).await;
                 }
                 Err(oneshot::error::TryRecvError::Closed) => {}
             }

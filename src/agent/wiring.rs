@@ -46,7 +46,7 @@ use super::driver::watchdog::Watchdog;
 use super::driver::{Driver, JoinResult, ShutdownSignals};
 use super::host::open_files::FileBudgets;
 use super::host::pod_fencer::DeadlineFile;
-use super::host::{address, clock, host_info, static_pods};
+use super::host::{address, clock, dialable, host_info, static_pods};
 use super::peer::address_book::{self, AddressBook};
 use super::peer::api_relay;
 use super::peer::call_server::{CallServer, LocalServices};
@@ -107,7 +107,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         CaProvider::new(startup.boot.node_id(), &identity.ca_cert, ca_key.as_deref(), handle.trust_states())?;
     let (observer, observations) = mpsc::channel(OBSERVATION_QUEUE_CAPACITY);
 
-    let own = address::to_dial(address, startup.config.mesh_port, startup.config.address);
+    let own = dialable::to_dial(address, startup.config.mesh_port, startup.config.address);
     let watched = Watched {
         address: watch::Sender::new(address),
         directory: watch::Sender::default(),
@@ -179,7 +179,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let (vote, registers) = (startup.boot.vote.clone(), startup.boot.registers.clone());
     let (files, vote_unsaved) = (startup.files()?, startup.boot.vote_unsaved);
     let vote_writer = VoteWriter::spawn(files, vote, registers, vote_unsaved, move |report| {
-        drop(vote_reporter.blocking_send(report))
+        drop(vote_reporter.blocking_send(report));
     });
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
     startup.watch(watched);
@@ -241,7 +241,7 @@ impl StartupContext<'_> {
         if found.is_none() {
             address::warn_no_address(self.config.api_port);
         }
-        (found.unwrap_or(address::NO_ADDRESS), seeds)
+        (found.unwrap_or(dialable::NO_ADDRESS), seeds)
     }
 
     fn open_node(
@@ -423,11 +423,8 @@ impl StartupContext<'_> {
 
     /// Starts the task that fills service account token Secrets, and returns its request queue.
     fn start_token_writer(&self, handle: &Handle, ca_provider: CaProvider) -> mpsc::Sender<Unsigned> {
-        let token_writer = TokenSecretWriter {
-            handle: handle.clone(),
-            issuer: Issuer::new(self.boot.key.clone()),
-            ca_provider: ca_provider,
-        };
+        let token_writer =
+            TokenSecretWriter { handle: handle.clone(), issuer: Issuer::new(self.boot.key.clone()), ca_provider };
         let (requests_tx, requests) = mpsc::channel(token_secrets::QUEUE_CAPACITY);
         self.tasks.spawn(token_writer.run(requests, self.shutdown.clone()));
         requests_tx

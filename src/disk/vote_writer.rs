@@ -267,7 +267,7 @@ mod tests {
         let (reports, reports_rx) = channel();
         let vote_unsaved = Vote { incarnation: 9, ballot: Some(ballot(3)), ..Vote::default() };
         let votes = VoteWriter::spawn(files.clone(), vote_unsaved.clone(), Registers::new(), true, move |r| {
-            drop(reports.send(r))
+            drop(reports.send(r));
         });
         assert!(
             matches!(reports_rx.recv().expect("a report"), DiskReport::Failed(WriterKind::Votes, _)),

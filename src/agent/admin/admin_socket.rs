@@ -198,7 +198,7 @@ impl AdminServer {
                     return Ok(format!("node {} is removed", self.node));
                 }
                 Err(Declined { retryable: true, .. }) if Instant::now() < deadline => {
-                    tokio::time::sleep(RETRY_INTERVAL).await
+                    tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 done => return done.map_err(|declined| declined.reason),
             }

@@ -16,11 +16,10 @@ use skein_volumes as volumes;
 
 use crate::agent::host::open_files::FileBudgets;
 use crate::agent::host::pod_fencer::{self, DeadlineFile};
-use crate::agent::host::{address, host_info};
+use crate::agent::host::{address, host_info, links};
 use crate::config::{Config, DOMAIN, NODE_PORTS};
 
 use super::node_identity::BootState;
-use super::preflight;
 
 /// Maximum time a replaced data path keeps serving its existing connections.
 const DRAIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(86_400);
@@ -102,7 +101,7 @@ pub(crate) fn docker_config(config: &Config, boot: &BootState) -> docker::Config
         socket: config.docker.clone(),
         dir: config.data.clone(),
         node: hex::encode(boot.node_id().0),
-        bridge: format!("{}b{}", preflight::OWN_LINK_PREFIX, tag(boot)),
+        bridge: format!("{}b{}", links::OWN_LINK_PREFIX, tag(boot)),
         pod_range: boot.identity.pod_range,
         pids_limit: config.pids_limit.or_else(host_info::default_pids_limit),
     }
@@ -122,8 +121,8 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
 /// Builds the configuration of the proxy's network namespace.
 fn namespace_config(config: &Config, boot: &BootState) -> proxy::NamespaceConfig {
     proxy::NamespaceConfig {
-        link: format!("{}v{}", preflight::OWN_LINK_PREFIX, tag(boot)),
-        network: link_network(boot),
+        link: format!("{}v{}", links::OWN_LINK_PREFIX, tag(boot)),
+        network: links::link_network(boot),
         service_range: config.services,
         pods: config.pods,
         own_pods: boot.identity.pod_range,
@@ -160,7 +159,7 @@ pub(crate) fn data_path(config: &Config, boot: &BootState) -> std::io::Result<da
             bridge: docker_config(config, boot).bridge,
             link: namespace.link.clone(),
             proxy: namespace.inside_address(),
-            tunnel: format!("{}t{}", preflight::OWN_LINK_PREFIX, tag(boot)),
+            tunnel: format!("{}t{}", links::OWN_LINK_PREFIX, tag(boot)),
             pods: config.pods,
             own_pods: boot.identity.pod_range,
             services: config.services,
@@ -183,12 +182,4 @@ fn access_log(config: &Config) -> std::io::Result<Option<PathBuf>> {
             std::fs::create_dir_all(&dir).map(|()| Some(dir.join("access.log")))
         }
     }
-}
-
-/// Returns a /30 in 169.254.0.0/16 for the link to the proxy's namespace. It is derived from the node id, so that
-/// agents on one host get different ones.
-pub(crate) fn link_network(boot: &BootState) -> ipnet::Ipv4Net {
-    let id = boot.node_id().0;
-    let third = 64 + id[4] % 128;
-    ipnet::Ipv4Net::new(Ipv4Addr::new(169, 254, third, id[5] & 0xfc), 30).expect("30 is a prefix length")
 }

@@ -435,7 +435,7 @@ fn known_registry(files: &dyn Files) -> Result<Option<Registry>, BootstrapError>
             Ok(Some(registry)) => return Ok(Some(registry)),
             Ok(None) => tracing::warn!("the file {name} is missing"),
             Err(checksummed::FileError::Damaged { reason, .. }) => {
-                tracing::warn!(%reason, "the file {name} is damaged")
+                tracing::warn!(%reason, "the file {name} is damaged");
             }
             Err(error) => return Err(error.into()),
         }

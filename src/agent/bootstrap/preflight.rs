@@ -7,9 +7,6 @@ use ipnet::Ipv4Net;
 use crate::agent::host::routes::Route;
 use crate::config::Config;
 
-/// Name prefix of the agent's own network interfaces, which an earlier run may have left behind.
-pub const OWN_LINK_PREFIX: &str = "sk";
-
 /// A problem that prevents the agent from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {

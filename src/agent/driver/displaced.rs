@@ -33,7 +33,7 @@ impl DisplacedFiles {
             match &saved {
                 Ok(()) => tracing::warn!(file = name, "saved data that only this node held"),
                 Err(error) => {
-                    tracing::error!(file = name, %error, "failed to save data that only this node held; will retry")
+                    tracing::error!(file = name, %error, "failed to save data that only this node held; will retry");
                 }
             }
             saved.is_err()

@@ -208,7 +208,7 @@ impl Driver {
         for effect in others.into_iter().chain(actions) {
             match effect {
                 Effect::Persist { id, records, urgent } => {
-                    self.wal_writer.write(WalJob::Append { id, records, urgent })
+                    self.wal_writer.write(WalJob::Append { id, records, urgent });
                 }
                 Effect::Displaced { name, text } => self.displaced_files.save(name, text),
                 Effect::Save { id, ballot, registers } => self.vote_writer.save(id, ballot, registers),

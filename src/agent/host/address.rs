@@ -14,8 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::agent::bootstrap::startup_wait;
 use crate::agent::peer::address_book::AddressBook;
 
-/// Placeholder address of a host that peers cannot reach.
-pub const NO_ADDRESS: Ipv4Addr = Ipv4Addr::LOCALHOST;
+use super::dialable::NO_ADDRESS;
 
 /// An external address from a documentation range, used to look up the default route.
 const DEFAULT_ROUTE_PROBE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 1), 9);
@@ -52,12 +51,6 @@ fn route(to: SocketAddrV4) -> Option<Ipv4Addr> {
 
 fn is_local(address: Ipv4Addr) -> bool {
     !address.is_loopback() && UdpSocket::bind((address, 0)).is_ok()
-}
-
-/// Returns the address that peers should dial. Port 0 means unreachable. An explicitly `given` loopback address is
-/// dialable, since the peers are then on the same host.
-pub fn to_dial(address: Ipv4Addr, port: u16, given: Option<Ipv4Addr>) -> SocketAddrV4 {
-    SocketAddrV4::new(address, if address == NO_ADDRESS && given.is_none() { 0 } else { port })
 }
 
 /// Returns the host address for the Node's status: `address`, or the pod bridge's address if there is none.

@@ -3,9 +3,11 @@
 pub mod address;
 pub mod changes;
 pub mod clock;
+pub(crate) mod dialable;
 #[cfg(target_env = "gnu")]
 pub mod heap;
 pub mod host_info;
+pub(crate) mod links;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 pub mod nss;
 pub mod open_files;

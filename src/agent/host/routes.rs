@@ -11,10 +11,10 @@ use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute};
 
 use skein_net::firewall::stand_in;
 
-use crate::agent::bootstrap::component_config::link_network;
 use crate::agent::bootstrap::node_identity::BootState;
-use crate::agent::bootstrap::preflight::OWN_LINK_PREFIX;
 use crate::config::Config;
+
+use super::links::{OWN_LINK_PREFIX, link_network};
 
 /// Shorter prefixes are parts of a default route, such as OpenVPN's two halves, and do not count as conflicts.
 const MIN_PREFIX_LEN: u8 = 8;

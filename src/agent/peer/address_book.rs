@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use skein_base::ids::NodeId;
 use skein_net::mesh::Directory;
 
-use crate::agent::host::address;
+use crate::agent::host::dialable;
 use crate::agent::replace_file;
 
 /// The file's name in the data directory.
@@ -72,7 +72,7 @@ pub async fn maintain(
 ) {
     let work = async {
         loop {
-            let own = address::to_dial(*host_address.borrow_and_update(), mesh_port, given);
+            let own = dialable::to_dial(*host_address.borrow_and_update(), mesh_port, given);
             let now = AddressBook::of(own, &directory.borrow_and_update());
             now.write(&dir);
             address_book.send_replace(now);

@@ -300,7 +300,7 @@ impl NodeCertManager {
                 return;
             }
         }
-        std::future::pending().await
+        std::future::pending::<()>().await;
     }
 
     fn publish(&self, certs: &NodeCerts) -> Result<(), String> {

@@ -3,6 +3,8 @@
 //! `tests/golden/LEVEL` holds small files as written by a build of that feature level. Files are added but never
 //! changed: when a format is extended, [`regenerate`] writes the corpus of the new level next to the old ones.
 
+#![allow(clippy::unwrap_used, reason = "a corpus that cannot be read fails the test")]
+
 mod level_8;
 mod read;
 mod write;

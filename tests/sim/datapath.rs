@@ -26,11 +26,11 @@ pub const LAN: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::new(192, 0, 2, 240), 8
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     /// A data path learns of promotions only from its own agent.
-    NoFenceQueries,
+    FenceQueriesSkipped,
     /// A pod whose agent is unreachable gets no traffic from other nodes.
-    NoStandby,
+    StandbyUnused,
     /// No node relays the holder's claim.
-    NoRelay,
+    ClaimNotRelayed,
 }
 
 struct DataPath {
@@ -66,7 +66,7 @@ impl DataPaths {
     pub fn step(&mut self, world: &World) {
         let hosts = 0..self.paths.len();
         hosts.clone().filter(|host| has_agent(world, *host)).for_each(|host| self.update_routes(world, host));
-        for host in hosts.clone().filter(|_| self.bug != Some(Bug::NoFenceQueries)) {
+        for host in hosts.clone().filter(|_| self.bug != Some(Bug::FenceQueriesSkipped)) {
             let path = &self.paths[host];
             let query = path.fence.query(Mono(world.now), &path.routes, self.agent_away(world, host));
             // A member can only be dialled while its agent is up, since the agent owns the port.
@@ -107,8 +107,10 @@ impl DataPaths {
         let (machine, writers, generations) = (Arc::new(machine), Arc::new(writers), Arc::new(generations));
         let mut routes = Routes { machine, writers, generations, ..Routes::clone(&host.routes) };
         let others = (0..world.hosts.len()).filter(|other| linked(world, index, *other));
-        let connected: BTreeSet<String> =
-            others.filter(|_| self.bug != Some(Bug::NoStandby)).map(|other| world.hosts[other].name().into()).collect();
+        let connected: BTreeSet<String> = others
+            .filter(|_| self.bug != Some(Bug::StandbyUnused))
+            .map(|other| world.hosts[other].name().into())
+            .collect();
         path.standby.apply(&mut routes, &host.view, &connected);
         path.fence.on_routes(Mono(world.now), &routes);
         (path.routes, path.last_update) = (routes, world.now);
@@ -141,7 +143,7 @@ impl DataPaths {
             return self.send(world, to, from, LanEvent::Holder(claim));
         }
         let relays = election.receive(Mono(world.now), [from as u8; 6], event);
-        if self.bug != Some(Bug::NoRelay) {
+        if self.bug != Some(Bug::ClaimNotRelayed) {
             for (mac, claim) in relays {
                 self.send(world, to, mac[0].into(), LanEvent::Relayed(claim));
             }

@@ -50,7 +50,7 @@ impl World {
                 Effect::Persist { id, records, urgent } => self.persist(index, id, records, urgent),
                 Effect::Publish(view) => self.publish(index, view, leads.is_some())?,
                 Effect::Answer { id, result } if id.0 >= SCENARIO_REQUEST_BASE => {
-                    self.responses.push((index, id, result))
+                    self.responses.push((index, id, result));
                 }
                 Effect::Answer { id, result } => {
                     if let (true, Ok(committed)) = (self.pending_creates.remove(&(index, id)), &result) {

@@ -108,7 +108,7 @@ impl World {
             self.line(format!("{change:?}"));
             match change {
                 network::LinkEvent::Connected((host, peer)) => {
-                    self.deliver(host, Input::Connected(self.hosts[peer].id()))?
+                    self.deliver(host, Input::Connected(self.hosts[peer].id()))?;
                 }
                 network::LinkEvent::Gone((host, peer), reset) => {
                     self.deliver(host, Input::Gone { peer: self.hosts[peer].id(), reset })?;

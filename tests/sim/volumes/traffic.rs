@@ -197,7 +197,7 @@ fn no_write_is_acknowledged_by_a_superseded_volume_while_its_node_is_reachable()
     let run = |seed| schedule(seed, None).unwrap_or_else(|broken| panic!("seed {seed}: {broken}"));
     let fenced: usize = (0..number("SKEIN_SEEDS").unwrap_or(6)).map(run).sum();
     assert!(fenced > 0, "no old pod was ever there to be fenced");
-    let planted = [(Bug::NoFenceQueries, "a superseded volume acknowledges")];
+    let planted = [(Bug::FenceQueriesSkipped, "a superseded volume acknowledges")];
     planted_bugs_are_caught(&planted, |seed, bug| schedule(seed, Some(bug)).map(drop));
 }
 
@@ -234,7 +234,7 @@ fn the_only_pod_answers_through_every_node_while_its_agent_is_away() {
         })
     };
     assert!(always_answers(None));
-    assert!(!always_answers(Some(Bug::NoStandby)));
+    assert!(!always_answers(Some(Bug::StandbyUnused)));
 }
 
 #[test]
@@ -253,5 +253,5 @@ fn address_ends_on_node_that_reaches_pod_for_any_broken_link() {
     };
     let links = [(0, 1), (0, 2), (1, 2)];
     assert_eq!(links.map(|(one, other)| moves_and_answers(one, other, None)), [true; 3]);
-    assert!(links.iter().any(|(one, other)| !moves_and_answers(*one, *other, Some(Bug::NoRelay))));
+    assert!(links.iter().any(|(one, other)| !moves_and_answers(*one, *other, Some(Bug::ClaimNotRelayed))));
 }

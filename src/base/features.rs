@@ -11,7 +11,7 @@
 //! | 2 | no feature; these builds know about levels and advertise their own |
 //! | 3 | [`Feature::Epochs`], [`Feature::Watermark`], [`Feature::Caretakers`] |
 //! | 4 | [`Feature::FiveVoters`], [`Feature::Generations`], [`Feature::Leases`], [`Feature::RunLeases`] |
-//! | 5 | [`Feature::ServiceAccounts`]; kinds beyond the first twelve: [`Kind::since`](skein_object::Kind) |
+//! | 5 | [`Feature::ServiceAccounts`]; kinds beyond the first twelve: `Kind::since` |
 //! | 6 | the `APIService` kind |
 //! | 7 | [`Feature::Guard`] |
 //! | 8 | [`Feature::RemovalDigests`] and all later features |

@@ -10,7 +10,7 @@ use crate::disk::Identity;
 use super::key_store;
 
 const PREFIX: &str = "encrypted:";
-/// The label of [`Identity::authority_key`].
+/// The label of [`Identity::ca_key`].
 pub const CA_KEY: &str = "authority_key";
 
 /// Encrypts strings stored in the data directory, with a key derived from the machine key.

@@ -1,6 +1,6 @@
 //! The sole owner of the host's firewall rules: one nftables table that is replaced atomically.
 //!
-//! The table outlives the process, so policies stay enforced and pods keep outbound access. Only [`allow_forwarding`]
+//! The table outlives the process, so policies stay enforced and pods keep outbound access. Only `allow_forwarding`
 //! and [`firewalld`] write elsewhere, because no other table can accept what the chains of Docker, ufw or firewalld
 //! drop.
 

@@ -1,7 +1,7 @@
 //! Admission for controllers: objects that controllers create pass webhooks and quotas just like those of clients.
 //!
 //! Webhooks are remote servers, so the API layer calls them. A controller's change goes out as [`Effect::Review`] and
-//! comes back, mutated or denied, as [`Input::Reviewed`]. Until then its key counts as busy and its plan as unfinished,
+//! comes back, mutated or denied, as `Input::Reviewed`. Until then its key counts as busy and its plan as unfinished,
 //! so the plan's Events wait too. A change that matches no admission rule is committed directly.
 //!
 //! A response is valid only in the leadership period in which it was requested. The next leader starts from the state

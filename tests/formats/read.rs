@@ -33,6 +33,7 @@ pub fn record_name(record: &Record) -> String {
     match &record.body {
         Body::Change { birth, .. } => if birth.is_some() { "Birth" } else { "Change" }.to_owned(),
         Body::Register { slot, .. } => format!("Register{slot:?}"),
+        Body::ClientStatus { .. } => "Told".into(),
         other => first_word(&format!("{other:?}")),
     }
 }
@@ -44,6 +45,8 @@ pub fn message_name(message: &Message) -> String {
         Message::LeaseRequest { .. } => "LeaseAsk".into(),
         Message::LeaseResponse { answer: Ok(_), .. } => "LeaseAnswer".into(),
         Message::LeaseResponse { answer: Err(_), .. } => "LeaseRefusal".into(),
+        Message::Membership(membership::Message::IndirectProbe { .. }, _) => "Ask".into(),
+        Message::Membership(membership::Message::IndirectAck { .. }, _) => "Told".into(),
         Message::Membership(message, _) => first_word(&format!("{message:?}")),
         Message::ElectionOf(_, message) => format!("ElectionOf{}", first_word(&format!("{message:?}"))),
         Message::Recovery(_) => "Recovery".into(),

@@ -239,8 +239,8 @@ fn write_frames(to: &Path, boot: &BootState) {
     let progress = WatermarkProgress { acked: 3, floor: 2, cleared: 1 };
     messages.push(Message::Progress { report: ProgressReport { progress, blank: false }, ask: true });
     let (number, about) = (8, NodeId([4; 32]));
-    messages.push(Message::Membership(membership::Message::Ask { number, about }, numbers.clone()));
-    messages.push(Message::Membership(membership::Message::Told { number, answers: true }, numbers));
+    messages.push(Message::Membership(membership::Message::IndirectProbe { number, about }, numbers.clone()));
+    messages.push(Message::Membership(membership::Message::IndirectAck { number, answers: true }, numbers));
     messages.push(Message::Members(member_records(boot)));
     messages.push(Message::LeaseRequest { id: 5, write: lease() });
     messages.push(Message::LeaseResponse { id: 5, answer: Ok(Stamp { term: Term(3), seq: 9 }) });

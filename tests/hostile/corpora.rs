@@ -110,7 +110,7 @@ fn seeds() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         let body = |record: &&Vec<u8>| skein_state::store::record::Record::read(&record[..]).unwrap().body;
         let wanted = |record: &&Vec<u8>| {
             let name = format!("{:?}", body(record));
-            name.starts_with(["Change", "Register", "Told", "Mark", "Event"][kind])
+            name.starts_with(["Change", "Register", "ClientStatus", "Mark", "Event"][kind])
         };
         records.iter().filter(wanted).take(3).cloned().collect::<Vec<_>>()
     };

@@ -22,7 +22,7 @@ pub enum Message {
     Ack(#[n(0)] u64),
     /// A request to probe a third member (SWIM's ping-req). Answered when the result is known.
     #[n(2)]
-    Ask {
+    IndirectProbe {
         /// The request number, echoed in the response.
         #[n(0)]
         number: u64,
@@ -31,9 +31,9 @@ pub enum Message {
         #[cbor(with = "node")]
         about: NodeId,
     },
-    /// The result of a [`Message::Ask`].
+    /// The result of a [`Message::IndirectProbe`].
     #[n(3)]
-    Told {
+    IndirectAck {
         /// The request number.
         #[n(0)]
         number: u64,

@@ -250,12 +250,12 @@ impl Membership {
                 std::iter::once(answer).chain(self.swim.piggyback_for(now, from)).collect()
             }
             Message::Ack(number) => self.on_ack(now, from, number),
-            Message::Ask { number, about } if self.is_member(&from) && self.is_member(&about) => {
+            Message::IndirectProbe { number, about } if self.is_member(&from) && self.is_member(&about) => {
                 let probe = next_number(&mut self.last_probe_number, now);
                 self.relays.start(now, from, number, about, probe).into_iter().collect()
             }
-            Message::Ask { .. } => Vec::new(),
-            Message::Told { number, answers } => self.on_indirect_ack(now, from, number, answers),
+            Message::IndirectProbe { .. } => Vec::new(),
+            Message::IndirectAck { number, answers } => self.on_indirect_ack(now, from, number, answers),
             Message::News(rumours) => self.swim.on_rumours(now, from, rumours, &self.config),
         }
     }
@@ -357,7 +357,7 @@ impl Membership {
             let number = next_number(&mut self.last_probe_number, now);
             peer.probed_indirectly(now, number);
             let helpers = alive.iter().filter(|helper| *helper != id).sample(&mut self.random, HELPERS);
-            let message = Message::Ask { number, about: *id };
+            let message = Message::IndirectProbe { number, about: *id };
             outputs.extend(helpers.into_iter().map(|to| Output::Send { to: *to, message: message.clone() }));
         }
     }

@@ -66,6 +66,6 @@ impl Relays {
 
 impl Relay {
     fn reply(&self, answers: bool) -> Output {
-        Output::Send { to: self.requester, message: Message::Told { number: self.number, answers } }
+        Output::Send { to: self.requester, message: Message::IndirectAck { number: self.number, answers } }
     }
 }

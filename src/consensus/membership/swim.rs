@@ -165,7 +165,7 @@ impl Swim {
                 None if now.since(probe.sent) >= ACK_TIMEOUT * multiplier => {
                     probe.helpers = self.sample_unsuspected(&[probe.peer], HELPERS).into_iter().collect();
                     probe.indirect_sent = Some(now);
-                    let message = Message::Ask { number: probe.number, about: probe.peer };
+                    let message = Message::IndirectProbe { number: probe.number, about: probe.peer };
                     out.extend(probe.helpers.iter().map(|to| Output::Send { to: *to, message: message.clone() }));
                 }
                 Some(sent_at) if now.since(sent_at) >= INDIRECT_TIMEOUT * multiplier => {

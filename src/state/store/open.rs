@@ -255,7 +255,7 @@ impl Store {
                     Arc::make_mut(&mut parts.registers).insert(*slot, register);
                 }
             }
-            Body::Told { time, fields, .. } => {
+            Body::ClientStatus { time, fields, .. } => {
                 self.clock.observe(*time, self.now.wall);
                 merge_client_status(parts, record, *time, fields);
             }

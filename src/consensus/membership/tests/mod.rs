@@ -65,8 +65,8 @@ impl Rig {
                 Output::Send { to, message: Message::Probe(number) } if self.answering.contains(&to) => {
                     self.receive(to, Message::Ack(number));
                 }
-                Output::Send { to, message: Message::Ask { number, .. } } if self.helpers_reach_all => {
-                    self.receive(to, Message::Told { number, answers: true });
+                Output::Send { to, message: Message::IndirectProbe { number, .. } } if self.helpers_reach_all => {
+                    self.receive(to, Message::IndirectAck { number, answers: true });
                 }
                 Output::Send { .. } => {}
                 Output::Changed { peer, state } => self.changes.push((self.now.since(self.start), peer, state)),
@@ -302,14 +302,14 @@ fn silence(reached: bool) -> (Vec<NodeId>, Vec<NodeId>) {
     for _ in 0..60 {
         rig.now = rig.now + TICK;
         for output in rig.machine.handle(rig.now, Input::Tick) {
-            let Output::Send { to, message: Message::Ask { number, about } } = output else {
+            let Output::Send { to, message: Message::IndirectProbe { number, about } } = output else {
                 rig.process_outputs(vec![output]);
                 continue;
             };
             assert_eq!(about, id(7));
             requested.push(to);
             let answers = reached && requested.len().is_multiple_of(3);
-            let input = Input::Received { from: to, message: Message::Told { number, answers } };
+            let input = Input::Received { from: to, message: Message::IndirectAck { number, answers } };
             notified.extend(rig.machine.handle(rig.now, input).into_iter().filter_map(|output| match output {
                 Output::Send { to, message: Message::News(_) } => Some(to),
                 _ => None,
@@ -383,8 +383,8 @@ fn messages_round_trip_and_garbage_is_rejected() {
         assert!(message.to_bytes().len() <= 12);
     }
     let longest = vec![Rumour { about: id(1), incarnation: u64::MAX, accusers: vec![id(2); 3] }; 32];
-    let notified = Message::Told { number: 7, answers: true };
-    for message in [Message::Ask { number: 7, about: id(1) }, notified, Message::News(longest)] {
+    let notified = Message::IndirectAck { number: 7, answers: true };
+    for message in [Message::IndirectProbe { number: 7, about: id(1) }, notified, Message::News(longest)] {
         assert_eq!(Message::of_bytes(&message.to_bytes()), Ok(message));
     }
     let too_many = Rumour { about: id(1), incarnation: 0, accusers: vec![id(2); 4] };

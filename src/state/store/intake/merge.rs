@@ -338,7 +338,7 @@ impl Store {
                 }
                 Arc::make_mut(&mut after.registers).insert(*slot, register);
             }
-            Body::Told { time, fields, .. } => {
+            Body::ClientStatus { time, fields, .. } => {
                 self.clock.observe(*time, self.now.wall);
                 if !merge_client_status(&mut after, record, *time, fields) {
                     return false;
@@ -389,7 +389,7 @@ impl Body {
             Self::Change { uid, .. }
             | Self::Epoch { uid, .. }
             | Self::Register { uid, .. }
-            | Self::Told { uid, .. }
+            | Self::ClientStatus { uid, .. }
             | Self::Mark { uid, .. }
             | Self::Tombstone { uid, .. } => Some(*uid),
             Self::Ceiling { .. }

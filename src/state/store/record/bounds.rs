@@ -37,7 +37,7 @@ fn check(body: &Body, raw: &[u8]) -> Result<(), &'static str> {
             check_birth(birth)
         }
         Body::Register { value, .. } => check_value(&raw[value.clone()]),
-        Body::Told { fields, .. } => {
+        Body::ClientStatus { fields, .. } => {
             if fields.len() > MAX_FIELDS {
                 return Err("too many fields");
             }

@@ -85,7 +85,7 @@ pub enum Body {
         value: Range<usize>,
     },
     /// Status fields written by a client.
-    Told {
+    ClientStatus {
         /// The object.
         uid: Uid,
         /// The hybrid timestamp.
@@ -254,7 +254,7 @@ pub enum Draft<'a> {
     Epoch(Uid, &'a Birth, &'a EpochDecision, &'a [u8]),
     /// See [`Body::Register`].
     Register(Uid, Slot, (u64, u64), &'a [u8]),
-    /// Status fields written by a client. See [`Body::Told`].
+    /// Status fields written by a client. See [`Body::ClientStatus`].
     ClientStatus(Uid, u64, &'a [(String, Option<Arc<[u8]>>)]),
     /// See [`Body::Mark`].
     Mark(Uid, &'a DeletionMark),

@@ -335,7 +335,7 @@ pub(in crate::store) fn decode(
         3 => {
             let b: ClientStatusBody = of_cbor(body)?;
             let fields = b.fields.into_iter().map(|f| (f.field, f.value.map(Arc::from))).collect();
-            Body::Told { uid: Uid(b.uid), time: b.time, fields }
+            Body::ClientStatus { uid: Uid(b.uid), time: b.time, fields }
         }
         4 => {
             let b: MarkBody = of_cbor(body)?;

@@ -30,7 +30,7 @@ kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Go
     Order, Done, Grant, Level, Heartbeat, Clock, Members, Held, Leased, Vouch, Vouched);
 kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Heartbeat, Ack, Read, Held, Write, Newer, HandOver, Recall,
     Recalled);
-kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, Ask, Told, News);
+kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, IndirectProbe, IndirectAck, News);
 kinds_of!(GossipMessage as GossipKind: Batches, Pull, Lacking, Exchange);
 kinds_of!(Order as OrderKind: Remove, Revoke, RevokeUser, Seen, ImportCa, RotateCa, RotateKey, Pace, ForwardedWrite);
 kinds_of!(ForwardedWrite as ForwardedWriteKind: Create, Edit, Report, Delete);
@@ -134,8 +134,8 @@ impl Attacker {
         let message = match kind {
             MembershipKind::Probe => membership::Message::Probe(number),
             MembershipKind::Ack => membership::Message::Ack(number),
-            MembershipKind::Ask => membership::Message::Ask { number, about: self.member(world) },
-            MembershipKind::Told => membership::Message::Told { number, answers: self.chance(0.5) },
+            MembershipKind::IndirectProbe => membership::Message::IndirectProbe { number, about: self.member(world) },
+            MembershipKind::IndirectAck => membership::Message::IndirectAck { number, answers: self.chance(0.5) },
             MembershipKind::News => {
                 let accusers = (0..self.random.random_range(0..=3)).map(|_| self.member(world)).collect();
                 membership::Message::News(vec![Rumour {

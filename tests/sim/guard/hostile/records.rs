@@ -9,7 +9,7 @@ use skein_state::store::{Author, Birth, Change, DeleteOptions, DeletionMark, Pre
 use crate::guard::forging::{admin_binding, forge, record_writer_of, verified};
 use crate::guard::hostile::*;
 
-kinds_of!(Body as RecordKind: Change, Epoch, Register, Told, Mark, Tombstone, Ceiling, Unreadable, Sealed, Acked, Forgotten,
+kinds_of!(Body as RecordKind: Change, Epoch, Register, ClientStatus, Mark, Tombstone, Ceiling, Unreadable, Sealed, Acked, Forgotten,
     Manifest, Event);
 
 /// Returns records that every store would merge if a trusted member had signed them.
@@ -94,7 +94,7 @@ impl Attacker {
                 let slots: Vec<Slot> = (0..=u8::MAX).filter_map(Slot::of).collect();
                 record_writer.write(Draft::Register(uid, self.pick(&slots), (number, self.number()), &value))
             }
-            RecordKind::Told => record_writer.write(Draft::ClientStatus(
+            RecordKind::ClientStatus => record_writer.write(Draft::ClientStatus(
                 uid,
                 number,
                 &[("field/phase".into(), Some(b"\"Failed\"".as_slice().into()))],

@@ -32,7 +32,7 @@ const SYNC_NICENESS: i32 = 19;
 /// replicas.
 const MAX_SYNCS_PER_NODE: usize = 2;
 /// Burst allowance of the bandwidth limiter.
-const BURST: Duration = Duration::from_millis(50);
+const BANDWIDTH_BURST: Duration = Duration::from_millis(50);
 /// A sync is aborted if the peer accepts no data for this long, since it holds the volume's lock and blocks its other
 /// syncs. There is no read timeout: either end may be silent while it reads a large file.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -284,8 +284,8 @@ impl VolumeManager {
             if let Some(nanos) = (length as u64 * 1_000_000_000).checked_div(self.config.bandwidth) {
                 let mut until = self.throttled_until.lock().await;
                 *until = (*until).max(Instant::now()) + Duration::from_nanos(nanos);
-                if *until > Instant::now() + BURST {
-                    sleep_until(*until - BURST / 2).await;
+                if *until > Instant::now() + BANDWIDTH_BURST {
+                    sleep_until(*until - BANDWIDTH_BURST / 2).await;
                 }
             }
         }

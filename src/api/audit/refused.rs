@@ -14,7 +14,7 @@ use skein_base::time::Wall;
 use super::super::conn_limits::host;
 
 /// Length of the aggregation window.
-const WINDOW: Duration = Duration::from_secs(600);
+const AGGREGATION_WINDOW: Duration = Duration::from_secs(600);
 /// Maximum number of addresses tracked per window. All others share one counter.
 const MAX_ADDRESSES: usize = 16;
 /// Annotation of a summary event: the number of requests that it stands for.
@@ -59,7 +59,7 @@ impl Refused {
 
     /// Returns the summary events once the window is over.
     pub fn due(&mut self, now: Wall) -> Vec<Value> {
-        let over = self.since.is_some_and(|since| now >= since + WINDOW || now < since);
+        let over = self.since.is_some_and(|since| now >= since + AGGREGATION_WINDOW || now < since);
         if over { self.drain() } else { Vec::new() }
     }
 

@@ -10,7 +10,7 @@ use skein_base::time::Wall;
 
 use super::event::Trace;
 
-const WINDOW: Duration = Duration::from_secs(600);
+const AGGREGATION_WINDOW: Duration = Duration::from_secs(600);
 /// Events logged in full for each [`Bucket`] in a window.
 const MAX_EVENTS: u64 = 200;
 /// Buckets tracked in a window. Further users share one.
@@ -56,7 +56,7 @@ impl Unprivileged {
 
     /// Returns the summary events once the window is over.
     pub fn due(&mut self, now: Wall) -> Vec<Value> {
-        let is_over = self.since.is_some_and(|since| now >= since + WINDOW || now < since);
+        let is_over = self.since.is_some_and(|since| now >= since + AGGREGATION_WINDOW || now < since);
         if is_over { self.drain() } else { Vec::new() }
     }
 

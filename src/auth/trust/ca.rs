@@ -34,7 +34,7 @@ pub const ADMIN: &str = "skein-admin";
 /// Maximum number of former CAs and cross-signed certificates kept. Clients limit the length of a chain.
 const MAX_FORMER_CAS: usize = 4;
 /// Amount by which validity is backdated, so that a machine with a slow clock accepts a new certificate.
-pub const BACKDATED: Duration = Duration::from_secs(60 * 60);
+pub const VALIDITY_BACKDATE: Duration = Duration::from_secs(60 * 60);
 
 /// The public certificates of the current CA and its predecessors, in PEM.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -249,7 +249,7 @@ fn leaf(
     lifetime: Duration,
 ) -> Result<CertificateParams, TrustError> {
     let mut params = CertificateParams::default();
-    params.not_before = to_datetime(Wall(now.0.saturating_sub(micros(BACKDATED))))?;
+    params.not_before = to_datetime(Wall(now.0.saturating_sub(micros(VALIDITY_BACKDATE))))?;
     params.not_after = to_datetime(now + lifetime)?;
     params.serial_number = Some(serial(key, common, now));
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];

@@ -15,7 +15,7 @@ use x509_parser::prelude::parse_x509_certificate;
 use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 
-use super::ca::{ADMIN_LIFETIME, BACKDATED, LEAF_LIFETIME};
+use super::ca::{ADMIN_LIFETIME, LEAF_LIFETIME, VALIDITY_BACKDATE};
 
 /// Name prefix of the quorum registers for certificates and for users whose certificates are revoked.
 pub const REGISTERS: &str = "credential/";
@@ -47,7 +47,7 @@ impl Credential {
             serial: hex::encode(parsed.raw_serial()),
             user: subject.iter_common_name().find_map(|name| name.as_str().ok())?.to_owned(),
             node: subject.iter_organizational_unit().find_map(|unit| node(unit.as_str().ok()?)),
-            issued: Wall::from_secs(validity.not_before.timestamp()) + BACKDATED,
+            issued: Wall::from_secs(validity.not_before.timestamp()) + VALIDITY_BACKDATE,
             expires: Wall::from_secs(validity.not_after.timestamp()),
         })
     }

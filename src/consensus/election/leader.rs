@@ -7,7 +7,7 @@ use skein_base::time::Mono;
 
 use super::machine::{Election, RoleState};
 use super::message::Message;
-use super::register::{MAX_VALUE, OVERHEAD, Register, Registers, Stamp, is_valid_key, newest, payload};
+use super::register::{MAX_VALUE, REGISTER_OVERHEAD_BYTES, Register, Registers, Stamp, is_valid_key, newest, payload};
 use super::rule::Rule;
 use super::transfer::{MAX_TRANSFERS, Transfer};
 use super::voters::VotersId;
@@ -281,7 +281,7 @@ impl Election {
         }
         let growth = match self.registers.all().get(key) {
             Some(old) => value.len().saturating_sub(old.value.len()),
-            None => OVERHEAD + key.len() + value.len(),
+            None => REGISTER_OVERHEAD_BYTES + key.len() + value.len(),
         };
         let fits = value.len() <= MAX_VALUE && (growth == 0 || self.state_bytes() + growth <= self.capacity);
         if is_valid_key(key) && fits { Ok(()) } else { Err(ProposalError::OutOfBounds) }

@@ -22,7 +22,7 @@ use super::wire;
 pub const MAX_KEY: usize = 256;
 /// Maximum size of a register's value, in bytes.
 pub const MAX_VALUE: usize = 64 * 1024;
-/// Maximum total size of the registers in bytes, including [`OVERHEAD`] for each, while older builds may be members.
+/// Maximum total size of the registers in bytes, including [`REGISTER_OVERHEAD_BYTES`] for each, while older builds may be members.
 pub const MAX_ALL: usize = 1024 * 1024;
 /// Bytes of keys and values above which a message counts as large.
 pub const LARGE_PAYLOAD: usize = 128 * 1024;
@@ -30,7 +30,7 @@ pub const LARGE_PAYLOAD: usize = 128 * 1024;
 /// message, which must fit into a frame of 5 MiB.
 pub const MAX_STATE: usize = 4_992 * 1024;
 /// Bytes charged for a register in addition to its key and value.
-pub const OVERHEAD: usize = 64;
+pub const REGISTER_OVERHEAD_BYTES: usize = 64;
 
 /// The register that a leader writes last in a takeover. Its stamp identifies the state even if there is no other
 /// register.
@@ -72,7 +72,7 @@ pub(super) fn is_valid_key(key: &str) -> bool {
 
 /// Returns the size of `registers` as counted against [`MAX_ALL`] or [`MAX_STATE`].
 pub(super) fn size(registers: &Registers) -> usize {
-    registers.iter().map(|(key, register)| OVERHEAD + key.len() + register.value.len()).sum()
+    registers.iter().map(|(key, register)| REGISTER_OVERHEAD_BYTES + key.len() + register.value.len()).sum()
 }
 
 /// Lists the registers of `left`, each with the register of the same name in `right`, in one pass over both.

@@ -20,14 +20,14 @@ const MAX_BUSY_SILENCE: Duration = Duration::from_secs(3);
 /// election.
 const FALSE_FAILOVER_SILENCE: Duration = Duration::from_secs(2);
 /// A silence is remembered for at least this long, and at most twice as long.
-const WINDOW: Duration = Duration::from_secs(3_600);
+const SILENCE_HISTORY_WINDOW: Duration = Duration::from_secs(3_600);
 
 /// The longest recent silences that one node has observed.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AdaptiveTimeout {
     /// The time of the last input.
     last: Option<Mono>,
-    /// The longest silence in the current and the previous [`WINDOW`], and the start of the current one.
+    /// The longest silence in the current and the previous [`SILENCE_HISTORY_WINDOW`], and the start of the current one.
     longest: [Duration; 2],
     since: Mono,
     /// The last leader that this node timed out, and the time of its last message.
@@ -48,8 +48,8 @@ impl AdaptiveTimeout {
 
     /// Records the silence of a peer that turned out to be alive.
     pub fn record_silence(&mut self, now: Mono, silence: Duration) {
-        if now.since(self.since) >= WINDOW {
-            let forgotten = now.since(self.since) >= 2 * WINDOW;
+        if now.since(self.since) >= SILENCE_HISTORY_WINDOW {
+            let forgotten = now.since(self.since) >= 2 * SILENCE_HISTORY_WINDOW;
             self.longest = [Duration::ZERO, if forgotten { Duration::ZERO } else { self.longest[0] }];
             self.since = now;
         }

@@ -7,7 +7,7 @@ use skein_object::custom::{self, CLEANUP, Catalog, Definition};
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
-use super::{BURST, Plan, edit};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit};
 
 /// Updates the status of the CRD at `key`, or finalizes it if it is terminating.
 ///
@@ -119,7 +119,7 @@ fn clean_up(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
     if set_condition(&mut status, &terminating) {
         changes.push(Change::Status { key: entry.key.clone(), status, when: Precondition::same(entry) });
     }
-    for object in left.filter(|object| !object.terminating).take(BURST) {
+    for object in left.filter(|object| !object.terminating).take(MAX_DEPENDENTS_PER_PLAN) {
         let options = DeleteOptions { when: Precondition::same(object), ..DeleteOptions::default() };
         changes.push(Change::Delete { key: object.key.clone(), options });
     }

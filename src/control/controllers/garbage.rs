@@ -14,7 +14,7 @@ use skein_base::time::Now;
 use skein_object::Key;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot, WatchEvent};
 
-use super::{BURST, Plan, edit, is_projection};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, is_projection};
 
 /// Finalizer of an owner that is deleted after its dependents.
 const FOREGROUND: &str = "foregroundDeletion";
@@ -211,7 +211,7 @@ fn wait_for_dependents(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec
 /// Removes the owner's reference from its dependents, then the finalizer once the snapshot shows none left.
 fn orphan_dependents(view: &Snapshot, entry: &Entry, mut object: Value) -> Vec<Change> {
     let uid = entry.uid.to_string();
-    let dependants = view.owned_by(entry.uid).filter(|d| !is_projection(d)).take(BURST);
+    let dependants = view.owned_by(entry.uid).filter(|d| !is_projection(d)).take(MAX_DEPENDENTS_PER_PLAN);
     let changes: Vec<Change> = dependants
         .map(|dependant| {
             let mut object = dependant.value();

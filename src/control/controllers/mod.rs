@@ -8,7 +8,7 @@
 //!
 //! Every controller is:
 //! - *idempotent*: reconciling a converged snapshot gives an empty plan;
-//! - *bounded*: one plan changes at most [`BURST`] dependents, and the rest follow once those are visible;
+//! - *bounded*: one plan changes at most [`MAX_DEPENDENTS_PER_PLAN`] dependents, and the rest follow once those are visible;
 //! - *deterministic*: the same snapshot, key and time give the same plan, including the names of new objects;
 //! - *triggered by what it reads*: [`affected()`] returns a key after every visible change that may alter its plan.
 //!   Time-based wakeups are requested through [`Plan::requeue`].
@@ -84,7 +84,7 @@ use skein_object::{Key, Note, NoteType, kinds};
 use skein_state::store::{Change, Entry, Snapshot, class};
 
 /// Maximum number of dependents that one plan creates, deletes or edits (upstream's `BurstReplicas`).
-pub const BURST: usize = 500;
+pub const MAX_DEPENDENTS_PER_PLAN: usize = 500;
 
 /// The result of one reconcile.
 #[derive(Clone, Debug, Default, PartialEq)]

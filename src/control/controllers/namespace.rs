@@ -10,7 +10,7 @@ use skein_object::kinds::{EVENT, NAMESPACE};
 use skein_object::write::FINALIZED;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
-use super::{BURST, Plan, edit, is_projection};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, is_projection};
 
 /// Reconciles the namespace at `key`. If it is terminating, its contents are deleted as by a user, respecting grace
 /// periods and finalizers. It is removed once it is empty and has no finalizers.
@@ -27,7 +27,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let mut empty = true;
     for object in contents(view, &key.name) {
         empty &= object.terminating && !waits;
-        if plan.changes.len() >= BURST {
+        if plan.changes.len() >= MAX_DEPENDENTS_PER_PLAN {
             break;
         }
         if !object.terminating {

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skein_object::{Kind, Selector};
 use skein_state::store::{Change, Entry, Snapshot};
 
-use super::{BURST, edit};
+use super::{MAX_DEPENDENTS_PER_PLAN, edit};
 
 /// Parses a controller's selector. Returns `None` if it is invalid or selects everything: validation rejects both, and
 /// a controller that deletes surplus objects must not act on such a mistake.
@@ -33,13 +33,13 @@ pub fn reference(owner: &Entry) -> Value {
 pub struct Claimed {
     /// The controlled objects, including those being adopted.
     pub objects: Vec<Arc<Entry>>,
-    /// Adoptions and releases, at most [`BURST`]. An object whose adoption is deferred is already in `objects`.
+    /// Adoptions and releases, at most [`MAX_DEPENDENTS_PER_PLAN`]. An object whose adoption is deferred is already in `objects`.
     pub changes: Vec<Change>,
 }
 
 impl Claimed {
     fn change(&mut self, change: Change) {
-        if self.changes.len() < BURST {
+        if self.changes.len() < MAX_DEPENDENTS_PER_PLAN {
             self.changes.push(change);
         }
     }

@@ -11,7 +11,7 @@ use skein_state::storage::disk::StorageNode;
 use skein_state::storage::items;
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
-use super::{BURST, Plan, edit, job, node, pod};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, job, node, pod};
 
 /// Maximum number of finished pods to keep (upstream's `--terminated-pod-gc-threshold`).
 pub const MAX_FINISHED_PODS: usize = 12_500;
@@ -116,5 +116,5 @@ fn clear_missing_node(entry: &Entry) -> Plan {
 /// Deletes the least recently changed finished pods beyond the threshold.
 fn trim(view: &Snapshot) -> Vec<Change> {
     let surplus = view.finished_pods().saturating_sub(MAX_FINISHED_PODS);
-    view.finished_oldest_first().take(surplus.min(BURST)).flat_map(|e| force_delete(e)).collect()
+    view.finished_oldest_first().take(surplus.min(MAX_DEPENDENTS_PER_PLAN)).flat_map(|e| force_delete(e)).collect()
 }

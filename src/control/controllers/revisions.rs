@@ -16,7 +16,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
-use super::{BURST, edit, names, owner};
+use super::{MAX_DEPENDENTS_PER_PLAN, edit, names, owner};
 
 /// Label on a pod that identifies the revision it was created from.
 pub const POD_LABEL: &str = "controller-revision-hash";
@@ -79,7 +79,7 @@ impl Revisions {
     pub fn surplus(&self, limit: usize, live: impl Fn(&Revision) -> bool) -> Vec<Change> {
         let (_, older) = self.all.split_last().expect("the current template has a revision");
         let idle: Vec<&Arc<Entry>> = older.iter().filter(|r| !live(r)).filter_map(|r| r.entry.as_ref()).collect();
-        let surplus = idle.len().saturating_sub(limit).min(BURST);
+        let surplus = idle.len().saturating_sub(limit).min(MAX_DEPENDENTS_PER_PLAN);
         let delete = |entry: &&Arc<Entry>| {
             let options = DeleteOptions { when: Precondition::unchanged(entry), ..DeleteOptions::default() };
             Change::Delete { key: entry.key.clone(), options }

@@ -12,7 +12,7 @@ use skein_object::{Key, NoteType, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::node::{self, NO_EXECUTE};
-use super::{BURST, Plan, edit, note};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, note};
 
 /// Source component of this controller's Events.
 const COMPONENT: &str = "taint-eviction-controller";
@@ -32,7 +32,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         let spec = pod.typed::<Pod>().and_then(|p| p.spec).unwrap_or_default();
         match time_left(&spec, &taints, now.wall) {
             Some(left) if !left.is_zero() => plan.requeue_after(left),
-            Some(_) if plan.changes.len() < BURST => evict(&mut plan, pod, now.wall),
+            Some(_) if plan.changes.len() < MAX_DEPENDENTS_PER_PLAN => evict(&mut plan, pod, now.wall),
             _ => {}
         }
     }

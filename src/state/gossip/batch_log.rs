@@ -12,7 +12,7 @@ use super::message::MAX_PULL_BATCHES;
 /// Maximum number of batches retained for pulls.
 pub(super) const MAX_RETAINED_BATCHES: usize = 256;
 /// The number of batches past the first missing one that are tracked. A wider gap needs an anti-entropy session.
-const WINDOW: u64 = 1_024;
+const MAX_BATCHES_AHEAD: u64 = 1_024;
 /// The time to wait for a missing batch, which may still be in transit, before pulling it.
 const PULL_DELAY: Duration = Duration::from_millis(200);
 /// The time to wait for the answer to a pull before sending the next one.
@@ -80,7 +80,7 @@ impl BatchLog {
         if self.has(number) {
             return false;
         }
-        if number - self.upto <= WINDOW {
+        if number - self.upto <= MAX_BATCHES_AHEAD {
             self.held.insert(number);
             self.advance();
             // If this is a truncated answer to a pull, the next pull need not wait.
@@ -186,7 +186,7 @@ impl BatchLog {
         order.sort_by_key(|(peer, _)| (Some(*peer) != first, *peer));
         let (peer, number) = order[self.pull_count % order.len()];
         self.pull_count = self.pull_count.wrapping_add(1);
-        if number - self.upto > WINDOW {
+        if number - self.upto > MAX_BATCHES_AHEAD {
             self.pulled = Some((now, 0));
             return Some(GapRepair::Exchange(peer));
         }

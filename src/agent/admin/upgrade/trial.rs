@@ -26,7 +26,7 @@ use crate::agent::host::pod_fencer;
 
 const ROLE_VARIABLE: &str = "SKEIN_TRIAL";
 /// Maximum duration of a trial.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TRIAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum time for the trial build to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 
@@ -129,7 +129,7 @@ async fn watch(staged: &Path) -> io::Result<bool> {
         (listen(Signal::SIGUSR1)?, listen(Signal::SIGTERM)?, listen(Signal::SIGINT)?, listen(Signal::SIGPWR)?);
     let mut command = tokio::process::Command::from(command_for(staged, Some(format!("run:{}", features::LEVEL))));
     let mut child = command.env_remove("NOTIFY_SOCKET").spawn()?;
-    let (deadline, mut ticks) = (Instant::now() + TIMEOUT, interval(Duration::from_secs(2)));
+    let (deadline, mut ticks) = (Instant::now() + TRIAL_TIMEOUT, interval(Duration::from_secs(2)));
     let (outcome, stop_signal) = loop {
         tokio::select! {
             _ = ticks.tick() => drop(sd_notify::notify(&[NotifyState::Watchdog])),

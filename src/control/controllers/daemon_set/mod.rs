@@ -34,7 +34,7 @@ use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
 use super::revisions::{POD_LABEL, Revisions};
-use super::{BURST, Plan, edit, is_namespace_active, note, owner, pod};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, is_namespace_active, note, owner, pod};
 
 use eligibility::{NodeEligibility, NodeRequirements};
 
@@ -225,7 +225,7 @@ impl DaemonSetSync<'_> {
 
     /// Plans a pod for `node`. `failures` is the number of consecutive pods that terminated there before it.
     fn create_pod(&mut self, node: &str, failures: u32) {
-        if self.created.len() >= BURST {
+        if self.created.len() >= MAX_DEPENDENTS_PER_PLAN {
             return;
         }
         let key = create::free_key(self.view, self.entry, node, &self.created);
@@ -243,7 +243,7 @@ impl DaemonSetSync<'_> {
             self.plan.requeue_after(DELETE_RETRY_INTERVAL);
             return false;
         }
-        if self.deleted.len() >= BURST {
+        if self.deleted.len() >= MAX_DEPENDENTS_PER_PLAN {
             return false;
         }
         let entry = &daemon.entry;

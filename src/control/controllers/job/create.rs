@@ -9,7 +9,7 @@ use sha2::{Digest, Sha256};
 use skein_object::{Key, NoteType, kinds};
 use skein_state::store::{Change, Entry};
 
-use crate::controllers::{BURST, is_namespace_active, names, pod as pods};
+use crate::controllers::{MAX_DEPENDENTS_PER_PLAN, is_namespace_active, names, pod as pods};
 
 use super::attempts::{Attempt, INDEX, State, free_indexes};
 use super::limits::{self, Failures};
@@ -26,13 +26,13 @@ const INDEX_ENV: &str = "JOB_COMPLETION_INDEX";
 pub fn manage(sync: &mut Sync<'_>) {
     let surplus = surplus(sync);
     if !surplus.is_empty() {
-        surplus.iter().take(BURST).for_each(|pod| sync.stop(pod));
+        surplus.iter().take(MAX_DEPENDENTS_PER_PLAN).for_each(|pod| sync.stop(pod));
         return;
     }
     let active = sync.attempts.iter().filter(|a| a.state == State::Active).count();
     // With `podReplacementPolicy: Failed`, a terminating pod is replaced only once it has stopped.
     let ending = sync.attempts.iter().filter(|a| a.state == State::Terminating).count();
-    let missing = desired_active(sync, active).saturating_sub(active + ending).min(BURST);
+    let missing = desired_active(sync, active).saturating_sub(active + ending).min(MAX_DEPENDENTS_PER_PLAN);
     if missing == 0 || !is_namespace_active(sync.view, &sync.entry.key.namespace) {
         return;
     }

@@ -32,7 +32,7 @@ use skein_object::{Key, Note, NoteType, Selector, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Propagation, Snapshot};
 
 use super::node::Nodes;
-use super::{BURST, Plan, edit, note, owner, pod};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, note, owner, pod};
 
 use attempts::{Attempt, State};
 use verdict::Verdict;
@@ -161,9 +161,9 @@ impl Sync<'_> {
                     }
                     _ => free.push(Arc::clone(&attempt.entry)),
                 },
-                State::Succeeded if succeeded.len() < BURST => succeeded.push(uid),
+                State::Succeeded if succeeded.len() < MAX_DEPENDENTS_PER_PLAN => succeeded.push(uid),
                 State::Failed if policy::is_ignored(self.spec, attempt) => free.push(Arc::clone(&attempt.entry)),
-                State::Failed if failed.len() < BURST => failed.push(uid),
+                State::Failed if failed.len() < MAX_DEPENDENTS_PER_PLAN => failed.push(uid),
                 _ => {}
             }
         }
@@ -192,7 +192,7 @@ impl Sync<'_> {
 
     /// Removes the finalizer from a pod that is counted or need not be counted.
     fn release(&mut self, pod: &Entry) {
-        if self.plan.changes.len() < BURST {
+        if self.plan.changes.len() < MAX_DEPENDENTS_PER_PLAN {
             self.plan.changes.push(remove_tracking(pod));
         }
     }
@@ -205,13 +205,13 @@ impl Sync<'_> {
     /// Deletes the running pods once the outcome is decided. They count as failed unless they still succeed.
     fn delete_running(&mut self) {
         let running: Vec<_> = self.attempts.iter().filter(|a| a.is_running()).map(|a| Arc::clone(&a.entry)).collect();
-        running.iter().take(BURST).for_each(|pod| self.delete(pod));
+        running.iter().take(MAX_DEPENDENTS_PER_PLAN).for_each(|pod| self.delete(pod));
     }
 
     /// Deletes the running pods of a suspended Job without counting them.
     fn stop_all(&mut self) {
         let running: Vec<_> = self.attempts.iter().filter(|a| a.is_running()).map(|a| Arc::clone(&a.entry)).collect();
-        running.iter().take(BURST).for_each(|pod| self.stop(pod));
+        running.iter().take(MAX_DEPENDENTS_PER_PLAN).for_each(|pod| self.stop(pod));
     }
 
     /// Deletes a pod without counting it, because the controller stopped it and it did not fail.

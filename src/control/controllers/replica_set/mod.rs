@@ -26,7 +26,7 @@ use skein_object::{Key, Note, Selector, hold, kinds};
 use skein_state::store::{Change, Entry, Snapshot};
 
 use super::node::{NodeCertainty, Nodes};
-use super::{BURST, Plan, is_namespace_active, owner, pod};
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, is_namespace_active, owner, pod};
 
 /// Retry interval while the deletion of surplus pods is on hold.
 const DELETE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -83,7 +83,15 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     } else if counted < wanted && is_namespace_active(view, &key.namespace) {
         match backoff::remaining(view, entry, spec, now) {
             Duration::ZERO => {
-                create::missing(&mut plan, view, entry, holder, &replicas, &lost, (wanted - counted).min(BURST));
+                create::missing(
+                    &mut plan,
+                    view,
+                    entry,
+                    holder,
+                    &replicas,
+                    &lost,
+                    (wanted - counted).min(MAX_DEPENDENTS_PER_PLAN),
+                );
             }
             left => plan.requeue_after(left),
         }
@@ -93,7 +101,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
         plan.requeue_after(DELETE_RETRY_INTERVAL);
     } else {
         let to_delete = surplus::choose(view, entry, &replicas, &lost, wanted, leaderless);
-        surplus::delete(&mut plan, entry, to_delete.into_iter().take(BURST));
+        surplus::delete(&mut plan, entry, to_delete.into_iter().take(MAX_DEPENDENTS_PER_PLAN));
     }
     status::update_status(&mut plan, view, entry, &set, &replicas, counted < wanted, now);
     plan

@@ -8,7 +8,7 @@ use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::super::node::{NodeCertainty, Nodes};
 use super::super::revisions::Revision;
-use super::super::{BURST, Plan, edit, is_namespace_active, note};
+use super::super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, is_namespace_active, note};
 use super::claims::Claims;
 use super::member::{Member, Members};
 use super::params::StatefulSetParams;
@@ -44,7 +44,7 @@ impl StatefulSetSync<'_, '_> {
         let pods = self.members.numbered();
         let owned =
             pods.flat_map(|(ordinal, pod)| self.claims.update_owners(&self.params.ordinals, ordinal, &pod.entry));
-        let owned: Vec<Change> = owned.take(BURST).collect();
+        let owned: Vec<Change> = owned.take(MAX_DEPENDENTS_PER_PLAN).collect();
         if !owned.is_empty() {
             self.plan.changes.extend(owned.into_iter().filter(|_| !self.leaderless));
         } else if self.leaderless {
@@ -77,7 +77,7 @@ impl StatefulSetSync<'_, '_> {
                     false
                 }
             };
-            if (params.ordered && !may_continue) || missing == BURST || self.is_full() {
+            if (params.ordered && !may_continue) || missing == MAX_DEPENDENTS_PER_PLAN || self.is_full() {
                 return false;
             }
         }
@@ -167,7 +167,7 @@ impl StatefulSetSync<'_, '_> {
 
     /// Returns whether the plan has reached the burst limit.
     fn is_full(&self) -> bool {
-        self.plan.changes.len() > BURST
+        self.plan.changes.len() > MAX_DEPENDENTS_PER_PLAN
     }
 
     /// Returns whether a pod has an old revision and is not already being replaced.

@@ -5,7 +5,7 @@ use serde_json::json;
 use skein_object::{Key, kinds};
 use skein_state::store::Propagation;
 
-use crate::controllers::{BURST, Controller, reconcile};
+use crate::controllers::{Controller, MAX_DEPENDENTS_PER_PLAN, reconcile};
 
 use super::cluster::Cluster;
 use super::objects::deployment;
@@ -93,12 +93,12 @@ fn pods_get_their_grace_period() {
 #[test]
 fn a_full_namespace_is_emptied_in_bursts() {
     let mut c = Cluster::new(1);
-    for i in 0..BURST + 50 {
+    for i in 0..MAX_DEPENDENTS_PER_PLAN + 50 {
         c.create(json!({"apiVersion": "v1", "kind": "ConfigMap",
             "metadata": {"name": format!("c{i}"), "namespace": "shop"}}));
     }
     c.delete(&shop(), Propagation::Background);
-    assert_eq!(reconcile(Controller::Namespace, &c.view, &shop(), c.now).changes.len(), BURST);
+    assert_eq!(reconcile(Controller::Namespace, &c.view, &shop(), c.now).changes.len(), MAX_DEPENDENTS_PER_PLAN);
     c.settle();
     assert!(!c.exists(&shop()));
 }

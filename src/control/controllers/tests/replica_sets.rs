@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation};
 
-use crate::controllers::{BURST, Controller, reconcile, refused};
+use crate::controllers::{Controller, MAX_DEPENDENTS_PER_PLAN, reconcile, refused};
 
 use super::cluster::Cluster;
 use super::objects::BROKEN;
@@ -177,19 +177,19 @@ fn a_pod_of_another_controller_is_left_alone() {
 fn bursts_are_bounded() {
     let mut c = Cluster::new(8);
     c.kubelets = false;
-    let key = c.create(replica_set("web", BURST + 20));
+    let key = c.create(replica_set("web", MAX_DEPENDENTS_PER_PLAN + 20));
     let plan = reconcile(Controller::ReplicaSet, &c.view, &key, c.now);
     let creates = plan.changes.iter().filter(|c| matches!(c, Change::Create { .. })).count();
-    assert_eq!(creates, BURST);
+    assert_eq!(creates, MAX_DEPENDENTS_PER_PLAN);
     let names: BTreeSet<&Key> = plan.changes.iter().map(Change::key).collect();
     assert_eq!(names.len(), plan.changes.len());
     c.apply_plan(Controller::ReplicaSet, &key, plan);
     c.settle();
-    assert_eq!(c.active_pods().len(), BURST + 20);
+    assert_eq!(c.active_pods().len(), MAX_DEPENDENTS_PER_PLAN + 20);
 
     c.edit(&key, |s| s["spec"]["replicas"] = 0.into());
     let plan = reconcile(Controller::ReplicaSet, &c.view, &key, c.now);
-    assert_eq!(plan.changes.iter().filter(|c| matches!(c, Change::Delete { .. })).count(), BURST);
+    assert_eq!(plan.changes.iter().filter(|c| matches!(c, Change::Delete { .. })).count(), MAX_DEPENDENTS_PER_PLAN);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Propagation, RETURNING};
 
-use crate::controllers::{BURST, Controller, reconcile, reconcile_as_caretaker, refused};
+use crate::controllers::{Controller, MAX_DEPENDENTS_PER_PLAN, reconcile, reconcile_as_caretaker, refused};
 
 use super::cluster::Cluster;
 use super::lost_nodes::{PartitionedNode, taint};
@@ -371,7 +371,7 @@ fn no_plan_is_larger_than_a_burst() {
     c.kubelets = false;
     let key = c.create(parallel("db", usize::try_from(i32::MAX).unwrap()));
     let plan = reconcile(Controller::StatefulSet, &c.view, &key, c.now);
-    assert_eq!(plan.changes.iter().filter(|change| *change.key().kind == kinds::POD).count(), BURST);
+    assert_eq!(plan.changes.iter().filter(|change| *change.key().kind == kinds::POD).count(), MAX_DEPENDENTS_PER_PLAN);
     c.delete(&Key::cluster(&kinds::NAMESPACE, "shop"), Propagation::Background);
     let plan = reconcile(Controller::StatefulSet, &c.view, &key, c.now);
     assert!(!plan.changes.iter().any(|change| *change.key().kind == kinds::POD), "no pods in a terminating namespace");
@@ -381,14 +381,18 @@ fn no_plan_is_larger_than_a_burst() {
 fn replacing_failed_pods_respects_burst() {
     let mut c = Cluster::new(11);
     c.kubelets = false;
-    let key = c.create(parallel("db", BURST + 100));
+    let key = c.create(parallel("db", MAX_DEPENDENTS_PER_PLAN + 100));
     c.settle();
     for name in c.pod_names() {
         c.status(&pod(&name), json!({"phase": "Failed"}));
     }
     let plan = reconcile(Controller::StatefulSet, &c.view, &key, c.now);
     // The limit may be exceeded by the status and at most one more pod.
-    assert!((BURST..=BURST + 2).contains(&plan.changes.len()), "{}", plan.changes.len());
+    assert!(
+        (MAX_DEPENDENTS_PER_PLAN..=MAX_DEPENDENTS_PER_PLAN + 2).contains(&plan.changes.len()),
+        "{}",
+        plan.changes.len()
+    );
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::leases::record::{MAX_TOTAL_LEASE_BYTES, size};
 use super::limits::{Pool, SYSTEM_NAMESPACE, capacity_and_reserve};
 
 /// Bytes by which a register may grow although its owner is over its share: a Lease gets another holder, a volume moves.
-const HEADROOM: usize = 320;
+const REGISTER_GROWTH_BYTES: usize = 320;
 
 /// A request to write a non-empty value to a register.
 #[derive(Clone, Debug)]
@@ -66,7 +66,7 @@ impl Usage {
     /// Counts a register that exists already, whatever the limits are.
     pub fn adopt(&mut self, Demand { pool, owner, register, value_bytes }: Demand) {
         let bytes = size(&register, value_bytes);
-        self.record(register, Charge { pool, owner, bytes, ceiling: Some(bytes + HEADROOM) });
+        self.record(register, Charge { pool, owner, bytes, ceiling: Some(bytes + REGISTER_GROWTH_BYTES) });
     }
 
     /// Returns the charge to [record](Self::record) for a write, or a message that names the owner and the limit.
@@ -115,7 +115,7 @@ impl Usage {
         let owner = live.map_or(&demand.owner, |(old, _)| &old.owner);
         let charge = |ceiling| Charge { pool, owner: owner.clone(), bytes, ceiling: Some(ceiling) };
         if let Some((_, ceiling)) = live.filter(|(old, _)| bytes <= old.bytes) {
-            return Ok(charge(ceiling.min(bytes + HEADROOM)));
+            return Ok(charge(ceiling.min(bytes + REGISTER_GROWTH_BYTES)));
         }
         let ignored = |tally: &Tally| if with_tombstones { 0 } else { tally.tombstones };
         let used = |(_, tally): (&String, &Tally)| tally.all - ignored(tally);
@@ -145,7 +145,7 @@ impl Usage {
         let wanted = own - old.filter(|old| old.owner == *owner).map_or(0, |old| old.bytes) + bytes;
         let share = limits.share(owner, wanted, self.tallies_of(pool).filter(|(name, _)| *name != owner).map(used));
         if wanted <= share {
-            return Ok(charge(bytes + HEADROOM));
+            return Ok(charge(bytes + REGISTER_GROWTH_BYTES));
         }
         // Each term grants new headroom, so the sum needs a bound too.
         if let Some(ceiling) = headroom.filter(|_| wanted <= limits.total()) {

@@ -74,11 +74,11 @@ fn namespace_over_its_share_can_renew_and_starves_no_other() {
     let mut usage = Usage::default();
     (0..33).for_each(|n| usage.adopt(demand(Pool::Leases, "old", n, 15_500)));
     assert!(write(&mut usage, demand(Pool::Leases, "old", 99, 400), true).is_err());
-    for value_bytes in [15_500, 15_600, 15_500 + HEADROOM, 15_400] {
+    for value_bytes in [15_500, 15_600, 15_500 + REGISTER_GROWTH_BYTES, 15_400] {
         write(&mut usage, demand(Pool::Leases, "old", 0, value_bytes), true).unwrap();
     }
-    write(&mut usage, demand(Pool::Leases, "old", 1, 15_500 + HEADROOM), true).unwrap();
-    assert!(write(&mut usage, demand(Pool::Leases, "old", 1, 15_501 + HEADROOM), true).is_err());
+    write(&mut usage, demand(Pool::Leases, "old", 1, 15_500 + REGISTER_GROWTH_BYTES), true).unwrap();
+    assert!(write(&mut usage, demand(Pool::Leases, "old", 1, 15_501 + REGISTER_GROWTH_BYTES), true).is_err());
     assert!(fill(&mut usage, Pool::Leases, "fresh", 400, true).0 > 250);
 }
 

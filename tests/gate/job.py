@@ -42,6 +42,8 @@ class Result:
     job: Job
     passed: int = 0
     failed: int = 0
+    # Whether a Rust test binary ran to its end.
+    has_summary: bool = False
     failed_tests: list[str] = field(default_factory=list)
     test_seconds: dict[str, float] = field(default_factory=dict)
     # The output, without the lines of Rust tests that passed.
@@ -81,6 +83,7 @@ def run(job: Job, prefix: tuple[str, ...] = ()) -> Result:
 def read_libtest(line: str, result: Result) -> bool:
     """Adds a line of a Rust test binary to `result`. Returns whether the line is worth printing."""
     if summary := LIBTEST_SUMMARY.match(line):
+        result.has_summary = True
         result.passed += int(summary[1])
         result.failed += int(summary[2])
     elif case := LIBTEST_CASE.fullmatch(line):

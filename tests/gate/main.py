@@ -61,7 +61,7 @@ def retry(first: Result) -> Result:
         return first
     passed_already = 0
     if job.format is Format.LIBTEST:
-        if len(first.failed_tests) != first.failed:
+        if not first.has_summary or len(first.failed_tests) != first.failed:
             # The binary crashed, so some tests did not run.
             return first
         job = replace(job, command=(*job.command, "--test-threads=1", "--exact", *first.failed_tests))

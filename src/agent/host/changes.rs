@@ -33,7 +33,8 @@ fn addresses() -> io::Result<Changes> {
     Ok(stream::select(messages.map(drop), connection.into_stream()).boxed())
 }
 
-/// The kernel raises `POLLPRI` on this file when the hostname is set.
+/// The kernel raises `POLLPRI` on this file when a hostname is set in any UTS namespace, so the start of a container
+/// causes a harmless wakeup.
 fn hostname() -> io::Result<Changes> {
     let file = readiness::register(File::open("/proc/sys/kernel/hostname")?.into(), Interest::PRIORITY)?;
     let changes = stream::unfold(file, |file| async {
@@ -72,14 +73,16 @@ mod tests {
     const QUIET_PERIOD: Duration = Duration::from_millis(100);
     const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-    /// Asserts that `change` wakes the stream each time, and that nothing else does. Runs in namespaces of its own.
+    /// Asserts that `change` wakes the stream each time and that it is then quiet. Runs in namespaces of its own.
     fn assert_notifies(subscribe: fn() -> io::Result<Changes>, change: fn(u8)) {
         let thread = std::thread::spawn(move || {
             unshare(CloneFlags::CLONE_NEWNET | CloneFlags::CLONE_NEWUTS).expect("the tests run as root");
             tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
                 let mut changes = subscribe().unwrap();
                 for n in 1..=2 {
-                    assert!(timeout(QUIET_PERIOD, changes.next()).await.is_err(), "woken before change {n}");
+                    // Containers that other tests start also cause hostname notifications.
+                    let drained = async { while timeout(QUIET_PERIOD, changes.next()).await.is_ok() {} };
+                    timeout(EVENT_TIMEOUT, drained).await.expect("the stream goes quiet");
                     change(n);
                     assert_eq!(timeout(EVENT_TIMEOUT, changes.next()).await, Ok(Some(())), "change {n}");
                 }

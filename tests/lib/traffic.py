@@ -131,6 +131,6 @@ def unpacked(package, program):
     """A program of a Debian package that is not installed, since that would start its service."""
     folder = RUN / "packages"
     folder.mkdir(exist_ok=True)
-    sh("sh", "-c", 'cd "$0" && { apt-get download -qq "$1" || { apt-get update -qq && apt-get download -qq "$1"; }; } && dpkg -x "$1"_*.deb .',
+    sh("sh", "-c", 'cd "$0" && { apt-get download -qq "$1" || { flock /run/skein-apt.lock apt-get update -qq && apt-get download -qq "$1"; }; } && dpkg -x "$1"_*.deb .',
        folder, package)
     return str(folder / program)

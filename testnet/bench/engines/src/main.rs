@@ -1,7 +1,7 @@
 //! Benchmarks the same writes on Skein's WAL, redb, fjall and SQLite: bytes written, time, memory and reopen time.
 //!
 //! ```text
-//! cargo run --release --manifest-path testnet/bench/engines/Cargo.toml -- DIR
+//! cargo run --release --example engines --manifest-path testnet/bench/engines/Cargo.toml -- DIR
 //! ```
 //!
 //! 10,000 objects of about 1 kB are written durably and then overwritten once, in groups of 100. A second run writes

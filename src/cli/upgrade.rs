@@ -176,10 +176,10 @@ impl Node<'_> {
         timeout(STALL_TIMEOUT, read_status(&mut stream)).await.context("it does not answer")??;
         drop(stream);
         let is_healthy = |status: &UpgradeStatus| status.build == *build && (status.ready || !before.ready);
-        self.until(trial::TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && status.on_trial).await?;
+        self.until(trial::TRIAL_TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && status.on_trial).await?;
         self.request(&UpgradeRequest::Keep).await?;
         let after =
-            self.until(trial::TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && !status.on_trial).await?;
+            self.until(trial::TRIAL_TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && !status.on_trial).await?;
         Ok(format!("upgraded from {} to {}", before.version.escape_debug(), after.version.escape_debug()))
     }
 

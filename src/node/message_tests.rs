@@ -179,7 +179,8 @@ fn broken_frames_do_not_panic() {
 #[test]
 fn the_largest_register_state_fits_one_bulk_frame() {
     let stamp = election::Stamp { term: Term(1 << 59), seq: 1 << 59 };
-    let register = election::Register { stamp, value: vec![7; election::MAX_VALUE - election::OVERHEAD - 2] };
+    let register =
+        election::Register { stamp, value: vec![7; election::MAX_VALUE - election::REGISTER_OVERHEAD_BYTES - 2] };
     let registers = (0..election::MAX_STATE / election::MAX_VALUE).map(|n| (format!("{n:02}"), register.clone()));
     let held = election::Message::Held { term: stamp.term, registers: registers.collect() };
     assert!(held.is_large() && held.needs_large_state());

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use skein_auth::trust::{Credential, JoinRequest, Role, Token, TokenId};
 use skein_base::features::LEVEL;
 use skein_base::ids::{NodeId, RequestId, Uid};
-use skein_consensus::election::{MAX_ALL, OVERHEAD};
+use skein_consensus::election::{MAX_ALL, REGISTER_OVERHEAD_BYTES};
 use skein_node::{Input, Node, Order, Request};
 use skein_object::{Key, kinds, write};
 use skein_state::storage::{VolumeBinding, VolumeKind};
@@ -234,7 +234,8 @@ fn below_level_8_registers_fit_old_builds() {
     let refused = submit(&mut world, 0, (0..1_100).map(|n| binding(n, None)));
     assert!(refused.iter().all(|refusal| matches!(refusal, Rejected::NoSpace { .. })));
     let registers = &world.hosts[0].disk.registers;
-    let bytes: usize = registers.iter().map(|(name, register)| OVERHEAD + name.len() + register.value.len()).sum();
+    let bytes: usize =
+        registers.iter().map(|(name, register)| REGISTER_OVERHEAD_BYTES + name.len() + register.value.len()).sum();
     assert!(bytes < MAX_ALL / 2 && refused.len() < 450, "{bytes} bytes, {} refused", refused.len());
 
     world.crash(0).expect("no invariant breaks");
@@ -290,7 +291,7 @@ fn admit_and_remove_workers(count: u16) {
     let members = world.hosts[0].node.as_ref().expect("the agent is running").trust_state().members.clone();
     assert_eq!([members.workers().count(), members.removed().count()], [usize::from(count); 2]);
     let own = world.hosts[0].disk.registers.iter().filter(|(name, _)| !name.contains("lease/"));
-    let bytes: usize = own.map(|(name, register)| OVERHEAD + name.len() + register.value.len()).sum();
+    let bytes: usize = own.map(|(name, register)| REGISTER_OVERHEAD_BYTES + name.len() + register.value.len()).sum();
     println!("the system's registers take {bytes} bytes");
     assert!(bytes < 256 * 1024, "half of the reserve is left");
 }

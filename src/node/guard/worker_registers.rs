@@ -9,7 +9,7 @@ use skein_auth::trust::ring::{KeyEnvelope, json};
 use skein_auth::trust::{KeyRing, Member, grant};
 use skein_base::features::Feature;
 use skein_base::time::Now;
-use skein_consensus::election::{MAX_ALL, MAX_VALUE, OVERHEAD, Registers};
+use skein_consensus::election::{MAX_ALL, MAX_VALUE, REGISTER_OVERHEAD_BYTES, Registers};
 use skein_object::{Key, kinds};
 
 use crate::Node;
@@ -138,7 +138,7 @@ fn used(registers: &Registers) -> usize {
 }
 
 fn size(name: &str, value: &[u8]) -> usize {
-    OVERHEAD + name.len() + value.len()
+    REGISTER_OVERHEAD_BYTES + name.len() + value.len()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 
 use skein_base::ids::{Term, Uid};
-use skein_consensus::election::{MAX_KEY, OVERHEAD, Stamp};
+use skein_consensus::election::{MAX_KEY, REGISTER_OVERHEAD_BYTES, Stamp};
 use skein_object::{Key, json, kinds};
 
 /// Name prefix of the Lease registers.
@@ -134,7 +134,7 @@ pub fn split_register(register: &str) -> (&str, &str) {
 
 /// Returns the bytes that a Lease occupies in the registers.
 pub fn size(register: &str, record: usize) -> usize {
-    OVERHEAD + register.len() + record
+    REGISTER_OVERHEAD_BYTES + register.len() + record
 }
 
 impl LeaseWrite {

@@ -520,7 +520,7 @@ mod tests {
         assert!(why("services: 10.241.0.0/16").contains("overlaps"));
         assert!(why("allowed-unsafe-sysctls: [net.*, vm.swappiness]").contains("\"vm.swappiness\": not a namespaced"));
         assert!(why("devices: [zigbee=/dev/ttyUSB0]").contains("expected a resource name"));
-        assert!(why("devices: [a.example/b=ttyUSB0]").contains("below /dev"));
+        assert!(why("devices: [a.example/b=ttyUSB0]").contains("a path under /dev"));
         assert!(why("least-disk: 2GB").starts_with("least-disk \"2GB\": a size"));
         assert!(why("least-memory: -1").contains("a size"));
         assert!(why("mesh-port: 6443").contains("same port"));

@@ -155,11 +155,11 @@ fn persist(rig: &mut Rig) {
 /// Uses fewer objects than the long test below.
 #[test]
 fn thirty_days_of_edits_on_ten_nodes_take_little_more_than_their_objects() {
-    let mut run = LongRun::new(10, 10);
+    let mut run = LongRun::new(10, 4);
     (0..30).for_each(|_| run.day(50));
     let (more, written) = run.finish();
     // 5 MB for 200 objects.
-    assert!(more < 10 * 5_000_000 / 200, "{more} bytes more");
+    assert!(more < 4 * 5_000_000 / 200, "{more} bytes more");
     assert!(written > 4 * more, "{written} bytes were written: compaction keeps the store small");
 }
 

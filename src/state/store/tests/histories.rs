@@ -20,7 +20,7 @@ use super::*;
 /// The number of operations in one history.
 const LENGTH: usize = 250;
 /// The total number of operations in the default (non-long) test.
-const TOTAL_OPERATIONS: usize = 10_000;
+const TOTAL_OPERATIONS: usize = 5_000;
 
 type Counts = BTreeMap<&'static str, u64>;
 

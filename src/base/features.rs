@@ -14,10 +14,11 @@
 //! | 5 | [`Feature::ServiceAccounts`]; kinds beyond the first twelve: `Kind::since` |
 //! | 6 | the `APIService` kind |
 //! | 7 | [`Feature::Guard`] |
-//! | 8 | [`Feature::RemovalDigests`] and all later features |
+//! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
+//! | 9 | [`Feature::Kubernetes137`] |
 
 /// This build's level.
-pub const LEVEL: u32 = 8;
+pub const LEVEL: u32 = 9;
 /// The level assumed for builds that do not advertise one.
 pub const FIRST_LEVEL: u32 = 1;
 /// Key of the quorum register that holds the cluster's level as a decimal string.
@@ -56,6 +57,8 @@ pub enum Feature {
     ClusterSettings,
     /// Join tokens that are proved by a signature and can be bound to a node.
     JoinProofs,
+    /// The kinds and fields of Kubernetes 1.37, and the API features that need every member to know them.
+    Kubernetes137,
 }
 
 impl Feature {
@@ -72,6 +75,7 @@ impl Feature {
             | Self::VolumeBindings
             | Self::ClusterSettings
             | Self::JoinProofs => 8,
+            Self::Kubernetes137 => 9,
         }
     }
 

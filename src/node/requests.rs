@@ -1,7 +1,9 @@
 //! Write requests from API clients, and the common commit path for clients and controllers.
 
+use skein_base::features::Feature;
 use skein_base::ids::RequestId;
 use skein_base::time::Now;
+use skein_object::kinds;
 use skein_state::store::{Author, Change, Committed, Rejected};
 
 use super::ledger::Waiter;
@@ -61,19 +63,27 @@ impl Node {
         Ok(())
     }
 
-    /// Rejects a new object of a kind that some members cannot read.
+    /// Rejects an object that some members cannot read or serve.
     pub(super) fn check_kind(&self, change: &Change) -> Result<(), Rejected> {
-        match change {
-            Change::Create { key, .. } if key.kind.since > self.level() => {
-                let (kind, since, level) = (key.kind.kind, key.kind.since, self.level());
-                let message = format!(
-                    "{kind} came with feature level {since} and the cluster's is {level}: it rises once all members run a \
-                     build that knows it"
-                );
-                Err(Rejected::NotYet { key: key.clone(), message })
+        let (what, since) = match change {
+            Change::Create { key, .. } if key.kind.since > self.level() => (key.kind.kind, key.kind.since),
+            Change::Create { key, object } | Change::Update { key, object, .. } | Change::Whole { key, object, .. }
+                if *key.kind == kinds::CUSTOM_RESOURCE_DEFINITION
+                    && object["spec"]["conversion"]["strategy"] == "Webhook" =>
+            {
+                ("conversion by webhook", Feature::Kubernetes137.level())
             }
-            _ => Ok(()),
+            _ => return Ok(()),
+        };
+        let level = self.level();
+        if since <= level {
+            return Ok(());
         }
+        let message = format!(
+            "{what} came with feature level {since} and the cluster's is {level}: it rises once all members run a build \
+             that knows it"
+        );
+        Err(Rejected::NotYet { key: change.key().clone(), message })
     }
 
     /// Notifies a waiter that its change is visible.

@@ -69,6 +69,8 @@ pub enum Subresource {
     Resize,
     /// `/eviction` of a Pod: deletes it if its disruption budget allows.
     Eviction,
+    /// `/binding` of a Pod: assigns it to a node.
+    Binding,
     /// `/proxy/...` of a Pod, Service or Node: proxies HTTP requests to it.
     Proxy,
     /// `/token` of a ServiceAccount: issues a token.
@@ -102,6 +104,15 @@ impl Kind {
     /// Returns the warning for clients that create an object of an inert kind.
     pub fn warning(&self) -> Option<String> {
         self.is_inert.then(|| format!("{} is stored, but nothing acts on it yet", self.kind))
+    }
+
+    /// Returns the warning for every request about a deprecated kind.
+    pub fn deprecation(&self) -> Option<&'static str> {
+        match (self.group, self.plural) {
+            ("", "endpoints") => Some("v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice"),
+            ("", "componentstatuses") => Some("v1 ComponentStatus is deprecated in v1.19+"),
+            _ => None,
+        }
     }
 
     /// Returns whether `subresource` is served for this kind.

@@ -119,7 +119,7 @@ impl View<'_> {
     /// pods are all terminating.
     fn health(&self) -> Option<(Listen, Arc<Backends>)> {
         let port = port_number(self.spec.health_check_node_port)?;
-        let all = self.slices.iter().flat_map(|slice| &slice.endpoints);
+        let all = self.slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         let here = all.filter(|e| is_ready(e) && e.node_name.as_ref() == Some(&self.config.node));
         let endpoint = |address| Endpoint { address: SocketAddrV4::new(address, 0), node: None };
         let endpoints = here.filter_map(|e| self.address(e)).map(endpoint).collect();
@@ -173,10 +173,9 @@ impl View<'_> {
         let node = Some(self.config.node.as_str()).filter(|_| local);
         let all = || {
             let eligible = move |e: &&SliceEndpoint| node.is_none() || e.node_name.as_deref() == node;
-            self.slices
-                .iter()
-                .filter_map(move |s| Some((s, slice_port(s, port, protocol)?)))
-                .flat_map(move |(slice, number)| slice.endpoints.iter().filter(eligible).map(move |e| (e, number)))
+            self.slices.iter().filter_map(move |s| Some((s, slice_port(s, port, protocol)?))).flat_map(
+                move |(slice, number)| slice.endpoints.iter().flatten().filter(eligible).map(move |e| (e, number)),
+            )
         };
         let collect = |keep: &dyn Fn(&SliceEndpoint) -> bool| {
             let mut endpoints: Vec<Endpoint> = all()
@@ -247,7 +246,7 @@ impl View<'_> {
     fn headless(&self) -> Vec<(String, Arc<Name>)> {
         let name = self.name();
         let mut hosts: Vec<(String, Ipv4Addr)> = Vec::new();
-        for endpoint in self.slices.iter().flat_map(|s| &s.endpoints).filter(|e| is_ready(e)) {
+        for endpoint in self.slices.iter().flat_map(|s| s.endpoints.iter().flatten()).filter(|e| is_ready(e)) {
             let Some(address) = self.address(endpoint) else { continue };
             hosts.push((host_label(endpoint, address), address));
         }
@@ -274,7 +273,8 @@ impl View<'_> {
 
     fn headless_targets(&self, port: &str, protocol: Protocol, name: &str) -> Vec<(String, u16)> {
         let slices = self.slices.iter().filter_map(|s| Some((s, slice_port(s, port, protocol)?)));
-        let ready = slices.flat_map(|(s, number)| s.endpoints.iter().filter(|e| is_ready(e)).map(move |e| (e, number)));
+        let ready = slices
+            .flat_map(|(s, number)| s.endpoints.iter().flatten().filter(|e| is_ready(e)).map(move |e| (e, number)));
         let mut targets: Vec<_> = ready
             .filter_map(|(e, number)| Some((format!("{}.{name}", host_label(e, self.address(e)?)), number)))
             .collect();

@@ -226,7 +226,7 @@ impl<'a> SelectorService<'a> {
         });
         let slice = EndpointSlice {
             address_type: "IPv4".into(),
-            endpoints: endpoints.to_vec(),
+            endpoints: Some(endpoints.to_vec()),
             metadata: self.metadata(index),
             ports: Some(ports.collect()),
         };

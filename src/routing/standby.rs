@@ -72,7 +72,7 @@ impl Standby {
             return false;
         };
         let mut node_unreachable = false;
-        for endpoint in slices.iter_mut().flat_map(|slice| &mut slice.endpoints) {
+        for endpoint in slices.iter_mut().flat_map(|slice| slice.endpoints.iter_mut().flatten()) {
             if let Some(node) = standby_node(view, &key.namespace, endpoint) {
                 node_unreachable = true;
                 endpoint.conditions.get_or_insert_default().ready = Some(connected.contains(&node));

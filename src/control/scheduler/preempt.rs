@@ -233,7 +233,7 @@ fn charge_budgets(view: &View, removed: &mut [RemovedPod]) {
             if is_counted || !selector.is_some_and(|s| !s.is_everything() && s.matches(&pod.entry.labels)) {
                 continue;
             }
-            let left = left.entry(budget.key.clone()).or_insert(status.disruptions_allowed);
+            let left = left.entry(budget.key.clone()).or_insert(status.disruptions_allowed.unwrap_or_default());
             *left -= 1;
             pod.breaks_budget |= *left < 0;
         }

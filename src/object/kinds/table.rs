@@ -2,8 +2,8 @@
 
 use super::Kind;
 use super::Subresource::{
-    Approval, Attach, EphemeralContainers, Eviction, Exec, Finalize, Log, PortForward, Proxy, Resize, Scale, Status,
-    Token,
+    Approval, Attach, Binding, EphemeralContainers, Eviction, Exec, Finalize, Log, PortForward, Proxy, Resize, Scale,
+    Status, Token,
 };
 
 macro_rules! kinds {
@@ -57,7 +57,7 @@ kinds! { stored {
         singular: "persistentvolume", short_names: &["pv"], namespaced: false, subresources: &[Status],
         returns_deleted_object: true, definition: "io.k8s.api.core.v1.PersistentVolume", ..KIND };
     POD = Kind { group: "", version: "v1", kind: "Pod", plural: "pods", singular: "pod", short_names: &["po"],
-        categories: &["all"], subresources: &[Status, Log, Exec, Attach, PortForward, EphemeralContainers, Resize, Proxy, Eviction],
+        categories: &["all"], subresources: &[Status, Log, Exec, Attach, PortForward, EphemeralContainers, Resize, Proxy, Eviction, Binding],
         returns_deleted_object: true,
         since: 1, definition: "io.k8s.api.core.v1.Pod", ..KIND };
     POD_TEMPLATE = Kind { group: "", version: "v1", kind: "PodTemplate", plural: "podtemplates",
@@ -184,6 +184,51 @@ kinds! { stored {
         ..KIND };
     ENDPOINT_SLICE = Kind { group: "discovery.k8s.io", version: "v1", kind: "EndpointSlice", plural: "endpointslices",
         singular: "endpointslice", since: 1, definition: "io.k8s.api.discovery.v1.EndpointSlice", ..KIND };
+    MUTATING_ADMISSION_POLICY = Kind { group: "admissionregistration.k8s.io", version: "v1",
+        kind: "MutatingAdmissionPolicy", plural: "mutatingadmissionpolicies", singular: "mutatingadmissionpolicy",
+        categories: &["api-extensions"], namespaced: false, since: 9,
+        definition: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicy", ..KIND };
+    MUTATING_ADMISSION_POLICY_BINDING = Kind { group: "admissionregistration.k8s.io", version: "v1",
+        kind: "MutatingAdmissionPolicyBinding", plural: "mutatingadmissionpolicybindings",
+        singular: "mutatingadmissionpolicybinding", categories: &["api-extensions"], namespaced: false, since: 9,
+        definition: "io.k8s.api.admissionregistration.v1.MutatingAdmissionPolicyBinding", ..KIND };
+    CLUSTER_TRUST_BUNDLE = Kind { group: "certificates.k8s.io", version: "v1", kind: "ClusterTrustBundle",
+        plural: "clustertrustbundles", singular: "clustertrustbundle", namespaced: false, is_inert: true, since: 9,
+        definition: "io.k8s.api.certificates.v1.ClusterTrustBundle", ..KIND };
+    POD_CERTIFICATE_REQUEST = Kind { group: "certificates.k8s.io", version: "v1", kind: "PodCertificateRequest",
+        plural: "podcertificaterequests", singular: "podcertificaterequest", subresources: &[Status], is_inert: true,
+        since: 9, definition: "io.k8s.api.certificates.v1.PodCertificateRequest", ..KIND };
+    VOLUME_ATTRIBUTES_CLASS = Kind { group: "storage.k8s.io", version: "v1", kind: "VolumeAttributesClass",
+        plural: "volumeattributesclasses", singular: "volumeattributesclass", short_names: &["vac"],
+        namespaced: false, returns_deleted_object: true, is_inert: true, since: 9,
+        definition: "io.k8s.api.storage.v1.VolumeAttributesClass", ..KIND };
+    DEVICE_CLASS = Kind { group: "resource.k8s.io", version: "v1", kind: "DeviceClass", plural: "deviceclasses",
+        singular: "deviceclass", namespaced: false, returns_deleted_object: true, is_inert: true, since: 9,
+        definition: "io.k8s.api.resource.v1.DeviceClass", ..KIND };
+    DEVICE_TAINT_RULE = Kind { group: "resource.k8s.io", version: "v1", kind: "DeviceTaintRule",
+        plural: "devicetaintrules", singular: "devicetaintrule", namespaced: false, subresources: &[Status],
+        returns_deleted_object: true, is_inert: true, since: 9,
+        definition: "io.k8s.api.resource.v1.DeviceTaintRule", ..KIND };
+    RESOURCE_CLAIM = Kind { group: "resource.k8s.io", version: "v1", kind: "ResourceClaim", plural: "resourceclaims",
+        singular: "resourceclaim", subresources: &[Status], returns_deleted_object: true, is_inert: true, since: 9,
+        definition: "io.k8s.api.resource.v1.ResourceClaim", ..KIND };
+    RESOURCE_CLAIM_TEMPLATE = Kind { group: "resource.k8s.io", version: "v1", kind: "ResourceClaimTemplate",
+        plural: "resourceclaimtemplates", singular: "resourceclaimtemplate", returns_deleted_object: true,
+        is_inert: true, since: 9, definition: "io.k8s.api.resource.v1.ResourceClaimTemplate", ..KIND };
+    RESOURCE_SLICE = Kind { group: "resource.k8s.io", version: "v1", kind: "ResourceSlice", plural: "resourceslices",
+        singular: "resourceslice", namespaced: false, returns_deleted_object: true, is_inert: true, since: 9,
+        definition: "io.k8s.api.resource.v1.ResourceSlice", ..KIND };
+    FLOW_SCHEMA = Kind { group: "flowcontrol.apiserver.k8s.io", version: "v1", kind: "FlowSchema",
+        plural: "flowschemas", singular: "flowschema", namespaced: false, subresources: &[Status], since: 9,
+        definition: "io.k8s.api.flowcontrol.v1.FlowSchema", ..KIND };
+    PRIORITY_LEVEL_CONFIGURATION = Kind { group: "flowcontrol.apiserver.k8s.io", version: "v1",
+        kind: "PriorityLevelConfiguration", plural: "prioritylevelconfigurations",
+        singular: "prioritylevelconfiguration", namespaced: false, subresources: &[Status], since: 9,
+        definition: "io.k8s.api.flowcontrol.v1.PriorityLevelConfiguration", ..KIND };
+    STORAGE_VERSION_MIGRATION = Kind { group: "storagemigration.k8s.io", version: "v1",
+        kind: "StorageVersionMigration", plural: "storageversionmigrations", singular: "storageversionmigration",
+        namespaced: false, subresources: &[Status], is_inert: true, since: 9,
+        definition: "io.k8s.api.storagemigration.v1.StorageVersionMigration", ..KIND };
 } views {
     EVENT_V1 = Kind { group: "events.k8s.io", version: "v1", kind: "Event", plural: "events", singular: "event",
         short_names: &["ev"], view_of: Some(&EVENT), definition: "io.k8s.api.events.v1.Event", ..KIND };

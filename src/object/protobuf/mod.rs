@@ -2,9 +2,10 @@
 //! generators and Helm's Secret storage send.
 //!
 //! The result is a [`Raw`] document, as if the client had sent JSON, so all later processing is shared. The decoder has
-//! no per-kind code: field numbers come from a table that `generate.py` builds from upstream's messages. Nesting depth
+//! no per-kind code: field numbers come from a table that `schema/go_types.py` builds from upstream's messages. Nesting depth
 //! and output size are limited.
 
+pub mod encode;
 mod message;
 mod numbers;
 #[cfg(test)]

@@ -1,18 +1,15 @@
-//! The table of protobuf field numbers, `numbers-1.33.json.gz`. `generate.py` writes it and documents its format.
+//! The table of protobuf field numbers, `numbers.json.gz`. `schema/go_types.py` writes it and documents its format.
 
 use std::collections::BTreeMap;
-use std::io::Read as _;
 use std::sync::OnceLock;
 
-use flate2::read::GzDecoder;
-
-static PACKED: &[u8] = include_bytes!("numbers-1.33.json.gz");
+static PACKED: &[u8] = include_bytes!("numbers.json.gz");
 
 /// A field of a message.
 #[derive(Debug)]
 pub struct Field {
     /// The field number.
-    number: u32,
+    pub number: u32,
     /// The JSON name; see [`INLINE`] and [`WRAPPED`].
     pub name: Box<str>,
     /// Whether the field is singular, repeated or a map.
@@ -83,8 +80,7 @@ pub fn field(fields: &'static [Field], number: u32) -> Option<&'static Field> {
 
 /// Decompresses the table (0.1 MB of text, about 2 ms) when the first protobuf body arrives.
 fn load() -> Table {
-    let mut text = String::new();
-    GzDecoder::new(PACKED).read_to_string(&mut text).expect("the committed table is gzipped text");
+    let text = crate::schema::decompress(PACKED);
     let rows: BTreeMap<Box<str>, Vec<Row>> =
         serde_json::from_str(&text).expect("the committed table is valid; a test reads it");
     rows.into_iter().map(|(name, rows)| (name, rows.into_iter().map(parse).collect())).collect()

@@ -8,7 +8,7 @@ use super::message::Reader;
 use super::wire::Fields;
 
 /// Definition name of a CRD's schema.
-const JSON_SCHEMA_PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
+pub const JSON_SCHEMA_PROPS: &str = "io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSONSchemaProps";
 
 /// Decodes a message that has a special JSON form. Returns `None` for an ordinary message.
 pub fn read(reader: &mut Reader, definition: &str, message: &[u8]) -> Option<Result<Raw, String>> {

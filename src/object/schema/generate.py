@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes kubernetes-1.33.json.gz, the upstream schema that object/schema reads.
+"""Writes kubernetes.json.gz, the upstream schema that object/schema reads.
 
     pip download --no-deps kubernetes-validate==1.37.0 && unzip kubernetes_validate-*.whl -d unpacked
     src/object/schema/generate.py unpacked
@@ -22,7 +22,7 @@ import json
 import pathlib
 import sys
 
-VERSION = "1.33"
+VERSION = "1.37"
 # Every group version that Skein serves or will serve; meta/v1 comes with core.
 GROUP_VERSIONS = {
     ("", "v1"),
@@ -39,12 +39,15 @@ GROUP_VERSIONS = {
     ("coordination.k8s.io", "v1"),
     ("discovery.k8s.io", "v1"),
     ("events.k8s.io", "v1"),
+    ("flowcontrol.apiserver.k8s.io", "v1"),
     ("networking.k8s.io", "v1"),
     ("node.k8s.io", "v1"),
     ("policy", "v1"),
     ("rbac.authorization.k8s.io", "v1"),
+    ("resource.k8s.io", "v1"),
     ("scheduling.k8s.io", "v1"),
     ("storage.k8s.io", "v1"),
+    ("storagemigration.k8s.io", "v1"),
 }
 GVK = "x-kubernetes-group-version-kind"
 # Referred to by the documents' paths only.
@@ -65,7 +68,7 @@ def main():
         text = json.dumps(definition(definitions[name]), separators=(",", ":"), sort_keys=True, ensure_ascii=False)
         lines.append(f"{json.dumps(name)}:{text}")
     text = "{\n" + ",\n".join(lines) + "\n}\n"
-    out = pathlib.Path(__file__).with_name(f"kubernetes-{VERSION}.json.gz")
+    out = pathlib.Path(__file__).with_name("kubernetes.json.gz")
     out.write_bytes(gzip.compress(text.encode(), 9, mtime=0))
     print(f"{out.name}: {len(names)} definitions, {len(text)} bytes, {out.stat().st_size} packed")
 

@@ -1,6 +1,6 @@
-//! Loads the embedded schema, `kubernetes-1.33.json.gz`, which `generate.py` writes.
+//! Loads the embedded schema, `kubernetes.json.gz`, which `generate.py` writes.
 //!
-//! Decompressed, it is 0.8 MB of text, mostly descriptions. The text is not kept in memory: the compact form omits the
+//! Decompressed, it is 1 MB of text, mostly descriptions. The text is not kept in memory: the compact form omits the
 //! descriptions, and callers that need them decompress it again.
 
 use std::collections::BTreeMap;
@@ -11,20 +11,26 @@ use serde::Deserialize;
 
 use crate::kinds::CUSTOM;
 
-use super::{Field, ListType, Schema, Shape, Struct, StructId};
+use super::{Field, ListType, Schema, Shape, Struct, StructId, Zero};
 
-static PACKED: &[u8] = include_bytes!("kubernetes-1.33.json.gz");
+static PACKED: &[u8] = include_bytes!("kubernetes.json.gz");
+static PACKED_ZEROS: &[u8] = include_bytes!("zeros.json.gz");
 
 const REFERENCE: &str = "#/components/schemas/";
 
 /// The whole schema as OpenAPI v3 text.
 pub struct Text(String);
 
-/// Decompresses the schema text (0.8 MB, about 5 ms).
+/// Decompresses the schema text (1 MB, about 5 ms).
 pub fn text() -> Text {
+    Text(decompress(PACKED))
+}
+
+/// Decompresses an embedded table.
+pub(crate) fn decompress(packed: &[u8]) -> String {
     let mut text = String::new();
-    GzDecoder::new(PACKED).read_to_string(&mut text).expect("the committed schema is gzipped text");
-    Text(text)
+    GzDecoder::new(packed).read_to_string(&mut text).expect("the committed tables are gzipped text");
+    text
 }
 
 impl Text {
@@ -53,8 +59,6 @@ struct Definition {
     format: String,
     #[serde(default)]
     properties: BTreeMap<String, Definition>,
-    #[serde(default)]
-    required: Vec<String>,
     items: Option<Box<Definition>>,
     #[serde(rename = "additionalProperties")]
     values: Option<Box<Definition>>,
@@ -90,21 +94,26 @@ pub(super) fn schema() -> Schema {
     definitions
         .insert(CUSTOM.to_owned(), serde_json::from_str(ANY_OBJECT).expect("ANY_OBJECT is valid; a test reads it"));
     let names: Vec<&String> = definitions.keys().collect();
-    let structs = definitions.iter().map(|(name, d)| structure(name, d, &names)).collect();
+    let zeros: BTreeMap<String, Zeros> =
+        serde_json::from_str(&decompress(PACKED_ZEROS)).expect("the committed table is valid; a test reads it");
+    let structs = definitions.iter().map(|(name, d)| structure(name, d, zeros.get(name), &names)).collect();
     Schema { structs }
 }
 
-fn structure(name: &str, definition: &Definition, names: &[&String]) -> Struct {
+/// The fields of a struct that are not [`Zero::Absent`].
+type Zeros = BTreeMap<String, Zero>;
+
+fn structure(name: &str, definition: &Definition, zeros: Option<&Zeros>, names: &[&String]) -> Struct {
     let field = |(name, d): (&String, &Definition)| {
-        let required = definition.required.contains(name);
-        (name.as_str().into(), field(d, required, names))
+        let zero = zeros.and_then(|zeros| zeros.get(name)).copied().unwrap_or_default();
+        (name.as_str().into(), field(d, zero, names))
     };
     // Sorted by the `BTreeMap`, as the binary search in `Struct::field` requires.
     let fields = definition.properties.iter().map(field).collect();
     Struct { name: name.into(), fields, atomic_map: definition.map_type == "atomic" }
 }
 
-fn field(d: &Definition, required: bool, names: &[&String]) -> Field {
+fn field(d: &Definition, zero: Zero, names: &[&String]) -> Field {
     let list = match d.list_type.as_str() {
         "set" => ListType::Set,
         "map" => ListType::Map(d.list_map_keys.iter().cloned().collect()),
@@ -118,7 +127,7 @@ fn field(d: &Definition, required: bool, names: &[&String]) -> Field {
         merge: strategy("merge"),
         replace: strategy("replace"),
         merge_key: d.patch_merge_key.as_deref().map(Into::into),
-        required,
+        zero,
     }
 }
 

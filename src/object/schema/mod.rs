@@ -1,22 +1,25 @@
 //! The upstream schema of built-in kinds: their fields, field types and list merge strategies.
 //!
 //! Everything that depends on an object's structure uses this module: strict decoding, strategic merge, the store's
-//! documents and OpenAPI. `generate.py` compacts upstream's schema; to serve another version or group, edit and rerun
-//! it. The in-memory form is built on first use, in about 10 ms, and takes about 0.4 MB.
+//! documents and OpenAPI. `generate.py` compacts upstream's schema, and `go_types.py` adds what only the Go types say.
+//! The in-memory form is built on first use, in about 10 ms, and takes about 0.4 MB.
 
 mod load;
 
 use std::sync::OnceLock;
 
+use serde::Deserialize;
+
 use super::Kind;
 
+pub(crate) use load::decompress;
 pub use load::{Text, references, text};
 
 #[cfg(test)]
 mod tests;
 
 /// The Kubernetes version of the schema.
-pub const VERSION: &str = "v1.33.0";
+pub const VERSION: &str = "v1.37.0";
 
 struct Schema {
     /// Sorted by name.
@@ -50,8 +53,23 @@ pub struct Field {
     /// The key that identifies elements in a strategic merge patch (`x-kubernetes-patch-merge-key`); `None` for scalar
     /// elements.
     pub merge_key: Option<Box<str>>,
-    /// Whether the field is required. Upstream serializes such a field even when it is empty.
-    pub required: bool,
+    /// How Go's JSON encoder treats the field's zero value.
+    pub zero: Zero,
+}
+
+/// The JSON form of a field's zero value, which follows from its Go type and tag.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Zero {
+    /// A pointer, list or map with `omitempty`: absent if unset. An explicit `0`, `""` or `false` is kept.
+    #[default]
+    Absent,
+    /// A scalar with `omitempty`: `0`, `""` and `false` mean the same as absence, and are not written.
+    Omitted,
+    /// A struct, or a value without `omitempty`: always written.
+    Written,
+    /// A pointer without `omitempty`: null if unset.
+    Null,
 }
 
 /// The `x-kubernetes-list-type`, which defines the identity of list elements.

@@ -99,7 +99,9 @@ fn fields_have_types_and_patch_strategies() {
     assert!(of(&kinds::POD, &["spec", "containers"]).merge);
     assert!(of(&kinds::POD, &["spec", "volumes"]).merge, "merge,retainKeys");
     assert!(!of(&kinds::POD, &["spec", "tolerations"]).merge);
-    assert!(of(&kinds::POD, &["spec", "containers"]).required);
+    for (name, zero) in [("containers", Zero::Written), ("hostNetwork", Zero::Omitted), ("hostUsers", Zero::Absent)] {
+        assert_eq!(of(&kinds::POD, &["spec", name]).zero, zero, "{name}");
+    }
     assert!(of(&kinds::DEPLOYMENT, &["spec", "selector"]).is_atomic_map());
     assert!(of(&kinds::SERVICE, &["spec", "selector"]).is_atomic_map());
     assert!(!of(&kinds::DEPLOYMENT, &["spec", "template"]).is_atomic_map());

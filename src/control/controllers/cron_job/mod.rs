@@ -51,7 +51,7 @@ struct Sync<'a> {
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let Some(cron) = entry.typed::<CronJob>() else { return Plan::default() };
-    let Some(spec) = &cron.spec else { return Plan::default() };
+    let spec = &cron.spec;
     let known = cron.status.clone().unwrap_or_default();
     let created = cron.metadata.creation_timestamp.as_ref().map_or(now.wall, Wall::of);
     let runs = runs::of(view, entry);

@@ -122,7 +122,7 @@ pub fn sets_of_node(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
         return Vec::new();
     }
     let is_affected = |set: &&Arc<Entry>| {
-        let Some(spec) = set.typed::<DaemonSet>().and_then(|set| set.spec) else { return false };
+        let Some(spec) = set.typed::<DaemonSet>().map(|set| set.spec) else { return false };
         let requirements = NodeRequirements::of(view, &set.key.namespace, &spec);
         let eligibility_for = |node: &Option<Node>| node.as_ref().map(|node| requirements.eligibility_of(node));
         eligibility_for(&old) != eligibility_for(&new)

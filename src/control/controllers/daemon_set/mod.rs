@@ -75,7 +75,7 @@ pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
 
 /// Returns the selector by which a DaemonSet adopts pods and revisions.
 pub fn selector(set: &Entry) -> Option<Selector> {
-    owner::selector(&set.typed::<DaemonSet>()?.spec?.selector)
+    owner::selector(&set.typed::<DaemonSet>()?.spec.selector)
 }
 
 /// Builds the Event for a pod that could not be created or deleted.
@@ -86,7 +86,7 @@ pub fn refused(set: &Entry, change: &Change, why: &str) -> Option<Note> {
 fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
     let Some(set) = entry.typed::<DaemonSet>() else { return Plan::default() };
-    let Some(spec) = &set.spec else { return Plan::default() };
+    let spec = &set.spec;
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
     if !is_namespace_active(view, &key.namespace) {
         // The namespace controller deletes everything.

@@ -14,7 +14,7 @@ pub const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// Returns the condition of type `name`.
 pub fn condition<'a>(status: &'a DeploymentStatus, name: &str) -> Option<&'a DeploymentCondition> {
-    status.conditions.iter().flatten().find(|c| c.type_ == name)
+    status.conditions.iter().flatten().find(|c| c.type_.as_deref() == Some(name))
 }
 
 /// Returns whether the condition of type `name` exists and has this `reason`.
@@ -33,7 +33,8 @@ pub fn set_condition(
     now: Now,
 ) {
     let new = new(name, value, reason, message.into(), now);
-    if condition(status, name).is_none_or(|c| c.status != value || c.reason.as_deref() != Some(reason)) {
+    if condition(status, name).is_none_or(|c| c.status.as_deref() != Some(value) || c.reason.as_deref() != Some(reason))
+    {
         put(status, new);
     }
 }
@@ -52,17 +53,18 @@ pub fn renew_condition(
 
 /// Adds or replaces a condition. The transition time is kept if the status is unchanged.
 pub fn put(status: &mut DeploymentStatus, mut new: DeploymentCondition) {
-    if let Some(old) = condition(status, &new.type_).filter(|c| c.status == new.status) {
+    let name = new.type_.clone().unwrap_or_default();
+    if let Some(old) = condition(status, &name).filter(|c| c.status == new.status) {
         new.last_transition_time.clone_from(&old.last_transition_time);
     }
-    remove(status, &new.type_.clone());
+    remove(status, &name);
     status.conditions.get_or_insert_default().push(new);
 }
 
 /// Removes the condition of type `name`.
 pub fn remove(status: &mut DeploymentStatus, name: &str) {
     if let Some(conditions) = &mut status.conditions {
-        conditions.retain(|c| c.type_ != name);
+        conditions.retain(|c| c.type_.as_deref() != Some(name));
     }
     status.conditions.take_if(|c| c.is_empty());
 }
@@ -73,7 +75,7 @@ fn new(name: &str, value: &str, reason: &str, message: String, now: Now) -> Depl
         last_update_time: Some(now.wall.time()),
         message: Some(message),
         reason: Some(reason.to_owned()),
-        status: value.to_owned(),
-        type_: name.to_owned(),
+        status: Some(value.to_owned()),
+        type_: Some(name.to_owned()),
     }
 }

@@ -59,7 +59,7 @@ pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
 fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let Some(deployment) = entry.typed::<Deployment>() else { return Plan::default() };
-    let Some(spec) = &deployment.spec else { return Plan::default() };
+    let spec = &deployment.spec;
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
     let claimed = owner::claim(view, entry, &selector, &kinds::REPLICA_SET, |_| true);
     if !claimed.changes.is_empty() {
@@ -80,7 +80,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
 
 /// Returns the selector by which a Deployment adopts ReplicaSets.
 pub fn selector(deployment: &Entry) -> Option<Selector> {
-    owner::selector(&deployment.typed::<Deployment>()?.spec?.selector)
+    owner::selector(&deployment.typed::<Deployment>()?.spec.selector)
 }
 
 /// Builds the Event for a ReplicaSet that could not be created.

@@ -60,14 +60,14 @@ impl ReplicaSetState {
         let live = active.filter(|e| !nodes.is_lost(e)).count();
         Some(Self {
             name: entry.key.name.clone(),
-            replicas: set.spec.as_ref()?.replicas.unwrap_or(1),
+            replicas: set.spec.replicas.unwrap_or(1),
             actual: status.replicas,
             ready: status.ready_replicas.unwrap_or(0),
             reported_available: status.available_replicas.unwrap_or(0),
             live: i32::try_from(live).unwrap_or(i32::MAX),
             created: set.metadata.creation_timestamp.as_ref().map(Wall::of).unwrap_or_default(),
             observed: set.metadata.generation <= status.observed_generation,
-            failure: status.conditions.into_iter().flatten().find(|c| c.type_ == "ReplicaFailure"),
+            failure: status.conditions.into_iter().flatten().find(|c| c.type_.as_deref() == Some("ReplicaFailure")),
             object: entry.value(),
             entry: Some(Arc::clone(entry)),
             edited: false,

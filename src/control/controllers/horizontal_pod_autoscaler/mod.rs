@@ -69,7 +69,7 @@ pub struct CollectedMetrics {
 pub fn metrics_request(view: &Snapshot) -> MetricsRequest {
     let (mut request, mut scalers) = (MetricsRequest::default(), BTreeMap::new());
     for entry in view.list(&HORIZONTAL_POD_AUTOSCALER, None).filter(|entry| !entry.terminating) {
-        let Some(spec) = entry.typed::<HorizontalPodAutoscaler>().and_then(|scaler| scaler.spec) else { continue };
+        let Some(spec) = entry.typed::<HorizontalPodAutoscaler>().map(|scaler| scaler.spec) else { continue };
         let Ok(target) = ScaleTarget::of(view, &entry.key.namespace, &spec.scale_target_ref) else { continue };
         let pods = target.pods(view);
         for other in pods.iter().filter_map(|pod| scalers.insert(pod.uid, &entry.key)) {
@@ -96,7 +96,7 @@ pub fn reconcile(_: &Snapshot, _: &Key, _: Now) -> Plan {
 pub fn plan(view: &Snapshot, key: &Key, measured: &CollectedMetrics, history: &mut ScaleHistory, now: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
     let Some(scaler) = entry.typed::<HorizontalPodAutoscaler>() else { return Plan::default() };
-    let Some(spec) = &scaler.spec else { return Plan::default() };
+    let spec = &scaler.spec;
     let mut status_builder = StatusBuilder::of(entry, now);
     let mut plan = Plan::default();
     match ScaleTarget::of(view, &key.namespace, &spec.scale_target_ref) {

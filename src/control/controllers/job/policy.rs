@@ -48,6 +48,6 @@ fn condition(attempt: &Attempt, rule: &PodFailurePolicyRule) -> Option<String> {
     let patterns = rule.on_pod_conditions.as_ref()?;
     let conditions = attempt.pod.status.as_ref()?.conditions.as_ref()?;
     let fits = |wanted: &str, status: &str| conditions.iter().any(|c| c.type_ == wanted && c.status == status);
-    let found = patterns.iter().find(|pattern| fits(&pattern.type_, &pattern.status))?;
+    let found = patterns.iter().find(|pattern| fits(&pattern.type_, pattern.status.as_deref().unwrap_or("True")))?;
     Some(found.type_.clone())
 }

@@ -52,7 +52,7 @@ pub fn missing(
 
 /// Returns the owner of the slots (the Deployment, or else the set itself) if the set's pods must never run twice.
 pub fn holder(entry: &Entry, set: &ReplicaSet) -> Option<Uid> {
-    let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref()?.metadata.as_ref());
+    let template = set.spec.template.as_ref().and_then(|template| template.metadata.as_ref());
     let is_exclusive =
         [Some(&set.metadata), template].into_iter().flatten().any(|meta| is_hold(meta.annotations.as_ref()));
     is_exclusive.then(|| entry.controller.unwrap_or(entry.uid))

@@ -67,7 +67,7 @@ fn creates_exclusive_pod(change: &Change) -> bool {
 fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let Some(set) = read(entry) else { return Plan::default() };
-    let Some(spec) = &set.spec else { return Plan::default() };
+    let spec = &set.spec;
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
 
     let claimed = owner::claim(view, entry, &selector, &kinds::POD, pod::active);
@@ -109,7 +109,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
 
 /// Returns the selector by which a ReplicaSet adopts pods.
 pub fn selector(set: &Entry) -> Option<Selector> {
-    owner::selector(&read(set)?.spec?.selector)
+    owner::selector(&read(set)?.spec.selector)
 }
 
 /// Parses a ReplicaSet, or converts a ReplicationController, whose selector is a plain label map.

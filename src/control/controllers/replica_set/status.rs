@@ -27,8 +27,7 @@ pub fn update_status(
     short: bool,
     now: Now,
 ) {
-    let spec = set.spec.as_ref();
-    let min_ready = spec.and_then(|s| s.min_ready_seconds).and_then(|s| u64::try_from(s).ok()).unwrap_or(0);
+    let min_ready = set.spec.min_ready_seconds.and_then(|s| u64::try_from(s).ok()).unwrap_or(0);
     let waits: Vec<Duration> = replicas
         .iter()
         .filter_map(|r| pod::until_available(&r.pod, Duration::from_secs(min_ready), now.wall))
@@ -37,7 +36,7 @@ pub fn update_status(
         plan.requeue_after(next);
     }
 
-    let labels = spec.and_then(|s| s.template.as_ref()?.metadata.as_ref()?.labels.as_ref());
+    let labels = set.spec.template.as_ref().and_then(|template| template.metadata.as_ref()?.labels.as_ref());
     let labelled = |r: &&Replica| labels.into_iter().flatten().all(|(k, v)| r.entry.labels.get(k) == Some(v));
     let status = ReplicaSetStatus {
         replicas: number(replicas.len()),
@@ -65,13 +64,13 @@ fn conditions(
 ) -> Option<Vec<ReplicaSetCondition>> {
     let mut conditions = set.status.as_ref().and_then(|s| s.conditions.clone()).unwrap_or_default();
     if !short {
-        conditions.retain(|condition| condition.type_ != FAILURE);
-    } else if conditions.iter().all(|condition| condition.type_ != FAILURE)
+        conditions.retain(|condition| condition.type_.as_deref() != Some(FAILURE));
+    } else if conditions.iter().all(|condition| condition.type_.as_deref() != Some(FAILURE))
         && let Some(why) = recent_failure(view, entry, now)
     {
         conditions.push(ReplicaSetCondition {
-            type_: FAILURE.to_owned(),
-            status: "True".to_owned(),
+            type_: Some(FAILURE.to_owned()),
+            status: Some("True".to_owned()),
             reason: Some(pod::FAILED_CREATE.to_owned()),
             message: Some(why),
             last_transition_time: Some(now.wall.time()),

@@ -53,7 +53,7 @@ pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
 fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
     let Some(set) = entry.typed::<StatefulSet>() else { return Plan::default() };
-    let Some(spec) = &set.spec else { return Plan::default() };
+    let spec = &set.spec;
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
     let params = StatefulSetParams::of(set.metadata.generation, spec);
 
@@ -97,7 +97,7 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
 
 /// Returns the selector by which a StatefulSet adopts pods and revisions.
 pub fn selector(set: &Entry) -> Option<Selector> {
-    owner::selector(&set.typed::<StatefulSet>()?.spec?.selector)
+    owner::selector(&set.typed::<StatefulSet>()?.spec.selector)
 }
 
 /// Returns the StatefulSet that may have been waiting for the name of a deleted pod, whichever owner that pod had.

@@ -60,7 +60,7 @@ fn repaired(key: &Key, intent: Value) -> Option<Value> {
     for _ in 0..MAX_ROUNDS {
         let mut object = with_identity(key, intent);
         defaults::apply(key.kind, &mut object);
-        let causes = validation::on_create(key.kind, &object);
+        let causes = validation::on_stored(key.kind, &object);
         if causes.is_empty() {
             return Some(Value::Object(intent_of(key.kind, object)));
         }
@@ -78,7 +78,10 @@ fn with_identity(key: &Key, intent: Value) -> Value {
     if !object["metadata"].is_object() {
         object["metadata"] = Value::Object(Map::new());
     }
-    object["apiVersion"] = key.kind.api_version().into();
+    // A custom object may record the version in which it is stored.
+    if !key.kind.is_custom() || !object["apiVersion"].is_string() {
+        object["apiVersion"] = key.kind.api_version().into();
+    }
     object["kind"] = key.kind.kind.into();
     object["metadata"]["name"] = key.name.clone().into();
     if key.kind.namespaced {

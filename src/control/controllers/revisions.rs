@@ -12,6 +12,7 @@ use k8s_openapi::api::apps::v1::ControllerRevision;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_object::decode::zeros::normalized_template;
 use skein_object::time::KubeTime;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
@@ -91,7 +92,11 @@ impl Revisions {
     fn put_current_last(&mut self, view: &Snapshot, owner: &Entry, label: &str) {
         let object = owner.value();
         let template = normalized(&object["spec"]["template"]);
-        let known = self.all.iter().rposition(|revision| normalized(&revision.template) == template);
+        let known = self.all.iter().rposition(|revision| normalized(&revision.template) == template).or_else(|| {
+            // Released builds made a revision for each spelling of zero values, so an exact match comes first.
+            let template = normalized_template(template);
+            self.all.iter().rposition(|revision| normalized_template(normalized(&revision.template)) == template)
+        });
         let known = known.map(|at| self.all.remove(at));
         let above = self.all.last().map_or(0, |last| last.number).saturating_add(1);
         let current = match known {
@@ -133,9 +138,6 @@ impl Revisions {
         labels.insert(label.to_owned(), hash.clone().into());
         let mut patch = template.clone();
         patch["$patch"] = "replace".into();
-        // Clients find the current revision by comparing bytes with Go's serialization of the template, which includes
-        // this null in Kubernetes 1.33.
-        patch["metadata"]["creationTimestamp"] = Value::Null;
         let revision = json!({
             "apiVersion": "apps/v1",
             "kind": "ControllerRevision",
@@ -157,8 +159,8 @@ impl Revisions {
 
 impl Revision {
     fn of(entry: &Arc<Entry>, label: &str) -> Self {
-        let object: ControllerRevision = entry.typed().unwrap_or_default();
-        let template = object.data.and_then(|mut data| data.0.pointer_mut("/spec/template").map(Value::take));
+        let mut object: ControllerRevision = entry.typed().unwrap_or_default();
+        let template = object.data.0.pointer_mut("/spec/template").map(Value::take);
         let mut template = template.unwrap_or_default();
         if let Some(template) = template.as_object_mut() {
             template.remove("$patch");
@@ -169,7 +171,7 @@ impl Revision {
         Self {
             name: entry.key.name.clone(),
             hash: entry.labels.get(label).cloned().unwrap_or_default(),
-            number: object.revision,
+            number: object.revision.unwrap_or_default(),
             template,
             created: object.metadata.creation_timestamp.as_ref().map(Wall::of).unwrap_or_default(),
             entry: Some(Arc::clone(entry)),

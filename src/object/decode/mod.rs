@@ -7,6 +7,7 @@
 mod scalar;
 #[cfg(test)]
 mod tests;
+pub mod zeros;
 
 use std::collections::BTreeSet;
 
@@ -14,7 +15,7 @@ use serde_json::{Map, Value};
 
 use super::protobuf::{self, Envelope};
 use super::raw::{self, Raw, media_type};
-use super::schema::{self, Field, Shape, Struct};
+use super::schema::{self, Field, Shape, Struct, Zero};
 use super::{Kind, kinds};
 
 /// The handling of unknown and duplicate fields (`fieldValidation`).
@@ -287,7 +288,7 @@ impl Decoder {
             Value::Object(members) => members.is_empty() && matches!(field.shape, Shape::Map(_)),
             _ => false,
         };
-        Ok((!empty || field.required || name == "managedFields").then_some(value))
+        Ok((!empty || field.zero == Zero::Written || name == "managedFields").then_some(value))
     }
 
     fn value(&mut self, raw: Raw, shape: &'static Shape) -> Result<Value, String> {

@@ -1,8 +1,11 @@
 //! Deployment revisions: finds the current template's ReplicaSet and assigns the numbers that `kubectl rollout history`
 //! and `undo` read.
 
+use std::convert::identity;
+
 use serde_json::{Value, json};
 
+use skein_object::decode::zeros::normalized_template;
 use skein_state::store::Entry;
 
 use super::super::{edit, names, owner};
@@ -43,11 +46,17 @@ fn normalized(template: &Value) -> Value {
 }
 
 /// Finds the ReplicaSet of the current template: the oldest with an equal template, else the one called `name`, which
-/// was created for it and has been edited by hand since.
+/// was created for it and has been edited by hand since, else the oldest that only spells zero values differently.
+///
+/// That comes last because released builds made a ReplicaSet for each spelling, and the one in use must stay so.
 pub fn newest(sets: &[ReplicaSetState], template: &Value, name: &str) -> Option<usize> {
     let template = normalized(template);
-    let same = (0..sets.len()).filter(|i| normalized(&sets[*i].object["spec"]["template"]) == template);
-    same.min_by_key(|i| (sets[*i].created, &sets[*i].name)).or_else(|| sets.iter().position(|s| s.name == name))
+    let oldest = |form: fn(Value) -> Value| {
+        let template = form(template.clone());
+        let same = (0..sets.len()).filter(|i| form(normalized(&sets[*i].object["spec"]["template"])) == template);
+        same.min_by_key(|i| (sets[*i].created, &sets[*i].name))
+    };
+    oldest(identity).or_else(|| sets.iter().position(|s| s.name == name)).or_else(|| oldest(normalized_template))
 }
 
 /// Returns the name of the ReplicaSet for a template hash.

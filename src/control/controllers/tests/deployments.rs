@@ -124,6 +124,19 @@ fn a_rollback_brings_the_old_set_back_with_a_new_revision() {
 }
 
 #[test]
+fn another_spelling_of_zero_values_starts_no_rollout() {
+    let mut c = Cluster::new(3);
+    let mut web = deployment("web", 1, "nginx:1");
+    web["spec"]["template"]["spec"]["hostNetwork"] = false.into();
+    let key = c.create(web);
+    c.settle();
+    let first = only_set(&c);
+    c.edit(&key, |d| drop(d["spec"]["template"]["spec"].as_object_mut().unwrap().remove("hostNetwork")));
+    c.settle();
+    assert_eq!((only_set(&c), c.entries(&kinds::REPLICA_SET).len()), (first, 1));
+}
+
+#[test]
 fn stuck_rollout_times_out_and_can_be_fixed() {
     let mut c = Cluster::new(4);
     let key = c.create(deployment("web", 4, "nginx:1"));

@@ -99,6 +99,7 @@ fn equivalent_template_creates_no_revision() {
     history.cluster.edit(&history.owner, |owner| {
         owner["spec"]["template"]["metadata"]["creationTimestamp"] = Value::Null;
         owner["spec"]["template"]["spec"]["containers"][0]["env"] = json!([]);
+        owner["spec"]["template"]["spec"]["hostNetwork"] = json!(false);
     });
     history.apply_changes();
     assert_eq!(history.numbers(), [1]);

@@ -47,7 +47,7 @@ pub fn with_type(code: StatusCode, media: &'static str, body: impl Into<Body>) -
 
 fn yaml(json: &[u8]) -> Vec<u8> {
     let value: Value = serde_json::from_slice(json).expect("our own documents are valid JSON");
-    serde_yaml_ng::to_string(&value).expect("JSON is valid YAML").into_bytes()
+    skein_object::raw::to_yaml(&value).into_bytes()
 }
 
 /// Adds deduplicated `Warning` headers. Clients silently drop any that is not a well-formed quoted string.

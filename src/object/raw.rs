@@ -3,43 +3,21 @@
 //! serde_json's `Value` discards information that strict validation must report, so bodies are parsed into [`Raw`]
 //! first. Parsing limits the depth and, for formats in which little text can expand to a lot, the size.
 
+mod to_yaml;
+mod yaml;
+
 use std::borrow::Cow;
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
+pub use to_yaml::to_yaml;
+
 /// Maximum nesting depth of objects and lists. It is below serde_json's limit of 128, so that a stored object can be
 /// parsed again even inside a watch event or a table.
 pub const MAX_DEPTH: usize = 100;
-
-/// Maximum size of a YAML document after alias expansion, as the sum of fields, elements and string bytes.
-const MAX_EXPANSION: usize = 4 << 20;
-
-/// Maximum number of unclosed brackets in YAML. Parse time is quadratic in their depth: 100,000 take ten seconds.
-const MAX_OPEN_BRACKETS: usize = 5_000;
-
-/// Rejects YAML whose bracket nesting alone would stall the parser. Brackets in strings count too, since only the
-/// parser could distinguish them.
-///
-/// # Errors
-/// A message if more than `MAX_OPEN_BRACKETS` brackets are open at once.
-fn check_yaml(body: &[u8]) -> Result<(), String> {
-    let mut open = 0_usize;
-    for byte in body {
-        match byte {
-            b'[' | b'{' => open += 1,
-            b']' | b'}' => open = open.saturating_sub(1),
-            _ => {}
-        }
-        if open > MAX_OPEN_BRACKETS {
-            return Err(format!("exceeded max depth: more than {MAX_OPEN_BRACKETS} brackets are open"));
-        }
-    }
-    Ok(())
-}
 
 /// A JSON value as written.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,25 +42,28 @@ impl Raw {
     /// # Errors
     /// A message for a syntax error or excessive nesting.
     pub fn json(body: &[u8]) -> Result<Self, String> {
-        let left = Cell::new(usize::MAX);
         let mut deserializer = serde_json::Deserializer::from_slice(body);
-        let seed = Seed { depth: 0, left: &left };
+        let seed = Seed { depth: 0 };
         let raw = seed.deserialize(&mut deserializer).map_err(|e| e.to_string())?;
         deserializer.end().map_err(|e| e.to_string())?;
         Ok(raw)
     }
 
-    /// Parses a single YAML document.
+    /// Parses the first document of a YAML stream as upstream does, which is YAML 1.1: `no` is false and `0400` octal.
     ///
     /// # Errors
     /// A message for a syntax error, excessive nesting or excessive alias expansion.
     pub fn yaml(body: &[u8]) -> Result<Self, String> {
-        // The parser counts a byte order mark as a column, and would treat the following lines as another document.
-        let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
-        check_yaml(body)?;
-        let left = Cell::new(MAX_EXPANSION.max(body.len()));
-        let seed = Seed { depth: 0, left: &left };
-        seed.deserialize(serde_yaml_ng::Deserializer::from_slice(body)).map_err(|e| e.to_string())
+        yaml::parse(body, yaml::Dialect::Go)
+    }
+
+    /// Like [`Self::yaml`], but with the scalars of YAML 1.2, in which `no` and `0400` are strings. Files written for
+    /// released builds rely on that.
+    ///
+    /// # Errors
+    /// See [`Self::yaml`].
+    pub fn yaml_1_2(body: &[u8]) -> Result<Self, String> {
+        yaml::parse(body, yaml::Dialect::Core)
     }
 
     /// Returns the field `name` of an object. As in JSON parsers, the last duplicate wins.
@@ -185,31 +166,22 @@ impl From<Value> for Raw {
     }
 }
 
-/// Deserializes one value while tracking depth and size.
+/// Deserializes one value while tracking depth.
 #[derive(Clone, Copy)]
-struct Seed<'a> {
+struct Seed {
     depth: usize,
-    /// Remaining budget of fields, elements and string bytes.
-    left: &'a Cell<usize>,
 }
 
-impl Seed<'_> {
-    fn spend<E: Error>(self, cost: usize) -> Result<(), E> {
-        let left =
-            self.left.get().checked_sub(cost).ok_or_else(|| E::custom("document contains excessive aliasing"))?;
-        self.left.set(left);
-        Ok(())
-    }
-
+impl Seed {
     fn deeper<E: Error>(self) -> Result<Self, E> {
         if self.depth == MAX_DEPTH {
             return Err(E::custom("exceeded max depth"));
         }
-        Ok(Self { depth: self.depth + 1, ..self })
+        Ok(Self { depth: self.depth + 1 })
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Seed<'_> {
+impl<'de> DeserializeSeed<'de> for Seed {
     type Value = Raw;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Raw, D::Error> {
@@ -217,7 +189,7 @@ impl<'de> DeserializeSeed<'de> for Seed<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Seed<'_> {
+impl<'de> Visitor<'de> for Seed {
     type Value = Raw;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -245,7 +217,6 @@ impl<'de> Visitor<'de> for Seed<'_> {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Raw, E> {
-        self.spend(text.len())?;
         Ok(Raw::String(text.to_owned()))
     }
 
@@ -253,7 +224,6 @@ impl<'de> Visitor<'de> for Seed<'_> {
         let inner = self.deeper()?;
         let mut items = Vec::new();
         while let Some(item) = seq.next_element_seed(inner)? {
-            self.spend(1)?;
             items.push(item);
         }
         Ok(Raw::List(items))
@@ -262,50 +232,10 @@ impl<'de> Visitor<'de> for Seed<'_> {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Raw, A::Error> {
         let inner = self.deeper()?;
         let mut members = Vec::new();
-        while let Some(name) = map.next_key_seed(NameSeed)? {
-            self.spend(1 + name.len())?;
+        while let Some(name) = map.next_key::<String>()? {
             members.push((name, map.next_value_seed(inner)?));
         }
         Ok(Raw::Object(members))
-    }
-}
-
-/// Deserializes a field name, which in YAML may be a number or a boolean.
-struct NameSeed;
-
-impl<'de> DeserializeSeed<'de> for NameSeed {
-    type Value = String;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<String, D::Error> {
-        deserializer.deserialize_any(self)
-    }
-}
-
-impl Visitor<'_> for NameSeed {
-    type Value = String;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a name")
-    }
-
-    fn visit_str<E: Error>(self, text: &str) -> Result<String, E> {
-        Ok(text.to_owned())
-    }
-
-    fn visit_bool<E: Error>(self, b: bool) -> Result<String, E> {
-        Ok(b.to_string())
-    }
-
-    fn visit_i64<E: Error>(self, n: i64) -> Result<String, E> {
-        Ok(n.to_string())
-    }
-
-    fn visit_u64<E: Error>(self, n: u64) -> Result<String, E> {
-        Ok(n.to_string())
-    }
-
-    fn visit_f64<E: Error>(self, n: f64) -> Result<String, E> {
-        Ok(n.to_string())
     }
 }
 

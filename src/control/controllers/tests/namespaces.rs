@@ -55,6 +55,12 @@ fn namespace_stays_terminating_while_content_has_finalizer() {
     c.delete(&shop(), Propagation::Background);
     c.settle();
     assert_eq!(c.value(&shop())["status"]["phase"], "Terminating");
+    let conditions = c.value(&shop())["status"]["conditions"].take();
+    assert_eq!(conditions[3]["message"], "Some resources are remaining: configmaps. has 1 resource instances");
+    assert_eq!(
+        conditions[4]["message"],
+        "Some content in the namespace has finalizers remaining: example.com/hold in 1 resource instances"
+    );
     assert!(!c.exists(&account()), "all else is gone, and not recreated");
     c.edit(&held, |h| h["metadata"]["finalizers"] = json!([]));
     c.settle();
@@ -69,6 +75,19 @@ fn namespace_finalizer_blocks_removal() {
     c.settle();
     assert!(c.exists(&shop()));
     c.edit(&shop(), |n| n["metadata"]["finalizers"] = json!([]));
+    c.settle();
+    assert!(!c.exists(&shop()));
+}
+
+#[test]
+fn custom_spec_finalizer_outlasts_the_contents() {
+    let mut c = Cluster::new(1);
+    c.edit(&shop(), |n| n["spec"]["finalizers"] = json!(["example.com/hold", "kubernetes"]));
+    c.delete(&shop(), Propagation::Background);
+    c.settle();
+    assert!(!c.exists(&account()));
+    assert_eq!(c.value(&shop())["spec"]["finalizers"], json!(["example.com/hold"]));
+    c.edit(&shop(), |n| n["spec"]["finalizers"] = json!([]));
     c.settle();
     assert!(!c.exists(&shop()));
 }

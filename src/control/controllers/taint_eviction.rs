@@ -3,7 +3,9 @@
 //! Projected taints (`store::view`) evict nothing. Pods on an unreachable node only become lost, and their own
 //! controller replaces them.
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec, Taint};
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Pod, Taint};
 use serde_json::Value;
 
 use skein_base::time::{Now, Wall};
@@ -16,6 +18,8 @@ use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, note};
 
 /// Source component of this controller's Events.
 const COMPONENT: &str = "taint-eviction-controller";
+/// Timestamps are rounded down to this, so the event that one records may have happened this much later.
+const TIMESTAMP_RESOLUTION: Duration = Duration::from_secs(1);
 
 /// Reconciles the pods of the node at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
@@ -29,8 +33,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         plan.changes.push(edit::update(entry, with_time_added(entry.value(), now.wall)));
     }
     for pod in view.on_node(&key.name).filter(|e| !e.terminating) {
-        let spec = pod.typed::<Pod>().and_then(|p| p.spec).unwrap_or_default();
-        match time_left(&spec, &taints, now.wall) {
+        match time_left(&pod.typed().unwrap_or_default(), &taints, now.wall) {
             Some(left) if !left.is_zero() => plan.requeue_after(left),
             Some(_) if plan.changes.len() < MAX_DEPENDENTS_PER_PLAN => evict(&mut plan, pod, now.wall),
             _ => {}
@@ -60,9 +63,19 @@ fn with_time_added(mut node: Value, now: Wall) -> Value {
     node
 }
 
-/// Returns how long the pod still tolerates all `taints`, or `None` if forever.
-fn time_left(spec: &PodSpec, taints: &[Taint], now: Wall) -> Option<std::time::Duration> {
-    taints.iter().filter_map(|taint| node::time_left(spec, taint, now)).min()
+/// Returns how long the pod still tolerates all `taints`, or `None` if forever. The time counts from when both the taint
+/// and the pod were on the node.
+fn time_left(pod: &Pod, taints: &[Taint], now: Wall) -> Option<Duration> {
+    let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    let scheduled = conditions.filter(|c| c.type_ == "PodScheduled").find_map(|c| c.last_transition_time.as_ref());
+    let arrived = scheduled.or(pod.metadata.creation_timestamp.as_ref()).map(Wall::of).unwrap_or_default();
+    let left = |taint: &Taint| {
+        let tolerated = node::time_left(pod.spec.as_ref()?, &Taint { time_added: None, ..taint.clone() }, now)?;
+        let start = taint.time_added.as_ref().map_or(now, Wall::of).max(arrived);
+        let end = if tolerated.is_zero() { now } else { start + TIMESTAMP_RESOLUTION + tolerated };
+        Some(Duration::from_micros(u64::try_from(end.0.saturating_sub(now.0)).unwrap_or(0)))
+    };
+    taints.iter().filter_map(left).min()
 }
 
 fn evict(plan: &mut Plan, pod: &Entry, now: Wall) {

@@ -58,10 +58,15 @@ fn toleration_seconds_count_from_time_added() {
     let since = c.now.wall.to_string();
     c.settle();
     assert_eq!(c.value(&node("n2"))["spec"]["taints"][0]["timeAdded"], since);
-    c.wait(9);
-    assert!(c.exists(&brief));
+    c.wait(10);
+    assert!(c.exists(&brief), "timeAdded is rounded down, so the last second may not be over");
     c.wait(1);
     assert!(!c.exists(&brief) && c.exists(&long));
+    let late = pod(&mut c, "late", &tolerate(10));
+    c.wait(10);
+    assert!(c.exists(&late), "a pod that comes after the taint has its whole time");
+    c.wait(2);
+    assert!(!c.exists(&late));
     taint(&mut c, Value::Null);
     c.wait(100);
     assert!(c.exists(&long), "the taint was removed in time");

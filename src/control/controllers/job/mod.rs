@@ -232,13 +232,12 @@ impl Sync<'_> {
         self.plan.notes.push(note(self.entry, kind, COMPONENT, reason, message));
     }
 
-    /// Handles suspend and resume. `startTime` is cleared on suspend and reset on resume.
+    /// Handles suspend and resume. `startTime` is reset on resume.
     fn sync_suspension(&mut self) {
         let was = verdict::is_true(&self.status, verdict::SUSPENDED);
         match (self.is_suspended(), was) {
             (true, false) => {
                 verdict::set(&mut self.status, verdict::SUSPENDED, "True", "JobSuspended", "Job suspended", self.now);
-                self.status.start_time = None;
                 self.record_event(NoteType::Normal, "Suspended", "Job suspended".into());
             }
             (false, true) => {

@@ -133,7 +133,7 @@ fn active_deadline_stops_running_pods() {
 }
 
 #[test]
-fn suspended_job_has_no_pods_and_no_start_time() {
+fn suspended_job_has_no_pods_and_starts_when_resumed() {
     let mut c = Cluster::new(3);
     let key = start(&mut c, &json!({"suspend": true, "completions": 2, "parallelism": 2, "activeDeadlineSeconds": 60}));
     assert_eq!((names(&c).len(), is(&c, &key, "Suspended")), (0, true));
@@ -150,6 +150,7 @@ fn suspended_job_has_no_pods_and_no_start_time() {
         ([0, 0, 0], 0),
         "pods stopped by the controller are not failures"
     );
+    assert!(c.value(&key)["status"]["startTime"].is_string(), "a suspended Job keeps its start time");
     assert_eq!((c.messages("Suspended").len(), c.messages("Resumed").len()), (2, 1));
 }
 

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 /// The Kubernetes version whose API is served.
 const MAJOR: &str = "1";
-const MINOR: &str = "33";
+const MINOR: &str = "37";
 
 /// Returns the version that clients and `kubectl get nodes` show: the Kubernetes version with Skein's appended.
 pub fn git_version() -> String {
@@ -19,15 +19,20 @@ pub fn document() -> Value {
         "emulationMajor": MAJOR,
         "emulationMinor": MINOR,
         "minCompatibilityMajor": MAJOR,
-        "minCompatibilityMinor": "32",
+        "minCompatibilityMinor": "36",
         "gitVersion": git_version(),
-        "gitCommit": "",
+        "gitCommit": env!("SKEIN_COMMIT"),
         "gitTreeState": "",
-        "buildDate": "1970-01-01T00:00:00Z",
+        "buildDate": build_date(),
         "goVersion": "none",
         "compiler": "rustc",
         "platform": platform(),
     })
+}
+
+fn build_date() -> String {
+    let seconds = env!("SKEIN_BUILD_TIME").parse().unwrap_or_default();
+    jiff::Timestamp::from_second(seconds).unwrap_or_default().to_string()
 }
 
 /// Returns the platform in Go's notation, such as `linux/amd64`.
@@ -47,8 +52,9 @@ mod tests {
     #[test]
     fn the_version_is_one_that_clients_know() {
         let version = document();
-        assert!(version["gitVersion"].as_str().unwrap().starts_with("v1.33.0+skein"));
-        assert_eq!(version["minor"], "33");
+        assert!(version["gitVersion"].as_str().unwrap().starts_with("v1.37.0+skein"));
+        assert!(version["buildDate"].as_str().unwrap().starts_with("20"));
+        assert_eq!(version["minor"], "37");
         assert!(version["platform"].as_str().unwrap().starts_with("linux/"));
     }
 }

@@ -6,13 +6,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde_json::Value;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use skein_auth::trust::{Declined, TrustState};
 use skein_base::ids::NodeId;
 use skein_node::partition::Partition;
 use skein_node::{Input, Order, OrderResult, Request};
-use skein_object::Note;
+use skein_object::{Key, Note};
 use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
 
@@ -192,6 +193,11 @@ impl Handle {
     /// Reports the names of all volumes that cannot be used on this node. Works while the disk refuses writes.
     pub async fn report_damaged_volumes(&self, volumes: std::collections::BTreeSet<String>) {
         self.notes.send(Input::DamagedVolumes(volumes)).await.ok();
+    }
+
+    /// Publishes objects on this node without storing them. `None` withdraws one.
+    pub async fn project(&self, objects: Vec<(Key, Option<Value>)>) {
+        self.notes.send(Input::Project(objects)).await.ok();
     }
 
     /// Emits an Event about a call that a worker is not allowed to make.

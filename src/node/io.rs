@@ -104,6 +104,8 @@ pub enum Input {
     Measured(CollectedMetrics),
     /// An Event to record.
     Note(Note),
+    /// Objects that the agent computes on this node, or `None` for those that no longer exist. They are never stored.
+    Project(Vec<(skein_object::Key, Option<serde_json::Value>)>),
     /// A call from a worker was denied because it lacks the permission.
     CallDenied {
         /// The worker.

@@ -233,6 +233,9 @@ impl Node {
             Input::Order { id, order } => self.submit_order(now, id, *order),
             Input::Reviewed { id, result } => self.reviewed(now, id, result),
             Input::Measured(measured) => self.measured(now, measured),
+            Input::Project(objects) => {
+                objects.into_iter().for_each(|(key, object)| self.ledger.store.project(now, &key, object));
+            }
             Input::Note(note) => self.ledger.note(now, &note),
             Input::CallDenied { worker, what } => self.cluster.on_denied_call(now, &mut self.ledger, worker, what),
             Input::Continue => {}

@@ -250,6 +250,10 @@ async fn drive(mut inbox: Inbox, machine: Arc<Mutex<Machine>>, api: Arc<Api>) {
                 reviewed = Some(input);
                 None
             }
+            Some(input) = inbox.notes.recv() => {
+                reviewed = Some(input);
+                None
+            }
             _ = tick.tick() => None,
         };
         let mut machine = machine.lock().expect("the lock is not poisoned");

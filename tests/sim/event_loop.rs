@@ -83,6 +83,7 @@ fn source_of(input: &Input) -> Source {
         | Input::Order { .. }
         | Input::Note(_)
         | Input::DamagedVolumes(_)
+        | Input::Project(_)
         | Input::CallDenied { .. } => Source::Admin,
         Input::Request { .. } => Source::Requests,
     }

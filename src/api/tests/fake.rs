@@ -26,7 +26,18 @@ pub async fn run(mut inbox: Inbox) {
             drop(answer.send(Ok("recovered".into())));
         }
     });
-    while let Some((request, answer)) = inbox.requests.recv().await {
+    loop {
+        let (request, answer) = tokio::select! {
+            request = inbox.requests.recv() => match request {
+                Some(request) => request,
+                None => return,
+            },
+            Some(skein_node::Input::Project(objects)) = inbox.notes.recv() => {
+                objects.into_iter().for_each(|(key, object)| project(&mut visible, &key, object));
+                inbox.snapshot.send_replace(visible.clone());
+                continue;
+            }
+        };
         let mut next = visible.clone();
         let result = apply(&mut next, &request);
         let is_published = matches!(result, Ok(_) | Err(Rejected::Stale { .. }));
@@ -36,6 +47,14 @@ pub async fn run(mut inbox: Inbox) {
         }
         // The requester may have disconnected.
         drop(answer.send(result));
+    }
+}
+
+fn project(snapshot: &mut Snapshot, key: &Key, object: Option<Value>) {
+    match (object, snapshot.get(key).cloned()) {
+        (Some(object), _) => drop(publish(snapshot, key, object)),
+        (None, Some(entry)) => drop(remove(snapshot, &entry)),
+        (None, None) => {}
     }
 }
 

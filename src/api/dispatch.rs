@@ -13,7 +13,7 @@ use skein_object::kinds::Subresource;
 use skein_object::write::Part;
 use skein_object::{Key, Kind, json};
 
-use super::audit::{HttpInfo, Pending, Trace};
+use super::audit::{self, HttpInfo, Pending, Trace};
 use super::authenticate::{self, ClientCert, Tokens};
 use super::clock::now;
 use super::conn_limits::ConnPermit;
@@ -27,7 +27,7 @@ use super::state::{Api, Call, REQUEST_TIMEOUT};
 use super::status::Status;
 use super::unstored::METRICS_KINDS;
 use super::verbs::{delete, evict, read, review, token, write};
-use super::{adapters, body, discovery, forward, impersonate, logs, metrics, proxied, sessions, version};
+use super::{adapters, body, discovery, forward, impersonate, logs, metrics, protobuf, proxied, sessions, version};
 
 impl Api {
     /// Handles a request from `user`, or an anonymous one.
@@ -61,9 +61,13 @@ impl Api {
         trace: &mut Trace,
     ) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
-        let params = Params::parse(head.uri.query().unwrap_or_default());
         let path = head.uri.path().to_owned();
-        let route = routes::parse(&path).or_else(|| routes::parse_custom(&path, &self.crds().catalog));
+        let parse = |path: &str| routes::parse(path).or_else(|| routes::parse_custom(path, &self.crds().catalog));
+        let query = head.uri.query().unwrap_or_default();
+        let (route, params) = match routes::legacy_watch(&path, parse).filter(|_| head.method == Method::GET) {
+            Some((route, options)) => (Some(route), Params::parse(&format!("{options}&{query}"))),
+            None => (parse(&path), Params::parse(query)),
+        };
         // Health and version checks must work whatever the state of RBAC, and are not audited. Invalid credentials are
         // still rejected on every path.
         let open = matches!(route, Some(Route::Health(_) | Route::Version));
@@ -80,16 +84,23 @@ impl Api {
         // Requests proxied to a pod must not carry credentials.
         impersonate::strip_credentials(&mut head.headers);
         head.extensions.insert(trace.annotations.clone());
-        let call = Call { head, params, body, user: identity.name.clone(), identity };
         let kind = route.as_ref().and_then(Route::kind);
+        let is_stream = matches!(&route, Some(Route::Sub(_, sub)) if is_stream(*sub));
+        let as_protobuf = !is_stream && protobuf::intercept(kind, &mut head.headers);
+        let is_watch = trace.info.as_ref().is_some_and(|info| info.verb == "watch");
+        let call = Call { head, params, body, user: identity.name.clone(), identity };
         let Some(route) = route else { return adapters::proxy(self, call).await };
-        let reply = self.dispatch(route, call).await?;
-        Ok(self.warn_of_version(kind, reply))
+        let reply = audit::scope(trace.annotations.clone(), self.dispatch(route, call)).await;
+        let reply = self.warn_of_version(kind, reply.unwrap_or_else(|status| status.response()));
+        if as_protobuf { protobuf::convert(reply, is_watch).await } else { Ok(reply) }
     }
 
-    /// Adds the deprecation warning of a custom resource version.
+    /// Adds the deprecation warning of a kind or of a custom resource's version.
     fn warn_of_version(&self, kind: Option<&Kind>, response: Response<Body>) -> Response<Body> {
-        let Some(kind) = kind.filter(|kind| kind.is_custom()) else { return response };
+        let Some(kind) = kind else { return response };
+        if !kind.is_custom() {
+            return warn(response, kind.deprecation().map(str::to_owned).as_slice());
+        }
         let version = self.crds().catalog.version(kind).cloned();
         let warning = version.and_then(|version| version.warning.clone());
         warn(response, warning.as_slice())
@@ -240,6 +251,12 @@ impl Api {
             _ => Err(Status::method_not_allowed()),
         }
     }
+}
+
+/// Returns whether `subresource` responds with something other than an API object.
+fn is_stream(subresource: Subresource) -> bool {
+    use Subresource::{Attach, Exec, Log, PortForward, Proxy};
+    matches!(subresource, Log | Exec | Attach | PortForward | Proxy)
 }
 
 /// Returns whether a request for `subresource` is long-running.

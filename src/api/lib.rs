@@ -57,6 +57,7 @@ mod outbound;
 mod params;
 mod pod_security;
 mod present;
+mod protobuf;
 mod proxied;
 mod quota;
 mod relays;

@@ -131,6 +131,28 @@ pub fn parse_custom(path: &str, catalog: &Catalog) -> Option<Route> {
     }
 }
 
+/// Parses a deprecated watch path, such as `/api/v1/watch/pods`. Returns the collection, and the query parameters that
+/// make listing it the same request.
+pub fn legacy_watch(path: &str, parse: impl Fn(&str) -> Option<Route>) -> Option<(Route, String)> {
+    let mut segments: Vec<&str> = path.split('/').filter(|s| !s.is_empty()).collect();
+    match segments.as_slice() {
+        ["api", _, "watch", _, ..] => segments.remove(2),
+        ["apis", _, _, "watch", _, ..] => segments.remove(3),
+        _ => return None,
+    };
+    match parse(&segments.join("/"))? {
+        route @ Route::Collection { .. } => Some((route, "watch=true".into())),
+        Route::Object(key) => {
+            let escaped = key.name.replace('\\', "\\\\").replace(',', "\\,").replace('=', "\\=");
+            let name = percent_encoding::utf8_percent_encode(&escaped, percent_encoding::NON_ALPHANUMERIC);
+            let namespace = key.kind.namespaced.then_some(key.namespace);
+            let options = format!("watch=true&fieldSelector=metadata.name%3D{name}");
+            Some((Route::Collection { kind: key.kind, namespace }, options))
+        }
+        _ => None,
+    }
+}
+
 /// Parses the prefix `api/v1` or `apis/GROUP/VERSION`.
 fn group_version<'a, 'b>(segments: &'a [&'b str]) -> Option<(&'static str, &'static str, &'a [&'b str])> {
     let (group, version, rest) = match segments {
@@ -197,6 +219,7 @@ fn subresource(name: &str) -> Option<Subresource> {
         "exec" => Some(Subresource::Exec),
         "attach" => Some(Subresource::Attach),
         "portforward" => Some(Subresource::PortForward),
+        "binding" => Some(Subresource::Binding),
         "eviction" => Some(Subresource::Eviction),
         "ephemeralcontainers" => Some(Subresource::EphemeralContainers),
         "resize" => Some(Subresource::Resize),
@@ -217,6 +240,7 @@ pub fn subresource_name(subresource: Subresource) -> &'static str {
         Subresource::Exec => "exec",
         Subresource::Attach => "attach",
         Subresource::PortForward => "portforward",
+        Subresource::Binding => "binding",
         Subresource::Eviction => "eviction",
         Subresource::EphemeralContainers => "ephemeralcontainers",
         Subresource::Resize => "resize",
@@ -269,6 +293,15 @@ mod tests {
         ] {
             assert_eq!(parse(path), route, "{path}");
         }
+    }
+
+    #[test]
+    fn deprecated_watch_paths_are_watches_of_a_collection() {
+        let all = collection(&DEPLOYMENT, None).zip(Some("watch=true".to_owned()));
+        assert_eq!(legacy_watch("/apis/apps/v1/watch/deployments", parse), all);
+        let one = collection(&POD, Some("shop")).zip(Some("watch=true&fieldSelector=metadata.name%3Dweb".to_owned()));
+        assert_eq!(legacy_watch("/api/v1/watch/namespaces/shop/pods/web", parse), one);
+        assert_eq!(legacy_watch("/api/v1/watch/namespaces/shop/pods/web/log", parse), None);
     }
 
     #[test]

@@ -17,6 +17,12 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// Returns the filter without its field selector.
+    #[must_use]
+    pub fn labels_only(&self) -> Self {
+        Self { labels: self.labels.clone(), fields: FieldSelector::default() }
+    }
+
     /// Parses `labelSelector` and `fieldSelector`.
     ///
     /// # Errors
@@ -69,7 +75,9 @@ impl Filter {
         if let (Some(name), Some(exact_namespace)) = (field("metadata.name"), exact_namespace) {
             return Some(snapshot.get(&Key::new(kind, exact_namespace, name)).into_iter().filter(within).collect());
         }
-        if let Some(uid) = field("involvedObject.uid").and_then(|uid| uid.parse().ok()) {
+        if let Some(uid) =
+            field("involvedObject.uid").or_else(|| field("regarding.uid")).and_then(|uid| uid.parse().ok())
+        {
             return Some(snapshot.events_about(uid).filter(within).collect());
         }
         if let Some(node) = field("spec.nodeName").filter(|node| !node.is_empty() && *kind == kinds::POD) {
@@ -85,7 +93,8 @@ impl Filter {
             && (self.fields.is_everything()
                 || field_matches("metadata.name", &entry.key.name)
                     && field_matches("metadata.namespace", &entry.key.namespace)
-                    && field_matches("spec.nodeName", entry.node.as_deref().unwrap_or_default())
+                    && (*entry.key.kind != kinds::POD
+                        || field_matches("spec.nodeName", entry.node.as_deref().unwrap_or_default()))
                     && self.fields.matches(&entry.value()))
     }
 }

@@ -80,7 +80,17 @@ pub(super) const ADMISSION_POLICIES: Printer = Printer {
         ),
         AGE,
     ],
-    cells: admission_policy,
+    cells: |o, now| admission_policy(o, "validations", now),
+};
+
+pub(super) const MUTATING_POLICIES: Printer = Printer {
+    columns: &[
+        NAME,
+        integer("Mutations", "The number of mutations in the policy."),
+        text("ParamKind", "The kind of the policy's parameters."),
+        AGE,
+    ],
+    cells: |o, now| admission_policy(o, "mutations", now),
 };
 
 pub(super) const ADMISSION_POLICY_BINDINGS: Printer = Printer {
@@ -198,7 +208,7 @@ fn decision(status: &Value) -> String {
     words.join(",")
 }
 
-fn admission_policy(object: &Value, now: Wall) -> Vec<Value> {
+fn admission_policy(object: &Value, rules: &str, now: Wall) -> Vec<Value> {
     let spec = &object["spec"];
     let kind = &spec["paramKind"];
     let kind = if kind.is_null() {
@@ -206,7 +216,7 @@ fn admission_policy(object: &Value, now: Wall) -> Vec<Value> {
     } else {
         format!("{}/{}", or(&kind["apiVersion"], ""), or(&kind["kind"], ""))
     };
-    vec![name(object), len(&spec["validations"]).into(), kind.into(), age(object, now)]
+    vec![name(object), len(&spec[rules]).into(), kind.into(), age(object, now)]
 }
 
 fn admission_policy_binding(object: &Value, now: Wall) -> Vec<Value> {

@@ -117,7 +117,7 @@ pub(super) const CONTROLLER_REVISIONS: Printer = Printer {
     columns: &[
         NAME,
         text("Controller", "Controller of the object"),
-        integer("Revision", "Revision indicates the revision of the state represented by Data."),
+        text("Revision", "Revision indicates the revision of the state represented by Data."),
         AGE,
     ],
     cells: controller_revision,

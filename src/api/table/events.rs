@@ -5,7 +5,7 @@ use serde_json::Value;
 use skein_base::time::Wall;
 
 use super::format::{count, elapsed, or, time};
-use super::printer::{NAME, Printer, integer, name, text, wide};
+use super::printer::{NAME, Printer, name, text, wide};
 
 pub(super) const EVENTS: Printer = Printer {
     columns: &[
@@ -23,7 +23,7 @@ pub(super) const EVENTS: Printer = Printer {
         wide(text("Source", "The component reporting this event.")),
         text("Message", "A human-readable description of the status of this operation."),
         wide(text("First Seen", "The time at which the event was first recorded.")),
-        wide(integer("Count", "The number of times this event has occurred.")),
+        wide(text("Count", "The number of times this event has occurred.")),
         wide(NAME),
     ],
     cells,

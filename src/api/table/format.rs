@@ -121,6 +121,15 @@ pub fn truncated_list(list: &[String], max_shown: usize) -> String {
     }
 }
 
+/// Formats the `resource` and `group` of a reference as `deployments.apps`.
+pub fn group_resource(reference: &Value) -> String {
+    let resource = or(&reference["resource"], "");
+    match or(&reference["group"], "") {
+        "" => resource.to_owned(),
+        group => format!("{resource}.{group}"),
+    }
+}
+
 /// Joins the `field` of a pod template's containers with commas.
 pub fn containers(template: &Value, field: &str) -> String {
     let values: Vec<_> = items(&template["spec"]["containers"]).iter().map(|c| or(&c[field], "")).collect();

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 
-use super::format::{NONE, count, items, len, or, selector, texts};
+use super::format::{NONE, count, group_resource, items, len, or, selector, texts};
 use super::printer::{AGE, NAME, Printer, age, name, text};
 
 pub(super) const INGRESSES: Printer = Printer {
@@ -48,7 +48,6 @@ pub(super) const IP_ADDRESSES: Printer = Printer {
             "ParentRef",
             "ParentRef references the resource that an IPAddress is attached to. An IPAddress must reference a parent object.",
         ),
-        AGE,
     ],
     cells: ip_address,
 };
@@ -116,12 +115,13 @@ fn ingress_class(object: &Value, now: Wall) -> Vec<Value> {
     vec![name(object), or(&spec["controller"], "").into(), with.into(), age(object, now)]
 }
 
-fn ip_address(object: &Value, now: Wall) -> Vec<Value> {
+fn ip_address(object: &Value, _now: Wall) -> Vec<Value> {
     let parent = &object["spec"]["parentRef"];
-    let parts = ["resource", "namespace", "name"].map(|field| or(&parent[field], ""));
+    let resource = group_resource(parent).to_lowercase();
+    let parts = [resource.as_str(), or(&parent["namespace"], ""), or(&parent["name"], "")];
     let parts: Vec<_> = parts.into_iter().filter(|part| !part.is_empty()).collect();
     let parent = if parts.is_empty() { NONE.to_owned() } else { parts.join("/") };
-    vec![name(object), parent.into(), age(object, now)]
+    vec![name(object), parent.into()]
 }
 
 /// Formats the first few ready addresses with each port, as in `10.0.0.1:80,10.0.0.2:80`.

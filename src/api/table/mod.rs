@@ -3,9 +3,12 @@
 mod access;
 mod autoscalers;
 mod batch;
+mod certificates;
 mod cluster;
 pub mod custom;
+mod devices;
 mod events;
+mod flow_control;
 mod format;
 mod ingress;
 mod metrics;
@@ -56,6 +59,15 @@ fn printer(kind: &'static Kind) -> &'static Printer {
         ("autoscaling", _) => &batch::HORIZONTAL_POD_AUTOSCALERS,
         ("batch", "cronjobs") => &batch::CRON_JOBS,
         ("batch", "jobs") => &batch::JOBS,
+        ("certificates.k8s.io", "clustertrustbundles") => &certificates::TRUST_BUNDLES,
+        ("certificates.k8s.io", "podcertificaterequests") => &certificates::POD_REQUESTS,
+        ("flowcontrol.apiserver.k8s.io", "flowschemas") => &flow_control::FLOW_SCHEMAS,
+        ("flowcontrol.apiserver.k8s.io", _) => &flow_control::PRIORITY_LEVELS,
+        ("resource.k8s.io", "deviceclasses" | "resourceclaimtemplates") => &devices::NAMES,
+        ("resource.k8s.io", "devicetaintrules") => &devices::TAINT_RULES,
+        ("resource.k8s.io", "resourceclaims") => &devices::CLAIMS,
+        ("resource.k8s.io", "resourceslices") => &devices::SLICES,
+        ("storagemigration.k8s.io", _) => &cluster::STORAGE_VERSION_MIGRATIONS,
         ("certificates.k8s.io", _) => &access::CERTIFICATE_SIGNING_REQUESTS,
         ("networking.k8s.io", "ingresses") => &ingress::INGRESSES,
         ("networking.k8s.io", "ingressclasses") => &ingress::INGRESS_CLASSES,
@@ -67,14 +79,15 @@ fn printer(kind: &'static Kind) -> &'static Printer {
         ("rbac.authorization.k8s.io", "clusterrolebindings") => &access::CLUSTER_ROLE_BINDINGS,
         ("storage.k8s.io", "csidrivers") => &storage::CSI_DRIVERS,
         ("storage.k8s.io", "csinodes") => &storage::CSI_NODES,
-        ("storage.k8s.io", "csistoragecapacities") => &storage::CSI_STORAGE_CAPACITIES,
+        ("storage.k8s.io", "volumeattributesclasses") => &storage::VOLUME_ATTRIBUTES_CLASSES,
         ("storage.k8s.io", "storageclasses") => &storage::STORAGE_CLASSES,
         ("storage.k8s.io", "volumeattachments") => &storage::VOLUME_ATTACHMENTS,
         ("admissionregistration.k8s.io", "mutatingwebhookconfigurations" | "validatingwebhookconfigurations") => {
             &access::WEBHOOKS
         }
         ("admissionregistration.k8s.io", "validatingadmissionpolicies") => &access::ADMISSION_POLICIES,
-        ("admissionregistration.k8s.io", "validatingadmissionpolicybindings") => &access::ADMISSION_POLICY_BINDINGS,
+        ("admissionregistration.k8s.io", "mutatingadmissionpolicies") => &access::MUTATING_POLICIES,
+        ("admissionregistration.k8s.io", _) => &access::ADMISSION_POLICY_BINDINGS,
         ("scheduling.k8s.io", _) => &access::PRIORITY_CLASSES,
         ("apiregistration.k8s.io", _) => &access::API_SERVICES,
         ("node.k8s.io", _) => &access::RUNTIME_CLASSES,
@@ -131,6 +144,18 @@ pub fn with_columns(columns: &Value, metadata: &Value, rows: &[Value]) -> Value 
         "columnDefinitions": columns,
         "rows": rows,
     })
+}
+
+/// Relabels a Table, or a PartialObjectMetadata, as `meta.k8s.io/v1beta1`, which has the same fields.
+pub fn to_v1beta1(document: &mut Value) {
+    fn relabel(object: &mut Value) {
+        if let Some(version) = object.get_mut("apiVersion").filter(|version| *version == "meta.k8s.io/v1") {
+            *version = "meta.k8s.io/v1beta1".into();
+        }
+    }
+    relabel(document);
+    let rows = document.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten();
+    rows.filter_map(|row| row.get_mut("object")).for_each(relabel);
 }
 
 fn column_definitions(kind: &'static Kind) -> Value {
@@ -213,6 +238,68 @@ mod tests {
             json!({"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": {"name": "a"}});
         assert_eq!(row(&CONFIG_MAP, &map, Include::Metadata, NOW)["object"], partial);
         assert_eq!(Include::parse(&Params::parse("includeObject=All")).unwrap_err().code, 400);
+    }
+
+    #[test]
+    fn newer_kinds_have_upstreams_cells() {
+        use skein_object::kinds::*;
+        let missing = json!({"conditions": [{"type": "Dangling", "status": "True"}]});
+        let queuing = json!({"queuing": {"queues": 8, "handSize": 2, "queueLengthLimit": 50}});
+        let versions =
+            json!([{"name": "v2", "served": true, "storage": true}, {"name": "v1", "served": true}, {"name": "v0"}]);
+        let table: [(&'static Kind, Value, Value); 9] = [
+            (
+                &FLOW_SCHEMA,
+                json!({"spec": {"priorityLevelConfiguration": {"name": "p"}, "matchingPrecedence": 5}, "status": missing}),
+                json!(["p", 5, "<none>", "<unknown>", "True"]),
+            ),
+            (
+                &PRIORITY_LEVEL_CONFIGURATION,
+                json!({"spec": {"type": "Limited", "limited": {"nominalConcurrencyShares": 3, "limitResponse": queuing}}}),
+                json!(["Limited", 3, 8, 2, 50, "<unknown>"]),
+            ),
+            (&RESOURCE_CLAIM, json!({}), json!(["pending", "<unknown>"])),
+            (
+                &RESOURCE_CLAIM,
+                json!({"status": {"allocation": {}, "reservedFor": [{}]}}),
+                json!(["allocated,reserved", "<unknown>"]),
+            ),
+            (
+                &RESOURCE_SLICE,
+                json!({"spec": {"nodeName": "n", "driver": "d", "pool": {"name": "p"}}}),
+                json!(["n", "d", "p", "<unknown>"]),
+            ),
+            (&CLUSTER_TRUST_BUNDLE, json!({}), json!(["<none>"])),
+            (
+                &STORAGE_VERSION_MIGRATION,
+                json!({"spec": {"resource": {"group": "apps", "resource": "deployments"}}}),
+                json!(["deployments.apps"]),
+            ),
+            (
+                &IP_ADDRESS,
+                json!({"spec": {"parentRef": {"group": "a.io", "resource": "things", "name": "x"}}}),
+                json!(["things.a.io/x"]),
+            ),
+            (
+                &CUSTOM_RESOURCE_DEFINITION,
+                json!({"spec": {"scope": "Cluster", "versions": versions, "group": "a.io", "names": {"kind": "A"}}}),
+                json!(["Cluster", "v1,v2(storage)", "<unknown>", "a.io", "A", "", false]),
+            ),
+        ];
+        for (kind, object, cells) in table {
+            assert_eq!(
+                json!(row(kind, &object, Include::None, NOW)["cells"].as_array().unwrap()[1..]),
+                cells,
+                "{kind}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_table_and_its_rows_can_be_relabelled_as_v1beta1() {
+        let mut table = document(&POD, &json!({}), &[row(&POD, &json!({}), Include::Metadata, NOW)], true);
+        to_v1beta1(&mut table);
+        assert_eq!([&table["apiVersion"], &table["rows"][0]["object"]["apiVersion"]], ["meta.k8s.io/v1beta1"; 2]);
     }
 
     #[test]

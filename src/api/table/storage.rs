@@ -154,19 +154,9 @@ pub(super) const CSI_NODES: Printer = Printer {
     cells: |o, now| vec![name(o), len(&o["spec"]["drivers"]).into(), age(o, now)],
 };
 
-pub(super) const CSI_STORAGE_CAPACITIES: Printer = Printer {
-    columns: &[
-        NAME,
-        text(
-            "StorageClassName",
-            "storageClassName represents the name of the StorageClass that the reported capacity applies to. It must meet the same requirements as the name of a StorageClass object (non-empty, DNS subdomain). If that object no longer exists, the CSIStorageCapacity object is obsolete and should be removed by its creator. This field is immutable.",
-        ),
-        text(
-            "Capacity",
-            "capacity is the value reported by the CSI driver in its GetCapacityResponse for a GetCapacityRequest with topology and parameters that match the previous fields.\n\nThe semantic is currently (CSI spec 1.2) defined as: The available capacity, in bytes, of the storage that can be used to provision volumes. If not set, that information is currently unavailable.",
-        ),
-    ],
-    cells: |o, _| vec![name(o), or(&o["storageClassName"], "").into(), or(&o["capacity"], UNSET).into()],
+pub(super) const VOLUME_ATTRIBUTES_CLASSES: Printer = Printer {
+    columns: &[NAME, text("DriverName", "The name of the CSI driver."), AGE],
+    cells: |o, now| vec![name(o), or(&o["driverName"], "").into(), age(o, now)],
 };
 
 pub(super) const RESOURCE_QUOTAS: Printer = Printer {

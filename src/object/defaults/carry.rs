@@ -1,5 +1,7 @@
 //! Preserves cluster-allocated values across updates, since a client's manifest does not contain them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::{Value, json};
 
 use crate::{Kind, kinds};
@@ -15,6 +17,12 @@ pub fn carry_over(kind: &'static Kind, new: &mut Value, old: &Value) {
         k if *k == kinds::SERVICE => service(new, &old["spec"]),
         k if *k == kinds::POD => pod(new, &old["spec"]),
         k if *k == kinds::NAMESPACE => namespace(new, &old["spec"]),
+        k if *k == kinds::CERTIFICATE_SIGNING_REQUEST => {
+            // As upstream, a change of the spec is ignored: it names the user who asked.
+            if let Some(members) = new.as_object_mut() {
+                members.insert("spec".into(), old["spec"].clone());
+            }
+        }
         _ => {}
     }
 }
@@ -47,6 +55,11 @@ fn service(new: &mut Value, old: &Value) {
     if has_node_ports(&kind) && has_node_ports(old_kind) {
         node_ports(spec, old);
     }
+    if kind == "LoadBalancer"
+        && let Some(port) = old.get("healthCheckNodePort")
+    {
+        fill(spec, "healthCheckNodePort", port.clone());
+    }
     drop_type_dependent_fields(spec, &kind, old, old_kind);
 }
 
@@ -74,7 +87,7 @@ fn addresses(spec: &mut Members, old: &Value) {
 fn drop_type_dependent_fields(spec: &mut Members, kind: &str, old: &Value, old_kind: &str) {
     if has_node_ports(old_kind)
         && !has_node_ports(kind)
-        && node_ports_of(spec.get("ports")) == node_ports_of(old.get("ports"))
+        && node_ports_of(spec.get("ports")).is_subset(&node_ports_of(old.get("ports")))
     {
         each(spec, "ports").for_each(|port| drop(port.remove("nodePort")));
     }
@@ -88,7 +101,11 @@ fn drop_type_dependent_fields(spec: &mut Members, kind: &str, old: &Value, old_k
     if spec.get("externalTrafficPolicy").is_none_or(|policy| policy != "Local") {
         dropped.push("healthCheckNodePort");
     }
-    if has_node_ports(old_kind) && !has_node_ports(kind) {
+    let is_external = |kind: &str, ips: Option<&Value>| {
+        has_node_ports(kind)
+            || (kind == "ClusterIP" && ips.and_then(Value::as_array).is_some_and(|ips| !ips.is_empty()))
+    };
+    if is_external(old_kind, old.get("externalIPs")) && !is_external(kind, spec.get("externalIPs")) {
         dropped.push("externalTrafficPolicy");
     }
     for name in dropped {
@@ -98,23 +115,35 @@ fn drop_type_dependent_fields(spec: &mut Members, kind: &str, old: &Value, old_k
     }
 }
 
-fn node_ports_of(ports: Option<&Value>) -> Vec<i64> {
+fn node_ports_of(ports: Option<&Value>) -> BTreeSet<i64> {
     let ports = ports.and_then(Value::as_array).into_iter().flatten();
     ports.filter_map(|p| p["nodePort"].as_i64()).collect()
 }
 
-/// Keeps each port's node port while its protocol and port number are unchanged.
+/// Keeps the node port of each port that has the same name as before, or else the same number and protocol, unless
+/// another port asks for it.
 fn node_ports(spec: &mut Members, old: &Value) {
-    let protocol = |v: Option<&Value>| v.and_then(Value::as_str).filter(|p| !p.is_empty()).unwrap_or("TCP").to_owned();
-    for port in each(spec, "ports") {
-        let number = port.get("port");
-        let same =
-            |o: &&Value| o.get("port") == number && protocol(o.get("protocol")) == protocol(port.get("protocol"));
-        let before = old["ports"].as_array().into_iter().flatten().find(same);
-        if let Some(node_port) = before.and_then(|o| o["nodePort"].as_i64())
-            && port.get("nodePort").and_then(Value::as_i64).unwrap_or_default() == 0
+    let identities = |port: &Members| {
+        let protocol = Some(text_of(port, "protocol")).filter(|text| !text.is_empty()).unwrap_or("TCP");
+        let number = port.get("port").and_then(Value::as_i64).unwrap_or_default();
+        [text_of(port, "name").to_owned(), format!("{number}/{protocol}")]
+    };
+    let before = old["ports"].as_array().into_iter().flatten().filter_map(Value::as_object);
+    let before = before.filter_map(|port| Some((identities(port), port.get("nodePort")?.as_i64()?)));
+    let known: BTreeMap<_, _> = before.flat_map(|(ids, node_port)| ids.map(|id| (id, node_port))).collect();
+    let requested = node_ports_of(spec.get("ports"));
+    let mut kept = BTreeSet::new();
+    for by in 0..2 {
+        for port in
+            each(spec, "ports").filter(|port| port.get("nodePort").and_then(Value::as_i64).unwrap_or_default() == 0)
         {
-            port.insert("nodePort".into(), node_port.into());
+            let ids = identities(port);
+            let protocol = ids[1].split('/').next_back().unwrap_or_default().to_owned();
+            if let Some(node_port) = known.get(&ids[by]).filter(|number| !requested.contains(*number))
+                && kept.insert((*node_port, protocol))
+            {
+                port.insert("nodePort".into(), (*node_port).into());
+            }
         }
     }
 }

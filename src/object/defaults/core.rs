@@ -73,7 +73,7 @@ pub(super) fn endpoint_slice(object: &mut Value) {
 /// Returns the initial status of a new object (upstream's `PrepareForCreate`), if its kind has one.
 pub fn initial_status(kind: &'static Kind, object: &Value) -> Option<Value> {
     match kind {
-        k if *k == kinds::POD => Some(json!({"phase": "Pending", "qosClass": qos_class(object)})),
+        k if *k == kinds::POD => Some(pod_status(object)),
         k if *k == kinds::NAMESPACE => Some(json!({"phase": "Active"})),
         k if *k == kinds::SERVICE => Some(json!({"loadBalancer": {}})),
         k if *k == kinds::REPLICA_SET => Some(json!({"replicas": 0})),
@@ -82,7 +82,19 @@ pub fn initial_status(kind: &'static Kind, object: &Value) -> Option<Value> {
     }
 }
 
-/// Returns the empty status for the kinds introduced at feature level 5. It includes the fields that the schema
+fn pod_status(pod: &Value) -> Value {
+    let mut status = json!({"phase": "Pending", "qosClass": qos_class(pod)});
+    if pod["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
+        status["conditions"] = json!([{
+            "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
+            "message": "Scheduling is blocked due to non-empty scheduling gates",
+            "lastProbeTime": null, "lastTransitionTime": null,
+        }]);
+    }
+    status
+}
+
+/// Returns the empty status for the kinds introduced since feature level 5. It includes the fields that the schema
 /// requires, because strict clients reject objects without them.
 pub fn empty_status(kind: &Kind) -> Option<Value> {
     match (kind.group, kind.plural) {
@@ -99,7 +111,9 @@ pub fn empty_status(kind: &Kind) -> Option<Value> {
             "currentHealthy": 0, "desiredHealthy": 0, "disruptionsAllowed": 0, "expectedPods": 0,
         })),
         ("storage.k8s.io", "volumeattachments") => Some(json!({"attached": false})),
-        ("batch" | "certificates.k8s.io", _)
+        ("certificates.k8s.io", "clustertrustbundles") => None,
+        ("batch" | "certificates.k8s.io" | "flowcontrol.apiserver.k8s.io" | "storagemigration.k8s.io", _)
+        | ("resource.k8s.io", "devicetaintrules" | "resourceclaims")
         | ("networking.k8s.io", "servicecidrs")
         | ("admissionregistration.k8s.io", "validatingadmissionpolicies") => Some(json!({})),
         _ => None,
@@ -107,11 +121,15 @@ pub fn empty_status(kind: &Kind) -> Option<Value> {
 }
 
 /// Returns a pod's QoS class: `Guaranteed` if every container's CPU and memory requests equal its limits, `BestEffort`
-/// if no container sets any, and otherwise `Burstable`.
+/// if no container sets any, and otherwise `Burstable`. Pod-level resources, if set, decide alone.
 pub fn qos_class(pod: &Value) -> &'static str {
     let lists = ["containers", "initContainers"].map(|list| pod["spec"][list].as_array());
+    let containers = lists.into_iter().flatten().flatten();
+    let own = &pod["spec"];
+    let is_pod_level =
+        ["limits", "requests"].iter().any(|part| !compute_resources(&own["resources"][*part]).is_empty());
     let (mut any, mut guaranteed) = (false, true);
-    for container in lists.into_iter().flatten().flatten() {
+    for container in containers.filter(|_| !is_pod_level).chain(is_pod_level.then_some(own)) {
         let limits = compute_resources(&container["resources"]["limits"]);
         let requests = compute_resources(&container["resources"]["requests"]);
         any |= !limits.is_empty() || !requests.is_empty();

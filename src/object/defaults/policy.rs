@@ -1,8 +1,8 @@
 //! Defaults of RBAC, webhook, admission policy, autoscaler, limit and quota kinds.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut, resources, text_of};
+use super::fill::{each, ensure_object, fill, fill_text, object_mut, resources, text_of};
 
 const RBAC: &str = "rbac.authorization.k8s.io";
 
@@ -19,49 +19,6 @@ pub(super) fn binding(object: &mut Value) {
     }
 }
 
-/// Sets the defaults of a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
-pub(super) fn webhooks(object: &mut Value, mutating: bool) {
-    for hook in object.as_object_mut().into_iter().flat_map(|o| each(o, "webhooks")) {
-        fill_text(hook, "failurePolicy", "Fail");
-        fill(hook, "timeoutSeconds", 10);
-        matching(hook);
-        if mutating {
-            fill_text(hook, "reinvocationPolicy", "Never");
-        }
-        if let Some(service) = object_mut(hook, "clientConfig").and_then(|config| object_mut(config, "service")) {
-            fill(service, "port", 443);
-        }
-        each(hook, "rules").for_each(|rule| fill_text(rule, "scope", "*"));
-    }
-}
-
-/// Sets the matching defaults of a ValidatingAdmissionPolicy or its binding.
-pub(super) fn admission(object: &mut Value) {
-    let Some(spec) = object.as_object_mut().and_then(|o| object_mut(o, "spec")) else { return };
-    for name in ["matchConstraints", "matchResources"] {
-        if let Some(resources) = object_mut(spec, name) {
-            matching(resources);
-            for list in ["resourceRules", "excludeResourceRules"] {
-                each(resources, list).for_each(|rule| fill_text(rule, "scope", "*"));
-            }
-        }
-    }
-}
-
-/// Sets the defaults of a ValidatingAdmissionPolicy, which unlike its binding has a `failurePolicy`.
-pub(super) fn admission_policy(object: &mut Value) {
-    if let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) {
-        fill_text(spec, "failurePolicy", "Fail");
-    }
-    admission(object);
-}
-
-fn matching(of: &mut Members) {
-    fill_text(of, "matchPolicy", "Equivalent");
-    fill(of, "namespaceSelector", Map::new());
-    fill(of, "objectSelector", Map::new());
-}
-
 /// Sets the defaults of a HorizontalPodAutoscaler in its storage version.
 pub(super) fn autoscaler(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
@@ -76,11 +33,11 @@ pub(super) fn autoscaler(object: &mut Value) {
     let (up, down) = (json!([pods, percent]), json!([percent]));
     if let Some(rules) = ensure_object(behavior, "scaleUp") {
         fill(rules, "stabilizationWindowSeconds", 0);
-        fill_text(rules, "selectPolicy", "Max");
+        fill(rules, "selectPolicy", "Max");
         fill(rules, "policies", up);
     }
     if let Some(rules) = ensure_object(behavior, "scaleDown") {
-        fill_text(rules, "selectPolicy", "Max");
+        fill(rules, "selectPolicy", "Max");
         fill(rules, "policies", down);
     }
 }
@@ -111,7 +68,7 @@ pub(super) fn limit_range(object: &mut Value) {
 /// Sets the defaults of a PriorityClass.
 pub(super) fn priority_class(object: &mut Value) {
     if let Some(class) = object.as_object_mut() {
-        fill_text(class, "preemptionPolicy", "PreemptLowerPriority");
+        fill(class, "preemptionPolicy", "PreemptLowerPriority");
     }
 }
 

@@ -25,7 +25,10 @@ pub(super) fn service(object: &mut Value) {
         fill(spec, "internalTrafficPolicy", "Cluster");
     }
     if kind != "ExternalName" {
-        addresses(spec);
+        cluster_ips(spec);
+        if !has_manual_addresses(spec) {
+            families(spec, "SingleStack");
+        }
     }
     if kind == "LoadBalancer" {
         fill(spec, "allocateLoadBalancerNodePorts", true);
@@ -64,12 +67,35 @@ fn port(port: &mut Members) {
     }
 }
 
-/// Defaults the IP families to single-stack IPv4, the only family supported, and `clusterIPs` to `clusterIP`.
-fn addresses(spec: &mut Members) {
+/// Sets the defaults that depend on what a client asked for, and drops what the type of Service does not use.
+pub(super) fn on_client_write(spec: &mut Members) {
+    if text_of(spec, "type") == "ExternalName" {
+        spec.remove("internalTrafficPolicy");
+    } else if has_manual_addresses(spec) {
+        families(spec, "RequireDualStack");
+        let is_dual = text_of(spec, "ipFamilyPolicy") != "SingleStack";
+        if let Some(families) =
+            spec.get_mut("ipFamilies").and_then(Value::as_array_mut).filter(|all| is_dual && all.len() == 1)
+        {
+            families.push(if families[0] == "IPv4" { "IPv6" } else { "IPv4" }.into());
+        }
+    }
+}
+
+/// Returns whether a Service is headless and has no selector, so that the cluster provides none of its addresses.
+fn has_manual_addresses(spec: &Members) -> bool {
+    text_of(spec, "clusterIP") == "None" && spec.get("selector").and_then(Value::as_object).is_none_or(Map::is_empty)
+}
+
+/// Defaults the IP families to IPv4, the cluster's only one.
+fn families(spec: &mut Members, policy: &str) {
     if spec.get("ipFamilies").and_then(Value::as_array).is_none_or(Vec::is_empty) {
         spec.insert("ipFamilies".into(), json!(["IPv4"]));
     }
-    fill(spec, "ipFamilyPolicy", "SingleStack");
+    fill(spec, "ipFamilyPolicy", policy);
+}
+
+fn cluster_ips(spec: &mut Members) {
     let address = text_of(spec, "clusterIP").to_owned();
     if !address.is_empty() && spec.get("clusterIPs").and_then(Value::as_array).is_none_or(Vec::is_empty) {
         spec.insert("clusterIPs".into(), json!([address]));

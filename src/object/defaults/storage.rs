@@ -8,7 +8,7 @@ use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut, res
 pub(super) fn volume(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     fill_text(spec, "persistentVolumeReclaimPolicy", "Retain");
-    fill_text(spec, "volumeMode", "Filesystem");
+    fill(spec, "volumeMode", "Filesystem");
     resources(spec, "capacity");
     if let Some(path) = object_mut(spec, "hostPath") {
         fill(path, "type", "");
@@ -25,7 +25,7 @@ pub(super) fn claim(object: &mut Value) {
 /// Sets the defaults of a claim or of a StatefulSet's volume claim template.
 pub(super) fn claim_of(claim: &mut Members) {
     let Some(spec) = ensure_object(claim, "spec") else { return };
-    fill_text(spec, "volumeMode", "Filesystem");
+    fill(spec, "volumeMode", "Filesystem");
     if let Some(requirements) = object_mut(spec, "resources") {
         resources(requirements, "limits");
         resources(requirements, "requests");
@@ -35,8 +35,8 @@ pub(super) fn claim_of(claim: &mut Members) {
 /// Sets the defaults of a StorageClass.
 pub(super) fn class(object: &mut Value) {
     let Some(class) = object.as_object_mut() else { return };
-    fill_text(class, "reclaimPolicy", "Delete");
-    fill_text(class, "volumeBindingMode", "Immediate");
+    fill(class, "reclaimPolicy", "Delete");
+    fill(class, "volumeBindingMode", "Immediate");
 }
 
 /// Sets the defaults of a CSIDriver.
@@ -46,7 +46,7 @@ pub(super) fn driver(object: &mut Value) {
     for off in ["podInfoOnMount", "storageCapacity", "requiresRepublish", "seLinuxMount"] {
         fill(spec, off, false);
     }
-    fill_text(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
+    fill(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
     if spec.get("volumeLifecycleModes").and_then(Value::as_array).is_none_or(Vec::is_empty) {
         spec.insert("volumeLifecycleModes".into(), json!(["Persistent"]));
     }
@@ -56,7 +56,7 @@ pub(super) fn driver(object: &mut Value) {
 pub(super) fn ingress_class(object: &mut Value) {
     let spec = object.as_object_mut().and_then(|o| object_mut(o, "spec"));
     if let Some(parameters) = spec.and_then(|spec| object_mut(spec, "parameters")) {
-        fill_text(parameters, "scope", "Cluster");
+        fill(parameters, "scope", "Cluster");
     }
 }
 
@@ -65,7 +65,7 @@ pub(super) fn network_policy(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     for rule in ["ingress", "egress"] {
         for rule in each(spec, rule) {
-            each(rule, "ports").for_each(|port| fill_text(port, "protocol", "TCP"));
+            each(rule, "ports").for_each(|port| fill(port, "protocol", "TCP"));
         }
     }
     if spec.get("policyTypes").and_then(Value::as_array).is_none_or(Vec::is_empty) {

@@ -4,6 +4,8 @@
 
 use serde_json::{Value, json};
 
+use crate::kinds;
+
 use super::*;
 
 /// Applies the defaults twice and checks that the second time changes nothing.

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::{Kind, kinds};
+use crate::Kind;
 
 /// A conjunction of requirements on fields. The empty one matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -61,6 +61,9 @@ pub enum BadFieldSelector {
     /// The kind does not support selecting by this field.
     #[error("field label not supported: {0}")]
     Unsupported(String),
+    /// The kind has no selectable fields but its name and namespace.
+    #[error("{0:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")]
+    OnlyMetadata(String),
 }
 
 macro_rules! fields {
@@ -76,12 +79,14 @@ static META: &[Field] = fields! {
 
 static POD: &[Field] = fields! {
     "spec.nodeName" = ["spec", "nodeName"];
+    "spec.host" = ["spec", "nodeName"];
     "spec.restartPolicy" = ["spec", "restartPolicy"];
     "spec.schedulerName" = ["spec", "schedulerName"];
     "spec.serviceAccountName" = ["spec", "serviceAccountName"];
     "spec.hostNetwork" "false" = ["spec", "hostNetwork"];
     "status.phase" = ["status", "phase"];
     "status.podIP" = ["status", "podIP"];
+    "status.podIPs" = ["status", "podIP"];
     "status.nominatedNodeName" = ["status", "nominatedNodeName"];
 };
 
@@ -99,6 +104,32 @@ static EVENT: &[Field] = fields! {
     "type" = ["type"];
 };
 
+/// The fields of `events.k8s.io`, which are read from the stored core Event.
+static EVENT_V1: &[Field] = fields! {
+    "regarding.kind" = ["involvedObject", "kind"];
+    "regarding.namespace" = ["involvedObject", "namespace"];
+    "regarding.name" = ["involvedObject", "name"];
+    "regarding.uid" = ["involvedObject", "uid"];
+    "regarding.apiVersion" = ["involvedObject", "apiVersion"];
+    "regarding.resourceVersion" = ["involvedObject", "resourceVersion"];
+    "regarding.fieldPath" = ["involvedObject", "fieldPath"];
+    "reason" = ["reason"];
+    "reportingController" = ["reportingComponent"];
+    "type" = ["type"];
+};
+
+static JOB: &[Field] = fields! { "status.successful" "0" = ["status", "succeeded"]; };
+static SIGNED: &[Field] = fields! { "spec.signerName" = ["spec", "signerName"]; };
+static POD_CERTIFICATE_REQUEST: &[Field] = fields! {
+    "spec.signerName" = ["spec", "signerName"];
+    "spec.podName" = ["spec", "podName"];
+    "spec.nodeName" = ["spec", "nodeName"];
+};
+static RESOURCE_SLICE: &[Field] = fields! {
+    "spec.nodeName" = ["spec", "nodeName"];
+    "spec.driver" = ["spec", "driver"];
+    "spec.pool.name" = ["spec", "pool", "name"];
+};
 static NODE: &[Field] = fields! { "spec.unschedulable" "false" = ["spec", "unschedulable"]; };
 static SECRET: &[Field] = fields! { "type" = ["type"]; };
 static NAMESPACE: &[Field] = fields! { "status.phase" = ["status", "phase"]; };
@@ -108,18 +139,42 @@ static SERVICE: &[Field] = fields! {
     "spec.type" = ["spec", "type"];
 };
 
-fn field(kind: &'static Kind, label: &str) -> Option<&'static Field> {
-    let own: &[Field] = match kind {
-        k if *k == kinds::POD => POD,
-        k if *k == kinds::EVENT => EVENT,
-        k if *k == kinds::NODE => NODE,
-        k if *k == kinds::SECRET => SECRET,
-        k if *k == kinds::NAMESPACE => NAMESPACE,
-        k if *k == kinds::REPLICA_SET => REPLICA_SET,
-        k if *k == kinds::SERVICE => SERVICE,
+/// Returns the selectable fields of `kind` beside its metadata.
+fn own_fields(kind: &Kind) -> &'static [Field] {
+    match (kind.group, kind.plural) {
+        _ if kind.is_custom() => &[],
+        ("", "pods") => POD,
+        ("", "events") => EVENT,
+        ("events.k8s.io", _) => EVENT_V1,
+        ("", "nodes") => NODE,
+        ("", "secrets") => SECRET,
+        ("", "namespaces") => NAMESPACE,
+        ("", "replicationcontrollers") | ("apps", "replicasets") => REPLICA_SET,
+        ("", "services") => SERVICE,
+        ("batch", "jobs") => JOB,
+        ("certificates.k8s.io", "podcertificaterequests") => POD_CERTIFICATE_REQUEST,
+        ("certificates.k8s.io", _) => SIGNED,
+        ("resource.k8s.io", "resourceslices") => RESOURCE_SLICE,
         _ => &[],
-    };
-    META.iter().filter(|f| kind.namespaced || f.label != "metadata.namespace").chain(own).find(|f| f.label == label)
+    }
+}
+
+/// Returns whether upstream has its generic selector for `kind`, which takes a namespace even if the kind has none.
+fn is_generic(kind: &Kind) -> bool {
+    !kind.is_custom() && own_fields(kind).is_empty()
+}
+
+fn field(kind: &'static Kind, label: &str) -> Option<&'static Field> {
+    let meta = META.iter().filter(|f| kind.namespaced || is_generic(kind) || f.label != "metadata.namespace");
+    meta.chain(own_fields(kind)).find(|f| f.label == label)
+}
+
+fn unknown(kind: &Kind, label: &str) -> BadFieldSelector {
+    if is_generic(kind) {
+        BadFieldSelector::OnlyMetadata(label.into())
+    } else {
+        BadFieldSelector::Unsupported(label.into())
+    }
 }
 
 impl FieldSelector {
@@ -144,7 +199,7 @@ impl FieldSelector {
             let path = || paths.iter().find_map(|p| p.strip_prefix('.').filter(|p| *p == label));
             let path = || path().map(|p| FieldRef::Path(p.to_owned()));
             let field = field(kind, label).map(FieldRef::Known).or_else(path);
-            let field = field.ok_or_else(|| BadFieldSelector::Unsupported(label.to_owned()))?;
+            let field = field.ok_or_else(|| unknown(kind, label))?;
             all.push(Requirement { field, value, equal });
         }
         Ok(Self(all))

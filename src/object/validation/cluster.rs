@@ -1,7 +1,8 @@
-//! Validation of Nodes, Leases, Endpoints, EndpointSlices and Events.
+//! Validation of Nodes, Namespaces and Leases.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+
+use ipnet::IpNet;
 
 use super::field::{Causes, Field, quoted};
 use super::{names, pod};
@@ -10,9 +11,22 @@ use super::{names, pod};
 pub(super) fn node(root: &Field<'_>, causes: &mut Causes) {
     let ranges = root.child("spec").child("podCIDRs");
     for range in ranges.items() {
-        causes.invalid_each(&range, names::cidr(range.text()));
+        causes.each(&range, names::cidr);
     }
     taints(root, causes);
+    causes.strict(|causes| {
+        if ranges.len() > 1 && !is_dual_stack(&ranges) {
+            causes.invalid(&ranges, "may specify no more than one CIDR for each IP family");
+        }
+        node_resources(&root.child("status"), causes);
+    });
+}
+
+/// Returns whether `ranges` is a pair of CIDRs of different families.
+pub(super) fn is_dual_stack(ranges: &Field<'_>) -> bool {
+    let families: BTreeSet<_> =
+        ranges.texts().filter_map(|text| Some(text.parse::<IpNet>().ok()?.addr().is_ipv4())).collect();
+    ranges.len() == 2 && families.len() == 2
 }
 
 /// Checks a Node update.
@@ -27,20 +41,32 @@ pub(super) fn node_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes)
         let why = "node updates may not change providerID except from \"\" to valid";
         causes.forbidden(&spec.child("providerID"), why);
     }
+    if spec.child("externalID").text() != before.child("externalID").text() {
+        causes.forbidden(&spec.child("externalID"), "may not be updated");
+    }
 }
 
-/// Checks the status of a Node.
-pub(super) fn node_status(new: &Field<'_>, causes: &mut Causes) {
-    let status = new.child("status");
+fn node_resources(status: &Field<'_>, causes: &mut Causes) {
     for list in ["capacity", "allocatable"].map(|name| status.child(name)) {
         for (name, amount) in list.entries() {
             pod::resource_value(name, &amount.named(list.child(name).path), causes);
         }
     }
+    let swap = status.child("nodeInfo").child("swap").child("capacity");
+    if swap.number().is_some_and(|bytes| bytes <= 0) {
+        causes.invalid(&swap, "must be greater than zero");
+    }
+}
+
+/// Checks the status of a Node.
+pub(super) fn node_status(new: &Field<'_>, causes: &mut Causes) {
+    let status = new.child("status");
+    node_resources(&status, causes);
     let mut seen = BTreeSet::new();
     for address in status.child("addresses").items() {
         if !seen.insert((address.child("type").text(), address.child("address").text())) {
-            causes.duplicate(&address);
+            let (kind, text) = (quoted(address.child("type").text()), quoted(address.child("address").text()));
+            causes.duplicate_as(&address, &format!(r#"{{"Type":{kind},"Address":{text}}}"#), "");
         }
     }
 }
@@ -59,10 +85,11 @@ fn taints(root: &Field<'_>, causes: &mut Causes) {
         pod::taint_effect(&effect, causes);
         if !used.insert((key.text(), effect.text())) {
             let value_text = format!(
-                "core.Taint{{Key:{}, Value:{}, Effect:{}, TimeAdded:<nil>}}",
+                r#"{{"Key":{},"Value":{},"Effect":{},"TimeAdded":{}}}"#,
                 quoted(key.text()),
                 quoted(value.text()),
-                quoted(effect.text())
+                quoted(effect.text()),
+                taint.value["timeAdded"]
             );
             causes.duplicate_as(&taint, &value_text, "taints must be unique by key and effect pair");
         }
@@ -79,104 +106,26 @@ pub(super) fn lease(root: &Field<'_>, causes: &mut Causes) {
     causes.not_negative(&spec.child("leaseTransitions"));
 }
 
-/// Maximum numbers of endpoints and ports in a slice, and of addresses in an endpoint.
-const MAX_ENDPOINTS: usize = 1_000;
-const MAX_PORTS: usize = 20_000;
-const MAX_ADDRESSES: usize = 100;
-
-/// Checks Endpoints.
-pub(super) fn endpoints(root: &Field<'_>, causes: &mut Causes) {
-    for subset in root.child("subsets").items() {
-        for address in subset.child("addresses").items().chain(subset.child("notReadyAddresses").items()) {
-            let ip = address.child("ip");
-            causes.invalid_each(&ip, names::ip_address(ip.text()));
-            if let Some(fault) = ip.text().parse().ok().and_then(names::special_address) {
-                causes.invalid(&ip, fault);
-            }
-        }
-        for port in subset.child("ports").items().map(|port| port.child("port")) {
-            causes.invalid_each(&port, names::port_number(port.number().unwrap_or_default()));
+/// Checks the finalizers in a Namespace's spec.
+pub(super) fn namespace(root: &Field<'_>, causes: &mut Causes) {
+    let finalizers = root.child("spec").child("finalizers");
+    for finalizer in finalizers.items().map(|item| item.named(&finalizers.path)) {
+        causes.each(&finalizer, names::qualified_name);
+        if !finalizer.text().contains('/')
+            && !["kubernetes", "orphan", "foregroundDeletion"].contains(&finalizer.text())
+        {
+            causes.invalid_text(&finalizer, "name is neither a standard finalizer name nor is it fully qualified");
         }
     }
 }
 
-/// Checks an EndpointSlice.
-pub(super) fn endpoint_slice(root: &Field<'_>, causes: &mut Causes) {
-    let kind = root.child("addressType");
-    causes.one_of(&kind, &["FQDN", "IPv4", "IPv6"]);
-    let endpoints = root.child("endpoints");
-    if endpoints.len() > MAX_ENDPOINTS {
-        return causes.too_many(&endpoints, MAX_ENDPOINTS);
-    }
-    for endpoint in endpoints.items() {
-        let addresses = endpoint.child("addresses");
-        if addresses.len() == 0 {
-            causes.required(&addresses, "must contain at least 1 address");
-        } else if addresses.len() > MAX_ADDRESSES {
-            causes.too_many(&addresses, MAX_ADDRESSES);
-        }
-        for address in addresses.items() {
-            endpoint_address(&address, kind.text(), causes);
-        }
-        let host = endpoint.child("hostname");
-        if host.is_set() {
-            causes.invalid_each(&host, names::dns_label(host.text()));
-        }
-        let node = endpoint.child("nodeName");
-        if node.is_set() {
-            causes.invalid_each(&node, names::dns_subdomain(node.text()));
-        }
-    }
-    endpoint_ports(&root.child("ports"), causes);
-}
-
-fn endpoint_address(address: &Field<'_>, kind: &str, causes: &mut Causes) {
-    let ip = address.text().parse::<IpAddr>();
-    match (kind, ip) {
-        ("IPv4", Ok(IpAddr::V6(_))) => causes.invalid(address, "must be an IPv4 address"),
-        ("IPv6", Ok(IpAddr::V4(_))) => causes.invalid(address, "must be an IPv6 address"),
-        ("IPv4" | "IPv6", Err(_)) => causes.invalid_each(address, names::ip_address(address.text())),
-        ("FQDN", _) => causes.invalid_each(address, names::dns_subdomain(address.text())),
-        _ => {}
-    }
-}
-
-fn endpoint_ports(ports: &Field<'_>, causes: &mut Causes) {
-    if ports.len() > MAX_PORTS {
-        return causes.too_many(ports, MAX_PORTS);
-    }
-    let mut used = BTreeSet::new();
-    for port in ports.items() {
-        let (name, protocol) = (port.child("name"), port.child("appProtocol"));
-        if !name.text().is_empty() {
-            causes.invalid_each(&name, names::dns_label(name.text()));
-        }
-        if !used.insert(name.text()) {
-            causes.duplicate(&name);
-        }
-        causes.one_of(&port.child("protocol"), &["SCTP", "TCP", "UDP"]);
-        if protocol.is_set() {
-            causes.invalid_each(&protocol, names::qualified_name(protocol.text()));
-        }
-    }
-}
-
-/// Checks an EndpointSlice update.
-pub(super) fn endpoint_slice_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    causes.immutable(&new.child("addressType"), &old.child("addressType"));
-}
-
-/// Checks that an Event is in the namespace of its involved object.
-pub(super) fn event(root: &Field<'_>, causes: &mut Causes) {
-    let namespace = root.child("metadata").child("namespace").text();
-    let involved_namespace = root.child("involvedObject").child("namespace");
-    let fits = if involved_namespace.text().is_empty() {
-        namespace == "default"
-    } else {
-        namespace == involved_namespace.text()
-    };
-    if !fits && !namespace.is_empty() {
-        causes.invalid_as(&involved_namespace, &quoted(involved_namespace.text()), "does not match event.namespace");
+/// Checks that a Namespace's phase agrees with its deletion.
+pub(super) fn namespace_status(root: &Field<'_>, causes: &mut Causes) {
+    let phase = root.child("status").child("phase").named("status.Phase");
+    match (root.child("metadata").has("deletionTimestamp"), phase.text()) {
+        (false, "" | "Active") | (true, "Terminating") => {}
+        (false, _) => causes.invalid_text(&phase, "may only be 'Active' if `deletionTimestamp` is empty"),
+        (true, _) => causes.invalid_text(&phase, "may only be 'Terminating' if `deletionTimestamp` is not empty"),
     }
 }
 
@@ -207,7 +156,7 @@ mod tests {
                 &kinds::NODE,
                 json!({"spec": {"taints": [{"key": "a", "value": "b", "effect": "NoSchedule"}, {"key": "a", "effect": "NoSchedule"}]}}),
                 &[
-                    "metadata.taints[1]: Duplicate value: core.Taint{Key:\"a\", Value:\"\", Effect:\"NoSchedule\", TimeAdded:<nil>}: taints must be unique by key and effect pair",
+                    "metadata.taints[1]: Duplicate value: {\"Key\":\"a\",\"Value\":\"\",\"Effect\":\"NoSchedule\",\"TimeAdded\":null}: taints must be unique by key and effect pair",
                 ],
             ),
             (

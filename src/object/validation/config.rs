@@ -26,7 +26,7 @@ pub(super) fn config_map(root: &Field<'_>, causes: &mut Causes) {
         size += decoded_len(&value);
     }
     if size > MAX_DATA_BYTES {
-        causes.too_long(root, MAX_DATA_BYTES);
+        causes.too_long(&root.key(""), MAX_DATA_BYTES);
     }
 }
 
@@ -75,7 +75,7 @@ fn json_text(value: &Field<'_>, causes: &mut Causes) {
         return causes.required(value, "");
     }
     let bytes = BASE64.decode(value.text()).unwrap_or_default();
-    if let Err(why) = serde_json::from_slice::<Map<String, Value>>(&bytes) {
+    if let Err(why) = serde_json::from_slice::<Option<Map<String, Value>>>(&bytes) {
         causes.invalid_as(value, &quoted("<secret contents redacted>"), &why.to_string());
     }
 }
@@ -141,7 +141,7 @@ mod tests {
             (
                 &kinds::CONFIG_MAP,
                 json!({"data": {"a": big}}),
-                vec![": Too long: may not be more than 1048576 bytes".into()],
+                vec!["[]: Too long: may not be more than 1048576 bytes".into()],
             ),
             (&kinds::SECRET, json!({"type": "Opaque", "data": {"a": "eA=="}}), vec![]),
             (

@@ -5,6 +5,8 @@ use std::fmt::{self, Write};
 
 use serde_json::Value;
 
+use crate::Quantity;
+
 /// A validation error in one field of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {
@@ -129,6 +131,16 @@ impl<'a> Field<'a> {
         self.value.as_i64()
     }
 
+    /// Iterates over the strings of a list.
+    pub(super) fn texts(&self) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.value.as_array().into_iter().flatten().map(|item| item.as_str().unwrap_or_default())
+    }
+
+    /// Returns the quantity, if the value is one.
+    pub(super) fn quantity(&self) -> Option<Quantity> {
+        Quantity::of(self.value).ok()
+    }
+
     pub(super) fn is_true(&self) -> bool {
         self.value == &Value::Bool(true)
     }
@@ -141,9 +153,35 @@ impl<'a> Field<'a> {
 
 /// Validation errors, in the order in which they were found.
 #[derive(Debug, Default)]
-pub(super) struct Causes(pub(super) Vec<Cause>);
+pub(super) struct Causes(pub(super) Vec<Cause>, Origin);
+
+/// A syntax check from [`super::names`].
+pub(super) type NameRule = fn(&str) -> Vec<String>;
+
+/// The source of the object that is validated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Origin {
+    /// A client's request.
+    #[default]
+    Client,
+    /// The store, or a stored template.
+    Stored,
+}
 
 impl Causes {
+    /// Returns an empty list that skips [strict](Self::strict) checks.
+    pub(super) fn of_stored() -> Self {
+        Self(Vec::new(), Origin::Stored)
+    }
+
+    /// Runs checks that released builds did not have. They apply only to clients: merge repair would strip what they
+    /// reject from stored objects, and a stored workload could not create its pods.
+    pub(super) fn strict(&mut self, check: impl FnOnce(&mut Self)) {
+        if self.1 == Origin::Client {
+            check(self);
+        }
+    }
+
     /// Returns the errors without duplicates.
     pub(super) fn distinct(self) -> Vec<Cause> {
         let mut seen = BTreeSet::new();
@@ -210,7 +248,8 @@ impl Causes {
     }
 
     pub(super) fn too_many(&mut self, field: &Field<'_>, max: usize) {
-        let (count, detail) = (field.len().to_string(), format!("must have at most {max} items"));
+        let plural = if max == 1 { "" } else { "s" };
+        let (count, detail) = (field.len().to_string(), format!("must have at most {max} item{plural}"));
         self.add(CauseReason::FieldValueTooMany, field, "Too many", Some(&count), &detail);
     }
 
@@ -223,6 +262,78 @@ impl Causes {
         }
     }
 
+    /// Checks that `field`, if it is set, is one of `supported`. For upstream's pointers, where `""` is a value.
+    pub(super) fn supported(&mut self, field: &Field<'_>, supported: &[&str]) {
+        if field.is_set() && !supported.contains(&field.text()) {
+            self.not_supported(field, supported);
+        }
+    }
+
+    /// Checks the text of `field` against `rule`, even if it is absent.
+    pub(super) fn each(&mut self, field: &Field<'_>, rule: NameRule) {
+        self.invalid_each(field, rule(field.text()));
+    }
+
+    /// Checks that `field` is not empty and satisfies `rule`.
+    pub(super) fn named(&mut self, field: &Field<'_>, rule: NameRule) {
+        if self.present(field) {
+            self.each(field, rule);
+        }
+    }
+
+    /// Checks `field` against `rule` unless it is empty.
+    pub(super) fn optional(&mut self, field: &Field<'_>, rule: NameRule) {
+        if !field.text().is_empty() {
+            self.each(field, rule);
+        }
+    }
+
+    /// Checks `field` against `rule` if it is set, even to `""`.
+    pub(super) fn if_set(&mut self, field: &Field<'_>, rule: NameRule) {
+        if field.is_set() {
+            self.each(field, rule);
+        }
+    }
+
+    /// Checks that the string `field` is not empty, and returns whether that is so.
+    pub(super) fn present(&mut self, field: &Field<'_>) -> bool {
+        if field.text().is_empty() {
+            self.required(field, "");
+        }
+        !field.text().is_empty()
+    }
+
+    /// Adds an invalid-value error for a string, which shows as `""` if it is absent.
+    pub(super) fn invalid_text(&mut self, field: &Field<'_>, detail: &str) {
+        self.invalid_as(field, &quoted(field.text()), detail);
+    }
+
+    /// Adds an invalid-value error that leaves the value out.
+    pub(super) fn invalid_unshown(&mut self, field: &Field<'_>, detail: &str) {
+        self.add(CauseReason::FieldValueInvalid, field, "Invalid value", None, detail);
+    }
+
+    /// Adds an invalid-value error for a number, which shows as 0 if it is absent.
+    pub(super) fn invalid_number(&mut self, field: &Field<'_>, detail: &str) {
+        self.invalid_as(field, &field.number().unwrap_or_default().to_string(), detail);
+    }
+
+    /// Checks that `field` has at most `max` items, and returns whether that is so.
+    pub(super) fn max_items(&mut self, field: &Field<'_>, max: usize) -> bool {
+        if field.len() > max {
+            self.too_many(field, max);
+        }
+        field.len() <= max
+    }
+
+    /// Checks that the string `field` has at most `max` bytes, and returns whether that is so.
+    pub(super) fn max_bytes(&mut self, field: &Field<'_>, max: usize) -> bool {
+        if field.text().len() > max {
+            self.too_long(field, max);
+        }
+        field.text().len() <= max
+    }
+
     /// Checks that `field` is not a negative number.
     pub(super) fn not_negative(&mut self, field: &Field<'_>) {
         if field.number().is_some_and(|n| n < 0) {
@@ -233,7 +344,8 @@ impl Causes {
     /// Checks that the field is unchanged.
     pub(super) fn immutable(&mut self, new: &Field<'_>, old: &Field<'_>) {
         if !same(new.value, old.value) {
-            self.invalid(new, "field is immutable");
+            let shown = if !new.is_set() && old.value.is_string() { quoted("") } else { display_value(new.value) };
+            self.invalid_as(new, &shown, "field is immutable");
         }
     }
 }
@@ -292,39 +404,14 @@ pub(super) fn quoted(text: &str) -> String {
     out
 }
 
-/// Formats a string map like Go's `%#v`, which is how upstream shows labels.
-pub(super) fn go_map(map: &Value) -> String {
-    let entries = map.as_object().into_iter().flatten();
-    let entries: Vec<_> = entries.map(|(k, v)| format!("{}:{}", quoted(k), display_value(v))).collect();
-    if map.is_null() { "map[string]string(nil)".into() } else { format!("map[string]string{{{}}}", entries.join(", ")) }
-}
-
-/// Formats a string list like Go's `%#v`.
-pub(super) fn go_list(list: &Value) -> String {
-    match list.as_array() {
-        Some(texts) => format!("[]string{{{}}}", texts.iter().map(display_value).collect::<Vec<_>>().join(", ")),
-        None => "[]string(nil)".into(),
-    }
-}
-
-/// Formats a label selector like Go's `%#v`.
+/// Formats a label selector for an error message, with its fields in upstream's order.
 pub(super) fn go_selector(selector: &Value) -> String {
-    let requirement = |e: &Value| {
-        format!(
-            "v1.LabelSelectorRequirement{{Key:{}, Operator:{}, Values:{}}}",
-            quoted(e["key"].as_str().unwrap_or_default()),
-            quoted(e["operator"].as_str().unwrap_or_default()),
-            go_list(&e["values"])
-        )
-    };
-    let expressions = match selector["matchExpressions"].as_array() {
-        Some(list) => format!("{{{}}}", list.iter().map(requirement).collect::<Vec<_>>().join(", ")),
-        None => "(nil)".into(),
-    };
-    format!(
-        "v1.LabelSelector{{MatchLabels:{}, MatchExpressions:[]v1.LabelSelectorRequirement{expressions}}}",
-        go_map(&selector["matchLabels"])
-    )
+    if selector.is_null() {
+        return "null".into();
+    }
+    let members = ["matchLabels", "matchExpressions"].into_iter().filter(|name| !is_empty(&selector[*name]));
+    let members: Vec<_> = members.map(|name| format!("\"{name}\":{}", selector[name])).collect();
+    format!("{{{}}}", members.join(","))
 }
 
 #[cfg(test)]
@@ -383,10 +470,6 @@ mod tests {
     #[test]
     fn selectors_format_like_go() {
         let web = json!({"matchLabels": {"app": "web"}});
-        assert_eq!(
-            go_selector(&web),
-            "v1.LabelSelector{MatchLabels:map[string]string{\"app\":\"web\"}, \
-             MatchExpressions:[]v1.LabelSelectorRequirement(nil)}"
-        );
+        assert_eq!(go_selector(&web), r#"{"matchLabels":{"app":"web"}}"#);
     }
 }

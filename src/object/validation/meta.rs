@@ -1,5 +1,7 @@
 //! Validation of object metadata, common to all kinds (`apimachinery/pkg/api/validation`).
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
 use crate::{Kind, hold, kinds};
@@ -19,6 +21,11 @@ pub(super) fn on_create(kind: &'static Kind, root: &Field<'_>, causes: &mut Caus
         causes.required(&name, "name or generateName is required");
     } else {
         causes.invalid_each(&name, name_errors(kind, name.text()));
+        causes.strict(|causes| {
+            if *kind == kinds::IP_ADDRESS {
+                causes.each(&name, names::canonical_ip)
+            }
+        });
     }
     namespace(kind, &meta.child("namespace"), causes);
     causes.not_negative(&meta.child("generation"));
@@ -39,16 +46,15 @@ pub(super) fn on_update(kind: &Kind, new: &Field<'_>, old: &Field<'_>, causes: &
 
 /// Returns the errors in `name` under the naming rule of `kind`.
 fn name_errors(kind: &'static Kind, name: &str) -> Vec<String> {
-    if *kind == kinds::NAMESPACE {
-        names::dns_label(name)
-    } else if *kind == kinds::SERVICE {
-        names::dns1035_label(name)
-    } else if kind.group == kinds::ROLE.group {
-        names::path_segment(name)
-    } else if *kind == kinds::IP_ADDRESS {
-        names::ip_address(name)
-    } else {
-        names::dns_subdomain(name)
+    match (kind.group, kind.plural) {
+        _ if kind.is_custom() => names::dns_subdomain(name),
+        ("", "namespaces" | "services") => names::dns_label(name),
+        ("", "events")
+        | ("policy" | "rbac.authorization.k8s.io" | "apiregistration.k8s.io", _)
+        | ("certificates.k8s.io", "certificatesigningrequests" | "clustertrustbundles")
+        | ("storage.k8s.io", "csidrivers") => names::path_segment(name),
+        ("networking.k8s.io", "ipaddresses") => names::ip_address(name),
+        _ => names::dns_subdomain(name),
     }
 }
 
@@ -56,7 +62,11 @@ fn name_errors(kind: &'static Kind, name: &str) -> Vec<String> {
 fn generate_name(kind: &'static Kind, prefix: &Field<'_>, causes: &mut Causes) {
     let text = prefix.text();
     if !text.is_empty() {
-        let masked = text.strip_suffix('-').map_or_else(|| text.to_owned(), |stem| format!("{stem}a"));
+        let stem = text.strip_suffix('-').filter(|stem| !stem.is_empty());
+        // Upstream also masks the character before the dash.
+        let stem = stem
+            .map(|stem| stem.strip_suffix(|last: char| last.is_ascii() && last != '/' && last != '%').unwrap_or(stem));
+        let masked = stem.map_or_else(|| text.to_owned(), |stem| format!("{stem}a"));
         causes.invalid_each(prefix, name_errors(kind, &masked));
     }
 }
@@ -141,6 +151,10 @@ fn owners(owners: &Field<'_>, causes: &mut Causes) {
                 causes.invalid_as(&field, "\"\"", error);
             }
         }
+        let version = owner.child("apiVersion");
+        if version.text().ends_with('/') || version.text().matches('/').count() > 1 {
+            causes.strict(|causes| causes.invalid(&version, "version must not be empty"));
+        }
         if (owner.child("apiVersion").text(), owner.child("kind").text()) == ("v1", "Event") {
             causes.invalid(&owner, "/v1, Kind=Event is disallowed from being an owner");
         }
@@ -160,9 +174,18 @@ fn owners(owners: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks finalizer names. Those of custom objects and CRDs need not be domain-qualified.
+/// Checks finalizer names. Only some built-in kinds require them to be domain-qualified.
 fn finalizers(kind: &Kind, finalizers: &Field<'_>, causes: &mut Causes) {
-    let strict = !kind.is_custom() && *kind != kinds::CUSTOM_RESOURCE_DEFINITION;
+    let is_lenient = [
+        "apiextensions.k8s.io",
+        "apiregistration.k8s.io",
+        "admissionregistration.k8s.io",
+        "coordination.k8s.io",
+        "node.k8s.io",
+        "policy",
+    ]
+    .contains(&kind.group);
+    let strict = !kind.is_custom() && !is_lenient && kind.plural != "events";
     for finalizer in finalizers.items() {
         causes.invalid_each(&finalizer.named(&finalizers.path), names::qualified_name(finalizer.text()));
         let standard = ["kubernetes", "orphan", "foregroundDeletion"].contains(&finalizer.text());
@@ -177,11 +200,41 @@ fn finalizers(kind: &Kind, finalizers: &Field<'_>, causes: &mut Causes) {
 }
 
 fn no_new_finalizers(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    let mut added: Vec<_> = new.items().filter(|n| old.items().all(|o| o.value != n.value)).map(|n| n.text()).collect();
-    added.sort_unstable();
+    let known: BTreeSet<_> = old.texts().collect();
+    let added: BTreeSet<_> = new.texts().filter(|name| !known.contains(name)).collect();
     if !added.is_empty() {
         let added: Vec<_> = added.into_iter().map(super::field::quoted).collect();
         let why = "no new finalizers can be added if the object is being deleted, found new finalizers";
         causes.forbidden(new, &format!("{why} []string{{{}}}", added.join(", ")));
+    }
+}
+
+/// Maximum lengths of a condition's reason and message, in bytes.
+const MAX_REASON_BYTES: usize = 1_024;
+const MAX_MESSAGE_BYTES: usize = 32 << 10;
+
+/// Checks a list of standard conditions.
+pub(super) fn conditions(conditions: &Field<'_>, causes: &mut Causes) {
+    let mut seen = BTreeSet::new();
+    for condition in conditions.items() {
+        let (name, reason) = (condition.child("type"), condition.child("reason"));
+        if !seen.insert(name.text()) {
+            causes.duplicate_as(&name, &super::field::quoted(name.text()), "");
+        }
+        causes.each(&name, names::qualified_name);
+        let status = condition.child("status");
+        if !["False", "True", "Unknown"].contains(&status.text()) {
+            causes.not_supported(&status, &["False", "True", "Unknown"]);
+        }
+        let generation = condition.child("observedGeneration");
+        if generation.number().is_some_and(|n| n < 0) {
+            causes.invalid(&generation, "must be greater than or equal to zero");
+        }
+        if !condition.has("lastTransitionTime") {
+            causes.required(&condition.child("lastTransitionTime"), "");
+        }
+        causes.named(&reason, names::condition_reason);
+        causes.max_bytes(&reason, MAX_REASON_BYTES);
+        causes.max_bytes(&condition.child("message"), MAX_MESSAGE_BYTES);
     }
 }

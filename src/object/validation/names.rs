@@ -37,6 +37,52 @@ pub fn dns_subdomain(text: &str) -> Vec<String> {
     errors
 }
 
+/// Checks a subdomain whose first label is `*`.
+pub fn wildcard_subdomain(text: &str) -> Vec<String> {
+    let mut errors = too_long(text, 253);
+    if !text.strip_prefix("*.").is_some_and(is_subdomain) {
+        errors.push(regex_error(
+            "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist \
+             of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character",
+            &format!("\\*\\.{DNS_LABEL}(\\.{DNS_LABEL})*"),
+            &["*.example.com"],
+        ));
+    }
+    errors
+}
+
+/// Checks a C identifier.
+pub fn c_identifier(text: &str) -> Vec<String> {
+    if text.starts_with(|c: char| !c.is_ascii_digit()) && text.bytes().all(|b| b == b'_' || b.is_ascii_alphanumeric()) {
+        return Vec::new();
+    }
+    let message = "a valid C identifier must start with alphabetic character or '_', followed by a string of \
+                   alphanumeric characters or '_'";
+    vec![regex_error(message, "[A-Za-z_][A-Za-z0-9_]*", &["my_name", "MY_NAME", "MyName"])]
+}
+
+/// Checks the path of a domain-prefixed path such as `example.com/a/b`.
+pub fn http_path(text: &str) -> Vec<String> {
+    if !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b)) {
+        return Vec::new();
+    }
+    vec![r"Invalid path (regex used for validation is '[A-Za-z0-9/\-._~%!$&'()*+,;=:]+')".into()]
+}
+
+/// Checks the `reason` of a condition.
+pub fn condition_reason(text: &str) -> Vec<String> {
+    let inner = text.bytes().all(|b| b.is_ascii_alphanumeric() || b"_,:".contains(&b));
+    if inner && text.starts_with(|c: char| c.is_ascii_alphabetic()) && !text.ends_with([',', ':']) {
+        return Vec::new();
+    }
+    vec![regex_error(
+        "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric \
+         characters or '_,:', and must end with an alphanumeric character or '_'",
+        "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?",
+        &["my_name", "MY_NAME", "MyName", "ReasonA,ReasonB", "ReasonA:ReasonB"],
+    )]
+}
+
 /// Checks a path segment, as used for role and binding names.
 pub fn path_segment(text: &str) -> Vec<String> {
     let whole = [".", ".."].into_iter().filter(|name| *name == text).map(|name| format!("may not be '{name}'"));
@@ -198,6 +244,9 @@ pub fn ip_address(text: &str) -> Vec<String> {
     if text.parse::<IpAddr>().is_ok() {
         return Vec::new();
     }
+    if without_leading_zeros(text).parse::<IpAddr>().is_ok() {
+        return vec!["must not have leading 0s".into()];
+    }
     vec!["must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)".into()]
 }
 
@@ -207,6 +256,62 @@ pub fn cidr(text: &str) -> Vec<String> {
         return Vec::new();
     }
     vec!["must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)".into()]
+}
+
+/// Checks an IP address that must be in canonical form.
+pub fn canonical_ip(text: &str) -> Vec<String> {
+    match text.parse::<IpAddr>() {
+        Err(_) => ip_address(text),
+        Ok(ip) if ip != ip.to_canonical() => vec!["must not be an IPv4-mapped IPv6 address".into()],
+        Ok(ip) if ip.to_string() != text => vec![format!("must be in canonical form (\"{ip}\")")],
+        Ok(_) => Vec::new(),
+    }
+}
+
+/// Checks a CIDR that must be in canonical form.
+pub fn canonical_cidr(text: &str) -> Vec<String> {
+    match text.parse::<ipnet::IpNet>() {
+        Err(_) => cidr(text),
+        Ok(net) if net.addr() != net.addr().to_canonical() => vec!["must not have an IPv4-mapped IPv6 address".into()],
+        Ok(net) if net != net.trunc() => vec!["must not have bits set beyond the prefix length".into()],
+        Ok(net) if net.to_string() != text => vec![format!("must be in canonical form (\"{net}\")")],
+        Ok(_) => Vec::new(),
+    }
+}
+
+/// Returns the warning for the IP address `text` at `path`, if it is valid but not canonical.
+pub fn ip_warnings(path: &str, text: &str) -> Vec<String> {
+    match text.parse::<IpAddr>() {
+        Ok(ip) if ip != ip.to_canonical() => vec![format!(
+            "{path}: non-standard IP address {text:?} will be considered invalid in a future Kubernetes release: use \"{}\"",
+            ip.to_canonical()
+        )],
+        Ok(ip) if ip.to_string() != text => {
+            vec![format!("{path}: IPv6 address {text:?} should be in RFC 5952 canonical format (\"{ip}\")")]
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the warning for the CIDR `text` at `path`, if it is valid but ambiguous or not canonical.
+pub fn cidr_warnings(path: &str, text: &str) -> Vec<String> {
+    match text.parse::<ipnet::IpNet>() {
+        Ok(net) if net != net.trunc() => {
+            let (whole, single) = (net.trunc(), ipnet::IpNet::from(net.addr()));
+            vec![format!(
+                "{path}: CIDR value {text:?} is ambiguous in this context (should be \"{whole}\" or \"{single}\"?)"
+            )]
+        }
+        Ok(net) if net.addr().is_ipv6() && net.to_string() != text => {
+            vec![format!("{path}: IPv6 CIDR value {text:?} should be in RFC 5952 canonical format (\"{net}\")")]
+        }
+        _ => Vec::new(),
+    }
+}
+
+fn without_leading_zeros(ip: &str) -> String {
+    let parts = ip.split('.').map(|part| part.parse::<u8>().map_or_else(|_| part.to_owned(), |n| n.to_string()));
+    parts.collect::<Vec<_>>().join(".")
 }
 
 /// Returns the error if a Service may not target `address`, because it would reach the node itself or something that
@@ -226,7 +331,7 @@ pub fn special_address(address: std::net::IpAddr) -> Option<&'static str> {
 }
 
 fn too_long(text: &str, max: usize) -> Vec<String> {
-    if text.len() <= max { Vec::new() } else { vec![format!("must be no more than {max} bytes")] }
+    if text.len() <= max { Vec::new() } else { vec![format!("must be no more than {max} characters")] }
 }
 
 fn regex_error(message: &str, regex: &str, examples: &[&str]) -> String {

@@ -1,54 +1,46 @@
-//! Client-only validation of Ingresses and NetworkPolicies (`pkg/apis/networking/validation`). Older agents stored
-//! objects without these rules, and those objects must still merge.
+//! Validation of NetworkPolicies, IPAddresses and ServiceCIDRs.
 
 use ipnet::IpNet;
 
 use super::field::{Causes, Field};
-use super::names;
+use super::{cluster, names, pod, selector};
 
-/// Checks the paths and TLS settings of an Ingress.
-pub(super) fn ingress(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    for rule in spec.child("rules").items() {
-        for http_path in rule.child("http").child("paths").items() {
-            path(&http_path, causes);
-        }
-    }
-    for tls in spec.child("tls").items() {
-        for host in tls.child("hosts").items() {
-            causes.invalid_each(&host, names::dns_subdomain(host.text().strip_prefix("*.").unwrap_or(host.text())));
-        }
-        let secret = tls.child("secretName");
-        if !secret.text().is_empty() {
-            causes.invalid_each(&secret, names::dns_subdomain(secret.text()));
-        }
-    }
-}
-
-fn path(http_path: &Field<'_>, causes: &mut Causes) {
-    let path = http_path.child("path");
-    let text = path.text();
-    if http_path.child("pathType").text() == "ImplementationSpecific" {
-        if !text.is_empty() && !text.starts_with('/') {
-            causes.invalid(&path, "must be an absolute path");
-        }
-        return;
-    }
-    for part in ["//", "/./", "/../", "%2f", "%2F"].into_iter().filter(|part| text.contains(part)) {
-        causes.invalid(&path, &format!("must not contain '{part}'"));
-    }
-    for end in ["/..", "/."].into_iter().filter(|end| text.ends_with(end)) {
-        causes.invalid(&path, &format!("cannot end with '{end}'"));
-    }
-}
-
-/// Checks the port ranges and `except` CIDRs of a NetworkPolicy. A mistake in them would admit unintended traffic.
+/// Checks a NetworkPolicy.
 pub(super) fn policy(root: &Field<'_>, causes: &mut Causes) {
+    let spec = root.child("spec");
+    selector::label_selector(&spec.child("podSelector"), causes);
     for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
-        for rule in root.child("spec").child(rules).items() {
-            rule.child("ports").items().for_each(|port| end_port(&port, causes));
-            rule.child(peers).items().for_each(|peer| exceptions(&peer.child("ipBlock"), causes));
+        for rule in spec.child(rules).items() {
+            for port in rule.child("ports").items() {
+                causes.supported(&port.child("protocol"), &["TCP", "UDP", "SCTP"]);
+                if port.has("port") {
+                    pod::port_number_or_name(&port.child("port"), causes);
+                }
+                causes.strict(|causes| end_port(&port, causes));
+            }
+            rule.child(peers).items().for_each(|item| peer(&item, causes));
         }
+    }
+    let types = spec.child("policyTypes");
+    if types.len() > 2 {
+        causes.strict(|causes| causes.invalid(&types, "may not specify more than two policyTypes"));
+    }
+    types.items().for_each(|kind| causes.supported(&kind, &["Ingress", "Egress"]));
+}
+
+fn peer(peer: &Field<'_>, causes: &mut Causes) {
+    for name in ["podSelector", "namespaceSelector"] {
+        selector::label_selector(&peer.child(name), causes);
+    }
+    let block = peer.child("ipBlock");
+    if block.is_set() {
+        causes.named(&block.child("cidr"), names::cidr);
+        causes.strict(|causes| exceptions(&block, causes));
+    }
+    match (block.is_set(), peer.has("podSelector") || peer.has("namespaceSelector")) {
+        (true, true) => causes.forbidden(peer, "may not specify both ipBlock and another peer"),
+        (false, false) => causes.required(peer, "must specify a peer"),
+        _ => {}
     }
 }
 
@@ -78,18 +70,55 @@ fn exceptions(block: &Field<'_>, causes: &mut Causes) {
     }
 }
 
+/// Checks an IPAddress.
+pub(super) fn ip_address(root: &Field<'_>, causes: &mut Causes) {
+    let parent = root.child("spec").child("parentRef");
+    if !parent.is_set() {
+        return causes.required(&parent, "");
+    }
+    causes.optional(&parent.child("group"), names::dns_subdomain);
+    causes.named(&parent.child("resource"), names::path_segment);
+    causes.named(&parent.child("name"), names::path_segment);
+    causes.optional(&parent.child("namespace"), names::path_segment);
+}
+
+/// Checks a ServiceCIDR.
+pub(super) fn service_cidr(root: &Field<'_>, causes: &mut Causes) {
+    let ranges = root.child("spec").child("cidrs");
+    match ranges.len() {
+        0 => return causes.required(&ranges, "at least one CIDR required"),
+        3.. => return causes.invalid(&ranges, "may only hold up to 2 values"),
+        2 if !cluster::is_dual_stack(&ranges) => {
+            let why = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
+            causes.invalid(&ranges, why);
+        }
+        _ => {}
+    }
+    ranges.items().for_each(|range| causes.each(&range, names::canonical_cidr));
+}
+
+/// Checks a ServiceCIDR update, which may only add a second range.
+pub(super) fn service_cidr_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let [new, old] = [new, old].map(|root| root.child("spec").child("cidrs"));
+    if new.len() == old.len() || (new.len(), old.len()) == (2, 1) {
+        new.items().zip(old.items()).for_each(|(now, was)| causes.immutable(&now, &was));
+    } else {
+        causes.invalid(&new, "field is immutable");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
 
-    use crate::validation::{on_client_create, on_client_update};
+    use crate::validation::{on_create, on_stored};
     use crate::{Kind, kinds};
 
     fn check(kind: &'static Kind, spec: &str, expected: &str) {
-        let object = json!({"spec": serde_yaml_ng::from_str::<Value>(spec).unwrap()});
-        let errors: String = on_client_create(kind, &object).iter().map(ToString::to_string).collect();
+        let object = json!({"metadata": {"name": "x", "namespace": "shop"}, "spec": serde_yaml_ng::from_str::<Value>(spec).unwrap()});
+        let errors: String = on_create(kind, &object).iter().map(ToString::to_string).collect();
         assert!(errors.contains(expected) && errors.is_empty() == expected.is_empty(), "{spec}: {errors}");
-        assert_eq!(on_client_update(kind, &object, &object), [], "existing errors are tolerated on update");
+        assert_eq!(on_stored(kind, &object), [], "stored objects need not satisfy these rules");
     }
 
     #[test]
@@ -118,8 +147,10 @@ mod tests {
 
     #[test]
     fn invalid_ingress_is_rejected() {
-        let path =
-            |kind: &str, path: &str| format!("rules: [{{http: {{paths: [{{pathType: {kind}, path: '{path}'}}]}}}}]");
+        const BACKEND: &str = "{service: {name: web, port: {number: 80}}}";
+        let path = |kind: &str, path: &str| {
+            format!("rules: [{{http: {{paths: [{{pathType: {kind}, path: '{path}', backend: {BACKEND}}}]}}}}]")
+        };
         for (spec, expected) in [
             (path("Prefix", "/.well-known/"), ""),
             (path("Prefix", "/a//b"), "must not contain '//'"),
@@ -130,7 +161,7 @@ mod tests {
             ("tls: [{hosts: ['a.test:443']}]".into(), "spec.tls[0].hosts[0]: Invalid value"),
             ("tls: [{secretName: other/s}]".into(), "spec.tls[0].secretName: Invalid value"),
         ] {
-            check(&kinds::INGRESS, &spec, expected);
+            check(&kinds::INGRESS, &format!("{spec}\ndefaultBackend: {BACKEND}"), expected);
         }
     }
 }

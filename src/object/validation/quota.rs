@@ -35,8 +35,15 @@ const QUOTA_RESOURCES: [&str; 19] = [
 /// The standard resources that a scoped quota may limit.
 const SCOPED_RESOURCES: [&str; 7] =
     ["pods", "cpu", "memory", "limits.cpu", "limits.memory", "requests.cpu", "requests.memory"];
-const SCOPES: [&str; 6] =
-    ["Terminating", "NotTerminating", "BestEffort", "NotBestEffort", "PriorityClass", "CrossNamespacePodAffinity"];
+const SCOPES: [&str; 7] = [
+    "Terminating",
+    "NotTerminating",
+    "BestEffort",
+    "NotBestEffort",
+    "PriorityClass",
+    "CrossNamespacePodAffinity",
+    "VolumeAttributesClass",
+];
 
 fn is_limited(name: &str) -> bool {
     QUOTA_RESOURCES.contains(&name) || name.starts_with("hugepages-") || name.starts_with("requests.hugepages-")
@@ -57,17 +64,7 @@ fn resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
 pub(super) fn quota(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     let hard = spec.child("hard");
-    for (name, amount) in hard.entries() {
-        resource(name, &amount, causes);
-        if !name.contains('/') && !is_limited(name) {
-            causes.invalid_as(&amount, &quoted(name), "must be a standard resource for quota");
-        }
-        pod::resource_value(name, &amount, causes);
-        let counts = QUOTA_RESOURCES[10..].contains(&name) || name.starts_with("count/");
-        if counts && name != "pods" && Quantity::of(amount.value).is_ok_and(|amount| !amount.is_integer()) {
-            causes.invalid(&amount, "must be an integer");
-        }
-    }
+    resource_list(&hard, causes);
     let scopes = spec.child("scopes");
     let given: Vec<&str> = scopes.items().map(|scope| scope.text()).collect();
     check_scopes(&scopes, None, &given, &hard, causes);
@@ -75,6 +72,27 @@ pub(super) fn quota(root: &Field<'_>, causes: &mut Causes) {
     let given: Vec<&str> = expressions.items().map(|scope| scope.child("scopeName").text()).collect();
     check_scopes(&expressions, Some(&expressions.child("scopeName")), &given, &hard, causes);
     expressions.items().for_each(|scope| expression(&expressions, &scope, causes));
+}
+
+fn resource_list(list: &Field<'_>, causes: &mut Causes) {
+    for (name, amount) in list.entries() {
+        resource(name, &amount, causes);
+        if !name.contains('/') && !is_limited(name) {
+            causes.invalid_as(&amount, &quoted(name), "must be a standard resource for quota");
+        }
+        pod::resource_value(name, &amount, causes);
+        let counts = QUOTA_RESOURCES[10..].contains(&name);
+        if counts && name != "pods" && Quantity::of(amount.value).is_ok_and(|amount| !amount.is_integer()) {
+            causes.invalid(&amount, "must be an integer");
+        }
+    }
+}
+
+/// Checks the status of a ResourceQuota.
+pub(super) fn quota_status(root: &Field<'_>, causes: &mut Causes) {
+    for list in ["hard", "used"] {
+        resource_list(&root.child("status").child(list), causes);
+    }
 }
 
 /// Checks that scopes are known, compatible with each other, and applicable to the resources in `hard`. An unknown
@@ -88,7 +106,11 @@ fn check_scopes(all: &Field<'_>, name: Option<&Field<'_>>, given: &[&str], hard:
             }
             continue;
         }
-        let fits = |name: &str| if *scope == "BestEffort" { name == "pods" } else { SCOPED_RESOURCES.contains(&name) };
+        let fits = |name: &str| match *scope {
+            "BestEffort" => name == "pods",
+            "VolumeAttributesClass" => ["persistentvolumeclaims", "requests.storage"].contains(&name),
+            _ => SCOPED_RESOURCES.contains(&name),
+        };
         if hard.entries().any(|(name, _)| is_limited(name) && !fits(name)) {
             causes.invalid(all, "unsupported scope applied to resource");
         }
@@ -102,8 +124,11 @@ fn check_scopes(all: &Field<'_>, name: Option<&Field<'_>>, given: &[&str], hard:
 
 fn expression(all: &Field<'_>, scope: &Field<'_>, causes: &mut Causes) {
     let (name, operator, values) = (scope.child("scopeName"), scope.child("operator"), scope.child("values"));
-    if SCOPES.contains(&name.text()) && name.text() != "PriorityClass" && operator.text() != "Exists" {
-        let why = "must be 'Exist' when scope is any of ResourceQuotaScopeTerminating, \
+    if SCOPES.contains(&name.text())
+        && !["PriorityClass", "VolumeAttributesClass"].contains(&name.text())
+        && operator.text() != "Exists"
+    {
+        let why = "must be 'Exists' when scope is any of ResourceQuotaScopeTerminating, \
                    ResourceQuotaScopeNotTerminating, ResourceQuotaScopeBestEffort, ResourceQuotaScopeNotBestEffort \
                    or ResourceQuotaScopeCrossNamespacePodAffinity";
         causes.invalid_as(&all.child("operator"), &quoted(operator.text()), why);
@@ -275,8 +300,8 @@ mod tests {
         let messages = messages.map(|why| format!("spec.hard[podz]: Invalid value: \"podz\": {why}"));
         assert_eq!(errors(&kinds::RESOURCE_QUOTA, &json!({"hard": {"podz": "1"}})), messages);
         let [old, new] = ["BestEffort", "Terminating"].map(|scope| json!({"spec": {"scopes": [scope]}}));
-        assert_eq!(on_client_update(&kinds::RESOURCE_QUOTA, &old, &old), []);
-        let messages = on_client_update(&kinds::RESOURCE_QUOTA, &new, &old);
+        assert_eq!(on_update(&kinds::RESOURCE_QUOTA, &old, &old), []);
+        let messages = on_update(&kinds::RESOURCE_QUOTA, &new, &old);
         assert_eq!(messages[0].to_string(), "spec.scopes: Invalid value: [\"Terminating\"]: field is immutable");
     }
 

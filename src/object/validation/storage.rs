@@ -1,145 +1,27 @@
-//! Validation of storage kinds, Ingresses and NetworkPolicies (`pkg/apis/{core,storage,networking}/validation`).
+//! Validation of `storage.k8s.io`: classes, CSI objects and attachments.
 
-use serde_json::Value;
+use std::collections::BTreeSet;
 
-use crate::Quantity;
-use crate::replication::{self, ReplicaPolicy};
+use crate::replication;
 
-use super::field::{Causes, Field, same};
-use super::{names, selector};
+use super::claims::setting;
+use super::field::{Causes, Field, quoted, same};
+use super::{names, selector, volumes};
 
-const MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
+pub(super) use super::claims::claim;
 
-fn access_modes(modes: &Field<'_>, why: &str, causes: &mut Causes) {
-    if modes.len() == 0 {
-        causes.required(modes, why);
-    }
-    for mode in modes.items().filter(|mode| !MODES.contains(&mode.text())) {
-        causes.not_supported(&mode.named(&modes.path), MODES);
-    }
-}
-
-/// Checks a PersistentVolume.
-pub(super) fn volume(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    access_modes(&spec.child("accessModes"), "", causes);
-    let capacity = spec.child("capacity");
-    if capacity.len() == 0 {
-        causes.required(&capacity, "");
-    } else if !capacity.has("storage") || capacity.len() > 1 {
-        causes.not_supported(&capacity, &["storage"]);
-    }
-    positive(&capacity.key("storage"), causes);
-    let sources = sources(spec.value);
-    if sources.is_empty() {
-        causes.required(&spec, "must specify a volume type");
-    }
-    for name in sources.iter().skip(1) {
-        causes.forbidden(&spec.child(name), "may not specify more than 1 volume type");
-    }
-    let policy = spec.child("persistentVolumeReclaimPolicy");
-    causes.one_of(&policy, &["Delete", "Recycle", "Retain"]);
-    causes.one_of(&spec.child("volumeMode"), &["Block", "Filesystem"]);
-}
-
-/// Returns the names of the volume source fields that are set in a PersistentVolume's spec.
-fn sources(spec: &Value) -> Vec<&str> {
-    const OTHERS: &[&str] = &[
-        "accessModes",
-        "capacity",
-        "claimRef",
-        "mountOptions",
-        "nodeAffinity",
-        "persistentVolumeReclaimPolicy",
-        "storageClassName",
-        "volumeAttributesClassName",
-        "volumeMode",
-    ];
-    let members = spec.as_object().into_iter().flatten();
-    members
-        .filter(|(name, value)| !value.is_null() && !OTHERS.contains(&name.as_str()))
-        .map(|(n, _)| n.as_str())
-        .collect()
-}
-
-/// Checks a PersistentVolume update.
-pub(super) fn volume_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    let (new, old) = (new.child("spec"), old.child("spec"));
-    let source = |spec: &Value| -> Value {
-        sources(spec).into_iter().map(|name| (name.to_owned(), spec[name].clone())).collect()
-    };
-    if !same(&source(new.value), &source(old.value)) {
-        causes
-            .forbidden(&new.child("persistentvolumesource"), "spec.persistentvolumesource is immutable after creation");
-    }
-    causes.immutable(&new.child("volumeMode"), &old.child("volumeMode"));
-}
-
-fn positive(amount: &Field<'_>, causes: &mut Causes) {
-    if Quantity::of(amount.value).is_ok_and(|q| q.is_negative() || q.is_zero()) {
-        causes.invalid(amount, "must be greater than zero");
-    }
-}
-
-/// Checks a PersistentVolumeClaim.
-pub(super) fn claim(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    access_modes(&spec.child("accessModes"), "at least 1 access mode is required", causes);
-    let wanted = spec.child("resources").child("requests").key("storage");
-    if wanted.is_set() {
-        positive(&wanted, causes);
-    } else {
-        causes.required(&wanted.named(format!("{}.resources[storage]", spec.path)), "");
-    }
-    if spec.has("selector") {
-        selector::label_selector(&spec.child("selector"), causes);
-    }
-    causes.one_of(&spec.child("volumeMode"), &["Block", "Filesystem"]);
-    let annotations = root.child("metadata").child("annotations");
-    for name in replication::SETTINGS {
-        setting(name, &annotations.key(&format!("{}{name}", replication::PREFIX)), causes);
-    }
-}
-
-/// Checks a replication setting. An unnoticed typo would leave the user believing that the data is replicated.
-fn setting(name: &str, field: &Field<'_>, causes: &mut Causes) {
-    if let Some(Err(why)) = field.value.as_str().map(|text| ReplicaPolicy::default().set(name, text)) {
-        causes.invalid(field, why);
-    }
-}
-
-/// Checks a PersistentVolumeClaim update. A claim may be resized and bound.
-pub(super) fn claim_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    let (mut now, was) = (new.child("spec").value.clone(), old.child("spec").value);
-    if let Some(now) = now.as_object_mut() {
-        let unbound = was["volumeName"].as_str().unwrap_or_default().is_empty();
-        let mutable = ["resources", "volumeAttributesClassName"].into_iter().chain(unbound.then_some("volumeName"));
-        let mutable = mutable.chain(was["storageClassName"].is_null().then_some("storageClassName"));
-        mutable.for_each(|name| drop(now.insert(name.to_owned(), was[name].clone())));
-    }
-    if !same(&now, was) {
-        let why =
-            "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
-        causes.forbidden(&new.child("spec"), why);
-    }
-    let size = |root: &Field<'_>| Quantity::of(&root.child("spec").value["resources"]["requests"]["storage"]).ok();
-    if let (Some(now), Some(was)) = (size(new), size(old))
-        && now < was
-        && Quantity::of(&old.value["status"]["capacity"]["storage"]).ok().is_none_or(|has| now < has)
-    {
-        let field = new.child("spec").child("resources").child("requests").child("storage");
-        causes.forbidden(&field, "field can not be less than status.capacity");
-    }
-}
+/// Maximum number of a class's parameters, and maximum total size of a map of them, in bytes.
+const MAX_PARAMETERS: usize = 512;
+const MAX_PARAMETERS_BYTES: usize = 256 << 10;
+/// Maximum lengths of a driver's name, of its ID for a node, and of an attach error, in bytes.
+const MAX_DRIVER_NAME_BYTES: usize = 63;
+const MAX_NODE_ID_BYTES: usize = 256;
+const MAX_ERROR_BYTES: usize = 1_024;
 
 /// Checks a StorageClass.
 pub(super) fn class(root: &Field<'_>, causes: &mut Causes) {
     let provisioner = root.child("provisioner");
-    if provisioner.text().is_empty() {
-        causes.required(&provisioner, "");
-    } else {
-        causes.invalid_each(&provisioner, names::qualified_name(&provisioner.text().to_lowercase()));
-    }
+    provisioner_name(&provisioner, causes);
     let parameters = root.child("parameters");
     if provisioner.text() == replication::LOCAL {
         for (name, _) in parameters.value.as_object().into_iter().flatten() {
@@ -153,110 +35,200 @@ pub(super) fn class(root: &Field<'_>, causes: &mut Causes) {
             causes.invalid(&parameters.key("path"), "must be an absolute path");
         }
     }
-    causes.one_of(&root.child("reclaimPolicy"), &["Delete", "Retain"]);
-    causes.one_of(&root.child("volumeBindingMode"), &["Immediate", "WaitForFirstConsumer"]);
+    if !root.child("reclaimPolicy").text().is_empty() {
+        causes.supported(&root.child("reclaimPolicy"), &["Delete", "Retain"]);
+    }
+    causes.supported(&root.child("volumeBindingMode"), &["Immediate", "WaitForFirstConsumer"]);
+    causes.strict(|causes| {
+        class_parameters(&parameters, causes);
+        topologies(&root.child("allowedTopologies"), causes);
+    });
 }
 
 /// Checks a StorageClass update.
 pub(super) fn class_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    for name in ["parameters", "provisioner", "reclaimPolicy"] {
-        if !same(new.child(name).value, old.child(name).value) {
-            causes.forbidden(&new.child(name), &format!("updates to {name} are forbidden."));
-        }
-    }
+    updates_forbidden(new, old, &["parameters", "provisioner", "reclaimPolicy"], causes);
     causes.immutable(&new.child("volumeBindingMode"), &old.child("volumeBindingMode"));
 }
 
-/// Checks an Ingress.
-pub(super) fn ingress(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    if spec.child("rules").len() == 0 && !spec.has("defaultBackend") {
-        causes.invalid_as(&spec, &spec.value.to_string(), "either `defaultBackend` or `rules` must be specified");
+fn provisioner_name(name: &Field<'_>, causes: &mut Causes) {
+    if causes.present(name) {
+        causes.invalid_each(name, names::qualified_name(&name.text().to_lowercase()));
     }
-    if spec.has("defaultBackend") {
-        backend(&spec.child("defaultBackend"), causes);
+}
+
+fn class_parameters(parameters: &Field<'_>, causes: &mut Causes) {
+    if parameters.len() > MAX_PARAMETERS {
+        return causes.too_long(parameters, MAX_PARAMETERS);
     }
-    for rule in spec.child("rules").items() {
-        let host = rule.child("host");
-        if host.text().parse::<std::net::IpAddr>().is_ok() {
-            causes.invalid(&host, "must be a DNS name, not an IP address");
-        } else if !host.text().is_empty() {
-            causes.invalid_each(&host, names::dns_subdomain(host.text().trim_start_matches("*.")));
-        }
-        let http = rule.child("http");
-        if http.is_set() && http.child("paths").len() == 0 {
-            causes.required(&http.child("paths"), "");
-        }
-        for path in http.child("paths").items() {
-            let kind = path.child("pathType");
-            if kind.text().is_empty() {
-                causes.required(&kind, "pathType must be specified");
-            } else if !["Exact", "ImplementationSpecific", "Prefix"].contains(&kind.text()) {
-                causes.not_supported(&kind, &["Exact", "ImplementationSpecific", "Prefix"]);
-            } else if !path.child("path").text().starts_with('/') && kind.text() != "ImplementationSpecific" {
-                causes.invalid_each(&path.child("path"), vec!["must be an absolute path".into()]);
+    if parameters.has("") {
+        causes.invalid_as(parameters, &quoted(""), "field can not be empty.");
+    }
+    total_size(parameters, causes);
+}
+
+fn total_size(map: &Field<'_>, causes: &mut Causes) {
+    if map.entries().map(|(key, value)| key.len() + value.text().len()).sum::<usize>() > MAX_PARAMETERS_BYTES {
+        causes.too_long(map, MAX_PARAMETERS_BYTES);
+    }
+}
+
+fn topologies(terms: &Field<'_>, causes: &mut Causes) {
+    let mut seen = BTreeSet::new();
+    for term in terms.items() {
+        let expressions = term.child("matchLabelExpressions");
+        let mut keys = std::collections::BTreeMap::new();
+        for expression in expressions.items() {
+            let (key, values) = (expression.child("key"), expression.child("values"));
+            if values.len() == 0 {
+                causes.required(&values, "");
             }
-            backend(&path.child("backend"), causes);
+            let mut distinct = BTreeSet::new();
+            values.items().filter(|value| !distinct.insert(value.text())).for_each(|value| causes.duplicate(&value));
+            causes.each(&key, names::qualified_name);
+            if keys.insert(key.text(), distinct).is_some() {
+                causes.duplicate(&key);
+            }
+        }
+        if !seen.insert(keys) {
+            causes.duplicate_as(&expressions, &quoted(""), "");
         }
     }
 }
 
-fn backend(backend: &Field<'_>, causes: &mut Causes) {
-    let service = backend.child("service");
-    match (service.is_set(), backend.has("resource")) {
-        (true, true) => causes.invalid_as(backend, "\"\"", "cannot set both resource and service backends"),
-        (false, false) => causes.required(&service.child("name"), ""),
+/// Checks a VolumeAttributesClass.
+pub(super) fn attributes_class(root: &Field<'_>, causes: &mut Causes) {
+    provisioner_name(&root.child("driverName"), causes);
+    let parameters = root.child("parameters");
+    if parameters.len() == 0 {
+        causes.required(&parameters, "must contain at least one key/value pair");
+    }
+    class_parameters(&parameters, causes);
+}
+
+/// Checks that the fields `names` are unchanged.
+pub(super) fn updates_forbidden(new: &Field<'_>, old: &Field<'_>, names: &[&str], causes: &mut Causes) {
+    for name in names.iter().filter(|name| !same(&new.value[**name], &old.value[**name])) {
+        causes.forbidden(&new.child(name), &format!("updates to {name} are forbidden."));
+    }
+}
+
+/// Checks the name of a CSI or device driver.
+pub(super) fn driver_name(name: &Field<'_>, causes: &mut Causes) {
+    if causes.present(name) {
+        causes.max_bytes(name, MAX_DRIVER_NAME_BYTES);
+        causes.invalid_each(name, names::dns_subdomain(&name.text().to_lowercase()));
+    }
+}
+
+/// Checks a CSIDriver.
+pub(super) fn driver(root: &Field<'_>, causes: &mut Causes) {
+    let spec = root.child("spec");
+    causes.supported(&spec.child("fsGroupPolicy"), &["File", "None", "ReadWriteOnceWithFSType"]);
+    let period = spec.child("nodeAllocatableUpdatePeriodSeconds");
+    if period.number().is_some_and(|seconds| seconds < 10) {
+        causes.invalid(&period, "must be greater than or equal to 10 seconds");
+    }
+    let (requests, in_secrets) = (spec.child("tokenRequests"), spec.child("serviceAccountTokenInSecrets"));
+    let mut audiences = BTreeSet::new();
+    for request in requests.items() {
+        let (audience, expiry) = (request.child("audience"), request.child("expirationSeconds"));
+        match expiry.number() {
+            _ if !audiences.insert(audience.text()) => causes.duplicate_as(&audience, &quoted(audience.text()), ""),
+            Some(..600) => causes.invalid(&expiry, "may not specify a duration less than 10 minutes"),
+            Some(seconds) if seconds > 1 << 32 => {
+                causes.invalid(&expiry, "may not specify a duration larger than 2^32 seconds")
+            }
+            _ => {}
+        }
+    }
+    if in_secrets.is_set() && requests.len() == 0 {
+        causes.invalid(&in_secrets, "serviceAccountTokenInSecrets is set but no tokenRequests are specified");
+    }
+    let modes = spec.child("volumeLifecycleModes");
+    modes.items().for_each(|mode| causes.supported(&mode.named(&modes.path), &["Persistent", "Ephemeral"]));
+}
+
+/// Checks a CSIDriver update.
+pub(super) fn driver_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let (new, old) = (new.child("spec"), old.child("spec"));
+    causes.immutable(&new.child("attachRequired").named("spec.attachedRequired"), &old.child("attachRequired"));
+    causes.immutable(&new.child("volumeLifecycleModes"), &old.child("volumeLifecycleModes"));
+}
+
+/// Checks a CSINode.
+pub(super) fn csi_node(root: &Field<'_>, causes: &mut Causes) {
+    let mut seen = BTreeSet::new();
+    for driver in root.child("spec").child("drivers").items() {
+        let (name, id) = (driver.child("name"), driver.child("nodeID"));
+        driver_name(&name, causes);
+        if causes.present(&id) && id.text().len() > MAX_NODE_ID_BYTES {
+            causes.invalid(&id, &format!("must be {MAX_NODE_ID_BYTES} characters or less"));
+        }
+        causes.not_negative(&driver.child("allocatable").child("count"));
+        if !seen.insert(name.text()) {
+            causes.duplicate(&name);
+        }
+        let mut keys = BTreeSet::new();
+        for key in driver.child("topologyKeys").items().map(|key| key.named(&driver.path)) {
+            causes.present(&key);
+            if !keys.insert(key.text()) {
+                causes.duplicate(&key);
+            }
+            causes.each(&key, names::qualified_name);
+        }
+    }
+}
+
+/// Checks that the drivers that stay in a CSINode keep their ID and topology.
+pub(super) fn csi_node_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let [new, old] = [new, old].map(|node| node.child("spec").child("drivers"));
+    let known: std::collections::BTreeMap<_, _> =
+        old.items().map(|driver| (driver.child("name").text(), driver.value)).collect();
+    for driver in new.items() {
+        let Some(before) = known.get(driver.child("name").text()) else { continue };
+        if ["nodeID", "topologyKeys"].iter().any(|name| !same(&driver.value[*name], &before[*name])) {
+            causes.invalid(&driver.named("CSINodeDriver"), "field is immutable");
+        }
+    }
+}
+
+/// Checks a CSIStorageCapacity.
+pub(super) fn capacity(root: &Field<'_>, causes: &mut Causes) {
+    selector::label_selector(&root.child("nodeTopology"), causes);
+    causes.each(&root.child("storageClassName"), names::dns_subdomain);
+    if root.child("capacity").quantity().is_some_and(crate::Quantity::is_negative) {
+        causes.invalid(&root.child("capacity"), "must be greater than or equal to 0");
+    }
+}
+
+/// Checks a VolumeAttachment.
+pub(super) fn attachment(root: &Field<'_>, causes: &mut Causes) {
+    const ONE: &str = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
+    let spec = root.child("spec");
+    driver_name(&spec.child("attacher"), causes);
+    let source = spec.child("source");
+    let (inline, name) = (source.child("inlineVolumeSpec"), source.child("persistentVolumeName"));
+    match (inline.is_set(), name.is_set()) {
+        (false, false) => causes.required(&source, ONE),
+        (true, true) => causes.forbidden(&source, ONE),
+        (true, false) => volumes::inline_spec(&inline, causes),
+        (false, true) if name.text().is_empty() => {
+            causes.required(&name, "must specify non empty persistentVolumeName")
+        }
         (false, true) => {}
-        (true, false) => {
-            let (name, port) = (service.child("name"), service.child("port"));
-            if name.text().is_empty() {
-                causes.required(&name, "");
-            } else {
-                causes.invalid_each(&name, names::dns1035_label(name.text()));
-            }
-            let (port_name, number) = (port.child("name"), port.child("number"));
-            match (port_name.text().is_empty(), number.number().unwrap_or_default()) {
-                (false, 0) => causes.invalid_each(&port_name, names::port_name(port_name.text())),
-                (false, _) => causes.invalid(&service, "cannot set both port name & port number"),
-                (true, 0) => causes.required(&port, "port name or number is required"),
-                (true, number) => causes.invalid_each(&port.child("number"), names::port_number(number)),
-            }
-        }
     }
+    causes.each(&spec.child("nodeName"), names::dns_subdomain);
+    causes.if_set(&name, names::dns_subdomain);
 }
 
-/// Checks a NetworkPolicy.
-pub(super) fn network_policy(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    selector::label_selector(&spec.child("podSelector"), causes);
-    for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
-        for rule in spec.child(rules).items() {
-            for peer in rule.child(peers).items() {
-                let block = peer.child("ipBlock");
-                let others = peer.has("podSelector") || peer.has("namespaceSelector");
-                if block.is_set() && others {
-                    causes.forbidden(&peer, "may not specify both ipBlock and another peer");
-                } else if !block.is_set() && !others {
-                    causes.required(&peer, "must specify a peer");
-                }
-                if block.is_set() {
-                    causes.invalid_each(&block.child("cidr"), names::cidr(block.child("cidr").text()));
-                }
-                for name in ["podSelector", "namespaceSelector"] {
-                    selector::label_selector(&peer.child(name), causes);
-                }
-            }
-            for port in rule.child("ports").items() {
-                causes.one_of(&port.child("protocol"), &["SCTP", "TCP", "UDP"]);
-                if port.has("port") {
-                    super::pod::port_number_or_name(&port.child("port"), causes);
-                }
-            }
-        }
-    }
-    for kind in spec.child("policyTypes").items() {
-        if !["Egress", "Ingress"].contains(&kind.text()) {
-            causes.not_supported(&kind, &["Egress", "Ingress"]);
-        }
+/// Checks the status of a VolumeAttachment.
+pub(super) fn attachment_status(root: &Field<'_>, causes: &mut Causes) {
+    let status = root.child("status");
+    total_size(&status.child("attachmentMetadata"), causes);
+    for error in ["attachError", "detachError"].map(|name| status.child(name)) {
+        causes.max_bytes(&error.child("message"), MAX_ERROR_BYTES);
+        let code = error.child("errorCode");
+        causes.invalid_each(&code, names::in_range(code.number().unwrap_or_default(), 0, i32::MAX.into()));
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use super::field::{Causes, Field, go_list, quoted};
+use super::field::{Causes, Field, quoted};
 use super::pod::port_number_or_name;
-use super::{meta, names};
+use super::{endpoints, ingress, meta, names};
 
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
@@ -13,6 +13,11 @@ const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 /// Checks a Service.
 pub(super) fn service(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
+    let before = causes.0.len();
+    causes.strict(|causes| single_stack(&spec, causes));
+    if causes.0.len() > before {
+        return;
+    }
     let kind = spec.child("type").text();
     let headless = is_headless(&spec);
     if spec.child("ports").len() == 0 && !headless && kind != "ExternalName" {
@@ -28,12 +33,65 @@ pub(super) fn service(root: &Field<'_>, causes: &mut Causes) {
     affinity(&spec, causes);
     addresses(&spec, headless, causes);
     for ip in spec.child("externalIPs").items() {
-        external_ip(&ip, causes);
+        let errors = names::ip_address(ip.text());
+        if errors.is_empty() { endpoints::routable(&ip, causes) } else { causes.invalid_each(&ip, errors) }
     }
     causes.one_of(&spec.child("type"), TYPES);
     ports_together(&spec, kind, causes);
     load_balancer(&spec, kind, causes);
     traffic(&spec, kind, causes);
+    causes.strict(|causes| annotations(root, causes));
+}
+
+/// Checks that a Service asks for nothing but IPv4, the one family of the cluster. A headless Service without a
+/// selector may have any, since the cluster provides none of its addresses.
+fn single_stack(spec: &Field<'_>, causes: &mut Causes) {
+    let (policy, families, ips) = (spec.child("ipFamilyPolicy"), spec.child("ipFamilies"), spec.child("clusterIPs"));
+    let mut malformed = Causes::default();
+    self::families(spec, &mut malformed);
+    if spec.child("type").text() == "ExternalName" || !malformed.0.is_empty() {
+        return;
+    }
+    for (list, what) in [(&ips, "cluster IPs"), (&families, "IP families")] {
+        if policy.text() == "SingleStack" && list.len() == 2 {
+            let why = format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified");
+            causes.invalid(&policy, &why);
+        }
+    }
+    if is_headless(spec) && spec.child("selector").len() == 0 {
+        return;
+    }
+    for ip in ips.items().filter(|ip| ip.text().parse::<IpAddr>().is_ok_and(|ip| ip.is_ipv6())) {
+        causes.invalid_as(&ip, &ips.value.to_string(), "IPv6 is not configured on this cluster");
+    }
+    if policy.text() == "RequireDualStack" {
+        causes.invalid(&policy, "this cluster is not configured for dual-stack services");
+    }
+    for family in families.items().filter(|family| family.text() == "IPv6") {
+        causes.invalid(&family, "not configured on this cluster");
+    }
+}
+
+fn annotations(root: &Field<'_>, causes: &mut Causes) {
+    let (annotations, spec) = (root.child("metadata").child("annotations"), root.child("spec"));
+    let mode = annotations.key("service.kubernetes.io/topology-mode");
+    let hints = annotations.key("service.kubernetes.io/topology-aware-hints");
+    if mode.is_set() && hints.is_set() && mode.value != hints.value {
+        causes.invalid(
+            &mode,
+            "must match the value of service.kubernetes.io/topology-aware-hints when both are specified",
+        );
+    }
+    let ranges = annotations.key("service.beta.kubernetes.io/load-balancer-source-ranges");
+    if !ranges.is_set() || spec.child("loadBalancerSourceRanges").len() > 0 {
+        return;
+    }
+    if spec.child("type").text() != "LoadBalancer" {
+        causes.forbidden(&ranges, "may only be used when `type` is 'LoadBalancer'");
+    }
+    for range in ranges.text().split(',').map(str::trim).filter(|_| !ranges.text().trim().is_empty()) {
+        names::cidr(range).iter().for_each(|error| causes.invalid_as(&ranges, &quoted(range), error));
+    }
 }
 
 /// Checks a Service update.
@@ -53,6 +111,10 @@ pub(super) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     if kind == "LoadBalancer" && was == "LoadBalancer" && class.value != before.value {
         causes.invalid(&class, "may not change once set");
     }
+    let (health, before) = (new.child("healthCheckNodePort"), old.child("healthCheckNodePort"));
+    if health.is_set() && before.is_set() && health.value != before.value {
+        causes.forbidden(&health, "field is immutable");
+    }
 }
 
 /// Checks that the first element of the list `name` is unchanged once set.
@@ -61,9 +123,9 @@ fn primary_is_immutable(new: &Field<'_>, old: &Field<'_>, name: &str, unset: &st
     let Some(first) = was.items().next() else { return };
     let path = now.named(format!("{}[0]", now.path));
     match now.items().next() {
-        None => causes.invalid_as(&path, &go_list(now.value), unset),
+        None => causes.invalid_as(&path, &now.value.to_string(), unset),
         Some(other) if other.value != first.value => {
-            causes.invalid_as(&path, &go_list(now.value), "may not change once set");
+            causes.invalid_as(&path, &now.value.to_string(), "may not change once set");
         }
         Some(_) => {}
     }
@@ -144,18 +206,18 @@ fn addresses(spec: &Field<'_>, headless: bool, causes: &mut Causes) {
     let (one, list) = (spec.child("clusterIP"), spec.child("clusterIPs"));
     if one.text().is_empty() {
         if list.len() > 0 {
-            causes.invalid_as(&list, &go_list(list.value), "must be empty when `clusterIP` is not specified");
+            causes.invalid_as(&list, &list.value.to_string(), "must be empty when `clusterIP` is not specified");
         }
     } else if list.len() == 0 {
         causes.required(&list, "");
     } else if list.value[0] != *one.value {
-        causes.invalid_as(&list, &go_list(list.value), "first value must match `clusterIP`");
+        causes.invalid_as(&list, &list.value.to_string(), "first value must match `clusterIP`");
     }
     families(spec, causes);
     for (i, ip) in list.items().enumerate() {
         if i == 0 && ip.text() == "None" {
             if list.len() > 1 {
-                causes.invalid_as(&list, &go_list(list.value), "'None' must be the first and only value");
+                causes.invalid_as(&list, &list.value.to_string(), "'None' must be the first and only value");
             }
             continue;
         }
@@ -168,7 +230,7 @@ fn addresses(spec: &Field<'_>, headless: bool, causes: &mut Causes) {
         causes.invalid_each(&ip, errors);
     }
     if list.len() > 2 {
-        causes.invalid_as(&list, &go_list(list.value), "may only hold up to 2 values");
+        causes.invalid_as(&list, &list.value.to_string(), "may only hold up to 2 values");
     }
 }
 
@@ -189,26 +251,6 @@ fn families(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks an external IP, which may not be unspecified, loopback or link-local.
-fn external_ip(ip: &Field<'_>, causes: &mut Causes) {
-    let Ok(address) = ip.text().parse::<IpAddr>() else {
-        return causes.invalid_each(ip, names::ip_address(ip.text()));
-    };
-    let link_local = match address {
-        IpAddr::V4(v4) => v4.is_link_local(),
-        IpAddr::V6(v6) => v6.is_unicast_link_local(),
-    };
-    if address.is_unspecified() {
-        causes.invalid(ip, &format!("may not be unspecified ({})", ip.text()));
-    }
-    if address.is_loopback() {
-        causes.invalid(ip, "may not be in the loopback range (127.0.0.0/8, ::1/128)");
-    }
-    if link_local {
-        causes.invalid(ip, "may not be in the link-local range (169.254.0.0/16, fe80::/10)");
-    }
-}
-
 fn ports_together(spec: &Field<'_>, kind: &str, causes: &mut Causes) {
     let (mut node_ports, mut ports) = (BTreeSet::new(), BTreeSet::new());
     for port in spec.child("ports").items() {
@@ -223,10 +265,9 @@ fn ports_together(spec: &Field<'_>, kind: &str, causes: &mut Causes) {
         let number = port.child("port").number().unwrap_or_default();
         let protocol = port.child("protocol").text();
         if !ports.insert((protocol, number)) {
-            // Go's formatting of the struct that upstream shows here.
+            // Upstream shows its internal struct here.
             let shown = format!(
-                "core.ServicePort{{Name:\"\", Protocol:{}, AppProtocol:(*string)(nil), Port:{number}, \
-                 TargetPort:intstr.IntOrString{{Type:0, IntVal:0, StrVal:\"\"}}, NodePort:0}}",
+                r#"{{"Name":"","Protocol":{},"AppProtocol":null,"Port":{number},"TargetPort":0,"NodePort":0}}"#,
                 quoted(protocol)
             );
             causes.duplicate_as(&port, &shown, "");
@@ -264,7 +305,11 @@ fn traffic(spec: &Field<'_>, kind: &str, causes: &mut Causes) {
         causes.invalid(&external, "may only be set for externally-accessible services");
     }
     if with_node_ports || kind == "ClusterIP" || internal.is_set() {
-        causes.one_of(&internal, &["Cluster", "Local"]);
+        if internal.is_set() {
+            causes.supported(&internal, &["Cluster", "Local"])
+        } else {
+            causes.required(&internal, "")
+        }
     }
     let distribution = spec.child("trafficDistribution");
     let known = ["PreferClose", "PreferSameZone", "PreferSameNode"];
@@ -275,22 +320,24 @@ fn traffic(spec: &Field<'_>, kind: &str, causes: &mut Causes) {
     if health.number().unwrap_or_default() != 0 && !(kind == "LoadBalancer" && external.text() == "Local") {
         let why = "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
         causes.invalid(&health, why);
+    } else if let Some(port) = health.number().filter(|port| *port != 0) {
+        causes.strict(|causes| causes.invalid_each(&health, names::port_number(port)));
     }
 }
 
 /// Checks the status of a Service.
 pub(super) fn on_status(new: &Field<'_>, causes: &mut Causes) {
-    let ingress = new.child("status").child("loadBalancer").child("ingress");
-    if ingress.len() > 0 && new.child("spec").child("type").text() != "LoadBalancer" {
-        return causes.forbidden(&ingress, "may only be used when `spec.type` is 'LoadBalancer'");
+    let points = new.child("status").child("loadBalancer").child("ingress");
+    if points.len() > 0 && new.child("spec").child("type").text() != "LoadBalancer" {
+        return causes.forbidden(&points, "may only be used when `spec.type` is 'LoadBalancer'");
     }
-    for point in ingress.items() {
-        let (ip, host) = (point.child("ip"), point.child("hostname"));
-        if !ip.text().is_empty() {
-            causes.invalid_each(&ip, names::ip_address(ip.text()));
-        }
-        if !host.text().is_empty() {
-            causes.invalid_each(&host, names::dns_subdomain(host.text()));
+    ingress::load_balancer_status(new, causes);
+    for point in points.items() {
+        let mode = point.child("ipMode");
+        if mode.is_set() && point.child("ip").text().is_empty() {
+            causes.forbidden(&mode, "may not be specified when `ip` is not set");
+        } else {
+            causes.supported(&mode, &["Proxy", "VIP"]);
         }
     }
 }

@@ -1,0 +1,177 @@
+//! Validation of PersistentVolumeClaims.
+
+use serde_json::Value;
+
+use crate::replication::{self, ReplicaPolicy};
+use crate::{Quantity, defaults};
+
+use super::field::{Causes, Field, quoted, same};
+use super::{names, selector};
+
+const MODES: &[&str] = &["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
+
+/// The annotation that named a claim's or volume's class before `storageClassName`.
+pub(super) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// Checks access modes. `why` explains that one is required.
+pub(super) fn access_modes(modes: &Field<'_>, why: &str, causes: &mut Causes) {
+    if modes.len() == 0 {
+        causes.required(modes, why);
+    }
+    for mode in modes.items().filter(|mode| !MODES.contains(&mode.text())) {
+        causes.not_supported(&mode.named(&modes.path), MODES);
+    }
+    if modes.texts().any(|mode| mode == MODES[3]) && modes.texts().any(|mode| MODES[..3].contains(&mode)) {
+        causes.strict(|causes| causes.forbidden(modes, "may not use ReadWriteOncePod with other access modes"));
+    }
+}
+
+/// Checks that a quantity is greater than zero.
+pub(super) fn positive(amount: &Field<'_>, causes: &mut Causes) {
+    if amount.quantity().is_some_and(|q| q.is_negative() || q.is_zero()) {
+        causes.invalid(amount, "must be greater than zero");
+    }
+}
+
+/// Checks a PersistentVolumeClaim, or a template of one.
+pub(super) fn claim(root: &Field<'_>, causes: &mut Causes) {
+    claim_spec(&root.child("spec"), causes);
+    let annotations = root.child("metadata").child("annotations");
+    for name in replication::SETTINGS {
+        setting(name, &annotations.key(&format!("{}{name}", replication::PREFIX)), causes);
+    }
+}
+
+/// Checks the spec of a claim.
+fn claim_spec(spec: &Field<'_>, causes: &mut Causes) {
+    access_modes(&spec.child("accessModes"), "at least 1 access mode is required", causes);
+    selector::label_selector(&spec.child("selector"), causes);
+    let wanted =
+        spec.child("resources").child("requests").key("storage").named(spec.child("resources").key("storage").path);
+    if wanted.is_set() {
+        positive(&wanted, causes)
+    } else {
+        causes.required(&wanted, "")
+    }
+    causes.supported(&spec.child("volumeMode"), &["Block", "Filesystem"]);
+    causes.strict(|causes| {
+        causes.optional(&spec.child("storageClassName"), names::dns_subdomain);
+        data_sources(spec, causes);
+        causes.optional(&spec.child("volumeAttributesClassName"), names::dns_subdomain);
+    });
+}
+
+fn data_sources(spec: &Field<'_>, causes: &mut Causes) {
+    let (local, any) = (spec.child("dataSource"), spec.child("dataSourceRef"));
+    for source in [&local, &any].into_iter().filter(|source| source.is_set()) {
+        let (group, kind) = (source.child("apiGroup"), source.child("kind"));
+        causes.present(&source.child("name"));
+        causes.present(&kind);
+        if group.text().is_empty() && kind.text() != "PersistentVolumeClaim" {
+            let why = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
+            causes.invalid_as(source, &quoted(kind.text()), why);
+        }
+        causes.optional(&group, names::dns_subdomain);
+        causes.optional(&source.child("namespace"), names::dns_label);
+    }
+    if local.is_set() && !any.child("namespace").text().is_empty() {
+        causes.invalid_as(spec, "{}", "may not be specified when dataSourceRef.namespace is specified");
+    } else if local.is_set() && any.is_set() && !same(local.value, any.value) {
+        causes.invalid_as(spec, "{}", "must match dataSourceRef");
+    }
+}
+
+/// Checks a replication setting. An unnoticed typo would leave the user believing that the data is replicated.
+pub(super) fn setting(name: &str, field: &Field<'_>, causes: &mut Causes) {
+    if let Some(Err(why)) = field.value.as_str().map(|text| ReplicaPolicy::default().set(name, text)) {
+        causes.invalid(field, why);
+    }
+}
+
+/// Checks a PersistentVolumeClaim update. A claim may be bound, and then resized.
+pub(super) fn update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let (spec, before) = (new.child("spec"), old.child("spec"));
+    if !same(&immutable_part(&spec, old), &immutable_part(&before, old)) {
+        let why =
+            "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
+        causes.forbidden(&spec, why);
+    }
+    let [class, former] = [new, old].map(|claim| claim.child("metadata").child("annotations").key(CLASS_ANNOTATION));
+    let moves_to_spec = !class.is_set() && former.is_set() && spec.value["storageClassName"] == *former.value;
+    if !moves_to_spec {
+        causes.immutable(&class.named(format!("metadata.annotations.{CLASS_ANNOTATION}")), &former);
+    }
+    let size =
+        |spec: &Field<'_>| spec.child("resources").child("requests").key("storage").quantity().unwrap_or_default();
+    let capacity = Quantity::of(&old.value["status"]["capacity"]["storage"]).unwrap_or_default();
+    if size(&spec) < size(&before) && size(&spec) < capacity {
+        causes.forbidden(
+            &spec.child("resources").child("requests").child("storage"),
+            "field can not be less than status.capacity",
+        );
+    }
+    causes.immutable(&spec.child("volumeMode").named("volumeMode"), &before.child("volumeMode"));
+    let attributes = spec.child("volumeAttributesClassName");
+    if old.child("status").has("currentVolumeAttributesClassName")
+        && attributes.text().is_empty()
+        && before.has("volumeAttributesClassName")
+    {
+        let to = if attributes.is_set() { "an empty string" } else { "nil" };
+        causes.forbidden(
+            &attributes,
+            &format!("update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil"),
+        );
+    }
+}
+
+/// Returns `spec` without the fields that an update of the claim `old` may change.
+fn immutable_part(spec: &Field<'_>, old: &Field<'_>) -> Value {
+    let mut part = spec.value.as_object().cloned().unwrap_or_default();
+    defaults::data_sources(&mut part);
+    if old.child("spec").child("volumeName").text().is_empty() {
+        part.remove("volumeName");
+    }
+    if !old.child("spec").has("storageClassName") {
+        part.remove("storageClassName");
+    }
+    if old.value["status"]["phase"] == "Bound" {
+        part.remove("volumeAttributesClassName");
+        if let Some(requests) =
+            part.get_mut("resources").and_then(|resources| resources.get_mut("requests")?.as_object_mut())
+        {
+            requests.remove("storage");
+        }
+    }
+    part.into()
+}
+
+/// Checks the status of a PersistentVolumeClaim.
+pub(super) fn status(root: &Field<'_>, causes: &mut Causes) {
+    const RESIZE_STATES: &[&str] = &[
+        "ControllerResizeInProgress",
+        "ControllerResizeInfeasible",
+        "NodeResizePending",
+        "NodeResizeInProgress",
+        "NodeResizeInfeasible",
+    ];
+    let status = root.child("status");
+    for list in ["capacity", "allocatedResources"].map(|name| status.child(name)) {
+        for (_, amount) in list.entries() {
+            if let Some(negative) = amount.quantity().filter(|q| q.is_negative()) {
+                causes.invalid_as(&amount, &negative.value().to_string(), "must be a valid resource quantity");
+            }
+        }
+    }
+    let states = status.child("allocatedResourceStatuses");
+    for list in [&states, &status.child("allocatedResources")] {
+        for (name, _) in list.entries() {
+            let name = Value::from(name);
+            let name = Field::root(&name).named(&list.path);
+            causes.each(&name, names::qualified_name);
+            if name.text() != "storage" && (!name.text().contains('/') || name.text().contains("kubernetes.io/")) {
+                causes.not_supported(&name, &["storage"]);
+            }
+        }
+    }
+    states.entries().for_each(|(_, state)| causes.supported(&state.named(&states.path), RESIZE_STATES));
+}

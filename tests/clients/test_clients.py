@@ -2,10 +2,8 @@
 through the death of a leader, Helm 3 and 4 with a chart, rude ones, and one that makes its requests up."""
 
 import contextlib
-import hashlib
 import json
 import os
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -21,14 +19,9 @@ import rude  # noqa: E402
 import strange  # noqa: E402
 from api import Administrator, Api  # noqa: E402
 from commands import at_once, eventually, sh  # noqa: E402
-from testnet import (CACHE, NODES, RUN, TARGET, all_ready, at, boot, fetch, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
+from installed import install, npm, pip, place  # noqa: E402
+from testnet import (NODES, RUN, TARGET, all_ready, at, boot, fetch, get, is_ready, kubectl, kubectl_said, leader, next_leader,  # noqa: E402
                      ready_nodes, testnet)
-
-
-
-def place(listed):
-    """Where that is installed which a file lists with its sums. Another list is another folder."""
-    return CACHE / "clients" / f"{listed.stem}-{hashlib.sha256(listed.read_bytes()).hexdigest()[:12]}"
 
 
 PYTHON_CLIENT_LIST = HERE / "python/kubernetes.txt"
@@ -37,27 +30,6 @@ JAVASCRIPT_CLIENT_LIST = HERE / "javascript/package-lock.json"
 PYTHON_CLIENT, SCHEMATHESIS, JAVASCRIPT_CLIENT = map(place, (PYTHON_CLIENT_LIST, SCHEMATHESIS_LIST, JAVASCRIPT_CLIENT_LIST))
 SHOP = HERE.parent / "kubectl/fixtures/shop.yaml"
 WIDGETS = HERE.parent / "kubectl/fixtures/widgets.yaml"
-
-
-def install(how, listed):
-    folder = place(listed)
-    if not folder.exists():
-        fresh = Path(f"{folder}.new")
-        shutil.rmtree(fresh, ignore_errors=True)
-        fresh.mkdir(parents=True)
-        how(listed, fresh)
-        fresh.rename(folder)
-
-
-def pip(listed, folder):
-    sh(sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--no-warn-script-location",
-       "--only-binary", ":all:", "--require-hashes", "--target", str(folder), "-r", str(listed), timeout=300)
-
-
-def npm(listed, folder):
-    for file in (listed, listed.with_name("package.json")):
-        shutil.copy(file, folder)
-    sh("npm", "ci", "--silent", "--no-audit", "--no-fund", "--ignore-scripts", "--prefix", str(folder), timeout=300)
 
 
 def setUpModule():
@@ -168,7 +140,7 @@ class Python(unittest.TestCase):
                 with self.subTest(call=call):
                     getattr(api, f"list_{call}")()
         self.assertGreater(len(k.CoreV1Api(c).list_node().items), 2)
-        self.assertIn("v1.33", k.VersionApi(c).get_code().git_version)
+        self.assertIn("v1.37", k.VersionApi(c).get_code().git_version)
 
     def test_what_is_made_has_all_that_is_required(self):
         """The client refuses answers that lack what upstream's schema requires."""

@@ -644,7 +644,7 @@ class Kubectl:
         versions = self.run_("api-versions").split()
         for wanted in ("apps/v1", "autoscaling/v1", "autoscaling/v2", "batch/v1", "v1", "metrics.k8s.io/v1beta1", "apiextensions.k8s.io/v1"):
             self.assertIn(wanted, versions)
-        self.shows(r"Server Version: v1\.33", "version")
+        self.shows(r"Server Version: v1\.37", "version")
 
     def test_every_listable_kind_can_be_listed_and_described(self):
         kinds = self.run_("api-resources", "--verbs=list,get", "-o", "name").split()

@@ -186,6 +186,6 @@ async fn discovery(client: &Client) -> anyhow::Result<()> {
     let found = kube::discovery::Discovery::new(client.clone()).run().await?;
     ensure!(found.has_group("apps") && found.has_group("batch"), "the groups are listed");
     let version = client.apiserver_version().await?;
-    ensure!(version.minor == "33", "{version:?}");
+    ensure!(version.minor == "37", "{version:?}");
     Ok(())
 }

@@ -102,12 +102,14 @@ impl Renderer {
         }
     }
 
-    /// Appends a custom resource. Unless the version adds fields, only its type header is rewritten.
-    fn write_version(&self, version: &Version, out: &mut Vec<u8>, entry: &Entry) {
-        if version.applies_defaults() {
-            return out.extend(json::write(&self.value(entry)));
-        }
-        json::write_as(out, &json::head(self.kind), &entry.json);
+    /// Appends a custom resource.
+    fn write_version(&self, out: &mut Vec<u8>, entry: &Entry) {
+        out.extend(json::write(&self.value(entry)));
+    }
+
+    /// Returns the served version, for a custom kind.
+    pub fn version(&self) -> Option<&Arc<Version>> {
+        self.version.as_ref()
     }
 
     /// Returns the kind that objects are rendered as.
@@ -127,28 +129,48 @@ impl Renderer {
         self.respond(code, body)
     }
 
+    /// Builds a response with an object's Scale.
+    pub fn scale(&self, code: StatusCode, entry: &Entry) -> Response<Body> {
+        let scale = self.rules().scale(&self.value(entry));
+        let document = match self.negotiated.view {
+            View::Full => scale,
+            View::Table => {
+                let (columns, cells) = custom::scale(&scale, self.now);
+                let meta = json!({"resourceVersion": scale["metadata"]["resourceVersion"]});
+                table::with_columns(&columns, &meta, &[table::of_cells(self.kind, cells, &scale, self.include)])
+            }
+            View::Metadata | View::Aggregated => table::partial_metadata(&scale),
+        };
+        self.respond(code, self.write_view(document))
+    }
+
     /// Builds a list response.
     pub fn list<'a>(&self, meta: &ListMeta, entries: impl Iterator<Item = &'a Entry>) -> Response<Body> {
         let mut body = Vec::new();
         match self.negotiated.view {
             View::Table => {
                 let meta: Value = serde_json::from_str(&meta.json()).expect("list metadata is JSON");
-                body = json::write(&self.table(&meta, &[], true));
+                body = self.write_view(self.table(&meta, &[], true));
                 // `rows` is the last field, so append to it directly and hold only one row at a time.
                 body.truncate(body.len() - "]}".len());
                 write_items(&mut body, entries, |out, e| {
-                    serde_json::to_writer(out, &self.row(&self.value(e))).expect("a JSON value serialises");
+                    let mut row = self.row(&self.value(e));
+                    if let Some(object) = row.get_mut("object").filter(|_| self.negotiated.is_beta) {
+                        table::to_v1beta1(object);
+                    }
+                    serde_json::to_writer(out, &row).expect("a JSON value serialises");
                 });
             }
             View::Metadata => {
-                write_list_head(&mut body, "PartialObjectMetadataList", "meta.k8s.io/v1", meta);
+                let version = if self.negotiated.is_beta { "meta.k8s.io/v1beta1" } else { "meta.k8s.io/v1" };
+                write_list_head(&mut body, "PartialObjectMetadataList", version, meta);
                 write_items(&mut body, entries, |out, e| {
-                    out.extend(json::write(&table::partial_metadata(&e.value())));
+                    out.extend(self.write_view(table::partial_metadata(&e.value())));
                 });
             }
             View::Full | View::Aggregated if let Some(version) = &self.version => {
                 write_list_head(&mut body, &version.list_kind, &self.kind.api_version(), meta);
-                write_items(&mut body, entries, |out, e| self.write_version(version, out, e));
+                write_items(&mut body, entries, |out, e| self.write_version(out, e));
             }
             View::Full | View::Aggregated if self.kind.is_view() => {
                 let kind = format!("{}List", self.kind.kind);
@@ -173,7 +195,7 @@ impl Renderer {
     /// Appends one object as JSON. `columns` is whether a table includes its column definitions.
     pub fn write_entry(&self, out: &mut Vec<u8>, entry: &Entry, columns: bool) {
         match &self.version {
-            Some(version) if self.negotiated.view == View::Full => self.write_version(version, out, entry),
+            Some(_) if self.negotiated.view == View::Full => self.write_version(out, entry),
             None if self.negotiated.view == View::Full && !self.kind.is_view() => out.extend_from_slice(&entry.json),
             _ => self.write_object(out, &self.value(entry), columns),
         }
@@ -186,10 +208,18 @@ impl Renderer {
             View::Full => json::write(object),
             View::Table => {
                 let meta = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
-                json::write(&self.table(&meta, &[self.row(object)], columns))
+                self.write_view(self.table(&meta, &[self.row(object)], columns))
             }
-            View::Metadata | View::Aggregated => json::write(&table::partial_metadata(object)),
+            View::Metadata | View::Aggregated => self.write_view(table::partial_metadata(object)),
         });
+    }
+
+    /// Serializes a Table or PartialObjectMetadata in the negotiated version of `meta.k8s.io`.
+    fn write_view(&self, mut document: Value) -> Vec<u8> {
+        if self.negotiated.is_beta {
+            table::to_v1beta1(&mut document);
+        }
+        json::write(&document)
     }
 
     /// Updates the time used for age columns during a watch.

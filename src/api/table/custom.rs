@@ -13,21 +13,13 @@ pub fn columns(version: &Version) -> Value {
     let name =
         json!({"name": "Name", "type": "string", "format": "name", "description": NAME_DESCRIPTION, "priority": 0});
     let own = version.columns.iter().map(|c| {
-        json!({"name": c.name, "type": c.kind, "format": c.format, "description": own_or_default(c), "priority": c.priority})
+        json!({"name": c.name, "type": c.kind, "format": c.format, "description": c.description, "priority": c.priority})
     });
     let age = version.columns.is_empty().then(|| {
         json!({"name": "Age", "type": "date", "format": "", "priority": 0,
             "description": "Custom resource definition column (in JSONPath format): .metadata.creationTimestamp"})
     });
     std::iter::once(name).chain(own).chain(age).collect()
-}
-
-fn own_or_default(column: &Column) -> String {
-    if column.description.is_empty() {
-        format!("Custom resource definition column: {}", column.name)
-    } else {
-        column.description.clone()
-    }
 }
 
 /// Returns the cells of an object.
@@ -38,6 +30,21 @@ pub fn row(version: &Version, object: &Value, now: Wall) -> Vec<Value> {
     }
     cells.extend(version.columns.iter().map(|column| cell(column, object, now)));
     cells
+}
+
+/// Returns the column definitions and the cells of a Scale.
+pub fn scale(scale: &Value, now: Wall) -> (Value, Vec<Value>) {
+    let column =
+        |name, kind, format| json!({"name": name, "type": kind, "format": format, "description": "", "priority": 0});
+    let columns = [
+        column("Name", "string", "name"),
+        column("Desired", "integer", ""),
+        column("Available", "integer", ""),
+        column("Age", "string", ""),
+    ];
+    let (meta, count) = (&scale["metadata"], |part: &str| scale[part]["replicas"].as_i64().unwrap_or_default().into());
+    let age = format::since(&meta["creationTimestamp"], now).into();
+    (json!(columns), vec![meta["name"].clone(), count("spec"), count("status"), age])
 }
 
 fn cell(column: &Column, object: &Value, now: Wall) -> Value {
@@ -53,7 +60,7 @@ fn cell(column: &Column, object: &Value, now: Wall) -> Value {
             }
         }
         // A string column can show any value.
-        ("string", Value::Null) => "<nil>".into(),
+        ("string", Value::Null) => "<no value>".into(),
         ("string", other) => other.to_string().into(),
         _ => Value::Null,
     }

@@ -93,6 +93,20 @@ async fn chunks_come_from_one_snapshot() {
 }
 
 #[tokio::test]
+async fn an_exact_revision_is_listed_from_the_history() {
+    let cluster = with_maps(3).await;
+    let before = cluster.get(MAPS).await.1;
+    cluster.delete(&format!("{MAPS}/m1"), &Value::Null).await;
+    cluster.config_map("m0a", "new").await;
+    cluster.patch("merge", &format!("{MAPS}/m2"), &json!({"data": {"k": "changed"}})).await;
+    let at = format!("{MAPS}?resourceVersion={}", before["metadata"]["resourceVersion"].as_str().unwrap());
+    assert_eq!(cluster.get(&format!("{at}&resourceVersionMatch=Exact")).await.1, before);
+    let first = cluster.get(&format!("{at}&limit=2")).await.1;
+    let rest = cluster.get(&format!("{MAPS}?continue={}", first["metadata"]["continue"].as_str().unwrap())).await.1;
+    assert_eq!((names(&first), &rest["items"]), (vec!["m0", "m1"], &json!([before["items"][2]])));
+}
+
+#[tokio::test]
 async fn a_chunk_with_a_selector_does_not_count_the_rest() {
     let cluster = with_maps(5).await;
     let first = cluster.get(&format!("{MAPS}?limit=2&labelSelector=app%3Deven")).await.1;
@@ -110,6 +124,9 @@ async fn expired_or_forged_continue_token_is_rejected() {
     let old = super::super::lists::Token::new(skein_base::ids::Revision(3), &key).text();
     let (code, status) = cluster.get(&format!("{MAPS}?limit=1&continue={old}")).await;
     assert_eq!((code, &status["reason"]), (410, &json!("Expired")));
+    cluster.config_map("m1", "new").await;
+    let inconsistent = status["metadata"]["continue"].as_str().unwrap();
+    assert_eq!(names(&cluster.get(&format!("{MAPS}?limit=1&continue={inconsistent}")).await.1), ["m1"]);
     assert_eq!(cluster.get(&format!("{MAPS}?limit=1&continue=rubbish")).await.0, 400);
 }
 
@@ -124,6 +141,8 @@ async fn resource_version_parameters_are_honored() {
         ("resourceVersionMatch=NotOlderThan".to_owned(), 422),
         ("resourceVersionMatch=Exact&resourceVersion=0".to_owned(), 422),
         ("resourceVersionMatch=Roughly&resourceVersion=5".to_owned(), 422),
+        ("resourceVersion=0&resourceVersionMatch=NotOlderThan&continue=x".to_owned(), 422),
+        ("sendInitialEvents=true".to_owned(), 422),
         ("resourceVersion=old".to_owned(), 422),
         (format!("resourceVersion={}", now + (1 << 16)), 504),
         // Another node's revision is not comparable.

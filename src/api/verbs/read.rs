@@ -1,5 +1,6 @@
 //! The get, list and watch verbs, all served from snapshots.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -7,18 +8,16 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Response, StatusCode};
 
 use skein_base::ids::Revision;
-use skein_object::{Key, Kind, json};
+use skein_object::{Key, Kind};
 use skein_state::store::{Entry, Snapshot};
 
 use crate::filter::Filter;
-use crate::lists::Token;
-use crate::negotiate::{FULL_ONLY, negotiate};
+use crate::lists::{Token, check_options};
 use crate::params::Params;
 use crate::present::{ListMeta, Renderer};
-use crate::respond;
 use crate::state::Api;
 use crate::status::Status;
-use crate::watch::{self, Options, Scope};
+use crate::watch::{self, Conversion, Options, Scope};
 
 /// Maximum time that a read waits for a requested revision to become visible.
 const REVISION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,19 +30,18 @@ pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> 
     let renderer = api.renderer(key.kind, headers, params)?;
     let snapshot = fresh(api, params.revision()?).await?;
     let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
-    Ok(renderer.object(StatusCode::OK, entry))
+    Ok(renderer.object(StatusCode::OK, &*api.converted(&renderer, entry).await?))
 }
 
 /// Serves an object's Scale.
 ///
 /// # Errors
 /// 404 if the object does not exist.
-pub fn scale(api: &Api, key: &Key, headers: &HeaderMap) -> Result<Response<Body>, Status> {
-    let form = negotiate(headers, FULL_ONLY)?.form;
-    let renderer = api.renderer(key.kind, &HeaderMap::new(), &Params::default())?;
-    let snapshot = api.handle.snapshot();
-    let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
-    Ok(respond::document(form, StatusCode::OK, json::write(&renderer.rules().scale(&renderer.value(entry)))))
+pub async fn get_scale(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
+    let renderer = api.renderer(key.kind, headers, params)?;
+    let snapshot = fresh(api, params.revision()?).await?;
+    let entry = api.converted(&renderer, snapshot.get(key).ok_or_else(|| Status::not_found(key))?).await?;
+    Ok(renderer.scale(StatusCode::OK, &entry))
 }
 
 /// Serves a list, or a watch if requested.
@@ -58,30 +56,53 @@ pub async fn collection(
     params: &Params,
 ) -> Result<Response<Body>, Status> {
     let renderer = api.renderer(kind, headers, params)?;
-    let scope = Scope { kind: kind.stored(), namespace, filter: Filter::with(kind, renderer.selectable(), params)? };
-    if params.flag("watch") {
-        let options = Options::parse(params)?;
-        if options.needs_fresh() {
-            fresh(api, params.revision()?).await?;
-        }
-        return Ok(watch::watch(&api.hub, scope, options, renderer, api.shutdown.clone()));
+    let filter = Filter::with(kind, renderer.selectable(), params)?;
+    // Selectable fields are those of the requested version, so they are matched after a webhook's conversion.
+    let converter = api.converter(&renderer);
+    let is_late = converter.is_some() && !renderer.selectable().is_empty() && params.text("fieldSelector").is_some();
+    let (early, late) = if is_late { (filter.labels_only(), Some(filter)) } else { (filter, None) };
+    let scope = Scope { kind: kind.stored(), namespace, filter: early };
+    if !params.flag("watch") {
+        return list(api, &scope, late.as_ref(), renderer, params).await;
     }
-    list(api, &scope, renderer, params).await
+    let (options, shutdown) = (Options::parse(params)?, api.shutdown.clone());
+    if options.needs_fresh() {
+        fresh(api, params.revision()?).await?;
+    }
+    Ok(match converter.map(|converter| Conversion { converter, filter: late }) {
+        Some(conversion) => watch::watch_converted(&api.hub, scope, options, (renderer, conversion), shutdown),
+        None => watch::watch(&api.hub, scope, options, renderer, shutdown),
+    })
 }
 
-async fn list(api: &Api, scope: &Scope, renderer: Renderer, params: &Params) -> Result<Response<Body>, Status> {
+async fn list(
+    api: &Api,
+    scope: &Scope,
+    late: Option<&Filter>,
+    renderer: Renderer,
+    params: &Params,
+) -> Result<Response<Body>, Status> {
+    check_options(params, false)?;
+    params.number("timeoutSeconds")?;
     let limit = params.number("limit")?.and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0);
     let token = params.text("continue").map(Token::parse).transpose()?;
-    let snapshot = match &token {
-        Some(token) => continued(api, token, params)?,
-        None => requested_snapshot(api, params).await?,
+    let view = match &token {
+        None => requested_view(api, scope.kind, params).await?,
+        Some(token) => match continued(api, scope.kind, token, params)? {
+            Some(view) => view,
+            None => return Ok(token.expired()),
+        },
     };
-    let last = token.map(|t| t.last(scope.kind));
-    let chunk = chunk(&snapshot, scope, last.as_ref(), limit);
-    if chunk.meta.token.is_some() {
-        api.lists.keep(&snapshot, Instant::now());
+    let mut chunk = view.chunk(scope, token.as_ref().map(|t| t.last(scope.kind)).as_ref(), limit);
+    if chunk.meta.token.is_some() && token.is_none_or(|token| token.revision() != view.revision) {
+        api.lists.keep(view.revision, &view.snapshot, Instant::now());
     }
-    Ok(renderer.list(&chunk.meta, chunk.entries.iter().map(|e| &**e)))
+    let mut entries = api.converted_all(&renderer, chunk.entries).await?;
+    if let Some(filter) = late {
+        entries.retain(|entry| filter.matches(entry));
+        chunk.meta.remaining = None;
+    }
+    Ok(renderer.list(&chunk.meta, entries.iter().map(|e| &**e)))
 }
 
 /// One page of a list and its continue metadata.
@@ -90,59 +111,80 @@ struct Chunk {
     meta: ListMeta,
 }
 
-fn chunk(snapshot: &Snapshot, scope: &Scope, last: Option<&Key>, limit: Option<usize>) -> Chunk {
-    let all = scope.filter.select(snapshot, scope.kind, scope.namespace.as_deref());
-    let mut rest = all.skip_while(|e| last.is_some_and(|last| e.key <= *last));
-    let entries: Vec<_> = rest.by_ref().take(limit.unwrap_or(usize::MAX)).cloned().collect();
-    // Upstream omits the count when there is a selector, so one more item is enough to check.
-    let remaining = if scope.filter.is_everything() { rest.count() } else { usize::from(rest.next().is_some()) };
-    let mut meta = ListMeta { revision: snapshot.revision(), ..ListMeta::default() };
-    if remaining > 0 {
-        meta.token = entries.last().map(|e| Token::new(snapshot.revision(), &e.key).text());
-        meta.remaining = scope.filter.is_everything().then_some(remaining);
-    }
-    Chunk { entries, meta }
+/// The objects at a revision: those of a snapshot, with the events after that revision undone.
+struct View {
+    snapshot: Snapshot,
+    revision: Revision,
 }
 
-/// Returns the snapshot that a continue token refers to.
-fn continued(api: &Api, token: &Token, params: &Params) -> Result<Snapshot, Status> {
+impl View {
+    fn latest(snapshot: Snapshot) -> Self {
+        Self { revision: snapshot.revision(), snapshot }
+    }
+
+    fn chunk(&self, scope: &Scope, last: Option<&Key>, limit: Option<usize>) -> Chunk {
+        let current = scope.filter.select(&self.snapshot, scope.kind, scope.namespace.as_deref());
+        let all: Box<dyn Iterator<Item = &Arc<Entry>>> = if self.revision == self.snapshot.revision() {
+            Box::new(current)
+        } else {
+            Box::new(self.rewound(scope, current).into_values().flatten())
+        };
+        let mut rest = all.skip_while(|e| last.is_some_and(|last| e.key <= *last));
+        let entries: Vec<_> = rest.by_ref().take(limit.unwrap_or(usize::MAX)).cloned().collect();
+        // Upstream omits the count when there is a selector, so one more item is enough to check.
+        let remaining = if scope.filter.is_everything() { rest.count() } else { usize::from(rest.next().is_some()) };
+        let mut meta = ListMeta { revision: self.revision, ..ListMeta::default() };
+        if remaining > 0 {
+            meta.token = entries.last().map(|e| Token::new(self.revision, &e.key).text());
+            meta.remaining = scope.filter.is_everything().then_some(remaining);
+        }
+        Chunk { entries, meta }
+    }
+
+    /// Replaces each object in `current` that has changed by its state before the first such event.
+    fn rewound<'a>(
+        &'a self,
+        scope: &Scope,
+        current: impl Iterator<Item = &'a Arc<Entry>>,
+    ) -> BTreeMap<&'a Key, Option<&'a Arc<Entry>>> {
+        let is_selected = |entry: &&Arc<Entry>| {
+            scope.namespace.as_ref().is_none_or(|name| *name == entry.key.namespace) && scope.filter.matches(entry)
+        };
+        let events = self.snapshot.events_since(scope.kind, self.revision).into_iter().flatten();
+        let changed = events.map(|event| (event.key(), event.old.as_ref().filter(is_selected)));
+        let mut objects = BTreeMap::new();
+        for (key, entry) in changed.chain(current.map(|entry| (&entry.key, Some(entry)))) {
+            objects.entry(key).or_insert(entry);
+        }
+        objects
+    }
+}
+
+/// Returns the view that a continue token refers to, or `None` if it has expired.
+fn continued(api: &Api, kind: &'static Kind, token: &Token, params: &Params) -> Result<Option<View>, Status> {
     if params.revision()?.is_some_and(|r| r.0 > 0) {
         return Err(Status::bad_request("specifying resource version is not allowed when using continue"));
     }
-    let current = api.handle.snapshot();
-    if current.revision() == token.revision() {
-        return Ok(current);
+    let (current, revision) = (api.handle.snapshot(), token.revision());
+    if revision.0 == 0 || revision == current.revision() {
+        return Ok(Some(View::latest(current)));
     }
-    let gone = "The provided continue parameter is too old to display a consistent list result. You must start a new \
-                list without the continue parameter.";
-    api.lists.find(token.revision(), Instant::now()).ok_or_else(|| Status::expired(gone))
+    Ok(api.lists.find(kind, revision, Instant::now()).map(|snapshot| View { snapshot, revision }))
 }
 
-/// Returns the snapshot selected by `resourceVersion` and `resourceVersionMatch`.
-async fn requested_snapshot(api: &Api, params: &Params) -> Result<Snapshot, Status> {
-    let invalid = |message: &str| Err(Status::invalid_options("ListOptions", "resourceVersionMatch", message));
-    let requested = params.revision()?;
-    match (params.text("resourceVersionMatch"), requested) {
-        (Some(_), None) => invalid("Forbidden: resourceVersionMatch is forbidden unless resourceVersion is provided"),
-        (Some("Exact"), Some(Revision(0))) => {
-            invalid("Forbidden: resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"")
-        }
-        (Some("Exact"), Some(revision)) => exact(api, revision),
-        (None | Some("NotOlderThan"), requested) => fresh(api, requested).await,
-        (Some(other), _) => {
-            let supported = "supported values: \"Exact\", \"NotOlderThan\", \"\"";
-            invalid(&format!("Unsupported value: {other:?}: {supported}"))
-        }
-    }
-}
-
-fn exact(api: &Api, revision: Revision) -> Result<Snapshot, Status> {
-    let current = api.handle.snapshot();
-    if current.revision() == revision {
-        return Ok(current);
-    }
+/// Returns the view selected by `resourceVersion` and `resourceVersionMatch`.
+async fn requested_view(api: &Api, kind: &'static Kind, params: &Params) -> Result<View, Status> {
+    let (requested, matching) = (params.revision()?.filter(|r| r.0 > 0), params.text("resourceVersionMatch"));
+    let current = fresh(api, requested).await?;
+    // As upstream, a limit without `resourceVersionMatch` asks for the exact revision too.
+    let has_limit = params.number("limit")?.is_some_and(|limit| limit > 0);
+    let Some(revision) = requested.filter(|_| matching.map_or(has_limit, |given| given == "Exact")) else {
+        return Ok(View::latest(current));
+    };
+    let snapshot = Some(current).filter(|current| current.events_since(kind, revision).is_ok());
+    let snapshot = snapshot.or_else(|| api.lists.find(kind, revision, Instant::now()));
     let gone = || Status::expired("The resourceVersion for the provided list is too old.");
-    api.lists.find(revision, Instant::now()).ok_or_else(gone)
+    snapshot.map(|snapshot| View { snapshot, revision }).ok_or_else(gone)
 }
 
 /// Returns a snapshot at least as new as `requested`, waiting briefly for it. Revisions from different nodes are not

@@ -12,7 +12,9 @@ use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::Revision;
 use skein_object::Kind;
-use skein_state::store::Snapshot;
+use skein_object::custom::Definition;
+use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
+use skein_state::store::{Entry, Snapshot};
 
 use super::options::{Scope, Start};
 use super::watcher::Watcher;
@@ -62,6 +64,7 @@ impl Hub {
                         return self.each(|watcher| watcher.end());
                     }
                     let snapshot = snapshots.borrow_and_update().clone();
+                    self.end_outdated(&snapshot, seen);
                     self.dispatch(&snapshot, seen);
                     seen = snapshot.revision();
                 }
@@ -81,6 +84,27 @@ impl Hub {
                 watcher.notify(events, snapshot.revision());
                 true
             });
+        }
+    }
+
+    /// Ends the watches of custom kinds whose CRD has changed or gone. Their clients resume under the new definition.
+    fn end_outdated(&self, snapshot: &Snapshot, seen: Revision) {
+        for event in snapshot.events_since(&CUSTOM_RESOURCE_DEFINITION, seen).into_iter().flatten() {
+            let watchers: Vec<_> = {
+                let all = self.watchers();
+                let of_crd = all.iter().filter(|(kind, _)| kind.is_custom() && kind.to_string() == event.key().name);
+                of_crd.flat_map(|(_, watchers)| watchers).filter_map(Weak::upgrade).collect()
+            };
+            let older = watchers.iter().filter(|watcher| watcher.opened < event.revision);
+            let generation = |crd: &Entry| Definition::names_only(&crd.json).map(|definition| definition.revision);
+            match (&event.old, &event.new) {
+                _ if watchers.is_empty() => {}
+                (_, None) => older.for_each(|watcher| watcher.finish()),
+                (Some(old), Some(new)) if !new.terminating && generation(old) != generation(new) => {
+                    older.for_each(|watcher| watcher.end());
+                }
+                _ => {}
+            }
         }
     }
 

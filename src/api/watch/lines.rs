@@ -34,12 +34,26 @@ impl EventType {
 /// One line of a watch response.
 #[derive(Clone, Debug)]
 pub enum Line {
-    Object { kind: EventType, entry: Arc<Entry>, revision: Revision },
-    Bookmark { revision: Revision, initial_end: bool },
+    /// An event of an object. Only a modified one has a state `before`.
+    Object {
+        kind: EventType,
+        entry: Arc<Entry>,
+        revision: Revision,
+        before: Option<Arc<Entry>>,
+    },
+    Bookmark {
+        revision: Revision,
+        initial_end: bool,
+    },
     Error(Status),
 }
 
 impl Line {
+    /// Returns the approximate size of the line, in bytes.
+    pub(super) fn size(&self) -> usize {
+        if let Self::Object { entry, .. } = self { entry.json.len() } else { 0 }
+    }
+
     /// Appends the line to `out`. `columns` is whether a table includes its column definitions.
     pub(super) fn write(&self, out: &mut Vec<u8>, renderer: &Renderer, columns: bool) {
         let word = match self {
@@ -69,7 +83,7 @@ impl Line {
 /// Returns an ADDED line for each existing object in `scope`.
 pub(super) fn initial<'a>(scope: &'a Scope, snapshot: &'a Snapshot) -> impl Iterator<Item = Line> + 'a {
     let existing = scope.filter.select(snapshot, scope.kind, scope.namespace.as_deref());
-    existing.map(|e| Line::Object { kind: EventType::Added, entry: Arc::clone(e), revision: e.revision })
+    existing.map(|e| Line::Object { kind: EventType::Added, entry: Arc::clone(e), revision: e.revision, before: None })
 }
 
 /// Returns the lines for the events in `scope` after `cursor`. An object that starts to match is ADDED, and one that
@@ -91,7 +105,7 @@ fn is_in_namespace(scope: &Scope, event: &WatchEvent) -> bool {
 
 fn lines_of_event(scope: &Scope, event: &WatchEvent) -> Vec<Line> {
     let matching = |side: &Option<Arc<Entry>>| side.clone().filter(|e| scope.filter.matches(e));
-    let line = |kind, entry| Line::Object { kind, entry, revision: event.revision };
+    let line = |kind, entry| Line::Object { kind, entry, revision: event.revision, before: None };
     match (matching(&event.old), matching(&event.new)) {
         (None, None) => Vec::new(),
         (None, Some(new)) => vec![line(EventType::Added, new)],
@@ -100,7 +114,9 @@ fn lines_of_event(scope: &Scope, event: &WatchEvent) -> Vec<Line> {
         (Some(old), Some(new)) if old.uid != new.uid => {
             vec![line(EventType::Deleted, old), line(EventType::Added, new)]
         }
-        (Some(_), Some(new)) => vec![line(EventType::Modified, new)],
+        (before, Some(entry)) => {
+            vec![Line::Object { kind: EventType::Modified, entry, revision: event.revision, before }]
+        }
     }
 }
 
@@ -112,7 +128,7 @@ fn at_revision(mut object: Value, revision: Revision) -> Value {
 
 /// Builds a bookmark: an object with only a revision, up to which everything has been sent.
 fn bookmark(kind: &Kind, revision: Revision, initial_end: bool) -> Value {
-    let mut metadata = json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
+    let mut metadata = json!({"resourceVersion": revision.to_string()});
     if initial_end {
         metadata["annotations"] = json!({"k8s.io/initial-events-end": "true"});
     }

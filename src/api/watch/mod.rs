@@ -11,6 +11,7 @@
 //! [`hub`] examines each event once and wakes the affected watchers. [`watcher`] holds the state of one watch,
 //! [`lines`] converts events for a scope, and [`options`] parses the request.
 
+mod converted;
 mod hub;
 mod lines;
 mod options;
@@ -32,12 +33,16 @@ use super::respond;
 use lines::Line;
 use watcher::{Next, Watcher};
 
+pub use converted::Conversion;
 pub use hub::Hub;
 pub use options::{Options, Scope};
 
 /// Minimum duration of a watch without `timeoutSeconds`. The actual duration is jittered up to twice this, so that
 /// clients do not reconnect together.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+
+/// Maximum duration of a watch. A larger `timeoutSeconds` could overflow the clock.
+const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Time for which a client may leave events unread before its watch is closed.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -53,7 +58,21 @@ pub fn watch(
     renderer: Renderer,
     shutdown: CancellationToken,
 ) -> Response<Body> {
-    let reader = Reader::new(hub, scope, options, renderer, shutdown);
+    stream(Reader::new(hub, scope, options, renderer, shutdown))
+}
+
+/// Like [`watch`], for objects that a webhook converts. If it fails, the watch ends with its error.
+pub fn watch_converted(
+    hub: &Hub,
+    scope: Scope,
+    options: Options,
+    (renderer, conversion): (Renderer, Conversion),
+    shutdown: CancellationToken,
+) -> Response<Body> {
+    stream(Reader { conversion: Some(Box::new(conversion)), ..Reader::new(hub, scope, options, renderer, shutdown) })
+}
+
+fn stream(reader: Reader) -> Response<Body> {
     let frames = futures_util::stream::unfold(reader, |mut reader| async move {
         let frame = reader.frame().await?;
         Some((Ok::<_, Infallible>(frame), reader))
@@ -65,6 +84,9 @@ pub fn watch(
 struct Reader {
     watcher: Arc<Watcher>,
     renderer: Renderer,
+    conversion: Option<Box<Conversion>>,
+    /// Whether a conversion has failed, after which no event may follow.
+    failed: bool,
     shutdown: CancellationToken,
     bookmarks: bool,
     bookmark_every: Duration,
@@ -80,33 +102,55 @@ impl Reader {
         Self {
             watcher: hub.register(scope, options.start, options.mark_initial_end),
             renderer,
+            conversion: None,
+            failed: false,
             shutdown,
             bookmarks: options.bookmarks,
             bookmark_every: options.bookmark_every,
             next_bookmark: begin + options.bookmark_every,
-            deadline: begin + options.timeout.unwrap_or_else(default_timeout),
+            deadline: begin + options.timeout.unwrap_or_else(default_timeout).min(MAX_TIMEOUT),
             columns_sent: false,
         }
     }
 
     /// Waits for the next batch of lines. Returns `None` at the end.
     async fn frame(&mut self) -> Option<Bytes> {
-        loop {
+        while !self.failed {
+            let mut lines = self.batch()?;
+            if lines.is_empty() {
+                self.wait().await;
+                continue;
+            }
+            if let Some(conversion) = &self.conversion {
+                // Boxed, so that other watches do not carry the state of a webhook call.
+                let converted = self.shutdown.run_until_cancelled(Box::pin(conversion.lines(lines))).await?;
+                self.failed = converted.is_err();
+                lines = converted.unwrap_or_else(|status| vec![Line::Error(status)]);
+            }
             let mut frame = Vec::new();
             self.renderer.set_time(now());
-            while frame.len() < MAX_BATCH_BYTES {
-                match self.watcher.next() {
-                    Next::Line(line) => self.write(&mut frame, &line),
-                    Next::Nothing => break,
-                    Next::End if frame.is_empty() => return None,
-                    Next::End => break,
-                }
-            }
+            lines.iter().for_each(|line| self.write(&mut frame, line));
             if !frame.is_empty() {
                 return Some(frame.into());
             }
-            self.wait().await;
         }
+        None
+    }
+
+    /// Takes the lines that are available, up to about [`MAX_BATCH_BYTES`]. Returns `None` at the end.
+    fn batch(&self) -> Option<Vec<Line>> {
+        let (mut lines, mut bytes) = (Vec::new(), 0);
+        while bytes < MAX_BATCH_BYTES {
+            match self.watcher.next() {
+                Next::Line(line) => {
+                    bytes += line.size();
+                    lines.push(line);
+                }
+                Next::End if lines.is_empty() => return None,
+                Next::Nothing | Next::End => break,
+            }
+        }
+        Some(lines)
     }
 
     async fn wait(&mut self) {

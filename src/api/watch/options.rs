@@ -6,6 +6,7 @@ use skein_base::ids::Revision;
 use skein_object::Kind;
 
 use crate::filter::Filter;
+use crate::lists::check_options;
 use crate::params::Params;
 use crate::status::Status;
 
@@ -51,21 +52,8 @@ impl Options {
     /// # Errors
     /// 400 for a malformed value, 422 for conflicting values.
     pub fn parse(params: &Params) -> Result<Self, Status> {
-        let invalid = |field, message: &str| Err(Status::invalid_options("ListOptions", field, message));
+        check_options(params, true)?;
         let send_initial = params.tristate("sendInitialEvents");
-        let matching = params.text("resourceVersionMatch");
-        match (send_initial, matching) {
-            (Some(_), Some("NotOlderThan")) | (None, None) => {}
-            (Some(_), _) => {
-                let message = "Forbidden: sendInitialEvents requires setting resourceVersionMatch to NotOlderThan";
-                return invalid("resourceVersionMatch", message);
-            }
-            (None, Some(_)) => {
-                let message =
-                    "Forbidden: resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
-                return invalid("resourceVersionMatch", message);
-            }
-        }
         let from = params.revision()?.filter(|r| r.0 > 0);
         let start = match (send_initial, from) {
             (Some(true), _) | (None, None) => Start::Initial,

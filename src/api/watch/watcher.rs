@@ -20,6 +20,8 @@ use super::options::{Scope, Start};
 pub struct Watcher {
     /// The objects that the watch covers.
     pub scope: Scope,
+    /// The revision at which the watch was opened.
+    pub opened: Revision,
     snapshots: Receiver<Snapshot>,
     state: Mutex<State>,
     wake: Notify,
@@ -64,7 +66,7 @@ impl Watcher {
             pending.push_back(Line::Bookmark { revision: snapshot.revision(), initial_end: true });
         }
         let state = State { cursor, behind: true, pending, waits_since: Some(Instant::now()), ended: false };
-        Self { scope, snapshots, state: Mutex::new(state), wake: Notify::new() }
+        Self { scope, opened: snapshot.revision(), snapshots, state: Mutex::new(state), wake: Notify::new() }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -109,6 +111,16 @@ impl Watcher {
     pub fn end(&self) {
         self.state().ended = true;
         self.wake.notify_one();
+    }
+
+    /// Ends the watch after all events so far.
+    pub fn finish(&self) {
+        let mut state = self.state();
+        if !state.ended {
+            self.catch_up(&mut state);
+        }
+        drop(state);
+        self.end();
     }
 
     /// Queues a bookmark for the current cursor.

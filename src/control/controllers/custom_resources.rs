@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use skein_base::time::Now;
-use skein_object::custom::{self, CLEANUP, Catalog, Definition};
+use skein_object::custom::{self, Approval, CLEANUP, Catalog, Definition};
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 
@@ -72,7 +72,8 @@ fn update_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
     let mut status = json!(edit::map(&object["status"]));
     let mut differs = status["acceptedNames"] != wanted["acceptedNames"];
     status["acceptedNames"] = wanted["acceptedNames"].clone();
-    for condition in wanted["conditions"].as_array().into_iter().flatten() {
+    let approval = Approval::of(&object).map(|approval| approval.condition(&now.wall.to_string()));
+    for condition in wanted["conditions"].as_array().into_iter().flatten().chain(&approval) {
         differs |= set_condition(&mut status, condition);
     }
     if !differs {

@@ -7,7 +7,8 @@ use serde_json::{Value, json};
 
 use crate::kinds::{KINDS, Kind};
 
-use super::definition::{Definition, Version};
+use super::definition::Definition;
+use super::version::Version;
 
 /// The set of served CRDs.
 #[derive(Clone, Debug, Default)]

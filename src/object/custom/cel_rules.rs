@@ -1,16 +1,16 @@
 //! CEL validation rules of CRDs (`x-kubernetes-validations`), with upstream's messages. Rules run when an object is
 //! written, never when replicated states are merged.
 
-use std::collections::BTreeMap;
 use std::sync::OnceLock;
 
 use serde_json::Value;
 
 use crate::cel::{Budget, CompileError, EvalError, Program, StaticType, Val};
-use crate::schema::ListType;
-use crate::validation::{Cause, CauseReason};
+use crate::validation::{Cause, CauseReason, display_value};
 
+use super::path::field_path;
 use super::schema::{Schema, Type};
+use super::validate::{Correlator, child, is_same_apart_from_metadata, keyed};
 
 /// CEL cost limits: per rule, and for all rules of one object.
 const PER_CALL_LIMIT: u64 = 1_000_000;
@@ -113,12 +113,12 @@ pub fn validate_rules(object: &Value, old: Option<&Value>, schema: &Schema, erro
     if errors.iter().any(|error| BLOCKING.contains(&error.reason)) {
         let why = "some validation rules were not checked because the object was invalid; correct the existing errors to \
                    complete validation";
-        let message = format!("Invalid value: \"null\": {why}");
+        let message = format!("Invalid value: null: {why}");
         return vec![Cause { reason: CauseReason::FieldValueInvalid, field: "<nil>".into(), message }];
     }
     let mut validator = RuleValidator { budget: Budget::new(OBJECT_COST_BUDGET), causes: Vec::new() };
     // The reason for stopping early is already in `causes`.
-    let _ = validator.visit(schema, "", object, old);
+    let _ = validator.visit(schema, "", object, old, false);
     validator.causes
 }
 
@@ -131,37 +131,42 @@ struct RuleValidator {
 }
 
 impl RuleValidator {
-    fn visit(&mut self, schema: &Schema, path: &str, new: &Value, old: Option<&Value>) -> Result<(), Stopped> {
+    fn visit(
+        &mut self,
+        schema: &Schema,
+        path: &str,
+        new: &Value,
+        old: Option<&Value>,
+        in_same: bool,
+    ) -> Result<(), Stopped> {
         // Nullability is checked with the enclosing value.
         if !schema.has_cel_rules || new.is_null() {
             return Ok(());
         }
         let old = old.filter(|old| !old.is_null());
-        if !schema.validations.is_empty() {
-            let same = old == Some(new);
-            schema.validations.iter().try_for_each(|rule| self.run_rule(rule, schema, path, new, old, same))?;
-        }
+        let same = in_same || old == Some(new);
+        let is_ratcheted = same || path.is_empty() && old.is_some_and(|old| is_same_apart_from_metadata(new, old));
+        schema.validations.iter().try_for_each(|rule| self.run_rule(rule, schema, path, new, old, is_ratcheted))?;
         for subschema in &schema.rules.all_of {
-            self.visit(subschema, path, new, old)?;
+            self.visit(subschema, path, new, old, same)?;
         }
         match new {
             Value::Object(members) => {
                 for (name, value) in members {
                     let old = old.and_then(|old| old.get(name));
                     if let Some(inner) = schema.properties.get(name) {
-                        let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-                        self.visit(inner, &path, value, old)?;
+                        self.visit(inner, &child(path, name), value, old, same)?;
                     } else if let Some(inner) = &schema.values {
-                        self.visit(inner, &format!("{path}[{name}]"), value, old)?;
+                        self.visit(inner, &keyed(path, name), value, old, same)?;
                     }
                 }
             }
             Value::Array(items) => {
                 let Some(inner) = schema.items.as_deref().filter(|inner| inner.has_cel_rules) else { return Ok(()) };
-                let before = keyed(schema, old);
+                let before = Correlator::of(schema, old);
                 for (at, item) in items.iter().enumerate() {
-                    let old = key(schema, item).and_then(|key| before.get(&key).copied());
-                    self.visit(inner, &format!("{path}[{at}]"), item, old)?;
+                    // The elements of an unchanged list are ratcheted, even if they have no identity.
+                    self.visit(inner, &format!("{path}[{at}]"), item, before.old(item), same)?;
                 }
             }
             _ => {}
@@ -196,7 +201,7 @@ impl RuleValidator {
             Ok(Val::Bool(true)) => Ok(()),
             Ok(_) => {
                 let message = compiled.message.as_ref().and_then(|program| self.message(program, &names));
-                self.fail(rule, path, kind, &message.unwrap_or_else(|| rule.message()));
+                self.fail(rule, schema, path, new, &message.unwrap_or_else(|| rule.message()));
                 Ok(())
             }
             Err(EvalError::Error(why)) => {
@@ -234,34 +239,29 @@ impl RuleValidator {
         (!text.is_empty() && !text.contains('\n') && text.len() <= MAX_MESSAGE_BYTES).then(|| text.to_owned())
     }
 
-    fn fail(&mut self, rule: &Rule, path: &str, kind: &str, why: &str) {
-        let field = format!("{path}{}", rule.field);
-        let field = if path.is_empty() { field.trim_start_matches('.') } else { &*field };
-        let field = if field.is_empty() { "<nil>" } else { field };
+    fn fail(&mut self, rule: &Rule, schema: &Schema, path: &str, value: &Value, why: &str) {
+        let (mut field, mut at) = (path.to_owned(), Some(schema));
+        for name in field_path(&rule.field, true).unwrap_or_default() {
+            let is_key = at.is_some_and(|at| !at.properties.contains_key(&name));
+            field = if is_key { format!("{field}[{name}]") } else { child(&field, &name) };
+            at = at.and_then(|at| at.member(&name));
+        }
+        let is_scalar = !matches!(schema.kind, Some(Type::Object | Type::Array));
+        let shown = if is_scalar { format!(": {}", display_value(value)) } else { String::new() };
         let message = match rule.reason {
             CauseReason::FieldValueForbidden => format!("Forbidden: {why}"),
             CauseReason::FieldValueRequired => format!("Required value: {why}"),
-            CauseReason::FieldValueDuplicate => format!("Duplicate value: {kind:?}"),
-            _ => return self.invalid(field, kind, why),
+            CauseReason::FieldValueDuplicate => format!("Duplicate value{shown}"),
+            _ => format!("Invalid value{shown}: {why}"),
         };
-        self.causes.push(Cause { reason: rule.reason, field: field.to_owned(), message });
+        let field = if field.is_empty() { "<nil>".into() } else { field };
+        self.causes.push(Cause { reason: rule.reason, field, message });
     }
 
     fn invalid(&mut self, field: &str, kind: &str, why: &str) {
         let message = format!("Invalid value: {kind:?}: {why}");
         self.causes.push(Cause { reason: CauseReason::FieldValueInvalid, field: field.to_owned(), message });
     }
-}
-
-/// Returns the key of an element in a list of type `map`. Elements of other lists cannot be correlated with old values.
-fn key(schema: &Schema, item: &Value) -> Option<String> {
-    let ListType::Map(keys) = &schema.list else { return None };
-    Some(keys.iter().map(|key| item[key].to_string()).collect::<Vec<_>>().join(" "))
-}
-
-fn keyed<'a>(schema: &Schema, old: Option<&'a Value>) -> BTreeMap<String, &'a Value> {
-    let items = old.and_then(Value::as_array).into_iter().flatten();
-    items.filter_map(|item| Some((key(schema, item)?, item))).collect()
 }
 
 #[cfg(test)]
@@ -285,17 +285,11 @@ mod tests {
     fn errors_match_upstream() {
         let bad = json!({"min": 3, "max": 2});
         for (rule, error) in [
-            (
-                json!({"rule": "self.min <= self.max"}),
-                "spec: Invalid value: \"object\": failed rule: self.min <= self.max",
-            ),
-            (
-                json!({"rule": "self.min <= self.max", "message": "too small"}),
-                "spec: Invalid value: \"object\": too small",
-            ),
+            (json!({"rule": "self.min <= self.max"}), "spec: Invalid value: failed rule: self.min <= self.max"),
+            (json!({"rule": "self.min <= self.max", "message": "too small"}), "spec: Invalid value: too small"),
             (
                 json!({"rule": "self.min <= self.max", "messageExpression": "'max is ' + string(self.max)"}),
-                "spec: Invalid value: \"object\": max is 2",
+                "spec: Invalid value: max is 2",
             ),
             (
                 json!({"rule": "self.min <= self.max", "message": "no", "reason": "FieldValueForbidden", "fieldPath": ".max"}),
@@ -320,8 +314,11 @@ mod tests {
         let schema = json!({"type": "object", "properties": {"ports": {"type": "array", "items": port}},
             "additionalProperties": {"type": "object", "additionalProperties": port}});
         let found = messages(&schema, None, &json!({"ports": [1, 0], "a": {"b": -1}}));
-        let why = "Invalid value: \"integer\": failed rule: self > 0";
-        assert_eq!(found, [format!("spec[a][b]: {why}"), format!("spec.ports[1]: {why}")]);
+        let why = "failed rule: self > 0";
+        assert_eq!(
+            found,
+            [format!("spec[a][b]: Invalid value: -1: {why}"), format!("spec.ports[1]: Invalid value: 0: {why}")]
+        );
     }
 
     #[test]
@@ -329,7 +326,7 @@ mod tests {
         let schema = schema_with_rule(&json!({"rule": "self.min >= oldSelf.min", "message": "may only grow"}));
         let (one, two) = (json!({"min": 1}), json!({"min": 2}));
         assert!(messages(&schema, None, &one).is_empty() && messages(&schema, Some(&one), &two).is_empty());
-        assert_eq!(messages(&schema, Some(&two), &one), ["spec: Invalid value: \"object\": may only grow"]);
+        assert_eq!(messages(&schema, Some(&two), &one), ["spec: Invalid value: may only grow"]);
         let always = schema_with_rule(&json!({"rule": "oldSelf.hasValue() || self.min == 1", "optionalOldSelf": true}));
         assert!(messages(&always, Some(&one), &two).is_empty() && messages(&always, None, &one).is_empty());
         assert_eq!(messages(&always, None, &two).len(), 1);
@@ -342,7 +339,7 @@ mod tests {
         let schema = json!({"type": "array", "items": item, "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["name"]});
         let old = json!([{"name": "a", "size": 1}, {"name": "b", "size": 2}]);
         let new = json!([{"name": "b", "size": 2}, {"name": "a", "size": 9}, {"name": "c", "size": 3}]);
-        assert_eq!(messages(&schema, Some(&old), &new), ["spec[1]: Invalid value: \"object\": size stays"]);
+        assert_eq!(messages(&schema, Some(&old), &new), ["spec[1]: Invalid value: size stays"]);
     }
 
     #[test]
@@ -368,10 +365,8 @@ mod tests {
         let schema = Schema::of(&schema_with_rule(&json!({"rule": "false"})));
         let cause = |reason| Cause { reason, field: "a".into(), message: String::new() };
         let found = validate_rules(&json!({}), None, &schema, &[cause(CauseReason::FieldValueRequired)]);
-        assert!(
-            found[0].to_string().starts_with("<nil>: Invalid value: \"null\": some validation rules were not checked")
-        );
+        assert!(found[0].to_string().starts_with("<nil>: Invalid value: null: some validation rules were not checked"));
         let found = validate_rules(&json!({}), None, &schema, &[cause(CauseReason::FieldValueInvalid)]);
-        assert_eq!(found[0].to_string(), "<nil>: Invalid value: \"object\": failed rule: false");
+        assert_eq!(found[0].to_string(), "<nil>: Invalid value: failed rule: false");
     }
 }

@@ -12,44 +12,51 @@ const TYPE_META: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// Removes the fields that `schema` does not define and returns messages such as `unknown field "spec.x"`. The root's
 /// `apiVersion`, `kind` and `metadata` are never pruned.
 pub fn prune(object: &mut Value, schema: &Schema) -> Vec<String> {
-    let mut field_errors = Vec::new();
-    prune_at(object, schema, true, &mut String::new(), &mut field_errors);
-    field_errors
+    let mut pruner = Pruner::default();
+    pruner.prune(object, schema, true, false);
+    pruner.field_errors
 }
 
-fn prune_at(value: &mut Value, schema: &Schema, is_object: bool, path: &mut String, field_errors: &mut Vec<String>) {
-    let base = path.len();
-    match value {
-        Value::Object(members) => {
-            members.retain(|name, value| {
-                if is_object && TYPE_META.contains(&name.as_str()) {
+/// Like [`prune`], for a value that is not a whole object, such as a default.
+pub fn prune_value(value: &mut Value, schema: &Schema) -> Vec<String> {
+    let mut pruner = Pruner::default();
+    pruner.prune(value, schema, schema.embedded, false);
+    pruner.field_errors
+}
+
+#[derive(Default)]
+struct Pruner {
+    path: String,
+    field_errors: Vec<String>,
+}
+
+impl Pruner {
+    /// Prunes `value`. The elements of a list that preserves unknown fields do so too (`in_preserved`).
+    fn prune(&mut self, value: &mut Value, schema: &Schema, is_resource: bool, in_preserved: bool) {
+        let (base, preserves) = (self.path.len(), in_preserved || schema.preserves_unknown);
+        match (value, schema.items.as_deref()) {
+            (Value::Object(members), _) => members.retain(|name, value| {
+                if is_resource && TYPE_META.contains(&name.as_str()) {
                     return true;
                 }
-                raw::push_name(path, name);
-                let known = match schema.member(name) {
-                    Some(inner) => {
-                        prune_at(value, inner, inner.embedded, path, field_errors);
-                        true
-                    }
-                    None => schema.preserves_unknown,
-                };
-                if !known {
-                    raw::report(field_errors, "unknown field", path);
+                raw::push_name(&mut self.path, name);
+                let inner = schema.member(name).inspect(|inner| self.prune(value, inner, inner.embedded, false));
+                let is_known = inner.is_some() || preserves;
+                if !is_known {
+                    raw::report(&mut self.field_errors, "unknown field", &self.path);
                 }
-                path.truncate(base);
-                known
-            });
-        }
-        Value::Array(items) => {
-            if let Some(inner) = schema.items.as_deref() {
+                self.path.truncate(base);
+                is_known
+            }),
+            (Value::Array(items), Some(inner)) => {
                 for (at, item) in items.iter_mut().enumerate() {
-                    raw::push_index(path, at);
-                    prune_at(item, inner, inner.embedded, path, field_errors);
-                    path.truncate(base);
+                    raw::push_index(&mut self.path, at);
+                    self.prune(item, inner, inner.embedded, preserves);
+                    self.path.truncate(base);
                 }
             }
+            _ => {}
         }
-        _ => {}
     }
 }
 
@@ -63,11 +70,20 @@ pub fn defaults(value: &mut Value, schema: &Schema) {
     fill(value, schema, &mut left);
 }
 
+/// Like [`defaults`], for a whole object, to whose metadata the schema does not apply.
+pub(super) fn root_defaults(object: &mut Value, schema: &Schema) {
+    let metadata = object.as_object_mut().and_then(|members| members.remove("metadata"));
+    defaults(object, schema);
+    if let (Some(metadata), Some(members)) = (metadata, object.as_object_mut()) {
+        members.insert("metadata".into(), metadata);
+    }
+}
+
 fn fill(value: &mut Value, schema: &Schema, left: &mut usize) {
     match value {
         Value::Object(members) => {
-            drop_nulls(members, schema);
-            for (name, inner) in &schema.properties {
+            replace_nulls(members, schema, left);
+            for (name, inner) in schema.properties.iter() {
                 if !members.contains_key(name)
                     && let Some(default) = default(inner, left)
                 {
@@ -103,11 +119,12 @@ fn default(schema: &Schema, left: &mut usize) -> Option<Value> {
     Some(default.clone())
 }
 
-fn drop_nulls(members: &mut Map<String, Value>, schema: &Schema) {
-    let is_value = |name: &str| {
-        schema.member(name).is_none_or(|inner| inner.nullable || inner.kind.is_none() && !inner.int_or_string)
-    };
-    members.retain(|name, value| !value.is_null() || is_value(name));
+/// Replaces each null that is not allowed by its default, or removes it.
+fn replace_nulls(members: &mut Map<String, Value>, schema: &Schema, left: &mut usize) {
+    members.retain(|name, value| {
+        let Some(inner) = value.is_null().then(|| schema.member(name)).flatten() else { return true };
+        inner.nullable || default(inner, left).map(|default| *value = default).is_some()
+    });
 }
 
 /// Converts floats such as `1.0` to integers where the schema requires an integer.
@@ -182,7 +199,6 @@ mod tests {
         let expected = json!({"spec": {"replicas": 1, "null": null, "list": [{"p": "TCP"}, {"p": "UDP"}]}});
         assert_eq!(filled(given), expected);
         assert_eq!(filled(expected.clone()), expected, "defaulting is idempotent");
-        assert!(schema.has_defaults());
     }
 
     #[test]

@@ -8,22 +8,39 @@
 /// Finalizer that keeps a CRD until its custom objects have been deleted.
 pub const CLEANUP: &str = "customresourcecleanup.apiextensions.k8s.io";
 
+mod approval;
 mod catalog;
 mod cel_rules;
+mod conversion;
 mod defaulting;
 mod definition;
+mod embedded;
 mod formats;
 mod intern;
+mod json_path;
 mod order;
 mod path;
+mod properties;
 mod schema;
+mod storage;
 mod validate;
+#[cfg(test)]
+mod validate_tests;
+mod version;
 
+pub use approval::{APPROVAL, Approval};
 pub use catalog::{Catalog, NameConflict, is_builtin, status};
 pub use cel_rules::{Rule, validate_rules};
-pub use defaulting::{defaults, normalize_integers, prune};
-pub use definition::{Column, Definition, ScalePaths, Version};
+pub use conversion::{ConversionWebhook, Review};
+pub use defaulting::{defaults, normalize_integers, prune, prune_value};
+pub use definition::Definition;
+pub use formats::{is_known_format, is_valid_string, parse_duration};
 pub use intern::{KindNames, MAX_KINDS, kind};
-pub use path::{JsonPath, at, put};
+pub use json_path::JsonPath;
+pub use order::compare as compare_versions;
+pub use path::{at, field_path, put};
+pub use properties::Properties;
 pub use schema::{Pattern, Range, Schema, Type, ValueValidations, pattern};
+pub use storage::{Storage, record_storage_version};
 pub use validate::{validate, validate_value};
+pub use version::{Column, ScalePaths, Version};

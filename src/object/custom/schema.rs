@@ -4,16 +4,18 @@
 //! must not cause a crash.
 
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use regex::{Regex, RegexBuilder};
 use serde_json::Value;
 
+use crate::go_regex;
 use crate::schema::ListType;
 
 use super::cel_rules::Rule;
+use super::properties::Properties;
 
-/// Maximum size of a compiled pattern, in bytes.
+/// Maximum size of a compiled pattern that is not in Go's dialect, in bytes.
 const MAX_PATTERN_BYTES: usize = 1 << 20;
 /// Maximum schema depth, equal to the maximum object depth. Deeper levels accept any value.
 const MAX_DEPTH: usize = 100;
@@ -32,7 +34,7 @@ pub struct Schema {
     /// Whether the value is a resource with `apiVersion`, `kind` and `metadata` (`x-kubernetes-embedded-resource`).
     pub embedded: bool,
     /// The known fields of an object.
-    pub properties: BTreeMap<String, Schema>,
+    pub properties: Properties,
     /// Schema of a map's values (`additionalProperties`).
     pub values: Option<Box<Schema>>,
     /// Schema of a list's elements.
@@ -47,12 +49,14 @@ pub struct Schema {
     pub list: ListType,
     /// Whether an object is owned as a whole in server-side apply (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
-    /// OpenAPI value validations.
-    pub rules: ValueValidations,
+    /// OpenAPI value validations. Schemas with equal ones share them, so that each pattern is compiled once.
+    pub rules: Arc<ValueValidations>,
     /// CEL rules (`x-kubernetes-validations`).
     pub validations: Vec<Rule>,
     /// Whether this schema or a nested one has CEL rules.
     pub has_cel_rules: bool,
+    /// Whether this schema or a nested one is an embedded resource.
+    pub has_embedded: bool,
 }
 
 /// A JSON type.
@@ -120,6 +124,8 @@ pub struct ValueValidations {
     pub items: Range,
     /// Bounds on the number of object properties.
     pub members: Range,
+    /// Whether unknown fields are an error (`additionalProperties: false`).
+    pub closed: bool,
     /// Schemas that must all match.
     pub all_of: Vec<Schema>,
     /// Schemas of which at least one must match.
@@ -144,14 +150,16 @@ impl Pattern {
         Self { text: text.to_owned(), compiled: OnceLock::new() }
     }
 
-    /// Returns the compiled regular expression, or `None` if it is invalid.
+    /// Returns the compiled regular expression, or `None` if it is invalid. Released builds stored patterns in the
+    /// `regex` crate's dialect, which stay in force.
     pub fn regex(&self) -> Option<&Regex> {
-        self.compiled.get_or_init(|| pattern(&self.text).ok()).as_ref()
+        let stored = || RegexBuilder::new(&self.text).size_limit(MAX_PATTERN_BYTES).build().ok();
+        self.compiled.get_or_init(|| pattern(&self.text).ok().or_else(stored)).as_ref()
     }
 
-    /// Returns whether `text` matches. An invalid pattern, which validation prevents, matches everything.
+    /// Returns whether `text` matches. A pattern that is too large to compile matches nothing.
     pub fn is_match(&self, text: &str) -> bool {
-        self.regex().is_none_or(|regex| regex.is_match(text))
+        self.regex().is_some_and(|regex| regex.is_match(text))
     }
 }
 
@@ -169,87 +177,129 @@ pub struct Range {
 /// # Errors
 /// The compile error, if the pattern is invalid or too large.
 pub fn pattern(text: &str) -> Result<Regex, String> {
-    RegexBuilder::new(text).size_limit(MAX_PATTERN_BYTES).build().map_err(|e| e.to_string())
+    go_regex::compile(text)
 }
 
-impl Schema {
-    /// Parses an `openAPIV3Schema`.
-    pub fn of(json: &Value) -> Self {
-        Self::at(json, 0)
-    }
+/// The keywords from which [`ValueValidations`] are parsed, other than the logical junctors.
+const VALIDATIONS: [&str; 14] = [
+    "enum",
+    "format",
+    "pattern",
+    "minimum",
+    "exclusiveMinimum",
+    "maximum",
+    "exclusiveMaximum",
+    "multipleOf",
+    "minLength",
+    "maxLength",
+    "minItems",
+    "maxItems",
+    "minProperties",
+    "maxProperties",
+];
 
-    fn at(json: &Value, depth: usize) -> Self {
+/// Parses one schema, and remembers the value validations in it by their JSON.
+#[derive(Default)]
+struct Parser(BTreeMap<String, Arc<ValueValidations>>);
+
+impl Parser {
+    fn schema(&mut self, json: &Value, depth: usize) -> Schema {
         if depth > MAX_DEPTH || !json.is_object() {
-            return Self { preserves_unknown: true, ..Self::default() };
+            return Schema { preserves_unknown: true, nullable: true, ..Schema::default() };
         }
-        let inner = |json: &Value| Self::at(json, depth + 1);
-        let boxed = |json: &Value| Some(Box::new(inner(json)));
-        let all = |json: &Value| json.as_array().into_iter().flatten().map(inner).collect::<Vec<_>>();
         let flag = |name: &str| json[name] == true;
-        let mut schema = Self {
+        let properties = json["properties"].as_object().into_iter().flatten();
+        let schema = Schema {
             kind: json["type"].as_str().and_then(Type::of),
             nullable: flag("nullable"),
             int_or_string: flag("x-kubernetes-int-or-string"),
             preserves_unknown: flag("x-kubernetes-preserve-unknown-fields"),
             embedded: flag("x-kubernetes-embedded-resource"),
-            properties: json["properties"]
-                .as_object()
-                .into_iter()
-                .flatten()
-                .map(|(k, v)| (k.clone(), inner(v)))
-                .collect(),
-            values: match &json["additionalProperties"] {
-                Value::Null | Value::Bool(false) => None,
-                schema => boxed(schema),
-            },
-            items: if json["items"].is_null() { None } else { boxed(&json["items"]) },
+            properties: properties.map(|(name, inner)| (name.clone(), self.schema(inner, depth + 1))).collect(),
+            values: self.nested(&json["additionalProperties"], depth),
+            items: self.nested(&json["items"], depth),
             required: texts(&json["required"]),
-            default: json.get("default").cloned(),
+            default: json.get("default").filter(|default| !default.is_null()).cloned(),
             default_bytes: json.get("default").map_or(0, |default| default.to_string().len()),
-            list: match json["x-kubernetes-list-type"].as_str() {
-                Some("set") => ListType::Set,
-                Some("map") => ListType::Map(texts(&json["x-kubernetes-list-map-keys"]).into()),
-                _ => ListType::Atomic,
-            },
+            list: list_type(json),
             atomic: json["x-kubernetes-map-type"] == "atomic",
-            rules: ValueValidations {
-                allowed: json["enum"].as_array().cloned(),
-                format: json["format"].as_str().map(str::to_owned),
-                pattern: json["pattern"].as_str().map(Pattern::of),
-                minimum: json["minimum"].as_f64().map(|n| (n, flag("exclusiveMinimum"))),
-                maximum: json["maximum"].as_f64().map(|n| (n, flag("exclusiveMaximum"))),
-                multiple_of: json["multipleOf"].as_f64().filter(|n| *n > 0.0),
-                length: Range { min: json["minLength"].as_u64(), max: json["maxLength"].as_u64() },
-                items: Range { min: json["minItems"].as_u64(), max: json["maxItems"].as_u64() },
-                members: Range { min: json["minProperties"].as_u64(), max: json["maxProperties"].as_u64() },
-                all_of: all(&json["allOf"]),
-                any_of: all(&json["anyOf"]),
-                one_of: all(&json["oneOf"]),
-                not: if json["not"].is_null() { None } else { boxed(&json["not"]) },
-            },
+            rules: self.shared_validations(json, depth),
             validations: json["x-kubernetes-validations"].as_array().into_iter().flatten().map(Rule::of).collect(),
             has_cel_rules: false,
+            has_embedded: false,
         };
-        let children = schema.properties.values().chain(schema.values.as_deref()).chain(schema.items.as_deref());
-        let child_has_rules = children.chain(&schema.rules.all_of).any(|child| child.has_cel_rules);
-        schema.has_cel_rules = child_has_rules || !schema.validations.is_empty();
-        schema
+        let has_cel_rules = schema.children().chain(&schema.rules.all_of).any(|child| child.has_cel_rules);
+        let has_embedded = schema.embedded || schema.children().any(|child| child.has_embedded);
+        Schema { has_cel_rules: has_cel_rules || !schema.validations.is_empty(), has_embedded, ..schema }
+    }
+
+    fn nested(&mut self, json: &Value, depth: usize) -> Option<Box<Schema>> {
+        (!json.is_null()).then(|| Box::new(self.schema(json, depth + 1)))
+    }
+
+    fn shared_validations(&mut self, json: &Value, depth: usize) -> Arc<ValueValidations> {
+        // The alternatives of `x-kubernetes-int-or-string` add nothing, and come with the most frequent pattern.
+        let has_any_of =
+            json.get("anyOf").is_some_and(|any| json["x-kubernetes-int-or-string"] != true || !is_int_or_string(any));
+        if has_any_of
+            || ["allOf", "oneOf", "not"].iter().any(|name| json.get(name).is_some())
+            || json["additionalProperties"] == false
+        {
+            let mut all =
+                |name: &str| json[name].as_array().into_iter().flatten().map(|s| self.schema(s, depth + 1)).collect();
+            let (all_of, any_of, one_of) = (all("allOf"), all("anyOf"), all("oneOf"));
+            let (not, closed) = (self.nested(&json["not"], depth), json["additionalProperties"] == false);
+            return Arc::new(ValueValidations { all_of, any_of, one_of, not, closed, ..ValueValidations::of(json) });
+        }
+        let key = VALIDATIONS.map(|name| json.get(name).map(Value::to_string).unwrap_or_default()).join("\n");
+        Arc::clone(self.0.entry(key).or_insert_with(|| Arc::new(ValueValidations::of(json))))
+    }
+}
+
+fn is_int_or_string(any_of: &Value) -> bool {
+    *any_of == serde_json::json!([{"type": "integer"}, {"type": "string"}])
+}
+
+fn list_type(json: &Value) -> ListType {
+    match json["x-kubernetes-list-type"].as_str() {
+        Some("set") => ListType::Set,
+        Some("map") => ListType::Map(texts(&json["x-kubernetes-list-map-keys"]).into()),
+        _ => ListType::Atomic,
+    }
+}
+
+impl ValueValidations {
+    /// Parses the keywords in [`VALIDATIONS`].
+    fn of(json: &Value) -> Self {
+        let range = |min: &str, max: &str| Range { min: json[min].as_u64(), max: json[max].as_u64() };
+        Self {
+            allowed: json["enum"].as_array().filter(|allowed| !allowed.is_empty()).cloned(),
+            format: json["format"].as_str().map(str::to_owned),
+            pattern: json["pattern"].as_str().map(Pattern::of),
+            minimum: json["minimum"].as_f64().map(|n| (n, json["exclusiveMinimum"] == true)),
+            maximum: json["maximum"].as_f64().map(|n| (n, json["exclusiveMaximum"] == true)),
+            multiple_of: json["multipleOf"].as_f64().filter(|n| *n > 0.0),
+            length: range("minLength", "maxLength"),
+            items: range("minItems", "maxItems"),
+            members: range("minProperties", "maxProperties"),
+            ..Self::default()
+        }
+    }
+}
+
+impl Schema {
+    /// Parses an `openAPIV3Schema`.
+    pub fn of(json: &Value) -> Self {
+        Parser::default().schema(json, 0)
+    }
+
+    fn children(&self) -> impl Iterator<Item = &Self> {
+        self.properties.values().chain(self.values.as_deref()).chain(self.items.as_deref())
     }
 
     /// Returns the schema of the field `name`, from `properties` or else `additionalProperties`.
     pub fn member(&self, name: &str) -> Option<&Self> {
         self.properties.get(name).or(self.values.as_deref())
-    }
-
-    /// Returns whether this schema or a nested one has a default.
-    pub fn has_defaults(&self) -> bool {
-        self.default.is_some()
-            || self
-                .properties
-                .values()
-                .chain(self.values.as_deref())
-                .chain(self.items.as_deref())
-                .any(Self::has_defaults)
     }
 }
 

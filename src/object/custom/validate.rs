@@ -1,38 +1,114 @@
-//! Validation of custom objects against their CRD's OpenAPI schema, with upstream's messages.
+//! Validation of custom objects against their CRD's OpenAPI schema, with upstream's messages and ratcheting: in an
+//! update, a value that is unchanged may stay invalid.
 
-use serde_json::{Map, Value};
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Number, Value};
 
 use crate::schema::ListType;
 use crate::validation::{Cause, CauseReason, display_value};
 
-use super::formats;
 use super::schema::{Range, Schema, Type, ValueValidations};
+use super::{embedded, formats};
 
 /// Maximum number of errors reported for one object.
 const MAX_ERRORS: usize = 100;
+/// Maximum length of a path in an error, in bytes. Each value below a long map key would otherwise copy that key.
+const MAX_PATH_BYTES: usize = 1_024;
+/// The largest float that stands for exactly one integer.
+const MAX_EXACT_FLOAT: f64 = 9_007_199_254_740_991.0;
+/// The relative error below which a quotient counts as an integer.
+const QUOTIENT_TOLERANCE: f64 = 1e-9;
 
-/// Validates `object`, except for its `apiVersion`, `kind` and metadata other than `name` and `generateName`.
+/// Validates a new object.
 pub fn validate(object: &Value, schema: &Schema) -> Vec<Cause> {
-    let mut validator = SchemaValidator::default();
-    validator.value(schema, "", object);
-    validator.lists(schema, "", object);
-    validator.embedded(schema, "", object);
-    validator.0.truncate(MAX_ERRORS);
+    validate_update(object, None, schema)
+}
+
+/// Validates `new`, which replaces `old` if there is one.
+pub(super) fn validate_update(new: &Value, old: Option<&Value>, schema: &Schema) -> Vec<Cause> {
+    let mut validator = Validator::default();
+    validator.value(schema, "", new, old);
+    // What an object already has must not block the removal of its finalizers.
+    if old.is_some_and(|old| is_same_apart_from_metadata(new, old)) {
+        validator.0.clear();
+    }
+    validator.extensions(schema, "", new, old);
+    validator.0
+}
+
+/// Validates the status of `new`.
+pub(super) fn validate_status(new: &Value, old: &Value, schema: &Schema) -> Vec<Cause> {
+    let mut validator = Validator::default();
+    if let (Some(status), Some(inner)) = (new.get("status"), schema.properties.get("status")) {
+        // Upstream's messages name the field relative to the status.
+        validator.value(inner, "", status, old.get("status"));
+        for cause in &mut validator.0 {
+            cause.field = if cause.field == "<nil>" { "status".into() } else { format!("status.{}", cause.field) };
+        }
+        validator.extensions(inner, "status", status, old.get("status"));
+    }
     validator.0
 }
 
 /// Validates a standalone value, such as a default.
 pub fn validate_value(value: &Value, schema: &Schema) -> Vec<Cause> {
-    let mut validator = SchemaValidator::default();
-    validator.value(schema, "", value);
+    let mut validator = Validator::default();
+    if schema.embedded {
+        validator.0 = embedded::validate("", value);
+    }
+    validator.value(schema, "", value, None);
     validator.0
 }
 
-#[derive(Default)]
-struct SchemaValidator(Vec<Cause>);
+/// Returns whether two objects differ at most in their metadata.
+pub(super) fn is_same_apart_from_metadata(new: &Value, old: &Value) -> bool {
+    let [new, old] = [new, old].map(|o| o.as_object().into_iter().flatten().filter(|(name, _)| *name != "metadata"));
+    new.eq(old)
+}
 
-fn child(path: &str, name: &str) -> String {
-    if path.is_empty() { name.to_owned() } else { format!("{path}.{name}") }
+/// Appends a field name to a path.
+pub(super) fn child(path: &str, name: &str) -> String {
+    if path.is_empty() { clipped(name).to_owned() } else { format!("{}.{}", clipped(path), clipped(name)) }
+}
+
+/// Appends a map key to a path.
+pub(super) fn keyed(path: &str, key: &str) -> String {
+    format!("{}[{}]", clipped(path), clipped(key))
+}
+
+fn clipped(text: &str) -> &str {
+    &text[..text.floor_char_boundary(MAX_PATH_BYTES)]
+}
+
+/// Finds the old value of a list element. Only the elements of a list of type `map` have one.
+pub(super) struct Correlator<'a> {
+    list: &'a ListType,
+    old: BTreeMap<String, &'a Value>,
+}
+
+impl<'a> Correlator<'a> {
+    /// Indexes the elements of `old`, a list with this `schema`.
+    pub(super) fn of(schema: &'a Schema, old: Option<&'a Value>) -> Self {
+        let (list, is_keyed) = (&schema.list, matches!(schema.list, ListType::Map(_)));
+        let items = old.and_then(Value::as_array).filter(|_| is_keyed).into_iter().flatten();
+        Self { list, old: items.map(|item| (identity(list, item).to_string(), item)).collect() }
+    }
+
+    /// Returns the old element that has the keys of `item`.
+    pub(super) fn old(&self, item: &Value) -> Option<&'a Value> {
+        if self.old.is_empty() { None } else { self.old.get(&identity(self.list, item).to_string()).copied() }
+    }
+}
+
+/// Returns what distinguishes an element of a `set` or `map` list.
+fn identity(list: &ListType, item: &Value) -> Value {
+    let ListType::Map(keys) = list else { return item.clone() };
+    keys.iter().filter_map(|key| Some((key.clone(), item.get(key)?.clone()))).collect::<Map<_, _>>().into()
+}
+
+fn is_integer(float: f64) -> bool {
+    float.fract() == 0.0 && float.abs() <= MAX_EXACT_FLOAT
 }
 
 /// Returns upstream's name for the type of `value`.
@@ -40,148 +116,158 @@ fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
-        Value::Number(n) if n.is_f64() && n.as_f64().is_some_and(|f| f.fract() != 0.0) => "number",
-        Value::Number(_) => "integer",
+        Value::Number(n) if n.is_i64() || n.as_f64().is_some_and(is_integer) => "integer",
+        Value::Number(_) => "number",
         Value::String(_) => "string",
         Value::Array(_) => "array",
         Value::Object(_) => "object",
     }
 }
 
-fn has_type(value: &Value, kind: Type) -> bool {
-    match kind {
-        Type::Number => value.is_number(),
-        other => type_name(value) == other.name(),
-    }
+/// Compares two values, with `1` equal to `1.0`.
+fn is_equal(a: &Value, b: &Value) -> bool {
+    a == b || (a.is_f64() != b.is_f64() && a.is_number() && a.as_f64() == b.as_f64())
 }
 
-impl SchemaValidator {
+#[derive(Default)]
+struct Validator(Vec<Cause>);
+
+impl Validator {
     fn add(&mut self, reason: CauseReason, path: &str, message: String) {
-        // The list is truncated at the end; this only bounds memory until then.
-        if self.0.len() < 10 * MAX_ERRORS {
-            self.0.push(Cause { reason, field: path.to_owned(), message });
-        }
+        let field = if path.is_empty() { "<nil>" } else { path };
+        self.extend([Cause { reason, field: field.to_owned(), message }]);
+    }
+
+    fn extend(&mut self, causes: impl IntoIterator<Item = Cause>) {
+        let room = MAX_ERRORS.saturating_sub(self.0.len());
+        self.0.extend(causes.into_iter().take(room));
     }
 
     fn invalid(&mut self, path: &str, value: &str, why: &str) {
-        let message = format!("Invalid value: {value}: {path} in body {why}");
-        self.add(CauseReason::FieldValueInvalid, path, message);
+        self.add(CauseReason::FieldValueInvalid, path, format!("Invalid value: {value}: {path} in body {why}"));
     }
 
-    /// Reports an `allOf`, `anyOf`, `oneOf` or `not` failure. As upstream, it has no field path.
-    fn composite(&mut self, path: &str, why: &str) {
-        self.add(CauseReason::FieldValueInvalid, "<nil>", format!("Invalid value: \"\": {path:?} must {why}"));
+    /// Reports an error that, as upstream, has no field path.
+    fn unplaced(&mut self, why: &str) {
+        self.add(CauseReason::FieldValueInvalid, "", format!("Invalid value: \"\": {why}"));
     }
 
     fn mismatch(&mut self, path: &str, expected: &str, found: &str) {
-        let message = format!("Invalid value: {found:?}: {path} in body must be of type {expected}: {found:?}");
+        let found = display_value(&found.into());
+        let message = format!("Invalid value: {found}: {path} in body must be of type {expected}: {found}");
         self.add(CauseReason::FieldValueTypeInvalid, path, message);
     }
 
-    fn value(&mut self, schema: &Schema, path: &str, value: &Value) {
-        if value.is_null() && schema.nullable {
-            return;
-        }
-        if schema.int_or_string && !matches!(type_name(value), "integer" | "string") {
-            return self.mismatch(path, "integer,string", type_name(value));
-        }
-        if let Some(kind) = schema.kind.filter(|kind| !has_type(value, *kind)) {
-            return self.mismatch(path, kind.name(), type_name(value));
-        }
-        let rules = &schema.rules;
-        if let Some(allowed) = rules.allowed.as_ref().filter(|allowed| !allowed.contains(value)) {
-            let allowed: Vec<_> = allowed
-                .iter()
-                .map(|v| v.as_str().map_or_else(|| format!("{:?}", v.to_string()), |s| format!("{s:?}")))
-                .collect();
-            let message =
-                format!("Unsupported value: {}: supported values: {}", display_value(value), allowed.join(", "));
-            self.add(CauseReason::FieldValueNotSupported, path, message);
+    fn value(&mut self, schema: &Schema, path: &str, value: &Value, old: Option<&Value>) {
+        let (before, rules) = (self.0.len(), &*schema.rules);
+        self.kind(schema, path, value);
+        if !value.is_null() {
+            self.junctors(rules, path, value);
         }
         match value {
-            Value::String(text) => self.text(rules, path, text),
-            Value::Number(number) => self.number(rules, path, number),
-            Value::Array(items) => self.items(schema, path, items),
-            Value::Object(members) => self.members(schema, path, members),
+            Value::String(text) => self.text(schema, path, text),
+            Value::Number(number) => self.number(schema, path, number),
+            Value::Array(items) => self.items(schema, path, items, old),
+            Value::Object(members) => self.members(schema, path, members, old),
             Value::Null | Value::Bool(_) => {}
         }
-        self.combinators(rules, path, value);
+        if !(value.is_null() && schema.nullable) {
+            self.enumeration(rules, path, value);
+        }
+        if self.0.len() > before && old == Some(value) {
+            self.0.truncate(before);
+        }
     }
 
-    fn text(&mut self, rules: &ValueValidations, path: &str, text: &str) {
-        let value = display_value(&text.into());
-        let length = text.chars().count() as u64;
-        if rules.length.min.is_some_and(|min| length < min) {
-            let min = rules.length.min.unwrap_or_default();
-            self.invalid(path, &value, &format!("should be at least {min} chars long"));
+    fn kind(&mut self, schema: &Schema, path: &str, value: &Value) {
+        let found = type_name(value);
+        let expected = match schema.kind {
+            _ if value.is_null() && schema.nullable => return,
+            _ if schema.int_or_string && matches!(found, "integer" | "string") => return,
+            _ if schema.int_or_string => "integer,string",
+            Some(Type::Number) if value.is_number() => return,
+            Some(kind) if kind.name() != found => kind.name(),
+            _ => return,
+        };
+        // Where the schema has a format, upstream compares that with the format of a Go value.
+        match (formats::known(schema), value) {
+            (Some(format), Value::Number(n)) => {
+                self.mismatch(path, format, if n.is_i64() { "int64" } else { "float64" })
+            }
+            (Some(format), Value::Bool(_) | Value::Object(_)) => self.mismatch(path, format, ""),
+            _ => self.mismatch(path, expected, found),
         }
+    }
+
+    fn enumeration(&mut self, rules: &ValueValidations, path: &str, value: &Value) {
+        let Some(allowed) = rules.allowed.as_ref().filter(|all| !all.iter().any(|one| is_equal(one, value))) else {
+            return;
+        };
+        if self.0.len() < MAX_ERRORS {
+            let shown = |v: &Value| if v.is_string() { display_value(v) } else { display_value(&v.to_string().into()) };
+            let allowed = allowed.iter().map(shown).collect::<Vec<_>>().join(", ");
+            let message = format!("Unsupported value: {}: supported values: {allowed}", display_value(value));
+            self.add(CauseReason::FieldValueNotSupported, path, message);
+        }
+    }
+
+    fn text(&mut self, schema: &Schema, path: &str, text: &str) {
+        let (rules, shown) = (&schema.rules, || display_value(&text.into()));
+        let length = text.chars().count() as u64;
         if let Some(max) = rules.length.max.filter(|max| length > *max) {
             let unit = if max == 1 { "byte" } else { "bytes" };
             self.add(CauseReason::FieldValueTooLong, path, format!("Too long: may not be more than {max} {unit}"));
+        } else if let Some(min) = rules.length.min.filter(|min| length < *min) {
+            self.invalid(path, &shown(), &format!("should be at least {min} chars long"));
+        } else if let Some(pattern) = rules.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
+            self.invalid(path, &shown(), &format!("should match '{}'", pattern.text));
         }
-        if let Some(pattern) = rules.pattern.as_ref().filter(|pattern| !pattern.is_match(text)) {
-            self.invalid(path, &value, &format!("should match '{}'", pattern.text));
-        }
-        if let Some(format) = rules.format.as_ref().filter(|format| !formats::is_valid_string(format, text)) {
-            self.invalid(path, &value, &format!("must be of type {format}: {text:?}"));
-        }
-    }
-
-    fn number(&mut self, rules: &ValueValidations, path: &str, number: &serde_json::Number) {
-        let (value, float) = (number.to_string(), number.as_f64().unwrap_or_default());
-        match rules.minimum {
-            Some((min, true)) if float <= min => {
-                self.invalid(path, &value, &format!("should be greater than {min}"));
-            }
-            Some((min, false)) if float < min => {
-                self.invalid(path, &value, &format!("should be greater than or equal to {min}"));
-            }
-            _ => {}
-        }
-        match rules.maximum {
-            Some((max, true)) if float >= max => self.invalid(path, &value, &format!("should be less than {max}")),
-            Some((max, false)) if float > max => {
-                self.invalid(path, &value, &format!("should be less than or equal to {max}"));
-            }
-            _ => {}
-        }
-        if let Some(factor) = rules.multiple_of
-            && (float / factor).fract() != 0.0
-        {
-            self.invalid(path, &value, &format!("should be a multiple of {factor}"));
-        }
-        if let Some(format) = rules.format.as_ref().filter(|format| !formats::is_valid_number(format, number)) {
-            self.invalid(path, &value, &format!("must be of type {format}: {value:?}"));
+        if let Some(format) = formats::known(schema).filter(|format| !formats::is_valid_string(format, text)) {
+            self.mismatch(path, format, text);
         }
     }
 
-    fn items(&mut self, schema: &Schema, path: &str, items: &[Value]) {
-        self.bounds(schema.rules.items, path, items.len(), "items");
+    fn number(&mut self, schema: &Schema, path: &str, number: &Number) {
+        let (rules, float) = (&schema.rules, number.as_f64().unwrap_or_default());
+        if let Some(range) = formats::exceeded_range(schema, number) {
+            self.unplaced(&format!("Checked value must be of type {range} in {path}"));
+        }
+        let mut invalid = |why: String| self.invalid(path, &number.to_string(), &why);
+        if let Some(factor) = rules.multiple_of.filter(|factor| !is_multiple(float, *factor)) {
+            invalid(format!("should be a multiple of {}", go_float(factor, number)));
+        }
+        for (bound, sign, word) in [(rules.minimum, -1.0, "greater"), (rules.maximum, 1.0, "less")] {
+            let Some((bound, exclusive)) = bound else { continue };
+            let excess = (float - bound) * sign;
+            if excess > 0.0 || exclusive && excess >= 0.0 {
+                let or_equal = if exclusive { "" } else { " or equal to" };
+                invalid(format!("should be {word} than{or_equal} {}", go_float(bound, number)));
+            }
+        }
+    }
+
+    fn items(&mut self, schema: &Schema, path: &str, items: &[Value], old: Option<&Value>) {
         if let Some(inner) = schema.items.as_deref() {
+            let before = Correlator::of(schema, old);
             for (at, item) in items.iter().enumerate() {
-                self.value(inner, &format!("{path}[{at}]"), item);
+                self.value(inner, &format!("{path}[{at}]"), item, before.old(item));
             }
         }
+        self.bounds(schema.rules.items, path, items.len(), "items");
     }
 
-    fn members(&mut self, schema: &Schema, path: &str, members: &Map<String, Value>) {
+    fn members(&mut self, schema: &Schema, path: &str, members: &Map<String, Value>, old: Option<&Value>) {
         self.bounds(schema.rules.members, path, members.len(), "properties");
+        for (name, value) in members {
+            if schema.rules.closed && !schema.properties.contains_key(name) {
+                let why = format!("{path}.{name} in body is a forbidden property");
+                self.add(CauseReason::FieldValueInvalid, path, format!("Invalid value: {name:?}: {why}"));
+            } else if let Some(inner) = schema.member(name) {
+                self.value(inner, &child(path, name), value, old.and_then(|old| old.get(name)));
+            }
+        }
         for name in schema.required.iter().filter(|name| !members.contains_key(*name)) {
             self.add(CauseReason::FieldValueRequired, &child(path, name), "Required value".into());
-        }
-        for (name, value) in members {
-            let is_meta = path.is_empty() && ["apiVersion", "kind", "metadata"].contains(&name.as_str());
-            if let Some(inner) = schema.member(name).filter(|_| !is_meta) {
-                self.value(inner, &child(path, name), value);
-            }
-            // Within metadata, a CRD may restrict only `name` and `generateName`.
-            if let Some(inner) = schema.properties.get(name).filter(|_| is_meta && name == "metadata") {
-                for field in ["name", "generateName"] {
-                    if let (Some(inner), Some(value)) = (inner.properties.get(field), value.get(field)) {
-                        self.value(inner, &format!("metadata.{field}"), value);
-                    }
-                }
-            }
         }
     }
 
@@ -191,270 +277,111 @@ impl SchemaValidator {
             self.invalid(path, &count.to_string(), &format!("should have at least {min} {what}"));
         }
         if let Some(max) = range.max.filter(|max| count > *max) {
-            let message = format!("Too many: {count}: must have at most {max} items");
-            self.add(CauseReason::FieldValueTooMany, path, message);
+            let unit = if max == 1 { "item" } else { "items" };
+            self.add(
+                CauseReason::FieldValueTooMany,
+                path,
+                format!("Too many: {count}: must have at most {max} {unit}"),
+            );
         }
     }
 
-    fn combinators(&mut self, rules: &ValueValidations, path: &str, value: &Value) {
-        let tried = |schemas: &[Schema]| -> Vec<Vec<Cause>> {
-            let check = |schema: &Schema| {
-                let mut found = Self::default();
-                found.value(schema, path, value);
-                found.0
-            };
-            schemas.iter().map(check).collect()
+    fn junctors(&mut self, rules: &ValueValidations, path: &str, value: &Value) {
+        let errors = |schema: &Schema| {
+            let mut found = Self::default();
+            found.value(schema, path, value, None);
+            found.0
         };
-        let best = |found: Vec<Vec<Cause>>, to: &mut Self| {
-            to.0.extend(found.into_iter().min_by_key(Vec::len).unwrap_or_default());
+        let [any, one, all] =
+            [&rules.any_of, &rules.one_of, &rules.all_of].map(|s| s.iter().map(errors).collect::<Vec<_>>());
+        let valid = |found: &[Vec<Cause>]| found.iter().filter(|errors| errors.is_empty()).count();
+        let closest = |found: Vec<Vec<Cause>>| found.into_iter().min_by_key(Vec::len).unwrap_or_default();
+        let mut fail = |why: &str, causes: Vec<Cause>| {
+            self.unplaced(&format!("{path:?} must {why}"));
+            self.extend(causes);
         };
-        if !rules.any_of.is_empty() {
-            let found = tried(&rules.any_of);
-            if !found.iter().any(Vec::is_empty) {
-                self.composite(path, "validate at least one schema (anyOf)");
-                best(found, self);
-            }
+        if !any.is_empty() && valid(&any) == 0 {
+            fail("validate at least one schema (anyOf)", closest(any));
         }
-        if !rules.one_of.is_empty() {
-            let found = tried(&rules.one_of);
-            match found.iter().filter(|f| f.is_empty()).count() {
-                1 => {}
-                0 => {
-                    self.composite(path, "validate one and only one schema (oneOf). Found none valid");
-                    best(found, self);
-                }
-                n => self.composite(
-                    path,
-                    &format!("validate one and only one schema (oneOf). Found {n} valid alternatives"),
-                ),
-            }
+        match valid(&one) {
+            0 if !one.is_empty() => fail("validate one and only one schema (oneOf). Found none valid", closest(one)),
+            0 | 1 => {}
+            n => fail(&format!("validate one and only one schema (oneOf). Found {n} valid alternatives"), Vec::new()),
         }
-        if !rules.all_of.is_empty() {
-            let found = tried(&rules.all_of);
-            if !found.iter().all(Vec::is_empty) {
-                let none = if found.iter().any(Vec::is_empty) { "" } else { ". None validated" };
-                self.composite(path, &format!("validate all the schemas (allOf){none}"));
-                self.0.extend(found.into_iter().flatten());
-            }
+        if valid(&all) < all.len() {
+            let none = if valid(&all) == 0 { ". None validated" } else { "" };
+            fail(&format!("validate all the schemas (allOf){none}"), all.concat());
         }
-        if let Some(not) = &rules.not
-            && tried(std::slice::from_ref(not))[0].is_empty()
-        {
-            self.composite(path, "not validate the schema (not)");
+        if rules.not.as_deref().is_some_and(|not| errors(not).is_empty()) {
+            fail("not validate the schema (not)", Vec::new());
         }
     }
 
-    /// Checks that lists of type `set` and `map` have no duplicates.
-    fn lists(&mut self, schema: &Schema, path: &str, value: &Value) {
-        match value {
-            Value::Object(members) => {
-                for (name, value) in members {
-                    if let Some(inner) = schema.member(name) {
-                        self.lists(inner, &child(path, name), value);
-                    }
-                }
-            }
-            Value::Array(items) => {
-                let key = |item: &Value| match &schema.list {
-                    ListType::Atomic => None,
-                    ListType::Set => Some(item.clone()),
-                    ListType::Map(keys) => Some(
-                        keys.iter()
-                            .filter_map(|k| Some((k.clone(), item.get(k)?.clone())))
-                            .collect::<Map<_, _>>()
-                            .into(),
-                    ),
-                };
-                let keys: Vec<Option<Value>> = items.iter().map(key).collect();
-                for (at, this) in keys.iter().enumerate() {
-                    let Some(value) = this.as_ref().filter(|_| keys[..at].contains(this)) else { continue };
-                    let message = format!(
-                        "Duplicate value: {}",
-                        if value.is_object() { go_object(value) } else { display_value(value) }
-                    );
-                    self.add(CauseReason::FieldValueDuplicate, &format!("{path}[{at}]"), message);
-                }
-                if let Some(inner) = schema.items.as_deref() {
-                    for (at, item) in items.iter().enumerate() {
-                        self.lists(inner, &format!("{path}[{at}]"), item);
-                    }
-                }
-            }
-            _ => {}
+    /// Checks the embedded resources, and that lists of type `set` and `map` have no duplicates. As upstream, an object
+    /// that already has such errors is not checked.
+    fn extensions(&mut self, schema: &Schema, path: &str, new: &Value, old: Option<&Value>) {
+        let errors = |value: &Value| {
+            let mut found = Self::default();
+            found.walk_extensions(schema, path, value);
+            found.0
+        };
+        let found = errors(new);
+        if !found.is_empty() && old.is_none_or(|old| errors(old).is_empty()) {
+            self.extend(found);
         }
     }
 
-    /// Checks that embedded resources have an `apiVersion` and a `kind`.
-    fn embedded(&mut self, schema: &Schema, path: &str, value: &Value) {
-        match value {
-            Value::Object(members) => {
-                if schema.embedded {
-                    for name in ["apiVersion", "kind"] {
-                        if value[name].as_str().unwrap_or_default().is_empty() {
-                            let message = "Required value: must not be empty".into();
-                            self.add(CauseReason::FieldValueRequired, &child(path, name), message);
-                        }
-                    }
-                }
-                for (name, value) in members {
-                    if let Some(inner) = schema.member(name) {
-                        self.embedded(inner, &child(path, name), value);
-                    }
-                }
+    fn walk_extensions(&mut self, schema: &Schema, path: &str, value: &Value) {
+        if schema.embedded && value.is_object() {
+            self.extend(embedded::validate(path, value));
+        }
+        let is_nested = |value: &Value| value.is_object() || value.is_array();
+        for (name, value) in value.as_object().into_iter().flatten().filter(|(_, value)| is_nested(value)) {
+            match (schema.properties.get(name), schema.values.as_deref()) {
+                (Some(inner), _) => self.walk_extensions(inner, &child(path, name), value),
+                (None, Some(inner)) => self.walk_extensions(inner, &keyed(path, name), value),
+                (None, None) => {}
             }
-            Value::Array(items) => {
-                if let Some(inner) = schema.items.as_deref() {
-                    for (at, item) in items.iter().enumerate() {
-                        self.embedded(inner, &format!("{path}[{at}]"), item);
-                    }
-                }
+        }
+        let (Some(items), Some(inner)) = (value.as_array(), schema.items.as_deref()) else { return };
+        if !matches!(schema.list, ListType::Atomic) {
+            self.duplicates(&schema.list, path, items);
+        }
+        for (at, item) in items.iter().enumerate().filter(|(_, item)| is_nested(item)) {
+            self.walk_extensions(inner, &format!("{path}[{at}]"), item);
+        }
+    }
+
+    fn duplicates(&mut self, list: &ListType, path: &str, items: &[Value]) {
+        let mut counts = BTreeMap::<String, usize>::new();
+        for (at, item) in items.iter().enumerate() {
+            let identity = identity(list, item);
+            if *counts.entry(identity.to_string()).and_modify(|count| *count += 1).or_insert(1) == 2 {
+                let message = format!("Duplicate value: {}", display_value(&identity));
+                self.add(CauseReason::FieldValueDuplicate, &format!("{path}[{at}]"), message);
             }
-            _ => {}
         }
     }
 }
 
-/// Writes an object of scalars as Go's `%#v` does.
-fn go_object(value: &Value) -> String {
-    let members = value.as_object().into_iter().flatten();
-    let members: Vec<_> = members.map(|(k, v)| format!("{k:?}:{}", display_value(v))).collect();
-    format!("map[string]interface {{}}{{{}}}", members.join(", "))
+fn is_multiple(number: f64, factor: f64) -> bool {
+    let quotient = number / factor;
+    let is_exact = is_integer(number) && is_integer(factor);
+    if is_exact {
+        number % factor == 0.0
+    } else {
+        (quotient - quotient.round()).abs() <= QUOTIENT_TOLERANCE * quotient.abs()
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    fn messages(schema: &Value, value: &Value) -> Vec<String> {
-        let schema = json!({"type": "object", "properties": {"spec": schema}});
-        validate(&json!({"spec": value}), &Schema::of(&schema)).iter().map(ToString::to_string).collect()
-    }
-
-    #[test]
-    fn errors_match_upstream() {
-        for (schema, value, expected) in [
-            (
-                json!({"type": "integer"}),
-                json!("x"),
-                "spec: Invalid value: \"string\": spec in body must be of type integer: \"string\"",
-            ),
-            (
-                json!({"type": "string"}),
-                json!(null),
-                "spec: Invalid value: \"null\": spec in body must be of type string: \"null\"",
-            ),
-            (
-                json!({"type": "integer"}),
-                json!(1.5),
-                "spec: Invalid value: \"number\": spec in body must be of type integer: \"number\"",
-            ),
-            (
-                json!({"x-kubernetes-int-or-string": true}),
-                json!(true),
-                "spec: Invalid value: \"boolean\": spec in body must be of type integer,string: \"boolean\"",
-            ),
-            (
-                json!({"type": "string", "enum": ["a", "b"]}),
-                json!("c"),
-                "spec: Unsupported value: \"c\": supported values: \"a\", \"b\"",
-            ),
-            (
-                json!({"type": "string", "pattern": "^a+$"}),
-                json!("b"),
-                "spec: Invalid value: \"b\": spec in body should match '^a+$'",
-            ),
-            (
-                json!({"type": "string", "minLength": 3}),
-                json!("b"),
-                "spec: Invalid value: \"b\": spec in body should be at least 3 chars long",
-            ),
-            (json!({"type": "string", "maxLength": 1}), json!("bb"), "spec: Too long: may not be more than 1 byte"),
-            (
-                json!({"type": "string", "format": "date-time"}),
-                json!("x"),
-                "spec: Invalid value: \"x\": spec in body must be of type date-time: \"x\"",
-            ),
-            (
-                json!({"type": "integer", "minimum": 1}),
-                json!(0),
-                "spec: Invalid value: 0: spec in body should be greater than or equal to 1",
-            ),
-            (
-                json!({"type": "number", "maximum": 1.5, "exclusiveMaximum": true}),
-                json!(1.5),
-                "spec: Invalid value: 1.5: spec in body should be less than 1.5",
-            ),
-            (
-                json!({"type": "integer", "multipleOf": 2}),
-                json!(3),
-                "spec: Invalid value: 3: spec in body should be a multiple of 2",
-            ),
-            (
-                json!({"type": "array", "items": {"type": "string"}, "minItems": 1}),
-                json!([]),
-                "spec: Invalid value: 0: spec in body should have at least 1 items",
-            ),
-            (
-                json!({"type": "array", "items": {"type": "string"}, "maxItems": 1}),
-                json!(["a", "b"]),
-                "spec: Too many: 2: must have at most 1 items",
-            ),
-            (json!({"type": "object", "required": ["a"]}), json!({}), "spec.a: Required value"),
-            (
-                json!({"type": "array", "items": {"type": "object", "properties": {"n": {"type": "string"}}}}),
-                json!([{"n": 1}]),
-                "spec[0].n: Invalid value: \"integer\": spec[0].n in body must be of type string: \"integer\"",
-            ),
-            (
-                json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}}),
-                json!(["a", "a"]),
-                "spec[1]: Duplicate value: \"a\"",
-            ),
-            (
-                json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["n"], "items": {"type": "object"}}),
-                json!([{"n": "a"}, {"n": "a"}]),
-                "spec[1]: Duplicate value: map[string]interface {}{\"n\":\"a\"}",
-            ),
-            (
-                json!({"type": "object", "x-kubernetes-embedded-resource": true}),
-                json!({"kind": "Pod"}),
-                "spec.apiVersion: Required value: must not be empty",
-            ),
-            (
-                json!({"type": "string", "not": {"enum": ["a"]}}),
-                json!("a"),
-                "<nil>: Invalid value: \"\": \"spec\" must not validate the schema (not)",
-            ),
-        ] {
-            assert_eq!(messages(&schema, &value), [expected]);
+/// Formats a bound as Go does: as an integer if the checked `number` is one, and otherwise with `%v`.
+fn go_float(bound: f64, number: &Number) -> String {
+    let scientific = format!("{bound:e}");
+    let parts = scientific.split_once('e').and_then(|(digits, exponent)| Some((digits, exponent.parse::<i32>().ok()?)));
+    match parts {
+        Some((digits, exponent)) if !number.is_i64() && !(-4..21).contains(&exponent) => {
+            format!("{digits}e{exponent:+03}")
         }
-    }
-
-    #[test]
-    fn one_of_any_of_and_all_of_are_enforced() {
-        let one = json!({"type": "object", "oneOf": [{"required": ["a"]}, {"required": ["b"]}]});
-        assert_eq!(messages(&one, &json!({"a": 1})), Vec::<String>::new());
-        let none = messages(&one, &json!({}));
-        assert_eq!(
-            none[0],
-            "<nil>: Invalid value: \"\": \"spec\" must validate one and only one schema (oneOf). Found none valid"
-        );
-        assert_eq!(none[1], "spec.a: Required value");
-        let two = messages(&one, &json!({"a": 1, "b": 1}));
-        assert!(two[0].ends_with("Found 2 valid alternatives"), "{two:?}");
-        let any = json!({"type": "object", "anyOf": [{"required": ["a"]}, {"required": ["b"]}]});
-        assert!(messages(&any, &json!({"b": 1})).is_empty());
-        assert!(messages(&any, &json!({}))[0].contains("(anyOf)"));
-        let all = json!({"type": "object", "allOf": [{"required": ["a"]}, {"required": ["b"]}]});
-        assert!(messages(&all, &json!({"a": 1}))[0].ends_with("must validate all the schemas (allOf)"));
-    }
-
-    #[test]
-    fn nullable_and_compatible_types_are_accepted() {
-        assert!(messages(&json!({"type": "string", "nullable": true}), &json!(null)).is_empty());
-        assert!(messages(&json!({"x-kubernetes-int-or-string": true}), &json!("80%")).is_empty());
-        assert!(messages(&json!({"type": "number"}), &json!(3)).is_empty());
-        assert!(messages(&json!({"type": "integer"}), &json!(3.0)).is_empty());
+        _ => bound.to_string(),
     }
 }

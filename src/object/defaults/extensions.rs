@@ -12,6 +12,10 @@ pub(super) fn custom_resource_definition(object: &mut Value) {
     let Some(crd) = object.as_object_mut() else { return };
     if let Some(spec) = object_mut(crd, "spec") {
         fill(spec, "conversion", json!({"strategy": "None"}));
+        let service = spec.get_mut("conversion").and_then(|c| c.pointer_mut("/webhook/clientConfig/service"));
+        if let Some(service) = service.and_then(Value::as_object_mut) {
+            fill(service, "port", 443);
+        }
         if let Some(names) = object_mut(spec, "names") {
             let kind = text_of(names, "kind").to_owned();
             if !kind.is_empty() {
@@ -32,8 +36,3 @@ pub(super) fn custom_resource_definition(object: &mut Value) {
     }
 }
 
-pub(super) fn api_service(object: &mut Value) {
-    if let Some(service) = object.pointer_mut("/spec/service").and_then(Value::as_object_mut) {
-        service.entry("port").or_insert(443.into());
-    }
-}

@@ -102,7 +102,7 @@ mod tests {
     fn validate_spec(kind: &str, spec: &str) -> (String, Value) {
         let definition = definitions().find(|definition| definition["spec"]["names"]["kind"] == kind).unwrap();
         let definition = Definition::of(&definition).unwrap();
-        let schema = &definition.versions[0].schema;
+        let schema = definition.versions[0].schema();
         let mut object: Value = serde_yaml_ng::from_str(&format!("spec: {{{spec}}}")).unwrap();
         custom::defaults(&mut object, schema);
         let mut causes = custom::validate(&object, schema);

@@ -1,49 +1,72 @@
 //! Validation of CustomResourceDefinitions (`apiextensions-apiserver/pkg/apis/apiextensions/validation`).
+//!
+//! Upstream validates an internal form of the CRD, so some field paths in its errors differ from those of `v1`.
 
+mod keywords;
 mod rules;
+mod schema;
 mod structural;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
-use crate::custom::{self, JsonPath};
+use crate::custom::{self, Type};
 
 use super::field::{Causes, Field};
-use super::names;
+use super::{names, webhooks};
 
-const APPROVAL: &str = "api-approved.kubernetes.io";
-const TYPES: &[&str] = &["boolean", "date", "integer", "number", "string"];
-const FORMATS: &[&str] = &["byte", "date", "date-time", "double", "float", "int32", "int64", "password"];
+const APPROVAL_HELP: &str = "see https://github.com/kubernetes/enhancements/pull/1111";
 
 /// Checks a CRD.
 pub(super) fn definition(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     let (group, names) = (spec.child("group"), spec.child("names"));
     let name = root.child("metadata").child("name");
-    let expected = format!("{}.{}", names.child("plural").text(), group.text());
-    if name.text() != expected {
+    if !name.text().is_empty() && name.text() != format!("{}.{}", names.child("plural").text(), group.text()) {
         causes.invalid(&name, "must be spec.names.plural+\".\"+spec.group");
     }
-    group_name(root, &group, causes);
-    if spec.child("scope").text().is_empty() {
-        causes.required(&spec.child("scope"), "");
-    } else {
-        causes.one_of(&spec.child("scope"), &["Cluster", "Namespaced"]);
+    group_name(&group, causes);
+    causes.one_of(&spec.child("scope"), &["Cluster", "Namespaced"]);
+    for name in ["plural", "singular", "kind", "listKind"].map(|name| names.child(name)) {
+        if name.text().is_empty() {
+            causes.required(&name, "");
+        }
     }
-    accepted_names(&names, causes);
-    conversion(&spec.child("conversion"), causes);
-    if spec.child("preserveUnknownFields").is_true() {
-        let field = spec.child("preserveUnknownFields");
-        causes.invalid(&field, "must be false in order to use defaults in the schema");
-    }
-    versions(&spec, causes);
+    name_syntax(&names, causes);
+    causes.strict(|causes| {
+        versions::check(&spec, causes);
+        conversion(&spec.child("conversion"), causes);
+        approval(root, causes);
+        if spec.child("preserveUnknownFields").is_true() {
+            let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
+            causes.invalid(&spec.child("preserveUnknownFields"), why);
+        }
+    });
 }
 
-/// Checks a CRD update. The group, scope, kind and plural are immutable.
+/// Checks what only a new CRD can lack.
+pub(super) fn new_definition(root: &Field<'_>, causes: &mut Causes) {
+    let versions = root.child("spec").child("versions");
+    let storage: Vec<_> = versions.items().filter(|version| version.child("storage").is_true()).collect();
+    let stored = root.child("status").child("storedVersions");
+    let Some((first, others)) = storage.split_first() else {
+        return causes.invalid_as(&stored, "null", "must have at least one stored version");
+    };
+    for other in others {
+        let why = format!("must have the storage version {}", other.child("name").text());
+        causes.invalid_as(&stored, &format!("[{}]", first.value["name"]), &why);
+    }
+}
+
+/// Checks a CRD update.
 pub(super) fn definition_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let stored = old.child("status").child("storedVersions");
     let (new, old) = (new.child("spec"), old.child("spec"));
     for name in ["group", "scope"] {
         causes.immutable(&new.child(name), &old.child(name));
@@ -51,48 +74,83 @@ pub(super) fn definition_update(new: &Field<'_>, old: &Field<'_>, causes: &mut C
     for name in ["kind", "plural"] {
         causes.immutable(&new.child("names").child(name), &old.child("names").child(name));
     }
+    let versions = new.child("versions");
+    let kept: BTreeSet<&str> = versions.items().map(|version| version.child("name").text()).collect();
+    for version in stored.items().filter(|version| !kept.contains(version.text())) {
+        let why = format!(
+            "missing from spec.versions; {0} was previously a storage version, and must remain in spec.versions until a \
+             storage migration ensures no data remains persisted in {0} and removes {0} from status.storedVersions",
+            version.text()
+        );
+        causes.invalid(&version, &why);
+    }
+    let bundle = new.child("conversion").child("webhook").child("clientConfig").child("caBundle");
+    if !is_bundle(bundle.text())
+        && is_bundle(old.child("conversion").child("webhook").child("clientConfig").child("caBundle").text())
+    {
+        let why = "unable to load root certificates: unable to parse bytes as PEM block";
+        causes.invalid(&bundle.named("spec.conversion.webhookClientConfig.caBundle"), why);
+    }
 }
 
-fn group_name(root: &Field<'_>, group: &Field<'_>, causes: &mut Causes) {
-    let text = group.text();
+/// Returns whether a `caBundle` is empty or has a PEM certificate.
+fn is_bundle(base64: &str) -> bool {
+    let has_certificate = |pem: Vec<u8>| String::from_utf8_lossy(&pem).contains("-----BEGIN CERTIFICATE-----");
+    base64.is_empty() || STANDARD.decode(base64).is_ok_and(has_certificate)
+}
+
+/// Checks a CRD's status.
+pub(super) fn definition_status(root: &Field<'_>, causes: &mut Causes) {
+    name_syntax(&root.child("status").child("acceptedNames"), causes);
+}
+
+fn group_name(group: &Field<'_>, causes: &mut Causes) {
+    let (text, errors) = (group.text(), names::dns_subdomain(group.text()));
     if text.is_empty() {
-        return causes.required(group, "");
-    }
-    causes.invalid_each(group, names::dns_subdomain(text));
-    if !text.contains('.') {
+        causes.required(group, "");
+    } else if !errors.is_empty() {
+        causes.invalid(group, &errors.join(","));
+    } else if !text.contains('.') {
         causes.invalid(group, "should be a domain with at least one dot");
     } else if custom::is_builtin(text) {
-        causes.invalid(group, "is a built-in API group");
-    }
-    let is_protected = |domain: &str| text == domain || text.ends_with(&format!(".{domain}"));
-    let approval = root.child("metadata").child("annotations").key(APPROVAL);
-    if ["k8s.io", "kubernetes.io"].into_iter().any(is_protected) {
-        let value = approval.text();
-        if value.is_empty() {
-            let why = "protected groups must have approval annotation \"api-approved.kubernetes.io\", see \
-                       https://github.com/kubernetes/enhancements/pull/1111";
-            causes.required(&approval, why);
-        } else if !value.starts_with("unapproved") && !value.starts_with("http") {
-            let why = "protected groups must have approval annotation \"api-approved.kubernetes.io\" with either a URL or a \
-                       reason starting with \"unapproved\", see https://github.com/kubernetes/enhancements/pull/1111";
-            causes.invalid(&approval, why);
-        }
+        causes.strict(|causes| causes.invalid(group, "is a built-in API group"));
     }
 }
 
-fn accepted_names(names: &Field<'_>, causes: &mut Causes) {
-    for field in ["plural", "singular", "kind", "listKind"].map(|name| names.child(name)) {
-        let text = field.text();
-        if text.is_empty() {
-            causes.required(&field, "");
-        } else {
-            causes.invalid_each(&field, names::dns1035_label(&text.to_lowercase()));
+fn approval(root: &Field<'_>, causes: &mut Causes) {
+    let annotation = root.child("metadata").child("annotations").key(custom::APPROVAL);
+    let why = format!("protected groups must have approval annotation {:?}", custom::APPROVAL);
+    match custom::Approval::of(root.value) {
+        Some(custom::Approval::Missing) => causes.required(&annotation, &format!("{why}, {APPROVAL_HELP}")),
+        Some(custom::Approval::Invalid) => {
+            let why = format!("{why} with either a URL or a reason starting with \"unapproved\", {APPROVAL_HELP}");
+            causes.invalid(&annotation, &why);
         }
+        _ => {}
+    }
+}
+
+/// Checks that `text`, the value of `field`, is a DNS label that starts with a letter.
+fn label(field: &Field<'_>, text: &str, prefix: &str, causes: &mut Causes) {
+    let errors = names::dns1035_label(text);
+    if !errors.is_empty() {
+        causes.invalid_text(field, &format!("{prefix}{}", errors.join(",")));
+    }
+}
+
+fn name_syntax(names: &Field<'_>, causes: &mut Causes) {
+    let given =
+        |fields: [&str; 2]| fields.map(|name| names.child(name)).into_iter().filter(|name| !name.text().is_empty());
+    for name in given(["plural", "singular"]) {
+        // Released builds took capitals here.
+        label(&name, &name.text().to_lowercase(), "", causes);
+        causes.strict(|causes| label(&name, name.text(), "", causes));
+    }
+    for kind in given(["kind", "listKind"]) {
+        label(&kind, &kind.text().to_lowercase(), "may have mixed case, but should otherwise match: ", causes);
     }
     for list in ["shortNames", "categories"].map(|name| names.child(name)) {
-        for name in list.items() {
-            causes.invalid_each(&name, names::dns1035_label(name.text()));
-        }
+        list.items().for_each(|name| label(&name, name.text(), "", causes));
     }
     let (kind, list) = (names.child("kind"), names.child("listKind"));
     if !kind.text().is_empty() && kind.text() == list.text() {
@@ -101,156 +159,59 @@ fn accepted_names(names: &Field<'_>, causes: &mut Causes) {
 }
 
 fn conversion(conversion: &Field<'_>, causes: &mut Causes) {
-    let strategy = conversion.child("strategy");
-    match strategy.text() {
-        "None" => {
-            if conversion.has("webhook") {
-                causes.forbidden(&conversion.child("webhook"), "should not be set when strategy is not set to Webhook");
-            }
+    let (strategy, webhook) = (conversion.child("strategy"), conversion.child("webhook"));
+    let client = webhook.child("clientConfig").named("spec.conversion.webhookClientConfig");
+    let versions = webhook.child("conversionReviewVersions").named("spec.conversion.conversionReviewVersions");
+    causes.one_of(&strategy, &["None", "Webhook"]);
+    if strategy.text() != "Webhook" {
+        for (field, _) in
+            [(&client, client.is_set()), (&versions, versions.len() > 0)].iter().filter(|(_, is_set)| *is_set)
+        {
+            causes.forbidden(field, "should not be set when strategy is not set to Webhook");
         }
-        "Webhook" => {
-            causes.invalid(&strategy, "conversion by a webhook is not supported by this server: only \"None\" is");
-        }
-        "" => causes.required(&strategy, ""),
-        _ => causes.not_supported(&strategy, &["None", "Webhook"]),
-    }
-}
-
-fn versions(spec: &Field<'_>, causes: &mut Causes) {
-    let versions = spec.child("versions");
-    if versions.len() == 0 {
-        return causes.required(&versions, "must have at least one version");
-    }
-    let all: Vec<Field<'_>> = versions.items().collect();
-    let version_name = |field: &Field<'_>| field.value["name"].as_str().unwrap_or_default().to_owned();
-    let list = all.iter().map(|v| format!("{:?}", version_name(v))).collect::<Vec<_>>().join(" ");
-    let distinct: BTreeSet<String> = all.iter().map(version_name).collect();
-    if distinct.len() < all.len() {
-        causes.invalid_as(&versions, &format!("[{list}]"), "must contain unique version names");
-    }
-    if all.iter().filter(|v| v.child("storage").is_true()).count() != 1 {
-        causes.invalid_as(&versions, &format!("[{list}]"), "must have exactly one version marked as storage version");
-    }
-    for schema in schemas(spec) {
-        structural::check(&schema, causes);
-    }
-    for version in &all {
-        causes.invalid_each(&version.child("name"), names::dns1035_label(version.child("name").text()));
-        let schema = version.child("schema").child("openAPIV3Schema");
-        if !schema.is_set() {
-            causes.required(&schema, "schemas are required");
-        }
-        columns(&version.child("additionalPrinterColumns"), causes);
-        scale(&version.child("subresources").child("scale"), causes);
-        selectable(&version.child("selectableFields"), causes);
-        if version.has("deprecationWarning") && !version.child("deprecated").is_true() {
-            causes.invalid(&version.child("deprecationWarning"), "can only be set for deprecated versions");
-        }
-    }
-}
-
-/// Returns the schemas of all versions. As upstream, identical schemas are folded into one and reported under
-/// `spec.validation`.
-fn schemas<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
-    let versions = spec.child("versions");
-    let mut all: Vec<_> = versions.items().map(|version| version.child("schema").child("openAPIV3Schema")).collect();
-    if all.windows(2).all(|pair| pair[0].value == pair[1].value) {
-        all.truncate(1);
-        all = all.iter().map(|schema| schema.named("spec.validation.openAPIV3Schema")).collect();
-    }
-    all.retain(Field::is_set);
-    all
-}
-
-/// Checks the CEL rules of a CRD.
-pub(super) fn expressions(root: &Field<'_>, causes: &mut Causes) {
-    for schema in schemas(&root.child("spec")) {
-        rules::check(&schema, causes);
-    }
-}
-
-fn columns(columns: &Field<'_>, causes: &mut Causes) {
-    for column in columns.items() {
-        if column.child("name").text().is_empty() {
-            causes.required(&column.child("name"), "");
-        }
-        causes.one_of(&column.child("type"), TYPES);
-        let format = column.child("format");
-        if !format.text().is_empty() && !FORMATS.contains(&format.text()) {
-            causes.invalid(&format, &format!("must be one of {}", FORMATS.join(",")));
-        }
-        json_path(&column.child("jsonPath"), causes);
-    }
-}
-
-fn json_path(path: &Field<'_>, causes: &mut Causes) {
-    if path.text().is_empty() {
-        causes.required(path, "");
-    } else if !path.text().starts_with(['.', '{', '[', '$']) {
-        causes.invalid(path, "must be a simple json path starting with .");
-    } else if let Err(why) = JsonPath::parse(path.text()) {
-        causes.invalid(path, &format!("is invalid: {why}"));
-    }
-}
-
-fn scale(scale: &Field<'_>, causes: &mut Causes) {
-    if !scale.is_set() {
         return;
     }
-    for (name, root) in [("specReplicasPath", ".spec."), ("statusReplicasPath", ".status.")] {
-        let path = scale.child(name);
-        if path.text().is_empty() {
-            causes.required(&path, "");
-        } else if !path.text().starts_with(root) {
-            causes.invalid(&path, &format!("should be a json path under {}", root.trim_end_matches('.')));
+    match (client.has("url"), client.has("service")) {
+        _ if !client.is_set() => causes.required(&client, "required when strategy is set to Webhook"),
+        (true, false) => webhooks::url(&client.child("url"), causes),
+        (false, true) => webhooks::service(&client.child("service"), causes),
+        _ => causes.required(&client, "exactly one of url or service is required"),
+    }
+    review_versions(&versions, causes);
+}
+
+fn review_versions(versions: &Field<'_>, causes: &mut Causes) {
+    let mut seen = BTreeSet::new();
+    for version in versions.items() {
+        if seen.insert(version.text()) {
+            causes.invalid_each(&version, names::dns1035_label(version.text()));
         } else {
-            simple_path(&path, causes);
+            causes.invalid(&version, "duplicate version");
         }
     }
-    let selector = scale.child("labelSelectorPath");
-    if !selector.text().is_empty() {
-        if !selector.text().starts_with(".spec.") && !selector.text().starts_with(".status.") {
-            causes.invalid(&selector, "should be a json path under either .spec or .status");
-        } else {
-            simple_path(&selector, causes);
-        }
+    if seen.is_empty() {
+        causes.required(versions, "");
+    } else if !seen.contains("v1") && !seen.contains("v1beta1") {
+        causes.invalid(versions, "must include at least one of v1, v1beta1");
     }
 }
 
-/// Checks that a path consists only of field names.
-fn simple_path(path: &Field<'_>, causes: &mut Causes) {
-    if path.text().contains(['[', ']', '*']) || JsonPath::parse(path.text()).is_err() {
-        causes.invalid(path, "is not a valid JSON path: array notation is not allowed");
-    }
-}
-
-fn selectable(fields: &Field<'_>, causes: &mut Causes) {
-    const MAX_SELECTABLE_FIELDS: usize = 8;
-    if fields.len() > MAX_SELECTABLE_FIELDS {
-        causes.too_many(fields, MAX_SELECTABLE_FIELDS);
-    }
-    for field in fields.items() {
-        let path = field.child("jsonPath");
-        if path.text().is_empty() {
-            causes.required(&path, "");
-        } else if path.text().starts_with(".metadata") {
-            causes.invalid(&path, "must not point to fields in metadata");
-        } else {
-            simple_path(&path, causes);
+/// Returns the warnings about the schemas of a CRD, other than those that `old` had.
+pub(super) fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
+    let of = |crd: &Value| {
+        let mut found = BTreeSet::new();
+        for version in crd["spec"]["versions"].as_array().into_iter().flatten() {
+            schema_warnings(&version["schema"]["openAPIV3Schema"], &mut found);
         }
-    }
+        found
+    };
+    of(new).difference(&old.map(of).unwrap_or_default()).cloned().collect()
 }
 
-/// Returns a warning for each unsupported function that a CRD's CEL rules use.
-pub(super) fn warnings(crd: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    for schema in schemas(&Field::root(crd).child("spec")) {
-        let mut missing = rules::check(&schema, &mut Causes::default());
-        missing.sort();
-        missing.dedup();
-        found.extend(missing.into_iter().map(|name| {
-            format!("{}: x-kubernetes-validations rules that use {name:?} are stored but not enforced", schema.path)
-        }));
+fn schema_warnings(schema: &Value, found: &mut BTreeSet<String>) {
+    let kind = schema["type"].as_str().and_then(Type::of);
+    if let Some(format) = schema["format"].as_str().filter(|f| !f.is_empty() && !custom::is_known_format(kind, f)) {
+        found.insert(format!("unrecognized format {format:?}"));
     }
-    found
+    schema::nested(schema).for_each(|inner| schema_warnings(inner, found));
 }

@@ -1,93 +1,93 @@
 //! Validation of the CEL rules in a CRD's schema (`x-kubernetes-validations`).
 
-use crate::cel::{CompileError, StaticType};
-use crate::custom::Schema;
+use serde_json::Value;
+
+use crate::cel::StaticType;
+use crate::custom::{self, Rule, Schema};
 use crate::schema::ListType;
 
 use super::super::field::{Causes, Field};
+use super::schema::resolve;
 
 const RULES: &str = "x-kubernetes-validations";
 const REASONS: &[&str] = &["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
 
-/// Checks the rules of a version's schema. Returns the unsupported functions that they use.
-pub(super) fn check(schema: &Field<'_>, causes: &mut Causes) -> Vec<String> {
-    let parsed = Schema::of(schema.value);
-    let mut checker = Checker { causes, unsupported: Vec::new() };
-    checker.check_level(schema, &parsed, StaticType::Object(&parsed), None);
-    checker.unsupported
+/// Checks the rules of a version's schema. They are compiled only if it `is_structural`.
+pub(super) fn check(node: &Field<'_>, schema: &Schema, is_structural: bool, causes: &mut Causes) {
+    Checker { causes, is_structural }.level(node, schema, StaticType::Object(schema), None);
 }
 
 struct Checker<'c> {
     causes: &'c mut Causes,
-    unsupported: Vec<String>,
+    is_structural: bool,
 }
 
 impl Checker<'_> {
     /// Checks the rules of `schema` and its nested schemas. `uncorrelatable` is the path of an enclosing list whose
     /// elements cannot be correlated with old values.
-    fn check_level(
-        &mut self,
-        node: &Field<'_>,
-        schema: &Schema,
-        self_type: StaticType<'_>,
-        uncorrelatable: Option<&str>,
-    ) {
+    fn level(&mut self, node: &Field<'_>, schema: &Schema, self_type: StaticType<'_>, uncorrelatable: Option<&str>) {
         if !schema.has_cel_rules {
             return;
         }
-        for (rule, field) in schema.validations.iter().zip(node.child(RULES).items()) {
-            self.options(&field);
-            if rule.text.is_empty() {
-                self.causes.required(&field.child("rule"), "rule is not specified");
-                continue;
-            }
-            match rule.compile(self_type) {
-                Ok(compiled) => {
-                    if let Some(list) = uncorrelatable.filter(|_| compiled.is_transition() && !rule.optional_old_self) {
-                        let why =
-                            format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
-                        self.causes.invalid(&field.child("rule"), &why);
-                    }
-                }
-                Err((name, CompileError::Invalid(why))) => {
-                    self.causes.invalid(&field.child(name), &format!("compilation failed: {why}"));
-                }
-                Err((_, CompileError::Unsupported(name))) => self.unsupported.push(name),
+        let (rules, before) = (node.child(RULES), self.causes.0.len());
+        rules.items().for_each(|rule| self.options(&rule, node.value));
+        if self.is_structural && self.causes.0.len() == before {
+            for (rule, field) in schema.validations.iter().zip(rules.items()) {
+                self.compile(rule, &field, self_type, uncorrelatable);
             }
         }
-        for (name, property) in node.child("properties").entries() {
-            if let Some(inner) = schema.properties.get(name) {
-                self.check_level(&property, inner, StaticType::Of(inner), uncorrelatable);
-            }
+        for (name, inner) in schema.properties.iter() {
+            self.level(&node.child("properties").key(name), inner, StaticType::Of(inner), uncorrelatable);
         }
         if let Some(inner) = &schema.values {
-            self.check_level(&node.child("additionalProperties"), inner, StaticType::Of(inner), uncorrelatable);
+            self.level(&node.child("additionalProperties"), inner, StaticType::Of(inner), uncorrelatable);
         }
         if let Some(inner) = &schema.items {
-            let uncorrelatable = if matches!(schema.list, ListType::Map(_)) {
-                uncorrelatable
-            } else {
-                Some(uncorrelatable.unwrap_or(&node.path))
-            };
-            self.check_level(&node.child("items"), inner, StaticType::Of(inner), uncorrelatable);
-        }
-        for (inner, subschema) in schema.rules.all_of.iter().zip(node.child("allOf").items()) {
-            // An `allOf` schema only adds constraints and does not declare fields.
-            self.check_level(&subschema, inner, StaticType::Any, uncorrelatable);
+            let own = (!matches!(schema.list, ListType::Map(_))).then_some(&*node.path);
+            self.level(&node.child("items"), inner, StaticType::Of(inner), uncorrelatable.or(own));
         }
     }
 
-    fn options(&mut self, rule: &Field<'_>) {
-        let message = rule.child("message");
-        if message.text().trim().contains('\n') {
-            self.causes.invalid(&message, "message must not contain line breaks");
-        }
-        if rule.has("reason") {
-            self.causes.one_of(&rule.child("reason"), REASONS);
-        }
-        let field = rule.child("fieldPath");
-        if field.is_set() && !field.text().starts_with('.') && !field.text().starts_with("['") {
-            self.causes.invalid(&field, "fieldPath must be a valid path that starts with a dot");
+    fn compile(&mut self, rule: &Rule, field: &Field<'_>, self_type: StaticType<'_>, uncorrelatable: Option<&str>) {
+        match (rule.compile(self_type).map(|compiled| compiled.is_transition()), uncorrelatable) {
+            (Ok(true), Some(list)) => {
+                let why = format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}");
+                self.causes.invalid(&field.child("rule"), &why);
+            }
+            (Ok(false), _) if field.has("optionalOldSelf") => {
+                self.causes.invalid(&field.child("optionalOldSelf"), "may not be set if oldSelf is not used in rule");
+            }
+            (Ok(_), _) => {}
+            (Err((name, why)), _) => {
+                let prefix = if name == "rule" { "" } else { "messageExpression " };
+                self.causes.invalid(&field.child(name), &format!("{prefix}compilation failed: {why}"));
+            }
         }
     }
+
+    fn options(&mut self, rule: &Field<'_>, schema: &Value) {
+        let is_blank = |field: &Field<'_>| !field.text().is_empty() && field.text().trim().is_empty();
+        let [text, message, expression, path] =
+            ["rule", "message", "messageExpression", "fieldPath"].map(|n| rule.child(n));
+        if text.text().trim().is_empty() {
+            self.causes.required(&text, "rule is not specified");
+        } else if is_blank(&message) {
+            self.causes.invalid(&message, "must be non-empty if specified");
+        } else if has_line_break(&message) {
+            self.causes.invalid(&message, "must not contain line breaks");
+        } else if has_line_break(&text) && message.text().is_empty() {
+            self.causes.required(&message, "message must be specified if rule contains line breaks");
+        }
+        if is_blank(&expression) {
+            self.causes.required(&expression, "messageExpression must be non-empty if specified");
+        }
+        self.causes.supported(&rule.child("reason"), REASONS);
+        if custom::field_path(path.text(), true).and_then(|names| resolve(schema, &names)).is_err() {
+            self.causes.invalid(&path, "must be a valid path");
+        }
+    }
+}
+
+fn has_line_break(field: &Field<'_>) -> bool {
+    field.text().trim().contains(['\n', '\r'])
 }

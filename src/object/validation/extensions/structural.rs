@@ -1,271 +1,161 @@
 //! Checks that a CRD's schema is structural: every value has one type, and logical junctors (`allOf`, `anyOf`, `oneOf`,
 //! `not`) only constrain values (`apiextensions-apiserver/pkg/apiserver/schema`).
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::custom::{self, Schema, Type};
+use crate::go_regex;
 
-use super::super::field::{Causes, Field, display_value};
+use super::super::field::{Causes, Field};
+use super::schema::{branches, is_given};
 
-/// Unsupported JSON Schema keywords.
-const UNSUPPORTED: &[&str] = &["definitions", "dependencies", "patternProperties", "id", "$schema", "additionalItems"];
-/// Keywords that define structure, and are therefore not allowed inside logical junctors.
-const STRUCTURE: &[&str] = &[
-    "type",
-    "description",
-    "title",
-    "default",
-    "nullable",
-    "additionalProperties",
-    "x-kubernetes-preserve-unknown-fields",
-    "x-kubernetes-embedded-resource",
-    "x-kubernetes-int-or-string",
-    "x-kubernetes-list-type",
-    "x-kubernetes-list-map-keys",
-    "x-kubernetes-map-type",
+const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
+const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+
+/// Keywords that define structure and are therefore not allowed inside logical junctors, each with its zero value.
+const STRUCTURE: [(&str, &str); 13] = [
+    ("type", "empty"),
+    ("description", "empty"),
+    ("title", "empty"),
+    ("default", "undefined"),
+    ("nullable", "false"),
+    ("additionalProperties", "undefined"),
+    (PRESERVE, "false"),
+    (EMBEDDED, "false"),
+    (INT_OR_STRING, "false"),
+    ("x-kubernetes-list-type", "undefined"),
+    ("x-kubernetes-list-map-keys", "empty"),
+    ("x-kubernetes-map-type", "undefined"),
+    ("x-kubernetes-validations", "empty"),
 ];
-/// Maximum nesting depth of a schema.
-const MAX_DEPTH: usize = 60;
-
-/// The position of a schema within its parent.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Level {
-    Root,
-    Field,
-    Item,
-}
 
 /// Checks the schema of a version.
 pub(super) fn check(schema: &Field<'_>, causes: &mut Causes) {
-    level(schema, Level::Root, 0, causes);
-    let meta = schema.child("properties").key("metadata");
-    for (name, _) in meta.value.as_object().into_iter().flatten() {
-        if !["type", "properties", "description", "default"].contains(&name.as_str()) {
-            causes.forbidden(
-                &meta,
-                "must not specify anything other than name and generateName, but metadata is implicitly specified",
-            );
-            break;
-        }
+    let start = causes.0.len();
+    level(schema, "at the root", causes);
+    if !["", "object"].contains(&schema.child("type").text()) {
+        causes.invalid(&schema.child("type"), "must be object at the root");
     }
-    for name in ["x-kubernetes-embedded-resource"] {
-        if schema.child(name).is_true() {
-            causes.forbidden(&schema.child(name), "must not be used at the root");
-        }
-    }
-    if schema.child("nullable").is_true() {
-        causes.forbidden(&schema.child("nullable"), "nullable cannot be true at the root");
-    }
-    let status = schema.child("properties").key("status");
-    if status.is_set() {
-        allowed_by_root(schema, causes);
-    }
-}
-
-/// Forbids `additionalProperties` at the root of a schema that has a `status`.
-fn allowed_by_root(schema: &Field<'_>, causes: &mut Causes) {
-    if schema.child("additionalProperties").is_set() {
+    if schema.has("additionalProperties") {
         causes.forbidden(&schema.child("additionalProperties"), "must not be used at the root");
     }
+    type_meta(schema, causes);
+    root_metadata(&schema.child("properties").key("metadata"), causes);
+    // As upstream, only the root's junctors must stay within the declared fields.
+    branches(schema).iter().for_each(|branch| declared(branch, schema, causes));
+    causes.0[start..].sort_by_cached_key(ToString::to_string);
 }
 
-fn level(schema: &Field<'_>, position: Level, depth: usize, causes: &mut Causes) {
-    if depth > MAX_DEPTH {
-        return causes.invalid_as(schema, "schema", &format!("must not be nested more than {MAX_DEPTH} levels deep"));
+/// Checks a schema outside junctors. `place` names its position for errors.
+fn level(schema: &Field<'_>, place: &str, causes: &mut Causes) {
+    let (kind, flag) = (schema.child("type"), |name: &str| schema.value[name] == true);
+    if flag(EMBEDDED) {
+        embedded(schema, causes);
+    } else if kind.text().is_empty() && !flag(INT_OR_STRING) && !flag(PRESERVE) {
+        causes.required(&kind, &format!("must not be empty {place}"));
     }
-    if !schema.value.is_object() {
-        return causes.invalid(schema, "must be a schema");
+    for name in [PRESERVE, EMBEDDED].into_iter().filter(|name| flag(INT_OR_STRING) && flag(name)) {
+        causes.invalid(&schema.child(name), "must be false if x-kubernetes-int-or-string is true");
     }
-    let flag = |name: &str| schema.child(name).is_true();
-    kind(schema, position, causes);
-    keywords(schema, causes);
-    if flag("x-kubernetes-embedded-resource")
-        && !flag("x-kubernetes-preserve-unknown-fields")
-        && schema.child("properties").len() == 0
-    {
-        causes.required(
-            &schema.child("properties"),
-            "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields",
-        );
+    if schema.has("items") {
+        level(&schema.child("items"), "for specified array items", causes);
+    } else if kind.text() == "array" {
+        causes.required(&schema.child("items"), "must be specified");
     }
-    let (properties, values, items) =
-        (schema.child("properties"), schema.child("additionalProperties"), schema.child("items"));
-    if properties.len() > 0 && values.is_set() && values.value != &Value::Bool(false) {
-        causes.forbidden(&values, "additionalProperties and properties are mutual exclusive");
+    let (properties, values) = (schema.child("properties"), schema.child("additionalProperties"));
+    for field in properties.entries().map(|(_, field)| field).chain(values.value.is_object().then_some(values)) {
+        level(&field, "for specified object fields", causes);
     }
-    if values.value == &Value::Bool(false) {
-        causes.forbidden(&values, "additionalProperties cannot be set to false");
-    }
-    for (_, property) in properties.entries() {
-        level(&property, Level::Field, depth + 1, causes);
-    }
-    if values.value.is_object() {
-        level(&values, Level::Field, depth + 1, causes);
-    }
-    if items.value.is_array() {
-        causes.forbidden(&items, "items must be a schema object and not an array");
-    } else if items.is_set() {
-        level(&items, Level::Item, depth + 1, causes);
-    } else if schema.child("type").text() == "array" {
-        causes.required(&items, "must be specified");
-    }
-    lists(schema, causes);
-    for name in ["allOf", "anyOf", "oneOf"] {
-        for (at, branch) in schema.child(name).items().enumerate() {
-            // The junctor patterns of `x-kubernetes-int-or-string` may specify a type.
-            let one = is_int_or_string(schema.value, name, at);
-            junctor_branch(&branch, schema.value, one, depth + 1, causes);
-        }
-    }
-    if schema.has("not") {
-        junctor_branch(&schema.child("not"), schema.value, false, depth + 1, causes);
-    }
-    default(schema, causes);
+    value_validations(schema, true, causes);
 }
 
-fn kind(schema: &Field<'_>, position: Level, causes: &mut Causes) {
-    let kind = schema.child("type");
-    let int_or_string = schema.child("x-kubernetes-int-or-string").is_true();
-    let is_untyped = int_or_string || schema.child("x-kubernetes-preserve-unknown-fields").is_true();
-    match (kind.text(), position) {
-        ("", Level::Root) => causes.required(&kind, "must not be empty at the root"),
-        ("", Level::Field) if !is_untyped => causes.required(&kind, "must not be empty for specified object fields"),
-        ("", Level::Item) if !is_untyped => causes.required(&kind, "must not be empty for specified array items"),
-        ("", _) => {}
-        ("object", _) if !int_or_string => {}
-        (_, Level::Root) => causes.invalid(&kind, "must be object at the root"),
-        (_, _) if int_or_string => causes.invalid(&kind, "must be empty if x-kubernetes-int-or-string is true"),
-        (text, _) if Type::of(text).is_none() => {
-            causes.not_supported(&kind, &["array", "boolean", "integer", "number", "object", "string"]);
-        }
-        (text, _) if text != "object" && schema.child("x-kubernetes-embedded-resource").is_true() => {
-            causes.invalid(&kind, "must be object if x-kubernetes-embedded-resource is true");
-        }
-        _ => {}
+fn embedded(schema: &Field<'_>, causes: &mut Causes) {
+    let (kind, why) = (schema.child("type"), "must be object if x-kubernetes-embedded-resource is true");
+    match kind.text() {
+        "object" => {}
+        "" => causes.required(&kind, why),
+        _ => causes.invalid(&kind, why),
     }
-}
-
-fn keywords(schema: &Field<'_>, causes: &mut Causes) {
-    if schema.has("$ref") {
-        causes.forbidden(&schema.child("$ref"), "$ref is not supported");
-    }
-    for name in UNSUPPORTED.iter().filter(|name| schema.has(name)) {
-        causes.forbidden(&schema.child(name), &format!("{name} is not supported"));
-    }
-    if schema.child("uniqueItems").is_true() {
+    if schema.has("additionalProperties") {
         causes.forbidden(
-            &schema.child("uniqueItems"),
-            "uniqueItems cannot be set to true since the runtime complexity becomes quadratic",
+            &schema.child("additionalProperties"),
+            "must not be used if x-kubernetes-embedded-resource is set",
         );
     }
-    let pattern = schema.child("pattern");
-    if !pattern.text().is_empty()
-        && let Err(why) = custom::pattern(pattern.text())
+    if !is_given(schema.value, PRESERVE) && !is_given(schema.value, "properties") {
+        let why =
+            "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
+        causes.required(&schema.child("properties"), why);
+    }
+    type_meta(schema, causes);
+}
+
+/// Checks the types of the fields that every resource has.
+fn type_meta(schema: &Field<'_>, causes: &mut Causes) {
+    for (name, expected) in [("apiVersion", "string"), ("kind", "string"), ("metadata", "object")] {
+        let property = schema.child("properties").key(name);
+        if property.is_set() && property.child("type").text() != expected {
+            causes.invalid_text(&property.child("type"), &format!("must be {expected}"));
+        }
+    }
+}
+
+fn root_metadata(metadata: &Field<'_>, causes: &mut Causes) {
+    let is_other = |name: &str| !["type", "default", "properties", "example", "externalDocs"].contains(&name);
+    let has_keyword = metadata.entries().any(|(name, _)| is_other(name) && is_given(metadata.value, name));
+    if has_keyword || metadata.child("properties").entries().any(|(name, _)| !["name", "generateName"].contains(&name))
     {
-        causes.invalid(&pattern, &format!("must be a valid regular expression, but isn't: {why}"));
+        let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
+        causes.forbidden(metadata, why);
     }
 }
 
-fn lists(schema: &Field<'_>, causes: &mut Causes) {
-    let (list, keys) = (schema.child("x-kubernetes-list-type"), schema.child("x-kubernetes-list-map-keys"));
-    let is_array = schema.child("type").text() == "array";
-    match list.text() {
-        "" => {}
-        _ if !is_array => causes.invalid(&schema.child("type"), "must be array if x-kubernetes-list-type is set"),
-        "atomic" | "set" => {}
-        "map" => {
-            if keys.len() == 0 {
-                causes.required(&keys, "must not be empty if x-kubernetes-list-type is map");
-            }
-            for key in keys.items() {
-                let property = schema.child("items").child("properties").key(key.text());
-                if !property.is_set() {
-                    causes.invalid(&key, "entries must all be names of item properties");
-                }
-            }
-        }
-        _ => causes.not_supported(&list, &["atomic", "map", "set"]),
+/// Checks the pattern and the junctors of a schema. Outside junctors, `x-kubernetes-int-or-string` may be spelled out in
+/// `anyOf` or in the first of `allOf`.
+fn value_validations(schema: &Field<'_>, is_outermost: bool, causes: &mut Causes) {
+    if let Some(Err(why)) = schema.value["pattern"].as_str().map(go_regex::check) {
+        causes.invalid(&schema.child("pattern"), &format!("must be a valid regular expression, but isn't: {why}"));
     }
-    if keys.len() > 0 && list.text() != "map" {
-        causes.invalid_as(&list, &display_value(list.value), "must be map if x-kubernetes-list-map-keys is non-empty");
-    }
-    let map = schema.child("x-kubernetes-map-type");
-    if !map.text().is_empty() {
-        causes.one_of(&map, &["atomic", "granular"]);
-        if schema.child("type").text() != "object" {
-            causes.invalid(&schema.child("type"), "must be object if x-kubernetes-map-type is specified");
+    let is_spelled_out = |of: &Value| is_outermost && of["anyOf"] == json!([{"type": "integer"}, {"type": "string"}]);
+    for branch in branches(schema) {
+        let junctor = &branch.path[schema.path.len()..];
+        if junctor == ".allOf[0]" && is_spelled_out(branch.value) {
+            let mut rest = branch.value.clone();
+            rest["anyOf"] = Value::Null;
+            in_junctor(&Field { value: &rest, path: branch.path }, causes);
+        } else if !(junctor.starts_with(".anyOf") && is_spelled_out(schema.value)) {
+            in_junctor(&branch, causes);
         }
     }
 }
 
-fn is_int_or_string(schema: &Value, name: &str, at: usize) -> bool {
-    schema["x-kubernetes-int-or-string"] == true && (name == "anyOf" || (name == "allOf" && at == 0))
-}
-
-/// Checks a schema inside a logical junctor, which may only constrain what `outer` declares.
-fn junctor_branch(schema: &Field<'_>, outer: &Value, may_have_type: bool, depth: usize, causes: &mut Causes) {
-    if depth > MAX_DEPTH {
-        return causes.invalid_as(schema, "schema", &format!("must not be nested more than {MAX_DEPTH} levels deep"));
-    }
-    keywords(schema, causes);
-    for name in STRUCTURE.iter().filter(|name| schema.has(name)) {
-        if !(may_have_type && *name == "type") {
-            causes.forbidden(&schema.child(name), "must be empty to be structural");
-        }
+/// Checks a schema inside a logical junctor.
+fn in_junctor(schema: &Field<'_>, causes: &mut Causes) {
+    value_validations(schema, false, causes);
+    for (name, zero) in STRUCTURE.into_iter().filter(|(name, _)| is_given(schema.value, name)) {
+        causes.forbidden(&schema.child(name), &format!("must be {zero} to be structural"));
     }
     for (name, property) in schema.child("properties").entries() {
-        let known = outer["properties"].get(name);
-        match known {
-            Some(known) => junctor_branch(&property, known, false, depth + 1, causes),
-            None if outer["x-kubernetes-preserve-unknown-fields"] == true
-                || outer["additionalProperties"].is_object() => {}
-            None => {
-                let path = property.path.clone();
-                causes.required(
-                    &property.named(path),
-                    "must be defined in the schema itself because it is used in allOf, anyOf, oneOf or not",
-                );
-            }
+        if name == "metadata" {
+            causes.forbidden(&property, "must not be specified in a nested context");
         }
+        in_junctor(&property, causes);
     }
-    let items = schema.child("items");
-    if items.value.is_object() {
-        junctor_branch(&items, &outer["items"], false, depth + 1, causes);
-    }
-    for name in ["allOf", "anyOf", "oneOf"] {
-        for branch in schema.child(name).items() {
-            junctor_branch(&branch, outer, may_have_type && name == "anyOf", depth + 1, causes);
-        }
-    }
-    if schema.has("not") {
-        junctor_branch(&schema.child("not"), outer, false, depth + 1, causes);
+    if schema.has("items") {
+        in_junctor(&schema.child("items"), causes);
     }
 }
 
-/// Checks that a default is valid for its schema and has no unknown fields.
-fn default(schema: &Field<'_>, causes: &mut Causes) {
-    let default = schema.child("default");
-    if !default.is_set() {
-        return;
+/// Checks that `outer` declares all that `branch`, a schema inside a junctor, constrains.
+fn declared(branch: &Field<'_>, outer: &Field<'_>, causes: &mut Causes) {
+    if !outer.is_set() {
+        return causes.required(outer, &format!("because it is defined in {}", branch.path));
     }
-    let parsed = Schema::of(schema.value);
-    let mut pruned = default.value.clone();
-    let unknown = custom::prune(&mut pruned, &Schema { embedded: parsed.embedded, ..parsed.clone() });
-    if !unknown.is_empty() {
-        causes.invalid(&default, "must not have unspecified fields");
+    branches(branch).iter().for_each(|inner| declared(inner, outer, causes));
+    if branch.has("items") {
+        declared(&branch.child("items"), &outer.child("items"), causes);
     }
-    custom::defaults(&mut pruned, &parsed);
-    for cause in custom::validate_value(&pruned, &parsed) {
-        let path = if cause.field.is_empty() || cause.field == "<nil>" {
-            default.path.clone()
-        } else {
-            format!("{}.{}", default.path, cause.field)
-        };
-        let why = cause.message.split_once(": ").map_or(cause.message.as_str(), |(_, why)| why);
-        causes.0.push(super::super::Cause {
-            reason: cause.reason,
-            field: path,
-            message: format!("Invalid value: {why}"),
-        });
+    for (name, property) in branch.child("properties").entries() {
+        declared(&property, &outer.child("properties").key(name), causes);
     }
 }

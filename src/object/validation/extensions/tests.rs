@@ -62,28 +62,30 @@ fn names_and_versions_are_checked() {
             |c| c["spec"]["versions"][0]["storage"] = json!(false),
             "spec.versions: Invalid value: [\"v1\"]: must have exactly one version marked as storage version",
         ),
-        (|c| c["spec"]["versions"] = json!([]), "spec.versions: Required value: must have at least one version"),
         (
             |c| drop(c["spec"]["versions"][0].as_object_mut().unwrap().remove("schema")),
-            "spec.versions[0].schema.openAPIV3Schema: Required value: schemas are required",
+            "spec.versions[0].schema.openAPIV3Schema: Required value",
         ),
         (
-            |c| c["spec"]["conversion"] = json!({"strategy": "Webhook"}),
-            "spec.conversion.strategy: Invalid value: \"Webhook\": conversion by a webhook is not supported by this server: only \"None\" is",
+            |c| {
+                c["spec"]["conversion"] =
+                    json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"]}})
+            },
+            "spec.conversion.webhookClientConfig: Required value: required when strategy is set to Webhook",
         ),
         (
             |c| {
                 c["spec"]["versions"][0]["subresources"] =
                     json!({"scale": {"specReplicasPath": ".x", "statusReplicasPath": ".status.n"}});
             },
-            "spec.versions[0].subresources.scale.specReplicasPath: Invalid value: \".x\": should be a json path under .spec",
+            "spec.subresources.scale.specReplicasPath: Invalid value: \".x\": should be a json path under .spec",
         ),
         (
             |c| {
                 c["spec"]["versions"][0]["additionalPrinterColumns"] =
                     json!([{"name": "A", "type": "text", "jsonPath": ".spec.a"}]);
             },
-            "spec.versions[0].additionalPrinterColumns[0].type: Unsupported value: \"text\": supported values: \"boolean\", \"date\", \"integer\", \"number\", \"string\"",
+            "spec.additionalPrinterColumns[0].type: Invalid value: \"text\": must be one of boolean,date,integer,number,string",
         ),
     ];
     for (edit, expected) in table {
@@ -123,12 +125,8 @@ fn schemas_must_be_structural() {
             "additionalProperties: Forbidden: additionalProperties and properties are mutual exclusive",
         ),
         (
-            json!({"type": "object", "additionalProperties": false}),
-            "additionalProperties: Forbidden: additionalProperties cannot be set to false",
-        ),
-        (
-            json!({"type": "string", "x-kubernetes-int-or-string": true}),
-            "type: Invalid value: \"string\": must be empty if x-kubernetes-int-or-string is true",
+            json!({"type": "array", "items": {"type": "string", "nullable": true}, "x-kubernetes-list-type": "set"}),
+            "items.nullable: Forbidden: cannot be nullable when x-kubernetes-list-type is set",
         ),
         (
             json!({"type": "string", "anyOf": [{"type": "string"}]}),
@@ -144,7 +142,7 @@ fn schemas_must_be_structural() {
         ),
         (
             json!({"type": "object", "default": {"a": 1}}),
-            "default: Invalid value: {\"a\":1}: must not have unspecified fields",
+            "default: Invalid value: {\"a\":1}: must not have unknown fields",
         ),
         (json!({"type": "string", "$ref": "#/x"}), "$ref: Forbidden: $ref is not supported"),
     ] {
@@ -154,7 +152,17 @@ fn schemas_must_be_structural() {
         schema_errors(&json!({"x-kubernetes-int-or-string": true, "anyOf": [{"type": "integer"}, {"type": "string"}]}))
             .is_empty()
     );
-    assert!(schema_errors(&json!({"x-kubernetes-preserve-unknown-fields": true})).is_empty());
+    for valid in [
+        json!({"x-kubernetes-preserve-unknown-fields": true}),
+        json!({"type": "object", "additionalProperties": false}),
+        json!({"type": "object", "additionalProperties": true, "properties": {"a": {"type": "string"}}}),
+        json!({"type": "string", "x-kubernetes-int-or-string": true, "pattern": r"^[\w-.]{{a}}$"}),
+        json!({"type": "object", "oneOf": [{"properties": {"undeclared": {}}}]}),
+    ] {
+        assert_eq!(schema_errors(&valid), [""; 0]);
+    }
+    let deep = (0..70).fold(json!({"type": "string"}), |inner, _| json!({"type": "array", "items": inner}));
+    assert!(schema_errors(&deep)[0].contains("must not be nested more than 60 levels"));
     let bad = schema_errors(&json!({"type": "string", "pattern": "("}));
     assert!(bad[0].contains("must be a valid regular expression, but isn't"), "{bad:?}");
 }
@@ -174,8 +182,7 @@ fn crd_scope_is_immutable() {
 fn rule_diagnostics(spec: &Value) -> (Vec<String>, Vec<String>) {
     let mut crd = definition();
     crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"] = json!({"type": "object", "properties": {"spec": spec}});
-    let causes = validation::on_client_create(&kinds::CUSTOM_RESOURCE_DEFINITION, &crd);
-    (causes.iter().map(ToString::to_string).collect(), super::warnings(&crd))
+    (errors(|given| given.clone_from(&crd)), super::warnings(&crd, None))
 }
 
 #[test]
@@ -216,9 +223,10 @@ fn invalid_rules_are_rejected() {
         ),
         (
             json!({"rule": "true", "messageExpression": "1"}),
-            "messageExpression: Invalid value: \"1\": compilation failed",
+            "messageExpression: Invalid value: \"1\": messageExpression compilation failed",
         ),
         (json!({"rule": "true", "reason": "Because"}), "reason: Unsupported value: \"Because\""),
+        (json!({"rule": "true", "fieldPath": ".b"}), "fieldPath: Invalid value: \".b\": must be a valid path"),
         (json!({"message": "x"}), "rule: Required value"),
     ] {
         let (rule_errors, warnings) = rule_diagnostics(&spec(rule));
@@ -236,26 +244,17 @@ fn invalid_rules_are_rejected() {
 }
 
 #[test]
-fn unsupported_rules_cause_a_warning() {
-    let (rule_errors, warnings) =
-        rule_diagnostics(&json!({"type": "string", "x-kubernetes-validations": [{"rule": "isSemver(self)"}]}));
-    assert!(rule_errors.is_empty());
-    assert_eq!(
-        warnings,
-        ["spec.validation.openAPIV3Schema: x-kubernetes-validations rules that use \"isSemver\" are stored but \
-             not enforced"]
-    );
+fn unknown_formats_cause_a_warning() {
+    let diagnostics = rule_diagnostics(&json!({"type": "string", "format": "int32"}));
+    assert_eq!(diagnostics, (vec![], vec!["unrecognized format \"int32\"".to_owned()]));
 }
 
 #[test]
-fn crd_update_checks_only_new_rules() {
-    let with = |rule: &str| {
-        let mut crd = definition();
-        crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["x-kubernetes-validations"] = json!([{"rule": rule}]);
-        crd
-    };
-    let edited = |old: &str, new: &str| {
-        validation::on_client_update(&kinds::CUSTOM_RESOURCE_DEFINITION, &with(new), &with(old)).len()
-    };
-    assert_eq!((edited("self.x", "self.x"), edited("true", "self.x"), edited("self.x", "true")), (0, 1, 0));
+fn a_stored_version_cannot_be_dropped() {
+    let (mut old, mut new) = (definition(), definition());
+    old["status"] = json!({"storedVersions": ["v1"]});
+    new["spec"]["versions"][0]["name"] = json!("v2");
+    let causes = validation::on_update(&kinds::CUSTOM_RESOURCE_DEFINITION, &new, &old);
+    let expected = "status.storedVersions[0]: Invalid value: \"v1\": missing from spec.versions";
+    assert!(causes.iter().any(|cause| cause.to_string().starts_with(expected)), "{causes:?}");
 }

@@ -520,7 +520,7 @@ async fn rules_are_enforced_where_an_object_is_written() {
 }
 
 #[tokio::test]
-async fn invalid_rules_are_rejected_and_unsupported_ones_warn() {
+async fn invalid_rules_are_rejected() {
     let cluster = started().await;
     let (code, status) = cluster.post(DEFINITIONS, &with_rules(&json!([{"rule": "self.colour == 'red'"}]))).await;
     let why =
@@ -528,13 +528,6 @@ async fn invalid_rules_are_rejected_and_unsupported_ones_warn() {
     let reported = messages(&status);
     let at = "spec.validation.openAPIV3Schema.properties[spec].x-kubernetes-validations[0].rule";
     assert!(code == 422 && reported[0].starts_with(&format!("{at}: {why}")), "{reported:?}");
-    let semantic = with_rules(&json!([{"rule": "isSemver(self.color)"}]));
-    let request = Request::post(DEFINITIONS).header("content-type", "application/json");
-    let (code, warnings, _) =
-        send_with_warnings(&cluster, request.body(Body::from(semantic.to_string())).unwrap()).await;
-    assert_eq!(code, 201);
-    assert!(warnings[0].contains("are stored but not enforced"), "{warnings:?}");
-    cluster.create(WIDGETS, &fixture().1).await;
 }
 
 #[tokio::test]

@@ -1,9 +1,10 @@
-//! JSON patch (RFC 6902), with upstream's limits.
+//! JSON patch (RFC 6902) in the dialect of `evanphx/json-patch` v4, which upstream uses, and with upstream's limits.
+//!
+//! Clients rely on where that library departs from the RFC, so no conforming library will do: an absent member or
+//! `value` counts as null, `replace` may set an absent member, and a negative index counts from the end.
 
 use std::collections::BTreeSet;
 
-use json_patch::jsonptr::Pointer;
-use json_patch::{PatchOperation, patch_unsafe};
 use serde_json::Value;
 
 use crate::raw::{MAX_DEPTH, Raw, report};
@@ -17,12 +18,35 @@ const MAX_OPERATIONS: usize = 10_000;
 /// memory.
 const MAX_COPIED_BYTES: usize = 3 << 20;
 
+/// One operation of a patch. Missing members are reported when it is applied.
+struct Operation {
+    op: String,
+    path: Option<String>,
+    from: Option<String>,
+    value: Value,
+}
+
+/// The document being patched.
+struct Document {
+    root: Value,
+    copied_bytes: usize,
+}
+
 pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError> {
-    let malformed = |why: &dyn std::fmt::Display| PatchError::Malformed(format!("error decoding patch: {why}"));
-    let raw = Raw::json(patch).map_err(|e| malformed(&e))?;
-    let errors = field_errors(&raw);
-    let Raw::List(operations) = raw else {
-        return Err(malformed(&"json: cannot unmarshal into Go value of type []handlers.jsonPatchOp"));
+    let raw = Raw::json(patch).map_err(|why| malformed(&why))?;
+    let field_errors = field_errors(&raw);
+    let operations = operations(raw)?;
+    let resource_version = operations.iter().rev().find_map(resource_version_of);
+    let mut document = Document { root: current.clone(), copied_bytes: 0 };
+    operations.into_iter().try_for_each(|operation| document.apply(operation))?;
+    Ok(Patched { error_text: document.root.to_string(), value: document.root, field_errors, resource_version })
+}
+
+fn operations(patch: Raw) -> Result<Vec<Operation>, PatchError> {
+    let operations = match patch.into_value() {
+        Value::Array(operations) => operations,
+        Value::Null => Vec::new(),
+        other => return Err(mismatch(&other, "value of type []handlers.jsonPatchOp")),
     };
     if operations.len() > MAX_OPERATIONS {
         return Err(PatchError::TooLarge(format!(
@@ -30,60 +54,137 @@ pub(super) fn apply(current: &Value, patch: &[u8]) -> Result<Patched, PatchError
             operations.len()
         )));
     }
-    let operations: Vec<PatchOperation> = operations
-        .into_iter()
-        .map(|operation| serde_json::from_value(operation.into_value()).map_err(|e| malformed(&e)))
-        .collect::<Result<_, _>>()?;
-    let mut value = current.clone();
-    let mut copied = 0;
-    for operation in &operations {
-        if tests_absent_field_for_null(&value, operation) {
-            continue;
+    operations.into_iter().map(Operation::read).collect()
+}
+
+impl Operation {
+    fn read(mut given: Value) -> Result<Self, PatchError> {
+        if !given.is_object() && !given.is_null() {
+            return Err(mismatch(&given, "value of type handlers.jsonPatchOp"));
         }
-        check(&value, operation, &mut copied)?;
-        patch_unsafe(&mut value, std::slice::from_ref(operation)).map_err(|e| inapplicable(operation, &e.kind))?;
+        let mut text = |name: &str| match given[name].take() {
+            Value::String(text) => Ok(Some(text)),
+            Value::Null => Ok(None),
+            other => Err(mismatch(&other, &format!("struct field jsonPatchOp.{name} of type string"))),
+        };
+        let (op, path, from) = (text("op")?.unwrap_or_else(|| "unknown".into()), text("path")?, text("from")?);
+        Ok(Self { op, path, from, value: given["value"].take() })
     }
-    let resource_version = operations.iter().rev().find_map(resource_version_of);
-    Ok(Patched { error_text: value.to_string(), value, field_errors: errors, resource_version })
 }
 
-/// Returns whether `operation` tests an absent field for null. Upstream's library treats absent as null, and clients
-/// rely on that to check that a field has not been added yet.
-fn tests_absent_field_for_null(value: &Value, operation: &PatchOperation) -> bool {
-    let PatchOperation::Test(test) = operation else { return false };
-    let container = test.path.parent().and_then(|parent| value.pointer(parent.as_str()));
-    test.value.is_null() && container.is_some_and(Value::is_object) && value.pointer(test.path.as_str()).is_none()
-}
-
-/// Rejects an operation that would make the object larger or deeper than a request body may be.
-fn check(value: &Value, operation: &PatchOperation, copied: &mut usize) -> Result<(), PatchError> {
-    let (path, moved) = match operation {
-        PatchOperation::Add(op) => (&op.path, Some(&op.value)),
-        PatchOperation::Replace(op) => (&op.path, Some(&op.value)),
-        PatchOperation::Copy(op) => (&op.path, charge_copy(value, &op.from, copied)?),
-        // Measuring depth costs as much as copying, so do it only for moves to a deeper path.
-        PatchOperation::Move(op) if op.path.count() > op.from.count() => {
-            (&op.path, charge_copy(value, &op.from, copied)?)
+impl Document {
+    fn apply(&mut self, Operation { op, path, from, value }: Operation) -> Result<(), PatchError> {
+        let lacks =
+            |name: &str| PatchError::Inapplicable(format!("{op} operation failed to decode {name}: missing value"));
+        let missing = |path: &str| {
+            PatchError::Inapplicable(format!(
+                "{op} operation does not apply: doc is missing path: {path:?}: missing value"
+            ))
+        };
+        let path = path.ok_or_else(|| lacks("path"))?;
+        let value = match op.as_str() {
+            "add" | "replace" => value,
+            "remove" => return self.remove(&path).map(drop).ok_or_else(|| missing(&path)),
+            "test" if *self.get(&path).ok_or_else(|| missing(&path))? == value => return Ok(()),
+            "test" => return Err(PatchError::Inapplicable(format!("testing value {path} failed: test failed"))),
+            "move" | "copy" => {
+                let from = from.filter(|from| !from.is_empty()).ok_or_else(|| lacks("from"))?;
+                let source = if op == "move" { self.remove(&from) } else { self.get(&from).cloned() };
+                let source = source.ok_or_else(|| missing(&from))?;
+                // Measuring depth costs as much as copying, so it is done only for moves to a deeper path.
+                if op == "move" && levels(&path) <= levels(&from) {
+                    return self.add(&path, source).ok_or_else(|| missing(&path));
+                }
+                self.charge_copy(&source)?;
+                source
+            }
+            other => return Err(PatchError::Inapplicable(format!("Unexpected kind: {other}"))),
+        };
+        if levels(&path) + depth(&value) > MAX_DEPTH {
+            return Err(PatchError::TooLarge("exceeded max depth".into()));
         }
-        PatchOperation::Move(_) | PatchOperation::Remove(_) | PatchOperation::Test(_) => return Ok(()),
-    };
-    if path.count() + moved.map_or(0, depth) > MAX_DEPTH {
-        return Err(PatchError::TooLarge("exceeded max depth".into()));
+        let done = if op == "replace" { self.replace(&path, value) } else { self.add(&path, value) };
+        done.ok_or_else(|| missing(&path))
     }
-    Ok(())
+
+    fn get(&mut self, path: &str) -> Option<&Value> {
+        if path.is_empty() {
+            return Some(&self.root);
+        }
+        match self.parent(path)? {
+            (Value::Object(members), name) => Some(members.get(&name).unwrap_or(&Value::Null)),
+            (Value::Array(items), at) => items.get(index(&at, items.len())?),
+            _ => None,
+        }
+    }
+
+    fn add(&mut self, path: &str, value: Value) -> Option<()> {
+        match self.parent(path)? {
+            (Value::Object(members), name) => drop(members.insert(name, value)),
+            (Value::Array(items), at) if at == "-" => items.push(value),
+            (Value::Array(items), at) => items.insert(index(&at, items.len() + 1)?, value),
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn replace(&mut self, path: &str, value: Value) -> Option<()> {
+        if path.is_empty() {
+            return (value.is_object() || value.is_array()).then(|| self.root = value);
+        }
+        match self.parent(path)? {
+            (Value::Object(members), name) => drop(members.insert(name, value)),
+            (Value::Array(items), at) => {
+                let at = index(&at, items.len())?;
+                items[at] = value;
+            }
+            _ => return None,
+        }
+        Some(())
+    }
+
+    fn remove(&mut self, path: &str) -> Option<Value> {
+        match self.parent(path)? {
+            (Value::Object(members), name) => members.remove(&name),
+            (Value::Array(items), at) => Some(items.remove(index(&at, items.len())?)),
+            _ => None,
+        }
+    }
+
+    /// Returns the value that contains `path`, and the path's last token. Text before the first slash is ignored.
+    fn parent(&mut self, path: &str) -> Option<(&mut Value, String)> {
+        let mut tokens = path.split_once('/')?.1.split('/').map(|token| token.replace("~1", "/").replace("~0", "~"));
+        let last = tokens.next_back()?;
+        let parent = tokens.try_fold(&mut self.root, |value, token| match value {
+            Value::Object(members) => members.get_mut(&token),
+            Value::Array(items) => index(&token, items.len()).map(|at| &mut items[at]),
+            _ => None,
+        })?;
+        Some((parent, last))
+    }
+
+    fn charge_copy(&mut self, source: &Value) -> Result<(), PatchError> {
+        self.copied_bytes += source.to_string().len();
+        if self.copied_bytes > MAX_COPIED_BYTES {
+            return Err(PatchError::TooLarge(format!(
+                "Unable to complete the copy, the accumulated size increase of copy is {}, exceeding the limit \
+                 {MAX_COPIED_BYTES}",
+                self.copied_bytes
+            )));
+        }
+        Ok(())
+    }
 }
 
-/// Returns the source value of a copy and adds its size to `copied`.
-fn charge_copy<'a>(value: &'a Value, from: &Pointer, copied: &mut usize) -> Result<Option<&'a Value>, PatchError> {
-    let source = value.pointer(from.as_str());
-    *copied += source.map_or(0, |source| source.to_string().len());
-    if *copied > MAX_COPIED_BYTES {
-        return Err(PatchError::TooLarge(format!(
-            "Unable to complete the copy, the accumulated size increase of copy is {copied}, exceeding the limit \
-             {MAX_COPIED_BYTES}"
-        )));
-    }
-    Ok(source)
+/// Parses a position among `count` positions. A negative one counts from the end.
+fn index(token: &str, count: usize) -> Option<usize> {
+    let given: isize = token.parse().ok()?;
+    let at = if given < 0 { count.checked_add_signed(given)? } else { given.unsigned_abs() };
+    (at < count).then_some(at)
+}
+
+fn levels(path: &str) -> usize {
+    path.matches('/').count()
 }
 
 fn depth(value: &Value) -> usize {
@@ -94,23 +195,12 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-fn inapplicable(operation: &PatchOperation, kind: &json_patch::PatchErrorKind) -> PatchError {
-    let (name, path) = (name(operation), operation.path());
-    PatchError::Inapplicable(match kind {
-        json_patch::PatchErrorKind::TestFailed => format!("testing value {path} failed: test failed"),
-        _ => format!("{name} operation does not apply: doc is missing path: {:?}: {kind}", path.as_str()),
-    })
+fn malformed(why: &str) -> PatchError {
+    PatchError::Malformed(format!("error decoding patch: {why}"))
 }
 
-fn name(operation: &PatchOperation) -> &'static str {
-    match operation {
-        PatchOperation::Add(_) => "add",
-        PatchOperation::Remove(_) => "remove",
-        PatchOperation::Replace(_) => "replace",
-        PatchOperation::Move(_) => "move",
-        PatchOperation::Copy(_) => "copy",
-        PatchOperation::Test(_) => "test",
-    }
+fn mismatch(found: &Value, expected: &str) -> PatchError {
+    malformed(&format!("json: cannot unmarshal {} into Go {expected}", super::json_type(found)))
 }
 
 /// Returns the field validation errors of a patch: unknown and duplicate members of its operations.
@@ -133,16 +223,11 @@ fn field_errors(patch: &Raw) -> Vec<String> {
 }
 
 /// Returns the `resourceVersion` that an operation sets or tests. Either acts as a precondition.
-fn resource_version_of(operation: &PatchOperation) -> Option<String> {
-    let (path, value) = match operation {
-        PatchOperation::Add(op) => (&op.path, &op.value),
-        PatchOperation::Replace(op) => (&op.path, &op.value),
-        PatchOperation::Test(op) => (&op.path, &op.value),
-        _ => return None,
-    };
-    let version = match path.as_str() {
-        "/metadata/resourceVersion" => value,
-        "/metadata" => &value["resourceVersion"],
+fn resource_version_of(operation: &Operation) -> Option<String> {
+    let version = match operation.path.as_deref()? {
+        "/metadata/resourceVersion" => &operation.value,
+        "/metadata" => &operation.value["resourceVersion"],
+        "" => &operation.value["metadata"]["resourceVersion"],
         _ => return None,
     };
     version.as_str().map(str::to_owned)

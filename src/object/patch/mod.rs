@@ -106,7 +106,22 @@ pub fn apply_json(current: &Value, patch: &[u8]) -> Result<Value, PatchError> {
 fn object(patch: &[u8]) -> Result<Raw, String> {
     match Raw::json(patch)? {
         raw @ Raw::Object(_) => Ok(raw),
-        _ => Err("json: cannot unmarshal into Go value of type map[string]interface {}".into()),
+        other => {
+            let found = json_type(&other.into_value());
+            Err(format!("json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"))
+        }
+    }
+}
+
+/// Names the type of a value as Go's JSON decoder does.
+fn json_type(value: &Value) -> &'static str {
+    match value {
+        Value::Null => "null",
+        Value::Bool(_) => "bool",
+        Value::Number(_) => "number",
+        Value::String(_) => "string",
+        Value::Array(_) => "array",
+        Value::Object(_) => "object",
     }
 }
 

@@ -36,6 +36,11 @@ impl<'a> ListIndex<'a> {
         Self { key, positions }
     }
 
+    /// Records that `item` is at position `at`.
+    pub(super) fn insert(&mut self, item: &Value, at: usize) {
+        self.positions.extend(identity(item, self.key).map(|id| (id.to_string(), at)));
+    }
+
     /// Returns the position of the element with the same identity as `item`.
     pub(super) fn find(&self, item: &Value) -> Option<usize> {
         self.positions.get(&identity(item, self.key)?.to_string()).copied()

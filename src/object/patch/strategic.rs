@@ -214,11 +214,14 @@ fn merge_objects(
     let deleted = ListIndex::of(&deleted, key);
     let mut merged: Vec<Value> = original.iter().filter(|item| deleted.find(item).is_none()).cloned().collect();
     let live = merged.clone();
-    let index = ListIndex::of(&live, key);
+    let mut index = ListIndex::of(&live, key);
     for change in &changes {
         require_key(change, key)?;
         let Some(at) = index.find(change) else {
-            merged.extend(strip_directives(change.clone()));
+            if let Some(added) = strip_directives(change.clone()) {
+                index.insert(&added, merged.len());
+                merged.push(added);
+            }
             continue;
         };
         let inner = field.shape.inner_struct();

@@ -85,6 +85,39 @@ fn json_patch_applies_in_order_or_reports_the_failing_operation() {
 }
 
 #[test]
+fn json_patch_departs_from_the_rfc_where_upstream_does() {
+    let current = json!({"a": {"x/y": 1}, "l": [1, 2, 3]});
+    let applied = |operation: Value| patched(PatchType::Json, &current, &json!([operation])).ok();
+    for (operation, pointer, expected) in [
+        (json!({"op": "replace", "path": "/a/new", "value": 2}), "/a", json!({"x/y": 1, "new": 2})),
+        (json!({"op": "replace", "path": "/l/-1", "value": 9}), "/l", json!([1, 2, 9])),
+        (json!({"op": "add", "path": "/l/-1", "value": 9}), "/l", json!([1, 2, 3, 9])),
+        (json!({"op": "add", "path": "/l/-4", "value": 9}), "/l", json!([9, 1, 2, 3])),
+        (json!({"op": "remove", "path": "/l/-3"}), "/l", json!([2, 3])),
+        (json!({"op": "add", "path": "/a/x~1y"}), "/a", json!({"x/y": null})),
+        (json!({"op": "copy", "from": "/none", "path": "/a"}), "/a", Value::Null),
+        (json!({"op": "move", "from": "/l/01", "path": "x/a"}), "/a", json!(2)),
+        (json!({"op": "test", "path": "/a/none"}), "", current.clone()),
+        (json!({"op": "replace", "path": "", "value": {}}), "", json!({})),
+    ] {
+        assert_eq!(applied(operation.clone()).unwrap().pointer(pointer), Some(&expected), "{operation}");
+    }
+    for operation in [
+        json!({"op": "replace", "path": "/none/new", "value": 1}),
+        json!({"op": "replace", "path": "/l/3", "value": 1}),
+        json!({"op": "replace", "path": "/l/-", "value": 1}),
+        json!({"op": "add", "path": "/l/-5", "value": 1}),
+        json!({"op": "add", "path": "", "value": {}}),
+        json!({"op": "remove", "path": "/none"}),
+        json!({"op": "move", "from": "/a", "path": "/a/b"}),
+        json!({"op": "test", "path": "/l/0", "value": 1.0}),
+        Value::Null,
+    ] {
+        assert_eq!(applied(operation.clone()), None, "{operation}");
+    }
+}
+
+#[test]
 fn json_patch_size_and_depth_are_bounded() {
     let current = json!({"a": {"x": "x".repeat(1_000)}});
     let double = json!([{"op": "copy", "from": "/a", "path": "/a/y"}, {"op": "copy", "from": "/a", "path": "/a/z"}]);

@@ -1,17 +1,18 @@
 //! Server-side apply.
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::Kind;
 use crate::custom::Schema;
 
 use super::element::{Element, show};
-use super::entries::{Manager, Managers, Operation};
+use super::entries::{ManagedEntry, Manager, Managers, Operation};
 use super::merge::{merge, remove};
 use super::set::FieldSet;
 use super::topology::Topology;
+use super::versions::{Change, translate};
 use super::walk::{Comparison, fields};
-use super::{WriteInfo, ownable};
+use super::{WriteInfo, blank, ownable};
 
 /// Manager that owns the fields that existed before the first apply.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
@@ -49,7 +50,7 @@ pub enum ApplyError {
     Conflicts(Vec<FieldConflict>),
 }
 
-/// Applies `config`, which must conform to the schema's types, to `live`. `schema` is set for custom kinds. `is_new`
+/// Applies `config`, which must conform to the schema's types, to `live`. Both are in the version of `kind`. `schema` is set for custom kinds. `is_new`
 /// means that `live` is only a placeholder with a name.
 ///
 /// # Errors
@@ -67,12 +68,12 @@ pub fn apply(
     check(root, config, &mut Vec::new())?;
     let mut managers = Managers::of(live).unwrap_or_default();
     if managers.is_empty() && !is_new {
-        let all = Comparison::of(root, &json!({}), live).added;
+        let all = Comparison::of(root, &blank(kind), live).written();
         let version = kind.api_version();
-        let before = Manager::new(Operation::Update, BEFORE_FIRST_APPLY, &version, "");
-        managers.set(&before, &version, ownable(kind, "", &all), true, by.now);
+        let before = Manager::new(Operation::Update, BEFORE_FIRST_APPLY, &version, by.subresource);
+        managers.set(&before, None, &version, ownable(kind, by.subresource, &all), true, by.now);
     }
-    let context = ApplyContext { kind, root, live, config, by, managers };
+    let context = ApplyContext { kind, schema, root, live, config, by, managers };
     match context.clone().run(force) {
         Err(conflicts) if by.manager == KUBECTL => {
             let allowed = context.client_side(live);
@@ -93,6 +94,7 @@ type Conflicts = Vec<(Manager, FieldSet)>;
 #[derive(Clone)]
 struct ApplyContext<'a> {
     kind: &'static Kind,
+    schema: Option<&'a Schema>,
     root: Topology<'a>,
     live: &'a Value,
     config: &'a Value,
@@ -104,27 +106,28 @@ impl ApplyContext<'_> {
     fn run(mut self, force: bool) -> Result<Applied, Conflicts> {
         let version = self.kind.api_version();
         let me = Manager::new(Operation::Apply, self.by.manager, &version, self.by.subresource);
-        let last = self.managers.get(&me).map(|owned| owned.fields.clone()).unwrap_or_default();
+        let before = self.managers.take(&me);
         let specified = fields(self.root, self.config);
         let mine = ownable(self.kind, self.by.subresource, &specified);
         let merged = merge(self.root, self.live, self.config);
-        let others = self.managers.others(&me).fold(FieldSet::default(), |all, (_, owned)| all.union(&owned.fields));
+        let here = |owned: &ManagedEntry| translate(self.kind, &merged, &owned.api_version, &owned.fields);
+        let last = before.as_ref().map(here).unwrap_or_default();
         // Keep all specified fields, including the unowned name. Otherwise `metadata` could be pruned.
-        let object = self.prune(merged, &others.union(&specified), &last);
+        let owned = self.managers.iter().fold(specified, |all, (_, owned)| all.union(&here(owned)));
+        let object = self.prune(merged, &owned, &last);
 
-        let changes = Comparison::of(self.root, self.live, &object);
-        let written = changes.written();
-        let conflicts: Conflicts = self
-            .managers
-            .others(&me)
-            .map(|(manager, owned)| (manager.clone(), owned.fields.intersection(&written)))
-            .filter(|(_, set)| !set.is_empty())
-            .collect();
+        let change = Change::of(self.kind, self.schema, self.live, &object);
+        let conflict = |(manager, owned): (&Manager, &ManagedEntry)| {
+            let Comparison { added, modified, .. } = change.in_version(&owned.api_version);
+            let fields = owned.fields.intersection(added).union(&owned.fields.intersection(modified));
+            (!fields.is_empty()).then(|| (manager.clone(), fields))
+        };
+        let conflicts: Conflicts = self.managers.iter().filter_map(conflict).collect();
         if !force && !conflicts.is_empty() {
             return Err(conflicts);
         }
-        self.managers.take_ownership(&me, &written.union(&changes.removed));
-        self.managers.set(&me, &version, mine, !changes.is_same(), self.by.now);
+        self.managers.release(&change);
+        self.managers.set(&me, before, &version, mine, !change.own.is_same(), self.by.now);
         Ok(Applied { object, managed: self.managers.into_json() })
     }
 
@@ -149,6 +152,9 @@ impl ApplyContext<'_> {
     fn client_side(&self, live: &Value) -> FieldSet {
         let Some(text) = live["metadata"]["annotations"][LAST_APPLIED].as_str() else { return FieldSet::default() };
         let Ok(last) = serde_json::from_str::<Value>(text) else { return FieldSet::default() };
+        if last["apiVersion"] != live["apiVersion"] {
+            return FieldSet::default();
+        }
         let changes = Comparison::of(self.root, &last, live);
         fields(self.root, &last).difference(&changes.modified).difference(&changes.removed)
     }
@@ -160,7 +166,7 @@ fn with_named_parents(root: Topology<'_>, set: &FieldSet) -> FieldSet {
     set.with_prefixes(root, Topology::step, |topology, element| topology.declares(element))
 }
 
-/// Checks that the elements of applied associative lists have complete and unique keys.
+/// Checks that the elements of applied associative lists have unique keys.
 fn check(topology: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<(), ApplyError> {
     match value {
         Value::Object(members) if topology.is_granular(value) => {
@@ -176,10 +182,11 @@ fn check(topology: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Resu
             for (at, item) in items.iter().enumerate() {
                 let here = show(path);
                 let malformed = |why: String| ApplyError::Malformed(format!("{here}: {why}"));
-                let element = topology.element(item).map_err(|key| {
+                let element = topology.element(item).map_err(|keys| {
+                    let keys = keys.iter().map(|key| format!("{key:?}")).collect::<Vec<_>>().join(" ");
                     malformed(format!(
-                        "element {at}: associative list with keys has an element that omits key field {key:?} \
-                         (and doesn't have default value)"
+                        "element {at}: associative list with keys has an element that omits all key fields [{keys}] \
+                         (and doesn't have default values for any key fields)"
                     ))
                 })?;
                 if !seen.insert(element.clone()) {

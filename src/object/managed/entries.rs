@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::set::FieldSet;
+use super::versions::Change;
 
 /// The operation through which a manager acquired its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,7 +39,7 @@ pub struct ManagedEntry {
     /// Time of the manager's last write, if recorded.
     pub time: Option<Timestamp>,
     /// The entry's `apiVersion`.
-    api_version: String,
+    pub api_version: String,
 }
 
 /// All `managedFields` entries of an object.
@@ -66,7 +67,10 @@ impl Managers {
                 Some("Update") => Operation::Update,
                 other => return Err(format!("invalid managedFields operation: {other:?}")),
             };
-            if !matches!(&*text("fieldsType"), "" | "FieldsV1") {
+            if text("apiVersion").is_empty() {
+                return Err("apiVersion must not be empty".into());
+            }
+            if text("fieldsType") != "FieldsV1" {
                 return Err(format!("invalid managedFields fieldsType: {:?}", text("fieldsType")));
             }
             let fields = match &entry["fieldsV1"] {
@@ -96,28 +100,37 @@ impl Managers {
         self.0.is_empty()
     }
 
-    /// Returns the entry of `manager`.
-    pub fn get(&self, manager: &Manager) -> Option<&ManagedEntry> {
-        self.0.get(manager)
+    /// Iterates over the entries.
+    pub fn iter(&self) -> impl Iterator<Item = (&Manager, &ManagedEntry)> {
+        self.0.iter()
     }
 
-    /// Iterates over the entries of all managers except `manager`.
-    pub fn others<'a>(&'a self, manager: &'a Manager) -> impl Iterator<Item = (&'a Manager, &'a ManagedEntry)> + 'a {
-        self.0.iter().filter(move |(other, _)| *other != manager)
-    }
-
-    /// Removes `fields` from all managers except `manager`.
-    pub fn take_ownership(&mut self, manager: &Manager, fields: &FieldSet) {
-        for (_, owned) in self.0.iter_mut().filter(|(other, _)| *other != manager) {
-            owned.fields = owned.fields.difference(fields);
+    /// Removes the fields that `change` writes or removes from all managers.
+    pub fn release(&mut self, change: &Change<'_>) {
+        for owned in self.0.values_mut() {
+            let changes = change.in_version(&owned.api_version);
+            owned.fields =
+                owned.fields.difference(&changes.added).difference(&changes.modified).difference(&changes.removed);
         }
     }
 
-    /// Sets the fields that `manager` owns. The timestamp becomes `now` if the field set changed, or if the manager
-    /// `wrote` new values and the timestamp is at least `TIMESTAMP_REFRESH_INTERVAL` old.
-    pub fn set(&mut self, manager: &Manager, api_version: &str, fields: FieldSet, wrote: bool, now: Timestamp) {
+    /// Removes and returns the entry of `manager`.
+    pub fn take(&mut self, manager: &Manager) -> Option<ManagedEntry> {
+        self.0.remove(manager)
+    }
+
+    /// Sets the fields that `manager` owns, whose entry was `before`. The timestamp becomes `now` if the field set
+    /// changed, or if the manager `wrote` new values and the timestamp is at least `TIMESTAMP_REFRESH_INTERVAL` old.
+    pub fn set(
+        &mut self,
+        manager: &Manager,
+        before: Option<ManagedEntry>,
+        api_version: &str,
+        fields: FieldSet,
+        wrote: bool,
+        now: Timestamp,
+    ) {
         let now = Timestamp::from_second(now.as_second()).expect("a timestamp truncated to seconds is valid");
-        let before = self.0.remove(manager);
         let fresh = |t: &Timestamp| now.duration_since(*t).unsigned_abs() < TIMESTAMP_REFRESH_INTERVAL;
         let time = match before {
             Some(ManagedEntry { fields: same, time: Some(time), .. }) if same == fields && (!wrote || fresh(&time)) => {

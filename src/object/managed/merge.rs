@@ -7,9 +7,14 @@ use serde_json::{Map, Value};
 use super::element::Element;
 use super::set::FieldSet;
 use super::topology::Topology;
+use super::walk::is_empty;
 
 /// Returns `live` with `applied` merged into it.
 pub fn merge(topology: Topology<'_>, live: &Value, applied: &Value) -> Value {
+    // A null says nothing about the parts of a value, which may belong to other managers.
+    if applied.is_null() && topology.is_granular(live) && !is_empty(live) {
+        return live.clone();
+    }
     if !(topology.is_granular(live) && topology.is_granular(applied)) {
         return applied.clone();
     }
@@ -28,30 +33,30 @@ pub fn merge(topology: Topology<'_>, live: &Value, applied: &Value) -> Value {
     }
 }
 
-/// Merges two associative lists. Applied items keep their applied order, and other items stay after their predecessor.
+/// Merges two associative lists in the order of structured-merge-diff. Applied items keep their applied order, and live
+/// items that are not applied go as early as the next shared item allows. So a new item follows those of other managers.
 fn list(topology: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value> {
     let (live_elements, elements) = (topology.elements(live), topology.elements(applied));
-    let at: BTreeMap<&Element, usize> = live_elements.iter().enumerate().rev().map(|(at, e)| (e, at)).collect();
-    let wanted: BTreeSet<&Element> = elements.iter().collect();
-    let mut out = Vec::with_capacity(live.len() + applied.len());
-    let mut next = 0;
-    let keep = |out: &mut Vec<Value>, from: usize, to: usize| {
-        let kept = live_elements[from..to].iter().zip(&live[from..to]).filter(|(e, _)| !wanted.contains(e));
-        out.extend(kept.map(|(_, item)| item.clone()));
-    };
-    for (element, item) in elements.iter().zip(applied) {
-        match at.get(element) {
-            Some(&position) => {
-                if position >= next {
-                    keep(&mut out, next, position);
-                    next = position + 1;
-                }
-                out.push(merge(topology.member(element), &live[position], item));
-            }
-            None => out.push(item.clone()),
-        }
+    // Live items with the same key are replaced, not merged into.
+    let mut by_element: BTreeMap<&Element, &Value> = BTreeMap::new();
+    for (element, item) in live_elements.iter().zip(live) {
+        by_element.entry(element).and_modify(|item| *item = &Value::Null).or_insert(item);
     }
-    keep(&mut out, next, live.len());
+    let wanted: BTreeSet<&Element> = elements.iter().collect();
+    let mut shared = elements.iter().filter(|element| by_element.contains_key(element)).peekable();
+    let mut rest = live_elements.iter().zip(live).peekable();
+    let mut out = Vec::with_capacity(live.len() + applied.len());
+    for (element, item) in elements.iter().zip(applied) {
+        let next_shared = shared.peek().copied();
+        let is_passed = |at: &Element| !wanted.contains(at) || next_shared.is_some_and(|next| next != at);
+        while let Some((at, item)) = rest.next_if(|(at, _)| is_passed(at)) {
+            out.extend((!wanted.contains(at)).then(|| item.clone()));
+        }
+        rest.next_if(|(at, _)| *at == element || next_shared.is_none());
+        shared.next_if_eq(&element);
+        out.push(merge(topology.member(element), by_element.get(element).unwrap_or(&&Value::Null), item));
+    }
+    out.extend(rest.filter(|(at, _)| !wanted.contains(at)).map(|(_, item)| item.clone()));
     out
 }
 

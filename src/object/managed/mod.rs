@@ -16,21 +16,24 @@ mod set;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod versions;
 mod walk;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::custom::Schema;
+use super::decode::zeros;
 use super::kinds::{self, Subresource};
-use super::{Key, Kind};
-use element::Element;
+use super::{Key, Kind, schema, view};
 use entries::{Manager, Managers, Operation};
 use set::FieldSet;
-use topology::Topology;
-use walk::Comparison;
+use versions::Change;
 
 pub use apply::{Applied, ApplyError, FieldConflict, KUBECTL, LAST_APPLIED, apply};
+pub(crate) use element::Element;
+pub(crate) use merge::merge;
+pub(crate) use topology::Topology;
 
 /// The field manager and time of a write.
 #[derive(Clone, Copy, Debug)]
@@ -43,8 +46,8 @@ pub struct WriteInfo<'a> {
     pub now: Timestamp,
 }
 
-/// Updates the managed fields of `new`, which replaces `live`, for a non-apply write. `live` is `None` on creation.
-/// `schema` is set for custom kinds.
+/// Updates the managed fields of `new`, which replaces `live`, for a non-apply write. `live` is `None` on creation. Both
+/// are in their stored form, and `kind` is that of the request. `schema` is set for custom kinds.
 ///
 /// As upstream, an existing object without managed fields stays untracked until its first apply. Otherwise the first
 /// updater would appear to own the field it changed, and the other fields would have no owner.
@@ -55,27 +58,47 @@ pub fn track_update(
     new: &mut Value,
     info: &WriteInfo<'_>,
 ) {
-    // Events and pods are numerous, short-lived and rarely applied, and managed fields would grow a pod by half. A pod
-    // is tracked from its first apply.
-    if *kind == kinds::EVENT || (*kind == kinds::POD && live.is_none()) {
-        return;
-    }
     let given = Managers::of(new).or_else(|_| Managers::of(live.unwrap_or(&Value::Null)));
     let mut managers = given.unwrap_or_default();
     if live.is_some() && managers.is_empty() {
         set_managed_fields(new, None);
         return;
     }
-    let empty = json!({});
-    let changes = Comparison::of(Topology::root(kind, schema), live.unwrap_or(&empty), new);
-    let written = changes.written();
+    let served = |object: &Value| normalized(kind, view::from_stored(kind, object.clone()));
+    let change = Change::of(kind, schema, &live.map_or_else(|| blank(kind), served), &served(new));
     let api_version = kind.api_version();
     let me = Manager::new(Operation::Update, info.manager, &api_version, info.subresource);
-    managers.take_ownership(&me, &written.clone().union(&changes.removed));
-    let before = managers.get(&me).map(|owned| owned.fields.difference(&changes.removed)).unwrap_or_default();
-    let mine = before.union(&ownable(kind, info.subresource, &written));
-    managers.set(&me, &api_version, mine, !changes.is_same(), info.now);
+    let before = managers.take(&me);
+    managers.release(&change);
+    let written = ownable(kind, info.subresource, &change.own.written());
+    let kept = before.as_ref().map(|owned| owned.fields.difference(&change.own.removed)).unwrap_or_default();
+    // A status is a separate, frequently written register. Refreshing the timestamp would rewrite the object as well.
+    let wrote = !written.is_empty() && info.subresource != "status";
+    managers.set(&me, before, &api_version, kept.union(&written), wrote, info.now);
     set_managed_fields(new, managers.into_json());
+}
+
+/// Returns an object of `kind` with nothing set. No manager is recorded as adding the fields that it has.
+pub fn blank(kind: &Kind) -> Value {
+    normalized(kind, json!({}))
+}
+
+fn normalized(kind: &Kind, mut object: Value) -> Value {
+    zeros::normalize(schema::of(kind), &mut object);
+    object
+}
+
+/// Returns the metadata fields that a status write of `kind` may also change (upstream's status strategies).
+pub fn status_metadata_fields(kind: &Kind) -> &'static [&'static str] {
+    match (kind.group, kind.plural) {
+        _ if kind.is_custom() => &[],
+        ("admissionregistration.k8s.io" | "apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _)
+        | ("resource.k8s.io" | "storagemigration.k8s.io", _)
+        | (_, "volumeattachments" | "podcertificaterequests") => &[],
+        ("apps", "deployments") => &["annotations", "finalizers", "ownerReferences"],
+        ("", "pods") => &["annotations", "finalizers", "labels"],
+        _ => &["annotations", "finalizers", "labels", "ownerReferences"],
+    }
 }
 
 /// Sets or removes an object's `managedFields`.
@@ -110,17 +133,23 @@ fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
         server_fields.insert(&[field("metadata"), field(name)]);
     }
     let mut unwritten = FieldSet::default();
-    if subresource == "status" {
-        unwritten.insert(&[field("metadata")]);
+    if matches!(subresource, "status" | "approval") {
+        let all = ["annotations", "finalizers", "labels", "ownerReferences"];
+        let fixed = all.into_iter().filter(|name| !status_metadata_fields(kind).contains(name));
+        fixed.for_each(|name| unwritten.insert(&[field("metadata"), field(name)]));
         unwritten.insert(&[field("spec")]);
     } else if kind.has(Subresource::Status) {
         unwritten.insert(&[field("status")]);
+    }
+    if *kind == kinds::CERTIFICATE_SIGNING_REQUEST {
+        // No update can change it.
+        unwritten.insert(&[field("spec")]);
     }
     fields.without(&unwritten).difference(&server_fields)
 }
 
 /// Formats an object as apply errors do: `shop/web; apps/v1, Kind=Deployment`.
 pub fn describe(key: &Key) -> String {
-    let prefix = if key.namespace.is_empty() { String::new() } else { format!("{}/", key.namespace) };
-    format!("{prefix}{}; {}, Kind={}", key.name, key.kind.api_version(), key.kind.kind)
+    let Kind { group, version, kind, .. } = key.kind;
+    format!("{}/{}; {group}/{version}, Kind={kind}", key.namespace, key.name)
 }

@@ -1,3 +1,5 @@
+mod two_managers;
+
 use std::collections::BTreeMap;
 
 use proptest::prelude::*;

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use crate::Kind;
 use crate::custom::{Schema, Type};
 use crate::kinds::CUSTOM;
-use crate::schema::{self, Field, ListType, Shape, Struct};
+use crate::schema::{self, Field, ListType, Shape, Struct, Zero};
 
 use super::element::Element;
 
@@ -65,6 +65,10 @@ impl<'a> Topology<'a> {
     /// Returns the topology of the child at `element`, if the schema defines it.
     pub fn step(self, element: &Element) -> Option<Self> {
         match (self, element) {
+            // The one field whose marker makes an atomic type granular.
+            (Self::Struct(shape), Element::Field(name)) if name == "claimRef" => {
+                shape.field(name)?.shape.inner_struct().map(Self::Struct)
+            }
             (Self::Struct(shape), Element::Field(name)) => shape.field(name).map(Self::of_field),
             (Self::Map(inner), Element::Field(_)) => Some(Self::of(inner, &ATOMIC)),
             (Self::List(inner, _), _) => Some(Self::of(inner, &ATOMIC)),
@@ -96,16 +100,6 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// Returns whether this is a map with arbitrary keys. A manager that adds an entry then owns the entry itself, not
-    /// just its contents.
-    pub fn is_map(self) -> bool {
-        match self {
-            Self::Map(_) | Self::Any => true,
-            Self::Custom(schema) => schema.properties.is_empty(),
-            _ => false,
-        }
-    }
-
     /// Returns whether `value` has parts that can be owned separately.
     pub fn is_granular(self, value: &Value) -> bool {
         match self {
@@ -117,7 +111,7 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// Returns the path element of each list item. An item that lacks a key field is identified by its index.
+    /// Returns the path element of each list item. An item without key fields is identified by its index.
     pub fn elements(self, items: &[Value]) -> Vec<Element> {
         let index = |at: usize| Element::Index(u64::try_from(at).expect("a list index fits in u64"));
         items.iter().enumerate().map(|(at, item)| self.element(item).unwrap_or_else(|_| index(at))).collect()
@@ -126,9 +120,9 @@ impl<'a> Topology<'a> {
     /// Returns the path element that identifies `item` in this list.
     ///
     /// # Errors
-    /// The name of the missing key field.
-    pub fn element(self, item: &Value) -> Result<Element, String> {
-        let keys: &[String] = match self {
+    /// The names of the key fields, if `item` has none of them.
+    pub fn element(self, item: &Value) -> Result<Element, &'a [String]> {
+        let keys: &'a [String] = match self {
             Self::List(_, ListType::Map(keys)) => keys,
             Self::Custom(Schema { list: ListType::Map(keys), .. }) => keys,
             _ => return Ok(Element::Value(item.to_string())),
@@ -138,10 +132,10 @@ impl<'a> Topology<'a> {
             Self::Custom(schema) => schema.items.as_ref()?.properties.get(name)?.default.clone(),
             _ => None,
         };
-        let mut key = Map::new();
-        for name in keys {
-            let value = item.get(name).cloned().or_else(|| default(name)).ok_or_else(|| name.clone())?;
-            key.insert(name.clone(), value);
+        let field = |name: &String| Some((name.clone(), item.get(name).cloned().or_else(|| default(name))?));
+        let key: Map<String, Value> = keys.iter().filter_map(field).collect();
+        if key.is_empty() {
+            return Err(keys);
         }
         Ok(Element::Key(Value::Object(key).to_string()))
     }
@@ -150,9 +144,13 @@ impl<'a> Topology<'a> {
 /// Returns the default that upstream's schema defines for a list key field. Without it, a port applied without its
 /// protocol would not match the existing port.
 fn default_of(item: &'static Shape, field: &str) -> Option<Value> {
-    match (item.inner_struct()?.short_name(), field) {
-        ("ContainerPort" | "ServicePort", "protocol") => Some("TCP".into()),
-        ("LocalObjectReference", "name") => Some("".into()),
+    let item = item.inner_struct()?;
+    let declared = item.field(field)?;
+    match (item.short_name(), field, &declared.shape) {
+        ("ContainerPort" | "ServicePort", "protocol", _) => Some("TCP".into()),
+        ("LocalObjectReference", "name", _) => Some("".into()),
+        (_, _, Shape::String) if declared.zero == Zero::Written => Some("".into()),
+        (_, _, Shape::Int32) if declared.zero == Zero::Written => Some(0.into()),
         _ => None,
     }
 }

@@ -8,10 +8,6 @@ use super::element::{Element, Path};
 use super::set::FieldSet;
 use super::topology::Topology;
 
-/// Structs that are always present in upstream's Go types, so no manager is recorded as adding them.
-const ALWAYS_PRESENT: [&str; 8] =
-    ["metadata", "spec", "status", "template", "strategy", "updateStrategy", "jobTemplate", "resources"];
-
 /// Returns the paths that an applied configuration specifies: its leaves, list items, map entries and empty objects.
 pub fn fields(topology: Topology<'_>, value: &Value) -> FieldSet {
     let mut out = FieldSet::default();
@@ -23,8 +19,11 @@ pub fn fields(topology: Topology<'_>, value: &Value) -> FieldSet {
     };
     match (topology, value) {
         (_, Value::Object(members)) if topology.is_granular(value) => {
-            let is_map = topology.is_map();
-            members.iter().for_each(|(name, item)| put(Element::Field(name.clone()), item, is_map));
+            for (name, item) in members {
+                let element = Element::Field(name.clone());
+                let is_map_entry = !topology.declares(&element);
+                put(element, item, is_map_entry);
+            }
         }
         (_, Value::Array(items)) if topology.is_granular(value) => {
             topology.elements(items).into_iter().zip(items).for_each(|(element, item)| put(element, item, true));
@@ -65,7 +64,7 @@ impl Comparison {
 
     fn walk(&mut self, topology: Topology<'_>, path: &mut Path, old: Option<&Value>, new: Option<&Value>) {
         let full = |v: Option<&Value>| v.is_some_and(|v| topology.is_granular(v) && !is_empty(v));
-        let fits = |v: Option<&Value>| v.is_none_or(|v| topology.is_granular(v));
+        let fits = |v: Option<&Value>| v.is_none_or(|v| v.is_null() || topology.is_granular(v));
         if !(full(old) || full(new)) || !(fits(old) && fits(new)) {
             match (old, new) {
                 (None, Some(_)) => self.added.insert(path),
@@ -83,22 +82,15 @@ impl Comparison {
             path.pop();
         }
         match (old, new) {
-            (None, _) if !is_always_present(topology, path) => self.added.insert(path),
+            (None, _) => self.added.insert(path),
             (_, None) => self.removed.insert(path),
             _ => {}
         }
     }
 }
 
-fn is_always_present(topology: Topology<'_>, path: &[Element]) -> bool {
-    let name = match path.last() {
-        Some(Element::Field(name)) => name.as_str(),
-        _ => return false,
-    };
-    matches!(topology, Topology::Struct(_)) && ALWAYS_PRESENT.contains(&name)
-}
-
-fn is_empty(value: &Value) -> bool {
+/// Returns whether `value` is an empty object or list.
+pub fn is_empty(value: &Value) -> bool {
     value.as_object().is_some_and(serde_json::Map::is_empty) || value.as_array().is_some_and(Vec::is_empty)
 }
 

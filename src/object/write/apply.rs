@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use crate::decode::{self, FieldValidation};
 use crate::managed::{self, Applied, ApplyError, WriteInfo};
 use crate::raw::Raw;
-use crate::{Key, Kind, validation, view};
+use crate::{Key, Kind, view};
 
-use super::{Part, Rules, WriteError, Written, meta, prepare_create, prepare_update, set};
+use super::parts::prepare_update;
+use super::{Part, Rules, WriteError, Written, meta, prepare_create, set, warnings_of};
 
 /// Media type of an apply request. JSON bodies are accepted too, since JSON is valid YAML.
 pub const APPLY: &str = "application/apply-patch+yaml";
@@ -37,18 +38,37 @@ pub fn apply<'a>(
     body: &[u8],
     options: ApplyOptions<'_>,
 ) -> Result<Written, WriteError> {
-    let rules = rules.into();
-    let (config, mut warnings) = read(rules, key, body, options)?;
-    let mut config = if options.part == Part::Scale { config } else { view::to_stored(key.kind, config) };
-    if current.is_none() {
-        warnings.extend(key.kind.warning());
+    let rules: Rules<'a> = rules.into();
+    let rules = rules.tracked(options.by);
+    let (mut config, mut warnings) = read(rules, key, body, options)?;
+    let revision = meta::revision(key.kind, &config, config["metadata"]["resourceVersion"].as_str())?;
+    let specified = config.clone();
+    identify(key, current, &mut config)?;
+    let config = restrict_to_part(rules, config, options.part);
+    let live = current.map_or_else(|| placeholder(key), |current| view::from_stored(key.kind, current.clone()));
+    let applied =
+        managed::apply(key.kind, rules.schema(), &live, current.is_none(), &config, &options.by, options.force);
+    let Applied { mut object, managed } = applied.map_err(|e| to_write_error(key, e))?;
+    if options.by.manager == managed::KUBECTL && options.part == Part::Spec {
+        update_last_applied(&mut object, specified);
     }
-    let (key, rules) = (&key.stored(), rules.stored());
-    let given = config["metadata"]["resourceVersion"].as_str().map(str::to_owned);
-    let revision = meta::revision(key.kind, &config, given.as_deref())?;
-    let name = json!({"apiVersion": key.kind.api_version(), "kind": key.kind.kind,
-        "metadata": {"name": key.name, "namespace": key.namespace}});
-    let live = current.unwrap_or(&name);
+    // Decoding drops the nulls and empty values that mattered only for ownership.
+    let (object, _) = rules.typed(Part::Spec, Raw::from(object)).map_err(|why| untyped(key, &why))?;
+    let object = view::to_stored(key.kind, object);
+    let mut object = match current {
+        // The Scale has already been converted to fields of the object.
+        Some(current) if options.part == Part::Scale => prepare_update(rules, current, object, Part::Spec)?,
+        Some(current) => prepare_update(rules, current, object, options.part)?,
+        None => prepare_create(rules, &key.namespace, object, "")?,
+    };
+    warnings.extend(warnings_of(key.kind, options.part, &object, current));
+    set(&mut object["metadata"], "managedFields", managed);
+    let unchanged = current.filter(|current| without_times(current) == without_times(&object));
+    Ok(Written { object: unchanged.cloned().unwrap_or(object), warnings, revision })
+}
+
+/// Fills in the name and namespace of `config`, and checks that it refers to the object at `key`.
+fn identify(key: &Key, current: Option<&Value>, config: &mut Value) -> Result<(), WriteError> {
     if config["metadata"]["name"].as_str().unwrap_or_default().is_empty() {
         config["metadata"]["name"] = key.name.clone().into();
     }
@@ -56,33 +76,28 @@ pub fn apply<'a>(
         let why = format!("uid mismatch: the provided object specified uid {uid}, and no existing object was found");
         return Err(WriteError::Conflict(why));
     }
-    meta::ensure_namespace(key.kind, &key.namespace, &mut config)?;
-    meta::same_object(&config, live)?;
-    if current.is_none() && revision.is_some() {
-        return Err(WriteError::BadRequest("resourceVersion should not be set on objects to be created".into()));
-    }
-    let specified = config.clone();
-    let config = restrict_to_part(rules, config, options.part);
+    meta::ensure_namespace(key.kind, &key.namespace, config)?;
+    meta::same_name(config, &json!({"metadata": {"name": key.name}}))?;
+    current.map_or(Ok(()), |current| meta::check_immutable(key.kind.stored(), config, current))
+}
 
-    let applied =
-        managed::apply(key.kind, rules.schema(), live, current.is_none(), &config, &options.by, options.force);
-    let Applied { mut object, managed } = applied.map_err(|e| to_write_error(key, e))?;
-    if options.by.manager == managed::KUBECTL && options.part == Part::Spec {
-        update_last_applied(&mut object, specified);
+/// Returns the object that the first apply merges into.
+fn placeholder(key: &Key) -> Value {
+    let mut object = managed::blank(key.kind);
+    object["apiVersion"] = key.kind.api_version().into();
+    object["kind"] = key.kind.kind.into();
+    object["metadata"] = json!({"name": key.name, "namespace": key.namespace});
+    object
+}
+
+/// Returns `object` without the times of its managed fields. An apply that would change only those changes nothing.
+fn without_times(object: &Value) -> Value {
+    let mut object = object.clone();
+    if let Some(Value::Array(entries)) = object.pointer_mut("/metadata/managedFields") {
+        entries.iter_mut().for_each(|entry| set(entry, "time", None));
+        entries.sort_by_cached_key(Value::to_string);
     }
-    let mut object = match current {
-        // The Scale has already been converted to fields of the object.
-        Some(current) => {
-            let part = if options.part == Part::Scale { Part::Spec } else { options.part };
-            prepare_update(rules, current, object, part)?
-        }
-        None => prepare_create(rules, &key.namespace, object, "")?,
-    };
-    warnings.extend(validation::warnings(key.kind, &object));
-    if let Some(metadata) = object.get_mut("metadata") {
-        set(metadata, "managedFields", managed);
-    }
-    Ok(Written { object, warnings, revision })
+    object
 }
 
 /// Updates the `last-applied-configuration` annotation, if present, to this apply's configuration. Otherwise a later
@@ -114,29 +129,43 @@ fn read(
     let raw = if body.first() == Some(&b'{') { Raw::json(body).or_else(|_| Raw::yaml(body)) } else { Raw::yaml(body) };
     let raw = raw.map_err(malformed)?;
     let target = rules.target(options.part);
-    for name in ["kind", "apiVersion"] {
-        if raw.member(name).and_then(Raw::as_str).unwrap_or_default().is_empty() {
-            return Err(WriteError::BadRequest(format!("Object '{name}' is missing in the applied configuration")));
-        }
+    let text = |name: &str| raw.member(name).and_then(Raw::as_str).unwrap_or_default();
+    if text("kind") != target.kind || text("apiVersion") != target.api_version() {
+        let (group, version) = text("apiVersion").split_once('/').unwrap_or(("", text("apiVersion")));
+        return Err(WriteError::BadRequest(format!("invalid object type: {group}/{version}, Kind={}", text("kind"))));
     }
-    decode::check_kind(&target, &raw).map_err(WriteError::BadRequest)?;
-    let reject = |why: String| {
-        WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::describe(key)))
-    };
-    let duplicates = raw.duplicates();
-    let (mut object, field_errors) = rules.typed(options.part, raw).map_err(reject)?;
+    let reject = |why: String| untyped(key, &why);
+    let (duplicates, given) = (raw.duplicates(), raw.clone().into_value());
+    let (decoded, field_errors) = rules.typed(options.part, raw).map_err(reject)?;
+    let mut object = as_given(given, &decoded);
     let unknown = |error: &String| error.strip_prefix("unknown field \"").map(|f| f.trim_end_matches('"').to_owned());
     if let Some(field) = field_errors.iter().find_map(unknown) {
         return Err(reject(format!(".{field}: field not declared in schema")));
     }
     let warnings = decode::apply_field_validation(duplicates, options.validation).map_err(WriteError::BadRequest)?;
-    if object["metadata"].get("managedFields").is_some() {
+    if !object["metadata"]["managedFields"].is_null() {
         return Err(WriteError::BadRequest("metadata.managedFields must be nil".into()));
     }
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
     }
     Ok((object, warnings))
+}
+
+/// Returns `given` with its scalars in their `decoded` form. Nulls and empty values stay, since a manager owns them.
+fn as_given(given: Value, decoded: &Value) -> Value {
+    match given {
+        Value::Object(members) if decoded.is_object() || decoded.is_null() => {
+            let member = |(name, value): (String, Value)| {
+                let value = as_given(value, &decoded[&name]);
+                (name, value)
+            };
+            Value::Object(members.into_iter().map(member).collect())
+        }
+        Value::Array(items) => items.into_iter().enumerate().map(|(at, item)| as_given(item, &decoded[at])).collect(),
+        given if given.is_null() || decoded.is_null() => given,
+        _ => decoded.clone(),
+    }
 }
 
 /// Reduces `config` to the fields that a request for `part` can write, without server-set metadata.
@@ -146,7 +175,7 @@ fn restrict_to_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
         config = rules.of_scale(&config);
     }
     if let Some(metadata) = config.get_mut("metadata").and_then(Value::as_object_mut) {
-        meta::SYSTEM.iter().for_each(|name| drop(metadata.remove(*name)));
+        meta::SYSTEM.iter().chain(&["managedFields"]).for_each(|name| drop(metadata.remove(*name)));
     }
     match part {
         Part::Spec if kind.has(crate::kinds::Subresource::Status) => set(&mut config, "status", None),
@@ -157,7 +186,7 @@ fn restrict_to_part(rules: Rules<'_>, mut config: Value, part: Part) -> Value {
             set(&mut config, "status", status);
         }
         Part::EphemeralContainers => {
-            let containers = config["spec"]["ephemeralContainers"].take();
+            let containers = config["spec"]["ephemeralContainers"].clone();
             config = identity_only(kind, &config);
             config["spec"] = json!({"ephemeralContainers": containers});
         }
@@ -178,11 +207,13 @@ fn identity_only(kind: &Kind, config: &Value) -> Value {
 
 fn to_write_error(key: &Key, error: ApplyError) -> WriteError {
     match error {
-        ApplyError::Malformed(why) => {
-            WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::describe(key)))
-        }
+        ApplyError::Malformed(why) => untyped(key, &why),
         ApplyError::Conflicts(ref conflicts) => {
             WriteError::FieldConflicts { message: error.to_string(), conflicts: conflicts.clone() }
         }
     }
+}
+
+fn untyped(key: &Key, why: &str) -> WriteError {
+    WriteError::BadRequest(format!("failed to create typed patch object ({}): {why}", managed::describe(key)))
 }

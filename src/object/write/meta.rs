@@ -1,11 +1,13 @@
 //! Handling of server-managed metadata, which clients cannot set.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value};
 
 use skein_base::ids::Revision;
 
 use crate::Kind;
-use crate::kinds::{DEPLOYMENT, POD, VALIDATING_ADMISSION_POLICY, VOLUME_ATTACHMENT};
+use crate::managed::status_metadata_fields;
 use crate::validation::{Cause, CauseReason};
 
 use super::error::{WriteError, invalid_value};
@@ -73,7 +75,6 @@ pub(super) fn prepare_create(object: &mut Value, suffix: &str) -> Result<(), Wri
     for field in SYSTEM {
         meta.remove(field);
     }
-    meta.remove("managedFields");
     if name.is_empty() && !base.is_empty() && !suffix.is_empty() {
         let base: String = base.chars().take(MAX_PREFIX_LEN).collect();
         meta.insert("name".into(), format!("{base}{suffix}").into());
@@ -102,16 +103,6 @@ pub(super) fn keep_system_fields(new: &mut Value, current: &Value) {
     }
 }
 
-/// Returns the metadata fields that a status update of `kind` may also change (upstream's status strategies).
-fn status_metadata_fields(kind: &Kind) -> &'static [&'static str] {
-    match kind {
-        k if k.is_custom() || [&VOLUME_ATTACHMENT, &VALIDATING_ADMISSION_POLICY].contains(&k) => &[],
-        k if *k == DEPLOYMENT => &["annotations", "finalizers", "ownerReferences"],
-        k if *k == POD => &["annotations", "finalizers", "labels"],
-        _ => &["annotations", "finalizers", "labels", "ownerReferences"],
-    }
-}
-
 /// Copies from `new` the metadata that a status update may change.
 pub(super) fn copy_status_metadata(kind: &Kind, object: &mut Value, new: &Value) {
     let is_unset = |value: &Value| match value {
@@ -128,8 +119,8 @@ pub(super) fn copy_status_metadata(kind: &Kind, object: &mut Value, new: &Value)
     }
 }
 
-/// Checks that the name and uid in `new` match `current`.
-pub(super) fn same_object(new: &Value, current: &Value) -> Result<(), WriteError> {
+/// Checks that the name in `new` matches `current`.
+pub(super) fn same_name(new: &Value, current: &Value) -> Result<(), WriteError> {
     let (name, expected) = (text(new, "name"), text(current, "name"));
     if name.is_empty() {
         return Err(WriteError::BadRequest(format!(
@@ -141,6 +132,11 @@ pub(super) fn same_object(new: &Value, current: &Value) -> Result<(), WriteError
             "the name of the object ({name}) does not match the name on the URL ({expected})"
         )));
     }
+    Ok(())
+}
+
+/// Checks the uid in the body of a PUT, which is a precondition.
+pub(super) fn same_uid(new: &Value, current: &Value) -> Result<(), WriteError> {
     let (uid, found) = (text(new, "uid"), text(current, "uid"));
     if !uid.is_empty() && uid != found {
         return Err(WriteError::Conflict(format!(
@@ -148,6 +144,34 @@ pub(super) fn same_object(new: &Value, current: &Value) -> Result<(), WriteError
         )));
     }
     Ok(())
+}
+
+/// Rejects a change of the uid, and an attempt to start a deletion by writing its fields.
+pub(super) fn check_immutable(kind: &Kind, new: &Value, current: &Value) -> Result<(), WriteError> {
+    let changed = |name: &str| {
+        let (given, found) = (&new["metadata"][name], &current["metadata"][name]);
+        let is_ignored = given.is_null() || given == "" || name == "deletionTimestamp" && !found.is_null();
+        let message = format!("Invalid value: {given}: field is immutable");
+        let cause = Cause { reason: CauseReason::FieldValueInvalid, field: format!("metadata.{name}"), message };
+        (!is_ignored && given != found).then_some(cause)
+    };
+    let causes = ["uid", "deletionTimestamp", "deletionGracePeriodSeconds"].into_iter().filter_map(changed).collect();
+    WriteError::invalid(kind, current, causes)
+}
+
+/// Removes repeated owner references, and returns the warning about them.
+pub(super) fn dedup_owners(object: &mut Value) -> Option<String> {
+    let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?.as_array_mut()?;
+    let mut seen = BTreeSet::new();
+    let repeated: Vec<Value> = owners.extract_if(.., |owner| !seen.insert(owner.to_string())).collect();
+    let uids: Vec<&str> = repeated.iter().map(|owner| owner["uid"].as_str().unwrap_or_default()).collect();
+    (!uids.is_empty()).then(|| {
+        format!(
+            ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and \
+             may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
+            uids.join(", ")
+        )
+    })
 }
 
 /// Parses the client's `resourceVersion` precondition. An absent value or 0 means no precondition.
@@ -169,7 +193,8 @@ pub(super) fn revision(kind: &Kind, object: &Value, given: Option<&str>) -> Resu
 pub(super) fn revision_required(kind: &Kind, object: &Value) -> WriteError {
     let message = "Invalid value: 0: must be specified for an update".into();
     let cause = Cause { reason: CauseReason::FieldValueInvalid, field: "metadata.resourceVersion".into(), message };
-    invalid_metadata(kind, object, cause)
+    // Upstream names the resource here, not the kind.
+    WriteError::Invalid { group: kind.group, kind: kind.plural, name: text(object, "name").into(), causes: vec![cause] }
 }
 
 fn invalid_metadata(kind: &Kind, object: &Value, cause: Cause) -> WriteError {

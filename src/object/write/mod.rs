@@ -7,18 +7,19 @@
 mod apply;
 mod error;
 mod meta;
+mod parts;
 mod rules;
 mod scale;
+mod strategy;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use skein_base::ids::Revision;
 
 use super::decode::{self, DecodeError, Decoded};
-use super::kinds::{self, Subresource};
 use super::patch::{self, PatchType};
 use super::raw::Raw;
-use super::{Kind, managed, validation, view};
+use super::{Key, Kind, defaults, managed, validation, view};
 
 pub use super::decode::FieldValidation;
 pub use super::managed::{FieldConflict, WriteInfo};
@@ -27,6 +28,7 @@ pub use error::WriteError;
 pub use meta::{SUFFIX_LENGTH, suffix};
 pub use rules::{Rules, to_store};
 pub use scale::scale;
+pub use strategy::creates_on_update;
 
 #[cfg(test)]
 mod tests;
@@ -46,7 +48,7 @@ pub enum Part {
     EphemeralContainers,
     /// Only the resources of a Pod's containers (`/resize`).
     Resize,
-    /// Whether a Namespace's deletion waits for its contents (`/finalize`).
+    /// The `spec.finalizers` of a Namespace (`/finalize`).
     Finalize,
 }
 
@@ -98,11 +100,34 @@ pub fn create<'a>(
     suffix: &str,
 ) -> Result<Written, WriteError> {
     let rules = rules.into();
-    let kind = rules.kind();
-    let decoded = decode_body(rules, Part::Spec, body, content_type, validation)?;
-    let object = prepare_create(rules.stored(), namespace, view::to_stored(kind, decoded.object), suffix)?;
-    let warnings =
-        decoded.warnings.into_iter().chain(kind.warning()).chain(validation::warnings(kind, &object)).collect();
+    created(rules, namespace, decode_body(rules, Part::Spec, body, content_type, validation)?, suffix)
+}
+
+/// Builds the stored object for a PUT of the missing object at `key`; see [`creates_on_update`].
+///
+/// # Errors
+/// [`WriteError`], with upstream's messages.
+pub fn create_by_update(
+    rules: Rules<'_>,
+    key: &Key,
+    body: &[u8],
+    content_type: &str,
+    validation: FieldValidation,
+) -> Result<Written, WriteError> {
+    let mut decoded = decode_body(rules, Part::Spec, body, content_type, validation)?;
+    meta::same_name(&decoded.object, &json!({"metadata": {"name": key.name}}))?;
+    meta::same_uid(&decoded.object, &Value::Null)?;
+    set(&mut decoded.object["metadata"], "resourceVersion", None);
+    created(rules, &key.namespace, decoded, "")
+}
+
+fn created(rules: Rules<'_>, namespace: &str, decoded: Decoded, suffix: &str) -> Result<Written, WriteError> {
+    let (kind, Decoded { mut object, mut warnings }) = (rules.kind(), decoded);
+    warnings.extend(meta::dedup_owners(&mut object));
+    let assigned = strategy::assigned_fields(kind, &object);
+    let mut object = prepare_create(rules, namespace, view::to_stored(kind, object), suffix)?;
+    track(rules, None, &mut object, &assigned);
+    warnings.extend(warnings_of(kind, Part::Spec, &object, None));
     Ok(Written { object, warnings, revision: None })
 }
 
@@ -114,10 +139,19 @@ pub fn create_value(kind: &'static Kind, namespace: &str, object: Value) -> Resu
     let rules = Rules::from(kind);
     let raw = Raw::from(object);
     decode::check_kind(&rules.target(Part::Spec), &raw).map_err(WriteError::BadRequest)?;
-    let (object, field_errors) = rules.typed(Part::Spec, raw).map_err(WriteError::BadRequest)?;
+    let (mut object, field_errors) = rules.typed(Part::Spec, raw).map_err(WriteError::BadRequest)?;
     let warnings =
         decode::apply_field_validation(field_errors, FieldValidation::Strict).map_err(WriteError::BadRequest)?;
-    let object = prepare_create(rules, namespace, object, "")?;
+    meta::ensure_namespace(kind, namespace, &mut object)?;
+    meta::prepare_create(&mut object, "")?;
+    set(&mut object["metadata"], "managedFields", None);
+    // Nothing is normalized, since an older leader compares a ReplicaSet's template with the Deployment's byte for byte.
+    defaults::apply(kind, &mut object);
+    if *kind == crate::kinds::POD {
+        defaults::prepare_workload(kind, &mut object, None);
+    }
+    rules.init_status(&mut object);
+    WriteError::invalid(kind, &object, validation::on_stored(kind, &object))?;
     Ok(Written { object, warnings, revision: None })
 }
 
@@ -132,17 +166,33 @@ fn decode_body(
     decode::decode_with(&rules.target(part), body, content_type, validation, |raw| rules.typed(part, raw))
 }
 
-/// Updates the managed fields of `new` for a non-apply write; see [`managed::track_update`].
-pub fn track_update<'a>(rules: impl Into<Rules<'a>>, live: Option<&Value>, new: &mut Value, by: &WriteInfo<'_>) {
-    let rules = rules.into().stored();
-    managed::track_update(rules.kind(), rules.schema(), live, new, by);
+/// Records a non-apply write in the managed fields of `new`, if `rules` name a manager. It does not come to own the
+/// `assigned` fields.
+fn track(rules: Rules<'_>, live: Option<&Value>, new: &mut Value, assigned: &[&str]) {
+    let Some(by) = &rules.by else { return };
+    let mut own = new.clone();
+    for (parent, name) in assigned.iter().filter_map(|path| path.rsplit_once('/')) {
+        own.pointer_mut(parent).into_iter().for_each(|parent| set(parent, name, None));
+    }
+    managed::track_update(rules.kind(), rules.schema(), live, &mut own, by);
+    set(&mut new["metadata"], "managedFields", own["metadata"].get_mut("managedFields").map(Value::take));
+}
+
+/// Returns the warnings for a write of `part`. `old` is `None` for a new object.
+fn warnings_of(kind: &'static Kind, part: Part, new: &Value, old: Option<&Value>) -> Vec<String> {
+    match (part, old) {
+        (_, None) => kind.warning().into_iter().chain(validation::warnings(kind, new)).collect(),
+        (Part::Spec, Some(old)) => validation::update_warnings(kind, new, old),
+        (Part::Status, _) => validation::status_warnings(kind, new),
+        _ => Vec::new(),
+    }
 }
 
 fn prepare_create(rules: Rules<'_>, namespace: &str, mut object: Value, suffix: &str) -> Result<Value, WriteError> {
-    let kind = rules.kind();
+    let kind = rules.kind().stored();
     meta::ensure_namespace(kind, namespace, &mut object)?;
     meta::prepare_create(&mut object, suffix)?;
-    rules.apply_defaults(&mut object);
+    rules.apply_defaults(&mut object, None);
     rules.init_status(&mut object);
     let causes = rules.on_create(&object);
     WriteError::invalid(kind, &object, causes)?;
@@ -162,22 +212,45 @@ pub fn update<'a>(
     validation: FieldValidation,
 ) -> Result<Written, WriteError> {
     let rules = rules.into();
-    let kind = rules.kind();
-    let Decoded { object, warnings } = decode_body(rules, part, body, content_type, validation)?;
-    let given = object["metadata"]["resourceVersion"].as_str();
-    let revision = meta::revision(kind, &object, given)?;
-    if revision.is_none() && *kind == kinds::LEASE {
-        return Err(meta::revision_required(kind, &object));
+    let decoded = decode_body(rules, part, body, content_type, validation)?;
+    meta::same_name(&decoded.object, current)?;
+    meta::same_uid(&decoded.object, current)?;
+    let given = decoded.object["metadata"]["resourceVersion"].as_str();
+    let revision = meta::revision(rules.kind(), &decoded.object, given)?;
+    updated(rules, current, decoded, part, revision)
+}
+
+/// Builds the result of a PUT or PATCH from the object that the client asks for.
+fn updated(
+    rules: Rules<'_>,
+    current: &Value,
+    decoded: Decoded,
+    part: Part,
+    revision: Option<Revision>,
+) -> Result<Written, WriteError> {
+    let (kind, Decoded { mut object, mut warnings }) = (rules.kind(), decoded);
+    let is_unconditional = matches!(object["metadata"]["resourceVersion"].as_str(), None | Some("" | "0"));
+    let is_versioned = current["metadata"]["resourceVersion"].is_string();
+    if is_unconditional && is_versioned && part != Part::Scale && strategy::requires_revision(kind) {
+        return Err(meta::revision_required(kind, current));
     }
-    let object = prepare_update(rules.stored(), current, stored(kind, object, part), part)?;
-    let warnings = warnings.into_iter().chain(validation::warnings(kind, &object)).collect();
+    meta::same_name(&object, current)?;
+    // A stale copy is a conflict, whatever else is wrong with it.
+    if revision.is_some_and(|given| is_versioned && current["metadata"]["resourceVersion"] != given.to_string()) {
+        return Err(WriteError::Conflict(MODIFIED.into()));
+    }
+    warnings.extend(meta::dedup_owners(&mut object));
+    let assigned = if part == Part::Spec { strategy::assigned_fields(kind, &object) } else { Vec::new() };
+    let object = if part == Part::Scale { object } else { view::to_stored(kind, object) };
+    let mut object = parts::prepare_update(rules, current, object, part)?;
+    track(rules, Some(current), &mut object, &assigned);
+    warnings.extend(warnings_of(kind, part, &object, Some(current)));
     Ok(Written { object, warnings, revision })
 }
 
-/// Converts a client's object to its stored form.
-fn stored(kind: &'static Kind, object: Value, part: Part) -> Value {
-    if part == Part::Scale { object } else { view::to_stored(kind, object) }
-}
+/// The reason for the conflict of a write with a stale `resourceVersion`.
+pub const MODIFIED: &str =
+    "the object has been modified; please apply your changes to the latest version and try again";
 
 /// Error message for a strategic merge patch of a custom object, whose lists have no patch strategies.
 const NOT_STRATEGIC: &str = "the body of the request was in an unknown format - accepted media types include: \
@@ -210,100 +283,16 @@ pub fn patch<'a>(
     };
     let reject = |why: String| WriteError::bad_patch(&patched.error_text, &why);
     let raw = Raw::from(patched.value);
-    decode::check_kind(&target, &raw).map_err(reject)?;
+    // Upstream converts the result of a strategic merge patch without a look at its kind. Ansible patches a Scale with
+    // the kind of its owner.
+    if patch_type != PatchType::Strategic {
+        decode::check_kind(&target, &raw).map_err(reject)?;
+    }
     let (object, field_errors) = rules.typed(part, raw).map_err(reject)?;
     let field_errors = patched.field_errors.into_iter().chain(field_errors).collect();
     let warnings = decode::apply_field_validation(field_errors, validation).map_err(reject)?;
     let revision = meta::revision(kind, &object, patched.resource_version.as_deref())?;
-    let object = prepare_update(rules.stored(), current, stored(kind, object, part), part)?;
-    let warnings = warnings.into_iter().chain(validation::warnings(kind, &object)).collect();
-    Ok(Written { object, warnings, revision })
-}
-
-/// Returns `current` with `part` replaced from `new`, defaulted and validated.
-fn prepare_update(rules: Rules<'_>, current: &Value, mut new: Value, part: Part) -> Result<Value, WriteError> {
-    let kind = rules.kind();
-    meta::ensure_namespace(kind, current["metadata"]["namespace"].as_str().unwrap_or_default(), &mut new)?;
-    meta::same_object(&new, current)?;
-    match part {
-        Part::Spec => {
-            meta::keep_system_fields(&mut new, current);
-            rules.carry_over(&mut new, current);
-            rules.apply_defaults(&mut new);
-            if kind.has(Subresource::Status) {
-                set(&mut new, "status", current.get("status").cloned());
-            }
-            let causes = rules.on_update(&new, current);
-            WriteError::invalid(kind, &new, causes)?;
-            Ok(new)
-        }
-        Part::Status | Part::Approval => {
-            let mut after = current.clone();
-            meta::copy_status_metadata(kind, &mut after, &new);
-            if part == Part::Status {
-                set(&mut after, "status", new.get("status").cloned());
-            } else {
-                after["status"]["conditions"] = new["status"]["conditions"].clone();
-            }
-            rules.apply_defaults(&mut after);
-            let causes = rules.on_status(&after, current);
-            WriteError::invalid(kind, &after, causes)?;
-            Ok(after)
-        }
-        Part::Finalize => {
-            let mut after = current.clone();
-            meta::copy_status_metadata(kind, &mut after, &new);
-            let waits = new["spec"]["finalizers"].as_array().is_some_and(|left| !left.is_empty());
-            if !waits && current["metadata"]["deletionTimestamp"].is_string() {
-                after["metadata"]["annotations"][FINALIZED] = "true".into();
-            }
-            let causes = rules.on_update(&after, current);
-            WriteError::invalid(kind, &after, causes)?;
-            Ok(after)
-        }
-        Part::Scale => {
-            let after = rules.scaled(current, &new)?;
-            let causes = rules.on_update(&after, current);
-            WriteError::invalid(kind, &after, causes)?;
-            Ok(after)
-        }
-        Part::Resize => {
-            let mut after = resized(current, &new);
-            rules.apply_defaults(&mut after);
-            let causes = rules.on_resize(&after, current);
-            WriteError::invalid(kind, &after, causes)?;
-            Ok(after)
-        }
-        Part::EphemeralContainers => {
-            let mut after = current.clone();
-            let containers = new["spec"].get("ephemeralContainers").cloned();
-            if let Some(spec) = after.get_mut("spec") {
-                set(spec, "ephemeralContainers", containers);
-            }
-            rules.apply_defaults(&mut after);
-            let causes = rules.on_ephemeral_containers(&after, current);
-            WriteError::invalid(kind, &after, causes)?;
-            Ok(after)
-        }
-    }
-}
-
-/// Returns `pod` with the container resources from `new`. Unknown containers are copied as they are, so that validation
-/// rejects them.
-fn resized(pod: &Value, new: &Value) -> Value {
-    let mut after = pod.clone();
-    for list in ["containers", "initContainers"] {
-        let Some(given) = new["spec"][list].as_array() else { continue };
-        let known = pod["spec"][list].as_array();
-        let sized = given.iter().map(|given| {
-            let mut container =
-                known.into_iter().flatten().find(|c| c["name"] == given["name"]).unwrap_or(given).clone();
-            set(&mut container, "resources", given.get("resources").cloned());
-            container
-        });
-        after["spec"][list] = sized.collect();
-    }
-    after
+    updated(rules, current, Decoded { object, warnings }, part, revision)
 }
 
 /// Sets a field of an object, or removes it for `None`.

@@ -2,15 +2,17 @@
 
 use serde_json::{Value, json};
 
+use skein_base::time::Wall;
+
 use crate::custom::{self, Schema, Version};
-use crate::decode::{self, Target};
+use crate::decode::{self, Target, zeros};
 use crate::kinds::{self, Subresource};
 use crate::raw::Raw;
 use crate::validation::{self, Cause};
-use crate::{Kind, defaults};
+use crate::{Kind, defaults, schema};
 
 use super::error::WriteError;
-use super::{Part, scale, set};
+use super::{Part, WriteInfo, scale, set};
 
 /// The rules for writing an object: those of a built-in kind, or of one version of a custom kind.
 #[derive(Clone, Copy, Debug)]
@@ -19,17 +21,19 @@ pub struct Rules<'a> {
     version: Option<&'a Version>,
     /// Whether validation is skipped because a later step performs it.
     lenient: bool,
+    /// The field manager and time of the write, if it is to be recorded.
+    pub(super) by: Option<WriteInfo<'a>>,
 }
 
 impl From<&'static Kind> for Rules<'_> {
     fn from(kind: &'static Kind) -> Self {
-        Self { kind, version: None, lenient: false }
+        Self { kind, version: None, lenient: false, by: None }
     }
 }
 
 impl<'a> From<&'a Version> for Rules<'a> {
     fn from(version: &'a Version) -> Self {
-        Self { kind: version.kind, version: Some(version), lenient: false }
+        Self { kind: version.kind, version: Some(version), lenient: false, by: None }
     }
 }
 
@@ -40,19 +44,20 @@ impl<'a> Rules<'a> {
         Self { lenient: true, ..self }
     }
 
-    /// Returns the kind.
+    /// Returns the kind of the request, which may be a view.
     pub fn kind(self) -> &'static Kind {
         self.kind
     }
 
-    /// Returns the rules of the stored kind, which differs if the kind is a view.
-    pub(super) fn stored(self) -> Self {
-        Self { kind: self.kind.stored(), ..self }
+    /// Returns rules that record the write in the object's managed fields, and set the times that the server fills in.
+    #[must_use]
+    pub fn tracked(self, by: WriteInfo<'a>) -> Self {
+        Self { by: Some(by), ..self }
     }
 
     /// Returns the CRD's schema, for a custom kind.
     pub(super) fn schema(self) -> Option<&'a Schema> {
-        self.version.map(|version| &version.schema)
+        self.version.map(Version::schema)
     }
 
     pub(super) fn target(self, part: Part) -> Target {
@@ -95,26 +100,41 @@ impl<'a> Rules<'a> {
         let mut object = json!({"apiVersion": kind.api_version(), "kind": kind.kind,
             "metadata": {"name": name("name"), "namespace": name("namespace")}});
         let path = version.scale.as_ref().map_or("", |scale| &scale.spec_replicas);
-        custom::put(&mut object, path, given["spec"]["replicas"].as_i64().unwrap_or_default().into());
+        if let Some(replicas) = given["spec"]["replicas"].as_i64() {
+            custom::put(&mut object, path, replicas.into());
+        }
         object
     }
 
-    pub(super) fn apply_defaults(self, object: &mut Value) {
-        match self.version {
-            None => defaults::apply(self.kind, object),
-            Some(version) => version.apply_defaults(object),
+    /// Applies the defaults to a client's object in stored form, which replaces `old` if there is one.
+    pub(super) fn apply_defaults(self, object: &mut Value, old: Option<&Value>) {
+        let (kind, shape) = (self.kind.stored(), schema::of(self.kind.stored()));
+        zeros::normalize(shape, object);
+        if let Some(version) = self.version {
+            return version.apply_defaults(object);
+        }
+        defaults::apply(kind, object);
+        defaults::on_client_write(kind, object);
+        defaults::prepare_workload(kind, object, old);
+        if let Some(by) = self.by {
+            defaults::stamp(kind, object, old, Wall(by.now.as_microsecond()));
+        }
+        zeros::normalize(shape, object);
+        if let Some(old) = old {
+            zeros::keep_spelling(shape, object, old);
         }
     }
 
     pub(super) fn carry_over(self, new: &mut Value, current: &Value) {
         if self.version.is_none() {
-            defaults::carry_over(self.kind, new, current);
+            zeros::normalize(schema::of(self.kind.stored()), new);
+            defaults::carry_over(self.kind.stored(), new, current);
         }
     }
 
     /// Sets the initial status of a new object, for kinds whose status clients cannot set on create.
     pub(super) fn init_status(self, object: &mut Value) {
-        let kind = self.kind();
+        let kind = self.kind.stored();
         // A Node is created with its status. Other kinds start with upstream's initial status.
         if kind.has(Subresource::Status) && *kind != kinds::NODE {
             let status = if kind.is_custom() { None } else { defaults::initial_status(kind, object) };
@@ -129,9 +149,7 @@ impl<'a> Rules<'a> {
         let mut causes = validation::on_create(self.kind(), object);
         causes.extend(validation::on_client_create(self.kind(), object));
         if let Some(version) = self.version {
-            causes.extend(custom::validate(object, &version.schema));
-            causes.extend(custom::validate_rules(object, None, &version.schema, &causes));
-            causes.extend(replicas(version, object));
+            causes.extend(version.validate(object, None));
         }
         causes
     }
@@ -143,8 +161,7 @@ impl<'a> Rules<'a> {
         let mut causes = introduced_errors(new, old, |new, old| validation::on_update(self.kind(), new, old));
         causes.extend(validation::on_client_update(self.kind(), new, old));
         if let Some(version) = self.version {
-            causes.extend(ratcheted_errors(version, new, old));
-            causes.extend(replicas(version, new));
+            causes.extend(version.validate(new, Some(old)));
         }
         causes
     }
@@ -157,13 +174,17 @@ impl<'a> Rules<'a> {
         if self.lenient { Vec::new() } else { introduced_errors(new, old, validation::on_resize) }
     }
 
+    pub(super) fn on_approval(self, new: &Value, old: &Value) -> Vec<Cause> {
+        if self.lenient { Vec::new() } else { introduced_errors(new, old, validation::on_approval) }
+    }
+
     pub(super) fn on_status(self, new: &Value, old: &Value) -> Vec<Cause> {
         if self.lenient {
             return Vec::new();
         }
-        let mut causes = validation::on_status(self.kind(), new, old);
+        let mut causes = introduced_errors(new, old, |new, old| validation::on_status(self.kind.stored(), new, old));
         if let Some(version) = self.version {
-            causes.extend(ratcheted_errors(version, new, old));
+            causes.extend(version.validate_status(new, old));
         }
         causes
     }
@@ -180,26 +201,6 @@ fn introduced_errors(new: &Value, old: &Value, validate: impl Fn(&Value, &Value)
     causes
 }
 
-/// Validates a custom object with ratcheting: values that were invalid before may stay while they are unchanged.
-fn ratcheted_errors(version: &Version, new: &Value, old: &Value) -> Vec<Cause> {
-    let mut causes = custom::validate(new, &version.schema);
-    if !causes.is_empty() {
-        let before = custom::validate(old, &version.schema);
-        causes.retain(|cause| !before.contains(cause));
-    }
-    causes.extend(custom::validate_rules(new, Some(old), &version.schema, &causes));
-    causes
-}
-
-/// Rejects a negative replica count at the CRD's `specReplicasPath`.
-fn replicas(version: &Version, object: &Value) -> Option<Cause> {
-    let path = &version.scale.as_ref()?.spec_replicas;
-    let count = custom::at(object, path).as_i64().filter(|count| *count < 0)?;
-    let message = format!("Invalid value: {count}: should be a non-negative integer");
-    let reason = validation::CauseReason::FieldValueInvalid;
-    Some(Cause { reason, field: path.trim_start_matches('.').to_owned(), message })
-}
-
 /// Decodes a custom object: its metadata like that of any object, and the rest by the CRD's schema.
 fn typed(version: &Version, raw: Raw) -> Result<(Value, Vec<String>), String> {
     let is_known = |name: &String| ["apiVersion", "kind", "metadata"].contains(&name.as_str());
@@ -214,8 +215,7 @@ fn typed(version: &Version, raw: Raw) -> Result<(Value, Vec<String>), String> {
     if let (Some(members), Value::Object(rest)) = (object.as_object_mut(), rest.into_value()) {
         members.extend(rest);
     }
-    field_errors.extend(custom::prune(&mut object, &version.schema));
-    custom::normalize_integers(&mut object, &version.schema);
+    field_errors.extend(version.coerce(&mut object)?);
     Ok((object, field_errors))
 }
 

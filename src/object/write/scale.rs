@@ -32,11 +32,12 @@ pub fn scale(object: &Value) -> Value {
     if let Some(selector) = plain.or_else(|| Selector::of_object(selector).ok()) {
         status["selector"] = selector.to_string().into();
     }
+    let replicas = object["spec"]["replicas"].as_i64().filter(|replicas| *replicas != 0);
     json!({
         "apiVersion": "autoscaling/v1",
         "kind": "Scale",
         "metadata": meta,
-        "spec": {"replicas": object["spec"]["replicas"].as_i64().unwrap_or_default()},
+        "spec": spec(replicas),
         "status": status,
     })
 }
@@ -47,8 +48,12 @@ pub(super) fn as_object(kind: &Kind, scale: &Value) -> Value {
         "apiVersion": kind.api_version(),
         "kind": kind.kind,
         "metadata": {"name": scale["metadata"]["name"], "namespace": scale["metadata"]["namespace"]},
-        "spec": {"replicas": scale["spec"]["replicas"].as_i64().unwrap_or_default()},
+        "spec": spec(scale["spec"]["replicas"].as_i64()),
     })
+}
+
+fn spec(replicas: Option<i64>) -> Value {
+    replicas.map_or_else(|| json!({}), |replicas| json!({"replicas": replicas}))
 }
 
 /// Returns the replica count that `scale` requests for `current`, and rejects a negative one.

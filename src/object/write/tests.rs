@@ -1,6 +1,6 @@
 use serde_json::json;
 
-use crate::kinds::KINDS;
+use crate::kinds::{self, KINDS};
 use crate::validation::Cause;
 
 use super::*;

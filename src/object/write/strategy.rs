@@ -1,0 +1,46 @@
+//! The ways in which upstream's REST strategies differ from kind to kind.
+
+use serde_json::Value;
+
+use crate::Kind;
+
+/// Returns whether a PUT of a missing object creates it (`AllowCreateOnUpdate`).
+pub fn creates_on_update(kind: &Kind) -> bool {
+    matches!(
+        (kind.group, kind.plural),
+        ("", "endpoints" | "events" | "limitranges" | "services")
+            | ("coordination.k8s.io" | "events.k8s.io" | "node.k8s.io" | "rbac.authorization.k8s.io", _)
+    ) && !kind.is_custom()
+}
+
+/// Returns whether an update must give a `resourceVersion` (the opposite of `AllowUnconditionalUpdate`).
+pub(super) fn requires_revision(kind: &Kind) -> bool {
+    kind.is_custom()
+        || matches!(
+            (kind.group, kind.plural),
+            ("admissionregistration.k8s.io" | "apiextensions.k8s.io" | "apiregistration.k8s.io", _)
+                | ("coordination.k8s.io" | "node.k8s.io" | "policy" | "storagemigration.k8s.io", _)
+                | ("storage.k8s.io", "csidrivers" | "csinodes" | "csistoragecapacities" | "volumeattachments")
+                | ("certificates.k8s.io", "clustertrustbundles" | "podcertificaterequests")
+        )
+}
+
+/// Returns the JSON pointers of the fields that `given` leaves to the server, and that upstream fills in only after it
+/// has recorded the field manager.
+pub(super) fn assigned_fields(kind: &Kind, given: &Value) -> Vec<&'static str> {
+    const ACCOUNT: [&str; 2] = ["/spec/serviceAccount", "/spec/serviceAccountName"];
+    let is_unset = |path: &&str| given.pointer(path).is_none_or(|value| value.is_null() || value == "");
+    let assigned: &[&str] = match (kind.group, kind.plural) {
+        ("", "namespaces") => &["/spec/finalizers"],
+        ("", "persistentvolumeclaims") => &["/spec/dataSource", "/spec/dataSourceRef"],
+        ("", "pods") => &["/spec/preemptionPolicy", "/spec/priority", "/spec/tolerations"],
+        ("", "services") => &["/spec/clusterIP", "/spec/clusterIPs", "/spec/ipFamilies", "/spec/ipFamilyPolicy"],
+        ("apiextensions.k8s.io", _) => &["/metadata/finalizers"],
+        _ => &[],
+    };
+    let mut paths: Vec<_> = assigned.iter().copied().filter(is_unset).collect();
+    if *kind == crate::kinds::POD && ACCOUNT.iter().all(is_unset) {
+        paths.extend(ACCOUNT);
+    }
+    paths
+}

@@ -3,7 +3,7 @@
 //! | data | class | stored as |
 //! |---|---|---|
 //! | everything but status | intent | one document per object, one leaf per scalar, except for [`Atom`]s |
-//! | a Pod's `spec.nodeName` set by Bind | decision | the leader's or the caretaker's register |
+//! | a Pod's `spec.nodeName` set by the built-in scheduler | decision | the leader's or the caretaker's register |
 //! | status written by the leader | decision | the leader's register |
 //! | status written by a caretaker | decision | the caretaker's register, valid until the leader's changes |
 //! | a Lease | quorum decision | a quorum register (`skein_node::cluster::leases`), published by `change::quorum` |
@@ -15,6 +15,7 @@
 //! | computed EndpointSlices and Endpoints, Leases in `kube-node-lease`, `kube-root-ca.crt` | projection | memory |
 //!
 //! A node name set when a pod is *created* is intent: the user requested it, and it must not arrive later than the pod.
+//! So is one that an external scheduler sets, since any node takes a client's write.
 
 use serde_json::{Value, json};
 
@@ -48,7 +49,7 @@ pub enum Class {
     Intent,
     /// Short-lived: kept in memory only.
     Ephemeral,
-    /// Computed locally by each node: read-only.
+    /// Computed locally by each node, which corrects what clients write.
     Projection,
 }
 
@@ -112,7 +113,8 @@ pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
 /// Returns whether a controller recomputes this kind's status from scratch, which corrects any client write. This is
 /// not so for a Job, whose status is the only record of its finished pods.
 pub fn is_recomputed(kind: &Kind) -> bool {
-    const RECOMPUTED: [&Kind; 7] = [
+    const RECOMPUTED: [&Kind; 8] = [
+        &kinds::API_SERVICE,
         &kinds::DEPLOYMENT,
         &kinds::REPLICA_SET,
         &kinds::REPLICATION_CONTROLLER,
@@ -176,7 +178,17 @@ pub fn is_set(path: &[&str]) -> bool {
 /// Returns whether objects of this kind have `metadata.generation`.
 pub fn has_generation(kind: &Kind) -> bool {
     // The kinds whose upstream strategy increments the generation. For some, everything but metadata counts as spec.
-    const WITH_GENERATION: [&Kind; 17] = [
+    const WITH_GENERATION: [&Kind; 27] = [
+        &kinds::POD_TEMPLATE,
+        &kinds::ENDPOINT_SLICE,
+        &kinds::PRIORITY_CLASS,
+        &kinds::MUTATING_ADMISSION_POLICY,
+        &kinds::MUTATING_ADMISSION_POLICY_BINDING,
+        &kinds::FLOW_SCHEMA,
+        &kinds::PRIORITY_LEVEL_CONFIGURATION,
+        &kinds::DEVICE_CLASS,
+        &kinds::DEVICE_TAINT_RULE,
+        &kinds::RESOURCE_SLICE,
         &kinds::POD,
         &kinds::REPLICATION_CONTROLLER,
         &kinds::DAEMON_SET,
@@ -196,6 +208,32 @@ pub fn has_generation(kind: &Kind) -> bool {
         &kinds::VALIDATING_WEBHOOK_CONFIGURATION,
     ];
     kind.is_custom() || WITH_GENERATION.contains(&kind)
+}
+
+/// Returns whether everything but the metadata counts as this kind's spec, whose changes raise the generation.
+pub fn has_inline_spec(kind: &Kind) -> bool {
+    const INLINE: [&Kind; 4] = [
+        &kinds::ENDPOINT_SLICE,
+        &kinds::MUTATING_WEBHOOK_CONFIGURATION,
+        &kinds::POD_TEMPLATE,
+        &kinds::VALIDATING_WEBHOOK_CONFIGURATION,
+    ];
+    kind.is_custom() || INLINE.contains(&kind)
+}
+
+/// Returns the metadata field whose change by a client raises this kind's generation, as if it were spec.
+pub fn generation_metadata(kind: &Kind) -> Option<&'static str> {
+    match kind {
+        kind if *kind == kinds::DEPLOYMENT => Some("annotations"),
+        kind if *kind == kinds::ENDPOINT_SLICE => Some("labels"),
+        _ => None,
+    }
+}
+
+/// Returns whether the projections of this kind are only defaults, which a client's update replaces with a stored
+/// object.
+pub fn has_replaceable_projections(kind: &Kind) -> bool {
+    [&kinds::API_SERVICE, &kinds::FLOW_SCHEMA, &kinds::PRIORITY_LEVEL_CONFIGURATION].contains(&kind)
 }
 
 /// Returns whether objects of this kind represent external data. If such an object loses its name to an older one, it

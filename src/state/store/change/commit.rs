@@ -45,18 +45,28 @@ impl Store {
         change: Change,
     ) -> Result<Receipt, Rejected> {
         self.advance(now);
+        let overrides = if user.is_some() { self.hidden_conditions(&change) } else { Vec::new() };
         self.record_writer.set_attribution(Attribution { at: Some(now.wall), author: Some(author), user, node: None });
         if let Some((key, when)) = self.renewal(&change) {
             return self.renew(key, when).map(Receipt::Published);
         }
+        if self.edits_projection(author, &change) {
+            return self.edit_projection(change).map(Receipt::Published);
+        }
         let fresh = match &change {
             Change::Create { object, .. } => self.fresh_uid(object),
+            Change::Update { key, .. } if self.is_replaceable_projection(key) => self.random_uid(),
             _ => Uid([0; 16]),
         };
         if class::of_object(change.key(), None) == Class::Ephemeral {
             return self.commit_ephemeral(fresh, change);
         }
-        match self.plan(author, term, fresh, change)? {
+        let planned = self.plan(author, term, fresh, change)?;
+        match &planned {
+            Planned::Same(key, uid) => self.override_conditions(key, *uid, overrides),
+            Planned::Do(plan) => self.override_conditions(&plan.key, plan.uid, overrides),
+        }
+        match planned {
             Planned::Same(key, uid) => Ok(self.unchanged(&key, uid)),
             Planned::Do(plan) => Ok(self.perform(*plan)),
         }
@@ -69,6 +79,9 @@ impl Store {
     pub fn dry_run(&self, now: Now, author: Author, term: Term, change: Change) -> Result<Committed, Rejected> {
         if let Some((key, when)) = self.renewal(&change) {
             return self.try_renewal(key, when);
+        }
+        if self.edits_projection(author, &change) {
+            return self.try_projection_edit(change);
         }
         let at = now.wall.0.to_be_bytes();
         let fresh = Uid::derived(&[b"dry run", change.key().to_string().as_bytes(), &at]);

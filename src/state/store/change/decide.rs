@@ -9,6 +9,7 @@ use skein_base::ids::{NodeId, Term, Uid};
 use skein_object::{Key, kinds};
 
 use crate::store::class::{self, StatusClass};
+use crate::store::parts::status::{part_of_condition, scheduled};
 use crate::store::parts::{
     ClientField, Object, Register, Slot, Stamp, StatusLayer, added_parts, by_part, from_parts, observation, render,
     to_json,
@@ -217,9 +218,10 @@ impl Store {
         let (uid, found) = self.find(&key, when)?;
         let forbidden = |message: String| Err(Rejected::Forbidden { key: key.clone(), message });
         let slot = match author {
-            Author::Leader if *key.kind == kinds::POD => Slot::Binding,
-            Author::Caretaker if *key.kind == kinds::POD => Slot::CaretakerBinding,
-            _ => return forbidden("only the scheduler may bind, and only pods".into()),
+            Author::Leader if *key.kind == kinds::POD => Some(Slot::Binding),
+            Author::Caretaker if *key.kind == kinds::POD => Some(Slot::CaretakerBinding),
+            Author::Client if *key.kind == kinds::POD => None,
+            _ => return forbidden("only a scheduler may bind, and only pods".into()),
         };
         if let Some((bound, _)) = found.working.binding(&found.working.intent()) {
             if bound == node {
@@ -230,12 +232,33 @@ impl Store {
         if found.working.mark.is_some() {
             return forbidden(format!("pod {} is being deleted, cannot be assigned to a host", key.name));
         }
+        let mut plan = self.plan_for(key, uid, found);
+        let Some(slot) = slot else { return self.plan_client_binding(plan, node) };
         let mut value = json!({"node": node, "at": self.now.wall.to_string()});
         if let Some(id) = self.id_of(node) {
             value["id"] = id.into();
         }
-        let mut plan = self.plan_for(key, uid, found);
         self.decide(&mut plan, slot, term, to_json(&value).to_vec())?;
+        Ok(plan.planned())
+    }
+
+    /// Plans an external scheduler's binding. Only a leader writes decisions, so it goes into the intent, where builds of
+    /// every level read it.
+    fn plan_client_binding(&self, mut plan: Plan, node: &str) -> Result<Planned, Rejected> {
+        let mut intent = Value::Object(plan.after.intent());
+        for part in ["spec", "status"] {
+            if !intent[part].is_object() {
+                intent[part] = json!({});
+            }
+        }
+        intent["spec"]["nodeName"] = node.into();
+        intent["status"]["conditions"] = scheduled(&self.now.wall.to_string())["conditions"].take();
+        let outdated = [part_of_condition("PodScheduled"), "field/nominatedNodeName".to_owned()];
+        let outdated = outdated.into_iter().filter(|part| plan.after.client_status.get(part).is_some());
+        let cleared = outdated.map(|part| (part, None)).collect();
+        self.plan_client_fields(&mut plan, cleared);
+        let leaves = self.leaves_of(&plan.key, &intent)?;
+        plan.set_intent(to_json(&intent), leaves, false);
         Ok(plan.planned())
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 
 use skein_base::ids::{Term, Uid};
-use skein_object::{Key, defaults, kinds};
+use skein_object::{Key, Kind, defaults, kinds};
 
 use crate::store::class::{self, Class};
 use crate::store::document::{Leaves, MAX_DEPTH, MAX_LEAVES, flatten, inflate, leaves};
@@ -92,12 +92,19 @@ impl Store {
     /// Plans a change. `fresh` is the uid to use for a new object that has no derived uid.
     pub(super) fn plan(&self, author: Author, term: Term, fresh: Uid, change: Change) -> Result<Planned, Rejected> {
         match change {
+            Change::Create { key, .. } if self.projections.has(&key) => Err(Rejected::AlreadyExists { key }),
             Change::Create { key, object } => self.plan_create(author, term, fresh, key, object),
-            Change::Update { key, object, when } => self.plan_update(term, key, object, &when),
+            Change::Update { key, object, when } if self.is_replaceable_projection(&key) => {
+                self.published_projection(&key, &when)?;
+                self.plan_create(author, term, fresh, key, object)
+            }
+            Change::Update { key, object, when } => {
+                self.plan_update(term, key, object, &when, author == Author::Client)
+            }
             Change::Status { key, status, when } => self.plan_status(author, term, key, status, &when),
             Change::Whole { key, object, status, when } => {
                 let status_plan = self.plan_status(author, term, key.clone(), status, &when)?;
-                Ok(self.plan_update(term, key, object, &when)?.with_status(status_plan))
+                Ok(self.plan_update(term, key, object, &when, false)?.with_status(status_plan))
             }
             Change::Bind { key, when, node } => self.plan_bind(author, term, key, &when, &node),
             Change::Delete { key, options } => self.plan_delete(key, &options),
@@ -122,7 +129,7 @@ impl Store {
             return Err(Rejected::Projection { key });
         }
         let namespace = self.namespace_for(&key)?;
-        if self.holder(&key).is_some() || self.projections.has(&key) || self.decided.has(&key) {
+        if self.holder(&key).is_some() || self.decided.has(&key) {
             return Err(Rejected::AlreadyExists { key });
         }
         check_size(&key, &object)?;
@@ -144,7 +151,7 @@ impl Store {
         if key.kind.is_custom() && intent.get("status").is_some_and(Value::is_null) {
             intent.remove("status");
         }
-        let spec = key.kind.is_custom() || intent.contains_key("spec");
+        let spec = class::has_inline_spec(key.kind) || intent.contains_key("spec");
         let intent = Value::Object(intent);
         let mut after = Parts::new(birth, &intent);
         after.spec_changes = u64::from(spec);
@@ -158,14 +165,22 @@ impl Store {
         Ok(plan.done())
     }
 
-    fn plan_update(&self, term: Term, key: Key, object: Value, when: &Precondition) -> Result<Planned, Rejected> {
+    /// Plans an update. `is_client_edit` is false for a controller's write and for one that comes with a status.
+    fn plan_update(
+        &self,
+        term: Term,
+        key: Key,
+        object: Value,
+        when: &Precondition,
+        is_client_edit: bool,
+    ) -> Result<Planned, Rejected> {
         let (uid, found) = self.find(&key, when)?;
         if class::of_object(&key, Some(&object)) == Class::Projection {
             return Err(Rejected::Projection { key });
         }
         check_size(&key, &object)?;
         let old = found.working.intent();
-        let mut intent = intent_of(key.kind, object);
+        let mut intent = intent_of(found.working.birth.key.kind, object);
         if key.kind.is_custom() {
             let published = status::compose(&found.working, &old, None, |_| true).map(Value::Object);
             keep_status(&old, published.as_ref(), &mut intent);
@@ -191,11 +206,7 @@ impl Store {
         if bytes == found.working.intent {
             return Ok(if plan.writes.is_empty() { Planned::Same(key, uid) } else { plan.done() });
         }
-        let spec = if key.kind.is_custom() {
-            differs_outside_metadata(&old, &intent)
-        } else {
-            old.get("spec") != intent.get("spec")
-        };
+        let spec = raises_generation(key.kind, &old, &intent, is_client_edit);
         let leaves = self.leaves_of(&plan.key, &intent)?;
         plan.set_intent(bytes, leaves, spec);
         if let Value::Object(intent) = &intent
@@ -342,12 +353,17 @@ fn keep_status(old: &Map<String, Value>, published: Option<&Value>, new: &mut Ma
     }
 }
 
-/// Returns whether two states of a custom resource differ outside `metadata`. Only such changes increment the
-/// generation.
-fn differs_outside_metadata(old: &Map<String, Value>, new: &Value) -> bool {
-    let rest = |(name, _): &(&String, &Value)| *name != "metadata";
-    let new = new.as_object().into_iter().flatten().filter(rest);
-    !old.iter().filter(rest).eq(new)
+/// Returns whether the change from `old` to `new` counts as one of the spec.
+fn raises_generation(kind: &Kind, old: &Map<String, Value>, new: &Value, is_client_edit: bool) -> bool {
+    let counted = class::generation_metadata(kind).filter(|_| is_client_edit);
+    if counted.is_some_and(|name| old.get("metadata").and_then(|meta| meta.get(name)) != new["metadata"].get(name)) {
+        return true;
+    }
+    if !class::has_inline_spec(kind) {
+        return old.get("spec") != new.get("spec");
+    }
+    let rest = |(name, _): &(&String, &Value)| !["apiVersion", "metadata"].contains(&name.as_str());
+    !old.iter().filter(rest).eq(new.as_object().into_iter().flatten().filter(rest))
 }
 
 /// Preserves the pod fields that an update cannot change: `spec.nodeName`, which is set by the creator or the

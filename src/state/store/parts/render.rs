@@ -26,12 +26,18 @@ const SERVER_FIELDS: &[&str] = &[
     "deletionGracePeriodSeconds",
 ];
 
+/// The entry of a Namespace's `spec.finalizers` that stands for its contents. It is stored only next to others.
+const BUILTIN_FINALIZER: &str = "kubernetes";
+
 /// Extracts the intent from `object`.
 pub fn intent_of(kind: &skein_object::Kind, object: Value) -> Map<String, Value> {
     let Value::Object(mut intent) = object else { return Map::new() };
-    intent.remove("apiVersion");
+    let version = intent.remove("apiVersion");
     intent.remove("kind");
     if kind.is_custom() {
+        // An object remembers the version it is stored in, unless that is still the one it was created in.
+        let version = version.filter(|version| version.as_str().is_some_and(|version| version != kind.api_version()));
+        intent.extend(version.map(|version| ("apiVersion".to_owned(), version)));
         // Without a status subresource, the status is an ordinary field.
         strip(&mut intent, "metadata", SERVER_FIELDS);
         return intent;
@@ -45,7 +51,9 @@ pub fn intent_of(kind: &skein_object::Kind, object: Value) -> Map<String, Value>
     if *kind == kinds::NODE {
         crate::store::view::strip_taints(&mut intent);
     }
-    if class::has_builtin_finalizer(kind) {
+    let is_custom = |name: &Value| name != BUILTIN_FINALIZER;
+    let finalizers = intent.get("spec").and_then(|spec| spec["finalizers"].as_array());
+    if class::has_builtin_finalizer(kind) && !finalizers.is_some_and(|all| all.iter().any(is_custom)) {
         strip(&mut intent, "spec", &["finalizers"]);
     }
     intent
@@ -69,7 +77,9 @@ pub fn render(uid: Uid, parts: &Parts, observed: Option<&Register>) -> Value {
     let binding = parts.binding(&object);
     let finalizers = parts.mark.is_some().then(|| parts.finalizers(&object));
     let key = &parts.birth.key;
-    object.insert("apiVersion".into(), key.kind.api_version().into());
+    if !key.kind.is_custom() || !object.get("apiVersion").is_some_and(Value::is_string) {
+        object.insert("apiVersion".into(), key.kind.api_version().into());
+    }
     object.insert("kind".into(), key.kind.kind.into());
 
     let meta = object.entry("metadata").or_insert_with(|| json!({}));
@@ -109,8 +119,9 @@ pub fn render(uid: Uid, parts: &Parts, observed: Option<&Register>) -> Value {
     }
     object.extend(status.map(|status| ("status".to_owned(), Value::Object(status))));
     if *key.kind == kinds::NAMESPACE {
-        if object["metadata"]["annotations"][FINALIZED].is_null() {
-            spec_of(&mut object)["finalizers"] = json!(["kubernetes"]);
+        let is_stored = object.get("spec").is_some_and(|spec| spec["finalizers"].is_array());
+        if !is_stored && object["metadata"]["annotations"][FINALIZED].is_null() {
+            spec_of(&mut object)["finalizers"] = json!([BUILTIN_FINALIZER]);
         }
         let phase = if parts.mark.is_some() { "Terminating" } else { "Active" };
         let status = object.entry("status").or_insert_with(|| json!({}));

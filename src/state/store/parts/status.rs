@@ -56,6 +56,12 @@ pub fn compose(
     lay(StatusLayer::Client, (!parts.client_status.is_empty()).then(|| client_fields(&parts.client_status)));
     lay(StatusLayer::Decided, parts.decided_status().and_then(|json| serde_json::from_slice(&json).ok()));
     lay(StatusLayer::Bound, parts.binding(intent).and_then(|(_, at)| at).map(|at| scheduled(&at)));
+    if *parts.birth.key.kind == kinds::POD {
+        // A client's binding has its condition in the intent.
+        let conditions = intent.get("status").and_then(|status| status.get("conditions"));
+        let is_bound = intent.get("spec").is_some_and(|spec| spec["nodeName"].is_string());
+        lay(StatusLayer::Bound, conditions.filter(|_| is_bound).map(|conditions| json!({"conditions": conditions})));
+    }
     lay(StatusLayer::Observed, observed.and_then(read));
     if let Some(status) =
         status.as_mut().filter(|_| wanted(StatusLayer::Client) && observed.is_some() && !parts.client_status.is_empty())
@@ -206,7 +212,7 @@ fn read(register: &Register) -> Option<Value> {
 }
 
 /// Returns the `PodScheduled` condition for a pod bound at time `at`.
-fn scheduled(at: &str) -> Value {
+pub fn scheduled(at: &str) -> Value {
     json!({"conditions": [{"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": at}]})
 }
 

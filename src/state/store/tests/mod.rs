@@ -29,6 +29,7 @@ mod speed;
 mod status;
 mod tickets;
 mod watermark;
+mod writes;
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -203,8 +203,9 @@ impl Store {
         }
     }
 
-    /// Removes expired and excess ephemeral objects. Call this on every tick.
+    /// Removes expired and excess ephemeral objects, and expired overrides. Call this on every tick.
     pub(in crate::store) fn expire(&mut self) {
+        self.expire_overrides();
         while let Some(key) = self.ephemerals.pop(self.now.mono) {
             self.publish_or_queue(&key);
         }

@@ -16,6 +16,7 @@
 mod entry;
 mod ephemeral;
 mod facets;
+mod overrides;
 mod projections;
 mod publish;
 mod publish_queue;

@@ -1,22 +1,25 @@
-//! Projections: read-only objects that each node computes locally.
+//! Projections: objects that each node computes locally.
 //!
 //! A user may delete a projection. It is then replaced immediately by an object with a new uid, as if a controller had
-//! re-created it. Only this node remembers the replacement, and only until it restarts.
+//! re-created it. A user's update is published and then corrected in the same way, but for the metadata that upstream's
+//! controllers leave alone. Only this node remembers the replacement and that metadata, and only until it restarts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use skein_base::ids::Uid;
 use skein_base::time::Now;
-use skein_object::Key;
+use skein_object::{Key, kinds};
 
-use crate::store::change::{Change, Committed, Precondition, Rejected};
+use crate::store::change::{Author, Change, Committed, Precondition, Rejected, check_size};
+use crate::store::class;
 use crate::store::parts::to_json;
-use crate::store::state::{Store, without_revision};
+use crate::store::state::{Store, entry_of, without_revision};
 
 use super::entry::Entry;
+use super::overrides::Overrides;
 
 /// The computed objects, by key.
 #[derive(Debug, Default)]
@@ -25,6 +28,10 @@ pub(in crate::store) struct Projections {
     objects: BTreeMap<Key, Arc<[u8]>>,
     /// The replacements for deleted projections.
     renewed: BTreeMap<Key, Renewed>,
+    /// The metadata that clients have written, by the projection's key.
+    written: BTreeMap<Key, (Uid, Value)>,
+    /// Clients' pod conditions that are published in place of the kubelet's.
+    pub(super) overrides: Overrides,
 }
 
 /// The identity of the object that replaced a deleted projection.
@@ -59,8 +66,11 @@ impl Projections {
 
     /// Returns the uid and value of the projection at `key`.
     pub(super) fn get(&self, key: &Key) -> Option<(Uid, Value)> {
-        let value: Value = serde_json::from_slice(self.objects.get(key)?).ok()?;
+        let mut value: Value = serde_json::from_slice(self.objects.get(key)?).ok()?;
         let uid = value["metadata"]["uid"].as_str()?.parse().ok()?;
+        if let Some((_, written)) = self.written.get(key).filter(|(of, _)| *of == uid) {
+            keep_metadata(key, &mut value["metadata"], written);
+        }
         Some((uid, value))
     }
 
@@ -76,6 +86,7 @@ impl Projections {
     fn remove(&mut self, key: &Key) {
         self.objects.remove(key);
         self.renewed.remove(key);
+        self.written.remove(key);
     }
 
     /// Replaces a published projection with a copy that has a new `uid` and creation time.
@@ -84,7 +95,9 @@ impl Projections {
         let computed =
             self.renewed.get(&published.key).filter(|old| old.uid == before).map_or(before, |old| old.computed);
         let renewed = Renewed { computed, uid, created };
-        let mut object = without_revision(published.value());
+        let stored = self.objects.get(&published.key).and_then(|json| serde_json::from_slice(json).ok());
+        let mut object = stored.unwrap_or_else(|| without_revision(published.value()));
+        self.written.remove(&published.key);
         object["metadata"]["uid"] = computed.to_string().into();
         renewed.apply_to(&mut object);
         self.objects.insert(published.key.clone(), to_json(&object));
@@ -120,9 +133,71 @@ impl Store {
 
     /// Returns the response to deleting a projection, without deleting it.
     pub(in crate::store) fn try_renewal(&self, key: &Key, when: &Precondition) -> Result<Committed, Rejected> {
+        Ok(Committed { entry: self.published_projection(key, when)?, removed: true })
+    }
+
+    /// Returns the projection that is published at `key`, if it meets the precondition.
+    pub(in crate::store) fn published_projection(
+        &self,
+        key: &Key,
+        when: &Precondition,
+    ) -> Result<Arc<Entry>, Rejected> {
         let entry = self.snapshot.get(key).ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
         self.check(key, entry.uid, false, when)?;
-        Ok(Committed { entry: Arc::clone(entry), removed: true })
+        Ok(Arc::clone(entry))
+    }
+
+    /// Returns whether `key` has a projection that an update replaces with a stored object.
+    pub(in crate::store) fn is_replaceable_projection(&self, key: &Key) -> bool {
+        class::has_replaceable_projections(key.kind) && self.projections.has(key) && self.holder(key).is_none()
+    }
+
+    /// Returns whether `change` is a client's write to a projection, which is accepted and then corrected.
+    pub(in crate::store) fn edits_projection(&self, author: Author, change: &Change) -> bool {
+        let is_edit = match change {
+            Change::Update { key, .. } => !class::has_replaceable_projections(key.kind),
+            other => matches!(other, Change::Status { .. } | Change::Whole { .. }),
+        };
+        is_edit && author == Author::Client && self.projections.has(change.key()) && self.holder(change.key()).is_none()
+    }
+
+    /// Returns the response to a write to a projection, without publishing it.
+    pub(in crate::store) fn try_projection_edit(&self, change: Change) -> Result<Committed, Rejected> {
+        let key = change.key().clone();
+        let (object, status, when) = match change {
+            Change::Update { object, when, .. } => (Some(object), None, when),
+            Change::Status { status, when, .. } => (None, Some(status), when),
+            Change::Whole { object, status, when, .. } => (Some(object), Some(status), when),
+            _ => return Err(Rejected::Projection { key }),
+        };
+        let before = self.published_projection(&key, &when)?;
+        let old = before.value();
+        let mut new = object.filter(|object| object["metadata"].is_object()).unwrap_or_else(|| old.clone());
+        status.into_iter().for_each(|status| new["status"] = status);
+        for name in ["name", "namespace", "uid", "creationTimestamp"] {
+            old["metadata"].get(name).into_iter().for_each(|value| new["metadata"][name] = value.clone());
+        }
+        check_size(&key, &new)?;
+        Ok(Committed { entry: entry_of(&key, before.revision, new), removed: false })
+    }
+
+    /// Publishes a client's version of a projection, and then the corrected one.
+    pub(in crate::store) fn edit_projection(&mut self, change: Change) -> Result<Committed, Rejected> {
+        let unpublished = self.try_projection_edit(change)?;
+        let (key, uid, object) = (unpublished.entry.key.clone(), unpublished.entry.uid, unpublished.entry.value());
+        if self.snapshot.get(&key).is_some_and(|old| old.json == unpublished.entry.json) {
+            return Ok(unpublished);
+        }
+        if !self.revisions.has(3) {
+            // No revisions are available right after startup. The caller retries.
+            return Err(Rejected::Stale { key });
+        }
+        self.projections.written.insert(key.clone(), (uid, object["metadata"].clone()));
+        let revision = self.revisions.next(self.now.wall);
+        let entry = entry_of(&key, revision, object);
+        self.snapshot.publish(&key, Some(Arc::clone(&entry)), revision);
+        self.publish(&key);
+        Ok(Committed { entry, removed: false })
     }
 
     /// Deletes a projection and publishes its replacement.
@@ -137,4 +212,18 @@ impl Store {
         self.publish(key);
         Ok(gone)
     }
+}
+
+/// Adds the labels, annotations and managed fields that a client has `written` to the `computed` metadata. The labels of
+/// Endpoints and EndpointSlices do not last, since they are copies of the Service's.
+fn keep_metadata(key: &Key, computed: &mut Value, written: &Value) {
+    let keeps_labels = ![&kinds::ENDPOINTS, &kinds::ENDPOINT_SLICE].contains(&key.kind);
+    for name in ["annotations"].into_iter().chain(keeps_labels.then_some("labels")) {
+        let mut all: Map<String, Value> = written[name].as_object().cloned().unwrap_or_default();
+        all.extend(computed[name].as_object().cloned().unwrap_or_default());
+        if !all.is_empty() {
+            computed[name] = all.into();
+        }
+    }
+    written.get("managedFields").into_iter().for_each(|all| computed["managedFields"] = all.clone());
 }

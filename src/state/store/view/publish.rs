@@ -212,7 +212,8 @@ impl Store {
             Some(((published.birth.created, uid), published, object))
         });
         if let Some(((_, uid), published, object)) = durable.min_by_key(|(seniority, ..)| *seniority) {
-            return Some((uid, self.reachability.project(key, render(uid, published, observation(object)))));
+            let value = self.projections.overrides.apply(uid, render(uid, published, observation(object)));
+            return Some((uid, self.reachability.project(key, value)));
         }
         if let Some(found) = self.ephemerals.get(key) {
             return Some(found);

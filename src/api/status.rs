@@ -195,8 +195,7 @@ impl Status {
 
     /// 409: the object was changed since the client read it.
     pub fn modified(key: &Key) -> Self {
-        let why = "the object has been modified; please apply your changes to the latest version and try again";
-        Self::conflict(key, why)
+        Self::conflict(key, skein_object::write::MODIFIED)
     }
 
     /// 409: a server-side apply would change fields that other managers own.
@@ -236,12 +235,6 @@ impl Status {
     /// 422: the request's options (`ListOptions`, `CreateOptions`, ...) are invalid.
     pub fn invalid_options(kind: &'static str, field: &str, message: impl Into<String>) -> Self {
         let cause = Cause { reason: "FieldValueInvalid".into(), message: message.into(), field: field.into() };
-        Self::invalid(Details { group: "meta.k8s.io", kind, causes: vec![cause], ..Details::default() })
-    }
-
-    /// 422: a required option is missing.
-    pub fn missing_option(kind: &'static str, field: &str, message: &str) -> Self {
-        let cause = Cause { reason: "FieldValueRequired".into(), message: message.into(), field: field.into() };
         Self::invalid(Details { group: "meta.k8s.io", kind, causes: vec![cause], ..Details::default() })
     }
 

@@ -1,5 +1,7 @@
 //! Checks from upstream's conformance tests for workloads, quotas and the scheduler that no other test here covers.
 
+mod writes;
+
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};

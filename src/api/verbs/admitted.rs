@@ -1,11 +1,14 @@
 //! The admission chain for client writes: mutation, then validation, then quota.
 
+use std::sync::Arc;
+
 use serde_json::Value;
 
 use skein_auth::trust::User;
 use skein_object::admission::Operation;
 use skein_object::write::{self, ApplyOptions, FieldValidation, Part, Rules, WriteError, Written};
 use skein_object::{Key, view};
+use skein_state::store::Entry;
 
 use crate::admission::{Objects, ProposedWrite};
 use crate::audit::AuditAnnotations;
@@ -14,7 +17,7 @@ use crate::present::Renderer;
 use crate::state::Api;
 use crate::status::Status;
 
-use super::options::{Options, admission_options};
+use super::options::Options;
 
 /// The media type in which a mutated object is decoded again.
 const JSON: &str = "application/json";
@@ -30,16 +33,22 @@ pub struct Request<'a> {
     pub user: &'a User,
     /// The request's options.
     pub options: &'a Options,
-    /// The options as sent to webhooks.
-    pub admission_options: &'a Value,
     /// The request's audit annotations.
     pub annotations: Option<&'a AuditAnnotations>,
 }
 
 impl Request<'_> {
     fn proposed<'b>(&'b self, operation: Operation, key: &'b Key, part: Part) -> ProposedWrite<'b> {
-        let (dry_run, options) = (self.options.dry_run, self.admission_options);
+        let (dry_run, options) = (self.options.dry_run, self.options.for_admission(operation));
         ProposedWrite { operation, key, part, action: None, user: self.user, dry_run, options }
+    }
+
+    /// Returns the value of a stored object. A custom object is converted to the request's version.
+    ///
+    /// # Errors
+    /// 500 if a conversion webhook fails.
+    pub async fn value(&self, entry: &Arc<Entry>) -> Result<Value, Status> {
+        Ok(self.renderer.value(&*self.api.converted(self.renderer, entry).await?))
     }
 
     /// Converts an object to the request's version, or to a Scale for that subresource.
@@ -51,26 +60,28 @@ impl Request<'_> {
         }
     }
 
-    /// Computes and admits the object that a POST creates.
+    /// Returns the rules for the client's own object. Validation waits if admission may still change the object.
+    fn first_rules(&self, part: Part, may_be_mutated: bool) -> Rules<'_> {
+        let rules = self.renderer.rules().tracked(self.options.write_info(part));
+        if may_be_mutated { rules.lenient() } else { rules }
+    }
+
+    /// Computes and admits the object that a POST or PUT creates. The name in `target` is empty for a POST.
     ///
     /// # Errors
     /// A validation error or an admission denial.
     pub async fn admit_create(
         &self,
-        namespace: &str,
-        body: &[u8],
-        media: &str,
+        target: &Key,
+        compute: impl FnOnce(Rules<'_>) -> Result<Written, WriteError>,
         suffix: &str,
     ) -> Result<Written, Status> {
-        let (kind, rules, validation) = (self.renderer.kind(), self.renderer.rules(), self.options.validation);
-        let unnamed = Key::new(kind, namespace, "");
-        let to_status = |e| errors::of_write(e, &unnamed);
+        let (kind, rules, namespace) = (self.renderer.kind(), self.renderer.rules(), &*target.namespace);
         let named = |written: &Written| {
             Key::new(kind, namespace, written.object["metadata"]["name"].as_str().unwrap_or_default())
         };
-        let mutated = self.may_be_mutated(&self.proposed(Operation::Create, &unnamed, Part::Spec));
-        let first = if mutated { rules.lenient() } else { rules };
-        let mut written = write::create(first, namespace, body, media, validation, suffix).map_err(to_status)?;
+        let mutated = self.may_be_mutated(&self.proposed(Operation::Create, target, Part::Spec));
+        let mut written = compute(self.first_rules(Part::Spec, mutated)).map_err(|e| errors::of_write(e, target))?;
         let key = named(&written);
         let proposed = self.proposed(Operation::Create, &key, Part::Spec);
         self.api.classify(&proposed, &mut written.object)?;
@@ -79,7 +90,6 @@ impl Request<'_> {
             written = self.mutate(&proposed, written, &Value::Null, decode).await?;
             self.api.classify(&proposed, &mut written.object)?;
         }
-        write::track_update(rules, None, &mut written.object, &self.options.write_info(Part::Spec));
         // A webhook may have renamed it.
         let key = named(&written);
         let proposed = self.proposed(Operation::Create, &key, Part::Spec);
@@ -101,16 +111,10 @@ impl Request<'_> {
         let rules = self.renderer.rules();
         let proposed = self.proposed(Operation::Update, key, part);
         let mutated = self.may_be_mutated(&proposed);
-        let first = if mutated { rules.lenient() } else { rules };
-        let mut written = compute(first, current).map_err(|e| errors::of_write(e, key))?;
+        let mut written = compute(self.first_rules(part, mutated), current).map_err(|e| errors::of_write(e, key))?;
         if mutated {
             let decode = |object: &[u8]| write::update(rules, current, object, JSON, part, FieldValidation::Ignore);
             written = self.mutate(&proposed, written, current, decode).await?;
-        }
-        // The status is a separate, frequently written register. Recording its field manager would rewrite the object
-        // each time.
-        if !part.is_status() {
-            write::track_update(rules, Some(current), &mut written.object, &self.options.write_info(part));
         }
         self.validate(&proposed, &mut written, current).await?;
         Ok(written)
@@ -137,7 +141,6 @@ impl Request<'_> {
         let old = current.unwrap_or(&Value::Null);
         self.api.classify(&proposed, &mut written.object)?;
         if mutated {
-            let owners = written.object["metadata"]["managedFields"].clone();
             let decode = |object: &[u8]| match current {
                 Some(current) => {
                     write::update(rules, current, object, JSON, apply_options.part, FieldValidation::Ignore)
@@ -149,8 +152,6 @@ impl Request<'_> {
                 return Err(Status::bad_request("admission webhooks may not change the name of an applied object"));
             }
             self.api.classify(&proposed, &mut written.object)?;
-            // Fields added by webhooks have no manager.
-            written.object["metadata"]["managedFields"] = owners;
         }
         self.validate(&proposed, &mut written, old).await?;
         Ok(written)
@@ -175,8 +176,15 @@ impl Request<'_> {
         let mut mutated = self.api.mutate(proposed, Objects { new: &new, old: &old }).await?;
         // Containers added by webhooks need LimitRange defaults too.
         self.api.apply_limit_defaults(proposed, &mut mutated.object);
-        let again = decode(mutated.object.to_string().as_bytes()).map_err(|e| errors::of_write(e, proposed.key))?;
+        let mut again = decode(mutated.object.to_string().as_bytes()).map_err(|e| errors::of_write(e, proposed.key))?;
+        // Fields that admission adds have no manager.
+        if let Some(metadata) = again.object["metadata"].as_object_mut() {
+            metadata.remove("managedFields");
+            metadata
+                .extend(first.object["metadata"].get("managedFields").map(|all| ("managedFields".into(), all.clone())));
+        }
         let mut warnings = first.warnings;
+        again.warnings.retain(|warning| !warnings.contains(warning));
         warnings.extend(again.warnings.into_iter().chain(mutated.warnings));
         Ok(Written { object: again.object, warnings, revision: first.revision })
     }
@@ -217,22 +225,20 @@ pub async fn admit_delete(
     key: &Key,
     user: &User,
     dry_run: bool,
-    object: &Value,
+    options: &Value,
+    entry: &Entry,
 ) -> Result<Option<Vec<String>>, Status> {
-    let options = admission_options("DeleteOptions", dry_run, None);
-    let proposed = ProposedWrite {
-        operation: Operation::Delete,
-        key,
-        part: Part::Spec,
-        action: None,
-        user,
-        dry_run,
-        options: &options,
-    };
-    let objects = Objects { new: &Value::Null, old: object };
+    let proposed =
+        ProposedWrite { operation: Operation::Delete, key, part: Part::Spec, action: None, user, dry_run, options };
     if !api.has_mutators(&proposed) && !api.has_validators(&proposed) {
         return Ok(None);
     }
+    let object = if key.kind.is_custom() {
+        api.convert_to(key.kind, entry.value()).await?
+    } else {
+        view::from_stored(key.kind, entry.value())
+    };
+    let objects = Objects { new: &Value::Null, old: &object };
     let mut warnings = api.mutate(&proposed, objects).await?.warnings;
     warnings.extend(api.validate(&proposed, objects).await?);
     Ok(Some(warnings))

@@ -1,21 +1,23 @@
 //! Server-side apply: updates an object, or creates it if it is missing.
 
+use std::sync::Arc;
+
 use axum::body::Body;
-use axum::http::{Response, StatusCode};
+use axum::http::Response;
 
 use skein_object::Key;
-use skein_object::write::{self, ApplyOptions, Part, Written};
-use skein_state::store::{Change, Committed, Entry, Rejected};
+use skein_object::write::{ApplyOptions, Part};
+use skein_state::store::Entry;
 
 use crate::body;
 use crate::request_info::RequestInfo;
-use crate::respond::warn;
 use crate::state::{Api, Call};
 use crate::status::Status;
 
 use super::admitted::Request;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, check_creatable, commit_new, write_response};
-use super::options::{Options, admission_options};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, check_creatable};
+use super::options::Options;
+use super::write::{insert, replace};
 
 /// Applies an object or subresource.
 ///
@@ -26,10 +28,6 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
     let (headers, params) = (&call.head.headers, &call.params);
     let renderer = api.renderer(key.kind, headers, params)?;
     let options = Options::parse("PatchOptions", headers, params)?;
-    if params.text("fieldManager").is_none() {
-        let message = "Required value: is required for apply patch";
-        return Err(Status::missing_option("PatchOptions", "fieldManager", message));
-    }
     let apply_options = ApplyOptions {
         part,
         validation: options.validation,
@@ -37,63 +35,48 @@ pub async fn apply(api: &Api, key: &Key, part: Part, call: Call) -> Result<Respo
         force: params.flag("force"),
     };
     let bytes = body::read(headers, call.body).await?;
-    let webhook_options = admission_options("PatchOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request {
-        api,
-        renderer: &renderer,
-        user: &call.identity,
-        options: &options,
-        admission_options: &webhook_options,
-        annotations,
-    };
+    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, annotations };
     let mut snapshots = api.handle.snapshots();
     for _ in 0..MAX_ATTEMPTS {
-        let snapshot = snapshots.borrow_and_update().clone();
-        let entry = snapshot.get(&key.stored());
-        if entry.is_none() && part != Part::Spec {
-            return Err(Status::not_found(key));
+        let entry = snapshots.borrow_and_update().get(&key.stored()).cloned();
+        let response = match entry {
+            Some(entry) => update(&request, key, &entry, &bytes, apply_options).await?,
+            None => create(&request, key, &bytes, apply_options).await?,
+        };
+        if let Some(response) = response {
+            return Ok(response);
         }
-        let current = entry.map(|entry| renderer.value(entry));
-        if current.is_none() {
-            check_creatable(&renderer)?;
-            // An apply that creates the object needs the create permission.
-            api.authorize(&call.identity, &RequestInfo::of_key("create", key))?;
-        }
-        let written = request.admit_apply(key, current.as_ref(), &bytes, apply_options).await?;
-        api.check_escalation(&call.identity, key, current.as_ref(), &written.object)?;
-        if let (Some(entry), Some(revision)) = (entry, written.revision)
-            && revision != entry.revision
-        {
-            break;
-        }
-        let code = if entry.is_some() { StatusCode::OK } else { StatusCode::CREATED };
-        let warnings = written.warnings.clone();
-        match commit(api, &call.user, key, part, entry.map(|e| &**e), written, options.dry_run).await {
-            Ok(committed) => return Ok(warn(write_response(&renderer, part, code, &committed), &warnings)),
-            // A concurrent write won. Retry on the next snapshot.
-            Err(Rejected::Stale { .. } | Rejected::AlreadyExists { .. }) => {
-                drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);
-            }
-            Err(other) => return Err(other.into()),
-        }
+        // A concurrent write won. Retry on the next snapshot.
+        drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);
     }
     Err(Status::modified(key))
 }
 
-async fn commit(
-    api: &Api,
-    user: &str,
+/// Creates the object. Returns `None` if a concurrent write has done so.
+async fn create(
+    request: &Request<'_>,
     key: &Key,
-    part: Part,
-    entry: Option<&Entry>,
-    written: Written,
-    dry_run: bool,
-) -> Result<Committed, Rejected> {
-    let (key, mut object) = (key.stored(), written.object);
-    let Some(entry) = entry else {
-        write::to_store(key.kind, &mut object);
-        return commit_new(api, user, Change::Create { key, object }, dry_run).await;
-    };
-    api.handle.commit_for(user, change_of(key, part, entry, object), dry_run).await
+    body: &[u8],
+    options: ApplyOptions<'_>,
+) -> Result<Option<Response<Body>>, Status> {
+    if options.part != Part::Spec {
+        return Err(Status::not_found(key));
+    }
+    check_creatable(request.renderer)?;
+    request.api.authorize(request.user, &RequestInfo::of_key("create", key))?;
+    insert(request, key, request.admit_apply(key, None, body, options).await?).await
+}
+
+/// Applies to `entry`. Returns `None` if a concurrent write has changed it.
+async fn update(
+    request: &Request<'_>,
+    key: &Key,
+    entry: &Arc<Entry>,
+    body: &[u8],
+    options: ApplyOptions<'_>,
+) -> Result<Option<Response<Body>>, Status> {
+    let current = request.value(entry).await?;
+    let written = request.admit_apply(key, Some(&current), body, options).await?;
+    replace(request, key, options.part, entry, &current, written).await
 }

@@ -68,16 +68,17 @@ pub fn change_of(key: Key, part: Part, entry: &Entry, mut object: Value) -> Chan
     Change::Whole { key, object, status, when }
 }
 
-/// Builds the response to a write of `part`.
-pub fn write_response(renderer: &Renderer, part: Part, code: StatusCode, committed: &Committed) -> Response<Body> {
-    match part {
-        Part::Spec | Part::Status | Part::Approval | Part::EphemeralContainers | Part::Resize | Part::Finalize => {
-            renderer.object(code, &committed.entry)
-        }
-        Part::Scale => respond::document(
-            renderer.form(),
-            code,
-            json::write(&renderer.rules().scale(&renderer.value(&committed.entry))),
-        ),
+/// Builds the change that writes an object and its status in one step.
+pub fn whole_change(key: Key, entry: &Entry, mut object: Value) -> Change {
+    let status = object["status"].clone();
+    write::to_store(key.kind, &mut object);
+    Change::Whole { key, object, status, when: Precondition::unchanged(entry) }
+}
+
+/// Builds the response to an update of `part`.
+pub fn write_response(renderer: &Renderer, part: Part, entry: &Entry) -> Response<Body> {
+    if part != Part::Scale {
+        return renderer.object(StatusCode::OK, entry);
     }
+    respond::document(renderer.form(), StatusCode::OK, json::write(&renderer.rules().scale(&renderer.value(entry))))
 }

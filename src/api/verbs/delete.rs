@@ -3,12 +3,13 @@
 use axum::body::Body;
 use axum::http::{HeaderMap, Response, StatusCode};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use skein_auth::trust::User;
 use skein_base::ids::{Revision, Uid};
-use skein_object::kinds::{NAMESPACE, PRIORITY_CLASS};
-use skein_object::{Key, Kind, classes};
+use skein_object::decode::{self, Target};
+use skein_object::kinds::{JOB, NAMESPACE, PRIORITY_CLASS, REPLICATION_CONTROLLER};
+use skein_object::{Key, Kind, classes, schema};
 use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
 
 use crate::body;
@@ -21,12 +22,17 @@ use crate::status::{self, Details, Status};
 
 use super::admitted::admit_delete;
 use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT};
+use super::options::{admission_options, cause, check_dry_run, reject, unsupported};
 
 /// Number of concurrent deletions in a deletecollection, so that they share disk writes.
 const MAX_CONCURRENT_DELETES: usize = 32;
 
 /// System namespaces that cannot be deleted (upstream's NamespaceLifecycle admission plugin).
 const IMMORTAL: &[&str] = &["default", "kube-public", "kube-system"];
+
+/// The warning for the deletion of a Job without a propagation policy.
+const PODS_ARE_KEPT: &str = "child pods are preserved by default when jobs are deleted; set \
+    propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning";
 
 /// The client's `DeleteOptions`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,35 +52,33 @@ impl Options {
     /// # Errors
     /// 400, 415 or 422 for invalid options.
     pub fn parse(headers: &HeaderMap, params: &Params, bytes: &[u8]) -> Result<Self, Status> {
-        let given = if bytes.is_empty() { Value::Null } else { body::options("DeleteOptions", headers, bytes)? };
+        let given =
+            if bytes.is_empty() { Value::Null } else { typed(body::options("DeleteOptions", headers, bytes)?)? };
         Self::of(&given, params)
     }
 
     /// Like [`Options::parse`], for an already decoded body.
     pub(super) fn of(given: &Value, params: &Params) -> Result<Self, Status> {
-        if let Some(kind) = given["kind"].as_str().filter(|k| *k != "DeleteOptions") {
-            let message = format!("invalid object: expected DeleteOptions, got {kind:?}");
-            return Err(Status::bad_request(message));
-        }
         let text = |field: &str| match &given[field] {
             Value::String(text) => Some(text.clone()),
             _ => params.text(field).map(str::to_owned),
         };
         let orphan_dependents = given["orphanDependents"].as_bool().or_else(|| params.tristate("orphanDependents"));
         let policy = text("propagationPolicy");
-        if orphan_dependents.is_some() && policy.is_some() {
-            let message = "Invalid value: orphanDependents and deletionPropagation cannot be both set";
-            return Err(Status::invalid_options("DeleteOptions", "propagationPolicy", message));
-        }
+        let in_body = given["dryRun"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let dry_run: Vec<&str> = params.all("dryRun").filter(|value| !value.is_empty()).chain(in_body).collect();
+        let mut causes = policy.as_deref().map(|policy| check_policy(policy, orphan_dependents)).unwrap_or_default();
+        causes.extend(check_dry_run(&dry_run));
+        reject("DeleteOptions", causes)?;
         let orphan = orphan_dependents.map(|o| if o { Propagation::Orphan } else { Propagation::Background });
         let when = &given["preconditions"];
         Ok(Self {
             grace_seconds: given["gracePeriodSeconds"].as_i64().or(params.number("gracePeriodSeconds")?),
-            propagation: policy.as_deref().map(propagation).transpose()?.or(orphan),
+            propagation: policy.as_deref().and_then(propagation).or(orphan),
             orphan_dependents,
             uid: when["uid"].as_str().map(str::to_owned),
             revision: when["resourceVersion"].as_str().map(str::to_owned),
-            dry_run: body::dry_run("DeleteOptions", params, given["dryRun"].as_array().map_or(&[], Vec::as_slice))?,
+            dry_run: !dry_run.is_empty(),
         })
     }
 
@@ -88,7 +92,7 @@ impl Options {
                      been deleted and then recreated",
                     entry.uid
                 );
-                return Err(Status::conflict(&entry.key, &why));
+                return Err(precondition_failed(&entry.key, &why));
             }
             when.uid = Some(entry.uid);
         }
@@ -100,7 +104,7 @@ impl Options {
         }
         // A negative grace period means one second, as upstream.
         let grace_seconds = self.grace_seconds.map(|s| if s < 0 { 1 } else { s });
-        Ok(DeleteOptions { when, grace_seconds, propagation: self.propagation })
+        Ok(DeleteOptions { when, grace_seconds, propagation: self.propagation.or_else(|| default_propagation(entry)) })
     }
 
     /// Returns the options with the revision precondition advanced to `changed`, which this request wrote itself.
@@ -114,21 +118,79 @@ impl Options {
             "the ResourceVersion in the precondition ({given}) does not match the ResourceVersion in record ({found}). \
              The object might have been modified"
         );
-        Status::conflict(key, &why)
+        precondition_failed(key, &why)
+    }
+
+    /// Returns the options as webhooks and policies see them.
+    fn for_admission(&self) -> Value {
+        let mut options = admission_options("DeleteOptions", self.dry_run, None);
+        let policy = self.propagation.filter(|_| self.orphan_dependents.is_none()).map(|policy| format!("{policy:?}"));
+        let given = [
+            ("gracePeriodSeconds", json!(self.grace_seconds)),
+            ("orphanDependents", json!(self.orphan_dependents)),
+            ("propagationPolicy", json!(policy)),
+        ];
+        given.into_iter().filter(|(_, value)| !value.is_null()).for_each(|(name, value)| options[name] = value);
+        for (name, value) in [("uid", &self.uid), ("resourceVersion", &self.revision)] {
+            value.iter().for_each(|value| options["preconditions"][name] = json!(value));
+        }
+        options
+    }
+
+    /// Returns the warning about the default propagation policy of `kind`, if it applies.
+    fn warning(&self, kind: &Kind) -> Option<String> {
+        (*kind == JOB && self.propagation.is_none()).then(|| PODS_ARE_KEPT.to_owned())
     }
 }
 
-fn propagation(text: &str) -> Result<Propagation, Status> {
-    match text {
-        "Orphan" => Ok(Propagation::Orphan),
-        "Background" => Ok(Propagation::Background),
-        "Foreground" => Ok(Propagation::Foreground),
-        other => {
-            let supported = "supported values: \"Foreground\", \"Background\", \"Orphan\", \"nil\"";
-            let message = format!("Unsupported value: {other:?}: {supported}");
-            Err(Status::invalid_options("DeleteOptions", "propagationPolicy", message))
-        }
+/// Checks the kind and the field types of the options in a body.
+fn typed(given: Value) -> Result<Value, Status> {
+    if let Some(kind) = given["kind"].as_str().filter(|kind| !["", "DeleteOptions"].contains(kind)) {
+        return Err(Status::bad_request(format!("invalid object: expected DeleteOptions, got {kind:?}")));
     }
+    let shape = schema::definition("io.k8s.apimachinery.pkg.apis.meta.v1.DeleteOptions");
+    let shape = shape.expect("the schema defines DeleteOptions");
+    let target = Target { group: "", version: "v1", kind: "DeleteOptions", shape };
+    decode::typed(&target, given.into()).map(|(options, _)| options).map_err(Status::bad_request)
+}
+
+fn propagation(text: &str) -> Option<Propagation> {
+    match text {
+        "Orphan" => Some(Propagation::Orphan),
+        "Background" => Some(Propagation::Background),
+        "Foreground" => Some(Propagation::Foreground),
+        _ => None,
+    }
+}
+
+fn check_policy(policy: &str, orphan_dependents: Option<bool>) -> Vec<status::Cause> {
+    const FIELD: &str = "propagationPolicy";
+    let message = format!("Invalid value: {policy:?}: orphanDependents and deletionPropagation cannot be both set");
+    let both = orphan_dependents.map(|_| cause("FieldValueInvalid", FIELD, message));
+    let supported = r#""Foreground", "Background", "Orphan", "nil""#;
+    both.into_iter()
+        .chain(propagation(policy).is_none().then(|| unsupported(FIELD, &json!(policy), supported)))
+        .collect()
+}
+
+/// Returns the policy for a client that names none. As upstream, Jobs and ReplicationControllers orphan their pods,
+/// unless a finalizer says otherwise.
+fn default_propagation(entry: &Entry) -> Option<Propagation> {
+    let is_foreground = || {
+        let object = entry.value();
+        object["metadata"]["finalizers"]
+            .as_array()
+            .is_some_and(|all| all.iter().any(|name| name == "foregroundDeletion"))
+    };
+    ([&JOB, &REPLICATION_CONTROLLER].contains(&entry.key.kind) && !is_foreground()).then_some(Propagation::Orphan)
+}
+
+/// Returns the 409 for a failed precondition, in which upstream names the kind instead of the resource.
+fn precondition_failed(key: &Key, why: &str) -> Status {
+    let Kind { group, kind, .. } = key.kind;
+    let dot = if group.is_empty() { "" } else { "." };
+    let message = format!("Operation cannot be fulfilled on {kind}{dot}{group} {:?}: {why}", key.name);
+    Status::state_conflict(message).with_details(Details::of_kind(key.kind, &key.name))
 }
 
 /// Deletes one object.
@@ -148,17 +210,18 @@ pub async fn delete(
     }
     let renderer = api.renderer(key.kind, headers, params)?;
     let options = Options::parse(headers, params, bytes)?;
-    let (committed, warnings) = commit(api, &key.stored(), &options, user).await?;
+    let (committed, mut warnings) = commit(api, key, &options, user).await?;
+    warnings.extend(options.warning(key.kind));
     if committed.removed && !key.kind.returns_deleted_object {
         let details = Details { uid: committed.entry.uid.to_string(), ..Details::of(key) };
         return Ok(warn(respond::document(renderer.form(), StatusCode::OK, status::success(&details)), &warnings));
     }
     let waits = !committed.removed && options.orphan_dependents == Some(false);
     let code = if waits { StatusCode::ACCEPTED } else { StatusCode::OK };
-    Ok(warn(renderer.object(code, &committed.entry), &warnings))
+    Ok(warn(renderer.object(code, &*api.converted(&renderer, &committed.entry).await?), &warnings))
 }
 
-/// Deletes all matching objects of a kind and responds with their list.
+/// Deletes all matching objects of a kind and responds with their list, as it was before.
 ///
 /// # Errors
 /// Stops at the first failure. Earlier deletions remain in effect.
@@ -176,12 +239,13 @@ pub async fn collection(
     let filter = Filter::with(kind, renderer.selectable(), params)?;
     let snapshot = api.handle.snapshot();
     let entries: Vec<_> = filter.select(&snapshot, kind.stored(), namespace).cloned().collect();
-    let keys: Vec<Key> = entries.iter().map(|e| Key { kind: kind.stored(), ..e.key.clone() }).collect();
+    let entries = api.converted_all(&renderer, entries).await?;
+    let keys: Vec<Key> = entries.iter().map(|e| Key { kind, ..e.key.clone() }).collect();
     let deletions: Vec<_> = keys.iter().map(|key| commit_if_exists(api, key, &options, user)).collect();
     let deleted: Vec<_> = futures_util::stream::iter(deletions).buffered(MAX_CONCURRENT_DELETES).try_collect().await?;
-    let (deleted, warnings): (Vec<_>, Vec<_>) = deleted.into_iter().flatten().unzip();
-    let meta = ListMeta { revision: api.handle.snapshot().revision(), ..ListMeta::default() };
-    Ok(warn(renderer.list(&meta, deleted.iter().map(|c| &*c.entry)), &warnings.concat()))
+    let warnings = deleted.into_iter().flatten().flat_map(|(_, warnings)| warnings).chain(options.warning(kind));
+    let meta = ListMeta { revision: snapshot.revision(), ..ListMeta::default() };
+    Ok(warn(renderer.list(&meta, entries.iter().map(|entry| &**entry)), &warnings.collect::<Vec<_>>()))
 }
 
 /// Like `commit`, but treats an object that is already gone as success.
@@ -210,14 +274,15 @@ pub(super) async fn commit(
     let mut snapshots = api.handle.snapshots();
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
-        let entry = snapshot.get(key).ok_or_else(|| Status::not_found(key))?;
+        let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
         let mut deletion = options.check_preconditions(entry)?;
-        let reviewed = admit_delete(api, key, user, options.dry_run, &entry.value()).await?;
+        let reviewed = admit_delete(api, key, user, options.dry_run, &options.for_admission(), entry).await?;
         if reviewed.is_some() {
             // Admission allowed the deletion of this revision, not of any later one.
             deletion.when = Precondition::unchanged(entry);
         }
-        let (change, warnings) = (Change::Delete { key: key.clone(), options: deletion }, reviewed.unwrap_or_default());
+        let (change, warnings) =
+            (Change::Delete { key: key.stored(), options: deletion }, reviewed.unwrap_or_default());
         match api.handle.commit(change, options.dry_run).await {
             // Another change, perhaps another deletion, is accepted but not visible yet.
             Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),

@@ -80,8 +80,10 @@ async fn mark_disrupted(api: &Api, pod: &Entry) -> Result<Option<Arc<Entry>>, St
 fn read(key: &Key, bytes: &[u8], media: &str) -> Result<Value, Status> {
     let shape = schema::definition("io.k8s.api.policy.v1.Eviction").expect("the schema defines Eviction");
     let target = Target { group: "policy", version: "v1", kind: "Eviction", shape };
-    let read = decode::decode(&target, bytes, media, FieldValidation::Ignore);
-    let eviction = read.map_err(|bad| match bad {
+    let read = |target: Target| decode::decode(&target, bytes, media, FieldValidation::Ignore);
+    // Upstream still takes `policy/v1beta1` here, which has the same fields.
+    let read = read(target).or_else(|error| read(Target { version: "v1beta1", ..target }).map_err(|_| error));
+    let mut eviction = read.map_err(|bad| match bad {
         DecodeError::Content(why) => Status::bad_request(why),
         DecodeError::MediaType(why) => Status::unsupported_media_type(why),
     })?;
@@ -93,6 +95,7 @@ fn read(key: &Key, bytes: &[u8], media: &str) -> Result<Value, Status> {
         let why = "the namespace of the provided object does not match the namespace sent on the request";
         return Err(Status::bad_request(why));
     }
+    eviction.object["apiVersion"] = target.api_version().into();
     Ok(eviction.object)
 }
 

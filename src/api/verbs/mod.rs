@@ -2,6 +2,7 @@
 
 mod admitted;
 mod apply;
+pub mod bind;
 mod commit;
 pub mod delete;
 pub mod evict;

@@ -10,17 +10,20 @@ use serde_json::Value;
 use skein_object::patch::PatchType;
 use skein_object::write::{self, Part, Rules, WriteError, Written};
 use skein_object::{Key, Kind};
-use skein_state::store::{Change, Committed, Rejected};
+use skein_state::store::{Change, Entry, Rejected};
 
 use crate::body;
+use crate::request_info::RequestInfo;
 use crate::respond::warn;
 use crate::state::{Api, Call};
 use crate::status::Status;
 
 use super::admitted::Request;
 use super::apply::apply;
-use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, check_creatable, commit_new, write_response};
-use super::options::{Options, admission_options};
+use super::commit::{
+    MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, check_creatable, commit_new, whole_change, write_response,
+};
+use super::options::Options;
 
 /// Maximum number of attempts to generate an unused name.
 const MAX_NAME_ATTEMPTS: usize = 8;
@@ -36,34 +39,53 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
     let options = Options::parse("CreateOptions", headers, params)?;
     let bytes = body::read(headers, call.body).await?;
     let media = body::media_type(headers);
-    let webhook_options = admission_options("CreateOptions", options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request {
-        api,
-        renderer: &renderer,
-        user: &call.identity,
-        options: &options,
-        admission_options: &webhook_options,
-        annotations,
-    };
+    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, annotations };
+    let unnamed = Key::new(kind, namespace, "");
     for attempt in 1.. {
         let suffix = write::suffix(SysRng.try_next_u64().map_err(Status::internal)?);
-        let mut written = request.admit_create(namespace, &bytes, &media, &suffix).await?;
+        let compute = |rules: Rules<'_>| write::create(rules, namespace, &bytes, &media, options.validation, &suffix);
+        let written = request.admit_create(&unnamed, compute, &suffix).await?;
         let name = written.object["metadata"]["name"].as_str().unwrap_or_default();
         let generated = attempt < MAX_NAME_ATTEMPTS && name.ends_with(&suffix);
-        let key = Key::new(kind.stored(), namespace, name);
-        api.check_escalation(&call.identity, &key, None, &written.object)?;
-        write::to_store(kind, &mut written.object);
-        let change = Change::Create { key, object: written.object };
-        match commit_new(api, &call.user, change, options.dry_run).await {
-            Err(Rejected::AlreadyExists { .. }) if generated => {}
-            answer => return Ok(warn(renderer.object(StatusCode::CREATED, &answer?.entry), &written.warnings)),
+        let key = Key::new(kind, namespace, name);
+        match insert(&request, &key, written).await? {
+            Some(response) => return Ok(response),
+            None if generated => {}
+            None => return Err(name_taken(api, &key)),
         }
     }
     unreachable!("the last attempt returns")
 }
 
-/// Replaces (PUT) or patches (PATCH) an object or subresource.
+/// Stores an admitted new object, and returns the response. Returns `None` if its name is taken.
+pub(super) async fn insert(
+    request: &Request<'_>,
+    key: &Key,
+    written: Written,
+) -> Result<Option<Response<Body>>, Status> {
+    let (Request { api, renderer, user, options, .. }, Written { mut object, warnings, .. }) = (request, written);
+    api.check_escalation(user, key, None, &object)?;
+    api.to_storage(renderer, None, &mut object).await?;
+    write::to_store(key.kind, &mut object);
+    match commit_new(api, &user.name, Change::Create { key: key.stored(), object }, options.dry_run).await {
+        Err(Rejected::AlreadyExists { .. }) => Ok(None),
+        answer => {
+            let created = api.converted(renderer, &answer?.entry).await?;
+            Ok(Some(warn(renderer.object(StatusCode::CREATED, &created), &warnings)))
+        }
+    }
+}
+
+fn name_taken(api: &Api, key: &Key) -> Status {
+    let mut status = Status::already_exists(key);
+    if api.handle.snapshot().get(&key.stored()).is_some_and(|entry| entry.terminating) {
+        status.message = format!("object is being deleted: {}", status.message);
+    }
+    status
+}
+
+/// Replaces (PUT) or patches (PATCH) an object or subresource. For some kinds, a PUT creates a missing object.
 ///
 /// # Errors
 /// 404 if it does not exist, 409 if a precondition fails, 415 for an unsupported media type, or an error for an invalid
@@ -77,28 +99,49 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
     let patch_kind = if call.head.method == Method::PATCH { Some(patch_type(&media)?) } else { None };
     let renderer = api.renderer(key.kind, headers, params)?;
     let options = Options::parse(if patch_kind.is_some() { "PatchOptions" } else { "UpdateOptions" }, headers, params)?;
-    if patch_kind.is_some() && params.tristate("force").is_some() {
-        let message = "Forbidden: may not be specified for non-apply patch";
-        return Err(Status::invalid_options("PatchOptions", "force", message));
-    }
     let bytes = body::read(headers, call.body).await?;
     let compute = |rules: Rules<'_>, current: &Value| match patch_kind {
         Some(patch_kind) => write::patch(rules, current, &bytes, patch_kind, part, options.validation),
         None => write::update(rules, current, &bytes, &media, part, options.validation),
     };
-    let kind = if patch_kind.is_some() { "PatchOptions" } else { "UpdateOptions" };
-    let webhook_options = admission_options(kind, options.dry_run, params.text("fieldManager"));
     let annotations = call.head.extensions.get();
-    let request = Request {
-        api,
-        renderer: &renderer,
-        user: &call.identity,
-        options: &options,
-        admission_options: &webhook_options,
-        annotations,
-    };
-    let (committed, warnings) = modify(&request, key, part, compute).await?;
-    Ok(warn(write_response(&renderer, part, StatusCode::OK, &committed), &warnings))
+    let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, annotations };
+    if patch_kind.is_none()
+        && part == Part::Spec
+        && let Some(response) = create_if_missing(&request, key, &bytes, &media).await?
+    {
+        return Ok(response);
+    }
+    modify(&request, key, part, compute).await
+}
+
+/// Creates the object of a PUT, if it is missing and its kind allows that. Returns `None` if the PUT is an update.
+async fn create_if_missing(
+    request: &Request<'_>,
+    key: &Key,
+    body: &[u8],
+    media: &str,
+) -> Result<Option<Response<Body>>, Status> {
+    let Request { api, user, options, .. } = request;
+    let mut snapshots = api.handle.snapshots();
+    if !write::creates_on_update(key.kind) || snapshots.borrow_and_update().get(&key.stored()).is_some() {
+        return Ok(None);
+    }
+    api.authorize(user, &RequestInfo::of_key("create", key))?;
+    let compute = |rules: Rules<'_>| write::create_by_update(rules, key, body, media, options.validation);
+    let written = request.admit_create(key, compute, "").await?;
+    if written.object["metadata"]["name"] != *key.name {
+        return Err(Status::bad_request("admission webhooks may not change the name of an updated object"));
+    }
+    let response = insert(request, key, written).await?;
+    if response.is_none() {
+        // A concurrent create won, but may not be visible yet.
+        drop(
+            tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.wait_for(|view| view.get(&key.stored()).is_some()))
+                .await,
+        );
+    }
+    Ok(response)
 }
 
 fn patch_type(media: &str) -> Result<PatchType, Status> {
@@ -118,26 +161,46 @@ async fn modify(
     key: &Key,
     part: Part,
     compute: impl Fn(Rules<'_>, &Value) -> Result<Written, WriteError>,
-) -> Result<(Committed, Vec<String>), Status> {
-    let Request { api, renderer, user, options, .. } = request;
-    let mut snapshots = api.handle.snapshots();
+) -> Result<Response<Body>, Status> {
+    let mut snapshots = request.api.handle.snapshots();
     for _ in 0..MAX_ATTEMPTS {
-        let snapshot = snapshots.borrow_and_update().clone();
-        let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
-        let before = renderer.value(entry);
-        let written = request.admit_update(key, part, &before, &compute).await?;
-        api.check_escalation(user, key, Some(&before), &written.object)?;
-        if written.revision.is_some_and(|r| r != entry.revision) {
-            break;
+        let entry = snapshots.borrow_and_update().get(&key.stored()).cloned().ok_or_else(|| Status::not_found(key))?;
+        let current = request.value(&entry).await?;
+        let written = request.admit_update(key, part, &current, &compute).await?;
+        if let Some(response) = replace(request, key, part, &entry, &current, written).await? {
+            return Ok(response);
         }
-        let change = change_of(key.stored(), part, entry, written.object);
-        match api.handle.commit_for(&user.name, change, options.dry_run).await {
-            Ok(committed) => return Ok((committed, written.warnings)),
-            // The conflicting change may be accepted but not yet durable, and so not visible. Wait briefly for it, then
-            // retry.
-            Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
-            Err(other) => return Err(other.into()),
-        }
+        // The conflicting change may be accepted but not yet durable, and so not visible.
+        drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await);
     }
     Err(Status::modified(key))
+}
+
+/// Stores the admitted successor of `entry`, whose value is `current`, and returns the response. Returns `None` if a
+/// concurrent write came first.
+pub(super) async fn replace(
+    request: &Request<'_>,
+    key: &Key,
+    part: Part,
+    entry: &Entry,
+    current: &Value,
+    written: Written,
+) -> Result<Option<Response<Body>>, Status> {
+    let (Request { api, renderer, user, options, .. }, Written { mut object, warnings, revision }) = (request, written);
+    api.check_escalation(user, key, Some(current), &object)?;
+    if revision.is_some_and(|revision| revision != entry.revision) {
+        return Err(Status::modified(key));
+    }
+    let change = if api.to_storage(renderer, Some(entry), &mut object).await? {
+        whole_change(key.stored(), entry, object)
+    } else {
+        change_of(key.stored(), part, entry, object)
+    };
+    match api.handle.commit_for(&user.name, change, options.dry_run).await {
+        Err(Rejected::Stale { .. }) => Ok(None),
+        answer => {
+            let updated = api.converted(renderer, &answer?.entry).await?;
+            Ok(Some(warn(write_response(renderer, part, &updated), &warnings)))
+        }
+    }
 }

@@ -179,3 +179,22 @@ fn bad_field_selectors_are_refused() {
     let escaped = FieldSelector::parse(&kinds::POD, "metadata.name=a\\,b\\=c").unwrap();
     assert!(escaped.matches(&json!({"metadata": {"name": "a,b=c"}})));
 }
+
+#[test]
+fn field_selectors_read_the_stored_form_of_each_kind() {
+    use crate::kinds::{CERTIFICATE_SIGNING_REQUEST, CLUSTER_ROLE, EVENT_V1, JOB, RESOURCE_SLICE};
+    let object = serde_json::json!({"involvedObject": {"name": "a"}, "reportingComponent": "c", "status": {"succeeded": 1},
+        "spec": {"signerName": "a.io/b", "nodeName": "n"}});
+    for (kind, text) in [
+        (&EVENT_V1, "regarding.name=a"),
+        (&EVENT_V1, "reportingController=c"),
+        (&JOB, "status.successful=1"),
+        (&CERTIFICATE_SIGNING_REQUEST, "spec.signerName=a.io/b"),
+        (&RESOURCE_SLICE, "spec.nodeName=n"),
+        (&CLUSTER_ROLE, "metadata.namespace="),
+    ] {
+        assert!(FieldSelector::parse(kind, text).unwrap().matches(&object), "{text}");
+        assert!(!FieldSelector::parse(kind, &format!("{text}x")).unwrap().matches(&object), "{text}");
+    }
+    assert!(FieldSelector::parse(&EVENT_V1, "involvedObject.name=a").is_err());
+}

@@ -173,3 +173,6 @@ pub(super) fn status_warnings(kind: &'static Kind, new: &Field<'_>) -> Vec<Strin
         _ => Vec::new(),
     }
 }
+
+#[cfg(test)]
+mod tests;

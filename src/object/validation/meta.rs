@@ -12,6 +12,25 @@ use super::names;
 /// Maximum total size of an object's annotations, in bytes.
 const MAX_ANNOTATIONS_BYTES: usize = 256 << 10;
 
+/// The kinds whose naming rule upstream also applies to the `generateName` of an update.
+const RECHECKED: &[&str] = &[
+    "configmaps",
+    "endpoints",
+    "endpointslices",
+    "jobs",
+    "limitranges",
+    "nodes",
+    "persistentvolumeclaims",
+    "persistentvolumes",
+    "podtemplates",
+    "replicationcontrollers",
+    "resourceclaimtemplates",
+    "secrets",
+    "serviceaccounts",
+    "services",
+    "storageclasses",
+];
+
 /// Checks the metadata of a new object.
 pub(super) fn on_create(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
     let meta = root.child("metadata");
@@ -41,11 +60,19 @@ pub(super) fn on_update(kind: &Kind, new: &Field<'_>, old: &Field<'_>, causes: &
     for name in ["name", "namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds"] {
         causes.immutable(&new.child(name), &old.child(name));
     }
+    let prefix = new.child("generateName");
+    if prefix.value != old.child("generateName").value {
+        if RECHECKED.contains(&kind.plural) && !kind.is_custom() {
+            generate_name(kind, &prefix, causes);
+        } else {
+            causes.each(&prefix, names::path_segment);
+        }
+    }
     common(kind, &new, causes);
 }
 
 /// Returns the errors in `name` under the naming rule of `kind`.
-fn name_errors(kind: &'static Kind, name: &str) -> Vec<String> {
+fn name_errors(kind: &Kind, name: &str) -> Vec<String> {
     match (kind.group, kind.plural) {
         _ if kind.is_custom() => names::dns_subdomain(name),
         ("", "namespaces" | "services") => names::dns_label(name),
@@ -59,7 +86,7 @@ fn name_errors(kind: &'static Kind, name: &str) -> Vec<String> {
 }
 
 /// Checks `generateName`. It may end in a dash, because a suffix is appended to it.
-fn generate_name(kind: &'static Kind, prefix: &Field<'_>, causes: &mut Causes) {
+fn generate_name(kind: &Kind, prefix: &Field<'_>, causes: &mut Causes) {
     let text = prefix.text();
     if !text.is_empty() {
         let stem = text.strip_suffix('-').filter(|stem| !stem.is_empty());

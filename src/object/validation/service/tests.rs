@@ -40,7 +40,7 @@ fn errors_match_upstream() {
             json!({"ports": [{"port": 80}, {"port": 80, "name": "b"}]}),
             vec![
                 "spec.ports[0].name: Required value",
-                "spec.ports[1]: Duplicate value: core.ServicePort{Name:\"\", Protocol:\"TCP\", AppProtocol:(*string)(nil), Port:80, TargetPort:intstr.IntOrString{Type:0, IntVal:0, StrVal:\"\"}, NodePort:0}",
+                "spec.ports[1]: Duplicate value: {\"Name\":\"\",\"Protocol\":\"TCP\",\"AppProtocol\":null,\"Port\":80,\"TargetPort\":0,\"NodePort\":0}",
             ],
         ),
         (

@@ -114,7 +114,11 @@ impl Env {
             let value = value.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
             return if value.is_none() && !optional { Err(missing()) } else { Ok(value) };
         }
-        Ok(Some(String::new()))
+        match &from.file_key_ref {
+            Some(file) if file.optional == Some(true) => Ok(None),
+            Some(_) => Err(format!("fileKeyRef of the variable {} is not supported", var.name)),
+            None => Ok(Some(String::new())),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
 
 use skein_object::Quantity;
 
-use super::resources::{Capacity, limit, request};
+use super::resources::{Capacity, limit, pod_limit, request};
 
 /// A pod together with the node-side values that the downward API exposes.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +52,7 @@ impl DownwardApi<'_> {
     }
 
     /// Returns a limit or request of `container`, or of the container that `selector` names, in units of its divisor,
-    /// rounded up. An unset CPU or memory limit defaults to the node's capacity.
+    /// rounded up. An unset CPU or memory limit defaults to the pod's, or else to the node's capacity.
     ///
     /// # Errors
     /// Fails if the resource is unsupported or the container does not exist.
@@ -68,9 +68,10 @@ impl DownwardApi<'_> {
         let divisor: Option<Quantity> = selector.divisor.as_ref().and_then(|d| d.0.parse().ok());
         let divisor = divisor.filter(|d| !d.is_zero()).unwrap_or(Quantity::units(1));
         let memory = || Quantity::units(i64::try_from(self.capacity.memory).unwrap_or(i64::MAX));
+        let capped = |name: &str| limit(container, name).or_else(|| pod_limit(self.pod.spec.as_ref()?, name));
         let (amount, cpu) = match selector.resource.as_str() {
-            "limits.cpu" => (limit(container, "cpu").unwrap_or(Quantity::units(self.capacity.cpus.into())), true),
-            "limits.memory" => (limit(container, "memory").unwrap_or_else(memory), false),
+            "limits.cpu" => (capped("cpu").unwrap_or(Quantity::units(self.capacity.cpus.into())), true),
+            "limits.memory" => (capped("memory").unwrap_or_else(memory), false),
             "requests.cpu" => (request(container, "cpu").unwrap_or(Quantity::ZERO), true),
             "requests.memory" => (request(container, "memory").unwrap_or(Quantity::ZERO), false),
             "limits.ephemeral-storage" => (limit(container, "ephemeral-storage").unwrap_or(Quantity::ZERO), false),

@@ -95,7 +95,7 @@ impl Worker {
         }
         if let ProbeOutcome::Restart(own) = outcome {
             let grace = own.and_then(|secs| u64::try_from(secs).ok()).map_or(pod_grace, Duration::from_secs);
-            let restart = self.restart_mode();
+            let restart = self.slots[i].restart_mode(self.policy());
             self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, restart });
             self.dirty = true;
             let probe = kind_name(kind).to_lowercase();
@@ -194,7 +194,7 @@ impl Worker {
             None,
             &slot.container,
             address,
-            "kube-lifecycle/1.33",
+            "kube-lifecycle/1.37",
         );
         let id = ProbeId { container: slot.name().to_owned(), attempt: run.attempt, probe: kind };
         let timeout = limit.since(cx.now.mono);

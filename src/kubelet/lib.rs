@@ -96,7 +96,7 @@ pub struct Config {
     pub upstream_dns: DnsSpec,
     /// Maximum number of pods on the node.
     pub max_pods: u32,
-    /// The reported kubelet version, e.g. `v1.33.0+skein`.
+    /// The reported kubelet version, e.g. `v1.37.0+skein`.
     pub version: String,
     /// Port on which the node serves the kubelet API.
     pub port: u16,
@@ -230,6 +230,11 @@ impl Kubelet {
         self.config.host_address = address;
         self.report.refresh();
         self.workers.values_mut().for_each(|worker| worker.dirty = true);
+    }
+
+    /// Updates the cluster's feature level, which decides the algorithm of new service account tokens.
+    pub fn set_level(&mut self, level: u32) {
+        self.config.issuer = self.config.issuer.as_ref().map(|issuer| issuer.at_level(level));
     }
 
     /// Updates the host's resolv.conf settings. Existing pods keep their old settings.

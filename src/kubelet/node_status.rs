@@ -184,6 +184,7 @@ impl NodeReport {
             }),
             images: Some(self.gauged.images.clone()).filter(|images| !images.is_empty()),
             node_info: Some(NodeSystemInfo {
+                running_in_user_namespace: None,
                 architecture: info.architecture,
                 boot_id: config.machine.boot_id.clone(),
                 container_runtime_version: info.version,

@@ -200,7 +200,7 @@ fn handler(probe: &Probe, container: &Container, address: Ipv4Addr) -> Result<Pr
         return Ok(ProbeHandler::Grpc { host, port: port(&IntOrString::Int(grpc.port), container)?, service });
     }
     let (exec, http, tcp) = (probe.exec.as_ref(), probe.http_get.as_ref(), probe.tcp_socket.as_ref());
-    build_handler(exec, http, tcp, container, address, "kube-probe/1.33")
+    build_handler(exec, http, tcp, container, address, "kube-probe/1.37")
 }
 
 /// Converts the action of a probe or hook to a [`ProbeHandler`].

@@ -38,12 +38,31 @@ pub(super) fn request(container: &Container, resource: &str) -> Option<Quantity>
     requested.or_else(|| limit(container, resource))
 }
 
-/// Translates a container's resources for the runtime.
+/// Returns the pod-level limit.
+pub(super) fn pod_limit(pod: &PodSpec, resource: &str) -> Option<Quantity> {
+    amount(pod.resources.as_ref()?.limits.as_ref(), resource)
+}
+
+/// Returns the pod-level request, defaulting to the limit.
+fn pod_request(pod: &PodSpec, resource: &str) -> Option<Quantity> {
+    amount(pod.resources.as_ref()?.requests.as_ref(), resource).or_else(|| pod_limit(pod, resource))
+}
+
+/// Returns a container's request plus an equal share of the pod-level request that no container has claimed.
+fn request_with_share(pod: &PodSpec, container: &Container, resource: &str, of: fn(Quantity) -> i64) -> i64 {
+    let own = |container: &Container| request(container, resource).map_or(0, of);
+    let claimed = pod.containers.iter().map(own).fold(0, i64::saturating_add);
+    let rest = pod_request(pod, resource).map_or(0, of).saturating_sub(claimed).max(0);
+    own(container).saturating_add(rest / i64::try_from(pod.containers.len()).unwrap_or(1).max(1))
+}
+
+/// Translates a container's resources for the runtime. The pod's limits apply where it has none of its own.
 pub(super) fn resources(pod: &PodSpec, container: &Container, capacity: Capacity) -> ResourceSpec {
-    let cpu = limit(container, "cpu").map(Quantity::milli_value).filter(|m| *m > 0);
-    let shares = request(container, "cpu").map_or(0, Quantity::milli_value).saturating_mul(1024) / 1000;
+    let limit = |resource: &str| limit(container, resource).or_else(|| pod_limit(pod, resource));
+    let cpu = limit("cpu").map(Quantity::milli_value).filter(|m| *m > 0);
+    let shares = request_with_share(pod, container, "cpu", Quantity::milli_value).saturating_mul(1024) / 1000;
     ResourceSpec {
-        memory_limit: limit(container, "memory").map(Quantity::value).filter(|b| *b > 0),
+        memory_limit: limit("memory").map(Quantity::value).filter(|b| *b > 0),
         nano_cpus: cpu.map(|milli| milli.saturating_mul(1_000_000)),
         // 2 is the kernel's minimum, and upstream's value for a container without a CPU request.
         cpu_shares: Some(shares.clamp(2, 262_144)),
@@ -59,7 +78,7 @@ fn oom_score_adj(pod: &PodSpec, container: &Container, capacity: Capacity) -> i6
         "Guaranteed" => OOM_GUARANTEED,
         "BestEffort" => OOM_BEST_EFFORT,
         _ => {
-            let requested = i128::from(request(container, "memory").map_or(0, Quantity::value));
+            let requested = i128::from(request_with_share(pod, container, "memory", Quantity::value));
             let share = 1000 * requested / i128::from(capacity.memory.max(1));
             (1000 - i64::try_from(share).unwrap_or(1000)).clamp(1000 + OOM_GUARANTEED, OOM_BEST_EFFORT - 1)
         }
@@ -67,8 +86,13 @@ fn oom_score_adj(pod: &PodSpec, container: &Container, capacity: Capacity) -> i6
 }
 
 /// Returns `status.qosClass`: Guaranteed if every container has CPU and memory limits equal to its requests, BestEffort
-/// if none has any requests or limits, otherwise Burstable.
+/// if none has any requests or limits, otherwise Burstable. Pod-level resources, if any, decide alone.
 pub(super) fn qos_class(pod: &PodSpec) -> &'static str {
+    let own = ["cpu", "memory"].map(|name| (pod_request(pod, name), pod_limit(pod, name).filter(|q| !q.is_zero())));
+    if own.iter().any(|(request, limit)| limit.is_some() || request.is_some_and(|q| !q.is_zero())) {
+        let is_guaranteed = own.iter().all(|(request, limit)| limit.is_some() && request == limit);
+        return if is_guaranteed { "Guaranteed" } else { "Burstable" };
+    }
     let all = || pod.init_containers.iter().flatten().chain(&pod.containers);
     let is_set = |c: &Container, r: &str| [limit(c, r), request(c, r)].into_iter().flatten().any(|q| !q.is_zero());
     if !all().any(|c| is_set(c, "cpu") || is_set(c, "memory")) {
@@ -103,6 +127,16 @@ mod tests {
         for (resources, class) in cases {
             assert_eq!(qos_class(&pod(&resources)), class, "{resources}");
         }
+    }
+
+    #[test]
+    fn pod_level_resources_apply_where_a_container_has_none() {
+        let spec = json!({"resources": {"limits": {"cpu": "2", "memory": "1Gi"}}, "containers": [
+            {"name": "web"}, {"name": "log", "resources": {"limits": {"cpu": "1", "memory": "64Mi"}}}]});
+        let spec: PodSpec = serde_json::from_value(spec).unwrap();
+        let [web, log] = [0, 1].map(|i| resources(&spec, &spec.containers[i], Capacity::default()));
+        assert_eq!((web.memory_limit, web.nano_cpus, web.cpu_shares), (Some(1 << 30), Some(2_000_000_000), Some(512)));
+        assert_eq!((log.memory_limit, log.cpu_shares, qos_class(&spec)), (Some(64 << 20), Some(1536), "Guaranteed"));
     }
 
     #[test]

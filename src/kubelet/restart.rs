@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Container;
+
 use skein_base::time::{Backoff, Mono};
 
-/// `spec.restartPolicy`, or the effective policy of an init container.
+/// `spec.restartPolicy`, or the effective policy of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Policy {
     Always,
@@ -30,6 +32,12 @@ impl Policy {
             Self::Never => false,
         }
     }
+}
+
+/// Returns whether one of the container's `restartPolicyRules` matches the exit code `code`. Every rule restarts it.
+pub(super) fn has_rule_for(container: &Container, code: i32) -> bool {
+    let mut conditions = container.restart_policy_rules.iter().flatten().filter_map(|rule| rule.exit_codes.as_ref());
+    conditions.any(|codes| codes.values.iter().flatten().any(|value| *value == code) == (codes.operator == "In"))
 }
 
 const INITIAL_BACKOFF: Duration = Duration::from_secs(10);

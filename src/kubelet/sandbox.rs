@@ -24,7 +24,8 @@ pub(super) fn sandbox_spec(
     let host_network = spec.host_network.unwrap_or(false);
     let hostname = if host_network { config.node.clone() } else { hostname(pod, spec) };
     let mut host_aliases = Vec::new();
-    if let (Some(address), Some(subdomain)) = (address, spec.subdomain.as_deref().filter(|s| !s.is_empty())) {
+    let subdomain = spec.subdomain.as_deref().filter(|s| !s.is_empty() && spec.hostname_override.is_none());
+    if let (Some(address), Some(subdomain)) = (address, subdomain) {
         let full = format!("{hostname}.{subdomain}.{namespace}.svc.{}", config.cluster_domain);
         host_aliases.push((address.to_string(), vec![full, hostname.clone()]));
     }
@@ -50,6 +51,9 @@ pub(super) fn sysctls(spec: &PodSpec) -> impl Iterator<Item = &Sysctl> {
 }
 
 fn hostname(pod: &Pod, spec: &PodSpec) -> String {
+    if let Some(name) = &spec.hostname_override {
+        return name.clone();
+    }
     let name = spec.hostname.as_deref().filter(|h| !h.is_empty());
     let name = name.or(pod.metadata.name.as_deref()).unwrap_or_default();
     let truncated: String = name.chars().take(HOSTNAME_MAX).collect();
@@ -135,6 +139,9 @@ mod tests {
             ]
         );
         assert_eq!(build(&json!({"containers": [], "hostname": "zeus"})).hostname, "zeus");
+        let own =
+            build(&json!({"containers": [], "hostname": "zeus", "subdomain": "db", "hostnameOverride": "a.example"}));
+        assert_eq!((own.hostname.as_str(), own.host_aliases), ("a.example", Vec::new()));
         assert_eq!(build(&json!({"containers": [], "hostNetwork": true})).hostname, "n1");
     }
 }

@@ -12,7 +12,7 @@ use super::host_device::Device;
 use super::image::Puller;
 use super::launch;
 use super::probes::Probes;
-use super::restart::{CrashLoop, Policy, Retry};
+use super::restart::{self, CrashLoop, Policy, Retry};
 
 /// Prefix of container IDs in a pod status.
 const SCHEME: &str = "docker://";
@@ -197,13 +197,19 @@ impl ContainerSlot {
 
     /// Returns the effective restart policy of this container.
     pub fn policy(&self, pod: Policy) -> Policy {
+        let own = self.container.restart_policy.as_deref().map(|own| Policy::of(Some(own)));
         match self.role {
-            Role::Main => pod,
+            Role::Main => own.unwrap_or(pod),
             Role::Sidecar => Policy::Always,
             Role::Ephemeral => Policy::Never,
-            Role::Init if pod == Policy::Never => Policy::Never,
+            Role::Init if own.unwrap_or(pod) == Policy::Never => Policy::Never,
             Role::Init => Policy::OnFailure,
         }
+    }
+
+    /// Returns the restart mode after a failed probe or hook: restart with backoff, unless the policy is `Never`.
+    pub fn restart_mode(&self, pod: Policy) -> RestartMode {
+        if self.policy(pod) == Policy::Never { RestartMode::ByPolicy } else { RestartMode::WithBackoff }
     }
 
     /// Returns the run if it is alive.
@@ -250,10 +256,12 @@ impl ContainerSlot {
             Some(Run { end: Some(end), in_sandbox, .. }) => {
                 let again = self.role == Role::Init && !in_sandbox;
                 let at = self.crash.next(end.at);
-                let by_policy = self.policy(pod).restarts(end.state.exit_code);
+                let code = end.state.exit_code;
+                let by_policy = self.policy(pod).restarts(code) || restart::has_rule_for(&self.container, code);
+                let never = self.container.restart_policy.as_deref() == Some("Never");
                 match (by_policy || again, self.restart) {
                     (_, RestartMode::Immediate) => NextStart::Now,
-                    (false, RestartMode::ByPolicy) => NextStart::Never,
+                    (false, mode) if never || mode == RestartMode::ByPolicy => NextStart::Never,
                     _ if at > now => NextStart::At(at),
                     _ => NextStart::Now,
                 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use skein_object::raw::Raw;
-use skein_object::write::{self, FieldValidation};
+use skein_object::write;
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
@@ -25,11 +25,10 @@ pub type Manifests = BTreeMap<String, Result<Value, String>>;
 /// # Errors
 /// Returns the API's error message for an invalid manifest.
 pub fn read(node: &str, file: &str, text: &[u8]) -> Result<Value, String> {
-    let raw = Raw::yaml(text)?;
-    let namespace = raw.member("metadata").and_then(|meta| meta.member("namespace")).and_then(Raw::as_str);
-    let namespace = namespace.filter(|name| !name.is_empty()).unwrap_or("default");
-    let read = write::create(&kinds::POD, namespace, text, "application/yaml", FieldValidation::Strict, "");
-    let mut pod = read.map_err(|error| error.to_string())?.object;
+    // YAML 1.2 comes first, so that `yes` is a string wherever a string is valid.
+    let read = Raw::yaml_1_2(text).and_then(decode);
+    let mut pod = read.or_else(|error| Raw::yaml(text).and_then(decode).map_err(|_| error))?;
+    let namespace = pod["metadata"]["namespace"].as_str().unwrap_or_default().to_owned();
     // Hash the raw text, so that a new default in a newer agent restarts nothing.
     let hash = hex::encode(&Sha256::digest(text)[..16]);
     let meta = &mut pod["metadata"];
@@ -43,7 +42,18 @@ pub fn read(node: &str, file: &str, text: &[u8]) -> Result<Value, String> {
     pod["spec"]["automountServiceAccountToken"] = false.into();
     // Never evict a static pod because of its node's taints.
     pod["spec"]["tolerations"] = json!([{"operator": "Exists", "effect": "NoExecute"}]);
-    Ok(write::create_value(&kinds::POD, namespace, pod).map_err(|error| error.to_string())?.object)
+    Ok(write::create_value(&kinds::POD, &namespace, pod).map_err(|error| error.to_string())?.object)
+}
+
+/// Decodes and validates a manifest by the rules for stored objects, so that an upgrade rejects no file.
+fn decode(raw: Raw) -> Result<Value, String> {
+    if let Some(duplicate) = raw.duplicates().into_iter().next() {
+        return Err(duplicate);
+    }
+    let namespace = raw.member("metadata").and_then(|meta| meta.member("namespace")).and_then(Raw::as_str);
+    let namespace = namespace.filter(|name| !name.is_empty()).unwrap_or("default").to_owned();
+    let written = write::create_value(&kinds::POD, &namespace, raw.into_value());
+    written.map(|written| written.object).map_err(|error| error.to_string())
 }
 
 /// Returns the changes that reconcile a Node's static pods with its manifests, each with its file name. An invalid file
@@ -98,6 +108,18 @@ mod tests {
         assert_eq!(planned(&view, Some(&POD.replace("image", "imgae"))), None);
         assert!(matches!(planned(&view, Some(&POD.replace("web:1", "web:2"))), Some(Change::Delete { .. })));
         assert!(matches!(planned(&view, None), Some(Change::Delete { .. })));
+    }
+
+    #[test]
+    fn yes_is_a_string_or_a_flag_as_the_field_requires() {
+        let container = |members: &str| {
+            let text = POD.replace("name: c,", &format!("name: c, {members},"));
+            read("n1", "f", text.as_bytes()).map(|mut pod| pod["spec"]["containers"][0].take())
+        };
+        assert_eq!(container("command: [yes]").unwrap()["command"], json!(["yes"]));
+        assert_eq!(container("tty: yes").unwrap()["tty"], true);
+        assert!(container("securityContext: {procMount: Unmasked}").is_ok(), "only clients meet the strict rules");
+        assert!(container("name: d").is_err(), "a duplicate field");
     }
 
     #[test]

@@ -105,6 +105,8 @@ impl Worker {
             (false, None) => self.restored_address.filter(|_| ended).map(|a| a.to_string()),
         };
         let host_ip = cx.config.host_address.to_string();
+        let known = pod.status.as_ref();
+        let (reason, message) = self.reason_and_message(known, phase);
         PodStatus {
             conditions: Some(self.conditions(cx, pod, phase)),
             container_statuses: Some(main),
@@ -112,14 +114,26 @@ impl Worker {
             ephemeral_container_statuses: Some(debug).filter(|list| !list.is_empty()),
             host_ip: Some(host_ip.clone()),
             host_ips: Some(vec![HostIP { ip: host_ip }]),
-            message: self.failure.as_ref().map(|(_, message)| message.clone()),
-            reason: self.failure.as_ref().map(|(reason, _)| (*reason).to_owned()),
+            message,
+            reason,
+            observed_generation: pod.metadata.generation,
+            resource_claim_statuses: known.and_then(|known| known.resource_claim_statuses.clone()),
             phase: Some(phase.into()),
             pod_ips: pod_ip.clone().map(|ip| vec![PodIP { ip }]),
             pod_ip,
             qos_class: pod.spec.as_ref().map(|spec| qos_class(spec).to_owned()),
             start_time: Some(start_time.time()),
             ..PodStatus::default()
+        }
+    }
+
+    /// Returns the pod's reason and message. As upstream, those of the `known` status, which a client may have written,
+    /// stay while the phase does.
+    fn reason_and_message(&self, known: Option<&PodStatus>, phase: &str) -> (Option<String>, Option<String>) {
+        match (&self.failure, known.filter(|known| known.phase.as_deref() == Some(phase))) {
+            (Some((reason, message)), _) => (Some((*reason).to_owned()), Some(message.clone())),
+            (None, Some(known)) => (known.reason.clone(), known.message.clone()),
+            (None, None) => (None, None),
         }
     }
 
@@ -255,6 +269,7 @@ impl Worker {
             last_transition_time: Some(since),
             message,
             reason,
+            observed_generation: self.object.as_ref().and_then(|pod| pod.metadata.generation),
             status: status.into(),
             type_: name.into(),
             ..PodCondition::default()

@@ -226,8 +226,12 @@ impl FileResolver<'_> {
         } else if let Some(s) = &source.service_account_token {
             let token = minter.token(self.view, self.downward.pod, s)?;
             Ok(vec![FileSpec { path: s.path.clone(), bytes: token.into_bytes(), mode: mode_bits(None, mode) }])
-        } else {
+        } else if source.cluster_trust_bundle.is_some() {
             Err("projected source clusterTrustBundle is not supported".to_owned())
+        } else if source.pod_certificate.is_some() {
+            Err("projected source podCertificate is not supported".to_owned())
+        } else {
+            Ok(Vec::new())
         }
     }
 }

@@ -329,3 +329,23 @@ fn transition_times_move_only_with_their_condition() {
     let parse = |v: &Value| serde_json::from_value::<k8s_openapi::apimachinery::pkg::apis::meta::v1::Time>(v.clone());
     assert!(Wall::of(&parse(&again).unwrap()) > Wall::of(&parse(&since).unwrap()));
 }
+
+#[test]
+fn status_has_the_observed_generation_and_keeps_a_clients_message() {
+    let mut harness = Harness::new();
+    harness.pod("web", web());
+    harness.secs(2);
+    harness.edit("web", |pod| {
+        pod["metadata"]["generation"] = 2.into();
+        pod["spec"]["activeDeadlineSeconds"] = 100.into();
+        pod["status"]["reason"] = "E2E".into();
+        pod["status"]["message"] = "from a client".into();
+    });
+    harness.secs(20);
+    let status = harness.status("web");
+    assert_eq!(
+        json!([status["observedGeneration"], status["reason"], status["message"]]),
+        json!([2, "E2E", "from a client"])
+    );
+    assert_eq!(harness.condition("web", "Ready")["observedGeneration"], 2);
+}

@@ -11,6 +11,7 @@ mod outages;
 mod pressure;
 mod probing;
 mod resizing;
+mod restart_rules;
 mod run_leases;
 mod shutdown;
 mod termination;

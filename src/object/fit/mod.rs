@@ -14,7 +14,10 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodSpec, Taint};
 use super::Quantity;
 
 pub use affinity::{matches_node, only_node, preference, selects};
-pub use resources::{Resources, amounts, limits, requests, requests_while_resized, scored_requests, without_overhead};
+pub use resources::{
+    Resources, amounts, container_totals, is_pod_level, limits, requests, requests_while_resized, scored_requests,
+    without_overhead,
+};
 pub use taints::{tolerates, untolerated};
 pub use workers::{MEMBER_ROLE, WORKER_ROLE, WORKER_TOLERATION, asks_for_worker, is_worker};
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Container, PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::api::resource;
+use serde_json::Value;
 
 use crate::Quantity;
 
@@ -32,7 +33,7 @@ fn raise(peak: &mut Resources, other: &Resources) {
 }
 
 /// Returns the pod's effective requests: the larger of the sum over containers and sidecars, and any init container
-/// plus the sidecars started before it. Pod overhead is added.
+/// plus the sidecars started before it. Pod-level requests replace these, and pod overhead is added.
 pub fn requests(spec: &PodSpec) -> Resources {
     requests_with(spec, &|container| container_requests(container))
 }
@@ -60,7 +61,7 @@ fn container_requests(container: &Container) -> Resources {
 /// Returns the pod's effective limits, computed like [`requests`]. Overhead is added only to resources that have a
 /// limit.
 pub fn limits(spec: &PodSpec) -> Resources {
-    let mut sum = of_containers(spec, &container_limits);
+    let [_, mut sum] = without_overhead(spec);
     let mut overhead = amounts(spec.overhead.as_ref());
     overhead.retain(|name, _| sum.contains_key(name));
     add(&mut sum, &overhead);
@@ -69,7 +70,30 @@ pub fn limits(spec: &PodSpec) -> Resources {
 
 /// Returns the pod's effective requests and limits, without the overhead.
 pub fn without_overhead(spec: &PodSpec) -> [Resources; 2] {
-    [of_containers(spec, &container_requests), of_containers(spec, &container_limits)]
+    let [mut requests, mut limits] = [of_containers(spec, &container_requests), of_containers(spec, &container_limits)];
+    override_with(&mut requests, spec.resources.as_ref().and_then(|own| own.requests.as_ref()));
+    override_with(&mut limits, spec.resources.as_ref().and_then(|own| own.limits.as_ref()));
+    [requests, limits]
+}
+
+/// Returns whether the resource `name` can be set for a whole pod.
+pub fn is_pod_level(name: &str) -> bool {
+    name == "cpu" || name == "memory" || name.starts_with("hugepages-")
+}
+
+fn override_with(sum: &mut Resources, of_pod: Option<&BTreeMap<String, resource::Quantity>>) {
+    sum.extend(amounts(of_pod).into_iter().filter(|(name, _)| is_pod_level(name)));
+}
+
+/// Returns the effective `requests` or `limits`, as `part` says, of the containers in a pod spec.
+pub fn container_totals(spec: &Value, part: &str) -> Resources {
+    let containers = |list: &str| spec[list].as_array().into_iter().flatten();
+    let of = |container: &Value| {
+        let own = container["resources"][part].as_object().into_iter().flatten();
+        own.filter_map(|(name, amount)| Some((name.clone(), Quantity::of(amount).ok()?))).collect()
+    };
+    let mut init = containers("initContainers").map(|own| (of(own), own["restartPolicy"] == "Always"));
+    total(&mut containers("containers").map(of), &mut init)
 }
 
 fn container_limits(container: &Container) -> Resources {
@@ -78,18 +102,24 @@ fn container_limits(container: &Container) -> Resources {
 
 fn requests_with(spec: &PodSpec, of: &dyn Fn(&Container) -> Resources) -> Resources {
     let mut sum = of_containers(spec, of);
+    override_with(&mut sum, spec.resources.as_ref().and_then(|own| own.requests.as_ref()));
     add(&mut sum, &amounts(spec.overhead.as_ref()));
     sum
 }
 
 fn of_containers(spec: &PodSpec, of: &dyn Fn(&Container) -> Resources) -> Resources {
+    let mut init = spec.init_containers.iter().flatten().map(|container| (of(container), is_sidecar(container)));
+    total(&mut spec.containers.iter().map(of), &mut init)
+}
+
+/// Combines the amounts of the regular containers and of the init containers, each with whether it is a sidecar.
+fn total(main: &mut dyn Iterator<Item = Resources>, init: &mut dyn Iterator<Item = (Resources, bool)>) -> Resources {
     let (mut sum, mut sidecars, mut peak) = (Resources::new(), Resources::new(), Resources::new());
-    for container in &spec.containers {
-        add(&mut sum, &of(container));
+    for own in main {
+        add(&mut sum, &own);
     }
-    for container in spec.init_containers.iter().flatten() {
-        let own = of(container);
-        if is_sidecar(container) {
+    for (own, is_sidecar) in init {
+        if is_sidecar {
             add(&mut sum, &own);
             add(&mut sidecars, &own);
             raise(&mut peak, &sidecars);

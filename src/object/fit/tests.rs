@@ -201,3 +201,11 @@ fn host_ports_are_exclusive() {
         assert_eq!(expected.first().map(String::as_str), clashes.then_some(clash[0]), "{port}");
     }
 }
+
+#[test]
+fn pod_level_requests_replace_those_of_the_containers() {
+    let mut spec = requesting("100m", "64Mi");
+    spec["resources"] = json!({"requests": {"cpu": "1"}});
+    let total = requests(pod(spec).spec.as_ref().unwrap());
+    assert_eq!([total["cpu"].to_string(), total["memory"].to_string()], ["1", "64Mi"]);
+}

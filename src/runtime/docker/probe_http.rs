@@ -22,7 +22,7 @@ use super::probe_dial::{dial, join_host_port};
 const MAX_REDIRECTS: usize = 10;
 /// Maximum number of body bytes read, as in the kubelet.
 const BODY_LIMIT: usize = 10 * 1024;
-pub const AGENT: &str = "kube-probe/1.33";
+pub const AGENT: &str = "kube-probe/1.37";
 
 /// The target of an HTTP probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -279,7 +279,7 @@ mod tests {
         let requested = requested.await.unwrap().remove(0).to_lowercase();
         assert!(requested.starts_with("get /ready?now=1 http/1.1\r\n"), "{requested}");
         for line in
-            ["x-goose: honk\r\n", "host: shop.example\r\n", "user-agent: kube-probe/1.33\r\n", "accept: */*\r\n"]
+            ["x-goose: honk\r\n", "host: shop.example\r\n", "user-agent: kube-probe/1.37\r\n", "accept: */*\r\n"]
         {
             assert!(requested.contains(line), "{line} in {requested}");
         }

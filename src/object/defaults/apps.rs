@@ -57,9 +57,13 @@ pub(super) fn stateful_set(object: &mut Value) {
     let Some(spec) = object.as_object_mut().and_then(|o| ensure_object(o, "spec")) else { return };
     fill_text(spec, "podManagementPolicy", "OrderedReady");
     if let Some(strategy) = ensure_object(spec, "updateStrategy") {
+        // Unlike for other workloads, an explicit type gets no `rollingUpdate`.
+        if text_of(strategy, "type").is_empty() {
+            ensure_object(strategy, "rollingUpdate");
+        }
         fill_text(strategy, "type", "RollingUpdate");
         if text_of(strategy, "type") == "RollingUpdate"
-            && let Some(rolling) = ensure_object(strategy, "rollingUpdate")
+            && let Some(rolling) = object_mut(strategy, "rollingUpdate")
         {
             fill(rolling, "partition", 0);
         }
@@ -86,7 +90,9 @@ pub(super) fn replication_controller(object: &mut Value) {
     let Some(controller) = object.as_object_mut() else { return };
     let Some(spec) = ensure_object(controller, "spec") else { return };
     fill(spec, "replicas", 1);
-    pod::template(spec);
+    if object_mut(spec, "template").is_some() {
+        pod::template(spec);
+    }
     let labels = template_labels(spec);
     if let Some(labels) = &labels
         && object_mut(spec, "selector").is_none_or(|selector| selector.is_empty())

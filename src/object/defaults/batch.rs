@@ -24,11 +24,11 @@ pub(super) fn job(object: &mut Value) {
     fill(spec, "parallelism", 1);
     let limit = if absent(spec, "backoffLimitPerIndex") { 6 } else { i32::MAX };
     fill(spec, "backoffLimit", limit);
-    fill_text(spec, "completionMode", "NonIndexed");
+    fill(spec, "completionMode", "NonIndexed");
     fill(spec, "suspend", false);
     fill(spec, "manualSelector", false);
     let replace = if absent(spec, "podFailurePolicy") { "TerminatingOrFailed" } else { "Failed" };
-    fill_text(spec, "podReplacementPolicy", replace);
+    fill(spec, "podReplacementPolicy", replace);
     failure_policy(spec);
     pod::template(spec);
     let labels = template_labels(spec);

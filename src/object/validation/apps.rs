@@ -1,12 +1,13 @@
 //! Validation of workloads: Deployments, ReplicaSets, DaemonSets, StatefulSets and ReplicationControllers
 //! (`apis/apps/validation`).
 
+use std::collections::BTreeSet;
+
 use serde_json::{Value, json};
 
 use crate::Selector;
-use crate::selector::BadSelector;
 
-use super::field::{Causes, Field, go_map, go_selector, quoted};
+use super::field::{Causes, Field, same};
 use super::{meta, names, pod, selector, storage};
 
 /// Checks a Deployment.
@@ -37,31 +38,44 @@ pub(super) fn replica_set(root: &Field<'_>, causes: &mut Causes) {
 /// Checks that a workload's selector is unchanged, since a change would orphan its pods.
 pub(super) fn selector_is_immutable(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("spec").child("selector"), old.child("spec").child("selector"));
-    if !super::field::same(new.value, old.value) {
-        causes.invalid_as(&new, &go_selector(new.value), "field is immutable");
+    if !same(new.value, old.value) {
+        causes.invalid(&new, "field is immutable");
     }
 }
 
+/// Checks a workload's selector and its template. `kind` is the name that upstream's messages use.
 fn selector_and_template(spec: &Field<'_>, template: &Field<'_>, kind: &str, causes: &mut Causes) {
     let field = spec.child("selector");
-    if field.is_set() {
-        selector::label_selector(&field, causes);
-        if field.child("matchLabels").len() + field.child("matchExpressions").len() == 0 {
-            causes.invalid_as(&field, &go_selector(field.value), &format!("empty selector is invalid for {kind}"));
-        }
-    } else {
+    selector::label_selector(&field, causes);
+    if field.is_set() && field.child("matchLabels").len() + field.child("matchExpressions").len() == 0 {
+        causes.invalid(&field, &format!("empty selector is invalid for {kind}"));
+    } else if !field.is_set() && kind != "daemonset" {
         causes.required(&field, "");
     }
-    check_template(template, &field, Selector::of_object(field.value), causes);
-    let deadline = template.child("spec").child("activeDeadlineSeconds");
-    if deadline.is_set() {
-        // A Deployment's pods are created by a ReplicaSet.
-        let kind = match kind {
-            "daemonset" => "DaemonSet",
-            "statefulset" => "StatefulSet",
-            _ => "ReplicaSet",
-        };
-        causes.forbidden(&deadline, &format!("activeDeadlineSeconds in {kind} is not Supported"));
+    match kind {
+        _ if Selector::of_object(field.value).is_ok() => selects_template(spec, &field, causes),
+        // Upstream adds no second error for a DaemonSet's selector.
+        "daemonset" if !causes.0.is_empty() => {}
+        "statefulset" => return causes.invalid(&field, ""),
+        _ => return causes.invalid(&field, "invalid label selector"),
+    }
+    meta::partition(template, causes);
+    pod::template(template, causes);
+    // A Deployment's pods are created by a ReplicaSet.
+    let owner = match kind {
+        "daemonset" => "DaemonSet",
+        "statefulset" => "StatefulSet",
+        _ => "ReplicaSet",
+    };
+    runs_forever(&template.child("spec"), owner, causes);
+}
+
+/// Checks that the pods of `owner` restart always and have no deadline.
+fn runs_forever(spec: &Field<'_>, owner: &str, causes: &mut Causes) {
+    pod::enumerated(&spec.child("restartPolicy"), &["Always"], causes);
+    if spec.has("activeDeadlineSeconds") {
+        let why = format!("activeDeadlineSeconds in {owner} is not Supported");
+        causes.forbidden(&spec.child("activeDeadlineSeconds"), &why);
     }
 }
 
@@ -92,15 +106,20 @@ pub(super) fn daemon_set_rolling_update(root: &Field<'_>, causes: &mut Causes) {
     match (amount(&unavailable), amount(&surge)) {
         (0, 0) => causes.required(&unavailable, "cannot be 0 when maxSurge is 0"),
         (0, _) | (_, 0) => {}
-        _ => causes.invalid_as(&surge, &go_int_or_string(&surge), "may not be set when maxUnavailable is non-zero"),
+        _ => causes.invalid(&surge, "may not be set when maxUnavailable is non-zero"),
     }
 }
 
 /// Checks a StatefulSet.
 pub(super) fn stateful_set(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
-    causes.one_of(&spec.child("podManagementPolicy"), &["OrderedReady", "Parallel"]);
-    causes.one_of(&spec.child("updateStrategy").child("type"), &["OnDelete", "RollingUpdate"]);
+    let (policy, strategy) = (spec.child("podManagementPolicy"), spec.child("updateStrategy"));
+    if !["OrderedReady", "Parallel"].contains(&policy.text()) {
+        causes.invalid_text(&policy, "must be 'OrderedReady' or 'Parallel'");
+    }
+    if !["RollingUpdate", "OnDelete"].contains(&strategy.child("type").text()) {
+        causes.invalid(&strategy, "must be 'RollingUpdate' or 'OnDelete'");
+    }
     for name in ["replicas", "minReadySeconds"] {
         causes.not_negative(&spec.child(name));
     }
@@ -109,9 +128,10 @@ pub(super) fn stateful_set(root: &Field<'_>, causes: &mut Causes) {
     selector_and_template(&spec, &template, "statefulset", causes);
 }
 
-/// Checks the `volumeClaimTemplates` of a new StatefulSet.
+/// Checks the `volumeClaimTemplates` and `serviceName` of a new StatefulSet.
 pub(super) fn new_stateful_set(root: &Field<'_>, causes: &mut Causes) {
     root.child("spec").child("volumeClaimTemplates").items().for_each(|claim| storage::claim(&claim, causes));
+    causes.optional(&root.child("spec").child("serviceName"), names::dns_label);
 }
 
 /// Returns a StatefulSet's effective pod template. Each claim template becomes a volume, replacing any volume of the
@@ -121,20 +141,12 @@ fn template_of_stateful_set(spec: &Field<'_>) -> Value {
     let Some(pod) = template.get_mut("spec").and_then(Value::as_object_mut) else { return template };
     pod.remove("hostname");
     pod.remove("subdomain");
-    let claims: Vec<_> =
-        spec.child("volumeClaimTemplates").items().map(|c| c.child("metadata").child("name")).collect();
-    if claims.is_empty() {
-        return template;
-    }
-    // Append the claim volumes, so that indexes in errors match the manifest.
+    let claims: BTreeSet<_> =
+        spec.child("volumeClaimTemplates").items().map(|c| c.child("metadata").child("name").text()).collect();
+    // As upstream, the claims come first, so the indexes in errors differ from the manifest's.
     let Some(volumes) = pod.entry("volumes").or_insert_with(|| json!([])).as_array_mut() else { return template };
-    for name in claims.iter().map(Field::text) {
-        let volume = json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
-        match volumes.iter_mut().find(|volume| volume["name"] == name) {
-            Some(own) => *own = volume,
-            None => volumes.push(volume),
-        }
-    }
+    volumes.retain(|volume| !claims.contains(volume["name"].as_str().unwrap_or_default()));
+    volumes.splice(..0, claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})));
     template
 }
 
@@ -156,7 +168,7 @@ pub(super) fn stateful_set_update(new: &Field<'_>, old: &Field<'_>, causes: &mut
         }
         spec
     };
-    if !super::field::same(&rest(new), &rest(old)) {
+    if !same(&rest(new), &rest(old)) {
         let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
                    'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and \
                    'minReadySeconds' are forbidden";
@@ -178,7 +190,7 @@ pub(super) fn replication_controller(root: &Field<'_>, causes: &mut Causes) {
     }
     let labels = template.child("metadata").child("labels");
     if own.entries().any(|(key, value)| labels.value[key] != *value.value) {
-        causes.invalid_as(&labels, &go_map(labels.value), "`selector` does not match template `labels`");
+        causes.invalid(&labels, "`selector` does not match template `labels`");
     }
     pod::template(&template, causes);
 }
@@ -186,12 +198,8 @@ pub(super) fn replication_controller(root: &Field<'_>, causes: &mut Causes) {
 /// Checks that a ReplicationController's pods restart always and have no deadline.
 pub(super) fn replication_controller_template(root: &Field<'_>, causes: &mut Causes) {
     let pod = root.child("spec").child("template").child("spec");
-    let (policy, deadline) = (pod.child("restartPolicy"), pod.child("activeDeadlineSeconds"));
-    if pod.is_set() && policy.text() != "Always" {
-        causes.not_supported(&policy, &["Always"]);
-    }
-    if deadline.is_set() {
-        causes.forbidden(&deadline, "activeDeadlineSeconds in ReplicationController is not Supported");
+    if pod.is_set() {
+        runs_forever(&pod, "ReplicationController", causes);
     }
 }
 
@@ -200,29 +208,7 @@ pub(super) fn selects_template(spec: &Field<'_>, field: &Field<'_>, causes: &mut
     let labels = spec.child("template").child("metadata").child("labels");
     let map = labels.entries().map(|(key, value)| (key.to_owned(), value.text().to_owned())).collect();
     if Selector::of_object(field.value).is_ok_and(|selector| !selector.matches(&map)) {
-        causes.invalid_as(&labels, &go_map(labels.value), "`selector` does not match template `labels`");
-    }
-}
-
-fn check_template(
-    template: &Field<'_>,
-    field: &Field<'_>,
-    selector: Result<Selector, BadSelector>,
-    causes: &mut Causes,
-) {
-    let Ok(selector) = selector else {
-        return causes.invalid_as(field, &go_selector(field.value), "invalid label selector");
-    };
-    let labels = template.child("metadata").child("labels");
-    let map = labels.entries().map(|(key, value)| (key.to_owned(), value.text().to_owned())).collect();
-    if !selector.is_everything() && !selector.matches(&map) {
-        causes.invalid_as(&labels, &go_map(labels.value), "`selector` does not match template `labels`");
-    }
-    meta::partition(template, causes);
-    pod::template(template, causes);
-    let policy = template.child("spec").child("restartPolicy");
-    if policy.text() != "Always" {
-        causes.not_supported(&policy, &["Always"]);
+        causes.invalid(&labels, "`selector` does not match template `labels`");
     }
 }
 
@@ -246,7 +232,7 @@ fn rolling_update(rolling: &Field<'_>, causes: &mut Causes) {
     number_or_percent(&unavailable, causes);
     number_or_percent(&surge, causes);
     if amount(&unavailable) == 0 && amount(&surge) == 0 {
-        causes.invalid_as(&unavailable, &go_int_or_string(&unavailable), "may not be 0 when `maxSurge` is 0");
+        causes.invalid(&unavailable, "may not be 0 when `maxSurge` is 0");
     }
     at_most_100_percent(&unavailable, causes);
 }
@@ -254,14 +240,14 @@ fn rolling_update(rolling: &Field<'_>, causes: &mut Causes) {
 /// Checks that a percentage is at most 100%.
 pub(super) fn at_most_100_percent(share: &Field<'_>, causes: &mut Causes) {
     if names::percent_value(share.text()).is_some_and(|percent| percent > 100) {
-        causes.invalid_as(share, &go_int_or_string(share), "must not be greater than 100%");
+        causes.invalid(share, "must not be greater than 100%");
     }
 }
 
 pub(super) fn number_or_percent(field: &Field<'_>, causes: &mut Causes) {
     if field.value.is_string() {
         for error in names::percent(field.text()) {
-            causes.invalid_as(field, &go_int_or_string(field), &error);
+            causes.invalid(field, &error);
         }
     } else {
         causes.not_negative(field);
@@ -276,53 +262,53 @@ pub(super) fn amount(field: &Field<'_>) -> i64 {
     }
 }
 
-/// Formats a number or percentage like Go's `%#v` of an `IntOrString`.
-pub(super) fn go_int_or_string(field: &Field<'_>) -> String {
-    let (kind, number, text) = match field.value {
-        Value::String(text) => (1, 0, text.as_str()),
-        _ => (0, field.number().unwrap_or_default(), ""),
-    };
-    format!("intstr.IntOrString{{Type:{kind}, IntVal:{number}, StrVal:{}}}", quoted(text))
+/// Checks the `data` of a new ControllerRevision.
+pub(super) fn revision_data(data: &Field<'_>, causes: &mut Causes) {
+    match data.value {
+        Value::Null => causes.required(data, "data is mandatory"),
+        Value::Object(_) => {}
+        _ => causes.required(data, "data must be a valid JSON object"),
+    }
 }
 
 /// Checks the status of a Deployment.
 pub(super) fn deployment_status(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    let (status, before) = (new.child("status"), old.child("status"));
-    let counts = [
-        "observedGeneration",
-        "replicas",
-        "updatedReplicas",
-        "readyReplicas",
-        "availableReplicas",
-        "unavailableReplicas",
-    ];
-    counts_of_replicas(&status, &counts, &["updatedReplicas"], causes);
-    let (now, previous) = (status.child("collisionCount"), before.child("collisionCount"));
-    causes.not_negative(&now);
-    if previous.number().is_some_and(|previous| now.number().is_none_or(|now| now < previous)) {
-        let shown = now.number().unwrap_or_default().to_string();
-        causes.invalid_as(&now, &shown, "cannot be decremented");
-    }
+    status_counts(new, old, causes);
+    counts_of_replicas(&new.child("status"), &["updatedReplicas"], "readyReplicas", causes);
 }
 
 /// Checks the status of a ReplicaSet or ReplicationController.
 pub(super) fn replica_set_status(new: &Field<'_>, causes: &mut Causes) {
-    let counts = ["replicas", "fullyLabeledReplicas", "readyReplicas", "availableReplicas", "observedGeneration"];
-    counts_of_replicas(&new.child("status"), &counts, &["fullyLabeledReplicas"], causes);
+    status_counts(new, new, causes);
+    counts_of_replicas(&new.child("status"), &["fullyLabeledReplicas"], "readyReplicas", causes);
 }
 
-fn counts_of_replicas(status: &Field<'_>, counts: &[&str], parts: &[&str], causes: &mut Causes) {
-    for name in counts {
-        causes.not_negative(&status.child(name));
+/// Checks the status of a StatefulSet.
+pub(super) fn stateful_set_status(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    status_counts(new, old, causes);
+    counts_of_replicas(&new.child("status"), &["currentReplicas", "updatedReplicas"], "status.readyReplicas", causes);
+}
+
+/// Checks that no number in a workload's status is negative, and that its `collisionCount` does not fall.
+pub(super) fn status_counts(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let status = new.child("status");
+    status.entries().for_each(|(name, _)| causes.not_negative(&status.child(name)));
+    let (now, previous) = (status.child("collisionCount"), old.child("status").child("collisionCount"));
+    if previous.number().is_some_and(|previous| now.number().is_none_or(|now| now < previous)) {
+        causes.invalid_number(&now, "cannot be decremented");
     }
+}
+
+/// Checks that no part of the replicas exceeds the whole. `ready` is the name of `readyReplicas` in the message.
+fn counts_of_replicas(status: &Field<'_>, parts: &[&str], ready: &str, causes: &mut Causes) {
     let count = |name: &str| status.child(name).number().unwrap_or_default();
     for name in parts.iter().chain(&["readyReplicas", "availableReplicas"]) {
         if count(name) > count("replicas") {
-            causes.invalid(&status.child(name), "cannot be greater than status.replicas");
+            causes.invalid_number(&status.child(name), "cannot be greater than status.replicas");
         }
     }
     if count("availableReplicas") > count("readyReplicas") {
-        causes.invalid(&status.child("availableReplicas"), "cannot be greater than readyReplicas");
+        causes.invalid_number(&status.child("availableReplicas"), &format!("cannot be greater than {ready}"));
     }
 }
 
@@ -369,43 +355,35 @@ mod tests {
                 |w| w["spec"]["selector"] = Value::Null,
                 &[
                     "spec.selector: Required value",
-                    "spec.template.metadata.labels: Invalid value: map[string]string{\"app\":\"web\"}: `selector` does not match template `labels`",
+                    "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`",
                 ],
             ),
             (
                 |w| w["spec"]["selector"] = json!({}),
-                &[
-                    "spec.selector: Invalid value: v1.LabelSelector{MatchLabels:map[string]string(nil), MatchExpressions:[]v1.LabelSelectorRequirement(nil)}: empty selector is invalid for deployment",
-                ],
+                &["spec.selector: Invalid value: {}: empty selector is invalid for deployment"],
             ),
             (
                 |w| w["spec"]["selector"]["matchLabels"]["app"] = json!("api"),
                 &[
-                    "spec.template.metadata.labels: Invalid value: map[string]string{\"app\":\"web\"}: `selector` does not match template `labels`",
+                    "spec.template.metadata.labels: Invalid value: {\"app\":\"web\"}: `selector` does not match template `labels`",
                 ],
             ),
             (
                 |w| w["spec"]["template"]["metadata"] = Value::Null,
-                &[
-                    "spec.template.metadata.labels: Invalid value: map[string]string(nil): `selector` does not match template `labels`",
-                ],
+                &["spec.template.metadata.labels: Invalid value: null: `selector` does not match template `labels`"],
             ),
             (
                 |w| w["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": 0, "maxSurge": "0%"}}),
-                &[
-                    "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: intstr.IntOrString{Type:0, IntVal:0, StrVal:\"\"}: may not be 0 when `maxSurge` is 0",
-                ],
+                &["spec.strategy.rollingUpdate.maxUnavailable: Invalid value: 0: may not be 0 when `maxSurge` is 0"],
             ),
             (
                 |w| w["spec"]["strategy"] = json!({"rollingUpdate": {"maxUnavailable": "101%"}}),
-                &[
-                    "spec.strategy.rollingUpdate.maxUnavailable: Invalid value: intstr.IntOrString{Type:1, IntVal:0, StrVal:\"101%\"}: must not be greater than 100%",
-                ],
+                &["spec.strategy.rollingUpdate.maxUnavailable: Invalid value: \"101%\": must not be greater than 100%"],
             ),
             (
                 |w| w["spec"]["strategy"] = json!({"rollingUpdate": {"maxSurge": "some"}}),
                 &[
-                    "spec.strategy.rollingUpdate.maxSurge: Invalid value: intstr.IntOrString{Type:1, IntVal:0, StrVal:\"some\"}: a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')",
+                    "spec.strategy.rollingUpdate.maxSurge: Invalid value: \"some\": a valid percent string must be a numeric string followed by an ending '%' (e.g. '1%',  or '93%', regex used for validation is '[0-9]+%')",
                 ],
             ),
             (
@@ -486,7 +464,7 @@ mod tests {
         assert_eq!(
             messages,
             [
-                "spec.selector: Invalid value: v1.LabelSelector{MatchLabels:map[string]string{\"app\":\"web\", \"tier\":\"front\"}, MatchExpressions:[]v1.LabelSelectorRequirement(nil)}: field is immutable"
+                "spec.selector: Invalid value: {\"matchLabels\":{\"app\":\"web\",\"tier\":\"front\"}}: field is immutable"
             ]
         );
     }

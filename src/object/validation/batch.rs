@@ -1,35 +1,73 @@
 //! Validation of Jobs and CronJobs (`pkg/apis/batch/validation`).
 
+mod status;
+
+use std::collections::BTreeMap;
+
 use serde_json::Value;
 
-use crate::cron;
+use crate::defaults::{CONTROLLER_UID, JOB_NAME};
+use crate::{Selector, cron};
 
-use super::field::{Causes, Field, go_selector, same};
-use super::{apps, job_policies as policies, meta, pod, selector};
+use super::field::{Causes, Field, quoted};
+use super::{apps, job_policies as policies, names, pod, selector};
 
-/// Maximum `parallelism` and `completions` of an indexed Job, as upstream.
+pub(super) use status::on_status;
+
+/// Maximum `parallelism` and `completions` of an indexed Job. Upstream limits only the former.
 const MAX_INDEXES: i64 = 100_000;
 /// Maximum length of a CronJob's name. The names of its Jobs are 11 characters longer.
 const MAX_CRON_JOB_NAME_LEN: usize = 52;
 
+const MAX_MANAGED_BY_BYTES: usize = 63;
+/// Stands for the uid of a new Job, which the store assigns after validation.
+const NEW_UID: &str = "the uid of the Job";
+
 /// Checks a Job.
 pub(super) fn job(root: &Field<'_>, causes: &mut Causes) {
-    job_spec(&root.child("spec"), causes);
+    let (name, spec) = (root.child("metadata").child("name"), root.child("spec"));
+    job_spec(&spec, causes);
+    selector::label_selector(&spec.child("selector"), causes);
+    let completions = spec.child("completions").number().filter(|_| spec.value["completionMode"] == "Indexed");
+    let hostname = completions.filter(|count| *count > 0).map(|count| format!("{}-{}", name.text(), count - 1));
+    if let Some(hostname) = hostname.filter(|hostname| !names::dns_label(hostname).is_empty()) {
+        let why = format!("will not able to create pod with invalid DNS label: {hostname}");
+        causes.strict(|causes| causes.invalid_text(&name, &why));
+    }
 }
 
-/// Checks a new Job's selector, which is generated unless `manualSelector` is true.
+/// Checks a new Job's selector and the labels of its pods, which are generated unless `manualSelector` is true.
 pub(super) fn new_job(root: &Field<'_>, causes: &mut Causes) {
-    let spec = root.child("spec");
-    let field = spec.child("selector");
+    let (metadata, spec) = (root.child("metadata"), root.child("spec"));
     if spec.child("manualSelector").is_true() {
-        if field.is_set() {
-            apps::selects_template(&spec, &field, causes);
-        } else {
-            causes.required(&field, "");
-        }
-    } else if field.is_set() && !same(field.value, &Value::Null) {
-        causes.invalid_as(&field, &go_selector(field.value), "`selector` not auto-generated");
+        return selects_template(&spec, causes);
     }
+    let (name, template, selector) = (metadata.child("name"), spec.child("template"), spec.child("selector"));
+    let (labels, generated) = (template.child("metadata").child("labels"), generated_labels(name.text(), NEW_UID));
+    for (key, value) in generated.iter().filter(|(key, value)| labels.has(key) && labels.value[key] != **value) {
+        causes.invalid_as(&labels.key(key), &labels.value.to_string(), &format!("must be '{value}'"));
+    }
+    if selector.is_set() && Selector::of_object(selector.value).is_ok_and(|selector| !selector.matches(&generated)) {
+        causes.invalid(&selector, "`selector` not auto-generated");
+    }
+    // The name becomes a label of the pods, and of a Job that has no labels of its own.
+    if metadata.value["labels"] == *labels.value {
+        causes.each(&name.named("metadata.labels"), names::label_value);
+    }
+    causes.each(&name.named(template.child("labels").path), names::label_value);
+}
+
+fn generated_labels(name: &str, uid: &str) -> BTreeMap<String, String> {
+    let labels = [("controller-uid", uid), ("job-name", name), (CONTROLLER_UID, uid), (JOB_NAME, name)];
+    labels.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+}
+
+fn selects_template(spec: &Field<'_>, causes: &mut Causes) {
+    let selector = spec.child("selector");
+    if !selector.is_set() {
+        causes.required(&selector, "");
+    }
+    apps::selects_template(spec, &selector, causes);
 }
 
 fn job_spec(spec: &Field<'_>, causes: &mut Causes) {
@@ -44,80 +82,140 @@ fn job_spec(spec: &Field<'_>, causes: &mut Causes) {
     ] {
         causes.not_negative(&spec.child(name));
     }
-    let mode = spec.child("completionMode");
-    if mode.is_set() && !["NonIndexed", "Indexed"].contains(&mode.text()) {
-        causes.not_supported(&mode, &["NonIndexed", "Indexed"]);
-    }
-    if mode.text() == "Indexed" {
-        let completions = spec.child("completions");
-        if !completions.is_set() {
-            causes.required(&completions, "when completion mode is Indexed");
-        }
-        for count in [completions, spec.child("parallelism")] {
-            if count.number().is_some_and(|n| n > MAX_INDEXES) {
-                let why = format!("must be less than or equal to {MAX_INDEXES} when completion mode is Indexed");
-                causes.invalid(&count, &why);
-            }
-        }
-    } else {
-        for name in ["backoffLimitPerIndex", "successPolicy"].map(|name| spec.child(name)).iter().filter(|f| f.is_set())
-        {
-            causes.invalid(name, "requires indexed completion mode");
-        }
-    }
+    completion_mode(spec, causes);
     policies::failure(spec, causes);
-    policies::success(spec, causes);
     policies::limits(spec, causes);
-    if spec.child("selector").is_set() {
-        selector::label_selector(&spec.child("selector"), causes);
-    }
+    causes.strict(|causes| {
+        managed_by(&spec.child("managedBy"), causes);
+        let all = ["Failed", "TerminatingOrFailed"];
+        causes.supported(
+            &spec.child("podReplacementPolicy"),
+            if spec.has("podFailurePolicy") { &all[..1] } else { &all },
+        );
+    });
     pod::template(&spec.child("template"), causes);
     let policy = spec.child("template").child("spec").child("restartPolicy");
-    if !["OnFailure", "Never"].contains(&policy.text()) {
-        causes.required(&policy, "valid values: \"OnFailure\", \"Never\"");
+    match policy.text() {
+        "" | "Always" => causes.required(&policy, "valid values: \"OnFailure\", \"Never\""),
+        "OnFailure" if spec.has("podFailurePolicy") => {
+            causes.invalid(&policy, "only \"Never\" is supported when podFailurePolicy is specified");
+        }
+        _ => pod::enumerated(&policy, &["OnFailure", "Never"], causes),
     }
+}
+
+fn completion_mode(spec: &Field<'_>, causes: &mut Causes) {
+    const NEEDS_INDEXES: &str = "requires indexed completion mode";
+    let (mode, completions) = (spec.child("completionMode"), spec.child("completions"));
+    causes.supported(&mode, &["NonIndexed", "Indexed"]);
+    if mode.text() != "Indexed" {
+        let is_known = !mode.is_set() || mode.text() == "NonIndexed";
+        let limits = ["backoffLimitPerIndex", "maxFailedIndexes"].into_iter().filter(|_| is_known);
+        let needy = limits.chain(["successPolicy"]).map(|name| spec.child(name));
+        return needy.filter(Field::is_set).for_each(|field| causes.invalid(&field, NEEDS_INDEXES));
+    }
+    if !completions.is_set() {
+        causes.required(&completions, "when completion mode is Indexed");
+    }
+    for count in [completions, spec.child("parallelism")] {
+        if count.number().is_some_and(|n| n > MAX_INDEXES) {
+            causes.invalid(
+                &count,
+                &format!("must be less than or equal to {MAX_INDEXES} when completion mode is Indexed"),
+            );
+        }
+    }
+    let failed = spec.child("maxFailedIndexes");
+    if failed.number().is_some_and(|n| n > MAX_INDEXES) {
+        causes.invalid(&failed, &format!("must be less than or equal to {MAX_INDEXES}"));
+    }
+    policies::success(spec, causes);
+}
+
+fn managed_by(controller: &Field<'_>, causes: &mut Causes) {
+    match controller.text().split_once('/') {
+        _ if !controller.is_set() => {}
+        _ if controller.text().is_empty() => causes.required(controller, ""),
+        Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
+            for (part, errors) in [(domain, names::dns_subdomain(domain)), (path, names::http_path(path))] {
+                errors.iter().for_each(|why| causes.invalid_as(controller, &quoted(part), why));
+            }
+        }
+        _ => causes.invalid(controller, "must be a domain-prefixed path (such as \"acme.io/foo\")"),
+    }
+    causes.max_bytes(controller, MAX_MANAGED_BY_BYTES);
 }
 
 /// Checks a Job update. Most fields are immutable.
 pub(super) fn job_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    let (new, old) = (new.child("spec"), old.child("spec"));
-    let indexed = new.child("completionMode").text() == "Indexed";
-    let elastic = indexed && new.child("completions").value == new.child("parallelism").value;
-    if !elastic {
-        causes.immutable(&new.child("completions"), &old.child("completions"));
+    let (spec, before) = (new.child("spec"), old.child("spec"));
+    keeps_generated_labels(new, old, causes);
+    selects_template(&spec, causes);
+    let completions = spec.child("completions");
+    if completions.number() != before.child("completions").number() {
+        if spec.child("completionMode").text() != "Indexed" {
+            causes.invalid(&completions, "field is immutable");
+        } else if completions.is_set() && *completions.value != spec.value["parallelism"] {
+            causes.invalid(&completions, "can only be modified in tandem with spec.parallelism");
+        }
     }
     for name in ["selector", "completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"]
     {
-        causes.immutable(&new.child(name), &old.child(name));
-    }
-    let (mut template, before) = (new.child("template").value.clone(), old.child("template").value);
-    if old.child("suspend").is_true() {
-        // The scheduling directives of a suspended Job may still change.
-        for path in [
-            "/metadata/annotations",
-            "/metadata/labels",
-            "/spec/affinity",
-            "/spec/nodeSelector",
-            "/spec/tolerations",
-            "/spec/schedulingGates",
-        ] {
-            let previous = before.pointer(path).cloned().unwrap_or(Value::Null);
-            match template.pointer_mut(path) {
-                Some(now) => *now = previous,
-                None if !previous.is_null() => put(&mut template, path, previous),
-                None => {}
-            }
+        causes.immutable(&spec.child(name), &before.child(name));
+        if spec.has(name) != before.has(name) {
+            causes.invalid(&spec.child(name), "field is immutable");
         }
     }
-    let field = Field { value: &template, path: new.child("template").path };
-    causes.immutable(&field, &old.child("template"));
+    let [mut template, mut previous] = [&spec, &before].map(|spec| spec.value["template"].clone());
+    if is_paused(old) {
+        [&mut template, &mut previous].into_iter().for_each(remove_mutable);
+    }
+    if !pod::identical(&template, &previous) {
+        causes.invalid(&spec.child("template"), "field is immutable");
+    }
 }
 
-fn put(object: &mut Value, path: &str, value: Value) {
-    if let Some((parent, name)) = path.rsplit_once('/')
-        && let Some(Value::Object(parent)) = object.pointer_mut(parent)
-    {
-        parent.insert(name.to_owned(), value);
+fn keeps_generated_labels(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let [labels, before] = [new, old].map(|job| job.child("spec").child("template").child("metadata").child("labels"));
+    let metadata = old.child("metadata");
+    let generated = generated_labels(metadata.child("name").text(), metadata.child("uid").text());
+    for (key, value) in generated.iter().filter(|(key, value)| before.value[key] == **value) {
+        let why = format!("must be '{value}'");
+        match &labels.value[key] {
+            _ if new.value["spec"]["manualSelector"] == true => {}
+            Value::Null => causes.required(&labels.key(key), &why),
+            own if own != value => causes.invalid_as(&labels.key(key), &labels.value.to_string(), &why),
+            _ => {}
+        }
+    }
+}
+
+/// Returns whether a Job is suspended and has no active pods.
+fn is_paused(job: &Field<'_>) -> bool {
+    let status = job.child("status");
+    job.value["spec"]["suspend"] == true
+        && (!status.has("startTime") || status::holds(&status, "Suspended"))
+        && status.child("active").number().unwrap_or_default() == 0
+}
+
+/// Removes what may change in the template of a paused Job: its scheduling directives and resources.
+fn remove_mutable(template: &mut Value) {
+    let mut remove = |holder: &str, name: &str| {
+        template.pointer_mut(holder).and_then(Value::as_object_mut).and_then(|members| members.remove(name))
+    };
+    for name in ["annotations", "labels"] {
+        remove("/metadata", name);
+    }
+    for name in ["nodeSelector", "tolerations", "schedulingGates", "resources"] {
+        remove("/spec", name);
+    }
+    remove("/spec/affinity", "nodeAffinity");
+    let Some(spec) = template.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    spec.entry("affinity").or_insert_with(|| Value::Object(serde_json::Map::new()));
+    for (_, list) in spec.iter_mut().filter(|(name, _)| ["containers", "initContainers"].contains(&name.as_str())) {
+        for container in list.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+            container.remove("resources");
+        }
     }
 }
 
@@ -171,8 +269,10 @@ pub(super) fn cron_job(root: &Field<'_>, causes: &mut Causes) {
     }
     causes.one_of(&spec.child("concurrencyPolicy"), &["Allow", "Forbid", "Replace"]);
     let template = spec.child("jobTemplate");
-    meta::labels(&template.child("metadata").child("labels"), causes);
     let job = template.child("spec");
+    if job.has("selector") {
+        causes.strict(|causes| causes.invalid(&job.child("selector"), "`selector` will be auto-generated"));
+    }
     if job.child("manualSelector").is_true() {
         causes.not_supported(&job.child("manualSelector"), &["nil", "false"]);
     }

@@ -1,37 +1,80 @@
 //! Validation of a Job's failure and success policies (`pkg/apis/batch/validation`).
 
-use super::field::{Causes, Field};
+use std::collections::BTreeSet;
 
-/// Maximum number of `successPolicy` rules, as upstream.
-const MAX_SUCCESS_RULES: usize = 20;
+use super::field::{Causes, Field, quoted};
+use super::{names, pod};
+
+/// Maximum number of rules in a policy, and of pod conditions in a rule.
+const MAX_RULES: usize = 20;
+const MAX_EXIT_CODES: usize = 255;
+const MAX_INDEXES_BYTES: usize = 64 << 10;
 
 /// Checks the `podFailurePolicy`.
 pub(super) fn failure(spec: &Field<'_>, causes: &mut Causes) {
-    let policy = spec.child("podFailurePolicy");
-    if !policy.is_set() {
-        return;
-    }
-    let restart = spec.child("template").child("spec").child("restartPolicy");
-    if restart.text() != "Never" {
-        causes.invalid(&restart, "only \"Never\" is supported when podFailurePolicy is specified");
-    }
-    for rule in policy.child("rules").items() {
-        causes.one_of(&rule.child("action"), &["Count", "FailIndex", "FailJob", "Ignore"]);
+    let (rules, pod) = (spec.child("podFailurePolicy").child("rules"), spec.child("template").child("spec"));
+    causes.strict(|causes| _ = causes.max_items(&rules, MAX_RULES));
+    let containers: BTreeSet<_> = pod::all_containers(&pod).iter().map(|c| c.child("name").text()).collect();
+    for rule in rules.items() {
         let (codes, conditions) = (rule.child("onExitCodes"), rule.child("onPodConditions"));
-        if !codes.is_set() && conditions.len() == 0 {
-            causes.invalid(&rule, "specifying one of OnExitCodes and OnPodConditions is required");
-        } else if codes.is_set() && conditions.len() > 0 {
-            causes.invalid(&rule, "specifying both OnExitCodes and OnPodConditions is not supported");
-        }
-        if rule.child("action").text() == "FailIndex" && !spec.child("backoffLimitPerIndex").is_set() {
+        one_of(&rule.child("action"), &["Count", "FailIndex", "FailJob", "Ignore"], causes);
+        if rule.child("action").text() == "FailIndex" && !spec.has("backoffLimitPerIndex") {
             causes.invalid(&rule.child("action"), "requires the backoffLimitPerIndex to be set");
         }
         if codes.is_set() {
-            causes.one_of(&codes.child("operator"), &["In", "NotIn"]);
-            if codes.child("values").len() == 0 {
-                causes.invalid(&codes.child("values"), "at least one value is required");
+            exit_codes(&codes, &containers, causes);
+        }
+        causes.strict(|causes| pod_conditions(&conditions, causes));
+        // Upstream shows no value in these errors.
+        if !codes.is_set() && conditions.len() == 0 {
+            causes.invalid_as(&rule, "specifying one of OnExitCodes and OnPodConditions is required", "");
+        } else if codes.is_set() && conditions.len() > 0 {
+            causes.invalid_as(&rule, "specifying both OnExitCodes and OnPodConditions is not supported", "");
+        }
+    }
+}
+
+/// Like [`Causes::one_of`], but also lists the values if the field is missing.
+fn one_of(field: &Field<'_>, supported: &[&str], causes: &mut Causes) {
+    if field.text().is_empty() {
+        let values: Vec<_> = supported.iter().map(|value| quoted(value)).collect();
+        causes.required(field, &format!("valid values: [{}]", values.join(" ")));
+    } else {
+        causes.one_of(field, supported);
+    }
+}
+
+fn exit_codes(codes: &Field<'_>, containers: &BTreeSet<&str>, causes: &mut Causes) {
+    let [operator, name, values] = ["operator", "containerName", "values"].map(|name| codes.child(name));
+    one_of(&operator, &["In", "NotIn"], causes);
+    if values.len() == 0 {
+        causes.invalid(&values, "at least one value is required");
+    }
+    causes.strict(|causes| {
+        if name.is_set() && !containers.contains(name.text()) {
+            causes.invalid(&name, "must be one of the container or initContainer names in the pod template");
+        }
+        causes.max_items(&values, MAX_EXIT_CODES);
+        let mut seen = BTreeSet::new();
+        for code in values.items() {
+            if operator.text() == "In" && code.number() == Some(0) {
+                causes.invalid(&code, "must not be 0 for the In operator");
+            }
+            if !seen.insert(code.number()) {
+                causes.duplicate(&code);
             }
         }
+        if !values.items().map(|code| code.number()).is_sorted() {
+            causes.invalid(&values, "must be ordered");
+        }
+    });
+}
+
+fn pod_conditions(patterns: &Field<'_>, causes: &mut Causes) {
+    causes.max_items(patterns, MAX_RULES);
+    for pattern in patterns.items() {
+        causes.each(&pattern.child("type"), names::qualified_name);
+        one_of(&pattern.child("status"), &["False", "True", "Unknown"], causes);
     }
 }
 
@@ -42,8 +85,8 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
     let rules = policy.child("rules");
     if rules.len() == 0 {
         causes.required(&rules, "at least one rules must be specified when the successPolicy is specified");
-    } else if rules.len() > MAX_SUCCESS_RULES {
-        causes.too_many(&rules, MAX_SUCCESS_RULES);
+    } else if rules.len() > MAX_RULES {
+        causes.too_many(&rules, MAX_RULES);
     }
     for rule in rules.items() {
         let (count, indexes) = (rule.child("succeededCount"), rule.child("succeededIndexes"));
@@ -51,8 +94,10 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
             causes.required(&rule, "at least one of succeededCount or succeededIndexes must be specified");
         }
         let mut bounds = vec![(completions, "the number of specified completions")];
-        match indexes.is_set().then(|| count_indexes(indexes.text(), completions)) {
-            Some(Ok(number)) => {
+        causes.strict(|causes| _ = causes.max_bytes(&indexes, MAX_INDEXES_BYTES));
+        match indexes.is_set().then(|| parse_indexes(indexes.text(), completions)) {
+            Some(Ok(ranges)) => {
+                let number = ranges.iter().map(|(first, last)| last - first + 1).sum();
                 bounds.push((number, "the number of indexes in the specified succeededIndexes field"));
             }
             Some(Err(why)) => causes.invalid(&indexes, &format!("error parsing succeededIndexes: {why}")),
@@ -67,26 +112,29 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Returns the number of indexes in a list such as `0-2,4`.
-fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
-    let (mut number, mut before) = (0, None);
+/// Parses a list of indexes such as `0-2,4` into inclusive ranges.
+pub(super) fn parse_indexes(text: &str, completions: i64) -> Result<Vec<(i64, i64)>, String> {
     let read = |text: &str| {
         let index: i64 = text.parse().map_err(|_| format!("cannot convert string to integer for index: {text:?}"))?;
         if index < completions { Ok(index) } else { Err(format!("too large index: {text:?}")) }
     };
-    for part in text.split(',') {
+    let mut ranges: Vec<(i64, i64)> = Vec::new();
+    for part in text.split(',').filter(|_| !text.is_empty()) {
+        if part.matches('-').count() > 1 {
+            let rule = "an index interval can have at most two parts separated by '-'";
+            return Err(format!("the fragment {part:?} violates the requirement that {rule}"));
+        }
         let (first, last) = part.split_once('-').unwrap_or((part, part));
         let (first, last) = (read(first)?, read(last)?);
-        let is_range = part.contains('-');
-        for (before, index) in [(before, first), (Some(first).filter(|_| is_range), last)] {
+        let within = Some(first).filter(|_| part.contains('-'));
+        for (before, index) in [(within, last), (ranges.last().map(|range| range.1), first)] {
             if let Some(before) = before.filter(|before| *before >= index) {
                 return Err(format!("non-increasing order, previous: {before}, current: {index}"));
             }
         }
-        number += last - first + 1;
-        before = Some(last);
+        ranges.push((first, last));
     }
-    Ok(number)
+    Ok(ranges)
 }
 
 /// Checks `maxFailedIndexes`.
@@ -96,7 +144,8 @@ pub(super) fn limits(spec: &Field<'_>, causes: &mut Causes) {
     if !spec.child("backoffLimitPerIndex").is_set() {
         causes.required(&spec.child("backoffLimitPerIndex"), "when maxFailedIndexes is specified");
     }
-    if spec.child("completions").number().is_some_and(|completions| number > completions) {
+    let is_indexed = spec.value["completionMode"] == "Indexed";
+    if is_indexed && spec.child("completions").number().is_some_and(|completions| number > completions) {
         causes.invalid(&max, "must be less than or equal to completions");
     }
 }

@@ -1,8 +1,18 @@
 //! Client-only validation and warnings for StatefulSets.
 
-use super::apps::{amount, at_most_100_percent, go_int_or_string, number_or_percent};
+use super::apps::{amount, at_most_100_percent, number_or_percent};
 use super::field::{Causes, Field};
-use super::meta;
+use super::{meta, names};
+
+/// Checks that a new StatefulSet's name is a DNS label, because it is part of its pods' hostnames. This replaces the
+/// errors of the general rule for names.
+pub(super) fn name(root: &Field<'_>, causes: &mut Causes) {
+    let name = root.child("metadata").child("name");
+    if !name.text().is_empty() {
+        causes.0.retain(|cause| cause.field != name.path);
+        causes.each(&name, names::dns_label);
+    }
+}
 
 /// Checks the ordinals, update strategy, claim retention policy and partition annotation. Invalid values in objects
 /// that are already stored are treated as unset.
@@ -15,12 +25,14 @@ pub(super) fn client_rules(root: &Field<'_>, causes: &mut Causes) {
     if strategy.child("type").text() == "OnDelete" && rolling.is_set() {
         causes.invalid(&rolling, "only allowed for updateStrategy 'RollingUpdate'");
     }
-    causes.not_negative(&rolling.child("partition"));
-    let unavailable = rolling.child("maxUnavailable");
-    if unavailable.is_set() {
+    let (is_rolling, unavailable) = (strategy.child("type").text() == "RollingUpdate", rolling.child("maxUnavailable"));
+    if is_rolling {
+        causes.not_negative(&rolling.child("partition"));
+    }
+    if is_rolling && unavailable.is_set() {
         number_or_percent(&unavailable, causes);
         if amount(&unavailable) == 0 {
-            causes.invalid_as(&unavailable, &go_int_or_string(&unavailable), "cannot be 0");
+            causes.invalid(&unavailable, "cannot be 0");
         }
         at_most_100_percent(&unavailable, causes);
     }
@@ -68,13 +80,13 @@ mod tests {
                 json!({"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": -2, "maxUnavailable": 0}}}),
                 &[
                     "spec.updateStrategy.rollingUpdate.partition: Invalid value: -2: must be greater than or equal to 0",
-                    "spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid value: intstr.IntOrString{Type:0, IntVal:0, StrVal:\"\"}: cannot be 0",
+                    "spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid value: 0: cannot be 0",
                 ],
             ),
             (
                 json!({"updateStrategy": {"rollingUpdate": {"maxUnavailable": "101%"}}}),
                 &[
-                    "spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid value: intstr.IntOrString{Type:1, IntVal:0, StrVal:\"101%\"}: must not be greater than 100%",
+                    "spec.updateStrategy.rollingUpdate.maxUnavailable: Invalid value: \"101%\": must not be greater than 100%",
                 ],
             ),
             (

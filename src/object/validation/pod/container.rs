@@ -6,10 +6,10 @@ use crate::validation::field::{Causes, Field, quoted};
 use crate::validation::names;
 
 use super::volume::Volumes;
-use super::{env, handler, resources, user_id};
+use super::{enumerated, env, handler, os, resize, resources, restart, user_id};
 
 /// Checks all containers of a pod spec: regular, init, ephemeral. Names are unique among them.
-pub(super) fn containers(spec: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
+pub(super) fn containers(spec: &Field<'_>, volumes: &Volumes<'_>, causes: &mut Causes) {
     let grace = spec.child("terminationGracePeriodSeconds").number();
     let regular = spec.child("containers");
     if regular.len() == 0 {
@@ -17,39 +17,31 @@ pub(super) fn containers(spec: &Field<'_>, volumes: &Volumes, causes: &mut Cause
     }
     let mut used = BTreeSet::new();
     for container in regular.items() {
-        common(&container, volumes, causes);
+        common(spec, &container, volumes, causes);
         unique_name(&container, &mut used, causes);
         handler::lifecycle_and_probes(&container, grace, causes);
-        if container.has("restartPolicy") {
-            causes.forbidden(&container.child("restartPolicy"), "may not be set for non-init containers");
-        }
+        restart::policy(&container, causes);
     }
     host_ports(regular.items(), causes);
-    init_containers(&spec.child("initContainers"), grace, volumes, &mut used, causes);
+    init_containers(spec, volumes, &mut used, causes);
+    let targets = used.clone();
     for container in spec.child("ephemeralContainers").items() {
-        common(&container, volumes, causes);
+        common(spec, &container, volumes, causes);
         unique_name(&container, &mut used, causes);
-        super::ephemeral::ephemeral(spec, &container, causes);
+        causes.strict(|causes| trimmed_image(&container, causes));
+        super::ephemeral::ephemeral(&container, &targets, causes);
     }
 }
 
-fn init_containers<'a>(
-    init: &Field<'a>,
-    grace: Option<i64>,
-    volumes: &Volumes,
-    used: &mut BTreeSet<&'a str>,
-    causes: &mut Causes,
-) {
+fn init_containers<'a>(spec: &Field<'a>, volumes: &Volumes<'_>, used: &mut BTreeSet<&'a str>, causes: &mut Causes) {
+    let (init, grace) = (spec.child("initContainers"), spec.child("terminationGracePeriodSeconds").number());
     for container in init.items() {
-        common(&container, volumes, causes);
-        let restart = container.child("restartPolicy");
-        if restart.is_set() && restart.text() != "Always" {
-            causes.not_supported(&restart, &["Always"]);
-        }
+        common(spec, &container, volumes, causes);
+        restart::policy(&container, causes);
         unique_name(&container, used, causes);
         // Init containers run one at a time, so upstream checks each separately, always as index 0.
         host_ports(std::iter::once(container.named(format!("{}[0]", init.path))), causes);
-        if restart.text() == "Always" {
+        if container.child("restartPolicy").text() == "Always" {
             handler::lifecycle_and_probes(&container, grace, causes);
             continue;
         }
@@ -59,6 +51,7 @@ fn init_containers<'a>(
                 causes.forbidden(&container.child(name), why);
             }
         }
+        causes.strict(|causes| resize::never_restarts(&container, causes));
     }
 }
 
@@ -69,13 +62,16 @@ fn unique_name<'a>(container: &Field<'a>, used: &mut BTreeSet<&'a str>, causes: 
     }
 }
 
-fn common(container: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
-    let name = container.child("name");
-    if name.text().is_empty() {
-        causes.required(&name, "");
-    } else {
-        causes.invalid_each(&name, names::dns_label(name.text()));
+/// Checks that the image of a pod's container has no surrounding whitespace. A template's may.
+pub(super) fn trimmed_image(container: &Field<'_>, causes: &mut Causes) {
+    let image = container.child("image");
+    if image.text().trim() != image.text() {
+        causes.invalid(&image, "must not have leading or trailing whitespace");
     }
+}
+
+fn common(spec: &Field<'_>, container: &Field<'_>, volumes: &Volumes<'_>, causes: &mut Causes) {
+    causes.named(&container.child("name"), names::dns_label);
     if container.child("image").text().is_empty() {
         causes.required(&container.child("image"), "");
     }
@@ -84,13 +80,20 @@ fn common(container: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
     env::env(&container.child("env"), causes);
     env::env_from(&container.child("envFrom"), causes);
     mounts(container, volumes, causes);
+    devices(&container.child("volumeDevices"), volumes, causes);
+    causes.strict(|causes| {
+        no_overlap(container, ("volumeMounts", "mountPath"), ("volumeDevices", "devicePath"), causes);
+        no_overlap(container, ("volumeDevices", "devicePath"), ("volumeMounts", "mountPath"), causes);
+    });
     causes.one_of(&container.child("imagePullPolicy"), &["Always", "IfNotPresent", "Never"]);
     resources::requirements(&container.child("resources"), causes);
+    resize::policies(spec, container, causes);
     security(&container.child("securityContext"), causes);
+    causes.strict(|causes| proc_mount(spec, &container.child("securityContext").child("procMount"), causes));
 }
 
 /// Port protocols, in upstream's order.
-pub(in crate::validation) const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
+const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 
 fn ports(ports: &Field<'_>, causes: &mut Causes) {
     let mut used = BTreeSet::new();
@@ -130,7 +133,7 @@ fn host_ports<'a>(containers: impl Iterator<Item = Field<'a>>, causes: &mut Caus
     }
 }
 
-fn mounts(container: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
+fn mounts(container: &Field<'_>, volumes: &Volumes<'_>, causes: &mut Causes) {
     let mounts = container.child("volumeMounts");
     let privileged = container.child("securityContext").child("privileged").is_true();
     let mut used = BTreeSet::new();
@@ -139,7 +142,7 @@ fn mounts(container: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
         if name.text().is_empty() {
             causes.required(&name, "");
         }
-        if !volumes.contains(name.text()) {
+        if !volumes.contains_key(name.text()) {
             causes.not_found(&name);
         }
         if path.text().is_empty() {
@@ -148,43 +151,86 @@ fn mounts(container: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
         if !used.insert(path.text()) {
             causes.invalid_as(&path, &quoted(path.text()), "must be unique");
         }
-        // Upstream omits the mount's index from these paths.
-        let (part, expression) = (mount.child("subPath"), mount.child("subPathExpr"));
-        if !part.text().is_empty() {
-            super::volume::descending(&part.named(format!("{}.subPath", mounts.path)), causes);
+        mount_options(&mount, &mounts.path, privileged, causes);
+    }
+}
+
+/// Checks the options of a mount. Upstream reports most errors on `list`, the path without the mount's index.
+fn mount_options(mount: &Field<'_>, list: &str, privileged: bool, causes: &mut Causes) {
+    let option = |name: &str| mount.child(name).named(format!("{list}.{name}"));
+    let (part, expression, propagation) = (option("subPath"), option("subPathExpr"), option("mountPropagation"));
+    super::volume::descending(&part, causes);
+    if !part.text().is_empty() && !expression.text().is_empty() {
+        causes.invalid(&mount.child("subPathExpr"), "subPathExpr and subPath are mutually exclusive");
+    }
+    super::volume::descending(&expression, causes);
+    causes.supported(&propagation, &["Bidirectional", "HostToContainer", "None"]);
+    if propagation.text() == "Bidirectional" && !privileged {
+        causes.forbidden(&propagation, "Bidirectional mount propagation is available only to privileged containers");
+    }
+    let recursive = option("recursiveReadOnly");
+    causes.strict(|causes| {
+        causes.supported(&recursive, &["Disabled", "Enabled", "IfPossible"]);
+        let is_wanted = ["Enabled", "IfPossible"].contains(&recursive.text());
+        if is_wanted && !mount.child("readOnly").is_true() {
+            causes.forbidden(&recursive, "may only be specified when readOnly is true");
         }
-        if !expression.text().is_empty() {
-            if !part.text().is_empty() {
-                causes.invalid(&expression, "subPathExpr and subPath are mutually exclusive");
-            }
-            super::volume::descending(&expression.named(format!("{}.subPathExpr", mounts.path)), causes);
+        if is_wanted && propagation.is_set() && propagation.text() != "None" {
+            causes.forbidden(&recursive, "may only be specified when mountPropagation is None or not specified");
         }
-        let propagation = mount.child("mountPropagation").named(format!("{}.mountPropagation", mounts.path));
-        if propagation.is_set() {
-            if !["Bidirectional", "HostToContainer", "None"].contains(&propagation.text()) {
-                causes.not_supported(&propagation, &["Bidirectional", "HostToContainer", "None"]);
+    });
+}
+
+fn devices(devices: &Field<'_>, volumes: &Volumes<'_>, causes: &mut Causes) {
+    let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
+    for device in devices.items() {
+        let (name, path) = (device.child("name"), device.child("devicePath"));
+        super::volume::require_fields(&device, &["name", "devicePath"], causes);
+        let source = volumes.get(name.text());
+        if source.is_none() {
+            causes.not_found(&name);
+        }
+        causes.strict(|causes| {
+            if !name.text().is_empty() && !names.insert(name.text()) {
+                causes.invalid(&name, "must be unique");
             }
-            if propagation.text() == "Bidirectional" && !privileged {
-                let why = "Bidirectional mount propagation is available only to privileged containers";
-                causes.forbidden(&propagation, why);
+            if source.is_some_and(|source| !["persistentVolumeClaim", "ephemeral"].contains(source)) {
+                let why = "can only use volume source type of PersistentVolumeClaim or Ephemeral for block mode";
+                causes.invalid(&name, why);
+            }
+            if path.text().split('/').any(|step| step == "..") {
+                causes.invalid(&path, "can not contain backsteps ('..')");
+            } else if !paths.insert(path.text()) {
+                causes.invalid_as(&path, &quoted(path.text()), "must be unique");
+            }
+        });
+    }
+}
+
+/// Checks that no mount has the name or path of a device, or the reverse. `own` and `other` each name a list and the
+/// path field of its items.
+fn no_overlap(container: &Field<'_>, own: (&str, &str), other: (&str, &str), causes: &mut Causes) {
+    let others = container.child(other.0);
+    for (field, other_field, role) in [("name", "name", ""), (own.1, other.1, "as a path ")] {
+        let taken: BTreeSet<_> = others.items().map(|item| item.child(other_field).text()).collect();
+        for value in container.child(own.0).items().map(|item| item.child(field)) {
+            if taken.contains(value.text()) {
+                causes.invalid_as(
+                    &value,
+                    &quoted(value.text()),
+                    &format!("must not already exist {role}in {}", other.0),
+                );
             }
         }
     }
-    devices(&container.child("volumeDevices"), volumes, causes);
 }
 
-fn devices(devices: &Field<'_>, volumes: &Volumes, causes: &mut Causes) {
-    for device in devices.items() {
-        let (name, path) = (device.child("name"), device.child("devicePath"));
-        if name.text().is_empty() {
-            causes.required(&name, "");
-        }
-        if !volumes.contains(name.text()) {
-            causes.not_found(&name);
-        }
-        if path.text().is_empty() {
-            causes.required(&path, "");
-        }
+fn proc_mount(spec: &Field<'_>, mount: &Field<'_>, causes: &mut Causes) {
+    if mount.is_set() {
+        enumerated(mount, &["Default", "Unmasked"], causes);
+    }
+    if mount.text() == "Unmasked" && spec.value["hostUsers"] != false {
+        causes.invalid(mount, "`hostUsers` must be false to use `Unmasked`");
     }
 }
 
@@ -192,6 +238,7 @@ fn security(context: &Field<'_>, causes: &mut Causes) {
     user_id(&context.child("runAsUser"), causes);
     user_id(&context.child("runAsGroup"), causes);
     super::kernel::profiles(context, causes);
+    causes.strict(|causes| os::windows_options(&context.child("windowsOptions"), causes));
     let escalation = context.child("allowPrivilegeEscalation");
     if escalation.value == &serde_json::Value::Bool(false) {
         if context.child("privileged").is_true() {

@@ -1,7 +1,9 @@
 //! Validation of environment variables and their sources.
 
+use std::collections::BTreeMap;
+
 use crate::Quantity;
-use crate::validation::field::{Causes, Field};
+use crate::validation::field::{Causes, Field, quoted};
 use crate::validation::{meta, names};
 
 /// Pod fields that an environment variable can expose.
@@ -43,7 +45,7 @@ pub(super) fn env(env: &Field<'_>, causes: &mut Causes) {
 }
 
 fn value_from(source: &Field<'_>, has_value: bool, causes: &mut Causes) {
-    let sources = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef"];
+    let sources = ["fieldRef", "resourceFieldRef", "configMapKeyRef", "secretKeyRef", "fileKeyRef"];
     if source.has("fieldRef") {
         field_ref(&source.child("fieldRef"), POD_FIELDS, causes);
     }
@@ -55,13 +57,36 @@ fn value_from(source: &Field<'_>, has_value: bool, causes: &mut Causes) {
             key_ref(&source.child(name), causes);
         }
     }
+    let file = source.child("fileKeyRef");
+    if file.is_set() {
+        causes.named(&file.child("key"), names::env_name);
+        causes.named(&file.child("volumeName"), names::dns_label);
+        super::volume::require_fields(&file, &["path"], causes);
+        super::volume::no_backsteps(&file.child("path"), causes);
+    }
     let why = match sources.iter().filter(|name| source.has(name)).count() {
-        0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`",
+        0 => "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",
         _ if has_value => "may not be specified when `value` is not empty",
         1 => return,
         _ => "may not have more than one field specified at a time",
     };
     causes.invalid_as(source, "\"\"", why);
+}
+
+/// Checks that each `fileKeyRef` of a pod spec names an `emptyDir` volume.
+pub(super) fn file_volumes(spec: &Field<'_>, causes: &mut Causes) {
+    let volumes = spec.child("volumes");
+    let is_empty_dir: BTreeMap<_, _> = volumes.items().map(|v| (v.child("name").text(), v.has("emptyDir"))).collect();
+    for env in super::all_containers(spec).iter().map(|container| container.child("env")) {
+        for file in env.items().map(|variable| variable.child("valueFrom").child("fileKeyRef")).filter(Field::is_set) {
+            let name = file.child("volumeName");
+            match is_empty_dir.get(name.text()) {
+                None => causes.not_found(&name),
+                Some(false) => causes.invalid(&name, "referenced volume must be of type emptyDir"),
+                Some(true) => {}
+            }
+        }
+    }
 }
 
 fn key_ref(reference: &Field<'_>, causes: &mut Causes) {
@@ -83,15 +108,21 @@ pub(super) fn field_ref(reference: &Field<'_>, fields: &[&str], causes: &mut Cau
     if path.text().is_empty() {
         return causes.required(&path, "");
     }
+    let version = reference.child("apiVersion").text();
+    if version != "v1" {
+        let why = format!("error converting fieldPath: unsupported pod version: {version}");
+        return causes.strict(|causes| causes.invalid(&path, &why));
+    }
     let subscript = path.text().strip_suffix("']").and_then(|p| p.split_once("['"));
     match subscript {
         Some(("metadata.annotations", key)) => meta::label_key(reference, &key.to_lowercase(), causes),
         Some(("metadata.labels", key)) => meta::label_key(reference, key, causes),
-        Some((field, _)) => {
-            let why = format!("error converting fieldPath: field label does not support subscript: {field}");
+        Some(_) => {
+            let why = format!("error converting fieldPath: field label does not support subscript: {}", path.text());
             causes.invalid(&path, &why);
         }
         None if fields.contains(&path.text()) => {}
+        None if path.text() == "spec.host" && fields.contains(&"spec.nodeName") => {}
         None if known(path.text()) => causes.not_supported(&path, fields),
         None => {
             let why = format!("error converting fieldPath: field label not supported: {}", path.text());
@@ -132,11 +163,15 @@ fn divisor(resource: &str, divisor: &Field<'_>, causes: &mut Causes) {
         "ephemeral-storage" => {
             (&sizes, format!("values {} are supported with the local ephemeral storage resource", sizes.join(", ")))
         }
+        name if name.starts_with("hugepages-") => {
+            (&sizes, format!("values {} are supported with the hugepages resource", sizes.join(", ")))
+        }
         _ => return,
     };
     if !quantity.is_zero() && !allowed.contains(&canonical.as_str()) {
-        let shown = crate::validation::field::quoted(resource);
-        causes.invalid_as(divisor, &shown, &format!("only divisor's {of}"));
+        let reject =
+            |causes: &mut Causes| causes.invalid_as(divisor, &quoted(resource), &format!("only divisor's {of}"));
+        if resource.contains(".hugepages-") { causes.strict(reject) } else { reject(causes) }
     }
 }
 
@@ -154,7 +189,10 @@ pub(super) fn env_from(sources: &Field<'_>, causes: &mut Causes) {
             if name.text().is_empty() {
                 causes.required(&name, "");
             } else {
-                causes.invalid_each(&name, names::dns_subdomain(name.text()));
+                // Upstream checks this name as a prefix, which may end in a dash.
+                let masked =
+                    name.text().strip_suffix('-').filter(|stem| !stem.is_empty()).map(|stem| format!("{stem}a"));
+                causes.invalid_each(&name, names::dns_subdomain(masked.as_deref().unwrap_or(name.text())));
             }
         }
         match count {

@@ -1,9 +1,11 @@
 //! Validation of ephemeral containers, which have a restricted set of fields and can only be added.
 
-use crate::validation::field::{Causes, Field, same};
+use std::collections::BTreeSet;
+
+use crate::validation::field::{Causes, Field};
 use crate::validation::meta;
 
-use super::{container, volume};
+use super::{annotations, identical};
 
 /// Fields that an ephemeral container may have (upstream's `allowedEphemeralContainerFields`).
 const ALLOWED: [&str; 17] = [
@@ -26,11 +28,10 @@ const ALLOWED: [&str; 17] = [
     "targetContainerName",
 ];
 
-/// Checks the rules specific to an ephemeral container.
-pub(super) fn ephemeral(spec: &Field<'_>, container: &Field<'_>, causes: &mut Causes) {
+/// Checks the rules specific to an ephemeral container. `targets` are the names of the pod's other containers.
+pub(super) fn ephemeral(container: &Field<'_>, targets: &BTreeSet<&str>, causes: &mut Causes) {
     let target = container.child("targetContainerName");
-    let named = |list: &str| spec.child(list).items().any(|c| c.child("name").text() == target.text());
-    if !target.text().is_empty() && !named("containers") && !named("initContainers") {
+    if !target.text().is_empty() && !targets.contains(target.text()) {
         causes.not_found(&target);
     }
     for name in container.entries().map(|(name, _)| name).filter(|name| !ALLOWED.contains(name)) {
@@ -52,15 +53,17 @@ pub(super) fn ephemeral(spec: &Field<'_>, container: &Field<'_>, causes: &mut Ca
 /// Checks an update of a Pod's ephemeral containers. Existing ones may not be changed or removed.
 pub(in crate::validation) fn on_ephemeral_containers(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     meta::on_update(&crate::kinds::POD, new, old, causes);
+    if old.value["metadata"]["annotations"][annotations::MIRROR].is_string() && new.value["spec"] != old.value["spec"] {
+        return causes.forbidden(&new.named("[]"), "static pods do not support ephemeral containers");
+    }
+    super::pod(new, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));
-    let volumes = volume::volumes(&new.child("volumes"), causes);
-    container::containers(&new, &volumes, causes);
     let list = new.child("ephemeralContainers");
     for before in old.child("ephemeralContainers").items() {
         let name = before.child("name").text();
         match list.items().find(|c| c.child("name").text() == name) {
             None => causes.forbidden(&list, &format!("existing ephemeral containers {name:?} may not be removed\n")),
-            Some(now) if !same(now.value, before.value) => {
+            Some(now) if !identical(now.value, before.value) => {
                 causes.forbidden(&list, &format!("existing ephemeral containers {name:?} may not be changed\n"));
             }
             Some(_) => {}

@@ -6,6 +6,7 @@ use crate::sysctl::{self, Namespace};
 use crate::validation::field::{Causes, Field};
 
 const SYSCTL_FORM: &str = r"must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
+const MAX_PROFILE_NAME_BYTES: usize = 4_095;
 const PROFILES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 
 /// Checks the kernel settings in a pod's spec.
@@ -52,14 +53,26 @@ pub(super) fn profiles(context: &Field<'_>, causes: &mut Causes) {
             _ if !context.has(field) => {}
             "" => causes.required(&kind, &format!("type is required when {field} is set")),
             other if !PROFILES.contains(&other) => causes.not_supported(&kind, &PROFILES),
-            "Localhost" if name.text().is_empty() => {
+            "Localhost" if !name.is_set() || (module == "AppArmor" && name.text().is_empty()) => {
                 causes.required(&name, &format!("must be set when {module} type is Localhost"));
             }
             "Localhost" if module == "seccomp" => super::volume::descending(&name, causes),
-            "Localhost" => {}
+            "Localhost" => causes.strict(|causes| app_armor_name(&name, causes)),
             _ if name.is_set() => causes.invalid(&name, &format!("can only be set when {module} type is Localhost")),
             _ => {}
         }
+        if module == "seccomp" && name.is_set() && !PROFILES.contains(&kind.text()) {
+            causes.invalid(&name, "can only be set when seccomp type is Localhost");
+        }
+    }
+}
+
+fn app_armor_name(name: &Field<'_>, causes: &mut Causes) {
+    if name.text().trim() != name.text() {
+        causes.invalid(name, "must not be padded with whitespace");
+    }
+    if name.text().len() > MAX_PROFILE_NAME_BYTES {
+        causes.too_long(name, MAX_PROFILE_NAME_BYTES);
     }
 }
 

@@ -1,36 +1,50 @@
 //! Validation of Pods and pod templates.
 
+mod annotations;
+mod certificates;
+mod claims;
 mod container;
 mod env;
 mod ephemeral;
 mod handler;
 mod kernel;
+mod os;
 mod placement;
+mod plugins;
 mod resize;
 mod resources;
+mod restart;
 mod status;
 mod update;
 mod volume;
 
-use super::field::{Causes, Field};
+use super::field::{Causes, Field, quoted};
 use super::{meta, names};
 
+pub(super) use annotations::{APP_ARMOR, POD_SECCOMP, SECCOMP};
 pub(super) use ephemeral::on_ephemeral_containers;
 pub(super) use handler::port_number_or_name;
-pub(super) use placement::taint_effect;
+pub(super) use placement::{node_selector, taint_effect, tolerations};
+pub(super) use plugins::plugin_source;
 pub(super) use resize::on_resize;
-pub(super) use resources::{container_resource, may_be_overcommitted, value as resource_value};
+pub(super) use resources::{container_resource, may_be_overcommitted, requirements, value as resource_value};
 pub(super) use status::on_status;
-pub(super) use update::on_update;
+pub(super) use update::{identical, on_update};
+
+const MAX_HOSTNAME_BYTES: usize = 64;
+const MAX_NAMESERVERS: usize = 3;
+const MAX_SEARCH_DOMAINS: usize = 32;
+const MAX_SEARCH_LIST_BYTES: usize = 2_048;
 
 /// Checks a new Pod.
 pub(super) fn on_create(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     meta::partition(root, causes);
-    pod(&spec, causes);
+    pod(root, causes);
     if !spec.child("nodeName").text().is_empty() && spec.child("schedulingGates").len() > 0 {
         causes.forbidden(&spec.child("nodeName"), "cannot be set until all schedulingGates have been cleared");
     }
+    causes.strict(|causes| annotations::match_fields(root, causes));
 }
 
 /// Checks that a new Pod has no ephemeral containers, which may only be added later.
@@ -42,14 +56,33 @@ pub(super) fn on_client_create(root: &Field<'_>, causes: &mut Causes) {
 }
 
 /// Checks a Pod's spec, including the rules that do not apply to templates.
-fn pod(spec: &Field<'_>, causes: &mut Causes) {
-    pod_spec(spec, true, causes);
+fn pod(root: &Field<'_>, causes: &mut Causes) {
+    let (metadata, spec) = (root.child("metadata"), root.child("spec"));
+    causes.strict(|causes| annotations::check(&metadata.child("annotations"), &spec, causes));
+    pod_spec(&spec, true, causes);
+    causes.strict(|causes| volume::created_claims(metadata.child("name").text(), &spec.child("volumes"), causes));
     for list in ["containers", "initContainers"] {
-        for image in spec.child(list).items().map(|c| c.child("image")) {
-            if image.text().trim() != image.text() {
-                causes.invalid(&image, "must not have leading or trailing whitespace");
-            }
-        }
+        spec.child(list).items().for_each(|container| container::trimmed_image(&container, causes));
+    }
+}
+
+/// Returns the init, regular and ephemeral containers of a pod spec.
+pub(super) fn all_containers<'a>(spec: &Field<'a>) -> Vec<Field<'a>> {
+    let mut all = Vec::new();
+    for list in ["initContainers", "containers", "ephemeralContainers"] {
+        all.extend(spec.child(list).items());
+    }
+    all
+}
+
+fn is_windows(spec: &Field<'_>) -> bool {
+    spec.value["os"]["name"] == "windows"
+}
+
+/// Checks that `field` is one of `supported`. An absent value is unsupported, not missing.
+pub(super) fn enumerated(field: &Field<'_>, supported: &[&str], causes: &mut Causes) {
+    if !supported.contains(&field.text()) {
+        causes.not_supported(field, supported);
     }
 }
 
@@ -58,8 +91,9 @@ pub(super) fn template(template: &Field<'_>, causes: &mut Causes) {
     // Upstream leaves `metadata` out of these two paths.
     let metadata = template.child("metadata");
     meta::labels(&metadata.child("labels").named(format!("{}.labels", template.path)), causes);
-    meta::annotations(&metadata.child("annotations").named(format!("{}.annotations", template.path)), causes);
-    let spec = template.child("spec");
+    let (own, spec) = (metadata.child("annotations").named(template.child("annotations").path), template.child("spec"));
+    meta::annotations(&own, causes);
+    causes.strict(|causes| annotations::check(&own, &spec, causes));
     pod_spec(&spec, false, causes);
     if spec.child("ephemeralContainers").len() > 0 {
         causes.forbidden(&spec.child("ephemeralContainers"), "ephemeral containers not allowed in pod template");
@@ -72,13 +106,13 @@ fn pod_spec(spec: &Field<'_>, is_pod: bool, causes: &mut Causes) {
     }
     let volumes = volume::volumes(&spec.child("volumes"), causes);
     container::containers(spec, &volumes, causes);
+    causes.strict(|causes| resources::of_pod(spec, causes));
     host_network_ports(spec, is_pod, causes);
     causes.one_of(&spec.child("restartPolicy"), &["Always", "OnFailure", "Never"]);
     dns(spec, causes);
     meta::labels(&spec.child("nodeSelector"), causes);
     security(&spec.child("securityContext"), causes);
     kernel::of_pod(spec, causes);
-    resize::policies(spec, causes);
     placement::affinity(&spec.child("affinity"), causes);
     placement::gates(&spec.child("schedulingGates"), causes);
     placement::spread(&spec.child("topologySpreadConstraints"), causes);
@@ -92,12 +126,39 @@ fn pod_spec(spec: &Field<'_>, is_pod: bool, causes: &mut Causes) {
     if spec.has("preemptionPolicy") {
         causes.one_of(&spec.child("preemptionPolicy"), &["PreemptLowerPriority", "Never"]);
     }
-    if spec.has("overhead") {
-        resources::quantities(&spec.child("overhead"), causes);
+    resources::overhead(&spec.child("overhead"), causes);
+    os::os(spec, causes);
+    causes.strict(|causes| strict_rules(spec, causes));
+}
+
+/// Runs the checks of a pod spec that apply only to a client's write.
+fn strict_rules(spec: &Field<'_>, causes: &mut Causes) {
+    claims::claims(spec, causes);
+    for gate in spec.child("readinessGates").items() {
+        causes.each(&gate.child("conditionType"), names::qualified_name);
     }
-    if spec.has("os") && !["linux", "windows"].contains(&spec.child("os").child("name").text()) {
-        causes.not_supported(&spec.child("os").child("name").named(spec.child("os").path), &["linux", "windows"]);
+    os::host_processes(spec, causes);
+    os::user_namespace(spec, causes);
+    hostname_override(spec, causes);
+    if spec.value["runtimeClassName"] == "" {
+        causes.each(&spec.child("runtimeClassName"), names::dns_subdomain);
     }
+    search_list(&spec.child("dnsConfig").child("searches"), causes);
+    env::file_volumes(spec, causes);
+}
+
+fn hostname_override(spec: &Field<'_>, causes: &mut Causes) {
+    let name = spec.child("hostnameOverride");
+    if !name.is_set() {
+        return;
+    }
+    for flag in ["setHostnameAsFQDN", "hostNetwork"].into_iter().filter(|flag| spec.child(flag).is_true()) {
+        causes.forbidden(&name, &format!("may not be specified when {flag} is true"));
+    }
+    if name.text().len() > MAX_HOSTNAME_BYTES {
+        causes.too_long(&name, MAX_HOSTNAME_BYTES);
+    }
+    causes.each(&name, names::dns_subdomain);
 }
 
 /// Checks the fields that hold names: hostname, subdomain and references to other objects.
@@ -146,24 +207,47 @@ fn dns(spec: &Field<'_>, causes: &mut Causes) {
             return causes.required(&servers, "must provide at least one DNS nameserver when `dnsPolicy` is None");
         }
     }
-    if servers.len() > 3 {
+    if servers.len() > MAX_NAMESERVERS {
         causes.invalid(&servers, "must not have more than 3 nameservers");
     }
     for server in servers.items() {
         causes.invalid_each(&server, names::ip_address(server.text()));
     }
     let searches = config.child("searches");
-    if searches.len() > 32 {
+    if searches.len() > MAX_SEARCH_DOMAINS {
         causes.invalid(&searches, "must not have more than 32 search paths");
     }
-    for search in searches.items().filter(|s| s.text() != ".") {
-        let bare = search.text().strip_suffix('.').unwrap_or(search.text()).replace('_', "a");
-        causes.invalid_each(&search, names::dns_subdomain(&bare));
-    }
+    searches.items().filter(|search| search.text() != ".").for_each(|search| search_domain(&search, causes));
     for option in config.child("options").items() {
         if option.child("name").text().is_empty() {
             causes.required(&option, "must not be empty");
         }
+    }
+}
+
+/// Checks a search domain, whose labels may have underscores anywhere but at their end.
+fn search_domain(search: &Field<'_>, causes: &mut Causes) {
+    const LABEL: &str = "_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?";
+    let domain = search.text().strip_suffix('.').unwrap_or(search.text());
+    let reject = |causes: &mut Causes| {
+        let why = format!(
+            "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', and \
+             must start and end with an alphanumeric character (e.g. 'example.com', regex used for validation is \
+             '{LABEL}(\\.{LABEL})*')"
+        );
+        causes.invalid_as(search, &quoted(domain), &why);
+    };
+    let is_misplaced = |label: &str| label.ends_with('_') || label.starts_with("__") || label.starts_with("_-");
+    if !names::dns_subdomain(&domain.replace('_', "a")).is_empty() {
+        reject(causes);
+    } else if domain.split('.').any(is_misplaced) {
+        causes.strict(reject);
+    }
+}
+
+fn search_list(searches: &Field<'_>, causes: &mut Causes) {
+    if searches.items().map(|search| search.text().len() + 1).sum::<usize>() > MAX_SEARCH_LIST_BYTES + 1 {
+        causes.invalid(searches, "must not have more than 2048 characters (including spaces) in the search list");
     }
 }
 
@@ -184,17 +268,19 @@ fn security(context: &Field<'_>, causes: &mut Causes) {
     for group in context.child("supplementalGroups").items() {
         user_id(&group, causes);
     }
-    let policy = context.child("fsGroupChangePolicy");
-    if policy.is_set() && !["Always", "OnRootMismatch"].contains(&policy.text()) {
-        causes.not_supported(&policy, &["Always", "OnRootMismatch"]);
-    }
+    causes.supported(&context.child("fsGroupChangePolicy"), &["Always", "OnRootMismatch"]);
+    causes.strict(|causes| {
+        os::windows_options(&context.child("windowsOptions"), causes);
+        causes.supported(&context.child("supplementalGroupsPolicy"), &["Merge", "Strict"]);
+        causes.supported(&context.child("seLinuxChangePolicy"), &["MountOption", "Recursive"]);
+    });
 }
 
-/// Checks a user or group ID.
+/// Checks a user or group ID. Stored pods may have any that fits in 32 bits.
 fn user_id(id: &Field<'_>, causes: &mut Causes) {
-    if let Some(number) = id.number() {
-        causes.invalid_each(id, names::in_range(number, 0, i64::from(u32::MAX)));
-    }
+    let Some(number) = id.number() else { return };
+    let check = |causes: &mut Causes| causes.invalid_each(id, names::in_range(number, 0, i64::from(i32::MAX)));
+    if u32::try_from(number).is_ok() { causes.strict(check) } else { check(causes) }
 }
 
 #[cfg(test)]

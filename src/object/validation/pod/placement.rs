@@ -1,14 +1,12 @@
 //! Validation of scheduling constraints: tolerations, affinity, topology spread and scheduling gates.
 
-use std::collections::BTreeSet;
-
-use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::validation::field::{Causes, Field, quoted};
 use crate::validation::{meta, names, selector};
 
 /// Checks tolerations.
-pub(super) fn tolerations(tolerations: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn tolerations(tolerations: &Field<'_>, causes: &mut Causes) {
     for toleration in tolerations.items() {
         let (key, operator) = (toleration.child("key"), toleration.child("operator"));
         let (effect, value) = (toleration.child("effect"), toleration.child("value"));
@@ -65,11 +63,7 @@ pub(super) fn affinity(affinity: &Field<'_>, causes: &mut Causes) {
     let node = affinity.child("nodeAffinity");
     let required = node.child(REQUIRED);
     if required.is_set() {
-        let terms = required.child("nodeSelectorTerms");
-        if terms.len() == 0 {
-            causes.required(&terms, "must have at least one node selector term");
-        }
-        terms.items().for_each(|term| node_term(&term, causes));
+        node_selector(&required, causes);
     }
     for preferred in node.child(PREFERRED).items() {
         weight(&preferred.child("weight"), causes);
@@ -80,6 +74,20 @@ pub(super) fn affinity(affinity: &Field<'_>, causes: &mut Causes) {
         for preferred in pods.child(PREFERRED).items() {
             weight(&preferred.child("weight"), causes);
             pod_term(&preferred.child("podAffinityTerm"), causes);
+        }
+    }
+}
+
+/// Checks a required node selector. Unlike in a preferred one, its values must be label values.
+pub(in crate::validation) fn node_selector(selector: &Field<'_>, causes: &mut Causes) {
+    let terms = selector.child("nodeSelectorTerms");
+    if terms.len() == 0 {
+        causes.required(&terms, "must have at least one node selector term");
+    }
+    for term in terms.items() {
+        node_term(&term, causes);
+        for values in term.child("matchExpressions").items().map(|requirement| requirement.child("values")) {
+            causes.strict(|causes| values.items().for_each(|value| causes.each(&value, names::label_value)));
         }
     }
 }
@@ -97,12 +105,23 @@ fn node_term(term: &Field<'_>, causes: &mut Causes) {
         let key = requirement.child("key");
         causes.invalid_each(&key, names::qualified_name(key.text()));
     }
-    for requirement in term.child("matchFields").items() {
-        node_requirement(&requirement, causes);
-        let key = requirement.child("key");
-        if key.text() != "metadata.name" {
-            causes.invalid_as(&key, &quoted(key.text()), "not a valid field selector key");
+    term.child("matchFields").items().for_each(|requirement| field_requirement(&requirement, causes));
+}
+
+fn field_requirement(requirement: &Field<'_>, causes: &mut Causes) {
+    let [key, operator, values] = ["key", "operator", "values"].map(|name| requirement.child(name));
+    causes.strict(|causes| {
+        if !["In", "NotIn"].contains(&operator.text()) {
+            causes.invalid_as(&operator, &quoted(operator.text()), "not a valid selector operator");
+        } else if values.len() != 1 {
+            let why = "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
+            causes.required(&values, why);
         }
+    });
+    if key.text() == "metadata.name" {
+        causes.strict(|causes| values.items().for_each(|value| causes.each(&value, names::dns_subdomain)));
+    } else {
+        causes.invalid_as(&key, &quoted(key.text()), "not a valid field selector key");
     }
 }
 
@@ -130,6 +149,7 @@ fn pod_term(term: &Field<'_>, causes: &mut Causes) {
         let field = namespace.named(term.child("namespace").path);
         causes.invalid_each(&field, names::dns_label(field.text()));
     }
+    causes.strict(|causes| label_keys(term, causes));
     let key = term.child("topologyKey");
     if key.text().is_empty() {
         causes.required(&key, "can not be empty");
@@ -137,10 +157,39 @@ fn pod_term(term: &Field<'_>, causes: &mut Causes) {
     meta::label_key(&key, key.text(), causes);
 }
 
+/// Checks the `matchLabelKeys` and `mismatchLabelKeys` of an affinity term or a spread constraint.
+fn label_keys(term: &Field<'_>, causes: &mut Causes) {
+    let [matching, mismatching, selector] =
+        ["matchLabelKeys", "mismatchLabelKeys", "labelSelector"].map(|name| term.child(name));
+    for keys in [&matching, &mismatching].into_iter().filter(|keys| keys.len() > 0) {
+        if selector.is_set() {
+            keys.items().for_each(|key| causes.each(&key, names::qualified_name));
+        } else {
+            causes.forbidden(keys, "must not be specified when labelSelector is not set");
+        }
+    }
+    // A pod's selector has had one expression added for each key, so only a second use is the user's.
+    let indexes: BTreeMap<_, _> = matching.items().enumerate().map(|(i, key)| (key.text(), i)).collect();
+    let mut selected: BTreeSet<_> = selector.child("matchLabels").entries().map(|(key, _)| key).collect();
+    for key in selector.child("matchExpressions").items().map(|expression| expression.child("key")) {
+        if let (false, Some(i)) = (selected.insert(key.text()), indexes.get(key.text())) {
+            causes
+                .invalid(&key.named(format!("{}[{i}]", term.path)), "exists in both matchLabelKeys and labelSelector");
+        }
+    }
+    let excluded: BTreeSet<_> = mismatching.items().map(|key| key.text()).collect();
+    for key in matching.items().filter(|key| excluded.contains(key.text())) {
+        causes.invalid(&key, "exists in both matchLabelKeys and mismatchLabelKeys");
+    }
+}
+
 /// Checks topology spread constraints.
 pub(super) fn spread(constraints: &Field<'_>, causes: &mut Causes) {
-    let all: Vec<_> = constraints.items().collect();
-    for (i, constraint) in all.iter().enumerate() {
+    let pair = |constraint: &Field<'_>| {
+        format!("{{{}, {}}}", constraint.child("topologyKey").text(), constraint.child("whenUnsatisfiable").text())
+    };
+    let last: BTreeMap<_, _> = constraints.items().enumerate().map(|(i, constraint)| (pair(&constraint), i)).collect();
+    for (i, constraint) in constraints.items().enumerate() {
         let (skew, key) = (constraint.child("maxSkew"), constraint.child("topologyKey"));
         if skew.number().unwrap_or_default() <= 0 {
             causes.invalid_as(&skew, &skew.number().unwrap_or_default().to_string(), "must be greater than zero");
@@ -148,33 +197,25 @@ pub(super) fn spread(constraints: &Field<'_>, causes: &mut Causes) {
         if key.text().is_empty() {
             causes.required(&key, "can not be empty");
         }
-        let action = constraint.child("whenUnsatisfiable");
-        if !["DoNotSchedule", "ScheduleAnyway"].contains(&action.text()) {
-            causes.not_supported(&action, &["DoNotSchedule", "ScheduleAnyway"]);
+        super::enumerated(&constraint.child("whenUnsatisfiable"), &["DoNotSchedule", "ScheduleAnyway"], causes);
+        if last.get(&pair(&constraint)) != Some(&i) {
+            causes.duplicate_as(&constraint.child("{topologyKey, whenUnsatisfiable}"), &quoted(&pair(&constraint)), "");
         }
-        let same = |other: &Field<'_>| {
-            other.child("topologyKey").text() == key.text() && other.child("whenUnsatisfiable").text() == action.text()
-        };
-        if all[i + 1..].iter().any(same) {
-            let pair = Value::from(format!("{{{}, {}}}", key.text(), action.text()));
-            let path = constraint.child("{topologyKey, whenUnsatisfiable}").path;
-            causes.duplicate(&Field { value: &pair, path });
+        min_domains(&constraint, causes);
+        for policy in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
+            causes.supported(&constraint.child(policy), &["Honor", "Ignore"]);
         }
-        let domains = constraint.child("minDomains");
-        if let Some(number) = domains.number() {
-            if number <= 0 {
-                causes.invalid(&domains, "must be greater than zero");
-            }
-            if action.text() != "DoNotSchedule" {
-                let why = format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {}", action.text());
-                causes.invalid(&domains, &why);
-            }
-        }
-        for policy in ["nodeAffinityPolicy", "nodeTaintsPolicy"].map(|name| constraint.child(name)) {
-            if policy.is_set() && !["Honor", "Ignore"].contains(&policy.text()) {
-                causes.not_supported(&policy, &["Honor", "Ignore"]);
-            }
-        }
+        causes.strict(|causes| label_keys(&constraint, causes));
         selector::label_selector(&constraint.child("labelSelector"), causes);
+    }
+}
+
+fn min_domains(constraint: &Field<'_>, causes: &mut Causes) {
+    let (domains, action) = (constraint.child("minDomains"), constraint.child("whenUnsatisfiable").text());
+    if domains.number().is_some_and(|number| number <= 0) {
+        causes.invalid(&domains, "must be greater than zero");
+    }
+    if domains.is_set() && action != "DoNotSchedule" {
+        causes.invalid(&domains, &format!("can only use minDomains if whenUnsatisfiable=DoNotSchedule, not {action}"));
     }
 }

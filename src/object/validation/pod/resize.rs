@@ -1,71 +1,90 @@
 //! Validation of in-place pod resizes. Only CPU and memory may change, and the QoS class must stay the same.
 
+use std::collections::BTreeSet;
+
+use crate::defaults;
 use crate::validation::field::{Causes, Field, quoted, same};
-use crate::{Quantity, defaults};
+
+use super::annotations::MIRROR;
 
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
-/// Checks each container's `resizePolicy`.
-pub(super) fn policies(spec: &Field<'_>, causes: &mut Causes) {
-    for container in spec.child("containers").items().chain(spec.child("initContainers").items()) {
-        let list = container.child("resizePolicy");
-        for policy in list.items() {
-            let [resource, restart] =
-                ["resourceName", "restartPolicy"].map(|name| policy.child(name).named(&list.path));
-            causes.one_of(&resource, &RESIZABLE);
-            causes.one_of(&restart, &["NotRequired", "RestartContainer"]);
-            if spec.child("restartPolicy").text() == "Never" && restart.text() == "RestartContainer" {
-                causes.invalid(&restart, "must be 'NotRequired' when `restartPolicy` is 'Never'");
-            }
+/// Checks the `resizePolicy` of a container of the pod with `spec`.
+pub(super) fn policies(spec: &Field<'_>, container: &Field<'_>, causes: &mut Causes) {
+    let (list, mut seen) = (container.child("resizePolicy"), BTreeSet::new());
+    for policy in list.items() {
+        let [resource, restart] = ["resourceName", "restartPolicy"].map(|name| policy.child(name).named(&list.path));
+        if !seen.insert(resource.text()) {
+            causes.strict(|causes| causes.duplicate_as(&policy, &quoted(resource.text()), ""));
+        }
+        causes.one_of(&resource, &RESIZABLE);
+        causes.one_of(&restart, &["NotRequired", "RestartContainer"]);
+        if spec.child("restartPolicy").text() == "Never" && restart.text() != "NotRequired" {
+            let why = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+            causes.invalid_as(&restart, &quoted(restart.text()), why);
+        }
+    }
+}
+
+/// Checks that no resize restarts an init container that runs to completion.
+pub(super) fn never_restarts(container: &Field<'_>, causes: &mut Causes) {
+    for restart in container.child("resizePolicy").items().map(|policy| policy.child("restartPolicy")) {
+        if restart.text() == "RestartContainer" {
+            causes.invalid(&restart, "must not be set to 'RestartContainer' for non-sidecar initContainers");
         }
     }
 }
 
 /// Checks a resize.
 pub(in crate::validation) fn on_resize(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    let spec = new.child("spec");
-    super::pod(&spec, causes);
+    let (spec, before) = (new.child("spec"), old.child("spec"));
+    let is_static = old.value["metadata"]["annotations"][MIRROR].is_string();
+    if (is_static || super::is_windows(&before)) && spec.value != before.value {
+        let pods = if is_static { "static" } else { "windows" };
+        return causes.forbidden(&new.named("[]"), &format!("{pods} pods cannot be resized"));
+    }
+    super::pod(new, causes);
     let class = defaults::qos_class(old.value);
     if defaults::qos_class(new.value) != class {
         causes.invalid_as(&spec, &quoted(class), "Pod QOS Class may not change as a result of resizing");
     }
+    if !resizes(&spec, &before, "pod-level ", causes) {
+        causes.forbidden(&spec, "only cpu and memory resources are mutable at pod-level");
+    }
     for list in ["containers", "initContainers"] {
-        let (now, before) = (spec.child(list), old.child("spec").child(list));
-        if now.items().map(|c| c.child("name").text()).ne(before.items().map(|c| c.child("name").text())) {
-            return causes.forbidden(&now, "containers may not be added, removed, renamed or reordered on resize");
-        }
-        for (now, before) in now.items().zip(before.items()).filter(|(now, before)| !same(now.value, before.value)) {
-            if list == "initContainers" && !now.has("restartPolicy") {
-                causes.forbidden(&spec, "resources for non-sidecar init containers are immutable");
+        containers(&spec, &before, list, causes);
+    }
+}
+
+fn containers(spec: &Field<'_>, old: &Field<'_>, list: &str, causes: &mut Causes) {
+    let (now, before) = (spec.child(list), old.child(list));
+    if now.len() != before.len() {
+        return causes.forbidden(&now, &format!("{list} may not be added or removed on resize"));
+    }
+    for (now, before) in now.items().zip(before.items()) {
+        if now.value["name"] != before.value["name"] {
+            causes.forbidden(&now.child("name"), &format!("{list} may not be renamed or reordered on resize"));
+        } else if !resizes(&now, &before, "", causes) {
+            match list {
+                "containers" => causes.forbidden(spec, "only cpu and memory resources are mutable"),
+                _ => causes.forbidden(&now, "only cpu and memory resources for init or sidecar containers are mutable"),
             }
-            container(&spec, &now, &before, causes);
         }
     }
 }
 
-fn container(spec: &Field<'_>, new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+/// Checks that a pod or container keeps its requests and limits. Returns whether only CPU and memory change.
+fn resizes(new: &Field<'_>, old: &Field<'_>, level: &str, causes: &mut Causes) -> bool {
+    let mut is_resize = same(&new.value["resources"]["claims"], &old.value["resources"]["claims"]);
     for part in ["requests", "limits"] {
-        let [now, before] = [new, old].map(|container| container.child("resources").child(part));
+        let [now, before] = [new, old].map(|owner| owner.child("resources").child(part));
         if before.entries().any(|(name, _)| !now.has(name)) {
-            causes.forbidden(&now, &format!("resource {part} cannot be removed"));
+            causes.forbidden(&now, &format!("{level}resource {part} cannot be removed"));
         }
-        if now.entries().any(|(name, amount)| !RESIZABLE.contains(&name) && *amount.value != before.value[name]) {
-            causes.forbidden(spec, "only cpu and memory resources are mutable");
-        }
+        let mut names = now.entries().chain(before.entries()).map(|(name, _)| name);
+        is_resize &= names.all(|name| RESIZABLE.contains(&name) || now.value[name] == before.value[name]);
     }
-    let restarts = |policy: Field<'_>| {
-        policy.value["resourceName"] == "memory" && policy.value["restartPolicy"] == "RestartContainer"
-    };
-    if new.child("resizePolicy").items().any(restarts) {
-        return;
-    }
-    let [now, before] = [new, old].map(|container| container.child("resources").child("limits").key("memory"));
-    let change = match (Quantity::of(now.value), Quantity::of(before.value)) {
-        (Ok(_), _) if !before.is_set() && now.is_set() => "added",
-        (Ok(now), Ok(before)) if now < before => "decreased",
-        _ => return,
-    };
-    causes.forbidden(&now, &format!("memory limits cannot be {change} unless resizePolicy is RestartContainer"));
+    is_resize
 }
 
 #[cfg(test)]
@@ -85,7 +104,7 @@ mod tests {
         let old = pod(json!({"cpu": "1"}), json!({"memory": "2Gi"}));
         for (requests, limits, why) in [
             (json!({"cpu": "2"}), json!({"memory": "3Gi"}), None),
-            (json!({"cpu": "1"}), json!({"memory": "1Gi"}), Some("memory limits cannot be decreased")),
+            (json!({"cpu": "1"}), json!({"memory": "1Gi"}), None),
             (json!({"cpu": "1"}), json!({"memory": "2Gi", "cpu": "1"}), Some("Pod QOS Class may not change")),
             (json!({}), json!({"memory": "2Gi"}), Some("resource requests cannot be removed")),
             (json!({"cpu": "1", "ephemeral-storage": "1"}), json!({"memory": "2Gi"}), Some("only cpu and memory")),

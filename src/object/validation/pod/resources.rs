@@ -1,15 +1,80 @@
 //! Validation of resource requests and limits.
 
-use crate::Quantity;
 use crate::validation::field::{Causes, Field, quoted};
 use crate::validation::names;
+use crate::{Quantity, fit};
 
 /// Checks a container's `resources`.
-pub(super) fn requirements(resources: &Field<'_>, causes: &mut Causes) {
+pub(in crate::validation) fn requirements(resources: &Field<'_>, causes: &mut Causes) {
+    amounts(resources, container_resource, causes);
+}
+
+/// Checks a pod's `overhead`, which upstream treats as limits.
+pub(super) fn overhead(overhead: &Field<'_>, causes: &mut Causes) {
+    let resources = serde_json::json!({"limits": overhead.value});
+    let resources = Field { value: &resources, path: overhead.path.clone() };
+    causes.strict(|causes| requirements(&resources, causes));
+    for (name, amount) in resources.child("limits").entries() {
+        container_resource(name, &amount, causes);
+        value(name, &amount, causes);
+    }
+}
+
+/// Checks the pod-level `resources` of a pod spec, which must cover those of its containers.
+pub(super) fn of_pod(spec: &Field<'_>, causes: &mut Causes) {
+    let resources = spec.child("resources");
+    if !resources.is_set() {
+        return;
+    } else if super::is_windows(spec) {
+        return causes.forbidden(&resources, "may not be set for a windows pod");
+    }
+    if resources.has("claims") {
+        causes.forbidden(&resources.child("claims"), "claims may not be set for Resources at pod-level");
+    }
+    amounts(&resources, pod_resource, causes);
+    for part in ["requests", "limits"] {
+        let totals = fit::container_totals(spec.value, part);
+        for (name, total) in totals.iter().filter(|(name, _)| part == "requests" || name.starts_with("hugepages-")) {
+            let own = resources.child(part).key(name);
+            if Quantity::of(own.value).is_ok_and(|own| own < *total) {
+                causes
+                    .invalid(&own, &format!("must be greater than or equal to aggregate container {part} of {total}"));
+            }
+        }
+    }
+    limits_within_pod(spec, causes);
+}
+
+fn limits_within_pod(spec: &Field<'_>, causes: &mut Causes) {
+    let resources = spec.child("resources");
+    for (i, container) in spec.child("containers").items().enumerate() {
+        for (name, limit) in container.child("resources").child("limits").entries() {
+            if let (Ok(own), Ok(max)) = (Quantity::of(limit.value), Quantity::of(&resources.value["limits"][name]))
+                && own > max
+            {
+                let field = limit.named(format!("{}.containers[{i}][{name}].limits", resources.path));
+                causes.invalid(&field, &format!("must be less than or equal to pod limits of {max}"));
+            }
+        }
+    }
+}
+
+fn pod_resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
+    if resource_name(name, amount, causes) && !fit::is_pod_level(name) {
+        let field = Field { value: &name.into(), path: amount.path.clone() };
+        causes.not_supported(&field, &["cpu", "hugepages-", "memory"]);
+    }
+}
+
+/// Checks requests and limits. `check_name` checks the name of each resource.
+fn amounts(resources: &Field<'_>, check_name: fn(&str, &Field<'_>, &mut Causes), causes: &mut Causes) {
     let (limits, requests) = (resources.child("limits"), resources.child("requests"));
-    quantities(&limits, causes);
+    for (name, amount) in limits.entries().chain(requests.entries()) {
+        check_name(name, &amount, causes);
+        value(name, &amount, causes);
+        causes.strict(|causes| whole_pages(name, &amount, causes));
+    }
     for (name, request) in requests.entries() {
-        quantity(name, &request, causes);
         let (amount, limit) = (Quantity::of(request.value), Quantity::of(&limits.value[name]));
         let overcommit = may_be_overcommitted(name);
         match (amount, limit) {
@@ -35,30 +100,29 @@ pub(super) fn requirements(resources: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks a map of resource names and amounts.
-pub(super) fn quantities(list: &Field<'_>, causes: &mut Causes) {
-    for (name, amount) in list.entries() {
-        quantity(name, &amount, causes);
+fn whole_pages(name: &str, amount: &Field<'_>, causes: &mut Causes) {
+    let (Some(size), Ok(bytes)) = (name.strip_prefix("hugepages-"), Quantity::of(amount.value)) else { return };
+    let size = size.parse::<Quantity>().ok().filter(|size| size.is_integer() && size.value() > 0);
+    if size.is_none_or(|size| bytes.value() % size.value() != 0) {
+        causes.invalid(amount, &format!("{bytes} is not positive integer multiple of {name}"));
     }
 }
 
-fn quantity(name: &str, amount: &Field<'_>, causes: &mut Causes) {
-    container_resource(name, amount, causes);
-    value(name, amount, causes);
+/// Checks the name of any resource, and returns whether it is valid.
+fn resource_name(name: &str, amount: &Field<'_>, causes: &mut Causes) -> bool {
+    let mut errors = names::qualified_name(name);
+    if errors.is_empty() && !name.contains('/') && !is_standard(name) {
+        errors.push("must be a standard resource type or fully qualified".into());
+    }
+    errors.iter().for_each(|error| causes.invalid_as(amount, &quoted(name), error));
+    errors.is_empty()
 }
 
 /// Checks the name of a container resource. Errors are reported on the field `amount`.
 pub(in crate::validation) fn container_resource(name: &str, amount: &Field<'_>, causes: &mut Causes) {
     let shown = quoted(name);
-    let errors = names::qualified_name(name);
-    let malformed = !errors.is_empty();
-    for error in errors {
-        causes.invalid_as(amount, &shown, &error);
-    }
+    resource_name(name, amount, causes);
     if !name.contains('/') {
-        if !malformed && !is_standard(name) {
-            causes.invalid_as(amount, &shown, "must be a standard resource type or fully qualified");
-        }
         if !is_container_resource(name) {
             causes.invalid_as(amount, &shown, "must be a standard resource for containers");
         }

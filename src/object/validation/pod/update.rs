@@ -1,21 +1,67 @@
 //! Validation of pod updates. Almost all of a pod's spec is immutable.
 
+use std::collections::BTreeSet;
+
 use serde_json::Value;
 
-use crate::validation::field::{Causes, Field, go_map, same};
+use crate::validation::field::{Causes, Field, same};
 use crate::validation::{meta, names};
 
-use super::placement;
+use super::{annotations, placement};
 
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
      `spec.tolerations` (only additions to existing tolerations),\
      `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
+/// Fields of a pod spec that are pointers upstream, so that an empty value differs from an absent one.
+const POINTERS: [&str; 22] = [
+    "affinity",
+    "allowPrivilegeEscalation",
+    "automountServiceAccountToken",
+    "capabilities",
+    "defaultMode",
+    "dnsConfig",
+    "enableServiceLinks",
+    "fsGroup",
+    "hostUsers",
+    "labelSelector",
+    "lifecycle",
+    "mode",
+    "namespaceSelector",
+    "optional",
+    "privileged",
+    "readOnlyRootFilesystem",
+    "runAsGroup",
+    "runAsNonRoot",
+    "runAsUser",
+    "setHostnameAsFQDN",
+    "shareProcessNamespace",
+    "terminationGracePeriodSeconds",
+];
+
+/// Compares two pod specs, templates or parts of them. Unlike for [`same`], `runAsUser: 0` differs from no `runAsUser`.
+pub(in crate::validation) fn identical(a: &Value, b: &Value) -> bool {
+    same(a, b) && has_pointers_of(a, b) && has_pointers_of(b, a)
+}
+
+/// Returns whether each of the [`POINTERS`] that is set in `other` is also set in `value`.
+fn has_pointers_of(value: &Value, other: &Value) -> bool {
+    match other {
+        Value::Object(members) => members.iter().all(|(name, member)| {
+            let is_missing = value[name].is_null() && !member.is_null() && POINTERS.contains(&name.as_str());
+            !is_missing && has_pointers_of(&value[name], member)
+        }),
+        Value::Array(items) => items.iter().enumerate().all(|(i, item)| has_pointers_of(&value[i], item)),
+        _ => true,
+    }
+}
+
 /// Checks a Pod update.
 pub(in crate::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     meta::slot_is_immutable(new, old, causes);
+    super::pod(new, causes);
+    annotations::immutable(new, old, causes);
     let (new, old) = (new.child("spec"), old.child("spec"));
-    super::pod(&new, causes);
     for list in ["containers", "initContainers"] {
         if new.child(list).len() != old.child(list).len() {
             return causes.forbidden(&new.child(list), "pod updates may not add or remove containers");
@@ -30,7 +76,7 @@ pub(in crate::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes:
     if old.child("schedulingGates").len() > 0 {
         gated(&new, &old, &mut munged, causes);
     }
-    if !same(&munged, old.value) {
+    if !identical(&munged, old.value) {
         let changed = differences(&munged, old.value).join("\n");
         let why = format!("pod updates may not change fields other than {UPDATABLE}\n{changed}");
         causes.forbidden(&new, &why);
@@ -58,14 +104,11 @@ fn deadline(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) -> bool {
     }
 }
 
-fn only_added_tolerations(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    let without_seconds = |toleration: &Value| {
-        let mut toleration = toleration.clone();
-        toleration.as_object_mut().map(|t| t.remove("tolerationSeconds"));
-        toleration
-    };
-    let kept = |old: Field<'_>| new.items().any(|n| same(&without_seconds(n.value), &without_seconds(old.value)));
-    if old.items().all(kept) {
+fn only_added_tolerations<'a>(new: &Field<'a>, old: &Field<'a>, causes: &mut Causes) {
+    let without_seconds =
+        |toleration: Field<'a>| ["key", "operator", "value", "effect"].map(|name| toleration.child(name).text());
+    let kept: BTreeSet<_> = new.items().map(without_seconds).collect();
+    if old.items().all(|toleration| kept.contains(&without_seconds(toleration))) {
         placement::tolerations(new, causes);
     } else {
         causes.forbidden(new, "existing toleration can not be modified except its tolerationSeconds");
@@ -73,9 +116,10 @@ fn only_added_tolerations(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes)
 }
 
 fn only_deleted_gates(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let known: BTreeSet<_> = old.items().map(|gate| gate.child("name").text()).collect();
     for gate in new.items() {
         let name = gate.child("name");
-        if old.items().all(|o| o.child("name").text() != name.text()) {
+        if !known.contains(name.text()) {
             let why = format!("only deletion is allowed, but found new scheduling gate '{}'", name.text());
             causes.forbidden(&name, &why);
         }
@@ -104,14 +148,41 @@ fn munged(new: &Value, old: &Value) -> Value {
     munged
 }
 
-/// Checks the `nodeSelector` of a pod with scheduling gates, which may still be narrowed.
+/// Checks the `nodeSelector` and node affinity of a pod with scheduling gates, which may still be narrowed.
 fn gated(new: &Field<'_>, old: &Field<'_>, munged: &mut Value, causes: &mut Causes) {
     let (selector, before) = (new.child("nodeSelector"), old.child("nodeSelector"));
     if before.entries().any(|(key, value)| selector.value[key] != *value.value) {
-        let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
-        causes.invalid_as(&selector, &go_map(selector.value), why);
+        causes.invalid(&selector, "only additions to spec.nodeSelector are allowed (no mutations or deletions)");
     }
-    munged["nodeSelector"] = before.value.clone();
+    let [terms, old_terms] = [new, old].map(|spec| {
+        let required = "requiredDuringSchedulingIgnoredDuringExecution";
+        spec.child("affinity").child("nodeAffinity").child(required).child("nodeSelectorTerms")
+    });
+    only_narrowed_terms(&terms, &old_terms, causes);
+    let Some(spec) = munged.as_object_mut() else { return };
+    spec.insert("nodeSelector".into(), before.value.clone());
+    let keeps = |name: &str| identical(&new.value["affinity"][name], &old.value["affinity"][name]);
+    if keeps("podAffinity") && keeps("podAntiAffinity") {
+        spec.insert("affinity".into(), old.value["affinity"].clone());
+    }
+}
+
+/// Checks that requirements are only appended to the existing node selector terms. Without any, all are allowed.
+fn only_narrowed_terms(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    if old.len() > 0 && new.len() != old.len() {
+        return causes.invalid(new, "no additions/deletions to non-empty NodeSelectorTerms list are allowed");
+    }
+    for (term, before) in new.items().zip(old.items()) {
+        let lists = ["matchExpressions", "matchFields"].map(|name| (term.child(name), before.child(name)));
+        let is_extended = |(now, was): &(Field<'_>, Field<'_>)| {
+            now.len() >= was.len() && now.items().zip(was.items()).all(|(a, b)| same(a.value, b.value))
+        };
+        // An empty term matches no node, so adding to it would widen the selector.
+        let is_widened = lists.iter().all(|(_, was)| was.len() == 0) && lists.iter().any(|(now, _)| now.len() > 0);
+        if is_widened || !lists.iter().all(is_extended) {
+            causes.invalid(&term, "only additions are allowed (no mutations or deletions)");
+        }
+    }
 }
 
 /// Lists the differing fields with both values, which is easier to read than upstream's diff of Go structs.
@@ -122,7 +193,7 @@ fn differences(new: &Value, old: &Value) -> Vec<String> {
 }
 
 fn walk(path: &str, new: &Value, old: &Value, found: &mut Vec<String>) {
-    if same(new, old) {
+    if identical(new, old) {
         return;
     }
     match (new, old) {
@@ -131,7 +202,12 @@ fn walk(path: &str, new: &Value, old: &Value, found: &mut Vec<String>) {
             names.sort();
             names.dedup();
             for name in names {
-                walk(&format!("{path}.{name}"), &new[name], &old[name], found);
+                let (path, new, old) = (format!("{path}.{name}"), &new[name], &old[name]);
+                if POINTERS.contains(&name.as_str()) && new.is_null() != old.is_null() {
+                    found.push(format!("{path}: {old} -> {new}"));
+                } else {
+                    walk(&path, new, old, found);
+                }
             }
         }
         (Value::Array(x), Value::Array(y)) if x.len() == y.len() => {

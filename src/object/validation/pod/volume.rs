@@ -1,62 +1,122 @@
 //! Validation of volumes: names, exactly one source each, and paths that cannot escape.
 
-use std::collections::BTreeSet;
-
-use serde_json::Value;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Quantity;
 use crate::validation::field::{Causes, Field, quoted};
-use crate::validation::names;
+use crate::validation::{meta, names, storage};
 
-use super::env;
+use super::{certificates, env, plugins};
 
-/// Names of the valid volumes, which mounts may refer to.
-pub(super) type Volumes = BTreeSet<String>;
+/// The valid volumes, which mounts may refer to: the source type by name.
+pub(super) type Volumes<'a> = BTreeMap<&'a str, &'static str>;
+
+/// Maximum length of `name:targetPortal` of an iSCSI volume that has an initiator name.
+const MAX_ISCSI_INTERFACE_BYTES: usize = 64;
+
+/// The source types in upstream's order. Of several, the first is checked and the others are forbidden.
+const SOURCES: [&str; 30] = [
+    "emptyDir",
+    "hostPath",
+    "gitRepo",
+    "gcePersistentDisk",
+    "awsElasticBlockStore",
+    "secret",
+    "nfs",
+    "iscsi",
+    "glusterfs",
+    "flocker",
+    "persistentVolumeClaim",
+    "rbd",
+    "cinder",
+    "cephfs",
+    "quobyte",
+    "downwardAPI",
+    "fc",
+    "flexVolume",
+    "configMap",
+    "azureFile",
+    "vsphereVolume",
+    "photonPersistentDisk",
+    "portworxVolume",
+    "azureDisk",
+    "storageos",
+    "projected",
+    "scaleIO",
+    "csi",
+    "ephemeral",
+    "image",
+];
 
 /// Pod fields that a downward API volume can expose.
 const POD_FIELDS: &[&str] =
     &["metadata.annotations", "metadata.labels", "metadata.name", "metadata.namespace", "metadata.uid"];
 
-/// Checks the volumes of a pod spec and returns the names of the valid ones.
-pub(super) fn volumes(volumes: &Field<'_>, causes: &mut Causes) -> Volumes {
+/// Checks the volumes of a pod spec and returns the valid ones.
+pub(super) fn volumes<'a>(volumes: &Field<'a>, causes: &mut Causes) -> Volumes<'a> {
     let mut valid = Volumes::new();
     for volume in volumes.items() {
         let before = causes.0.len();
-        source(&volume, causes);
-        let name = volume.child("name");
-        if name.text().is_empty() {
-            causes.required(&name, "");
-        } else {
-            causes.invalid_each(&name, names::dns_label(name.text()));
-        }
-        if valid.contains(name.text()) {
+        let (kind, name) = (one_source(&volume, causes), volume.child("name"));
+        source(&volume, kind, causes);
+        causes.named(&name, names::dns_label);
+        if valid.contains_key(name.text()) {
             causes.duplicate(&name);
         }
         if causes.0.len() == before {
-            valid.insert(name.text().to_owned());
+            valid.insert(name.text(), kind);
         }
     }
     valid
 }
 
-fn source(volume: &Field<'_>, causes: &mut Causes) {
-    let members = volume.value.as_object().into_iter().flatten();
-    let given: Vec<_> = members.filter(|(name, v)| *name != "name" && !v.is_null()).map(|(name, _)| name).collect();
-    let Some((first, more)) = given.split_first() else {
-        return causes.required(volume, "must specify a volume type");
-    };
-    for name in more {
-        causes.forbidden(&volume.child(name), "may not specify more than 1 volume type");
+/// Checks that a volume has exactly one source. Returns its type, or `""` if it has none.
+fn one_source(volume: &Field<'_>, causes: &mut Causes) -> &'static str {
+    let mut given = SOURCES.into_iter().filter(|name| volume.has(name));
+    let first = given.next().unwrap_or_default();
+    if first.is_empty() {
+        causes.required(volume, "must specify a volume type");
     }
-    let source = volume.child(first);
-    match first.as_str() {
+    for name in given {
+        // Upstream spells two of the paths differently.
+        let shown = match name {
+            "cephfs" => "cephFS",
+            "downwardAPI" => "downwarAPI",
+            other => other,
+        };
+        causes.forbidden(&volume.child(shown), "may not specify more than 1 volume type");
+    }
+    first
+}
+
+/// Checks the names of the claims that are created for the ephemeral volumes of the pod named `pod`.
+pub(super) fn created_claims(pod: &str, volumes: &Field<'_>, causes: &mut Causes) {
+    let mut created = BTreeSet::new();
+    for name in volumes.items().filter(|volume| volume.has("ephemeral")).map(|volume| volume.child("name")) {
+        let claim = format!("{pod}-{}", name.text());
+        if !pod.is_empty() && !name.text().is_empty() {
+            for why in names::dns_subdomain(&claim) {
+                causes.invalid(&name, &format!("PVC name {}: {why}", quoted(&claim)));
+            }
+            created.insert(claim);
+        }
+    }
+    for claim in volumes.items().map(|volume| volume.child("persistentVolumeClaim").child("claimName")) {
+        if created.contains(claim.text()) {
+            causes.invalid(&claim, "must not reference a PVC that gets created for an ephemeral volume");
+        }
+    }
+}
+
+fn source(volume: &Field<'_>, kind: &str, causes: &mut Causes) {
+    let source = volume.child(kind);
+    match kind {
         "emptyDir" => {
             let limit = source.child("sizeLimit");
             if Quantity::of(limit.value).is_ok_and(Quantity::is_negative) {
                 causes.forbidden(&limit, "SizeLimit field must be a valid resource quantity");
             }
         }
-        "hostPath" => host_path(&source, causes),
         "configMap" => keys(&source, "name", causes),
         "secret" => keys(&source, "secretName", causes),
         "downwardAPI" => {
@@ -67,40 +127,46 @@ fn source(volume: &Field<'_>, causes: &mut Causes) {
         }
         "projected" => projected(&source, causes),
         "persistentVolumeClaim" => require_fields(&source, &["claimName"], causes),
-        "nfs" => {
-            require_fields(&source, &["server", "path"], causes);
-            let path = source.child("path");
-            if !path.text().is_empty() && !path.text().starts_with('/') {
-                causes.invalid(&path, "must be an absolute path");
-            }
-        }
-        "csi" => require_fields(&source, &["driver"], causes),
-        "iscsi" => require_fields(&source, &["targetPortal", "iqn"], causes),
-        "rbd" => require_fields(&source, &["monitors", "image"], causes),
-        "cephfs" => require_fields(&source, &["monitors"], causes),
-        "ephemeral" => require_fields(&source, &["volumeClaimTemplate"], causes),
-        _ => {}
+        "ephemeral" if !source.has("volumeClaimTemplate") => causes.required(&source.child("volumeClaimTemplate"), ""),
+        "ephemeral" => causes.strict(|causes| claim_template(&source.child("volumeClaimTemplate"), causes)),
+        "image" => causes.strict(|causes| {
+            require_fields(&source, &["reference"], causes);
+            causes.one_of(&source.child("pullPolicy"), &["Always", "IfNotPresent", "Never"]);
+        }),
+        "gcePersistentDisk" => plugins::plugin_source(kind, &source.named(volume.child("persistentDisk").path), causes),
+        _ => plugins::plugin_source(kind, &source, causes),
+    }
+    causes.strict(|causes| iscsi_interface(volume, causes));
+}
+
+fn iscsi_interface(volume: &Field<'_>, causes: &mut Causes) {
+    let (name, iscsi) = (volume.child("name"), volume.child("iscsi"));
+    let bytes = name.text().len() + 1 + iscsi.child("targetPortal").text().len();
+    if iscsi.has("initiatorName") && bytes > MAX_ISCSI_INTERFACE_BYTES {
+        let why = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if \
+                   iscsi.initiatorName is specified.";
+        causes.invalid(&name, why);
     }
 }
 
-fn require_fields(source: &Field<'_>, names: &[&str], causes: &mut Causes) {
+fn claim_template(template: &Field<'_>, causes: &mut Causes) {
+    let metadata = template.child("metadata");
+    meta::annotations(&metadata.child("annotations"), causes);
+    meta::labels(&metadata.child("labels"), causes);
+    for (name, value) in metadata.entries() {
+        if !["annotations", "labels"].contains(&name) && value.is_set() && value.value != "" {
+            causes.forbidden(&metadata.child(if name == "uid" { "uID" } else { name }), "cannot be set");
+        }
+    }
+    storage::claim(template, causes);
+}
+
+/// Checks that the fields `names` of `source` are not empty.
+pub(super) fn require_fields(source: &Field<'_>, names: &[&str], causes: &mut Causes) {
     for field in names.iter().map(|name| source.child(name)) {
         if field.text().is_empty() && field.len() == 0 {
             causes.required(&field, "");
         }
-    }
-}
-
-fn host_path(source: &Field<'_>, causes: &mut Causes) {
-    let path = source.child("path");
-    if path.text().is_empty() {
-        return causes.required(&path, "");
-    }
-    no_backsteps(&path, causes);
-    let types = ["", "BlockDevice", "CharDevice", "Directory", "DirectoryOrCreate", "File", "FileOrCreate", "Socket"];
-    let kind = source.child("type");
-    if kind.is_set() && !types.contains(&kind.text()) {
-        causes.not_supported(&kind, &types);
     }
 }
 
@@ -163,9 +229,29 @@ fn projected(source: &Field<'_>, causes: &mut Causes) {
         if token.is_set() {
             service_account_token(&token, &source.child("path").path, causes);
         }
+        causes.strict(|causes| certificate_sources(source, &projection, &mut used, causes));
         if projection.value.as_object().is_some_and(|o| o.values().filter(|v| !v.is_null()).count() > 1) {
             causes.forbidden(&projection, "may not specify more than 1 volume type per source");
         }
+    }
+}
+
+fn certificate_sources<'a>(
+    source: &Field<'_>,
+    projection: &Field<'a>,
+    used: &mut BTreeSet<&'a str>,
+    causes: &mut Causes,
+) {
+    let (bundle, certificate) = (projection.child("clusterTrustBundle"), projection.child("podCertificate"));
+    if bundle.is_set() {
+        certificates::trust_bundle(&bundle, causes);
+    }
+    if certificate.is_set() {
+        certificates::pod_certificate(&certificate, causes);
+    }
+    let files = certificates::CERTIFICATE_PATHS.map(|name| certificate.child(name));
+    for path in files.into_iter().chain([bundle.child("path")]) {
+        unique_path(source, path.text(), path.text(), used, causes);
     }
 }
 
@@ -198,7 +284,8 @@ pub(super) fn descending(path: &Field<'_>, causes: &mut Causes) {
     no_backsteps(path, causes);
 }
 
-fn no_backsteps(path: &Field<'_>, causes: &mut Causes) {
+/// Checks that a path has no `..` component.
+pub(super) fn no_backsteps(path: &Field<'_>, causes: &mut Causes) {
     if path.text().split('/').any(|step| step == "..") {
         causes.invalid(path, "must not contain '..'");
     }
@@ -206,8 +293,7 @@ fn no_backsteps(path: &Field<'_>, causes: &mut Causes) {
 
 /// Like [`descending`], but also rejects a leading `..`, which is reserved for the directories used in atomic volume
 /// updates.
-fn not_reserved(path: &Field<'_>, causes: &mut Causes) {
-    let path = &Field { value: if path.is_set() { path.value } else { &Value::Null }, path: path.path.clone() };
+pub(super) fn not_reserved(path: &Field<'_>, causes: &mut Causes) {
     descending(path, causes);
     if path.text().starts_with("..") && !path.text().starts_with("../") {
         causes.invalid(path, "must not start with '..'");

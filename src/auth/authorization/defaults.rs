@@ -1,11 +1,11 @@
-//! The default ClusterRoles and ClusterRoleBindings.
+//! The default roles and bindings.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde_json::{Value, json};
 
-use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING};
+use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE, ROLE_BINDING};
 use skein_object::{Key, Kind};
 
 /// The annotation that, when `false`, stops missing parts of a default role or binding from being restored.
@@ -28,33 +28,45 @@ pub fn all() -> &'static BTreeMap<Key, Value> {
 }
 
 fn role(given: &Value) -> (Key, Value) {
-    let mut object = object(&CLUSTER_ROLE, given);
+    let key = key(if given["namespace"].is_string() { &ROLE } else { &CLUSTER_ROLE }, given);
+    let mut object = object(&key, given);
     object["rules"] = given.get("rules").cloned().unwrap_or_else(|| json!([]));
     if let Some(to) = given["aggregate"].as_str() {
         let label = format!("rbac.authorization.k8s.io/aggregate-to-{to}");
         object["aggregationRule"] = json!({"clusterRoleSelectors": [{"matchLabels": {label: "true"}}]});
     }
-    (key(&CLUSTER_ROLE, given), object)
+    (key, object)
 }
 
 fn binding(given: &Value) -> (Key, Value) {
-    let mut object = object(&CLUSTER_ROLE_BINDING, given);
-    object["roleRef"] = json!({"apiGroup": GROUP, "kind": "ClusterRole", "name": given["name"]});
-    let groups = given["groups"].as_array().into_iter().flatten();
-    let subjects = groups.map(|name| json!({"apiGroup": GROUP, "kind": "Group", "name": name}));
-    object["subjects"] = subjects.collect();
-    (key(&CLUSTER_ROLE_BINDING, given), object)
+    let (kind, role_kind) =
+        if given["namespace"].is_string() { (&ROLE_BINDING, &ROLE) } else { (&CLUSTER_ROLE_BINDING, &CLUSTER_ROLE) };
+    let key = key(kind, given);
+    let mut object = object(&key, given);
+    let role = given.get("role").unwrap_or(&given["name"]);
+    object["roleRef"] = json!({"apiGroup": GROUP, "kind": role_kind.kind, "name": role});
+    let names = |list: &str| given[list].as_array().into_iter().flatten();
+    let groups = names("groups").map(|name| json!({"apiGroup": GROUP, "kind": "Group", "name": name}));
+    let users = names("users").map(|name| json!({"apiGroup": GROUP, "kind": "User", "name": name}));
+    let accounts =
+        names("accounts").map(|name| json!({"kind": "ServiceAccount", "name": name, "namespace": key.namespace}));
+    object["subjects"] = groups.chain(users).chain(accounts).collect();
+    (key, object)
 }
 
 fn key(kind: &'static Kind, given: &Value) -> Key {
-    Key::cluster(kind, given["name"].as_str().unwrap_or_default())
+    let text = |name: &str| given[name].as_str().unwrap_or_default();
+    Key::new(kind, text("namespace"), text("name"))
 }
 
-fn object(kind: &Kind, given: &Value) -> Value {
+fn object(key: &Key, given: &Value) -> Value {
     let mut labels = given.get("labels").cloned().unwrap_or_else(|| json!({}));
     labels["kubernetes.io/bootstrapping"] = "rbac-defaults".into();
-    let metadata = json!({"name": given["name"], "labels": labels, "annotations": {AUTOUPDATE: "true"}});
-    json!({"apiVersion": VERSION, "kind": kind.kind, "metadata": metadata})
+    let mut metadata = json!({"name": key.name, "labels": labels, "annotations": {AUTOUPDATE: "true"}});
+    if key.kind.namespaced {
+        metadata["namespace"] = key.namespace.as_str().into();
+    }
+    json!({"apiVersion": VERSION, "kind": key.kind.kind, "metadata": metadata})
 }
 
 /// Restores whatever `found` lacks of the default `wanted`: labels, annotations, rules, subjects and aggregation

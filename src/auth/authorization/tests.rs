@@ -168,6 +168,23 @@ fn versions_change_only_with_rbac_objects() {
 }
 
 #[test]
+fn defaults_let_the_scheduler_work_and_give_nodes_nothing() {
+    let rules = rules(&defaults::all().values().cloned().collect::<Vec<_>>());
+    let may = |user: &User, (verb, group, resource, subresource), namespace, name| {
+        rules.decide(user, &Attributes { verb, group, resource, subresource, namespace, name, path: None }).allowed
+    };
+    let scheduler = user("system:kube-scheduler", &[]);
+    assert!(may(&scheduler, ("create", "", "pods", "binding"), "shop", "web"));
+    assert!(may(&scheduler, ("watch", "storage.k8s.io", "storageclasses", ""), "", ""));
+    assert!(may(&scheduler, ("get", "", "configmaps", ""), "kube-system", "extension-apiserver-authentication"));
+    assert!(!may(&scheduler, ("get", "", "configmaps", ""), "kube-system", "other"));
+    let account = user("system:serviceaccount:kube-system:kube-scheduler", &[]);
+    let renew = ("update", "coordination.k8s.io", "leases", "");
+    assert_eq!(["kube-system", "shop"].map(|namespace| may(&account, renew, namespace, "mine")), [true, false]);
+    assert_eq!(rules.list(&user("system:node:n1", &["system:nodes"]), "kube-system").rules.len(), 0);
+}
+
+#[test]
 fn defaults_let_anybody_see_the_version_and_users_discover() {
     let all: Vec<Value> = defaults::all().values().cloned().collect();
     let rules = rules(&all);

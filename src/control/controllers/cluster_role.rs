@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use skein_auth::authorization::defaults;
 use skein_base::time::Now;
-use skein_object::kinds::CLUSTER_ROLE;
+use skein_object::kinds::{CLUSTER_ROLE, NAMESPACE};
 use skein_object::{Key, Selector};
 use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
 
@@ -21,10 +21,10 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let mut plan = Plan::default();
     let wanted = defaults::all().get(key);
     match (view.get(key), wanted) {
-        (None, Some(wanted)) => {
+        (None, Some(wanted)) if has_namespace(view, key) => {
             plan.changes.push(Change::Create { key: key.clone(), object: wanted.clone() });
         }
-        (Some(entry), wanted) if !entry.terminating => {
+        (Some(entry), wanted) if !entry.terminating && (wanted.is_some() || is_aggregate(entry)) => {
             let found = entry.value();
             let completed = wanted.and_then(|wanted| defaults::restore_missing(&found, wanted));
             let object = aggregated(view, entry, completed.unwrap_or_else(|| found.clone()));
@@ -41,6 +41,16 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 /// Returns the keys of the default roles and bindings.
 pub fn default_keys() -> Vec<Key> {
     defaults::all().keys().cloned().collect()
+}
+
+/// Returns the default objects in a namespace that has changed, which may have been waiting for it.
+pub fn defaults_in_namespace(event: &WatchEvent, _: &Snapshot) -> Vec<Key> {
+    defaults::all().keys().filter(|key| key.namespace == event.key().name).cloned().collect()
+}
+
+fn has_namespace(view: &Snapshot, key: &Key) -> bool {
+    let namespace = || view.get(&Key::cluster(&NAMESPACE, key.namespace.as_str()));
+    !key.kind.namespaced || namespace().is_some_and(|namespace| !namespace.terminating)
 }
 
 /// Returns all aggregated roles, since any of them may need an update when another role changes.

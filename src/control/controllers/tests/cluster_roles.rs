@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use skein_auth::authorization::defaults;
 use skein_object::Key;
-use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING};
+use skein_object::kinds::{CLUSTER_ROLE, CLUSTER_ROLE_BINDING, ROLE};
 use skein_state::store::Propagation;
 
 use super::cluster::Cluster;
@@ -23,11 +23,15 @@ fn may(cluster: &Cluster, name: &str, resource: &str, verb: &str) -> bool {
 #[test]
 fn default_roles_exist_and_are_recreated() {
     let mut c = Cluster::new(1);
+    let reader = Key::new(&ROLE, "kube-system", "extension-apiserver-authentication-reader");
+    assert!(!c.exists(&reader), "its namespace is missing");
+    c.create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "kube-system"}}));
+    c.settle();
     for key in defaults::all().keys() {
         assert!(c.exists(key), "{key}");
     }
     let binding = Key::cluster(&CLUSTER_ROLE_BINDING, "system:discovery");
-    for key in [&role("view"), &binding] {
+    for key in [&role("view"), &binding, &reader] {
         c.delete(key, Propagation::Background);
         c.settle();
         assert!(c.exists(key), "{key}");

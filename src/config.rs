@@ -1,6 +1,7 @@
 //! The agent's settings, parsed and validated once. Flags override the environment, which overrides the config file.
 
 pub mod lenient;
+mod oidc;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -10,6 +11,7 @@ use clap::Args;
 use ipnet::Ipv4Net;
 use serde::Deserialize;
 
+use skein_auth::trust::oidc::Provider;
 use skein_kubelet as kubelet;
 use skein_object::pod_security::Level;
 use skein_object::{Quantity, sysctl};
@@ -173,6 +175,35 @@ pub struct Settings {
     /// Let a cloud controller manager handle new nodes and load balancers
     #[arg(long, env = "SKEIN_CLOUD_PROVIDER", value_name = "external")]
     pub cloud_provider: Option<String>,
+    /// Accept ID tokens from this OpenID Connect issuer; must begin with https://
+    #[arg(long, env = "SKEIN_OIDC_ISSUER_URL", value_name = "URL")]
+    pub oidc_issuer_url: Option<String>,
+    /// Audience that ID tokens must have
+    #[arg(long, env = "SKEIN_OIDC_CLIENT_ID", value_name = "ID")]
+    pub oidc_client_id: Option<String>,
+    /// Claim that holds the user name [default: sub]
+    #[arg(long, env = "SKEIN_OIDC_USERNAME_CLAIM", value_name = "CLAIM")]
+    pub oidc_username_claim: Option<String>,
+    /// Prefix of user names, or - for none [default: the issuer's URL and #, or none for the claim email]
+    #[arg(long, env = "SKEIN_OIDC_USERNAME_PREFIX", value_name = "PREFIX")]
+    pub oidc_username_prefix: Option<String>,
+    /// Claim that holds the user's groups
+    #[arg(long, env = "SKEIN_OIDC_GROUPS_CLAIM", value_name = "CLAIM")]
+    pub oidc_groups_claim: Option<String>,
+    /// Prefix of group names, such as oidc:
+    #[arg(long, env = "SKEIN_OIDC_GROUPS_PREFIX", value_name = "PREFIX")]
+    pub oidc_groups_prefix: Option<String>,
+    /// Claims that ID tokens must have, such as hd=example.com
+    #[arg(long, env = "SKEIN_OIDC_REQUIRED_CLAIM", value_name = "CLAIM=VALUE", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "lenient::list")]
+    pub oidc_required_claim: Option<Vec<String>>,
+    /// Absolute path of the PEM certificates that verify the issuer [default: the host's CAs]
+    #[arg(long, env = "SKEIN_OIDC_CA_FILE", value_name = "FILE")]
+    pub oidc_ca_file: Option<PathBuf>,
+    /// Accepted signature algorithms, such as RS256,ES256 [default: RS256]
+    #[arg(long, env = "SKEIN_OIDC_SIGNING_ALGS", value_name = "NAMES", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "lenient::list")]
+    pub oidc_signing_algs: Option<Vec<String>>,
 }
 
 /// The validated settings, with defaults applied.
@@ -226,6 +257,10 @@ pub struct Config {
     pub acme: Option<String>,
     /// The `access-log` setting as given: a path or `off`.
     pub access_log: Option<PathBuf>,
+    /// The issuer whose ID tokens the API accepts.
+    pub oidc: Option<Provider>,
+    /// The CAs that verify that issuer; `None` for the host's.
+    pub oidc_ca_file: Option<PathBuf>,
     /// Whether logs are written as JSON.
     pub log_json: bool,
     /// Options for the pods on this machine.
@@ -321,6 +356,15 @@ impl Settings {
             acme: self.acme.or(fallback.acme),
             access_log: self.access_log.or(fallback.access_log),
             cloud_provider: self.cloud_provider.or(fallback.cloud_provider),
+            oidc_issuer_url: self.oidc_issuer_url.or(fallback.oidc_issuer_url),
+            oidc_client_id: self.oidc_client_id.or(fallback.oidc_client_id),
+            oidc_username_claim: self.oidc_username_claim.or(fallback.oidc_username_claim),
+            oidc_username_prefix: self.oidc_username_prefix.or(fallback.oidc_username_prefix),
+            oidc_groups_claim: self.oidc_groups_claim.or(fallback.oidc_groups_claim),
+            oidc_groups_prefix: self.oidc_groups_prefix.or(fallback.oidc_groups_prefix),
+            oidc_required_claim: self.oidc_required_claim.or(fallback.oidc_required_claim),
+            oidc_ca_file: self.oidc_ca_file.or(fallback.oidc_ca_file),
+            oidc_signing_algs: self.oidc_signing_algs.or(fallback.oidc_signing_algs),
         }
     }
 
@@ -340,6 +384,8 @@ impl Settings {
         let config = Config {
             given,
             kubelet: self.kubelet()?,
+            oidc: self.oidc()?,
+            oidc_ca_file: self.oidc_ca_file,
             volumes: self.volumes.unwrap_or_else(|| self.data.as_deref().unwrap_or(DATA.as_ref()).join("volumes")),
             copy_bandwidth: size("copy-bandwidth", self.copy_bandwidth.as_deref().unwrap_or(COPY_BANDWIDTH))?,
             kubelet_dir: self.kubelet_dir.unwrap_or_else(|| KUBELET_DIR.into()),

@@ -137,8 +137,8 @@ pub(super) fn refused(user: &User, info: &RequestInfo, reason: &str) -> Status {
     if info.path.is_some() {
         return Status::access_denied(format!("forbidden: {text}"), Details::default());
     }
-    let dot = if info.group.is_empty() { "" } else { "." };
-    let mut what = format!("{}{dot}{}", info.resource, info.group);
+    let dot = if attributes.group.is_empty() { "" } else { "." };
+    let mut what = format!("{}{dot}{}", attributes.resource, attributes.group);
     if !info.name.is_empty() {
         what = format!("{what} {:?}", info.name);
     }

@@ -47,6 +47,7 @@ pub fn requested_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
 /// Removes the `Authorization` and impersonation headers.
 pub fn strip_credentials(headers: &mut HeaderMap) {
     headers.remove(header::AUTHORIZATION);
+    super::websocket::strip_tokens(headers);
     let names: Vec<_> = headers.keys().filter(|name| name.as_str().starts_with("impersonate-")).cloned().collect();
     for name in names {
         headers.remove(name);
@@ -90,7 +91,7 @@ fn rights(other: &User) -> Vec<RequestInfo> {
             subresource: subresource.into(),
             namespace: namespace.into(),
             name: name.into(),
-            path: None,
+            ..RequestInfo::default()
         };
     let mut all = vec![match service_account(&other.name) {
         Some((namespace, name)) => on("", "serviceaccounts", "", namespace, name),

@@ -33,7 +33,8 @@ impl TokenSecretWriter {
     pub async fn run(self, mut requests: mpsc::Receiver<Unsigned>, shutdown: CancellationToken) {
         let filling = async {
             while let Some(unsigned) = requests.recv().await {
-                let token = self.issuer.sign(&self.claims(&unsigned, clock::now().wall));
+                let level = self.handle.trust_states().borrow().level;
+                let token = self.issuer.at_level(level).sign(&self.claims(&unsigned, clock::now().wall));
                 let change = unsigned.filled(&token, &self.ca_provider.ca_bundle().trusted_pem(clock::now().wall));
                 if let Err(refused) = self.handle.commit(change, false).await {
                     // The Secret changed in the meantime, or the disk is not writable. It will be requested again.

@@ -47,7 +47,7 @@ impl Cluster {
     }
 
     /// Creates a ServiceAccount and returns a token for it, issued `age` ago and valid for `life`.
-    async fn token(&self, name: &str, age: Duration, life: Duration) -> String {
+    pub(super) async fn token(&self, name: &str, age: Duration, life: Duration) -> String {
         let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
         self.post("/api/v1/namespaces/default/serviceaccounts", &account).await;
         let created = self.get(&format!("/api/v1/namespaces/default/serviceaccounts/{name}")).await.1;
@@ -484,7 +484,8 @@ async fn token_signing_keys_are_published() {
     let found = cluster.get("/.well-known/openid-configuration").await.1;
     assert_eq!(found["jwks_uri"], format!("{ISSUER}/openid/v1/jwks"));
     let keys = cluster.get("/openid/v1/jwks").await.1;
-    assert_eq!(keys["keys"][0]["kid"], issuer().id().to_string());
+    assert_eq!(keys["keys"][0]["kid"], issuer().token_key().to_string());
+    assert_eq!(keys["keys"][1]["kid"], issuer().id().to_string());
 }
 
 #[tokio::test]

@@ -92,6 +92,32 @@ async fn invalid_review_is_rejected() {
 }
 
 #[tokio::test]
+async fn access_review_lists_every_cause() {
+    let (cluster, path) = (Cluster::new().await, format!("{AUTHORIZATION}/subjectaccessreviews"));
+    let labels = json!({"rawSelector": "a", "requirements": [{"key": "a", "operator": "In"}]});
+    let spec = json!({"uid": "1", "resourceAttributes": {"fieldSelector": {}, "labelSelector": labels},
+        "nonResourceAttributes": {}});
+    let mut body = review("SubjectAccessReview", &spec);
+    body["metadata"] = json!({"name": "x"});
+    let (_, status) = cluster.post(&path, &body).await;
+    let causes = status["details"]["causes"].as_array().unwrap();
+    let expected = [
+        "spec.nonResourceAttributes",
+        "spec.user",
+        "spec.resourceAttributes.fieldSelector.requirements",
+        "spec.resourceAttributes.labelSelector.rawSelector",
+        "spec.resourceAttributes.labelSelector.requirements[0].values",
+        "metadata",
+    ];
+    assert_eq!(causes.iter().map(|cause| cause["field"].as_str().unwrap()).collect::<Vec<_>>(), expected);
+    let spec = json!({"user": "a", "resourceAttributes": {"labelSelector": {"rawSelector": "a b c"}}});
+    let (_, answer) = cluster.post(&path, &review("SubjectAccessReview", &spec)).await;
+    assert_eq!(answer["status"]["evaluationError"], "spec.resourceAttributes.labelSelector ignored due to parse error");
+    let rules = review("SelfSubjectRulesReview", &json!({}));
+    assert_eq!(cluster.post(&format!("{AUTHORIZATION}/selfsubjectrulesreviews"), &rules).await.0, 400);
+}
+
+#[tokio::test]
 async fn anonymous_review_is_forbidden() {
     let cluster = Cluster::new().await;
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();

@@ -24,7 +24,7 @@ use crate::state::{Api, Call};
 use crate::status::{Cause, Details, Status};
 
 use super::options::Options;
-use super::review::{audiences, read};
+use super::review::{audiences, check_namespace, read};
 
 const GROUP: &str = "authentication.k8s.io";
 const KIND: &str = "TokenRequest";
@@ -43,6 +43,7 @@ pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, 
     let target = Target { group: GROUP, version: "v1", kind: KIND, shape };
     let user = call.identity.clone();
     let mut decoded = read(&target, &options, call).await?;
+    check_namespace(&decoded.object, &key.namespace)?;
     if decoded.object["spec"]["expirationSeconds"].is_null() {
         decoded.object["spec"]["expirationSeconds"] = json!(DEFAULT_LIFETIME.as_secs());
     }
@@ -54,17 +55,26 @@ pub async fn create(api: &Api, key: &Key, call: Call) -> Result<Response<Body>, 
     let (view, now) = (api.handle.snapshot(), now());
     let account = view.get(key).ok_or_else(|| Status::not_found(key))?;
     let mut object = admitted.object;
-    let life = lifetime(&object["spec"]["expirationSeconds"], key)?;
+    check_metadata(&object["metadata"], account)?;
+    let life = lifetime(&object["spec"]["expirationSeconds"])?;
+    if object["spec"]["expirationSeconds"] != life.as_secs() {
+        let (requested, granted) = (&object["spec"]["expirationSeconds"], life.as_secs());
+        decoded.warnings.push(format!("requested expiration of {requested} seconds shortened to {granted} seconds"));
+    }
     let tokens = api.tokens.as_ref().ok_or_else(|| Status::unavailable("this API server does not issue tokens"))?;
     let kubernetes = bound(&view, account, &object["spec"]["boundObjectRef"])?;
     let audiences = audiences(&object["spec"]["audiences"]);
     let claims = Claims::new(tokens.issuer.id(), kubernetes, audiences.clone(), now, Some(life));
-    object["metadata"] =
-        json!({"name": key.name, "namespace": key.namespace, "creationTimestamp": time(now.0.div_euclid(1_000_000))});
+    object["metadata"]["name"] = key.name.as_str().into();
+    object["metadata"]["namespace"] = key.namespace.as_str().into();
+    object["metadata"]["uid"] = account.uid.to_string().into();
+    object["metadata"]["creationTimestamp"] = time(claims.issued);
+    // Upstream writes `null` for a token that is not bound.
+    object["spec"]["boundObjectRef"] = object["spec"]["boundObjectRef"].take();
     object["spec"]["audiences"] = json!(audiences);
     object["spec"]["expirationSeconds"] = json!(life.as_secs());
     let expires = time(claims.expires.unwrap_or_default());
-    object["status"] = json!({"token": tokens.issuer.sign(&claims), "expirationTimestamp": expires});
+    object["status"] = json!({"token": tokens.sign(&claims), "expirationTimestamp": expires});
     Ok(warn(respond::document(form, StatusCode::CREATED, text::write(&object)), &decoded.warnings))
 }
 
@@ -72,14 +82,43 @@ fn time(seconds: i64) -> Value {
     serde_json::to_value(Wall::from_secs(seconds).time()).expect("a time is plain data")
 }
 
-fn lifetime(requested: &Value, key: &Key) -> Result<Duration, Status> {
+fn invalid(name: &str, field: &str, value: &Value, why: &str) -> Status {
+    let message = format!("Invalid value: {value}: {why}");
+    let causes = vec![Cause { reason: "FieldValueInvalid".into(), message, field: field.into() }];
+    Status::invalid(Details { name: name.to_owned(), group: GROUP, kind: KIND, causes, ..Details::default() })
+}
+
+/// Checks that the request's metadata, if any, names `account`.
+fn check_metadata(metadata: &Value, account: &Entry) -> Result<(), Status> {
+    if !metadata.is_object() && !metadata.is_null() {
+        return Err(Status::internal("an admission webhook left the TokenRequest with invalid metadata"));
+    }
+    let differs = |field: &str, own: &str| metadata[field].as_str().filter(|it| !it.is_empty() && *it != own);
+    let name = &account.key.name;
+    if differs("name", name).is_some() {
+        let why = "must match the service account name if specified";
+        return Err(invalid(name, "metadata.name", &metadata["name"], why));
+    }
+    differs("uid", &account.uid.to_string()).map_or(Ok(()), |uid| {
+        let why = format!(
+            "the UID in the token request ({uid}) does not match the UID of the service account ({})",
+            account.uid
+        );
+        Err(conflict(GROUP, KIND, name, &why))
+    })
+}
+
+/// Returns a 409 that names a kind rather than a resource, as upstream's does here.
+fn conflict(group: &'static str, kind: &'static str, name: &str, why: &str) -> Status {
+    let dot = if group.is_empty() { "" } else { "." };
+    let message = format!("Operation cannot be fulfilled on {kind}{dot}{group} {name:?}: {why}");
+    let details = Details { name: name.to_owned(), group, kind, ..Details::default() };
+    Status { details: Some(Box::new(details)), ..Status::state_conflict(message) }
+}
+
+fn lifetime(requested: &Value) -> Result<Duration, Status> {
     let Some(seconds) = requested.as_i64() else { return Ok(DEFAULT_LIFETIME) };
-    let invalid = |why: &str| {
-        let message = format!("Invalid value: {seconds}: {why}");
-        let field = "spec.expirationSeconds".into();
-        let causes = vec![Cause { reason: "FieldValueInvalid".into(), message, field }];
-        Status::invalid(Details { name: key.name.clone(), group: GROUP, kind: KIND, causes, ..Details::default() })
-    };
+    let invalid = |why: &str| invalid("", "spec.expirationSeconds", requested, why);
     let life = Duration::from_secs(u64::try_from(seconds).unwrap_or_default());
     if life < MIN_LIFETIME {
         return Err(invalid("may not specify a duration less than 10 minutes"));
@@ -103,10 +142,11 @@ fn bound(view: &Snapshot, account: &Entry, reference: &Value) -> Result<Kubernet
     if !reference.is_object() {
         return Ok(kubernetes);
     }
-    let kind = reference["kind"].as_str().unwrap_or_default();
+    let [version, kind] = ["apiVersion", "kind"].map(|field| reference[field].as_str().unwrap_or_default());
+    let (group, version) = version.split_once('/').unwrap_or(("", version));
     let find = |kind: &'static Kind, namespace: &str| find_bound_object(view, kind, namespace, reference);
-    match kind {
-        "Pod" => {
+    match (group, kind) {
+        ("", "Pod") => {
             let pod = find(&POD, &account.key.namespace)?;
             let object = pod.value();
             if object["spec"]["serviceAccountName"] != account.key.name.as_str() {
@@ -118,10 +158,10 @@ fn bound(view: &Snapshot, account: &Entry, reference: &Value) -> Result<Kubernet
             let node = object["spec"]["nodeName"].as_str().and_then(|name| view.get(&Key::cluster(&NODE, name)));
             (kubernetes.pod, kubernetes.node) = (Some(of(pod)), node.map(|node| of(node)));
         }
-        "Secret" => kubernetes.secret = Some(of(find(&SECRET, &account.key.namespace)?)),
-        "Node" => kubernetes.node = Some(of(find(&NODE, "")?)),
-        other => {
-            let why = format!("cannot bind token to object of type {other}: must be one of Node, Pod, Secret");
+        ("", "Secret") => kubernetes.secret = Some(of(find(&SECRET, &account.key.namespace)?)),
+        ("", "Node") => kubernetes.node = Some(of(find(&NODE, "")?)),
+        _ => {
+            let why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
             return Err(Status::bad_request(why));
         }
     }
@@ -135,6 +175,9 @@ fn find_bound_object<'a>(
     reference: &Value,
 ) -> Result<&'a Entry, Status> {
     let key = Key::new(kind, namespace, reference["name"].as_str().unwrap_or_default());
+    if key.name.is_empty() {
+        return Err(Status::bad_request("Name parameter required."));
+    }
     let entry = view.get(&key).ok_or_else(|| Status::not_found(&key))?;
     match reference["uid"].as_str() {
         Some(uid) if !uid.is_empty() && uid != entry.uid.to_string() => {
@@ -142,7 +185,7 @@ fn find_bound_object<'a>(
                 "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have \
                  been deleted and then recreated"
             );
-            Err(Status::conflict(&key, &why))
+            Err(conflict("", kind.kind, &key.name, &why))
         }
         _ => Ok(entry),
     }

@@ -1,5 +1,7 @@
 //! The cluster's certificate authority (CA) and the certificates it issues.
 
+mod front_proxy;
+
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -18,6 +20,8 @@ use skein_base::ids::NodeId;
 use skein_base::time::Wall;
 
 use super::{ADMINS, TrustError, user};
+
+pub use front_proxy::FRONT_PROXY_CLIENT;
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 

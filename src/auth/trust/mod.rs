@@ -1,5 +1,5 @@
 //! Identity and trust: membership records and removals, join tokens, certificates and their revocation, kubeconfigs,
-//! service account tokens, and the distribution of the cluster's keys.
+//! service account and OIDC tokens, and the distribution of the cluster's keys.
 //!
 //! This module is sans-IO. It builds and parses certificates, with keys and time passed in as values. It generates no
 //! keys, opens no files and verifies no X.509 chains, which rustls does in the `api` module.
@@ -13,8 +13,10 @@ pub mod csr;
 pub mod fixtures;
 pub mod grant;
 pub mod invitation;
+mod jws;
 pub mod kubeconfig;
 pub mod member;
+pub mod oidc;
 pub mod recovery;
 pub mod removal;
 pub mod ring;
@@ -23,6 +25,7 @@ pub mod service_account;
 mod signed;
 mod state;
 pub mod token;
+pub mod token_key;
 pub mod user;
 
 pub use admission::{Admission, Declined, JoinRefusal, JoinRequest};

@@ -1,13 +1,16 @@
 //! Service account tokens: JSON Web Tokens that identify a ServiceAccount, signed by the member that issued them.
 //!
-//! Every member signs with its own key, which all others know from its membership record. No secret is shared, and any
-//! node can verify a token on its own. The only accepted algorithm is `EdDSA` over Ed25519, and the header's `kid` is
-//! the member's id, which is its public key, so a token cannot choose how it is verified. The signed bytes start with
-//! `eyJ`, unlike anything else that a member signs, which provides domain separation.
+//! Every member signs with its own key. No secret is shared, and any node can verify a token on its own. There are two
+//! algorithms, and the header's `kid` fits only one of them, so a token cannot choose how it is verified:
+//!
+//! - `ES256`, which every JWT library knows, with the member's [`TokenKey`].
+//! - `EdDSA` with the member's identity key, below [`Feature::Kubernetes137`]. The `kid` is the member's id. The signed
+//!   bytes start with `eyJ`, unlike anything else that a member signs, which provides domain separation.
 //!
 //! Callers must check that the ServiceAccount and any bound pod still exist, since that needs the cluster state.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -17,10 +20,13 @@ use k8s_openapi::api::core::v1::ServiceAccountTokenProjection;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use skein_base::features::Feature;
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Wall;
 
 use super::User;
+use super::jws::{Header, Jws};
+use super::token_key::{TokenKey, TokenKeyPair};
 use super::user::AUTHENTICATED;
 
 /// The token issuer, and the default audience: the API server.
@@ -38,7 +44,8 @@ pub const MAX_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3600);
 const LEEWAY: Duration = Duration::from_secs(60);
 /// Maximum length of a token.
 const MAX_TOKEN_BYTES: usize = 16 * 1024;
-const ALGORITHM: &str = "EdDSA";
+const EDDSA: &str = "EdDSA";
+const ES256: &str = "ES256";
 
 /// An object that a token is bound to. The token is invalid once the object is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -193,26 +200,49 @@ pub fn audience_and_lifetime(projection: &ServiceAccountTokenProjection) -> (Str
 
 /// Signs tokens with a member's key. Cheap to clone.
 #[derive(Clone)]
-pub struct Issuer(SigningKey);
+pub struct Issuer {
+    keys: Arc<(SigningKey, TokenKeyPair)>,
+    signs_es256: bool,
+}
 
 impl Issuer {
-    /// Creates an issuer for the member with this key.
+    /// Creates an issuer for the member with this key. It signs tokens that every build accepts, until
+    /// [`Self::at_level`] says otherwise.
     pub fn new(key: SigningKey) -> Self {
-        Self(key)
+        let pair = TokenKeyPair::derive(&key);
+        Self { keys: Arc::new((key, pair)), signs_es256: false }
+    }
+
+    /// Returns the issuer for a cluster at this feature level.
+    #[must_use]
+    pub fn at_level(&self, level: u32) -> Self {
+        Self { keys: Arc::clone(&self.keys), signs_es256: Feature::Kubernetes137.is_enabled(level) }
     }
 
     /// Returns the member's id.
     pub fn id(&self) -> NodeId {
-        NodeId(self.0.verifying_key().to_bytes())
+        self.token_key().member
+    }
+
+    /// Returns the public key of this member's ES256 tokens.
+    pub fn token_key(&self) -> &TokenKey {
+        &self.keys.1.public
     }
 
     /// Encodes and signs a token.
     pub fn sign(&self, claims: &Claims) -> String {
-        let header = json!({"alg": ALGORITHM, "kid": self.id().to_string(), "typ": "JWT"});
+        let (identity, pair) = &*self.keys;
+        let (alg, kid) =
+            if self.signs_es256 { (ES256, pair.public.to_string()) } else { (EDDSA, self.id().to_string()) };
+        let header = json!({"alg": alg, "kid": kid, "typ": "JWT"});
         let payload = serde_json::to_vec(claims).expect("claims are plain data");
         let text = format!("{}.{}", URL_SAFE_NO_PAD.encode(header.to_string()), URL_SAFE_NO_PAD.encode(payload));
-        let signature = self.0.sign(text.as_bytes());
-        format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature.to_bytes()))
+        let signature = if self.signs_es256 {
+            pair.sign(text.as_bytes())
+        } else {
+            identity.sign(text.as_bytes()).to_bytes().to_vec()
+        };
+        format!("{text}.{}", URL_SAFE_NO_PAD.encode(signature))
     }
 }
 
@@ -235,24 +265,15 @@ impl std::fmt::Debug for Issuer {
 /// # Errors
 /// Returns a [`BadJwt`], which never includes the token's text.
 pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Result<Claims, BadJwt> {
-    let mut parts = token.split('.');
-    let (Some(header), Some(payload), Some(signature), None) = (parts.next(), parts.next(), parts.next(), parts.next())
-    else {
-        return Err(BadJwt::Foreign);
-    };
-    if token.len() > MAX_TOKEN_BYTES {
-        return Err(BadJwt::Foreign);
-    }
-    let bytes = |text: &str| URL_SAFE_NO_PAD.decode(text).map_err(|_| BadJwt::Foreign);
-    let member = signer(&bytes(header)?)?;
-    if !is_member(&member) {
+    let jws = Jws::parse(token, MAX_TOKEN_BYTES).ok_or(BadJwt::Foreign)?;
+    let key = NamedKey::of(&jws.header).ok_or(BadJwt::Foreign)?;
+    if !is_member(&key.member()) {
         return Err(BadJwt::UnknownSigner);
     }
-    let key = VerifyingKey::from_bytes(&member.0).map_err(|_| BadJwt::UnknownSigner)?;
-    let proof = Signature::from_slice(&bytes(signature)?).map_err(|_| BadJwt::Foreign)?;
-    let signed = &token[..header.len() + 1 + payload.len()];
-    key.verify_strict(signed.as_bytes(), &proof).map_err(|_| BadJwt::Forged)?;
-    let claims: Claims = serde_json::from_slice(&bytes(payload)?).map_err(|_| BadJwt::Foreign)?;
+    if !key.has_signed(&jws) {
+        return Err(BadJwt::Forged);
+    }
+    let claims: Claims = serde_json::from_slice(&jws.payload).map_err(|_| BadJwt::Foreign)?;
     let account = &claims.kubernetes;
     // The subject becomes the user name, but only the account is checked later, so they must agree.
     if claims.issuer != ISSUER
@@ -275,18 +296,40 @@ pub fn read(token: &str, is_member: impl Fn(&NodeId) -> bool, now: Wall) -> Resu
 
 /// Returns the signer that a token claims, without verifying it.
 pub fn signer_of(token: &str) -> Option<NodeId> {
-    signer(&URL_SAFE_NO_PAD.decode(token.split('.').next()?).ok()?).ok()
+    Some(NamedKey::of(&Jws::parse(token, MAX_TOKEN_BYTES)?.header)?.member())
 }
 
-/// Parses the signer from a token's header.
-fn signer(header: &[u8]) -> Result<NodeId, BadJwt> {
-    #[derive(Deserialize)]
-    struct Header {
-        alg: String,
-        kid: NodeId,
+/// The key that a token's header names.
+enum NamedKey {
+    Identity(NodeId),
+    Derived(TokenKey),
+}
+
+impl NamedKey {
+    fn of(header: &Header) -> Option<Self> {
+        let id = header.kid.as_deref()?;
+        match header.alg.as_str() {
+            EDDSA => Some(Self::Identity(NodeId(hex::decode(id).ok()?.try_into().ok()?))),
+            ES256 => TokenKey::parse(id).map(Self::Derived),
+            _ => None,
+        }
     }
-    let header: Header = serde_json::from_slice(header).map_err(|_| BadJwt::Foreign)?;
-    if header.alg == ALGORITHM { Ok(header.kid) } else { Err(BadJwt::Foreign) }
+
+    fn member(&self) -> NodeId {
+        match self {
+            Self::Identity(member) => *member,
+            Self::Derived(key) => key.member,
+        }
+    }
+
+    fn has_signed(&self, jws: &Jws<'_>) -> bool {
+        match self {
+            Self::Identity(member) => VerifyingKey::from_bytes(&member.0)
+                .and_then(|key| key.verify_strict(jws.signed, &Signature::from_slice(&jws.signature)?))
+                .is_ok(),
+            Self::Derived(key) => key.has_signed(jws.signed, &jws.signature),
+        }
+    }
 }
 
 /// Returns whether `text` has the shape of a JWT, without verifying it.
@@ -294,13 +337,13 @@ pub fn looks_like_jwt(text: &str) -> bool {
     text.len() <= MAX_TOKEN_BYTES && text.split('.').count() == 3
 }
 
-/// Returns the members' keys as a JSON web key set.
-pub fn keys<'a>(members: impl Iterator<Item = &'a NodeId>) -> Value {
+/// Returns a JSON Web Key Set of `token_keys` and the identity keys of `members`.
+pub fn key_set<'a>(token_keys: &[TokenKey], members: impl Iterator<Item = &'a NodeId>) -> Value {
     let key = |id: &NodeId| {
         let (kid, x) = (id.to_string(), URL_SAFE_NO_PAD.encode(id.0));
-        json!({"use": "sig", "kty": "OKP", "kid": kid, "crv": "Ed25519", "alg": ALGORITHM, "x": x})
+        json!({"use": "sig", "kty": "OKP", "kid": kid, "crv": "Ed25519", "alg": EDDSA, "x": x})
     };
-    json!({"keys": members.map(key).collect::<Vec<_>>()})
+    json!({"keys": token_keys.iter().map(TokenKey::jwk).chain(members.map(key)).collect::<Vec<_>>()})
 }
 
 /// Returns the OpenID discovery document.
@@ -310,7 +353,7 @@ pub fn discovery() -> Value {
         "jwks_uri": format!("{ISSUER}{KEYS_PATH}"),
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
-        "id_token_signing_alg_values_supported": [ALGORITHM],
+        "id_token_signing_alg_values_supported": [ES256, EDDSA],
     })
 }
 
@@ -397,13 +440,36 @@ mod tests {
     }
 
     #[test]
+    fn es256_is_signed_from_level_nine_and_deterministic() {
+        let claims = claims(Some(DEFAULT_LIFETIME));
+        for (level, algorithm) in [(8, "EdDSA"), (9, "ES256")] {
+            let token = issuer(7).at_level(level).sign(&claims);
+            assert_eq!(Jws::parse(&token, MAX_TOKEN_BYTES).unwrap().header.alg, algorithm);
+            assert_eq!(token, issuer(7).at_level(level).sign(&claims));
+            assert_eq!(signer_of(&token), Some(issuer(7).id()));
+            assert_eq!(read(&token, |id| *id == issuer(7).id(), NOW).as_ref(), Ok(&claims));
+            assert_eq!(read(&token, |id| *id == issuer(8).id(), NOW), Err(BadJwt::UnknownSigner));
+        }
+    }
+
+    #[test]
+    fn token_key_needs_the_endorsement_of_the_member_it_names() {
+        let own = issuer(8).token_key().to_string();
+        assert_eq!(TokenKey::parse(&own).as_ref(), Some(issuer(8).token_key()));
+        assert_eq!(TokenKey::parse(&own.replace(&issuer(8).id().to_string(), &issuer(7).id().to_string())), None);
+    }
+
+    #[test]
     fn no_changed_character_is_accepted() {
-        let token = issuer(7).sign(&claims(Some(DEFAULT_LIFETIME)));
-        for at in 0..token.len() {
-            let mut bytes = token.clone().into_bytes();
-            bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
-            let text = String::from_utf8(bytes).unwrap();
-            assert!(read(&text, |id| *id == issuer(7).id(), NOW).is_err(), "byte {at}");
+        for level in [8, 9] {
+            let token = issuer(7).at_level(level).sign(&claims(Some(DEFAULT_LIFETIME)));
+            let member = issuer(7).id();
+            for at in 0..token.len() {
+                let mut bytes = token.clone().into_bytes();
+                bytes[at] = if bytes[at] == b'A' { b'B' } else { b'A' };
+                let text = String::from_utf8(bytes).unwrap();
+                assert!(read(&text, |id| *id == member, NOW).is_err(), "byte {at}");
+            }
         }
         for text in ["", ".", "..", "a.b.c", "eyJ", &"a".repeat(MAX_TOKEN_BYTES * 2)] {
             assert!(read(text, |_| true, NOW).is_err(), "{text:.20}");
@@ -413,7 +479,7 @@ mod tests {
     #[test]
     fn keys_are_those_of_the_members() {
         let id = issuer(7).id();
-        let keys = keys([&id].into_iter());
+        let keys = key_set(&[], [&id].into_iter());
         assert_eq!(keys["keys"][0]["kid"], id.to_string());
         assert_eq!(keys["keys"][0]["x"], URL_SAFE_NO_PAD.encode(id.0));
     }

@@ -39,6 +39,8 @@ pub(crate) struct Machine {
     mesh_port: u16,
     witness: bool,
     external_cloud: bool,
+    /// The ID of the key that signs this member's ES256 tokens. A worker publishes none.
+    pub token_key: Option<String>,
 }
 
 impl Machine {
@@ -52,6 +54,7 @@ impl Machine {
             mesh_port,
             witness,
             external_cloud: config.kubelet.options.external_cloud,
+            token_key: config.kubelet.issuer.as_ref().map(|issuer| issuer.token_key().to_string()),
         }
     }
 
@@ -108,6 +111,7 @@ impl Machine {
             mesh_port: mesh_address.port(),
             witness: false,
             external_cloud: requested["spec"]["taints"][0]["key"] == UNINITIALIZED,
+            token_key: None,
         };
         let mut object = machine.node_object(worker.id, &worker.name);
         let labels = &mut object["metadata"]["labels"];

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
+use skein_auth::trust::token_key;
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
 use skein_object::time::KubeTime;
@@ -68,13 +69,15 @@ impl Upkeep {
         for name in NAMESPACES.into_iter().filter(|_| is_trusted) {
             ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), pod_security.initial_namespace(name));
         }
-        let node = machine.node_object(ledger.store.node_id(), &ledger.name);
+        let annotations = own_annotations(machine, is_trusted);
+        let mut node = machine.node_object(ledger.store.node_id(), &ledger.name);
+        annotate(&mut node, &annotations);
         let key = Key::cluster(&kinds::NODE, &ledger.name);
         ensure(now, ledger, &key, node);
         if is_trusted {
             ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
         }
-        let result = publish_mesh_address(now, ledger, machine);
+        let result = publish_annotations(now, ledger, &annotations);
         let is_synced = cluster.leadership.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
         if pod_security.raise_default(now, ledger, is_synced) || !result {
             self.next = now.mono + RETRY_INTERVAL;
@@ -91,22 +94,34 @@ fn may_bootstrap(store: &Store, cluster: &Cluster) -> bool {
     sole || store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, "default")).is_some()
 }
 
-/// Updates the annotation through which other members find this node. Returns whether it is correct or about to be.
-fn publish_mesh_address(now: Now, ledger: &mut Ledger, machine: &Machine) -> bool {
+/// Returns the annotations through which others find this node and verify its tokens. While the host has no address of
+/// its own, the last one published is the best guess.
+fn own_annotations(machine: &Machine, is_trusted: bool) -> Vec<(&'static str, String)> {
+    let address = machine.mesh_address().map(|address| (MESH_ADDRESS, address));
+    let key = machine.token_key.clone().filter(|_| is_trusted).map(|key| (token_key::ANNOTATION, key));
+    address.into_iter().chain(key).collect()
+}
+
+fn annotate(node: &mut Value, annotations: &[(&str, String)]) {
+    for (name, value) in annotations {
+        node["metadata"]["annotations"][name] = value.as_str().into();
+    }
+}
+
+/// Updates the annotations of this node's Node. Returns whether they are correct or about to be.
+fn publish_annotations(now: Now, ledger: &mut Ledger, annotations: &[(&str, String)]) -> bool {
     let key = Key::cluster(&kinds::NODE, &ledger.name);
     let Some(entry) = ledger.store.snapshot().get(&key) else { return true };
-    // While the host has no address of its own, the last one is the best guess.
-    let Some(address) = machine.mesh_address() else { return true };
     let mut object = entry.value();
-    if object["metadata"]["annotations"][MESH_ADDRESS] == address.as_str() {
+    if annotations.iter().all(|(name, value)| object["metadata"]["annotations"][name] == value.as_str()) {
         return true;
     }
-    object["metadata"]["annotations"][MESH_ADDRESS] = address.into();
+    annotate(&mut object, annotations);
     let change = Change::Update { key: key.clone(), object, when: Precondition::same(entry) };
     let result = ledger.write(now, Author::Client, change);
     if let Err(rejected) = &result {
         // Another write to the Node is in flight. The next pass checks again.
-        tracing::debug!(%key, %rejected, "failed to publish the mesh address; will retry");
+        tracing::debug!(%key, %rejected, "failed to publish the node's annotations; will retry");
     }
     result.is_ok()
 }

@@ -2,6 +2,8 @@
 //!
 //! They are evaluated by the same rules as real requests.
 
+mod validation;
+
 use std::collections::BTreeMap;
 
 use axum::body::Body;
@@ -13,6 +15,7 @@ use skein_auth::authorization::Attributes;
 use skein_auth::trust::User;
 use skein_auth::trust::service_account::ISSUER;
 use skein_object::decode::{self, DecodeError, Decoded, Target};
+use skein_object::time::KubeTime as _;
 use skein_object::{json as text, schema};
 
 use crate::body;
@@ -20,7 +23,7 @@ use crate::clock::now;
 use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::respond::{self, warn};
 use crate::state::{Api, Call};
-use crate::status::{Cause, Details, Status};
+use crate::status::Status;
 use crate::unstored::{Review, ReviewType};
 
 use super::options::Options;
@@ -42,11 +45,21 @@ pub async fn create(
     let user = call.identity.clone();
     let decoded = read(&target, &options, call).await?;
     let mut object = decoded.object;
-    object["status"] = evaluate(api, &user, review, namespace.as_deref(), &object)?;
     if !object["metadata"].is_object() {
         object["metadata"] = json!({});
     }
-    object["metadata"]["creationTimestamp"] = Value::Null;
+    if let Some(namespace) = &namespace {
+        check_namespace(&object, namespace)?;
+        object["metadata"]["namespace"] = namespace.as_str().into();
+    } else if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.remove("namespace");
+    }
+    object["status"] = evaluate(api, &user, review, &object).await?;
+    match review.review_type {
+        ReviewType::SelfSubject => object["metadata"] = json!({"creationTimestamp": now().time()}),
+        ReviewType::Rules => (object["metadata"], object["spec"]) = (json!({}), json!({})),
+        ReviewType::Token | ReviewType::Access { .. } => {}
+    }
     Ok(warn(respond::document(form, StatusCode::CREATED, text::write(&object)), &decoded.warnings))
 }
 
@@ -61,19 +74,34 @@ pub(super) async fn read(target: &Target, options: &Options, call: Call) -> Resu
     })
 }
 
-fn evaluate(api: &Api, user: &User, review: &Review, namespace: Option<&str>, object: &Value) -> Result<Value, Status> {
+/// Checks that the namespace in a body, if any, is the request's.
+pub(super) fn check_namespace(object: &Value, namespace: &str) -> Result<(), Status> {
+    if object["metadata"]["namespace"].as_str().is_some_and(|own| !own.is_empty() && own != namespace) {
+        let why = "the namespace of the provided object does not match the namespace sent on the request";
+        return Err(Status::bad_request(why));
+    }
+    Ok(())
+}
+
+async fn evaluate(api: &Api, user: &User, review: &Review, object: &Value) -> Result<Value, Status> {
     let spec = &object["spec"];
     match review.review_type {
         ReviewType::SelfSubject => Ok(json!({"userInfo": info(user)})),
-        ReviewType::Token => review_token(api, spec),
-        ReviewType::Rules => Ok(review_rules(api, user, spec["namespace"].as_str().unwrap_or_default())),
+        ReviewType::Token => review_token(api, spec).await,
+        ReviewType::Rules => match spec["namespace"].as_str().unwrap_or_default() {
+            "" => Err(Status::bad_request("no namespace on request")),
+            namespace => Ok(review_rules(api, user, namespace)),
+        },
         ReviewType::Access { named } => {
-            check(review, namespace, spec, named)?;
+            validation::check(review, object, named)?;
             let user = if named { &subject(spec) } else { user };
             let decision = api.decide(user, &attributes(spec));
             let mut status = json!({"allowed": decision.allowed});
             if !decision.reason.is_empty() {
                 status["reason"] = decision.reason.into();
+            }
+            if let Some(error) = validation::selector_error(&spec["resourceAttributes"]) {
+                status["evaluationError"] = error.into();
             }
             Ok(status)
         }
@@ -91,23 +119,13 @@ fn info(user: &User) -> Value {
     info
 }
 
-fn review_token(api: &Api, spec: &Value) -> Result<Value, Status> {
+async fn review_token(api: &Api, spec: &Value) -> Result<Value, Status> {
     let token = spec["token"].as_str().unwrap_or_default();
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
-    let Some(tokens) = &api.tokens else { return Ok(json!({"authenticated": false})) };
-    let audiences = audiences(&spec["audiences"]);
-    Ok(match tokens.check(token, &api.handle.snapshot(), now()) {
-        Ok(claims) if claims.is_for(&audiences) => {
-            let both: Vec<&String> = claims.audiences.iter().filter(|own| audiences.contains(own)).collect();
-            json!({"authenticated": true, "user": info(&claims.user()), "audiences": both})
-        }
-        Ok(claims) => {
-            let why =
-                format!("token audiences {:?} is invalid for the target audiences {audiences:?}", claims.audiences);
-            json!({"authenticated": false, "user": {}, "error": why})
-        }
+    Ok(match api.review_token(token, &audiences(&spec["audiences"])).await {
+        Ok((user, audiences)) => json!({"authenticated": true, "user": info(&user), "audiences": audiences}),
         Err(why) => json!({"authenticated": false, "user": {}, "error": why}),
     })
 }
@@ -172,27 +190,4 @@ fn attributes(spec: &Value) -> Attributes<'_> {
         name: member("name"),
         path: path.is_object().then(|| path["path"].as_str().unwrap_or_default()),
     }
-}
-
-fn check(review: &Review, namespace: Option<&str>, spec: &Value, named: bool) -> Result<(), Status> {
-    let invalid = |field: &str, message: String| {
-        let cause = Cause { reason: "FieldValueInvalid".into(), message, field: field.into() };
-        let details = Details { group: review.group, kind: review.kind, causes: vec![cause], ..Details::default() };
-        Err(Status::invalid(details))
-    };
-    let has = |name: &str| spec.get(name).is_some();
-    if has("resourceAttributes") == has("nonResourceAttributes") {
-        let why = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-        return invalid("spec.resourceAttributes", format!("Invalid value: {why}"));
-    }
-    if named && subject(spec) == User::default() {
-        return invalid("spec.user", "Invalid value: \"\": at least one of user or group must be specified".into());
-    }
-    if let Some(namespace) = namespace
-        && spec["resourceAttributes"]["namespace"] != namespace
-    {
-        let why = format!("Invalid value: {}: must match metadata.namespace", spec["resourceAttributes"]["namespace"]);
-        return invalid("spec.resourceAttributes.namespace", why);
-    }
-    Ok(())
 }

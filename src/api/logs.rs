@@ -39,36 +39,42 @@ pub async fn log(api: &Api, key: &Key, params: &Params, now: Wall) -> Result<Res
 }
 
 fn options(pod: &str, params: &Params, now: Wall) -> Result<LogOptions, Status> {
-    let invalid = |field: &str, message: String| {
-        let cause = Cause { reason: "FieldValueInvalid".into(), message, field: field.into() };
-        let details = Details { name: pod.into(), kind: "PodLogOptions", causes: vec![cause], ..Details::default() };
-        Status::invalid(details)
-    };
-    let at_least = |field: &str, min: i64| match params.number(field)? {
-        Some(n) if n < min => {
-            let message = format!("Invalid value: {n}: must be greater than or equal to {min}");
-            Err(invalid(field, message))
-        }
-        other => Ok(other),
-    };
     let unsigned = |n: Option<i64>| n.and_then(|n| u64::try_from(n).ok());
-    let seconds = at_least("sinceSeconds", 1)?;
+    let (tail, limit) = (params.number("tailLines")?, params.number("limitBytes")?);
+    let seconds = params.number("sinceSeconds")?;
     let time = params.text("sinceTime").map(|text| {
         let parsed = text.parse::<jiff::Timestamp>();
         parsed.map(jiff::Timestamp::as_second).map_err(|e| Status::bad_request(format!("sinceTime: {e}")))
     });
-    if seconds.is_some() && time.is_some() {
-        let message = "at most one of `sinceTime` or `sinceSeconds` may be specified".to_owned();
-        return Err(invalid("", message));
+    let causes = causes(params, tail, limit, seconds);
+    if !causes.is_empty() {
+        let details = Details { name: pod.into(), kind: "PodLogOptions", causes, ..Details::default() };
+        return Err(Status::invalid(details));
     }
     let ago = seconds.map(|s| now.millis().div_euclid(1000).saturating_sub(s));
     Ok(LogOptions {
         follow: params.flag("follow"),
-        tail_lines: unsigned(at_least("tailLines", 0)?),
+        tail_lines: unsigned(tail),
         since: ago.or(time.transpose()?),
         timestamps: params.flag("timestamps"),
-        limit_bytes: unsigned(at_least("limitBytes", 1)?),
+        limit_bytes: unsigned(limit),
     })
+}
+
+fn causes(params: &Params, tail: Option<i64>, limit: Option<i64>, seconds: Option<i64>) -> Vec<Cause> {
+    let cause = |reason: &str, field: &str, message| Cause { reason: reason.into(), message, field: field.into() };
+    let at_least = |field: &str, number: Option<i64>, min: i64| {
+        let bound = if min == 0 { "greater than or equal to 0" } else { "greater than 0" };
+        let message = format!("Invalid value: {}: must be {bound}", number.filter(|number| *number < min)?);
+        Some(cause("FieldValueInvalid", field, message))
+    };
+    let since = if seconds.is_some() && params.text("sinceTime").is_some() {
+        let message = "Forbidden: at most one of `sinceTime` or `sinceSeconds` may be specified";
+        Some(cause("FieldValueForbidden", "[]", message.into()))
+    } else {
+        at_least("sinceSeconds", seconds, 1)
+    };
+    [at_least("tailLines", tail, 0), at_least("limitBytes", limit, 1), since].into_iter().flatten().collect()
 }
 
 #[cfg(test)]

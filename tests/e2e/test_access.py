@@ -13,7 +13,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents  # noqa: E402
-from commands import eventually, said, sh  # noqa: E402
+from commands import eventually, listening, said, sh  # noqa: E402
 from testnet import (AGENT, NODES, ROOT, RUN, address, at, boot, create, docker, function, get, kubectl, kubectl_said, leader, on,  # noqa: E402
                      on_said, ready_nodes, started, testnet)
 from volumes import claim, copied, inside, of, ready  # noqa: E402
@@ -156,6 +156,26 @@ class Story(unittest.TestCase):
         self.assertEqual((event["annotations"]["skein.dev/relayed-by"], event["sourceIPs"]), (WORKER, [host(WORKER)]))
         for command in (["kubeconfig"], ["token", "create"], ["remove", "n1"], ["backup", RUN / "none"], ["access", "turn"]):
             self.assertIn("is a worker", refused(WORKER, *command))
+
+    def test_03b_spdy_clients_exec_and_forward_through_a_worker(self):
+        spdy = ("env", "KUBECTL_REMOTE_COMMAND_WEBSOCKETS=false", "KUBECTL_PORT_FORWARD_WEBSOCKETS=false", str(RUN / "bin/kubectl"),
+                f"--kubeconfig={RUN}/kubeconfig", f"--server=https://{host(WORKER)}:6443", "--tls-server-name=kubernetes")
+        code, text = said(*spdy, "exec", "shop", "--", "sh", "-c", "echo out; echo err >&2; exit 3")
+        self.assertEqual((code, text.splitlines()[:2]), (3, ["out", "err"]))
+        large = "0123456789" * 300_000
+        self.assertTrue(sh(*spdy, "exec", "-i", "shop", "--", "cat", stdin=large) == large)
+        with listening(*spdy, "port-forward", "pod/shop", ":80") as port:
+            self.assertIn("web version 1", sh("curl", "-sS", "-m", "5", f"http://127.0.0.1:{port}/"))
+
+    def test_03c_tokens_are_es256_and_only_trusted_members_keys_are_published(self):
+        def header(token):
+            return json.loads(base64.urlsafe_b64decode(token.split(".")[0] + "=="))
+
+        published = {key["kid"] for key in json.loads(kubectl("get", "--raw", "/openid/v1/jwks"))["keys"] if key["alg"] == "ES256"}
+        self.assertEqual(published, {header(kubectl(*at(node), "create", "token", "default"))["kid"] for node in NODES})
+        mounted = header(inside("shop", "cat /var/run/secrets/kubernetes.io/serviceaccount/token"))
+        self.assertEqual(mounted["alg"], "ES256")
+        self.assertNotIn(mounted["kid"], published)
 
     def test_04_pods_reach_the_api_and_not_the_mesh(self):
         for node in (WORKER, "n1"):

@@ -11,7 +11,7 @@ use skein_io::Frame;
 
 use crate::params::Params;
 use crate::status::Status;
-use crate::websocket::{close, message};
+use crate::websocket::{Encoding, close, receive};
 
 use super::target::{ForwardError, Target};
 
@@ -37,30 +37,24 @@ pub fn ports(params: &Params) -> Result<Vec<u16>, Status> {
 }
 
 /// Serves the session until the client disconnects or all ports are closed.
-pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
+pub async fn serve(socket: WebSocket, encoding: Encoding, target: &Target, ports: Vec<u16>) {
     let (mut sink, mut stream) = socket.split();
     let (out, mut messages) = mpsc::channel(QUEUE_CAPACITY);
     let (mut inputs, mut tasks) = (Vec::new(), JoinSet::new());
     for (at, port) in (0_u8..).step_by(2).zip(ports) {
-        let number = port.to_le_bytes();
-        let head = [message(at, &number), message(at + 1, &number)];
         let (input_tx, input_rx) = mpsc::channel(QUEUE_CAPACITY);
         inputs.push(input_tx);
-        tasks.spawn(forward_port(target.clone(), port, (at, head), input_rx, out.clone()));
+        tasks.spawn(forward_port(target.clone(), port, (at, encoding), input_rx, out.clone()));
     }
     drop(out);
     let receiving = async {
-        while let Some(Ok(message)) = stream.next().await {
-            let bytes = match message {
-                Message::Binary(bytes) => bytes,
-                Message::Text(text) => text.into(),
-                Message::Close(_) => return,
-                Message::Ping(_) | Message::Pong(_) => continue,
-            };
+        while let Some(message) = receive(&mut stream).await {
             // Error channels are server-to-client only.
-            let Some(channel) = bytes.first().filter(|channel| *channel % 2 == 0) else { continue };
+            let Some((channel, bytes)) = encoding.decode(message).filter(|(channel, _)| channel % 2 == 0) else {
+                continue;
+            };
             if let Some(input_tx) = inputs.get(usize::from(channel / 2)) {
-                let _ = input_tx.send(Frame::Input(bytes.slice(1..))).await;
+                let _ = input_tx.send(Frame::Input(bytes)).await;
             }
         }
     };
@@ -83,16 +77,16 @@ pub async fn serve(socket: WebSocket, target: &Target, ports: Vec<u16>) {
 async fn forward_port(
     target: Target,
     port: u16,
-    (channel, head): (u8, [Message; 2]),
+    (channel, encoding): (u8, Encoding),
     input_rx: mpsc::Receiver<Frame>,
     out: mpsc::Sender<Message>,
 ) {
-    for first in head {
-        let _ = out.send(first).await;
+    for channel in [channel, channel + 1] {
+        let _ = out.send(encoding.encode(channel, &port.to_le_bytes())).await;
     }
-    let result = target.forward(port, input_rx, &out, |bytes| message(channel, bytes)).await;
+    let result = target.forward(port, input_rx, &out, |bytes| encoding.encode(channel, bytes)).await;
     if let Err(ForwardError::Unreachable(why) | ForwardError::Broken(why)) = result {
-        let _ = out.send(message(channel + 1, why.as_bytes())).await;
+        let _ = out.send(encoding.encode(channel + 1, why.as_bytes())).await;
     }
 }
 

@@ -1,9 +1,7 @@
-//! `pods/portforward` over WebSockets, in both client protocols: SPDY frames tunneled in messages, as kubectl sends
-//! them ([`tunnel`]), and the channel protocol of other clients ([`channels`]).
+//! `pods/portforward`, in both client protocols: SPDY streams, directly or tunneled in a WebSocket ([`tunnel`]), and
+//! WebSocket channels ([`channels`]).
 
 mod channels;
-mod dictionary;
-mod spdy;
 mod target;
 mod tunnel;
 
@@ -14,30 +12,39 @@ use axum::http::request::Parts;
 use skein_object::Key;
 
 use super::params::Params;
+use super::spdy::{self, Transport};
 use super::state::Api;
 use super::status::Status;
-use super::websocket::{session_permit, upgrade};
+use super::websocket::{Encoding, session_permit, upgrade};
 
 use target::Target;
 
-const SPDY: &str = "SPDY/3.1+portforward.k8s.io";
-const CHANNELS: &str = "v4.channel.k8s.io";
+const STREAMS: &str = "portforward.k8s.io";
+const TUNNEL: &str = "SPDY/3.1+portforward.k8s.io";
+const WEBSOCKET_PROTOCOLS: [&str; 3] = [TUNNEL, "v4.channel.k8s.io", "v4.base64.channel.k8s.io"];
 
-/// Handles `FS_IOC_FSGETXATTR` and `POST .../pods/NAME/portforward`.
+/// Handles `GET` and `POST .../pods/NAME/portforward`.
 ///
 /// # Errors
 /// 404 if the pod does not exist; 400 if it is not running or the request is not a valid upgrade; 503 if there are too
 /// many sessions.
-pub async fn forward(api: &Api, key: &Key, params: &Params, head: Parts) -> Result<Response<Body>, Status> {
+pub async fn forward(api: &Api, key: &Key, params: &Params, mut head: Parts) -> Result<Response<Body>, Status> {
     let target = Target::of(api, key)?;
-    let permit = session_permit(api)?;
-    let socket = upgrade(head, &[SPDY, CHANNELS]).await?;
-    let spdy = socket.selected_protocol().is_some_and(|protocol| protocol == SPDY);
-    let ports = if spdy { Vec::new() } else { channels::ports(params)? };
-    let shutdown = api.shutdown.clone();
+    let (permit, shutdown) = (session_permit(api)?, api.shutdown.clone());
+    if spdy::is_requested(&head.headers) {
+        return Ok(spdy::Upgrade::accept(head, &[STREAMS])?.on_upgrade(async move |transport| {
+            shutdown.run_until_cancelled(transport.serve(target)).await;
+            drop(permit);
+        }));
+    }
+    let (socket, protocol) = upgrade(&mut head, &WEBSOCKET_PROTOCOLS).await?;
+    let ports = if protocol == TUNNEL { None } else { Some(channels::ports(params)?) };
     Ok(socket.on_upgrade(async move |socket| {
         let session = async {
-            if spdy { tunnel::serve(socket, &target).await } else { channels::serve(socket, &target, ports).await }
+            match ports {
+                Some(ports) => channels::serve(socket, Encoding::of(protocol), &target, ports).await,
+                None => Transport::Tunnel(Box::new(socket)).serve(target).await,
+            }
         };
         shutdown.run_until_cancelled(session).await;
         drop(permit);

@@ -2,18 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::ws::{Message, WebSocket};
 use bytes::Bytes;
-use futures_util::stream::SplitStream;
-use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
 use skein_io::Frame;
 
-use crate::websocket::close;
+use crate::spdy::codec::{self as spdy, ClientFrame, Writer};
+use crate::spdy::{Handler, Incoming};
 
-use super::spdy::{self, ClientFrame, Reader, Writer};
 use super::target::{ForwardError, Target};
 
 /// Number of queued frames at which backpressure applies.
@@ -21,23 +18,16 @@ const QUEUE_CAPACITY: usize = 16;
 /// Maximum number of concurrent streams per session; two per connection.
 const MAX_STREAMS: usize = 2_048;
 
-/// Serves the session until the client disconnects.
-pub async fn serve(socket: WebSocket, target: &Target) {
-    let (mut sink, mut stream) = socket.split();
-    let (out, mut frames) = mpsc::channel::<Bytes>(QUEUE_CAPACITY);
-    let sending = async {
-        while let Some(frame) = frames.recv().await {
-            if sink.send(Message::Binary(frame)).await.is_err() {
+impl Handler for Target {
+    async fn run(self, mut incoming: Incoming<'_>, out: mpsc::Sender<Bytes>) {
+        let (errors, inputs, tasks) = (BTreeMap::new(), BTreeMap::new(), JoinSet::new());
+        let (mut session, mut writer) = (Session { target: &self, out, errors, inputs, tasks }, Writer::new());
+        while let Some(client_frame) = incoming.next().await {
+            if !session.handle_frame(client_frame, &mut writer).await {
                 return;
             }
         }
-    };
-    let session = Session { target, out, errors: BTreeMap::new(), inputs: BTreeMap::new(), tasks: JoinSet::new() };
-    tokio::select! {
-        () = session.listen(&mut stream) => {}
-        () = sending => {}
     }
-    close(sink, stream).await;
 }
 
 struct Session<'a> {
@@ -52,27 +42,6 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    async fn listen(mut self, stream: &mut SplitStream<WebSocket>) {
-        let (mut reader, mut writer) = (Reader::new(), Writer::new());
-        while let Some(Ok(message)) = stream.next().await {
-            match message {
-                Message::Binary(bytes) => reader.push(&bytes),
-                Message::Close(_) => return,
-                Message::Text(_) | Message::Ping(_) | Message::Pong(_) => continue,
-            }
-            loop {
-                let client_frame = match reader.next() {
-                    Ok(Some(client_frame)) => client_frame,
-                    Ok(None) => break,
-                    Err(error) => return tracing::debug!(pod = %self.target.pod, %error, "port-forward ended"),
-                };
-                if !self.handle_frame(client_frame, &mut writer).await {
-                    return;
-                }
-            }
-        }
-    }
-
     /// Handles one frame. Returns whether the session continues.
     async fn handle_frame(&mut self, client_frame: ClientFrame, writer: &mut Writer) -> bool {
         while let Some(Ok(ended)) = self.tasks.try_join_next() {

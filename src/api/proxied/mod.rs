@@ -4,15 +4,15 @@
 //! chosen. A node is reached at its address, and only with an explicit port.
 
 mod backend;
+mod links;
 mod stream;
 
 pub use backend::find;
-pub use stream::tls_unverified;
 
 use axum::body::Body;
 use axum::http::header::{AUTHORIZATION, CONNECTION, HOST, LOCATION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use axum::http::request::Parts;
-use axum::http::uri::PathAndQuery;
+use axum::http::uri::{Authority, PathAndQuery};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::io::copy_bidirectional;
@@ -22,6 +22,8 @@ use skein_object::Key;
 use super::respond;
 use super::state::Api;
 use super::status::Status;
+
+use links::Links;
 
 /// Headers that are not forwarded: hop-by-hop headers and the client's credentials.
 const STRIPPED_HEADERS: [HeaderName; 6] = [CONNECTION, TE, TRAILER, TRANSFER_ENCODING, UPGRADE, AUTHORIZATION];
@@ -50,6 +52,7 @@ pub async fn proxy(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Resp
     *request.uri_mut() = Uri::from(path);
     *request.headers_mut() = forwarded_headers(&head.headers);
     request.headers_mut().insert(HOST, HeaderValue::from_str(&backend.host).map_err(Status::internal)?);
+    request.headers_mut().insert("x-forwarded-uri", HeaderValue::from_str(head.uri.path()).map_err(Status::internal)?);
     let upgrade = head.headers.get(UPGRADE).cloned();
     if let Some(wanted) = &upgrade {
         request.headers_mut().insert(UPGRADE, wanted.clone());
@@ -61,7 +64,14 @@ pub async fn proxy(api: &Api, key: &Key, head: Parts, body: Body) -> Result<Resp
     }
     let (mut answer, body) = response.into_parts();
     answer.headers = forwarded_headers(&answer.headers);
-    Ok(Response::from_parts(answer, Body::new(body)))
+    let prefix = head.uri.path().strip_suffix(rest).unwrap_or_default();
+    Ok(Links::new(prefix, &backend.host, addressed_host(&head)).rewrite(Response::from_parts(answer, Body::new(body))))
+}
+
+/// Returns the host and port that the client addressed.
+fn addressed_host(head: &Parts) -> &str {
+    let header = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+    header.or(head.uri.authority().map(Authority::as_str)).unwrap_or_default()
 }
 
 /// Completes a protocol upgrade and splices the two connections together.

@@ -87,23 +87,39 @@ pub(super) async fn with_pod() -> Cluster {
     cluster
 }
 
-type Socket = WebSocketStream<DuplexStream>;
+pub(super) type Socket = WebSocketStream<DuplexStream>;
 
-/// Opens a WebSocket. A rejection is returned as its code and message.
-async fn open(cluster: &Cluster, path: &str, protocols: &'static str) -> Result<Socket, (u16, String)> {
+/// Opens a connection with the client certificate of `user`.
+pub(super) fn connect(cluster: &Cluster, user: Option<User>) -> DuplexStream {
     let (client, server) = tokio::io::duplex(64 * 1024);
     let api = Arc::clone(&cluster.api);
     tokio::spawn(async move {
         let service = service_fn(move |request: Request<hyper::body::Incoming>| {
-            let api = Arc::clone(&api);
-            async move { Ok::<_, std::convert::Infallible>(api.handle_as(request.map(Body::new), Some(&admin())).await) }
+            let (api, user) = (Arc::clone(&api), user.clone());
+            async move { Ok::<_, std::convert::Infallible>(api.handle_as(request.map(Body::new), user.as_ref()).await) }
         });
         let builder = auto::Builder::new(TokioExecutor::new());
         let _ = builder.serve_connection_with_upgrades(TokioIo::new(server), service).await;
     });
-    let mut request = format!("ws://n1{PODS}/{path}").into_client_request().unwrap();
-    request.headers_mut().insert("sec-websocket-protocol", HeaderValue::from_static(protocols));
-    match tokio_tungstenite::client_async(request, client).await {
+    client
+}
+
+/// Opens a WebSocket to a pod's subresource. A rejection is returned as its code and message.
+pub(super) async fn open(cluster: &Cluster, path: &str, protocols: &str) -> Result<Socket, (u16, String)> {
+    open_as(cluster, Some(admin()), &format!("{PODS}/{path}"), protocols).await
+}
+
+pub(super) async fn open_as(
+    cluster: &Cluster,
+    user: Option<User>,
+    path: &str,
+    protocols: &str,
+) -> Result<Socket, (u16, String)> {
+    let mut request = format!("ws://n1{path}").into_client_request().unwrap();
+    if !protocols.is_empty() {
+        request.headers_mut().insert("sec-websocket-protocol", HeaderValue::from_str(protocols).unwrap());
+    }
+    match tokio_tungstenite::client_async(request, connect(cluster, user)).await {
         Ok((socket, _)) => Ok(socket),
         Err(Error::Http(answer)) => {
             let body: Value = serde_json::from_slice(answer.body().as_deref().unwrap_or_default()).unwrap_or_default();
@@ -143,7 +159,7 @@ async fn exec_relays_streams_and_exit_code() {
     let mut output = read_all(&mut socket).await;
     let (channel, status) = output.pop().unwrap();
     let status: Value = serde_json::from_str(&status).unwrap();
-    let expected = [(1, "hello run-1 n2 tty=false"), (2, "warning"), (1, "80x24"), (1, "typed"), (1, "text")];
+    let expected = [(1, ""), (1, "hello run-1 n2 tty=false"), (2, "warning"), (1, "80x24"), (1, "typed"), (1, "text")];
     assert_eq!(output, expected.map(|(channel, text)| (channel, text.to_owned())));
     assert_eq!((channel, &status["reason"]), (3, &json!("NonZeroExitCode")));
     assert_eq!(status["details"]["causes"], json!([{"reason": "ExitCode", "message": "3"}]));

@@ -1,6 +1,6 @@
-//! A sans-IO codec for the subset of SPDY/3.1 that `kubectl port-forward` uses.
+//! A sans-IO codec for the subset of SPDY/3.1 that client-go uses.
 //!
-//! Like the client, it omits flow control in both directions and relies on the WebSocket's backpressure.
+//! Like the client, it omits flow control in both directions and relies on the connection's backpressure.
 
 use std::collections::BTreeMap;
 
@@ -187,6 +187,12 @@ impl Writer {
         Self { headers }
     }
 
+    /// Encodes a client's `SYN_STREAM`.
+    #[cfg(test)]
+    pub fn open(&mut self, stream: u32, headers: &[(&str, &str)]) -> Bytes {
+        tests::open(&mut self.headers, stream, headers)
+    }
+
     /// Encodes a `SYN_REPLY` without headers, which accepts `stream`.
     pub fn reply(&mut self, stream: u32) -> Bytes {
         let mut block = Vec::with_capacity(64);
@@ -224,7 +230,7 @@ mod tests {
     use super::*;
 
     /// Encodes a client's `SYN_STREAM`.
-    fn open(compressor: &mut Compress, stream: u32, headers: &[(&str, &str)]) -> Bytes {
+    pub fn open(compressor: &mut Compress, stream: u32, headers: &[(&str, &str)]) -> Bytes {
         let mut block = u32::try_from(headers.len()).unwrap().to_be_bytes().to_vec();
         for text in headers.iter().flat_map(|(name, value)| [name, value]) {
             block.extend_from_slice(&u32::try_from(text.len()).unwrap().to_be_bytes());

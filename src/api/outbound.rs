@@ -1,6 +1,6 @@
-//! HTTPS client for single requests to webhooks and metrics adapters.
+//! HTTPS client for single requests to webhooks and extension servers.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use axum::http::{Request, StatusCode};
 use bytes::Bytes;
@@ -20,6 +20,13 @@ use super::body::MAX_BODY;
 use super::proxied::find;
 use super::state::Api;
 
+/// The host's root certificates, loaded on first use.
+static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    Arc::new(roots)
+});
+
 /// Connects to a Service through any of its ready pods, on any node.
 pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Result<Stream, String> {
     let view = api.handle.snapshot();
@@ -31,10 +38,16 @@ pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Re
     backend.connect(&api.containers).await
 }
 
-/// Performs a TLS handshake, verifying `host` against the PEM certificates in `ca_bundle`.
+/// Performs a TLS handshake, verifying `host` against the PEM certificates in `ca_bundle`, or against the host's roots
+/// if it is empty.
 pub async fn verified(stream: Stream, host: &str, ca_bundle: &[u8]) -> Result<Stream, String> {
+    handshake(stream, host, client_config(ca_bundle)?).await
+}
+
+/// Performs a TLS handshake with `host`.
+pub async fn handshake(stream: Stream, host: &str, config: ClientConfig) -> Result<Stream, String> {
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_owned()).map_err(|e| e.to_string())?;
-    let tls = TlsConnector::from(Arc::new(client_config(ca_bundle)?));
+    let tls = TlsConnector::from(Arc::new(config));
     Ok(Box::new(tls.connect(name, stream).await.map_err(|e| format!("tls: failed to verify certificate: {e}"))?))
 }
 
@@ -58,19 +71,9 @@ pub fn successful((status, body): (StatusCode, Vec<u8>)) -> Result<Vec<u8>, Stri
     Err(format!("the server responded with {status}: {excerpt}"))
 }
 
-/// Builds a TLS client config that trusts `ca_bundle`.
-fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(ca_bundle) {
-        let certificate = certificate.map_err(|e| format!("caBundle: {e}"))?;
-        roots.add(certificate).map_err(|e| format!("caBundle: {e}"))?;
-    }
-    if roots.is_empty() {
-        return Err(
-            "tls: failed to verify certificate: x509: certificate signed by unknown authority: caBundle is empty"
-                .into(),
-        );
-    }
+/// Builds a TLS client config that trusts `ca_bundle`, or the host's roots if it is empty.
+pub fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
+    let roots = if ca_bundle.is_empty() { Arc::clone(&SYSTEM_ROOTS) } else { Arc::new(parse_roots(ca_bundle)?) };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
@@ -78,4 +81,13 @@ fn client_config(ca_bundle: &[u8]) -> Result<ClientConfig, String> {
         .with_root_certificates(roots)
         .with_no_client_auth();
     Ok(config)
+}
+
+fn parse_roots(ca_bundle: &[u8]) -> Result<RootCertStore, String> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(ca_bundle).map_while(Result::ok));
+    if roots.is_empty() {
+        return Err("unable to load root certificates: unable to parse bytes as PEM block".into());
+    }
+    Ok(roots)
 }

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
@@ -27,7 +29,7 @@ pub struct Tls {
     pub client_ca: String,
 }
 
-/// The server's certificate, which can be replaced while it serves. Cheap to clone. Without one, handshakes fail.
+/// A certificate that can be replaced while it is in use. Cheap to clone. Without one, handshakes fail.
 #[derive(Clone, Debug, Default)]
 pub struct Certificate(Arc<ArcSwapOption<CertifiedKey>>);
 
@@ -49,6 +51,16 @@ impl Certificate {
 impl ResolvesServerCert for Certificate {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.0.load_full()
+    }
+}
+
+impl ResolvesClientCert for Certificate {
+    fn resolve(&self, _root_hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        self.0.load_full()
+    }
+
+    fn has_certs(&self) -> bool {
+        self.0.load().is_some()
     }
 }
 

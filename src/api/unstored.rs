@@ -1,7 +1,8 @@
-//! Kinds that are served but never stored: metrics and reviews.
+//! Kinds that are served but never stored: metrics, component statuses and reviews.
 
 use skein_object::Kind;
 use skein_object::kinds::KIND;
+pub use skein_object::openapi::unstored::COMPONENT_STATUS;
 
 /// Resource usage of a node.
 pub static NODE_METRICS: Kind = Kind {
@@ -20,9 +21,12 @@ pub static POD_METRICS: Kind = Kind { kind: "PodMetrics", plural: "pods", namesp
 /// The kinds of `metrics.k8s.io`. They support only get and list.
 pub static METRICS_KINDS: [&Kind; 2] = [&NODE_METRICS, &POD_METRICS];
 
-/// Looks up a metrics kind by its URL segments.
+/// Looks up a read-only kind by its URL segments.
 pub fn by_plural(group: &str, version: &str, plural: &str) -> Option<&'static Kind> {
-    METRICS_KINDS.iter().copied().find(|k| (k.group, k.version, k.plural) == (group, version, plural))
+    METRICS_KINDS
+        .into_iter()
+        .chain([&COMPONENT_STATUS])
+        .find(|k| (k.group, k.version, k.plural) == (group, version, plural))
 }
 
 /// A create-only kind whose response is the request object with its status filled in.

@@ -2,20 +2,26 @@
 
 pub mod builtin;
 mod custom;
+mod groups;
+pub mod priority;
 
 use axum::body::Body;
-use axum::http::header::{HOST, VARY};
+use axum::http::header::{ETAG, HOST, IF_NONE_MATCH, VARY};
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Response, StatusCode};
-use serde_json::Value;
+use axum::http::{HeaderValue, Method, Response, StatusCode};
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 
 use skein_object::custom::Catalog;
 use skein_object::json;
 
+use super::aggregated::Aggregated;
 use super::negotiate::{DISCOVERY, FULL_ONLY, View, negotiate};
 use super::respond;
 use super::routes::Route;
 use super::status::Status;
+
+use groups::Group;
 
 pub use builtin::verbs;
 
@@ -23,28 +29,33 @@ pub use builtin::verbs;
 ///
 /// # Errors
 /// 406 if the client accepts none of the offered formats.
-pub fn discover(route: &Route, head: &Parts, crds: &Catalog) -> Result<Response<Body>, Status> {
+pub fn discover(
+    route: &Route,
+    head: &Parts,
+    crds: &Catalog,
+    extensions: &Aggregated,
+) -> Result<Response<Body>, Status> {
     let aggregates = matches!(route, Route::CoreVersions | Route::Groups);
     let negotiated = negotiate(&head.headers, if aggregates { DISCOVERY } else { FULL_ONLY })?;
-    let value: Value = match route {
-        Route::CoreVersions | Route::Groups if negotiated.view == View::Aggregated => {
-            let is_core = *route == Route::CoreVersions;
-            let mut value = builtin::aggregated(is_core);
-            if !is_core {
-                custom::add_to_aggregated(&mut value, crds);
-            }
-            return Ok(aggregated(&value));
+    let named = || groups::all(crds, extensions);
+    let value = match route {
+        Route::CoreVersions if negotiated.view == View::Aggregated => {
+            let version = groups::aggregated_version("", "v1", Some(&builtin::entries("", "v1")));
+            return Ok(aggregated(head, &[json!({"metadata": {}, "versions": [version]})]));
         }
-        Route::CoreVersions => {
-            let host = head.headers.get(HOST).and_then(|h| h.to_str().ok());
-            builtin::core_versions(host.or(head.uri.authority().map(|a| a.as_str())).unwrap_or_default())
+        Route::Groups if negotiated.view == View::Aggregated => {
+            return Ok(aggregated(head, &named().iter().map(|group| group.aggregated(crds)).collect::<Vec<_>>()));
         }
-        Route::Groups => with(builtin::groups(), |value| custom::add_to_groups(value, crds)),
-        Route::Group(group) => custom::group(crds, group).unwrap_or_else(|| builtin::group(group)),
-        Route::Resources { group, version } => {
-            custom::resources(crds, group, version).unwrap_or_else(|| builtin::resources(group, version))
+        Route::CoreVersions => core_versions(head),
+        Route::Groups => {
+            json!({"kind": "APIGroupList", "apiVersion": "v1", "groups": named().iter().map(Group::plain).collect::<Vec<_>>()})
         }
-        _ => with(builtin::root(), |value| custom::add_to_root(value, crds)),
+        Route::Group(name) => group(&named(), name)?,
+        Route::Resources { group, version } => match custom::resources(crds, group, version) {
+            Some(entries) => builtin::resource_list(group, version, &entries),
+            None => builtin::resources(group, version),
+        },
+        _ => root(&named()),
     };
     let mut response = respond::document(negotiated.form, StatusCode::OK, json::write(&value));
     if aggregates {
@@ -53,17 +64,52 @@ pub fn discover(route: &Route, head: &Parts, crds: &Catalog) -> Result<Response<
     Ok(response)
 }
 
-fn with(mut value: Value, edit: impl FnOnce(&mut Value)) -> Value {
-    edit(&mut value);
-    value
+/// Serves `/apis/GROUP` for a group that has no route because only extension servers have it.
+///
+/// # Errors
+/// 404 for any other request.
+pub fn extension_group(head: &Parts, crds: &Catalog, extensions: &Aggregated) -> Result<Response<Body>, Status> {
+    let name = head.uri.path().trim_end_matches('/').strip_prefix("/apis/");
+    let name = name.filter(|name| head.method == Method::GET && !name.contains('/'));
+    let document = group(&groups::all(crds, extensions), name.ok_or_else(Status::no_such_path)?)?;
+    Ok(respond::document(negotiate(&head.headers, FULL_ONLY)?.form, StatusCode::OK, json::write(&document)))
+}
+
+fn root(groups: &[Group]) -> Value {
+    let mut document = builtin::root();
+    if let Some(paths) = document["paths"].as_array_mut() {
+        paths.extend(groups.iter().flat_map(Group::paths).map(Value::from));
+        paths.sort_by(|a, b| a.as_str().cmp(&b.as_str()));
+    }
+    document
+}
+
+fn core_versions(head: &Parts) -> Value {
+    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+    let host = host.or(head.uri.authority().map(|authority| authority.as_str())).unwrap_or_default();
+    json!({"kind": "APIVersions", "versions": ["v1"],
+        "serverAddressByClientCIDRs": [{"clientCIDR": "0.0.0.0/0", "serverAddress": host}]})
+}
+
+fn group(groups: &[Group], name: &str) -> Result<Value, Status> {
+    let mut document = groups.iter().find(|group| group.name == name).ok_or_else(Status::no_such_path)?.plain();
+    (document["kind"], document["apiVersion"]) = ("APIGroup".into(), "v1".into());
+    Ok(document)
 }
 
 /// Builds an aggregated discovery response. Without this media type, clients would parse it as plain discovery.
-fn aggregated(value: &Value) -> Response<Body> {
+fn aggregated(head: &Parts, items: &[Value]) -> Response<Body> {
     const MEDIA: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-    let mut text = json::write(value);
+    let list = json!({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "metadata": {}, "items": items});
+    let mut text = json::write(&list);
     text.push(b'\n');
-    let mut response = respond::with_type(StatusCode::OK, MEDIA, text);
-    response.headers_mut().insert(VARY, HeaderValue::from_static("Accept"));
+    let etag = HeaderValue::try_from(format!("\"{}\"", hex::encode_upper(Sha256::digest(&text))));
+    let etag = etag.expect("hexadecimal digits are ASCII");
+    let mut response = if head.headers.get(IF_NONE_MATCH) == Some(&etag) {
+        respond::with_type(StatusCode::NOT_MODIFIED, MEDIA, Body::empty())
+    } else {
+        respond::with_type(StatusCode::OK, MEDIA, text)
+    };
+    response.headers_mut().extend([(VARY, HeaderValue::from_static("Accept")), (ETAG, etag)]);
     response
 }

@@ -10,6 +10,7 @@ use skein_handle::Handle;
 use skein_object::custom::Catalog;
 use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
 use skein_object::{Key, gateway, openapi};
+use skein_state::store::Snapshot;
 
 use crate::status::Status;
 
@@ -23,13 +24,22 @@ const MAX_CACHED_DOCUMENTS: usize = 16;
 pub struct Documents(Mutex<Vec<Document>>);
 
 /// Hashes the inputs of a document: the current CRDs and this build's version.
-fn hash(catalog: &Catalog, group: &str, version: &str) -> String {
+pub fn hash(catalog: &Catalog, group: &str, version: &str) -> String {
     let mut hasher = Sha256::new();
     hasher.update(format!("{}\n{group}/{version}\n", env!("CARGO_PKG_VERSION")));
     for (definition, _) in catalog.in_version(group, version) {
         hasher.update(format!("{} {}\n", definition.name, definition.revision));
     }
     hex::encode_upper(hasher.finalize())
+}
+
+/// Returns the schema of a `version` of the CRD `name`, or null if it has none.
+pub fn schema(view: &Snapshot, name: &str, version: &str) -> Value {
+    let stored = view.get(&Key::cluster(&CUSTOM_RESOURCE_DEFINITION, name)).map(|entry| entry.value());
+    let built_in = || gateway::definitions().find(|object| object["metadata"]["name"] == name);
+    let mut object = stored.or_else(built_in).unwrap_or_default();
+    let found = object["spec"]["versions"].as_array_mut().into_iter().flatten().find(|one| one["name"] == version);
+    found.and_then(|found| found.pointer_mut("/schema/openAPIV3Schema")).map(Value::take).unwrap_or_default()
 }
 
 impl Documents {
@@ -54,18 +64,10 @@ impl Documents {
             return Ok(document.clone());
         }
         let snapshot = handle.snapshot();
-        let schema = |crd: &str| {
-            let entry = snapshot.get(&Key::cluster(&CUSTOM_RESOURCE_DEFINITION, crd));
-            let built_in = || gateway::definitions().find(|object| object["metadata"]["name"] == crd);
-            let mut object = entry.map(|entry| entry.value()).or_else(built_in)?;
-            let versions = object["spec"]["versions"].as_array_mut()?;
-            let found = versions.iter_mut().find(|v| v["name"] == version)?;
-            Some(found["schema"]["openAPIV3Schema"].take())
-        };
         let kinds: Vec<_> = catalog
             .in_version(group, version)
             .map(|(definition, version)| {
-                (version.kind, definition.list_kind.as_str(), schema(&definition.name).unwrap_or(Value::Null))
+                (version.kind, definition.list_kind.as_str(), schema(&snapshot, &definition.name, version.kind.version))
             })
             .collect();
         if kinds.is_empty() {

@@ -1,6 +1,6 @@
 //! An OpenAPI document, stored gzipped because most clients accept that.
 
-use std::io::{Read as _, Write as _};
+use std::io::{Cursor, Read as _, Write as _};
 
 use axum::body::Body;
 use axum::http::header::{ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, IF_NONE_MATCH, VARY};
@@ -14,6 +14,9 @@ use crate::negotiate::{FULL_ONLY, negotiate};
 use crate::params::Params;
 use crate::respond;
 use crate::status::Status;
+
+/// Maximum bytes decompressed at a time.
+const CHUNK_BYTES: u64 = 64 * 1024;
 
 /// A gzipped document.
 #[derive(Clone, Debug)]
@@ -41,16 +44,26 @@ impl Document {
     /// 406 if the client does not accept JSON.
     pub fn serve(&self, headers: &HeaderMap, params: &Params) -> Result<Response<Body>, Status> {
         negotiate(headers, FULL_ONLY)?;
+        self.serve_as("application/json", headers, params)
+    }
+
+    /// Like [`Self::serve`], for a document of the type `media` that the client is known to accept.
+    pub fn serve_as(
+        &self,
+        media: &'static str,
+        headers: &HeaderMap,
+        params: &Params,
+    ) -> Result<Response<Body>, Status> {
         let document = self;
         let etag = format!("\"{}\"", document.hash);
         let known = headers.get(IF_NONE_MATCH).is_some_and(|v| v.as_bytes() == etag.as_bytes());
         let compressed = accepts_gzip(headers);
         let (code, body) = match (known, compressed) {
-            (true, _) => (StatusCode::NOT_MODIFIED, Bytes::new()),
-            (false, true) => (StatusCode::OK, document.gzipped.clone()),
-            (false, false) => (StatusCode::OK, document.text()?),
+            (true, _) => (StatusCode::NOT_MODIFIED, Body::empty()),
+            (false, true) => (StatusCode::OK, document.gzipped.clone().into()),
+            (false, false) => (StatusCode::OK, document.text()),
         };
-        let mut response = respond::with_type(code, "application/json", body);
+        let mut response = respond::with_type(code, media, body);
         let to = response.headers_mut();
         if compressed && !known {
             to.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
@@ -63,10 +76,15 @@ impl Document {
         Ok(response)
     }
 
-    fn text(&self) -> Result<Bytes, Status> {
-        let mut text = Vec::new();
-        GzDecoder::new(&*self.gzipped).read_to_end(&mut text).map_err(Status::internal)?;
-        Ok(text.into())
+    /// Decompresses the document as the client reads it.
+    fn text(&self) -> Body {
+        let mut decoder = GzDecoder::new(Cursor::new(self.gzipped.clone()));
+        let chunks = std::iter::from_fn(move || {
+            let mut chunk = Vec::new();
+            let read = decoder.by_ref().take(CHUNK_BYTES).read_to_end(&mut chunk);
+            read.map(|length| (length > 0).then_some(chunk)).transpose()
+        });
+        Body::from_stream(futures_util::stream::iter(chunks))
     }
 }
 

@@ -1,4 +1,4 @@
-//! OpenAPI v3: the index and one document per group version.
+//! OpenAPI v3: the index and one document per group version. The single v2 document is in `v2`.
 //!
 //! `kubectl apply` and `create` fetch the document of each kind they send. The documents are expensive to build and
 //! never change while the process runs. They are therefore built once, on first use, and kept gzipped at a fifteenth of
@@ -6,7 +6,8 @@
 
 mod custom;
 mod document;
-pub mod v2;
+mod gnostic;
+mod v2;
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ use tokio::sync::OnceCell;
 use skein_object::custom::Catalog;
 use skein_object::{json, openapi};
 
+use super::aggregated::Aggregated;
 use super::negotiate::{FULL_ONLY, negotiate};
 use super::params::Params;
 use super::respond;
@@ -27,6 +29,7 @@ use super::status::Status;
 use document::Document;
 
 pub use custom::Documents;
+pub use v2::Swagger;
 
 /// The lazily built documents of the built-in kinds.
 #[derive(Debug, Default)]
@@ -43,11 +46,20 @@ impl OpenApi {
     ///
     /// # Errors
     /// 406 if the client does not accept JSON.
-    pub async fn index(&self, headers: &HeaderMap, crds: &Catalog) -> Result<Response<Body>, Status> {
+    pub async fn index(
+        &self,
+        headers: &HeaderMap,
+        crds: &Catalog,
+        aggregated: &Aggregated,
+    ) -> Result<Response<Body>, Status> {
         negotiate(headers, FULL_ONLY)?;
         let built = self.built().await?;
         let mut index: Value = serde_json::from_slice(&built.index).map_err(Status::internal)?;
         Documents::add_to_index(&mut index, crds);
+        for extension in aggregated.active().iter().filter(|extension| extension.observed.load().has_openapi_v3) {
+            let root = extension.registration.root();
+            index["paths"][&root[1..]] = serde_json::json!({"serverRelativeURL": format!("/openapi/v3{root}")});
+        }
         Ok(respond::with_type(StatusCode::OK, "application/json", json::write(&index)))
     }
 
@@ -109,9 +121,10 @@ mod tests {
     #[tokio::test]
     async fn indexed_documents_are_served_under_their_hash() {
         let api = OpenApi::default();
-        let index: Value =
-            serde_json::from_slice(&body(api.index(&HeaderMap::new(), &Catalog::default()).await.unwrap()).await)
-                .unwrap();
+        let index: Value = serde_json::from_slice(
+            &body(api.index(&HeaderMap::new(), &Catalog::default(), &Aggregated::default()).await.unwrap()).await,
+        )
+        .unwrap();
         let url = index["paths"]["apis/apps/v1"]["serverRelativeURL"].as_str().unwrap();
         let params = Params::parse(url.split_once('?').unwrap().1);
         let response = api.document("apps", "v1", &HeaderMap::new(), &params).await.unwrap();

@@ -17,7 +17,7 @@ pub fn custom_document(kinds: &[(&'static Kind, &str, Value)]) -> String {
     for (kind, list_kind, schema) in kinds {
         let name = name(kind);
         let item = format!("#/components/schemas/{name}");
-        schemas.insert(format!("{name}List"), list(kind, list_kind, &item));
+        schemas.insert(list_name(kind), list(kind, list_kind, &item));
         schemas.insert(name, object(kind, schema));
     }
     let schemas = Value::Object(schemas).to_string();
@@ -35,16 +35,21 @@ pub fn custom_document(kinds: &[(&'static Kind, &str, Value)]) -> String {
 }
 
 /// Returns the schema name of a kind, such as `com.example.stable.v1.CronTab`.
-fn name(kind: &Kind) -> String {
+pub(super) fn name(kind: &Kind) -> String {
     let domain: Vec<&str> = kind.group.rsplit('.').collect();
     format!("{}.{}.{}", domain.join("."), kind.version, kind.kind)
 }
 
-fn gvk(kind: &Kind, name: &str) -> Value {
+/// Returns the schema name of a kind's list. Paths refer to it by this name, whatever the CRD's `listKind`.
+pub(super) fn list_name(kind: &Kind) -> String {
+    format!("{}List", name(kind))
+}
+
+pub(super) fn gvk(kind: &Kind, name: &str) -> Value {
     json!([{"group": kind.group, "version": kind.version, "kind": name}])
 }
 
-fn type_meta() -> Map<String, Value> {
+pub(super) fn type_meta() -> Map<String, Value> {
     let text = |description: &str| json!({"type": "string", "description": description});
     let mut members = Map::new();
     members.insert(
@@ -66,7 +71,7 @@ fn type_meta() -> Map<String, Value> {
     members
 }
 
-fn object(kind: &Kind, schema: &Value) -> Value {
+pub(super) fn object(kind: &Kind, schema: &Value) -> Value {
     let mut object = if schema.is_object() { schema.clone() } else { json!({"type": "object"}) };
     let mut properties = object["properties"].as_object().cloned().unwrap_or_default();
     properties.extend(type_meta());
@@ -79,7 +84,7 @@ fn object(kind: &Kind, schema: &Value) -> Value {
     object
 }
 
-fn list(kind: &Kind, list_kind: &str, item: &str) -> Value {
+pub(super) fn list(kind: &Kind, list_kind: &str, item: &str) -> Value {
     let mut properties = type_meta();
     let items = json!({"type": "array", "items": {"allOf": [{"$ref": item}]},
         "description": format!("List of {}. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md", kind.plural)});

@@ -10,6 +10,8 @@ mod parameters;
 mod paths;
 #[cfg(test)]
 mod tests;
+pub mod unstored;
+pub mod v2;
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -17,14 +19,19 @@ use std::fmt::Write;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 
-use super::kinds::{self, SERVED};
-use super::schema;
+use super::kinds::SERVED;
+use super::{Kind, schema};
 
 pub use custom::custom_document;
 
 /// Returns every served group version, the core group's first.
 pub fn group_versions() -> BTreeSet<(&'static str, &'static str)> {
-    kinds::group_versions().into_iter().collect()
+    kinds().map(|kind| (kind.group, kind.version)).collect()
+}
+
+/// Returns the built-in kinds that the documents describe.
+pub fn kinds() -> impl Iterator<Item = &'static Kind> {
+    SERVED.iter().copied().chain(unstored::CREATE_ONLY.iter()).chain([&unstored::COMPONENT_STATUS])
 }
 
 /// Builds the `/openapi/v3` index, which lists the URL of each group version's document. Each URL includes a hash of
@@ -46,7 +53,7 @@ pub fn document(group: &str, version: &str) -> Option<String> {
     if !group_versions().contains(&(group, version)) {
         return None;
     }
-    let kinds = SERVED.iter().filter(|kind| (kind.group, kind.version) == (group, version));
+    let kinds = self::kinds().filter(|kind| (kind.group, kind.version) == (group, version));
     let paths: Map<String, Value> = kinds.flat_map(|kind| paths::of(kind, kind.definition)).collect();
     let paths = Value::Object(paths).to_string();
     let info = json!({"title": "Kubernetes", "version": schema::VERSION});

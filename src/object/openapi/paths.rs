@@ -5,9 +5,10 @@ use serde_json::{Map, Value, json};
 use crate::Kind;
 use crate::kinds::Subresource;
 
-use super::{parameters, root};
+use super::{parameters, root, unstored};
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
+const BINDING: &str = "io.k8s.api.core.v1.Binding";
 const EVICTION: &str = "io.k8s.api.policy.v1.Eviction";
 const SCALE: &str = "io.k8s.api.autoscaling.v1.Scale";
 const TOKEN: &str = "io.k8s.api.authentication.v1.TokenRequest";
@@ -20,6 +21,14 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
     let one = format!("{list}/{{name}}");
     let scope = if kind.namespaced { "Namespaced" } else { "" };
     let at = |part| OperationTarget { kind, scope, part, shape };
+    if unstored::CREATE_ONLY.contains(kind) {
+        return vec![(list.clone(), item(&list, vec![("post", create(&at("")))]))];
+    }
+    if *kind == unstored::COMPONENT_STATUS {
+        let (all, single) =
+            (item(&list, vec![("get", list_operation(&at("")))]), item(&one, vec![("get", read(&at("")))]));
+        return vec![(list, all), (one, single)];
+    }
     let mut paths = vec![(list.clone(), collection(&list, &at(""))), (one.clone(), object(&one, &at("")))];
     if kind.namespaced {
         let everywhere = OperationTarget { scope: "", part: "ForAllNamespaces", ..at("") };
@@ -38,6 +47,7 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
             Subresource::EphemeralContainers => ("ephemeralcontainers", at("Ephemeralcontainers")),
             Subresource::Resize => ("resize", at("Resize")),
             Subresource::Eviction => ("eviction", OperationTarget { shape: EVICTION, ..at("Eviction") }),
+            Subresource::Binding => ("binding", OperationTarget { shape: BINDING, ..at("Binding") }),
             Subresource::Proxy => ("proxy", at("Proxy")),
             Subresource::Token => ("token", OperationTarget { shape: TOKEN, ..at("Token") }),
         };
@@ -45,7 +55,7 @@ pub(super) fn of(kind: &'static Kind, shape: &str) -> Vec<(String, Value)> {
         let operations = match subresource {
             Subresource::Log => vec![("get", log(&target))],
             Subresource::Finalize => vec![("put", replace(&target))],
-            Subresource::Eviction => vec![("post", create(&target))],
+            Subresource::Eviction | Subresource::Binding => vec![("post", create(&target))],
             Subresource::Token => vec![("post", create(&target))],
             Subresource::Exec | Subresource::Attach | Subresource::PortForward => {
                 vec![("get", connect("Get", &target)), ("post", connect("Post", &target))]
@@ -103,6 +113,7 @@ impl OperationTarget<'_> {
         let tag = format!("{group}_{}", self.kind.version);
         let (group, version, kind) = match self.shape {
             SCALE => ("autoscaling", "v1", "Scale"),
+            BINDING => ("", "v1", "Binding"),
             EVICTION => ("policy", "v1", "Eviction"),
             TOKEN => ("authentication.k8s.io", "v1", "TokenRequest"),
             _ => (self.kind.group, self.kind.version, self.kind.kind),

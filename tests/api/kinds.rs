@@ -1,6 +1,8 @@
 //! The full lifecycle of every writable kind, and the rejection of writes to the others.
 
 use axum::http::Method;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 
 use skein_object::Kind;
@@ -15,6 +17,18 @@ const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUlISU1IQ
     Cjczb1BYT0dBQU15SkhJWFp5K21uSituelRhQUFNQW9HQ0NxR1NNNDlCQU1DQTBnQU1FVUNJUUNFV0UrK1crQWoKYjBCL0ZBLzhHdXFQd3h4WT\
     NhdEN2SjNTVFZpVDdidkcrUUlnZEprTEJ2UDlCZUdpZmFoVGJuNHlpTXRkbStXMApMdjdCSm53ODJLMmlTek09Ci0tLS0tRU5EIENFUlRJRklD\
     QVRFIFJFUVVFU1QtLS0tLQo=";
+
+/// A self-signed CA certificate.
+const ANCHOR: &str = "\
+-----BEGIN CERTIFICATE-----
+MIIBCzCBvqADAgECAhRLFFUl67YRdezz9SpK4WWxnRWzsDAFBgMrZXAwDDEKMAgG
+A1UEAwwBYTAeFw0yNjEyMjYxNjU2MDNaFw0yNjEyMjcxNjU2MDNaMAwxCjAIBgNV
+BAMMAWEwKjAFBgMrZXADIQBmAju3cJfaUnjvhxDrhe1tWXKN67n3LUdN/m7bTiLp
+faMyMDAwDwYDVR0TAQH/BAUwAwEB/zAdBgNVHQ4EFgQUN/Y2mHAOALcZcayrKfsJ
+q1fylgAwBQYDK2VwA0EAnY6Nr3WlNqPWx2+7KlMi84Lrwp67rQW30YsjE8Y6l0AS
+EYBK85P3j4fnNfCZwdZXPY4SCwJFDs72Z8+lyKONCw==
+-----END CERTIFICATE-----
+";
 
 /// A sample object of a kind, and the field that the tests change.
 struct Sample {
@@ -36,7 +50,7 @@ fn name(kind: &Kind) -> &'static str {
 
 fn sample(kind: &Kind) -> Sample {
     let text = || ["v0", "v1", "v2", "v3", "v4"].map(Value::from);
-    let numbers = || [0, 1, 2, 3, 4].map(Value::from);
+    let numbers = || [1, 2, 3, 4, 5].map(Value::from);
     let label = "/metadata/labels/step";
     let (field, values, body) = match kind.kind {
         "ConfigMap" => ("/data/k", text(), json!({"data": {"l": "kept"}})),
@@ -44,7 +58,7 @@ fn sample(kind: &Kind) -> Sample {
             let about = json!({"kind": "Pod", "namespace": "default", "name": "p", "apiVersion": "v1"});
             let body = json!({"regarding": about, "reason": "Tested", "type": "Normal", "action": "Testing",
                 "eventTime": "2025-01-01T00:00:00.000000Z", "reportingController": "test.dev/it", "reportingInstance": "i"});
-            ("/note", text(), body)
+            (label, text(), body)
         }
         "Event" => {
             let about = json!({"kind": "Pod", "namespace": "default", "name": "p", "apiVersion": "v1"});
@@ -71,8 +85,8 @@ fn sample(kind: &Kind) -> Sample {
         }
         other => match of_level_5(other) {
             Some((field, body)) if field == label => (field, text(), body),
-            Some((field, body)) => (field, [1, 2, 3, 4, 5].map(Value::from), body),
-            None => panic!("a sample of kind {other} is missing here"),
+            Some((field, body)) => (field, numbers(), body),
+            None => (label, text(), of_level_9(other)),
         },
     };
     let name = name(kind);
@@ -161,6 +175,40 @@ fn of_level_5(kind: &str) -> Option<(&'static str, Value)> {
         "RuntimeClass" => (label, json!({"handler": "runc"})),
         _ => return None,
     })
+}
+
+/// Returns the body for the kinds added in feature level 9.
+fn of_level_9(kind: &str) -> Value {
+    let claim = json!({"devices": {"requests": [{"name": "a", "exactly": {"deviceClassName": "c"}}]}});
+    let spec = match kind {
+        "MutatingAdmissionPolicy" => {
+            let rule =
+                json!({"apiGroups": ["test.dev"], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["x"]});
+            json!({"matchConstraints": {"resourceRules": [rule]}, "reinvocationPolicy": "Never",
+                "mutations": [{"patchType": "JSONPatch", "jsonPatch": {"expression": "[JSONPatch{op: 'remove', path: '/a'}]"}}]})
+        }
+        "MutatingAdmissionPolicyBinding" => json!({"policyName": "p.test.dev"}),
+        "ClusterTrustBundle" => json!({"trustBundle": ANCHOR}),
+        "PodCertificateRequest" => {
+            let pem = String::from_utf8(BASE64.decode(REQUEST).unwrap()).unwrap();
+            let der: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+            json!({"signerName": "test.dev/signer", "podName": "p", "podUID": "u", "serviceAccountName": "s",
+                "serviceAccountUID": "u", "nodeName": "n1", "nodeUID": "u", "stubPKCS10Request": der})
+        }
+        "VolumeAttributesClass" => return json!({"driverName": "test.dev", "parameters": {"a": "b"}}),
+        "DeviceClass" => json!({"selectors": [{"cel": {"expression": "device.driver == 'test.dev'"}}]}),
+        "DeviceTaintRule" => json!({"taint": {"key": "a", "effect": "NoSchedule"}}),
+        "ResourceClaim" => claim,
+        "ResourceClaimTemplate" => json!({"spec": claim}),
+        "ResourceSlice" => {
+            json!({"driver": "test.dev", "allNodes": true, "pool": {"name": "p", "generation": 1, "resourceSliceCount": 1}})
+        }
+        "FlowSchema" => json!({"priorityLevelConfiguration": {"name": "catch-all"}}),
+        "PriorityLevelConfiguration" => json!({"type": "Limited", "limited": {"limitResponse": {"type": "Reject"}}}),
+        "StorageVersionMigration" => json!({"resource": {"group": "apps", "resource": "deployments"}}),
+        _ => panic!("a sample of kind {kind} is missing here"),
+    };
+    json!({"spec": spec})
 }
 
 /// Applies `above` to `below` as a JSON merge patch.
@@ -348,29 +396,13 @@ async fn finalized_namespace_does_not_wait_for_its_contents() {
 }
 
 #[tokio::test]
-async fn projected_objects_cannot_be_written() {
+async fn projected_objects_are_corrected_and_cannot_be_created() {
     let cluster = Cluster::new().await;
-    for path in [
-        "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n1",
-        "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
-    ] {
-        let before = cluster.until(path, |o| o["metadata"]["uid"].is_string()).await;
-        let label = json!({"metadata": {"labels": {"mine": "yes"}}});
-        let mut replacement = merged(before.clone(), &label);
-        let mut refused = vec![cluster.patch("merge", path, &label).await];
-        assert_eq!(cluster.delete(path).await.0, 200);
-        let before = cluster
-            .until(path, |o| o["metadata"]["uid"].is_string() && o["metadata"]["uid"] != before["metadata"]["uid"])
-            .await;
-        replacement["metadata"]["uid"] = before["metadata"]["uid"].clone();
-        // A node Lease is renewed constantly, and only its newest version may be replaced.
-        replacement["metadata"]["resourceVersion"] = cluster.get(path).await.1["metadata"]["resourceVersion"].take();
-        refused.push(cluster.put(path, &replacement).await);
-        for (code, status) in refused {
-            assert_eq!((code, &status["reason"]), (405, &json!("MethodNotAllowed")), "{path}: {status}");
-        }
-        assert_eq!(cluster.get(path).await.1["metadata"]["labels"], before["metadata"]["labels"]);
-    }
+    let path = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n1";
+    let before = cluster.until(path, |o| o["metadata"]["uid"].is_string()).await;
+    let (code, answer) = cluster.patch("merge", path, &json!({"spec": {"holderIdentity": "mine"}})).await;
+    assert_eq!(code, 200, "{answer}");
+    cluster.until(path, |o| o["spec"]["holderIdentity"] == before["spec"]["holderIdentity"]).await;
     let manifest = json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": "n9"}});
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
     assert_eq!(cluster.send(Method::POST, leases, "application/json", &manifest).await.0, 405);
@@ -383,9 +415,10 @@ async fn status_write_also_applies_labels_and_annotations() {
     let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
     let budgets = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
     let approved = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "x", "message": "y"}]});
+    let seen = json!({"type": "Seen", "status": "True", "reason": "x", "lastTransitionTime": "2025-01-01T00:00:00Z"});
     for (all, kind, part, status) in [
         (requests, "CertificateSigningRequest", "approval", approved),
-        (budgets, "PodDisruptionBudget", "status", json!({"conditions": [{"type": "Seen", "status": "True"}]})),
+        (budgets, "PodDisruptionBudget", "status", json!({"conditions": [seen]})),
     ] {
         let kind = SERVED.iter().find(|served| served.kind == kind).unwrap();
         cluster.create(all, &sample(kind).manifest).await;

@@ -7,7 +7,7 @@ use skein_base::time::Wall;
 use crate::Kind;
 
 use super::core::spec_of;
-use super::fill::{Members, each, ensure_object, fill, fill_number, fill_text, object_mut, text_of};
+use super::fill::{Members, each, ensure_object, fill, fill_number, fill_text, object_mut, resources, text_of};
 use super::service;
 
 /// Default of a PodCertificateRequest's `maxExpirationSeconds`: one day.
@@ -16,11 +16,27 @@ const POD_CERTIFICATE_SECONDS: i64 = 86_400;
 /// Applies the defaults of `kind`.
 pub(super) fn apply(kind: &Kind, object: &mut Value) {
     let Some(root) = object.as_object_mut() else { return };
+    object_mut(root, "status").into_iter().for_each(|status| status_defaults(kind, status));
     match kind.plural {
         "serviceaccounts" => each(root, "secrets").for_each(|secret| secret.retain(|name, _| name == "name")),
         "endpointslices" => each(root, "endpoints").for_each(|endpoint| drop(endpoint.remove("deprecatedTopology"))),
         "namespaces" => namespace(root),
         _ => spec_of(object).into_iter().for_each(|spec| spec_defaults(kind, spec)),
+    }
+}
+
+fn status_defaults(kind: &Kind, status: &mut Members) {
+    match kind.plural {
+        "nodes" => drop(status.remove("config")),
+        "persistentvolumeclaims" => {
+            resources(status, "capacity");
+            resources(status, "allocatedResources");
+        }
+        "resourceclaims" => {
+            let devices = object_mut(status, "allocation").and_then(|allocation| object_mut(allocation, "devices"));
+            devices.into_iter().flat_map(|devices| each(devices, "results")).for_each(tolerations);
+        }
+        _ => {}
     }
 }
 
@@ -95,7 +111,8 @@ pub(crate) fn data_sources(spec: &mut Members) {
         let id = (source["apiGroup"].as_str().unwrap_or_default(), source["kind"].as_str().unwrap_or_default());
         any.is_some() || matches!(id, ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot"))
     });
-    let mirrored = any.clone().filter(|any| any["namespace"].is_null());
+    let mut mirrored = any.clone().filter(|any| any["namespace"].as_str().is_none_or(str::is_empty));
+    mirrored.iter_mut().filter_map(Value::as_object_mut).for_each(|source| drop(source.remove("namespace")));
     spec.extend(any.or_else(|| local.clone()).map(|source| ("dataSourceRef".into(), source)));
     spec.extend(local.or(mirrored).map(|source| ("dataSource".into(), source)));
 }
@@ -112,7 +129,11 @@ fn device_request(request: &mut Members) {
     if text_of(request, "allocationMode") == "ExactCount" {
         fill_number(request, "count", 1);
     }
-    each(request, "tolerations").for_each(|toleration| fill_text(toleration, "operator", "Equal"));
+    tolerations(request);
+}
+
+fn tolerations(parent: &mut Members) {
+    each(parent, "tolerations").for_each(|toleration| fill_text(toleration, "operator", "Equal"));
 }
 
 /// Sets the times that the API server fills in.

@@ -77,7 +77,7 @@ pub fn initial_status(kind: &'static Kind, object: &Value) -> Option<Value> {
         k if *k == kinds::NAMESPACE => Some(json!({"phase": "Active"})),
         k if *k == kinds::SERVICE => Some(json!({"loadBalancer": {}})),
         k if *k == kinds::REPLICA_SET => Some(json!({"replicas": 0})),
-        k if *k == kinds::DEPLOYMENT => Some(json!({})),
+        k if *k == kinds::DEPLOYMENT || *k == kinds::API_SERVICE => Some(json!({})),
         _ => empty_status(kind),
     }
 }

@@ -78,8 +78,7 @@ fn name_errors(kind: &Kind, name: &str) -> Vec<String> {
         ("", "namespaces" | "services") => names::dns_label(name),
         ("", "events")
         | ("policy" | "rbac.authorization.k8s.io" | "apiregistration.k8s.io", _)
-        | ("certificates.k8s.io", "certificatesigningrequests" | "clustertrustbundles")
-        | ("storage.k8s.io", "csidrivers") => names::path_segment(name),
+        | ("certificates.k8s.io", "certificatesigningrequests" | "clustertrustbundles") => names::path_segment(name),
         ("networking.k8s.io", "ipaddresses") => names::ip_address(name),
         _ => names::dns_subdomain(name),
     }

@@ -85,7 +85,7 @@ pub(super) fn runtime_class(root: &Field<'_>, causes: &mut Causes) {
     let scheduling = root.child("scheduling");
     meta::labels(&scheduling.child("nodeSelector"), causes);
     let tolerations = scheduling.child("tolerations");
-    pod::tolerations(&tolerations, causes);
+    pod::tolerations(&tolerations.named(tolerations.child("tolerations").path), causes);
     let mut seen = BTreeSet::new();
     for toleration in tolerations.items() {
         if !seen.insert(["key", "operator", "value", "effect"].map(|name| toleration.child(name).text())) {

@@ -1,6 +1,6 @@
 //! Validation of roles and their bindings.
 
-use super::field::{Causes, Field, go_selector, quoted, same};
+use super::field::{Causes, Field, quoted, same};
 use super::{names, selector};
 
 /// Checks a Role or ClusterRole.
@@ -39,7 +39,7 @@ fn aggregation(rule: &Field<'_>, causes: &mut Causes) {
         let before = causes.0.len();
         selector::label_selector(&term, causes);
         if causes.0.len() > before {
-            causes.strict(|causes| causes.invalid_as(&term, &go_selector(term.value), "invalid label selector"));
+            causes.strict(|causes| causes.invalid_as(&term, "null", "invalid label selector."));
         }
     }
 }

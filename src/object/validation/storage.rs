@@ -1,6 +1,6 @@
 //! Validation of `storage.k8s.io`: classes, CSI objects and attachments.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::replication;
 
@@ -53,7 +53,7 @@ pub(super) fn class_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes
 
 fn provisioner_name(name: &Field<'_>, causes: &mut Causes) {
     if causes.present(name) {
-        causes.invalid_each(name, names::qualified_name(&name.text().to_lowercase()));
+        super::meta::label_key(name, &name.text().to_lowercase(), causes);
     }
 }
 
@@ -74,10 +74,11 @@ fn total_size(map: &Field<'_>, causes: &mut Causes) {
 }
 
 fn topologies(terms: &Field<'_>, causes: &mut Causes) {
-    let mut seen = BTreeSet::new();
+    // As upstream, an empty term counts as a duplicate.
+    let mut seen = BTreeSet::from([BTreeMap::new()]);
     for term in terms.items() {
         let expressions = term.child("matchLabelExpressions");
-        let mut keys = std::collections::BTreeMap::new();
+        let mut keys = BTreeMap::new();
         for expression in expressions.items() {
             let (key, values) = (expression.child("key"), expression.child("values"));
             if values.len() == 0 {
@@ -183,12 +184,11 @@ pub(super) fn csi_node(root: &Field<'_>, causes: &mut Causes) {
 /// Checks that the drivers that stay in a CSINode keep their ID and topology.
 pub(super) fn csi_node_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let [new, old] = [new, old].map(|node| node.child("spec").child("drivers"));
-    let known: std::collections::BTreeMap<_, _> =
-        old.items().map(|driver| (driver.child("name").text(), driver.value)).collect();
+    let known: BTreeMap<_, _> = old.items().map(|driver| (driver.child("name").text(), driver.value)).collect();
     for driver in new.items() {
         let Some(before) = known.get(driver.child("name").text()) else { continue };
         if ["nodeID", "topologyKeys"].iter().any(|name| !same(&driver.value[*name], &before[*name])) {
-            causes.invalid(&driver.named("CSINodeDriver"), "field is immutable");
+            causes.invalid(&driver.named(&new.path), "field is immutable");
         }
     }
 }

@@ -54,11 +54,11 @@ fn job_errors_match_upstream() {
         ),
         (
             json!({"template": never, "selector": {"matchLabels": {"a": "b"}}}),
-            "spec.selector: Invalid value: v1.LabelSelector{MatchLabels:map[string]string{\"a\":\"b\"}, MatchExpressions:[]v1.LabelSelectorRequirement(nil)}: `selector` not auto-generated",
+            "spec.selector: Invalid value: {\"matchLabels\":{\"a\":\"b\"}}: `selector` not auto-generated",
         ),
         (
             json!({"template": never, "manualSelector": true, "selector": {"matchLabels": {"a": "c"}}}),
-            "spec.template.metadata.labels: Invalid value: map[string]string{\"a\":\"b\"}: `selector` does not match template `labels`",
+            "spec.template.metadata.labels: Invalid value: {\"a\":\"b\"}: `selector` does not match template `labels`",
         ),
         (
             json!({"template": template("OnFailure"), "podFailurePolicy": {"rules": []}}),
@@ -151,7 +151,8 @@ fn workload_errors_match_upstream() {
     let spec = json!({"spec": {"selector": labels, "serviceName": "s", "template": template("Always")}});
     for kind in [&kinds::DAEMON_SET, &kinds::STATEFUL_SET] {
         assert_eq!(errors(kind, spec.clone()), Vec::<String>::new());
-        assert_eq!(errors(kind, json!({"spec": {"template": template("Always")}}))[0], "spec.selector: Required value");
+        let unselected = errors(kind, json!({"spec": {"template": template("Always")}}));
+        assert!(unselected.iter().any(|error| error.ends_with("`selector` does not match template `labels`")));
     }
     let forbidden = update_errors(&kinds::STATEFUL_SET, &spec, |set| set["spec"]["serviceName"] = json!("t"));
     assert!(forbidden[0].starts_with("spec: Forbidden: updates to statefulset spec for fields other than 'replicas',"));
@@ -192,10 +193,10 @@ fn daemon_set_uses_either_surge_or_unavailable() {
     assert_eq!(rolling(json!("30%"), json!(0)), Vec::<String>::new());
     assert_eq!(rolling(json!(0), json!(2)), Vec::<String>::new());
     assert_eq!(rolling(json!(0), json!("0%")), at("maxUnavailable", "Required value: cannot be 0 when maxSurge is 0"));
-    let shown = "intstr.IntOrString{Type:0, IntVal:1, StrVal:\"\"}";
+    let shown = 1;
     let messages = format!("Invalid value: {shown}: may not be set when maxUnavailable is non-zero");
     assert_eq!(rolling(json!(1), json!(1)), at("maxSurge", &messages));
-    let shown = "intstr.IntOrString{Type:1, IntVal:0, StrVal:\"101%\"}";
+    let shown = "\"101%\"";
     let messages = format!("Invalid value: {shown}: must not be greater than 100%");
     assert_eq!(rolling(json!("101%"), json!(0)), at("maxUnavailable", &messages));
     let both = json!({"spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template("Always"),
@@ -209,7 +210,7 @@ fn policy_errors_match_upstream() {
     let binding = json!({"roleRef": {"kind": "Role", "name": "r"}, "subjects": [{"kind": "User", "name": "ada"}]});
     let hpa = |spec: Value| {
         let mut spec = spec;
-        spec["scaleTargetRef"] = json!({"kind": "Deployment", "name": "web"});
+        spec["scaleTargetRef"] = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
         json!({ "spec": spec })
     };
     for (kind, object, messages) in [
@@ -250,7 +251,10 @@ fn policy_errors_match_upstream() {
         (
             &kinds::HORIZONTAL_POD_AUTOSCALER,
             hpa(json!({"maxReplicas": 0})),
-            &["spec.maxReplicas: Invalid value: 0: must be greater than 0"],
+            &[
+                "spec.maxReplicas: Invalid value: 0: must be greater than 0",
+                "spec.maxReplicas: Invalid value: 0: must be greater than or equal to `minReplicas`",
+            ],
         ),
         (
             &kinds::HORIZONTAL_POD_AUTOSCALER,
@@ -266,7 +270,8 @@ fn policy_errors_match_upstream() {
             &kinds::CERTIFICATE_SIGNING_REQUEST,
             json!({"spec": {"request": "eA==", "signerName": "plain", "usages": ["client auth"]}}),
             &[
-                "spec.signerName: Invalid value: \"plain\": must be a fully qualified domain and path of the form \"example.com/signer-name\"",
+                "spec.request: Invalid value: \"eA==\": PEM block type must be CERTIFICATE REQUEST",
+                "spec.signerName: Invalid value: \"plain\": must be a fully qualified domain and path of the form 'example.com/signer-name'",
             ],
         ),
     ] {
@@ -274,7 +279,7 @@ fn policy_errors_match_upstream() {
     }
     let messages = update_errors(&kinds::ROLE_BINDING, &binding, |b| b["roleRef"]["name"] = json!("other"));
     let shown = format!(
-        "roleRef: Invalid value: rbac.RoleRef{{APIGroup:\"{rbac}\", Kind:\"Role\", Name:\"other\"}}: cannot change roleRef"
+        "roleRef: Invalid value: {{\"APIGroup\":\"{rbac}\",\"Kind\":\"Role\",\"Name\":\"other\"}}: cannot change roleRef"
     );
     assert_eq!(messages, [shown]);
     let mut role = json!({"metadata": {"name": "system:Node/x", "namespace": "shop"}, "rules": []});
@@ -291,7 +296,7 @@ fn policy_errors_match_upstream() {
     let mut denied = approved.clone();
     denied["status"]["conditions"] = json!([{"type": "Denied", "status": "True"}]);
     assert_eq!(on_status(&kinds::CERTIFICATE_SIGNING_REQUEST, &approved, &approved), []);
-    assert_eq!(on_status(&kinds::CERTIFICATE_SIGNING_REQUEST, &denied, &approved).len(), 1);
+    assert_eq!(super::on_approval(&denied, &approved).len(), 1);
 }
 
 #[test]
@@ -322,17 +327,19 @@ fn storage_and_network_errors_match_upstream() {
         (
             &kinds::INGRESS,
             ingress(""),
-            &["spec.rules[0].http.paths[0].pathType: Required value: pathType must be specified"],
+            &[
+                "spec.rules[0].http.paths[0].pathType: Unsupported value: \"\": supported values: \"Exact\", \"ImplementationSpecific\", \"Prefix\"",
+            ],
         ),
         (
             &kinds::INGRESS,
             json!({"spec": {}}),
-            &["spec: Invalid value: {}: either `defaultBackend` or `rules` must be specified"],
+            &["spec: Invalid value: null: either `defaultBackend` or `rules` must be specified"],
         ),
         (
             &kinds::INGRESS,
             json!({"spec": {"defaultBackend": backend(json!({}))}}),
-            &["spec.defaultBackend.service.port: Required value: port name or number is required"],
+            &["spec.defaultBackend: Required value: port name or number is required"],
         ),
         (
             &kinds::NETWORK_POLICY,

@@ -121,12 +121,20 @@ fn attributes_class(spec: &Field<'_>, causes: &mut Causes) {
 fn sources(spec: &Field<'_>, causes: &mut Causes) {
     let mut present = SOURCES.into_iter().filter(|name| spec.has(name));
     match present.next() {
-        Some(name) => causes.strict(|causes| source(name, &spec.child(name), causes)),
+        Some(name) => {
+            causes.strict(|causes| source(name, &renamed(spec, name, "gcePersistentDisk", "persistentDisk"), causes))
+        }
         None => causes.required(spec, "must specify a volume type"),
     }
-    for name in present {
-        causes.forbidden(&spec.child(name), "may not specify more than 1 volume type");
+    // Upstream tolerates a FlexVolume beside an earlier source.
+    for name in present.filter(|name| *name != "flexVolume") {
+        causes.forbidden(&renamed(spec, name, "cephfs", "cephFS"), "may not specify more than 1 volume type");
     }
+}
+
+/// Returns the source `name`. If it is `from`, its path ends in `to`, as in upstream's errors.
+fn renamed<'a>(spec: &Field<'a>, name: &str, from: &str, to: &str) -> Field<'a> {
+    spec.child(name).named(spec.child(if name == from { to } else { name }).path)
 }
 
 fn source(name: &str, source: &Field<'_>, causes: &mut Causes) {
@@ -186,7 +194,10 @@ pub(super) fn update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     if old.has("nodeAffinity")
         && !same(&stable_labels(&new.value["nodeAffinity"]), &stable_labels(&old.value["nodeAffinity"]))
     {
-        causes.invalid(&new.child("nodeAffinity").named("nodeAffinity"), "field is immutable");
+        causes.invalid(
+            &new.child("nodeAffinity").named("nodeAffinity"),
+            "field is immutable, except for updating from beta label to GA",
+        );
     }
     if old.has("volumeAttributesClassName") && !new.has("volumeAttributesClassName") {
         causes.forbidden(&new.child("volumeAttributesClassName"), "update from non-nil value to nil is forbidden");

@@ -20,6 +20,10 @@ pub(super) fn from_stored(event: &mut Value) {
     for (core, events) in NAMES {
         rename(event, core, events);
     }
+    if let Some(members) = event.as_object_mut() {
+        // Only core/v1 writes these when they are empty.
+        members.retain(|name, value| !name.starts_with("reporting") || value != "");
+    }
     // The schema requires `eventTime`, but core Events lack it. Upstream returns null, which strict clients reject.
     if event["eventTime"].is_null() {
         event["eventTime"] = fallback_event_time(event).into();

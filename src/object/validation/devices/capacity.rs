@@ -69,8 +69,8 @@ fn valid_range(range: &Field<'_>, default: Quantity, total: Quantity, causes: &m
         check(default > max, "default", default, format!("default is more than max: {max}"));
     }
     let Some(step) = range.child("step").quantity() else { return };
-    let millis = |amount: Quantity| i128::from(amount.milli_value());
-    if millis(step) <= 0 {
+    let units = |amount: Quantity| i128::from(amount.value());
+    if units(step) <= 0 {
         return check(true, "step", step, "must be greater than zero".into());
     }
     let mut first = min;
@@ -78,6 +78,6 @@ fn valid_range(range: &Field<'_>, default: Quantity, total: Quantity, causes: &m
     check(first > total, "step", step, format!("one step {first} is larger than capacity value: {total}"));
     for value in [default].into_iter().chain(max) {
         let why = format!("value is not a multiple of a given step ({step}) from ({min})");
-        check((millis(value) - millis(min)) % millis(step) != 0, "step", value, why);
+        check((units(value) - units(min)) % units(step) != 0, "step", value, why);
     }
 }

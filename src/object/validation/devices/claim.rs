@@ -7,7 +7,7 @@ use crate::validation::{meta, names, pod, storage};
 
 use super::{
     MAX_ITEMS, MAX_TAINTS, binding_conditions, conditions, configuration, expression, fully_qualified_name, list,
-    opaque_data, pool_name, qualified_keys, selector, set, toleration,
+    opaque_data, pool_name, selector, set, toleration,
 };
 
 /// Maximum numbers of a request's alternatives, of a claim's consumers and of a device's addresses.
@@ -124,14 +124,16 @@ fn wanted_devices(request: &Field<'_>, causes: &mut Causes) {
         _ => causes.not_supported(&mode, &["All", "ExactCount"]),
     }
     list(&request.child("tolerations"), MAX_TAINTS, &toleration, causes);
-    qualified_keys(&request.child("capacity").child("requests"), causes);
 }
 
 fn constraint(constraint: &Field<'_>, names: &RequestNames, causes: &mut Causes) {
     names.check_all(constraint, causes);
     match ["matchAttribute", "distinctAttribute"].into_iter().find(|name| constraint.has(name)) {
         Some(name) => fully_qualified_name(&constraint.child(name), causes),
-        None => causes.required(&constraint.child("matchAttribute"), ""),
+        None => causes.required(
+            constraint,
+            "exactly one of \"matchAttribute\" or \"distinctAttribute\" is required, but multiple fields are set",
+        ),
     }
 }
 
@@ -174,8 +176,6 @@ fn new_allocation(allocation: &Field<'_>, names: &RequestNames, causes: &mut Cau
         names.check(&result.child("request"), causes);
         device_id(result, causes);
         binding_conditions(result, causes);
-        list(&result.child("tolerations"), MAX_TAINTS, &toleration, causes);
-        qualified_keys(&result.child("consumedCapacity"), causes);
     };
     let config = |config: &Field<'_>, causes: &mut Causes| {
         causes.one_of(&config.child("source"), &["FromClaim", "FromClass"]);

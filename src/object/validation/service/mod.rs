@@ -47,9 +47,12 @@ pub(super) fn service(root: &Field<'_>, causes: &mut Causes) {
 /// selector may have any, since the cluster provides none of its addresses.
 fn single_stack(spec: &Field<'_>, causes: &mut Causes) {
     let (policy, families, ips) = (spec.child("ipFamilyPolicy"), spec.child("ipFamilies"), spec.child("clusterIPs"));
-    let mut malformed = Causes::default();
-    self::families(spec, &mut malformed);
-    if spec.child("type").text() == "ExternalName" || !malformed.0.is_empty() {
+    if spec.child("type").text() == "ExternalName" {
+        return;
+    }
+    let before = causes.0.len();
+    addresses(spec, is_headless(spec), causes);
+    if causes.0.len() > before {
         return;
     }
     for (list, what) in [(&ips, "cluster IPs"), (&families, "IP families")] {

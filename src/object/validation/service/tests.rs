@@ -102,9 +102,11 @@ fn errors_match_upstream() {
 }
 
 #[test]
-fn a_service_name_is_a_dns_1035_label() {
+fn a_service_name_is_a_dns_label() {
     let mut web = web(json!({"ports": [{"port": 80}]}));
     web["metadata"]["name"] = json!("9web");
+    assert_eq!(on_create(&kinds::SERVICE, &web), []);
+    web["metadata"]["name"] = json!("a.web");
     assert_eq!(on_create(&kinds::SERVICE, &web)[0].field, "metadata.name");
 }
 
@@ -113,7 +115,7 @@ fn the_address_may_not_change_once_set() {
     let old = web(json!({"clusterIP": "10.96.0.9", "ports": [{"port": 80}]}));
     let new = web(json!({"clusterIP": "10.96.0.10", "ports": [{"port": 80}]}));
     let messages: Vec<_> = on_update(&kinds::SERVICE, &new, &old).iter().map(ToString::to_string).collect();
-    assert_eq!(messages, ["spec.clusterIPs[0]: Invalid value: []string{\"10.96.0.10\"}: may not change once set"]);
+    assert_eq!(messages, ["spec.clusterIPs[0]: Invalid value: [\"10.96.0.10\"]: may not change once set"]);
     let headless = web(json!({"clusterIP": "None", "ports": [{"port": 80}]}));
     assert!(!on_update(&kinds::SERVICE, &headless, &old).is_empty());
     let external = web(json!({"type": "ExternalName", "externalName": "example.com"}));

@@ -4,19 +4,22 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
+use serde_json::Value;
 
 use skein_base::ids::Revision;
 use skein_handle::Handle;
 use skein_object::Kind;
-use skein_object::admission::{Binding, Hook, Policy};
+use skein_object::admission::{Binding, Hook, Mutations, Policy, Validations};
 use skein_object::kinds::{
-    MUTATING_WEBHOOK_CONFIGURATION, VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING,
-    VALIDATING_WEBHOOK_CONFIGURATION,
+    MUTATING_ADMISSION_POLICY, MUTATING_ADMISSION_POLICY_BINDING, MUTATING_WEBHOOK_CONFIGURATION,
+    VALIDATING_ADMISSION_POLICY, VALIDATING_ADMISSION_POLICY_BINDING, VALIDATING_WEBHOOK_CONFIGURATION,
 };
 use skein_state::store::Snapshot;
 
 /// The kinds that configure admission.
-const SOURCES: [&Kind; 4] = [
+const SOURCES: [&Kind; 6] = [
+    &MUTATING_ADMISSION_POLICY,
+    &MUTATING_ADMISSION_POLICY_BINDING,
     &MUTATING_WEBHOOK_CONFIGURATION,
     &VALIDATING_WEBHOOK_CONFIGURATION,
     &VALIDATING_ADMISSION_POLICY,
@@ -27,36 +30,58 @@ const SOURCES: [&Kind; 4] = [
 #[derive(Debug, Default)]
 pub struct AdmissionConfig {
     /// Revision of the last included change of each of [`SOURCES`].
-    at: [Revision; 4],
+    at: [Revision; 6],
     /// Mutating webhooks.
     pub mutating: Vec<Hook>,
     /// Validating webhooks.
     pub validating: Vec<Hook>,
     /// Validating policies with their bindings.
-    pub policies: Vec<(Policy, Vec<Binding>)>,
+    pub policies: Vec<(Policy<Validations>, Vec<Binding>)>,
+    /// Mutating policies with their bindings.
+    pub mutating_policies: Vec<(Policy<Mutations>, Vec<Binding>)>,
 }
 
 impl AdmissionConfig {
-    fn of(view: &Snapshot, at: [Revision; 4]) -> Self {
+    fn of(view: &Snapshot, at: [Revision; 6]) -> Self {
         let hooks = |kind: &'static Kind| {
             // The snapshot lists configurations in name order.
             let configurations = view.list(kind, None).map(|entry| entry.value());
             let hooks = configurations.flat_map(|c| c["webhooks"].as_array().cloned().unwrap_or_default());
             hooks.filter_map(|hook| Hook::of(&hook)).collect()
         };
-        let mut bindings = BTreeMap::<String, Vec<Binding>>::new();
-        for binding in view.list(&VALIDATING_ADMISSION_POLICY_BINDING, None).filter_map(|e| Binding::of(&e.value())) {
-            bindings.entry(binding.policy.clone()).or_default().push(binding);
-        }
-        let policies = view.list(&VALIDATING_ADMISSION_POLICY, None).filter_map(|entry| Policy::of(&entry.value()));
-        let bound = policies.filter_map(|policy| Some((bindings.remove(&policy.name)?, policy)));
         Self {
             at,
             mutating: hooks(&MUTATING_WEBHOOK_CONFIGURATION),
             validating: hooks(&VALIDATING_WEBHOOK_CONFIGURATION),
-            policies: bound.map(|(bindings, policy)| (policy, bindings)).collect(),
+            policies: bound(
+                view,
+                [&VALIDATING_ADMISSION_POLICY, &VALIDATING_ADMISSION_POLICY_BINDING],
+                Validations::of,
+            ),
+            mutating_policies: bound(
+                view,
+                [&MUTATING_ADMISSION_POLICY, &MUTATING_ADMISSION_POLICY_BINDING],
+                Mutations::of,
+            ),
         }
     }
+}
+
+/// Compiles the policies that have bindings.
+fn bound<T>(
+    view: &Snapshot,
+    [policy_kind, binding_kind]: [&'static Kind; 2],
+    rules: fn(&Value) -> T,
+) -> Vec<(Policy<T>, Vec<Binding>)> {
+    let mut bindings = BTreeMap::<String, Vec<Binding>>::new();
+    for binding in view.list(binding_kind, None).filter_map(|entry| Binding::of(&entry.value())) {
+        bindings.entry(binding.policy.clone()).or_default().push(binding);
+    }
+    let policies = view.list(policy_kind, None).filter_map(|entry| {
+        let bindings = bindings.remove(&*entry.key.name)?;
+        Some((Policy::of(&entry.value(), rules)?, bindings))
+    });
+    policies.collect()
 }
 
 /// Cache of the most recently built [`AdmissionConfig`].

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies, applied to the writes of clients and controllers.
+//! Validating and mutating admission policies, applied to the writes of clients and controllers.
 
 use axum::body::Body;
 use axum::http::Request;
@@ -8,6 +8,8 @@ use crate::cluster::{Cluster, deployment};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
+const MUTATING: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies";
+const MUTATING_BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicybindings";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -100,4 +102,69 @@ async fn policy_applies_to_objects_created_by_controllers() {
     let version = json!([{"op": "replace", "path": "/spec/template/spec/containers/0/image", "value": "app:1"}]);
     assert_eq!(cluster.patch("json", &format!("{DEPLOYMENTS}/web"), &version).await.0, 200);
     cluster.until(&format!("{DEPLOYMENTS}/web"), |web| web["status"]["readyReplicas"] == 1).await;
+}
+
+#[tokio::test]
+async fn policy_status_reports_generation_and_type_errors() {
+    let cluster = started().await;
+    let spec = json!({"validations": [{"expression": "object.replicas > 1"}]});
+    cluster.create(POLICIES, &policy("typo", "apps", "deployments", spec)).await;
+    let path = format!("{POLICIES}/typo");
+    let found = cluster.until(&path, |policy| policy["status"]["observedGeneration"] == 1).await;
+    assert_eq!(found["status"]["typeChecking"]["expressionWarnings"][0]["fieldRef"], "spec.validations[0].expression");
+    let fixed = json!({"spec": {"validations": [{"expression": "object.spec.replicas > 1"}]}});
+    assert_eq!(cluster.patch("merge", &path, &fixed).await.0, 200);
+    cluster.until(&path, |policy| policy["status"] == json!({"observedGeneration": 2, "typeChecking": {}})).await;
+}
+
+/// Creates a bound mutating policy with one JSON patch. `more` holds further fields of its spec.
+async fn mutate(cluster: &Cluster, name: &str, resource: &str, patch: &str, mut more: Value) {
+    more["mutations"] = json!([{"patchType": "JSONPatch", "jsonPatch": {"expression": patch}}]);
+    if more["reinvocationPolicy"].is_null() {
+        more["reinvocationPolicy"] = "Never".into();
+    }
+    cluster.create(MUTATING, &policy(name, "", resource, more)).await;
+    let params = json!({"name": "settings", "parameterNotFoundAction": "Deny"});
+    let binding = json!({"metadata": {"name": name}, "spec": {"policyName": name, "paramRef": params}});
+    cluster.create(MUTATING_BINDINGS, &binding).await;
+}
+
+async fn started_with_mutation() -> Cluster {
+    let probe = json!({"metadata": {"name": "probe"}, "spec": {"policyName": "none"}});
+    Cluster::accepting(MUTATING_BINDINGS, &probe).await
+}
+
+#[tokio::test]
+async fn mutating_policy_changes_the_pods_of_controllers() {
+    let cluster = started_with_mutation().await;
+    cluster.create(MAPS, &json!({"metadata": {"name": "settings"}, "data": {"memory": "64Mi"}})).await;
+    let patch =
+        "[JSONPatch{op: 'add', path: '/spec/containers/0/resources/limits', value: {'memory': params.data.memory}}]";
+    mutate(&cluster, "limit", "pods", patch, json!({"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}})).await;
+    cluster.create(DEPLOYMENTS, &deployment("web", 1)).await;
+    let pods = cluster.until("/api/v1/namespaces/default/pods", |pods| pods["items"][0].is_object()).await;
+    let memory = json!({"memory": "64Mi"});
+    assert_eq!(pods["items"][0]["spec"]["containers"][0]["resources"], json!({"limits": memory, "requests": memory}));
+}
+
+#[tokio::test]
+async fn mutating_policies_are_reinvoked_and_follow_their_failure_policy() {
+    let cluster = started_with_mutation().await;
+    let append =
+        |text: &str| format!("[JSONPatch{{op: 'replace', path: '/data/log', value: object.data.log + '{text}'}}]");
+    let logged = json!([{"name": "logged", "expression": "has(object.data)"}]);
+    let again = json!({"reinvocationPolicy": "IfNeeded", "matchConditions": logged});
+    mutate(&cluster, "a", "configmaps", &append("a"), again).await;
+    mutate(&cluster, "b", "configmaps", &append("b"), json!({"failurePolicy": "Ignore"})).await;
+    let map = cluster.create(MAPS, &json!({"metadata": {"name": "one"}, "data": {"log": ">"}})).await;
+    assert_eq!(map["data"]["log"], ">aba");
+    let (_, map) = cluster.patch("merge", &format!("{MAPS}/one"), &json!({"data": {"log": "="}})).await;
+    assert_eq!(map["data"]["log"], "=aba");
+    cluster.create(MAPS, &json!({"metadata": {"name": "empty"}})).await;
+    let (code, status) = cluster.post(MAPS, &json!({"metadata": {"name": "two"}, "data": {"k": "v"}})).await;
+    let why = format!(
+        "policy 'a' with binding 'a' denied request: expression '{}' resulted in error: no such key: log",
+        append("a")
+    );
+    assert_eq!((code, &status["reason"], &status["message"]), (403, &json!("Invalid"), &json!(why)));
 }

@@ -95,7 +95,12 @@ async fn respond(
     if response["uid"].is_null() {
         response["uid"] = review["request"]["uid"].clone();
     }
-    let review = json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response});
+    let review = if review["apiVersion"] == "admission.k8s.io/v1beta1" {
+        // Old webhooks answer with nothing but their verdict.
+        json!({"response": {"allowed": response["allowed"], "patch": response["patch"], "warnings": ["v1beta1"]}})
+    } else {
+        json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "response": response})
+    };
     Ok(Response::new(Full::from(review.to_string())))
 }
 
@@ -491,4 +496,41 @@ async fn an_object_that_changes_while_its_deletion_is_reviewed_is_reviewed_again
     };
     let (deleted, patched) = tokio::join!(cluster.delete(&path), protect);
     assert_eq!((patched.0, deleted.0, cluster.get(&path).await.0), (200, 400, 200));
+}
+
+#[tokio::test]
+async fn webhook_gets_the_review_version_that_it_prefers() {
+    let (server, cluster) = (Server::start(|_| patch("/data/seen", &json!("yes"))).await, started().await);
+    let mut hook = server.hook("old.test.dev");
+    hook["admissionReviewVersions"] = json!(["v2", "v1beta1", "v1"]);
+    cluster.create(MUTATING, &configuration("old", &[hook])).await;
+    let request = Request::post(MAPS).header("content-type", "application/json").body(Body::from(map("a").to_string()));
+    let response = cluster.request(request.expect("a request")).await;
+    assert_eq!(response.headers()["warning"], r#"299 - "v1beta1""#);
+    assert_eq!(cluster.get(&format!("{MAPS}/a")).await.1["data"]["seen"], "yes");
+}
+
+#[tokio::test]
+async fn webhook_gets_the_options_of_a_connection() {
+    let (server, cluster) = (Server::start(|_| json!({"allowed": false})).await, started().await);
+    let mut hook = server.hook("shell.test.dev");
+    hook["rules"] =
+        json!([{"operations": ["CONNECT"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*/*"]}]);
+    cluster.create(VALIDATING, &configuration("shell", &[hook])).await;
+    let pods = "/api/v1/namespaces/default/pods";
+    cluster.create(pods, &json!({"metadata": {"name": "web"}, "spec": pod_spec()})).await;
+    for (path, subresource, kind, mut options) in [
+        ("exec?command=sh&stdout=true", "exec", "PodExecOptions", json!({"command": ["sh"], "stdout": true})),
+        ("attach?stdin=1&container=main", "attach", "PodAttachOptions", json!({"container": "main", "stdin": true})),
+        ("portforward?ports=80", "portforward", "PodPortForwardOptions", json!({"ports": [80]})),
+        ("proxy/admin", "proxy", "PodProxyOptions", json!({"path": "/admin"})),
+    ] {
+        let (_, status) = cluster.get(&format!("{pods}/web/{path}")).await;
+        assert_eq!(status["message"], "admission webhook \"shell.test.dev\" denied the request without explanation");
+        let request = server.take_requests().pop().expect("the webhook was called");
+        (options["apiVersion"], options["kind"]) = ("v1".into(), kind.into());
+        assert_eq!(request["object"], options);
+        let found = [&request["operation"], &request["subResource"], &request["kind"]["kind"], &request["name"]];
+        assert_eq!(found, ["CONNECT", subresource, kind, "web"]);
+    }
 }

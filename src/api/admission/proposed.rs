@@ -11,6 +11,7 @@ use skein_object::write::Part;
 use skein_object::{Key, Kind, view};
 
 use crate::state::Api;
+use crate::status::Status;
 
 /// A write under admission.
 #[derive(Clone, Copy)]
@@ -71,11 +72,9 @@ impl ProposedWrite<'_> {
         Key::cluster(&NAMESPACE, if *self.key.kind == NAMESPACE { &*self.key.name } else { &*self.key.namespace })
     }
 
-    /// Converts the new and old objects to the version `form`.
-    pub(super) fn convert_objects(&self, objects: Objects<'_>, form: &'static Kind) -> [Value; 2] {
-        [objects.new, objects.old].map(|object| {
-            if object.is_null() { Value::Null } else { converted(self.part, object.clone(), self.key.kind, form) }
-        })
+    /// Returns whether the body is an object of the resource's own kind.
+    pub(super) fn is_object(&self) -> bool {
+        self.action.is_none() && self.part != Part::Scale
     }
 
     /// Returns whether the write is exempt from admission. Admission configurations are, or else a broken one could not
@@ -115,16 +114,33 @@ impl Api {
         let labels = || Some(Arc::clone(&self.handle.snapshot().get(&proposed.namespace())?.labels));
         matcher.selects(proposed.operation, form, proposed.subresource(), &proposed.key.name, both, labels)
     }
-}
 
-/// Converts an object between versions of its kind. A Scale has only one version.
-pub(super) fn converted(part: Part, mut object: Value, from: &'static Kind, to: &'static Kind) -> Value {
-    if part == Part::Scale || std::ptr::eq(from, to) {
-        return object;
+    /// Converts the new and old objects to the version `form`.
+    pub(super) async fn convert_objects(
+        &self,
+        proposed: &ProposedWrite<'_>,
+        objects: Objects<'_>,
+        form: &'static Kind,
+    ) -> Result<[Value; 2], Status> {
+        let new = self.convert(proposed, objects.new.clone(), proposed.key.kind, form).await?;
+        Ok([new, self.convert(proposed, objects.old.clone(), proposed.key.kind, form).await?])
     }
-    if to.is_custom() {
-        object["apiVersion"] = to.api_version().into();
-        return object;
+
+    /// Converts an object between versions of its kind. The bodies of other subresources have only one version.
+    pub(super) async fn convert(
+        &self,
+        proposed: &ProposedWrite<'_>,
+        object: Value,
+        from: &'static Kind,
+        to: &'static Kind,
+    ) -> Result<Value, Status> {
+        if object.is_null() || !proposed.is_object() || std::ptr::eq(from, to) {
+            return Ok(object);
+        }
+        if to.is_custom() {
+            // Boxed, because the call of a conversion webhook would enlarge the future of every write.
+            return Box::pin(self.convert_to(to, object)).await;
+        }
+        Ok(view::from_stored(to, view::to_stored(from, object)))
     }
-    view::from_stored(to, view::to_stored(from, object))
 }

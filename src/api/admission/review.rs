@@ -1,4 +1,4 @@
-//! Encodes and decodes `admission.k8s.io/v1` AdmissionReviews.
+//! Encodes and decodes AdmissionReviews, of `admission.k8s.io/v1` or `v1beta1`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -6,11 +6,16 @@ use serde_json::{Value, json};
 
 use skein_object::Kind;
 use skein_object::admission::Hook;
+use skein_object::validation::names::qualified_name;
 use skein_object::write::Part;
 
+use crate::audit;
 use crate::status::Status;
 
 use super::proposed::ProposedWrite;
+
+/// Maximum number of audit annotations taken from one response.
+const MAX_ANNOTATIONS: usize = 50;
 
 /// An AdmissionReview request.
 pub struct Review<'a> {
@@ -36,7 +41,7 @@ pub struct Allowed {
 }
 
 impl Review<'_> {
-    /// Builds the AdmissionReview to send.
+    /// Builds the AdmissionRequest.
     pub fn request(&self) -> Value {
         let Self { proposed, form, new, old, uid } = self;
         let gvk = |kind: &Kind| match (proposed.action, proposed.part) {
@@ -76,7 +81,7 @@ impl Review<'_> {
             request["subResource"] = proposed.subresource().into();
             request["requestSubResource"] = proposed.subresource().into();
         }
-        json!({"kind": "AdmissionReview", "apiVersion": "admission.k8s.io/v1", "request": request})
+        request
     }
 
     /// Parses a webhook's response. A denial is returned as the inner error.
@@ -87,35 +92,39 @@ impl Review<'_> {
         let review: Value =
             serde_json::from_slice(answer).map_err(|e| format!("received invalid webhook response: {e}"))?;
         let response = &review["response"];
-        if review["kind"] != "AdmissionReview" || review["apiVersion"] != "admission.k8s.io/v1" {
-            let (kind, version) = (&review["kind"], &review["apiVersion"]);
-            return Err(format!(
-                "received invalid webhook response: expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview, \
-                 got {version}, Kind={kind}"
-            ));
-        }
         if !response.is_object() {
             return Err("webhook response was absent".into());
         }
-        if response["uid"] != *self.uid {
-            let got = response["uid"].as_str().unwrap_or_default();
-            return Err(format!(
-                "received invalid webhook response: expected response.uid={:?}, got {got:?}",
-                self.uid
-            ));
+        // A `v1beta1` response need not repeat its kind or the request's ID.
+        if !hook.wants_v1beta1 {
+            self.check_identity(&review).map_err(|why| format!("received invalid webhook response: {why}"))?;
         }
+        annotate(hook, &response["auditAnnotations"]);
         if response["allowed"] != true {
             return Ok(Err(denial(&hook.name, &response["status"])));
         }
         let warnings = response["warnings"].as_array().into_iter().flatten();
         let warnings = warnings.filter_map(|w| w.as_str().map(str::to_owned)).collect();
-        Ok(Ok(Allowed { patch: Self::patch(response)?, warnings }))
+        Ok(Ok(Allowed { patch: Self::patch(hook, response)?, warnings }))
     }
 
-    fn patch(response: &Value) -> Result<Vec<u8>, String> {
+    fn check_identity(&self, review: &Value) -> Result<(), String> {
+        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
+        let (kind, version, uid) =
+            (text(&review["kind"]), text(&review["apiVersion"]), text(&review["response"]["uid"]));
+        if kind != "AdmissionReview" || version != "admission.k8s.io/v1" {
+            let slash = if version.contains('/') { "" } else { "/" };
+            let expected = "expected webhook response of admission.k8s.io/v1, Kind=AdmissionReview";
+            return Err(format!("{expected}, got {slash}{version}, Kind={kind}"));
+        }
+        if uid == self.uid { Ok(()) } else { Err(format!("expected response.uid={:?}, got {uid:?}", self.uid)) }
+    }
+
+    fn patch(hook: &Hook, response: &Value) -> Result<Vec<u8>, String> {
         let Some(patch) = response["patch"].as_str().filter(|patch| !patch.is_empty()) else { return Ok(Vec::new()) };
         match response["patchType"].as_str() {
             Some("JSONPatch") => {}
+            _ if hook.wants_v1beta1 => {}
             None => {
                 return Err(
                     "received invalid webhook response: webhook returned response.patch but not response.patchType"
@@ -129,6 +138,24 @@ impl Review<'_> {
             }
         }
         STANDARD.decode(patch).map_err(|e| format!("received invalid webhook response: {e}"))
+    }
+}
+
+/// Wraps an AdmissionRequest in the version of AdmissionReview that `hook` prefers.
+pub fn envelope(hook: &Hook, request: Value) -> Value {
+    let version = if hook.wants_v1beta1 { "admission.k8s.io/v1beta1" } else { "admission.k8s.io/v1" };
+    let mut review = json!({"kind": "AdmissionReview", "apiVersion": version});
+    review["request"] = request;
+    review
+}
+
+/// Records a response's audit annotations under the webhook's name.
+fn annotate(hook: &Hook, annotations: &Value) {
+    for (key, value) in annotations.as_object().into_iter().flatten().take(MAX_ANNOTATIONS) {
+        let key = format!("{}/{key}", hook.name);
+        if let Some(value) = value.as_str().filter(|_| qualified_name(&key).is_empty()) {
+            audit::annotate(key, audit::shortened(value));
+        }
     }
 }
 

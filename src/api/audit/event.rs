@@ -40,15 +40,21 @@ pub struct Trace {
 
 /// Audit annotations added while a request is handled. Stored in the request's extensions.
 #[derive(Clone, Debug, Default)]
-pub struct AuditAnnotations(Arc<Mutex<BTreeMap<&'static str, String>>>);
+pub struct AuditAnnotations(Arc<Mutex<BTreeMap<String, String>>>);
 
 impl AuditAnnotations {
     /// Adds annotations. The last value for a key wins, since a write may be retried.
     pub fn add(&self, notes: Vec<(&'static str, String)>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).extend(notes);
+        for (key, value) in notes {
+            self.set(key.to_owned(), value);
+        }
     }
 
-    fn take(&self) -> BTreeMap<&'static str, String> {
+    pub(super) fn set(&self, key: String, value: String) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(key, value);
+    }
+
+    fn take(&self) -> BTreeMap<String, String> {
         std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }

@@ -41,8 +41,31 @@ const FLUSH_BYTES: usize = 64 * 1024;
 /// Maximum time for which a line is buffered.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Maximum length of an annotation that a policy or webhook computes.
+const MAX_ANNOTATION_BYTES: usize = 10 * 1024;
+
 /// Annotation of the first event after a gap: the number of events that the full queue dropped.
 const LOST: &str = "skein.dev/lost-events";
+
+tokio::task_local! {
+    /// The annotations of the request that the current task handles.
+    static ANNOTATIONS: AuditAnnotations;
+}
+
+/// Runs a request's `handler`, in which [`annotate`] adds to `annotations`.
+pub(super) fn scope<F: Future>(annotations: AuditAnnotations, handler: F) -> impl Future<Output = F::Output> {
+    ANNOTATIONS.scope(annotations, handler)
+}
+
+/// Annotates the event of the current request. A controller's write has no event, so nothing is recorded for it.
+pub(super) fn annotate(key: String, value: String) {
+    ANNOTATIONS.try_with(|annotations| annotations.set(key, value)).ok();
+}
+
+/// Cuts an annotation that a policy or webhook computed to upstream's limit.
+pub(super) fn shortened(value: &str) -> String {
+    value[..value.floor_char_boundary(MAX_ANNOTATION_BYTES)].to_owned()
+}
 
 /// Handle to the audit log. Dropping it flushes the buffered lines.
 #[derive(Debug)]

@@ -175,3 +175,68 @@ async fn token_requests_pass_through_admission() {
         assert_eq!(cluster.post(&format!("{accounts}/app/token"), &json!({"spec": spec})).await.0, code, "{spec}");
     }
 }
+
+#[tokio::test]
+async fn bindings_of_pods_pass_through_admission() {
+    let policy = policy(&rule("CREATE", "pods/binding"), "object.kind != 'Binding' || object.target.name != 'full'");
+    let cluster = Cluster::guarded_by(&policy, &binding()).await;
+    assert_eq!(cluster.post("/api/v1/namespaces/default/pods", &pod("web")).await.0, 201);
+    let target = json!({"metadata": {"name": "web"}, "target": {"kind": "Node", "name": "full"}});
+    let (_, status) = cluster.post(&format!("{WEB}/binding"), &target).await;
+    assert!(status["message"].as_str().unwrap().contains("denied request: failed expression"), "{status}");
+}
+
+impl Cluster {
+    /// Lets `user` use `verb` on a resource in all namespaces.
+    async fn grant_to(&self, user: &str, verb: &str, group: &str, resource: &str) {
+        let (rbac, name) = ("/apis/rbac.authorization.k8s.io/v1", format!("{user}-{verb}-{resource}"));
+        let rule = json!({"verbs": [verb], "apiGroups": [group], "resources": [resource]});
+        let role = json!({"metadata": {"name": name}, "rules": [rule]});
+        let binding = json!({"metadata": {"name": name}, "roleRef": {"kind": "ClusterRole", "name": name},
+            "subjects": [{"kind": "User", "name": user}]});
+        assert_eq!(self.post(&format!("{rbac}/clusterroles"), &role).await.0, 201);
+        assert_eq!(self.post(&format!("{rbac}/clusterrolebindings"), &binding).await.0, 201);
+    }
+
+    async fn post_as_jane(&self, path: &str, body: &Value) -> (u16, Value) {
+        self.json(
+            Method::POST,
+            path,
+            &[("content-type", "application/json"), ("impersonate-user", "jane")],
+            &body.to_string(),
+        )
+        .await
+    }
+}
+
+#[tokio::test]
+async fn authorizer_answers_for_the_user_and_for_service_accounts() {
+    let checks = "authorizer.requestResource.labelSelector('a=b').check('approve').allowed() && authorizer\
+        .serviceAccount('ci', 'bot').group('').resource('secrets').namespace('x').check('get').allowed()";
+    let cluster = Cluster::guarded_by(&policy(&rule("CREATE", "configmaps"), checks), &binding()).await;
+    for (user, verb, resource, code) in [
+        ("jane", "create", "configmaps", 422),
+        ("jane", "approve", "configmaps", 422),
+        ("system:serviceaccount:ci:bot", "get", "secrets", 201),
+    ] {
+        cluster.grant_to(user, verb, "", resource).await;
+        assert_eq!(cluster.post_as_jane(CONFIG_MAPS, &config_map("a", "web")).await.0, code, "{verb}");
+    }
+}
+
+#[tokio::test]
+async fn author_of_a_policy_must_be_able_to_read_its_parameters() {
+    let (cluster, mut policy, mut binding) = (Cluster::new().await, policy(&rule("CREATE", "pods"), "true"), binding());
+    policy["spec"]["paramKind"] = json!({"apiVersion": "v1", "kind": "Secret"});
+    binding["spec"]["paramRef"] = json!({"name": "key", "parameterNotFoundAction": "Deny"});
+    cluster.grant_to("jane", "create", "admissionregistration.k8s.io", "*").await;
+    for code in [422, 201] {
+        for (resource, object) in [("policies", &policy), ("policybindings", &binding)] {
+            let (found, status) = cluster.post_as_jane(&format!("{GROUP}/validatingadmission{resource}"), object).await;
+            assert_eq!(found, code, "{status}");
+        }
+        if code == 422 {
+            cluster.grant_to("jane", "get", "", "secrets").await;
+        }
+    }
+}

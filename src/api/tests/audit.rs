@@ -1,4 +1,4 @@
-//! Tests that a client can neither evade the audit log nor flush it without permissions.
+//! Tests that a client can neither evade the audit log nor flush it without permissions, and that policies annotate it.
 
 use crate::Audit;
 
@@ -51,4 +51,30 @@ async fn a_user_without_rights_cannot_flush_the_log() {
         event["annotations"]["skein.dev/omitted-requests"].as_str().map_or(1, |count| count.parse::<usize>().unwrap())
     };
     assert_eq!(events.iter().map(requests).sum::<usize>(), 2_001, "every request is logged or counted");
+}
+
+#[tokio::test]
+async fn policies_annotate_the_event_of_a_denied_request() {
+    let (dir, (handle, inbox)) = (tempfile::tempdir().unwrap(), channel(fake::empty()));
+    tokio::spawn(fake::run(inbox));
+    let api = audited(handle, dir.path());
+    let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["namespaces"]});
+    let policy = json!({"matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "true"}, {"expression": "false", "message": "no"}],
+        "auditAnnotations": [{"key": "name", "valueExpression": "string(object.metadata.name)"}]});
+    let binding = json!({"policyName": "p", "validationActions": ["Audit", "Deny"]});
+    for (resource, spec) in [("policies", policy), ("policybindings", binding)] {
+        let request = Request::post(format!("/apis/admissionregistration.k8s.io/v1/validatingadmission{resource}"));
+        let body = Body::from(json!({"metadata": {"name": "p"}, "spec": spec}).to_string());
+        let request = request.header("content-type", "application/json").body(body).unwrap();
+        assert_eq!(api.handle_as(request, Some(&admin())).await.status(), 201);
+    }
+    assert_eq!(api.handle_as(create_namespace(), Some(&admin())).await.status(), 422);
+    drop(api);
+    let annotations = &events(dir.path())[2]["annotations"];
+    assert_eq!(annotations["p/name"], "shop");
+    let failures = annotations["validation.policy.admission.k8s.io/validation_failure"].as_str().unwrap();
+    let expected = json!([{"message": "no", "policy": "p", "binding": "p", "expressionIndex": 1,
+        "validationActions": ["Audit", "Deny"]}]);
+    assert_eq!(serde_json::from_str::<Value>(failures).unwrap(), expected);
 }

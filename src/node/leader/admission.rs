@@ -17,7 +17,7 @@ use skein_base::ids::Revision;
 use skein_base::time::{Mono, Now};
 use skein_object::admission::{Operation, RequestMatcher, served_versions};
 use skein_object::kinds::{
-    LIMIT_RANGE, MUTATING_WEBHOOK_CONFIGURATION, NAMESPACE, VALIDATING_ADMISSION_POLICY,
+    LIMIT_RANGE, MUTATING_ADMISSION_POLICY, MUTATING_WEBHOOK_CONFIGURATION, NAMESPACE, VALIDATING_ADMISSION_POLICY,
     VALIDATING_WEBHOOK_CONFIGURATION,
 };
 use skein_object::{Key, Kind, Note, limits, quota};
@@ -35,15 +35,19 @@ use super::work::Work;
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(65);
 
 /// The kinds that configure admission.
-const SOURCES: [&Kind; 3] =
-    [&MUTATING_WEBHOOK_CONFIGURATION, &VALIDATING_WEBHOOK_CONFIGURATION, &VALIDATING_ADMISSION_POLICY];
+const SOURCES: [&Kind; 4] = [
+    &MUTATING_ADMISSION_POLICY,
+    &MUTATING_WEBHOOK_CONFIGURATION,
+    &VALIDATING_WEBHOOK_CONFIGURATION,
+    &VALIDATING_ADMISSION_POLICY,
+];
 
 /// The admission reviews in flight.
 #[derive(Default)]
 pub(super) struct Reviews {
     /// The match rules of webhooks and policies, and the revisions of [`SOURCES`] at which they were read.
     matchers: Vec<RequestMatcher>,
-    read_at: [Revision; 3],
+    read_at: [Revision; 4],
     pending: BTreeMap<u64, PendingReview>,
     last_id: u64,
     plans: BTreeMap<Work, HeldPlan>,

@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
+use super::expression::items;
 use super::{Conditions, RequestMatcher};
 
 /// Default for `timeoutSeconds`.
@@ -28,8 +29,10 @@ pub struct Hook {
     pub timeout: Duration,
     /// Address of the webhook.
     pub target: WebhookTarget,
-    /// PEM-encoded CA certificates that verify the webhook's serving certificate.
+    /// PEM-encoded CA certificates that verify the webhook's serving certificate; empty for the system's roots.
     pub ca_bundle: Vec<u8>,
+    /// Whether the webhook prefers AdmissionReview `v1beta1` to `v1`.
+    pub wants_v1beta1: bool,
     /// The webhook's `matchConditions`.
     pub conditions: Conditions,
 }
@@ -67,6 +70,8 @@ impl Hook {
                 path: service["path"].as_str().unwrap_or("/").to_owned(),
             },
         };
+        let review_version =
+            items(&json["admissionReviewVersions"]).find(|known| *known == "v1" || *known == "v1beta1");
         Some(Self {
             name: json["name"].as_str()?.to_owned(),
             matcher: RequestMatcher::of(json),
@@ -76,6 +81,7 @@ impl Hook {
             timeout: Duration::from_secs(json["timeoutSeconds"].as_u64().unwrap_or(DEFAULT_TIMEOUT_SECS).clamp(1, 30)),
             target,
             ca_bundle: config["caBundle"].as_str().and_then(|ca| STANDARD.decode(ca).ok()).unwrap_or_default(),
+            wants_v1beta1: review_version.is_some_and(|version| version == "v1beta1"),
             conditions: Conditions::of(&json["matchConditions"]),
         })
     }

@@ -1,14 +1,23 @@
-//! Dynamic admission control: admission webhooks and CEL-based ValidatingAdmissionPolicies.
+//! Dynamic admission control: admission webhooks, and the CEL-based validating and mutating admission policies.
 
 mod conditions;
+mod expression;
 mod hook;
 mod matcher;
+mod mutating;
 mod policy;
+mod scope;
+pub mod status;
+mod validating;
 
-pub use conditions::{Conditions, VARIABLES};
+pub use conditions::Conditions;
+pub use expression::Context;
 pub use hook::{Hook, WebhookTarget};
 pub use matcher::{MatchError, RequestMatcher, served_versions};
-pub use policy::{Binding, Denied, ParamNotFoundAction, ParamRef, Policy, compile_errors as policy_compile_errors};
+pub use mutating::{MutationError, Mutations, ObjectType};
+pub use policy::{Binding, ParamNotFoundAction, ParamRef, Policy};
+pub(crate) use scope::Scope;
+pub use validating::{Denied, Validations, Verdict};
 
 /// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

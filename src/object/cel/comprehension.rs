@@ -33,6 +33,9 @@ impl<'a> Evaluator<'a, '_> {
                 return Ok(answer);
             }
         }
+        if inner.kind == ComprehensionKind::SortBy {
+            return functions::sorted(self.budget, state.entries);
+        }
         state.finish(inner.kind)
     }
 
@@ -73,6 +76,11 @@ impl<'a> Evaluator<'a, '_> {
                 let value = self.eval(&inner.body)?;
                 self.insert(&mut state.entries, key, value)?;
             }
+            ComprehensionKind::TransformMapEntry => {
+                let Val::Map(map) = self.eval(&inner.body)? else { return no_overload() };
+                map.entries().into_iter().try_for_each(|(key, value)| self.insert(&mut state.entries, key, value))?;
+            }
+            ComprehensionKind::SortBy => state.entries.push((self.eval(&inner.body)?, item)),
         }
         Ok(None)
     }
@@ -114,8 +122,8 @@ impl<'a> Accumulator<'a> {
             ComprehensionKind::All => Val::Bool(true),
             ComprehensionKind::Exists => Val::Bool(false),
             ComprehensionKind::ExistsOne => Val::Bool(self.count == 1),
-            ComprehensionKind::Map | ComprehensionKind::Filter => Val::list(self.items),
-            ComprehensionKind::TransformMap => Val::map(self.entries),
+            ComprehensionKind::Map | ComprehensionKind::Filter | ComprehensionKind::SortBy => Val::list(self.items),
+            ComprehensionKind::TransformMap | ComprehensionKind::TransformMapEntry => Val::map(self.entries),
         })
     }
 }

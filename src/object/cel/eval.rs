@@ -2,11 +2,12 @@
 //! evaluation is bounded however large the input is.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use crate::custom::Pattern;
+use regex::Regex;
 
 use super::budget::{Budget, EvalError, EvalResult, no_overload};
-use super::expr::{Bind, Binding, Expr, Index, Literal, Op, Select, SelectMode};
+use super::expr::{Bind, Binding, Expr, Index, Initializer, Literal, Op, Select, SelectMode};
 use super::functions;
 use super::value::{Map, Text, Val, compare, values_equal};
 
@@ -15,7 +16,7 @@ pub struct Evaluator<'a, 'b> {
     /// Names in scope with their values, innermost last.
     pub names: Vec<(&'a str, Val<'a>)>,
     /// Precompiled regular expression literals, by source text.
-    pub patterns: &'a BTreeMap<String, Pattern>,
+    pub patterns: &'a BTreeMap<String, Regex>,
     pub budget: &'b mut Budget,
 }
 
@@ -30,6 +31,7 @@ impl<'a> Evaluator<'a, '_> {
             Expr::Index(index) => self.index(index),
             Expr::List(items) => self.list(items),
             Expr::Map(entries) => self.map(entries),
+            Expr::Initializer(initializer) => self.initializer(initializer),
             Expr::And(parts) => self.logical(parts, false),
             Expr::Or(parts) => self.logical(parts, true),
             Expr::If(parts) => {
@@ -38,7 +40,7 @@ impl<'a> Evaluator<'a, '_> {
             }
             Expr::Not(inner) => self.eval_bool(inner).map(|holds| Val::Bool(!holds)),
             Expr::Minus(inner) => minus(&self.eval(inner)?),
-            Expr::Binary(op, parts) => self.binary(*op, parts),
+            Expr::Binary(op, parts, _) => self.binary(*op, parts),
             Expr::Call(call) => functions::call(self, call),
             Expr::Loop(inner) => self.comprehension(inner),
             Expr::Bind(bind) => self.bind(bind),
@@ -65,8 +67,17 @@ impl<'a> Evaluator<'a, '_> {
             Val::Optional(Some(inner)) => ((*inner).clone(), true),
             other => (other, false),
         };
-        let Val::Map(map) = of else { return no_overload() };
-        let found = select.unescaped.as_deref().and_then(|name| map.member(name)).or_else(|| map.member(&select.field));
+        let found = match of {
+            Val::Map(map) => {
+                select.unescaped.as_deref().and_then(|name| map.member(name)).or_else(|| map.member(&select.field))
+            }
+            Val::Authorizer(authorizer) if select.field == "requestResource" => Some(authorizer.request_resource()),
+            // Other values have no fields, so `has(oldObject.spec)` is false on creation.
+            _ => None,
+        };
+        if let Some(Val::Failed(error)) = &found {
+            return Err(EvalError::Error(error.to_string()));
+        }
         self.charge_read(found.as_ref())?;
         match select.mode {
             SelectMode::Has => Ok(Val::Bool(found.is_some())),
@@ -89,15 +100,15 @@ impl<'a> Evaluator<'a, '_> {
             other => (other, index.optional),
         };
         let found = match (&of, &at) {
-            (Val::List(list), Val::Int(number)) => {
-                let found = usize::try_from(*number).ok().and_then(|number| list.at(number));
-                found.ok_or_else(|| format!("index out of bounds: {number}"))
-            }
+            (Val::List(list), Val::Int(_) | Val::Uint(_) | Val::Double(_)) => list_index(&at)
+                .and_then(|index| list.at(index))
+                .ok_or_else(|| format!("index out of bounds: {}", functions::display(&at))),
             (Val::Map(map), key) => {
                 self.budget.spend(lookup_cost(map))?;
                 map.at(key).ok_or_else(|| format!("no such key: {}", functions::display(key)))
             }
-            _ => return no_overload(),
+            (Val::List(_), _) => return no_overload(),
+            (_, key) => Err(format!("no such key: {}", functions::display(key))),
         };
         self.charge_read(found.as_ref().ok())?;
         if optional { Ok(Val::optional(found.ok())) } else { found.map_err(EvalError::Error) }
@@ -129,6 +140,16 @@ impl<'a> Evaluator<'a, '_> {
             }
         }
         Ok(Val::map(found))
+    }
+
+    fn initializer(&mut self, initializer: &'a Initializer) -> EvalResult<'a> {
+        let mut found = Vec::with_capacity(initializer.fields.len());
+        for (marked, name, value) in &initializer.fields {
+            if let Some(value) = self.element(*marked, value)? {
+                self.insert(&mut found, Val::Text(Text::Borrowed(name)), value)?;
+            }
+        }
+        Ok(Val::Map(Map::Initialized(Rc::new(found), &initializer.name)))
     }
 
     /// Evaluates an `&&` or `||` chain. An operand equal to `decisive` determines the result, even if other operands
@@ -196,11 +217,24 @@ impl<'a> Evaluator<'a, '_> {
     }
 }
 
+/// Converts a whole number of any type to a list index.
+fn list_index(number: &Val<'_>) -> Option<usize> {
+    match number {
+        Val::Int(number) => usize::try_from(*number).ok(),
+        Val::Uint(number) => usize::try_from(*number).ok(),
+        Val::Double(number) => number.to_string().parse().ok(),
+        _ => None,
+    }
+}
+
 /// Returns the cost of applying `op` to these operands.
 fn operator_cost(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
     match (left, right) {
         (Val::Text(a), Val::Text(b)) if op == Op::Add => (a.len() + b.len()) as u64 / 10,
         (Val::Bytes(a), Val::Bytes(b)) if op == Op::Add => (a.len() + b.len()) as u64 / 10,
+        (Val::List(a), Val::List(b)) if a.list_type().is_some() && (op == Op::Add || a.len() == b.len()) => {
+            left.weight() + right.weight()
+        }
         (Val::List(a), Val::List(b)) if op == Op::Add => (a.len() + b.len()) as u64,
         (Val::Text(a), Val::Text(b)) => a.len().min(b.len()) as u64 / 10,
         (Val::Bytes(a), Val::Bytes(b)) => a.len().min(b.len()) as u64 / 10,
@@ -214,7 +248,7 @@ fn operator_cost(op: Op, left: &Val<'_>, right: &Val<'_>) -> u64 {
 
 /// Returns the cost of a key lookup in `map`.
 fn lookup_cost(map: &Map<'_>) -> u64 {
-    if matches!(map, Map::Owned(_)) { map.len() as u64 } else { 1 }
+    if matches!(map, Map::Borrowed(..)) { 1 } else { map.len() as u64 }
 }
 
 fn literal_value(literal: &Literal) -> Val<'_> {
@@ -240,7 +274,22 @@ fn minus<'a>(value: &Val<'a>) -> EvalResult<'a> {
 
 /// Returns the type value for a type name such as `int`.
 pub fn type_named<'a>(name: &str) -> Option<Val<'a>> {
-    const TYPES: &[&str] =
-        &["bool", "bytes", "double", "int", "list", "map", "null_type", "string", "type", "uint", "optional_type"];
+    const TYPES: &[&str] = &[
+        "bool",
+        "bytes",
+        "double",
+        "int",
+        "list",
+        "map",
+        "null_type",
+        "string",
+        "type",
+        "uint",
+        "optional_type",
+        "google.protobuf.Duration",
+        "google.protobuf.Timestamp",
+        "net.CIDR",
+        "net.IP",
+    ];
     TYPES.iter().find(|known| **known == name).map(|known| Val::Type(known))
 }

@@ -15,6 +15,8 @@ pub enum Expr {
     List(Vec<(bool, Expr)>),
     /// A map literal. An entry flagged `true` (`?k: v`) is omitted if its value is an empty optional.
     Map(Vec<(bool, Expr, Expr)>),
+    /// An object of a named type: `Object.spec{replicas: 1}`.
+    Initializer(Box<Initializer>),
     /// A conjunction: `a && b`.
     And(Vec<Expr>),
     /// A disjunction: `a || b`.
@@ -25,14 +27,27 @@ pub enum Expr {
     Not(Box<Expr>),
     /// Arithmetic negation: `-a`.
     Minus(Box<Expr>),
-    /// A binary operation.
-    Binary(Op, Box<[Expr; 2]>),
+    /// A binary operation, and the character offset of its operator.
+    Binary(Op, Box<[Expr; 2]>, usize),
     /// A function call.
     Call(Box<Call>),
     /// A comprehension over a list or map.
     Loop(Box<Comprehension>),
     /// An expression with a local variable binding.
     Bind(Box<Bind>),
+}
+
+impl Expr {
+    /// Returns the dotted name that the expression spells, such as `Object.spec`.
+    pub fn qualified_name(&self) -> Option<String> {
+        match self {
+            Self::Name(name) => Some(name.name.clone()),
+            Self::Select(select) if select.mode == SelectMode::Value => {
+                Some(format!("{}.{}", select.of.qualified_name()?, select.field))
+            }
+            _ => None,
+        }
+    }
 }
 
 /// A literal value.
@@ -59,6 +74,16 @@ pub enum Literal {
 pub struct Name {
     pub at: usize,
     pub name: String,
+}
+
+/// An object initializer.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Initializer {
+    pub at: usize,
+    /// The qualified name of the type.
+    pub name: String,
+    /// A field flagged `true` (`?f: v`) is omitted if its value is an empty optional.
+    pub fields: Vec<(bool, String, Expr)>,
 }
 
 /// A field selection.
@@ -113,6 +138,8 @@ pub enum Op {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
     pub at: usize,
+    /// Character offset of the opening parenthesis.
+    pub open: usize,
     /// Function name, qualified if the function is namespaced: `optional.of`.
     pub name: String,
     /// The receiver of a method call.
@@ -147,6 +174,10 @@ pub enum ComprehensionKind {
     Filter,
     /// A map of the transformed values under their original keys.
     TransformMap,
+    /// The union of the maps that the elements are transformed into.
+    TransformMapEntry,
+    /// The elements, sorted by their transformed values.
+    SortBy,
 }
 
 /// A local variable binding and the expression in its scope.

@@ -21,6 +21,8 @@ pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {
         ("filter", 2) => (ComprehensionKind::Filter, 1, false),
         ("transformList", 3 | 4) => (ComprehensionKind::Map, 2, count == 4),
         ("transformMap", 3 | 4) => (ComprehensionKind::TransformMap, 2, count == 4),
+        ("transformMapEntry", 3 | 4) => (ComprehensionKind::TransformMapEntry, 2, count == 4),
+        ("sortBy", 2) => (ComprehensionKind::SortBy, 1, false),
         _ => {
             call.target = Some(target);
             return Ok(Expr::Call(Box::new(call)));
@@ -36,7 +38,7 @@ pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {
 fn has(mut call: Call) -> Result<Expr, SyntaxError> {
     match call.args.pop() {
         Some(Expr::Select(mut select)) if select.mode == SelectMode::Value => {
-            select.mode = SelectMode::Has;
+            (select.mode, select.at) = (SelectMode::Has, call.open);
             Ok(Expr::Select(select))
         }
         _ => Err((call.at, "invalid argument to has() macro".into())),

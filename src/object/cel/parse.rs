@@ -1,12 +1,19 @@
 //! A recursive-descent parser for CEL. Nesting depth is limited, so that walking the syntax tree cannot overflow the
 //! stack.
 
-use super::expr::{Call, Expr, Index, Literal, Name, Op, Select, SelectMode, SyntaxError, is_reserved, unescape};
+use super::eval::type_named;
+use super::expr::{
+    Call, Expr, Index, Initializer, Literal, Name, Op, Select, SelectMode, SyntaxError, is_reserved, unescape,
+};
 use super::macros::expand;
 use super::token::{Token, TokenKind, tokens};
 
 /// Maximum depth of the syntax tree; `a.b.c` has depth three.
 const MAX_DEPTH: usize = 100;
+
+/// The tokens that can start a value, as upstream lists them.
+const VALUE_TOKENS: &str =
+    "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
 /// Binary operators by precedence level, lowest first.
 const PRECEDENCE: &[&[(&str, Op)]] = &[
@@ -160,10 +167,11 @@ impl Parser {
                 _ => None,
             };
             let Some((_, op)) = found else { return Ok(left) };
+            let at = self.offset();
             self.next();
             let right = self.binary(level + 1)?;
             let depths = [left.depth, right.depth];
-            left = self.node(depths, Expr::Binary(*op, Box::new([left.expr, right.expr])))?;
+            left = self.node(depths, Expr::Binary(*op, Box::new([left.expr, right.expr]), at))?;
         }
     }
 
@@ -196,6 +204,10 @@ impl Parser {
     }
 
     fn primary(&mut self) -> Parsed {
+        // A leading dot names the root scope, which is the only one.
+        if matches!(self.tokens.get(self.at + 1), Some(Token { kind: TokenKind::Name(_), .. })) {
+            self.eat(".");
+        }
         let (at, start) = (self.offset(), self.at);
         let literal = |literal| Ok(Subtree::leaf(Expr::Literal(literal)));
         match self.next() {
@@ -223,7 +235,7 @@ impl Parser {
             },
             _ => {
                 self.at = start;
-                Err(self.unexpected("a value"))
+                Err(self.unexpected(VALUE_TOKENS))
             }
         }
     }
@@ -275,7 +287,12 @@ impl Parser {
                 let mode = if optional { SelectMode::Optional } else { SelectMode::Value };
                 let depth = part.depth;
                 let select = Select { at, of: part.expr, unescaped: unescape(&name), field: name, mode };
-                part = self.node([depth], Expr::Select(Box::new(select)))?;
+                part = self.node([depth], qualified_type(Expr::Select(Box::new(select))))?;
+            } else if *self.peek() == TokenKind::Punct("{")
+                && let Some(name) = part.expr.qualified_name()
+            {
+                self.next();
+                part = self.initializer(at, name)?;
             } else if self.eat("[") {
                 let optional = self.eat("?");
                 let index = self.expression()?;
@@ -289,8 +306,28 @@ impl Parser {
         }
     }
 
+    /// Parses an object initializer whose opening brace has been consumed.
+    fn initializer(&mut self, at: usize, name: String) -> Parsed {
+        let (mut fields, mut depths) = (Vec::new(), Vec::new());
+        while !self.eat("}") {
+            let optional = self.eat("?");
+            let TokenKind::Name(field) = self.peek().clone() else { return Err(self.unexpected("IDENTIFIER")) };
+            self.next();
+            self.expect(":")?;
+            let value = self.expression()?;
+            depths.push(value.depth);
+            fields.push((optional, field, value.expr));
+            if !self.eat(",") {
+                self.expect("}")?;
+                break;
+            }
+        }
+        self.node(depths, Expr::Initializer(Box::new(Initializer { at, name, fields })))
+    }
+
     /// Parses a call whose opening parenthesis has been consumed.
     fn call(&mut self, at: usize, name: String, target: Option<Subtree>) -> Parsed {
+        let open = self.tokens[self.at - 1].at;
         let (mut args, mut depths) = (Vec::new(), Vec::new());
         while !self.eat(")") {
             let arg = self.expression()?;
@@ -302,10 +339,20 @@ impl Parser {
             }
         }
         depths.extend(target.as_ref().map(|target| target.depth));
-        let call = Call { at, name, target: target.map(|target| target.expr), args };
+        let call = Call { at, open, name, target: target.map(|target| target.expr), args };
         let expr = expand(call)?;
         self.node(depths, expr)
     }
+}
+
+/// Turns a selection that spells a type, such as `google.protobuf.Duration`, into a name.
+fn qualified_type(expr: Expr) -> Expr {
+    let Expr::Select(select) = &expr else { return expr };
+    if !select.field.starts_with(|c: char| c.is_ascii_uppercase()) {
+        return expr;
+    }
+    let (at, name) = (select.at, expr.qualified_name().filter(|name| type_named(name).is_some()));
+    name.map_or(expr, |name| Expr::Name(Name { at, name }))
 }
 
 #[cfg(test)]
@@ -326,7 +373,7 @@ mod tests {
             }
             Expr::Not(inner) => format!("!{}", format_expr(inner)),
             Expr::Minus(inner) => format!("-{}", format_expr(inner)),
-            Expr::Binary(op, parts) => format!("({} {op:?} {})", format_expr(&parts[0]), format_expr(&parts[1])),
+            Expr::Binary(op, parts, _) => format!("({} {op:?} {})", format_expr(&parts[0]), format_expr(&parts[1])),
             Expr::Loop(inner) => format!(
                 "{:?}({} of {}: {})",
                 inner.kind,
@@ -365,7 +412,7 @@ mod tests {
             ("has(a)", 0, "invalid argument to has() macro"),
             ("a.all(1, true)", 1, "argument must be a simple name"),
             ("namespace", 0, "reserved identifier: namespace"),
-            ("", 0, "Syntax error: mismatched input '<EOF>' expecting a value"),
+            ("", 0, &format!("Syntax error: mismatched input '<EOF>' expecting {VALUE_TOKENS}")),
         ] {
             assert_eq!(parse(text), Err((at, why.into())), "{text}");
         }

@@ -122,6 +122,9 @@ fn string_functions_match_upstream() {
             ("'tacocat'.indexOf('ac', 2) - 'tacocat'.lastIndexOf('at')", "-6"),
             ("'  x '.trim().size()", "1"),
             ("'abc 123 def 456'.find('[0-9]+') + string('a1b2'.findAll('[0-9]').size())", "1232"),
+            ("'%s %s %.2f'.format([['a', 1], {'k': true}, -1234.5])", r#"["a", 1] {"k":true} -1,234.50"#),
+            ("[string(1000000.0), string(123456.0), string(0.00001)]", "[1e+06, 123456, 1e-05]"),
+            ("'abc'.indexOf('a', 9) + [1, 2][1u] + .size('a')", "2"),
             ("'%s is %d, %.1f, %x%%'.format(['x', 3, 1.25, 255])", "x is 3, 1.2, ff%"),
         ],
         &Value::Null,
@@ -153,6 +156,77 @@ fn kubernetes_libraries_are_supported() {
         ],
         &Value::Null,
     );
+}
+
+#[test]
+fn extension_libraries_are_supported() {
+    assert_results(
+        &[
+            ("[3, 1, 2].sort() + [1, 2].reverse() + lists.range(2)", "[1, 2, 3, 2, 1, 0, 1]"),
+            ("['bb', 'a', 'ccc'].sortBy(x, -x.size())", "[ccc, bb, a]"),
+            ("[1, 2, 1, 3].distinct().slice(1, 3) + [[1], [2, 3]].flatten()", "[2, 3, 1, 2, 3]"),
+            ("[[[1]], [[2]]].flatten(2).last().value() + [].first().orValue(5)", "7"),
+            ("[optional.of(1), optional.none()].unwrapOpt()", "[1]"),
+            ("[1, 2].includes(2) && 'a'.includes('a') && !'ab'.includes('a')", "true"),
+            ("{'a': 'b'}.transformMapEntry(k, v, {v: k})", "{b: a}"),
+            ("semver('1.2.3').isGreaterThan(semver('1.2.3-rc.1')) && semver('1.0.0+a') == semver('1.0.0')", "true"),
+            ("semver('v01.2', true).minor() + semver('1.10.0').compareTo(semver('1.9.0'))", "3"),
+            ("isSemver('v1.0.0') || isSemver('1.0') || isSemver('1-a', true)", "false"),
+            ("format.dns1123Label().validate('a-b').hasValue() || format.named('none').hasValue()", "false"),
+            ("format.named('uuid').value().validate('x').value()", "[does not match the UUID format]"),
+            ("format.dns1123LabelPrefix().validate('a-') == optional.none()", "true"),
+            ("math.greatest(1, 2.5, 2) + math.ceil(0.2)", "3.5"),
+            ("math.least([4, 3]) + math.bitShiftLeft(1, 3) + math.abs(-1) + sign(quantity('2'))", "13"),
+            ("base64.encode(b'hi') + string(base64.decode('aGk'))", "aGk=hi"),
+            (r#"strings.quote('a"\n')"#, r#""a\"\n""#),
+            ("type(duration('1s')) == google.protobuf.Duration", "true"),
+            (r"'a.b'.matches('^[\\w-.]+$') && !'é'.matches('^\\w$')", "true"),
+            ("has(self.spec) || self.?spec.hasValue()", "false"),
+        ],
+        &Value::Null,
+    );
+    for text in ["[1, 'a'].sort()", "[0.0 / 0.0, 1.0].sort()", "[1].slice(0, 2)", "semver('1')", "Object{}"] {
+        assert!(eval(text, &Value::Null).is_err(), "{text}");
+    }
+}
+
+#[test]
+fn list_types_and_nulls_follow_the_schema() {
+    let item = json!({"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer"}}});
+    let map =
+        json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"], "items": item});
+    let schema =
+        Schema::of(&json!({"type": "object", "properties": {"map": map, "x": {"type": "string", "nullable": true},
+        "set": {"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "string"}}}}));
+    let object = json!({"set": ["a", "b"], "map": [{"k": "a", "v": 1}, {"k": "b", "v": 2}], "x": null});
+    for (text, expected) in [
+        ("self.set == ['b', 'a'] && self.set != ['b', 'c']", "true"),
+        ("self.set + ['c', 'a']", "[a, b, c]"),
+        ("self.set + ['c'] == ['c', 'b', 'a']", "true"),
+        ("self.map == self.map.reverse() && self.map != [self.map[0], {'k': 'b', 'v': 3}]", "true"),
+        ("(self.map + [{'k': 'c', 'v': 3}, {'k': 'a', 'v': 9}]).map(e, e.v)", "[9, 2, 3]"),
+        ("!has(self.x) && self == self", "true"),
+    ] {
+        assert_eq!(eval_with_schema(text, &object, Some(&schema)).as_deref(), Ok(expected), "{text}");
+    }
+}
+
+#[test]
+fn operands_are_checked_only_against_a_schema() {
+    let schema = Schema::of(&json!({"type": "object", "properties": {"n": {"type": "integer"},
+        "for": {"type": "string", "format": "duration"}}}));
+    let error = |text, of| Program::compile(text, &[("self", of)], None).err().map(|bad| bad.to_string());
+    for (text, why) in [
+        ("self.n == 'a'", "1:8: found no matching overload for '_==_' applied to '(int, string)'"),
+        ("self.n.startsWith('a')", "1:18: found no matching overload for 'startsWith' applied to 'int.(string)'"),
+        ("1 == 1.0", "applied to '(int, double)'"),
+        ("[self.n, 'a'].size() > 1", "expected type 'int' but found 'string'"),
+        ("duration('1d') > self.__for__", "1:10: invalid duration argument"),
+    ] {
+        assert!(error(text, StaticType::Of(&schema)).unwrap().contains(why), "{text}");
+        assert_eq!(error(text, StaticType::Any), None, "{text}");
+    }
+    assert_eq!(error("self.n < 1.5 && self.__for__ + self.__for__ > duration('1s')", StaticType::Of(&schema)), None);
 }
 
 #[test]
@@ -203,6 +277,8 @@ fn evaluation_stops_when_budget_is_exhausted() {
         &format!("'aa'{}", ".replace('a', 'aaaaaaaaaaaaaaaaaaaa')".repeat(20)),
         &format!("'a'{}", ".split('').map(x, [x, x].join()).join()".repeat(24)),
         &format!("[[1]]{}", ".map(x, x + x)".repeat(60)),
+        &format!("[1]{}.flatten(99)", ".map(x, [x, x])".repeat(60)),
+        "lists.range(9223372036854775807)",
         "self.l.map(x, self.t.matches('(a+)+' + string(x))).size()",
         "self.l.map(x, self.l).map(y, self.l.map(x, self.l)).size() > 0 && self.l.all(x, self.l.map(y, self.l) == self.l.map(y, self.l))",
     ] {

@@ -9,14 +9,19 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use ipnet::IpNet;
 use jiff::Timestamp;
+use semver::Version;
 use serde_json::Value;
 
 use crate::Quantity;
-use crate::custom::{Schema, Type};
+use crate::custom::{Schema, Type, parse_duration};
 use crate::schema::ListType;
 
-use super::time;
+use super::authorizer::Authorizer;
+use super::unordered;
 use super::url::Url;
+
+/// The weight at which measuring stops. It exceeds every budget.
+const MAX_WEIGHT: u64 = 10_000_001;
 
 /// A CEL value.
 #[derive(Clone, Debug)]
@@ -55,6 +60,14 @@ pub enum Val<'a> {
     Address(IpAddr),
     /// A CIDR range.
     Network(IpNet),
+    /// A semantic version.
+    Semver(Rc<Version>),
+    /// A named format.
+    Format(&'static str),
+    /// The authorizer, a check under construction, or its decision.
+    Authorizer(Rc<Authorizer<'a>>),
+    /// A policy variable that failed to evaluate. Selecting it raises this error.
+    Failed(Rc<str>),
 }
 
 /// A CEL string.
@@ -84,6 +97,8 @@ pub enum List<'a> {
     Borrowed(&'a [Value], Option<&'a Schema>),
     /// A computed list.
     Owned(Rc<Vec<Val<'a>>>),
+    /// The result of `+` on a list of type `set` or `map`, which keeps that type.
+    Union(Rc<Vec<Val<'a>>>, &'a ListType),
 }
 
 impl<'a> List<'a> {
@@ -91,7 +106,7 @@ impl<'a> List<'a> {
     pub fn len(&self) -> usize {
         match self {
             Self::Borrowed(items, _) => items.len(),
-            Self::Owned(items) => items.len(),
+            Self::Owned(items) | Self::Union(items, _) => items.len(),
         }
     }
 
@@ -101,7 +116,7 @@ impl<'a> List<'a> {
             Self::Borrowed(items, schema) => {
                 Some(Val::of(items.get(index)?, schema.and_then(|schema| schema.items.as_deref())))
             }
-            Self::Owned(items) => items.get(index).cloned(),
+            Self::Owned(items) | Self::Union(items, _) => items.get(index).cloned(),
         }
     }
 
@@ -110,10 +125,11 @@ impl<'a> List<'a> {
         (0..self.len()).filter_map(|index| self.at(index))
     }
 
-    /// Returns the elements if the list type is `set` or `map`, for which order is irrelevant.
-    fn unordered(&self) -> Option<&'a [Value]> {
-        match self {
-            Self::Borrowed(items, Some(schema)) if schema.list != ListType::Atomic => Some(items),
+    /// Returns the list type if it is `set` or `map`, for which order is irrelevant.
+    pub fn list_type(&self) -> Option<&'a ListType> {
+        match *self {
+            Self::Borrowed(_, Some(schema)) if schema.list != ListType::Atomic => Some(&schema.list),
+            Self::Union(_, list_type) => Some(list_type),
             _ => None,
         }
     }
@@ -126,6 +142,8 @@ pub enum Map<'a> {
     Borrowed(&'a serde_json::Map<String, Value>, Option<&'a Schema>),
     /// A computed map.
     Owned(Rc<Vec<(Val<'a>, Val<'a>)>>),
+    /// The result of an object initializer, with the name of its type.
+    Initialized(Rc<Vec<(Val<'a>, Val<'a>)>>, &'a str),
 }
 
 impl<'a> Map<'a> {
@@ -133,7 +151,7 @@ impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match self {
             Self::Borrowed(members, _) => members.len(),
-            Self::Owned(entries) => entries.len(),
+            Self::Owned(entries) | Self::Initialized(entries, _) => entries.len(),
         }
     }
 
@@ -142,7 +160,7 @@ impl<'a> Map<'a> {
         match (self, key) {
             (Self::Borrowed(..), Val::Text(name)) => self.member(name),
             (Self::Borrowed(..), _) => None,
-            (Self::Owned(entries), _) => {
+            (Self::Owned(entries) | Self::Initialized(entries, _), _) => {
                 entries.iter().find(|(k, _)| values_equal(k, key)).map(|(_, value)| value.clone())
             }
         }
@@ -152,9 +170,12 @@ impl<'a> Map<'a> {
     pub fn member(&self, name: &str) -> Option<Val<'a>> {
         match self {
             Self::Borrowed(members, schema) => {
-                Some(Val::of(members.get(name)?, schema.and_then(|schema| schema.member(name))))
+                let value = members.get(name)?;
+                // A null property counts as absent, unlike a null value in a map.
+                let is_absent = value.is_null() && schema.is_some_and(|schema| schema.values.is_none());
+                (!is_absent).then(|| Val::of(value, schema.and_then(|schema| schema.member(name))))
             }
-            Self::Owned(entries) => {
+            Self::Owned(entries) | Self::Initialized(entries, _) => {
                 let found = entries.iter().find(|(key, _)| matches!(key, Val::Text(key) if **key == *name));
                 found.map(|(_, value)| value.clone())
             }
@@ -168,7 +189,7 @@ impl<'a> Map<'a> {
                 let value = |name: &str, value| Val::of(value, schema.and_then(|schema| schema.member(name)));
                 members.iter().map(|(k, v)| (Val::Text(Text::Borrowed(k)), value(k, v))).collect()
             }
-            Self::Owned(entries) => entries.to_vec(),
+            Self::Owned(entries) | Self::Initialized(entries, _) => entries.to_vec(),
         }
     }
 }
@@ -200,7 +221,7 @@ impl<'a> Val<'a> {
             "byte" => STANDARD.decode(text).ok().map(|bytes| Self::Bytes(bytes.into())),
             "date-time" | "datetime" => text.parse().ok().map(Self::Time),
             "date" => format!("{text}T00:00:00Z").parse().ok().map(Self::Time),
-            "duration" => time::parse_duration(text).map(Self::Duration),
+            "duration" => parse_duration(text).map(Self::Duration),
             _ => None,
         }
     }
@@ -245,20 +266,40 @@ impl<'a> Val<'a> {
             Self::Url(_) => "kubernetes.URL",
             Self::Address(_) => "net.IP",
             Self::Network(_) => "net.CIDR",
+            Self::Semver(_) => "kubernetes.Semver",
+            Self::Format(_) => "kubernetes.NamedFormat",
+            Self::Authorizer(_) => "kubernetes.authorization.Authorizer",
+            Self::Failed(_) => "error",
         }
     }
 
     /// Returns the approximate size of the value, used as the cost of comparing it.
     pub fn weight(&self) -> u64 {
+        let mut total = 0;
+        self.add_weight(&mut total);
+        total
+    }
+
+    /// Computed values share their parts, so a few steps can build one that would take years to walk.
+    fn add_weight(&self, total: &mut u64) {
+        let mut add = |part: &Self| {
+            *total += 1;
+            part.add_weight(total);
+            *total < MAX_WEIGHT
+        };
         match self {
-            Self::Text(text) => text.len() as u64 / 10,
-            Self::Bytes(bytes) => bytes.len() as u64 / 10,
-            Self::List(List::Borrowed(items, _)) => items.iter().map(weight).sum(),
-            Self::List(List::Owned(items)) => items.iter().map(|item| 1 + item.weight()).sum(),
-            Self::Map(Map::Borrowed(members, _)) => members.values().map(weight).sum(),
-            Self::Map(Map::Owned(entries)) => entries.iter().map(|(k, v)| 1 + k.weight() + v.weight()).sum(),
-            Self::Optional(Some(inner)) => inner.weight(),
-            _ => 0,
+            Self::List(List::Owned(items) | List::Union(items, _)) => _ = items.iter().all(add),
+            Self::Map(Map::Owned(entries) | Map::Initialized(entries, _)) => {
+                _ = entries.iter().all(|(key, value)| add(key) && add(value));
+            }
+            Self::Optional(Some(inner)) => inner.add_weight(total),
+            Self::Text(text) => *total += text.len() as u64 / 10,
+            Self::Bytes(bytes) => *total += bytes.len() as u64 / 10,
+            Self::Semver(version) => *total += version.pre.len() as u64 / 10,
+            Self::Url(url) => *total += (url.host.len() + url.path.len()) as u64 / 10 + url.query.len() as u64 / 2,
+            Self::List(List::Borrowed(items, _)) => *total += items.iter().map(weight).sum::<u64>(),
+            Self::Map(Map::Borrowed(members, _)) => *total += members.values().map(weight).sum::<u64>(),
+            _ => {}
         }
     }
 }
@@ -277,17 +318,24 @@ pub fn values_equal(a: &Val<'_>, b: &Val<'_>) -> bool {
     match (a, b) {
         (Val::Null, Val::Null) | (Val::Optional(None), Val::Optional(None)) => true,
         (Val::Optional(Some(a)), Val::Optional(Some(b))) => values_equal(a, b),
-        (Val::Type(a), Val::Type(b)) => a == b,
+        (Val::Type(a), Val::Type(b)) | (Val::Format(a), Val::Format(b)) => a == b,
+        (Val::Semver(a), Val::Semver(b)) => a.cmp_precedence(b).is_eq(),
         (Val::Url(a), Val::Url(b)) => a == b,
         (Val::Address(a), Val::Address(b)) => a == b,
         (Val::Network(a), Val::Network(b)) => a == b,
         (Val::List(a), Val::List(b)) => lists_equal(a, b),
-        (Val::Map(a), Val::Map(b)) => {
-            let equal = |(key, value): &(Val<'_>, Val<'_>)| b.at(key).is_some_and(|other| values_equal(value, &other));
-            a.len() == b.len() && a.entries().iter().all(equal)
-        }
+        (Val::Map(a), Val::Map(b)) => maps_equal(a, b),
         _ => compare(a, b) == Some(Ordering::Equal),
     }
+}
+
+fn maps_equal(a: &Map<'_>, b: &Map<'_>) -> bool {
+    let is_in_b = |(key, value): &(Val<'_>, Val<'_>)| match (value, key, b) {
+        // A lookup would hide a null property.
+        (Val::Null, Val::Text(name), Map::Borrowed(members, _)) => members.get(&**name).is_some_and(Value::is_null),
+        _ => b.at(key).is_some_and(|other| values_equal(value, &other)),
+    };
+    a.len() == b.len() && a.entries().iter().all(is_in_b)
 }
 
 /// Compares two lists. Lists of type `set` or `map` are equal regardless of order.
@@ -295,16 +343,10 @@ fn lists_equal(a: &List<'_>, b: &List<'_>) -> bool {
     if a.len() != b.len() {
         return false;
     }
-    match (a.unordered(), b.unordered()) {
-        (Some(a), Some(b)) => sorted(a) == sorted(b),
-        _ => a.iter().zip(b.iter()).all(|(a, b)| values_equal(&a, &b)),
+    match a.list_type() {
+        Some(list_type) => unordered::equal(list_type, a, b),
+        None => a.iter().zip(b.iter()).all(|(a, b)| values_equal(&a, &b)),
     }
-}
-
-fn sorted(items: &[Value]) -> Vec<String> {
-    let mut all: Vec<String> = items.iter().map(Value::to_string).collect();
-    all.sort_unstable();
-    all
 }
 
 /// Compares two values; `None` if they have no order.

@@ -2,14 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use crate::admission::Scope;
+use crate::cel::Purpose;
+use crate::cel::url::Url;
 
-use crate::admission::VARIABLES;
-use crate::cel::{Program, StaticType};
-use crate::custom::Type;
-
-use super::field::{Causes, Field};
+use super::field::{Causes, Field, quoted};
 use super::names;
 use super::selector::label_selector;
 
@@ -17,6 +14,10 @@ use super::selector::label_selector;
 const MAX_TIMEOUT_SECS: i64 = 30;
 /// Maximum number of `matchConditions`.
 const MAX_CONDITIONS: usize = 64;
+/// Maximum length of a Service path of which every invalid segment is reported.
+const MAX_REPEATED_PATH_BYTES: usize = 1_024;
+/// The end of upstream's messages about a URL.
+const URL_FORMAT: &str = "; desired format: https://host[/path]";
 
 /// Checks a MutatingWebhookConfiguration or ValidatingWebhookConfiguration.
 pub(super) fn configuration(root: &Field<'_>, mutating: bool, causes: &mut Causes) {
@@ -24,80 +25,93 @@ pub(super) fn configuration(root: &Field<'_>, mutating: bool, causes: &mut Cause
     for hook in root.child("webhooks").items() {
         let name = hook.child("name");
         qualified(&name, causes);
-        if !seen.insert(name.text().to_owned()) {
-            causes.duplicate(&name);
-        }
         webhook(&hook, causes);
-        if mutating && hook.has("reinvocationPolicy") {
-            causes.one_of(&hook.child("reinvocationPolicy"), &["IfNeeded", "Never"]);
+        if mutating {
+            causes.supported(&hook.child("reinvocationPolicy"), &["IfNeeded", "Never"]);
+        }
+        client(&hook.child("clientConfig"), causes);
+        causes.strict(|causes| conditions(&hook.child("matchConditions"), false, causes));
+        review_versions(&hook.child("admissionReviewVersions"), causes);
+        if !name.text().is_empty() && !seen.insert(name.text()) {
+            causes.duplicate(&name);
         }
     }
 }
 
 /// Checks a webhook name, which needs at least three segments, as in `a.example.com`.
 fn qualified(name: &Field<'_>, causes: &mut Causes) {
+    let errors = names::dns_subdomain(name.text());
     if name.text().is_empty() {
-        return causes.required(name, "");
-    }
-    causes.invalid_each(name, names::dns_subdomain(name.text()));
-    if name.text().split('.').count() < 3 {
+        causes.required(name, "");
+    } else if !errors.is_empty() {
+        causes.invalid(name, &errors.join(","));
+    } else if name.text().split('.').count() < 3 {
         causes.invalid(name, "should be a domain with at least three segments separated by dots");
     }
 }
 
 fn webhook(hook: &Field<'_>, causes: &mut Causes) {
-    let versions = hook.child("admissionReviewVersions");
-    if versions.len() == 0 {
-        causes.required(&versions, "must specify one of v1, v1beta1");
-    } else if !versions.items().any(|version| version.text() == "v1") {
-        causes.invalid(&versions, "must include at least one of v1");
+    hook.child("rules").items().for_each(|each| rule(&each, causes));
+    causes.supported(&hook.child("failurePolicy"), &["Fail", "Ignore"]);
+    causes.supported(&hook.child("matchPolicy"), &["Equivalent", "Exact"]);
+    if !hook.has("sideEffects") {
+        causes.required(&hook.child("sideEffects"), "must specify one of None, NoneOnDryRun");
     }
-    for (field, supported) in [
-        ("failurePolicy", &["Fail", "Ignore"][..]),
-        ("matchPolicy", &["Equivalent", "Exact"]),
-        ("sideEffects", &["None", "NoneOnDryRun"]),
-    ] {
-        causes.one_of(&hook.child(field), supported);
-    }
+    causes.supported(&hook.child("sideEffects"), &["None", "NoneOnDryRun"]);
     let timeout = hook.child("timeoutSeconds");
     if timeout.number().is_some_and(|seconds| !(1..=MAX_TIMEOUT_SECS).contains(&seconds)) {
         causes.invalid(&timeout, "the timeout value must be between 1 and 30 seconds");
     }
-    conditions(&hook.child("matchConditions"), causes);
-    hook.child("rules").items().for_each(|each| rule(&each, causes));
-    client(&hook.child("clientConfig"), causes);
+    causes.strict(|causes| selectors(hook, causes));
 }
 
-/// Checks the number, names and required fields of `matchConditions`. [`expressions`] compiles them.
-pub(super) fn conditions(conditions: &Field<'_>, causes: &mut Causes) {
-    if conditions.len() > MAX_CONDITIONS {
-        causes.too_many(conditions, MAX_CONDITIONS);
+fn review_versions(versions: &Field<'_>, causes: &mut Causes) {
+    if versions.len() == 0 {
+        return causes.required(versions, "must specify one of v1, v1beta1");
     }
     let mut seen = BTreeSet::new();
+    for version in versions.items() {
+        let is_new = seen.insert(version.text());
+        let errors = if is_new { names::dns1035_label(version.text()) } else { vec!["duplicate version".into()] };
+        causes.strict(|causes| causes.invalid_each(&version, errors));
+    }
+    if !seen.contains("v1") && !seen.contains("v1beta1") {
+        causes.invalid(versions, "must include at least one of v1, v1beta1");
+    }
+}
+
+/// Checks `matchConditions`.
+pub(super) fn conditions(conditions: &Field<'_>, has_params: bool, causes: &mut Causes) {
+    if conditions.len() == 0 || !causes.max_items(conditions, MAX_CONDITIONS) {
+        return;
+    }
+    let (mut seen, scope) = (BTreeSet::new(), Scope::new(has_params));
     for condition in conditions.items() {
-        let name = condition.child("name");
-        if name.text().is_empty() {
-            causes.required(&name, "");
+        let (name, text) = (condition.child("name"), condition.child("expression"));
+        if text.text().trim().is_empty() {
+            causes.required(&text, "");
         } else {
-            causes.invalid_each(&name, names::qualified_name(name.text()));
+            expression(&text, &scope, Purpose::Rule, &["bool"], causes);
         }
-        if !seen.insert(name.text()) {
+        causes.named(&name, names::qualified_name);
+        if !name.text().is_empty() && !seen.insert(name.text()) {
             causes.duplicate(&name);
-        }
-        if condition.child("expression").text().trim().is_empty() {
-            causes.required(&condition.child("expression"), "");
         }
     }
 }
 
-/// Runs the client-only checks of a configuration: CEL expressions, selectors and Service ports.
-pub(super) fn expressions(root: &Field<'_>, causes: &mut Causes) {
-    for hook in root.child("webhooks").items() {
-        condition_expressions(&hook.child("matchConditions"), causes);
-        selectors(&hook, causes);
-        let port = hook.child("clientConfig").child("service").child("port");
-        if let Some(number) = port.number() {
-            causes.invalid_each(&port, names::port_number(number));
+/// Checks that a CEL expression compiles, and that it has one of the `wanted` types unless that list is empty.
+pub(super) fn expression(text: &Field<'_>, scope: &Scope, purpose: Purpose, wanted: &[&str], causes: &mut Causes) {
+    let found = match scope.compile(purpose, text.text()) {
+        Ok(program) => program.result_type().filter(|found| !wanted.contains(found)),
+        Err(why) => return causes.invalid(text, &format!("compilation failed: {why}")),
+    };
+    match (found, wanted) {
+        (None, _) | (_, []) => {}
+        (Some(found), ["list"]) => causes.invalid(text, &format!("must evaluate to list(JSONPatch) but got {found}")),
+        (Some(found), [only]) => causes.invalid(text, &format!("must evaluate to {only} but got {found}")),
+        (Some(found), _) => {
+            causes.invalid(text, &format!("must evaluate to one of [{}] but got {found}", wanted.join(" ")));
         }
     }
 }
@@ -109,66 +123,117 @@ pub(super) fn selectors(parent: &Field<'_>, causes: &mut Causes) {
     }
 }
 
-/// Checks that the expressions of `matchConditions` compile.
-pub(super) fn condition_expressions(conditions: &Field<'_>, causes: &mut Causes) {
-    let names = VARIABLES.map(|name| (name, StaticType::Any));
-    for expression in conditions.items().map(|condition| condition.child("expression")) {
-        if let Err(why) = Program::compile(expression.text(), &names, Some(Type::Boolean)) {
-            causes.invalid(&expression, &format!("compilation failed: {why}"));
-        }
+/// Checks a rule's operations, groups, versions, resources and scope.
+pub(super) fn rule(rule: &Field<'_>, causes: &mut Causes) {
+    let (operations, versions) = (rule.child("operations"), rule.child("apiVersions"));
+    wildcard_list(&operations, "operations", causes);
+    for operation in operations.items() {
+        causes.supported(&operation, &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"]);
+    }
+    wildcard_list(&rule.child("apiGroups"), "API groups", causes);
+    wildcard_list(&versions, "API versions", causes);
+    for version in versions.items().filter(|version| version.text().is_empty()) {
+        causes.strict(|causes| causes.required(&version, ""));
+    }
+    if rule.child("resources").len() == 0 {
+        causes.required(&rule.child("resources"), "");
+    }
+    causes.strict(|causes| resources(&rule.child("resources"), causes));
+    causes.supported(&rule.child("scope"), &["*", "Cluster", "Namespaced"]);
+}
+
+fn wildcard_list(list: &Field<'_>, what: &str, causes: &mut Causes) {
+    if list.len() == 0 {
+        causes.required(list, "");
+    }
+    if list.len() > 1 && list.items().any(|item| item.text() == "*") {
+        causes.invalid(list, &format!("if '*' is present, must not specify other {what}"));
     }
 }
 
-/// Checks a rule's operations, groups, versions, resources and scope.
-pub(super) fn rule(rule: &Field<'_>, causes: &mut Causes) {
-    let operations = rule.child("operations");
-    for (list, name) in [
-        (&operations, "operations"),
-        (&rule.child("apiGroups"), "apiGroups"),
-        (&rule.child("apiVersions"), "apiVersions"),
-        (&rule.child("resources"), "resources"),
-    ] {
-        if list.len() == 0 {
-            causes.required(&rule.child(name), "");
+/// Checks that no resource is covered by a wildcard. Upstream looks only at some orders, and so does this.
+fn resources(list: &Field<'_>, causes: &mut Causes) {
+    let (mut seen, mut last_plain) = (BTreeSet::new(), "*");
+    for item in list.items() {
+        match item.text().split_once('/') {
+            None if item.text().is_empty() => causes.required(&item, ""),
+            None => last_plain = item.text(),
+            Some((resource, sub)) => {
+                for wildcard in [format!("{resource}/*"), format!("*/{sub}")] {
+                    if seen.contains(wildcard.as_str()) {
+                        causes.invalid(&item, &format!("if '{wildcard}' is present, must not specify {}", item.text()));
+                    }
+                }
+            }
         }
-        if list.len() > 1 && list.items().any(|item| item.text() == "*") && name != "resources" {
-            causes.invalid(list, "if '*' is present, must not specify other values");
-        }
+        seen.insert(item.text());
     }
-    for operation in operations.items() {
-        if !["*", "CREATE", "UPDATE", "DELETE", "CONNECT"].contains(&operation.text()) {
-            causes.not_supported(&operation, &["*", "CONNECT", "CREATE", "DELETE", "UPDATE"]);
-        }
+    if list.len() > 1 && seen.contains("*/*") {
+        causes.invalid(list, "if '*/*' is present, must not specify other resources");
     }
-    causes.one_of(&rule.child("scope"), &["*", "Cluster", "Namespaced"]);
+    if seen.contains("*") && last_plain != "*" {
+        causes.invalid(list, "if '*' is present, must not specify other resources without subresources");
+    }
 }
 
 fn client(config: &Field<'_>, causes: &mut Causes) {
-    let (url, service) = (config.child("url"), config.child("service"));
-    if url.is_set() == service.is_set() {
-        return causes.required(config, "exactly one of url or service is required");
+    match (config.has("url"), config.has("service")) {
+        (true, false) => causes.strict(|causes| url(&config.child("url"), causes)),
+        (false, true) => causes.strict(|causes| service(&config.child("service"), causes)),
+        _ => causes.required(config, "exactly one of url or service is required"),
     }
-    if url.is_set() && !url.text().starts_with("https://") {
-        causes.invalid(&url, "'https' is the only allowed URL scheme; desired format: https://host[/path]");
-    }
-    if service.is_set() {
-        for name in ["name", "namespace"].map(|name| service.child(name)) {
-            if name.text().is_empty() {
-                causes.required(
-                    &name,
-                    &format!("service {} is required", name.path.rsplit('.').next().unwrap_or_default()),
-                );
-            }
+}
+
+/// Checks the URL of a webhook.
+pub(super) fn url(field: &Field<'_>, causes: &mut Causes) {
+    let url = match Url::parse(field.text()) {
+        Ok(url) => url,
+        Err(why) => return causes.required(field, &format!("url must be a valid URL: {why}{URL_FORMAT}")),
+    };
+    let user = url.user.as_deref();
+    for (is_invalid, value, why, suffix) in [
+        (url.scheme != "https", &*url.scheme, "'https' is the only allowed URL scheme", URL_FORMAT),
+        (url.host.is_empty(), "", "host must be specified", URL_FORMAT),
+        (user.is_some(), user.unwrap_or_default(), "user information is not permitted in the URL", ""),
+        (!url.fragment.is_empty(), &url.fragment, "fragments are not permitted in the URL", ""),
+        (!url.query.is_empty(), &url.query, "query parameters are not permitted in the URL", ""),
+    ] {
+        if is_invalid {
+            causes.invalid_as(field, &quoted(value), &format!("{why}{suffix}"));
         }
-        let path = service.child("path");
-        if !path.text().is_empty() && !path.text().starts_with('/') {
-            causes.invalid(&path, "must start with a '/'");
+    }
+}
+
+/// Checks the Service reference of a webhook.
+pub(super) fn service(service: &Field<'_>, causes: &mut Causes) {
+    for name in ["name", "namespace"].map(|name| service.child(name)) {
+        if name.text().is_empty() {
+            causes.required(&name, "");
         }
     }
-    let bundle = config.child("caBundle");
-    let is_pem = |text: &str| STANDARD.decode(text).is_ok_and(|pem| pem.starts_with(b"-----BEGIN") || pem.is_empty());
-    if !bundle.text().is_empty() && !is_pem(bundle.text()) {
-        causes.invalid_as(&bundle, "\"...\"", "unable to load root certificates: unable to parse bytes as PEM block");
+    let port = service.child("port");
+    for why in port.number().map(names::port_number).unwrap_or_default() {
+        causes.invalid(&port, &format!("port is not valid: {why}"));
+    }
+    let path = service.child("path");
+    if matches!(path.text(), "" | "/") {
+        return;
+    }
+    let mut rest = path.text().chars();
+    if rest.next() != Some('/') {
+        causes.invalid(&path, "must start with a '/'");
+    }
+    for (at, segment) in rest.as_str().strip_suffix('/').unwrap_or(rest.as_str()).split('/').enumerate() {
+        let errors = match segment {
+            "" => vec![format!("segment[{at}] may not be empty")],
+            _ => names::dns_subdomain(segment).iter().map(|why| format!("segment[{at}]: {why}")).collect(),
+        };
+        // Each error repeats the path, so the errors of a long one would take quadratic space.
+        let is_last = !errors.is_empty() && path.text().len() > MAX_REPEATED_PATH_BYTES;
+        causes.invalid_each(&path, errors);
+        if is_last {
+            break;
+        }
     }
 }
 
@@ -195,6 +260,8 @@ mod tests {
     #[test]
     fn invalid_webhook_is_rejected() {
         assert_eq!(errors(|_| {}), Vec::<String>::new());
+        assert_eq!(errors(|h| h["clientConfig"]["caBundle"] = json!("Cg==")), Vec::<String>::new());
+        assert_eq!(errors(|h| h["admissionReviewVersions"] = json!(["v1beta1"])), Vec::<String>::new());
         let table: &[(Edit, &str)] = &[
             (
                 |h| h["name"] = json!("a"),
@@ -209,8 +276,8 @@ mod tests {
                 "webhooks[0].timeoutSeconds: Invalid value: 31: the timeout value must be between 1 and 30 seconds",
             ),
             (
-                |h| h["admissionReviewVersions"] = json!(["v1beta1"]),
-                "webhooks[0].admissionReviewVersions: Invalid value: [\"v1beta1\"]: must include at least one of v1",
+                |h| h["admissionReviewVersions"] = json!(["v2"]),
+                "webhooks[0].admissionReviewVersions: Invalid value: [\"v2\"]: must include at least one of v1, v1beta1",
             ),
             (
                 |h| h["clientConfig"] = json!({}),
@@ -218,11 +285,19 @@ mod tests {
             ),
             (
                 |h| h["clientConfig"]["url"] = json!("http://x"),
-                "webhooks[0].clientConfig.url: Invalid value: \"http://x\": 'https' is the only allowed URL scheme; desired format: https://host[/path]",
+                "webhooks[0].clientConfig.url: Invalid value: \"http\": 'https' is the only allowed URL scheme; desired format: https://host[/path]",
             ),
             (
-                |h| h["clientConfig"]["caBundle"] = json!("aGk="),
-                "webhooks[0].clientConfig.caBundle: Invalid value: \"...\": unable to load root certificates: unable to parse bytes as PEM block",
+                |h| h["clientConfig"] = json!({"service": {"namespace": "a", "name": "b", "path": "/a//b"}}),
+                "webhooks[0].clientConfig.service.path: Invalid value: \"/a//b\": segment[1] may not be empty",
+            ),
+            (
+                |h| h["failurePolicy"] = json!(""),
+                "webhooks[0].failurePolicy: Unsupported value: \"\": supported values: \"Fail\", \"Ignore\"",
+            ),
+            (
+                |h| h["rules"][0]["resources"] = json!(["pods/*", "pods/exec"]),
+                "webhooks[0].rules[0].resources[1]: Invalid value: \"pods/exec\": if 'pods/*' is present, must not specify pods/exec",
             ),
             (|h| h["rules"][0]["resources"] = json!([]), "webhooks[0].rules[0].resources: Required value"),
             (
@@ -239,17 +314,17 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_compiled_on_client_writes() {
-        let validate = |conditions: Value| {
-            let object = json!({"webhooks": [{"name": "a.test.dev", "matchConditions": conditions}]});
-            let causes = validation::on_client_create(&kinds::VALIDATING_WEBHOOK_CONFIGURATION, &object);
-            causes.iter().map(ToString::to_string).collect::<Vec<_>>()
-        };
-        let condition = |expression: &str| json!([{"name": "x", "expression": expression}]);
-        assert!(validate(condition("object.metadata.namespace != 'a' && request.operation == 'CREATE'")).is_empty());
+    fn conditions_are_type_checked() {
+        let validate = |text: &str| errors(|h| h["matchConditions"] = json!([{"name": "x", "expression": text}]));
+        let valid = "request.operation == 'CREATE' && !authorizer.requestResource.check('get').allowed()";
+        assert_eq!(validate(valid), Vec::<String>::new());
         let at = "webhooks[0].matchConditions[0].expression: Invalid value";
-        for (expression, why) in [("self.x", "undeclared reference to 'self'"), ("'x'", "must evaluate to a bool")] {
-            let messages = validate(condition(expression));
+        for (expression, why) in [
+            ("params.x", "undeclared reference to 'params'"),
+            ("request.user == 'a'", "undefined field 'user'"),
+            ("object.spec.paused", "must evaluate to bool but got dyn"),
+        ] {
+            let messages = validate(expression);
             assert!(messages[0].starts_with(at) && messages[0].contains(why), "{messages:?}");
         }
     }

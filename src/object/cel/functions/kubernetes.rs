@@ -1,6 +1,7 @@
 //! The Kubernetes CEL libraries for quantities, URLs, IP addresses and CIDRs.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -20,19 +21,26 @@ pub fn call_on_string<'a>(name: &str, text: &str) -> EvalResult<'a> {
     match name {
         "quantity" => text.parse().map(Val::Quantity).map_err(|why| EvalError::Error(format!("{why}"))),
         "isQuantity" => Ok(Val::Bool(text.parse::<Quantity>().is_ok())),
-        "url" => Url::of(text)
+        "url" => Url::absolute(text)
             .map(|url| Val::Url(Rc::new(url)))
-            .ok_or_else(|| bad("URL parse error during conversion from string:")),
+            .map_err(|why| EvalError::Error(format!("URL parse error during conversion from string: {why}"))),
+        "isURL" => Ok(Val::Bool(Url::absolute(text).is_ok())),
         "ip" => address().map(Val::Address).ok_or_else(|| bad("IP Address parse error during conversion from string:")),
         "isIP" => Ok(Val::Bool(address().is_some())),
         "ip.isCanonical" => {
             let address = address().ok_or_else(|| bad("IP Address parse error during conversion from string:"))?;
             Ok(Val::Bool(address.to_string() == text))
         }
-        "cidr" => text.parse().map(Val::Network).map_err(|_| bad("CIDR parse error during conversion from string:")),
-        "isCIDR" => Ok(Val::Bool(text.parse::<IpNet>().is_ok())),
+        "cidr" => network(text).map(Val::Network).ok_or_else(|| bad("CIDR parse error during conversion from string:")),
+        "isCIDR" => Ok(Val::Bool(network(text).is_some())),
         _ => no_overload(),
     }
+}
+
+/// Parses a CIDR. Its address follows the same rules as any other, which forbid leading zeros.
+fn network(text: &str) -> Option<IpNet> {
+    text.split_once('/')?.0.parse::<IpAddr>().ok().filter(|address| !is_mapped(address))?;
+    text.parse().ok()
 }
 
 /// Returns whether `address` is an IPv4-mapped IPv6 address, which upstream rejects.
@@ -86,25 +94,20 @@ fn call_on_url<'a>(name: &str, url: &Url) -> EvalResult<'a> {
         "getHost" => &url.host,
         "getHostname" => url.hostname(),
         "getPort" => url.port(),
-        "getEscapedPath" => &url.path,
-        "getQuery" => return Ok(query(&url.query)),
+        "getEscapedPath" => return Ok(Val::text(url.escaped_path())),
+        "getQuery" => return Ok(query(url)),
         _ => return no_overload(),
     };
     Ok(Val::text(text))
 }
 
 /// Parses a URL query into a map from each name to its list of values.
-fn query<'a>(query: &str) -> Val<'a> {
-    let mut found: Vec<(String, Vec<Val<'a>>)> = Vec::new();
-    for part in query.split('&').filter(|part| !part.is_empty()) {
-        let (name, value) = part.split_once('=').unwrap_or((part, ""));
-        match found.iter_mut().find(|(known, _)| known == name) {
-            Some((_, values)) => values.push(Val::text(value)),
-            None => found.push((name.to_owned(), vec![Val::text(value)])),
-        }
+fn query<'a>(url: &Url) -> Val<'a> {
+    let mut found = BTreeMap::<String, Vec<Val<'a>>>::new();
+    for (name, value) in url.query_pairs() {
+        found.entry(name).or_default().push(Val::text(value));
     }
-    let entries = found.into_iter().map(|(name, values)| (Val::text(name), Val::list(values)));
-    Val::Map(super::super::value::Map::Owned(Rc::new(entries.collect())))
+    Val::map(found.into_iter().map(|(name, values)| (Val::text(name), Val::list(values))).collect())
 }
 
 fn call_on_ip<'a>(name: &str, address: IpAddr) -> EvalResult<'a> {

@@ -1,12 +1,11 @@
 //! CEL arithmetic and numeric conversions.
 
-use std::rc::Rc;
-
 use jiff::{SignedDuration, Timestamp};
 
 use super::super::budget::{EvalError, EvalResult, no_overload};
 use super::super::expr::Op;
-use super::super::value::{List, Val, double};
+use super::super::unordered;
+use super::super::value::{Val, double};
 
 /// Applies an arithmetic operator. `+` also concatenates strings, bytes and lists.
 pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a> {
@@ -22,9 +21,10 @@ pub fn arithmetic<'a>(op: Op, left: &Val<'a>, right: &Val<'a>) -> EvalResult<'a>
         },
         (Val::Text(a), Val::Text(b)) if op == Op::Add => Ok(Val::text(format!("{}{}", &**a, &**b))),
         (Val::Bytes(a), Val::Bytes(b)) if op == Op::Add => Ok(Val::Bytes([&**a, &**b].concat().into())),
-        (Val::List(a), Val::List(b)) if op == Op::Add => {
-            Ok(Val::List(List::Owned(Rc::new(a.iter().chain(b.iter()).collect()))))
-        }
+        (Val::List(a), Val::List(b)) if op == Op::Add => Ok(match a.list_type() {
+            Some(list_type) => Val::List(unordered::union(list_type, a, b)),
+            None => Val::list(a.iter().chain(b.iter()).collect()),
+        }),
         _ => time_arithmetic(op, left, right),
     }
 }

@@ -2,19 +2,22 @@
 
 use std::borrow::Cow;
 
-use regex::Regex;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use regex::{Regex, RegexBuilder};
 
-use crate::custom::pattern;
+use crate::go_regex;
 
 use super::super::budget::{EvalError, EvalResult, no_overload};
 use super::super::eval::Evaluator;
 use super::super::time;
-use super::super::url::Url;
-use super::super::value::{Text, Val, double};
-use super::{count, kubernetes};
+use super::super::value::{Text, Val};
+use super::{count, formats, kubernetes, printf, versions};
 
 /// Cost of compiling a regular expression that is not a literal in the expression.
 const REGEX_COMPILE_COST: u64 = 10_000;
+/// Maximum size of a compiled pattern in Rust's dialect.
+const MAX_PATTERN_BYTES: usize = 1 << 20;
 
 /// Calls a function whose receiver or first argument is a string.
 pub fn call<'a>(evaluator: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>]) -> EvalResult<'a> {
@@ -34,13 +37,15 @@ pub fn call<'a>(evaluator: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>
         ("duration", []) => time::parse_duration(text)
             .map(Val::Duration)
             .ok_or_else(|| EvalError::Error(format!("invalid duration {:?}", &**text))),
-        ("isURL", []) => Ok(Val::Bool(Url::of(text).is_some())),
         ("charAt", [Val::Int(at)]) => substring(text, *at, at.saturating_add(1).min(length(text))),
         ("substring", [Val::Int(from)]) => substring(text, *from, length(text)),
         ("substring", [Val::Int(from), Val::Int(to)]) => substring(text, *from, *to),
         ("indexOf", [Val::Text(wanted)]) => index(text, wanted, 0),
         ("indexOf", [Val::Text(wanted), Val::Int(from)]) => index(text, wanted, *from),
         ("lastIndexOf", [Val::Text(wanted)]) => last_index(text, wanted, i64::MAX),
+        ("lastIndexOf", [Val::Text(wanted), Val::Int(to)]) if *to >= length(text) && !wanted.is_empty() => {
+            Ok(Val::Int(-1))
+        }
         ("lastIndexOf", [Val::Text(wanted), Val::Int(to)]) => last_index(text, wanted, *to),
         ("split", [Val::Text(separator)]) => split(evaluator, text, separator, -1),
         ("split", [Val::Text(separator), Val::Int(limit)]) => split(evaluator, text, separator, *limit),
@@ -55,10 +60,49 @@ pub fn call<'a>(evaluator: &mut Evaluator<'a, '_>, name: &str, values: &[Val<'a>
         ("format", [Val::List(list)]) => {
             let args: Vec<_> = list.iter().collect();
             evaluator.budget.spend(args.iter().map(|value| 1 + value.weight()).sum())?;
-            formatted(text, &args).map(Val::text)
+            printf::formatted(text, &args).map(Val::text)
         }
+        (_, args) => call_in_library(name, text, args),
+    }
+}
+
+/// Calls a function that converts a string to or from the form of another library.
+fn call_in_library<'a>(name: &str, text: &str, args: &[Val<'a>]) -> EvalResult<'a> {
+    match (name, args) {
+        ("semver" | "isSemver", []) => versions::call_on_string(name, text, false),
+        ("semver" | "isSemver", [Val::Bool(normalize)]) => versions::call_on_string(name, text, *normalize),
+        ("format.named", []) => Ok(Val::optional(formats::named(text))),
+        ("jsonpatch.escapeKey", []) => Ok(Val::text(text.replace('~', "~0").replace('/', "~1"))),
+        ("strings.quote", []) => Ok(Val::text(quote(text))),
+        ("base64.decode", []) => match STANDARD_NO_PAD.decode(text.trim_end_matches('=')) {
+            Ok(bytes) => Ok(Val::Bytes(bytes.into())),
+            Err(_) => Err("illegal base64 data".into()),
+        },
         _ => kubernetes::call_on_string(name, text),
     }
+}
+
+/// Implements `strings.quote`.
+pub fn quote(text: &str) -> String {
+    const SPECIAL: &str = "\u{7}\u{8}\u{c}\n\r\t\u{b}\\\"";
+    const LETTERS: &[u8] = b"abfnrtv\\\"";
+    let mut quoted = String::from('"');
+    for c in text.chars() {
+        match SPECIAL.find(c) {
+            Some(at) => quoted.extend(['\\', LETTERS[at].into()]),
+            None => quoted.push(c),
+        }
+    }
+    quoted + "\""
+}
+
+/// Compiles a pattern of a stored expression. Earlier releases accepted Rust's dialect, so it remains a fallback.
+///
+/// # Errors
+/// The error in Go's dialect.
+pub fn stored_regex(source: &str) -> Result<Regex, String> {
+    go_regex::compile(source)
+        .or_else(|why| RegexBuilder::new(source).size_limit(MAX_PATTERN_BYTES).build().or(Err(why)))
 }
 
 /// Returns the compiled regular expression, and charges the cost of matching it against `text`.
@@ -69,11 +113,11 @@ fn regex_for<'a>(
 ) -> Result<Cow<'a, Regex>, EvalError> {
     let (length, size) = (1 + text.len() as u64 / 10, 1 + source.len() as u64 / 4);
     evaluator.budget.spend(length.saturating_mul(size))?;
-    if let Some(known) = evaluator.patterns.get(&**source).and_then(|pattern| pattern.regex()) {
+    if let Some(known) = evaluator.patterns.get(&**source) {
         return Ok(Cow::Borrowed(known));
     }
     evaluator.budget.spend(REGEX_COMPILE_COST)?;
-    pattern(source).map(Cow::Owned).map_err(|why| EvalError::Error(format!("error parsing regexp: {why}")))
+    go_regex::compile(source).map(Cow::Owned).map_err(EvalError::Error)
 }
 
 fn find_all<'a>(evaluator: &mut Evaluator<'a, '_>, source: &Text<'a>, text: &str, limit: i64) -> EvalResult<'a> {
@@ -113,7 +157,7 @@ fn byte_offset(text: &str, character: i64) -> usize {
 }
 
 fn index<'a>(text: &str, wanted: &str, from: i64) -> EvalResult<'a> {
-    if from < 0 || from > length(text) {
+    if from < 0 {
         return Err(EvalError::Error(format!("index out of range: {from}")));
     }
     let from = byte_offset(text, from);
@@ -160,7 +204,7 @@ pub fn string(value: &Val<'_>) -> Result<String, EvalError> {
         Val::Bool(value) => value.to_string(),
         Val::Int(number) => number.to_string(),
         Val::Uint(number) => number.to_string(),
-        Val::Double(number) => number.to_string(),
+        Val::Double(number) => printf::shortest(*number),
         Val::Bytes(bytes) => {
             String::from_utf8(bytes.to_vec()).map_err(|_| EvalError::from("invalid UTF-8 in bytes"))?
         }
@@ -177,7 +221,8 @@ pub fn display(value: &Val<'_>) -> String {
     let all = |parts: Vec<String>| parts.join(", ");
     match value {
         Val::Null => "null".into(),
-        Val::Type(name) => (*name).into(),
+        Val::Type(name) | Val::Format(name) => (*name).into(),
+        Val::Semver(version) => version.to_string(),
         Val::Quantity(quantity) => quantity.to_string(),
         Val::List(list) => format!("[{}]", all(list.iter().map(|item| display(&item)).collect())),
         Val::Map(map) => {
@@ -187,49 +232,4 @@ pub fn display(value: &Val<'_>) -> String {
         Val::Optional(Some(inner)) => format!("optional({})", display(inner)),
         other => string(other).unwrap_or_else(|_| other.type_name().into()),
     }
-}
-
-/// Implements `format`: substitutes values for clauses such as `%s`, `%d` and `%.2f`.
-fn formatted(text: &str, args: &[Val<'_>]) -> Result<String, EvalError> {
-    let (mut found, mut rest, mut args) = (String::new(), text, args.iter());
-    while let Some((before, after)) = rest.split_once('%') {
-        found.push_str(before);
-        if let Some(after) = after.strip_prefix('%') {
-            found.push('%');
-            rest = after;
-            continue;
-        }
-        let verb = after.find(|c: char| c != '.' && !c.is_ascii_digit()).ok_or("unexpected end of format string")?;
-        let digits = after[..verb].strip_prefix('.').unwrap_or("6").parse().unwrap_or(6_usize).min(100);
-        let conversion = after[verb..].chars().next().unwrap_or_default();
-        let value = args.next().ok_or("index out of range in the arguments of format")?;
-        found.push_str(&format_clause(conversion, digits, value)?);
-        rest = &after[verb + conversion.len_utf8()..];
-    }
-    found.push_str(rest);
-    Ok(found)
-}
-
-fn format_clause(conversion: char, digits: usize, value: &Val<'_>) -> Result<String, EvalError> {
-    Ok(match (conversion, value) {
-        ('s', value) => display(value),
-        ('d', Val::Int(_) | Val::Uint(_)) => display(value),
-        ('f', _) if double(value).is_some() => format!("{:.digits$}", double(value).unwrap_or_default()),
-        ('e', _) if double(value).is_some() => format!("{:.digits$e}", double(value).unwrap_or_default()),
-        ('b', Val::Bool(value)) => u8::from(*value).to_string(),
-        ('b', Val::Int(number)) => format!("{number:b}"),
-        ('o', Val::Int(number)) => format!("{number:o}"),
-        ('x', Val::Int(number)) => format!("{number:x}"),
-        ('X', Val::Int(number)) => format!("{number:X}"),
-        ('x', Val::Text(text)) => hex::encode(text.as_bytes()),
-        ('X', Val::Text(text)) => hex::encode_upper(text.as_bytes()),
-        ('d' | 'f' | 'e' | 'b' | 'o' | 'x' | 'X', _) => {
-            return Err(EvalError::Error(format!("%{conversion} cannot format a value of type {}", value.type_name())));
-        }
-        _ => {
-            return Err(EvalError::Error(format!(
-                "could not parse formatting clause: unrecognized formatting clause {conversion:?}"
-            )));
-        }
-    })
 }

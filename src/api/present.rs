@@ -169,7 +169,9 @@ impl Renderer {
                 });
             }
             View::Full | View::Aggregated if let Some(version) = &self.version => {
-                write_list_head(&mut body, &version.list_kind, &self.kind.api_version(), meta);
+                // Upstream's lists of custom resources always have a continue token, if only an empty one.
+                let meta = ListMeta { token: Some(meta.token.clone().unwrap_or_default()), ..meta.clone() };
+                write_list_head(&mut body, &version.list_kind, &self.kind.api_version(), &meta);
                 write_items(&mut body, entries, |out, e| self.write_version(out, e));
             }
             View::Full | View::Aggregated if self.kind.is_view() => {

@@ -134,7 +134,10 @@ async fn schema_violations_are_rejected_with_upstream_messages() {
     };
     assert_eq!(
         refused(|o| o["spec"]["replicas"] = json!("many")).await,
-        ["spec.replicas: Invalid value: \"string\": spec.replicas in body must be of type integer: \"string\""]
+        [
+            "spec.replicas: Invalid value: \"string\": spec.replicas in body must be of type integer: \"string\"",
+            ".spec.replicas: Invalid value: 0: .spec.replicas accessor error: many is of the type string, expected int64"
+        ]
     );
     assert_eq!(
         refused(|o| o["spec"]["color"] = json!("pink")).await,
@@ -147,7 +150,7 @@ async fn schema_violations_are_rejected_with_upstream_messages() {
     );
     assert_eq!(
         refused(|o| o["spec"]["ports"] = json!([{"name": "a", "port": 1}, {"name": "a", "port": 2}])).await,
-        ["spec.ports[1]: Duplicate value: map[string]interface {}{\"name\":\"a\"}"]
+        ["spec.ports[1]: Duplicate value: {\"name\":\"a\"}"]
     );
     assert!(
         refused(|o| o["metadata"]["name"] = json!("Not_A_Name")).await[0].starts_with("metadata.name: Invalid value")
@@ -340,7 +343,7 @@ async fn lists_are_selected_paged_and_printed() {
     let cells = widgets["rows"][0]["cells"].as_array().unwrap();
     assert_eq!(cells[..4], [json!("first"), json!("green"), json!(1), Value::Null]);
     let definitions = table(DEFINITIONS).await;
-    assert_eq!(definitions["columnDefinitions"][1]["name"], "Created At");
+    assert_eq!(definitions["columnDefinitions"][3]["name"], "Created At");
     let request = Request::get(FIRST).header("accept", "application/json;as=PartialObjectMetadata;v=v1;g=meta.k8s.io");
     let (_, _, partial) = send_with_warnings(&cluster, request.body(Body::empty()).unwrap()).await;
     assert_eq!((&partial["kind"], partial.get("spec")), (&json!("PartialObjectMetadata"), None));
@@ -500,14 +503,14 @@ async fn rules_are_enforced_where_an_object_is_written() {
     let (_, mut widget) = fixture();
     widget["spec"]["replicas"] = json!(7);
     let (code, status) = cluster.post(WIDGETS, &widget).await;
-    assert_eq!((code, messages(&status)), (422, vec!["spec: Invalid value: \"object\": many widgets are red".into()]));
-    let text = "Widget.example.com \"first\" is invalid: spec: Invalid value: \"object\": many widgets are red";
+    assert_eq!((code, messages(&status)), (422, vec!["spec: Invalid value: many widgets are red".into()]));
+    let text = "Widget.example.com \"first\" is invalid: spec: Invalid value: many widgets are red";
     assert_eq!(status["message"], text);
     widget["spec"]["replicas"] = json!(2);
     cluster.create(WIDGETS, &widget).await;
     let color = json!({"spec": {"color": "red"}});
     let (code, status) = cluster.patch("merge", FIRST, &color).await;
-    assert_eq!((code, messages(&status)), (422, vec!["spec.color: Invalid value: \"object\": stays green".into()]));
+    assert_eq!((code, messages(&status)), (422, vec!["spec.color: Invalid value: stays green".into()]));
     let scale = json!({"spec": {"replicas": 9}});
     assert_eq!(cluster.patch("merge", &format!("{FIRST}/scale"), &scale).await.0, 422);
     assert_eq!(cluster.patch("merge", FIRST, &json!({"spec": {"replicas": 5}})).await.0, 200);
@@ -523,11 +526,10 @@ async fn rules_are_enforced_where_an_object_is_written() {
 async fn invalid_rules_are_rejected() {
     let cluster = started().await;
     let (code, status) = cluster.post(DEFINITIONS, &with_rules(&json!([{"rule": "self.colour == 'red'"}]))).await;
-    let why =
-        "Invalid value: \"self.colour == 'red'\": compilation failed: ERROR: <input>:1:5: undefined field 'colour'";
+    let why = "compilation failed: ERROR: <input>:1:5: undefined field 'colour'";
     let reported = messages(&status);
     let at = "spec.validation.openAPIV3Schema.properties[spec].x-kubernetes-validations[0].rule";
-    assert!(code == 422 && reported[0].starts_with(&format!("{at}: {why}")), "{reported:?}");
+    assert!(code == 422 && reported[0].starts_with(at) && reported[0].contains(why), "{reported:?}");
 }
 
 #[tokio::test]

@@ -143,7 +143,7 @@ async fn resource_version_parameters_are_honored() {
         ("resourceVersionMatch=Roughly&resourceVersion=5".to_owned(), 422),
         ("resourceVersion=0&resourceVersionMatch=NotOlderThan&continue=x".to_owned(), 422),
         ("sendInitialEvents=true".to_owned(), 422),
-        ("resourceVersion=old".to_owned(), 422),
+        ("resourceVersion=old".to_owned(), 400),
         (format!("resourceVersion={}", now + (1 << 16)), 504),
         // Another node's revision is not comparable.
         (format!("resourceVersion={}", now - 1), 410),

@@ -84,6 +84,10 @@ async fn list(
 ) -> Result<Response<Body>, Status> {
     check_options(params, false)?;
     params.number("timeoutSeconds")?;
+    params.revision().map_err(|status| {
+        let cause = status.details.iter().flat_map(|details| &details.causes).next().map_or("", |cause| &cause.message);
+        Status::bad_request(format!("invalid resource version: resourceVersion: {cause}"))
+    })?;
     let limit = params.number("limit")?.and_then(|n| usize::try_from(n).ok()).filter(|n| *n > 0);
     let token = params.text("continue").map(Token::parse).transpose()?;
     let view = match &token {

@@ -116,7 +116,7 @@ pub fn status(spec: &Value, conflicts: &[NameConflict], since: &str) -> Value {
         let status = if holds { "True" } else { "False" };
         json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
     };
-    let (names, established) = match conflicts.first() {
+    let (names, established) = match conflicts.last() {
         None => (
             condition("NamesAccepted", true, "NoConflicts", "no conflicts found"),
             condition("Established", true, "InitialNamesAccepted", "the initial names have been accepted"),

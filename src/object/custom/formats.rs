@@ -79,7 +79,7 @@ pub fn is_valid_string(format: &str, text: &str) -> bool {
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
         "cidr" => is_cidr(text),
         "mac" => matches("mac", text) && text.bytes().all(|b| b.is_ascii_hexdigit() || b":-.".contains(&b)),
-        "byte" => STANDARD.decode(text).is_ok(),
+        "byte" => !text.is_empty() && STANDARD.decode(text).is_ok(),
         "uri" => is_uri(text),
         "email" => is_email(text),
         "hostname" => is_hostname(text),
@@ -106,12 +106,10 @@ pub(super) fn exceeded_range(schema: &Schema, number: &Number) -> Option<String>
         (Type::Integer, Some("int32")) => {
             float.fract() == 0.0 && (f64::from(i32::MIN)..=f64::from(i32::MAX)).contains(&float)
         }
-        (Type::Integer, _) => number.is_i64() || float.fract() == 0.0 && float.abs() < 2_f64.powi(63),
         (Type::Number, Some("float")) => float.abs() <= f64::from(f32::MAX),
         _ => true,
     };
-    let format = || known(schema).map_or_else(|| "(default format)".into(), |format| format!("with format {format}"));
-    (!fits).then(|| format!("{} {}", schema.kind.map_or("", Type::name), format()))
+    known(schema).filter(|_| !fits).map(|format| format!("{} with format {format}", schema.kind.map_or("", Type::name)))
 }
 
 fn is_date(text: &str) -> bool {

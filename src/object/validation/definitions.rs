@@ -7,6 +7,7 @@ use super::field::{Causes, Field};
 
 /// Checks a new object.
 pub(super) fn create(_kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
+    extensions::definition_name(root, causes);
     extensions::definition(root, causes);
 }
 

@@ -72,6 +72,10 @@ fn unsupported(schema: &Field<'_>, causes: &mut Causes) {
     for name in UNSUPPORTED.into_iter().filter(|name| is_given(schema.value, name)) {
         causes.forbidden(&schema.child(name), &format!("{name} is not supported"));
     }
+    let values = schema.child("additionalProperties");
+    if values.is_set() && !values.value.is_object() && !values.value.is_boolean() {
+        causes.invalid(&values, "boolean or JSON schema expected");
+    }
     if schema.value["items"].is_array() {
         causes.forbidden(&schema.child("items"), "items must be a schema object and not an array");
     }
@@ -102,7 +106,7 @@ fn placement(schema: &Field<'_>, position: Position<'_>, causes: &mut Causes) {
 
 /// Checks that `field` is `expected`.
 fn expect(field: &Field<'_>, expected: &str, why: &str, causes: &mut Causes) {
-    if field.text().is_empty() {
+    if !field.is_set() {
         causes.required(field, why);
     } else if field.text() != expected {
         causes.invalid(field, why);

@@ -27,10 +27,6 @@ const APPROVAL_HELP: &str = "see https://github.com/kubernetes/enhancements/pull
 pub(super) fn definition(root: &Field<'_>, causes: &mut Causes) {
     let spec = root.child("spec");
     let (group, names) = (spec.child("group"), spec.child("names"));
-    let name = root.child("metadata").child("name");
-    if !name.text().is_empty() && name.text() != format!("{}.{}", names.child("plural").text(), group.text()) {
-        causes.invalid(&name, "must be spec.names.plural+\".\"+spec.group");
-    }
     group_name(&group, causes);
     causes.one_of(&spec.child("scope"), &["Cluster", "Namespaced"]);
     for name in ["plural", "singular", "kind", "listKind"].map(|name| names.child(name)) {
@@ -48,6 +44,19 @@ pub(super) fn definition(root: &Field<'_>, causes: &mut Causes) {
             causes.invalid(&spec.child("preserveUnknownFields"), why);
         }
     });
+}
+
+/// Checks that a CRD is named after its resource.
+pub(super) fn definition_name(root: &Field<'_>, causes: &mut Causes) {
+    let (spec, metadata) = (root.child("spec"), root.child("metadata"));
+    let expected = format!("{}.{}", spec.child("names").child("plural").text(), spec.child("group").text());
+    let check = |name: &str, causes: &mut Causes| {
+        if !["", &expected].contains(&metadata.child(name).text()) {
+            causes.invalid(&metadata.child(name), "must be spec.names.plural+\".\"+spec.group");
+        }
+    };
+    causes.strict(|causes| check("generateName", causes));
+    check("name", causes);
 }
 
 /// Checks what only a new CRD can lack.

@@ -59,8 +59,14 @@ impl Checker<'_> {
             }
             (Ok(_), _) => {}
             (Err((name, why)), _) => {
-                let prefix = if name == "rule" { "" } else { "messageExpression " };
-                self.causes.invalid(&field.child(name), &format!("{prefix}compilation failed: {why}"));
+                let why = why.to_string();
+                let why = match (name, why.contains("must evaluate to a")) {
+                    ("rule", true) => "cel expression must evaluate to a bool".into(),
+                    ("rule", false) => format!("compilation failed: {why}"),
+                    (_, true) => "messageExpression must evaluate to a string".into(),
+                    (_, false) => format!("messageExpression compilation failed: {why}"),
+                };
+                self.causes.invalid_as(&field.child(name), &go_rule(field), &why);
             }
         }
     }
@@ -90,4 +96,19 @@ impl Checker<'_> {
 
 fn has_line_break(field: &Field<'_>) -> bool {
     field.text().trim().contains(['\n', '\r'])
+}
+
+/// Formats a rule as upstream shows its Go struct.
+fn go_rule(rule: &Field<'_>) -> String {
+    let text = |name: &str| Value::from(rule.child(name).text());
+    let json = format!(
+        r#"{{"Rule":{},"Message":{},"MessageExpression":{},"Reason":{},"FieldPath":{},"OptionalOldSelf":{}}}"#,
+        text("rule"),
+        text("message"),
+        text("messageExpression"),
+        rule.value["reason"],
+        text("fieldPath"),
+        rule.value["optionalOldSelf"],
+    );
+    json.replace('<', r"\u003c").replace('>', r"\u003e").replace('&', r"\u0026")
 }

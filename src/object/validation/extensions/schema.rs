@@ -86,11 +86,12 @@ pub(super) fn branches<'a>(schema: &Field<'a>) -> Vec<Field<'a>> {
 
 /// Returns whether `schema` has the keyword `name`. As in Go, the zero of a field that is no pointer counts as absent.
 pub(super) fn is_given(schema: &Value, name: &str) -> bool {
-    const POINTERS: [&str; 8] = [
+    const POINTERS: [&str; 9] = [
         "$ref",
         "additionalItems",
         "additionalProperties",
         "default",
+        "dependencies",
         "items",
         "not",
         "x-kubernetes-list-type",

@@ -57,7 +57,7 @@ fn level(schema: &Field<'_>, place: &str, causes: &mut Causes) {
     for name in [PRESERVE, EMBEDDED].into_iter().filter(|name| flag(INT_OR_STRING) && flag(name)) {
         causes.invalid(&schema.child(name), "must be false if x-kubernetes-int-or-string is true");
     }
-    if schema.has("items") {
+    if schema.value["items"].is_object() {
         level(&schema.child("items"), "for specified array items", causes);
     } else if kind.text() == "array" {
         causes.required(&schema.child("items"), "must be specified");

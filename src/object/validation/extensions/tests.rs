@@ -193,44 +193,23 @@ fn invalid_rules_are_rejected() {
             "properties": {"a": {"type": "string"}, "n": {"type": "integer"}, "my-name": {"type": "string"}}})
     };
     for (rule, expected) in [
-        (
-            json!({"rule": "self.a =="}),
-            "rule: Invalid value: \"self.a ==\": compilation failed: ERROR: <input>:1:10: Syntax error",
-        ),
-        (
-            json!({"rule": "self.b == 1"}),
-            "rule: Invalid value: \"self.b == 1\": compilation failed: ERROR: <input>:1:5: undefined field 'b'\n | self.b == 1\n | ....^",
-        ),
-        (
-            json!({"rule": "self.a.b == 1"}),
-            "rule: Invalid value: \"self.a.b == 1\": compilation failed: ERROR: <input>:1:7: type 'string' does not support",
-        ),
-        (
-            json!({"rule": "object.a == 1"}),
-            "rule: Invalid value: \"object.a == 1\": compilation failed: ERROR: <input>:1:1: undeclared reference to 'object'",
-        ),
-        (
-            json!({"rule": "self.a.shout()"}),
-            "rule: Invalid value: \"self.a.shout()\": compilation failed: ERROR: <input>:1:7: undeclared reference to 'shout'",
-        ),
-        (
-            json!({"rule": "self.n"}),
-            "rule: Invalid value: \"self.n\": compilation failed: ERROR: <input>:1:1: must evaluate to a bool",
-        ),
-        (
-            json!({"rule": "self.a.matches('(')"}),
-            "rule: Invalid value: \"self.a.matches('(')\": compilation failed: ERROR: <input>:1:7: invalid matches argument",
-        ),
-        (
-            json!({"rule": "true", "messageExpression": "1"}),
-            "messageExpression: Invalid value: \"1\": messageExpression compilation failed",
-        ),
+        (json!({"rule": "self.a =="}), "compilation failed: ERROR: <input>:1:10: Syntax error"),
+        (json!({"rule": "self.b == 1"}), "ERROR: <input>:1:5: undefined field 'b'\n | self.b == 1\n | ....^"),
+        (json!({"rule": "self.a.b == 1"}), "type 'string' does not support"),
+        (json!({"rule": "object.a == 1"}), r#"rule: Invalid value: {"Rule":"object.a == 1","Message":"","#),
+        (json!({"rule": "self.a.shout()"}), "undeclared reference to 'shout'"),
+        (json!({"rule": "self.n"}), "cel expression must evaluate to a bool"),
+        (json!({"rule": "self.a.matches('(')"}), "invalid matches argument"),
+        (json!({"rule": "true", "messageExpression": "1"}), "messageExpression must evaluate to a string"),
         (json!({"rule": "true", "reason": "Because"}), "reason: Unsupported value: \"Because\""),
         (json!({"rule": "true", "fieldPath": ".b"}), "fieldPath: Invalid value: \".b\": must be a valid path"),
         (json!({"message": "x"}), "rule: Required value"),
     ] {
         let (rule_errors, warnings) = rule_diagnostics(&spec(rule));
-        assert!(rule_errors.len() == 1 && rule_errors[0].starts_with(&format!("{at}.{expected}")), "{rule_errors:#?}");
+        assert!(
+            rule_errors.len() == 1 && rule_errors[0].starts_with(at) && rule_errors[0].contains(expected),
+            "{rule_errors:#?}"
+        );
         assert!(warnings.is_empty());
     }
     let good = "has(self.a) && self.my__dash__name.size() < self.n && oldSelf.n <= self.n";

@@ -74,7 +74,7 @@ impl Condition {
 /// Returns when the event loop stops.
 pub async fn run(handle: &Handle, node: &str) {
     let Some(created) = cluster_creation_time(handle).await else { return };
-    let built_in = openapi::group_versions().into_iter();
+    let built_in = openapi::group_versions().into_iter().filter(|(group, _)| *group != API_SERVICE.group);
     let services = built_in
         .map(|(group, version)| api_service(group, version, Some(priority::built_in(group, version)), &created));
     handle.project(services.chain(flow_control(&created)).collect()).await;

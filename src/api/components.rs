@@ -5,7 +5,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, Response, StatusCode};
 use serde_json::{Value, json};
 
-use skein_base::ids::Revision;
+use skein_base::ids::{Revision, Uid};
 use skein_node::leads;
 use skein_object::kinds::NODE;
 use skein_object::{Key, json as text};
@@ -34,9 +34,8 @@ pub fn read(api: &Api, name: Option<&str>, head: &Parts, params: &Params) -> Res
     let (view, filter) = (api.handle.snapshot(), Filter::parse(&COMPONENT_STATUS, params)?);
     let has_leader = view.list(&NODE, None).any(|node| leads(&view, &node.key.name));
     let named = COMPONENTS.into_iter().filter(|component| name.is_none_or(|name| name == *component));
-    let objects = named.map(|name| (Key::cluster(&COMPONENT_STATUS, name), object(name, has_leader)));
-    let selected = objects.filter(|(key, object)| filter.matches(&Entry::of(key.clone(), Revision::default(), object)));
-    let mut objects: Vec<Value> = selected.map(|(_, object)| object).collect();
+    let selected = named.filter(|name| filter.matches(&entry(name)));
+    let mut objects: Vec<Value> = selected.map(|name| object(name, has_leader)).collect();
     if let (Some(name), true) = (name, objects.is_empty()) {
         return Err(Status::not_found(&Key::cluster(&COMPONENT_STATUS, name)));
     }
@@ -52,6 +51,12 @@ pub fn read(api: &Api, name: Option<&str>, head: &Parts, params: &Params) -> Res
         (_, None) => json!({"kind": kind, "apiVersion": api_version, "metadata": {}, "items": objects}),
     };
     Ok(respond::document(negotiated.form, StatusCode::OK, text::write(&document)))
+}
+
+/// Returns a component in the form that selectors match.
+fn entry(name: &str) -> Entry {
+    let object = json!({"metadata": {"name": name, "uid": Uid::derived(&[name.as_bytes()])}});
+    Entry::of(Key::cluster(&COMPONENT_STATUS, name), Revision::default(), &object)
 }
 
 fn object(name: &str, is_healthy: bool) -> Value {

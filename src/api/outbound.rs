@@ -1,5 +1,7 @@
 //! HTTPS client for single requests to webhooks and extension servers.
 
+pub mod service;
+
 use std::sync::{Arc, LazyLock};
 
 use axum::http::{Request, StatusCode};
@@ -13,12 +15,8 @@ use tokio_rustls::TlsConnector;
 use tokio_util::task::AbortOnDropHandle;
 
 use skein_io::Stream;
-use skein_object::Key;
-use skein_object::kinds::SERVICE;
 
 use super::body::MAX_BODY;
-use super::proxied::find;
-use super::state::Api;
 
 /// The host's root certificates, loaded on first use.
 static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
@@ -26,17 +24,6 @@ static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     Arc::new(roots)
 });
-
-/// Connects to a Service through any of its ready pods, on any node.
-pub async fn to_service(api: &Api, namespace: &str, name: &str, port: u16) -> Result<Stream, String> {
-    let view = api.handle.snapshot();
-    if view.get(&Key::new(&SERVICE, namespace, name)).is_none() {
-        return Err(format!("service {name:?} not found"));
-    }
-    let backend =
-        find(&view, &Key::new(&SERVICE, namespace, format!("{name}:{port}"))).map_err(|status| status.message)?;
-    backend.connect(&api.containers).await
-}
 
 /// Performs a TLS handshake, verifying `host` against the PEM certificates in `ca_bundle`, or against the host's roots
 /// if it is empty.

@@ -239,8 +239,10 @@ fn log(target: &OperationTarget<'_>) -> Value {
 
 /// Builds a `connect` operation, for streaming and proxy subresources.
 fn connect(method: &str, target: &OperationTarget<'_>) -> Value {
-    let id = target.id(&format!("connect{method}"), "");
+    let id = target.id("connect", method);
     let mut operation = target.operation("connect", &id, &format!("connect {method} requests to {}", target.text("")));
+    let part = if target.part == "Portforward" { "PortForward" } else { target.part };
+    operation["x-kubernetes-group-version-kind"]["kind"] = format!("{}{part}Options", target.kind.kind).into();
     operation.insert("parameters".into(), parameters::query(parameters::SESSION));
     let text = json!({"*/*": {"schema": {"type": "string"}}});
     let ok = json!({"description": "OK", "content": text});

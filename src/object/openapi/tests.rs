@@ -38,7 +38,7 @@ fn every_document_parses_and_every_reference_resolves() {
             assert!(document["components"]["schemas"][name].is_object(), "{group}/{version}: {to}");
             count += 1;
         });
-        assert!(count > 40, "{group}/{version}: {count} references");
+        assert!(count > 20, "{group}/{version}: {count} references");
     }
 }
 

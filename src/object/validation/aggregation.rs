@@ -58,7 +58,7 @@ pub(super) fn status(kind: &'static Kind, new: &Field<'_>, _old: &Field<'_>, cau
             causes.duplicate(&name);
         }
         if name.text().is_empty() {
-            causes.required(&name, "must not be empty");
+            causes.required(&name, "");
         }
     }
 }
@@ -84,9 +84,13 @@ fn api_service(root: &Field<'_>, causes: &mut Causes) {
     let (version, service, skip_verify) =
         (spec.child("version"), spec.child("service"), spec.child("insecureSkipTLSVerify"));
     let wanted = format!("{}.{}", version.text(), spec.child("group").text());
-    if name.text() != wanted && !name.text().is_empty() && names::path_segment(name.text()).is_empty() {
-        causes.invalid(&name, &format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"));
-    }
+    let check_name = |name: &Field<'_>, causes: &mut Causes| {
+        if !["", &wanted].contains(&name.text()) && names::path_segment(name.text()).is_empty() {
+            causes.invalid(name, &format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"));
+        }
+    };
+    causes.strict(|causes| check_name(&root.child("metadata").child("generateName"), causes));
+    check_name(&name, causes);
     causes.strict(|causes| group(&spec, causes));
     causes.invalid_each(&version, names::dns1035_label(version.text()));
     causes.strict(|causes| priorities(&spec, causes));

@@ -21,7 +21,9 @@ pub(super) fn spec(name: &str, spec: &Field<'_>, causes: &mut Causes) {
     }
     let (method, methods) = (spec.child("distinguisherMethod"), ["ByNamespace", "ByUser"]);
     if method.is_set() && !methods.contains(&method.child("type").text()) {
-        causes.not_supported(&method.named(method.child("type").path), &methods);
+        // Upstream prints its internal struct.
+        let value = serde_json::json!({"Type": method.child("type").text()});
+        causes.not_supported(&Field::root(&value).named(method.child("type").path), &methods);
     }
     let level = spec.child("priorityLevelConfiguration").child("name");
     match level.text() {

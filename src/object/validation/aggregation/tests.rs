@@ -53,7 +53,7 @@ fn queuing_is_defaulted_and_bounded_by_the_hash() {
         let spec = json!({"type": "Limited", "limited": {"limitResponse": {"type": "Queue", "queuing": queuing}}});
         errors(&kinds::PRIORITY_LEVEL_CONFIGURATION, "a", &spec)
     };
-    for valid in [json!({}), json!({"queues": 64, "handSize": 10})] {
+    for valid in [json!({}), json!({"queues": 0}), json!({"queues": 64, "handSize": 10})] {
         assert_eq!(level(valid), [""; 0]);
     }
     for invalid in [json!({"queues": 7}), json!({"queues": 65, "handSize": 10})] {

@@ -3,6 +3,7 @@
 //! serde_json's `Value` discards information that strict validation must report, so bodies are parsed into [`Raw`]
 //! first. Parsing limits the depth and, for formats in which little text can expand to a lot, the size.
 
+mod text;
 mod to_yaml;
 mod yaml;
 
@@ -37,11 +38,15 @@ pub enum Raw {
 }
 
 impl Raw {
-    /// Parses JSON.
+    /// Parses JSON. As in Go, invalid Unicode in a string becomes U+FFFD.
     ///
     /// # Errors
     /// A message for a syntax error or excessive nesting.
     pub fn json(body: &[u8]) -> Result<Self, String> {
+        Self::valid_json(body).or_else(|error| Self::valid_json(text::repaired_json(body).as_bytes()).or(Err(error)))
+    }
+
+    fn valid_json(body: &[u8]) -> Result<Self, String> {
         let mut deserializer = serde_json::Deserializer::from_slice(body);
         let seed = Seed { depth: 0 };
         let raw = seed.deserialize(&mut deserializer).map_err(|e| e.to_string())?;

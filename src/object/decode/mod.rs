@@ -34,6 +34,9 @@ pub enum FieldValidation {
 pub const UNKNOWN_FORMAT: &str = "the body of the request was in an unknown format - accepted media types include: \
     application/json, application/yaml, application/vnd.kubernetes.protobuf";
 
+/// The name of upstream's type registry, which its messages include.
+const SCHEME: &str = "pkg/api/legacyscheme/scheme.go:30";
+
 /// A successfully decoded request body.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
@@ -147,7 +150,7 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
             Raw::json(body).map_err(|e| unrecognized(format!("couldn't get version/kind; json parse error: {e}")))?
         }
         "application/yaml" | "application/x-yaml" | "text/yaml" => {
-            Raw::yaml(body).map_err(|e| unrecognized(format!("error converting YAML to JSON: yaml: {e}")))?
+            Raw::yaml(body).map_err(|e| unrecognized(format!("yaml: {e}")))?
         }
         protobuf::MEDIA_TYPE if &*target.shape.name != kinds::CUSTOM => {
             read_protobuf(target, body).map_err(unrecognized)?
@@ -156,6 +159,7 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
     };
     match raw {
         Raw::Object(_) => Ok(raw),
+        Raw::Null if !body.trim_ascii().is_empty() => Ok(Raw::Object(Vec::new())),
         other => Err(unrecognized(format!(
             "couldn't get version/kind; json parse error: json: cannot unmarshal {} into Go value of type struct",
             scalar::go_value(&other)
@@ -206,7 +210,10 @@ pub fn check_kind(target: &Target, raw: &Raw) -> Result<(), String> {
     let expected = target.api_version();
     let api_version = text("apiVersion").unwrap_or(&expected);
     let kind = text("kind").unwrap_or(target.kind);
-    if kind != target.kind {
+    let is_builtin = &*target.shape.name != kinds::CUSTOM;
+    let is_unknown_version =
+        api_version != expected && is_builtin && kinds::by_api_version(api_version, kind).is_none();
+    if kind != target.kind || is_unknown_version {
         let version = api_version.rsplit('/').next().unwrap_or(api_version);
         let why = match kinds::by_api_version(api_version, kind) {
             Some(_) => format!(
@@ -214,7 +221,7 @@ pub fn check_kind(target: &Target, raw: &Raw) -> Result<(), String> {
                 internal_package(target.group),
                 target.kind
             ),
-            None => format!("no kind {kind:?} is registered for version {api_version:?} in scheme"),
+            None => format!("no kind {kind:?} is registered for version {api_version:?} in scheme {SCHEME:?}"),
         };
         return Err(target.type_error(kind, version, &why));
     }
@@ -284,7 +291,7 @@ impl Decoder {
         let value = self.value(raw, &field.shape)?;
         // Upstream omits empty optional fields. An empty `managedFields` is kept, because clients set it on purpose.
         let empty = match &value {
-            Value::Array(items) => items.is_empty(),
+            Value::Array(items) => items.is_empty() && matches!(field.shape, Shape::List(_)),
             Value::Object(members) => members.is_empty() && matches!(field.shape, Shape::Map(_)),
             _ => false,
         };
@@ -298,7 +305,11 @@ impl Decoder {
             Shape::List(inner) => self.list(raw, shape, inner),
             Shape::Map(inner) => self.map(raw, shape, inner),
             _ => scalar::read(raw, shape).map_err(|bad| match bad {
-                scalar::ScalarError::Type(found) => self.mismatch(&found, &shape.go_type()),
+                scalar::ScalarError::Type(found) => {
+                    // An `IntOrString` that is no string is parsed as its integer.
+                    let shape = if *shape == Shape::IntOrString { &Shape::Int32 } else { shape };
+                    self.mismatch(&found, &shape.go_type())
+                }
                 scalar::ScalarError::Value(why) => why,
             }),
         }

@@ -20,14 +20,13 @@ pub enum ScalarError {
 /// Decodes a scalar of `shape` into its canonical form.
 pub fn read(raw: Raw, shape: &Shape) -> Result<Value, ScalarError> {
     match (shape, raw) {
-        (Shape::String, Raw::String(s)) => Ok(s.into()),
+        (Shape::String | Shape::IntOrString, Raw::String(s)) => Ok(s.into()),
         (Shape::Bool, Raw::Bool(b)) => Ok(b.into()),
-        (Shape::Int32, Raw::Number(n)) => integer(&n, i32::MIN.into(), i32::MAX.into()),
+        (Shape::Int32 | Shape::IntOrString, Raw::Number(n)) => integer(&n, i32::MIN.into(), i32::MAX.into()),
         (Shape::Int64, Raw::Number(n)) => integer(&n, i64::MIN, i64::MAX),
         (Shape::Double, Raw::Number(n)) => Ok(n.into()),
         (Shape::Bytes, Raw::String(s)) => bytes(&s),
         (Shape::Quantity, raw) => quantity(&raw),
-        (Shape::IntOrString, raw) => int_or_string(raw),
         (Shape::Time, raw) => time(&raw, "2006-01-02T15:04:05Z07:00").map(|t| rfc3339(t, 0)),
         (Shape::MicroTime, raw) => time(&raw, "2006-01-02T15:04:05.000000Z07:00").map(|t| rfc3339(t, 6)),
         (_, other) => Err(ScalarError::Type(go_value(&other))),
@@ -93,18 +92,6 @@ fn quantity(raw: &Raw) -> Result<Value, ScalarError> {
     let quantity: Quantity =
         text.parse().map_err(|e: crate::quantity::BadQuantity| ScalarError::Value(e.to_string()))?;
     Ok(quantity.to_string().into())
-}
-
-fn int_or_string(raw: Raw) -> Result<Value, ScalarError> {
-    let bad = |found: &str| ScalarError::Value(format!("json: cannot unmarshal {found} into Go value of type int32"));
-    match raw {
-        Raw::String(s) => Ok(s.into()),
-        Raw::Number(n) => integer(&n, i32::MIN.into(), i32::MAX.into()).map_err(|e| match e {
-            ScalarError::Type(found) => bad(&found),
-            other => other,
-        }),
-        other => Err(bad(&go_value(&other))),
-    }
 }
 
 fn time(raw: &Raw, layout: &str) -> Result<Timestamp, ScalarError> {

@@ -84,7 +84,7 @@ fn errors_match_upstream() {
         (pod(r#"{"containers":[{"resources":{"limits":{"cpu":{}}}}]}"#), "unable to parse numeric part of quantity"),
         (
             deployment(r#"{"strategy":{"rollingUpdate":{"maxSurge":true}}}"#),
-            "json: cannot unmarshal bool into Go value of type int32",
+            "json: cannot unmarshal bool into Go struct field RollingUpdateDeployment.spec.strategy.rollingUpdate.maxSurge of type int32",
         ),
         (
             r#"{"metadata":{"creationTimestamp":"yesterday"}}"#.to_owned(),
@@ -132,7 +132,7 @@ fn body_of_another_kind_is_rejected() {
     let table = [
         (
             r#"{"apiVersion":"apps/v1beta1","kind":"Deployment"}"#,
-            "the API version in the data (apps/v1beta1) does not match the expected API version (apps/v1)",
+            r#"Deployment in version "v1beta1" cannot be handled as a Deployment: no kind "Deployment" is registered for version "apps/v1beta1" in scheme "pkg/api/legacyscheme/scheme.go:30""#,
         ),
         (
             r#"{"apiVersion":"v1","kind":"Service"}"#,
@@ -140,7 +140,7 @@ fn body_of_another_kind_is_rejected() {
         ),
         (
             r#"{"apiVersion":"v1","kind":"Potato"}"#,
-            r#"Potato in version "v1" cannot be handled as a Deployment: no kind "Potato" is registered for version "v1" in scheme"#,
+            r#"Potato in version "v1" cannot be handled as a Deployment: no kind "Potato" is registered for version "v1" in scheme "pkg/api/legacyscheme/scheme.go:30""#,
         ),
     ];
     for (body, why) in table {
@@ -214,6 +214,13 @@ fn times_and_quantities_take_their_canonical_form() {
 }
 
 #[test]
+fn an_empty_list_is_kept_in_arbitrary_json() {
+    let body = r#"{"spec":{"versions":[{"schema":{"openAPIV3Schema":{"default":[],"required":[]}}}]}}"#;
+    let object = json_as(&kinds::CUSTOM_RESOURCE_DEFINITION, body, FieldValidation::Strict).unwrap().object;
+    assert_eq!(object["spec"]["versions"][0]["schema"]["openAPIV3Schema"], json!({"default": []}));
+}
+
+#[test]
 fn yaml_decodes_like_json() {
     let yaml = |body: &str| {
         decode(
@@ -227,7 +234,7 @@ fn yaml_decodes_like_json() {
         .unwrap()
         .object;
     assert_eq!(object["data"], json!({"1": "one", "b": "two\n"}));
-    let twice = yaml("data:\n  a: x\n  a: y\n").unwrap_err().to_string();
+    let twice = yaml("data:\n  a: x\n  a: z\n").unwrap_err().to_string();
     assert!(twice.ends_with(r#"strict decoding error: duplicate field "data.a""#), "{twice}");
     for bad in ["a: [", "- a", "a: .nan"] {
         assert!(yaml(bad).is_err(), "{bad}");

@@ -73,7 +73,9 @@ impl Reader {
             }
             (Cardinality::Once, kind) => {
                 let value = self.value(kind, wire)?;
-                if field.keep_zero || !is_zero(&value) {
+                // A message may stand for a scalar, such as `additionalProperties: false`.
+                let is_present = matches!(kind, Kind::Message(_)) && value != Raw::Null;
+                if field.keep_zero || is_present || !is_zero(&value) {
                     out.insert(name, value);
                 } else {
                     out.remove(name);

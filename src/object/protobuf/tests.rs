@@ -219,7 +219,7 @@ fn kind_matches_shape(kind: &Kind, shape: &Shape) -> bool {
         (Kind::Message(name), shape) => match (name.rsplit('.').next(), shape) {
             (Some("Time"), Shape::Time) | (Some("MicroTime"), Shape::MicroTime) => true,
             (Some("Quantity"), Shape::Quantity) | (Some("IntOrString"), Shape::IntOrString) => true,
-            (Some("ExtraValue" | "Verbs"), Shape::List(_)) => true,
+            (Some("ExtraValue" | "AttestationValue"), Shape::List(_)) => true,
             (_, Shape::Struct(id)) => id.get().name == *name,
             (_, Shape::Opaque) => true,
             _ => false,
@@ -230,7 +230,7 @@ fn kind_matches_shape(kind: &Kind, shape: &Shape) -> bool {
 
 proptest! {
     #[test]
-    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300), kind in 0..487_usize) {
+    fn no_bytes_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300), kind in 0..600_usize) {
         let (name, _) = numbers::all().nth(kind).unwrap();
         drop(read(name, &bytes));
         drop(Envelope::open(&[MAGIC, &bytes].concat()));
@@ -238,7 +238,7 @@ proptest! {
 
     /// Generates nested messages that mostly use known field numbers.
     #[test]
-    fn no_fields_panic(fields in proptest::collection::vec((1..40_u64, any::<i64>(), "[a-z]{0,3}"), 0..20), kind in 0..487_usize) {
+    fn no_fields_panic(fields in proptest::collection::vec((1..40_u64, any::<i64>(), "[a-z]{0,3}"), 0..20), kind in 0..600_usize) {
         let (name, _) = numbers::all().nth(kind).unwrap();
         let mut message = Vec::new();
         for (number, value, text) in fields {

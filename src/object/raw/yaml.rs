@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use granit_parser::{Event, Parser, ScalarStyle, ScanError, Span};
 use serde_json::Number;
 
-use super::{MAX_DEPTH, Raw};
+use super::{MAX_DEPTH, Raw, text};
 
 /// Maximum size of a document after alias expansion, as the sum of nodes and string bytes. A larger document may expand
 /// to twice its own size.
@@ -24,8 +24,8 @@ pub enum Dialect {
 
 /// Parses the first document of `body`.
 pub fn parse(body: &[u8], dialect: Dialect) -> Result<Raw, String> {
-    let text = std::str::from_utf8(body).map_err(|_| "invalid leading UTF-8 octet")?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = text::of_yaml(body)?;
+    let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let options = granit_parser::options! { block_scalar_eof_without_line_feed: true };
     let mut events = Parser::new_from_str_with_options(text, options);
     let left = MAX_EXPANSION.max(2 * body.len());

@@ -10,6 +10,17 @@ fn every_kind_and_its_list_are_in_the_schema() {
     }
 }
 
+/// Returns whether a definition has no fields although it is not one of upstream's empty marker structs.
+fn lacks_fields(definition: &Struct) -> bool {
+    let markers = [
+        "CustomResourceSubresourceStatus",
+        "WorkloadPodGroupAllDisruptionMode",
+        "WorkloadPodGroupBasicSchedulingPolicy",
+        "WorkloadPodGroupSingleDisruptionMode",
+    ];
+    definition.fields.is_empty() && !markers.contains(&definition.short_name())
+}
+
 #[test]
 fn every_definition_is_read_and_every_reference_resolves() {
     let text = text();
@@ -22,9 +33,8 @@ fn every_definition_is_read_and_every_reference_resolves() {
             assert!(definitions.contains_key(reference), "{name} -> {reference}");
         }
     }
-    let empty: Vec<_> = schema().structs.iter().filter(|s| s.fields.is_empty()).map(Struct::short_name).collect();
+    let empty: Vec<_> = schema().structs.iter().filter(|s| lacks_fields(s)).map(Struct::short_name).collect();
     let known = [
-        "CustomResourceSubresourceStatus",
         "JSON",
         "JSONSchemaPropsOrArray",
         "JSONSchemaPropsOrBool",
@@ -44,7 +54,7 @@ fn every_definition_is_read_and_every_reference_resolves() {
 #[test]
 fn special_value_types_are_not_structs() {
     let value = |shape: &Shape| match shape {
-        Shape::Struct(id) => id.get().fields.is_empty() && id.get().short_name() != "CustomResourceSubresourceStatus",
+        Shape::Struct(id) => lacks_fields(id.get()),
         _ => false,
     };
     for s in &schema().structs {

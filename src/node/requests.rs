@@ -3,7 +3,6 @@
 use skein_base::features::Feature;
 use skein_base::ids::RequestId;
 use skein_base::time::Now;
-use skein_object::kinds;
 use skein_state::store::{Author, Change, Committed, Rejected};
 
 use super::ledger::Waiter;
@@ -65,20 +64,17 @@ impl Node {
 
     /// Rejects an object that some members cannot read or serve.
     pub(super) fn check_kind(&self, change: &Change) -> Result<(), Rejected> {
-        let (what, since) = match change {
-            Change::Create { key, .. } if key.kind.since > self.level() => (key.kind.kind, key.kind.since),
+        let (level, new_fields) = (self.level(), Feature::Kubernetes137.level());
+        let needed = match change {
+            Change::Create { key, .. } if key.kind.since > level => Some((key.kind.kind, key.kind.since)),
             Change::Create { key, object } | Change::Update { key, object, .. } | Change::Whole { key, object, .. }
-                if *key.kind == kinds::CUSTOM_RESOURCE_DEFINITION
-                    && object["spec"]["conversion"]["strategy"] == "Webhook" =>
+                if new_fields > level =>
             {
-                ("conversion by webhook", Feature::Kubernetes137.level())
+                skein_object::level::new_field(key.kind, object).map(|field| (field, new_fields))
             }
-            _ => return Ok(()),
+            _ => None,
         };
-        let level = self.level();
-        if since <= level {
-            return Ok(());
-        }
+        let Some((what, since)) = needed else { return Ok(()) };
         let message = format!(
             "{what} came with feature level {since} and the cluster's is {level}: it rises once all members run a build \
              that knows it"

@@ -210,6 +210,7 @@ impl Node {
     /// Makes exactly-one pods require a run-lease if the cluster's feature level has them. A node that has not heard
     /// from a leader does not know the level and requires them too, until the level turns out to be older.
     pub(super) fn enforce_run_leases(&mut self, now: Now) {
+        self.host.kubelet.set_level(self.cluster.leadership.level());
         self.host.enforce_leases(now, self.cluster.might_use(Feature::RunLeases));
     }
 

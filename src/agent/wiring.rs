@@ -53,9 +53,9 @@ use super::peer::call_server::{CallServer, LocalServices};
 use super::peer::cluster_containers::ClusterContainers;
 use super::pki::admin_kubeconfig::KubeconfigWriter;
 use super::pki::cluster_ca::{self, CaProvider};
-use super::pki::csr_signer;
 use super::pki::node_certs::{NodeCertManager, extra_names, name_changes};
 use super::pki::token_secrets::{self, TokenSecretWriter};
+use super::pki::{csr_signer, front_proxy};
 use super::traffic::{RouteFeed, StatusWriter};
 use super::{log_startup, notify_systemd};
 
@@ -363,6 +363,9 @@ impl StartupContext<'_> {
         let tokens = api::Tokens { issuer: Issuer::new(self.boot.key.clone()), trust_state: handle.trust_states() };
         let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
         api = api.with_tokens(tokens).with_data_dir(self.dir.path());
+        if let Some(provider) = self.config.oidc.clone() {
+            api = api.with_oidc(api::Oidc::new(provider, self.config.oidc_ca_file.clone()));
+        }
         if self.config.audit_log > 0 {
             let limit = u64::from(self.config.audit_log) << 20;
             api = api.with_audit(api::Audit::open(self.dir.path(), limit)?);
@@ -384,6 +387,8 @@ impl StartupContext<'_> {
         let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
         certificates.extra_names = Box::new(move || extra_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(csr_signer::run(handle.clone(), certificates.ca_provider.clone(), self.shutdown.clone()));
+        let (node, ca_provider) = (self.config.node_name.clone(), certificates.ca_provider.clone());
+        self.until_shutdown(front_proxy::run(Arc::clone(&api), node, handle.clone(), ca_provider));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
         self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
 

@@ -1,8 +1,11 @@
 //! Request bodies: the size limit, media types, and options that may be in the body or the query.
 
-use axum::body::Body;
-use axum::http::HeaderMap;
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::body::{Body, HttpBody as _};
+use axum::http::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::{HeaderMap, HeaderValue, Request, Response, Version};
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use serde_json::Value;
@@ -11,7 +14,6 @@ use skein_object::decode;
 use skein_object::protobuf::{self, Envelope};
 use skein_object::raw::Raw;
 
-use super::params::Params;
 use super::status::Status;
 
 /// Maximum size of a request body in bytes, as upstream.
@@ -64,19 +66,30 @@ fn message(kind: &str, bytes: &[u8]) -> Result<Raw, String> {
     envelope.read(&format!("io.k8s.apimachinery.pkg.apis.meta.v1.{kind}"))
 }
 
-/// Reads `dryRun` from the query and from the body's options.
-///
-/// # Errors
-/// 422 for any value but `All`. `kind` names the options type in the message.
-pub fn dry_run(kind: &'static str, params: &Params, in_body: &[Value]) -> Result<bool, Status> {
-    let in_body = in_body.iter().map(|v| v.as_str().unwrap_or_default());
-    let all: Vec<&str> = params.all("dryRun").filter(|v| !v.is_empty()).chain(in_body).collect();
-    match all.iter().find(|v| **v != "All") {
-        Some(other) => {
-            let message = format!("Unsupported value: {other:?}: supported values: \"All\"");
-            Err(Status::invalid_options(kind, "dryRun", message))
+/// Tracks whether a handler left the body of an HTTP/1.1 request unread. The connection cannot be reused then.
+pub struct Unread(Option<Arc<AtomicBool>>);
+
+impl Unread {
+    /// Starts tracking the body of `request`.
+    pub fn track(request: Request<Body>) -> (Request<Body>, Self) {
+        if request.version() != Version::HTTP_11 || request.body().is_end_stream() {
+            return (request, Self(None));
         }
-        None => Ok(!all.is_empty()),
+        let is_unread = Arc::new(AtomicBool::new(true));
+        let flag = Arc::clone(&is_unread);
+        let on_frame = move |frame| {
+            flag.store(false, Ordering::Relaxed);
+            frame
+        };
+        (request.map(|body| Body::new(body.map_frame(on_frame))), Self(Some(is_unread)))
+    }
+
+    /// Adds `Connection: close` to an early error, so that the client does not send its next request into a closed socket.
+    pub fn announce_close(self, mut response: Response<Body>) -> Response<Body> {
+        if response.status().as_u16() >= 400 && self.0.is_some_and(|is_unread| is_unread.load(Ordering::Relaxed)) {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
     }
 }
 
@@ -104,6 +117,18 @@ mod tests {
         assert_eq!(read(&HeaderMap::new(), Body::from(vec![b' '; MAX_BODY])).await.unwrap().len(), MAX_BODY);
     }
 
+    #[tokio::test]
+    async fn only_an_error_before_the_body_is_read_closes_the_connection() {
+        for is_read in [false, true] {
+            let (request, unread) = Unread::track(Request::new(Body::from("{}")));
+            if is_read {
+                read(&HeaderMap::new(), request.into_body()).await.unwrap();
+            }
+            let response = unread.announce_close(Status::no_such_path().response());
+            assert_eq!(response.headers().contains_key(CONNECTION), !is_read);
+        }
+    }
+
     #[test]
     fn json_and_yaml_are_read_and_nothing_else() {
         assert_eq!(options("DeleteOptions", &HeaderMap::new(), b"{\"a\":1}").unwrap(), json!({"a": 1}));
@@ -118,14 +143,5 @@ mod tests {
         );
         assert_eq!(options("DeleteOptions", &headers("text/plain"), b"{}").unwrap_err().code, 415);
         assert_eq!(options("DeleteOptions", &headers("application/json"), b"{").unwrap_err().code, 400);
-    }
-
-    #[test]
-    fn dry_run_is_all_or_nothing() {
-        let read = |query: &str, body: &[Value]| dry_run("DeleteOptions", &Params::parse(query), body);
-        assert!(!read("", &[]).unwrap());
-        assert!(read("dryRun=All", &[]).unwrap());
-        assert!(read("", &[json!("All")]).unwrap());
-        assert_eq!(read("dryRun=Some", &[]).unwrap_err().code, 422);
     }
 }

@@ -8,16 +8,15 @@ use axum::http::request::Parts;
 use axum::http::{Method, Request, Response, StatusCode};
 
 use skein_auth::trust::{User, service_account};
-use skein_object::custom::is_builtin;
 use skein_object::kinds::Subresource;
 use skein_object::write::Part;
-use skein_object::{Key, Kind, json};
+use skein_object::{Key, Kind, json, openapi};
 
+use super::aggregated::Extension;
 use super::audit::{self, HttpInfo, Pending, Trace};
-use super::authenticate::{self, ClientCert, Tokens};
+use super::authenticate::ClientCert;
 use super::clock::now;
 use super::conn_limits::ConnPermit;
-use super::openapi::v2;
 use super::params::Params;
 use super::relays::Relay;
 use super::request_info::RequestInfo;
@@ -25,9 +24,13 @@ use super::respond::{self, warn};
 use super::routes::{self, Route};
 use super::state::{Api, Call, REQUEST_TIMEOUT};
 use super::status::Status;
-use super::unstored::METRICS_KINDS;
-use super::verbs::{delete, evict, read, review, token, write};
-use super::{adapters, body, discovery, forward, impersonate, logs, metrics, protobuf, proxied, sessions, version};
+use super::unstored::{COMPONENT_STATUS, METRICS_KINDS};
+use super::verbs::{bind, delete, evict, read, review, token, write};
+use super::websocket::StreamSocket;
+use super::{
+    adapters, aggregator, body, components, discovery, forward, health, impersonate, logs, metrics, protobuf, proxied,
+    sessions, version,
+};
 
 impl Api {
     /// Handles a request from `user`, or an anonymous one.
@@ -45,13 +48,14 @@ impl Api {
         if let Some(relay) = request.extensions().get::<Relay>() {
             pending.trace.annotations.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
         }
+        let (request, unread) = body::Unread::track(request);
         let reply = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, client_cert, &mut pending.trace)).await;
         let late = || Status::timeout("request did not complete within the allotted timeout");
         let reply = reply.unwrap_or_else(|_| Err(late())).unwrap_or_else(|status| status.response());
         let (code, user) = (reply.status().as_u16(), pending.trace.user.as_ref().map_or("", |user| &user.name));
         tracing::debug!(%method, path, user, code, "request");
         pending.finish(code);
-        reply
+        unread.announce_close(reply)
     }
 
     async fn route(
@@ -62,9 +66,11 @@ impl Api {
     ) -> Result<Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         let path = head.uri.path().to_owned();
+        let extension = self.aggregated.find(&path);
         let parse = |path: &str| routes::parse(path).or_else(|| routes::parse_custom(path, &self.crds().catalog));
         let query = head.uri.query().unwrap_or_default();
         let (route, params) = match routes::legacy_watch(&path, parse).filter(|_| head.method == Method::GET) {
+            _ if extension.is_some() => (None, Params::parse(query)),
             Some((route, options)) => (Some(route), Params::parse(&format!("{options}&{query}"))),
             None => (parse(&path), Params::parse(query)),
         };
@@ -72,27 +78,50 @@ impl Api {
         // still rejected on every path.
         let open = matches!(route, Some(Route::Health(_) | Route::Version));
         let identity = if open {
-            authenticate::user(client_cert, &head.headers, self.tokens.as_ref(), &self.handle.snapshot(), now())?
+            self.authenticate(client_cert, &head.headers).await?
         } else {
-            let info = RequestInfo::of(route.as_ref(), &head.method, &path, &params);
+            let info = match &extension {
+                Some(extension) => aggregator::request_info(extension, &head.method, &path, &params),
+                None => RequestInfo::of(route.as_ref(), &head.method, &path, &params),
+            };
             trace.long =
                 info.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if is_long_running(*sub, &params));
-            let authorized = self.check_access(&info, &head, client_cert, trace);
+            let authorized = self.check_access(&info, &head, client_cert, trace).await;
             trace.info = Some(info);
             authorized?
         };
         // Requests proxied to a pod must not carry credentials.
         impersonate::strip_credentials(&mut head.headers);
         head.extensions.insert(trace.annotations.clone());
-        let kind = route.as_ref().and_then(Route::kind);
-        let is_stream = matches!(&route, Some(Route::Sub(_, sub)) if is_stream(*sub));
-        let as_protobuf = !is_stream && protobuf::intercept(kind, &mut head.headers);
-        let is_watch = trace.info.as_ref().is_some_and(|info| info.verb == "watch");
+        let classify =
+            |info| self.flow_control.classify(&self.handle.snapshot(), &identity, info, route.as_ref(), trace.long);
+        let flow = trace.info.as_ref().and_then(classify);
         let call = Call { head, params, body, user: identity.name.clone(), identity };
-        let Some(route) = route else { return adapters::proxy(self, call).await };
+        let work = Box::pin(self.serve(route, extension, call, trace));
+        match flow {
+            Some(flow) => Ok(flow.run(work).await),
+            None => work.await,
+        }
+    }
+
+    /// Serves an authorized request, in the encoding and over the transport that the client asks for.
+    async fn serve(
+        &self,
+        route: Option<Route>,
+        extension: Option<Arc<Extension>>,
+        mut call: Call,
+        trace: &Trace,
+    ) -> Result<Response<Body>, Status> {
+        let Some(route) = route else { return aggregator::serve(self, extension, call).await };
+        let kind = route.kind();
+        let is_stream = matches!(&route, Route::Sub(_, sub) if is_stream(*sub));
+        let as_protobuf = !is_stream && protobuf::intercept(kind, &mut call.head.headers);
+        let is_watch = trace.info.as_ref().is_some_and(|info| info.verb == "watch");
+        let socket = StreamSocket::requested(trace.info.as_ref(), &mut call.head).await?;
         let reply = audit::scope(trace.annotations.clone(), self.dispatch(route, call)).await;
         let reply = self.warn_of_version(kind, reply.unwrap_or_else(|status| status.response()));
-        if as_protobuf { protobuf::convert(reply, is_watch).await } else { Ok(reply) }
+        let reply = if as_protobuf { protobuf::convert(reply, is_watch).await? } else { reply };
+        Ok(StreamSocket::wrap(socket, reply))
     }
 
     /// Adds the deprecation warning of a kind or of a custom resource's version.
@@ -118,22 +147,26 @@ impl Api {
             Route::Review(review, namespace) if call.head.method == Method::POST => {
                 review::create(self, review, namespace, call).await
             }
-            Route::Review(..) => Err(Status::method_not_allowed()),
+            Route::Bindings(namespace) if call.head.method == Method::POST => {
+                bind::bind(self, &namespace, None, call).await
+            }
+            Route::Review(..) | Route::Bindings(_) => Err(Status::method_not_allowed()),
             Route::Recover if call.head.method == Method::POST => self.recover(&call.params).await,
             Route::Recover => Err(Status::method_not_allowed()),
             _ if call.head.method != Method::GET => Err(Status::method_not_allowed()),
-            Route::Health(name) => Ok(health(name, &call.params)),
+            Route::Health(name) => health::serve(self, name, call.head.uri.path(), &call.params),
             Route::Partitions => Ok(respond::value(&serde_json::json!({"partitions": *self.handle.partitions()}))),
             Route::Version => Ok(respond::value(&version::document())),
             Route::OpenIdConfiguration => Ok(respond::value(&service_account::discovery())),
             Route::OpenIdKeys => {
-                let signers = self.tokens.as_ref().map(Tokens::signers).unwrap_or_default();
-                let keys = json::write(&service_account::keys(signers.iter()));
+                let keys = json::write(&self.key_set());
                 Ok(respond::with_type(StatusCode::OK, "application/jwk-set+json", keys))
             }
-            Route::OpenApiV2 => v2::document(&call.head.headers),
-            Route::OpenApiIndex => self.openapi.index(&call.head.headers, &self.crds().catalog).await,
-            Route::OpenApiDocument { group, version } if !is_builtin(group) => {
+            Route::OpenApiV2 => {
+                self.swagger.serve(&call.head.headers, self.handle.snapshot(), self.crds(), &self.aggregated).await
+            }
+            Route::OpenApiIndex => self.openapi.index(&call.head.headers, &self.crds().catalog, &self.aggregated).await,
+            Route::OpenApiDocument { group, version } if !openapi::group_versions().contains(&(group, version)) => {
                 let crds = self.crds();
                 let document = self.documents.get(&self.handle, &crds.catalog, group, version)?;
                 document.serve(&call.head.headers, &call.params)
@@ -141,20 +174,19 @@ impl Api {
             Route::OpenApiDocument { group, version } => {
                 self.openapi.document(group, version, &call.head.headers, &call.params).await
             }
-            other => discovery::discover(&other, &call.head, &self.crds().catalog),
+            other => discovery::discover(&other, &call.head, &self.crds().catalog, &self.aggregated),
         }
     }
 
     /// Authenticates, applies impersonation and authorizes. Returns the effective user.
-    fn check_access(
+    async fn check_access(
         &self,
         info: &RequestInfo,
         head: &Parts,
         client_cert: &ClientCert,
         trace: &mut Trace,
     ) -> Result<User, Status> {
-        let view = self.handle.snapshot();
-        let user = authenticate::user(client_cert, &head.headers, self.tokens.as_ref(), &view, now())?;
+        let user = self.authenticate(client_cert, &head.headers).await?;
         trace.user = Some(user.clone());
         if let Some(conn) = head.extensions.get::<Arc<ConnPermit>>().filter(|_| !user.is_anonymous()) {
             conn.promote();
@@ -167,7 +199,10 @@ impl Api {
                 other
             }
         };
-        trace.reason = self.authorize(&user, info)?;
+        trace.reason = match self.authorize(&user, info) {
+            Err(_) if adapters::may_list(self, &user, info) => String::new(),
+            decision => decision?,
+        };
         trace.allowed = true;
         Ok(user)
     }
@@ -184,6 +219,9 @@ impl Api {
         namespace: Option<String>,
         call: Call,
     ) -> Result<Response<Body>, Status> {
+        if *kind == COMPONENT_STATUS {
+            return components::read(self, None, &call.head, &call.params);
+        }
         if METRICS_KINDS.contains(&kind) {
             return metrics::metrics(self, kind, namespace.as_deref(), None, &call.head, &call.params).await;
         }
@@ -202,6 +240,9 @@ impl Api {
     }
 
     async fn object(&self, key: Key, call: Call) -> Result<Response<Body>, Status> {
+        if *key.kind == COMPONENT_STATUS {
+            return components::read(self, Some(&key.name), &call.head, &call.params);
+        }
         if METRICS_KINDS.contains(&key.kind) {
             let namespace = key.kind.namespaced.then_some(&*key.namespace);
             return metrics::metrics(self, key.kind, namespace, Some(&key.name), &call.head, &call.params).await;
@@ -229,12 +270,13 @@ impl Api {
             }
             (Subresource::Status, &Method::PUT | &Method::PATCH) => write::change(self, &key, Part::Status, call).await,
             (Subresource::Resize, &Method::PUT | &Method::PATCH) => write::change(self, &key, Part::Resize, call).await,
+            (Subresource::Binding, &Method::POST) => bind::bind(self, &key.namespace, Some(&key.name), call).await,
             (Subresource::Eviction, &Method::POST) => evict::evict(self, &key, call).await,
             (Subresource::Approval, &Method::PUT | &Method::PATCH) => {
                 write::change(self, &key, Part::Approval, call).await
             }
             (Subresource::Finalize, &Method::PUT) => write::change(self, &key, Part::Finalize, call).await,
-            (Subresource::Scale, &Method::GET) => read::scale(self, &key, &call.head.headers),
+            (Subresource::Scale, &Method::GET) => read::get_scale(self, &key, &call.head.headers, &call.params).await,
             (Subresource::Scale, &Method::PUT | &Method::PATCH) => write::change(self, &key, Part::Scale, call).await,
             (Subresource::Log, &Method::GET) => logs::log(self, &key, &call.params, now()).await,
             // Old clients use POST.
@@ -266,14 +308,4 @@ fn is_long_running(subresource: Subresource, params: &Params) -> bool {
         Subresource::Exec | Subresource::Attach | Subresource::PortForward => true,
         _ => false,
     }
-}
-
-/// Serves a health check. A process that responds at all is considered healthy.
-fn health(name: &str, params: &Params) -> Response<Body> {
-    let text = if params.tristate("verbose").is_some() {
-        format!("[+]ping ok\n[+]snapshot ok\n{name} check passed\n")
-    } else {
-        "ok".to_owned()
-    };
-    respond::with_type(StatusCode::OK, "text/plain; charset=utf-8", text)
 }

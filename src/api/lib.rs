@@ -14,14 +14,15 @@
 //! server                                                    connections
 //! dispatch                                                  request routing
 //! verbs, classes, pod_security, quota                       operations on objects
-//! admission, metrics
-//! adapters
+//! admission, aggregator, components, health, metrics
+//! adapters, builtin_objects
+//! aggregator_client
 //! forward, impersonate, outbound, sessions
 //! authorize, logs, proxied, websocket                       handlers that need an Api
 //! state                                                     Api and Call
-//! audit, watch
+//! audit, flow_control, watch
 //! discovery, openapi, present, request_info, revocation     responses and their parts
-//! auth, body, filter, respond, routes, table
+//! aggregated, auth, body, filter, respond, routes, table
 //! authenticate, charges, containers, errors, lists, negotiate, params, socket
 //! clock, conn_limits, crds, hooks, relays, status, tls, unstored, version    basic types
 //! ```
@@ -30,28 +31,37 @@
 
 mod adapters;
 mod admission;
+mod aggregated;
+mod aggregator;
+mod aggregator_client;
 mod audit;
 mod auth;
 mod authenticate;
 mod authorize;
 mod body;
+mod builtin_objects;
 mod charges;
 mod classes;
 mod clock;
+mod components;
 mod conn_limits;
 mod containers;
+mod conversion;
 mod crds;
 mod discovery;
 mod dispatch;
 mod errors;
 mod filter;
+mod flow_control;
 mod forward;
+mod health;
 mod hooks;
 mod impersonate;
 mod lists;
 mod logs;
 mod metrics;
 mod negotiate;
+mod oidc;
 mod openapi;
 mod outbound;
 mod params;
@@ -68,6 +78,7 @@ mod routes;
 mod server;
 mod sessions;
 mod socket;
+mod spdy;
 mod state;
 mod status;
 mod table;
@@ -88,9 +99,11 @@ use tokio_util::sync::CancellationToken;
 use skein_handle::Handle;
 use skein_io::Containers;
 
+pub use aggregator::FrontProxy;
 pub use audit::Audit;
 pub use authenticate::{ClientCert, Tokens};
 pub use body::MAX_BODY;
+pub use oidc::Oidc;
 pub use relays::{Relay, RelayGuard, Relays};
 pub use server::Server;
 pub use state::{Api, REQUEST_TIMEOUT};

@@ -34,11 +34,13 @@ pub struct Negotiated {
     pub form: Form,
     /// The representation.
     pub view: View,
+    /// Whether the client asked for the representation in `meta.k8s.io/v1beta1`.
+    pub is_beta: bool,
 }
 
 impl Negotiated {
     /// Full objects in JSON: the default without an `Accept` header.
-    pub const PLAIN: Self = Self { form: Form::Json, view: View::Full };
+    pub const PLAIN: Self = Self { form: Form::Json, view: View::Full, is_beta: false };
 }
 
 /// The views offered for objects.
@@ -102,12 +104,14 @@ impl<'a> Range<'a> {
         };
         let view = match (self.convert, self.group, self.version) {
             (None, ..) => View::Full,
-            (Some("Table"), "meta.k8s.io", "v1") => View::Table,
-            (Some("PartialObjectMetadata" | "PartialObjectMetadataList"), "meta.k8s.io", "v1") => View::Metadata,
+            (Some("Table"), "meta.k8s.io", "v1" | "v1beta1") => View::Table,
+            (Some("PartialObjectMetadata" | "PartialObjectMetadataList"), "meta.k8s.io", "v1" | "v1beta1") => {
+                View::Metadata
+            }
             (Some("APIGroupDiscoveryList"), "apidiscovery.k8s.io", "v2") => View::Aggregated,
             _ => return None,
         };
-        Some(Negotiated { form, view })
+        Some(Negotiated { form, view, is_beta: view != View::Full && self.version == "v1beta1" })
     }
 }
 

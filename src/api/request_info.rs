@@ -28,6 +28,19 @@ pub struct RequestInfo {
     pub name: String,
     /// The path of a non-resource request.
     pub path: Option<String>,
+    /// The target of a request for an extension server, which takes the place of `group`, `version` and `resource`.
+    pub extension: Option<ExtensionResource>,
+}
+
+/// A resource of an extension server, known only from a request's path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ExtensionResource {
+    /// API group.
+    pub group: String,
+    /// API version.
+    pub version: String,
+    /// The resource's plural name.
+    pub resource: String,
 }
 
 impl RequestInfo {
@@ -45,6 +58,11 @@ impl RequestInfo {
             Some(Route::Sub(key, subresource)) => Self {
                 subresource: subresource_name(*subresource).to_owned(),
                 ..Self::of_key(object_verb(method), key)
+            },
+            Some(Route::Bindings(namespace)) => Self {
+                verb: object_verb(method).to_owned(),
+                namespace: namespace.clone(),
+                ..Self::on("", "v1", "bindings")
             },
             Some(Route::Review(review, namespace)) => Self {
                 verb: object_verb(method).to_owned(),
@@ -88,12 +106,21 @@ impl RequestInfo {
         }
     }
 
+    /// Returns the group, version and resource, whether built in or an extension server's.
+    pub fn group_version_resource(&self) -> [&str; 3] {
+        match &self.extension {
+            Some(ExtensionResource { group, version, resource }) => [group, version, resource],
+            None => [self.group, self.version, self.resource],
+        }
+    }
+
     /// Converts to the attributes that RBAC evaluates.
     pub fn attributes(&self) -> Attributes<'_> {
+        let [group, _, resource] = self.group_version_resource();
         Attributes {
             verb: &self.verb,
-            group: self.group,
-            resource: self.resource,
+            group,
+            resource,
             subresource: &self.subresource,
             namespace: &self.namespace,
             name: &self.name,
@@ -102,7 +129,8 @@ impl RequestInfo {
     }
 }
 
-fn collection_verb(method: &Method, params: &Params) -> &'static str {
+/// Returns the verb of a request for a collection.
+pub fn collection_verb(method: &Method, params: &Params) -> &'static str {
     match *method {
         Method::GET | Method::HEAD if params.flag("watch") => "watch",
         Method::GET | Method::HEAD => "list",
@@ -111,7 +139,8 @@ fn collection_verb(method: &Method, params: &Params) -> &'static str {
     }
 }
 
-fn object_verb(method: &Method) -> &'static str {
+/// Returns the verb of a request for one object.
+pub fn object_verb(method: &Method) -> &'static str {
     match *method {
         Method::GET | Method::HEAD => "get",
         Method::POST => "create",
@@ -125,7 +154,7 @@ fn object_verb(method: &Method) -> &'static str {
 
 /// Returns the `metadata.name` of a field selector. Such a list is authorized for that one object, so a user who may
 /// read it may also watch it.
-fn named(params: &Params) -> String {
+pub fn named(params: &Params) -> String {
     let selector = params.text("fieldSelector").unwrap_or_default();
     let name = selector.split(',').find_map(|one| one.strip_prefix("metadata.name="));
     name.map(|name| name.trim_start_matches('=').to_owned()).unwrap_or_default()

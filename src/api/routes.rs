@@ -12,7 +12,7 @@ use super::unstored::{self, METRICS_KINDS, REVIEWS, Review};
 pub enum Route {
     /// `/`: the list of paths.
     Root,
-    /// `/healthz`, `/livez`, `/readyz`.
+    /// `/healthz`, `/livez`, `/readyz`, or one of their checks.
     Health(&'static str),
     /// `/version`.
     Version,
@@ -37,7 +37,7 @@ pub enum Route {
         /// The version.
         version: &'static str,
     },
-    /// `/openapi/v2`: a document without schemas.
+    /// `/openapi/v2`: the document of all kinds.
     OpenApiV2,
     /// `/openapi/v3`: the index.
     OpenApiIndex,
@@ -59,6 +59,8 @@ pub enum Route {
     Object(Key),
     /// A subresource of one object.
     Sub(Key, Subresource),
+    /// The `bindings` of a namespace, the older form of `pods/binding`.
+    Bindings(String),
     /// A review, such as a SubjectAccessReview, with its namespace if it has one.
     Review(&'static Review, Option<String>),
 }
@@ -80,9 +82,9 @@ pub fn parse(path: &str) -> Option<Route> {
     let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
     match segments.as_slice() {
         [] => Some(Route::Root),
-        ["healthz"] => Some(Route::Health("healthz")),
-        ["livez"] => Some(Route::Health("livez")),
-        ["readyz"] => Some(Route::Health("readyz")),
+        ["healthz", ..] => Some(Route::Health("healthz")),
+        ["livez", ..] => Some(Route::Health("livez")),
+        ["readyz", ..] => Some(Route::Health("readyz")),
         ["version"] => Some(Route::Version),
         ["skein.dev", "recover"] => Some(Route::Recover),
         ["skein.dev", "partitions"] => Some(Route::Partitions),
@@ -181,6 +183,7 @@ fn resource(group: &'static str, version: &'static str, segments: &[&str]) -> Op
         |plural: &str| kinds::by_plural(group, version, plural).or_else(|| unstored::by_plural(group, version, plural));
     match segments {
         [] => Some(Route::Resources { group, version }),
+        ["namespaces", namespace, "bindings"] if group.is_empty() => Some(Route::Bindings((*namespace).to_owned())),
         ["namespaces", namespace, plural, rest @ ..] if kind(plural).is_some_and(|k| k.namespaced) => {
             within(kind(plural)?, Some(namespace), rest)
         }
@@ -356,7 +359,6 @@ mod tests {
             "/apis/potato.example",
             "/apis/apps/v2/deployments",
             "/openapi/v2/api",
-            "/healthz/etcd",
             "/openapi/v3/apis/apps/v1/x",
             "/api/v1/namespaces/a/pods/b/c/d",
             "/%",

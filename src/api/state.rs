@@ -17,14 +17,17 @@ use skein_handle::Handle;
 use skein_io::Containers;
 use skein_object::Kind;
 
+use super::aggregated::Aggregated;
 use super::audit::Audit;
 use super::authenticate::Tokens;
 use super::charges::Charges;
 use super::clock::now;
 use super::crds::{CachedCatalog, CrdCache};
+use super::flow_control::FlowControl;
 use super::hooks::Hooks;
 use super::lists::Lists;
-use super::openapi::{Documents, OpenApi};
+use super::oidc::Oidc;
+use super::openapi::{Documents, OpenApi, Swagger};
 use super::params::Params;
 use super::present::Renderer;
 use super::status::Status;
@@ -55,10 +58,15 @@ pub struct Api {
     /// Pending quota reservations.
     pub(super) charges: Charges,
     pub(super) documents: Documents,
+    pub(super) swagger: Swagger,
+    pub(super) aggregated: Aggregated,
+    pub(super) flow_control: FlowControl,
     pub(super) hub: Arc<Hub>,
     pub(super) shutdown: CancellationToken,
     /// Signs and verifies service account tokens.
     pub(super) tokens: Option<Tokens>,
+    /// Verifies OIDC ID tokens.
+    pub(super) oidc: Option<Oidc>,
     pub(super) audit: Option<Audit>,
     /// The agent's data directory, which pods must not access.
     pub(super) data_dir: PathBuf,
@@ -110,9 +118,13 @@ impl Api {
             hooks: Hooks::default(),
             charges: Charges::default(),
             documents: Documents::default(),
+            swagger: Swagger::default(),
+            aggregated: Aggregated::default(),
+            flow_control: FlowControl::default(),
             hub,
             shutdown,
             tokens: None,
+            oidc: None,
             audit: None,
             data_dir: "/var/lib/skein".into(),
             rules: ArcSwapOption::empty(),
@@ -123,6 +135,13 @@ impl Api {
     #[must_use]
     pub fn with_tokens(mut self, tokens: Tokens) -> Self {
         self.tokens = Some(tokens);
+        self
+    }
+
+    /// Enables login with OIDC ID tokens.
+    #[must_use]
+    pub fn with_oidc(mut self, oidc: Oidc) -> Self {
+        self.oidc = Some(oidc);
         self
     }
 

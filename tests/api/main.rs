@@ -8,6 +8,7 @@ mod autoscaling;
 mod bad_input;
 mod cluster;
 mod conformance;
+mod conversion;
 mod custom;
 mod durability;
 #[path = "../harness/mod.rs"]

@@ -2,6 +2,7 @@
 
 mod access;
 mod admission;
+mod aggregation;
 mod apply;
 mod audit;
 mod bodies;
@@ -9,13 +10,18 @@ mod charges;
 mod connections;
 mod external_ips;
 mod fake;
+mod flow_control;
 mod lists;
 mod metrics;
 mod objects;
+mod oidc;
+mod openapi;
 mod pod_security;
 mod reviews;
 mod sessions;
 mod slow;
+mod streams;
+mod tokens;
 mod watches;
 mod worker_tokens;
 

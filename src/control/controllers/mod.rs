@@ -29,6 +29,7 @@
 //! pod, its owner or its namespace, or by scaling its ReplicaSet to zero. It then stays Terminating until its node
 //! returns and stops it, its Node is deleted, or a user force-deletes it.
 
+mod admission_policy;
 mod affected;
 mod api_service;
 mod caretaker;

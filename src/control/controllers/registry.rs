@@ -17,10 +17,10 @@ use skein_state::storage::snapshots;
 use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::{
-    Plan, api_service, claim, cluster_role, cron_job, custom_resources, daemon_set, deployment, disruption,
-    ephemeral_volume, garbage, horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class, replica_set,
-    replication_controller, resource_quota, service_account, service_account_token, stateful_set, storage_defaults,
-    taint_eviction, volume, volume_snapshot, volumes,
+    Plan, admission_policy, api_service, claim, cluster_role, cron_job, custom_resources, daemon_set, deployment,
+    disruption, ephemeral_volume, garbage, horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class,
+    replica_set, replication_controller, resource_quota, service_account, service_account_token, stateful_set,
+    storage_defaults, taint_eviction, volume, volume_snapshot, volumes,
 };
 
 /// Identifies a controller. Keys that are due at the same time are processed in the order of these variants.
@@ -76,6 +76,8 @@ pub enum Controller {
     StorageDefaults,
     /// Reports why no node can take a snapshot. Keys are VolumeSnapshots.
     VolumeSnapshot,
+    /// Reports the observed generation and type errors. Keys are ValidatingAdmissionPolicies.
+    AdmissionPolicy,
 }
 
 impl Controller {
@@ -334,9 +336,15 @@ pub const ROWS: &[Row] = &[
     Row {
         controller: Controller::ClusterRole,
         account: "clusterrole-aggregation-controller",
-        keys: Keys::Always(&[&kinds::CLUSTER_ROLE, &kinds::CLUSTER_ROLE_BINDING], cluster_role::default_keys),
+        keys: Keys::Always(
+            &[&kinds::CLUSTER_ROLE, &kinds::CLUSTER_ROLE_BINDING, &kinds::ROLE, &kinds::ROLE_BINDING],
+            cluster_role::default_keys,
+        ),
         owns: None,
-        watches: &[Watch { kind: Some(&kinds::CLUSTER_ROLE), mapper: cluster_role::aggregates }],
+        watches: &[
+            Watch { kind: Some(&kinds::CLUSTER_ROLE), mapper: cluster_role::aggregates },
+            Watch { kind: Some(&kinds::NAMESPACE), mapper: cluster_role::defaults_in_namespace },
+        ],
         reconcile: cluster_role::reconcile,
         refused: None,
         // The defaults already exist.
@@ -453,6 +461,16 @@ pub const ROWS: &[Row] = &[
         reconcile: volume_snapshot::reconcile,
         refused: None,
         // The claim may be on the other side of a partition.
+        caretaker: CaretakerPolicy::Nothing,
+    },
+    Row {
+        controller: Controller::AdmissionPolicy,
+        account: "validatingadmissionpolicy-status-controller",
+        keys: Keys::Of(&[&kinds::VALIDATING_ADMISSION_POLICY]),
+        owns: None,
+        watches: &[],
+        reconcile: admission_policy::reconcile,
+        refused: None,
         caretaker: CaretakerPolicy::Nothing,
     },
 ];

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use skein_base::time::{Now, Wall};
 use skein_object::disruption::Disruption;
+use skein_object::time::KubeTime;
 use skein_object::{Key, NoteType, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
 

@@ -175,7 +175,7 @@ impl Allocations {
     fn check_address(&self, key: &Key, uid: Uid, requested: String) -> Result<String, Rejected> {
         let refuse = |reason: String| {
             let message = format!("failed to allocate IP {requested}: {reason}");
-            invalid(key, "spec.clusterIPs", format!("[]string{{{requested:?}}}"), message)
+            invalid(key, "spec.clusterIPs", format!("[{requested:?}]"), message)
         };
         let address = requested.parse().ok().filter(|a| self.range.contains(a) && !self.is_network_or_broadcast(*a));
         let Some(address) = address else {

@@ -49,7 +49,7 @@ pub enum Change {
         /// The precondition.
         when: Precondition,
     },
-    /// Binds a pod to a node. Only the leader or a caretaker may do this.
+    /// Binds a pod to a node: as a decision of the leader or a caretaker, or as intent for a client.
     Bind {
         /// The pod.
         key: Key,

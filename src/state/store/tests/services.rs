@@ -31,7 +31,7 @@ fn address_is_allocated_kept_and_released() {
     assert_eq!(
         refusal(&mut rig, same.clone()),
         format!(
-            "spec.clusterIPs: Invalid value: []string{{{address:?}}}: failed to allocate IP {address}: provided IP is \
+            "spec.clusterIPs: Invalid value: [{address:?}]: failed to allocate IP {address}: provided IP is \
              already allocated"
         )
     );
@@ -47,7 +47,7 @@ fn explicit_addresses_are_checked() {
     let mut rig = Rig::new(1);
     assert_eq!(
         refusal(&mut rig, service("web", json!({"clusterIP": "10.1.1.1"}))),
-        "spec.clusterIPs: Invalid value: []string{\"10.1.1.1\"}: failed to allocate IP 10.1.1.1: the provided IP \
+        "spec.clusterIPs: Invalid value: [\"10.1.1.1\"]: failed to allocate IP 10.1.1.1: the provided IP \
          (10.1.1.1) is not in the valid range. The range of valid IPs is 10.96.0.0/16"
     );
     let dns = rig.create(service("dns", json!({"clusterIP": "10.96.0.10"})));

@@ -18,9 +18,10 @@ INTEGRATION = {
 END_TO_END = {
     "kubectl": ["kubectl/kubectl", "e2e/workloads"],
     "clients": ["clients/clients"],
+    "differential": ["differential/replay"],
     "e2e": [
         "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access",
-        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/backup", "e2e/recover", "e2e/damage",
+        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/backup", "e2e/recover", "e2e/damage", "e2e/aggregation",
     ],
 }
 GATE = [*END_TO_END, *INTEGRATION, "unit", "lint"]
@@ -106,5 +107,7 @@ def long() -> list[Job]:
         Job("long", "quotas and NFS", ("tests/kernel/run",), env={"SKEIN_PROFILE": "release"}),
         *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "slow_disk", "machine")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "fencing")),
+        end_to_end("long", "differential/live"),
+        end_to_end("long", "clients/tools"),
         end_to_end("long", "e2e/damage", SKEIN_DAMAGE="20"),
     ]

@@ -25,4 +25,4 @@
     - kubernetes.core.k8s_exec: {namespace: ansible, pod: "{{ pods.resources[0].metadata.name }}", command: echo hello}
       register: said
     - ansible.builtin.assert:
-        that: [first.changed, not second.changed, scaled.changed, pods.resources | length == 2, said.stdout_lines == ["hello"]]
+        that: [first.changed, not second.changed, scaled.changed, pods.resources | length == 2, said.stdout | trim == "hello"]

@@ -24,6 +24,7 @@ ASSIGNED = [(re.compile(pattern), mask) for pattern, mask in [
     (r'"(resourceVersion|continue|token)": "[^"]+"', r'"\1": "<set>"'),
     (r'"(nodePort|healthCheckNodePort)": 3\d{4}\b', r'"\1": "<port>"'),
 ]]
+VERSION_IN_TEXT = re.compile(r'(resourceVersion\\":\\"|in record \()\d+')
 
 
 def masked(value):
@@ -64,7 +65,7 @@ def changes(old, new, path="", found=None):
 
 
 def shortened(message):
-    return masked(str(message).split("\n")[0])[:MAX_MESSAGE]
+    return VERSION_IN_TEXT.sub(r"\1<set>", masked(str(message).split("\n")[0]))[:MAX_MESSAGE]
 
 
 def answer(response, value, usual_warnings=()):
@@ -100,12 +101,14 @@ def classify(theirs, ours):
         return "A" if succeeded(theirs) else "B", sides
     if (theirs["code"], theirs.get("reason")) != (ours["code"], ours.get("reason")):
         return "C", f"{sides} | reasons {theirs.get('reason')} and {ours.get('reason')}"
-    if theirs.get("value") != ours.get("value"):
-        return "C", " ;; ".join(value_differences(theirs.get("value", {}), ours.get("value", {})))
+    if fields := list(value_differences(theirs.get("value", {}), ours.get("value", {}))):
+        return "C", " ;; ".join(fields)
     if {(field, kind) for field, kind, _ in theirs.get("causes", [])} != {(field, kind) for field, kind, _ in ours.get("causes", [])}:
         return "D-causes", only_in_one(theirs, ours, "causes")
     if theirs.get("warnings") != ours.get("warnings"):
         return "D-warnings", only_in_one(theirs, ours, "warnings")
+    if succeeded(theirs):
+        return None
     return "D-wording", only_in_one(theirs, ours, "causes") if "causes" in theirs else sides
 
 

@@ -95,18 +95,20 @@ class Comparison:
         self.unrecorded = []
         for session in sessions(servers.skein(), recording, pattern):
             recorded = recording["answers"].get(session.group, {})
-            for name, ours in session.answers.items():
-                case = f"{session.group} {name}"
-                if name not in recorded:
-                    self.unrecorded.append(case)
-                    continue
-                self.cases += 1
-                self.invalid += not succeeded(recorded[name])
-                if found := classify(recorded[name], ours):
-                    area, request = session.requests[name]
-                    self.differences.append(Difference(area, case, *found, request))
+            self.unrecorded += [f"{session.group} {name}" for name in session.answers if name not in recorded]
+            for name, theirs in recorded.items():
+                # Of a kind's mutants fewer may be sent than were recorded.
+                if name in session.answers or session.group not in kinds.bases():
+                    self.add(session, name, theirs)
         self.unlisted = [found for found in self.differences if not differences.listed(found, differences.INTENDED + differences.GAPS)]
         self.unintended = [found for found in self.differences if not differences.listed(found, differences.INTENDED)]
+
+    def add(self, session, name, theirs):
+        self.cases += 1
+        self.invalid += not succeeded(theirs)
+        if found := classify(theirs, session.answers.get(name, {"code": 0, "message": "the scenario did not get this far"})):
+            area, request = session.requests.get(name, (session.area, ""))
+            self.differences.append(Difference(area, f"{session.group} {name}", *found, request))
 
     def summary(self):
         counts = collections.Counter(found.category for found in self.unintended)

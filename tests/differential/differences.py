@@ -23,10 +23,165 @@ def gap(what, *patterns):
     return Entry(what, "", patterns)
 
 
+# Within a pattern, a mutant is `apiVersion/Kind base verb path=label`, and `-` is the side of a difference that has no value.
 INTENDED = [
+    intended(
+        "Where upstream answers 500 or drops the connection, Skein answers 400 or 422", "the fault is the request's",
+        r"^C .* :: upstream (500|0) .* \| skein 4(00|22) "),
+    intended(
+        "Pods get no default tolerations for `not-ready` and `unreachable`", "they would delay failover by five minutes: see [Failures](failures.md)",
+        r'^C .* :: spec\.tolerations\[\d\]\.\w+: upstream ("node.kubernetes.io/(not-ready|unreachable)"|"Exists"|"NoExecute"|300), skein -$',
+        r"^C v1/Pod \S+ \w+ spec\.tolerations\S* :: spec\.tolerations"),
+    intended(
+        "A new Node gets no `not-ready` taint", "a node's health comes from the probes of its peers",
+        r"^C v1/Node .* :: spec\.taints"),
+    intended(
+        "An Ingress without a class gets the class `skein`", "Skein comes with a default IngressClass",
+        r'^C .* :: spec\.ingressClassName: upstream ("<absent>"|-), skein "skein"'),
+    intended(
+        "An Indexed Job has at most 100,000 completions", "the limit of Skein's Job controller",
+        r"^(A|D-causes) .* skein .*must be less than or equal to 100000 when completion mode is Indexed"),
+    intended(
+        "A claim keeps a `dataSourceRef` that names a namespace, and is not provisioned", "upstream drops the source and gives an empty volume",
+        r"^\S+ .*dataSourceRef\.namespace=", r"^A v1/PersistentVolumeClaim populated update spec\.dataSourceRef=(absent|null) "),
+    intended(
+        "A dry run checks the range of node ports", "upstream checks it only when it allocates",
+        r"^\S+ v1/Service \S+ \w+ spec\.(healthCheckNodePort|ports\[\d\]\.nodePort)=.*(not in the valid range|upstream -1)"),
+    intended(
+        "A VolumeAttributesClass gets no `vac-protection` finalizer", "no controller uses the class",
+        r"^C .*VolumeAttributesClass.*kubernetes.io/vac-protection", r"^C every_kind_written_and_deleted \S+VolumeAttributesClass deleted "),
+    intended(
+        "A claim for devices may ask for `adminAccess` in any namespace", "nothing allocates devices",
+        r"^B resource.k8s.io/.*adminAccess=true "),
+    intended(
+        "Skein warns about fields and kinds that it stores and does not act on", "see [Pods](pods.md) and [Kinds](kinds.md)",
+        r"^D-warnings .* :: upstream - \| skein .*(Skein|nothing acts on it|is ignored)"),
+    intended(
+        "An unknown path is a 404 with a Status, where upstream sends plain text", "clients of Skein's releases read the Status",
+        r"^C discovery /\S+ :: upstream 404.* \| skein 404 .* reasons  and NotFound"),
+    intended(
+        "A MicroTime may lack its six digits of fraction, and ReplicaSets can be selected by `status.replicas`", "Skein's releases accept both",
+        r"^\S+ .*=seconds :: upstream 400 ", r"^B selectors apps/v1/ReplicaSet status\.replicas "),
+    intended(
+        "A CustomResourceDefinition is established and has its cleanup finalizer from its creation",
+        "it is served at once without a leader, and its objects are removed first whichever node deletes it",
+        r'^C .* :: metadata\.finalizers\[0\]: upstream -, skein "customresourcecleanup',
+        r"^C \S+/CustomResourceDefinition \S+ (create|status)\b.* :: status\.(acceptedNames|conditions)"),
+    intended(
+        "`additionalProperties: true` keeps nested objects, and the integer 1 is a `multipleOf: 0.1`", "upstream loses the data, and refuses the number",
+        r'^C custom_values .*"additionalProperties": true', r'^B custom_values .*"multipleOf": 0.1} 1 '),
+    intended(
+        "A pod that is bound to an absent node gets the annotation `skein.dev/node-missing-since`", "a later leader goes on from that time",
+        r"^C bindings after :: metadata\.annotations\.skein\.dev/node-missing-since"),
+    intended(
+        "An update does not store a client's `selfLink`, and an empty list in place of none does not raise `generation`", "neither changes the object",
+        r"^C .* update metadata\.selfLink=\S+ :: metadata\.selfLink: .*, skein -$",
+        r"^C .* update \S+(=empty|=list|deprecatedTopology\S*) :: metadata\.generation: upstream 2, skein -$"),
+    intended(
+        "The formats `int32`, `k8s-short-name` and `k8s-long-name` are enforced in custom resources, and an unknown format draws a warning",
+        "1.37 differs from 1.34",
+        r'^A custom_values .*"format": "(int32|k8s-\w+-name)"', r"^D-warnings .* skein .*unrecognized format"),
+    intended(
+        "A cause that quotes an object shows it with its JSON names, or shortened", "upstream prints its internal Go struct",
+        r'^D-wording .* :: upstream .*(Invalid|Unsupported) value: \{".* \| skein '),
+    intended(
+        "IP addresses with leading zeros are refused, as are IPv4-mapped ones in EndpointSlices", "1.37 differs from 1.34",
+        r"^\S+ .*192\.000\.2\.1.* skein 422 .*must not have leading 0s", r"^A warnings_and_special_values slice ::ffff:"),
+    intended(
+        "The name of a Service may start with a digit", "1.37 differs from 1.34",
+        r"^(B|D-\w+) (v1/Service|networking.k8s.io/v1/Ingress) .* :: upstream .*a DNS-1035 label"),
+    intended(
+        "The tables of ServiceAccounts and CustomResourceDefinitions have other columns", "1.37 differs from 1.34",
+        r"^C \S+/(ServiceAccount|CustomResourceDefinition) \S+ table "),
+    intended(
+        "A ResourceSlice has counters or devices, and a capacity's `step` is positive", "1.37 differs from 1.34",
+        r"^\S+ resource.k8s.io/v1/ResourceSlice \S+ \w+ \S*(sharedCounters|consumesCounters|validRange\.step)\S* "),
+    intended(
+        "An empty `spec.resources` does not decide a pod's QoS class", "1.37 differs from 1.34",
+        r"^C v1/Pod init create spec\.resources\S* :: status\.qosClass"),
+    intended(
+        "The default roles cover `events.k8s.io` and `resourceclaims/binding`", "1.37 differs from 1.34",
+        r"^C default_roles \S+ :: (events.k8s.io events|resource.k8s.io resourceclaims/binding): upstream -,"),
+    intended(
+        "CEL has `sort`, `distinct`, `flatten`, `reverse` and `lists.range`", "1.37 differs from 1.34",
+        r"^B custom_cel compiles \S.*(\.(sort|distinct|flatten|reverse)\(\)|range\(2\))"),
+    intended(
+        "There are warnings about `externalIPs`, `PreferClose` and a quota's requests above its limits", "1.37 differs from 1.34",
+        r"^D-warnings .* :: upstream - \| skein .*(externalIPs is deprecated|PreferClose)", r"^D-warnings \S+ request above the limit "),
 ]
 
 GAPS = [
+    gap("A CertificateSigningRequest keeps the `username`, `uid`, `groups` and `extra` that its client sends, instead of the requester's",
+        r"^C \S+/CertificateSigningRequest .* :: (spec\.(username|uid|groups|extra)|cells\.Requestor)"),
+    gap("Reviews echo empty strings that upstream drops, and a TokenReview says `authenticated: false`",
+        r'^C \S+Review \d create \S+=(empty|absent) :: \S+ upstream (-|""|"<absent>"), skein (""|"<absent>")$',
+        r"^C .* :: status\.authenticated: upstream -, skein false"),
+    gap("A create ignores a client's `generation` in kinds that have none",
+        r"^[BC] \S+ \S+ create metadata\.generation=\S+ :: (upstream 422 )?metadata\.generation"),
+    gap("A CSIDriver's `generation` does not rise, and its name is not checked",
+        r"^C \S+/CSIDriver \S+ update .* :: metadata\.generation", r"^B \S+/CSIDriver \S+ create metadata\.(name|generateName)="),
+    gap("`generateName` is not checked beside a name in APIServices, CustomResourceDefinitions and updates of Namespaces",
+        r"^B \S+/(APIService|CustomResourceDefinition|Namespace) \S+ \w+ metadata\.generateName="),
+    gap("A LimitRange needs a name, where upstream makes one up", r"^A v1/LimitRange .* name or generateName is required"),
+    gap("A Namespace's finalizer that is given twice is stored once", r"^C v1/Namespace \S+ create spec\.finalizers=twice "),
+    gap("A Node's status lacks the empty `nodeInfo` and `daemonEndpoints` that upstream fills in, keeps `config`, and refuses a swap capacity of 0",
+        r"^C v1/Node .* :: status(: |\.nodeInfo|\.daemonEndpoints|\.config)", r"^A v1/Node \S+ status status\.nodeInfo\.swap\.capacity=zero "),
+    gap("A quota's status refuses a count of `9Ei`", r"^A v1/ResourceQuota \S+ status \S+=huge "),
+    gap("An autoscaler's empty `policies` are defaulted instead of refused", r"^B autoscaling/v2/\S+ \S+ \w+ spec\.behavior\.\w+\.policies\S* "),
+    gap("A ResourceClaim's capacity names and allocated tolerations are checked more strictly than upstream, and its devices' `data` less",
+        r"^A \S+/ResourceClaim\w* .* skein 422 \S+(capacity\.requests|consumedCapacity|results\[0\]\.tolerations)",
+        r"^B \S+/ResourceClaim \S+ status status\.devices\[0\]\.data="),
+    gap("Adding or removing an empty value is not seen as a change of an immutable field",
+        r"^B \S+ \S+ update \S+=empty :: upstream 422 (spec|spec\.template|spec\.persistentvolumesource): ",
+        r"^B apps/v1/StatefulSet \S+ update spec\.volumeClaimTemplates\S+=(zero|simplest|absent|null) "),
+    gap("A write of the status of a PodDisruptionBudget or ValidatingAdmissionPolicy is answered with the status that Skein computes",
+        r"^[BC] \S+/(PodDisruptionBudget|ValidatingAdmissionPolicy) \S+ status\b.* :: (upstream 422 )?status\."),
+    gap("A CustomResourceDefinition's `storedVersions` always include the storage version, and a name conflict may have another reason",
+        r"^C \S+/CustomResourceDefinition \S+ status .* :: status\.storedVersions", r"^C custom_versions its conditions :: NamesAccepted\[1\]"),
+    gap("In a CustomResourceDefinition's schema an empty list or map counts as absent, and a malformed `items` or `additionalItems` is read differently",
+        r"^[BC] \S+/CustomResourceDefinition \S+ \w+ \S+openAPIV3Schema\S+=(empty|list) ",
+        r"^[ABC] \S+/CustomResourceDefinition \S+ \w+ \S+\.(items|additionalItems|additionalProperties)=(string|true) "),
+    gap("The cost of a CEL rule is limited when it runs, and not estimated when its definition is written",
+        r"^B definition_schemas .*estimated rule cost"),
+    gap("A custom resource may lack `kind`, an empty string is a valid `byte`, and a list has no empty `continue`",
+        r"^B custom_writes no kind ", r'^B custom_values .*"byte"} "" ', r"^C custom_writes list :: metadata\.continue"),
+    gap("FlowSchemas and PriorityLevelConfigurations are not defaulted",
+        r"^A flowcontrol\S+ .* skein 422 spec\.(matchingPrecedence|limited\.limitResponse\.queuing\.\w+): Invalid value: \d: ",
+        r"^C flowcontrol\S+ .* :: spec\.limited\.nominalConcurrencyShares: upstream 30"),
+    gap("A new APIService has no empty `status`, and `apiregistration.k8s.io` has an APIService",
+        r"^C \S+/APIService \S+ create :: status: ", r"^B discovery apiregistration.k8s.io/v1 APIService "),
+    gap("In a pod's status, `allocatedResourcesStatus` and `extendedResourceClaimStatus` are not checked, and an absent `phase` becomes `Pending`",
+        r"^B v1/Pod \S+ status \S+(allocatedResourcesStatus|extendedResourceClaimStatus)", r'^C v1/Pod \S+ status .* :: status\.phase: .*"Pending"$'),
+    gap("A pod with a malformed account, class or `preemptionPolicy` gets 422, where upstream's admission comes first with 403",
+        r"^C v1/Pod \S+ create spec\.(serviceAccount|serviceAccountName|priorityClassName|runtimeClassName|preemptionPolicy)=.* Forbidden and Invalid$"),
+    gap("A pod with scheduling gates does not show `SchedulingGated` at once",
+        r"^C (v1/Pod placed|pod_updates gated) .*:: (status\.conditions|cells\.Status)"),
+    gap("Pod-level `resources` may be removed or have empty `claims`, and an empty `overhead` needs no RuntimeClass",
+        r"^B v1/Pod \S+ \w+ spec\.(resources=(absent|null)|resources\.claims=empty|overhead=empty) "),
+    gap("Restart rules of init containers and a template's image volume are checked more strictly than upstream",
+        r"^A \S+ \S+ create \S+(initContainers\[\d\]\.restartPolicyRules|\.image\.reference=empty)"),
+    gap("Pod templates lack the defaults of `azureDisk.readOnly` and `fileKeyRef.optional`, and StatefulSets that of `maxUnavailable`",
+        r"^C .* :: .*(azureDisk\.(f:)?readOnly|fileKeyRef\.optional|updateStrategy\.(f:)?rollingUpdate\.(f:)?maxUnavailable): upstream"),
+    gap("A `lifecycle` with only a `stopSignal` is stored as `{}` instead of being dropped", r"^[AC] .*\.lifecycle\.stopSignal="),
+    gap("Quantities below `1m` are not rounded up in a claim's status and an ephemeral volume", r'^C .*=tiny :: \S+ upstream "1m", skein "100u"'),
+    gap("A StatefulSet's `collisionCount` cannot be removed", r"^A apps/v1/StatefulSet \S+ status .*collisionCount: Invalid value: 0"),
+    gap("A Job does not take its template's generated labels as its own, and `manualSelector` can be removed",
+        r"^C batch/v1/Job .* :: metadata\.labels\.\S*(controller-uid|job-name)", r"^B batch/v1/Job \S+ update spec\.manualSelector="),
+    gap("A new PersistentVolume has no `lastPhaseTransitionTime`, and `glusterfs` beside `flexVolume` is refused",
+        r"^C v1/PersistentVolume \S+ create :: status\.lastPhaseTransitionTime", r"^A v1/PersistentVolume zzrun-flex create spec\.glusterfs"),
+    gap("A StorageClass may have an empty topology term", r"^B \S+/StorageClass \S+ create allowedTopologies\S+=(empty|absent|null) "),
+    gap("A dry run of a new Event or Lease has a `resourceVersion`, and a core Event read as `events.k8s.io` has an `eventTime`",
+        r"^C (\S+/(Event|Lease) \S+ create|events .*) :: metadata\.resourceVersion: upstream -", r"^C events old as new :: (eventTime|reporting)"),
+    gap("Deleting an unscheduled pod, or removing an object's last finalizer, returns the object as it was",
+        r"^C deletes Pod .* :: \[[234]\]", r"^C deletes released :: metadata\.finalizers"),
+    gap("`managedFields` have a time for an applied scale, and lack the status of an applied ServiceCIDR",
+        r"^C apply_with_two_managers after scale :: .*scale\.time", r"^C every_kind_applied \S+/ServiceCIDR :: .*f:status"),
+    gap("These are accepted: an apply without a name, `dryRun=` without a value, a list as `PartialObjectMetadata` and the reverse, "
+        "and `Impersonate-Group` without a user on `/version`",
+        r"^B (apply_edges no name|creates_and_updates dryRun=|representations PartialObjectMetadata.*|other_users group without a user) ::"),
+    gap("A body of `null` and a malformed `resourceVersion` of a list get another code, and of two JSON members of one name the last one counts",
+        r"^[AC] (merge_patches strategic null|raw_bodies JSON b'null'|pagination resourceVersion=x) ::", r'^C raw_bodies JSON .*"data":.*"data":'),
+    gap("`/version` has no `gitCommit` in a development build", r"^C discovery version :: git(Commit|TreeState)"),
 ]
 
 # How many requests of the recording may differ in each class of D, beyond the intended differences.

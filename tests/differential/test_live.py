@@ -1,6 +1,6 @@
-"""Skein's answers against those of a running kube-apiserver, for other mutants than the recorded ones.
+"""Skein's answers against those of a running kube-apiserver, for more mutants than the recorded ones.
 
-SKEIN_SEED chooses the mutants. With SKEIN_RECORD=1 the recording that the gate replays is written again first.
+SKEIN_SEED chooses other mutants. With SKEIN_RECORD=1 the recording that the gate replays is written again first.
 """
 
 import os
@@ -8,11 +8,13 @@ import tempfile
 import unittest
 
 import compare
+import differences
 from checks import Checks
 from testnet import boot, testnet
 
 # How many times the usual share of the mutants is sent.
 MORE = 2
+SEED = int(os.environ.get("SKEIN_SEED", compare.SEED))
 
 
 class Live(Checks, unittest.TestCase):
@@ -25,10 +27,15 @@ class Live(Checks, unittest.TestCase):
         testnet("upstream", "up", directory, timeout=900)
         if os.environ.get("SKEIN_RECORD"):
             compare.save(compare.record(directory, compare.SEED, compare.SHARE), compare.RECORDING)
-        answers = compare.record(directory, int(os.environ.get("SKEIN_SEED", compare.SEED + 1)), MORE)
+        answers = compare.record(directory, SEED, MORE)
         boot("--nodes", "1", "--no-docker")
         cls.comparison = compare.Comparison(answers)
         print(cls.comparison.summary())
+
+    @unittest.skipIf(SEED != compare.SEED, "another seed need not meet every gap")
+    def test_every_known_gap_is_still_one(self):
+        seen = {gap for found in self.comparison.unintended for gap in differences.matching(found, differences.GAPS)}
+        self.assertEqual([gap.what for gap in differences.GAPS if gap not in seen], [], "remove them from the list")
 
 
 if __name__ == "__main__":

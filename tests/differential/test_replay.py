@@ -18,10 +18,6 @@ class Replay(Checks, unittest.TestCase):
     def test_no_other_invalid_request_is_accepted(self):
         self.assert_none("B", self.comparison.unlisted)
 
-    def test_every_known_gap_is_still_one(self):
-        seen = {gap for found in self.comparison.unintended for gap in differences.matching(found, differences.GAPS)}
-        self.assertEqual([gap.what for gap in differences.GAPS if gap not in seen], [], "remove them from the list")
-
 
 class Manual(unittest.TestCase):
     def test_it_shows_both_lists(self):

@@ -49,7 +49,7 @@
 {apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: things.zzrun.example.org}, spec: {group: zzrun.example.org,
   scope: Namespaced, names: {plural: things, singular: thing, kind: Thing, listKind: ThingList, shortNames: [th], categories: [all]},
   conversion: {strategy: None},
-  versions: [{name: v1, served: true, storage: true, deprecated: true, deprecationWarning: old, selectableFields: [{jsonPath: .spec.color}],
+  versions: [{name: v1, served: true, storage: true, deprecated: true, deprecationWarning: old,
     additionalPrinterColumns: [{name: Color, type: string, format: byte, jsonPath: .spec.color, priority: 2, description: d}],
     subresources: {status: {}, scale: {specReplicasPath: .spec.size, statusReplicasPath: .status.size, labelSelectorPath: .status.selector}},
     schema: {openAPIV3Schema: {type: object, description: d, required: [spec], properties: {

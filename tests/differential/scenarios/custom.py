@@ -47,6 +47,8 @@ def definition_schemas(s):
         "{type: array, items: {type: string, x-kubernetes-validations: [{rule: self == oldSelf}]}}",
     ]:
         s.dry(schema, definition("things", with_property(schema)), keep="code")
+    for path in (".a", ".b", "a", ".metadata.name", ".a[0]", ""):
+        s.dry(f"selectable {path}", definition("things", with_property("{type: string}"), f'selectableFields: [{{jsonPath: "{path}"}}]'), keep="code")
     protected = definition("things", OPEN, spec="group: a.k8s.io") | {"metadata": {"name": "things.a.k8s.io"}}
     s.dry("protected group", protected, keep="code")
 
@@ -134,7 +136,7 @@ def custom_writes(s):
     s.ask("put without a version", "PUT", path, body)
     s.create("strict", body, "?fieldValidation=Strict&dryRun=All")
     s.dry("bad name", custom("widgets", "A_b"))
-    s.ask("no kind", "POST", path.removesuffix("/a"), "{metadata: {name: b}}")
+    s.ask("no kind", "POST", path.removesuffix("/a") + "?dryRun=All", "{metadata: {name: b}}")
     s.patch("strategic", path, "strategic", "{}")
     for patch in ("{spec: {fixed: b}}", "{spec: {why: {n: 7}}}", "{metadata: {labels: {a: b}}}", "{status: {size: 2}}", "{spec: {size: 6}}"):
         s.patch(patch, path, "merge", patch, keep="all")

@@ -5,7 +5,7 @@ import time
 
 import kinds
 from objects import config_map, rewrite, thing
-from session import scenario
+from session import scenario, without_nulls
 
 RBAC = "/apis/rbac.authorization.k8s.io/v1"
 
@@ -41,7 +41,7 @@ def tokens(s):
 
     def request(name, spec, at=path):
         body = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest"} | {"spec": thing("v1/A", more=f"spec: {{{spec}}}")["spec"]}
-        return s.ask(name, "POST", f"{at}/token", body, keep=lambda body: {"spec": body["spec"], "status": body["status"]})
+        return s.ask(name, "POST", f"{at}/token", body, keep=lambda body: without_nulls([body["spec"], body["status"]]))
 
     def review(name, token, audience):
         body = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token, "audiences": [audience]}}

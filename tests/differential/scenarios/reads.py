@@ -6,6 +6,8 @@ import kinds
 from objects import config_map, service, workload
 from session import TABLE, collection, scenario
 
+# Resources that the version of upstream in the test does not serve yet.
+NEWER = ("mutatingadmissionpolic", "clustertrustbundles", "podcertificaterequests", "devicetaintrules")
 FIELDS = {
     "v1/Pod": "spec.nodeName spec.restartPolicy spec.schedulerName spec.serviceAccountName spec.hostNetwork status.phase status.podIP "
               "status.podIPs status.nominatedNodeName spec.host spec.hostname",
@@ -86,7 +88,8 @@ def discovery(s):
     for version in sorted({kind.rsplit("/", 1)[0] for kind in kinds.bases()}):
         response = s.get(f"{version} served", "/api/v1" if version == "v1" else f"/apis/{version}", keep="code")
         for name, resource in resources(response.body).items() if response.code == 200 else []:
-            s.note(f"{version} {name}", response, resource, version)
+            if not name.startswith(NEWER):
+                s.note(f"{version} {name}", response, resource, version)
         if version != "v1":
             s.get(f"{version} group", f"/apis/{version.split('/')[0]}")
         group, _, number = version.rpartition("/")

@@ -1,6 +1,6 @@
 """Pods and what makes them."""
 
-from objects import cron_job, generation, job, members, merged, pod, rewrite, thing, workload
+from objects import cron_job, job, members, merged, pod, rewrite, thing, workload
 from session import scenario
 
 
@@ -9,8 +9,8 @@ def explicit_zeros(s):
     for kind in ("Deployment", "StatefulSet", "DaemonSet"):
         zeros = workload(kind, spec="hostNetwork: false, nodeSelector: {}, volumes: []", container='env: [{name: A, value: ""}], tty: false')
         s.create(f"{kind} with", zeros)
-        s.ask(f"{kind} without", "PUT", s.path(zeros), workload(kind, container="env: [{name: A}]"))
-        s.ask(f"{kind} with again", "PUT", s.path(zeros), zeros, keep=generation)
+        for name, body in (("without", workload(kind, container="env: [{name: A}]")), ("with again", zeros)):
+            s.patch(f"{kind} {name}", s.path(zeros), "json", [{"op": "replace", "path": "/spec", "value": body["spec"]}])
 
 
 @scenario("workloads")

@@ -125,16 +125,25 @@ def apply_edges(s):
     s.apply("string data gone", "one", thing("v1/Secret"))
     s.apply("zeros", "one", workload(name="z", spec="hostNetwork: false, nodeSelector: {}", container='env: [{name: A, value: ""}], resources: {}'))
     s.create("a claim with the default class", merged(claim("b"), {"spec": {"storageClassName": None}}), keep="managed")
+
+
+def one_of_each_kind(name):
+    """A namespace gets a name of its own, since upstream has no controller that finishes deleting the last one."""
     for kind, bases in kinds.bases().items():
         if not kind.endswith(("Review", "Event")):
-            s.apply(f"base {kind}", "one", bases[0], "&dryRun=All", keep="managers")
+            yield kind, merged(bases[0], {"metadata": {"name": f"zzrun-{name}"}} if kind == "v1/Namespace" else {})
+
+
+@scenario("writes")
+def every_kind_applied(s):
+    for kind, base in one_of_each_kind("applied"):
+        s.apply(kind, "one", base, "&dryRun=All", keep="managers")
 
 
 @scenario("writes")
 def put_of_an_absent_object(s):
-    for kind, bases in kinds.bases().items():
-        if not kind.endswith(("Review", "Event")):
-            s.ask(kind, "PUT", s.path(bases[0]) + "?dryRun=All", bases[0], keep="code")
+    for kind, base in one_of_each_kind("absent"):
+        s.ask(kind, "PUT", s.path(base) + "?dryRun=All", base, keep="code")
     event = thing("v1/Event", more=f"involvedObject: {{namespace: {s.namespace}}}")
     s.ask("Event", "PUT", s.path(event), event)
     lease = thing("coordination.k8s.io/v1/Lease", "b", 'metadata: {resourceVersion: "5"}')
@@ -145,10 +154,7 @@ def put_of_an_absent_object(s):
 
 @scenario("writes")
 def every_kind_written_and_deleted(s):
-    for kind, bases in kinds.bases().items():
-        if kind.endswith(("Review", "Event")):
-            continue
-        base = bases[0]
+    for kind, base in one_of_each_kind("written"):
         path = s.given(base)
         s.patch(f"{kind} annotated", path, "merge", "{metadata: {annotations: {c: d}}}", keep=generation)
         s.ask(f"{kind} put without a version", "PUT", f"{path}?dryRun=All", without_version(s.get(None, path).body), keep="code")

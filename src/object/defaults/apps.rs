@@ -85,6 +85,14 @@ pub(super) fn stateful_set(object: &mut Value) {
     pod::template(spec);
 }
 
+/// Sets the default `maxUnavailable` of a StatefulSet's rolling update.
+pub(super) fn max_unavailable(object: &mut Value) {
+    let strategy = object.pointer_mut("/spec/updateStrategy").filter(|strategy| strategy["type"] == "RollingUpdate");
+    if let Some(rolling) = strategy.and_then(|strategy| strategy.get_mut("rollingUpdate")?.as_object_mut()) {
+        fill(rolling, "maxUnavailable", 1);
+    }
+}
+
 /// Sets the defaults of a ReplicationController. Its labels and selector default to the template's labels.
 pub(super) fn replication_controller(object: &mut Value) {
     let Some(controller) = object.as_object_mut() else { return };

@@ -31,8 +31,11 @@ pub(super) fn job(object: &mut Value) {
     fill(spec, "podReplacementPolicy", replace);
     failure_policy(spec);
     pod::template(spec);
-    let labels = template_labels(spec);
-    inherit_labels(job, labels);
+    // A new Job inherits its labels in `generate_selector`, so that they include the generated ones.
+    if !absent(spec, "selector") {
+        let labels = template_labels(spec);
+        inherit_labels(job, labels);
+    }
 }
 
 /// Sets the defaults of a CronJob. Its Jobs get the remaining Job defaults when they are created.

@@ -25,6 +25,14 @@ pub(super) fn pod(object: &mut Value) {
     fill(spec, "enableServiceLinks", true);
 }
 
+/// Sets the defaults of a Pod that stored pods may lack.
+pub(super) fn on_client_write(object: &mut Value) {
+    let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return };
+    for disk in each(spec, "volumes").filter_map(|volume| object_mut(volume, "azureDisk")) {
+        fill(disk, "readOnly", false);
+    }
+}
+
 /// Sets the defaults of a workload's pod template.
 pub(super) fn template(owner_spec: &mut Members) {
     if let Some(spec) = ensure_object(owner_spec, "template").and_then(|t| ensure_object(t, "spec")) {
@@ -134,10 +142,13 @@ fn http_get(action: &mut Members) {
     fill_text(action, "scheme", "HTTP");
 }
 
-/// Sets the defaults of `fieldRef` and `resourceFieldRef`, in environment variables and downward API volumes.
+/// Sets the defaults of the references in environment variables and downward API volumes.
 fn references(source: &mut Members) {
     if let Some(field) = object_mut(source, "fieldRef") {
         fill_text(field, "apiVersion", "v1");
+    }
+    if let Some(file) = object_mut(source, "fileKeyRef") {
+        fill(file, "optional", false);
     }
     if let Some(resource) = object_mut(source, "resourceFieldRef") {
         fill(resource, "divisor", "0");

@@ -12,12 +12,14 @@ const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 const GRACE: &str = "terminationGracePeriodSeconds";
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 
+const STOP_SIGNAL: (&str, &str) = ("lifecycle", "stopSignal");
+
 /// Fields of a pod spec behind feature gates that are off by default, as the field that holds them and their name. An
 /// item of a list is held by the list.
-const GATED: [(&str, &str); 16] = [
+const GATED: [(&str, &str); 15] = [
     ("spec", "evictionResponders"),
     ("spec", "schedulingGroup"),
-    ("lifecycle", "stopSignal"),
+    STOP_SIGNAL,
     ("httpGet", "protocol"),
     ("grpc", "mode"),
     ("volumeMounts", "bindMountOptions"),
@@ -30,7 +32,6 @@ const GATED: [(&str, &str); 16] = [
     ("clusterTrustBundle", "user"),
     ("podCertificate", "user"),
     ("serviceAccountToken", "user"),
-    ("dataSourceRef", "namespace"),
 ];
 
 /// Prepares a defaulted Pod or workload for validation. `old` is `None` on create. Other kinds are unchanged. A second
@@ -84,6 +85,10 @@ fn remove_gated(holder: &str, value: &mut Value, in_use: &[(&str, &str)]) {
     match value {
         Value::Array(items) => items.iter_mut().for_each(|item| remove_gated(holder, item, in_use)),
         Value::Object(members) => {
+            let is_only_signal = |hooks: &Value| hooks.as_object().is_some_and(|all| all.keys().eq(["stopSignal"]));
+            if !in_use.contains(&STOP_SIGNAL) && members.get("lifecycle").is_some_and(is_only_signal) {
+                members.remove("lifecycle");
+            }
             for (_, name) in GATED.iter().filter(|field| field.0 == holder && !in_use.contains(field)) {
                 members.remove(*name);
             }

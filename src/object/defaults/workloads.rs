@@ -23,4 +23,10 @@ pub(super) fn apply(kind: &Kind, object: &mut Value) {
 }
 
 /// Applies the defaults that merge repair skips.
-pub(super) fn on_client_write(_kind: &Kind, _object: &mut Value) {}
+pub(super) fn on_client_write(kind: &Kind, object: &mut Value) {
+    match kind.plural {
+        "pods" => pod::on_client_write(object),
+        "statefulsets" => apps::max_unavailable(object),
+        _ => {}
+    }
+}

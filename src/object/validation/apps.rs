@@ -168,7 +168,7 @@ pub(super) fn stateful_set_update(new: &Field<'_>, old: &Field<'_>, causes: &mut
         }
         spec
     };
-    if !same(&rest(new), &rest(old)) {
+    if !pod::identical(&rest(new), &rest(old)) {
         let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
                    'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and \
                    'minReadySeconds' are forbidden";
@@ -294,7 +294,7 @@ pub(super) fn status_counts(new: &Field<'_>, old: &Field<'_>, causes: &mut Cause
     let status = new.child("status");
     status.entries().for_each(|(name, _)| causes.not_negative(&status.child(name)));
     let (now, previous) = (status.child("collisionCount"), old.child("status").child("collisionCount"));
-    if previous.number().is_some_and(|previous| now.number().is_none_or(|now| now < previous)) {
+    if previous.number().is_some_and(|previous| now.number().unwrap_or_default() < previous) {
         causes.invalid_number(&now, "cannot be decremented");
     }
 }

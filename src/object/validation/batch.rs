@@ -51,7 +51,7 @@ pub(super) fn new_job(root: &Field<'_>, causes: &mut Causes) {
         causes.invalid(&selector, "`selector` not auto-generated");
     }
     // The name becomes a label of the pods, and of a Job that has no labels of its own.
-    if metadata.value["labels"] == *labels.value {
+    if metadata.child("labels").len() == 0 {
         causes.each(&name.named("metadata.labels"), names::label_value);
     }
     causes.each(&name.named(template.child("labels").path), names::label_value);
@@ -179,7 +179,9 @@ fn keeps_generated_labels(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes)
     let [labels, before] = [new, old].map(|job| job.child("spec").child("template").child("metadata").child("labels"));
     let metadata = old.child("metadata");
     let generated = generated_labels(metadata.child("name").text(), metadata.child("uid").text());
-    for (key, value) in generated.iter().filter(|(key, value)| before.value[key] == **value) {
+    // A Job that gives up its manual selector needs at least the unprefixed labels.
+    let is_due = |key: &str| old.value["spec"]["manualSelector"] == true && !key.contains('/');
+    for (key, value) in generated.iter().filter(|(key, value)| before.value[key] == **value || is_due(key)) {
         let why = format!("must be '{value}'");
         match &labels.value[key] {
             _ if new.value["spec"]["manualSelector"] == true => {}

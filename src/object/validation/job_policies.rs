@@ -95,13 +95,11 @@ pub(super) fn success(spec: &Field<'_>, causes: &mut Causes) {
         }
         let mut bounds = vec![(completions, "the number of specified completions")];
         causes.strict(|causes| _ = causes.max_bytes(&indexes, MAX_INDEXES_BYTES));
-        match indexes.is_set().then(|| parse_indexes(indexes.text(), completions)) {
-            Some(Ok(ranges)) => {
-                let number = ranges.iter().map(|(first, last)| last - first + 1).sum();
-                bounds.push((number, "the number of indexes in the specified succeededIndexes field"));
-            }
-            Some(Err(why)) => causes.invalid(&indexes, &format!("error parsing succeededIndexes: {why}")),
-            None => {}
+        if indexes.is_set() {
+            let ranges = parse_indexes(indexes.text(), completions)
+                .inspect_err(|why| causes.invalid(&indexes, &format!("error parsing succeededIndexes: {why}")));
+            let number = ranges.iter().flatten().map(|(first, last)| last - first + 1).sum();
+            bounds.push((number, "the number of indexes in the specified succeededIndexes field"));
         }
         causes.not_negative(&count);
         for (max, what) in bounds {

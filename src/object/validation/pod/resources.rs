@@ -138,7 +138,7 @@ pub(in crate::validation) fn value(name: &str, amount: &Field<'_>, causes: &mut 
         Ok(quantity) if quantity.is_negative() => {
             causes.invalid_as(amount, &quoted(&quantity.to_string()), "must be greater than or equal to 0");
         }
-        Ok(quantity) if is_integer_resource(name) && quantity.milli_value() % 1_000 != 0 => {
+        Ok(quantity) if is_integer_resource(name) && !quantity.rounded_to_millis().is_integer() => {
             causes.invalid_as(amount, &quoted(&quantity.to_string()), "must be an integer");
         }
         Ok(_) => {}

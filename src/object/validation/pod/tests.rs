@@ -97,7 +97,6 @@ fn containers_are_checked() {
             with_container(json!({"imagePullPolicy": "Sometimes", "restartPolicy": "Always"})),
             &[
                 "spec.containers[0].imagePullPolicy: Unsupported value: \"Sometimes\": supported values: \"Always\", \"IfNotPresent\", \"Never\"",
-                "spec.containers[0].restartPolicy: Forbidden: may not be set for non-init containers",
             ],
         ),
     ]);
@@ -155,7 +154,7 @@ fn the_environment_is_checked() {
         (
             from(json!({})),
             &[
-                "spec.containers[0].env[0].valueFrom: Invalid value: \"\": must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`",
+                "spec.containers[0].env[0].valueFrom: Invalid value: \"\": must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`",
             ],
         ),
         (
@@ -399,7 +398,7 @@ fn the_rest_of_the_spec_is_checked() {
         ),
         (
             with(json!({"securityContext": {"runAsUser": -1}})),
-            &["spec.securityContext.runAsUser: Invalid value: -1: must be between 0 and 4294967295, inclusive"],
+            &["spec.securityContext.runAsUser: Invalid value: -1: must be between 0 and 2147483647, inclusive"],
         ),
     ]);
 }
@@ -454,9 +453,11 @@ fn status_updates_are_checked() {
     old["status"] = json!({"qosClass": "BestEffort",
         "containerStatuses": [{"name": "web", "state": {"terminated": {"exitCode": 0}}}]});
     let mut new = old.clone();
+    new["status"]["podIP"] = json!("10.240.1.5");
     new["status"]["podIPs"] = json!([{"ip": "10.240.1.5"}]);
     assert_eq!(on_status(&kinds::POD, &new, &old), []);
     new["status"]["containerStatuses"][0]["state"] = json!({"running": {}});
+    new["status"]["podIP"] = json!("x");
     new["status"]["podIPs"][0]["ip"] = json!("x");
     let messages: Vec<_> = on_status(&kinds::POD, &new, &old).iter().map(ToString::to_string).collect();
     assert_eq!(

@@ -14,16 +14,22 @@ const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].imag
      `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 /// Fields of a pod spec that are pointers upstream, so that an empty value differs from an absent one.
-const POINTERS: [&str; 22] = [
+const POINTERS: [&str; 33] = [
+    "activeDeadlineSeconds",
     "affinity",
     "allowPrivilegeEscalation",
     "automountServiceAccountToken",
     "capabilities",
+    "dataSource",
+    "dataSourceRef",
     "defaultMode",
     "dnsConfig",
     "enableServiceLinks",
+    "exec",
     "fsGroup",
+    "grpc",
     "hostUsers",
+    "httpGet",
     "labelSelector",
     "lifecycle",
     "mode",
@@ -34,9 +40,14 @@ const POINTERS: [&str; 22] = [
     "runAsGroup",
     "runAsNonRoot",
     "runAsUser",
+    "selector",
     "setHostnameAsFQDN",
     "shareProcessNamespace",
+    "sleep",
+    "storageClassName",
+    "tcpSocket",
     "terminationGracePeriodSeconds",
+    "volumeAttributesClassName",
 ];
 
 /// Compares two pod specs, templates or parts of them. Unlike for [`same`], `runAsUser: 0` differs from no `runAsUser`.

@@ -198,6 +198,12 @@ fn statuses_are_checked() {
         (&kinds::JOB, json!({"ready": 1}), json!({"failed": 1}), ""),
         (&kinds::DAEMON_SET, json!({}), json!({"numberReady": -1}), "status.numberReady Invalid"),
         (&kinds::STATEFUL_SET, json!({}), json!({"currentReplicas": 1}), "status.currentReplicas Invalid"),
+        (
+            &kinds::POD,
+            json!({}),
+            json!({"containerStatuses": [{"name": "c", "allocatedResourcesStatus": [{"name": "claim:gpu"}]}]}),
+            "status.containerStatuses[0].allocatedResourcesStatus[0].name Invalid",
+        ),
         (&kinds::POD, json!({}), json!({"podIP": "a"}), "status.podIPs[0] Invalid"),
         (&kinds::POD, json!({}), json!({"hostIPs": [{"ip": "192.0.2.1"}]}), "status.hostIPs[0].ip Invalid"),
     ] {
@@ -212,8 +218,9 @@ fn a_gated_field_is_dropped_unless_the_stored_template_has_it() {
     const PATH: &str = "/spec/template/spec/containers/0/lifecycle";
     let changes = json!({"spec": {"template": {"spec": container(json!({"lifecycle": {"stopSignal": "SIGINT"}}))}}});
     let mut stored = write(&kinds::DEPLOYMENT, changes.clone(), None);
-    assert_eq!(stored.pointer(PATH), Some(&json!({})));
-    *stored.pointer_mut(PATH).unwrap() = json!({"stopSignal": "SIGINT"});
+    assert_eq!(stored.pointer(PATH), None);
+    json_patch::merge(&mut stored, &changes);
+    defaults::apply(&kinds::DEPLOYMENT, &mut stored);
     assert_eq!(write(&kinds::DEPLOYMENT, changes, Some(&stored)), stored);
 }
 

@@ -181,7 +181,7 @@ fn volumes(volumes: &Field<'_>, warnings: &mut Warnings) {
     for volume in volumes.items() {
         for (name, deprecated, removed) in PLUGINS.into_iter().filter(|(name, ..)| volume.has(name)) {
             let text = match name {
-                "gitRepo" => format!("deprecated in v1.{deprecated}"),
+                "gitRepo" => format!("deprecated in v1.{deprecated}, and disabled by default in v1.{removed}+"),
                 _ => format!("deprecated in v1.{deprecated}, non-functional in v1.{removed}+"),
             };
             warnings.add(&volume.child(if name == "storageos" { "storageOS" } else { name }), &text);

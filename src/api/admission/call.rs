@@ -69,7 +69,9 @@ async fn post(api: &Api, hook: &Hook, target: &Target, review: &Value) -> Result
 
 async fn connect(api: &Api, hook: &Hook, target: &Target) -> Result<Stream, String> {
     match &hook.target {
-        WebhookTarget::Service { namespace, name, port, .. } => outbound::to_service(api, namespace, name, *port).await,
+        WebhookTarget::Service { namespace, name, port, .. } => {
+            outbound::service::connect(api, namespace, name, *port).await
+        }
         WebhookTarget::Url(_) => {
             let host = target.host.trim_matches(['[', ']']);
             let stream = TcpStream::connect((host, target.port)).await;

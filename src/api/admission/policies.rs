@@ -103,9 +103,10 @@ impl Api {
     async fn params(&self, kind: &'static Kind, param_ref: &ParamRef, namespace: &str) -> Result<Vec<Value>, String> {
         let mut params = Vec::new();
         for stored in self.stored_params(kind, param_ref, namespace)? {
-            params.push(match kind.is_custom() {
-                true => self.convert_to(kind, stored).await.map_err(|status| status.message)?,
-                false => view::from_stored(kind, stored),
+            params.push(if kind.is_custom() {
+                self.convert_to(kind, stored).await.map_err(|status| status.message)?
+            } else {
+                view::from_stored(kind, stored)
             });
         }
         if params.is_empty() && param_ref.not_found_action == ParamNotFoundAction::Deny {

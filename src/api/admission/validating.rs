@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-use skein_object::admission::{Binding, Context, Denied, Policy, Validations};
+use skein_object::admission::{Binding, Context, Denied, Operation, Policy, Validations};
 
 use crate::audit;
+use crate::clock::now;
 use crate::state::Api;
 use crate::status::Status;
 
@@ -49,7 +50,8 @@ impl Api {
             if invocations.list.is_empty() {
                 continue;
             }
-            let [request, namespace] = self.policy_inputs(proposed, objects, invocations.form).await?;
+            let [mut request, namespace] = self.policy_inputs(proposed, objects, invocations.form).await?;
+            add_system_fields(proposed, &mut request)?;
             for (binding, params) in &invocations.list {
                 let authorize = &|check: &_| self.answer_check(proposed.user, check);
                 outcome.evaluate(policy, binding, &request, Context { params, namespace: &namespace, authorize });
@@ -110,6 +112,18 @@ impl Outcome {
             None => Ok(self.warnings),
         }
     }
+}
+
+/// Gives a new object the metadata that upstream sets before validation, and that the store assigns only afterwards. The
+/// values are provisional, so webhooks, which could act on them, do not get them.
+fn add_system_fields(proposed: &ProposedWrite<'_>, request: &mut Value) -> Result<(), Status> {
+    let metadata = request.pointer_mut("/object/metadata").and_then(Value::as_object_mut);
+    let Some(metadata) = metadata.filter(|_| proposed.operation == Operation::Create && proposed.is_object()) else {
+        return Ok(());
+    };
+    metadata.insert("uid".into(), super::uid().map_err(Status::internal)?.into());
+    metadata.insert("creationTimestamp".into(), now().to_string().into());
+    Ok(())
 }
 
 fn source(policy: &str, binding: Option<&Binding>) -> String {

@@ -118,7 +118,7 @@ pub fn event(http: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
     if let Some(other) = &trace.impersonated {
         event["impersonatedUser"] = user(other);
     }
-    if info.path.is_none() && !info.resource.is_empty() {
+    if info.path.is_none() && !info.group_version_resource()[2].is_empty() {
         event["objectRef"] = object(&info);
     }
     if trace.user.is_some() {
@@ -146,12 +146,13 @@ fn user(user: &User) -> Value {
 }
 
 fn object(info: &RequestInfo) -> Value {
+    let [group, version, resource] = info.group_version_resource();
     let members = [
-        ("resource", info.resource),
+        ("resource", resource),
         ("namespace", &info.namespace),
         ("name", &info.name),
-        ("apiGroup", info.group),
-        ("apiVersion", info.version),
+        ("apiGroup", group),
+        ("apiVersion", version),
         ("subresource", &info.subresource),
     ];
     let given = members.into_iter().filter(|(_, text)| !text.is_empty());

@@ -240,3 +240,11 @@ async fn author_of_a_policy_must_be_able_to_read_its_parameters() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_policy_sees_a_new_object_with_its_system_fields() {
+    let check = "object.metadata.uid != '' && timestamp(object.metadata.creationTimestamp).getFullYear() > 2024";
+    let cluster = Cluster::guarded_by(&policy(&rule("CREATE", "configmaps"), check), &binding()).await;
+    let (code, status) = cluster.post(CONFIG_MAPS, &config_map("a", "web")).await;
+    assert_eq!(code, 201, "{status}");
+}

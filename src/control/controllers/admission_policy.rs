@@ -15,7 +15,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
     let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return plan };
     let policy = entry.value();
     let generation = &policy["metadata"]["generation"];
-    if policy["status"]["observedGeneration"] != *generation {
+    if policy["status"]["observedGeneration"].as_i64() < generation.as_i64() {
         let mut status = json!({"observedGeneration": generation, "typeChecking": type_checking(&policy["spec"])});
         if let Some(conditions) = policy["status"].get("conditions") {
             status["conditions"] = conditions.clone();

@@ -230,9 +230,9 @@ mod tests {
 
     /// Returns the pod after the mutations, and their errors.
     fn mutated(expressions: &[&str]) -> (Value, Vec<MutationError>) {
-        let mutation = |text: &&str| match text.starts_with('[') {
-            true => json!({"patchType": "JSONPatch", "jsonPatch": {"expression": text}}),
-            false => json!({"patchType": "ApplyConfiguration", "applyConfiguration": {"expression": text}}),
+        let mutation = |text: &&str| {
+            let patch_type = if text.starts_with('[') { "JSONPatch" } else { "ApplyConfiguration" };
+            json!({"patchType": patch_type, "jsonPatch": {"expression": text}, "applyConfiguration": {"expression": text}})
         };
         let spec = json!({"variables": [{"name": "count", "expression": "string(object.spec.containers.size())"}],
             "mutations": expressions.iter().map(mutation).collect::<Vec<_>>()});
@@ -271,7 +271,7 @@ mod tests {
                 "Object{spec: Object.status{}}",
                 "unexpected type name \\\"Object.status\\\", expected \\\"Object.spec\\\"",
             ),
-            ("Object{spec: Object.spec{containers: [Object.spec.containers{}]}}", "omits key field"),
+            ("Object{spec: Object.spec{containers: [{'name': 'a'}, {'name': 'a'}]}}", "duplicate entries"),
             ("object", "unsupported return type"),
             ("[JSONPatch{op: 'remove', path: '/spec/none'}]", "Failed(\"JSON Patch: "),
             ("[JSONPatch{op: 'add', path: '/spec/hostPID', value: 'x'}]", "Undecodable("),

@@ -103,11 +103,12 @@ impl<'a> Evaluator<'a, '_> {
             (Val::List(list), Val::Int(_) | Val::Uint(_) | Val::Double(_)) => list_index(&at)
                 .and_then(|index| list.at(index))
                 .ok_or_else(|| format!("index out of bounds: {}", functions::display(&at))),
+            // The error for a missing key would print a collection, however large it is.
+            (Val::List(_), _) | (_, Val::List(_) | Val::Map(_) | Val::Optional(_)) => return no_overload(),
             (Val::Map(map), key) => {
                 self.budget.spend(lookup_cost(map))?;
                 map.at(key).ok_or_else(|| format!("no such key: {}", functions::display(key)))
             }
-            (Val::List(_), _) => return no_overload(),
             (_, key) => Err(format!("no such key: {}", functions::display(key))),
         };
         self.charge_read(found.as_ref().ok())?;

@@ -16,7 +16,7 @@ pub fn expand(mut call: Call) -> Result<Expr, SyntaxError> {
         ("optFlatMap", 2) => return bind(call, Some(target), Binding::Flat),
         ("all", 2 | 3) => (ComprehensionKind::All, count - 1, false),
         ("exists", 2 | 3) => (ComprehensionKind::Exists, count - 1, false),
-        ("exists_one", 2) | ("existsOne", 2 | 3) => (ComprehensionKind::ExistsOne, count - 1, false),
+        ("exists_one" | "existsOne", 2 | 3) => (ComprehensionKind::ExistsOne, count - 1, false),
         ("map", 2 | 3) => (ComprehensionKind::Map, 1, count == 3),
         ("filter", 2) => (ComprehensionKind::Filter, 1, false),
         ("transformList", 3 | 4) => (ComprehensionKind::Map, 2, count == 4),

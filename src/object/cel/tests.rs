@@ -53,6 +53,7 @@ fn operators_match_upstream() {
     for (text, why) in [
         ("self.none", "no such key: none"),
         ("self.l[3]", "index out of bounds: 3"),
+        ("self.m[[1]]", "no such overload"),
         ("1 / 0", "division by zero"),
         ("9223372036854775807 + 1", "integer overflow"),
         ("'a' + 1", "no such overload"),
@@ -90,6 +91,7 @@ fn comprehensions_and_list_functions_work() {
             ("self.l.filter(x, x < 3)", "[1, 2]"),
             ("self.m.all(k, self.m[k] > 0) && self.m.exists_one(k, k == 'a')", "true"),
             ("self.m.all(k, v, k != '' && v > 0) && self.l.exists(i, v, i == 0 && v == 3)", "true"),
+            ("self.l.exists_one(i, v, i + v == 2)", "true"),
             ("self.l.transformList(i, v, i + v)", "[3, 2, 4]"),
             ("self.m.transformMap(k, v, v + 1) == {'a': 2, 'b': 3}", "true"),
             ("self.l.sum() + self.l.min() + self.l.max()", "10"),

@@ -109,7 +109,7 @@ fn variable(variable: &Field<'_>, scope: &Scope, causes: &mut Causes) {
         && !name.text().starts_with(|c: char| c.is_ascii_digit())
         && !is_reserved(name.text());
     if is_specified(variable, "name", causes) && !is_identifier {
-        causes.invalid(&name, "name is not a valid CEL identifier");
+        causes.invalid(&name, "must be a valid CEL identifier");
     }
     if is_specified(variable, "expression", causes) {
         expression(&variable.child("expression"), scope, Purpose::Rule, &[], causes);

@@ -81,8 +81,8 @@ pub fn convert<'a>(name: &str, value: &Val<'a>) -> EvalResult<'a> {
     match (name, value) {
         ("bool", Val::Bool(value)) => Ok(Val::Bool(*value)),
         ("bool", Val::Text(text)) => match &**text {
-            "true" | "TRUE" | "True" | "t" | "1" => Ok(Val::Bool(true)),
-            "false" | "FALSE" | "False" | "f" | "0" => Ok(Val::Bool(false)),
+            "true" | "TRUE" | "True" | "t" | "T" | "1" => Ok(Val::Bool(true)),
+            "false" | "FALSE" | "False" | "f" | "F" | "0" => Ok(Val::Bool(false)),
             _ => Err(range()),
         },
         ("int", Val::Time(time)) => Ok(Val::Int(time.as_second())),

@@ -52,10 +52,6 @@ fn node_resources(status: &Field<'_>, causes: &mut Causes) {
             pod::resource_value(name, &amount.named(list.child(name).path), causes);
         }
     }
-    let swap = status.child("nodeInfo").child("swap").child("capacity");
-    if swap.number().is_some_and(|bytes| bytes <= 0) {
-        causes.invalid(&swap, "must be greater than zero");
-    }
 }
 
 /// Checks the status of a Node.

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Map, Value};
 
-use super::field::{Causes, Field, quoted, same};
+use super::field::{Causes, Field, quoted, same, same_keys};
 use super::names;
 
 /// Maximum total size of an object's values, in bytes.
@@ -102,7 +102,7 @@ pub(super) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
         causes.forbidden(&new.child("immutable"), "field is immutable when `immutable` is set");
     }
     for name in ["data", "binaryData"] {
-        if !same(new.child(name).value, old.child(name).value) {
+        if !same(&new.value[name], &old.value[name]) || !same_keys(&new.value[name], &old.value[name]) {
             causes.forbidden(&new.child(name), "field is immutable when `immutable` is set");
         }
     }

@@ -356,10 +356,22 @@ pub(super) fn same(a: &Value, b: &Value) -> bool {
         (Value::Object(x), Value::Object(y)) => {
             x.iter().all(|(k, v)| same(v, y.get(k).unwrap_or(&Value::Null)))
                 && y.iter().all(|(k, v)| x.contains_key(k) || same(&Value::Null, v))
+                && STRING_MAPS.iter().all(|name| same_keys(&a[*name], &b[*name]))
         }
         (Value::Array(x), Value::Array(y)) => x.len() == y.len() && x.iter().zip(y).all(|(v, w)| same(v, w)),
         _ => a == b || (is_empty(a) && is_empty(b)),
     }
+}
+
+/// The fields that are maps of strings, in which an entry with the value `""` differs from no entry.
+const STRING_MAPS: [&str; 6] = ["annotations", "labels", "matchLabels", "nodeSelector", "options", "volumeAttributes"];
+
+/// Returns whether two maps of strings have the same keys.
+pub(super) fn same_keys(a: &Value, b: &Value) -> bool {
+    let covers = |one: &Value, other: &Value| {
+        other.as_object().into_iter().flatten().all(|(key, value)| !value.is_string() || one[key].is_string())
+    };
+    covers(a, b) && covers(b, a)
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -402,16 +414,6 @@ pub(super) fn quoted(text: &str) -> String {
     }
     out.push('"');
     out
-}
-
-/// Formats a label selector for an error message, with its fields in upstream's order.
-pub(super) fn go_selector(selector: &Value) -> String {
-    if selector.is_null() {
-        return "null".into();
-    }
-    let members = ["matchLabels", "matchExpressions"].into_iter().filter(|name| !is_empty(&selector[*name]));
-    let members: Vec<_> = members.map(|name| format!("\"{name}\":{}", selector[name])).collect();
-    format!("{{{}}}", members.join(","))
 }
 
 #[cfg(test)]
@@ -458,6 +460,7 @@ mod tests {
             (json!({"a": 0, "b": false, "c": ""}), json!({}), true),
             (json!({"a": [1]}), json!({"a": [1, 2]}), false),
             (json!({"a": 1}), json!({}), false),
+            (json!({"labels": {"a": ""}}), json!({"labels": {}}), false),
             (json!({}), json!({"a": true}), false),
             (json!({"a": 1, "b": []}), json!({"a": 1}), true),
         ];
@@ -465,11 +468,5 @@ mod tests {
             assert_eq!(same(&a, &b), equal, "{a} {b}");
             assert_eq!(same(&b, &a), equal, "{b} {a}");
         }
-    }
-
-    #[test]
-    fn selectors_format_like_go() {
-        let web = json!({"matchLabels": {"app": "web"}});
-        assert_eq!(go_selector(&web), r#"{"matchLabels":{"app":"web"}}"#);
     }
 }

@@ -19,6 +19,7 @@ const RECHECKED: &[&str] = &[
     "endpointslices",
     "jobs",
     "limitranges",
+    "namespaces",
     "nodes",
     "persistentvolumeclaims",
     "persistentvolumes",

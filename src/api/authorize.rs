@@ -82,6 +82,21 @@ impl Api {
     }
 }
 
+/// Writes `user` into a new CertificateSigningRequest, whatever the client sent. Approvers decide by these fields.
+pub(super) fn name_requester(user: &User, key: &Key, object: &mut Value) {
+    let spec = object.get_mut("spec").filter(|_| *key.kind == CERTIFICATE_SIGNING_REQUEST);
+    let Some(spec) = spec.and_then(Value::as_object_mut) else { return };
+    for (field, is_set, value) in [
+        ("username", true, Value::from(user.name.as_str())),
+        ("uid", !user.uid.is_empty(), user.uid.as_str().into()),
+        ("groups", !user.groups.is_empty(), user.groups.clone().into()),
+        ("extra", !user.extra.is_empty(), serde_json::json!(user.extra)),
+    ] {
+        spec.remove(field);
+        spec.extend(is_set.then(|| (field.to_owned(), value)));
+    }
+}
+
 impl Api {
     /// Applies upstream's `DenyServiceExternalIPs`, since an external IP intercepts all pod and node traffic to that
     /// address. Users who may create `services/externalips` in all namespaces, such as `cluster-admin`, are exempt.

@@ -10,7 +10,7 @@ use skein_io::{Frame, SessionChannel, SessionEnd};
 
 use crate::websocket::{Encoding, close, receive};
 
-use super::{Process, final_message, resize};
+use super::process::{Process, final_message, resize};
 
 /// Supported subprotocols. A client that names none gets `channel.k8s.io`. Only v5 lets the client close stdin.
 pub const PROTOCOLS: [&str; 5] =

@@ -10,7 +10,7 @@ use skein_io::{Frame, SessionChannel, SessionEnd, Streams};
 use crate::spdy::codec::{self, ClientFrame, Writer};
 use crate::spdy::{Handler, Incoming};
 
-use super::{Process, final_message, resize};
+use super::process::{Process, final_message, resize};
 
 /// Supported stream protocols. Version 3 adds the resize stream, and version 4 the exit code.
 pub const PROTOCOLS: [&str; 4] = ["v4.channel.k8s.io", "v3.channel.k8s.io", "v2.channel.k8s.io", "channel.k8s.io"];

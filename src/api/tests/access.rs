@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
 
 use skein_auth::trust::service_account::{BoundObject, Claims, ISSUER, KubernetesClaims};
@@ -276,7 +278,7 @@ async fn token_authenticates_until_account_is_deleted() {
     let token = created["status"]["token"].as_str().unwrap().to_owned();
     assert!(created["status"]["expirationTimestamp"].is_string());
     let (code, short) = cluster.post(&path, &call(json!({"audiences": ["a"], "expirationSeconds": 5}))).await;
-    let expected_message = "TokenRequest.authentication.k8s.io \"robot\" is invalid: spec.expirationSeconds: Invalid value: 5: \
+    let expected_message = "TokenRequest.authentication.k8s.io \"\" is invalid: spec.expirationSeconds: Invalid value: 5: \
                  may not specify a duration less than 10 minutes";
     assert_eq!((code, &short["message"]), (422, &json!(expected_message)));
     assert_eq!(cluster.post(&format!("{accounts}/none/token"), &call(json!({}))).await.0, 404);
@@ -431,10 +433,16 @@ async fn privilege_escalation_is_denied() {
 async fn approving_and_signing_require_signer_permission() {
     let cluster = Cluster::new().await;
     let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+    let (key, parameters) = (rcgen::KeyPair::generate().unwrap(), rcgen::CertificateParams::default());
+    let request = STANDARD.encode(parameters.serialize_request(&key).unwrap().pem().unwrap());
+    let certificate = STANDARD.encode(parameters.self_signed(&key).unwrap().pem());
     let csr = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
-        "metadata": {"name": "a"}, "spec": {"signerName": "example.com/own", "usages": ["client auth"], "request": "LS0tLS0="}});
+        "metadata": {"name": "a"}, "spec": {"signerName": "example.com/own", "usages": ["client auth"],
+        "request": request, "username": "other", "uid": "1", "groups": ["other"], "extra": {"a": ["b"]}}});
     let (code, created) = cluster.post(requests, &csr).await;
     assert_eq!(code, 201, "{created}");
+    let requester = ["username", "uid", "groups", "extra"].map(|field| &created["spec"][field]);
+    assert_eq!(json!(requester), json!(["admin", null, [ADMINS, "system:authenticated"], null]));
     let approval = json!({"apiGroups": ["certificates.k8s.io"], "verbs": ["patch"],
         "resources": ["certificatesigningrequests/approval", "certificatesigningrequests/status"]});
     cluster.role("approver", &json!([approval])).await;
@@ -450,13 +458,13 @@ async fn approving_and_signing_require_signer_permission() {
     let expected_message = "certificatesigningrequests.certificates.k8s.io \"a\" is forbidden: user not permitted to approve requests \
                  with signerName \"example.com/own\"";
     assert_eq!((code, &status["message"]), (403, &json!(expected_message)));
-    assert_eq!(decide("status", json!({"certificate": "LS0tLS0="})).await.0, 403);
+    assert_eq!(decide("status", json!({"certificate": certificate})).await.0, 403);
     let signers = json!({"apiGroups": ["certificates.k8s.io"], "resources": ["signers"], "resourceNames": ["example.com/*"],
         "verbs": ["approve"]});
     cluster.role("approver", &json!([approval, signers])).await;
     assert_eq!(decide("approval", approved).await.0, 200);
     assert_eq!(
-        decide("status", json!({"certificate": "LS0tLS0="})).await.0,
+        decide("status", json!({"certificate": certificate})).await.0,
         403,
         "approve permission does not allow signing"
     );

@@ -14,7 +14,7 @@ use futures_util::{SinkExt as _, StreamExt as _};
 use crate::request_info::RequestInfo;
 use crate::status::Status;
 
-use super::{Encoding, close, is_requested, offered_protocols, receive, upgrade, upgrade_with};
+use super::protocol::{Encoding, close, is_requested, offered_protocols, receive, upgrade, upgrade_with};
 
 const LOG_PROTOCOLS: [&str; 2] = ["binary.k8s.io", "base64.binary.k8s.io"];
 /// Size of the read buffer and limit of a client's message, in bytes. Clients send only control frames.

@@ -54,7 +54,10 @@ pub async fn create(
     } else if let Some(metadata) = object["metadata"].as_object_mut() {
         metadata.remove("namespace");
     }
-    object["status"] = evaluate(api, &user, review, &object).await?;
+    object["status"] = match evaluate(api, &user, review, &object).await {
+        Ok(status) => status,
+        Err(refusal) => return Ok(warn(refusal.response(), &decoded.warnings)),
+    };
     match review.review_type {
         ReviewType::SelfSubject => object["metadata"] = json!({"creationTimestamp": now().time()}),
         ReviewType::Rules => (object["metadata"], object["spec"]) = (json!({}), json!({})),
@@ -67,7 +70,10 @@ pub async fn create(
 pub(super) async fn read(target: &Target, options: &Options, call: Call) -> Result<Decoded, Status> {
     let headers = &call.head.headers;
     let bytes = body::read(headers, call.body).await?;
-    let decoded = decode::decode(target, &bytes, &body::media_type(headers), options.validation);
+    let mut decoded = decode::decode(target, &bytes, &body::media_type(headers), options.validation);
+    if let Ok(decoded) = &mut decoded {
+        decode::zeros::normalize(target.shape, &mut decoded.object);
+    }
     decoded.map_err(|bad| match bad {
         DecodeError::Content(why) => Status::bad_request(why),
         DecodeError::MediaType(why) => Status::unsupported_media_type(why),

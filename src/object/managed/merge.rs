@@ -60,8 +60,8 @@ fn list(topology: Topology<'_>, live: &[Value], applied: &[Value]) -> Vec<Value>
     out
 }
 
-/// Returns `value` without the paths in `removed` and their contents. Containers left empty are removed too, because
-/// the schema's types do not distinguish empty from absent.
+/// Returns `value` without the paths in `removed` and their contents. A container left empty becomes null, as upstream:
+/// it stays for the manager that owns it, and decoding drops it.
 pub fn remove(topology: Topology<'_>, value: &Value, removed: &FieldSet) -> Value {
     match value {
         Value::Object(members) if topology.is_granular(value) => {
@@ -95,7 +95,7 @@ fn remove_from(topology: Topology<'_>, item: &Value, element: &Element, removed:
         (Value::Array(before), Value::Array(after)) => after.is_empty() && !before.is_empty(),
         _ => false,
     };
-    (!emptied).then_some(left)
+    Some(if emptied { Value::Null } else { left })
 }
 
 fn inside(topology: Topology<'_>, item: &Value, element: &Element, removed: &FieldSet) -> Value {

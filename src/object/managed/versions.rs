@@ -6,7 +6,7 @@
 use serde_json::Value;
 
 use crate::custom::Schema;
-use crate::kinds::KINDS;
+use crate::kinds::SERVED;
 use crate::{Kind, view};
 
 use super::merge::remove;
@@ -52,7 +52,7 @@ pub fn translate(kind: &'static Kind, object: &Value, api_version: &str, fields:
 fn other_versions(kind: &'static Kind) -> impl Iterator<Item = &'static Kind> {
     let is_other =
         move |other: &&'static Kind| !std::ptr::eq(*other, kind) && std::ptr::eq(other.stored(), kind.stored());
-    KINDS.iter().copied().filter(is_other)
+    SERVED.iter().copied().filter(is_other)
 }
 
 fn convert(from: &'static Kind, to: &'static Kind, object: &Value) -> Value {

@@ -78,6 +78,7 @@ pub fn apply(
 ) -> Result<Patched, PatchError> {
     match patch_type {
         PatchType::Json => json::apply(current, patch),
+        PatchType::Merge if patch.trim_ascii() == b"null" => Err(PatchError::Malformed("Invalid JSON Patch".into())),
         PatchType::Merge => {
             let raw = object(patch).map_err(|why| PatchError::Malformed(format!("error decoding patch: {why}")))?;
             let (field_errors, patch) = (raw.duplicates(), raw.into_value());
@@ -106,6 +107,7 @@ pub fn apply_json(current: &Value, patch: &[u8]) -> Result<Value, PatchError> {
 fn object(patch: &[u8]) -> Result<Raw, String> {
     match Raw::json(patch)? {
         raw @ Raw::Object(_) => Ok(raw),
+        Raw::Null => Ok(Raw::Object(Vec::new())),
         other => {
             let found = json_type(&other.into_value());
             Err(format!("json: cannot unmarshal {found} into Go value of type map[string]interface {{}}"))

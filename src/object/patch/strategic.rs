@@ -26,13 +26,17 @@ pub(super) fn apply(original: Value, patch: Value, shape: &'static Struct) -> Re
 }
 
 fn merge(mut original: Members, mut patch: Members, shape: Option<&'static Struct>) -> Result<Members, PatchError> {
-    match patch.remove(PATCH).as_ref().map(Value::as_str) {
+    let directive = patch.remove(PATCH);
+    match directive.as_ref().map(Value::as_str) {
         None | Some(Some("merge")) => {}
         Some(Some("replace")) => {
             return Ok(patch.into_iter().filter_map(|(n, v)| Some((n, strip_directives(v)?))).collect());
         }
         Some(Some("delete")) => return Ok(Members::new()),
-        Some(_) => return Err(malformed(unknown(&Value::Object(patch)))),
+        Some(_) => {
+            patch.extend(directive.map(|directive| (PATCH.to_owned(), directive)));
+            return Err(malformed(unknown(&Value::Object(patch))));
+        }
     }
     if let Some(keys) = patch.remove(RETAIN_KEYS) {
         retain(&mut original, &patch, &keys)?;
@@ -169,13 +173,13 @@ fn merge_list(
     let Some(field) = field.filter(|f| f.merge) else { return Ok(strip_list_directives(patch)) };
     let objects = patch.iter().chain(original).filter(|item| item.is_object()).count();
     if objects != 0 && objects != patch.len() + original.len() {
-        return Err(inapplicable(format!("list element types are not identical: {name}")));
+        return Err(malformed(format!("list element types are not identical: {name}")));
     }
     if patch.iter().any(Value::is_array) {
-        return Err(inapplicable("lists of lists are not supported"));
+        return Err(PatchError::Inapplicable("lists of lists are not supported".into()));
     }
     match &field.merge_key {
-        None if objects > 0 => Err(inapplicable(format!("cannot merge lists without merge key for {name}"))),
+        None if objects > 0 => Err(malformed(format!("cannot merge lists without merge key for {name}"))),
         None => Ok(merge_scalars(original, &patch)),
         Some(key) => merge_objects(original, patch, field, key),
     }
@@ -246,7 +250,7 @@ fn delete_scalars(original: &mut Members, name: &str, deleted: &Value) -> Result
 fn require_key<'a>(item: &'a Value, key: Key<'_>) -> Result<&'a Value, PatchError> {
     identity(item, key).ok_or_else(|| {
         let key = key.unwrap_or_default();
-        inapplicable(format!("map: {} does not contain declared merge key: {key}", super::go_value(item)))
+        malformed(format!("map: {} does not contain declared merge key: {key}", super::go_value(item)))
     })
 }
 
@@ -281,13 +285,9 @@ fn is_directive(name: &str) -> bool {
 }
 
 fn unknown(map: &Value) -> String {
-    format!("unknown patch type in map: {map}")
+    format!("unknown patch type: {} in map: {}", super::go_value(&map[PATCH]), super::go_value(map))
 }
 
 fn malformed(why: impl Into<String>) -> PatchError {
     PatchError::Malformed(why.into())
-}
-
-fn inapplicable(why: impl Into<String>) -> PatchError {
-    PatchError::Inapplicable(why.into())
 }

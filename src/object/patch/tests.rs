@@ -66,19 +66,18 @@ fn json_patch_applies_in_order_or_reports_the_failing_operation() {
         (json!({"op": "test", "path": "/spec/list/0", "value": 7}), "testing value /spec/list/0 failed: test failed"),
         (
             json!({"op": "remove", "path": "/spec/none"}),
-            "remove operation does not apply: doc is missing path: \"/spec/none\": path is invalid",
+            "remove operation does not apply: doc is missing path: \"/spec/none\": missing value",
         ),
         (
             json!({"op": "replace", "path": "/a/b", "value": 1}),
-            "replace operation does not apply: doc is missing path: \"/a/b\": path is invalid",
+            "replace operation does not apply: doc is missing path: \"/a/b\": missing value",
         ),
     ];
     for (operation, why) in inapplicable {
         let result = patched(PatchType::Json, &current, &json!([operation]));
         assert_eq!(result, Err(PatchError::Inapplicable(why.to_owned())));
     }
-    for malformed in [json!({}), json!([{"op": "jump", "path": "/a"}]), json!([{"op": "add", "path": "a", "value": 1}])]
-    {
+    for malformed in [json!({}), json!([1]), json!([{"op": "add", "path": 1, "value": 1}])] {
         let result = patched(PatchType::Json, &current, &malformed);
         assert!(matches!(result, Err(PatchError::Malformed(_))), "{malformed} {result:?}");
     }
@@ -322,7 +321,7 @@ fn strategic_merge_follows_the_schema() {
 }
 
 #[test]
-fn malformed_and_inapplicable_strategic_patches_are_distinguished() {
+fn malformed_strategic_patches_are_rejected() {
     let current = json!({"metadata": {"finalizers": ["x/y"]},
         "spec": {"containers": [{"name": "a"}], "volumes": [{"name": "v"}]}});
     let malformed = [
@@ -338,24 +337,15 @@ fn malformed_and_inapplicable_strategic_patches_are_distinguished() {
             "The order in patch list:\n[map[name:b]]\n doesn't match $setElementOrder list:\n[map[name:a]]\n",
         ),
         (json!({"metadata": {"$deleteFromPrimitiveList/finalizers": 1}}), "invalid patch format of primitive list"),
+        (pod(json!({"containers": [{"image": "x"}]})), "map: map[image:x] does not contain declared merge key: name"),
+        (pod(json!({"containers": ["x"]})), "list element types are not identical: containers"),
+        (pod(json!({"containers": [["x"]]})), "list element types are not identical: containers"),
     ];
     for (patch, why) in malformed {
         match patched(PatchType::Strategic, &current, &patch) {
             Err(PatchError::Malformed(message)) => assert!(message.starts_with(why), "{message}"),
             other => panic!("{patch}: {other:?}"),
         }
-    }
-    let inapplicable = [
-        (pod(json!({"containers": [{"image": "x"}]})), "map: map[image:x] does not contain declared merge key: name"),
-        (pod(json!({"containers": ["x"]})), "list element types are not identical: containers"),
-        (pod(json!({"containers": [["x"]]})), "list element types are not identical: containers"),
-    ];
-    for (patch, why) in inapplicable {
-        assert_eq!(
-            patched(PatchType::Strategic, &current, &patch),
-            Err(PatchError::Inapplicable(why.into())),
-            "{patch}"
-        );
     }
     assert!(patched(PatchType::Strategic, &current, &json!([])).is_err());
 }

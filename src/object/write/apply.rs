@@ -69,7 +69,7 @@ pub fn apply<'a>(
 
 /// Fills in the name and namespace of `config`, and checks that it refers to the object at `key`.
 fn identify(key: &Key, current: Option<&Value>, config: &mut Value) -> Result<(), WriteError> {
-    if config["metadata"]["name"].as_str().unwrap_or_default().is_empty() {
+    if current.is_some() && config["metadata"]["name"].as_str().unwrap_or_default().is_empty() {
         config["metadata"]["name"] = key.name.clone().into();
     }
     if let (None, Some(uid)) = (current, config["metadata"]["uid"].as_str().filter(|uid| !uid.is_empty())) {

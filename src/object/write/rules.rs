@@ -83,7 +83,8 @@ impl<'a> Rules<'a> {
     /// Returns `current` with the replica count of a Scale.
     pub(super) fn scaled(self, current: &Value, new: &Value) -> Result<Value, WriteError> {
         let Some(version) = self.version else { return scale::apply(current, new) };
-        let replicas = scale::replicas(current, new)?;
+        // A negative count is reported at the CRD's own path.
+        let replicas = new["spec"]["replicas"].as_i64().unwrap_or_default();
         let mut after = current.clone();
         let path = version.scale.as_ref().map_or("", |scale| &scale.spec_replicas);
         if path.is_empty() || !custom::put(&mut after, path, replicas.into()) {

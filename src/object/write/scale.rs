@@ -57,7 +57,7 @@ fn spec(replicas: Option<i64>) -> Value {
 }
 
 /// Returns the replica count that `scale` requests for `current`, and rejects a negative one.
-pub(super) fn replicas(current: &Value, scale: &Value) -> Result<i64, WriteError> {
+fn replicas(current: &Value, scale: &Value) -> Result<i64, WriteError> {
     // An absent count means zero, as in upstream's type.
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or_default();
     if replicas < 0 {

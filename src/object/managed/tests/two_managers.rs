@@ -1,6 +1,6 @@
 //! Scenarios with several managers whose results were compared with upstream's.
 
-use crate::kinds::{HORIZONTAL_POD_AUTOSCALER, KINDS};
+use crate::kinds::{HORIZONTAL_POD_AUTOSCALER, SERVED};
 use crate::write::Rules;
 
 use super::*;
@@ -62,7 +62,7 @@ fn the_creator_does_not_own_what_the_server_assigns() {
 
 #[test]
 fn managers_of_different_versions_keep_their_own_paths_and_conflict() {
-    let v1 = *KINDS.iter().find(|kind| kind.is_view() && kind.group == "autoscaling").unwrap();
+    let v1 = *SERVED.iter().find(|kind| kind.is_view() && kind.group == "autoscaling").unwrap();
     let autoscaler = |version: &str, mut spec: Value| {
         spec["maxReplicas"] = 3.into();
         spec["scaleTargetRef"] = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});

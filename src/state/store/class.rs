@@ -103,6 +103,8 @@ pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
         Author::Client => Some(StatusClass::Client),
         // As upstream, a client's write is visible until the usage is recomputed.
         Author::Leader | Author::Caretaker if *kind == kinds::RESOURCE_QUOTA => Some(StatusClass::Client),
+        // The controller writes once for each generation, and a client's later write stays.
+        Author::Leader | Author::Caretaker if *kind == kinds::VALIDATING_ADMISSION_POLICY => Some(StatusClass::Client),
         // Nodes and storage drivers write their own fields next to the leader's.
         Author::Leader | Author::Caretaker if represents_data(kind) => Some(StatusClass::Client),
         Author::Leader | Author::Caretaker => Some(StatusClass::Decision),

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 
 use skein_base::ids::Term;
 
-use crate::store::parts::status::{is_field, part_of_condition};
+use crate::store::parts::status::{is_field, is_same, part_of_condition};
 use crate::store::parts::{Object, Slot};
 use crate::store::state::Store;
 
@@ -62,7 +62,9 @@ pub(super) fn without_client_conditions(found: &Object, mut given: Fields) -> Fi
             .iter()
             .chain([&found.working])
             .filter_map(|parts| parts.client_status.get(&part)?.value.as_ref());
-        value.filter_map(|json| serde_json::from_slice::<Value>(json).ok()).any(|value| value == *condition)
+        value
+            .filter_map(|json| serde_json::from_slice::<Value>(json).ok())
+            .any(|value| is_same(&part, &value, condition))
     };
     if !found.working.client_status.is_empty() {
         retain_conditions(&mut given, |condition| !is_from_client(condition));

@@ -53,15 +53,11 @@ pub fn compose(
         lay(StatusLayer::Initial, Some(custom::status(spec, &[], &parts.birth.created.to_string())));
     }
     lay(StatusLayer::Initial, intent.get("status").cloned());
+    lay(StatusLayer::Initial, gated(parts, intent));
     lay(StatusLayer::Client, (!parts.client_status.is_empty()).then(|| client_fields(&parts.client_status)));
     lay(StatusLayer::Decided, parts.decided_status().and_then(|json| serde_json::from_slice(&json).ok()));
     lay(StatusLayer::Bound, parts.binding(intent).and_then(|(_, at)| at).map(|at| scheduled(&at)));
-    if *parts.birth.key.kind == kinds::POD {
-        // A client's binding has its condition in the intent.
-        let conditions = intent.get("status").and_then(|status| status.get("conditions"));
-        let is_bound = intent.get("spec").is_some_and(|spec| spec["nodeName"].is_string());
-        lay(StatusLayer::Bound, conditions.filter(|_| is_bound).map(|conditions| json!({"conditions": conditions})));
-    }
+    lay(StatusLayer::Bound, bound_by_client(parts, intent));
     lay(StatusLayer::Observed, observed.and_then(read));
     if let Some(status) =
         status.as_mut().filter(|_| wanted(StatusLayer::Client) && observed.is_some() && !parts.client_status.is_empty())
@@ -126,7 +122,7 @@ pub fn added_parts(
     let above = by_part(&compose(parts, intent, observed, |layer| layer > own).unwrap_or_default());
     let adds = |(part, value): (String, Value)| {
         let value = match above.get(&part) {
-            None => Some(value).filter(|value| others.get(&part) != Some(value)),
+            None => Some(value).filter(|value| !others.get(&part).is_some_and(|other| is_same(&part, other, value))),
             Some(above) => {
                 client_override(parts.birth.key.kind, &part, value, above).filter(|_| own == StatusLayer::Client)
             }
@@ -134,6 +130,18 @@ pub fn added_parts(
         Some((part, value?))
     };
     by_part(given).into_iter().filter_map(adds).collect()
+}
+
+/// Returns whether two values of `part` mean the same. A client's condition has nulls for its unset times, which are lost
+/// when a controller reads the condition and writes it back.
+pub fn is_same(part: &str, a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Object(a), Value::Object(b)) if !is_field(part) => {
+            let is_set = |(_, value): &(&String, &Value)| !value.is_null();
+            a.iter().filter(is_set).eq(b.iter().filter(is_set))
+        }
+        _ => a == b,
+    }
 }
 
 /// Reassembles a status from its parts. The inverse of [`by_part`].
@@ -209,6 +217,24 @@ fn clear_load_balancer(status: &mut Fields) {
 
 fn read(register: &Register) -> Option<Value> {
     serde_json::from_slice(register.value()).ok()
+}
+
+/// Returns the `PodScheduled` condition of a pod that has scheduling gates.
+fn gated(parts: &Parts, intent: &Fields) -> Option<Value> {
+    let gates = intent.get("spec").filter(|_| *parts.birth.key.kind == kinds::POD)?["schedulingGates"].as_array()?;
+    (!gates.is_empty()).then(|| {
+        json!({"conditions": [{
+            "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
+            "message": "Scheduling is blocked due to non-empty scheduling gates",
+            "lastProbeTime": null, "lastTransitionTime": parts.birth.created.to_string(),
+        }]})
+    })
+}
+
+/// Returns the `PodScheduled` condition that a client's binding has put into a pod's intent.
+fn bound_by_client(parts: &Parts, intent: &Fields) -> Option<Value> {
+    let conditions = intent.get("status").filter(|_| *parts.birth.key.kind == kinds::POD)?.get("conditions")?;
+    intent.get("spec")?["nodeName"].is_string().then(|| json!({"conditions": conditions}))
 }
 
 /// Returns the `PodScheduled` condition for a pod bound at time `at`.

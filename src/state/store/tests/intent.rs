@@ -301,11 +301,11 @@ fn update_cannot_change_a_pods_node() {
 }
 
 #[test]
-fn only_the_leader_binds_and_only_once() {
+fn the_leader_binds_once_and_a_kubelet_never() {
     let mut rig = Rig::new(1);
     rig.create(pod("a"));
     let key = pod_key("a");
-    assert!(rig.submit_as(Author::Client, bind(&key, "n1")).is_err());
+    assert!(rig.submit_as(Author::Kubelet, bind(&key, "n1")).is_err());
     let bound = rig.commit_as(Author::Leader, bind(&key, "n1")).unwrap().entry.value();
     assert_eq!(bound["status"]["conditions"][0]["type"], "PodScheduled");
     assert!(matches!(rig.submit_as(Author::Leader, bind(&key, "n1")), Ok(Receipt::Unchanged(_))));

@@ -7,14 +7,22 @@ fn client_bindings_on_two_nodes_converge() {
     let (mut a, mut b) = (Rig::new(1), Rig::bare(2));
     a.create(pod("p"));
     b.merge_all_from(&a);
-    a.commit(bind(&pod_key("p"), "n1")).unwrap();
+    let bound = a.commit(bind(&pod_key("p"), "n1")).unwrap().entry.value();
+    assert_eq!(bound["status"]["conditions"][0]["status"], "True");
     b.commit(bind(&pod_key("p"), "n2")).unwrap();
     a.merge_all_from(&b);
     b.merge_all_from(&a);
     assert_eq!(a.visible(), b.visible());
     let pod = a.get(&pod_key("p")).unwrap();
     assert!(pod["spec"]["nodeName"].is_string(), "{pod}");
-    assert_eq!(pod["status"]["conditions"][0]["status"], "True");
+}
+
+#[test]
+fn a_pod_shows_its_scheduling_gates_until_they_are_removed() {
+    let (mut rig, mut gated) = (Rig::new(1), pod("p"));
+    gated["spec"]["schedulingGates"] = json!([{"name": "example.com/wait"}]);
+    assert_eq!(rig.create(gated)["status"]["conditions"][0]["reason"], "SchedulingGated");
+    assert_eq!(rig.update(pod("p"))["status"].get("conditions"), None);
 }
 
 #[test]

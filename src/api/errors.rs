@@ -78,7 +78,10 @@ pub fn of_write(error: WriteError, key: &Key) -> Status {
             let causes = causes.into_iter().map(cause).collect();
             Status::invalid(Details { name, group, kind, causes, ..Details::default() })
         }
-        WriteError::Unprocessable(why) => Status::unprocessable(why),
+        WriteError::Unprocessable(why) => {
+            tracing::debug!(%key, why, "a patch does not apply");
+            Status::unprocessable()
+        }
         WriteError::Conflict(why) => Status::conflict(key, &why),
         WriteError::FieldConflicts { message, conflicts } => {
             let cause = |c: write::FieldConflict| Cause {

@@ -43,6 +43,9 @@ pub struct Details {
     /// Seconds to wait before retrying.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub retry_after_seconds: Option<u32>,
+    /// Warnings for the response's headers, which the write verbs add.
+    #[serde(skip)]
+    pub warnings: Vec<String>,
 }
 
 /// One cause of a [`Status`].
@@ -238,12 +241,10 @@ impl Status {
         Self::invalid(Details { group: "meta.k8s.io", kind, causes: vec![cause], ..Details::default() })
     }
 
-    /// 422: a well-formed patch does not apply to the object.
-    pub fn unprocessable(why: String) -> Self {
-        let cause = Cause { reason: "UnexpectedServerResponse".into(), message: why, field: "patch".into() };
-        let details = Details { causes: vec![cause], ..Details::default() };
+    /// 422: a well-formed patch does not apply to the object. Upstream does not say why.
+    pub fn unprocessable() -> Self {
         Self::new(422, "Invalid", "the server rejected our request due to an error in our request")
-            .with_details(details)
+            .with_details(Details::default())
     }
 
     /// 413: a patch exceeds a limit.

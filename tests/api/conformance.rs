@@ -34,7 +34,7 @@ async fn controller_revision_matches_upstream_bytes_and_supports_crud() {
     const SETS: &str = "/apis/apps/v1/namespaces/default/daemonsets";
     const REVISIONS: &str = "/apis/apps/v1/namespaces/default/controllerrevisions";
     const DATA: &str = concat!(
-        r#"{"spec":{"template":{"$patch":"replace","metadata":{"creationTimestamp":null,"labels":{"app":"same"}},"#,
+        r#"{"spec":{"template":{"$patch":"replace","metadata":{"labels":{"app":"same"}},"#,
         r#""spec":{"containers":[{"image":"app:1","imagePullPolicy":"IfNotPresent","name":"main","resources":{},"#,
         r#""terminationMessagePath":"/dev/termination-log","terminationMessagePolicy":"File"}],"dnsPolicy":"ClusterFirst","#,
         r#""restartPolicy":"Always","schedulerName":"default-scheduler","securityContext":{},"#,

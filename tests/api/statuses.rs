@@ -41,7 +41,8 @@ async fn client_counts_show_until_corrected_and_conditions_persist() {
         let mine = |status: &str| json!([{"type": "Mine", "status": status}]);
         let patched =
             patch_status(&cluster, &path, json!({ready: 0, "availableReplicas": 0, "conditions": mine("True")})).await;
-        assert_eq!((count(&patched), &patched["status"]["conditions"]), (0, &mine("True")), "{patched}");
+        let conditions = patched["status"]["conditions"].as_array().map(Vec::len);
+        assert_eq!((count(&patched), conditions, condition(&patched, "Mine")), (0, Some(1), "True"), "{patched}");
         let counted = cluster.until(&path, |web| web["status"][ready] == 1).await;
         assert_eq!(condition(&counted, "Mine"), "True", "{counted}");
 

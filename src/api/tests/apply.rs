@@ -136,7 +136,7 @@ async fn invalid_or_stale_apply_is_rejected() {
     };
     let version = created["metadata"]["resourceVersion"].as_str().unwrap();
     assert_eq!(cluster.apply(MAP, "fieldManager=me", &with("resourceVersion", "7")).await.0, 409);
-    assert_eq!(cluster.apply(MAP, "fieldManager=me", &with("uid", "another")).await.0, 409);
+    assert_eq!(cluster.apply(MAP, "fieldManager=me", &with("uid", "another")).await.0, 422);
     assert_eq!(cluster.apply(MAP, "fieldManager=me", &with("name", "b")).await.0, 400);
     assert_eq!(cluster.apply(MAP, "fieldManager=me", &with("resourceVersion", version)).await.0, 200);
     let none = MAP.replace("maps/a", "maps/none");

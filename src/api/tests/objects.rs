@@ -198,7 +198,7 @@ async fn a_workload_is_scaled() {
     assert_eq!((code, &answer["spec"]["replicas"]), (200, &json!(5)), "{answer}");
     assert_eq!(cluster.json(Method::PUT, &path, &[], &scale.to_string()).await.0, 409, "its revision is old now");
     let (code, answer) = cluster.patch("merge", &path, &json!({"spec": {"replicas": 0}})).await;
-    assert_eq!((code, &answer["kind"], &answer["spec"]["replicas"]), (200, &json!("Scale"), &json!(0)));
+    assert_eq!((code, &answer["kind"], &answer["spec"]), (200, &json!("Scale"), &json!({})));
     assert_eq!(cluster.get(&at(DEPLOYMENTS, "web")).await.1["spec"]["replicas"], 0);
     let (code, status) = cluster.patch("merge", &path, &json!({"spec": {"replicas": -1}})).await;
     assert_eq!(code, 422);

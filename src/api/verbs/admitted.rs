@@ -60,10 +60,25 @@ impl Request<'_> {
         }
     }
 
-    /// Returns the rules for the client's own object. Validation waits if admission may still change the object.
-    fn first_rules(&self, part: Part, may_be_mutated: bool) -> Rules<'_> {
+    /// Computes the client's own object. Validation waits if admission may still change it.
+    fn compute(
+        &self,
+        key: &Key,
+        part: Part,
+        may_be_mutated: bool,
+        compute: impl Fn(Rules<'_>) -> Result<Written, WriteError>,
+    ) -> Result<Written, Status> {
         let rules = self.renderer.rules().tracked(self.options.write_info(part));
-        if may_be_mutated { rules.lenient() } else { rules }
+        compute(if may_be_mutated { rules.lenient() } else { rules }).map_err(|error| {
+            let mut status = errors::of_write(error, key);
+            // A misspelled field is often why an object is invalid, so its warning goes with the refusal.
+            if let Some(details) = status.details.as_mut().filter(|details| !details.causes.is_empty()) {
+                details.warnings = compute(rules.lenient()).map(|written| written.warnings).unwrap_or_default();
+                let about_fields = ["unknown field ", "duplicate field "];
+                details.warnings.retain(|warning| about_fields.iter().any(|start| warning.starts_with(start)));
+            }
+            status
+        })
     }
 
     /// Computes and admits the object that a POST or PUT creates. The name in `target` is empty for a POST.
@@ -73,7 +88,7 @@ impl Request<'_> {
     pub async fn admit_create(
         &self,
         target: &Key,
-        compute: impl FnOnce(Rules<'_>) -> Result<Written, WriteError>,
+        compute: impl Fn(Rules<'_>) -> Result<Written, WriteError>,
         suffix: &str,
     ) -> Result<Written, Status> {
         let (kind, rules, namespace) = (self.renderer.kind(), self.renderer.rules(), &*target.namespace);
@@ -81,7 +96,7 @@ impl Request<'_> {
             Key::new(kind, namespace, written.object["metadata"]["name"].as_str().unwrap_or_default())
         };
         let mutated = self.may_be_mutated(&self.proposed(Operation::Create, target, Part::Spec));
-        let mut written = compute(self.first_rules(Part::Spec, mutated)).map_err(|e| errors::of_write(e, target))?;
+        let mut written = self.compute(target, Part::Spec, mutated, compute)?;
         let key = named(&written);
         let proposed = self.proposed(Operation::Create, &key, Part::Spec);
         self.api.classify(&proposed, &mut written.object)?;
@@ -111,7 +126,7 @@ impl Request<'_> {
         let rules = self.renderer.rules();
         let proposed = self.proposed(Operation::Update, key, part);
         let mutated = self.may_be_mutated(&proposed);
-        let mut written = compute(self.first_rules(part, mutated), current).map_err(|e| errors::of_write(e, key))?;
+        let mut written = self.compute(key, part, mutated, |rules| compute(rules, current))?;
         if mutated {
             let decode = |object: &[u8]| write::update(rules, current, object, JSON, part, FieldValidation::Ignore);
             written = self.mutate(&proposed, written, current, decode).await?;
@@ -196,6 +211,9 @@ impl Request<'_> {
         written: &mut Written,
         current: &Value,
     ) -> Result<(), Status> {
+        if proposed.operation == Operation::Create {
+            crate::authorize::name_requester(self.user, proposed.key, &mut written.object);
+        }
         self.api.check_limits(proposed, Objects { new: &written.object, old: current })?;
         let warnings =
             self.api.check_pod_security(proposed, Objects { new: &written.object, old: current }, self.annotations)?;

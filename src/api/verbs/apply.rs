@@ -17,7 +17,7 @@ use crate::status::Status;
 use super::admitted::Request;
 use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, check_creatable};
 use super::options::Options;
-use super::write::{insert, replace};
+use super::persist::{insert, replace};
 
 /// Applies an object or subresource.
 ///

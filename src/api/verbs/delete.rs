@@ -1,5 +1,7 @@
 //! The delete and deletecollection verbs.
 
+use std::sync::Arc;
+
 use axum::body::Body;
 use axum::http::{HeaderMap, Response, StatusCode};
 use futures_util::{StreamExt as _, TryStreamExt as _};
@@ -8,11 +10,12 @@ use serde_json::{Value, json};
 use skein_auth::trust::User;
 use skein_base::ids::{Revision, Uid};
 use skein_object::decode::{self, Target};
-use skein_object::kinds::{JOB, NAMESPACE, PRIORITY_CLASS, REPLICATION_CONTROLLER};
+use skein_object::kinds::{JOB, NAMESPACE, POD, PRIORITY_CLASS, REPLICATION_CONTROLLER};
 use skein_object::{Key, Kind, classes, schema};
 use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
 
 use crate::body;
+use crate::clock::now;
 use crate::filter::Filter;
 use crate::params::Params;
 use crate::present::ListMeta;
@@ -66,7 +69,7 @@ impl Options {
         let orphan_dependents = given["orphanDependents"].as_bool().or_else(|| params.tristate("orphanDependents"));
         let policy = text("propagationPolicy");
         let in_body = given["dryRun"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let dry_run: Vec<&str> = params.all("dryRun").filter(|value| !value.is_empty()).chain(in_body).collect();
+        let dry_run: Vec<&str> = params.all("dryRun").chain(in_body).collect();
         let mut causes = policy.as_deref().map(|policy| check_policy(policy, orphan_dependents)).unwrap_or_default();
         causes.extend(check_dry_run(&dry_run));
         reject("DeleteOptions", causes)?;
@@ -216,9 +219,22 @@ pub async fn delete(
         let details = Details { uid: committed.entry.uid.to_string(), ..Details::of(key) };
         return Ok(warn(respond::document(renderer.form(), StatusCode::OK, status::success(&details)), &warnings));
     }
+    let is_unmarked_pod = *key.kind == POD && !committed.entry.terminating;
+    let entry =
+        if is_unmarked_pod { marked(&committed.entry) } else { api.converted(&renderer, &committed.entry).await? };
     let waits = !committed.removed && options.orphan_dependents == Some(false);
     let code = if waits { StatusCode::ACCEPTED } else { StatusCode::OK };
-    Ok(warn(renderer.object(code, &*api.converted(&renderer, &committed.entry).await?), &warnings))
+    Ok(warn(renderer.object(code, &entry), &warnings))
+}
+
+/// Returns a pod that was removed at once as upstream does, which first marks it with a grace period of zero.
+fn marked(pod: &Entry) -> Arc<Entry> {
+    let mut object = pod.value();
+    let metadata = &mut object["metadata"];
+    metadata["deletionTimestamp"] = now().to_string().into();
+    metadata["deletionGracePeriodSeconds"] = 0.into();
+    metadata["generation"] = (metadata["generation"].as_u64().unwrap_or_default() + 1).into();
+    Arc::new(Entry::of(pod.key.clone(), pod.revision, &object))
 }
 
 /// Deletes all matching objects of a kind and responds with their list, as it was before.

@@ -7,6 +7,7 @@ mod commit;
 pub mod delete;
 pub mod evict;
 mod options;
+mod persist;
 pub mod read;
 pub mod review;
 mod reviewed;

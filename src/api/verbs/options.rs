@@ -33,7 +33,7 @@ impl Options {
     /// 422 with a cause for each invalid value.
     pub fn parse(kind: &'static str, headers: &HeaderMap, params: &Params) -> Result<Self, Status> {
         let (manager, given) = (params.text("fieldManager"), params.text("fieldValidation"));
-        let dry_run: Vec<&str> = params.all("dryRun").filter(|value| !value.is_empty()).collect();
+        let dry_run: Vec<&str> = params.all("dryRun").collect();
         let validation = match given {
             None | Some("Warn") => Some(FieldValidation::Warn),
             Some("Strict") => Some(FieldValidation::Strict),

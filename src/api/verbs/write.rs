@@ -2,7 +2,7 @@
 //! if nothing changed in between.
 
 use axum::body::Body;
-use axum::http::{Method, Response, StatusCode};
+use axum::http::{Method, Response};
 use rand::TryRng as _;
 use rand::rngs::SysRng;
 use serde_json::Value;
@@ -10,7 +10,6 @@ use serde_json::Value;
 use skein_object::patch::PatchType;
 use skein_object::write::{self, Part, Rules, WriteError, Written};
 use skein_object::{Key, Kind};
-use skein_state::store::{Change, Entry, Rejected};
 
 use crate::body;
 use crate::request_info::RequestInfo;
@@ -20,10 +19,9 @@ use crate::status::Status;
 
 use super::admitted::Request;
 use super::apply::apply;
-use super::commit::{
-    MAX_ATTEMPTS, VISIBILITY_TIMEOUT, change_of, check_creatable, commit_new, whole_change, write_response,
-};
+use super::commit::{MAX_ATTEMPTS, VISIBILITY_TIMEOUT, check_creatable};
 use super::options::Options;
+use super::persist::{insert, replace};
 
 /// Maximum number of attempts to generate an unused name.
 const MAX_NAME_ATTEMPTS: usize = 8;
@@ -45,7 +43,10 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
     for attempt in 1.. {
         let suffix = write::suffix(SysRng.try_next_u64().map_err(Status::internal)?);
         let compute = |rules: Rules<'_>| write::create(rules, namespace, &bytes, &media, options.validation, &suffix);
-        let written = request.admit_create(&unnamed, compute, &suffix).await?;
+        let written = match request.admit_create(&unnamed, compute, &suffix).await {
+            Ok(written) => written,
+            Err(status) => return with_warnings(status),
+        };
         let name = written.object["metadata"]["name"].as_str().unwrap_or_default();
         let generated = attempt < MAX_NAME_ATTEMPTS && name.ends_with(&suffix);
         let key = Key::new(kind, namespace, name);
@@ -56,25 +57,6 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
         }
     }
     unreachable!("the last attempt returns")
-}
-
-/// Stores an admitted new object, and returns the response. Returns `None` if its name is taken.
-pub(super) async fn insert(
-    request: &Request<'_>,
-    key: &Key,
-    written: Written,
-) -> Result<Option<Response<Body>>, Status> {
-    let (Request { api, renderer, user, options, .. }, Written { mut object, warnings, .. }) = (request, written);
-    api.check_escalation(user, key, None, &object)?;
-    api.to_storage(renderer, None, &mut object).await?;
-    write::to_store(key.kind, &mut object);
-    match commit_new(api, &user.name, Change::Create { key: key.stored(), object }, options.dry_run).await {
-        Err(Rejected::AlreadyExists { .. }) => Ok(None),
-        answer => {
-            let created = api.converted(renderer, &answer?.entry).await?;
-            Ok(Some(warn(renderer.object(StatusCode::CREATED, &created), &warnings)))
-        }
-    }
 }
 
 fn name_taken(api: &Api, key: &Key) -> Status {
@@ -112,7 +94,7 @@ pub async fn change(api: &Api, key: &Key, part: Part, call: Call) -> Result<Resp
     {
         return Ok(response);
     }
-    modify(&request, key, part, compute).await
+    modify(&request, key, part, compute).await.or_else(with_warnings)
 }
 
 /// Creates the object of a PUT, if it is missing and its kind allows that. Returns `None` if the PUT is an update.
@@ -176,31 +158,10 @@ async fn modify(
     Err(Status::modified(key))
 }
 
-/// Stores the admitted successor of `entry`, whose value is `current`, and returns the response. Returns `None` if a
-/// concurrent write came first.
-pub(super) async fn replace(
-    request: &Request<'_>,
-    key: &Key,
-    part: Part,
-    entry: &Entry,
-    current: &Value,
-    written: Written,
-) -> Result<Option<Response<Body>>, Status> {
-    let (Request { api, renderer, user, options, .. }, Written { mut object, warnings, revision }) = (request, written);
-    api.check_escalation(user, key, Some(current), &object)?;
-    if revision.is_some_and(|revision| revision != entry.revision) {
-        return Err(Status::modified(key));
-    }
-    let change = if api.to_storage(renderer, Some(entry), &mut object).await? {
-        whole_change(key.stored(), entry, object)
-    } else {
-        change_of(key.stored(), part, entry, object)
-    };
-    match api.handle.commit_for(&user.name, change, options.dry_run).await {
-        Err(Rejected::Stale { .. }) => Ok(None),
-        answer => {
-            let updated = api.converted(renderer, &answer?.entry).await?;
-            Ok(Some(warn(write_response(renderer, part, &updated), &warnings)))
-        }
+/// Turns a refusal that has warnings into its response, with their headers.
+fn with_warnings(status: Status) -> Result<Response<Body>, Status> {
+    match status.details.as_ref().filter(|details| !details.warnings.is_empty()) {
+        Some(details) => Ok(warn(status.response(), &details.warnings)),
+        None => Err(status),
     }
 }

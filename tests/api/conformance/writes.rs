@@ -84,6 +84,29 @@ async fn a_job_deleted_without_a_policy_leaves_its_pods() {
 }
 
 #[tokio::test]
+async fn the_write_that_removes_an_object_shows_its_last_state() {
+    let cluster = started().await;
+    cluster.create(PODS, &unscheduled("p")).await;
+    let metadata = &cluster.delete(&format!("{PODS}/p")).await.1["metadata"];
+    assert_eq!((&metadata["deletionGracePeriodSeconds"], &metadata["generation"]), (&json!(0), &json!(2)));
+    let maps = format!("{HERE}/configmaps");
+    cluster.create(&maps, &json!({"metadata": {"name": "m", "finalizers": ["example.com/hold"]}})).await;
+    cluster.delete(&format!("{maps}/m")).await;
+    let (code, map) = cluster.patch("merge", &format!("{maps}/m"), &json!({"metadata": {"finalizers": null}})).await;
+    assert_eq!((code, map["metadata"].get("finalizers")), (200, None));
+    assert_eq!(cluster.get(&format!("{maps}/m")).await.0, 404);
+}
+
+#[tokio::test]
+async fn a_refusal_warns_of_the_misspelled_field() {
+    let cluster = started().await;
+    let body = json!({"metadata": {"name": "p"}, "spec": {"container": []}}).to_string();
+    let response = cluster.request(axum::http::Request::post(PODS).body(body.into()).unwrap()).await;
+    assert_eq!(response.status(), 422);
+    assert_eq!(response.headers()["warning"], r#"299 - "unknown field \"spec.container\"""#);
+}
+
+#[tokio::test]
 async fn a_second_scheduler_binds_a_pod_once() {
     let mut cluster = started().await;
     let created = cluster.create(PODS, &unscheduled("p")).await;

@@ -1,0 +1,69 @@
+//! The last step of a create, update or apply: stores the admitted object and builds the response.
+
+use axum::body::Body;
+use axum::http::{Response, StatusCode};
+use serde_json::Value;
+
+use skein_object::Key;
+use skein_object::write::{self, Part, Written};
+use skein_state::store::{Change, Entry, Rejected};
+
+use crate::respond::warn;
+use crate::status::Status;
+
+use super::admitted::Request;
+use super::commit::{change_of, commit_new, whole_change, write_response};
+
+/// Stores an admitted new object, and returns the response. Returns `None` if its name is taken.
+pub(super) async fn insert(
+    request: &Request<'_>,
+    key: &Key,
+    written: Written,
+) -> Result<Option<Response<Body>>, Status> {
+    let (Request { api, renderer, user, options, .. }, Written { mut object, warnings, .. }) = (request, written);
+    api.check_escalation(user, key, None, &object)?;
+    api.to_storage(renderer, None, &mut object).await?;
+    write::to_store(key.kind, &mut object);
+    match commit_new(api, &user.name, Change::Create { key: key.stored(), object }, options.dry_run).await {
+        Err(Rejected::AlreadyExists { .. }) => Ok(None),
+        answer => {
+            let created = api.converted(renderer, &answer?.entry).await?;
+            Ok(Some(warn(renderer.object(StatusCode::CREATED, &created), &warnings)))
+        }
+    }
+}
+
+/// Stores the admitted successor of `entry`, whose value is `current`, and returns the response. Returns `None` if a
+/// concurrent write came first.
+pub(super) async fn replace(
+    request: &Request<'_>,
+    key: &Key,
+    part: Part,
+    entry: &Entry,
+    current: &Value,
+    written: Written,
+) -> Result<Option<Response<Body>>, Status> {
+    let (Request { api, renderer, user, options, .. }, Written { mut object, warnings, revision }) = (request, written);
+    api.check_escalation(user, key, Some(current), &object)?;
+    if revision.is_some_and(|revision| revision != entry.revision) {
+        return Err(Status::modified(key));
+    }
+    let last = entry.terminating.then(|| Entry::of(entry.key.clone(), entry.revision, &object));
+    let change = if api.to_storage(renderer, Some(entry), &mut object).await? {
+        whole_change(key.stored(), entry, object)
+    } else {
+        change_of(key.stored(), part, entry, object)
+    };
+    match api.handle.commit_for(&user.name, change, options.dry_run).await {
+        Err(Rejected::Stale { .. }) => Ok(None),
+        answer => {
+            let committed = answer?;
+            // An update that removes the last finalizer is answered with the object as it was written.
+            let updated = match last.filter(|_| committed.removed) {
+                Some(last) => last.into(),
+                None => api.converted(renderer, &committed.entry).await?,
+            };
+            Ok(Some(warn(write_response(renderer, part, &updated), &warnings)))
+        }
+    }
+}

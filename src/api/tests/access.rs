@@ -189,7 +189,10 @@ async fn every_endpoint_requires_exactly_its_own_permission() {
         assert_eq!(cluster.send_as(Some(&jane()), plain()).await.0, 403, "{name}, wrong resource");
         cluster.role("key", &endpoint.rule).await;
         let (code, answer) = cluster.send_as(Some(&jane()), plain()).await;
-        assert!(code != 401 && code != 403, "{name}: {code} {answer}");
+        // For some kinds a PUT creates the missing object, which needs that permission too.
+        let creates =
+            endpoint.method == Method::PUT && answer["message"].to_string().contains("cannot create resource");
+        assert!(code != 401 && (code != 403 || creates), "{name}: {code} {answer}");
     }
     for path in OPEN {
         let request = |token: Option<&str>| {

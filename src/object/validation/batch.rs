@@ -150,7 +150,9 @@ fn managed_by(controller: &Field<'_>, causes: &mut Causes) {
 pub(super) fn job_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (spec, before) = (new.child("spec"), old.child("spec"));
     keeps_generated_labels(new, old, causes);
-    selects_template(&spec, causes);
+    if before.has("selector") {
+        selects_template(&spec, causes);
+    }
     let completions = spec.child("completions");
     if completions.number() != before.child("completions").number() {
         if spec.child("completionMode").text() != "Indexed" {

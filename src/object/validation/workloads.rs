@@ -58,7 +58,6 @@ pub(super) fn client(kind: &'static Kind, root: &Field<'_>, is_new: bool, causes
 
 /// Checks an update of everything but the status.
 pub(super) fn update(kind: &'static Kind, new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
-    common_rules(kind, new, causes);
     match kind.plural {
         "controllerrevisions" => causes.immutable(&new.child("data"), &old.child("data")),
         "daemonsets" | "deployments" | "replicasets" => apps::selector_is_immutable(new, old, causes),
@@ -67,6 +66,7 @@ pub(super) fn update(kind: &'static Kind, new: &Field<'_>, old: &Field<'_>, caus
         "statefulsets" => apps::stateful_set_update(new, old, causes),
         _ => {}
     }
+    common_rules(kind, new, causes);
 }
 
 /// Checks a status update.

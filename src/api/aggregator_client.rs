@@ -15,8 +15,8 @@ use skein_io::Stream;
 use skein_io::tls::insecure_client_config;
 use skein_object::adapter::Registration;
 
-use super::outbound;
 use super::state::Api;
+use super::{outbound, outbound_service};
 
 /// Timeout for connecting, including the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,7 +39,7 @@ pub async fn connect(api: &Api, server: &Registration) -> Result<Stream, String>
 async fn dial(api: &Api, Registration { service, port, .. }: &Registration) -> Result<Stream, String> {
     let spec = api.handle.snapshot().get(service).map(|entry| entry.value()["spec"].take()).unwrap_or_default();
     let Some(host) = spec["externalName"].as_str().filter(|_| spec["type"] == "ExternalName") else {
-        return outbound::service::connect(api, &service.namespace, &service.name, *port).await;
+        return outbound_service::connect(api, &service.namespace, &service.name, *port).await;
     };
     Ok(Box::new(TcpStream::connect((host, *port)).await.map_err(|e| format!("dial tcp {host}:{port}: {e}"))?))
 }

@@ -1,7 +1,5 @@
 //! HTTPS client for single requests to webhooks and extension servers.
 
-pub mod service;
-
 use std::sync::{Arc, LazyLock};
 
 use axum::http::{Request, StatusCode};

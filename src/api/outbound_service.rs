@@ -4,8 +4,8 @@ use skein_io::Stream;
 use skein_object::Key;
 use skein_object::kinds::SERVICE;
 
-use crate::proxied::find;
-use crate::state::Api;
+use super::proxied::find;
+use super::state::Api;
 
 /// Connects to a Service through any of its ready pods, on any node.
 pub async fn connect(api: &Api, namespace: &str, name: &str, port: u16) -> Result<Stream, String> {

@@ -32,7 +32,7 @@ pub fn compile(text: &str) -> Result<Regex, String> {
     RegexBuilder::new(&translate(text)?)
         .size_limit(MAX_COMPILED_BYTES)
         .dfa_size_limit(MAX_CACHE_BYTES)
-        .nest_limit(4 * MAX_NESTING as u32)
+        .nest_limit(u32::try_from(4 * MAX_NESTING).unwrap_or(u32::MAX))
         .build()
         .map_err(|_| error("expression too large", text))
 }

@@ -220,7 +220,7 @@ fn co_owned_fields_are_kept() {
     assert_eq!(owned(&less, "a"), json!({"f:data": {}}));
     let none = apply_as("b", Some(&less), &map(&json!({}))).unwrap();
     assert_eq!(none.get("data"), None);
-    assert_eq!(none["metadata"].get("managedFields"), None);
+    assert_eq!(owned(&none, "b"), json!({"f:data": {}}));
 }
 
 #[test]

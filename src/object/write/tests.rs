@@ -128,7 +128,8 @@ fn every_kind_can_be_written_and_written_again() {
         };
         let created = create_value(kind, "shop", minimal).unwrap_or_else(|e| panic!("{kind}: {e:?}")).object;
         // A client's first write adds the defaults that a controller's create leaves out.
-        let first = patch(*kind, &created, b"{}", PatchType::Merge, Part::Spec, STRICT).unwrap().object;
+        let first =
+            patch(Rules::from(*kind).lenient(), &created, b"{}", PatchType::Merge, Part::Spec, STRICT).unwrap().object;
         assert_eq!(first["metadata"].get("namespace").is_some(), kind.namespaced, "{kind}");
         assert_eq!(first["kind"], kind.kind);
         let body = without(&first, "", "status");

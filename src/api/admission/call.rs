@@ -10,8 +10,8 @@ use tokio::net::TcpStream;
 use skein_io::Stream;
 use skein_object::admission::{Hook, WebhookTarget};
 
-use crate::outbound;
 use crate::state::Api;
+use crate::{outbound, outbound_service};
 
 /// The address of a webhook.
 struct Target {
@@ -70,7 +70,7 @@ async fn post(api: &Api, hook: &Hook, target: &Target, review: &Value) -> Result
 async fn connect(api: &Api, hook: &Hook, target: &Target) -> Result<Stream, String> {
     match &hook.target {
         WebhookTarget::Service { namespace, name, port, .. } => {
-            outbound::service::connect(api, namespace, name, *port).await
+            outbound_service::connect(api, namespace, name, *port).await
         }
         WebhookTarget::Url(_) => {
             let host = target.host.trim_matches(['[', ']']);

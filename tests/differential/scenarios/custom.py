@@ -194,7 +194,7 @@ def custom_versions(s):
     rewrite(s, "a version dropped", crd, f"spec: {{versions: [{version('v2', 'true', new)}]}}", keep="code")
     clash = definition("cogs", OPEN, spec="names: {plural: cogs, kind: Gear}")
     s.create("a kind that is taken", clash, keep="code")
-    s.until(s.path(clash), lambda response: response.at("status", "conditions", 1), 2)
+    s.until(s.path(clash), lambda response: response.at("status", "conditions", 1) and not true_conditions(response.body))
     s.get("its conditions", s.path(clash), keep=lambda body: {c["type"]: [c["status"], c["reason"]] for c in body["status"].get("conditions") or []})
 
 

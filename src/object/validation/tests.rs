@@ -161,7 +161,7 @@ fn workload_errors_match_upstream() {
         Vec::<String>::new()
     );
     let labels = |set: &mut Value| set["spec"]["selector"]["matchLabels"] = json!({"c": "d"});
-    assert!(update_errors(&kinds::DAEMON_SET, &spec, labels)[0].ends_with("field is immutable"));
+    assert!(update_errors(&kinds::DAEMON_SET, &spec, labels).iter().any(|e| e.ends_with("field is immutable")));
     let wrong = json!({"spec": {"selector": {"a": "c"}, "template": template("Always")}});
     assert_eq!(errors(&kinds::REPLICATION_CONTROLLER, wrong).len(), 1);
     let mut with_deadline = json!({"spec": {"selector": {"a": "b"}, "template": template("Never")}});

@@ -182,6 +182,12 @@ impl Causes {
         }
     }
 
+    /// Returns whether the object is a stored one, whose errors must name the fields that released builds name: merge
+    /// repair removes them.
+    pub(super) fn is_stored(&self) -> bool {
+        self.1 == Origin::Stored
+    }
+
     /// Returns the errors without duplicates.
     pub(super) fn distinct(self) -> Vec<Cause> {
         let mut seen = BTreeSet::new();

@@ -96,6 +96,7 @@ fn backend(backend: &Field<'_>, causes: &mut Causes) {
     let service = backend.child("service");
     match (service.is_set(), backend.has("resource")) {
         (true, true) => causes.invalid_as(backend, &quoted(""), "cannot set both resource and service backends"),
+        (false, false) if causes.is_stored() => causes.required(&service.child("name"), ""),
         (false, false) => causes.invalid_as(backend, &quoted(""), "resource or service backend is required"),
         (false, true) => causes.strict(|causes| typed_reference(&backend.child("resource"), causes)),
         (true, false) => {
@@ -103,7 +104,9 @@ fn backend(backend: &Field<'_>, causes: &mut Causes) {
             let (name, number) = (service.child("port").child("name"), service.child("port").child("number"));
             match (name.text().is_empty(), number.number().unwrap_or_default()) {
                 (false, 0) => causes.each(&name, names::port_name),
+                (false, _) if causes.is_stored() => causes.invalid(&service, "cannot set both port name & port number"),
                 (false, _) => causes.invalid_as(backend, &quoted(""), "cannot set both port name & port number"),
+                (true, 0) if causes.is_stored() => causes.required(&service.child("port"), ""),
                 (true, 0) => causes.required(backend, "port name or number is required"),
                 (true, port) => causes.invalid_each(&number, names::port_number(port)),
             }

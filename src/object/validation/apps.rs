@@ -123,7 +123,7 @@ pub(super) fn stateful_set(root: &Field<'_>, causes: &mut Causes) {
     for name in ["replicas", "minReadySeconds"] {
         causes.not_negative(&spec.child(name));
     }
-    let template = template_of_stateful_set(&spec);
+    let template = template_of_stateful_set(&spec, causes.is_stored());
     let template = Field { value: &template, path: spec.child("template").path };
     selector_and_template(&spec, &template, "statefulset", causes);
 }
@@ -136,17 +136,28 @@ pub(super) fn new_stateful_set(root: &Field<'_>, causes: &mut Causes) {
 
 /// Returns a StatefulSet's effective pod template. Each claim template becomes a volume, replacing any volume of the
 /// same name. Hostname and subdomain are removed, because they are set per pod.
-fn template_of_stateful_set(spec: &Field<'_>) -> Value {
+fn template_of_stateful_set(spec: &Field<'_>, keeps_indexes: bool) -> Value {
     let mut template = spec.child("template").value.clone();
     let Some(pod) = template.get_mut("spec").and_then(Value::as_object_mut) else { return template };
     pod.remove("hostname");
     pod.remove("subdomain");
     let claims: BTreeSet<_> =
         spec.child("volumeClaimTemplates").items().map(|c| c.child("metadata").child("name").text()).collect();
-    // As upstream, the claims come first, so the indexes in errors differ from the manifest's.
     let Some(volumes) = pod.entry("volumes").or_insert_with(|| json!([])).as_array_mut() else { return template };
-    volumes.retain(|volume| !claims.contains(volume["name"].as_str().unwrap_or_default()));
-    volumes.splice(..0, claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})));
+    let of_claim = |name: &str| json!({"name": name, "persistentVolumeClaim": {"claimName": name}});
+    if keeps_indexes {
+        // Merge repair removes the volume that an error names.
+        for name in claims {
+            match volumes.iter_mut().find(|volume| volume["name"] == name) {
+                Some(own) => *own = of_claim(name),
+                None => volumes.push(of_claim(name)),
+            }
+        }
+    } else {
+        // As upstream, the claims come first, so the indexes in errors differ from the manifest's.
+        volumes.retain(|volume| !claims.contains(volume["name"].as_str().unwrap_or_default()));
+        volumes.splice(..0, claims.into_iter().map(of_claim));
+    }
     template
 }
 
@@ -421,6 +432,18 @@ mod tests {
         let causes =
             on_create(&kinds::STATEFUL_SET, &set).into_iter().chain(on_client_create(&kinds::STATEFUL_SET, &set));
         causes.map(|cause| cause.to_string()).collect()
+    }
+
+    #[test]
+    fn errors_of_a_stored_set_name_the_fields_that_released_builds_remove() {
+        let volumes = json!([{"name": "a", "configMap": {"name": "a"}, "downwardAPI": {}, "emptyDir": {}}]);
+        let set = json!({"metadata": {"name": "db", "namespace": "shop"}, "spec": {
+            "template": {"spec": {"volumes": volumes}}, "volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
+        let fields = crate::validation::on_stored(&kinds::STATEFUL_SET, &set).into_iter().map(|cause| cause.field);
+        assert_eq!(
+            fields.filter(|field| field.contains("volumes[")).collect::<Vec<_>>(),
+            ["spec.template.spec.volumes[0].downwardAPI", "spec.template.spec.volumes[0].emptyDir"]
+        );
     }
 
     #[test]

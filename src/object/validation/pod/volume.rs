@@ -72,7 +72,12 @@ pub(super) fn volumes<'a>(volumes: &Field<'a>, causes: &mut Causes) -> Volumes<'
 
 /// Checks that a volume has exactly one source. Returns its type, or `""` if it has none.
 fn one_source(volume: &Field<'_>, causes: &mut Causes) -> &'static str {
-    let mut given = SOURCES.into_iter().filter(|name| volume.has(name));
+    let mut given: Vec<_> = SOURCES.into_iter().filter(|name| volume.has(name)).collect();
+    if causes.is_stored() {
+        // Merge repair keeps the first source, which must be the same in every build.
+        given.sort_unstable();
+    }
+    let mut given = given.into_iter();
     let first = given.next().unwrap_or_default();
     if first.is_empty() {
         causes.required(volume, "must specify a volume type");
@@ -80,6 +85,7 @@ fn one_source(volume: &Field<'_>, causes: &mut Causes) -> &'static str {
     for name in given {
         // Upstream spells two of the paths differently.
         let shown = match name {
+            _ if causes.is_stored() => name,
             "cephfs" => "cephFS",
             "downwardAPI" => "downwarAPI",
             other => other,

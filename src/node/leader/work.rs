@@ -201,7 +201,7 @@ impl Node {
             .work
             .busy
             .insert(work.clone(), Busy { changes: changes.len() + 1, updates, requeue_at: requeue });
-        let is_noop = changes.is_empty();
+        let revision = self.ledger.store.snapshot().revision();
         let mut refused = false;
         for change in changes {
             if let Err((change, why)) = self.apply_change(now, acting_as, work, change) {
@@ -209,6 +209,10 @@ impl Node {
                 self.leader_tasks.work.refuse(now, &mut self.ledger, work, &change, why);
             }
         }
+        // If the store found nothing to change, the same snapshot would give the same plan forever. That happens when a
+        // client's status fields show through the controller's.
+        let is_noop = self.leader_tasks.work.busy.get(work).is_some_and(|busy| busy.changes == 1)
+            && self.ledger.store.snapshot().revision() == revision;
         if let Some(notes) = self.leader_tasks.reviews.hold_plan(work, refused, notes) {
             self.leader_tasks.work.finish_plan(now, &mut self.ledger, work, refused, notes, is_noop);
         }

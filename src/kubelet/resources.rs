@@ -56,9 +56,12 @@ fn request_with_share(pod: &PodSpec, container: &Container, resource: &str, of: 
     own(container).saturating_add(rest / i64::try_from(pod.containers.len()).unwrap_or(1).max(1))
 }
 
-/// Translates a container's resources for the runtime. The pod's limits apply where it has none of its own.
+/// Translates a container's resources for the runtime. The pod's limits apply unless its own are lower.
 pub(super) fn resources(pod: &PodSpec, container: &Container, capacity: Capacity) -> ResourceSpec {
-    let limit = |resource: &str| limit(container, resource).or_else(|| pod_limit(pod, resource));
+    let limit = |resource: &str| {
+        let limits = limit(container, resource).into_iter().chain(pod_limit(pod, resource));
+        limits.filter(|amount| amount.milli_value() > 0).min_by_key(|amount| amount.milli_value())
+    };
     let cpu = limit("cpu").map(Quantity::milli_value).filter(|m| *m > 0);
     let shares = request_with_share(pod, container, "cpu", Quantity::milli_value).saturating_mul(1024) / 1000;
     ResourceSpec {

@@ -48,7 +48,9 @@ impl StatefulSetParams {
             partition: start + count(rolling_update.and_then(|f| f.partition)).unwrap_or(0),
             unavailable: rolling_update
                 .and_then(|f| f.max_unavailable.as_ref())
-                .map(|largest| int_or_percent(largest, replicas)),
+                .map(|largest| int_or_percent(largest, replicas))
+                // One is the default, which must keep a rollout strictly in order.
+                .filter(|count| *count > 1),
             history: usize::try_from(spec.revision_history_limit.unwrap_or(10)).ok(),
         }
     }

@@ -17,10 +17,12 @@
 //! admission, aggregator, components, health, metrics
 //! adapters, builtin_objects
 //! aggregator_client
-//! forward, impersonate, outbound, sessions
+//! auth_request, conversion, forward, impersonate, outbound_service, sessions
 //! authorize, logs, proxied, websocket                       handlers that need an Api
 //! state                                                     Api and Call
-//! audit, flow_control, watch
+//! audit, flow_control, oidc, watch
+//! converter
+//! outbound, protobuf, spdy
 //! discovery, openapi, present, request_info, revocation     responses and their parts
 //! aggregated, auth, body, filter, respond, routes, table
 //! authenticate, charges, containers, errors, lists, negotiate, params, socket
@@ -36,6 +38,7 @@ mod aggregator;
 mod aggregator_client;
 mod audit;
 mod auth;
+mod auth_request;
 mod authenticate;
 mod authorize;
 mod body;
@@ -47,6 +50,7 @@ mod components;
 mod conn_limits;
 mod containers;
 mod conversion;
+mod converter;
 mod crds;
 mod discovery;
 mod dispatch;
@@ -64,6 +68,7 @@ mod negotiate;
 mod oidc;
 mod openapi;
 mod outbound;
+mod outbound_service;
 mod params;
 mod pod_security;
 mod present;

@@ -50,15 +50,6 @@ pub fn write_item(out: &mut Vec<u8>, head: &str, json: &[u8]) {
     out.extend_from_slice(json.strip_prefix(head.as_bytes()).unwrap_or(json.get(1..).unwrap_or_default()));
 }
 
-/// Appends a serialized object with its `kind` and `apiVersion` replaced by `head`. A stored object names the version
-/// through which it was created, which may differ from that of its last update.
-pub fn write_as(out: &mut Vec<u8>, head: &str, json: &[u8]) {
-    const METADATA: &[u8] = br#""metadata":"#;
-    let at = json.windows(METADATA.len()).position(|text| text == METADATA).expect("every object has metadata");
-    out.extend_from_slice(head.as_bytes());
-    out.extend_from_slice(&json[at..]);
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -85,14 +76,5 @@ mod tests {
         let mut out = Vec::new();
         write_item(&mut out, &head(&kinds::POD), &write(&pod));
         assert_eq!(String::from_utf8(out).unwrap(), r#"{"metadata":{},"data":{"kind":"x"}}"#);
-    }
-
-    #[test]
-    fn write_as_replaces_the_api_version() {
-        let old = json!({"apiVersion": "v1beta1", "kind": "Pod", "metadata": {"annotations": {"metadata": "x"}}});
-        let mut out = Vec::new();
-        write_as(&mut out, &head(&kinds::POD), &write(&old));
-        let new = r#"{"kind":"Pod","apiVersion":"v1","metadata":{"annotations":{"metadata":"x"}}}"#;
-        assert_eq!(String::from_utf8(out).unwrap(), new);
     }
 }

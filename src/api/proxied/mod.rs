@@ -3,7 +3,7 @@
 //! A pod is reached in the same way as by port-forward, so from any node. For a Service, one of the ready endpoints is
 //! chosen. A node is reached at its address, and only with an explicit port.
 
-mod backend;
+pub mod backend;
 mod links;
 mod stream;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use skein_state::store::Entry;
 
-use crate::conversion::Converter;
+use crate::converter::Converter;
 use crate::filter::Filter;
 use crate::status::Status;
 

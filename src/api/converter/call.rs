@@ -1,5 +1,6 @@
 //! Calls a conversion webhook over HTTPS, either at a URL or through any ready pod of a Service on any node.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::header::{ACCEPT, CONTENT_TYPE, HOST};
@@ -10,22 +11,30 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 
 use skein_base::ids::Uid;
-use skein_io::Stream;
+use skein_handle::Handle;
+use skein_io::{Containers, Stream};
 use skein_object::Key;
 use skein_object::custom::{ConversionWebhook, Review};
 use skein_object::kinds::SERVICE;
 
 use crate::outbound;
-use crate::proxied::find;
-
-use super::Converter;
+use crate::proxied::backend::find;
 
 /// Timeout of one call, as upstream.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The port of a webhook that names none.
 const HTTPS_PORT: u16 = 443;
 
-impl Converter {
+/// The means to reach a webhook.
+#[derive(Clone)]
+pub struct WebhookClient {
+    /// Provides the snapshot in which Services are resolved.
+    pub handle: Handle,
+    /// Connects to pods.
+    pub containers: Arc<dyn Containers>,
+}
+
+impl WebhookClient {
     /// Has `webhook` convert `objects` to the version `to`.
     pub(super) async fn review(
         &self,

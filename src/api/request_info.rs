@@ -156,6 +156,10 @@ pub fn object_verb(method: &Method) -> &'static str {
 /// read it may also watch it.
 pub fn named(params: &Params) -> String {
     let selector = params.text("fieldSelector").unwrap_or_default();
+    // An escaped comma does not end a term, so splitting would find a name that the selector does not require.
+    if selector.contains('\\') {
+        return String::new();
+    }
     let name = selector.split(',').find_map(|one| one.strip_prefix("metadata.name="));
     name.map(|name| name.trim_start_matches('=').to_owned()).unwrap_or_default()
 }

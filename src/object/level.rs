@@ -12,6 +12,10 @@ pub fn new_field(kind: &Kind, object: &Value) -> Option<&'static str> {
     if *kind == kinds::CUSTOM_RESOURCE_DEFINITION {
         return (object["spec"]["conversion"]["strategy"] == "Webhook").then_some("conversion by webhook");
     }
+    if *kind == kinds::NAMESPACE {
+        let mut finalizers = object["spec"]["finalizers"].as_array().into_iter().flatten();
+        return finalizers.any(|name| name != "kubernetes").then_some("a namespace's own finalizer");
+    }
     POD_SPECS.iter().filter(|_| !kind.is_custom()).find_map(|path| new_pod_field(object.pointer(path)?))
 }
 

@@ -190,7 +190,7 @@ fn of_level_9(kind: &str) -> Value {
         "MutatingAdmissionPolicyBinding" => json!({"policyName": "p.test.dev"}),
         "ClusterTrustBundle" => json!({"trustBundle": ANCHOR}),
         "PodCertificateRequest" => {
-            let pem = String::from_utf8(BASE64.decode(REQUEST).unwrap()).unwrap();
+            let pem = String::from_utf8(BASE64.decode(REQUEST).expect("base64")).expect("PEM");
             let der: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
             json!({"signerName": "test.dev/signer", "podName": "p", "podUID": "u", "serviceAccountName": "s",
                 "serviceAccountUID": "u", "nodeName": "n1", "nodeUID": "u", "stubPKCS10Request": der})

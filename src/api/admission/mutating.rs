@@ -79,7 +79,7 @@ impl Api {
                     MutationError::Undecodable(why) => return Err(Status::internal(why)),
                     MutationError::Failed(_) if policy.ignores_failure => {}
                     MutationError::Failed(why) => {
-                        rounds.failures.push(("Invalid", denial(policy, Some(binding), &why)))
+                        rounds.failures.push(("Invalid", denial(policy, Some(binding), &why)));
                     }
                 }
             }

@@ -7,12 +7,14 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
 
+use skein_auth::authorization::PrivilegedAccounts;
 use skein_object::decode::{self, Decoded, Target};
 use skein_object::write::{self, FieldValidation, Part};
-use skein_object::{Key, kinds, schema};
-use skein_state::store::{Change, Entry, Precondition, Rejected};
+use skein_object::{Key, fit, kinds, schema};
+use skein_state::store::{Change, Entry, Precondition, Rejected, Snapshot};
 
 use crate::admission::Action;
 use crate::state::{Api, Call};
@@ -27,7 +29,7 @@ const BINDING: Action = Action { subresource: "binding", group: "", kind: "Bindi
 /// Binds a pod. `name` is the pod's name if the URL has one.
 ///
 /// # Errors
-/// 404 if the pod does not exist; 409 if it is bound, gated or terminating, or if a precondition fails.
+/// 403 for a privileged pod and a worker; 404 if the pod does not exist; 409 if it is bound, gated or terminating, or if a precondition fails.
 pub async fn bind(api: &Api, namespace: &str, name: Option<&str>, call: Call) -> Result<Response<Body>, Status> {
     let options = Options::parse("CreateOptions", &call.head.headers, &call.params)?;
     let bytes = body::read(&call.head.headers, call.body).await?;
@@ -39,6 +41,7 @@ pub async fn bind(api: &Api, namespace: &str, name: Option<&str>, call: Call) ->
     for _ in 0..MAX_ATTEMPTS {
         let pod = snapshots.borrow_and_update().get(&key).cloned().ok_or_else(|| Status::not_found(&key))?;
         check_bindable(&pod, &admitted.object["metadata"])?;
+        check_trust(&api.handle.snapshot(), &pod, node)?;
         let described = with_metadata(&pod, &admitted.object["metadata"])?;
         match commit(api, &call.user, pod, described, node, options.dry_run).await {
             Err(Rejected::Stale { .. }) => drop(tokio::time::timeout(VISIBILITY_TIMEOUT, snapshots.changed()).await),
@@ -111,6 +114,27 @@ fn check_bindable(pod: &Entry, metadata: &Value) -> Result<(), Status> {
     let details = Details { kind: "pods/binding", ..Details::of(&pod.key) };
     Err(Status::state_conflict(format!("Operation cannot be fulfilled on pods/binding {name:?}: {why}"))
         .with_details(details))
+}
+
+/// Keeps a privileged pod off a worker that it has not asked for, as the built-in scheduler does. An unknown node may yet
+/// join as a worker.
+fn check_trust(view: &Snapshot, pod: &Entry, node: &str) -> Result<(), Status> {
+    let found = view.get(&Key::cluster(&kinds::NODE, node)).and_then(|node| node.typed::<Node>());
+    if found.as_ref().is_some_and(|node| !fit::is_worker(node)) {
+        return Ok(());
+    }
+    let is_allowed = pod.typed::<Pod>().and_then(|pod| pod.spec).is_some_and(|spec| {
+        !PrivilegedAccounts::of(view).includes(&pod.key.namespace, &spec)
+            || fit::asks_for_worker(&spec, &found.unwrap_or_default())
+    });
+    if is_allowed {
+        return Ok(());
+    }
+    let why = format!(
+        "node {node:?} is a worker or unknown, and a pod of kube-system or with cluster-wide rights must tolerate {}",
+        fit::WORKER_TOLERATION
+    );
+    Err(Status::forbidden(&pod.key, &why))
 }
 
 /// Returns `pod` with the labels and annotations in the binding's `metadata`, or `None` if there are none.

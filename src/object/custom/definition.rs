@@ -127,4 +127,3 @@ impl Definition {
         [&self.plural, &self.singular].into_iter().chain(&self.short_names).map(String::as_str)
     }
 }
-

@@ -189,7 +189,7 @@ impl Step {
                 out.extend(items.get(position(start.unwrap_or(0), value)?..end)?.iter().step_by(stride));
             }
             Self::Union(paths) => {
-                paths.iter().try_for_each(|path| path.select(vec![value], visits).map(|all| out.extend(all)))?
+                paths.iter().try_for_each(|path| path.select(vec![value], visits).map(|all| out.extend(all)))?;
             }
             Self::Exists(_) | Self::Compare(..) => {
                 for item in value.as_array()? {

@@ -192,7 +192,7 @@ impl Validator {
         // Where the schema has a format, upstream compares that with the format of a Go value.
         match (formats::known(schema), value) {
             (Some(format), Value::Number(n)) => {
-                self.mismatch(path, format, if n.is_i64() { "int64" } else { "float64" })
+                self.mismatch(path, format, if n.is_i64() { "int64" } else { "float64" });
             }
             (Some(format), Value::Bool(_) | Value::Object(_)) => self.mismatch(path, format, ""),
             _ => self.mismatch(path, expected, found),

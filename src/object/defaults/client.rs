@@ -155,7 +155,7 @@ pub(super) fn stamp(kind: &Kind, new: &mut Members, old: &Value, now: Wall) {
         }
         ("devicetaintrules", Some(spec)) => object_mut(spec, "taint").into_iter().for_each(added),
         ("resourceslices", Some(spec)) => {
-            each(spec, "devices").flat_map(|device| each(device, "taints")).for_each(added)
+            each(spec, "devices").flat_map(|device| each(device, "taints")).for_each(added);
         }
         _ => {}
     }

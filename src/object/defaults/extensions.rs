@@ -35,4 +35,3 @@ pub(super) fn custom_resource_definition(object: &mut Value) {
         }
     }
 }
-

@@ -35,7 +35,7 @@ pub fn apply(kind: &'static Kind, object: &mut Value) {
     match (kind.group, kind.plural) {
         _ if kind.is_custom() => {}
         ("apps" | "batch", _) | ("", "pods" | "podtemplates" | "replicationcontrollers") => {
-            workloads::apply(kind, object)
+            workloads::apply(kind, object);
         }
         ("admissionregistration.k8s.io", _) => admission::apply(kind, object),
         ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => aggregation::apply(kind, object),
@@ -67,7 +67,7 @@ pub fn on_client_write(kind: &'static Kind, object: &mut Value) {
     match (kind.group, kind.plural) {
         _ if kind.is_custom() => {}
         ("apps" | "batch", _) | ("", "pods" | "podtemplates" | "replicationcontrollers") => {
-            workloads::on_client_write(kind, object)
+            workloads::on_client_write(kind, object);
         }
         ("admissionregistration.k8s.io", _) => admission::on_client_write(kind, object),
         ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => aggregation::on_client_write(kind, object),

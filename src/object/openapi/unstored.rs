@@ -12,35 +12,35 @@ pub static COMPONENT_STATUS: Kind = Kind {
 /// The kinds that support only create: `bindings` and the reviews.
 pub static CREATE_ONLY: [Kind; 7] = [
     Kind { namespaced: true, ..core("Binding", "bindings", "binding", "io.k8s.api.core.v1.Binding") },
-    authentication(core(
+    authentication(&core(
         "SelfSubjectReview",
         "selfsubjectreviews",
         "selfsubjectreview",
         "io.k8s.api.authentication.v1.SelfSubjectReview",
     )),
-    authentication(core("TokenReview", "tokenreviews", "tokenreview", "io.k8s.api.authentication.v1.TokenReview")),
+    authentication(&core("TokenReview", "tokenreviews", "tokenreview", "io.k8s.api.authentication.v1.TokenReview")),
     Kind {
         namespaced: true,
-        ..authorization(core(
+        ..authorization(&core(
             "LocalSubjectAccessReview",
             "localsubjectaccessreviews",
             "localsubjectaccessreview",
             "io.k8s.api.authorization.v1.LocalSubjectAccessReview",
         ))
     },
-    authorization(core(
+    authorization(&core(
         "SelfSubjectAccessReview",
         "selfsubjectaccessreviews",
         "selfsubjectaccessreview",
         "io.k8s.api.authorization.v1.SelfSubjectAccessReview",
     )),
-    authorization(core(
+    authorization(&core(
         "SelfSubjectRulesReview",
         "selfsubjectrulesreviews",
         "selfsubjectrulesreview",
         "io.k8s.api.authorization.v1.SelfSubjectRulesReview",
     )),
-    authorization(core(
+    authorization(&core(
         "SubjectAccessReview",
         "subjectaccessreviews",
         "subjectaccessreview",
@@ -52,10 +52,10 @@ const fn core(kind: &'static str, plural: &'static str, singular: &'static str, 
     Kind { group: "", version: "v1", kind, plural, singular, definition, namespaced: false, ..KIND }
 }
 
-const fn authentication(kind: Kind) -> Kind {
-    Kind { group: "authentication.k8s.io", ..kind }
+const fn authentication(kind: &Kind) -> Kind {
+    Kind { group: "authentication.k8s.io", ..*kind }
 }
 
-const fn authorization(kind: Kind) -> Kind {
-    Kind { group: "authorization.k8s.io", ..kind }
+const fn authorization(kind: &Kind) -> Kind {
+    Kind { group: "authorization.k8s.io", ..*kind }
 }

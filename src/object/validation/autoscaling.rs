@@ -102,12 +102,12 @@ fn source(member: &str, source: &Field<'_>, causes: &mut Causes) {
     let name = source.child("name");
     match member {
         "resource" | "containerResource" if name.text().is_empty() => {
-            causes.required(&name, "must specify a resource name")
+            causes.required(&name, "must specify a resource name");
         }
         "resource" => {}
         "containerResource" => pod::container_resource(name.text(), &name, causes),
         _ => {
-            described(&source.child("metric").child("name"), "must specify a metric name", names::path_segment, causes)
+            described(&source.child("metric").child("name"), "must specify a metric name", names::path_segment, causes);
         }
     }
     if member == "containerResource" {
@@ -147,17 +147,17 @@ fn target_values(member: &str, target: &Field<'_>, causes: &mut Causes) {
     match (member, value.is_set(), average.is_set(), utilization.is_set()) {
         ("object", false, false, _) => causes.required(&average, "must set either a target value or averageValue"),
         ("external", false, false, _) => {
-            causes.required(&average, "must set either a target value for metric or a per-pod target")
+            causes.required(&average, "must set either a target value for metric or a per-pod target");
         }
         ("external", true, true, _) => {
-            causes.forbidden(&value, "may not set both a target value for metric and a per-pod target")
+            causes.forbidden(&value, "may not set both a target value for metric and a per-pod target");
         }
         ("pods", _, false, _) => causes.required(&average, "must specify a positive target averageValue"),
         ("resource" | "containerResource", _, false, false) => {
-            causes.required(&utilization, "must set either a target raw value or a target utilization")
+            causes.required(&utilization, "must set either a target raw value or a target utilization");
         }
         ("resource" | "containerResource", _, true, true) => {
-            causes.forbidden(&average, "may not set both a target raw value and a target utilization")
+            causes.forbidden(&average, "may not set both a target raw value and a target utilization");
         }
         _ => {}
     }

@@ -49,9 +49,9 @@ fn claim_spec(spec: &Field<'_>, causes: &mut Causes) {
     let wanted =
         spec.child("resources").child("requests").key("storage").named(spec.child("resources").key("storage").path);
     if wanted.is_set() {
-        positive(&wanted, causes)
+        positive(&wanted, causes);
     } else {
-        causes.required(&wanted, "")
+        causes.required(&wanted, "");
     }
     causes.supported(&spec.child("volumeMode"), &["Block", "Filesystem"]);
     causes.strict(|causes| {

@@ -43,7 +43,7 @@ pub(super) fn on_create(kind: &'static Kind, root: &Field<'_>, causes: &mut Caus
         causes.invalid_each(&name, name_errors(kind, name.text()));
         causes.strict(|causes| {
             if *kind == kinds::IP_ADDRESS {
-                causes.each(&name, names::canonical_ip)
+                causes.each(&name, names::canonical_ip);
             }
         });
     }

@@ -138,7 +138,7 @@ pub(super) fn driver(root: &Field<'_>, causes: &mut Causes) {
             _ if !audiences.insert(audience.text()) => causes.duplicate_as(&audience, &quoted(audience.text()), ""),
             Some(..600) => causes.invalid(&expiry, "may not specify a duration less than 10 minutes"),
             Some(seconds) if seconds > 1 << 32 => {
-                causes.invalid(&expiry, "may not specify a duration larger than 2^32 seconds")
+                causes.invalid(&expiry, "may not specify a duration larger than 2^32 seconds");
             }
             _ => {}
         }
@@ -214,7 +214,7 @@ pub(super) fn attachment(root: &Field<'_>, causes: &mut Causes) {
         (true, true) => causes.forbidden(&source, ONE),
         (true, false) => volumes::inline_spec(&inline, causes),
         (false, true) if name.text().is_empty() => {
-            causes.required(&name, "must specify non empty persistentVolumeName")
+            causes.required(&name, "must specify non empty persistentVolumeName");
         }
         (false, true) => {}
     }

@@ -122,7 +122,7 @@ fn sources(spec: &Field<'_>, causes: &mut Causes) {
     let mut present = SOURCES.into_iter().filter(|name| spec.has(name));
     match present.next() {
         Some(name) => {
-            causes.strict(|causes| source(name, &renamed(spec, name, "gcePersistentDisk", "persistentDisk"), causes))
+            causes.strict(|causes| source(name, &renamed(spec, name, "gcePersistentDisk", "persistentDisk"), causes));
         }
         None => causes.required(spec, "must specify a volume type"),
     }

@@ -148,6 +148,23 @@ async fn gated_pods_and_bad_targets_are_not_bound() {
 }
 
 #[tokio::test]
+async fn a_privileged_pod_is_bound_only_to_a_trusted_node_unless_it_opts_in() {
+    const SYSTEM: &str = "/api/v1/namespaces/kube-system";
+    let cluster = started().await;
+    let worker = json!({"metadata": {"name": "w", "labels": {skein_object::fit::WORKER_ROLE: ""}}});
+    cluster.create("/api/v1/nodes", &worker).await;
+    let mut willing = unscheduled("willing");
+    willing["spec"]["tolerations"] = json!([{"key": skein_object::fit::WORKER_TOLERATION, "operator": "Exists"}]);
+    for pod in [unscheduled("p"), willing] {
+        cluster.create(&format!("{SYSTEM}/pods"), &pod).await;
+    }
+    for (pod, node, code) in [("p", "w", 403), ("p", "unknown", 403), ("p", "n1", 201), ("willing", "w", 201)] {
+        let binding = json!({"metadata": {"name": pod}, "target": {"name": node}});
+        assert_eq!(cluster.post(&format!("{SYSTEM}/bindings"), &binding).await.0, code, "{binding}");
+    }
+}
+
+#[tokio::test]
 async fn an_eviction_of_v1beta1_deletes_the_pod() {
     let cluster = started().await;
     cluster.create(PODS, &unscheduled("p")).await;

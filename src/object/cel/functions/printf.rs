@@ -72,7 +72,7 @@ fn grouped(number: &str) -> String {
     let mut found = String::new();
     for (at, c) in number.char_indices() {
         found.push(c);
-        if c.is_ascii_digit() && at + 1 < end && (end - at - 1) % 3 == 0 {
+        if c.is_ascii_digit() && at + 1 < end && (end - at - 1).is_multiple_of(3) {
             found.push(',');
         }
     }

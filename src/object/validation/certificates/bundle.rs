@@ -31,7 +31,7 @@ fn name(name: &Field<'_>, signer: &str, causes: &mut Causes) {
             &format!("ClusterTrustBundle for signerName {signer} must be named with prefix {prefix}"),
         ),
         Some(rest) if signer.is_empty() && rest.contains(':') => {
-            causes.invalid(name, "ClusterTrustBundle without signer name must not have \":\" in its name")
+            causes.invalid(name, "ClusterTrustBundle without signer name must not have \":\" in its name");
         }
         Some(rest) => causes.invalid_each(name, names::dns_subdomain(rest)),
     }

@@ -39,7 +39,7 @@ fn signer_name(signer: &Field<'_>, causes: &mut Causes) {
         let faults = [(domain, labels.into_iter().find(is_faulty)), (path, segments.into_iter().find(is_faulty))];
         for (part, (label, errors)) in faults.into_iter().filter_map(|(part, fault)| Some((part, fault?))) {
             errors.iter().for_each(|why| {
-                causes.invalid_as(signer, &quoted(part), &format!("validating label {label:?}: {why}"))
+                causes.invalid_as(signer, &quoted(part), &format!("validating label {label:?}: {why}"));
             });
         }
         causes.max_bytes(signer, MAX_SIGNER_BYTES);

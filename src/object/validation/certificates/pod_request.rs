@@ -141,7 +141,7 @@ fn times(status: &Field<'_>, leaf: &X509Certificate<'_>, max_lifetime: i64, caus
         match seconds(field) {
             None => causes.required(field, "must be present and consistent with the issued certificate"),
             Some(time) if time != wanted => {
-                causes.invalid(field, &format!("must be set to the {name} time encoded in the leaf certificate"))
+                causes.invalid(field, &format!("must be set to the {name} time encoded in the leaf certificate"));
             }
             Some(_) => {}
         }
@@ -159,10 +159,10 @@ fn times(status: &Field<'_>, leaf: &X509Certificate<'_>, max_lifetime: i64, caus
     match seconds(&refresh) {
         None => causes.required(&refresh, "must be present and in the range [notbefore+10min, notafter-10min]"),
         Some(time) if time < from + REFRESH_MARGIN => {
-            causes.invalid(&refresh, "must be at least 10 minutes after status.notBefore")
+            causes.invalid(&refresh, "must be at least 10 minutes after status.notBefore");
         }
         Some(time) if time > until - REFRESH_MARGIN => {
-            causes.invalid(&refresh, "must be at least 10 minutes before status.notAfter")
+            causes.invalid(&refresh, "must be at least 10 minutes before status.notAfter");
         }
         Some(_) => {}
     }

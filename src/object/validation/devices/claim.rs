@@ -229,7 +229,7 @@ fn interface_address(address: &Field<'_>, causes: &mut Causes) {
     match address.text().parse::<ipnet::IpNet>() {
         Err(_) => causes.invalid(address, "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)"),
         Ok(net) if net.to_string() != address.text() => {
-            causes.invalid(address, &format!("must be in canonical form (\"{net}\")"))
+            causes.invalid(address, &format!("must be in canonical form (\"{net}\")"));
         }
         Ok(_) => {}
     }

@@ -89,9 +89,9 @@ fn set(items: &Field<'_>, max: usize, key: &str, check: ItemCheck<'_>, causes: &
 fn selector(selector: &Field<'_>, causes: &mut Causes) {
     let cel = selector.child("cel");
     if cel.is_set() {
-        expression(&cel.child("expression"), Some(Type::Boolean), causes)
+        expression(&cel.child("expression"), Some(Type::Boolean), causes);
     } else {
-        causes.required(&cel, "")
+        causes.required(&cel, "");
     }
 }
 

@@ -69,7 +69,7 @@ fn names_and_versions_are_checked() {
         (
             |c| {
                 c["spec"]["conversion"] =
-                    json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"]}})
+                    json!({"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"]}});
             },
             "spec.conversion.webhookClientConfig: Required value: required when strategy is set to Webhook",
         ),

@@ -315,9 +315,9 @@ fn traffic(spec: &Field<'_>, kind: &str, causes: &mut Causes) {
     }
     if with_node_ports || kind == "ClusterIP" || internal.is_set() {
         if internal.is_set() {
-            causes.supported(&internal, &["Cluster", "Local"])
+            causes.supported(&internal, &["Cluster", "Local"]);
         } else {
-            causes.required(&internal, "")
+            causes.required(&internal, "");
         }
     }
     let distribution = spec.child("trafficDistribution");

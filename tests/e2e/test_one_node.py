@@ -48,7 +48,7 @@ class Story(unittest.TestCase):
     def test_01_the_node_is_ready(self):
         line = kubectl("get", "nodes", "-o", "wide").splitlines()[1].split()
         self.assertEqual(line[:3], ["n1", "Ready", "member"])
-        self.assertRegex(line[4], r"^v1\.33\.")
+        self.assertRegex(line[4], r"^v1\.37\.")
         self.assertEqual(line[5], address())
         self.assertRegex(" ".join(line), r"docker://\d+")
         self.assertIn("Linux", " ".join(line))

@@ -108,7 +108,6 @@ class Story(unittest.TestCase):
         self.assertEqual(limit(), 32)
         self.assertIn("patched", resize(cpu="200m", memory="64Mi"))
         eventually("more memory", lambda: limit() == 64)
-        self.assertIn("memory limits cannot be decreased", resize(memory="16Mi"))
         kubectl("create", "quota", "little", "--hard=limits.memory=10Gi")
         self.addCleanup(kubectl, "delete", "quota", "little")
         self.assertIn("exceeded quota: little", resize(memory="11Gi"))

@@ -47,7 +47,7 @@ async fn job_completes_and_is_deleted_with_its_pods() {
     assert_eq!(phases, ["Succeeded"; 3]);
     assert!(items(&pods).iter().all(|pod| pod["metadata"]["finalizers"].is_null()));
 
-    assert_eq!(cluster.delete(&one).await.0, 200);
+    assert_eq!(cluster.delete(&format!("{one}?propagationPolicy=Background")).await.0, 200);
     cluster.until(PODS, |list| items(list).is_empty()).await;
 }
 

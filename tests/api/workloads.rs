@@ -51,7 +51,9 @@ async fn deployment_scales_up_down_and_to_zero() {
     for replicas in [4, 2, 0] {
         let scale = json!({"spec": {"replicas": replicas}});
         let (code, answer) = cluster.patch("merge", &format!("{WEB}/scale"), &scale).await;
-        assert_eq!((code, &answer["kind"], &answer["spec"]["replicas"]), (200, &json!("Scale"), &json!(replicas)));
+        // As upstream, a Scale omits zero.
+        let spec = if replicas == 0 { json!({}) } else { json!({"replicas": replicas}) };
+        assert_eq!((code, &answer["kind"], &answer["spec"]), (200, &json!("Scale"), &spec));
         let ready = |d: &Value| d["status"]["readyReplicas"].as_i64().unwrap_or(0) == replicas;
         cluster.until(WEB, |d| ready(d) && d["spec"]["replicas"] == replicas).await;
         cluster.until(PODS, |list| items(list).len() == usize::try_from(replicas).unwrap()).await;

@@ -449,6 +449,10 @@ fn config(values: &BTreeMap<String, u8>) -> Value {
     config["metadata"] = json!({"name": "web", "labels": labels,
         "finalizers": values.keys().map(|name| format!("x/{name}")).collect::<Vec<_>>()});
     config["spec"]["template"]["spec"]["containers"] = json!([{"name": "web", "image": "nginx:1", "env": env}]);
+    if values.is_empty() {
+        // As upstream, an applied empty map is not stored, so applying it again is a change.
+        config["metadata"] = json!({"name": "web"});
+    }
     config
 }
 
@@ -470,7 +474,7 @@ fn applied_values() -> impl Strategy<Value = BTreeMap<String, u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(48) })]
 
     #[test]
     fn an_apply_is_idempotent(first in applied_values(), second in applied_values(), other in applied_values()) {

@@ -94,6 +94,11 @@ fn minimal_object(kind: &str) -> Value {
             json!({"spec": {"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "true"}]}})
         }
         "ValidatingAdmissionPolicyBinding" => json!({"spec": {"policyName": "web", "validationActions": ["Deny"]}}),
+        "FlowSchema" => json!({"spec": {"priorityLevelConfiguration": {"name": "catch-all"}}}),
+        "PriorityLevelConfiguration" => {
+            json!({"spec": {"type": "Limited", "limited": {"limitResponse": {"type": "Reject"}}}})
+        }
+        "StorageVersionMigration" => json!({"spec": {"resource": {"group": "apps", "resource": "deployments"}}}),
         _ => json!({}),
     }
 }

@@ -23,7 +23,7 @@ pub struct StatefulSetParams {
     pub rolling: bool,
     /// The ordinal below which pods keep the older template.
     pub partition: u64,
-    /// `maxUnavailable` in pods, if set.
+    /// `maxUnavailable` in pods, if it is more than one.
     pub unavailable: Option<usize>,
     /// `spec.revisionHistoryLimit`.
     pub history: Option<usize>,
@@ -101,7 +101,7 @@ mod tests {
         {
             let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": largest}});
             let w = params_of(json!({"replicas": replicas, "updateStrategy": strategy}));
-            assert_eq!(w.unavailable, Some(expected), "{largest} of {replicas}");
+            assert_eq!(w.unavailable, (expected > 1).then_some(expected), "{largest} of {replicas}");
         }
     }
 }

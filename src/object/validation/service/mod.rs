@@ -37,9 +37,9 @@ pub(super) fn service(root: &Field<'_>, causes: &mut Causes) {
         // Released builds took an IPv4-mapped address as it is.
         let is_mapped = ip.text().parse::<IpAddr>().is_ok_and(|address| address != address.to_canonical());
         if errors.is_empty() && !(is_mapped && causes.is_stored()) {
-            endpoints::routable(&ip, causes)
+            endpoints::routable(&ip, causes);
         } else {
-            causes.invalid_each(&ip, errors)
+            causes.invalid_each(&ip, errors);
         }
     }
     causes.one_of(&spec.child("type"), TYPES);

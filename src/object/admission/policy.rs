@@ -1,4 +1,4 @@
-//! What validating and mutating admission policies share, and their bindings.
+//! The parts common to validating and mutating admission policies, and their bindings.
 
 use serde_json::Value;
 

@@ -18,9 +18,6 @@ pub(super) fn apply(kind: &Kind, object: &mut Value) {
     }
 }
 
-/// Applies the defaults that merge repair skips.
-pub(super) fn on_client_write(_kind: &Kind, _object: &mut Value) {}
-
 /// Sets the missing members of the struct at `pointer`, if there is one.
 fn fill(object: &mut Value, pointer: &str, defaults: &[(&str, u32)]) {
     fill_where(object, pointer, defaults, Value::is_null);

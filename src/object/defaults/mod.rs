@@ -70,7 +70,7 @@ pub fn on_client_write(kind: &'static Kind, object: &mut Value) {
             workloads::on_client_write(kind, object);
         }
         ("admissionregistration.k8s.io", _) => admission::on_client_write(kind, object),
-        ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => aggregation::on_client_write(kind, object),
+        ("apiregistration.k8s.io" | "flowcontrol.apiserver.k8s.io", _) => {}
         _ => client::apply(kind, object),
     }
 }

@@ -16,7 +16,7 @@ use super::{Ca, TrustError, VALIDITY_BACKDATE, certificate_error};
 /// The common name of the front proxy's client certificate.
 pub const FRONT_PROXY_CLIENT: &str = "front-proxy-client";
 
-/// What precedes the seed of an Ed25519 key in PKCS #8 (RFC 8410, section 7).
+/// The PKCS #8 header before the seed of an Ed25519 key (RFC 8410, section 7).
 const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
 
 impl Ca {

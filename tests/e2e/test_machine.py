@@ -1,6 +1,5 @@
 """A Debian with its own systemd joins two nodes: from the package, beside firewalls and network managers, and away again. Podman too."""
 
-import os
 import shutil
 import subprocess
 import sys
@@ -14,7 +13,6 @@ from testnet import (AGENT, NAME, ROOT, RUN, address, boot, create, fetch, funct
                      ready_nodes, started, testnet)
 
 DISK = RUN / "x1/machine"
-BUILD = Path(os.environ.get("SKEIN_AGENT") or AGENT)
 # All by which Skein could be told on a machine.
 TRACES = """set +e; find /etc /usr/local /var/lib /run /sys/fs/cgroup -iname '*skein*' -o -name kubelet -o -path /usr/local/bin/agent
 ip -br link | grep ^sk; ip rule | grep ^2500; nft list ruleset | grep -E 'skein|sk[bvt]'; pgrep -a 'agent|skein|exe'
@@ -25,7 +23,7 @@ def setUpModule():
     boot("--nodes", "2")
     function("make_host", "x1", 201)
     power_on()
-    sh("strip", "-o", DISK / "srv/agent", BUILD)
+    sh("strip", "-o", DISK / "srv/agent", AGENT)
     shutil.copy(sh("env", "DEB_COMPRESSION=none", ROOT / "packaging/deb", DISK / "srv/agent", RUN).strip(), DISK / "srv/skein.deb")
     sh("tar", "-C", RUN / "images/web-1", "-cf", DISK / "srv/web.tar", ".")
     inside("docker import -c 'CMD [\"/bin/start\"]' -c 'ENV PATH=/bin' /srv/web.tar web:1")
@@ -152,7 +150,7 @@ class Story(unittest.TestCase):
         self.addCleanup(sh, *podman, "rm", "-aft", "0")
         sh(*podman, "import", "-c", 'CMD ["/bin/start"]', "-c", "ENV PATH=/bin", DISK / "srv/web.tar", "docker.io/library/web:1")
         service = started("x2", *podman, "system", "service", "-t", "0", f"unix://{home}/podman.sock", stderr=open(home / "podman.log", "w"))
-        agent = started("x2", BUILD, "join", token(), "--data", home / "data", "--node-name", "x2", "--docker", home / "podman.sock",
+        agent = started("x2", AGENT, "join", token(), "--data", home / "data", "--node-name", "x2", "--docker", home / "podman.sock",
                         stderr=open(home / "agent.log", "w"))
         self.addCleanup(service.terminate)
         self.addCleanup(agent.terminate)

@@ -16,7 +16,7 @@ RUN = ROOT / "testnet" / (".run" if NAME == "skein" else f".run-{NAME}")
 # As testnet/lib.sh has it.
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "skein"
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR") or CACHE / "target")
-AGENT = TARGET / (os.environ.get("SKEIN_PROFILE") or "dev").replace("dev", "debug") / "agent"
+AGENT = Path(os.environ.get("SKEIN_AGENT") or TARGET / (os.environ.get("SKEIN_PROFILE") or "dev").replace("dev", "debug") / "agent")
 KUBECTL = (str(RUN / "bin/kubectl"), f"--kubeconfig={RUN}/kubeconfig")
 # The hosts of a testnet of three.
 NODES = ("n1", "n2", "n3")

@@ -17,16 +17,15 @@ const MMAP_THRESHOLD_BYTES: i32 = 256 << 10;
 /// both, so both are set. A lower value would make every large request fault its pages in again.
 const TRIM_THRESHOLD_BYTES: i32 = 4 << 20;
 /// Minimum interval between checks for memory to release.
-const CHECK_INTERVAL: Duration = Duration::from_secs(15);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Ratio of waiting time to trimming time. A trim blocks allocations for about 1 ms, or 100 ms with a heap of hundreds
 /// of MB.
-const WAIT_TO_TRIM_RATIO: u32 = 1_000;
+const WAIT_TO_TRIM_RATIO: u32 = 250;
 /// Growth in resident pages that triggers a trim.
 const GROWTH_THRESHOLD_PAGES: usize = 512;
-/// Number of further trims after growth, because memory is freed gradually after a load spike.
-const FOLLOW_UP_TRIMS: u32 = 12;
-/// Number of idle checks after which a trim runs anyway.
-const MAX_IDLE_CHECKS: u32 = 20;
+/// Up to so many checks after the last growth, a trim runs at every so many. The requests that caused the growth free
+/// their memory at once, and caches free theirs within minutes.
+const TRIM_PERIODS: [(u64, u64); 3] = [(3, 1), (180, 15), (u64::MAX, 300)];
 
 /// Configures glibc's allocator and starts the trimming thread. Must be called while the process is single-threaded.
 pub fn start_trimming() {
@@ -39,7 +38,7 @@ pub fn start_trimming() {
     let schedule = || {
         let (mut schedule, mut wait) = (TrimSchedule::default(), CHECK_INTERVAL);
         loop {
-            std::thread::sleep(wait);
+            std::thread::sleep(std::mem::replace(&mut wait, CHECK_INTERVAL));
             if schedule.is_due(resident()) {
                 let started = Instant::now();
                 // SAFETY: `malloc_trim` is thread-safe.
@@ -58,19 +57,16 @@ pub fn start_trimming() {
 struct TrimSchedule {
     /// Resident pages after the last trim.
     baseline: usize,
-    /// Number of follow-up trims remaining.
-    follow_ups: u32,
-    /// Number of checks since the last trim.
-    idle_checks: u32,
+    /// Number of checks since the last growth.
+    quiet_checks: u64,
 }
 
 impl TrimSchedule {
     fn is_due(&mut self, resident: usize) -> bool {
         let grown = resident > self.baseline + GROWTH_THRESHOLD_PAGES;
-        let due = grown || self.follow_ups > 0 || self.idle_checks == MAX_IDLE_CHECKS;
-        self.follow_ups = if grown { FOLLOW_UP_TRIMS } else { self.follow_ups.saturating_sub(1) };
-        self.idle_checks = if due { 0 } else { self.idle_checks + 1 };
-        due
+        self.quiet_checks = if grown { 0 } else { self.quiet_checks + 1 };
+        let period = TRIM_PERIODS.iter().find(|(until, _)| self.quiet_checks <= *until);
+        period.is_some_and(|(_, period)| self.quiet_checks.is_multiple_of(*period))
     }
 }
 
@@ -87,13 +83,11 @@ mod tests {
     #[test]
     fn trims_during_and_after_growth_and_rarely_when_idle() {
         let mut schedule = TrimSchedule { baseline: 5_000, ..TrimSchedule::default() };
-        assert!(!schedule.is_due(5_100));
         assert!(schedule.is_due(9_000));
         schedule.baseline = 6_000;
-        let due: Vec<bool> = (0..60).map(|_| schedule.is_due(6_100)).collect();
-        assert!(due[..12].iter().all(|due| *due));
-        let later: Vec<usize> = (12..60).filter(|at| due[*at]).collect();
-        assert_eq!(later, [32, 53]);
+        let due: Vec<usize> = (1..700).filter(|_| schedule.is_due(6_100)).collect();
+        assert_eq!(due, [1, 2, 3, 15, 30, 45, 60, 75, 90, 105, 120, 135, 150, 165, 180, 300, 600]);
+        assert!(schedule.is_due(6_600));
     }
 
     #[test]

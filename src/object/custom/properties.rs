@@ -1,15 +1,17 @@
-//! The properties of a schema, as a sorted vector. A `BTreeMap` allocates room for eleven schemas however few it holds.
+//! The properties of a schema, as a sorted vector. A `BTreeMap` allocates room for eleven however few it holds.
+
+use std::sync::Arc;
 
 use super::schema::Schema;
 
 /// The known fields of an object, by name.
 #[derive(Clone, Debug, Default)]
-pub struct Properties(Vec<(String, Schema)>);
+pub struct Properties(Vec<(String, Arc<Schema>)>);
 
 impl Properties {
     /// Returns the schema of the field `name`.
     pub fn get(&self, name: &str) -> Option<&Schema> {
-        self.0.binary_search_by(|(known, _)| known.as_str().cmp(name)).ok().map(|at| &self.0[at].1)
+        self.0.binary_search_by(|(known, _)| known.as_str().cmp(name)).ok().map(|at| &*self.0[at].1)
     }
 
     /// Returns whether the field `name` is known.
@@ -18,7 +20,7 @@ impl Properties {
     }
 
     /// Adds or replaces a field.
-    pub fn insert(&mut self, name: String, schema: Schema) {
+    pub fn insert(&mut self, name: String, schema: Arc<Schema>) {
         match self.0.binary_search_by(|(known, _)| known.cmp(&name)) {
             Ok(at) => self.0[at].1 = schema,
             Err(at) => self.0.insert(at, (name, schema)),
@@ -27,7 +29,7 @@ impl Properties {
 
     /// Iterates over the fields in the order of their names.
     pub fn iter(&self) -> impl Iterator<Item = (&String, &Schema)> {
-        self.0.iter().map(|(name, schema)| (name, schema))
+        self.0.iter().map(|(name, schema)| (name, &**schema))
     }
 
     /// Iterates over the names.
@@ -37,7 +39,7 @@ impl Properties {
 
     /// Iterates over the schemas.
     pub fn values(&self) -> impl Iterator<Item = &Schema> {
-        self.0.iter().map(|(_, schema)| schema)
+        self.0.iter().map(|(_, schema)| &**schema)
     }
 
     /// Returns the number of fields.
@@ -51,8 +53,8 @@ impl Properties {
     }
 }
 
-impl FromIterator<(String, Schema)> for Properties {
-    fn from_iter<I: IntoIterator<Item = (String, Schema)>>(fields: I) -> Self {
+impl FromIterator<(String, Arc<Schema>)> for Properties {
+    fn from_iter<I: IntoIterator<Item = (String, Arc<Schema>)>>(fields: I) -> Self {
         let mut properties = Self::default();
         fields.into_iter().for_each(|(name, schema)| properties.insert(name, schema));
         properties.0.shrink_to_fit();

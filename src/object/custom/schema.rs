@@ -4,6 +4,7 @@
 //! must not cause a crash.
 
 use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
 
 use regex::{Regex, RegexBuilder};
@@ -36,9 +37,9 @@ pub struct Schema {
     /// The known fields of an object.
     pub properties: Properties,
     /// Schema of a map's values (`additionalProperties`).
-    pub values: Option<Box<Schema>>,
+    pub values: Option<Arc<Schema>>,
     /// Schema of a list's elements.
-    pub items: Option<Box<Schema>>,
+    pub items: Option<Arc<Schema>>,
     /// Names of the required fields.
     pub required: Vec<String>,
     /// The default value.
@@ -133,7 +134,7 @@ pub struct ValueValidations {
     /// Schemas of which exactly one must match.
     pub one_of: Vec<Schema>,
     /// A schema that must not match.
-    pub not: Option<Box<Schema>>,
+    pub not: Option<Arc<Schema>>,
 }
 
 /// A regular expression. It is compiled on first use, because a CRD may have thousands.
@@ -198,9 +199,14 @@ const VALIDATIONS: [&str; 14] = [
     "maxProperties",
 ];
 
-/// Parses one schema, and remembers the value validations in it by their JSON.
+/// Parses one schema, and shares its equal parts. Real CRDs repeat most of theirs, such as the fields of a container.
 #[derive(Default)]
-struct Parser(BTreeMap<String, Arc<ValueValidations>>);
+struct Parser {
+    /// The value validations by their JSON.
+    validations: BTreeMap<String, Arc<ValueValidations>>,
+    /// The nested schemas by their [`identity`]. It keeps them alive, so no address in a key is used again.
+    schemas: BTreeMap<String, Arc<Schema>>,
+}
 
 impl Parser {
     fn schema(&mut self, json: &Value, depth: usize) -> Schema {
@@ -215,7 +221,7 @@ impl Parser {
             int_or_string: flag("x-kubernetes-int-or-string"),
             preserves_unknown: flag("x-kubernetes-preserve-unknown-fields"),
             embedded: flag("x-kubernetes-embedded-resource"),
-            properties: properties.map(|(name, inner)| (name.clone(), self.schema(inner, depth + 1))).collect(),
+            properties: properties.map(|(name, inner)| (name.clone(), self.shared(inner, depth + 1))).collect(),
             values: self.nested(&json["additionalProperties"], depth),
             items: self.nested(&json["items"], depth),
             required: texts(&json["required"]),
@@ -233,8 +239,16 @@ impl Parser {
         Schema { has_cel_rules: has_cel_rules || !schema.validations.is_empty(), has_embedded, ..schema }
     }
 
-    fn nested(&mut self, json: &Value, depth: usize) -> Option<Box<Schema>> {
-        (!json.is_null()).then(|| Box::new(self.schema(json, depth + 1)))
+    fn nested(&mut self, json: &Value, depth: usize) -> Option<Arc<Schema>> {
+        (!json.is_null()).then(|| self.shared(json, depth + 1))
+    }
+
+    fn shared(&mut self, json: &Value, depth: usize) -> Arc<Schema> {
+        let schema = self.schema(json, depth);
+        if depth > MAX_DEPTH {
+            return Arc::new(schema);
+        }
+        Arc::clone(self.schemas.entry(identity(json, &schema)).or_insert_with(|| Arc::new(schema)))
     }
 
     fn shared_validations(&mut self, json: &Value, depth: usize) -> Arc<ValueValidations> {
@@ -252,8 +266,25 @@ impl Parser {
             return Arc::new(ValueValidations { all_of, any_of, one_of, not, closed, ..ValueValidations::of(json) });
         }
         let key = VALIDATIONS.map(|name| json.get(name).map(Value::to_string).unwrap_or_default()).join("\n");
-        Arc::clone(self.0.entry(key).or_insert_with(|| Arc::new(ValueValidations::of(json))))
+        Arc::clone(self.validations.entry(key).or_insert_with(|| Arc::new(ValueValidations::of(json))))
     }
+}
+
+/// Returns a text that only equal schemas have in common. `schema` is parsed from `json`. Its shared parts are named by
+/// their addresses, so the texts of all levels together are no longer than the JSON by more than a constant factor.
+fn identity(json: &Value, schema: &Schema) -> String {
+    const SKIPPED: [&str; 8] =
+        ["description", "properties", "items", "additionalProperties", "allOf", "anyOf", "oneOf", "not"];
+    let address = |inner: &Option<Arc<Schema>>| inner.as_ref().map(Arc::as_ptr);
+    let mut text =
+        format!("{} {:p} {:?} {:?}", json.is_object(), schema.rules, address(&schema.items), address(&schema.values));
+    for (name, inner) in schema.properties.iter() {
+        let _ = write!(text, " {name:?}@{inner:p}");
+    }
+    for (name, value) in json.as_object().into_iter().flatten().filter(|(name, _)| !SKIPPED.contains(&name.as_str())) {
+        let _ = write!(text, " {name:?}={value}");
+    }
+    text
 }
 
 fn is_int_or_string(any_of: &Value) -> bool {

@@ -159,3 +159,17 @@ fn duplicates_in_a_long_set_are_found_once() {
     let items: Value = (0..200_000).chain([7, 7]).collect();
     assert_eq!(messages(&schema, &items), ["spec[200000]: Duplicate value: 7"]);
 }
+
+#[test]
+fn only_equal_parts_of_a_schema_are_shared() {
+    let list = |description: &str, port: Value| json!({"type": "array", "description": description, "items": {"type": "object", "properties": {"port": port}}});
+    let schema = Schema::of(&json!({"type": "object", "properties": {
+        "a": list("one", json!({"type": "integer"})),
+        "b": list("another", json!({"type": "integer"})),
+        "default": list("one", json!({"type": "integer", "default": 1})),
+        "not": list("one", json!({"type": "integer", "not": {"enum": [1]}})),
+        "type": list("one", json!({"type": "string"}))}}));
+    let first = schema.member("a").unwrap();
+    let shared = schema.properties.iter().filter(|(_, inner)| std::ptr::eq(*inner, first));
+    assert_eq!(shared.map(|(name, _)| name).collect::<Vec<_>>(), ["a", "b"]);
+}

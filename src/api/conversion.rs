@@ -8,6 +8,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use skein_object::custom::{self, Version};
+use skein_object::write::Part;
 use skein_object::{Kind, kinds};
 use skein_state::store::Entry;
 
@@ -50,8 +51,32 @@ impl Api {
         }
     }
 
-    /// Converts an admitted object, which replaces `entry` if there is one, to the storage version. A CRD records its
-    /// storage version instead. Returns whether the object and its status must be written together.
+    /// Like [`Api::to_storage`], for a write of `part` that replaces `entry`. A CRD records its storage version, unless
+    /// the client writes `storedVersions` itself.
+    ///
+    /// # Errors
+    /// 500 if the conversion webhook fails.
+    pub(super) async fn update_to_storage(
+        &self,
+        renderer: &Renderer,
+        entry: &Entry,
+        part: Part,
+        object: &mut Value,
+    ) -> Result<bool, Status> {
+        if *renderer.kind() != kinds::CUSTOM_RESOURCE_DEFINITION {
+            return self.to_storage(renderer, Some(entry), object).await;
+        }
+        if !part.is_status() {
+            return Ok(custom::record_storage_version(object));
+        }
+        if object["status"]["storedVersions"][0].is_null() {
+            custom::record_storage_version(object);
+        }
+        Ok(false)
+    }
+
+    /// Converts an admitted custom object, which replaces `entry` if there is one, to the storage version. Returns
+    /// whether the object and its status must be written together.
     ///
     /// # Errors
     /// 500 if the conversion webhook fails.
@@ -61,9 +86,6 @@ impl Api {
         entry: Option<&Entry>,
         object: &mut Value,
     ) -> Result<bool, Status> {
-        if *renderer.kind() == kinds::CUSTOM_RESOURCE_DEFINITION {
-            return Ok(entry.is_some() && custom::record_storage_version(object));
-        }
         let Some(version) = renderer.version() else { return Ok(false) };
         let to = version.storage.api_version();
         let is_converted = object["apiVersion"] != to;

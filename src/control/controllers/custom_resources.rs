@@ -63,8 +63,10 @@ fn crds_in_group<'a>(view: &'a Snapshot, key: &Key) -> impl Iterator<Item = &'a 
 }
 
 fn update_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
-    let definitions =
-        crds_in_group(view, &entry.key).filter_map(|e| Definition::names_only(&e.json)).map(std::sync::Arc::new);
+    let definitions = crds_in_group(view, &entry.key).filter_map(|other| {
+        let names = Definition::names_only(&other.json)?;
+        Some(std::sync::Arc::new(Definition { created_micros: other.created_micros, ..names }))
+    });
     let catalog = Catalog::of(definitions);
     let Some(own) = Definition::names_only(&entry.json) else { return Vec::new() };
     let object = entry.value();

@@ -30,7 +30,7 @@ impl Catalog {
     /// Builds the catalog. The order of `definitions` does not affect the result.
     pub fn of(definitions: impl IntoIterator<Item = Arc<Definition>>) -> Self {
         let mut all: Vec<_> = definitions.into_iter().filter(|d| !is_builtin(&d.group)).collect();
-        all.sort_by(|a, b| (&a.created, &a.name).cmp(&(&b.created, &b.name)));
+        all.sort_by(|a, b| a.seniority().cmp(&b.seniority()));
         let mut catalog = Self::default();
         for definition in all {
             if catalog.name_conflicts(&definition).is_empty() {
@@ -111,7 +111,6 @@ pub fn is_builtin(group: &str) -> bool {
 /// Returns the status of a CRD with this `spec`: its accepted names and conditions. `since` is the `lastTransitionTime`
 /// of each condition.
 pub fn status(spec: &Value, conflicts: &[NameConflict], since: &str) -> Value {
-    let accepted = conflicts.is_empty();
     let condition = |kind: &str, holds: bool, reason: &str, message: &str| {
         let status = if holds { "True" } else { "False" };
         json!({"type": kind, "status": status, "reason": reason, "message": message, "lastTransitionTime": since})
@@ -129,8 +128,23 @@ pub fn status(spec: &Value, conflicts: &[NameConflict], since: &str) -> Value {
     let versions = spec["versions"].as_array().into_iter().flatten();
     let stored: Vec<&Value> = versions.filter(|v| v["storage"] == true).map(|v| &v["name"]).collect();
     let mut status = json!({"conditions": [names, established], "storedVersions": stored});
-    status["acceptedNames"] = if accepted { spec["names"].clone() } else { json!({"plural": "", "kind": ""}) };
+    status["acceptedNames"] = accepted_names(&spec["names"], conflicts);
     status
+}
+
+/// Returns the requested `names` without those that conflict.
+fn accepted_names(names: &Value, conflicts: &[NameConflict]) -> Value {
+    let mut accepted = names.as_object().cloned().unwrap_or_default();
+    for conflict in conflicts {
+        match conflict.field {
+            "Plural" => accepted.insert("plural".into(), "".into()),
+            "Kind" => accepted.insert("kind".into(), "".into()),
+            "Singular" => accepted.remove("singular"),
+            "ListKind" => accepted.remove("listKind"),
+            _ => accepted.remove("shortNames"),
+        };
+    }
+    accepted.into()
 }
 
 #[cfg(test)]
@@ -163,6 +177,17 @@ mod tests {
     }
 
     #[test]
+    fn within_a_second_the_first_crd_wins_unless_it_was_refused() {
+        let at = |plural: &str, created_micros, is_refused| {
+            let crd = definition(&format!("{plural}.second.example.com"), "Gear", &[], "2025-01-01T00:00:00Z");
+            Arc::new(Definition { created_micros, is_refused, ..Definition::clone(&crd) })
+        };
+        let served = |all| Catalog::of(all).definitions().map(|d| d.plural.clone()).collect::<Vec<_>>();
+        assert_eq!(served([at("cogs", 2, false), at("gears", 1, false)]), ["gears"]);
+        assert_eq!(served([at("cogs", 2, false), at("gears", 1, true)]), ["cogs"]);
+    }
+
+    #[test]
     fn status_reports_name_conflicts() {
         let spec = json!({"names": {"plural": "a", "kind": "A"}, "versions": [{"name": "v1", "storage": true}, {"name": "v2"}]});
         let good = status(&spec, &[], "t");
@@ -178,6 +203,7 @@ mod tests {
         assert_eq!(all(&good), ["NamesAccepted=True", "Established=True"]);
         let bad = status(&spec, &[NameConflict { field: "Kind", name: "A".into() }], "t");
         assert_eq!(all(&bad), ["NamesAccepted=False", "Established=False"]);
+        assert_eq!(bad["acceptedNames"], json!({"plural": "a", "kind": ""}));
         assert_eq!(bad["conditions"][0]["reason"], "KindConflict");
         assert_eq!(bad["conditions"][0]["message"], "\"A\" is already in use");
     }

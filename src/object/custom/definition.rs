@@ -51,6 +51,10 @@ pub struct Definition {
     pub name: String,
     /// Creation timestamp. The older CRD wins a name conflict.
     pub created: String,
+    /// The microseconds that `created` leaves out, which only the store knows.
+    pub created_micros: u32,
+    /// Whether the status reports a name conflict.
+    pub is_refused: bool,
     /// API group.
     pub group: String,
     /// The resource's name in URLs.
@@ -96,9 +100,12 @@ impl Definition {
         let text = |value: &Value| value.as_str().map(str::to_owned);
         let texts = |value: &Value| value.as_array().into_iter().flatten().filter_map(text).collect::<Vec<_>>();
         let kind = text(&names["kind"])?;
+        let mut conditions = crd["status"]["conditions"].as_array().into_iter().flatten();
         Some(Self {
             name: text(&crd["metadata"]["name"])?,
             created: text(&crd["metadata"]["creationTimestamp"]).unwrap_or_default(),
+            created_micros: 0,
+            is_refused: conditions.any(|c| c["type"] == "NamesAccepted" && c["status"] == "False"),
             group: text(&spec["group"])?,
             plural: text(&names["plural"])?,
             singular: text(&names["singular"]).unwrap_or_else(|| kind.to_lowercase()),
@@ -115,6 +122,13 @@ impl Definition {
     /// Parses only the metadata, group and names of a CRD from its JSON, as served.
     pub fn names_only(json: &[u8]) -> Option<Self> {
         Self::without_versions(&outline(json)?)
+    }
+
+    /// Returns the sort key in a name conflict, in which the first wins.
+    ///
+    /// Released builds order the CRDs of one second by name. A conflict that they have reported stays as it is.
+    pub(super) fn seniority(&self) -> (&str, bool, u32, &str) {
+        (&self.created, self.is_refused, self.created_micros, &self.name)
     }
 
     /// Finds a served version.

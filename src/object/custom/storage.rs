@@ -98,6 +98,11 @@ impl Storage {
 pub fn record_storage_version(crd: &mut Value) -> bool {
     let mut versions = crd["spec"]["versions"].as_array().into_iter().flatten();
     let Some(name) = versions.find(|v| v["storage"] == true).map(|v| v["name"].clone()) else { return false };
-    let stored = crd.pointer_mut("/status/storedVersions").and_then(Value::as_array_mut);
-    stored.filter(|stored| !stored.contains(&name)).map(|stored| stored.push(name)).is_some()
+    let mut stored = crd["status"]["storedVersions"].as_array().cloned().unwrap_or_default();
+    let is_missing = !stored.contains(&name);
+    if is_missing {
+        stored.push(name);
+        crd["status"]["storedVersions"] = stored.into();
+    }
+    is_missing
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::super::field::{Causes, Field};
 use super::schema::{branches, is_given, nested};
@@ -27,7 +27,8 @@ struct Position<'a> {
 
 /// Returns whether a schema has only keywords that a structural schema can have.
 pub(super) fn are_supported(schema: &Value) -> bool {
-    let has_unsupported = UNSUPPORTED.iter().chain(&["$schema"]).any(|name| is_given(schema, name));
+    let is_empty = |name: &str| name == "dependencies" && schema[name].as_object().is_some_and(Map::is_empty);
+    let has_unsupported = UNSUPPORTED.iter().chain(&["$schema"]).any(|name| is_given(schema, name) && !is_empty(name));
     !has_unsupported && !schema["items"].is_array() && schema[PRESERVE] != false && nested(schema).all(are_supported)
 }
 

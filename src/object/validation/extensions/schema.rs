@@ -17,7 +17,7 @@ const MAX_PATH_BYTES: usize = 4 << 10;
 pub(super) const JUNCTORS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 
 /// Keywords that the root may not have if the status is a subresource, which is validated on its own.
-const NOT_WITH_STATUS: [&str; 21] = [
+const NOT_WITH_STATUS: [&str; 22] = [
     "id",
     "$schema",
     "$ref",
@@ -37,6 +37,7 @@ const NOT_WITH_STATUS: [&str; 21] = [
     "definitions",
     "x-kubernetes-embedded-resource",
     "x-kubernetes-int-or-string",
+    "x-kubernetes-list-map-keys",
     "x-kubernetes-list-type",
     "x-kubernetes-map-type",
 ];
@@ -127,11 +128,13 @@ fn is_bounded(schema: &Value, depth: usize, path_bytes: usize) -> bool {
 
 fn root(schema: &Field<'_>, has_status: bool, causes: &mut Causes) {
     let kind = schema.child("type");
+    let is_not_nil =
+        |name: &str| is_given(schema.value, name) || schema.value[name].is_array() || schema.value[name].is_object();
     if has_status && !["", "object"].contains(&kind.text()) {
         let why =
             "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";
         causes.invalid(&kind, why);
-    } else if has_status && NOT_WITH_STATUS.iter().any(|name| is_given(schema.value, name)) {
+    } else if has_status && NOT_WITH_STATUS.into_iter().any(is_not_nil) {
         let why = "only [Description Type Format Title Maximum ExclusiveMaximum Minimum ExclusiveMinimum MaxLength MinLength \
                    Pattern MaxItems MinItems UniqueItems MultipleOf Required Items Properties ExternalDocs Example \
                    XPreserveUnknownFields XValidations] fields are allowed at the root of the schema if the status \

@@ -22,7 +22,8 @@ from volumes import claim, copied, inside, of, ready
 
 WORKER = "n4"
 ALL = (*NODES, WORKER)
-STORED = "deployments,services,ingresses,configmaps,secrets,persistentvolumeclaims,persistentvolumes"
+STORED = "deployments,statefulsets,daemonsets,services,ingresses,configmaps,secrets,persistentvolumeclaims,persistentvolumes"
+WORKLOADS = ("Deployment", "StatefulSet", "DaemonSet")
 TOKEN = "/var/run/secrets/kubernetes.io/serviceaccount/token"
 
 
@@ -75,6 +76,23 @@ def run_on_worker(name, secret, volume=None):
     assert ready(name) == WORKER
 
 
+def workload(kind, zeros):
+    """A workload with one pod. `zeros` spells out values that Go's JSON encoder omits."""
+    container = {"name": "c", "image": "web:1", "env": [{"name": "EMPTY"}], "volumeMounts": [{"name": "v", "mountPath": "/v"}]}
+    pod = {"nodeSelector": {"kubernetes.io/hostname": "n2"}, "containers": [container], "volumes": [{"name": "v", "emptyDir": {}}]}
+    if zeros:
+        pod |= {"hostNetwork": False, "hostPID": False, "priorityClassName": "", "tolerations": []}
+        container |= {"tty": False, "args": [], "env": [{"name": "EMPTY", "value": ""}]}
+        container["volumeMounts"][0] |= {"readOnly": False, "subPath": ""}
+    labels = {"app": "zeros", "kind": kind}
+    spec = {"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}}
+    return {"apiVersion": "apps/v1", "kind": kind, "metadata": {"name": f"zeros-{kind.lower()}"}, "spec": spec}
+
+
+def revisions():
+    return {item["metadata"]["name"] for item in get("replicasets,controllerrevisions")["items"]}
+
+
 def sell(line):
     """Appends to a file in the volume, and returns the replica's node once that has it."""
     inside("till", f"echo {line} >>/data/sales")
@@ -107,6 +125,10 @@ class Upgrade(unittest.TestCase):
         apply(ingress("web", "web"))
         served(lan(240), name="web.example")
         settled()
+        for kind in WORKLOADS:
+            create(**workload(kind, zeros=True))
+        settled(len(WORKLOADS), "app=zeros")
+        self.assertIs(get("deployment", "zeros-deployment")["spec"]["template"]["spec"]["hostNetwork"], False)
         (RUN / "x1/token").write_text(agent("n1", "token", "create", "--role", "witness"))
         self.assertRegex(agent("n1", "status"), r"(?m)^Level +7$")
         objects, pods = stored("n1"), all_pods()
@@ -134,7 +156,19 @@ class Upgrade(unittest.TestCase):
         self.assertIn("system:serviceaccount:default:default", json.loads(answer)["message"])
         self.assertNotRegex(kubectl("get", "events", "-A"), "MemberRefused|RecordRefused")
 
-    def test_2_secrets_survive_a_rotation_and_a_restart_of_all_agents(self):
+    def test_2_a_workload_that_is_written_back_without_its_zeros_does_not_roll(self):
+        before = all_pods(), revisions()
+        for kind in WORKLOADS:
+            manifest = workload(kind, zeros=False)
+            manifest["metadata"]["labels"] = {"written": "back"}
+            kubectl("replace", "-f", "-", stdin=json.dumps(manifest))
+        # Time for a controller to start a rollout.
+        time.sleep(5)
+        self.assertEqual((all_pods(), revisions()), before)
+        written = get(",".join(WORKLOADS), "-l", "written=back")["items"]
+        self.assertEqual([item["status"]["observedGeneration"] - item["metadata"]["generation"] for item in written], [0] * len(WORKLOADS))
+
+    def test_3_secrets_survive_a_rotation_and_a_restart_of_all_agents(self):
         pods = all_pods()
         agent("n2", "access", "turn")
         for node in ALL:
@@ -150,7 +184,7 @@ class Upgrade(unittest.TestCase):
             self.assertEqual(inside(f"reads-{name}", "echo $WORD"), f"canary-{name}")
         self.assertLessEqual(pods.items(), all_pods().items())
 
-    def test_3_a_token_of_the_release_still_admits(self):
+    def test_4_a_token_of_the_release_still_admits(self):
         token = (RUN / "x1/token").read_text().strip()
         witness = started("x1", AGENT, "join", token, "--data", RUN / "x1/data", "--node-name", "x1", stderr=subprocess.DEVNULL)
         self.addCleanup(witness.kill)
@@ -158,7 +192,7 @@ class Upgrade(unittest.TestCase):
         eventually("it to leave", lambda: "has left its cluster" in on("x1", "agent", "leave"))
         witness.wait(30)
 
-    def test_4_the_replica_takes_over_from_the_stolen_worker(self):
+    def test_5_the_replica_takes_over_from_the_stolen_worker(self):
         replica = sell("after")
         agents.lose_power(WORKER)
         output = agent("n1", "remove", WORKER, "--lost")

@@ -5,8 +5,12 @@ use std::collections::BTreeMap;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 
-use crate::{Kind, Quantity, kinds};
+use skein_base::ids::Uid;
+
+use crate::decode::zeros;
+use crate::{Kind, Quantity, kinds, schema};
 
 use super::fill::{Members, each, ensure_object, fill, fill_text, object_mut, resources, text_of};
 
@@ -73,34 +77,22 @@ pub(super) fn endpoint_slice(object: &mut Value) {
 /// Returns the initial status of a new object (upstream's `PrepareForCreate`), if its kind has one.
 pub fn initial_status(kind: &'static Kind, object: &Value) -> Option<Value> {
     match kind {
-        k if *k == kinds::POD => Some(pod_status(object)),
+        k if *k == kinds::POD => Some(json!({"phase": "Pending", "qosClass": qos_class(object)})),
         k if *k == kinds::NAMESPACE => Some(json!({"phase": "Active"})),
         k if *k == kinds::SERVICE => Some(json!({"loadBalancer": {}})),
         k if *k == kinds::REPLICA_SET => Some(json!({"replicas": 0})),
-        k if *k == kinds::DEPLOYMENT || *k == kinds::API_SERVICE => Some(json!({})),
+        k if *k == kinds::DEPLOYMENT => Some(json!({})),
         _ => empty_status(kind),
     }
 }
 
-fn pod_status(pod: &Value) -> Value {
-    let mut status = json!({"phase": "Pending", "qosClass": qos_class(pod)});
-    if pod["spec"]["schedulingGates"].as_array().is_some_and(|gates| !gates.is_empty()) {
-        status["conditions"] = json!([{
-            "type": "PodScheduled", "status": "False", "reason": "SchedulingGated",
-            "message": "Scheduling is blocked due to non-empty scheduling gates",
-            "lastProbeTime": null, "lastTransitionTime": null,
-        }]);
-    }
-    status
-}
-
-/// Returns the empty status for the kinds introduced since feature level 5. It includes the fields that the schema
-/// requires, because strict clients reject objects without them.
+/// Returns the empty status of Nodes and of the kinds introduced since feature level 5. It includes the fields that the
+/// schema requires, because strict clients reject objects without them.
 pub fn empty_status(kind: &Kind) -> Option<Value> {
     match (kind.group, kind.plural) {
         ("", "persistentvolumes" | "persistentvolumeclaims") => Some(json!({"phase": "Pending"})),
         ("", "replicationcontrollers") => Some(json!({"replicas": 0})),
-        ("", "resourcequotas") => Some(json!({})),
+        ("", "nodes") => Some(node_status()),
         ("apps", "daemonsets") => Some(json!({
             "currentNumberScheduled": 0, "desiredNumberScheduled": 0, "numberMisscheduled": 0, "numberReady": 0,
         })),
@@ -112,12 +104,33 @@ pub fn empty_status(kind: &Kind) -> Option<Value> {
         })),
         ("storage.k8s.io", "volumeattachments") => Some(json!({"attached": false})),
         ("certificates.k8s.io", "clustertrustbundles") => None,
-        ("batch" | "certificates.k8s.io" | "flowcontrol.apiserver.k8s.io" | "storagemigration.k8s.io", _)
+        ("", "resourcequotas")
+        | ("apiregistration.k8s.io", _)
+        | ("batch" | "certificates.k8s.io" | "flowcontrol.apiserver.k8s.io" | "storagemigration.k8s.io", _)
         | ("resource.k8s.io", "devicetaintrules" | "resourceclaims")
         | ("networking.k8s.io", "servicecidrs")
         | ("admissionregistration.k8s.io", "validatingadmissionpolicies") => Some(json!({})),
         _ => None,
     }
+}
+
+/// Returns the status of a Node that has not reported yet: the fields that Go always writes.
+fn node_status() -> Value {
+    let mut node = json!({});
+    zeros::normalize(schema::of(&kinds::NODE), &mut node);
+    node["status"].take()
+}
+
+/// Names a LimitRange that has no name, as upstream does for this kind alone. The name is a UUID that is derived from
+/// `random`, unless that is empty.
+pub fn name_unnamed(kind: &Kind, object: &mut Value, random: &str) {
+    let meta = object.as_object_mut().and_then(|root| object_mut(root, "metadata"));
+    let Some(meta) = meta.filter(|_| *kind == kinds::LIMIT_RANGE && !random.is_empty()) else { return };
+    let mut bytes = [0; 16];
+    bytes.copy_from_slice(&Sha256::digest(random)[..16]);
+    // The version and the variant of a random UUID (RFC 9562).
+    (bytes[6], bytes[8]) = (bytes[6] & 0x0f | 0x40, bytes[8] & 0x3f | 0x80);
+    fill_text(meta, "name", &Uid(bytes).to_string());
 }
 
 /// Returns a pod's QoS class: `Guaranteed` if every container's CPU and memory requests equal its limits, `BestEffort`

@@ -26,7 +26,7 @@ use super::Kind;
 pub use batch::{CONTROLLER_UID, JOB_NAME, generate_selector};
 pub use carry::carry_over;
 pub(crate) use client::data_sources;
-pub use core::{empty_status, initial_status, qos_class};
+pub use core::{empty_status, initial_status, name_unnamed, qos_class};
 pub use pod_writes::prepare_workload;
 
 /// Applies all defaults of `kind` to `object`: upstream's `SetDefaults_*`, plus those of its standard admission

@@ -104,7 +104,8 @@ pub(super) fn update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let size =
         |spec: &Field<'_>| spec.child("resources").child("requests").key("storage").quantity().unwrap_or_default();
     let capacity = Quantity::of(&old.value["status"]["capacity"]["storage"]).unwrap_or_default();
-    if size(&spec) < size(&before) && size(&spec) < capacity {
+    // Unlike upstream, released builds let a claim return to exactly its capacity.
+    if size(&spec) < size(&before) && (size(&spec) < capacity || size(&spec) <= Quantity::default()) {
         causes.forbidden(
             &spec.child("resources").child("requests").child("storage"),
             "field can not be less than status.capacity",
@@ -121,6 +122,14 @@ pub(super) fn update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
             &attributes,
             &format!("update to {to} is forbidden when status.currentVolumeAttributesClassName is not nil"),
         );
+    }
+}
+
+/// Checks the claim `new` that replaces `old`. As upstream, the groups of data sources are not checked again.
+pub(super) fn updated_claim(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    claim(new, causes);
+    if old.child("spec").has("dataSource") || old.child("spec").has("dataSourceRef") {
+        causes.0.retain(|cause| !matches!(&*cause.field, "spec.dataSource.apiGroup" | "spec.dataSourceRef.apiGroup"));
     }
 }
 
@@ -150,9 +159,9 @@ pub(super) fn status(root: &Field<'_>, causes: &mut Causes) {
     const RESIZE_STATES: &[&str] = &[
         "ControllerResizeInProgress",
         "ControllerResizeInfeasible",
-        "NodeResizePending",
         "NodeResizeInProgress",
         "NodeResizeInfeasible",
+        "NodeResizePending",
     ];
     let status = root.child("status");
     for list in ["capacity", "allocatedResources"].map(|name| status.child(name)) {
@@ -164,14 +173,19 @@ pub(super) fn status(root: &Field<'_>, causes: &mut Causes) {
     }
     let states = status.child("allocatedResourceStatuses");
     for list in [&states, &status.child("allocatedResources")] {
-        for (name, _) in list.entries() {
-            let name = Value::from(name);
-            let name = Field::root(&name).named(&list.path);
-            causes.each(&name, names::qualified_name);
-            if name.text() != "storage" && (!name.text().contains('/') || name.text().contains("kubernetes.io/")) {
-                causes.not_supported(&name, &["storage"]);
-            }
-        }
+        list.entries().for_each(|(name, _)| resource_key(list, name, causes));
     }
-    states.entries().for_each(|(_, state)| causes.supported(&state.named(&states.path), RESIZE_STATES));
+    // Upstream shows the resource, not its state.
+    for (name, _) in states.entries().filter(|(_, state)| !RESIZE_STATES.contains(&state.text())) {
+        causes.not_supported_as(&states, &quoted(name), RESIZE_STATES);
+    }
+}
+
+/// Checks that the key `name` of `list` is `storage` or belongs to a third party.
+fn resource_key(list: &Field<'_>, name: &str, causes: &mut Causes) {
+    let errors = names::qualified_name(name);
+    if errors.is_empty() && name != "storage" && (!name.contains('/') || name.contains("kubernetes.io/")) {
+        causes.not_supported_as(list, &quoted(name), &["storage"]);
+    }
+    errors.iter().for_each(|error| causes.invalid_as(list, &quoted(name), error));
 }

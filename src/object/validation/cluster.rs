@@ -189,7 +189,7 @@ mod tests {
                 json!({"addressType": "IPv4", "endpoints": [{"addresses": []}, {"addresses": ["::1"]}]}),
                 &[
                     "endpoints[0].addresses: Required value: must contain at least 1 address",
-                    "endpoints[1].addresses[0]: Invalid value: \"::1\": must be an IPv4 address",
+                    "endpoints[1].addresses: Invalid value: \"::1\": must be an IPv4 address",
                 ],
             ),
             (

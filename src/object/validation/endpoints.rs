@@ -111,8 +111,12 @@ fn hints(hints: &Field<'_>, rule: NameRule, causes: &mut Causes) {
 
 fn address(address: &Field<'_>, kind: &str, causes: &mut Causes) {
     match (kind, address.text().parse::<IpAddr>().map(|ip| ip.is_ipv4())) {
-        ("IPv4", Ok(false)) => causes.invalid(address, "must be an IPv4 address"),
-        ("IPv6", Ok(true)) => causes.invalid(address, "must be an IPv6 address"),
+        ("IPv4", Ok(false)) | ("IPv6", Ok(true)) => {
+            // Upstream names the list. Merge repair must remove only the address.
+            let list = address.path.rsplit_once('[').filter(|_| !causes.is_stored());
+            let field = address.named(list.map_or(address.path.as_str(), |(list, _)| list));
+            causes.invalid(&field, &format!("must be an {kind} address"));
+        }
         ("IPv4" | "IPv6", Err(_)) => causes.each(address, names::ip_address),
         ("IPv4" | "IPv6", Ok(_)) => causes.strict(|causes| {
             causes.each(address, names::canonical_ip);

@@ -6,6 +6,7 @@ use std::fmt::{self, Write};
 use serde_json::Value;
 
 use crate::Quantity;
+use crate::schema::{Shape, Struct, Zero};
 
 /// A validation error in one field of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -242,10 +243,15 @@ impl Causes {
     }
 
     pub(super) fn not_supported(&mut self, field: &Field<'_>, supported: &[&str]) {
+        let value = if field.is_set() { display_value(field.value) } else { quoted("") };
+        self.not_supported_as(field, &value, supported);
+    }
+
+    /// Like [`Causes::not_supported`], with the preformatted `value` in the message.
+    pub(super) fn not_supported_as(&mut self, field: &Field<'_>, value: &str, supported: &[&str]) {
         let supported: Vec<_> = supported.iter().map(|s| quoted(s)).collect();
         let detail = format!("supported values: {}", supported.join(", "));
-        let value = if field.is_set() { display_value(field.value) } else { quoted("") };
-        self.add(CauseReason::FieldValueNotSupported, field, "Unsupported value", Some(&value), &detail);
+        self.add(CauseReason::FieldValueNotSupported, field, "Unsupported value", Some(value), &detail);
     }
 
     pub(super) fn too_long(&mut self, field: &Field<'_>, max: usize) {
@@ -369,6 +375,23 @@ pub(super) fn same(a: &Value, b: &Value) -> bool {
     }
 }
 
+/// Returns whether two values of the field `name` of `parent` set the same optional fields. Upstream has pointers
+/// there, so an empty value differs from none, which [`same`] cannot see.
+pub(super) fn same_presence(parent: &Struct, name: &str, a: &Value, b: &Value) -> bool {
+    let Some(field) = parent.field(name).filter(|_| !a.is_null() || !b.is_null()) else { return true };
+    let inside = |a: &Value, b: &Value| {
+        let inner = field.shape.inner_struct();
+        inner.is_none_or(|inner| inner.fields().all(|(name, _)| same_presence(inner, name, &a[name], &b[name])))
+    };
+    match field.shape {
+        Shape::List(_) => {
+            a.as_array().into_iter().flatten().zip(b.as_array().into_iter().flatten()).all(|(a, b)| inside(a, b))
+        }
+        Shape::Map(_) | Shape::Bytes => true,
+        _ => (matches!(field.zero, Zero::Omitted | Zero::Written) || a.is_null() == b.is_null()) && inside(a, b),
+    }
+}
+
 /// The fields that are maps of strings, in which an entry with the value `""` differs from no entry.
 const STRING_MAPS: [&str; 6] = ["annotations", "labels", "matchLabels", "nodeSelector", "options", "volumeAttributes"];
 
@@ -400,7 +423,7 @@ pub(crate) fn display_value(value: &Value) -> String {
 }
 
 /// Quotes a string like Go's `%q`.
-pub(super) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let mut out = String::with_capacity(text.len() + 2);
     out.push('"');
     for c in text.chars() {

@@ -1,8 +1,8 @@
 //! Dispatch of the validation of the built-in kinds that have no dispatch module of their own. `kind` may be a view.
 
-use crate::Kind;
+use crate::{Kind, defaults, schema};
 
-use super::field::{Causes, Field};
+use super::field::{Causes, Field, same_presence};
 use super::warnings as warn;
 use super::{
     autoscaling, certificates, claims, cluster, config, devices, endpoints, events, ingress, migration, network,
@@ -15,6 +15,7 @@ pub(super) fn create(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes)
     causes.strict(|causes| match kind.plural {
         "events" if kind.is_view() => events::new_view(root, causes),
         "ingresses" => ingress::one_class(root, causes),
+        "volumeattachments" => storage::new_attachment(root, causes),
         _ => {}
     });
 }
@@ -81,6 +82,25 @@ fn client_only(kind: &Kind, root: &Field<'_>, causes: &mut Causes) {
 
 /// Checks an update of everything but the status.
 pub(super) fn update(kind: &'static Kind, new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
+    let before = causes.0.len();
+    if matches!(kind.plural, "persistentvolumes" | "volumeattachments" | "resourceclaims" | "resourceclaimtemplates") {
+        // A default that a released build did not store is no change.
+        let mut defaulted = [new, old].map(|object| object.value.clone());
+        defaulted.iter_mut().for_each(|object| defaults::on_client_write(kind, object));
+        changes(kind, &Field::root(&defaulted[0]), &Field::root(&defaulted[1]), causes);
+    } else {
+        changes(kind, new, old, causes);
+    }
+    match kind.plural {
+        // Upstream does not look further into a refused change of these kinds.
+        "priorityclasses" | "servicecidrs" if causes.0.len() > before => {}
+        "persistentvolumeclaims" => claims::updated_claim(new, old, causes),
+        _ => common(kind, new, causes),
+    }
+}
+
+/// Checks that an update changes only what may change.
+fn changes(kind: &'static Kind, new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     match kind.plural {
         "services" => service::on_update(new, old, causes),
         "configmaps" | "secrets" => config::on_update(new, old, causes),
@@ -100,9 +120,12 @@ pub(super) fn update(kind: &'static Kind, new: &Field<'_>, old: &Field<'_>, caus
     }
     for path in immutable_fields(kind) {
         let [new, old] = [new, old].map(|root| path.split('.').fold(root.clone(), |field, name| field.child(name)));
-        causes.immutable(&new, &old);
+        if same_presence(schema::of(kind), path, new.value, old.value) {
+            causes.immutable(&new, &old);
+        } else {
+            causes.invalid(&new, "field is immutable");
+        }
     }
-    common(kind, new, causes);
 }
 
 fn immutable_fields(kind: &Kind) -> &'static [&'static str] {

@@ -15,22 +15,35 @@ const MAX_ANNOTATIONS_BYTES: usize = 256 << 10;
 /// The kinds whose naming rule upstream also applies to the `generateName` of an update.
 const RECHECKED: &[&str] = &[
     "configmaps",
+    "controllerrevisions",
+    "csinodes",
+    "csistoragecapacities",
+    "deviceclasses",
     "endpoints",
     "endpointslices",
+    "ingressclasses",
+    "ingresses",
+    "ipaddresses",
     "jobs",
     "limitranges",
     "namespaces",
+    "networkpolicies",
     "nodes",
     "persistentvolumeclaims",
     "persistentvolumes",
-    "podtemplates",
     "replicationcontrollers",
+    "resourceclaims",
     "resourceclaimtemplates",
+    "runtimeclasses",
     "secrets",
     "serviceaccounts",
     "services",
     "storageclasses",
+    "volumeattributesclasses",
 ];
+
+/// The groups in which that holds for every kind.
+const RECHECKED_GROUPS: [&str; 2] = ["admissionregistration.k8s.io", "flowcontrol.apiserver.k8s.io"];
 
 /// Checks the metadata of a new object.
 pub(super) fn on_create(kind: &'static Kind, root: &Field<'_>, causes: &mut Causes) {
@@ -63,11 +76,10 @@ pub(super) fn on_update(kind: &Kind, new: &Field<'_>, old: &Field<'_>, causes: &
     }
     let prefix = new.child("generateName");
     if prefix.value != old.child("generateName").value {
-        if RECHECKED.contains(&kind.plural) && !kind.is_custom() {
+        if (RECHECKED.contains(&kind.plural) || RECHECKED_GROUPS.contains(&kind.group)) && !kind.is_custom() {
             generate_name(kind, &prefix, causes);
-        } else {
-            causes.each(&prefix, names::path_segment);
         }
+        causes.each(&prefix, names::path_segment);
     }
     common(kind, &new, causes);
 }
@@ -89,12 +101,14 @@ fn name_errors(kind: &Kind, name: &str) -> Vec<String> {
 fn generate_name(kind: &Kind, prefix: &Field<'_>, causes: &mut Causes) {
     let text = prefix.text();
     if !text.is_empty() {
-        let stem = text.strip_suffix('-').filter(|stem| !stem.is_empty());
+        // Released builds accepted a lone dash.
+        let stem = text.strip_suffix('-').filter(|stem| !stem.is_empty() || causes.is_stored());
         // Upstream also masks the character before the dash.
         let stem = stem
             .map(|stem| stem.strip_suffix(|last: char| last.is_ascii() && last != '/' && last != '%').unwrap_or(stem));
         let masked = stem.map_or_else(|| text.to_owned(), |stem| format!("{stem}a"));
-        causes.invalid_each(prefix, name_errors(kind, &masked));
+        let is_label = *kind == kinds::STATEFUL_SET && !causes.is_stored();
+        causes.invalid_each(prefix, if is_label { names::dns_label(&masked) } else { name_errors(kind, &masked) });
     }
 }
 
@@ -212,7 +226,8 @@ fn finalizers(kind: &Kind, finalizers: &Field<'_>, causes: &mut Causes) {
         "policy",
     ]
     .contains(&kind.group);
-    let strict = !kind.is_custom() && !is_lenient && kind.plural != "events";
+    let is_lenient = is_lenient || (kind.plural == "events" && (!kind.is_view() || causes.is_stored()));
+    let strict = !kind.is_custom() && !is_lenient;
     for finalizer in finalizers.items() {
         causes.invalid_each(&finalizer.named(&finalizers.path), names::qualified_name(finalizer.text()));
         let standard = ["kubernetes", "orphan", "foregroundDeletion"].contains(&finalizer.text());

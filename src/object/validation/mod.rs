@@ -41,7 +41,7 @@ mod workloads;
 use serde_json::Value;
 
 pub(crate) use field::display_value;
-pub use field::{Cause, CauseReason};
+pub use field::{Cause, CauseReason, quoted};
 
 use super::Kind;
 use field::{Causes, Field};

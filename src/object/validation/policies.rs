@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::admission::Scope;
 use crate::cel::{Purpose, is_reserved};
+use crate::custom::JsonPath;
 
 use super::field::{Causes, Field, quoted};
 use super::selector::label_selector;
@@ -207,8 +208,14 @@ fn param_ref(params: &Field<'_>, causes: &mut Causes) {
 pub(super) fn status(root: &Field<'_>, causes: &mut Causes) {
     let status = root.child("status");
     for warning in status.child("typeChecking").child("expressionWarnings").items() {
-        for field in ["warning", "fieldRef"].map(|name| warning.child(name)) {
-            causes.present(&field);
+        causes.present(&warning.child("warning"));
+        let field = warning.child("fieldRef");
+        match field.text().trim() {
+            "" => causes.required(&field, ""),
+            path if JsonPath::parse(&format!("{{{path}}}")).is_err() => {
+                causes.invalid_as(&field, &quoted(path), "invalid JSONPath");
+            }
+            _ => {}
         }
     }
     meta::conditions(&status.child("conditions"), causes);

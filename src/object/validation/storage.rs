@@ -206,7 +206,7 @@ pub(super) fn capacity(root: &Field<'_>, causes: &mut Causes) {
 pub(super) fn attachment(root: &Field<'_>, causes: &mut Causes) {
     const ONE: &str = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     let spec = root.child("spec");
-    driver_name(&spec.child("attacher"), causes);
+    causes.present(&spec.child("attacher"));
     let source = spec.child("source");
     let (inline, name) = (source.child("inlineVolumeSpec"), source.child("persistentVolumeName"));
     match (inline.is_set(), name.is_set()) {
@@ -219,7 +219,13 @@ pub(super) fn attachment(root: &Field<'_>, causes: &mut Causes) {
         (false, true) => {}
     }
     causes.each(&spec.child("nodeName"), names::dns_subdomain);
-    causes.if_set(&name, names::dns_subdomain);
+}
+
+/// Checks the names in a new VolumeAttachment.
+pub(super) fn new_attachment(root: &Field<'_>, causes: &mut Causes) {
+    let spec = root.child("spec");
+    driver_name(&spec.child("attacher"), causes);
+    causes.if_set(&spec.child("source").child("persistentVolumeName"), names::dns_subdomain);
 }
 
 /// Checks the status of a VolumeAttachment.

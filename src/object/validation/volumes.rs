@@ -2,7 +2,9 @@
 
 use serde_json::Value;
 
-use super::field::{Causes, Field, same};
+use crate::{kinds, schema};
+
+use super::field::{Causes, Field, same, same_presence};
 use super::{claims, names, pod, storage};
 
 /// The volume sources, in the order in which upstream looks for them.
@@ -75,7 +77,7 @@ pub(super) fn inline_spec(spec: &Field<'_>, causes: &mut Causes) {
         causes.forbidden(&mode, &format!("may not specify volumeMode other than Filesystem {CONTEXT}"));
     }
     sources(spec, causes);
-    attributes_class(spec, causes);
+    local_affinity(spec, causes);
 }
 
 fn capacity(capacity: &Field<'_>, causes: &mut Causes) {
@@ -83,7 +85,7 @@ fn capacity(capacity: &Field<'_>, causes: &mut Causes) {
         causes.required(capacity, "");
     }
     if !capacity.has("storage") || capacity.len() > 1 {
-        causes.not_supported(capacity, &["storage"]);
+        causes.not_supported_as(capacity, &capacity.value.to_string(), &["storage"]);
     }
     for (_, amount) in capacity.entries() {
         if let Some(negative) = amount.quantity().filter(|q| q.is_negative()) {
@@ -99,8 +101,15 @@ fn node_affinity(spec: &Field<'_>, causes: &mut Causes) {
         pod::node_selector(&affinity.child("required"), causes);
     } else if affinity.is_set() {
         causes.required(&affinity.child("required"), "must specify required node constraints");
-    } else if SOURCES.into_iter().find(|name| spec.has(name)) == Some("local") {
-        causes.required(&affinity, "Local volume requires node affinity");
+    } else {
+        local_affinity(spec, causes);
+    }
+}
+
+/// Reports the missing node affinity if the volume is a local one.
+fn local_affinity(spec: &Field<'_>, causes: &mut Causes) {
+    if SOURCES.into_iter().find(|name| spec.has(name)) == Some("local") {
+        causes.required(&spec.child("nodeAffinity"), "Local volume requires node affinity");
     }
 }
 
@@ -152,7 +161,7 @@ fn source(name: &str, source: &Field<'_>, causes: &mut Causes) {
             causes.present(&secret.child("name"));
             causes.present(&secret.child("namespace"));
         }
-        "iscsi" if secret.is_set() => drop(causes.present(&secret.child("name"))),
+        "iscsi" => return iscsi(source, causes),
         "azureFile" if source.has("secretNamespace") => drop(causes.present(&source.child("secretNamespace"))),
         "glusterfs" if source.has("endpointsNamespace") => {
             let namespace = source.child("endpointsNamespace");
@@ -164,6 +173,19 @@ fn source(name: &str, source: &Field<'_>, causes: &mut Causes) {
         _ => {}
     }
     pod::plugin_source(name, source, causes);
+}
+
+fn iscsi(source: &Field<'_>, causes: &mut Causes) {
+    if source.has("secretRef") {
+        causes.present(&source.child("secretRef").child("name"));
+    }
+    pod::plugin_source("iscsi", source, causes);
+    // Upstream lists the prefixes only for a pod's volume.
+    for cause in &mut causes.0 {
+        if let Some(rest) = cause.message.strip_suffix(" starting with iqn, eui, or naa") {
+            cause.message.truncate(rest.len());
+        }
+    }
 }
 
 fn csi(source: &Field<'_>, causes: &mut Causes) {
@@ -178,13 +200,14 @@ fn csi(source: &Field<'_>, causes: &mut Causes) {
 /// Checks a PersistentVolume update.
 pub(super) fn update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("spec"), old.child("spec"));
+    let shape = schema::field(&kinds::PERSISTENT_VOLUME, &["spec"]).and_then(|spec| spec.shape.inner_struct());
     let differs = |name: &str| {
         let mut now = new.value[name].clone();
         // The secret for expansion may be added later.
         if let Some(csi) = now.as_object_mut().filter(|_| !old.child(name).has("controllerExpandSecretRef")) {
             csi.remove("controllerExpandSecretRef");
         }
-        !same(&now, &old.value[name]) || new.has(name) != old.has(name)
+        !same(&now, &old.value[name]) || shape.is_some_and(|spec| !same_presence(spec, name, &now, &old.value[name]))
     };
     if SOURCES.into_iter().any(differs) {
         let why = "spec.persistentvolumesource is immutable after creation";

@@ -190,7 +190,7 @@ fn list(value: &Option<Value>) -> Vec<Value> {
 
 /// Removes an annotation and parses it as JSON. As upstream, invalid JSON is dropped.
 fn take_annotation(object: &mut Value, name: &str) -> Option<Value> {
-    let annotations = object["metadata"].get_mut("annotations")?.as_object_mut()?;
+    let annotations = object.pointer_mut("/metadata/annotations")?.as_object_mut()?;
     serde_json::from_str(annotations.remove(name)?.as_str()?).ok()
 }
 

@@ -35,6 +35,11 @@ fn autoscaler_round_trips_between_versions() {
 }
 
 #[test]
+fn absent_metadata_stays_absent() {
+    assert_eq!(to_stored(&V1, json!({"spec": {"maxReplicas": 2}})).get("metadata"), None);
+}
+
+#[test]
 fn v2_only_metrics_are_carried_in_annotations() {
     let metrics = json!([
         {"type": "Object", "object": {"describedObject": {"kind": "Service", "name": "web"},

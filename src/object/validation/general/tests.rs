@@ -110,6 +110,11 @@ fn new_rules_refuse_clients_but_not_stored_objects() {
         (&CSI_NODE, "spec: {drivers: [{name: a.io}]}", "spec.drivers[0].nodeID Required"),
         (&CSI_STORAGE_CAPACITY, "storageClassName: a, capacity: '-1'", "capacity Invalid"),
         (&VOLUME_ATTACHMENT, "spec: {attacher: a.io, nodeName: n}", "spec.source Required"),
+        (
+            &VOLUME_ATTACHMENT,
+            "spec: {attacher: a/b, nodeName: n, source: {persistentVolumeName: A}}",
+            "spec.attacher Invalid, spec.source.persistentVolumeName Invalid",
+        ),
         (&VOLUME_ATTRIBUTES_CLASS, "driverName: a.io", "parameters Required"),
         (
             &HORIZONTAL_POD_AUTOSCALER,
@@ -149,6 +154,111 @@ fn new_rules_refuse_clients_but_not_stored_objects() {
         let object = object(kind, members);
         assert_eq!(summary(&validation::on_create(kind, &object)), *expected, "{kind} {members}");
         assert_eq!(summary(&validation::on_stored(kind.stored(), &object)), "", "{kind} {members}");
+    }
+}
+
+#[test]
+fn merge_repair_keeps_a_lone_dash_as_generate_name() {
+    let map = object(&CONFIG_MAP, "metadata: {generateName: '-'}");
+    assert_eq!(validation::on_stored(&CONFIG_MAP, &map), []);
+    assert_eq!(summary(&validation::on_create(&CONFIG_MAP, &map)), "metadata.generateName Invalid");
+}
+
+#[test]
+fn generate_name_is_rechecked_on_update_for_some_kinds() {
+    for (kind, is_rechecked) in [(&INGRESS, true), (&FLOW_SCHEMA, true), (&POD_TEMPLATE, false), (&LEASE, false)] {
+        let causes = validation::on_update(kind, &object(kind, "metadata: {generateName: A}"), &object(kind, ""));
+        assert_eq!(summary(&causes).contains("metadata.generateName Invalid"), is_rechecked, "{kind}");
+    }
+    let dotted = object(&STATEFUL_SET, "metadata: {generateName: a.b}");
+    assert!(summary(&validation::on_create(&STATEFUL_SET, &dotted)).contains("metadata.generateName Invalid"));
+    assert!(!summary(&validation::on_stored(&STATEFUL_SET, &dotted)).contains("metadata.generateName"));
+}
+
+#[test]
+fn defaults_that_a_stored_volume_lacks_are_no_change() {
+    let new = object(&PERSISTENT_VOLUME, "spec: {$VOLUME, rbd: {monitors: [a], image: a}}");
+    let mut stored = new.clone();
+    stored["spec"]["rbd"] = json!({"monitors": ["a"], "image": "a", "readOnly": false});
+    assert_eq!(validation::on_update(&PERSISTENT_VOLUME, &new, &stored), []);
+}
+
+#[test]
+fn only_an_unnamed_limit_range_gets_a_uuid() {
+    let named = |kind: &Kind, mut object: Value, random: &str| {
+        defaults::name_unnamed(kind, &mut object, random);
+        object["metadata"]["name"].as_str().unwrap_or_default().to_owned()
+    };
+    let [one, other] = ["bcdfg", "bcdfh"].map(|random| named(&LIMIT_RANGE, json!({"metadata": {}}), random));
+    assert_eq!(one.split('-').map(str::len).collect::<Vec<_>>(), [8, 4, 4, 4, 12]);
+    assert_ne!(one, other);
+    assert_eq!(named(&LIMIT_RANGE, json!({"metadata": {"name": "a"}}), "bcdfg"), "a");
+    assert_eq!(named(&RESOURCE_QUOTA, json!({"metadata": {}}), "bcdfg"), "");
+}
+
+#[test]
+fn empty_statuses_match_upstream() {
+    let node = defaults::empty_status(&NODE).unwrap();
+    assert_eq!(node["daemonEndpoints"], json!({"kubeletEndpoint": {"Port": 0}}));
+    assert_eq!(node["nodeInfo"]["kubeletVersion"], "");
+    assert_eq!(defaults::empty_status(&API_SERVICE), Some(json!({})));
+}
+
+#[test]
+fn statuses_are_checked() {
+    let warning = |path: &str| format!("typeChecking: {{expressionWarnings: [{{warning: a, fieldRef: '{path}'}}]}}");
+    let at = |kind: &str| format!("status.typeChecking.expressionWarnings[0].fieldRef {kind}");
+    let table: &[(&Kind, &str, &str)] = &[
+        (&VALIDATING_ADMISSION_POLICY, &warning("spec.validations[0].expression"), ""),
+        (&VALIDATING_ADMISSION_POLICY, &warning("../a"), &at("Invalid")),
+        (&VALIDATING_ADMISSION_POLICY, &warning(" "), &at("Required")),
+        (&POD_DISRUPTION_BUDGET, "expectedPods: -1", "status.expectedPods Invalid"),
+        (&RESOURCE_QUOTA, "used: {pods: 9Ei}", ""),
+        (&NODE, "nodeInfo: {swap: {capacity: 0}}", ""),
+        (&PERSISTENT_VOLUME_CLAIM, "allocatedResources: {'a b': '1'}", "status.allocatedResources Invalid"),
+        (&PERSISTENT_VOLUME_CLAIM, "allocatedResources: {cpu: '1'}", "status.allocatedResources Unsupported"),
+    ];
+    for (kind, status, expected) in table {
+        let (new, old) = (object(kind, &format!("status: {{{status}}}")), object(kind, ""));
+        assert_eq!(summary(&validation::on_status(kind, &new, &old)), *expected, "{kind} {status}");
+    }
+}
+
+#[test]
+fn refused_updates_have_upstreams_causes() {
+    let ceph = |more: &str| format!("spec: {{$VOLUME, cephfs: {{monitors: [a], {more}}}}}");
+    let attachment = |more: &str| {
+        let inline = format!("accessModes: [ReadWriteOnce], csi: {{driver: a.io, volumeHandle: a}}, {more}");
+        format!("spec: {{attacher: a.io, nodeName: n, source: {{inlineVolumeSpec: {{{inline}}}}}}}")
+    };
+    let service = |ip: &str| format!("spec: {{ports: [{{port: 80}}], clusterIP: {ip}, clusterIPs: [{ip}]}}");
+    let event = |more: &str| format!("$EVENT, involvedObject: {{namespace: shop}}, {more}");
+    let sourced = |group: &str| format!("spec: {{$CLAIM, dataSourceRef: {{apiGroup: {group}, kind: A, name: a}}}}");
+    let claim =
+        |more: &str| format!("spec: {{devices: {{requests: [{{name: a, exactly: {{deviceClassName: c, {more}}}}}]}}}}");
+    let table: &[(&Kind, &str, &str, &str)] = &[
+        (&PERSISTENT_VOLUME, &ceph(""), &ceph("secretRef: {}"), "spec.persistentvolumesource Forbidden"),
+        (&PERSISTENT_VOLUME, &ceph(""), &ceph("readOnly: false, path: ''"), ""),
+        (
+            &VOLUME_ATTACHMENT,
+            &attachment(""),
+            &attachment("flexVolume: {}"),
+            "spec Invalid, spec.source.inlineVolumeSpec.flexVolume.driver Required, spec.source.inlineVolumeSpec.csi Forbidden",
+        ),
+        (&RESOURCE_CLAIM, &claim(""), &claim("adminAccess: false"), "spec Invalid"),
+        (&RESOURCE_CLAIM, &claim(""), &claim("capacity: {}"), "spec Invalid"),
+        (&PERSISTENT_VOLUME_CLAIM, &sourced("a.io"), &sourced("A"), "spec Forbidden"),
+        (&NAMESPACE, "", "metadata: {generateName: '*'}", "metadata.generateName Invalid"),
+        (&PRIORITY_CLASS, "value: 1", "value: 1, preemptionPolicy: Bogus", "preemptionPolicy Invalid"),
+        (&SERVICE_CIDR, "spec: {cidrs: [10.0.0.0/24]}", "spec: {}", "spec.cidrs Invalid"),
+        (&SERVICE, &service("10.96.0.9"), &service("other"), "spec.clusterIPs[0] Invalid"),
+        (&SERVICE, &service("10.96.0.9"), &service("10.96.0.8"), "spec.clusterIPs[0] Invalid"),
+        (&EVENT, &event(""), &event("metadata: {finalizers: [plain]}"), ""),
+        (&EVENT_V1, &event(""), &event("metadata: {finalizers: [plain]}"), "metadata.finalizers[0] Invalid"),
+    ];
+    for (kind, old, new, expected) in table {
+        let causes = validation::on_update(kind, &object(kind, new), &object(kind, old));
+        assert_eq!(summary(&causes), *expected, "{kind} {new}");
     }
 }
 
@@ -193,6 +303,8 @@ fn data_source_is_mirrored_without_breaking_stored_claims() {
 fn client_defaults_match_upstream() {
     let table: &[(&Kind, &str, &str, Value)] = &[
         (&NAMESPACE, "spec: {finalizers: [a.io/b]}", "/spec/finalizers", json!(["a.io/b", "kubernetes"])),
+        (&PERSISTENT_VOLUME_CLAIM, "status: {capacity: {storage: 100u}}", "/status/capacity/storage", json!("1m")),
+        (&NODE, "status: {config: {error: a}}", "/status", json!({})),
         (&SERVICE, "spec: {clusterIP: None}", "/spec/ipFamilies", json!(["IPv4", "IPv6"])),
         (&NODE, "spec: {podCIDR: 10.0.0.0/24}", "/spec/podCIDRs", json!(["10.0.0.0/24"])),
         (&SERVICE_ACCOUNT, "secrets: [{name: a, kind: Secret}]", "/secrets", json!([{"name": "a"}])),

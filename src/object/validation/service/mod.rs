@@ -106,6 +106,15 @@ fn annotations(root: &Field<'_>, causes: &mut Causes) {
 /// Checks a Service update.
 pub(super) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let (new, old) = (new.child("spec"), old.child("spec"));
+    let is_refused = |spec: &Field<'_>| {
+        let mut found = Causes::default();
+        single_stack(spec, &mut found);
+        !found.0.is_empty()
+    };
+    // Upstream checks the addresses first, and reports nothing else if they are wrong.
+    if is_refused(&new) && !is_refused(&old) {
+        return;
+    }
     let (kind, was) = (new.child("type").text(), old.child("type").text());
     if kind != "ExternalName" && was != "ExternalName" {
         let (headless, was_headless) = (is_headless(&new), is_headless(&old));
@@ -292,7 +301,8 @@ fn load_balancer(spec: &Field<'_>, kind: &str, causes: &mut Causes) {
         causes.forbidden(&ranges, ONLY);
     }
     for range in ranges.items() {
-        causes.invalid_each(&range, names::cidr(range.text().trim()));
+        let text = range.text().trim();
+        names::cidr(text).iter().for_each(|error| causes.invalid_as(&range, &quoted(text), error));
     }
     for name in ["allocateLoadBalancerNodePorts", "loadBalancerClass"] {
         if spec.has(name) && !balanced {

@@ -22,7 +22,7 @@ pub fn document() -> Value {
         "minCompatibilityMinor": "36",
         "gitVersion": git_version(),
         "gitCommit": env!("SKEIN_COMMIT"),
-        "gitTreeState": "",
+        "gitTreeState": env!("SKEIN_TREE_STATE"),
         "buildDate": build_date(),
         "goVersion": "none",
         "compiler": "rustc",
@@ -54,6 +54,9 @@ mod tests {
         let version = document();
         assert!(version["gitVersion"].as_str().unwrap().starts_with("v1.37.0+skein"));
         assert!(version["buildDate"].as_str().unwrap().starts_with("20"));
+        let commit = version["gitCommit"].as_str().unwrap();
+        assert!(commit.len() == 40 && commit.bytes().all(|digit| digit.is_ascii_hexdigit()), "{commit}");
+        assert!(["clean", "dirty", "archive"].contains(&version["gitTreeState"].as_str().unwrap()));
         assert_eq!(version["minor"], "37");
         assert!(version["platform"].as_str().unwrap().starts_with("linux/"));
     }

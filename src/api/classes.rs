@@ -5,9 +5,11 @@ use serde_json::Value;
 
 use skein_node::classify;
 use skein_object::admission::Operation;
-use skein_object::classes;
-use skein_object::kinds::{PERSISTENT_VOLUME_CLAIM, POD, PRIORITY_CLASS};
+use skein_object::classes::{self, Classes};
+use skein_object::kinds::{PERSISTENT_VOLUME_CLAIM, POD, PRIORITY_CLASS, SERVICE_ACCOUNT};
+use skein_object::validation::names;
 use skein_object::write::Part;
+use skein_object::{Key, Kind};
 use skein_state::storage;
 use skein_state::storage::class::{self, Class};
 
@@ -31,6 +33,27 @@ impl Api {
             return Ok(());
         }
         classify(&view, object).map_err(|why| Status::forbidden(proposed.key, &why))
+    }
+
+    /// Returns the answer to a create that failed validation with `invalid`. Upstream looks up a pod's service account
+    /// and classes first, so their refusal takes precedence. `unvalidated` computes the object without validation.
+    pub(super) fn admission_first(
+        &self,
+        proposed: &ProposedWrite<'_>,
+        invalid: Status,
+        unvalidated: impl FnOnce() -> Option<Value>,
+    ) -> Status {
+        let is_new_pod = *proposed.key.kind == POD && proposed.operation == Operation::Create;
+        let Some(pod) = (is_new_pod && invalid.code == 422).then(unvalidated).flatten() else { return invalid };
+        let key = Key::new(&POD, &*proposed.key.namespace, pod["metadata"]["name"].as_str().unwrap_or_default());
+        let view = self.handle.snapshot();
+        let named = |kind: &'static Kind, name: &str| Some(view.get(&Key::cluster(kind, name))?.value());
+        let priorities = || view.list(&PRIORITY_CLASS, None).map(|class| class.value()).collect();
+        let exists = |name: &str| view.get(&Key::new(&SERVICE_ACCOUNT, &*key.namespace, name)).is_some();
+        let refusal = missing_account(&pod, &key.namespace, exists).or_else(|| {
+            classes::check_before_validation(pod, &Classes { named: &named, priorities: &priorities }).err()
+        });
+        refusal.map_or(invalid, |why| Status::forbidden(&key, &why))
     }
 
     /// Allows a bound claim to grow only if its class allows volume expansion.
@@ -67,6 +90,39 @@ impl Api {
                 Err(Status::forbidden(proposed.key, &why))
             }
             _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the refusal of a pod whose service account does not exist. The default account is always created.
+fn missing_account(pod: &Value, namespace: &str, exists: impl Fn(&str) -> bool) -> Option<String> {
+    let is_mirror = pod["metadata"]["annotations"]["kubernetes.io/config.mirror"].is_string();
+    let name = pod["spec"]["serviceAccountName"].as_str().filter(|name| !is_mirror && *name != "default")?;
+    let why = match names::path_segment(name) {
+        errors if !errors.is_empty() => format!("invalid resource name {name:?}: [{}]", errors.join(" ")),
+        _ if exists(name) => return None,
+        _ => format!("serviceaccount {name:?} not found"),
+    };
+    Some(format!("error looking up service account {namespace}/{name}: {why}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_malformed_account_is_reported_as_missing() {
+        for (name, why) in [
+            ("default", None),
+            ("robot", None),
+            ("A", Some("serviceaccount \"A\" not found")),
+            ("/a", Some("invalid resource name \"/a\": [may not contain '/']")),
+        ] {
+            let refusal =
+                missing_account(&json!({"spec": {"serviceAccountName": name}}), "shop", |name| name == "robot");
+            assert_eq!(refusal, why.map(|why| format!("error looking up service account shop/{name}: {why}")));
         }
     }
 }

@@ -139,7 +139,7 @@ impl NodeReport {
     fn check_node(&mut self, view: &Snapshot, config: &Config) {
         let Some(entry) = view.get(&Key::cluster(&kinds::NODE, config.node.as_str())) else { return };
         if self.revision.replace(entry.revision) != Some(entry.revision)
-            && entry.value()["status"]["nodeInfo"].is_null()
+            && entry.value()["status"]["nodeInfo"]["kubeletVersion"].as_str().is_none_or(str::is_empty)
         {
             self.published = None;
             self.stale = true;
@@ -267,7 +267,7 @@ fn lost_records_message(all: &[String]) -> Option<String> {
 
 /// Restores runtime information from an earlier agent's status, for use until the runtime responds.
 fn restored_info(status: &NodeStatus) -> Option<RuntimeInfo> {
-    let info = status.node_info.clone()?;
+    let info = status.node_info.clone().filter(|info| !info.kubelet_version.is_empty())?;
     let amount = |name: &str| -> Option<skein_object::Quantity> { status.capacity.as_ref()?.get(name)?.0.parse().ok() };
     Some(RuntimeInfo {
         version: info.container_runtime_version,

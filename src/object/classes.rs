@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::kinds::{PRIORITY_CLASS, RUNTIME_CLASS};
+use super::validation::names;
 use super::{Kind, Quantity};
 
 /// The built-in PriorityClasses: name, value and description.
@@ -29,6 +30,9 @@ const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
 /// Part of the error for a pod whose value differs from its PriorityClass.
 const COMPUTED: &str = "must not be provided in pod spec; priority admission controller computed";
+
+/// The error for a pod with an `overhead` that no RuntimeClass defines.
+const UNBACKED_OVERHEAD: &str = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
 
 /// Lookup functions for PriorityClasses and RuntimeClasses.
 pub struct Classes<'a> {
@@ -59,6 +63,23 @@ pub fn admit(pod: &mut Value, classes: &Classes<'_>) -> Result<(), String> {
     let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return Ok(()) };
     priority(spec, classes)?;
     runtime(spec, classes)
+}
+
+/// Applies only the checks of [`admit`] that upstream runs before it validates a pod.
+///
+/// # Errors
+/// The reason the pod is forbidden.
+pub fn check_before_validation(mut pod: Value, classes: &Classes<'_>) -> Result<(), String> {
+    let Some(spec) = pod.get_mut("spec").and_then(Value::as_object_mut) else { return Ok(()) };
+    priority(spec, classes)?;
+    // Upstream answers 500 for a name that it cannot look up, so that is left to validation.
+    if !names::path_segment(spec.get("runtimeClassName").and_then(Value::as_str).unwrap_or_default()).is_empty() {
+        return Ok(());
+    }
+    match runtime(spec, classes) {
+        Err(why) if why != UNBACKED_OVERHEAD => Err(why),
+        _ => Ok(()),
+    }
 }
 
 /// Returns the `globalDefault` PriorityClass. If both sides of a partition created one, the lower value wins.
@@ -116,10 +137,8 @@ fn overhead(spec: &mut Map<String, Value>, fixed: &Value) -> Result<(), String> 
     let given = spec.get("overhead").filter(|given| given.is_object());
     match (given, fixed.is_object()) {
         (None, false) => Ok(()),
-        (Some(_), false) => {
-            Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into())
-        }
-        (Some(given), true) if amounts(given) != amounts(fixed) => {
+        (Some(_), false) => Err(UNBACKED_OVERHEAD.into()),
+        (Some(given), true) if !amounts(given).is_empty() && amounts(given) != amounts(fixed) => {
             Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into())
         }
         (_, true) => {
@@ -210,6 +229,26 @@ mod tests {
         ] {
             assert_eq!(filled(&spec), Err(why.into()));
         }
+    }
+
+    #[test]
+    fn missing_classes_are_reported_before_validation() {
+        let classes = Classes { named: &|_, _| None, priorities: &Vec::new };
+        for (spec, why) in [
+            (json!({"priorityClassName": "a/b"}), Some("no PriorityClass with name a/b was found")),
+            (json!({"runtimeClassName": "A"}), Some("pod rejected: RuntimeClass \"A\" not found")),
+            (json!({"runtimeClassName": "a/b"}), None),
+            (json!({"overhead": {"a": "1"}}), None),
+        ] {
+            assert_eq!(check_before_validation(json!({ "spec": spec }), &classes).err().as_deref(), why);
+        }
+    }
+
+    #[test]
+    fn an_empty_overhead_needs_a_runtime_class() {
+        assert_eq!(filled(&json!({"overhead": {}})), Err(UNBACKED_OVERHEAD.into()));
+        let spec = filled(&json!({"runtimeClassName": "sandboxed", "overhead": {}})).unwrap();
+        assert_eq!(spec["overhead"], json!({"cpu": "10m"}));
     }
 
     #[test]

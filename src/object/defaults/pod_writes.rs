@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 
+use crate::decode::zeros::normalized_template;
 use crate::{Kind, Quantity, fit};
 
 use super::fill::{Members, each, ensure_object, fill, object_mut, resources};
@@ -51,7 +52,7 @@ pub fn prepare_workload(kind: &Kind, new: &mut Value, old: Option<&Value>) {
     }
     match kind.plural {
         "pods" => pod(new, old),
-        "statefulsets" => claim_types(new, old),
+        "statefulsets" => claim_templates(new, old),
         "daemonsets" => template_generation(new, old),
         "cronjobs" | "jobs" => {
             let job = new.pointer_mut(spec.trim_end_matches("/template/spec")).and_then(Value::as_object_mut);
@@ -98,23 +99,31 @@ fn remove_gated(holder: &str, value: &mut Value, in_use: &[(&str, &str)]) {
     }
 }
 
-/// Sets the `apiVersion` and `kind` of a StatefulSet's claim templates, whatever the client sent. They are immutable, so
-/// an update keeps the stored ones.
-fn claim_types(new: &mut Value, old: Option<&Value>) {
+/// Sets the `apiVersion` and `kind` of a StatefulSet's claim templates, whatever the client sent, and rounds the
+/// quantities in their status. The templates are immutable, so an update keeps the stored values.
+fn claim_templates(new: &mut Value, old: Option<&Value>) {
     let Some(spec) = new.get_mut("spec").and_then(Value::as_object_mut) else { return };
     for (i, claim) in each(spec, "volumeClaimTemplates").enumerate() {
         for (name, value) in [("apiVersion", "v1"), ("kind", "PersistentVolumeClaim")] {
             let stored = old.and_then(|old| old["spec"]["volumeClaimTemplates"][i][name].as_str());
             claim.insert(name.into(), stored.unwrap_or(value).into());
         }
+        let Some(status) = object_mut(claim, "status") else { continue };
+        for list in ["allocatedResources", "capacity"] {
+            if status.get(list) != old.and_then(|old| old["spec"]["volumeClaimTemplates"][i]["status"].get(list)) {
+                resources(status, list);
+            }
+        }
     }
 }
 
 fn template_generation(new: &mut Value, old: Option<&Value>) {
     let of = |set: &Value| set["metadata"]["annotations"][TEMPLATE_GENERATION].as_str()?.parse::<i64>().ok();
+    // A stored template may spell out zeros that a client's write leaves out.
+    let template = |set: &Value| normalized_template(set["spec"]["template"].clone());
     let generation = match old {
         None => Some(of(new).unwrap_or(1).max(1)),
-        Some(old) if old["spec"]["template"] == new["spec"]["template"] => of(old),
+        Some(old) if template(old) == template(new) => of(old),
         Some(old) => Some(of(old).unwrap_or(1).saturating_add(1)),
     };
     let metadata = new.as_object_mut().and_then(|set| object_mut(set, "metadata"));
@@ -139,19 +148,41 @@ fn pod(new: &mut Value, old: Option<&Value>) {
         spec[GRACE] = 1.into();
     }
     if let Some(old) = old.map(|old| &old["spec"]) {
+        // A client that does not know pod-level resources drops them.
         if spec["resources"].is_null() && !old["resources"].is_null() {
             spec["resources"] = old["resources"].clone();
         }
+        // The decoder keeps an empty `overhead` only for the admission of a new pod.
+        if let Some(spec) =
+            spec.as_object_mut().filter(|spec| spec.get("overhead").is_some_and(|all| *all == json!({})))
+        {
+            spec.remove("overhead");
+        }
         // A pod that was stored without these defaults must stay equal to itself.
+        ephemeral_sizes(spec, old);
         if spec["resources"] != old["resources"] {
             pod_resources(spec);
         }
         return;
     }
     pod_resources(spec);
+    ephemeral_sizes(spec, &Value::Null);
     let Some(spec) = spec.as_object_mut() else { return };
     merge_label_keys(spec, &labels);
     app_armor(spec, &annotations);
+}
+
+/// Rounds the sizes of a pod's ephemeral volumes up to thousandths, except those that the spec `old` has already.
+fn ephemeral_sizes(spec: &mut Value, old: &Value) {
+    const SIZES: &str = "/ephemeral/volumeClaimTemplate/spec/resources";
+    for (i, volume) in spec.get_mut("volumes").and_then(Value::as_array_mut).into_iter().flatten().enumerate() {
+        if volume.pointer(SIZES) != old["volumes"][i].pointer(SIZES)
+            && let Some(sizes) = volume.pointer_mut(SIZES).and_then(Value::as_object_mut)
+        {
+            resources(sizes, "requests");
+            resources(sizes, "limits");
+        }
+    }
 }
 
 /// Keeps the QoS class, and makes `podIP` and `podIPs` agree. If they differ, `podIP` wins.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::Selector;
+use crate::{Selector, kinds};
 
 use super::field::{Causes, Field, same};
 use super::{meta, names, pod, selector, storage};
@@ -179,7 +179,7 @@ pub(super) fn stateful_set_update(new: &Field<'_>, old: &Field<'_>, causes: &mut
         }
         spec
     };
-    if !pod::identical(&rest(new), &rest(old)) {
+    if !pod::identical(&kinds::STATEFUL_SET, &["spec"], &rest(new), &rest(old)) {
         let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', \
                    'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and \
                    'minReadySeconds' are forbidden";

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use crate::defaults::{CONTROLLER_UID, JOB_NAME};
-use crate::{Selector, cron};
+use crate::{Selector, cron, kinds};
 
 use super::field::{Causes, Field, quoted};
-use super::{apps, job_policies as policies, names, pod, selector};
+use super::{apps, job_policies as policies, meta, names, pod, selector};
 
 pub(super) use status::on_status;
 
@@ -47,14 +47,19 @@ pub(super) fn new_job(root: &Field<'_>, causes: &mut Causes) {
     for (key, value) in generated.iter().filter(|(key, value)| labels.has(key) && labels.value[key] != **value) {
         causes.invalid_as(&labels.key(key), &labels.value.to_string(), &format!("must be '{value}'"));
     }
-    if selector.is_set() && Selector::of_object(selector.value).is_ok_and(|selector| !selector.matches(&generated)) {
-        causes.invalid(&selector, "`selector` not auto-generated");
-    }
-    // The name becomes a label of the pods, and of a Job that has no labels of its own.
+    generated_selector(&selector, &generated, causes);
+    // The name becomes a label of the pods, and a Job that has no labels of its own takes theirs.
     if metadata.child("labels").len() == 0 {
+        meta::labels(&labels.named("metadata.labels"), causes);
         causes.each(&name.named("metadata.labels"), names::label_value);
     }
     causes.each(&name.named(template.child("labels").path), names::label_value);
+}
+
+fn generated_selector(selector: &Field<'_>, generated: &BTreeMap<String, String>, causes: &mut Causes) {
+    if selector.is_set() && Selector::of_object(selector.value).is_ok_and(|selector| !selector.matches(generated)) {
+        causes.invalid(selector, "`selector` not auto-generated");
+    }
 }
 
 fn generated_labels(name: &str, uid: &str) -> BTreeMap<String, String> {
@@ -163,8 +168,8 @@ pub(super) fn job_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) 
     }
     for name in ["selector", "completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"]
     {
-        causes.immutable(&spec.child(name), &before.child(name));
-        if spec.has(name) != before.has(name) {
+        let (now, was) = (&spec.value[name], &before.value[name]);
+        if now.is_null() != was.is_null() || !pod::identical(&kinds::JOB, &["spec", name], now, was) {
             causes.invalid(&spec.child(name), "field is immutable");
         }
     }
@@ -172,7 +177,7 @@ pub(super) fn job_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) 
     if is_paused(old) {
         [&mut template, &mut previous].into_iter().for_each(remove_mutable);
     }
-    if !pod::identical(&template, &previous) {
+    if !pod::identical(&kinds::JOB, &["spec", "template"], &template, &previous) {
         causes.invalid(&spec.child("template"), "field is immutable");
     }
 }
@@ -191,6 +196,9 @@ fn keeps_generated_labels(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes)
             own if own != value => causes.invalid_as(&labels.key(key), &labels.value.to_string(), &why),
             _ => {}
         }
+    }
+    if old.value["spec"]["manualSelector"] == true && new.value["spec"]["manualSelector"] != true {
+        generated_selector(&new.child("spec").child("selector"), &generated, causes);
     }
 }
 

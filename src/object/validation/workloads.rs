@@ -99,7 +99,7 @@ pub(super) fn warnings(kind: &'static Kind, new: &Field<'_>, old: Option<&Field<
             unsupported::of_resize(new, old, &mut found);
             return found.0;
         }
-        Some(old) if pod::identical(&new.value[part], &old.value[part]) => return found.0,
+        Some(old) if pod::identical(kind, &[part], &new.value[part], &old.value[part]) => return found.0,
         Some(_) => {}
     }
     warnings::of_pod(&pod, &mut found);

@@ -31,6 +31,9 @@ pub(super) fn trust_bundle(source: &Field<'_>, causes: &mut Causes) {
             }
         }
         (false, true) => {
+            if signer.text().is_empty() {
+                causes.required(&signer, "must be a valid signer name");
+            }
             signer_name(&signer, causes);
             selector::label_selector(&labels, causes);
         }

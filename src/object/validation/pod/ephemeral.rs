@@ -63,7 +63,7 @@ pub(in crate::validation) fn on_ephemeral_containers(new: &Field<'_>, old: &Fiel
         let name = before.child("name").text();
         match list.items().find(|c| c.child("name").text() == name) {
             None => causes.forbidden(&list, &format!("existing ephemeral containers {name:?} may not be removed\n")),
-            Some(now) if !identical(now.value, before.value) => {
+            Some(now) if !identical(&crate::kinds::POD, &["spec", "ephemeralContainers"], now.value, before.value) => {
                 causes.forbidden(&list, &format!("existing ephemeral containers {name:?} may not be changed\n"));
             }
             Some(_) => {}

@@ -6,6 +6,7 @@ mod claims;
 mod container;
 mod env;
 mod ephemeral;
+mod equality;
 mod handler;
 mod kernel;
 mod os;
@@ -23,13 +24,14 @@ use super::{meta, names};
 
 pub(super) use annotations::{APP_ARMOR, POD_SECCOMP, SECCOMP};
 pub(super) use ephemeral::on_ephemeral_containers;
+pub(super) use equality::identical;
 pub(super) use handler::port_number_or_name;
 pub(super) use placement::{node_selector, taint_effect, tolerations};
 pub(super) use plugins::plugin_source;
 pub(super) use resize::on_resize;
 pub(super) use resources::{container_resource, may_be_overcommitted, requirements, value as resource_value};
 pub(super) use status::on_status;
-pub(super) use update::{identical, on_update};
+pub(super) use update::on_update;
 
 const MAX_HOSTNAME_BYTES: usize = 64;
 const MAX_NAMESERVERS: usize = 3;

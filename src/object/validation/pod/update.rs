@@ -4,68 +4,16 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::kinds::POD;
 use crate::validation::field::{Causes, Field, same};
 use crate::validation::{meta, names};
 
+use super::equality::{differences, identical};
 use super::{annotations, placement};
 
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
      `spec.tolerations` (only additions to existing tolerations),\
      `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
-
-/// Fields of a pod spec that are pointers upstream, so that an empty value differs from an absent one.
-const POINTERS: [&str; 33] = [
-    "activeDeadlineSeconds",
-    "affinity",
-    "allowPrivilegeEscalation",
-    "automountServiceAccountToken",
-    "capabilities",
-    "dataSource",
-    "dataSourceRef",
-    "defaultMode",
-    "dnsConfig",
-    "enableServiceLinks",
-    "exec",
-    "fsGroup",
-    "grpc",
-    "hostUsers",
-    "httpGet",
-    "labelSelector",
-    "lifecycle",
-    "mode",
-    "namespaceSelector",
-    "optional",
-    "privileged",
-    "readOnlyRootFilesystem",
-    "runAsGroup",
-    "runAsNonRoot",
-    "runAsUser",
-    "selector",
-    "setHostnameAsFQDN",
-    "shareProcessNamespace",
-    "sleep",
-    "storageClassName",
-    "tcpSocket",
-    "terminationGracePeriodSeconds",
-    "volumeAttributesClassName",
-];
-
-/// Compares two pod specs, templates or parts of them. Unlike for [`same`], `runAsUser: 0` differs from no `runAsUser`.
-pub(in crate::validation) fn identical(a: &Value, b: &Value) -> bool {
-    same(a, b) && has_pointers_of(a, b) && has_pointers_of(b, a)
-}
-
-/// Returns whether each of the [`POINTERS`] that is set in `other` is also set in `value`.
-fn has_pointers_of(value: &Value, other: &Value) -> bool {
-    match other {
-        Value::Object(members) => members.iter().all(|(name, member)| {
-            let is_missing = value[name].is_null() && !member.is_null() && POINTERS.contains(&name.as_str());
-            !is_missing && has_pointers_of(&value[name], member)
-        }),
-        Value::Array(items) => items.iter().enumerate().all(|(i, item)| has_pointers_of(&value[i], item)),
-        _ => true,
-    }
-}
 
 /// Checks a Pod update.
 pub(in crate::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
@@ -87,8 +35,8 @@ pub(in crate::validation) fn on_update(new: &Field<'_>, old: &Field<'_>, causes:
     if old.child("schedulingGates").len() > 0 {
         gated(&new, &old, &mut munged, causes);
     }
-    if !identical(&munged, old.value) {
-        let changed = differences(&munged, old.value).join("\n");
+    if !identical(&POD, &["spec"], &munged, old.value) {
+        let changed = differences(&POD, &["spec"], &munged, old.value).join("\n");
         let why = format!("pod updates may not change fields other than {UPDATABLE}\n{changed}");
         causes.forbidden(&new, &why);
     }
@@ -172,7 +120,10 @@ fn gated(new: &Field<'_>, old: &Field<'_>, munged: &mut Value, causes: &mut Caus
     only_narrowed_terms(&terms, &old_terms, causes);
     let Some(spec) = munged.as_object_mut() else { return };
     spec.insert("nodeSelector".into(), before.value.clone());
-    let keeps = |name: &str| identical(&new.value["affinity"][name], &old.value["affinity"][name]);
+    let keeps = |name: &str| {
+        let (now, before) = (&new.value["affinity"][name], &old.value["affinity"][name]);
+        now.is_null() == before.is_null() && identical(&POD, &["spec", "affinity", name], now, before)
+    };
     if keeps("podAffinity") && keeps("podAntiAffinity") {
         spec.insert("affinity".into(), old.value["affinity"].clone());
     }
@@ -193,39 +144,5 @@ fn only_narrowed_terms(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
         if is_widened || !lists.iter().all(is_extended) {
             causes.invalid(&term, "only additions are allowed (no mutations or deletions)");
         }
-    }
-}
-
-/// Lists the differing fields with both values, which is easier to read than upstream's diff of Go structs.
-fn differences(new: &Value, old: &Value) -> Vec<String> {
-    let mut found = Vec::new();
-    walk("spec", new, old, &mut found);
-    found
-}
-
-fn walk(path: &str, new: &Value, old: &Value, found: &mut Vec<String>) {
-    if identical(new, old) {
-        return;
-    }
-    match (new, old) {
-        (Value::Object(x), Value::Object(y)) => {
-            let mut names: Vec<_> = x.keys().chain(y.keys()).collect();
-            names.sort();
-            names.dedup();
-            for name in names {
-                let (path, new, old) = (format!("{path}.{name}"), &new[name], &old[name]);
-                if POINTERS.contains(&name.as_str()) && new.is_null() != old.is_null() {
-                    found.push(format!("{path}: {old} -> {new}"));
-                } else {
-                    walk(&path, new, old, found);
-                }
-            }
-        }
-        (Value::Array(x), Value::Array(y)) if x.len() == y.len() => {
-            for (i, (v, w)) in x.iter().zip(y).enumerate() {
-                walk(&format!("{path}[{i}]"), v, w, found);
-            }
-        }
-        _ => found.push(format!("{path}: {old} -> {new}")),
     }
 }

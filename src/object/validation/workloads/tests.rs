@@ -5,6 +5,7 @@
 use serde_json::{Value, json};
 
 use crate::validation::{self, Cause};
+use crate::write::{FieldValidation, Rules, WriteError, WriteInfo};
 use crate::{Kind, defaults, kinds};
 
 /// Returns a valid object of `kind` with the merge patch `changes`, defaulted as in a client's write over `old`.
@@ -283,4 +284,131 @@ fn a_field_without_effect_is_named_when_the_spec_changes() {
     let after = |changes: Value| validation::update_warnings(kind, &write(kind, changes, Some(&old)), &old);
     assert_eq!(after(json!({"spec": {"replicas": 2}})), expected);
     assert_eq!(after(json!({"metadata": {"labels": {"a": "b"}}})), [""; 0]);
+}
+
+#[test]
+fn an_update_without_pod_level_resources_keeps_them() {
+    let old = pod(json!({"resources": {"limits": {"cpu": "1"}}}));
+    assert_eq!(write(&kinds::POD, json!({"spec": {"resources": null}}), Some(&old)), old);
+}
+
+#[test]
+fn rules_of_an_init_container_need_a_policy() {
+    let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [1]}});
+    let init = |policy: Value| {
+        let own = json!({"name": "i", "image": "x", "restartPolicy": policy, "restartPolicyRules": [rule]});
+        created(&kinds::POD, &pod(json!({"initContainers": [own]})))
+    };
+    assert_eq!(init(Value::Null), "spec.initContainers[0].restartPolicy Required");
+    assert_eq!(init("Never".into()), "");
+}
+
+#[test]
+fn an_image_volume_needs_an_image_in_a_template_too() {
+    let spec = volume(json!({"image": {}}));
+    let deployment = write(&kinds::DEPLOYMENT, json!({"spec": {"template": {"spec": spec}}}), None);
+    assert_eq!(created(&kinds::DEPLOYMENT, &deployment), "spec.template.spec.volumes[0].image.reference Required");
+    assert_eq!(created(&kinds::POD, &pod(spec)), "spec.volumes[0].image.reference Required");
+}
+
+#[test]
+fn the_size_of_an_ephemeral_volume_is_rounded_unless_it_is_stored() {
+    const SIZE: &str = "/spec/volumes/0/ephemeral/volumeClaimTemplate/spec/resources/requests/storage";
+    let claim = json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "100u"}}}});
+    let mut stored = pod(volume(json!({"ephemeral": {"volumeClaimTemplate": claim}})));
+    assert_eq!(stored.pointer(SIZE).unwrap(), "1m");
+    *stored.pointer_mut(SIZE).unwrap() = "100u".into();
+    assert_eq!(write(&kinds::POD, json!({}), Some(&stored)), stored);
+}
+
+/// Sends `object` through the whole write path as a POST of the manager `client`.
+fn posted(kind: &'static Kind, object: &Value) -> Result<Value, String> {
+    let by = WriteInfo { manager: "client", subresource: "", now: "2026-01-01T00:00:00Z".parse().unwrap() };
+    let (rules, body) = (Rules::from(kind).tracked(by), object.to_string());
+    match crate::write::create(rules, "shop", body.as_bytes(), "application/json", FieldValidation::Strict, "") {
+        Ok(written) => Ok(written.object),
+        Err(WriteError::Invalid { causes, .. }) => Err(brief(causes)),
+        Err(other) => panic!("{other}"),
+    }
+}
+
+#[test]
+fn empty_lists_are_refused_where_upstream_tells_them_from_none() {
+    let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
+    let spec = json!({"scaleTargetRef": target, "maxReplicas": 2, "behavior": {"scaleUp": {"policies": []}}});
+    let kind = kinds::by_api_version("autoscaling/v2", "HorizontalPodAutoscaler").unwrap();
+    let refusal = posted(kind, &json!({"metadata": {"name": "web"}, "spec": spec})).unwrap_err();
+    assert_eq!(refusal, "spec.behavior.scaleUp.policies Required");
+    let refusal = posted(&kinds::POD, &pod(json!({"resources": {"claims": []}}))).unwrap_err();
+    assert_eq!(refusal, "spec.resources.claims Forbidden");
+    let stored = posted(&kinds::POD, &pod(container(json!({"resources": {"claims": []}})))).unwrap();
+    assert_eq!(stored["spec"]["containers"][0]["resources"], json!({}));
+}
+
+#[test]
+fn an_empty_overhead_reaches_only_the_admission_of_a_new_pod() {
+    let empty = json!({"overhead": {}});
+    assert_eq!(posted(&kinds::POD, &pod(empty.clone())).unwrap()["spec"]["overhead"], json!({}));
+    let old = pod(json!({}));
+    assert_eq!(write(&kinds::POD, json!({"spec": empty}), Some(&old)), old);
+    let template = write(&kinds::DEPLOYMENT, json!({"spec": {"template": {"spec": empty}}}), None);
+    assert_eq!(posted(&kinds::DEPLOYMENT, &template).unwrap().pointer("/spec/template/spec/overhead"), None);
+}
+
+#[test]
+fn the_creator_of_a_job_owns_the_labels_from_its_template() {
+    let job = posted(&kinds::JOB, &write(&kinds::JOB, json!({}), None)).unwrap();
+    let owned = &job["metadata"]["managedFields"][0]["fieldsV1"]["f:metadata"];
+    assert_eq!(*owned, json!({"f:labels": {".": {}, "f:app": {}}}));
+}
+
+#[test]
+fn quantities_in_a_status_are_rounded() {
+    let tiny = json!({"cpu": "100u"});
+    let mut pod =
+        json!({"status": {"containerStatuses": [{"allocatedResources": tiny, "resources": {"limits": tiny}}]}});
+    defaults::on_client_write(&kinds::POD, &mut pod);
+    let rounded = json!({"allocatedResources": {"cpu": "1m"}, "resources": {"limits": {"cpu": "1m"}}});
+    assert_eq!(pod["status"]["containerStatuses"][0], rounded);
+    let claims = json!({"spec": {"volumeClaimTemplates": [{"status": {"capacity": tiny}}]}});
+    let mut set = write(&kinds::STATEFUL_SET, claims, None);
+    let capacity = &mut set["spec"]["volumeClaimTemplates"][0]["status"]["capacity"];
+    assert_eq!(std::mem::replace(capacity, tiny), json!({"cpu": "1m"}));
+    assert_eq!(write(&kinds::STATEFUL_SET, json!({}), Some(&set)), set);
+}
+
+#[test]
+fn the_name_prefix_of_a_stateful_set_is_a_label() {
+    for (prefix, expected) in [("web-", ""), ("a.example-", "metadata.generateName Invalid")] {
+        let set = write(&kinds::STATEFUL_SET, json!({"metadata": {"generateName": prefix}}), None);
+        assert_eq!(created(&kinds::STATEFUL_SET, &set), expected);
+        assert_eq!(brief(validation::on_stored(&kinds::STATEFUL_SET, &set)), "");
+    }
+}
+
+#[test]
+fn a_job_reports_the_labels_that_it_inherits() {
+    let mut changes = json!({"spec": {"template": {"metadata": {"labels": {"app": "-"}}}}});
+    let job = write(&kinds::JOB, changes.clone(), None);
+    assert_eq!(created(&kinds::JOB, &job), "spec.template.labels Invalid, metadata.labels Invalid");
+    changes["metadata"] = json!({"labels": {"own": "a"}});
+    assert_eq!(created(&kinds::JOB, &write(&kinds::JOB, changes, None)), "spec.template.labels Invalid");
+}
+
+#[test]
+fn a_manual_selector_cannot_pass_for_a_generated_one() {
+    let spec = json!({"manualSelector": true, "selector": {"matchLabels": {"app": "web"}}});
+    let job = write(&kinds::JOB, json!({"spec": spec}), None);
+    let causes = updated(&kinds::JOB, &job, json!({"spec": {"manualSelector": false}}));
+    assert!(causes.contains("spec.selector Invalid"), "{causes}");
+}
+
+#[test]
+fn a_template_generation_counts_only_real_changes() {
+    let network = |host: Value| json!({"spec": {"template": {"spec": {"hostNetwork": host}}}});
+    let stored = write(&kinds::DAEMON_SET, network(false.into()), None);
+    for (host, generation) in [(Value::Null, "1"), (true.into(), "2")] {
+        let set = write(&kinds::DAEMON_SET, network(host), Some(&stored));
+        assert_eq!(set["metadata"]["annotations"]["deprecated.daemonset.template.generation"], generation);
+    }
 }

@@ -49,7 +49,9 @@ impl Raw {
     fn valid_json(body: &[u8]) -> Result<Self, String> {
         let mut deserializer = serde_json::Deserializer::from_slice(body);
         let seed = Seed { depth: 0 };
-        let raw = seed.deserialize(&mut deserializer).map_err(|e| e.to_string())?;
+        let describe =
+            |e: serde_json::Error| if e.is_eof() { "unexpected end of JSON input".into() } else { e.to_string() };
+        let raw = seed.deserialize(&mut deserializer).map_err(describe)?;
         deserializer.end().map_err(|e| e.to_string())?;
         Ok(raw)
     }
@@ -59,7 +61,7 @@ impl Raw {
     /// # Errors
     /// A message for a syntax error, excessive nesting or excessive alias expansion.
     pub fn yaml(body: &[u8]) -> Result<Self, String> {
-        yaml::parse(body, yaml::Dialect::Go)
+        yaml::parse(body, yaml::Dialect::Go).map(Self::last_wins)
     }
 
     /// Like [`Self::yaml`], but with the scalars of YAML 1.2, in which `no` and `0400` are strings. Files written for
@@ -68,7 +70,32 @@ impl Raw {
     /// # Errors
     /// See [`Self::yaml`].
     pub fn yaml_1_2(body: &[u8]) -> Result<Self, String> {
-        yaml::parse(body, yaml::Dialect::Core)
+        yaml::parse(body, yaml::Dialect::Core).map(Self::last_wins)
+    }
+
+    /// Replaces the value of each member that a later duplicate overrides with null. The typed decoder would merge the
+    /// two, which upstream does only for the JSON of a built-in kind. The duplicate can still be reported.
+    #[must_use]
+    pub fn last_wins(mut self) -> Self {
+        self.clear_overridden();
+        self
+    }
+
+    fn clear_overridden(&mut self) {
+        match self {
+            Self::Object(members) => {
+                let mut seen = BTreeSet::new();
+                for (name, value) in members.iter_mut().rev() {
+                    if seen.insert(name.as_str()) {
+                        value.clear_overridden();
+                    } else {
+                        *value = Self::Null;
+                    }
+                }
+            }
+            Self::List(items) => items.iter_mut().for_each(Self::clear_overridden),
+            _ => {}
+        }
     }
 
     /// Returns the field `name` of an object. As in JSON parsers, the last duplicate wins.

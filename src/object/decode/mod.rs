@@ -4,6 +4,7 @@
 //! times, quantities and bytes are in canonical form. Equivalent inputs therefore give the same object, and typed
 //! readers can rely on its structure.
 
+mod json_schema;
 mod scalar;
 #[cfg(test)]
 mod tests;
@@ -86,7 +87,7 @@ impl Target {
     }
 }
 
-/// Decodes an object. A missing `apiVersion` or `kind` defaults to that of `target`.
+/// Decodes an object. A missing `apiVersion` or `kind` defaults to that of `target`, except in a custom resource.
 ///
 /// # Errors
 /// [`DecodeError::MediaType`] for anything but JSON, YAML and protobuf, and otherwise [`DecodeError::Content`] with
@@ -113,6 +114,12 @@ pub fn decode_with(
 ) -> Result<Decoded, DecodeError> {
     let raw = read(target, body, content_type)?;
     check_kind(target, &raw).map_err(DecodeError::Content)?;
+    if &*target.shape.name == kinds::CUSTOM && raw.member("apiVersion").and_then(Raw::as_str).is_none_or(str::is_empty)
+    {
+        let expected = target.api_version();
+        let why = format!("the API version in the data () does not match the expected API version ({expected})");
+        return Err(DecodeError::Content(why));
+    }
     let reject = |why: String| DecodeError::Content(target.type_error(target.kind, target.version, &why));
     let (object, field_errors) = typed(raw).map_err(reject)?;
     let warnings = apply_field_validation(field_errors, validation).map_err(reject)?;
@@ -157,7 +164,12 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
         }
         _ => return Err(DecodeError::MediaType(UNKNOWN_FORMAT.into())),
     };
+    let has_kind = raw.member("kind").and_then(Raw::as_str).is_some_and(|kind| !kind.is_empty());
     match raw {
+        // Upstream fills in the kind only of an object that has a Go type.
+        Raw::Object(_) if !has_kind && &*target.shape.name == kinds::CUSTOM => {
+            Err(unrecognized(format!("Object 'Kind' is missing in '{}'", String::from_utf8_lossy(body))))
+        }
         Raw::Object(_) => Ok(raw),
         Raw::Null if !body.trim_ascii().is_empty() => Ok(Raw::Object(Vec::new())),
         other => Err(unrecognized(format!(
@@ -195,7 +207,7 @@ fn summary(body: &[u8]) -> String {
 /// Go's message, if a value has the wrong type.
 pub fn typed(target: &Target, raw: Raw) -> Result<(Value, Vec<String>), String> {
     let mut decoder = Decoder::default();
-    let mut object = decoder.structure(raw, target.shape)?;
+    let mut object = decoder.structure(raw, target.shape, None)?;
     object.insert("apiVersion".into(), target.api_version().into());
     object.insert("kind".into(), target.kind.into());
     Ok((Value::Object(object), decoder.field_errors))
@@ -234,11 +246,14 @@ pub fn check_kind(target: &Target, raw: &Raw) -> Result<(), String> {
 }
 
 /// Returns the Go package of a group's internal types.
-fn internal_package(group: &str) -> &str {
+pub fn internal_package(group: &str) -> &str {
     if group.is_empty() { "core" } else { group.split('.').next().unwrap_or(group) }
 }
 
 /// The state of a schema-guided traversal of a document.
+///
+/// As in Go, a repeated member is decoded into the value of its earlier occurrence, which the methods take as `before`:
+/// structs and maps merge, and lists do so by position.
 #[derive(Default)]
 struct Decoder {
     /// Current path, such as `spec.containers[0].image`.
@@ -251,7 +266,12 @@ struct Decoder {
 }
 
 impl Decoder {
-    fn structure(&mut self, raw: Raw, shape: &'static Struct) -> Result<Map<String, Value>, String> {
+    fn structure(
+        &mut self,
+        raw: Raw,
+        shape: &'static Struct,
+        before: Option<Value>,
+    ) -> Result<Map<String, Value>, String> {
         let members = match raw {
             Raw::Object(members) => members,
             Raw::Null => Vec::new(),
@@ -259,7 +279,7 @@ impl Decoder {
         };
         let base = self.path.len();
         let mut seen = BTreeSet::new();
-        let mut out = Map::new();
+        let mut out = members_of(before);
         for (name, value) in members {
             raw::push_name(&mut self.path, &name);
             match shape.field(&name) {
@@ -270,10 +290,12 @@ impl Decoder {
                     }
                     let outer = std::mem::replace(&mut self.context, shape.short_name());
                     self.fields.push(name.clone());
-                    match self.field(value, field, &name)? {
-                        Some(value) => out.insert(name, value),
-                        None => out.remove(&name),
+                    let before = out.remove(&name);
+                    let value = match self.context {
+                        json_schema::SCHEMA => self.keyword(&name, value, shape, before)?,
+                        _ => self.field(value, field, &name, before)?,
                     };
+                    out.extend(value.map(|value| (name, value)));
                     self.fields.pop();
                     self.context = outer;
                 }
@@ -284,26 +306,52 @@ impl Decoder {
     }
 
     /// Decodes a field's value. Returns `None` if it is equivalent to an absent field.
-    fn field(&mut self, raw: Raw, field: &'static Field, name: &str) -> Result<Option<Value>, String> {
+    fn field(
+        &mut self,
+        raw: Raw,
+        field: &'static Field,
+        name: &str,
+        before: Option<Value>,
+    ) -> Result<Option<Value>, String> {
         if raw == Raw::Null {
-            return Ok(None);
+            // Null resets a pointer, list or map, and leaves any other value as it is.
+            let is_nullable = matches!(field.zero, Zero::Absent | Zero::Null)
+                || matches!(field.shape, Shape::List(_) | Shape::Map(_));
+            return Ok(before.filter(|_| !is_nullable));
         }
-        let value = self.value(raw, &field.shape)?;
+        let value = self.value(raw, &field.shape, before)?;
         // Upstream omits empty optional fields. An empty `managedFields` is kept, because clients set it on purpose.
         let empty = match &value {
             Value::Array(items) => items.is_empty() && matches!(field.shape, Shape::List(_)),
             Value::Object(members) => members.is_empty() && matches!(field.shape, Shape::Map(_)),
             _ => false,
         };
-        Ok((!empty || field.zero == Zero::Written || name == "managedFields").then_some(value))
+        Ok((!empty || field.zero == Zero::Written || name == "managedFields" || self.refuses_empty(name))
+            .then_some(value))
     }
 
-    fn value(&mut self, raw: Raw, shape: &'static Shape) -> Result<Value, String> {
+    /// Returns whether upstream refuses an empty value of the current field, though it accepts none.
+    fn refuses_empty(&self, name: &str) -> bool {
+        match (self.context, name) {
+            ("HPAScalingRules", "policies") => true,
+            ("PodSpec", "overhead") => self.fields == ["spec", "overhead"],
+            ("ResourceRequirements", "claims") => self.path.ends_with("spec.resources.claims"),
+            _ => false,
+        }
+    }
+
+    fn value(&mut self, raw: Raw, shape: &'static Shape, before: Option<Value>) -> Result<Value, String> {
         match shape {
-            Shape::Struct(id) => self.structure(raw, id.get()).map(Value::Object),
+            Shape::Struct(id) => {
+                let mut members = self.structure(raw, id.get(), before)?;
+                if id.get().short_name() == json_schema::VERSION {
+                    json_schema::drop_allowed_empties(&mut members);
+                }
+                Ok(Value::Object(members))
+            }
             Shape::Opaque => Ok(raw.into_value()),
-            Shape::List(inner) => self.list(raw, shape, inner),
-            Shape::Map(inner) => self.map(raw, shape, inner),
+            Shape::List(inner) => self.list(raw, shape, inner, before),
+            Shape::Map(inner) => self.map(raw, shape, inner, before),
             _ => scalar::read(raw, shape).map_err(|bad| match bad {
                 scalar::ScalarError::Type(found) => {
                     // An `IntOrString` that is no string is parsed as its integer.
@@ -315,22 +363,23 @@ impl Decoder {
         }
     }
 
-    fn list(&mut self, raw: Raw, shape: &Shape, inner: &'static Shape) -> Result<Value, String> {
+    fn list(&mut self, raw: Raw, shape: &Shape, inner: &'static Shape, before: Option<Value>) -> Result<Value, String> {
         let items = match raw {
             Raw::List(items) => items,
             other => return Err(self.mismatch(&scalar::go_value(&other), &shape.go_type())),
         };
         let base = self.path.len();
         let mut out = Vec::with_capacity(items.len());
+        let mut before = if let Some(Value::Array(before)) = before { before } else { Vec::new() }.into_iter();
         for (i, item) in items.into_iter().enumerate() {
             raw::push_index(&mut self.path, i);
-            out.push(self.element(item, inner)?);
+            out.push(self.element(item, inner, before.next())?);
             self.path.truncate(base);
         }
         Ok(Value::Array(out))
     }
 
-    fn map(&mut self, raw: Raw, shape: &Shape, inner: &'static Shape) -> Result<Value, String> {
+    fn map(&mut self, raw: Raw, shape: &Shape, inner: &'static Shape, before: Option<Value>) -> Result<Value, String> {
         let members = match raw {
             Raw::Object(members) => members,
             other => return Err(self.mismatch(&scalar::go_value(&other), &shape.go_type())),
@@ -339,18 +388,29 @@ impl Decoder {
         let mut out = Map::new();
         for (name, value) in members {
             raw::push_name(&mut self.path, &name);
-            let value = self.element(value, inner)?;
+            // A review is echoed and never stored, so a null list in its `extra` can stay null, as upstream.
+            let stays_null = value == Raw::Null && self.context == "SubjectAccessReviewSpec";
+            let value = if stays_null { Value::Null } else { self.element(value, inner, None)? };
             if out.insert(name, value).is_some() {
                 raw::report(&mut self.field_errors, "duplicate field", &self.path);
             }
             self.path.truncate(base);
         }
-        Ok(Value::Object(out))
+        let mut merged = members_of(before);
+        if merged.is_empty() {
+            return Ok(Value::Object(out));
+        }
+        merged.extend(out);
+        Ok(Value::Object(merged))
     }
 
     /// Decodes an element of a list or map. As in Go, null becomes the type's zero value.
-    fn element(&mut self, raw: Raw, shape: &'static Shape) -> Result<Value, String> {
-        if raw == Raw::Null { Ok(scalar::zero(shape)) } else { self.value(raw, shape) }
+    fn element(&mut self, raw: Raw, shape: &'static Shape, before: Option<Value>) -> Result<Value, String> {
+        if raw == Raw::Null {
+            Ok(before.unwrap_or_else(|| scalar::zero(shape)))
+        } else {
+            self.value(raw, shape, before)
+        }
     }
 
     /// Formats a type mismatch as Go's JSON decoder does.
@@ -361,4 +421,8 @@ impl Decoder {
         let fields = self.fields.join(".");
         format!("json: cannot unmarshal {found} into Go struct field {}.{fields} of type {expected}", self.context)
     }
+}
+
+fn members_of(value: Option<Value>) -> Map<String, Value> {
+    if let Some(Value::Object(members)) = value { members } else { Map::new() }
 }

@@ -155,9 +155,9 @@ fn unparsable_body_is_summarized_in_the_error() {
     let start =
         "the object provided is unrecognized (must be of type Pod): couldn't get version/kind; json parse error: ";
     let table = [
-        ("", "EOF while parsing a value at line 1 column 0 (<empty>)"),
+        ("", "unexpected end of JSON input (<empty>)"),
         ("nope", "expected ident at line 1 column 2 (6e6f7065)"),
-        (r#"{"a":"#, r#"EOF while parsing a value at line 1 column 5 ({"a":)"#),
+        (r#"{"a":"#, r#"unexpected end of JSON input ({"a":)"#),
         ("[]", "json: cannot unmarshal array into Go value of type struct (5b5d)"),
         (r#"{} {}"#, r#"trailing characters at line 1 column 4 ({} {})"#),
         (
@@ -323,4 +323,19 @@ fn typed_of(target: &Target, value: Value) -> Value {
     let (object, field_errors) = typed(target, Raw::from(value)).unwrap();
     assert!(field_errors.is_empty(), "{field_errors:?}");
     object
+}
+
+#[test]
+fn repeated_members_merge_in_json_but_not_in_yaml() {
+    let body = br#"{"metadata": {"name": "a", "labels": {"a": "1", "b": "1"}, "annotations": {"a": "1"}},
+        "metadata": {"name": null, "labels": {"b": "2"}, "annotations": null},
+        "spec": {"containers": [{"name": "a"}, {"name": "b"}], "containers": [{"image": "i"}]}}"#;
+    let read = |media| decode(&Target::of(&kinds::POD), body, media, FieldValidation::Warn).unwrap();
+    let (json, yaml) = (read("application/json"), read("application/yaml"));
+    assert_eq!(json.object["metadata"], json!({"name": "a", "labels": {"a": "1", "b": "2"}}));
+    assert_eq!(json.object["spec"]["containers"], json!([{"name": "a", "image": "i"}]));
+    assert_eq!(json.warnings, [r#"duplicate field "metadata""#, r#"duplicate field "spec.containers""#]);
+    assert_eq!(yaml.object["metadata"], json!({"labels": {"b": "2"}}));
+    assert_eq!(yaml.object["spec"]["containers"], json!([{"image": "i"}]));
+    assert_eq!(yaml.warnings, json.warnings);
 }

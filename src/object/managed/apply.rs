@@ -80,11 +80,11 @@ pub fn apply(
             let left: Vec<_> = conflicts.into_iter().filter(|(_, set)| !set.difference(&allowed).is_empty()).collect();
             if !left.is_empty() {
                 let left = left.into_iter().map(|(manager, set)| (manager, set.difference(&allowed))).collect();
-                return Err(ApplyError::Conflicts(to_field_conflicts(left)));
+                return Err(ApplyError::Conflicts(to_field_conflicts(left, by)));
             }
-            context.run(true).map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts)))
+            context.run(true).map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts, by)))
         }
-        other => other.map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts))),
+        other => other.map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts, by))),
     }
 }
 
@@ -202,7 +202,7 @@ fn check(topology: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Resu
     Ok(())
 }
 
-fn to_field_conflicts(conflicts: Conflicts) -> Vec<FieldConflict> {
+fn to_field_conflicts(conflicts: Conflicts, by: &WriteInfo<'_>) -> Vec<FieldConflict> {
     let mut all = Vec::new();
     for (manager, set) in conflicts {
         let mut name = format!("{:?}", manager.name);
@@ -210,7 +210,8 @@ fn to_field_conflicts(conflicts: Conflicts) -> Vec<FieldConflict> {
             name = format!("{name} with subresource {:?}", manager.subresource);
         }
         if manager.operation == Operation::Update {
-            name = format!("{name} using {}", manager.api_version);
+            let version = if by.subresource == "scale" { "autoscaling/v1" } else { &manager.api_version };
+            name = format!("{name} using {version}");
         }
         all.extend(set.paths().iter().map(|path| FieldConflict { manager: name.clone(), field: show(path) }));
     }

@@ -121,6 +121,7 @@ impl Managers {
 
     /// Sets the fields that `manager` owns, whose entry was `before`. The timestamp becomes `now` if the field set
     /// changed, or if the manager `wrote` new values and the timestamp is at least `TIMESTAMP_REFRESH_INTERVAL` old.
+    /// As upstream, a write through `/scale` records no time.
     pub fn set(
         &mut self,
         manager: &Manager,
@@ -133,12 +134,13 @@ impl Managers {
         let now = Timestamp::from_second(now.as_second()).expect("a timestamp truncated to seconds is valid");
         let fresh = |t: &Timestamp| now.duration_since(*t).unsigned_abs() < TIMESTAMP_REFRESH_INTERVAL;
         let time = match before {
+            before if manager.subresource == "scale" => before.and_then(|before| before.time),
             Some(ManagedEntry { fields: same, time: Some(time), .. }) if same == fields && (!wrote || fresh(&time)) => {
-                time
+                Some(time)
             }
-            _ => now,
+            _ => Some(now),
         };
-        let owned = ManagedEntry { fields, time: Some(time), api_version: api_version.to_owned() };
+        let owned = ManagedEntry { fields, time, api_version: api_version.to_owned() };
         self.0.insert(manager.clone(), owned);
     }
 

@@ -42,7 +42,7 @@ pub fn apply<'a>(
     let rules = rules.tracked(options.by);
     let (mut config, mut warnings) = read(rules, key, body, options)?;
     let revision = meta::revision(key.kind, &config, config["metadata"]["resourceVersion"].as_str())?;
-    let specified = config.clone();
+    let (specified, generation) = (config.clone(), config["metadata"].get("generation").cloned());
     identify(key, current, &mut config)?;
     let config = restrict_to_part(rules, config, options.part);
     let live = current.map_or_else(|| placeholder(key), |current| view::from_stored(key.kind, current.clone()));
@@ -51,6 +51,9 @@ pub fn apply<'a>(
     let Applied { mut object, managed } = applied.map_err(|e| to_write_error(key, e))?;
     if options.by.manager == managed::KUBECTL && options.part == Part::Spec {
         update_last_applied(&mut object, specified);
+    }
+    if current.is_none() {
+        set(&mut object["metadata"], "generation", generation);
     }
     // Decoding drops the nulls and empty values that mattered only for ownership.
     let (object, _) = rules.typed(Part::Spec, Raw::from(object)).map_err(|why| untyped(key, &why))?;
@@ -126,7 +129,11 @@ fn read(
     options: ApplyOptions<'_>,
 ) -> Result<(Value, Vec<String>), WriteError> {
     let malformed = |why: String| WriteError::BadRequest(format!("error decoding YAML: {why}"));
-    let raw = if body.first() == Some(&b'{') { Raw::json(body).or_else(|_| Raw::yaml(body)) } else { Raw::yaml(body) };
+    let raw = if body.first() == Some(&b'{') {
+        Raw::json(body).map(Raw::last_wins).or_else(|_| Raw::yaml(body))
+    } else {
+        Raw::yaml(body)
+    };
     let raw = raw.map_err(malformed)?;
     let target = rules.target(options.part);
     let text = |name: &str| raw.member(name).and_then(Raw::as_str).unwrap_or_default();

@@ -6,7 +6,7 @@ use crate::Kind;
 use crate::decode::DecodeError;
 use crate::managed::FieldConflict;
 use crate::patch::PatchError;
-use crate::validation::{Cause, CauseReason};
+use crate::validation::{Cause, CauseReason, quoted};
 
 /// The reason a write is rejected. Messages are upstream's, and the API layer maps each variant to a status code.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -67,7 +67,7 @@ impl WriteError {
 
 /// Creates an invalid-value cause for `field`.
 pub(super) fn invalid_value(field: &str, value: &str, why: &str) -> Cause {
-    let message = format!("Invalid value: {value:?}: {why}");
+    let message = format!("Invalid value: {}: {why}", quoted(value));
     Cause { reason: CauseReason::FieldValueInvalid, field: field.to_owned(), message }
 }
 

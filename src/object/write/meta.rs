@@ -12,7 +12,8 @@ use crate::validation::{Cause, CauseReason};
 
 use super::error::{WriteError, invalid_value};
 
-/// Metadata fields that the store sets. Client values for them are ignored.
+/// Metadata fields that the store sets. Client values for them are ignored, but for the initial `generation` of a
+/// kind that does not count it.
 pub(super) const SYSTEM: [&str; 7] = [
     "uid",
     "resourceVersion",

@@ -28,7 +28,7 @@ pub use error::WriteError;
 pub use meta::{SUFFIX_LENGTH, suffix};
 pub use rules::{Rules, to_store};
 pub use scale::scale;
-pub use strategy::creates_on_update;
+pub use strategy::{creates_on_update, has_generation};
 
 #[cfg(test)]
 mod tests;
@@ -171,6 +171,11 @@ fn decode_body(
 fn track(rules: Rules<'_>, live: Option<&Value>, new: &mut Value, assigned: &[&str]) {
     let Some(by) = &rules.by else { return };
     let mut own = new.clone();
+    // The store gives a new Job without labels those of its template. Its creator owns the ones that it wrote there.
+    if live.is_none() && *rules.kind() == crate::kinds::JOB && own["metadata"]["labels"].is_null() {
+        let labels = own.pointer("/spec/template/metadata/labels").cloned();
+        set(&mut own["metadata"], "labels", labels);
+    }
     for (parent, name) in assigned.iter().filter_map(|path| path.rsplit_once('/')) {
         own.pointer_mut(parent).into_iter().for_each(|parent| set(parent, name, None));
     }
@@ -191,7 +196,11 @@ fn warnings_of(kind: &'static Kind, part: Part, new: &Value, old: Option<&Value>
 fn prepare_create(rules: Rules<'_>, namespace: &str, mut object: Value, suffix: &str) -> Result<Value, WriteError> {
     let kind = rules.kind().stored();
     meta::ensure_namespace(kind, namespace, &mut object)?;
+    let generation =
+        object["metadata"].get("generation").filter(|given| **given != 0 && !has_generation(kind)).cloned();
     meta::prepare_create(&mut object, suffix)?;
+    set(&mut object["metadata"], "generation", generation);
+    defaults::name_unnamed(kind, &mut object, suffix);
     rules.apply_defaults(&mut object, None);
     rules.init_status(&mut object);
     let causes = rules.on_create(&object);

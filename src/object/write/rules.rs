@@ -210,7 +210,7 @@ fn typed(version: &Version, raw: Raw) -> Result<(Value, Vec<String>), String> {
         other => return decode::typed(&Target::of(version.kind), other),
     };
     let (known, rest): (Vec<_>, Vec<_>) = members.into_iter().partition(|(name, _)| is_known(name));
-    let (mut object, mut field_errors) = decode::typed(&Target::of(version.kind), Raw::Object(known))?;
+    let (mut object, mut field_errors) = decode::typed(&Target::of(version.kind), Raw::Object(known).last_wins())?;
     let rest = Raw::Object(rest);
     field_errors.extend(rest.duplicates());
     if let (Some(members), Value::Object(rest)) = (object.as_object_mut(), rest.into_value()) {

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::Kind;
+use crate::{Kind, kinds};
 
 /// Returns whether a PUT of a missing object creates it (`AllowCreateOnUpdate`).
 pub fn creates_on_update(kind: &Kind) -> bool {
@@ -11,6 +11,42 @@ pub fn creates_on_update(kind: &Kind) -> bool {
         ("", "endpoints" | "events" | "limitranges" | "services")
             | ("coordination.k8s.io" | "events.k8s.io" | "node.k8s.io" | "rbac.authorization.k8s.io", _)
     ) && !kind.is_custom()
+}
+
+/// Returns whether a new object of this kind has `metadata.generation` 1, which each change of its spec raises. Other
+/// kinds keep the one that their creator gives, if any.
+pub fn has_generation(kind: &Kind) -> bool {
+    // The kinds whose upstream strategy increments the generation. For some, everything but metadata counts as spec.
+    const WITH_GENERATION: [&Kind; 27] = [
+        &kinds::POD_TEMPLATE,
+        &kinds::ENDPOINT_SLICE,
+        &kinds::PRIORITY_CLASS,
+        &kinds::MUTATING_ADMISSION_POLICY,
+        &kinds::MUTATING_ADMISSION_POLICY_BINDING,
+        &kinds::FLOW_SCHEMA,
+        &kinds::PRIORITY_LEVEL_CONFIGURATION,
+        &kinds::DEVICE_CLASS,
+        &kinds::DEVICE_TAINT_RULE,
+        &kinds::RESOURCE_SLICE,
+        &kinds::POD,
+        &kinds::REPLICATION_CONTROLLER,
+        &kinds::DAEMON_SET,
+        &kinds::DEPLOYMENT,
+        &kinds::REPLICA_SET,
+        &kinds::STATEFUL_SET,
+        &kinds::CRON_JOB,
+        &kinds::JOB,
+        &kinds::CUSTOM_RESOURCE_DEFINITION,
+        &kinds::INGRESS,
+        &kinds::INGRESS_CLASS,
+        &kinds::NETWORK_POLICY,
+        &kinds::POD_DISRUPTION_BUDGET,
+        &kinds::MUTATING_WEBHOOK_CONFIGURATION,
+        &kinds::VALIDATING_ADMISSION_POLICY,
+        &kinds::VALIDATING_ADMISSION_POLICY_BINDING,
+        &kinds::VALIDATING_WEBHOOK_CONFIGURATION,
+    ];
+    kind.is_custom() || WITH_GENERATION.contains(&kind)
 }
 
 /// Returns whether an update must give a `resourceVersion` (the opposite of `AllowUnconditionalUpdate`).
@@ -39,7 +75,7 @@ pub(super) fn assigned_fields(kind: &Kind, given: &Value) -> Vec<&'static str> {
         _ => &[],
     };
     let mut paths: Vec<_> = assigned.iter().copied().filter(is_unset).collect();
-    if *kind == crate::kinds::POD && ACCOUNT.iter().all(is_unset) {
+    if *kind == kinds::POD && ACCOUNT.iter().all(is_unset) {
         paths.extend(ACCOUNT);
     }
     paths

@@ -440,3 +440,15 @@ fn existing_errors_are_tolerated_but_new_ones_rejected() {
         }
     }
 }
+
+#[test]
+fn creator_sets_the_generation_only_of_kinds_that_do_not_count_it() {
+    let map = |generation: i64| post(&kinds::CONFIG_MAP, &json!({"metadata": {"name": "a", "generation": generation}}));
+    assert_eq!(map(7).unwrap().object["metadata"]["generation"], 7);
+    assert_eq!(map(0).unwrap().object["metadata"].get("generation"), None);
+    let Err(WriteError::Invalid { causes, .. }) = map(-1) else { panic!("a negative generation is accepted") };
+    assert_eq!(causes[0].field, "metadata.generation");
+    let mut deployment = web();
+    deployment["metadata"]["generation"] = (-1).into();
+    assert_eq!(post(&kinds::DEPLOYMENT, &deployment).unwrap().object["metadata"].get("generation"), None);
+}

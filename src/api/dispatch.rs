@@ -74,11 +74,12 @@ impl Api {
             Some((route, options)) => (Some(route), Params::parse(&format!("{options}&{query}"))),
             None => (parse(&path), Params::parse(query)),
         };
-        // Health and version checks must work whatever the state of RBAC, and are not audited. Invalid credentials are
-        // still rejected on every path.
+        // Health and version checks must work whatever the state of RBAC, and are not audited. Invalid credentials and
+        // impersonation are still rejected on every path.
         let open = matches!(route, Some(Route::Health(_) | Route::Version));
         let identity = if open {
-            self.authenticate(client_cert, &head.headers).await?
+            let user = self.authenticate(client_cert, &head.headers).await?;
+            self.impersonated(&user, &head.headers)?.unwrap_or(user)
         } else {
             let info = match &extension {
                 Some(extension) => aggregator::request_info(extension, &head.method, &path, &params),
@@ -191,14 +192,8 @@ impl Api {
         if let Some(conn) = head.extensions.get::<Arc<ConnPermit>>().filter(|_| !user.is_anonymous()) {
             conn.promote();
         }
-        let user = match impersonate::requested_user(&head.headers)? {
-            None => user,
-            Some(other) => {
-                let other = self.impersonate(&user, other)?;
-                trace.impersonated = Some(other.clone());
-                other
-            }
-        };
+        trace.impersonated = self.impersonated(&user, &head.headers)?;
+        let user = trace.impersonated.clone().unwrap_or(user);
         trace.reason = match self.authorize(&user, info) {
             Err(_) if adapters::may_list(self, &user, info) => String::new(),
             decision => decision?,

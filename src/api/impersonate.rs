@@ -23,7 +23,7 @@ const AUTHENTICATION: &str = "authentication.k8s.io";
 ///
 /// # Errors
 /// 400 if groups, a uid or extras are given without a user.
-pub fn requested_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
+fn requested_user(headers: &HeaderMap) -> Result<Option<User>, Status> {
     let values = |name: &str| -> Vec<String> {
         headers.get_all(name).iter().map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned()).collect()
     };
@@ -55,11 +55,16 @@ pub fn strip_credentials(headers: &mut HeaderMap) {
 }
 
 impl Api {
-    /// Checks that `user` may impersonate `other`, and returns the effective user.
+    /// Returns the user that `headers` ask `user` to act as, if any.
     ///
     /// # Errors
-    /// 403 with upstream's message.
-    pub(super) fn impersonate(&self, user: &User, mut other: User) -> Result<User, Status> {
+    /// 400 for incomplete headers, 403 with upstream's message.
+    pub(super) fn impersonated(&self, user: &User, headers: &HeaderMap) -> Result<Option<User>, Status> {
+        requested_user(headers)?.map(|other| self.impersonate(user, other)).transpose()
+    }
+
+    /// Checks that `user` may impersonate `other`, and returns the effective user.
+    fn impersonate(&self, user: &User, mut other: User) -> Result<User, Status> {
         for info in rights(&other) {
             let decision = self.decide(user, &info.attributes());
             if !decision.allowed {

@@ -91,6 +91,7 @@ mod table;
 mod tests;
 mod tls;
 mod unstored;
+mod user_info;
 mod verbs;
 mod version;
 mod watch;

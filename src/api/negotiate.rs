@@ -3,6 +3,9 @@
 use axum::http::HeaderMap;
 use axum::http::header::ACCEPT;
 
+use skein_object::Kind;
+use skein_object::decode::internal_package;
+
 use super::status::Status;
 
 /// The encoding of a response.
@@ -36,11 +39,36 @@ pub struct Negotiated {
     pub view: View,
     /// Whether the client asked for the representation in `meta.k8s.io/v1beta1`.
     pub is_beta: bool,
+    /// Whether the client asked for `PartialObjectMetadataList`, which only a list can be.
+    pub is_metadata_list: bool,
 }
 
 impl Negotiated {
     /// Full objects in JSON: the default without an `Accept` header.
-    pub const PLAIN: Self = Self { form: Form::Json, view: View::Full, is_beta: false };
+    pub const PLAIN: Self = Self { form: Form::Json, view: View::Full, is_beta: false, is_metadata_list: false };
+
+    /// Checks that the representation suits one object of `kind`, or a list of them.
+    ///
+    /// # Errors
+    /// 406 for a list as `PartialObjectMetadata`, or one object as `PartialObjectMetadataList`.
+    pub fn check_shape(self, kind: &'static Kind, is_list: bool) -> Result<(), Status> {
+        if self.view != View::Metadata || self.is_metadata_list == is_list {
+            return Ok(());
+        }
+        let (package, name) = if kind.is_custom() {
+            ("unstructured", "Unstructured")
+        } else {
+            (internal_package(kind.stored().group), kind.kind)
+        };
+        let message = if is_list {
+            format!("you requested PartialObjectMetadata, but the requested object is a list (*{package}.{name}List)")
+        } else {
+            format!(
+                "you requested PartialObjectMetadataList, but the requested object is not a list (*{package}.{name})"
+            )
+        };
+        Err(Status::new(406, "NotAcceptable", message))
+    }
 }
 
 /// The views offered for objects.
@@ -111,7 +139,8 @@ impl<'a> Range<'a> {
             (Some("APIGroupDiscoveryList"), "apidiscovery.k8s.io", "v2") => View::Aggregated,
             _ => return None,
         };
-        Some(Negotiated { form, view, is_beta: view != View::Full && self.version == "v1beta1" })
+        let is_beta = view != View::Full && self.version == "v1beta1";
+        Some(Negotiated { form, view, is_beta, is_metadata_list: self.convert == Some("PartialObjectMetadataList") })
     }
 }
 

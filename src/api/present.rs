@@ -122,6 +122,14 @@ impl Renderer {
         self.negotiated.form
     }
 
+    /// Checks that the negotiated view suits the response to a read, which is a list or one object.
+    ///
+    /// # Errors
+    /// As [`Negotiated::check_shape`].
+    pub fn check_shape(&self, is_list: bool) -> Result<(), Status> {
+        self.negotiated.check_shape(self.kind, is_list)
+    }
+
     /// Builds a response with one object.
     pub fn object(&self, code: StatusCode, entry: &Entry) -> Response<Body> {
         let mut body = Vec::with_capacity(entry.json.len() + 1);

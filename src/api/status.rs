@@ -180,7 +180,8 @@ impl Status {
 
     /// 406: the client accepts no supported media type.
     pub fn not_acceptable() -> Self {
-        let message = "only the following media types are accepted: application/json, application/yaml";
+        let message = "only the following media types are accepted: application/json, application/yaml, \
+                       application/vnd.kubernetes.protobuf";
         Self::new(406, "NotAcceptable", message)
     }
 

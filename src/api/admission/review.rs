@@ -11,6 +11,7 @@ use skein_object::write::Part;
 
 use crate::audit;
 use crate::status::Status;
+use crate::user_info::user_info;
 
 use super::proposed::ProposedWrite;
 
@@ -50,14 +51,7 @@ impl Review<'_> {
             _ => json!({"group": kind.group, "version": kind.version, "kind": kind.kind}),
         };
         let gvr = |kind: &Kind| json!({"group": kind.group, "version": kind.version, "resource": kind.plural});
-        let requester = proposed.user;
-        let mut user = json!({"username": requester.name, "groups": requester.groups});
-        if !requester.uid.is_empty() {
-            user["uid"] = json!(requester.uid);
-        }
-        if !requester.extra.is_empty() {
-            user["extra"] = json!(requester.extra);
-        }
+        let user = user_info(proposed.user);
         let mut request = json!({
             "uid": uid,
             "kind": gvk(form),

@@ -13,6 +13,7 @@ use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 
 use crate::request_info::RequestInfo;
+use crate::user_info::user_info;
 
 /// Maximum logged bytes of a path.
 const MAX_PATH: usize = 1_024;
@@ -108,7 +109,7 @@ pub fn event(http: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
         "stage": if trace.long { "ResponseStarted" } else { "ResponseComplete" },
         "requestURI": http.uri,
         "verb": truncate(&info.verb, MAX_TEXT),
-        "user": trace.user.as_ref().map_or_else(|| json!({}), user),
+        "user": trace.user.as_ref().map_or_else(|| json!({}), user_info),
         "sourceIPs": http.from.map(|at| vec![at.ip().to_string()]).unwrap_or_default(),
         "userAgent": http.agent,
         "responseStatus": {"metadata": {}, "code": code},
@@ -116,7 +117,7 @@ pub fn event(http: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
         "stageTimestamp": now.micro_time(),
     });
     if let Some(other) = &trace.impersonated {
-        event["impersonatedUser"] = user(other);
+        event["impersonatedUser"] = user_info(other);
     }
     if info.path.is_none() && !info.group_version_resource()[2].is_empty() {
         event["objectRef"] = object(&info);
@@ -132,17 +133,6 @@ pub fn event(http: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
         event["annotations"][name] = text.into();
     }
     event
-}
-
-fn user(user: &User) -> Value {
-    let mut fields = json!({"username": user.name, "groups": user.groups});
-    if !user.uid.is_empty() {
-        fields["uid"] = user.uid.clone().into();
-    }
-    if !user.extra.is_empty() {
-        fields["extra"] = json!(user.extra);
-    }
-    fields
 }
 
 fn object(info: &RequestInfo) -> Value {

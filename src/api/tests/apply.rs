@@ -167,3 +167,18 @@ async fn kubectl_migrates_from_client_side_apply() {
     assert_eq!((code, &last["data"]), (200, &json!({"x": "2"})), "fields that are no longer applied are removed");
     assert_eq!(managers(&last), ["kubectl Apply"]);
 }
+
+#[tokio::test]
+async fn applied_scale_conflicts_in_its_own_version_and_records_no_time() {
+    let (cluster, path) = (Cluster::new().await, format!("{WEB}/scale"));
+    cluster.post(&format!("{DEPLOYMENTS}?fieldManager=first"), &deployment("web")).await;
+    let scale =
+        json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"}, "spec": {"replicas": 7}});
+    let refusal = cluster.apply(&path, "fieldManager=scaler", &scale).await.1;
+    assert_eq!(refusal["details"]["causes"][0]["message"], r#"conflict with "first" using autoscaling/v1"#);
+    assert_eq!(cluster.apply(&path, "fieldManager=scaler&force=true", &scale).await.0, 200);
+    let scaled = cluster.get(WEB).await.1;
+    assert_eq!(managers(&scaled), ["scaler Apply scale", "first Update"]);
+    let has_time = |at: usize| scaled["metadata"]["managedFields"][at]["time"].is_string();
+    assert_eq!((has_time(0), has_time(1)), (false, true));
+}

@@ -184,3 +184,17 @@ async fn metadata_only_view_is_served() {
     let one = cluster.json(Method::GET, &format!("{MAPS}/m0"), &[("accept", accept)], "").await.1;
     assert_eq!((&one["kind"], &one["metadata"]["name"]), (&json!("PartialObjectMetadata"), &json!("m0")));
 }
+
+#[tokio::test]
+async fn metadata_view_of_the_wrong_shape_is_not_acceptable() {
+    let cluster = with_maps(1).await;
+    for (path, view, why) in [
+        (MAPS.to_owned(), "PartialObjectMetadata", "a list (*core.ConfigMapList)"),
+        (format!("{MAPS}/m0"), "PartialObjectMetadataList", "not a list (*core.ConfigMap)"),
+    ] {
+        let accept = format!("application/json;as={view};v=v1;g=meta.k8s.io");
+        let (code, status) = cluster.json(Method::GET, &path, &[("accept", &accept)], "").await;
+        let message = format!("you requested {view}, but the requested object is {why}");
+        assert_eq!((code, &status["message"]), (406, &json!(message)));
+    }
+}

@@ -384,3 +384,27 @@ async fn log_uses_container_id_from_status() {
     let end = tokio::time::timeout(std::time::Duration::from_secs(5), chunks.next());
     assert!(end.await.unwrap().is_none());
 }
+
+#[tokio::test]
+async fn dry_run_of_a_create_has_no_resource_version() {
+    let cluster = Cluster::new().await;
+    let (code, created) = cluster.post(&format!("{MAPS}?dryRun=All"), &config_map("a", "x")).await;
+    assert_eq!((code, created["metadata"].get("resourceVersion")), (201, None));
+    assert!(cluster.config_map("a", "x").await["metadata"]["resourceVersion"].is_string());
+}
+
+#[tokio::test]
+async fn open_paths_check_impersonation() {
+    let cluster = Cluster::new().await;
+    let request = |name: &str| Request::get("/version").header(name, "a").body(Body::empty()).unwrap();
+    assert_eq!(cluster.send_as(Some(&super::admin()), request("impersonate-user")).await.0, 200);
+    assert_eq!(cluster.send_as(Some(&super::admin()), request("impersonate-group")).await.0, 400);
+    assert_eq!(cluster.send_as(None, request("impersonate-user")).await.0, 403);
+}
+
+#[tokio::test]
+async fn unprintable_field_manager_is_quoted_as_in_go() {
+    let (_, status) = Cluster::new().await.post(&format!("{MAPS}?fieldManager=%01"), &config_map("a", "x")).await;
+    let message = r#"Invalid value: "\x01": invalid character U+0001 (at position 0)"#;
+    assert_eq!(status["details"]["causes"][0]["message"], message);
+}

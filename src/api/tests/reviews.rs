@@ -124,3 +124,12 @@ async fn anonymous_review_is_forbidden() {
     let request = Request::post(format!("{AUTHENTICATION}/selfsubjectreviews")).body(Body::from(body)).unwrap();
     assert_eq!(cluster.api.handle_as(request, None).await.status(), 403);
 }
+
+#[tokio::test]
+async fn review_is_echoed_without_server_set_metadata() {
+    let spec = json!({"user": "jane", "extra": {"a": null}, "resourceAttributes": {"verb": "get"}});
+    let mut body = review("SubjectAccessReview", &spec);
+    body["metadata"] = json!({"uid": "u", "deletionGracePeriodSeconds": -1});
+    let (code, answer) = Cluster::new().await.post(&format!("{AUTHORIZATION}/subjectaccessreviews"), &body).await;
+    assert_eq!((code, &answer["metadata"], &answer["spec"]), (201, &json!({}), &spec));
+}

@@ -96,7 +96,11 @@ impl Request<'_> {
             Key::new(kind, namespace, written.object["metadata"]["name"].as_str().unwrap_or_default())
         };
         let mutated = self.may_be_mutated(&self.proposed(Operation::Create, target, Part::Spec));
-        let mut written = self.compute(target, Part::Spec, mutated, compute)?;
+        let admission_first = |status| {
+            let unvalidated = || compute(rules.lenient()).ok().map(|written| written.object);
+            self.api.admission_first(&self.proposed(Operation::Create, target, Part::Spec), status, unvalidated)
+        };
+        let mut written = self.compute(target, Part::Spec, mutated, &compute).map_err(admission_first)?;
         let key = named(&written);
         let proposed = self.proposed(Operation::Create, &key, Part::Spec);
         self.api.classify(&proposed, &mut written.object)?;
@@ -151,8 +155,10 @@ impl Request<'_> {
         let proposed = self.proposed(operation, key, apply_options.part);
         let mutated = self.may_be_mutated(&proposed);
         let first = if mutated { rules.lenient() } else { rules };
-        let mut written =
-            write::apply(first, key, current, body, apply_options).map_err(|e| errors::of_write(e, key))?;
+        let mut written = write::apply(first, key, current, body, apply_options).map_err(|error| {
+            let unvalidated = || Some(write::apply(rules.lenient(), key, current, body, apply_options).ok()?.object);
+            self.api.admission_first(&proposed, errors::of_write(error, key), unvalidated)
+        })?;
         let old = current.unwrap_or(&Value::Null);
         self.api.classify(&proposed, &mut written.object)?;
         if mutated {
@@ -191,7 +197,8 @@ impl Request<'_> {
         let mut mutated = self.api.mutate(proposed, Objects { new: &new, old: &old }).await?;
         // Containers added by webhooks need LimitRange defaults too.
         self.api.apply_limit_defaults(proposed, &mut mutated.object);
-        let mut again = decode(mutated.object.to_string().as_bytes()).map_err(|e| errors::of_write(e, proposed.key))?;
+        let mut again = decode(mutated.object.to_string().as_bytes())
+            .map_err(|e| self.api.admission_first(proposed, errors::of_write(e, proposed.key), || Some(new)))?;
         // Fields that admission adds have no manager.
         if let Some(metadata) = again.object["metadata"].as_object_mut() {
             metadata.remove("managedFields");

@@ -5,6 +5,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use skein_object::admission::Operation;
+use skein_object::validation::quoted;
 use skein_object::write::{FieldValidation, Part, WriteInfo};
 
 use crate::clock::now;
@@ -85,7 +86,8 @@ fn check_manager(name: &str) -> impl Iterator<Item = Cause> {
     let message = format!("Too long: may not be more than {MAX_MANAGER_BYTES} bytes");
     let too_long = (name.len() > MAX_MANAGER_BYTES).then(|| cause("FieldValueTooLong", "fieldManager", message));
     let unprintable = name.char_indices().find(|(_, c)| !is_printable(*c)).map(|(at, c)| {
-        let message = format!("Invalid value: {name:?}: invalid character U+{:04X} (at position {at})", u32::from(c));
+        let message =
+            format!("Invalid value: {}: invalid character U+{:04X} (at position {at})", quoted(name), u32::from(c));
         cause("FieldValueInvalid", "fieldManager", message)
     });
     too_long.into_iter().chain(unprintable)

@@ -28,9 +28,19 @@ pub(super) async fn insert(
         Err(Rejected::AlreadyExists { .. }) => Ok(None),
         answer => {
             let created = api.converted(renderer, &answer?.entry).await?;
+            let created = if options.dry_run { without_revision(&created).into() } else { created };
             Ok(Some(warn(renderer.object(StatusCode::CREATED, &created), &warnings)))
         }
     }
+}
+
+/// Returns a new object as a dry run shows it. It was never stored, so it has no `resourceVersion`.
+fn without_revision(entry: &Entry) -> Entry {
+    let mut object = entry.value();
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.remove("resourceVersion");
+    }
+    Entry::of(entry.key.clone(), entry.revision, &object)
 }
 
 /// Stores the admitted successor of `entry`, whose value is `current`, and returns the response. Returns `None` if a
@@ -49,7 +59,7 @@ pub(super) async fn replace(
         return Err(Status::modified(key));
     }
     let last = entry.terminating.then(|| Entry::of(entry.key.clone(), entry.revision, &object));
-    let change = if api.to_storage(renderer, Some(entry), &mut object).await? {
+    let change = if api.update_to_storage(renderer, entry, part, &mut object).await? {
         whole_change(key.stored(), entry, object)
     } else {
         change_of(key.stored(), part, entry, object)

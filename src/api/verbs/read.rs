@@ -30,6 +30,7 @@ pub async fn get(api: &Api, key: &Key, headers: &HeaderMap, params: &Params) -> 
     let renderer = api.renderer(key.kind, headers, params)?;
     let snapshot = fresh(api, params.revision()?).await?;
     let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
+    renderer.check_shape(false)?;
     Ok(renderer.object(StatusCode::OK, &*api.converted(&renderer, entry).await?))
 }
 
@@ -41,6 +42,7 @@ pub async fn get_scale(api: &Api, key: &Key, headers: &HeaderMap, params: &Param
     let renderer = api.renderer(key.kind, headers, params)?;
     let snapshot = fresh(api, params.revision()?).await?;
     let entry = api.converted(&renderer, snapshot.get(key).ok_or_else(|| Status::not_found(key))?).await?;
+    renderer.check_shape(false)?;
     Ok(renderer.scale(StatusCode::OK, &entry))
 }
 
@@ -82,6 +84,7 @@ async fn list(
     renderer: Renderer,
     params: &Params,
 ) -> Result<Response<Body>, Status> {
+    renderer.check_shape(true)?;
     check_options(params, false)?;
     params.number("timeoutSeconds")?;
     params.revision().map_err(|status| {

@@ -240,3 +240,32 @@ async fn the_status_of_a_cron_job_and_of_a_service_is_read_back() {
         assert_eq!((&read["status"], &read["metadata"]["annotations"]["patched"]), (&status, &json!("true")));
     }
 }
+
+#[tokio::test]
+async fn creators_generation_outlasts_updates_of_a_kind_that_does_not_count_them() {
+    let cluster = started().await;
+    let (leases, maps) = ("/apis/coordination.k8s.io/v1/namespaces/default/leases", format!("{HERE}/configmaps"));
+    for collection in [maps.as_str(), leases] {
+        let created = cluster.create(collection, &json!({"metadata": {"name": "a", "generation": 7}})).await;
+        assert_eq!(created["metadata"]["generation"], 7, "{collection}");
+        let change = json!({"metadata": {"generation": 9, "labels": {"a": "b"}}});
+        let (_, patched) = cluster.patch("merge", &format!("{collection}/a"), &change).await;
+        assert_eq!(patched["metadata"]["generation"], 7, "{patched}");
+    }
+}
+
+#[tokio::test]
+async fn csi_driver_has_a_generation_once_its_spec_changes() {
+    const DRIVERS: &str = "/apis/storage.k8s.io/v1/csidrivers";
+    let cluster = started().await;
+    let created = cluster.create(DRIVERS, &json!({"metadata": {"name": "a"}, "spec": {}})).await;
+    assert_eq!(created["metadata"].get("generation"), None);
+    for (change, generation) in [
+        (json!({"spec": {"requiresRepublish": true}}), 1),
+        (json!({"metadata": {"labels": {"a": "b"}}}), 1),
+        (json!({"spec": {"requiresRepublish": false}}), 2),
+    ] {
+        let (_, patched) = cluster.patch("merge", &format!("{DRIVERS}/a"), &change).await;
+        assert_eq!(patched["metadata"]["generation"], generation, "{patched}");
+    }
+}

@@ -25,6 +25,7 @@ use crate::respond::{self, warn};
 use crate::state::{Api, Call};
 use crate::status::Status;
 use crate::unstored::{Review, ReviewType};
+use crate::user_info::user_info;
 
 use super::options::Options;
 
@@ -45,15 +46,7 @@ pub async fn create(
     let user = call.identity.clone();
     let decoded = read(&target, &options, call).await?;
     let mut object = decoded.object;
-    if !object["metadata"].is_object() {
-        object["metadata"] = json!({});
-    }
-    if let Some(namespace) = &namespace {
-        check_namespace(&object, namespace)?;
-        object["metadata"]["namespace"] = namespace.as_str().into();
-    } else if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("namespace");
-    }
+    prepare_metadata(&mut object, namespace.as_deref())?;
     object["status"] = match evaluate(api, &user, review, &object).await {
         Ok(status) => status,
         Err(refusal) => return Ok(warn(refusal.response(), &decoded.warnings)),
@@ -64,6 +57,18 @@ pub async fn create(
         ReviewType::Token | ReviewType::Access { .. } => {}
     }
     Ok(warn(respond::document(form, StatusCode::CREATED, text::write(&object)), &decoded.warnings))
+}
+
+/// Sets the request's namespace, and clears the metadata that only the server may set.
+fn prepare_metadata(object: &mut Value, namespace: Option<&str>) -> Result<(), Status> {
+    const CLEARED: [&str; 6] =
+        ["namespace", "uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "selfLink"];
+    namespace.map_or(Ok(()), |namespace| check_namespace(object, namespace))?;
+    let mut metadata = object["metadata"].as_object_mut().map(std::mem::take).unwrap_or_default();
+    metadata.retain(|name, _| !CLEARED.contains(&name.as_str()));
+    metadata.extend(namespace.map(|namespace| ("namespace".to_owned(), namespace.into())));
+    object["metadata"] = metadata.into();
+    Ok(())
 }
 
 /// Decodes the body of a kind that is not stored.
@@ -92,7 +97,7 @@ pub(super) fn check_namespace(object: &Value, namespace: &str) -> Result<(), Sta
 async fn evaluate(api: &Api, user: &User, review: &Review, object: &Value) -> Result<Value, Status> {
     let spec = &object["spec"];
     match review.review_type {
-        ReviewType::SelfSubject => Ok(json!({"userInfo": info(user)})),
+        ReviewType::SelfSubject => Ok(json!({"userInfo": user_info(user)})),
         ReviewType::Token => review_token(api, spec).await,
         ReviewType::Rules => match spec["namespace"].as_str().unwrap_or_default() {
             "" => Err(Status::bad_request("no namespace on request")),
@@ -114,24 +119,14 @@ async fn evaluate(api: &Api, user: &User, review: &Review, object: &Value) -> Re
     }
 }
 
-fn info(user: &User) -> Value {
-    let mut info = json!({"username": user.name, "groups": user.groups});
-    if !user.uid.is_empty() {
-        info["uid"] = user.uid.clone().into();
-    }
-    if !user.extra.is_empty() {
-        info["extra"] = json!(user.extra);
-    }
-    info
-}
-
 async fn review_token(api: &Api, spec: &Value) -> Result<Value, Status> {
     let token = spec["token"].as_str().unwrap_or_default();
     if token.is_empty() {
         return Err(Status::bad_request("token is required for TokenReview in authentication"));
     }
     Ok(match api.review_token(token, &audiences(&spec["audiences"])).await {
-        Ok((user, audiences)) => json!({"authenticated": true, "user": info(&user), "audiences": audiences}),
+        Ok((user, audiences)) => json!({"authenticated": true, "user": user_info(&user), "audiences": audiences}),
+        // Upstream omits `authenticated` here, but programs written against released builds may read it.
         Err(why) => json!({"authenticated": false, "user": {}, "error": why}),
     })
 }

@@ -9,16 +9,8 @@ use crate::status::{Cause, Details, Status};
 use crate::unstored::Review;
 
 const ATTRIBUTES: &str = "spec.resourceAttributes";
-/// The metadata that a review may have: its namespace, and the fields that upstream clears or ignores.
-const ALLOWED_METADATA: [&str; 7] = [
-    "namespace",
-    "managedFields",
-    "uid",
-    "creationTimestamp",
-    "deletionTimestamp",
-    "deletionGracePeriodSeconds",
-    "selfLink",
-];
+/// The metadata that a review may have.
+const ALLOWED_METADATA: [&str; 2] = ["namespace", "managedFields"];
 
 #[derive(Default)]
 struct Causes(Vec<Cause>);

@@ -56,3 +56,68 @@ fn a_pod_templates_generation_follows_its_template() {
     let written = [rig.create(template("x", "1")), rig.update(template("y", "1")), rig.update(template("y", "2"))];
     assert_eq!(written.map(|object| object["metadata"]["generation"].as_u64().unwrap()), [1, 1, 2]);
 }
+
+fn create_of_kind(rig: &mut Rig, kind: &'static Kind) -> Key {
+    let key = if kind.namespaced { Key::new(kind, "shop", "a") } else { Key::cluster(kind, "a") };
+    let object = json!({"metadata": {"name": "a"}, "spec": {}});
+    rig.commit(Change::Create { key: key.clone(), object }).unwrap();
+    key
+}
+
+#[test]
+fn a_clients_status_shows_until_the_controller_writes_again() {
+    for (kind, field, computed, written) in [
+        (&kinds::POD_DISRUPTION_BUDGET, "disruptionsAllowed", json!(0), json!(5)),
+        (&kinds::JOB, "ready", json!(1), json!(0)),
+        (&kinds::VALIDATING_ADMISSION_POLICY, "observedGeneration", json!(1), json!(7)),
+        (&kinds::CUSTOM_RESOURCE_DEFINITION, "storedVersions", json!(["v1", "v2"]), json!(["v2"])),
+        (&kinds::NAMESPACE, "conditions", json!([{"type": "A", "status": "True"}]), json!([{"type": "A"}])),
+    ] {
+        let mut rig = Rig::new(1);
+        let key = create_of_kind(&mut rig, kind);
+        for (author, value) in [(Author::Leader, &computed), (Author::Client, &written), (Author::Leader, &computed)] {
+            let answer = rig.commit_as(author, status(&key, json!({field: value}))).unwrap().entry.value();
+            assert_eq!(&answer["status"][field], value, "{kind} {author:?}");
+            assert_eq!(rig.get(&key).unwrap(), answer, "{kind} {author:?}");
+        }
+    }
+}
+
+#[test]
+fn a_controller_clears_only_the_fields_that_it_has_seen() {
+    let mut rig = Rig::new(1);
+    let key = create_of_kind(&mut rig, &kinds::POD_DISRUPTION_BUDGET);
+    let disrupted = json!({"p": "2001-01-01T00:00:00Z"});
+    rig.submit_as(Author::Client, status(&key, json!({"disruptedPods": disrupted}))).unwrap();
+    for expected in [disrupted, Value::Null] {
+        let answer = rig.commit_as(Author::Leader, status(&key, json!({"expectedPods": 1}))).unwrap();
+        assert_eq!(answer.entry.value()["status"]["disruptedPods"], expected);
+    }
+}
+
+#[test]
+fn a_client_cannot_write_back_counts_that_a_job_has_left_behind() {
+    let mut rig = Rig::new(1);
+    let key = create_of_kind(&mut rig, &kinds::JOB);
+    rig.commit_as(Author::Leader, status(&key, json!({"succeeded": 1}))).unwrap();
+    let when = Precondition::unchanged(rig.entry(&key));
+    rig.submit_as(Author::Leader, status(&key, json!({"succeeded": 2}))).unwrap();
+    let edit = Change::Status { key: key.clone(), status: json!({"succeeded": 1, "ready": 0}), when };
+    assert_eq!(rig.submit_as(Author::Client, edit), Err(Rejected::Stale { key }));
+}
+
+#[test]
+fn a_client_reads_back_its_change_of_the_schedulers_condition() {
+    let (mut rig, key) = (Rig::new(1), pod_key("p"));
+    rig.create(pod("p"));
+    let because = |reason: &str| {
+        status(&key, json!({"conditions": [{"type": "PodScheduled", "status": "False", "reason": reason}]}))
+    };
+    let reason = |pod: Value| pod["status"]["conditions"][0]["reason"].clone();
+    rig.commit_as(Author::Leader, because("Unschedulable")).unwrap();
+    let tried = rig.store.dry_run(rig.now, Author::Client, Term(1), because("Mine")).unwrap();
+    assert_eq!([tried.entry.value(), rig.get(&key).unwrap()].map(reason), ["Mine", "Unschedulable"]);
+    rig.store.commit_for(rig.now, Author::Client, Some("ann".into()), Term(1), because("Mine")).unwrap();
+    rig.flush();
+    assert_eq!(reason(rig.get(&key).unwrap()), "Mine");
+}

@@ -20,6 +20,8 @@ const CONTENTS_FINALIZER: &str = "kubernetes";
 /// quadratic time, so the namespace is polled.
 const MAX_TRACKED_OBJECTS: usize = 32;
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause between two plans that delete Events.
+const EVENT_BURST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Reconciles the namespace at `key`. If it is terminating, its contents are deleted as by a user, respecting grace
 /// periods and finalizers. It is removed once it is empty and has no finalizers.
@@ -49,10 +51,11 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let count = finalizers.len();
     finalizers.retain(|name| name != CONTENTS_FINALIZER);
     if empty && finalizers.is_empty() && edit::finalizers(&object).is_empty() {
-        let when = Precondition::same(entry);
-        plan.changes = vec![Change::Remove { key: key.clone(), when }];
-        let delete = |event: &Arc<Entry>| Change::Delete { key: event.key.clone(), options: DeleteOptions::default() };
-        plan.changes.extend(view.list(&EVENT, Some(&key.name)).map(delete));
+        plan.changes = removal(view, entry);
+        if !matches!(plan.changes.first(), Some(Change::Remove { .. })) {
+            // Changes of Events trigger no controller.
+            plan.requeue_after(EVENT_BURST_INTERVAL);
+        }
     } else if empty && !finalizers.is_empty() && finalizers.len() < count {
         object["spec"]["finalizers"] = finalizers.into();
         plan.changes = vec![edit::update(entry, object)];
@@ -63,6 +66,18 @@ pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
         plan.requeue_after(POLL_INTERVAL);
     }
     plan
+}
+
+/// Deletes the Events of an otherwise empty namespace, and the namespace together with the last of them. It does not wait
+/// to see none, since nodes may go on recording Events.
+fn removal(view: &Snapshot, namespace: &Entry) -> Vec<Change> {
+    let mut events = view.list(&EVENT, Some(&namespace.key.name));
+    let delete = |event: &Arc<Entry>| Change::Delete { key: event.key.clone(), options: DeleteOptions::default() };
+    let mut changes: Vec<_> = events.by_ref().take(MAX_DEPENDENTS_PER_PLAN).map(delete).collect();
+    if events.next().is_none() {
+        changes.insert(0, Change::Remove { key: namespace.key.clone(), when: Precondition::same(namespace) });
+    }
+    changes
 }
 
 /// Reports what a terminating namespace waits for, in upstream's conditions.

@@ -121,3 +121,21 @@ fn a_full_namespace_is_emptied_in_bursts() {
     c.settle();
     assert!(!c.exists(&shop()));
 }
+
+#[test]
+fn events_are_deleted_in_bursts_before_their_namespace_is_removed() {
+    let mut c = Cluster::new(1);
+    c.delete(&shop(), Propagation::Background);
+    c.delete(&account(), Propagation::Background);
+    for i in 0..2 * MAX_DEPENDENTS_PER_PLAN + 50 {
+        c.create(
+            json!({"apiVersion": "v1", "kind": "Event", "metadata": {"name": format!("e{i}"), "namespace": "shop"}}),
+        );
+    }
+    for expected in [(MAX_DEPENDENTS_PER_PLAN, true), (MAX_DEPENDENTS_PER_PLAN, true), (51, false)] {
+        let plan = reconcile(Controller::Namespace, &c.view, &shop(), c.now);
+        assert_eq!((plan.changes.len(), plan.requeue.is_some()), expected);
+        c.apply_plan(Controller::Namespace, &shop(), plan);
+    }
+    assert!(!c.exists(&shop()) && c.entries(&kinds::EVENT).is_empty());
+}

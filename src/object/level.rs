@@ -20,9 +20,8 @@ pub fn new_field(kind: &Kind, object: &Value) -> Option<&'static str> {
 }
 
 fn new_pod_field(spec: &Value) -> Option<&'static str> {
-    let items = |list: &'_ Value| list.as_array().cloned().unwrap_or_default();
     let (regular, init) = (items(&spec["containers"]), items(&spec["initContainers"]));
-    let all = || regular.iter().chain(&init);
+    let all = || regular.iter().chain(init);
     let is_restarted_alone = regular.iter().any(|container| container["restartPolicy"].is_string())
         || init.iter().any(|container| container["restartPolicy"].as_str().is_some_and(|policy| policy != "Always"));
     let reads_file =
@@ -35,6 +34,10 @@ fn new_pod_field(spec: &Value) -> Option<&'static str> {
     ]
     .into_iter()
     .find_map(|(name, is_used)| is_used.then_some(name))
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
 }
 
 #[cfg(test)]

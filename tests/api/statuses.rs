@@ -63,7 +63,7 @@ async fn client_counts_show_until_corrected_and_conditions_persist() {
 }
 
 #[tokio::test]
-async fn job_accepts_only_conditions_and_cron_job_its_schedule_time() {
+async fn job_counts_are_corrected_and_cron_job_keeps_its_schedule_time() {
     const JOBS: &str = "/apis/batch/v1/namespaces/default/jobs";
     const CRON_JOBS: &str = "/apis/batch/v1/namespaces/default/cronjobs";
     let cluster = started().await;
@@ -74,7 +74,8 @@ async fn job_accepts_only_conditions_and_cron_job_its_schedule_time() {
     cluster.until(&path, |job| job["status"]["ready"] == 1).await;
     let patched =
         patch_status(&cluster, &path, json!({"ready": 0, "conditions": [{"type": "Mine", "status": "True"}]})).await;
-    assert_eq!((&patched["status"]["ready"], condition(&patched, "Mine")), (&json!(1), "True"));
+    assert_eq!((&patched["status"]["ready"], condition(&patched, "Mine")), (&json!(0), "True"));
+    cluster.until(&path, |job| job["status"]["ready"] == 1).await;
     // The controller rewrites the status, including the condition that it has read.
     cluster.patch("merge", &path, &json!({"spec": {"parallelism": 0}})).await;
     cluster.until(&path, |job| job["status"]["ready"] == 0).await;
@@ -87,4 +88,38 @@ async fn job_accepts_only_conditions_and_cron_job_its_schedule_time() {
     cluster.until(&path, |cron| cron["status"]["lastScheduleTime"].is_string()).await;
     let patched = patch_status(&cluster, &path, json!({"lastScheduleTime": "2100-01-01T00:00:00Z"})).await;
     assert_eq!(patched["status"]["lastScheduleTime"], "2100-01-01T00:00:00Z");
+}
+
+#[tokio::test]
+async fn a_budgets_false_count_is_answered_then_corrected_and_allows_no_eviction() {
+    const BUDGETS: &str = "/apis/policy/v1/namespaces/default/poddisruptionbudgets";
+    const PODS: &str = "/api/v1/namespaces/default/pods";
+    let cluster = started().await;
+    cluster.create(PODS, &json!({"metadata": {"name": "p", "labels": {"a": "b"}}, "spec": pod_spec()})).await;
+    let spec = json!({"minAvailable": 1, "selector": {"matchLabels": {"a": "b"}}});
+    cluster.create(BUDGETS, &json!({"metadata": {"name": "b"}, "spec": spec})).await;
+    let path = format!("{BUDGETS}/b");
+    cluster.until(&path, |budget| budget["status"]["currentHealthy"] == 1).await;
+
+    let mine = json!([{"type": "Mine", "status": "True", "reason": "Because", "message": "m",
+        "lastTransitionTime": "2001-01-01T00:00:00Z"}]);
+    let written = json!({"currentHealthy": 6, "desiredHealthy": 1, "disruptionsAllowed": 5, "expectedPods": 6,
+        "observedGeneration": 1, "conditions": mine, "disruptedPods": {"absent": "2100-01-01T00:00:00Z"}});
+    assert_eq!(patch_status(&cluster, &path, written.clone()).await["status"], written);
+    let corrected = cluster.until(&path, |budget| budget["status"]["disruptionsAllowed"] == 0).await;
+    assert_eq!((condition(&corrected, "Mine"), condition(&corrected, "DisruptionAllowed")), ("True", "False"));
+    assert_eq!(corrected["status"].get("disruptedPods"), None);
+    let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
+    assert_eq!(cluster.post(&format!("{PODS}/p/eviction"), &eviction).await.0, 429);
+
+    // An entry for a running pod stays, and counts, until the client removes it.
+    let disrupted = json!({"p": "2100-01-01T00:00:00Z"});
+    patch_status(&cluster, &path, json!({"disruptedPods": disrupted})).await;
+    let counted = cluster.until(&path, |budget| budget["status"]["currentHealthy"] == 0).await;
+    assert_eq!(counted["status"]["disruptedPods"], disrupted);
+    assert_eq!(
+        patch_status(&cluster, &path, json!({"disruptedPods": null})).await["status"].get("disruptedPods"),
+        None
+    );
+    cluster.until(&path, |budget| budget["status"]["currentHealthy"] == 1).await;
 }

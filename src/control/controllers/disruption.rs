@@ -1,21 +1,22 @@
 //! Disruption controller: counts the pods of a PodDisruptionBudget and reports how many may be evicted.
 //!
 //! Evictions recorded in the ledger (`object::disruption`) count as done. The status lists them in `disruptedPods`, so
-//! readers know which ones its numbers include.
+//! readers know which ones its numbers include. As upstream, an entry that a client adds there counts too.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec};
+use k8s_openapi::api::policy::v1::PodDisruptionBudgetSpec;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
 use skein_base::time::Now;
-use skein_object::{Key, Selector, disruption, kinds};
+use skein_object::disruption::{self, Ledger};
+use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Change, Entry, Precondition, Snapshot, WatchEvent};
 
 use super::{Plan, pod};
@@ -25,49 +26,74 @@ const ALLOWED: &str = "DisruptionAllowed";
 /// Updates the status of the budget at `key`.
 pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
     let Some(entry) = view.get(key) else { return Plan::default() };
-    let Some(budget) = entry.typed::<PodDisruptionBudget>() else { return Plan::default() };
-    let spec = budget.spec.unwrap_or_default();
-    let mut plan = Plan::default();
-    let lease = view.get(&disruption::key(key)).map(|lease| lease.value());
-    let ledger = lease.map(|lease| disruption::entries(&lease, now.wall)).unwrap_or_default();
-    for left in ledger.values().filter_map(|at| disruption::remaining_micros(at, now.wall)) {
-        plan.requeue_after(Duration::from_micros(left));
-    }
+    let Some(spec) = spec_of(entry) else { return Plan::default() };
     // A missing selector selects nothing; an empty one selects everything.
     let selector = spec.selector.as_ref().and_then(|selector| Selector::of_typed(selector).ok());
     let selector = selector.unwrap_or_else(Selector::nothing);
     let pods = view.selected(&kinds::POD, Some(&key.namespace), &selector);
-    let is_healthy = |pod: &&&Arc<Entry>| {
-        let counts = !pod.terminating && !pod::finished(pod) && !ledger.contains_key(&pod.key.name);
-        counts && pod.typed::<Pod>().is_some_and(|pod| pod::ready_since(&pod).is_some())
-    };
-    let healthy = number(pods.iter().filter(is_healthy).count());
-
     let old = entry.value();
-    let mut status = match expected_and_desired(view, &spec, &pods) {
-        Ok((expected, desired)) => {
-            let allowed = if expected > 0 { (healthy - desired).max(0) } else { 0 };
-            let (value, reason) = if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
-            let condition = condition(&old, value, reason, "", now);
-            json!({"currentHealthy": healthy, "desiredHealthy": desired, "expectedPods": expected,
-                "disruptionsAllowed": allowed, "conditions": [condition]})
-        }
-        Err(why) => {
-            let mut status = old["status"].clone();
-            status["disruptionsAllowed"] = 0.into();
-            status["conditions"] = json!([condition(&old, "False", "SyncFailed", &why, now)]);
-            status
-        }
-    };
+    let mut disrupted = listed_disruptions(&old["status"], &pods, now);
+    let lease = view.get(&disruption::key(key)).map(|lease| lease.value());
+    disrupted.extend(lease.map(|lease| disruption::entries(&lease, now.wall)).unwrap_or_default());
+
+    let mut plan = Plan::default();
+    for left in disrupted.values().filter_map(|at| disruption::remaining_micros(at, now.wall)) {
+        plan.requeue_after(Duration::from_micros(left));
+    }
+    let mut status = counts(&old, expected_and_desired(view, &spec, &pods), healthy(&pods, &disrupted), now);
     status["observedGeneration"] = old["metadata"]["generation"].clone();
     match status.as_object_mut() {
-        Some(status) if ledger.is_empty() => drop(status.remove("disruptedPods")),
-        _ => status["disruptedPods"] = json!(ledger),
+        Some(status) if disrupted.is_empty() => drop(status.remove("disruptedPods")),
+        _ => status["disruptedPods"] = json!(disrupted),
     }
     if status != old["status"] {
         plan.changes.push(Change::Status { key: key.clone(), status, when: Precondition::same(entry) });
     }
     plan
+}
+
+/// Reads only a budget's spec, so that no status of a client's can keep it from being corrected.
+fn spec_of(budget: &Entry) -> Option<PodDisruptionBudgetSpec> {
+    #[derive(Deserialize)]
+    struct Budget {
+        spec: Option<PodDisruptionBudgetSpec>,
+    }
+    Some(budget.typed::<Budget>()?.spec.unwrap_or_default())
+}
+
+/// Returns the unexpired entries of `disruptedPods` whose pods still wait for their deletion.
+fn listed_disruptions(status: &Value, pods: &[&Arc<Entry>], now: Now) -> Ledger {
+    let listed = |pod: &&Arc<Entry>| {
+        let at = status["disruptedPods"][&pod.key.name].as_str().filter(|_| !pod.terminating)?;
+        disruption::remaining_micros(at, now.wall).map(|_| (pod.key.name.clone(), at.to_owned()))
+    };
+    pods.iter().filter_map(listed).collect()
+}
+
+fn healthy(pods: &[&Arc<Entry>], disrupted: &Ledger) -> i32 {
+    let is_healthy = |pod: &&&Arc<Entry>| {
+        let counts = !pod.terminating && !pod::finished(pod) && !disrupted.contains_key(&pod.key.name);
+        counts && pod.typed::<Pod>().is_some_and(|pod| pod::ready_since(&pod).is_some())
+    };
+    number(pods.iter().filter(is_healthy).count())
+}
+
+/// Builds the counts and conditions of a status. If the expected number of pods is unknown, no disruption is allowed.
+fn counts(budget: &Value, wanted: Result<(i32, i32), String>, healthy: i32, now: Now) -> Value {
+    match wanted {
+        Ok((expected, desired)) => {
+            let allowed = if expected > 0 { (healthy - desired).max(0) } else { 0 };
+            let (value, reason) = if allowed > 0 { ("True", "SufficientPods") } else { ("False", "InsufficientPods") };
+            json!({"currentHealthy": healthy, "desiredHealthy": desired, "expectedPods": expected,
+                "disruptionsAllowed": allowed, "conditions": conditions(budget, value, reason, "", now)})
+        }
+        Err(why) => {
+            let mut status = budget["status"].clone();
+            status["disruptionsAllowed"] = 0.into();
+            status["conditions"] = conditions(budget, "False", "SyncFailed", &why, now);
+            status
+        }
+    }
 }
 
 /// Returns the budgets that select the pod, before or after the event.
@@ -99,7 +125,7 @@ pub fn budgets_of_scaled(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 
 fn budgets_selecting(view: &Snapshot, pod: &Entry) -> Vec<Key> {
     let selects = |budget: &&Arc<Entry>| {
-        let selector = budget.typed::<PodDisruptionBudget>().and_then(|b| b.spec?.selector);
+        let selector = spec_of(budget).and_then(|spec| spec.selector);
         selector.is_some_and(|s| Selector::of_typed(&s).is_ok_and(|s| s.matches(&pod.labels)))
     };
     let budgets = view.selecting(&kinds::POD_DISRUPTION_BUDGET, &pod.key.namespace, &pod.labels).into_iter();
@@ -169,13 +195,19 @@ fn int_or_percent(amount: &IntOrString, total: i32) -> i32 {
     }
 }
 
-/// Builds the `DisruptionAllowed` condition, keeping the transition time if its status is unchanged.
-fn condition(budget: &Value, value: &str, reason: &str, message: &str, now: Now) -> Value {
-    let before = budget["status"]["conditions"].as_array().into_iter().flatten().find(|c| c["type"] == ALLOWED);
-    let since = before.filter(|c| c["status"] == value).map(|c| c["lastTransitionTime"].clone());
-    json!({"type": ALLOWED, "status": value, "reason": reason, "message": message,
+/// Returns the budget's conditions with `DisruptionAllowed` set, keeping its transition time if its status is unchanged.
+fn conditions(budget: &Value, value: &str, reason: &str, message: &str, now: Now) -> Value {
+    let mut all = budget["status"]["conditions"].as_array().cloned().unwrap_or_default();
+    let before = all.iter_mut().find(|c| c["type"] == ALLOWED);
+    let since = before.as_ref().filter(|c| c["status"] == value).map(|c| c["lastTransitionTime"].clone());
+    let allowed = json!({"type": ALLOWED, "status": value, "reason": reason, "message": message,
         "observedGeneration": budget["metadata"]["generation"],
-        "lastTransitionTime": since.unwrap_or_else(|| now.wall.to_string().into())})
+        "lastTransitionTime": since.unwrap_or_else(|| now.wall.to_string().into())});
+    match before {
+        Some(before) => *before = allowed,
+        None => all.push(allowed),
+    }
+    all.into()
 }
 
 fn number(count: usize) -> i32 {

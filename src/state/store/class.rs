@@ -10,7 +10,7 @@
 //! | a Lease's spec, below feature level 4 | decision | the leader's register |
 //! | Pod or Node status written by its kubelet | observation | one register per (uid, node) |
 //! | status written by a client; any status of quotas, claims and volumes | client status | one register per field or condition type |
-//! | a client's override of a workload controller's status | decision | the caretaker's register (`change::shared_status`) |
+//! | a client's override of a controller's status | decision | the caretaker's register (`change::shared_status`) |
 //! | Events | ephemeral | memory |
 //! | computed EndpointSlices and Endpoints, Leases in `kube-node-lease`, `kube-root-ca.crt` | projection | memory |
 //!
@@ -22,6 +22,8 @@ use serde_json::{Value, json};
 use skein_object::{Key, Kind, defaults, kinds};
 
 use super::change::Author;
+
+pub use skein_object::write::has_generation;
 
 /// The label that names the manager of an EndpointSlice or Endpoints object.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -112,10 +114,10 @@ pub fn of_status(kind: &Kind, author: Author) -> Option<StatusClass> {
     }
 }
 
-/// Returns whether a controller recomputes this kind's status from scratch, which corrects any client write. This is
-/// not so for a Job, whose status is the only record of its finished pods.
+/// Returns whether a controller maintains every field of this kind's status, so that its write removes those that
+/// clients have added.
 pub fn is_recomputed(kind: &Kind) -> bool {
-    const RECOMPUTED: [&Kind; 8] = [
+    const RECOMPUTED: [&Kind; 10] = [
         &kinds::API_SERVICE,
         &kinds::DEPLOYMENT,
         &kinds::REPLICA_SET,
@@ -123,7 +125,9 @@ pub fn is_recomputed(kind: &Kind) -> bool {
         &kinds::STATEFUL_SET,
         &kinds::DAEMON_SET,
         &kinds::CRON_JOB,
+        &kinds::JOB,
         &kinds::HORIZONTAL_POD_AUTOSCALER,
+        &kinds::POD_DISRUPTION_BUDGET,
     ];
     RECOMPUTED.contains(&kind)
 }
@@ -177,41 +181,6 @@ pub fn is_set(path: &[&str]) -> bool {
     path == ["metadata", "finalizers"]
 }
 
-/// Returns whether objects of this kind have `metadata.generation`.
-pub fn has_generation(kind: &Kind) -> bool {
-    // The kinds whose upstream strategy increments the generation. For some, everything but metadata counts as spec.
-    const WITH_GENERATION: [&Kind; 27] = [
-        &kinds::POD_TEMPLATE,
-        &kinds::ENDPOINT_SLICE,
-        &kinds::PRIORITY_CLASS,
-        &kinds::MUTATING_ADMISSION_POLICY,
-        &kinds::MUTATING_ADMISSION_POLICY_BINDING,
-        &kinds::FLOW_SCHEMA,
-        &kinds::PRIORITY_LEVEL_CONFIGURATION,
-        &kinds::DEVICE_CLASS,
-        &kinds::DEVICE_TAINT_RULE,
-        &kinds::RESOURCE_SLICE,
-        &kinds::POD,
-        &kinds::REPLICATION_CONTROLLER,
-        &kinds::DAEMON_SET,
-        &kinds::DEPLOYMENT,
-        &kinds::REPLICA_SET,
-        &kinds::STATEFUL_SET,
-        &kinds::CRON_JOB,
-        &kinds::JOB,
-        &kinds::CUSTOM_RESOURCE_DEFINITION,
-        &kinds::INGRESS,
-        &kinds::INGRESS_CLASS,
-        &kinds::NETWORK_POLICY,
-        &kinds::POD_DISRUPTION_BUDGET,
-        &kinds::MUTATING_WEBHOOK_CONFIGURATION,
-        &kinds::VALIDATING_ADMISSION_POLICY,
-        &kinds::VALIDATING_ADMISSION_POLICY_BINDING,
-        &kinds::VALIDATING_WEBHOOK_CONFIGURATION,
-    ];
-    kind.is_custom() || WITH_GENERATION.contains(&kind)
-}
-
 /// Returns whether everything but the metadata counts as this kind's spec, whose changes raise the generation.
 pub fn has_inline_spec(kind: &Kind) -> bool {
     const INLINE: [&Kind; 4] = [
@@ -259,7 +228,7 @@ pub fn initial_status(kind: &Kind) -> Option<Value> {
     } else if *kind == kinds::REPLICA_SET {
         Some(json!({"replicas": 0}))
     } else {
-        let empty = || (*kind == kinds::DEPLOYMENT || *kind == kinds::NODE).then(|| json!({}));
+        let empty = || (*kind == kinds::DEPLOYMENT).then(|| json!({}));
         defaults::empty_status(kind).or_else(empty)
     }
 }

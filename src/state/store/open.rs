@@ -19,7 +19,7 @@ use super::intake::{merge_client_status, merge_mark};
 use super::parts::{Object, Parts, Register, Slot, Stamp, to_json};
 use super::record::{Body, Record, RecordError, bounds};
 use super::secrets::SecretKeys;
-use super::state::{Config, Store, entry_of};
+use super::state::{Config, Store};
 use super::tombstones::{GcState, Manifests, Tombstone, Tombstones};
 use super::view::Revisions;
 
@@ -275,7 +275,7 @@ impl Store {
                 self.note_hidden(&key, uid);
                 let Some(value) = self.decrypt_visible(&key, uid, value) else { continue };
                 let revision = self.revisions.next_loaded();
-                self.snapshot.publish(&key, Some(entry_of(&key, revision, value)), revision);
+                self.publish_value(&key, revision, value);
             }
         }
         let finished = self.objects.iter().filter(|(_, object)| self.is_finished(&object.working));

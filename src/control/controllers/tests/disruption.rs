@@ -75,3 +75,20 @@ fn max_unavailable_fails_without_scale_subresource() {
     );
     assert_eq!(c.entries(&kinds::POD).len(), 1);
 }
+
+#[test]
+fn client_counts_are_corrected_but_its_conditions_and_disruptions_stay() {
+    let mut c = Cluster::new(4);
+    c.create(deployment("web", 3, "app:1"));
+    let key = budget(&mut c, &json!({"minAvailable": 1}));
+    c.settle();
+    let (pods, at) = (c.pod_names(), c.now.wall.to_string());
+    let mine = json!({"type": "Mine", "status": "True"});
+    let disrupted = json!({&pods[0]: at, &pods[1]: null, &pods[2]: "2001-01-01T00:00:00Z", "absent": at});
+    c.status(&key, json!({"disruptionsAllowed": 9, "conditions": [mine], "disruptedPods": disrupted}));
+    c.settle();
+    assert_eq!(numbers(&c, &key), [2, 1, 3, 1]);
+    assert_eq!(c.value(&key)["status"]["disruptedPods"], json!({&pods[0]: at}));
+    c.wait(u64::try_from(disruption::DELETION_TIMEOUT_SECS).unwrap());
+    assert_eq!((numbers(&c, &key), condition(&c.value(&key), "Mine")), ([3, 1, 3, 2], mine));
+}

@@ -17,7 +17,7 @@ use crate::store::parts::{
 use crate::store::record::{Attribution, Body, Draft, Record};
 use crate::store::state::{Receipt, Store, entry_of};
 use crate::store::tombstones::Tombstone;
-use crate::store::view::{Entry, PublishAction};
+use crate::store::view::{Entry, PublishAction, with_conditions};
 
 use super::author::Author;
 use super::plan::{Plan, Planned, Write};
@@ -88,10 +88,16 @@ impl Store {
         if class::of_object(change.key(), None) == Class::Ephemeral {
             return self.dry_run_ephemeral(fresh, change);
         }
-        match self.plan(author, term, fresh, change)? {
-            Planned::Same(key, uid) => self.committed(&key, uid).ok_or(Rejected::NotFound { key }),
-            Planned::Do(plan) => Ok(self.preview(*plan)),
+        let overrides = if author == Author::Client { self.hidden_conditions(&change) } else { Vec::new() };
+        let mut committed = match self.plan(author, term, fresh, change)? {
+            Planned::Same(key, uid) => self.committed(&key, uid).ok_or(Rejected::NotFound { key })?,
+            Planned::Do(plan) => self.preview(*plan),
+        };
+        if !overrides.is_empty() {
+            let entry = &committed.entry;
+            committed.entry = entry_of(&entry.key, entry.revision, with_conditions(entry.value(), &overrides));
         }
+        Ok(committed)
     }
 
     fn preview(&self, plan: Plan) -> Committed {

@@ -20,7 +20,7 @@ use crate::store::state::Store;
 use super::author::Author;
 use super::plan::{Plan, Planned, Write, check_size, sized_json};
 use super::request::{Precondition, Rejected};
-use super::shared_status::without_client_conditions;
+use super::shared_status::{check_job_counts, without_client_conditions};
 use super::uid::NODE_ID;
 
 impl Store {
@@ -40,7 +40,6 @@ impl Store {
         let given = if let Value::Object(given) = status { given } else { Map::new() };
         let given = if author == Author::Kubelet { given } else { self.strip_projected(&key, uid, found, given) };
         let mut plan = self.plan_for(key, uid, found);
-        let is_recomputed = class::is_recomputed(plan.key.kind);
         let changed = match class {
             StatusClass::Observation => {
                 let value = sized_json(&plan.key, &Value::Object(given))?;
@@ -50,14 +49,15 @@ impl Store {
             }
             StatusClass::Decision => {
                 let decided = self.decide_status(&mut plan, found, author, term, given)?;
-                let cleared = is_recomputed && self.clear_client_fields(&mut plan);
+                let cleared = class::is_recomputed(plan.key.kind) && self.clear_client_fields(&mut plan, found);
                 decided || cleared
             }
             StatusClass::Client => {
                 let given = Value::Object(given);
                 check_size(&plan.key, &given)?;
                 let given = given.as_object().expect("the status was just wrapped in an object");
-                let overruled = is_recomputed && self.override_status(&mut plan, given)?;
+                check_job_counts(&plan.key, found, when)?;
+                let overruled = !class::has_kubelet_status(plan.key.kind) && self.override_status(&mut plan, given)?;
                 self.plan_client_status(&mut plan, found, given) || overruled
             }
         };

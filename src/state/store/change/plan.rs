@@ -134,7 +134,9 @@ impl Store {
         }
         check_size(&key, &object)?;
         let status = class::keeps_status_on_create(key.kind, author).then(|| object["status"].clone());
+        let generation = object["metadata"].get("generation").filter(|_| !class::has_generation(key.kind)).cloned();
         let mut intent = intent_of(key.kind, object);
+        keep_generation(&mut intent, generation);
         self.encrypt(&key, None, &mut intent)?;
         let origin = uid::origin(&key, &intent, namespace);
         let incarnation =
@@ -366,9 +368,19 @@ fn raises_generation(kind: &Kind, old: &Map<String, Value>, new: &Value, is_clie
     !old.iter().filter(rest).eq(new.as_object().into_iter().flatten().filter(rest))
 }
 
-/// Preserves the pod fields that an update cannot change: `spec.nodeName`, which is set by the creator or the
-/// scheduler, and the status derived at creation.
+/// Stores the generation that a creator gave to an object whose kind does not count it.
+fn keep_generation(intent: &mut Map<String, Value>, generation: Option<Value>) {
+    if let Some(generation) = generation
+        && let Value::Object(meta) = intent.entry("metadata").or_insert_with(|| Map::new().into())
+    {
+        meta.insert("generation".into(), generation);
+    }
+}
+
+/// Preserves the fields that an update cannot change: a creator's generation, a pod's `spec.nodeName`, which is set by
+/// the creator or the scheduler, and the status derived at a pod's creation.
 fn keep_creation_fields(key: &Key, old: &Map<String, Value>, new: &mut Map<String, Value>) {
+    keep_generation(new, old.get("metadata").and_then(|meta| meta.get("generation")).cloned());
     if *key.kind != kinds::POD {
         return;
     }

@@ -233,7 +233,7 @@ fn normalize(key: &Key, object: &mut Value) {
     object["metadata"]["name"] = key.name.clone().into();
     object["metadata"]["namespace"] = key.namespace.clone().into();
     if let Some(meta) = object["metadata"].as_object_mut() {
-        for field in ["resourceVersion", "generation", "selfLink"] {
+        for field in ["resourceVersion", "selfLink"] {
             meta.remove(field);
         }
     }

@@ -12,13 +12,14 @@
 use serde_json::{Map, Value};
 
 use skein_base::ids::Term;
+use skein_object::{Key, kinds};
 
 use crate::store::parts::status::{is_field, is_same, part_of_condition};
 use crate::store::parts::{Object, Slot};
 use crate::store::state::Store;
 
 use super::plan::Plan;
-use super::request::Rejected;
+use super::request::{Precondition, Rejected};
 
 type Fields = Map<String, Value>;
 
@@ -40,16 +41,29 @@ impl Store {
         Ok(true)
     }
 
-    /// Plans to clear the status fields added by clients. Returns whether there are any.
-    pub(super) fn clear_client_fields(&self, plan: &mut Plan) -> bool {
+    /// Plans to clear the status fields added by clients. Returns whether there are any. A field that is not published
+    /// yet stays, since the controller has not seen it.
+    pub(super) fn clear_client_fields(&self, plan: &mut Plan, found: &Object) -> bool {
+        let published = |part: &String| Some(found.published.as_ref()?.client_status.get(part)?.stamp);
         let client_status = plan
             .after
             .client_status
             .iter()
-            .filter(|(part, client_status)| client_status.value.is_some() && is_field(part));
+            .filter(|(part, client_status)| client_status.value.is_some() && is_field(part))
+            .filter(|(part, client_status)| published(part) == Some(client_status.stamp));
         let fields = client_status.map(|(part, _)| (part.clone(), None)).collect();
         self.plan_client_fields(plan, fields)
     }
+}
+
+/// Rejects a client's edit of a Job's published status while a newer one waits for the disk. That status is the only
+/// record of the Job's finished pods, and the edit would write the former counts back.
+pub(super) fn check_job_counts(key: &Key, found: &Object, when: &Precondition) -> Result<(), Rejected> {
+    let is_outdated = || found.published.as_ref().is_some_and(|it| it.elected_stamp() != found.working.elected_stamp());
+    if *key.kind == kinds::JOB && when.revision.is_some() && is_outdated() {
+        return Err(Rejected::Stale { key: key.clone() });
+    }
+    Ok(())
 }
 
 /// Removes the conditions that merely repeat a client's from a controller's status. The controller read the published

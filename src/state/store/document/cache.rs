@@ -12,6 +12,9 @@ use super::live::Document;
 /// kept.
 const MAX_DOCUMENTS: usize = 128;
 const MAX_BYTES: usize = 4 << 20;
+/// Only one document with more leaves than this is cached. Such a document, typically of a CRD, takes megabytes however
+/// small its changes are.
+const MAX_SMALL_LEAVES: usize = 1_024;
 /// An unused document is evicted after one to two times this duration. A loaded document takes several times the memory
 /// of its changes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,6 +41,12 @@ impl Cache {
 
     /// Inserts a document as the most recently used one.
     pub fn put(&mut self, uid: Uid, document: Document) {
+        let is_large = |document: &Document| document.leaves().len() > MAX_SMALL_LEAVES;
+        if is_large(&document)
+            && let Some(at) = self.entries.iter().position(|(_, cached)| is_large(cached))
+        {
+            self.remove(at);
+        }
         self.bytes += document.bytes;
         self.entries.push_back((uid, document));
         while self.entries.len() > MAX_DOCUMENTS || self.bytes > MAX_BYTES && self.entries.len() > 1 {
@@ -97,6 +106,18 @@ mod tests {
         assert_eq!(cached_count(&cache), 1);
         assert!(cache.take(uid(9)).is_some());
         assert_eq!(cache.bytes, 0);
+    }
+
+    #[test]
+    fn only_the_latest_large_document_is_cached() {
+        let mut cache = Cache::default();
+        for (n, leaves) in [(0, 1_100), (1, 10), (2, 1_100), (3, 10)] {
+            let mut document = Document::default();
+            let delta = (0..leaves).map(|at| (format!("/{at}"), Some(Leaf::Null))).collect();
+            document.write(&Actor::new(NodeId([1; 32]), 1), delta);
+            cache.put(Uid([n; 16]), document);
+        }
+        assert_eq!([0, 1, 2, 3].map(|n| cache.has(Uid([n; 16]))), [false, true, true, true]);
     }
 
     #[test]

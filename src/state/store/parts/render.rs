@@ -53,7 +53,7 @@ pub fn intent_of(kind: &skein_object::Kind, object: Value) -> Map<String, Value>
     }
     let is_custom = |name: &Value| name != BUILTIN_FINALIZER;
     let finalizers = intent.get("spec").and_then(|spec| spec["finalizers"].as_array());
-    if class::has_builtin_finalizer(kind) && !finalizers.is_some_and(|all| all.iter().any(is_custom)) {
+    if class::has_builtin_finalizer(kind) && !finalizers.is_some_and(|all| all.len() > 1 || all.iter().any(is_custom)) {
         strip(&mut intent, "spec", &["finalizers"]);
     }
     intent
@@ -92,8 +92,8 @@ pub fn render(uid: Uid, parts: &Parts, observed: Option<&Register>) -> Value {
         meta["namespace"] = key.namespace.clone().into();
     }
     meta["creationTimestamp"] = parts.birth.created.to_string().into();
-    if class::has_generation(key.kind) {
-        meta["generation"] = (parts.spec_changes.max(1) + u64::from(parts.mark.is_some())).into();
+    if let Some(generation) = generation(parts, meta.get("generation").and_then(Value::as_u64)) {
+        meta["generation"] = generation.into();
     }
     if let Some(mark) = &parts.mark {
         meta["deletionTimestamp"] = Wall::from_secs(mark.at).to_string().into();
@@ -128,6 +128,19 @@ pub fn render(uid: Uid, parts: &Parts, observed: Option<&Register>) -> Value {
         status["phase"] = phase.into();
     }
     Value::Object(object)
+}
+
+/// Returns the object's generation, if it has one. `given` is the one that its creator set.
+fn generation(parts: &Parts, given: Option<u64>) -> Option<u64> {
+    let (kind, changes) = (parts.birth.key.kind, parts.spec_changes.max(1));
+    let generation = match given.unwrap_or_default() {
+        _ if class::has_generation(kind) => changes,
+        // Upstream counts the updates of a CSIDriver, but not its creation.
+        given if *kind == kinds::CSI_DRIVER => given.saturating_add(changes - 1),
+        given => given,
+    };
+    // Clients read it as a signed number.
+    (generation > 0).then(|| generation.saturating_add(parts.mark.is_some().into()).min(i64::MAX.unsigned_abs()))
 }
 
 fn spec_of(object: &mut Map<String, Value>) -> &mut Value {

@@ -47,6 +47,9 @@ pub fn compose(
         }
     };
     lay(StatusLayer::Initial, class::initial_status(parts.birth.key.kind));
+    if *parts.birth.key.kind == kinds::PERSISTENT_VOLUME {
+        lay(StatusLayer::Initial, Some(json!({"lastPhaseTransitionTime": parts.birth.created.to_string()})));
+    }
     if *parts.birth.key.kind == kinds::CUSTOM_RESOURCE_DEFINITION {
         // Assume that a CRD's names are accepted until a conflict is found, so that it is served immediately.
         let spec = intent.get("spec").unwrap_or(&Value::Null);

@@ -40,7 +40,7 @@ fn a_status_before_its_object_is_durable_waits_for_it() {
     assert_eq!(rig.get(&key), None);
     let answers = rig.flush();
     assert_eq!(answers[1].0, ticket);
-    assert_eq!(answers[1].1.entry.value()["status"], json!({"phase": "x"}));
+    assert_eq!(answers[1].1.entry.value()["status"]["phase"], "x");
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn nodes_initial_status_is_kept_on_create() {
     let mut other = node;
     other["metadata"]["name"] = "n2".into();
     let created = rig.create(other);
-    assert_eq!(created["status"], json!({}), "a client's status is not kept");
+    assert_eq!(created["status"]["nodeInfo"]["architecture"], "", "a client's status is not kept");
 }
 
 #[test]
@@ -284,4 +284,16 @@ fn client_can_fail_a_pod_unless_it_succeeded() {
         rig.commit(status(&key, json!({"phase": "Failed"}))).unwrap();
         assert_eq!(rig.get(&key).unwrap()["status"]["phase"], expected);
     }
+}
+
+#[test]
+fn new_objects_render_as_upstream_stores_them() {
+    let mut rig = Rig::new(1);
+    let volume = rig.create(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": "a"}}));
+    let since = &volume["metadata"]["creationTimestamp"];
+    assert_eq!(volume["status"], json!({"phase": "Pending", "lastPhaseTransitionTime": since}));
+    let spec = json!({"finalizers": ["kubernetes", "kubernetes"]});
+    let namespace =
+        rig.create(json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "b"}, "spec": spec}));
+    assert_eq!(namespace["spec"], spec);
 }

@@ -34,6 +34,8 @@ pub struct Entry {
     pub phase: Option<String>,
     /// Whether `metadata.deletionTimestamp` is set.
     pub terminating: bool,
+    /// The microseconds that `metadata.creationTimestamp` leaves out, or 0 if the object is not stored.
+    pub created_micros: u32,
     /// The names of a pod's claims, a volume's claim, or a claim's volume.
     pub ties: Box<[String]>,
     /// Hashes of the facets through which the object refers to others. Only one of them is indexed.
@@ -65,6 +67,7 @@ impl Entry {
             node: text(&links["spec"]["nodeName"]),
             phase: text(&links["status"]["phase"]),
             terminating: links["metadata"]["deletionTimestamp"].is_string(),
+            created_micros: 0,
             ties: facets::ties(&key, &object["spec"]),
             hooks: facets::hooks(key.kind, object),
             key,

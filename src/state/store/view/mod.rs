@@ -30,6 +30,7 @@ mod watch_history;
 
 pub use entry::{Entry, WatchEvent};
 pub(super) use ephemeral::Ephemerals;
+pub(super) use overrides::with_conditions;
 pub(super) use projections::Projections;
 pub(super) use publish_queue::{PublishAction, PublishQueue};
 pub use reach::{NODE_UNREACHABLE, RETURNING, Reach, UNREACHABLE};

@@ -1,4 +1,4 @@
-//! Pod conditions that a client writes over the kubelet's.
+//! Pod conditions that a client writes over the kubelet's or the scheduler's.
 //!
 //! Upstream has a single status, in which a client's value stands until the kubelet's next sync. Here the kubelet's
 //! observation always wins and the client's value is never stored. So that the client can read back what it wrote, the
@@ -14,7 +14,7 @@ use skein_base::time::Mono;
 use skein_object::{Key, kinds};
 
 use crate::store::change::Change;
-use crate::store::parts::observation;
+use crate::store::parts::{StatusLayer, observation, status::compose};
 use crate::store::state::Store;
 
 /// The time for which a client's condition hides the kubelet's.
@@ -33,26 +33,31 @@ struct Override {
 
 impl Overrides {
     /// Replaces the conditions of the pod `uid` that are overridden.
-    pub(super) fn apply(&self, uid: Uid, mut pod: Value) -> Value {
-        let Some(Override { conditions, .. }) = self.0.get(&uid) else { return pod };
-        for own in pod.pointer_mut("/status/conditions").and_then(Value::as_array_mut).into_iter().flatten() {
-            if let Some(written) = conditions.iter().find(|written| written["type"] == own["type"]) {
-                own.clone_from(written);
-            }
-        }
-        pod
+    pub(super) fn apply(&self, uid: Uid, pod: Value) -> Value {
+        with_conditions(pod, self.0.get(&uid).map(|it| it.conditions.as_slice()).unwrap_or_default())
     }
 }
 
+/// Replaces the conditions of `pod` by those of the same type in `conditions`.
+pub(in crate::store) fn with_conditions(mut pod: Value, conditions: &[Value]) -> Value {
+    for written in conditions {
+        let own = pod.pointer_mut("/status/conditions").and_then(Value::as_array_mut);
+        if let Some(own) = own.into_iter().flatten().find(|own| own["type"] == written["type"]) {
+            own.clone_from(written);
+        }
+    }
+    pod
+}
+
 impl Store {
-    /// Returns the conditions that a pod's status write changes and that its kubelet reports too.
+    /// Returns the conditions that a pod's status write changes and that its kubelet or the scheduler sets too.
     pub(in crate::store) fn hidden_conditions(&self, change: &Change) -> Vec<Value> {
         let (Change::Status { key, status, .. } | Change::Whole { key, status, .. }) = change else {
             return Vec::new();
         };
-        let observed = self.holder(key).filter(|_| *key.kind == kinds::POD).and_then(|(_, pod)| observation(pod));
-        let observed: Value = observed.and_then(|it| serde_json::from_slice(it.value()).ok()).unwrap_or_default();
-        let Some(own) = observed["conditions"].as_array() else { return Vec::new() };
+        let Some((_, pod)) = self.holder(key).filter(|_| *key.kind == kinds::POD) else { return Vec::new() };
+        let above = compose(&pod.working, &pod.working.intent(), observation(pod), |layer| layer > StatusLayer::Client);
+        let Some(own) = above.as_ref().and_then(|above| above.get("conditions")?.as_array()) else { return Vec::new() };
         let published = self.snapshot.get(key).map(|pod| pod.value()).unwrap_or_default();
         let changed = |own: &Value| {
             let (old, new) = (same_type(&published["status"], own)?, same_type(status, own)?);

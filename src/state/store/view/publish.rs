@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use skein_base::ids::{PersistId, Uid};
+use skein_base::ids::{PersistId, Revision, Uid};
 use skein_object::{Key, json, kinds};
 
 use crate::store::change::Committed;
@@ -173,7 +173,17 @@ impl Store {
             }
         }
         let revision = self.revisions.next(self.now.wall);
-        self.snapshot.publish(key, Some(entry_of(key, revision, value)), revision);
+        self.publish_value(key, revision, value);
+    }
+
+    /// Publishes `value` as the object at `key`.
+    pub(in crate::store) fn publish_value(&mut self, key: &Key, revision: Revision, value: Value) {
+        let mut entry = entry_of(key, revision, value);
+        if let (Some(object), Some(entry)) = (self.objects.get(&entry.uid), Arc::get_mut(&mut entry)) {
+            let micros = object.working.birth.created.0.rem_euclid(1_000_000);
+            entry.created_micros = u32::try_from(micros).unwrap_or_default();
+        }
+        self.snapshot.publish(key, Some(entry), revision);
     }
 
     /// Decrypts the visible object at `key`, and records in the snapshot whether that failed.

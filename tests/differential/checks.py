@@ -20,10 +20,10 @@ class Checks:
         self.assertEqual(self.comparison.unrecorded, [], "record again: see docs/differences.md")
 
     def test_nothing_is_refused_that_upstream_accepts(self):
-        self.assert_none("A", self.comparison.unlisted)
+        self.assert_none("A", self.comparison.unintended)
 
     def test_values_and_codes_are_upstreams(self):
-        self.assert_none("C", self.comparison.unlisted)
+        self.assert_none("C", self.comparison.unintended)
 
     def test_under_one_percent_of_invalid_requests_is_accepted(self):
         accepted = [found for found in self.comparison.unintended if found.category == "B"]

@@ -78,6 +78,24 @@ INTENDED = [
         r"^C .* update metadata\.selfLink=\S+ :: metadata\.selfLink: .*, skein -$",
         r"^C .* update \S+(=empty|=list|deprecatedTopology\S*) :: metadata\.generation: upstream 2, skein -$"),
     intended(
+        "Adding an `items` that is no schema to a CustomResourceDefinition does not raise `generation`", "both servers store the same definition",
+        r"^C \S+/CustomResourceDefinition \S+ update \S+\.items=(string|true|list) :: metadata\.generation: upstream 2, skein -$"),
+    intended(
+        "A TokenReview of a bad token says `authenticated: false`, which upstream leaves out", "Skein's releases send it, and a script may read it",
+        r"^C .* :: status\.authenticated: upstream -, skein false"),
+    intended(
+        "A TokenReview of a token that starts with a space is not authenticated", "upstream calls it authenticated, as the anonymous user",
+        r"^C \S+/TokenReview \S+ create spec\.token=padded :: status\."),
+    intended(
+        "A core Event read as `events.k8s.io` has an `eventTime`", "the schema requires one, and Skein's releases send it",
+        r"^C events old as new :: eventTime"),
+    intended(
+        "A pod without a `status.phase` is `Pending`", "every node composes a pod's status from that value, and old and new builds must agree",
+        r'^C v1/Pod \S+ status .* :: status\.phase: .*"Pending"$'),
+    intended(
+        "A pod template keeps an ephemeral volume's size below `1m`, and its pods round it up", "rounding the template would roll stored workloads",
+        r'^C .*template\.spec\.volumes\S*ephemeral\S*=tiny :: \S+ upstream "1m", skein "100u"'),
+    intended(
         "The formats `int32`, `k8s-short-name` and `k8s-long-name` are enforced in custom resources, and an unknown format draws a warning",
         "1.37 differs from 1.34",
         r'^A custom_values .*"format": "(int32|k8s-\w+-name)"', r"^D-warnings .* skein .*unrecognized format"),
@@ -104,61 +122,41 @@ INTENDED = [
         r"^C default_roles \S+ :: (events.k8s.io events|resource.k8s.io resourceclaims/binding): upstream -,"),
     intended(
         "CEL has `sort`, `distinct`, `flatten`, `reverse` and `lists.range`", "1.37 differs from 1.34",
-        r"^B custom_cel compiles \S.*(\.(sort|distinct|flatten|reverse)\(\)|range\(2\))"),
+        r"^(B custom_cel compiles|D-warnings custom_cel) \S.*(\.(sort|distinct|flatten|reverse)\(\)|range\(2\))"),
     intended(
         "There are warnings about `externalIPs`, `PreferClose` and a quota's requests above its limits", "1.37 differs from 1.34",
         r"^D-warnings .* :: upstream - \| skein .*(externalIPs is deprecated|PreferClose)", r"^D-warnings \S+ request above the limit "),
+    intended(
+        "An apply of a ServiceCIDR does not own its status", "1.37 differs from 1.34",
+        r"^C every_kind_applied \S+/ServiceCIDR :: .*f:status"),
+    intended(
+        "An init container's restart rules need a `restartPolicy`, a sidecar may have rules, and `RestartAllContainers` is an action",
+        "1.37 differs from 1.34",
+        r"^(A|D-\w+) \S+ \S+ \w+ \S*initContainers\[\d\]\.restartPolicyRules", r'^D-wording .* skein .*"Restart", "RestartAllContainers"'),
+    intended(
+        "A pod template's image volume needs a `reference`", "1.37 differs from 1.34",
+        r"^(A|D-causes) .* skein .*image\.reference: Required value"),
+    intended(
+        "An update of a pod without `spec.resources` keeps them", "1.37 differs from 1.34",
+        r"^B v1/Pod \S+ update spec\.resources=(absent|null) "),
+    intended(
+        "An empty driver name, a capacity's `default` out of range and a malformed attribute name of a device have other causes",
+        "1.37 differs from 1.34",
+        r'^D-\w+ .* :: upstream .*\b(driver|drivers\[\d\]\.name|attacher): Invalid value: "": a lowercase RFC 1123 subdomain',
+        r"^D-causes resource.k8s.io/.* skein .*validRange\.default: Invalid value",
+        r"^D-\w+ resource.k8s.io/\S+ \S+ \w+ \S+\.(match|distinct)Attribute="),
 ]
 
+# Invalid requests that Skein accepts. The checks allow no gap of class A or C.
 GAPS = [
-    gap("A TokenReview says `authenticated: false`, which upstream leaves out", r"^C .* :: status\.authenticated: upstream -, skein false"),
-    gap("A create ignores a client's `generation` in kinds that have none",
-        r"^[BC] \S+ \S+ create metadata\.generation=\S+ :: (upstream 422 )?metadata\.generation"),
-    gap("A CSIDriver's `generation` does not rise", r"^C \S+/CSIDriver \S+ update .* :: metadata\.generation"),
-    gap("An update of a Namespace does not check `generateName`", r"^B v1/Namespace \S+ update metadata\.generateName="),
-    gap("A LimitRange needs a name, where upstream makes one up", r"^A v1/LimitRange .* name or generateName is required"),
-    gap("A Namespace's finalizer that is given twice is stored once", r"^C v1/Namespace \S+ create spec\.finalizers=twice "),
-    gap("A Node's status lacks the empty `nodeInfo` and `daemonEndpoints` that upstream fills in, keeps `config`, and refuses a swap capacity of 0",
-        r"^C v1/Node .* :: status(: |\.nodeInfo|\.daemonEndpoints|\.config)", r"^A v1/Node \S+ status status\.nodeInfo\.swap\.capacity=zero "),
-    gap("A quota's status refuses a count of `9Ei`", r"^A v1/ResourceQuota \S+ status \S+=huge "),
-    gap("An autoscaler's empty `policies` are defaulted instead of refused", r"^B autoscaling/v2/\S+ \S+ \w+ spec\.behavior\.\w+\.policies\S* "),
-    gap("Adding an empty value is not always seen as a change of an immutable field",
-        r"^B \S+ \S+ update \S+=empty :: upstream 422 (spec|spec\.template|spec\.persistentvolumesource): "),
-    gap("A write of the status of a PodDisruptionBudget or ValidatingAdmissionPolicy is answered with the status that Skein computes",
-        r"^[BC] \S+/(PodDisruptionBudget|ValidatingAdmissionPolicy) \S+ status\b.* :: (upstream 422 )?status\."),
-    gap("A CustomResourceDefinition's `storedVersions` always include the storage version",
-        r"^C \S+/CustomResourceDefinition \S+ status .* :: status\.storedVersions"),
-    gap("A CustomResourceDefinition whose kind was taken a moment earlier may show no conflict, or another reason for it",
-        r"^C custom_versions its conditions :: (NamesAccepted|Established)"),
-    gap("In a CustomResourceDefinition's schema an empty list or map counts as absent, and a malformed `items` or `additionalItems` is read differently",
-        r"^[BC] \S+/CustomResourceDefinition \S+ \w+ \S+openAPIV3Schema\S+=(empty|list) ",
-        r"^[ABC] \S+/CustomResourceDefinition \S+ \w+ \S+\.(items|additionalItems|additionalProperties)=(string|true|list) "),
     gap("The cost of a CEL rule is limited when it runs, and not estimated when its definition is written",
         r"^B definition_schemas .*estimated rule cost"),
-    gap("A custom resource may be created without `kind`", r"^B custom_writes no kind "),
-    gap("A new APIService has no empty `status`", r"^C \S+/APIService \S+ create :: status: "),
-    gap("A pod's absent `status.phase` becomes `Pending`", r'^C v1/Pod \S+ status .* :: status\.phase: .*"Pending"$'),
-    gap("A pod with a malformed account, class or `preemptionPolicy` gets 422, where upstream's admission comes first with 403",
-        r"^C v1/Pod \S+ create spec\.(serviceAccount|serviceAccountName|priorityClassName|runtimeClassName|preemptionPolicy)=.* Forbidden and Invalid$"),
-    gap("Pod-level `resources` may be removed or have empty `claims`, and an empty `overhead` needs no RuntimeClass",
-        r"^B v1/Pod \S+ \w+ spec\.(resources=(absent|null)|resources\.claims=empty|overhead=empty) "),
-    gap("Restart rules of init containers and a template's image volume are checked more strictly than upstream",
-        r"^A \S+ \S+ create \S+(initContainers\[\d\]\.restartPolicyRules|\.image\.reference=empty)"),
-    gap("Quantities below `1m` are not rounded up in a claim's status and an ephemeral volume", r'^C .*=tiny :: \S+ upstream "1m", skein "100u"'),
-    gap("A Job's creator does not own the labels that the Job takes from its template", r"^C batch/v1/Job \S+ stored :: .*f:metadata\.f:labels"),
-    gap("A new PersistentVolume has no `lastPhaseTransitionTime`", r"^C v1/PersistentVolume \S+ create :: status\.lastPhaseTransitionTime"),
-    gap("A dry run of a new Event or Lease has a `resourceVersion`, and a core Event read as `events.k8s.io` has an `eventTime`",
-        r"^C (\S+/(Event|Lease) \S+ create|events .*) :: metadata\.resourceVersion: upstream -", r"^C events old as new :: (eventTime|reporting)"),
-    gap("`managedFields` have a time for an applied scale, and lack the status of an applied ServiceCIDR",
-        r"^C apply_with_two_managers after scale :: .*scale\.time", r"^C every_kind_applied \S+/ServiceCIDR :: .*f:status"),
-    gap("A list is served as `PartialObjectMetadata` and the reverse, and `/version` ignores `Impersonate-Group` without a user",
-        r"^B (representations PartialObjectMetadata.*|other_users group without a user) ::"),
-    gap("Of two JSON objects of one name the last one counts, where upstream merges them", r'^C raw_bodies JSON .*"data":.*"data":'),
-    gap("`/version` has no `gitTreeState`, and no `gitCommit` in a build made outside a git checkout", r"^C discovery version :: git(Commit|TreeState)"),
+    gap("The metadata of an ephemeral volume's claim template may have an empty list of `ownerReferences` or `finalizers`",
+        r"^B .*volumeClaimTemplate\.metadata\.\w+=empty "),
 ]
 
 # How many requests of the recording may differ in each class of D, beyond the intended differences.
-BOUNDS = {"D-causes": 180, "D-warnings": 20, "D-wording": 240}
+BOUNDS = {"D-causes": 70, "D-warnings": 8, "D-wording": 155}
 
 
 def parts(found):

@@ -150,8 +150,15 @@ fn root(schema: &Field<'_>, has_status: bool, causes: &mut Causes) {
 fn defaults(node: &Field<'_>, schema: &Schema, in_metadata: bool, causes: &mut Causes) {
     if let Some(default) = &schema.default {
         let field = node.child("default");
-        if !in_metadata && !custom::prune_value(&mut default.clone(), schema).is_empty() {
+        // A default at the root is a whole resource.
+        let is_root = node.path.ends_with(".openAPIV3Schema");
+        let prune = if is_root { custom::prune } else { custom::prune_value };
+        if !in_metadata && !prune(&mut default.clone(), schema).is_empty() {
             causes.invalid(&field, "must not have unknown fields");
+        }
+        if is_root && default.is_object() {
+            let missing = ["apiVersion", "kind"].into_iter().filter(|name| !field.has(name));
+            missing.for_each(|name| causes.required(&field.child(name), ""));
         }
         let mut found = custom::validate_value(default, schema);
         if found.is_empty() {

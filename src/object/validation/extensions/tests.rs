@@ -44,6 +44,13 @@ fn minimal_crd_is_valid_and_defaulted() {
 }
 
 #[test]
+fn a_default_at_the_root_needs_a_kind() {
+    let default = json!({"apiVersion": "example.com/v1"});
+    let found = errors(|crd| crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["default"] = default.clone());
+    assert_eq!(found, ["spec.validation.openAPIV3Schema.default.kind: Required value"]);
+}
+
+#[test]
 fn names_and_versions_are_checked() {
     let table: &[(Edit, &str)] = &[
         (

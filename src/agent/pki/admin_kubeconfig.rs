@@ -136,7 +136,7 @@ fn context(name: &str, server: SocketAddr) -> Context {
 fn server(node: &Value) -> Option<SocketAddr> {
     let addresses = node["status"]["addresses"].as_array()?;
     let address = addresses.iter().find(|a| a["type"] == "InternalIP")?["address"].as_str()?.parse().ok()?;
-    let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?;
+    let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().filter(|port| *port != 0)?;
     Some(SocketAddr::new(address, u16::try_from(port).ok()?))
 }
 

@@ -10,6 +10,7 @@ mod cluster;
 mod conformance;
 mod conversion;
 mod custom;
+mod custom_definitions;
 mod durability;
 #[path = "../harness/mod.rs"]
 mod harness;

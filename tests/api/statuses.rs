@@ -112,6 +112,12 @@ async fn a_budgets_false_count_is_answered_then_corrected_and_allows_no_eviction
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "p"}});
     assert_eq!(cluster.post(&format!("{PODS}/p/eviction"), &eviction).await.0, 429);
 
+    // A status that does not fit the budget's type must not hide the budget either.
+    let mut untyped = cluster.until(&path, |_| true).await;
+    untyped["status"]["disruptedPods"] = json!({"absent": null});
+    cluster.put(&format!("{path}/status"), &untyped).await;
+    assert_eq!(cluster.post(&format!("{PODS}/p/eviction"), &eviction).await.0, 429);
+
     // An entry for a running pod stays, and counts, until the client removes it.
     let disrupted = json!({"p": "2100-01-01T00:00:00Z"});
     patch_status(&cluster, &path, json!({"disruptedPods": disrupted})).await;

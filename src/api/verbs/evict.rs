@@ -9,7 +9,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::http::{Response, StatusCode};
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::Value;
 
 use skein_object::decode::{self, DecodeError, FieldValidation, Target};
@@ -106,7 +106,8 @@ fn budget<'a>(snapshot: &'a Snapshot, pod: &'a Entry) -> Result<Option<&'a Arc<E
         return Ok(None);
     }
     let covers = |budget: &&Arc<Entry>| {
-        let selector = budget.typed::<PodDisruptionBudget>().and_then(|b| b.spec?.selector);
+        // Only the selector is parsed, so that no status of a client's can hide the budget.
+        let selector = serde_json::from_value::<LabelSelector>(budget.value()["spec"]["selector"].take()).ok();
         selector.is_some_and(|s| Selector::of_typed(&s).is_ok_and(|s| s.matches(&pod.labels)))
     };
     let candidates = snapshot.selecting(&kinds::POD_DISRUPTION_BUDGET, &pod.key.namespace, &pod.labels);

@@ -38,6 +38,9 @@ pub const UNKNOWN_FORMAT: &str = "the body of the request was in an unknown form
 /// The name of upstream's type registry, which its messages include.
 const SCHEME: &str = "pkg/api/legacyscheme/scheme.go:30";
 
+/// Maximum number of bytes of a body that an error quotes.
+const MAX_QUOTED_BYTES: usize = 256;
+
 /// A successfully decoded request body.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
@@ -168,7 +171,8 @@ fn read(target: &Target, body: &[u8], content_type: &str) -> Result<Raw, DecodeE
     match raw {
         // Upstream fills in the kind only of an object that has a Go type.
         Raw::Object(_) if !has_kind && &*target.shape.name == kinds::CUSTOM => {
-            Err(unrecognized(format!("Object 'Kind' is missing in '{}'", String::from_utf8_lossy(body))))
+            let start = String::from_utf8_lossy(&body[..body.len().min(MAX_QUOTED_BYTES)]);
+            Err(unrecognized(format!("Object 'Kind' is missing in '{start}'")))
         }
         Raw::Object(_) => Ok(raw),
         Raw::Null if !body.trim_ascii().is_empty() => Ok(Raw::Object(Vec::new())),

@@ -12,14 +12,6 @@ pub(super) fn name(root: &Field<'_>, causes: &mut Causes) {
         causes.0.retain(|cause| cause.field != name.path);
         causes.each(&name, names::dns_label);
     }
-    let prefix = root.child("metadata").child("generateName");
-    if !prefix.text().is_empty() {
-        causes.0.retain(|cause| cause.field != prefix.path);
-        // Upstream masks a trailing dash together with the character before it.
-        let stem = prefix.text().strip_suffix('-').and_then(|stem| stem.strip_suffix(|last: char| last.is_ascii()));
-        let masked = stem.map_or_else(|| prefix.text().to_owned(), |stem| format!("{stem}a"));
-        causes.invalid_each(&prefix, names::dns_label(&masked));
-    }
 }
 
 /// Checks the ordinals, update strategy, claim retention policy and partition annotation. Invalid values in objects

@@ -56,7 +56,7 @@ pub fn apply<'a>(
         set(&mut object["metadata"], "generation", generation);
     }
     // Decoding drops the nulls and empty values that mattered only for ownership.
-    let (object, _) = rules.typed(Part::Spec, Raw::from(object)).map_err(|why| untyped(key, &why))?;
+    let (object, _) = rules.typed_change(Part::Spec, object, current).map_err(|why| untyped(key, &why))?;
     let object = view::to_stored(key.kind, object);
     let mut object = match current {
         // The Scale has already been converted to fields of the object.

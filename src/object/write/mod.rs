@@ -291,13 +291,13 @@ pub fn patch<'a>(
         _ => patch::apply(current, patch, patch_type, target.shape)?,
     };
     let reject = |why: String| WriteError::bad_patch(&patched.error_text, &why);
-    let raw = Raw::from(patched.value);
     // Upstream converts the result of a strategic merge patch without a look at its kind. Ansible patches a Scale with
     // the kind of its owner.
     if patch_type != PatchType::Strategic {
-        decode::check_kind(&target, &raw).map_err(reject)?;
+        let kind = json!({"apiVersion": patched.value["apiVersion"], "kind": patched.value["kind"]});
+        decode::check_kind(&target, &Raw::from(kind)).map_err(reject)?;
     }
-    let (object, field_errors) = rules.typed(part, raw).map_err(reject)?;
+    let (object, field_errors) = rules.typed_change(part, patched.value, Some(current)).map_err(reject)?;
     let field_errors = patched.field_errors.into_iter().chain(field_errors).collect();
     let warnings = decode::apply_field_validation(field_errors, validation).map_err(reject)?;
     let revision = meta::revision(kind, &object, patched.resource_version.as_deref())?;

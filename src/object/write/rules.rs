@@ -75,6 +75,25 @@ impl<'a> Rules<'a> {
         }
     }
 
+    /// Like [`Self::typed`], for the result of a patch or apply on `current`. The versions of a CRD are not decoded again
+    /// if they are unchanged, because released builds stored some mistyped values in schemas.
+    pub(super) fn typed_change(
+        self,
+        part: Part,
+        mut changed: Value,
+        current: Option<&Value>,
+    ) -> Result<(Value, Vec<String>), String> {
+        let stored = current.filter(|_| *self.kind() == kinds::CUSTOM_RESOURCE_DEFINITION);
+        let is_unchanged = stored.is_some_and(|stored| stored["spec"]["versions"] == changed["spec"]["versions"]);
+        let spec = changed.get_mut("spec").filter(|_| is_unchanged).and_then(Value::as_object_mut);
+        let versions = spec.and_then(|spec| spec.remove("versions"));
+        let (mut object, field_errors) = self.typed(part, Raw::from(changed))?;
+        if let Some(versions) = versions {
+            object["spec"]["versions"] = versions;
+        }
+        Ok((object, field_errors))
+    }
+
     /// Returns the Scale of an object.
     pub fn scale(self, object: &Value) -> Value {
         self.version.map_or_else(|| scale::scale(object), |version| version.scale(object))

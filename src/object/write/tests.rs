@@ -319,6 +319,19 @@ fn inapplicable_and_malformed_patches_are_distinguished() {
 }
 
 #[test]
+fn a_definition_with_a_mistyped_schema_can_be_labelled() {
+    let kind = &kinds::CUSTOM_RESOURCE_DEFINITION;
+    let version =
+        json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object"}}});
+    let spec = json!({"group": "a.example", "scope": "Cluster", "names": {"kind": "B", "plural": "bs"}, "versions": [version]});
+    let mut current = post(kind, &json!({"metadata": {"name": "bs.a.example"}, "spec": spec})).unwrap().object;
+    current["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["additionalProperties"] = "true".into();
+    let label = br#"{"metadata":{"labels":{"a":"b"}}}"#;
+    let written = patch(kind, &current, label, PatchType::Merge, Part::Spec, STRICT).unwrap().object;
+    assert_eq!((&written["metadata"]["labels"]["a"], &written["spec"]), (&json!("b"), &current["spec"]));
+}
+
+#[test]
 fn patch_cannot_change_system_fields() {
     let tampering = json!([
         {"op": "remove", "path": "/metadata/creationTimestamp"},

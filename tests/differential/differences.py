@@ -156,7 +156,7 @@ GAPS = [
 ]
 
 # How many requests of the recording may differ in each class of D, beyond the intended differences.
-BOUNDS = {"D-causes": 70, "D-warnings": 8, "D-wording": 155}
+BOUNDS = {"D-causes": 65, "D-warnings": 8, "D-wording": 155}
 
 
 def parts(found):

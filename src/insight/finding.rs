@@ -1,0 +1,133 @@
+//! The answers of `why`.
+
+use serde::{Deserialize, Serialize};
+
+use skein_base::time::Wall;
+use skein_object::Key;
+
+/// The answer to one question.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The findings, most important first.
+    pub findings: Vec<Finding>,
+    /// The number of findings that were left out because there are too many.
+    #[serde(default)]
+    pub omitted: usize,
+}
+
+/// One cause, with its evidence.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// A stable name for programs, such as `ImageNotFound`.
+    pub cause: String,
+    /// Whether the user needs to act.
+    pub severity: Severity,
+    /// The object that the finding is about.
+    pub object: ObjectRef,
+    /// One sentence that names the object and the cause.
+    pub summary: String,
+    /// The observed facts behind the summary.
+    #[serde(default)]
+    pub evidence: Vec<String>,
+    /// A shell command that helps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub command: Option<String>,
+    /// The step of a request's path that fails, such as `Service -> pods`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hop: Option<String>,
+    /// The time since which this has been so, in RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<String>,
+}
+
+/// How much a finding matters, from most to least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Something does not work.
+    Problem,
+    /// Something works, but is at risk or not as specified.
+    Warning,
+    /// Nothing is wrong: the finding describes a healthy state, or work in progress.
+    Info,
+}
+
+/// Identifies an object, or the cluster as a whole.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ObjectRef {
+    /// The kind, such as `Deployment`, or `Cluster`.
+    pub kind: String,
+    /// The plural name with its group, such as `deployments.apps`. Empty for the cluster.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub resource: String,
+    /// The namespace, if the kind has one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    /// The name. Empty for the cluster.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub name: String,
+}
+
+impl ObjectRef {
+    /// Refers to the cluster as a whole.
+    pub fn cluster() -> Self {
+        Self { kind: "Cluster".into(), ..Self::default() }
+    }
+}
+
+impl From<&Key> for ObjectRef {
+    fn from(key: &Key) -> Self {
+        let (namespace, name) = (key.namespace.clone(), key.name.clone());
+        Self { kind: key.kind.kind.into(), resource: key.kind.to_string(), namespace, name }
+    }
+}
+
+impl Finding {
+    /// Creates a finding about something that does not work.
+    pub fn problem(cause: &str, object: impl Into<ObjectRef>, summary: impl Into<String>) -> Self {
+        Self::new(cause, Severity::Problem, object.into(), summary.into())
+    }
+
+    /// Creates a finding about something that is at risk.
+    pub fn warning(cause: &str, object: impl Into<ObjectRef>, summary: impl Into<String>) -> Self {
+        Self::new(cause, Severity::Warning, object.into(), summary.into())
+    }
+
+    /// Creates a finding about something that needs no action.
+    pub fn info(cause: &str, object: impl Into<ObjectRef>, summary: impl Into<String>) -> Self {
+        Self::new(cause, Severity::Info, object.into(), summary.into())
+    }
+
+    fn new(cause: &str, severity: Severity, object: ObjectRef, summary: String) -> Self {
+        let cause = cause.to_owned();
+        Self { cause, severity, object, summary, evidence: Vec::new(), command: None, hop: None, since: None }
+    }
+
+    /// Adds a line of evidence, unless it is empty.
+    #[must_use]
+    pub fn evidence(mut self, line: impl Into<String>) -> Self {
+        self.evidence.extend(Some(line.into()).filter(|line| !line.is_empty()));
+        self
+    }
+
+    /// Sets the command that helps. Text from objects must go through [`quote`](crate::text::quote).
+    #[must_use]
+    pub fn command(mut self, command: impl Into<String>) -> Self {
+        self.command = Some(command.into());
+        self
+    }
+
+    /// Sets the step of a request's path that fails.
+    #[must_use]
+    pub fn hop(mut self, hop: impl Into<String>) -> Self {
+        self.hop = Some(hop.into());
+        self
+    }
+
+    /// Sets the time since which this has been so.
+    #[must_use]
+    pub fn since(mut self, since: Option<Wall>) -> Self {
+        self.since = since.map(|since| since.whole_seconds().to_string());
+        self
+    }
+}

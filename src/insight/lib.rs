@@ -1,0 +1,11 @@
+//! Explains what a cluster does, and predicts what it would do. Every answer is a function of a Snapshot.
+
+pub mod finding;
+pub mod notify;
+pub mod reference;
+pub mod scope;
+pub mod text;
+pub mod why;
+
+pub use finding::{Finding, ObjectRef, Report, Severity};
+pub use scope::{Lookup, Rights, Scope};

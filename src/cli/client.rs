@@ -1,12 +1,10 @@
-//! A minimal client for the local agent's API, authenticated with the admin kubeconfig in the data directory.
+//! A minimal client for the API.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Method, StatusCode};
@@ -16,6 +14,11 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use url::{Position, Url};
+
+use skein_insight::text::printable;
+
+use super::client_config::ClientConfig;
 
 /// Timeout for API requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,35 +27,61 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Client {
     /// The API server's URL.
     pub server: String,
-    host: String,
-    port: u16,
+    /// The namespace of the kubeconfig's context.
+    pub namespace: Option<String>,
+    /// The API server's host name or address.
+    pub host: String,
+    url: Url,
+    server_name: ServerName<'static>,
+    headers: Vec<(&'static str, String)>,
     connector: TlsConnector,
 }
 
 impl Client {
-    /// Creates a client for the kubeconfig's first cluster and user.
+    /// Creates a client for the current context of a kubeconfig's text.
     ///
     /// # Errors
     /// Fails if the kubeconfig is malformed.
     pub fn of(kubeconfig: &str) -> anyhow::Result<Self> {
-        let config: Value = serde_yaml_ng::from_str(kubeconfig).context("failed to parse the kubeconfig")?;
-        let (cluster, user) = (&config["clusters"][0]["cluster"], &config["users"][0]["user"]);
-        let server = text(&cluster["server"]);
-        let (host, port) = server
-            .strip_prefix("https://")
-            .and_then(|s| s.rsplit_once(':'))
-            .and_then(|(host, port)| Some((host.to_owned(), port.parse().ok()?)))
-            .ok_or_else(|| anyhow!("the kubeconfig names no server"))?;
-        let pem = |value: &Value| STANDARD.decode(text(value)).context("the kubeconfig is damaged");
-        let mut roots = rustls::RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_slice(&pem(&cluster["certificate-authority-data"])?)?)?;
-        let certificate = CertificateDer::from_pem_slice(&pem(&user["client-certificate-data"])?)?;
-        let key = PrivateKeyDer::from_pem_slice(&pem(&user["client-key-data"])?)?;
-        let tls = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(vec![certificate], key)?;
-        Ok(Self { server, host, port, connector: TlsConnector::from(Arc::new(tls)) })
+        Self::new(ClientConfig::of(kubeconfig)?)
+    }
+
+    /// Creates a client.
+    ///
+    /// # Errors
+    /// Fails if the server's URL or a certificate is malformed.
+    pub fn new(config: ClientConfig) -> anyhow::Result<Self> {
+        let connector =
+            TlsConnector::from(Arc::new(tls(&config).context("the kubeconfig's certificates are invalid")?));
+        let ClientConfig { server, server_name, headers, namespace, .. } = config;
+        let url = Url::parse(&server).ok().filter(|url| url.scheme() == "https");
+        let url = url.ok_or_else(|| anyhow!("the kubeconfig's server {server:?} is not an https:// URL"))?;
+        let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
+        let server_name = ServerName::try_from(server_name.unwrap_or_else(|| host.clone()))?;
+        Ok(Self { server, namespace, host, url, server_name, headers, connector })
+    }
+
+    /// Sends a JSON document, unless it is null, to one of Skein's own paths and returns the response.
+    ///
+    /// # Errors
+    /// Fails if the agent is unreachable, or with the server's message if it refuses.
+    pub async fn send(&self, method: Method, path: &str, document: &Value) -> anyhow::Result<Value> {
+        let body = if document.is_null() { Vec::new() } else { serde_json::to_vec(document)? };
+        let (status, body) = self.request(method, path, body.into()).await?;
+        let response = serde_json::from_slice::<Value>(&body);
+        if status.is_success() {
+            return Ok(response?);
+        }
+        let response = response.unwrap_or_default();
+        let message = printable(&text(&response["message"]));
+        match status {
+            StatusCode::UNAUTHORIZED => bail!("{} does not accept the kubeconfig's credentials", self.server),
+            StatusCode::NOT_FOUND if message.is_empty() || message.starts_with("the server could not find") => {
+                bail!("{} does not support this command: it needs a newer Skein", self.server)
+            }
+            _ if message.is_empty() => bail!("{} returned {status}", self.server),
+            _ => bail!("{message}"),
+        }
     }
 
     /// Gets a JSON document.
@@ -91,17 +120,35 @@ impl Client {
 
     async fn request(&self, method: Method, path: &str, body: Bytes) -> anyhow::Result<(StatusCode, Bytes)> {
         let unreachable = || format!("failed to reach the agent at {}", self.server);
-        let stream = TcpStream::connect((self.host.as_str(), self.port)).await.with_context(unreachable)?;
-        let name = ServerName::try_from(self.host.clone())?;
-        let stream = self.connector.connect(name, stream).await.with_context(unreachable)?;
+        let address = (self.host.as_str(), self.url.port_or_known_default().unwrap_or_default());
+        let stream = TcpStream::connect(address).await.with_context(unreachable)?;
+        stream.set_nodelay(true)?;
+        let stream = self.connector.connect(self.server_name.clone(), stream).await.with_context(unreachable)?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         tokio::spawn(connection);
-        let request = hyper::Request::builder().method(method).uri(path).header("Host", &self.host);
+        let uri = format!("{}{path}", self.url.path().trim_end_matches('/'));
+        let host = &self.url[Position::BeforeHost..Position::AfterPort];
+        let request = hyper::Request::builder().method(method).uri(uri).header("Host", host);
+        let request = self.headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
         let request = request.header("Content-Type", "application/json").body(Full::new(body))?;
         let response = sender.send_request(request).await.with_context(unreachable)?;
         let status = response.status();
         Ok((status, response.into_body().collect().await?.to_bytes()))
     }
+}
+
+fn tls(config: &ClientConfig) -> anyhow::Result<rustls::ClientConfig> {
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add_parsable_certificates(match &config.ca {
+        Some(pem) => CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>()?,
+        None => rustls_native_certs::load_native_certs().certs,
+    });
+    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots);
+    let Some((chain, key)) = &config.certificate else { return Ok(builder.with_no_client_auth()) };
+    let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>()?;
+    Ok(builder.with_client_auth_cert(chain, PrivateKeyDer::from_pem_slice(key)?)?)
 }
 
 /// Returns the message of a Status response, as an error suffix.

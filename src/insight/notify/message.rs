@@ -1,0 +1,147 @@
+//! The content of a notification in each format.
+
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use crate::finding::{Finding, ObjectRef};
+use crate::text::{count, printable};
+
+use super::webhook::Format;
+
+/// Maximum bytes of a message's text. Discord refuses more than 2,000 characters, and ntfy makes a file of more than
+/// 4,096 bytes.
+const MAX_TEXT_BYTES: usize = 1_800;
+/// Maximum bytes of the lines about one problem.
+const MAX_ENTRY_BYTES: usize = 600;
+
+/// The problems that have lasted and those that have ended since the last message.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Message {
+    /// The problems that have lasted.
+    pub firing: Vec<Finding>,
+    /// The announced problems that have ended.
+    pub resolved: Vec<Announced>,
+}
+
+/// The record of a problem that was announced.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Announced {
+    /// The finding's cause.
+    pub cause: String,
+    /// The finding's object.
+    pub object: ObjectRef,
+    /// The start of the finding's summary.
+    pub summary: String,
+}
+
+/// The headers and body of a POST.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Payload {
+    /// The headers. They hold no text from objects.
+    pub headers: Vec<(&'static str, String)>,
+    /// The body.
+    pub body: String,
+}
+
+impl Message {
+    /// Renders the message as `node` sends it.
+    pub fn payload(&self, format: Format, node: &str) -> Payload {
+        let (title, is_firing) = (self.title(), !self.firing.is_empty());
+        let document = match format {
+            Format::Ntfy => {
+                let (priority, tag) = if is_firing { ("high", "warning") } else { ("default", "white_check_mark") };
+                let headers = [
+                    ("Content-Type", "text/plain; charset=utf-8"),
+                    ("Title", &title),
+                    ("Priority", priority),
+                    ("Tags", tag),
+                ];
+                return Payload {
+                    headers: headers.map(|(name, value)| (name, value.to_owned())).into(),
+                    body: self.text(node, printable),
+                };
+            }
+            Format::Slack => json!({"text": format!("{title}\n{}", self.text(node, for_slack)), "mrkdwn": false}),
+            Format::Json => json!({
+                "status": if is_firing { "firing" } else { "resolved" }, "title": title, "text": self.text(node, printable),
+                "sender": node, "firing": self.firing, "resolved": self.resolved,
+            }),
+        };
+        Payload { headers: vec![("Content-Type", "application/json".into())], body: document.to_string() }
+    }
+
+    fn title(&self) -> String {
+        match (self.firing.len(), self.resolved.len()) {
+            (firing, 0) => format!("Skein: {}", count(firing, "problem")),
+            (0, resolved) => format!("Skein: {} resolved", count(resolved, "problem")),
+            (firing, resolved) => format!("Skein: {}, {resolved} resolved", count(firing, "problem")),
+        }
+    }
+
+    fn text(&self, node: &str, escape: fn(&str) -> String) -> String {
+        let firing = self.firing.iter().map(|finding| {
+            let command = finding.command.as_ref().map(|command| format!("\nTry: {}", escape(command)));
+            let summary = cut(escape(&finding.summary));
+            // A command that is cut could do something else.
+            summary + &command.filter(|command| command.len() <= MAX_ENTRY_BYTES).unwrap_or_default()
+        });
+        let entries = firing.chain(self.resolved.iter().map(|it| cut(format!("Resolved: {}", escape(&it.summary)))));
+        let (mut text, mut left) = (String::new(), self.firing.len() + self.resolved.len());
+        for entry in entries {
+            if text.len() + entry.len() > MAX_TEXT_BYTES {
+                text.push_str(&format!("And {left} more: run agent why\n"));
+                break;
+            }
+            text.push_str(&entry);
+            text.push('\n');
+            left -= 1;
+        }
+        format!("{text}(sent by {node})")
+    }
+}
+
+fn cut(mut line: String) -> String {
+    line.truncate(line.floor_char_boundary(MAX_ENTRY_BYTES));
+    line
+}
+
+/// Escapes Slack's links and mentions, and breaks the bare mentions that Mattermost and Discord act on.
+fn for_slack(text: &str) -> String {
+    printable(text).replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('@', "@\u{200b}")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::Value;
+
+    use super::*;
+
+    fn firing(summary: &str, count: usize) -> Message {
+        Message {
+            firing: vec![Finding::problem("A", ObjectRef::cluster(), summary).command("ls"); count],
+            resolved: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn text_from_objects_mentions_nobody_and_sets_no_header() {
+        let message = firing("<!channel> @all\r\nTitle: x", 1);
+        let slack: Value = serde_json::from_str(&message.payload(Format::Slack, "n1").body).unwrap();
+        assert_eq!(
+            slack["text"],
+            "Skein: 1 problem\n&lt;!channel&gt; @\u{200b}all\\r\\nTitle: x\nTry: ls\n(sent by n1)"
+        );
+        let ntfy = message.payload(Format::Ntfy, "n1");
+        assert_eq!(ntfy.headers[1], ("Title", "Skein: 1 problem".to_owned()));
+        assert_eq!(ntfy.body, "<!channel> @all\\r\\nTitle: x\nTry: ls\n(sent by n1)");
+    }
+
+    #[test]
+    fn a_long_message_counts_what_it_leaves_out() {
+        let message = firing(&"é".repeat(1_000), 50);
+        let body = message.payload(Format::Ntfy, "n1").body;
+        assert!(body.len() < 2_000 && body.contains("And 48 more"), "{body}");
+        let json: Value = serde_json::from_str(&message.payload(Format::Json, "n1").body).unwrap();
+        assert_eq!((json["status"].as_str(), json["firing"].as_array().map(Vec::len)), (Some("firing"), Some(50)));
+    }
+}

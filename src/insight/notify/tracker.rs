@@ -1,0 +1,188 @@
+//! Decides which problems are announced, and when.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::Value;
+use sha2::{Digest as _, Sha256};
+
+use skein_base::time::Mono;
+
+use crate::finding::{Finding, ObjectRef};
+
+use super::message::{Announced, Message};
+
+/// The prefix of the annotations that record announced problems.
+const ANNOTATION_PREFIX: &str = "announced.skein.dev/";
+/// Maximum number of problems that are announced and have not ended. Others wait for their turn.
+const MAX_ANNOUNCED: usize = 200;
+/// Maximum number of characters recorded of a summary, so that all records fit into an object's annotations.
+const MAX_RECORDED_CHARS: usize = 100;
+/// The longest time for which a problem must be absent before it counts as ended.
+const MAX_SETTLE_TIME: Duration = Duration::from_secs(60);
+/// Number of messages that may be sent without a pause.
+const BURST: u32 = 5;
+/// Interval between messages after a burst.
+const MESSAGE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The state of one sender.
+#[derive(Debug, Default)]
+pub struct Tracker {
+    /// The announced problems, by the name of their annotation.
+    announced: BTreeMap<String, Announced>,
+    /// The problems that are current or announced.
+    seen: BTreeMap<String, Sightings>,
+    /// The time at which a whole burst may be sent again.
+    rested_at: Mono,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Sightings {
+    first: Mono,
+    last: Mono,
+}
+
+impl Tracker {
+    /// Takes over the announced problems that the Secret records.
+    pub fn load(&mut self, secret: &Value) {
+        let annotations = secret["metadata"]["annotations"].as_object().into_iter().flatten();
+        let records = annotations.filter(|(name, _)| name.starts_with(ANNOTATION_PREFIX));
+        let parse = |(name, text): (&String, &Value)| Some((name.clone(), serde_json::from_str(text.as_str()?).ok()?));
+        self.announced = records.filter_map(parse).collect();
+    }
+
+    /// Records the announced problems in the Secret.
+    pub fn store(&self, secret: &mut Value) {
+        let mut annotations = secret["metadata"]["annotations"].as_object().cloned().unwrap_or_default();
+        annotations.retain(|name, _| !name.starts_with(ANNOTATION_PREFIX));
+        let record = |(name, it): (&String, &Announced)| Some((name.clone(), serde_json::to_string(it).ok()?.into()));
+        annotations.extend(self.announced.iter().filter_map(record));
+        if let Some(metadata) = secret["metadata"].as_object_mut() {
+            metadata.remove("annotations");
+            metadata.extend((!annotations.is_empty()).then(|| ("annotations".to_owned(), annotations.into())));
+        }
+    }
+
+    /// Forgets how long problems have lasted, because this node is not watching them.
+    pub fn pause(&mut self) {
+        self.seen.clear();
+    }
+
+    /// Takes the current problems, and returns the message that is due. Until it is [delivered](Self::delivered), its
+    /// content is due again.
+    pub fn observe(&mut self, now: Mono, delay: Duration, problems: Vec<Finding>) -> Option<Message> {
+        let current: BTreeMap<String, Finding> =
+            problems.into_iter().map(|it| (annotation(&it.cause, &it.object), it)).collect();
+        for name in current.keys().chain(self.announced.keys()) {
+            let sightings = self.seen.entry(name.clone()).or_insert(Sightings { first: now, last: now });
+            if current.contains_key(name) {
+                sightings.last = now;
+            }
+        }
+        // A short absence, such as between two crashes, neither ends a problem nor restarts its delay.
+        let has_ended = |name: &String, it: &Sightings| {
+            !current.contains_key(name) && now.since(it.last) >= delay.min(MAX_SETTLE_TIME)
+        };
+        self.seen.retain(|name, it| self.announced.contains_key(name) || !has_ended(name, it));
+        let ended = self.announced.iter().filter(|(name, _)| has_ended(name, &self.seen[*name]));
+        let resolved: Vec<Announced> = ended.map(|(_, record)| record.clone()).collect();
+        let is_due = |name: &String| !self.announced.contains_key(name) && now.since(self.seen[name].first) >= delay;
+        let mut firing: Vec<Finding> = current.into_iter().filter(|(name, _)| is_due(name)).map(|(_, it)| it).collect();
+        firing.sort_by(|a, b| order(a).cmp(&order(b)));
+        firing.truncate((MAX_ANNOUNCED + resolved.len()).saturating_sub(self.announced.len()));
+        let is_empty = firing.is_empty() && resolved.is_empty();
+        (!is_empty && self.may_send(now)).then_some(Message { firing, resolved })
+    }
+
+    /// Notes that the webhook has accepted a message.
+    pub fn delivered(&mut self, message: &Message) {
+        self.announced.retain(|_, record| !message.resolved.contains(record));
+        for Finding { cause, object, summary, .. } in &message.firing {
+            let mut start: String = summary.chars().take(MAX_RECORDED_CHARS).collect();
+            start.push_str(if start.len() < summary.len() { "..." } else { "" });
+            let record = Announced { cause: cause.clone(), object: object.clone(), summary: start };
+            self.announced.insert(annotation(cause, object), record);
+        }
+    }
+
+    /// Spends one message of the rate limit, if there is one.
+    fn may_send(&mut self, now: Mono) -> bool {
+        let may = self.rested_at.since(now) <= MESSAGE_INTERVAL * (BURST - 1);
+        if may {
+            self.rested_at = self.rested_at.max(now) + MESSAGE_INTERVAL;
+        }
+        may
+    }
+}
+
+/// Orders the problems of the cluster and its nodes before those that they cause in namespaces.
+fn order(finding: &Finding) -> impl Ord + '_ {
+    (finding.severity, &finding.object.namespace, &finding.object)
+}
+
+fn annotation(cause: &str, object: &ObjectRef) -> String {
+    let digest = Sha256::digest(format!("{cause}/{}/{}/{}", object.resource, object.namespace, object.name));
+    format!("{ANNOTATION_PREFIX}{}", hex::encode(&digest[..8]))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const DELAY: Duration = Duration::from_secs(120);
+
+    /// Observes the causes at a second, delivers what is due, and returns the numbers of started and ended problems.
+    fn step(tracker: &mut Tracker, second: u64, causes: &[&str]) -> Option<(usize, usize)> {
+        let problems = causes.iter().map(|cause| Finding::problem(cause, ObjectRef::cluster(), "It fails.")).collect();
+        let message = tracker.observe(Mono(Duration::from_secs(second)), DELAY, problems)?;
+        tracker.delivered(&message);
+        Some((message.firing.len(), message.resolved.len()))
+    }
+
+    #[test]
+    fn a_lasting_problem_is_announced_once_and_ended_once() {
+        let mut tracker = Tracker::default();
+        let mut messages = Vec::new();
+        for second in (0..1_000).step_by(10) {
+            // `Flapping` is absent for 20 s of every minute, and `Brief` ends before the delay does.
+            let causes = [("Flapping", second < 600 && second % 60 < 40), ("Brief", second < 100)];
+            let causes: Vec<_> = causes.iter().filter(|(_, is_on)| *is_on).map(|(cause, _)| *cause).collect();
+            messages.extend(step(&mut tracker, second, &causes).map(|counts| (second, counts)));
+        }
+        assert_eq!(messages, [(120, (1, 0)), (630, (0, 1))]);
+        assert!(tracker.seen.is_empty());
+    }
+
+    #[test]
+    fn the_next_sender_goes_on_from_the_secret() {
+        let (mut first, mut next) = (Tracker::default(), Tracker::default());
+        step(&mut first, 0, &["A"]);
+        assert_eq!(step(&mut first, 120, &["A"]), Some((1, 0)));
+        let mut secret = json!({"metadata": {"annotations": {"mine": "kept"}}});
+        first.store(&mut secret);
+        next.load(&secret);
+        assert_eq!([step(&mut next, 0, &["A"]), step(&mut next, 200, &["A"]), step(&mut next, 210, &[])], [None; 3]);
+        assert_eq!(step(&mut next, 260, &[]), Some((0, 1)));
+        next.store(&mut secret);
+        assert_eq!(secret, json!({"metadata": {"annotations": {"mine": "kept"}}}));
+    }
+
+    #[test]
+    fn a_storm_is_batched_and_nothing_is_lost() {
+        let (mut tracker, names) = (Tracker::default(), (0..150).map(|n| format!("C{n}")).collect::<Vec<_>>());
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        let sent: Vec<_> =
+            (0..400).filter_map(|second| step(&mut tracker, second, &names[..150.min(second as usize)])).collect();
+        assert_eq!((sent.len(), sent.iter().map(|(firing, _)| firing).sum::<usize>()), (8, 150));
+    }
+
+    #[test]
+    fn an_undelivered_message_is_due_again() {
+        let mut tracker = Tracker::default();
+        let problem = || vec![Finding::problem("A", ObjectRef::cluster(), "It fails.")];
+        assert!(tracker.observe(Mono::default(), Duration::ZERO, problem()).is_some());
+        assert!(tracker.observe(Mono::default(), Duration::ZERO, problem()).is_some());
+    }
+}

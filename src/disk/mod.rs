@@ -19,6 +19,7 @@ pub mod identity;
 pub mod memory;
 mod packed;
 pub mod registry;
+mod stats;
 pub mod vote_writer;
 pub mod wal;
 pub mod writer;

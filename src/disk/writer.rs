@@ -15,8 +15,10 @@ use std::time::{Duration, Instant};
 
 use skein_base::ids::PersistId;
 use skein_consensus::election::SaveId;
+use skein_io::metrics::Metrics;
 
 use super::files::Files;
+use super::stats::WalStats;
 use super::wal::Wal;
 
 /// Capacity of the job queue.
@@ -79,6 +81,7 @@ pub enum WriterKind {
 pub struct WalWriter {
     jobs: Option<SyncSender<WalJob>>,
     thread: Option<JoinHandle<()>>,
+    stats: WalStats,
 }
 
 impl WalWriter {
@@ -86,11 +89,17 @@ impl WalWriter {
     pub fn spawn<F: Files + 'static>(log: Wal<F>, report: impl FnMut(DiskReport) + Send + 'static) -> Self {
         let (jobs, inbox) = sync_channel(QUEUE_CAPACITY);
         let state = WriterState::new(log, report);
+        let stats = state.stats.clone();
         let thread = std::thread::Builder::new()
             .name("log".into())
             .spawn(move || state.run(&inbox))
             .expect("the system can start a thread");
-        Self { jobs: Some(jobs), thread: Some(thread) }
+        Self { jobs: Some(jobs), thread: Some(thread), stats }
+    }
+
+    /// Adds the WAL's series to `metrics`.
+    pub fn collect(&self, metrics: &mut Metrics) {
+        self.stats.collect(metrics);
     }
 
     /// Submits a job. Blocks while [`QUEUE_CAPACITY`] jobs are waiting.
@@ -130,6 +139,7 @@ pub(super) struct WriterState<F, R> {
     /// The WAL size that triggers a compaction.
     limit: u64,
     compaction_requested: bool,
+    stats: WalStats,
 }
 
 impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
@@ -138,6 +148,7 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         let (unsynced, appended, bytes) = (Vec::new(), 0, 0);
         let (backlog_dropped, last_error, compaction_requested) = (false, None, false);
         Self {
+            stats: WalStats::new(log.bytes()),
             log,
             report,
             unsynced,
@@ -261,7 +272,9 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         if self.due.is_none_or(|due| due > Instant::now()) {
             return Ok(());
         }
+        let started = Instant::now();
         self.log.sync()?;
+        self.stats.synced(started.elapsed(), self.bytes, self.log.bytes());
         self.clear_buffer();
         self.due = None;
         if let Some(id) = self.last.take() {
@@ -278,7 +291,10 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         // `records` already includes the unsynced batches, which are older, but they still have to be acknowledged.
         self.due = self.last.map(|_| Instant::now());
         match self.log.compact(records) {
-            Ok(()) => self.backlog_dropped = false,
+            Ok(()) => {
+                self.backlog_dropped = false;
+                self.stats.compacted(self.log.bytes());
+            }
             Err(error) => {
                 // Unsynced records must be appended again.
                 self.appended = 0;

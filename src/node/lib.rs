@@ -40,6 +40,7 @@ mod requests;
 mod run_leases;
 mod service_accounts;
 mod slice;
+mod stats;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -72,6 +73,7 @@ pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
 pub use guard::{CaRotation, ForwardedWrite, Order, OrderResult, granted_report, keys_in};
 pub use io::{Effect, Input, Request, Review};
 pub use leader::classify;
+pub use stats::Stats;
 
 pub use skein_control::controllers::{CollectedMetrics, MetricQuery, MetricResult, MetricsRequest, PodUsage};
 
@@ -322,6 +324,16 @@ impl Node {
     /// Returns the number of peers' records rejected since the agent started.
     pub fn refused_records(&self) -> u64 {
         self.ledger.store.refusals().values().sum()
+    }
+
+    /// Returns the figures that are exported as metrics.
+    pub fn stats(&self) -> Stats {
+        Stats {
+            refused_records: self.refused_records(),
+            unsaved_bytes: self.unsaved_bytes(),
+            pending_pods: self.leader_tasks.pending_pods(),
+            ..self.cluster.stats(self.ledger.store.node_id())
+        }
     }
 
     /// Returns whether more work was due than fit into the last iteration. If so, the caller should run the next one as

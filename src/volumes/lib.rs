@@ -16,6 +16,7 @@ pub mod backup;
 mod csi;
 mod locks;
 mod manager;
+mod metrics;
 mod mounter;
 mod nfs;
 mod quota;

@@ -47,6 +47,8 @@ pub struct VolumeManager {
     pub(super) throttled_until: Mutex<Instant>,
     /// Notified when claims, volumes or bindings change.
     pub(super) changes: watch::Sender<()>,
+    /// The moment that the last sync of each replica reflects, by volume and node.
+    pub(super) synced: Mutex<BTreeMap<(String, String), Wall>>,
     /// The volumes that cannot be used here, as last reported to the node.
     damaged: Mutex<BTreeSet<String>>,
 }
@@ -72,6 +74,7 @@ impl VolumeManager {
             sync_permits: Mutex::default(),
             throttled_until: Mutex::new(Instant::now()),
             changes: watch::Sender::new(()),
+            synced: Mutex::default(),
             damaged: Mutex::default(),
         }
     }
@@ -111,6 +114,7 @@ impl VolumeManager {
             names.extend(VolumeBinding::of_node(&self.handle.snapshot(), node).map(|binding| binding.volume));
             while tasks.try_join_next().is_some() {}
             workers.retain(|_, task: &mut tokio::task::AbortHandle| !task.is_finished());
+            self.synced.lock().await.retain(|(volume, _), _| workers.contains_key(volume));
             for (volume_dir, name) in names.into_iter().filter_map(|name| Some((self.volume_dir(&name).ok()?, name))) {
                 workers
                     .entry(name.clone())

@@ -121,14 +121,17 @@ impl Replicator {
         state.last = Some((Instant::now(), cost * MIN_RUN_TO_FREEZE_RATIO));
         state.failures = if sent.is_ok() { 0 } else { state.failures + 1 };
         let is_failing = state.failures > 1;
+        let as_of = |done: &SyncReport| Some(Wall(now.0 - i64::try_from(done.as_of.elapsed().as_micros()).ok()?));
+        if let Some(as_of) = sent.as_ref().ok().and_then(as_of) {
+            manager.synced.lock().await.insert((binding.volume.clone(), node.to_owned()), as_of);
+        }
         let reported = report(manager, binding, |claim| match &sent {
             Ok(done) => {
                 let is_reported = known(claim).is_some_and(|replica| {
                     replica.is_healthy && replica.as_of.is_some_and(|as_of| now < as_of + REPORT_INTERVAL)
                 });
-                let as_of = Wall(now.0 - i64::try_from(done.as_of.elapsed().as_micros()).ok()?);
                 let message = format!("{} KiB sent, frozen for {} ms", done.sent >> 10, done.frozen.as_millis());
-                replicas::synced(claim, node, as_of, &message).filter(|_| done.changed || !is_reported)
+                replicas::synced(claim, node, as_of(done)?, &message).filter(|_| done.changed || !is_reported)
             }
             Err(why) => replicas::behind(claim, node, replicas::BEHIND, &why.to_string(), now).filter(|_| is_failing),
         });

@@ -15,8 +15,8 @@ use skein_node::message::Message;
 use crate::agent::host::{address, clock};
 use crate::disk::{DiskReport, WalJob};
 
-use super::Driver;
 use super::callers::Callers;
+use super::{Driver, stats};
 
 /// The state that reading inputs needs in addition to the channels of the [`Driver`].
 pub(super) struct Inputs {
@@ -60,6 +60,11 @@ impl Inputs {
 
 impl Driver {
     fn poll_admin(&mut self, cx: &mut Context, callers: &mut Callers) -> Option<Input> {
+        self.stats.answer(cx, || {
+            let mut metrics = stats::of_node(&self.node.stats(), !self.disk_errors.is_empty());
+            self.wal_writer.collect(&mut metrics);
+            metrics
+        });
         let join = ready(self.joins.poll_recv(cx)).map(|join| callers.on_join(join));
         join.or_else(|| ready(self.inbox.recoveries.poll_recv(cx)).map(|recovery| callers.on_recovery(recovery)))
             .or_else(|| ready(self.inbox.orders.poll_recv(cx)).map(|order| callers.on_order(order)))

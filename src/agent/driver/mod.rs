@@ -9,6 +9,7 @@ pub mod frame_reader;
 pub(crate) mod graceful_shutdown;
 pub mod grant_file;
 mod inputs;
+pub mod stats;
 pub(crate) mod watchdog;
 
 use std::collections::BTreeMap;
@@ -44,6 +45,7 @@ use callers::Callers;
 use damage::DamageReport;
 use displaced::DisplacedFiles;
 use inputs::Inputs;
+use stats::LoopStats;
 use watchdog::Watchdog;
 
 /// An iteration that takes longer than this is logged as a warning.
@@ -104,6 +106,8 @@ pub struct Driver {
     pub token_requests: mpsc::Sender<Unsigned>,
     /// Restarts the agent if the loop hangs.
     pub watchdog: Watchdog,
+    /// Answers scrapes.
+    pub stats: LoopStats,
 }
 
 /// Coordinates a graceful stop. Pods stop first if the host is shutting down, and then a leader steps down.
@@ -161,6 +165,7 @@ impl Driver {
                 tracing::debug!(milliseconds = took.as_millis(), "slow event loop iteration");
             }
             self.node.record_iteration(took);
+            self.stats.record_iteration(took);
             self.execute(outputs, &mut callers);
             if self.node.has_shut_down() {
                 signals.pods_stopped.cancel();

@@ -12,6 +12,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use skein_base::ids::NodeId;
+use skein_io::metrics::Metrics;
 use skein_io::{Call, Calls, Stream};
 
 use super::wire::{Hello, Setup, receive, send, send_file};
@@ -66,6 +67,14 @@ impl DataPathClient {
     async fn open(&self, hello: &Hello) -> io::Result<UnixStream> {
         let mut stream = UnixStream::connect(&self.setup.socket).await?;
         send(&mut stream, hello).await.map(|()| stream)
+    }
+
+    /// Returns the gateway's metrics.
+    ///
+    /// # Errors
+    /// Fails if no data path is running, or one of a build without metrics.
+    pub async fn metrics(&self) -> io::Result<Metrics> {
+        receive(&mut self.open(&Hello::Scrape).await?).await
     }
 
     /// Hands over an accepted socket for a tunnel connection.

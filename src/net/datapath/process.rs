@@ -22,7 +22,7 @@ use skein_routing::routes::Listen;
 use crate::dns;
 use crate::firewall::Firewall;
 use crate::mesh::tunnel::TunnelConns;
-use crate::proxy::{Exit, Proxy};
+use crate::proxy::{Exit, GatewayStats, Proxy};
 
 use super::dialer::NodeDialer;
 use super::handover::{HandoverReply, HostResources};
@@ -41,6 +41,7 @@ struct Process {
     session: Arc<Session>,
     dialer: Arc<NodeDialer>,
     exit: Exit,
+    gateway_stats: Arc<GatewayStats>,
     /// Cancelled once the first routes have arrived.
     serving: CancellationToken,
     retired: CancellationToken,
@@ -95,8 +96,9 @@ async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Ar
         detached: Notify::new(),
     });
     let (serving, retired, tasks) = Default::default();
+    let (exit, gateway_stats) = (proxy.exit(), proxy.gateway_stats());
     let both = (
-        Arc::new(Process { setup, session, dialer, exit: proxy.exit(), serving, retired, tasks }),
+        Arc::new(Process { setup, session, dialer, exit, gateway_stats, serving, retired, tasks }),
         Arc::new(host_resources),
     );
     let (process, host_resources) = both.clone();
@@ -198,6 +200,7 @@ impl Process {
                     drop(tokio::spawn(async move { process.session.run(stream).await }));
                 }
                 Hello::Attach(_) => drop(send(&mut stream, &false).await),
+                Hello::Scrape => drop(tokio::spawn(process.serve_scrape(stream))),
                 Hello::TunnelConn => {
                     drop(self.tasks.spawn(async move { process.serve_tunnel_conn(stream, weak).await }));
                 }
@@ -241,6 +244,13 @@ impl Process {
             host_resources.clear(&self.setup).await;
         }
         !is_gone && self.serving.is_cancelled()
+    }
+
+    async fn serve_scrape(self: Arc<Self>, mut agent: UnixStream) -> io::Result<()> {
+        let web = Arc::clone(&self.session.routes.borrow().web);
+        // Parsing many certificates must not hold up traffic.
+        let metrics = tokio::task::spawn_blocking(move || self.gateway_stats.collect(&web)).await?;
+        send(&mut agent, &metrics).await
     }
 
     async fn serve_tunnel_conn(&self, agent: UnixStream, host_resources: Weak<HostResources>) -> io::Result<()> {

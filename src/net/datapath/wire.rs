@@ -81,6 +81,8 @@ pub(super) enum Hello {
     TunnelConn,
     /// A call that arrived through the agents' mesh. Its stream follows.
     Call(NodeId, Call),
+    /// A scrape, answered with [`Metrics`](skein_io::metrics::Metrics). A build without metrics closes the connection.
+    Scrape,
 }
 
 /// A command from an agent to its data path.

@@ -14,10 +14,10 @@ use tracing::debug;
 
 use skein_base::transport::Lane;
 
-use super::limits;
 use super::link::{Link, Purpose};
 use super::member::Member;
 use super::queue::max_frame_bytes;
+use super::{counters, limits};
 
 /// The confirmation byte sent by a lane's acceptor.
 const ACCEPTED: u8 = 1;
@@ -92,6 +92,7 @@ async fn read_all(member: &Member, link: &Link, lane: Lane, mut stream: Compat<S
     stream.flush().await?;
     loop {
         let frame = read_frame(&mut stream, max_frame_bytes(lane), || link.record_activity()).await?;
+        counters::RECEIVED_BYTES.add(lane, frame.len());
         if !member.deliver(link, lane, frame).await {
             return Ok(());
         }

@@ -28,6 +28,7 @@
 
 mod calls;
 mod coalesce;
+pub mod counters;
 mod dial;
 mod gate;
 mod handler;
@@ -202,7 +203,10 @@ impl Mesh {
     pub fn send(&self, to: NodeId, lane: Lane, frame: Bytes) {
         let length = frame.len();
         let roster = self.shared.roster.load();
-        if !roster.members.get(&to).is_some_and(|m| m.outbox.push(lane, frame)) {
+        if roster.members.get(&to).is_some_and(|m| m.outbox.push(lane, frame)) {
+            counters::SENT_BYTES.add(lane, length);
+        } else {
+            counters::DROPPED_FRAMES.add(lane, 1);
             debug!(peer = ?to, ?lane, length, "dropped a frame");
         }
     }

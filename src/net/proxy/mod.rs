@@ -48,7 +48,7 @@ mod udp;
 
 pub use arp::Lan;
 pub use exit::Exit;
-pub use http::system_roots;
+pub use http::{CERTIFICATE_EXPIRY, GatewayStats, system_roots};
 pub use namespace::{Namespace, NamespaceConfig, NamespaceError};
 pub use packets::Tunnel;
 pub use server::{ApplyErrors, Proxy};

@@ -124,6 +124,11 @@ impl Proxy {
         Exit::with_access(self.shared.config.clone(), Arc::clone(&self.shared.access))
     }
 
+    /// Returns the gateway's counters.
+    pub fn gateway_stats(&self) -> Arc<super::http::GatewayStats> {
+        Arc::clone(&self.shared.gateway.stats)
+    }
+
     /// Subscribes to the routes that have been applied, with their errors.
     pub fn applied(&self) -> watch::Receiver<(Arc<Routes>, ApplyErrors)> {
         self.applied.subscribe()

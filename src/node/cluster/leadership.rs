@@ -43,6 +43,9 @@ pub(crate) struct Leadership {
     since: Option<Mono>,
     /// The newest term, and the time at which this node learned of it.
     term_seen: (Term, Wall),
+    /// The last leader that this node knew, and the number of times that it has changed.
+    last_leader: Option<NodeId>,
+    pub(super) leader_changes: u64,
     last_proposal_id: u64,
     pub(super) budget: Budget,
     pub(super) pace: Pace,
@@ -58,6 +61,8 @@ impl Leadership {
             recovering: None,
             since: None,
             term_seen: (Term(0), Wall(0)),
+            last_leader: None,
+            leader_changes: 0,
             last_proposal_id: 0,
             budget,
             pace,
@@ -94,6 +99,13 @@ impl Leadership {
             self.term_seen = (term, now);
         }
         self.term_seen.1
+    }
+
+    /// Returns the current leader, and counts it if it is not the last one.
+    fn observe_leader(&mut self, me: NodeId) -> Option<NodeId> {
+        let leader = self.leader(me)?;
+        self.leader_changes += u64::from(self.last_leader.replace(leader).is_some_and(|last| last != leader));
+        Some(leader)
     }
 
     /// Allocates the next proposal ID, under which the proposal's outcome is reported.
@@ -208,7 +220,7 @@ impl Cluster {
 
     /// Publishes the leader known to this node, and since when it leads, as a Lease next to the node Leases.
     pub fn publish_leader(&mut self, now: Now, ledger: &mut Ledger) {
-        let leader = self.leadership.leader(ledger.store.node_id()).map(|id| self.peers.name_of(&id));
+        let leader = self.leadership.observe_leader(ledger.store.node_id()).map(|id| self.peers.name_of(&id));
         let acquired = self.leadership.observe_term(ledger.term, now.wall);
         let spec = leader.map(|leader| {
             json!({"holderIdentity": leader, "leaseTransitions": ledger.term.0, "acquireTime": acquired.micro_time()})

@@ -37,6 +37,8 @@ pub(super) struct MergeQueue {
     queue: VecDeque<QueueItem>,
     /// Whether any record of the current delivery was rejected.
     any_rejected: bool,
+    /// The number of new records merged since the agent started.
+    merged: u64,
     /// Start of each author's rate-limit window, and the number of rejections in it.
     reported: BTreeMap<NodeId, (Mono, u32)>,
 }
@@ -70,6 +72,11 @@ impl MergeQueue {
     /// Returns whether there is anything to merge.
     pub fn has_pending(&self) -> bool {
         !self.queue.is_empty()
+    }
+
+    /// Returns the number of records merged so far, and the length of the queue.
+    pub fn counts(&self) -> (u64, usize) {
+        (self.merged, self.queue.len())
     }
 
     pub(super) fn may_report(&mut self, now: Mono, author: NodeId) -> bool {
@@ -189,6 +196,7 @@ impl Cluster {
         let is_durable = needs_durability(&record);
         match ledger.store.merge(now, record) {
             Ok(merged) => {
+                self.merge_queue.merged += u64::from(merged != Merged::Known);
                 let is_away = author != ledger.store.node_id() && !self.peers.is_alive(&author);
                 if is_durable && is_away && merged != Merged::Known {
                     self.rejoin_barrier.note_return(now.mono);

@@ -41,6 +41,7 @@ use skein_state::store::{Store, WatchEvent};
 
 use super::ledger::{Ledger, Outbox};
 use super::message::Message;
+use super::stats::Stats;
 use super::{Config, Effect, Node};
 
 use caretaker::CaretakerState;
@@ -107,6 +108,26 @@ impl Cluster {
     /// Returns whether peers' records wait to be merged.
     pub fn is_busy(&self) -> bool {
         self.merge_queue.has_pending()
+    }
+
+    /// Returns the figures of the election, the peers and the merge queue.
+    pub fn stats(&self, me: NodeId) -> Stats {
+        let voters = &self.leadership.voters().members;
+        let (merged_records, merge_queue) = self.merge_queue.counts();
+        Stats {
+            is_leader: self.leadership.is_leader(),
+            is_caretaker: self.acting_as() == Some(ActingAs::Caretaker),
+            has_leader: self.leadership.leader(me).is_some(),
+            leader_changes: self.leadership.leader_changes,
+            term: self.leadership.term().0,
+            voters: voters.len(),
+            reachable_voters: self.peers.reachable(me).filter(|member| voters.contains(&member.id)).count(),
+            peers: self.peers.count_by_state(),
+            merged_records,
+            merge_queue,
+            feature_level: self.leadership.level(),
+            ..Stats::default()
+        }
     }
 
     /// Updates the partition history and the set of unscheduled pods from a watch event.

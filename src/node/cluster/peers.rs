@@ -86,6 +86,12 @@ impl Peers {
         self.membership.state(peer) == State::Alive
     }
 
+    /// Counts the other members that are alive, unreachable and lost.
+    pub fn count_by_state(&self) -> [usize; 3] {
+        let count = |state| self.contacts.keys().filter(|peer| self.membership.state(peer) == state).count();
+        [State::Alive, State::Unreachable, State::Lost].map(count)
+    }
+
     /// Lists the reachable members, including this node.
     pub fn reachable(&self, me: NodeId) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(move |member| member.id == me || self.is_alive(&member.id))

@@ -132,12 +132,12 @@ impl Machine {
     }
 
     /// Returns the EndpointSlice of the `kubernetes` Service as seen by this node, `name`: itself and all reachable
-    /// nodes.
+    /// trusted members. A worker only relays, so a client that dials its address gets a certificate for another.
     pub fn api_slice(&self, view: &Snapshot, name: &str, service: &Key) -> Option<Value> {
         let entry = view.get(service)?;
         let object = entry.value();
-        let others =
-            view.list(&kinds::NODE, None).filter(|node| node.key.name != name).filter_map(|node| Member::of(node));
+        let others = view.list(&kinds::NODE, None).filter(|node| node.key.name != name);
+        let others = others.filter(|node| !node.labels.contains_key(WORKER_ROLE)).filter_map(|node| Member::of(node));
         // All endpoints of a slice share one port.
         let others = others.filter(|other| other.is_reachable && other.api_port == Some(self.api_port));
         let mut servers: Vec<_> = others.map(|other| (other.address, other.name)).collect();

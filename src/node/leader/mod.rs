@@ -80,6 +80,11 @@ impl LeaderTasks {
         }
     }
 
+    /// Counts the pending pods that are due, deferred and unschedulable.
+    pub fn pending_pods(&self) -> [usize; 3] {
+        self.placement.lengths()
+    }
+
     /// Starts the leader tasks after this node was elected.
     pub fn start(&mut self, now: Now, ledger: &mut Ledger, cluster: &Cluster) {
         self.forget_reviews(now, ledger);

@@ -98,6 +98,11 @@ struct SchedulingFailure {
 }
 
 impl Placement {
+    /// Returns the lengths of the queues of active, deferred and unschedulable pods.
+    pub fn lengths(&self) -> [usize; 3] {
+        [self.active.len(), self.deferred.0.len(), self.unschedulable.len()]
+    }
+
     /// Starts a scan for all pending pods.
     pub fn start(&mut self) {
         self.clear();

@@ -15,6 +15,7 @@ use hyper::{Method, Request, Uri};
 use crate::proxy::shared::{LogLimiter, lock};
 
 use super::connection_state::Connection;
+use super::stats::CLIENT_CLOSED_REQUEST;
 
 /// File size in bytes at which the log is rotated. Also the limit on bytes buffered for a slow disk.
 const MAX_LOG_BYTES: usize = 4 << 20;
@@ -86,7 +87,7 @@ struct LogEntry<'a> {
     error: Option<&'a str>,
 }
 
-/// A request in flight. It is logged on drop.
+/// A request in flight. It is counted and logged on drop.
 pub(super) struct RequestRecord {
     pub connection: Arc<Connection>,
     pub host: HeaderValue,
@@ -102,8 +103,6 @@ pub(super) struct RequestRecord {
 
 impl RequestRecord {
     pub fn start<B>(connection: Arc<Connection>, request: &Request<B>) -> Box<Self> {
-        /// nginx's status for a client that closed the connection before the response.
-        const CLIENT_CLOSED_REQUEST: u16 = 499;
         connection.started.fetch_add(1, Ordering::Relaxed);
         let (method, uri, host) = (request.method().clone(), request.uri().clone(), HeaderValue::from_static(""));
         Box::new(Self {
@@ -129,7 +128,9 @@ impl RequestRecord {
 impl Drop for RequestRecord {
     fn drop(&mut self) {
         self.connection.finished.fetch_add(1, Ordering::Relaxed);
-        let Some(log) = &self.connection.shared.gateway.log else { return };
+        let (gateway, took) = (&self.connection.shared.gateway, self.started.elapsed());
+        gateway.stats.record(&self.route, self.status, self.bytes, took);
+        let Some(log) = &gateway.log else { return };
         log.add(&LogEntry {
             time: jiff::Timestamp::now(),
             client: self.connection.address.to_str().unwrap_or_default(),
@@ -138,7 +139,7 @@ impl Drop for RequestRecord {
             path: self.uri.path(),
             status: self.status,
             bytes: self.bytes,
-            micros: self.started.elapsed().as_micros().try_into().unwrap_or(u64::MAX),
+            micros: took.as_micros().try_into().unwrap_or(u64::MAX),
             route: &self.route,
             pod: self.pod,
             error: self.error.as_deref(),

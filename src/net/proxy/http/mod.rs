@@ -13,6 +13,7 @@ mod log;
 mod pool;
 mod request_body;
 mod resolve;
+mod stats;
 mod tls;
 mod trust;
 mod upstream;
@@ -22,11 +23,13 @@ use std::path::PathBuf;
 use skein_routing::http::GatewayConfig;
 
 pub(super) use connection::{health, serve};
+pub use stats::{CERTIFICATE_EXPIRY, GatewayStats};
 pub use trust::system_roots;
 
 /// Gateway state shared between requests.
 pub(super) struct Gateway {
     pub refusals: resolve::Refusals,
+    pub stats: std::sync::Arc<GatewayStats>,
     pool: pool::Pool,
     certificates: tls::Certificates,
     connectors: trust::Connectors,
@@ -35,13 +38,14 @@ pub(super) struct Gateway {
 
 impl Gateway {
     pub fn new(access_log: Option<PathBuf>) -> Self {
-        let (refusals, pool, certificates, connectors) = Default::default();
-        Self { refusals, pool, certificates, connectors, log: access_log.map(log::Log::new) }
+        let (refusals, stats, pool, certificates, connectors) = Default::default();
+        Self { refusals, stats, pool, certificates, connectors, log: access_log.map(log::Log::new) }
     }
 
-    /// Drops idle connections and cached TLS state that is no longer used.
+    /// Drops idle connections, and the cached TLS state and counters that `web` does not use.
     pub fn prune(&self, web: &GatewayConfig) {
         self.pool.prune();
+        self.stats.prune(web);
         self.certificates.prune(web);
         self.connectors.prune();
     }

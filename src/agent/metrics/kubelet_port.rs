@@ -1,0 +1,113 @@
+//! Forwards the kubelet's usual port to the API's, because the Prometheus operator ignores the port that a Node names.
+//!
+//! A firewall that guards the API's port may not know this one, so clients with a public address are refused unless
+//! they are pods or members.
+
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::Ipv4Net;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use skein_api::{Relay, Relays};
+use skein_net::mesh::Directory;
+
+use crate::config::Config;
+
+/// Maximum number of open connections. The API closes idle ones.
+const MAX_CONNECTIONS: usize = 64;
+/// Delay before the next accept after one has failed.
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
+/// The shared address space of RFC 6598, which VPNs use.
+const SHARED_ADDRESSES: Ipv4Net = Ipv4Net::new_assert(Ipv4Addr::new(100, 64, 0, 0), 10);
+
+/// Returns the task that serves the port. It ends at once if the port is turned off or taken.
+pub fn serve(
+    config: &Config,
+    relays: Relays,
+    members: watch::Receiver<Arc<Directory>>,
+) -> impl Future<Output = ()> + use<> {
+    let (listen, port, pods, node) = (config.listen, config.kubelet_port, config.pods, config.node_name.clone());
+    let api = SocketAddrV4::new(if listen.is_unspecified() { Ipv4Addr::LOCALHOST } else { listen }, config.api_port);
+    async move {
+        let Some(listener) = bind(listen, port, api.port()).await else { return };
+        let mut clients = JoinSet::new();
+        loop {
+            let Ok((client, SocketAddr::V4(from))) = listener.accept().await else {
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
+                continue;
+            };
+            while clients.try_join_next().is_some() {}
+            let is_own = client.local_addr().is_ok_and(|own| own.ip() == *from.ip());
+            if clients.len() < MAX_CONNECTIONS && (is_own || is_nearby(*from.ip(), pods, &members.borrow())) {
+                let relay = Relay { worker: node.clone(), address: Some(IpAddr::V4(*from.ip())) };
+                clients.spawn(forward(client, api, relays.clone(), relay));
+            }
+        }
+    }
+}
+
+async fn bind(address: Ipv4Addr, port: u16, api_port: u16) -> Option<TcpListener> {
+    if port == 0 || port == api_port {
+        return None;
+    }
+    let warn = |error: &io::Error| {
+        tracing::warn!(
+            "failed to listen on port {port}: {error}; the Prometheus operator cannot scrape this node \
+             (--kubelet-port 0 turns the port off)"
+        );
+    };
+    TcpListener::bind((address, port)).await.inspect_err(warn).ok()
+}
+
+fn is_nearby(client: Ipv4Addr, pods: Ipv4Net, members: &Directory) -> bool {
+    client.is_private()
+        || client.is_loopback()
+        || client.is_link_local()
+        || [SHARED_ADDRESSES, pods].iter().any(|range| range.contains(&client))
+        || members.values().flat_map(|member| &member.addresses).any(|address| *address.ip() == client)
+}
+
+/// Connects `client` to the API, which learns its address from `relays`.
+async fn forward(mut client: TcpStream, api: SocketAddrV4, relays: Relays, relay: Relay) -> io::Result<()> {
+    let socket = TcpSocket::new_v4()?;
+    socket.bind((*api.ip(), 0).into())?;
+    let _registered = relays.register(socket.local_addr()?, relay);
+    let mut server = socket.connect(api.into()).await?;
+    server.set_nodelay(true)?;
+    client.set_nodelay(true)?;
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
+    // A client that has vanished never closes its half, so the end of either direction frees the connection.
+    tokio::select! {
+        done = tokio::io::copy(&mut from_client, &mut to_server) => done.map(drop),
+        done = tokio::io::copy(&mut from_server, &mut to_client) => done.map(drop),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use skein_base::ids::NodeId;
+    use skein_net::mesh::Peer;
+
+    use super::*;
+
+    #[test]
+    fn a_public_address_is_served_only_if_it_is_a_pod_or_a_member() {
+        let member = Peer { name: "n2".into(), addresses: vec!["203.0.113.2:7443".parse().unwrap()] };
+        let (members, pods) = (Directory::from([(NodeId([2; 32]), member)]), "198.18.0.0/15".parse().unwrap());
+        for (client, is_served) in [
+            ("192.168.1.9", true),
+            ("100.70.0.1", true),
+            ("198.18.0.5", true),
+            ("203.0.113.2", true),
+            ("203.0.113.3", false),
+        ] {
+            assert_eq!(is_nearby(client.parse().unwrap(), pods, &members), is_served, "{client}");
+        }
+    }
+}

@@ -4,8 +4,10 @@
 
 pub mod cgroup;
 pub mod iptables;
+pub mod metrics;
 pub mod readiness;
 pub mod safe_fs;
+pub mod stats;
 pub mod tls;
 
 mod call;
@@ -16,7 +18,7 @@ mod usage;
 pub use call::{Call, Calls, Duplex, Stream, VolumeOp};
 pub use logs::{LogOptions, LogStream, Logs};
 pub use session::{Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Streams, session_pair};
-pub use usage::{ContainerUsage, Meters, ResourceUsage, Usage};
+pub use usage::{ContainerUsage, Meters, PodFilter, PodHistory, ResourceUsage, Usage, UsagePoint};
 
 /// Access to the logs, sessions and resource usage of containers on any node.
 pub trait Containers: Logs + Sessions + Meters {}

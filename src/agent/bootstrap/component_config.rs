@@ -107,6 +107,9 @@ pub(crate) fn docker_config(config: &Config, boot: &BootState) -> docker::Config
     }
 }
 
+/// The directory in which log shippers expect `pods` and `containers`.
+pub(crate) const LOG_DIR: &str = "/var/log";
+
 pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());
     volumes::Config {

@@ -123,7 +123,8 @@ impl Daemon {
     pub fn exit(&mut self, id: &str, code: i32, message: &str, finished: Wall) -> Option<(PodRef, String, Exit)> {
         let (pod, container) = self.container(id)?;
         let started = container.started()?;
-        let exit = Exit { code, oom: false, started, finished, message: message.to_owned() };
+        let oom = code == 137 && matches!(container.life, Life::OutOfMemory { .. });
+        let exit = Exit { code, oom, started, finished, message: message.to_owned() };
         container.listed.state = ContainerState::Exited(exit.clone());
         Some((pod.clone(), container.listed.name.clone(), exit))
     }

@@ -145,6 +145,13 @@ pub enum Life {
     },
     /// Fails to start, because the command does not exist.
     Missing,
+    /// Fails to start, with this error of the runtime.
+    Unstartable(String),
+    /// Is killed for exceeding its memory limit.
+    OutOfMemory {
+        /// Time until the kill.
+        after: Duration,
+    },
 }
 
 /// Number of injected faults, by name.

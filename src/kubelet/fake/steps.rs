@@ -237,8 +237,10 @@ impl FakeRuntime {
             return failed(false, &format!("No such image: {}", spec.image));
         };
         let life = image.life.clone();
-        if life == Life::Missing {
-            return failed(true, "exec: no such file or directory");
+        match &life {
+            Life::Missing => return failed(true, "exec: no such file or directory"),
+            Life::Unstartable(message) => return failed(true, message),
+            _ => {}
         }
         let id = knobs::id(&mut self.rng);
         let started = self.now.wall;
@@ -254,6 +256,9 @@ impl FakeRuntime {
         if let Life::Exit { after, code, message } = life {
             let at = self.after(after);
             self.schedule_at(at, Scheduled::Exit { id, code, message });
+        } else if let Life::OutOfMemory { after } = life {
+            let at = self.after(after);
+            self.schedule_at(at, Scheduled::Exit { id, code: 137, message: String::new() });
         } else if occurs(&mut self.rng, self.knobs.crash) {
             self.count_fault("container crashed");
             let at = self.after_latency(self.knobs.lifetime);

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::client::Client;
 use super::error::Error;
-use super::{Config, body, images, mounts, remove_bridge};
+use super::{Config, body, images, log_links, mounts, remove_bridge};
 
 /// Removes the node's containers and their bridge, then calls [`remove_leftovers`].
 ///
@@ -18,11 +18,12 @@ pub async fn remove_all(config: &Config, force: bool) -> Result<(), String> {
     remove_leftovers(&config.socket, &config.dir).await
 }
 
-/// Removes what outlives a node's pods: their mounts and, if Docker responds, the images pulled for them.
+/// Removes what outlives a node's pods: their mounts, their log links and, if Docker responds, the images pulled for them.
 ///
 /// # Errors
 /// Returns a one-line message if something is still mounted.
 pub async fn remove_leftovers(socket: &Path, dir: &Path) -> Result<(), String> {
+    log_links::remove_all(dir);
     if let Ok(client) = Client::connect(socket).await {
         let pulled = std::fs::read_dir(dir.join("pulled")).into_iter().flatten().flatten();
         for image in pulled.filter_map(|file| file.file_name().into_string().ok()).chain([images::pause()]) {

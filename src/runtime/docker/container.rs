@@ -9,7 +9,7 @@ use skein_kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 
 use super::client::{Client, label_of};
 use super::error::Error;
-use super::{Engine, blocking, body, host_paths, logs, mounts, now, wall, worker};
+use super::{Engine, blocking, body, host_paths, lock, logs, mounts, now, wall, worker};
 
 /// A failed start: the error, and whether the container was created.
 struct StartFailure {
@@ -43,6 +43,7 @@ impl Engine {
                 return self.report(pod, PodEvent::ContainerFailed { name, attempt, created, message }).await;
             }
         };
+        self.remember(pod, &found);
         let started = wall(state_of(&found).started_at.as_deref());
         let image_id = found.image.clone().unwrap_or_default();
         self.report(pod, PodEvent::ContainerStarted { name, attempt, id: id.clone(), image_id, started }).await;
@@ -312,6 +313,7 @@ impl Engine {
         }
         let name = label_of(found, labels::CONTAINER_NAME)?.to_owned();
         let exit = self.exit(pod, found).await;
+        lock(&self.inventory).mark_exited(pod.uid, id);
         self.with_pod(pod.uid, |pod_state| pod_state.ended.insert(id.to_owned()));
         Some(PodEvent::ContainerExited { name, id: id.to_owned(), exit })
     }

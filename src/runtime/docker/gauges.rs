@@ -8,8 +8,10 @@ use std::time::Duration;
 use skein_kubelet::action::Observation;
 use skein_kubelet::gauges::{FsStats, Gauges, HostAction, Image};
 
+use crate::host;
+
 use super::error::Error;
-use super::{Engine, blocking, lock, measure, usage};
+use super::{Engine, blocking, history, lock, measure};
 
 /// Interval between memory and disk readings.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -21,6 +23,7 @@ pub async fn run(engine: &Engine) {
     let mut images = Vec::new();
     for poll in 0_u64.. {
         let changed = tokio::time::timeout(POLL_INTERVAL, engine.images_changed.notified()).await.is_ok();
+        history::poll(engine).await;
         if engine.client().is_err() {
             continue;
         }
@@ -30,7 +33,7 @@ pub async fn run(engine: &Engine) {
         let (agent_dir, docker_root, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());
         let read = move || {
             Ok(Gauges {
-                memory: usage::available_memory(),
+                memory: host::available_memory(),
                 volumes: fs_stats(&agent_dir),
                 containers: fs_stats(&docker_root),
                 images,

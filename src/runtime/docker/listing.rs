@@ -62,6 +62,7 @@ impl Engine {
                 tracing::warn!(id = container.id, "a container carries our label but names no pod");
                 continue;
             };
+            self.remember(&pod, &container);
             let empty = ListedPod { pod: pod.clone(), sandbox: None, sandboxed: false, containers: Vec::new() };
             let entry = pods.entry(pod.uid).or_insert(empty);
             if label_of(&container, labels::TYPE) == Some(body::SANDBOX) {

@@ -19,12 +19,15 @@ mod error;
 mod freezer;
 mod gauges;
 mod hijack;
+mod history;
 mod host_paths;
 mod images;
+mod inventory;
 mod kill;
 mod legacy_secrets;
 mod lines;
 mod listing;
+mod log_links;
 mod logs;
 mod measure;
 mod mounts;
@@ -38,14 +41,17 @@ mod probe_grpc;
 mod probe_http;
 mod pulled;
 mod quirks;
+mod sample;
 mod sandbox;
 mod sessions;
+mod stats;
 mod usage;
 mod volumes;
 mod watch;
 mod worker;
 
 pub use cleanup::{remove_all, remove_leftovers};
+pub use log_links::remove_all as remove_log_links;
 pub use network::remove_bridge;
 
 use std::collections::BTreeMap;
@@ -63,7 +69,8 @@ use tokio_util::task::TaskTracker;
 
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
-use skein_io::{LogOptions, LogStream, Logs, Meters, Session, SessionChannel, Sessions, Usage};
+use skein_io::stats::{Detail, NodeStats, RuntimeMetrics};
+use skein_io::{LogOptions, LogStream, Logs, Meters, PodFilter, Session, SessionChannel, Sessions, Usage};
 use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
 use skein_kubelet::gauges::HostAction;
 
@@ -133,6 +140,9 @@ impl Docker {
             selinux: AtomicBool::new(false),
             oom_score_floor: AtomicBool::new(false),
             meter: tokio::sync::Mutex::default(),
+            inventory: Mutex::default(),
+            inventory_changed: Notify::new(),
+            history: Mutex::default(),
             root: Mutex::default(),
             images_changed: Notify::new(),
             mounter: OnceLock::new(),
@@ -156,6 +166,12 @@ impl Docker {
     /// Reports the host's available resources every few seconds until the shutdown token is cancelled.
     pub async fn report_gauges(self: Arc<Self>) {
         self.engine.shutdown.run_until_cancelled(gauges::run(&self.engine)).await;
+    }
+
+    /// Maintains links to the containers' logs in `logs/pods` and `logs/containers`, until the shutdown token is
+    /// cancelled.
+    pub async fn link_logs(self: Arc<Self>, logs: PathBuf) {
+        self.engine.shutdown.run_until_cancelled(log_links::run(Arc::clone(&self.engine), logs)).await;
     }
 
     /// Watches the daemon until the shutdown token is cancelled. Pods keep running afterwards.
@@ -193,7 +209,19 @@ impl Sessions for Docker {
 
 impl Meters for Docker {
     fn usage(&self, _node: &str) -> BoxFuture<'static, Result<Usage, String>> {
-        usage::usage(self.engine.clone())
+        Box::pin(usage::usage(self.engine.clone()))
+    }
+
+    fn recent_usage(&self, _node: &str, pods: Option<PodFilter>) -> BoxFuture<'static, Result<Usage, String>> {
+        Box::pin(usage::recent(self.engine.clone(), pods))
+    }
+
+    fn stats(&self, detail: Detail) -> BoxFuture<'static, Result<NodeStats, String>> {
+        Box::pin(stats::read(self.engine.clone(), detail))
+    }
+
+    fn runtime_metrics(&self) -> RuntimeMetrics {
+        lock(&self.engine.inventory).metrics()
     }
 }
 
@@ -234,6 +262,10 @@ struct Engine {
     freezes: AtomicU32,
     /// The last usage measurement.
     meter: tokio::sync::Mutex<usage::Meter>,
+    history: Mutex<history::History>,
+    inventory: Mutex<inventory::Inventory>,
+    /// Triggers an update of the log links.
+    inventory_changed: Notify,
 }
 
 impl Engine {

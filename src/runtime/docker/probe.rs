@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use skein_kubelet::action::{Observation, PodEvent, PodRef, ProbeHandler, ProbeKind, ProbeSpec};
 
 use super::error::Error;
 use super::probe_dial::{dial, join_host_port};
-use super::{Engine, probe_grpc, probe_http};
+use super::{Engine, lock, probe_grpc, probe_http};
 
 /// Maximum output kept from an exec probe, as in the kubelet (pkg/probe/exec).
 const OUTPUT_LIMIT: usize = 10 * 1024;
@@ -23,10 +23,12 @@ pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
         engine.wait_for_thaw().await;
     }
     let freezes = engine.freezes.load(Ordering::Relaxed);
+    let mut started = Instant::now();
     let mut tried = try_once(&engine, &spec).await;
     // Retry a failure that a concurrent freeze may have caused.
     if tried.is_err() && !hook && engine.freezes.load(Ordering::Relaxed) != freezes && may_freeze() {
         engine.wait_for_thaw().await;
+        started = Instant::now();
         tried = try_once(&engine, &spec).await;
     }
     let (ok, message) = match tried {
@@ -36,6 +38,7 @@ pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
         Err(Failure::Daemon(error)) if !hook => return engine.relist_if_unknown(&error),
         Err(failure) => (false, failure.to_string()),
     };
+    lock(&engine.inventory).count_probe(pod.uid, &spec.id, ok, started.elapsed());
     // Bypass the report ordering: a listing cannot contradict a probe result.
     let event = PodEvent::Probed { id: spec.id, ok, message };
     engine.reporter.send(Observation::Pod { pod, event }).await;

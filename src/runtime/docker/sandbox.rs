@@ -136,7 +136,9 @@ impl Engine {
         spec: &SandboxSpec,
         id: &str,
     ) -> Result<ListedSandbox, Error> {
-        let state = client.inspect(id).await?.state.unwrap_or_default();
+        let found = client.inspect(id).await?;
+        self.remember(pod, &found);
+        let state = found.state.unwrap_or_default();
         if let Some(address) = spec.address {
             let pid = state.pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or_default();
             self.network.plug(pod.uid, pid, address).await?;

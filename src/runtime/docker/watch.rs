@@ -158,9 +158,11 @@ impl Session<'_> {
     async fn list(&mut self, client: &Client) -> Result<(), Error> {
         let engine = self.engine;
         let _order = engine.reporter.order.lock().await;
+        let known = lock(&engine.inventory).containers();
         let phases = engine.phases(client).await?;
         let pods = engine.pods(client, phases.keys().cloned().collect()).await?;
         track_listing(engine, &pods);
+        engine.forget_unlisted(&known, &phases.keys().map(String::as_str).collect());
         self.seen = phases;
         self.listed = true;
         self.outage.mark_up(&self.info.version);
@@ -177,10 +179,12 @@ impl Session<'_> {
             Some("start") => self.on_appeared(&pod, id, Phase::Running),
             Some("die") => {
                 self.seen.insert(id.clone(), Phase::Exited);
+                lock(&self.engine.inventory).mark_exited(pod.uid, &id);
                 self.on_died(&pod, &id, is_sandbox).await;
             }
             Some("destroy" | "remove") => {
                 self.seen.remove(&id);
+                self.engine.forget(pod.uid, &id);
                 self.on_vanished(&pod, &id);
             }
             _ => {}

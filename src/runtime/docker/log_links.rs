@@ -1,0 +1,257 @@
+//! Symlinks to the daemon's log files, at the paths where log shippers look for them.
+//!
+//! ```text
+//! LOGS/pods/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log -> the daemon's file
+//! LOGS/containers/POD_NAMESPACE_CONTAINER-ID.log    -> the link above
+//! DIR/log-links/ID                                  the record of both
+//! ```
+//!
+//! Other programs and other agents may use the same directory. A link is therefore recorded before it is created, and
+//! is removed only if it has a record and still points where that says. One task follows the inventory, so no pod ever
+//! waits for a link.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cap_std::ambient_authority;
+use cap_std::fs::Dir;
+use serde::{Deserialize, Serialize};
+
+use skein_io::safe_fs::ignore_not_found;
+
+use super::inventory::Container;
+use super::{Engine, lock};
+
+/// The directory of the records, in the runtime's directory.
+const RECORDS: &str = "log-links";
+/// Maximum length of a file name.
+const MAX_NAME_BYTES: usize = 255;
+/// Delay before links that failed are tried again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Keeps the links in `logs` in step with the inventory, forever.
+pub async fn run(engine: Arc<Engine>, logs: PathBuf) {
+    let mut linker = Linker { logs, records: engine.config.dir.join(RECORDS), linked: BTreeSet::new() };
+    let mut has_failed = false;
+    loop {
+        let changed = engine.inventory_changed.notified();
+        if has_failed {
+            tokio::time::timeout(RETRY_INTERVAL, changed).await.ok();
+        } else {
+            changed.await;
+        }
+        let known = Some(lock(&engine.inventory)).filter(|known| known.is_complete).map(|known| known.containers());
+        let Some(containers) = known else { continue };
+        let synced = tokio::task::spawn_blocking(move || (linker.sync(&containers), linker)).await;
+        let Ok((result, returned)) = synced else { return };
+        linker = returned;
+        if let (Err(error), false) = (&result, has_failed) {
+            let dir = linker.logs.display();
+            tracing::warn!(%error, %dir, "failed to link container logs; log shippers may miss some");
+        }
+        has_failed = result.is_err();
+    }
+}
+
+/// Removes all links of the runtime whose directory is `dir`, as far as possible.
+pub fn remove_all(dir: &Path) {
+    let records = dir.join(RECORDS);
+    for record in fs::read_dir(&records).into_iter().flatten().flatten() {
+        remove_recorded(&record.path()).ok();
+    }
+    fs::remove_dir_all(records).ok();
+}
+
+/// The state of the task that maintains the links.
+struct Linker {
+    logs: PathBuf,
+    records: PathBuf,
+    /// The containers whose links this process has created or verified.
+    linked: BTreeSet<String>,
+}
+
+impl Linker {
+    /// Creates the links of `containers` and removes all others. A failure does not keep the rest from being tried.
+    fn sync(&mut self, containers: &[Arc<Container>]) -> io::Result<()> {
+        let ids: BTreeSet<&str> = containers.iter().map(|container| container.id.as_str()).collect();
+        self.linked.retain(|id| ids.contains(id.as_str()));
+        let mut result = Ok(());
+        for record in fs::read_dir(&self.records).into_iter().flatten().flatten() {
+            if !ids.contains(&*record.file_name().to_string_lossy()) {
+                result = result.and(remove_recorded(&record.path()));
+            }
+        }
+        for container in containers {
+            if !self.linked.contains(&container.id) {
+                result = result.and(self.link(container));
+            }
+        }
+        result
+    }
+
+    fn link(&mut self, container: &Container) -> io::Result<()> {
+        if let Some(links) = Links::of(&self.logs, container) {
+            let (record, text) = (self.records.join(&container.id), serde_json::to_vec(&links)?);
+            if !fs::read(&record).is_ok_and(|stored| stored == text) {
+                fs::create_dir_all(&self.records)?;
+                fs::write(record, text)?;
+            }
+            links.create()?;
+        }
+        self.linked.insert(container.id.clone());
+        Ok(())
+    }
+}
+
+fn remove_recorded(record: &Path) -> io::Result<()> {
+    // A record that is cut short was written before its links.
+    if let Ok(links) = serde_json::from_slice::<Links>(&fs::read(record)?) {
+        links.remove()?;
+    }
+    fs::remove_file(record)
+}
+
+/// The two links of a container.
+#[derive(Debug, Serialize, Deserialize)]
+struct Links {
+    logs: PathBuf,
+    /// The link's path below `pods`.
+    by_pod: PathBuf,
+    /// The link's name in `containers`.
+    by_id: PathBuf,
+    /// The daemon's file.
+    target: PathBuf,
+}
+
+impl Links {
+    /// Names the links as upstream's kubelet does; `None` for a container without a log file.
+    fn of(logs: &Path, container: &Container) -> Option<Self> {
+        let Container { id, pod, name, attempt, .. } = container;
+        let target = container.log.clone().filter(|_| !container.is_sandbox())?;
+        let (namespace, uid) = (&pod.namespace, pod.uid.to_string());
+        if [id, name, namespace, &pod.name].iter().any(|part| !part.is_ascii() || part.contains('/')) {
+            return None;
+        }
+        // The pod's name gives way, so that both names stay unique and can be parsed.
+        let pod_name = |others: usize| &pod.name[..pod.name.len().min(MAX_NAME_BYTES.saturating_sub(others))];
+        let by_pod = format!("{namespace}_{}_{uid}/{name}/{attempt}.log", pod_name(namespace.len() + uid.len() + 2));
+        let rest = format!("_{namespace}_{name}-{id}.log");
+        let by_id = format!("{}{rest}", pod_name(rest.len()));
+        Some(Self { logs: logs.to_owned(), by_pod: by_pod.into(), by_id: by_id.into(), target })
+    }
+
+    /// Returns each link's directory, its path in there, and its target.
+    fn each(&self) -> [(PathBuf, &Path, PathBuf); 2] {
+        let pods = self.logs.join("pods");
+        let first = pods.join(&self.by_pod);
+        [(pods, &self.by_pod, self.target.clone()), (self.logs.join("containers"), &self.by_id, first)]
+    }
+
+    fn create(&self) -> io::Result<()> {
+        for (dir, link, target) in self.each() {
+            fs::create_dir_all(&dir)?;
+            // Log shippers may write here, so no symlink may lead out of the directory.
+            let dir = Dir::open_ambient_dir(dir, ambient_authority())?;
+            parents(link).next().map_or(Ok(()), |parent| dir.create_dir_all(parent))?;
+            match dir.symlink_contents(&target, link) {
+                Err(_) if dir.read_link_contents(link).is_ok_and(|found| found == target) => {}
+                result => result.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", link.display())))?,
+            }
+        }
+        Ok(())
+    }
+
+    fn remove(&self) -> io::Result<()> {
+        for (dir, link, target) in self.each().into_iter().rev() {
+            let dir = match Dir::open_ambient_dir(dir, ambient_authority()) {
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
+                opened => opened?,
+            };
+            if dir.read_link_contents(link).is_ok_and(|found| found == target) {
+                ignore_not_found(dir.remove_file(link))?;
+            }
+            // Fails harmlessly unless the directory is empty.
+            parents(link).for_each(|parent| drop(dir.remove_dir(parent)));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the directories above a relative path, innermost first.
+fn parents(path: &Path) -> impl Iterator<Item = &Path> {
+    path.ancestors().skip(1).filter(|parent| !parent.as_os_str().is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::super::inventory::example;
+    use super::*;
+
+    fn linker(root: &Path) -> Linker {
+        Linker { logs: root.join("log"), records: root.join(RECORDS), linked: BTreeSet::new() }
+    }
+
+    fn pod_dir(root: &Path) -> PathBuf {
+        root.join(format!("log/pods/shop_web_{}", example("a", 0).pod.uid))
+    }
+
+    fn names(dir: PathBuf) -> BTreeSet<String> {
+        fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect()
+    }
+
+    #[test]
+    fn links_follow_containers_across_a_restart_of_the_agent() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (root, [a, b]) = (tmp.path(), [example("a", 0), example("b", 1)].map(Arc::new));
+        linker(root).sync(&[a, Arc::clone(&b)]).unwrap();
+        let by_pod = fs::read_link(root.join("log/containers/web_shop_main-a.log")).unwrap();
+        assert_eq!(by_pod, pod_dir(root).join("main/0.log"));
+        assert_eq!(fs::read_link(by_pod).unwrap(), Path::new("/docker/a/a-json.log"));
+        linker(root).sync(&[b]).unwrap();
+        assert_eq!(names(pod_dir(root).join("main")), ["1.log".to_owned()].into());
+        remove_all(root);
+        assert!(names(root.join("log/pods")).is_empty() && names(root.join("log/containers")).is_empty());
+        assert!(!root.join(RECORDS).exists());
+    }
+
+    #[test]
+    fn entries_of_others_are_left_alone() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (root, taken) = (tmp.path(), pod_dir(tmp.path()).join("main/0.log"));
+        fs::create_dir_all(taken.parent().unwrap()).unwrap();
+        fs::create_dir(root.join("log/containers")).unwrap();
+        symlink("/elsewhere", &taken).unwrap();
+        symlink("/dangling", root.join("log/containers/old_shop_main-c.log")).unwrap();
+        assert!(linker(root).sync(&[example("a", 0), example("b", 1)].map(Arc::new)).is_err());
+        assert!(pod_dir(root).join("main/1.log").is_symlink(), "one failure does not stop the rest");
+        remove_all(root);
+        assert_eq!(fs::read_link(taken).unwrap(), Path::new("/elsewhere"));
+        assert_eq!(names(root.join("log/containers")), ["old_shop_main-c.log".to_owned()].into());
+    }
+
+    #[test]
+    fn a_planted_symlink_does_not_redirect_a_link() {
+        let tmp = tempfile::tempdir().unwrap();
+        let root = tmp.path();
+        fs::create_dir_all(root.join("log/pods")).unwrap();
+        fs::create_dir(root.join("private")).unwrap();
+        symlink("../../private", pod_dir(root)).unwrap();
+        assert!(linker(root).sync(&[Arc::new(example("a", 0))]).is_err());
+        assert!(names(root.join("private")).is_empty());
+    }
+
+    #[test]
+    fn the_longest_names_fit() {
+        let tmp = tempfile::tempdir().unwrap();
+        let mut container = Container { name: "c".repeat(63), ..example(&"a".repeat(64), 0) };
+        (container.pod.name, container.pod.namespace) = ("p".repeat(253), "n".repeat(63));
+        linker(tmp.path()).sync(&[Arc::new(container)]).unwrap();
+        assert!(names(tmp.path().join("log/containers")).first().unwrap().ends_with("aaaa.log"));
+    }
+}

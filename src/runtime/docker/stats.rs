@@ -1,0 +1,118 @@
+//! Reads the statistics of this node and its pods from the kernel, without a call to the daemon.
+
+use std::sync::Arc;
+
+use skein_io::stats::{CgroupStats, ContainerStats, Detail, NodeStats, PodStats};
+
+use crate::host::{self, DeviceNames};
+
+use super::inventory::Container;
+use super::sample::{Sample, nano_cores};
+use super::{Engine, lock};
+
+/// Reads the statistics on the blocking thread pool.
+pub async fn read(engine: Arc<Engine>, detail: Detail) -> Result<NodeStats, String> {
+    tokio::task::spawn_blocking(move || read_node(&engine, detail)).await.map_err(|e| e.to_string())?
+}
+
+fn read_node(engine: &Engine, detail: Detail) -> Result<NodeStats, String> {
+    let (mut node, devices) = host::stats(detail)?;
+    let baseline = lock(&engine.history).baseline();
+    node.machine.nano_cores = baseline
+        .as_ref()
+        .map(|then| nano_cores(node.machine.cpu.saturating_sub(then.machine.cpu), then.taken.elapsed()));
+    if detail == Detail::Full {
+        let docker_root = lock(&engine.root).clone();
+        node.node_fs = host::fs_usage(&engine.config.dir, &devices);
+        node.image_fs = host::fs_usage(&docker_root, &devices);
+    }
+    let reader = PodReader { engine, detail, devices, baseline };
+    let containers = lock(&engine.inventory).containers();
+    node.pods = containers.chunk_by(|a, b| a.pod.uid == b.pod.uid).filter_map(|pod| reader.pod(pod)).collect();
+    Ok(node)
+}
+
+/// The inputs that all pods of one reading share.
+struct PodReader<'a> {
+    engine: &'a Engine,
+    detail: Detail,
+    devices: DeviceNames,
+    /// The sample at which the window of the CPU usage starts.
+    baseline: Option<Arc<Sample>>,
+}
+
+impl PodReader<'_> {
+    /// Reads the pod of `containers`; `None` if none of them is running.
+    fn pod(&self, containers: &[Arc<Container>]) -> Option<PodStats> {
+        let pod = &containers.first()?.pod;
+        let mut running: Vec<_> = containers.iter().filter_map(|container| self.container(container)).collect();
+        // A sandbox has no name, so it comes first. Two attempts of one container would be duplicate series.
+        running.sort_by(|a, b| a.name.cmp(&b.name).then(b.started.cmp(&a.started)));
+        running.dedup_by(|a, b| a.name == b.name);
+        let started = running.iter().map(|container| container.started).min()?;
+        let readings = running.iter().map(|container| (container.id.as_str(), container.stats.cpu));
+        let total = CgroupStats { cpu: lock(&self.engine.inventory).pod_cpu(pod.uid, readings), ..sum(&running) };
+        let sandbox = running[0].name.is_empty().then(|| running.remove(0));
+        let network = containers.iter().find(|container| sandbox.as_ref().is_some_and(|s| s.id == container.id));
+        let network_pid = network.and_then(|sandbox| sandbox.network_pid).filter(|_| self.detail == Detail::Full);
+        Some(PodStats {
+            namespace: pod.namespace.clone(),
+            name: pod.name.clone(),
+            uid: pod.uid.to_string(),
+            started,
+            total,
+            sandbox,
+            containers: running,
+            interfaces: network_pid.map(host::interfaces_of).unwrap_or_default(),
+        })
+    }
+
+    fn container(&self, container: &Container) -> Option<ContainerStats> {
+        let cgroup = container.cgroup.as_ref()?;
+        let (mut stats, mut log_bytes) = (cgroup.cpu_and_memory()?, None);
+        if !container.is_sandbox() {
+            stats.memory_limit = cgroup.memory_limit();
+            stats.nano_cores = Some(self.cpu_usage(container, stats.cpu));
+        }
+        if !container.is_sandbox() && self.detail == Detail::Full {
+            stats = cgroup.complete(stats, &self.devices);
+            let files = container.log.as_ref().map(|log| [log.clone(), log.with_extension("log.1")]);
+            log_bytes = files.map(|files| files.iter().flat_map(std::fs::metadata).map(|file| file.len()).sum());
+        }
+        let (name, id, image) = (container.name.clone(), container.id.clone(), container.image.clone());
+        Some(ContainerStats {
+            name,
+            id,
+            image,
+            cgroup: cgroup.path.clone(),
+            started: container.started,
+            stats,
+            log_bytes,
+        })
+    }
+
+    /// Returns the mean CPU usage since the baseline, or since the start of a younger container.
+    fn cpu_usage(&self, container: &Container, cpu: u64) -> u64 {
+        let then =
+            self.baseline.as_ref().and_then(|then| Some((then.containers.get(&container.id)?.1.cpu, then.taken)));
+        match then {
+            Some((before, taken)) => nano_cores(cpu.saturating_sub(before), taken.elapsed()),
+            None => nano_cores(cpu, super::now().since(container.started)),
+        }
+    }
+}
+
+/// Adds up the memory and the recent CPU usage of containers.
+fn sum(containers: &[ContainerStats]) -> CgroupStats {
+    let all = || containers.iter().map(|container| &container.stats);
+    let known = |value: fn(&CgroupStats) -> Option<u64>| all().filter_map(value).reduce(u64::saturating_add);
+    CgroupStats {
+        nano_cores: known(|stats| stats.nano_cores),
+        memory: all().map(|stats| stats.memory).sum(),
+        working_set: all().map(|stats| stats.working_set).sum(),
+        rss: known(|stats| stats.rss),
+        cache: known(|stats| stats.cache),
+        swap: known(|stats| stats.swap),
+        ..CgroupStats::default()
+    }
+}

@@ -75,6 +75,11 @@ fn split_scheme_name_port(text: &str) -> Option<SchemeNamePort<'_>> {
     .filter(|named| !named.name.is_empty())
 }
 
+/// Returns the name and the port, which may be empty, in the name part of a proxy URL.
+pub fn name_and_port(text: &str) -> Option<(&str, &str)> {
+    split_scheme_name_port(text).map(|SchemeNamePort { name, port, .. }| (name, port))
+}
+
 /// Resolves a proxy URL to a backend.
 ///
 /// # Errors

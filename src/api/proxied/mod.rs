@@ -1,7 +1,7 @@
 //! The `proxy` subresource of Pods, Services and Nodes.
 //!
 //! A pod is reached in the same way as by port-forward, so from any node. For a Service, one of the ready endpoints is
-//! chosen. A node is reached at its address, and only with an explicit port.
+//! chosen. A node is reached at its address, and only with an explicit port; `kubelet` serves the kubelet's paths.
 
 pub mod backend;
 mod links;

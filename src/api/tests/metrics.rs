@@ -27,6 +27,7 @@ pub fn usage(node: &str) -> Result<Usage, String> {
         window: Duration::from_millis(10_500),
         node: amounts(1_500_000_000),
         containers: vec![container("web"), container("side")],
+        ..Usage::default()
     })
 }
 

@@ -1,0 +1,60 @@
+//! The actions of forms. Each is a request to the API as the user.
+
+use hyper::{Method, StatusCode};
+use serde_json::json;
+
+use skein_insight::text;
+use skein_object::Key;
+use skein_object::kinds::{NODE, Subresource};
+
+use super::context::Fields;
+use super::{drain, workloads};
+use crate::backend::{Failure, object_path};
+use crate::viewer::Viewer;
+
+/// Performs the action at `path` with the URL-encoded fields `form`, and returns a sentence about the result.
+///
+/// # Errors
+/// 400 for an invalid field, 404 for an unknown action, or the API's error.
+pub async fn act(viewer: &Viewer, path: &str, form: &str) -> Result<String, Failure> {
+    let form = Fields::parse(form);
+    let key = viewer.resolve(form.get("object"), form.get("ns"))?;
+    let (name, force) = (text::name(&key), form.get("force") == "true");
+    match path.strip_prefix("/act/").unwrap_or_default() {
+        "scale" if key.kind.has(Subresource::Scale) => scale(viewer, &key, form.get("replicas")).await,
+        "restart" if workloads::RESTARTABLE.contains(&key.kind) => restart(viewer, &key).await,
+        "cordon" if *key.kind == NODE => {
+            drain::cordon(viewer, &key, true).await.map(|()| format!("{name} is cordoned."))
+        }
+        "uncordon" if *key.kind == NODE => {
+            drain::cordon(viewer, &key, false).await.map(|()| format!("{name} takes pods again."))
+        }
+        "drain" if *key.kind == NODE => drain::run(viewer, &key, force).await,
+        "undo" => {
+            viewer.undo(&key, form.get("change"), force).await.map(|()| format!("The change to {name} is undone."))
+        }
+        _ => Err(Failure::new(StatusCode::NOT_FOUND, format!("{path:?} is not an action on a {}", key.kind.kind))),
+    }
+}
+
+async fn scale(viewer: &Viewer, key: &Key, replicas: &str) -> Result<String, Failure> {
+    let Some(replicas) = replicas.parse::<i32>().ok().filter(|replicas| *replicas >= 0) else {
+        let message = format!("replicas must be a whole number from 0 to {}, not {replicas:?}", i32::MAX);
+        return Err(Failure::new(StatusCode::BAD_REQUEST, message));
+    };
+    let patch = json!({"spec": {"replicas": replicas}});
+    viewer.request(Method::PATCH, &format!("{}/scale", object_path(key)), Some(&patch)).await?;
+    Ok(format!("{} is scaled to {replicas}.", text::name(key)))
+}
+
+async fn restart(viewer: &Viewer, key: &Key) -> Result<String, Failure> {
+    let name = text::name(key);
+    if viewer.get(key)?.value()["spec"]["paused"] == true {
+        let message = format!("{name} is paused: run kubectl rollout resume {} first", text::arguments(key));
+        return Err(Failure::new(StatusCode::CONFLICT, message));
+    }
+    let annotations = json!({"kubectl.kubernetes.io/restartedAt": viewer.now().whole_seconds().to_string()});
+    let patch = json!({"spec": {"template": {"metadata": {"annotations": annotations}}}});
+    viewer.request(Method::PATCH, &object_path(key), Some(&patch)).await?;
+    Ok(format!("{name} is restarting."))
+}

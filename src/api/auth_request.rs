@@ -87,7 +87,7 @@ fn protocol_token(headers: &HeaderMap) -> Result<Option<String>, Status> {
 }
 
 /// Reads `Authorization: Bearer ...`. Other schemes are ignored, as upstream.
-fn bearer(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn bearer(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.trim().split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim()).filter(|token| !token.is_empty())

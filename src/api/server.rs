@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::Request;
+use axum::http::{Request, Response};
+use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -14,6 +15,7 @@ use hyper_util::server::conn::auto;
 use rustls::ServerConfig;
 use rustls::server::danger::ClientCertVerifier;
 use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
@@ -27,6 +29,7 @@ use super::revocation::ClientTracker;
 use super::socket::Socket;
 use super::state::Api;
 use super::tls::{ApiError, Certificate, Tls, tls_error};
+use super::ui_login::{LoginCodes, LoginRequest, UI_LOGIN_PATH};
 
 /// Timeout for the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -59,11 +62,22 @@ pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay before the next accept when connections or file descriptors are exhausted.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// The API server's connection handler.
+/// Answers the requests of a [`Server`] that does not serve the API.
+pub trait Site: Send + Sync {
+    /// Handles a request. Its extensions hold the client's address, its `Arc<ConnPermit>` and any [`Relay`].
+    fn handle(self: Arc<Self>, request: Request<Body>) -> BoxFuture<'static, Response<Body>>;
+}
+
+enum Handler {
+    Api(Arc<Api>, ClientTracker),
+    Site(Arc<dyn Site>),
+}
+
+/// The connection handler of the API, or of a [`Site`].
 pub struct Server {
-    api: Arc<Api>,
+    handler: Handler,
+    login_codes: Option<Arc<dyn LoginCodes>>,
     acceptor: TlsAcceptor,
-    clients: ClientTracker,
     connections: auto::Builder<TokioExecutor>,
     limiter: Arc<ConnLimiter>,
     relays: Relays,
@@ -87,17 +101,30 @@ impl Server {
     /// [`ApiError::Tls`] if the CA certificate is invalid.
     pub fn with(api: Arc<Api>, certificate: Certificate, client_ca: &str) -> Result<Self, ApiError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let verifier = Arc::new(Verifier::new(client_ca, Arc::clone(&provider))?);
-        let mut config = ServerConfig::builder_with_provider(provider)
+        let verifier = Arc::new(Verifier::new(client_ca, provider)?);
+        let clients = ClientTracker::new(Arc::clone(&verifier), api.handle.clone());
+        Self::of(Handler::Api(api, clients), certificate, verifier)
+    }
+
+    /// Creates a server for `site`. It asks for no client certificate, which a browser would prompt for.
+    ///
+    /// # Errors
+    /// [`ApiError::Tls`] if TLS cannot be configured.
+    pub fn for_site(site: Arc<dyn Site>, certificate: Certificate) -> Result<Self, ApiError> {
+        Self::of(Handler::Site(site), certificate, Arc::new(rustls::server::NoClientAuth))
+    }
+
+    fn of(handler: Handler, certificate: Certificate, verifier: Arc<dyn ClientCertVerifier>) -> Result<Self, ApiError> {
+        let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])
             .map_err(tls_error)?
-            .with_client_cert_verifier(Arc::clone(&verifier) as Arc<dyn ClientCertVerifier>)
+            .with_client_cert_verifier(verifier)
             .with_cert_resolver(Arc::new(certificate));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let (acceptor, limiter) = (TlsAcceptor::from(Arc::new(config)), ConnLimiter::new(MAX_CONNECTIONS));
         Ok(Self {
-            clients: ClientTracker::new(verifier, api.handle.clone()),
-            api,
+            handler,
+            login_codes: None,
             acceptor,
             connections: connections(),
             limiter,
@@ -119,12 +146,23 @@ impl Server {
         self
     }
 
+    /// Lets clients of the API ask `codes` for a login to the web UI.
+    #[must_use]
+    pub fn with_login_codes(mut self, codes: Arc<dyn LoginCodes>) -> Self {
+        self.login_codes = Some(codes);
+        self
+    }
+
     /// Serves connections from `listener` until `shutdown`, then gives in-flight requests [`DRAIN_TIMEOUT`] to finish.
     pub async fn run(self, listener: TcpListener, shutdown: CancellationToken) {
         let server = Arc::new(self);
         let tasks = TaskTracker::new();
         let watcher = Arc::clone(&server);
-        tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move { watcher.clients.watch().await }));
+        tasks.spawn(shutdown.clone().run_until_cancelled_owned(async move {
+            if let Handler::Api(_, clients) = &watcher.handler {
+                clients.watch().await;
+            }
+        }));
         loop {
             let accepted = tokio::select! {
                 () = shutdown.cancelled() => break,
@@ -160,7 +198,10 @@ impl Server {
         shutdown: CancellationToken,
     ) {
         keep_alive(&stream);
-        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.acceptor.accept(stream));
+        let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, async {
+            let is_site = matches!(self.handler, Handler::Site(_));
+            self.acceptor.accept(if is_site { refuse_plain_http(stream).await? } else { stream }).await
+        });
         let stream = tokio::select! {
             () = shutdown.cancelled() => return,
             () = permit.ended.cancelled() => return,
@@ -170,23 +211,30 @@ impl Server {
                 Err(_) => return tracing::debug!("TLS handshake timed out"),
             },
         };
-        let client_cert = Arc::new(
-            self.clients.register(&permit, stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec()),
-        );
+        let mut chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
+        let client_cert = Arc::new(match &self.handler {
+            Handler::Api(_, clients) => clients.register(&permit, chain.clone()),
+            Handler::Site(_) => ClientCert::Absent,
+        });
         if matches!(*client_cert, ClientCert::Valid(_)) {
             permit.promote();
+        } else {
+            chain.clear();
         }
         let socket = Socket::new(stream, Arc::clone(&permit));
-        let service = service_fn(|mut request: Request<Incoming>| {
+        let service = service_fn(|request: Request<Incoming>| {
+            let mut request = request.map(Body::new);
             request.extensions_mut().insert(from);
             if let Some(relay) = &relay {
                 request.extensions_mut().insert(relay.clone());
             }
             request.extensions_mut().insert(Arc::clone(&permit));
-            let (api, client_cert) = (Arc::clone(&self.api), Arc::clone(&client_cert));
-            // Box the future so that it is freed once the response starts. Otherwise each of thousands of watches would
-            // retain its full size.
-            async move { Ok::<_, Infallible>(Box::pin(api.handle_request(request.map(Body::new), &client_cert)).await) }
+            if let Some(codes) = self.login_codes.as_ref().filter(|_| request.uri().path() == UI_LOGIN_PATH) {
+                let login = LoginRequest::of(codes, &chain, &request);
+                request.extensions_mut().insert(login);
+            }
+            let response = self.handler.handle(request, &client_cert);
+            async move { Ok::<_, Infallible>(response.await) }
         });
         let connection = self.connections.serve_connection_with_upgrades(TokioIo::new(socket), service);
         tokio::pin!(connection);
@@ -205,6 +253,36 @@ impl Server {
             tracing::debug!(error, "connection ended");
         }
     }
+}
+
+impl Handler {
+    /// The future is boxed so that it is freed once the response starts. Otherwise each of thousands of watches would
+    /// retain its full size.
+    fn handle(&self, request: Request<Body>, client_cert: &Arc<ClientCert>) -> BoxFuture<'static, Response<Body>> {
+        match self {
+            Self::Api(api, _) => {
+                let (api, client_cert) = (Arc::clone(api), Arc::clone(client_cert));
+                Box::pin(async move { api.handle_request(request, &client_cert).await })
+            }
+            Self::Site(site) => Arc::clone(site).handle(request),
+        }
+    }
+}
+
+/// Answers a browser that was given the address without `https://`, which would otherwise show an unreadable alert.
+async fn refuse_plain_http(mut stream: TcpStream) -> std::io::Result<TcpStream> {
+    const RESPONSE: &[u8] = b"HTTP/1.0 400 Bad Request\r\nContent-Type: text/plain\r\n\r\n\
+        This port serves HTTPS: begin the address with https://\n";
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    if !first[0].is_ascii_uppercase() {
+        return Ok(stream);
+    }
+    stream.write_all(RESPONSE).await?;
+    stream.shutdown().await?;
+    // Closing with unread input would reset the connection.
+    tokio::io::copy(&mut stream.take(MAX_HEADER_BYTES.into()), &mut tokio::io::sink()).await?;
+    Err(std::io::ErrorKind::InvalidData.into())
 }
 
 fn connections() -> auto::Builder<TokioExecutor> {

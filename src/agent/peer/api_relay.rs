@@ -1,4 +1,4 @@
-//! A worker's API port, which relays connections to a trusted member.
+//! A worker's API port and web UI port, which relay connections to a trusted member.
 //!
 //! The member terminates the client's TLS, so the worker sees neither credentials nor Secrets, and is never trusted to
 //! identify the client.
@@ -28,11 +28,15 @@ const SMALL_SHARE: usize = 8;
 /// Timeout for a member to accept a relayed client.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Accepts and relays clients until the future is dropped.
+/// Accepts and relays clients of the API until the future is dropped.
 pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>) {
-    let (permits, mut clients) = (Arc::new(Semaphore::new(MAX_CLIENTS_PER_WORKER)), JoinSet::new());
     // Always try the same member first, so that a client reads its own writes. Each worker picks one at random.
-    let first = rand::random::<u32>() as usize;
+    relay(listener, handle, calls, Call::Api, rand::random::<u32>() as usize).await;
+}
+
+/// Relays each client with `call` to the first trusted member that accepts it, starting at number `first`.
+pub(crate) async fn relay(listener: TcpListener, handle: Handle, calls: Arc<dyn Calls>, call: Call, first: usize) {
+    let (permits, mut clients) = (Arc::new(Semaphore::new(MAX_CLIENTS_PER_WORKER)), JoinSet::new());
     while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         while clients.try_join_next().is_some() {}
         let Ok((mut client, _)) = listener.accept().await else {
@@ -40,13 +44,13 @@ pub(crate) async fn run(listener: TcpListener, handle: Handle, calls: Arc<dyn Ca
             continue;
         };
         let mut names: Vec<String> = handle.trust_state().members.trusted().map(|member| member.name.clone()).collect();
-        let (calls, offset) = (Arc::clone(&calls), first % names.len().max(1));
+        let (calls, call, offset) = (Arc::clone(&calls), call.clone(), first % names.len().max(1));
         names.rotate_left(offset);
         clients.spawn(async move {
             client.set_nodelay(true).ok();
             for name in names {
                 let accepted = async {
-                    let mut stream = calls.call(&name, Call::Api).await?;
+                    let mut stream = calls.call(&name, call.clone()).await?;
                     stream.read_u8().await.map(|_| stream)
                 };
                 if let Ok(Ok(mut stream)) = timeout(ACCEPT_TIMEOUT, accepted).await {
@@ -73,15 +77,20 @@ impl RelayServer {
         Self { api, relays, held: Arc::default() }
     }
 
-    /// Serves one client, unless its worker has used up its share.
-    pub(crate) async fn serve(&self, relay: Relay, mut stream: Stream) -> std::io::Result<()> {
+    /// Serves one client of the API, unless its worker has used up its share.
+    pub(crate) async fn serve(&self, relay: Relay, stream: Stream) -> std::io::Result<()> {
+        self.serve_port(self.api.port(), relay, stream).await
+    }
+
+    /// Like [`Self::serve`], for another port on which this agent listens.
+    pub(crate) async fn serve_port(&self, port: u16, relay: Relay, mut stream: Stream) -> std::io::Result<()> {
         let _slot = self.take_slot(&relay.worker).ok_or(std::io::ErrorKind::QuotaExceeded)?;
         let host = if self.api.ip().is_unspecified() { Ipv4Addr::LOCALHOST } else { *self.api.ip() };
         // Bound first, so that the source is registered before the API accepts it.
         let socket = TcpSocket::new_v4()?;
         socket.bind((host, 0).into())?;
         let _registered = self.relays.register(socket.local_addr()?, relay);
-        let mut api = socket.connect((host, self.api.port()).into()).await?;
+        let mut api = socket.connect((host, port).into()).await?;
         api.set_nodelay(true)?;
         stream.write_u8(1).await?;
         stream.flush().await?;

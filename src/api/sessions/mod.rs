@@ -2,6 +2,7 @@
 //! ([`streams`]).
 
 mod channels;
+mod local;
 mod process;
 mod streams;
 
@@ -21,6 +22,7 @@ use super::state::Api;
 use super::status::Status;
 use super::websocket::{session_permit, upgrade};
 
+pub use local::{LocalSession, SessionSlot};
 use process::Process;
 use streams::SpdySession;
 
@@ -73,6 +75,9 @@ async fn open(
     let (node, container) = locate_container(api, key, params.text("container"))?;
     let (permit, shutdown) = (session_permit(api)?, api.shutdown.clone());
     let process = Process { containers: Arc::clone(&api.containers), node, session: session(container), streams };
+    if let Some(slot) = head.extensions.remove::<SessionSlot>() {
+        return slot.fill(process, permit).await;
+    }
     if spdy::is_requested(&head.headers) {
         let upgrade = spdy::Upgrade::accept(head, &streams::PROTOCOLS)?;
         let session = SpdySession { protocol: upgrade.protocol, process };

@@ -1,0 +1,91 @@
+//! `agent ui`.
+
+use std::io::{IsTerminal as _, Write as _};
+use std::net::IpAddr;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use serde::Deserialize;
+use serde_json::Value;
+use url::Url;
+
+use skein_api::UI_LOGIN_PATH;
+use skein_insight::text::printable;
+
+use super::client;
+use super::connection::ConnectionArgs;
+
+/// The arguments of `agent ui`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// Where the browser reaches any node, such as localhost:8000 through a tunnel [default: the kubeconfig's server]
+    #[arg(long, value_name = "HOST[:PORT]")]
+    host: Option<String>,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// The API's answer.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Issued {
+    code: String,
+    port: u16,
+    address: String,
+    user: String,
+    expiration_seconds: u64,
+}
+
+/// Prints a login link. Standard output gets nothing else, so that it can be passed to a browser.
+pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let client = args.connection.client(settings_file)?;
+    let answer = client::wait(client.send(hyper::Method::POST, UI_LOGIN_PATH, &Value::Null))?;
+    let issued: Issued = serde_json::from_value(answer).context("the server's answer is not understood")?;
+    writeln!(std::io::stdout(), "{}", link(&issued, &client.host, args.host.as_deref())?)?;
+    if std::io::stderr().is_terminal() {
+        eprintln!(
+            "\nThe link logs one browser in as {}, within {} minutes.\nThe browser warns of the certificate unless it \
+             trusts the cluster's CA.",
+            printable(&issued.user),
+            issued.expiration_seconds / 60
+        );
+    }
+    Ok(())
+}
+
+fn link(issued: &Issued, server: &str, host: Option<&str>) -> anyhow::Result<Url> {
+    let host = match (host, server.parse::<IpAddr>()) {
+        (Some(host), _) => host.trim_start_matches("https://").trim_end_matches('/').to_owned(),
+        // A node's own kubeconfig names loopback, but the browser is usually on another machine.
+        (None, Ok(address)) if address.is_loopback() => issued.address.clone(),
+        (None, Ok(IpAddr::V6(address))) => format!("[{address}]"),
+        (None, _) => server.to_owned(),
+    };
+    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    let port = if has_port { String::new() } else { format!(":{}", issued.port) };
+    let link = Url::parse(&format!("https://{host}{port}/login")).ok().filter(|link| link.path() == "/login");
+    let mut link = link.with_context(|| format!("{host:?} is not a host: write HOST or HOST:PORT"))?;
+    link.set_fragment(Some(&issued.code));
+    Ok(link)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_link_names_a_host_that_a_browser_reaches() {
+        let (code, address) = ("c.n1".into(), "192.0.2.1".into());
+        let issued = Issued { code, port: 7843, address, user: String::new(), expiration_seconds: 600 };
+        for (server, host, expected) in [
+            ("127.0.0.1", None, Some("192.0.2.1:7843")),
+            ("nas.example", None, Some("nas.example:7843")),
+            ("2001:db8::1", None, Some("[2001:db8::1]:7843")),
+            ("nas.example", Some("https://localhost:8000/"), Some("localhost:8000")),
+            ("nas.example", Some("a/b"), None),
+        ] {
+            let expected = expected.map(|host| format!("https://{host}/login#c.n1"));
+            assert_eq!(link(&issued, server, host).ok().map(String::from), expected);
+        }
+    }
+}

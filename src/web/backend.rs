@@ -1,0 +1,227 @@
+//! The parts of the agent that the UI reads from and acts on, and the caches in front of the slow ones.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use http_body_util::BodyExt as _;
+use hyper::http::request::Builder;
+use hyper::{Method, Request, Response, StatusCode, header};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+
+use skein_api::{Api, Body, Caller};
+use skein_base::time::Wall;
+use skein_handle::Handle;
+use skein_io::{Containers, PodFilter, Usage};
+use skein_object::Key;
+use skein_state::store::Entry;
+
+/// Age at which a node's usage is measured again, if a page asks for it.
+const USAGE_MAX_AGE: Duration = Duration::from_secs(25);
+/// Age at which a node's usage is no longer shown.
+const USAGE_EXPIRY: Duration = Duration::from_secs(120);
+/// Maximum number of histories kept in memory.
+const MAX_CACHED_HISTORIES: usize = 4;
+/// Maximum number of attempts at an undo while the object keeps changing.
+const MAX_UNDO_ATTEMPTS: usize = 5;
+/// The characters that are escaped in a segment of a path.
+const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+
+/// A refused or failed read or action.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    /// The HTTP status.
+    pub status: StatusCode,
+    /// The message for the user.
+    pub message: String,
+}
+
+impl Failure {
+    /// Creates a failure.
+    pub fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub(crate) fn bad_request(message: impl std::fmt::Display) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message.to_string())
+    }
+
+    pub(crate) fn internal(message: impl std::fmt::Display) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, message.to_string())
+    }
+}
+
+/// Reads the change histories of objects. Both methods block.
+pub trait Histories: Send + Sync {
+    /// Returns an object's history in the form of `agent history -o json`, without a Secret's values.
+    ///
+    /// # Errors
+    /// A message if it cannot be read.
+    fn read(&self, key: &Key) -> Result<Value, String>;
+
+    /// Returns `current` with one change reverted. With `force`, later changes to the same fields are lost.
+    ///
+    /// # Errors
+    /// A message if the change is unknown or cannot be reverted.
+    fn revert(&self, key: &Key, current: &Value, change: &str, force: bool) -> Result<Value, String>;
+}
+
+/// A node, and the namespace and name prefix of the pods whose history is wanted.
+pub type Meter = (String, Option<(String, String)>);
+
+/// The last measurement of a [`Meter`].
+struct Measured {
+    asked: Instant,
+    usage: Option<(Instant, Arc<Usage>)>,
+}
+
+/// The agent, as the UI uses it.
+pub struct Backend {
+    pub(crate) api: Arc<Api>,
+    pub(crate) handle: Handle,
+    containers: Arc<dyn Containers>,
+    histories: Arc<dyn Histories>,
+    usage: Mutex<BTreeMap<Meter, Measured>>,
+    /// Counts the measurements that have arrived.
+    pub(crate) measurements: watch::Sender<u64>,
+    recent_histories: Mutex<VecDeque<(Arc<Entry>, Arc<Value>)>>,
+    /// Reading a history loads the whole write-ahead log, so only one is read at a time.
+    history_permit: Arc<Semaphore>,
+}
+
+impl Backend {
+    /// Creates the backend. It starts no task.
+    pub fn new(api: Arc<Api>, handle: Handle, containers: Arc<dyn Containers>, histories: Arc<dyn Histories>) -> Self {
+        Self {
+            api,
+            handle,
+            containers,
+            histories,
+            usage: Mutex::default(),
+            measurements: watch::Sender::new(0),
+            recent_histories: Mutex::default(),
+            history_permit: Arc::new(Semaphore::new(1)),
+        }
+    }
+
+    /// Sends a request through the API as `caller`. An error status becomes a [`Failure`] with the API's message.
+    pub(crate) async fn send(&self, caller: &Caller, head: Builder, body: Body) -> Result<Response<Body>, Failure> {
+        let mut request = head.body(body).map_err(Failure::bad_request)?;
+        caller.stamp(&mut request);
+        let response = Box::pin(self.api.handle_as(request, Some(&caller.user))).await;
+        let status = response.status();
+        if status.as_u16() < 300 {
+            return Ok(response);
+        }
+        let document = document(response).await.unwrap_or_default();
+        Err(Failure::new(status, document["message"].as_str().unwrap_or(status.as_str())))
+    }
+
+    pub(crate) async fn request(
+        &self,
+        caller: &Caller,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Failure> {
+        let media = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let head = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, media);
+        document(self.send(caller, head, body.map_or_else(Body::empty, |body| body.to_string().into())).await?).await
+    }
+
+    /// Returns the last usage of a node, and measures it in the background if that is old.
+    pub(crate) fn usage(self: &Arc<Self>, meter: Meter) -> Option<Arc<Usage>> {
+        let mut all = lock(&self.usage);
+        let last = all.get(&meter).and_then(|last| last.usage.clone()).filter(|(at, _)| at.elapsed() < USAGE_EXPIRY);
+        if all.get(&meter).is_none_or(|last| last.asked.elapsed() >= USAGE_MAX_AGE) {
+            all.retain(|_, other| other.asked.elapsed() < USAGE_EXPIRY);
+            all.insert(meter.clone(), Measured { asked: Instant::now(), usage: last.clone() });
+            tokio::spawn(Arc::clone(self).measure(meter));
+        }
+        last.map(|(_, usage)| usage)
+    }
+
+    async fn measure(self: Arc<Self>, meter: Meter) {
+        let pods = meter.1.clone().map(|(namespace, prefix)| PodFilter { namespace, prefix });
+        let usage = self.containers.recent_usage(&meter.0, pods).await.ok();
+        if let Some(last) = lock(&self.usage).get_mut(&meter) {
+            last.usage = usage.map(|usage| (Instant::now(), Arc::new(usage)));
+        }
+        self.measurements.send_modify(|count| *count += 1);
+    }
+
+    pub(crate) async fn history(&self, entry: Arc<Entry>) -> Result<Arc<Value>, Failure> {
+        let is_current = |known: &Entry| known.key == entry.key && known.revision == entry.revision;
+        if let Some((_, history)) = lock(&self.recent_histories).iter().find(|(known, _)| is_current(known)) {
+            return Ok(Arc::clone(history));
+        }
+        let key = entry.key.clone();
+        let history = self.with_histories(Box::new(move |histories| histories.read(&key))).await?;
+        let history = Arc::new(history.map_err(Failure::internal)?);
+        let mut recent = lock(&self.recent_histories);
+        recent.truncate(MAX_CACHED_HISTORIES - 1);
+        recent.push_front((entry, Arc::clone(&history)));
+        Ok(history)
+    }
+
+    pub(crate) async fn undo(&self, caller: &Caller, key: &Key, change: &str, force: bool) -> Result<(), Failure> {
+        let path = object_path(key);
+        for _ in 0..MAX_UNDO_ATTEMPTS {
+            let current = self.request(caller, Method::GET, &path, None).await?;
+            let (key, change) = (key.clone(), change.to_owned());
+            let reverted = self.with_histories(Box::new(move |it| it.revert(&key, &current, &change, force))).await?;
+            let reverted = reverted.map_err(|why| Failure::new(StatusCode::CONFLICT, why))?;
+            match self.request(caller, Method::PUT, &path, Some(&reverted)).await {
+                Err(failure) if failure.status == StatusCode::CONFLICT => {}
+                outcome => return outcome.map(drop),
+            }
+        }
+        Err(Failure::new(StatusCode::CONFLICT, format!("{key} keeps being modified concurrently: try again")))
+    }
+
+    async fn with_histories(&self, work: HistoryWork) -> Result<Result<Value, String>, Failure> {
+        let permit = Arc::clone(&self.history_permit).acquire_owned().await;
+        let histories = Arc::clone(&self.histories);
+        let work = move || {
+            let _permit = permit;
+            work(&*histories)
+        };
+        tokio::task::spawn_blocking(work).await.map_err(Failure::internal)
+    }
+}
+
+type HistoryWork = Box<dyn FnOnce(&dyn Histories) -> Result<Value, String> + Send>;
+
+async fn document(response: Response<Body>) -> Result<Value, Failure> {
+    let bytes = response.into_body().collect().await.map_err(Failure::internal)?.to_bytes();
+    serde_json::from_slice(&bytes).map_err(Failure::internal)
+}
+
+/// Returns an object's API path.
+pub fn object_path(key: &Key) -> String {
+    let root = if key.kind.group.is_empty() { "/api" } else { "/apis" };
+    let (namespace, name) = (utf8_percent_encode(&key.namespace, SEGMENT), utf8_percent_encode(&key.name, SEGMENT));
+    let scope = if key.kind.namespaced { format!("/namespaces/{namespace}") } else { String::new() };
+    format!("{root}/{}{scope}/{}/{name}", key.kind.api_version(), key.kind.plural)
+}
+
+/// Returns the first value of a field in a query or a form; empty if there is none.
+pub fn field(form: &str, name: &str) -> String {
+    let mut fields = url::form_urlencoded::parse(form.as_bytes());
+    fields.find(|(field, _)| field == name).map(|(_, value)| value.into_owned()).unwrap_or_default()
+}
+
+/// Reads this machine's clock.
+pub fn now() -> Wall {
+    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    Wall(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
+}
+
+/// Locks a mutex whose content stays valid if a holder panics.
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

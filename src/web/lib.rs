@@ -1,0 +1,38 @@
+//! The web UI: pages that are rendered on the server and kept live, logs and terminals.
+//!
+//! It has a port of its own and sets no cookie, because browsers send a host's cookies to all its ports, NodePorts
+//! included. A session's secret stays in the origin's `localStorage` and travels in `Authorization`. Every address
+//! therefore returns the same shell, whose script fetches the page. Pages see the cluster only through a `Viewer`.
+//!
+//! ```text
+//! server                                routing
+//! live, logs, terminal                  the three kinds of stream
+//! pages                                 HTML and actions
+//! streams, viewer, widgets
+//! auth, http, logins
+//! backend, log_lines, screen, shell
+//! ```
+
+#![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+mod auth;
+mod backend;
+#[cfg(test)]
+mod fixture;
+mod http;
+mod live;
+mod log_lines;
+mod logins;
+mod logs;
+mod pages;
+mod screen;
+mod server;
+mod shell;
+mod streams;
+mod terminal;
+mod viewer;
+mod widgets;
+
+pub use auth::Auth;
+pub use backend::{Backend, Failure, Histories};
+pub use server::Web;

@@ -1,0 +1,257 @@
+//! Follows the logs of all containers of a workload, as pods come, restart and go. The script merges lines by time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use hyper::Request;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use skein_api::{Access, Body, Caller};
+use skein_base::ids::Uid;
+use skein_object::selector::Selector;
+use skein_object::{Key, kinds};
+use skein_state::store::{Entry, Snapshot};
+
+use super::backend::{Backend, Failure, field, now, object_path};
+use super::log_lines::LineSplitter;
+use super::streams::Events;
+use super::viewer::Viewer;
+
+/// Maximum number of containers followed for one view.
+const MAX_CONTAINERS: usize = 100;
+/// Number of past lines read for a view, shared between its containers.
+const TAIL_LINES: usize = 2_000;
+/// The same for a search.
+const SEARCH_LINES: usize = 200_000;
+/// Maximum number of lines in one event.
+const MAX_BATCH_LINES: usize = 500;
+/// Minimum interval between events, which bounds the work of a browser that shows a flooding log.
+const BATCH_INTERVAL: Duration = Duration::from_millis(100);
+/// Minimum interval between looks for new pods.
+const SCAN_INTERVAL: Duration = Duration::from_secs(1);
+/// Delays before a broken log of a running container is opened again: the first, and the longest.
+const RETRY_DELAYS: (Duration, Duration) = (Duration::from_secs(2), Duration::from_secs(60));
+
+/// The logs of one object.
+pub struct LogView {
+    viewer: Viewer,
+    key: Key,
+    /// The text that lines must contain, in lower case.
+    search: String,
+    is_previous: bool,
+}
+
+impl LogView {
+    /// Reads the parameters `object`, `namespace`, `q` and `previous`, and checks that the user may find the pods.
+    pub fn new(viewer: Viewer, query: &str) -> Result<Self, Failure> {
+        let key = viewer.resolve(&field(query, "object"), &field(query, "namespace"))?;
+        let (search, is_previous) = (field(query, "q").to_lowercase(), !field(query, "previous").is_empty());
+        let view = Self { viewer, key, search, is_previous };
+        view.pods().map(|_| view)
+    }
+
+    /// Sends batches of `[microseconds, source, text, is a notice]`, and the number of containers, until it is dropped.
+    pub async fn run(mut self, events: Events) {
+        let (sender, mut lines) = mpsc::channel(MAX_BATCH_LINES);
+        let forward = async {
+            let mut batch = Vec::new();
+            while lines.recv_many(&mut batch, MAX_BATCH_LINES).await > 0 {
+                events.send(json!({"lines": std::mem::take(&mut batch)})).await;
+                sleep(BATCH_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = forward => {}
+            failure = self.follow_pods(&sender, &events) => events.send(json!({"error": failure.message})).await,
+        }
+    }
+
+    /// Keeps one follower running for each container, until the object or the right to read it is gone.
+    async fn follow_pods(&mut self, lines: &mpsc::Sender<Value>, events: &Events) -> Failure {
+        let (mut followed, mut reported) = (BTreeMap::<Uid, JoinSet<()>>::new(), None);
+        let mut snapshots = self.viewer.backend().handle.snapshots();
+        loop {
+            let pods = match self.pods() {
+                Ok(pods) => pods,
+                Err(failure) => return failure,
+            };
+            followed.retain(|uid, _| pods.iter().any(|pod| pod.uid == *uid));
+            for pod in &pods {
+                if !followed.contains_key(&pod.uid)
+                    && followed.values().map(JoinSet::len).sum::<usize>() < MAX_CONTAINERS
+                {
+                    followed.insert(pod.uid, self.followers(pod, pods.len(), lines));
+                }
+            }
+            let counts = (followed.len(), pods.len());
+            if reported.replace(counts) != Some(counts) {
+                events.send(json!({"followed": counts.0, "pods": counts.1})).await;
+            }
+            let (changed, ()) = tokio::join!(snapshots.changed(), sleep(SCAN_INTERVAL));
+            if changed.is_err() {
+                return Failure::internal("the agent is stopping");
+            }
+            self.viewer.refresh();
+        }
+    }
+
+    /// Returns the object's pods whose logs the user may read, running ones first.
+    fn pods(&self) -> Result<Vec<Arc<Entry>>, Failure> {
+        let (object, api) = (self.viewer.get(&self.key)?, &self.viewer.backend().api);
+        let mut pods = vec![Arc::clone(&object)];
+        if *self.key.kind != kinds::POD {
+            self.viewer.authorize(&Access::to("list", &kinds::POD, &self.key.namespace, ""))?;
+            pods = pods_of(&self.viewer.backend().handle.snapshot(), &object)?;
+        }
+        let access = |name| Access { subresource: "log", ..Access::to("get", &kinds::POD, &self.key.namespace, name) };
+        if !api.allows(self.viewer.user(), &access("")) {
+            let first = pods.first().map(|pod| pod.key.name.clone()).unwrap_or_default();
+            pods.retain(|pod| self.viewer.may("get", &kinds::POD, "log", &pod.key.namespace, &pod.key.name));
+            if pods.is_empty() {
+                self.viewer.authorize(&Access { name: &first, ..access("") })?;
+            }
+        }
+        pods.sort_by_key(|pod| pod.phase.as_deref() != Some("Running"));
+        Ok(pods)
+    }
+
+    fn followers(&self, pod: &Entry, pods: usize, lines: &mpsc::Sender<Value>) -> JoinSet<()> {
+        let value = pod.value();
+        let lists = ["containers", "initContainers", "ephemeralContainers"].map(|list| value["spec"][list].as_array());
+        let names: Vec<&str> = lists.into_iter().flatten().flatten().filter_map(|it| it["name"].as_str()).collect();
+        let budget = if self.search.is_empty() { TAIL_LINES } else { SEARCH_LINES };
+        let follower = |container: &&str| Follower {
+            backend: Arc::clone(self.viewer.backend()),
+            caller: self.viewer.caller().clone(),
+            pod: pod.key.clone(),
+            container: (*container).to_owned(),
+            source: if names.len() == 1 { pod.key.name.clone() } else { format!("{}/{container}", pod.key.name) },
+            search: self.search.clone(),
+            is_previous: self.is_previous,
+            tail: budget / (pods * names.len()).clamp(1, MAX_CONTAINERS),
+            last: None,
+            lines: lines.clone(),
+        };
+        names.iter().take(MAX_CONTAINERS).map(follower).map(Follower::run).collect()
+    }
+}
+
+/// Returns the pods that a workload, a Service or a CronJob stands for.
+fn pods_of(snapshot: &Snapshot, object: &Entry) -> Result<Vec<Arc<Entry>>, Failure> {
+    if *object.key.kind == kinds::CRON_JOB {
+        let jobs =
+            snapshot.controlled_by(object.uid, &kinds::JOB).filter(|job| job.key.namespace == object.key.namespace);
+        let pods = jobs.flat_map(|job| snapshot.controlled_by(job.uid, &kinds::POD));
+        return Ok(pods.filter(|pod| pod.key.namespace == object.key.namespace).cloned().collect());
+    }
+    let value = object.value();
+    let selector = &value["spec"]["selector"];
+    let Some(terms) = selector.as_object().filter(|terms| !terms.is_empty() && object.key.kind.namespaced) else {
+        return Err(Failure::bad_request(format!("{} selects no pods", object.key)));
+    };
+    let selector = if terms.values().all(Value::is_string) {
+        Selector::of_labels(terms.iter().map(|(label, value)| (label, value.as_str().unwrap_or_default())))
+    } else {
+        Selector::of_object(selector).map_err(Failure::bad_request)?
+    };
+    Ok(snapshot.selected(&kinds::POD, Some(&object.key.namespace), &selector).into_iter().cloned().collect())
+}
+
+/// One run of a container, as its status shows it.
+#[derive(Clone, Default, PartialEq, Eq)]
+struct Instance {
+    id: String,
+    is_running: bool,
+}
+
+/// Follows one container through its restarts.
+struct Follower {
+    backend: Arc<Backend>,
+    caller: Caller,
+    pod: Key,
+    container: String,
+    source: String,
+    search: String,
+    is_previous: bool,
+    tail: usize,
+    /// The time of the last line that was read.
+    last: Option<Timestamp>,
+    lines: mpsc::Sender<Value>,
+}
+
+impl Follower {
+    async fn run(mut self) {
+        let (mut instance, mut delay, mut reported) = (Instance::default(), RETRY_DELAYS.0, None);
+        loop {
+            // The log of a container that still runs has ended only because its node was out of reach.
+            let wait = if instance.is_running && !self.is_previous { delay } else { Duration::MAX };
+            match timeout(wait, self.next_instance(&instance)).await {
+                Ok(next) => (instance, delay) = (next, RETRY_DELAYS.0),
+                Err(_) => delay = RETRY_DELAYS.1.min(delay * 2),
+            }
+            let failure = self.read().await.err();
+            if let Some(failure) = failure.as_ref().filter(|_| failure != reported) {
+                self.lines.send(json!([now().0, self.source, failure.message, true])).await.ok();
+            }
+            reported = failure;
+        }
+    }
+
+    /// Waits until the container has a log, and is in another state than `known`.
+    async fn next_instance(&self, known: &Instance) -> Instance {
+        let (mut snapshots, mut seen) = (self.backend.handle.snapshots(), None);
+        loop {
+            let pod = snapshots.borrow_and_update().get(&self.pod).cloned();
+            let changed = pod.filter(|pod| seen.replace(pod.revision) != Some(pod.revision));
+            if let Some(instance) = changed.and_then(|pod| self.instance(&pod.value())).filter(|it| it != known) {
+                return instance;
+            }
+            if tokio::join!(snapshots.changed(), sleep(SCAN_INTERVAL)).0.is_err() {
+                return std::future::pending().await;
+            }
+        }
+    }
+
+    fn instance(&self, pod: &Value) -> Option<Instance> {
+        let lists = ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"];
+        let mut statuses = lists.iter().filter_map(|list| pod["status"][list].as_array()).flatten();
+        let status = statuses.find(|status| status["name"] == self.container.as_str())?;
+        let previous = &status["lastState"]["terminated"]["containerID"];
+        let id =
+            if self.is_previous || status["state"]["waiting"].is_object() { previous } else { &status["containerID"] };
+        Some(Instance { id: id.as_str()?.to_owned(), is_running: status["state"]["running"].is_object() })
+    }
+
+    /// Reads the log through the API, from where the last read ended.
+    async fn read(&mut self) -> Result<(), Failure> {
+        let resumed = self.last;
+        let from = resumed.and_then(|last| Timestamp::from_second(last.as_second()).ok());
+        let from = from.map_or_else(|| format!("tailLines={}", self.tail), |from| format!("sinceTime={from}"));
+        let mode = if self.is_previous { "previous" } else { "follow" };
+        let path = object_path(&self.pod);
+        let uri = format!("{path}/log?container={}&timestamps=true&{mode}=true&{from}", self.container);
+        let response = self.backend.send(&self.caller, Request::get(uri), Body::empty()).await?;
+        let (mut chunks, mut splitter) = (response.into_body().into_data_stream(), LineSplitter::default());
+        while let Some(Ok(chunk)) = chunks.next().await {
+            self.pass_on(splitter.feed(&chunk), resumed).await;
+        }
+        self.pass_on(splitter.finish().into_iter().collect(), resumed).await;
+        Ok(())
+    }
+
+    async fn pass_on(&mut self, lines: Vec<(Option<Timestamp>, String)>, resumed: Option<Timestamp>) {
+        for (time, text) in lines.into_iter().filter(|(time, _)| time.is_none() || *time > resumed) {
+            self.last = self.last.max(time);
+            if self.search.is_empty() || text.to_lowercase().contains(&self.search) {
+                let micros = time.or(self.last).map_or(now().0, Timestamp::as_microsecond);
+                self.lines.send(json!([micros, self.source, text, false])).await.ok();
+            }
+        }
+    }
+}

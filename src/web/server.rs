@@ -1,0 +1,174 @@
+//! Routes the UI's requests. Paths under `/-/` carry data and need a session; all others serve static files.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use hyper::header::{self, HeaderValue};
+use hyper::{Method, Request, Response, StatusCode};
+use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
+
+use skein_api::{Body, Caller, ConnPermit, Proof, Site};
+use skein_auth::trust::User;
+
+use super::auth::Auth;
+use super::backend::{Backend, Failure, field};
+use super::live::LivePage;
+use super::logins::{CODE_LIFETIME, Login};
+use super::logs::LogView;
+use super::streams::{Producer, Streams};
+use super::terminal::Terminals;
+use super::viewer::Viewer;
+use super::{http, pages, shell};
+
+/// Timeout for an action. The longest is a drain.
+const ACTION_TIMEOUT: Duration = Duration::from_mins(6);
+/// The path under which logins appear in the audit log.
+const AUDITED_LOGIN: &str = "/skein.dev/ui/login";
+
+/// The web UI of one node.
+pub struct Web {
+    backend: Arc<Backend>,
+    auth: Arc<Auth>,
+    streams: Streams,
+    terminals: Terminals,
+    shutdown: CancellationToken,
+}
+
+impl Site for Web {
+    fn handle(self: Arc<Self>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(async move {
+            let is_data = request.uri().path().starts_with("/-/");
+            let response = if is_data { self.data(request).await } else { file(&request) };
+            response.unwrap_or_else(|failure| http::failure(&failure))
+        })
+    }
+}
+
+impl Web {
+    /// Creates the UI. Cancelling `shutdown` ends its streams.
+    pub fn new(backend: Backend, auth: Auth, shutdown: CancellationToken) -> Self {
+        let (streams, terminals) = (Streams::default(), Terminals::default());
+        Self { backend: Arc::new(backend), auth: Arc::new(auth), streams, terminals, shutdown }
+    }
+
+    /// Returns the codes and sessions.
+    pub fn auth(&self) -> &Auth {
+        &self.auth
+    }
+
+    /// Issues a one-time code, and returns the document from which `agent ui` builds its link.
+    pub fn issue_code(&self, user: &User, proof: Proof, port: u16) -> Value {
+        let code = self.auth.issue(user, proof);
+        json!({"code": code, "port": port, "user": user.name, "expirationSeconds": CODE_LIFETIME.as_secs()})
+    }
+
+    async fn data(&self, request: Request<Body>) -> Result<Response<Body>, Failure> {
+        http::check_origin(&request)?;
+        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let query = uri.query().unwrap_or_default();
+        if (&method, uri.path()) == (&Method::POST, "/-/login") {
+            return self.log_in(request).await;
+        }
+        let secret = http::bearer(&request).to_owned();
+        let session = self.auth.session(&secret).await?;
+        request.extensions().get::<Arc<ConnPermit>>().inspect(|permit| permit.promote());
+        let caller = Caller::of(session.user.clone(), &request);
+        let answer = match (method, uri.path()) {
+            (Method::GET, path @ ("/-/page" | "/-/logs")) | (Method::POST, path @ "/-/terminal") => {
+                return self.stream(path, query, session, caller).await;
+            }
+            (Method::POST, "/-/act") => self.act(caller, field(query, "url"), &http::body(request).await?).await?,
+            (Method::POST, "/-/input") => {
+                self.terminals.input(&session, query, http::body(request).await?).await.map(|()| String::new())?
+            }
+            (Method::POST, "/-/logout") => {
+                self.auth.log_out(&secret);
+                self.backend.api.audit_path(&caller, "delete", AUDITED_LOGIN);
+                "You are logged out.".into()
+            }
+            (method, path) => return Err(Failure::new(StatusCode::NOT_FOUND, format!("there is no {method} {path}"))),
+        };
+        Ok(http::document(StatusCode::OK, &json!({"message": answer})))
+    }
+
+    /// Starts a session for the form's `code` or `token`.
+    async fn log_in(&self, request: Request<Body>) -> Result<Response<Body>, Failure> {
+        let mut caller = Caller::of(User::anonymous(), &request);
+        let form = String::from_utf8_lossy(&http::body(request).await?).into_owned();
+        let attempt = async {
+            let (code, token) = (field(&form, "code"), field(&form, "token"));
+            let proof =
+                if code.is_empty() { Proof::Token(token.trim().into()) } else { self.auth.redeem(&code).await? };
+            self.auth.log_in(proof).await
+        };
+        let outcome = attempt.await;
+        if let Ok((user, _)) = &outcome {
+            caller.user = user.clone();
+        }
+        self.backend.api.audit_path(&caller, "post", AUDITED_LOGIN);
+        Ok(http::document(StatusCode::OK, &json!({"session": outcome?.1, "user": caller.user.name})))
+    }
+
+    /// Runs an action in a task of its own, so that closing the tab does not leave it half done.
+    async fn act(&self, caller: Caller, path: String, form: &[u8]) -> Result<String, Failure> {
+        let (viewer, form) =
+            (Viewer::new(Arc::clone(&self.backend), caller), String::from_utf8_lossy(form).into_owned());
+        let action = async move { tokio::time::timeout(ACTION_TIMEOUT, pages::act(&viewer, &path, &form)).await.ok() };
+        let outcome = tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(action)).await;
+        let unfinished = || Failure::new(StatusCode::GATEWAY_TIMEOUT, "The action did not finish.");
+        outcome.ok().flatten().flatten().ok_or_else(unfinished)?
+    }
+
+    async fn stream(
+        &self,
+        path: &str,
+        query: &str,
+        session: Arc<Login>,
+        caller: Caller,
+    ) -> Result<Response<Body>, Failure> {
+        let (slot, mut status) = (self.streams.reserve(&session)?, StatusCode::OK);
+        let viewer = Viewer::new(Arc::clone(&self.backend), caller);
+        let producer: Producer = match path {
+            "/-/page" => {
+                let (live, page) = LivePage::open(viewer, field(query, "url")).await?;
+                status = page.status;
+                Box::new(move |events| Box::pin(live.run(page, events)))
+            }
+            "/-/logs" => {
+                let view = LogView::new(viewer, query)?;
+                Box::new(move |events| Box::pin(view.run(events)))
+            }
+            _ => {
+                let terminal = self.terminals.open(&self.backend, viewer.caller(), session, query).await?;
+                Box::new(move |events| Box::pin(terminal.run(events)))
+            }
+        };
+        let body = slot.start(Arc::clone(&self.auth), self.shutdown.clone(), producer);
+        let mut response = http::respond(status, "application/x-ndjson", body);
+        // Keeps nginx from holding events back.
+        response.headers_mut().insert("x-accel-buffering", HeaderValue::from_static("no"));
+        Ok(response)
+    }
+}
+
+/// Serves an asset, or else the shell.
+fn file(request: &Request<Body>) -> Result<Response<Body>, Failure> {
+    if ![Method::GET, Method::HEAD].contains(request.method()) {
+        return Err(Failure::new(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed here"));
+    }
+    let Some(name) = request.uri().path().strip_prefix("/assets/") else {
+        return Ok(http::respond(StatusCode::OK, "text/html; charset=utf-8", shell::document().into_string().into()));
+    };
+    let (media, content) = shell::asset(name).ok_or_else(|| Failure::new(StatusCode::NOT_FOUND, "no such file"))?;
+    let tag = HeaderValue::from_str(&shell::ETAG).map_err(Failure::internal)?;
+    let mut response = if request.headers().get(header::IF_NONE_MATCH) == Some(&tag) {
+        http::respond(StatusCode::NOT_MODIFIED, media, Body::empty())
+    } else {
+        http::respond(StatusCode::OK, media, content.into())
+    };
+    response.headers_mut().insert(header::ETAG, tag);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    Ok(response)
+}

@@ -1,0 +1,229 @@
+//! The cluster as pages see it: every read and action is authorized and audited as the user who is logged in.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+
+use hyper::{Method, StatusCode};
+use serde_json::Value;
+
+use skein_api::{Access, Caller};
+use skein_auth::trust::User;
+use skein_base::time::Wall;
+use skein_insight::{Report, Scope, why};
+use skein_io::{PodHistory, Usage};
+use skein_object::{Key, Kind, kinds};
+use skein_state::store::{Entry, Snapshot};
+
+use super::backend::{Backend, Failure, lock, now};
+
+/// The API group of resource usage.
+const METRICS_GROUP: &str = "metrics.k8s.io";
+
+/// One user's view of one page. A live page keeps its viewer, so that each read is audited once, though it is
+/// authorized at every refresh.
+pub struct Viewer {
+    backend: Arc<Backend>,
+    caller: Caller,
+    snapshot: Snapshot,
+    audited: Mutex<BTreeSet<(String, bool)>>,
+}
+
+impl Viewer {
+    pub(crate) fn new(backend: Arc<Backend>, caller: Caller) -> Self {
+        Self { snapshot: backend.handle.snapshot(), backend, caller, audited: Mutex::default() }
+    }
+
+    /// Moves on to the latest Snapshot.
+    pub(crate) fn refresh(&mut self) {
+        self.snapshot = self.backend.handle.snapshot();
+    }
+
+    pub(crate) fn backend(&self) -> &Arc<Backend> {
+        &self.backend
+    }
+
+    pub(crate) fn caller(&self) -> &Caller {
+        &self.caller
+    }
+
+    /// Returns the user who is logged in.
+    pub fn user(&self) -> &User {
+        &self.caller.user
+    }
+
+    /// Returns the current time.
+    pub fn now(&self) -> Wall {
+        now()
+    }
+
+    /// Returns whether the user may do something, without an audit event. An empty namespace or name
+    /// stands for all.
+    pub fn may(&self, verb: &str, kind: &'static Kind, subresource: &str, namespace: &str, name: &str) -> bool {
+        self.backend.api.allows(self.user(), &Access { subresource, ..Access::to(verb, kind, namespace, name) })
+    }
+
+    /// Returns the names of the namespaces that the user may list, or else of those in which they have pods to see.
+    pub fn namespaces(&self) -> Vec<&str> {
+        let all = self.snapshot.list(&kinds::NAMESPACE, None).map(|entry| entry.key.name.as_str());
+        if self.may("list", &kinds::NAMESPACE, "", "", "") {
+            return all.collect();
+        }
+        // The right to list all pods reveals only the namespaces that have some.
+        let is_cluster_wide = self.may("list", &kinds::POD, "", "", "");
+        let has_pods = |name: &str| self.snapshot.list(&kinds::POD, Some(name)).next().is_some();
+        all.filter(|name| if is_cluster_wide { has_pods(name) } else { self.may("list", &kinds::POD, "", name, "") })
+            .collect()
+    }
+
+    /// Lists a kind in one namespace. With `None`, lists it in every namespace in which the user may.
+    ///
+    /// # Errors
+    /// 403 if the user may not list the kind there, or anywhere.
+    pub fn list(&self, kind: &'static Kind, namespace: Option<&str>) -> Result<Vec<Arc<Entry>>, Failure> {
+        let namespace = namespace.filter(|_| kind.namespaced);
+        if kind.namespaced && namespace.is_none() && !self.may("list", kind, "", "", "") {
+            let names = self.snapshot.list(&kinds::NAMESPACE, None).map(|entry| entry.key.name.as_str());
+            let allowed: Vec<&str> = names.filter(|name| self.may("list", kind, "", name, "")).collect();
+            if !allowed.is_empty() {
+                let lists = allowed.into_iter().filter_map(|name| self.list(kind, Some(name)).ok());
+                return Ok(lists.flatten().collect());
+            }
+        }
+        self.authorize(&Access::to("list", kind, namespace.unwrap_or_default(), ""))?;
+        Ok(self.snapshot.list(kind, namespace).cloned().collect())
+    }
+
+    /// Reads an object.
+    ///
+    /// # Errors
+    /// 403 if the user may neither get nor list it, 404 if it does not exist.
+    pub fn get(&self, key: &Key) -> Result<Arc<Entry>, Failure> {
+        let (get, list) = (Access::of_key("get", key), Access::to("list", key.kind, &key.namespace, ""));
+        let allows = |access| self.backend.api.allows(self.user(), access);
+        self.authorize(if !allows(&get) && allows(&list) { &list } else { &get })?;
+        let missing = || Failure::new(StatusCode::NOT_FOUND, format!("{} {:?} not found", key.kind, key.name));
+        self.snapshot.get(key).cloned().ok_or_else(missing)
+    }
+
+    /// Resolves `KIND/NAME`, with any name of a kind that kubectl accepts.
+    ///
+    /// # Errors
+    /// 404 if the kind is unknown.
+    pub fn resolve(&self, reference: &str, namespace: &str) -> Result<Key, Failure> {
+        let key = self.backend.api.resolve(reference, namespace);
+        key.map_err(|error| Failure::new(StatusCode::NOT_FOUND, error.to_string()))
+    }
+
+    /// Runs `work` with the Snapshot's indexes, the members, partitions and routes, and the user's rights. Reads through
+    /// the [`Scope`] have no audit events of their own, so they should follow a [`Self::get`] or a [`Self::list`].
+    pub fn with_scope<T>(&self, work: impl FnOnce(&Scope<'_>) -> T) -> T {
+        self.backend.api.with_scope(self.user(), work)
+    }
+
+    /// Returns everything that is wrong now, in one namespace or in all.
+    pub fn problems(&self, namespace: Option<&str>) -> Report {
+        self.record_why();
+        self.with_scope(|scope| why::problems(scope, namespace))
+    }
+
+    /// Explains an object's state. `None` if the user may not read it.
+    pub fn explain(&self, key: &Key) -> Option<Report> {
+        self.record_why();
+        self.with_scope(|scope| why::explain(scope, key))
+    }
+
+    /// Sends an API request as the user. A PATCH is a JSON merge patch. Every call is audited, so it suits actions.
+    ///
+    /// # Errors
+    /// The API's status code and message.
+    pub async fn request(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, Failure> {
+        self.backend.request(&self.caller, method, path, body).await
+    }
+
+    /// Returns the latest usage of a node, without waiting: `None` until it has been measured, whereupon a live page is
+    /// rendered again. It has only the containers whose metrics the user may list, and the machine's amounts are zero
+    /// unless the user may list those of nodes.
+    pub fn usage(&self, node: &str) -> Option<Usage> {
+        let (nodes, everywhere) = (self.may_measure("nodes", ""), self.may_measure("pods", ""));
+        let all = self.backend.usage((node.to_owned(), None))?;
+        let visible = all.containers.iter().filter(|it| everywhere || self.may_measure("pods", &it.namespace));
+        let shown =
+            if nodes { Usage::clone(&all) } else { Usage { at: all.at, window: all.window, ..Usage::default() } };
+        Some(Usage { containers: visible.cloned().collect(), ..shown })
+    }
+
+    /// Returns the last hour of the pods on a node whose names start with `prefix`, without waiting.
+    pub fn pod_history(&self, node: &str, namespace: &str, prefix: &str) -> Vec<PodHistory> {
+        let meter = (node.to_owned(), Some((namespace.to_owned(), prefix.to_owned())));
+        let usage = self.may_measure("pods", namespace).then(|| self.backend.usage(meter)).flatten();
+        usage.map(|usage| usage.pod_history.clone()).unwrap_or_default()
+    }
+
+    /// Returns whether the user may list the metrics of `nodes` or `pods`, and audits that if so.
+    fn may_measure(&self, resource: &'static str, namespace: &str) -> bool {
+        let list = Access::to("list", &kinds::POD, namespace, "");
+        let access = Access { group: METRICS_GROUP, version: "v1beta1", resource, ..list };
+        self.backend.api.allows(self.user(), &access) && self.authorize(&access).is_ok()
+    }
+
+    /// Returns an object's history, in the form of `agent history -o json`. It is read from disk once per revision.
+    ///
+    /// # Errors
+    /// As [`Self::get`], or 500 if the history cannot be read.
+    pub async fn history(&self, key: &Key) -> Result<Arc<Value>, Failure> {
+        self.backend.history(self.get(key)?).await
+    }
+
+    /// Reverts one change of an object's history with an update as the user.
+    ///
+    /// # Errors
+    /// The API's error, or 409 if the change cannot be reverted.
+    pub async fn undo(&self, key: &Key, change: &str, force: bool) -> Result<(), Failure> {
+        self.backend.undo(&self.caller, key, change, force).await
+    }
+
+    /// Authorizes a read, and audits it the first time that it has this outcome.
+    pub(crate) fn authorize(&self, access: &Access<'_>) -> Result<(), Failure> {
+        let api = &self.backend.api;
+        let is_allowed = api.allows(self.user(), access);
+        let is_new = lock(&self.audited).insert((access.uri(), is_allowed));
+        let decision =
+            if is_new { api.authorize_audited(&self.caller, access) } else { api.check(self.user(), access) };
+        decision.map_err(|message| Failure::new(StatusCode::FORBIDDEN, message))
+    }
+
+    fn record_why(&self) {
+        const PATH: &str = "/skein.dev/why";
+        if lock(&self.audited).insert((PATH.to_owned(), true)) {
+            self.backend.api.audit_path(&self.caller, "get", PATH);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_user_with_one_namespace_sees_only_that() {
+        let object = |kind, namespace, name| json!({"kind": kind, "metadata": {"namespace": namespace, "name": name}});
+        let (mut role, mut binding) = (object("Role", "shop", "r"), object("RoleBinding", "shop", "b"));
+        role["rules"] = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]}]);
+        binding["roleRef"] = json!({"apiGroup": kinds::ROLE.group, "kind": "Role", "name": "r"});
+        binding["subjects"] = json!([{"kind": "User", "name": "jane"}]);
+        let mut objects = vec![role, binding];
+        for name in ["bank", "shop"] {
+            objects.extend([object("Namespace", "", name), object("Pod", name, "web")]);
+        }
+        let viewer = crate::fixture::viewer(User { name: "jane".into(), ..User::default() }, &objects);
+        assert_eq!(viewer.namespaces(), ["shop"]);
+        let pods = viewer.list(&kinds::POD, None).unwrap();
+        assert_eq!(pods.iter().map(|pod| pod.key.namespace.as_str()).collect::<Vec<_>>(), ["shop"]);
+        assert!(viewer.list(&kinds::POD, Some("bank")).is_err() && viewer.list(&kinds::SECRET, None).is_err());
+        let refusal = |namespace, name| viewer.get(&Key::new(&kinds::POD, namespace, name)).err().map(|it| it.status);
+        assert_eq!([refusal("shop", "web"), refusal("shop", "none")], [None, Some(StatusCode::NOT_FOUND)]);
+        assert_eq!([refusal("bank", "web"), refusal("bank", "none")], [Some(StatusCode::FORBIDDEN); 2]);
+    }
+}

@@ -9,11 +9,11 @@ use crate::agent::admin::backup::{self, BackupDir};
 use crate::config::Config;
 
 use super::client::{self, Client};
-use super::{kubeconfig, volume};
+use super::{kubeconfig, progress, volume};
 
 /// Writes a backup and prints a summary.
 pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
-    let report = backup::create(dir, to, key)?;
+    let report = progress::during("Writing the cluster state", || backup::create(dir, to, key))?;
     for damage in &report.damage {
         eprintln!("agent: the log is damaged, so the backup is incomplete: {damage}");
     }
@@ -25,11 +25,13 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
 /// Writes the state and all local volumes to a directory or URL. A failed volume does not stop the others.
 pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let volumes = client::wait(volume::local(&Client::of(&kubeconfig::read(dir)?)?))?;
-    let backup_dir = BackupDir::open(to).with_context(|| format!("failed to write {}", to.display()))?;
+    let backup_dir = progress::during(&format!("Opening {}", to.display()), || BackupDir::open(to));
+    let backup_dir = backup_dir.with_context(|| format!("failed to write {}", to.display()))?;
     create(dir, &backup_dir.dir.join(backup::STATE), key)?;
     let mut failed = 0;
-    for volume::LocalVolume { name, claim, .. } in &volumes {
-        match backup_dir.fetch(&backup::socket(dir), name) {
+    for (index, volume::LocalVolume { name, claim, .. }) in volumes.iter().enumerate() {
+        let step = format!("Copying volume {} of {}: {claim}", index + 1, volumes.len());
+        match progress::during(&step, || backup_dir.fetch(&backup::socket(dir), name)) {
             Ok(()) => println!("the volume of {claim} is in {}", to.join(name).display()),
             Err(why) => {
                 failed += 1;
@@ -48,7 +50,7 @@ pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow:
 /// Restores a backup and prints a summary.
 pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let data = config.data.clone();
-    let done = backup::restore(config, from, key)?;
+    let done = progress::during(&format!("Restoring {}", from.display()), || backup::restore(config, from, key))?;
     for refused in &done.refused {
         eprintln!("agent: skipped an invalid record in the backup: {refused}");
     }

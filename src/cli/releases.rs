@@ -11,6 +11,8 @@ use sha2::{Digest as _, Sha256};
 
 use crate::agent::admin::upgrade::signature::{self, ReleaseKeys};
 
+use super::progress;
+
 /// Returns the version, if the arguments are a single version instead of files.
 pub fn version_in(given: &[PathBuf]) -> Option<&str> {
     let [one] = given else { return None };
@@ -83,7 +85,8 @@ impl Download {
             "1",
             "-o",
         ]);
-        let done = curl.arg(&file).arg(&url).output().context("failed to run curl: install it, or pass a file")?;
+        let done = progress::during(&format!("Downloading {name}"), || curl.arg(&file).arg(&url).output());
+        let done = done.context("failed to run curl: install it, or pass a file")?;
         ensure!(
             done.status.success(),
             "{url}: {}",

@@ -15,6 +15,7 @@ use crate::agent::admin::join_token;
 use crate::agent::admin::upgrade::{Build, Offer, STEP_TIMEOUT, UpgradeRequest, UpgradeStatus, signature, trial};
 use crate::agent::peer::json_codec;
 
+use super::progress::{self, Progress};
 use super::releases::{self, Download};
 
 /// Time for which a node must stay healthy before it counts as healthy.
@@ -34,7 +35,7 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
     join_token::ensure_trusted(dir)?;
     let mut builds = match releases::version_in(to) {
         Some(version) => Builds { known: BTreeMap::new(), download: Some(Download::of(releases, version, keys)?) },
-        None => Builds::of_files(to)?,
+        None => progress::during("Reading the new build", || Builds::of_files(to))?,
     };
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let (names, members) = (admin_socket::send(dir, &AdminCommand::Members).await?.0, join_token::members(dir)?);
@@ -52,7 +53,7 @@ pub fn run(dir: &Path, to: &[PathBuf], releases: Option<&str>, keys: &[String]) 
 async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, skipped: &mut SkippedNodes) -> anyhow::Result<()> {
     let mut plan = Vec::new();
     for node in nodes {
-        let Ok((before, _)) = node.request(&UpgradeRequest::Status).await else {
+        let Ok(before) = node.status().await else {
             skipped.unreachable.push(node.name);
             continue;
         };
@@ -74,10 +75,10 @@ async fn upgrade_trusted(nodes: Vec<Node<'_>>, builds: &mut Builds, skipped: &mu
 async fn upgrade_workers(nodes: Vec<Node<'_>>, builds: &mut Builds, skipped: &mut SkippedNodes) {
     let reconnected = Instant::now() + RECONNECT_GRACE;
     for node in nodes {
-        let mut answer = node.request(&UpgradeRequest::Status).await.map(|(status, _)| status);
+        let mut answer = node.status().await;
         while answer.is_err() && Instant::now() < reconnected {
             sleep(Duration::from_millis(200)).await;
-            answer = node.request(&UpgradeRequest::Status).await.map(|(status, _)| status);
+            answer = node.status().await;
         }
         let Ok(before) = answer else {
             skipped.unreachable.push(node.name);
@@ -163,20 +164,33 @@ struct Node<'a> {
 }
 
 impl Node<'_> {
+    async fn status(&self) -> anyhow::Result<UpgradeStatus> {
+        let _progress = self.step("asking for its version");
+        Ok(self.request(&UpgradeRequest::Status).await?.0)
+    }
+
+    fn step(&self, what: &str) -> Progress {
+        Progress::start(&format!("{}: {what}", self.name))
+    }
+
     async fn upgrade(&self, before: &UpgradeStatus, Binary { offer, file }: &Binary) -> anyhow::Result<String> {
         let build = &offer.build;
         if before.build == *build && !before.on_trial {
             return Ok(format!("already has this build of {}", before.version.escape_debug()));
         }
         let (_, mut stream) = self.request(&UpgradeRequest::Take(offer.clone())).await?;
-        timeout(STEP_TIMEOUT, send(file, &mut stream))
+        let sending = format!("{}: sending the build", self.name);
+        timeout(STEP_TIMEOUT, send(file, &mut stream, Progress::bytes(&sending, build.size)))
             .await
             .unwrap_or_else(|elapsed| Err(elapsed.into()))
             .context("failed to send the build")?;
+        let progress = self.step("trying the new build");
         timeout(STALL_TIMEOUT, read_status(&mut stream)).await.context("it does not answer")??;
         drop(stream);
         let is_healthy = |status: &UpgradeStatus| status.build == *build && (status.ready || !before.ready);
         self.until(trial::TRIAL_TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && status.on_trial).await?;
+        drop(progress);
+        let _progress = self.step("keeping the new build");
         self.request(&UpgradeRequest::Keep).await?;
         let after =
             self.until(trial::TRIAL_TIMEOUT + RESTART_TIMEOUT, |status| is_healthy(status) && !status.on_trial).await?;
@@ -217,10 +231,11 @@ impl Node<'_> {
     }
 }
 
-async fn send(file: &Path, stream: &mut UnixStream) -> std::io::Result<()> {
+async fn send(file: &Path, stream: &mut UnixStream, progress: Progress) -> std::io::Result<()> {
     let (mut file, mut chunk) = (tokio::fs::File::open(file).await?, vec![0; 64 << 10]);
     while let length @ 1.. = file.read(&mut chunk).await? {
         timeout(STALL_TIMEOUT, stream.write_all(&chunk[..length])).await??;
+        progress.advance(length);
     }
     Ok(())
 }

@@ -21,7 +21,10 @@ use skein_io::{Call, Calls};
 use skein_net::datapath;
 use skein_node::Order;
 
+use crate::agent::doctor::setup::Setup;
+use crate::agent::doctor::survey;
 use crate::agent::host::{clock, pod_fencer};
+use crate::agent::peer::address_book::AddressBook;
 use crate::agent::peer::json_codec;
 use crate::agent::pki::cluster_ca::CaProvider;
 use crate::agent::traffic::RouteFeed;
@@ -65,6 +68,10 @@ pub enum AdminCommand {
     Upgrade(String),
     /// Reports the cluster's feature level.
     Level,
+    /// Describes this node and the members' addresses, in JSON.
+    Overview,
+    /// Has the other members probe their network paths, and returns their answers in JSON.
+    Survey,
     /// Waits until a node has fenced its pods of a volume that was promoted elsewhere.
     AwaitFence {
         /// The volume's former primary node.
@@ -113,6 +120,7 @@ pub(crate) struct AdminServer {
     pub calls: Arc<dyn Calls>,
     pub upgrader: Arc<Upgrader>,
     pub feed: Arc<RouteFeed>,
+    pub setup: Setup,
 }
 
 impl AdminServer {
@@ -125,15 +133,16 @@ impl AdminServer {
                      from this node");
             }
         };
+        self.setup.clone().write(&dir);
         let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
         let serve = async |accepted: io::Result<(UnixStream, _)>| match accepted {
-            Ok((stream, _)) => drop(self.serve_connection(stream).await),
+            Ok((stream, _)) => drop(self.serve_connection(&dir, stream).await),
             Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
         };
         commands.for_each_concurrent(4, serve).await;
     }
 
-    async fn serve_connection(&self, mut stream: UnixStream) -> io::Result<()> {
+    async fn serve_connection(&self, dir: &Path, mut stream: UnixStream) -> io::Result<()> {
         let (command, trust_state) = (json_codec::read(&mut stream).await?, self.handle.trust_state());
         let succession = || self.ca_provider.prepare_rotation().map_err(|error| error.to_string());
         let response = match command {
@@ -143,6 +152,19 @@ impl AdminServer {
                 self.feed.await_fence(&node, &volume).await.then(String::new).ok_or_else(unconfirmed)
             }
             AdminCommand::Level => Ok(trust_state.level.to_string()),
+            AdminCommand::Overview => {
+                let overview = survey::overview(&self.handle, AddressBook::read(dir).as_ref(), &self.node);
+                Ok(serde_json::to_string(&overview)?)
+            }
+            AdminCommand::Survey => {
+                let (handle, calls, node) = (self.handle.clone(), Arc::clone(&self.calls), self.node.clone());
+                // A separate task, because a survey would hold one of the few command slots for seconds.
+                tokio::spawn(async move {
+                    let answers = serde_json::to_string(&survey::ask_all(&handle, &*calls, &node).await);
+                    json_codec::write(&mut stream, &answers.map_err(|error| error.to_string())).await
+                });
+                return Ok(());
+            }
             AdminCommand::List => Ok(list(&trust_state, clock::now().wall)),
             AdminCommand::Members => Ok(members(&trust_state, &self.node)),
             AdminCommand::HeldSecrets => {

@@ -1,0 +1,89 @@
+//! `agent doctor`: gathers facts about this machine and its paths, and prints the checks of [`skein_insight::doctor`].
+
+mod bounded;
+mod bundle;
+mod gather;
+mod host;
+mod render;
+
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use anyhow::bail;
+
+use skein_auth::trust::Invitation;
+use skein_insight::doctor::{Status, judge};
+use skein_insight::text::count;
+
+use crate::config::{DATA, Settings};
+
+use super::progress::Progress;
+use super::status::Format;
+
+/// The arguments of `agent doctor`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// A join token, to check the paths to its members before joining. It is neither spent nor sent anywhere
+    #[arg(env = "SKEIN_TOKEN", hide_env_values = true)]
+    token: Option<String>,
+    /// Also check the path to this machine, given as HOST or HOST:MESH_PORT
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    peer: Vec<String>,
+    /// Check this machine as a future witness, which needs no Docker
+    #[arg(long)]
+    witness: bool,
+    /// Also write an archive for a bug report, without Secrets [default: skein-doctor-NODE-TIME.tar.gz]
+    #[arg(long, value_name = "FILE", num_args = 0..=1)]
+    bundle: Option<Option<PathBuf>>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+    #[command(
+        flatten,
+        next_help_heading = "Settings, as for `agent up`; those of a running agent need not be repeated"
+    )]
+    settings: Settings,
+}
+
+/// Runs all checks and prints them. Fails if one finds a problem, unless a bundle was asked for.
+pub fn run(mut args: Args, from_file: Settings) -> anyhow::Result<()> {
+    // In `--bundle TOKEN` the token would otherwise become a file name, and be printed.
+    let is_token = |file: &mut PathBuf| file.to_str().is_some_and(|text| Invitation::parse(text).is_ok());
+    if let Some(token) = args.bundle.as_mut().and_then(|file| file.take_if(is_token)) {
+        args.token = token.to_str().map(str::to_owned);
+    }
+    let settings = args.settings.with_fallback(from_file);
+    let request = gather::Request {
+        data: settings.data.clone().unwrap_or_else(|| DATA.into()),
+        invitation: args.token.filter(|token| !token.is_empty()).map(|token| Invitation::parse(&token)).transpose()?,
+        peers: args.peer,
+        is_witness: args.witness,
+        settings,
+    };
+    let (facts, config, parts) = collect(&request, args.bundle.is_some())?;
+    let checks = judge(&facts);
+    // A closed pipe must not cost the bundle or the exit code.
+    std::io::stdout().write_all(render::for_stdout(&facts.node, &checks, args.output).as_bytes()).ok();
+    if let Some(file) = args.bundle {
+        let file = bundle::write(file, &facts, &checks, &config, parts)?;
+        eprintln!("Wrote {}. It holds names and addresses: read it before you share it.", file.display());
+        return Ok(());
+    }
+    match checks.iter().filter(|check| check.status == Status::Problem).count() {
+        0 => Ok(()),
+        problems => bail!("found {}", count(problems, "problem")),
+    }
+}
+
+fn collect(
+    request: &gather::Request,
+    with_bundle: bool,
+) -> anyhow::Result<(skein_insight::doctor::Facts, crate::config::Config, bundle::Parts)> {
+    let _progress = Progress::start("Checking this machine and its paths");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let parts = async { if with_bundle { bundle::collect(&request.data).await } else { bundle::Parts::new() } };
+    let (gathered, parts) = runtime.block_on(async { tokio::join!(gather::facts(request), parts) });
+    // Threads that hang on a dead disk or resolver are left behind.
+    runtime.shutdown_background();
+    gathered.map(|(facts, config)| (facts, config, parts))
+}

@@ -1,0 +1,54 @@
+//! A progress line for long commands. It is drawn on standard error, and only if that is a terminal.
+
+use std::time::Duration;
+
+use indicatif::{ProgressBar, ProgressStyle};
+
+use skein_insight::text::printable;
+
+/// Interval between redraws.
+const TICK_INTERVAL: Duration = Duration::from_millis(120);
+
+/// The line of one step. Dropping it erases the line, which must happen before anything else is printed.
+pub struct Progress(ProgressBar);
+
+impl Progress {
+    /// Shows a spinner with `message` and the elapsed time.
+    pub fn start(message: &str) -> Self {
+        Self::with_template("{spinner} {elapsed:>3} {wide_msg}", message, 0)
+    }
+
+    /// Shows a bar for the transfer of `total` bytes.
+    pub fn bytes(message: &str, total: u64) -> Self {
+        Self::with_template("{spinner} {elapsed:>3} {msg} {wide_bar} {bytes}/{total_bytes}", message, total)
+    }
+
+    fn with_template(template: &str, message: &str, total: u64) -> Self {
+        let style = ProgressStyle::with_template(template).expect("the templates are constants");
+        let bar = ProgressBar::new(total).with_style(style.tick_chars(r"-\|/ ").progress_chars("#-"));
+        let bar = bar.with_message(printable(message));
+        if !bar.is_hidden() {
+            bar.tick();
+            bar.enable_steady_tick(TICK_INTERVAL);
+        }
+        Self(bar)
+    }
+
+    /// Counts transferred bytes.
+    pub fn advance(&self, bytes: usize) {
+        self.0.inc(bytes as u64);
+    }
+}
+
+impl Drop for Progress {
+    fn drop(&mut self) {
+        self.0.disable_steady_tick();
+        self.0.finish_and_clear();
+    }
+}
+
+/// Shows a spinner while `work` runs.
+pub fn during<T>(message: &str, work: impl FnOnce() -> T) -> T {
+    let _progress = Progress::start(message);
+    work()
+}

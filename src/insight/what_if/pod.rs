@@ -1,0 +1,41 @@
+//! Facts about pods that the simulation and its report share.
+
+use std::sync::Arc;
+
+use skein_object::{Key, kinds};
+use skein_state::store::{Entry, Snapshot, UNREACHABLE};
+
+use crate::text::{condition, items};
+
+/// Returns whether a pod has terminated.
+pub fn is_finished(pod: &Entry) -> bool {
+    matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
+}
+
+/// Returns whether a pod runs or is going to.
+pub fn is_active(pod: &Entry) -> bool {
+    !pod.terminating && !is_finished(pod)
+}
+
+/// Returns whether a pod gets traffic from its Services.
+pub fn is_serving(pod: &Entry) -> bool {
+    let is_ready = || condition(&pod.value(), "Ready").is_some_and(|ready| ready["status"] == "True");
+    !pod.terminating && pod.phase.as_deref() == Some("Running") && is_ready()
+}
+
+/// Returns whether a Node responds.
+pub fn is_reachable(node: &Entry) -> bool {
+    items(&node.value()["spec"]["taints"]).iter().all(|taint| taint["key"] != UNREACHABLE)
+}
+
+/// Returns the workload that a user would name for a pod: its controller, or the Deployment above that.
+pub fn workload<'a>(view: &'a Snapshot, pod: &Entry) -> Option<&'a Arc<Entry>> {
+    let owner = view.by_uid(pod.controller?)?;
+    let deployment = owner.controller.and_then(|uid| view.by_uid_of(&kinds::DEPLOYMENT, uid));
+    deployment.or(Some(owner))
+}
+
+/// Returns whether the pods of this workload belong to their node, as those of DaemonSets and static pods do.
+pub fn is_tied_to_node(workload: &Key) -> bool {
+    [&kinds::DAEMON_SET, &kinds::NODE].contains(&workload.kind)
+}

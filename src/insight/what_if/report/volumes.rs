@@ -1,0 +1,118 @@
+//! Findings about the data of local volumes.
+
+use skein_object::{Key, kinds};
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind, disk, replicas};
+
+use crate::Finding;
+use crate::text::{arguments, duration, name, quote};
+use crate::what_if::quorum::Authority;
+use crate::what_if::simulation::Simulation;
+
+use super::reporter::Reporter;
+
+/// Reports the fate of each volume whose data is on a `lost` or `drained` node.
+pub fn of_nodes(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>, lost: &[String], drained: &[String]) {
+    let (before, after) = (simulation.scope.snapshot, simulation.sandbox.view());
+    for node in lost.iter().chain(drained) {
+        let bindings = VolumeBinding::of_node(before, node);
+        for binding in bindings.filter(|binding| binding.kind == VolumeKind::Local && binding.primary == *node) {
+            let Some(claim) = binding.claim.and_then(|uid| Claim::by_uid(before, uid)) else { continue };
+            let moved =
+                VolumeBinding::of(after, &binding.volume).map(|binding| binding.primary).filter(|to| to != node);
+            let finding = match drained.is_empty() {
+                true => of_lost_node(reporter, simulation, &claim, node, moved.as_deref()),
+                false => of_drained_node(reporter, &claim, node, moved.as_deref()),
+            };
+            reporter.add(&claim.entry.key, finding);
+        }
+    }
+}
+
+fn of_lost_node(
+    reporter: &Reporter<'_>,
+    simulation: &Simulation<'_>,
+    claim: &Claim,
+    node: &str,
+    promoted: Option<&str>,
+) -> Finding {
+    let key = &claim.entry.key;
+    let newest = replicas::known(claim).into_iter().find_map(|replica| {
+        let is_usable = !replica.is_missing && replica.node != node && promoted.is_none_or(|to| to == replica.node);
+        let is_usable = is_usable && disk::is_reachable(simulation.sandbox.view(), &replica.node);
+        Some((replica.as_of.filter(|_| is_usable)?, replica.node))
+    });
+    let Some((as_of, holder)) = newest else {
+        let summary =
+            format!("{} has no replica on a remaining node, so its data would be lost with {node}.", name(key));
+        return suggest_replica(reporter, claim, Finding::problem("VolumeWithoutReplica", key, summary));
+    };
+    let (holder, age) = (node_name(reporter, &holder), duration(reporter.scope.now.since(as_of)));
+    let evidence = format!("The replica is {age} old. Writes since then would be lost.");
+    if promoted.is_some() {
+        let summary = format!("{} would fail over to its replica on {holder}.", name(key));
+        return Finding::warning("VolumeFailsOver", key, summary).evidence(evidence);
+    }
+    let summary = format!("{} would be unavailable until you promote its replica on {holder}.", name(key));
+    let command = format!("agent volume promote {} -n {}", quote(&key.name), quote(&key.namespace));
+    let needs = if simulation.authority == Authority::Leader { "" } else { "A promotion needs a leader." };
+    let finding = Finding::problem("VolumeNeedsPromotion", key, summary).evidence(evidence).evidence(needs);
+    // A suggested command is one to run now, and this one is not.
+    finding.evidence(format!("After the loss, `{command}` promotes it."))
+}
+
+fn of_drained_node(reporter: &Reporter<'_>, claim: &Claim, node: &str, moved: Option<&str>) -> Finding {
+    let key = &claim.entry.key;
+    if let Some(to) = moved {
+        let summary = format!("{} would move to {} with all its data.", name(key), node_name(reporter, to));
+        return Finding::info("VolumeMoves", key, summary);
+    }
+    if claim.replica_policy(reporter.scope.snapshot).replicas > 0 {
+        let summary = format!("{} would stay on {node} until a pod needs it on another node.", name(key));
+        return Finding::info("VolumeStays", key, summary);
+    }
+    let summary = format!("{} has no replica, so it would stay on {node} and no pod could use it.", name(key));
+    let finding = match claim.users(reporter.scope.snapshot).next() {
+        Some(_) => Finding::problem("VolumeWithoutReplica", key, summary),
+        None => Finding::warning("VolumeWithoutReplica", key, summary),
+    };
+    suggest_replica(reporter, claim, finding)
+}
+
+fn suggest_replica(reporter: &Reporter<'_>, claim: &Claim, finding: Finding) -> Finding {
+    if claim.replica_policy(reporter.scope.snapshot).replicas > 0 {
+        return finding.evidence("Its replicas are incomplete, or on nodes that would be unreachable too.");
+    }
+    finding.command(format!("kubectl annotate --overwrite {} skein.dev/copies=1", arguments(&claim.entry.key)))
+}
+
+fn node_name(reporter: &Reporter<'_>, node: &str) -> String {
+    reporter.node(Some(node)).unwrap_or_else(|| "another node".into())
+}
+
+/// Reports the claims that would be deleted, and the new ones that could never be bound.
+pub fn of_claims(reporter: &mut Reporter<'_>, simulation: &Simulation<'_>) {
+    let (before, after) = (simulation.scope.snapshot, simulation.sandbox.view());
+    for key in simulation.sandbox.touched.iter().filter(|key| *key.kind == kinds::PERSISTENT_VOLUME_CLAIM) {
+        let claim = Claim::named(after, &key.namespace, &key.name).filter(|claim| !claim.entry.terminating);
+        match (before.get(key), claim) {
+            (Some(old), None) if !old.terminating && !is_ephemeral(simulation, old) => {
+                let summary =
+                    format!("{} would be deleted, and with it the data unless its volume is retained.", name(key));
+                reporter.add(key, Finding::warning("ClaimDeleted", key, summary));
+            }
+            (None, Some(claim)) if claim.volume_name().is_none() && !claim.class_name().is_empty() => {
+                let class = Key::cluster(&kinds::STORAGE_CLASS, claim.class_name());
+                if claim.class(after).is_none() && reporter.scope.may_get(&class) {
+                    let summary = format!("{} would stay pending: {} does not exist.", name(key), name(&class));
+                    reporter.add(key, Finding::problem("ClaimPending", key, summary));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+fn is_ephemeral(simulation: &Simulation<'_>, claim: &skein_state::store::Entry) -> bool {
+    let owner = claim.controller.and_then(|uid| simulation.scope.snapshot.by_uid_of(&kinds::POD, uid));
+    owner.is_some_and(|pod| claim.key.name.starts_with(&pod.key.name))
+}

@@ -1,0 +1,268 @@
+//! A writable copy of a Snapshot. It follows the store's write semantics, but has no documents, records or disk.
+
+#![allow(clippy::result_large_err, reason = "the store's own error type")]
+
+use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use skein_base::ids::{Revision, Uid};
+use skein_base::time::{Mono, Now, Wall};
+use skein_object::{Key, defaults, kinds};
+use skein_state::storage::protect;
+use skein_state::store::{
+    Change, Committed, DeleteOptions, Entry, MAX_OBJECT_BYTES, Precondition, Propagation, Rejected, Snapshot,
+    WatchEvent, class,
+};
+
+use crate::text::items;
+
+use super::pod;
+
+/// The distance between two revisions. The bits below it hold the node's tag.
+const REVISION_STEP: u64 = 1 << 16;
+/// The ports that a Service may request on the nodes.
+const NODE_PORTS: RangeInclusive<u64> = 30_000..=32_767;
+/// The metadata that an update cannot change.
+const SERVER_FIELDS: [&str; 9] = [
+    "name",
+    "namespace",
+    "uid",
+    "resourceVersion",
+    "generation",
+    "creationTimestamp",
+    "deletionTimestamp",
+    "deletionGracePeriodSeconds",
+    "managedFields",
+];
+
+/// The state of a simulated cluster.
+#[derive(Debug)]
+pub struct Sandbox {
+    view: Snapshot,
+    /// The virtual time. Its monotonic part starts at zero.
+    pub(super) now: Now,
+    /// Whether Leases can be written.
+    has_quorum: bool,
+    /// The changes that the simulation has not reacted to yet.
+    pub(super) events: Vec<Arc<WatchEvent>>,
+    /// The keys of all changed objects.
+    pub(super) touched: BTreeSet<Key>,
+}
+
+impl Sandbox {
+    pub(super) fn new(view: Snapshot, wall: Wall, has_quorum: bool) -> Self {
+        let now = Now { mono: Mono(Duration::ZERO), wall };
+        Self { view, now, has_quorum, events: Vec::new(), touched: BTreeSet::new() }
+    }
+
+    /// Returns the current state.
+    pub fn view(&self) -> &Snapshot {
+        &self.view
+    }
+
+    /// Applies a change and publishes it at once.
+    ///
+    /// # Errors
+    /// The rejection that the store would return.
+    pub fn commit(&mut self, change: Change) -> Result<Committed, Rejected> {
+        if *change.key().kind == kinds::LEASE && !self.has_quorum {
+            return Err(Rejected::NoLeader { key: change.key().clone(), message: "the cluster has no leader".into() });
+        }
+        match change {
+            Change::Create { key, object } => self.create(&key, object),
+            Change::Update { key, object, when } | Change::Whole { key, object, when, .. } => {
+                let old = self.find(&key, when)?;
+                self.check(&key, &object)?;
+                Ok(self.store(&old, &updated(&old, object)))
+            }
+            Change::Status { key, status, when } => {
+                let old = self.find(&key, when)?;
+                Ok(self.edit(&old, |object| object["status"] = status))
+            }
+            Change::Bind { key, when, node } => {
+                let old = self.find(&key, when)?;
+                Ok(self.edit(&old, |object| object["spec"]["nodeName"] = node.into()))
+            }
+            Change::Delete { key, options } => {
+                let old = self.find(&key, options.when)?;
+                Ok(self.delete(&old, options))
+            }
+            Change::Remove { key, when } => {
+                let old = self.find(&key, when)?;
+                Ok(self.remove(&old))
+            }
+        }
+    }
+
+    /// Changes any field of the current object `old`.
+    pub(super) fn edit(&mut self, old: &Arc<Entry>, edit: impl FnOnce(&mut Value)) -> Committed {
+        let mut object = old.value();
+        edit(&mut object);
+        self.store(old, &object)
+    }
+
+    /// Deletes the current object `old`, or marks it if it has a grace period or finalizers.
+    pub(super) fn delete(&mut self, old: &Arc<Entry>, options: DeleteOptions) -> Committed {
+        let now = self.now.wall;
+        self.edit(old, |object| {
+            match options.propagation {
+                Some(Propagation::Foreground) => protect(object, "foregroundDeletion"),
+                Some(Propagation::Orphan) => protect(object, "orphan"),
+                Some(Propagation::Background) | None => {}
+            }
+            let runs = *old.key.kind == kinds::POD && old.node.is_some() && !pod::is_finished(old);
+            let asked = options.grace_seconds.or(object["spec"]["terminationGracePeriodSeconds"].as_i64());
+            let grace = asked.filter(|_| runs).unwrap_or(0).max(0);
+            let meta = &mut object["metadata"];
+            let grace = meta["deletionGracePeriodSeconds"].as_i64().map_or(grace, |earlier| earlier.min(grace));
+            meta["deletionGracePeriodSeconds"] = grace.into();
+            if !old.terminating {
+                meta["deletionTimestamp"] =
+                    (now + Duration::from_secs(grace.unsigned_abs().min(3_600))).to_string().into();
+            }
+        })
+    }
+
+    /// Removes the current object `old` at once.
+    pub(super) fn remove(&mut self, old: &Arc<Entry>) -> Committed {
+        self.view.set_gone(old.uid, false);
+        self.publish(&old.key, None);
+        Committed { entry: Arc::clone(old), removed: true }
+    }
+
+    fn create(&mut self, key: &Key, mut object: Value) -> Result<Committed, Rejected> {
+        self.check_namespace(key)?;
+        if self.view.get(key).is_some() {
+            return Err(Rejected::AlreadyExists { key: key.clone() });
+        }
+        self.check(key, &object)?;
+        let uid = Uid::derived(&[b"what-if", &self.view.revision().0.to_be_bytes()]);
+        if let Some(members) = object.as_object_mut() {
+            members.remove("status");
+            members.extend(class::initial_status(key.kind).map(|status| ("status".to_owned(), status)));
+            if *key.kind == kinds::JOB {
+                defaults::generate_selector(members, &key.name, uid);
+            }
+        }
+        object["metadata"]["uid"] = uid.to_string().into();
+        object["metadata"]["creationTimestamp"] = self.now.wall.to_string().into();
+        if class::has_generation(key.kind) {
+            object["metadata"]["generation"] = 1.into();
+        }
+        Ok(self.put(key, object))
+    }
+
+    fn check_namespace(&self, key: &Key) -> Result<(), Rejected> {
+        let (key, namespace) = (key.clone(), key.namespace.clone());
+        match self.view.get(&Key::cluster(&kinds::NAMESPACE, &*namespace)) {
+            _ if !key.kind.namespaced => Ok(()),
+            None => Err(Rejected::NoNamespace { key, namespace }),
+            Some(found) if found.terminating => Err(Rejected::NamespaceTerminating { key, namespace }),
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Checks the size of an object, and the address and ports that a Service requests.
+    fn check(&self, key: &Key, object: &Value) -> Result<(), Rejected> {
+        let invalid = |field: String, value: String, message: &str| {
+            Err(Rejected::Invalid { key: key.clone(), field, value, message: message.into() })
+        };
+        if *key.kind != kinds::POD && object.to_string().len() > MAX_OBJECT_BYTES {
+            let message = format!("is too large: at most {MAX_OBJECT_BYTES} bytes can be stored");
+            return invalid("metadata".into(), key.name.clone(), &message);
+        }
+        if *key.kind != kinds::SERVICE {
+            return Ok(());
+        }
+        let address = &object["spec"]["clusterIP"];
+        if address.as_str().is_some_and(|ip| !["", "None"].contains(&ip)) && self.is_taken(key, "clusterIP", address) {
+            return invalid("spec.clusterIPs".into(), format!("[{address}]"), "provided IP is already allocated");
+        }
+        for (index, port) in items(&object["spec"]["ports"]).iter().enumerate() {
+            let why = match port["nodePort"].as_u64() {
+                None | Some(0) => continue,
+                Some(number) if !NODE_PORTS.contains(&number) => "provided port is not in the valid range",
+                Some(_) if self.is_taken(key, "nodePort", &port["nodePort"]) => "provided port is already allocated",
+                Some(_) => continue,
+            };
+            return invalid(format!("spec.ports[{index}].nodePort"), port["nodePort"].to_string(), why);
+        }
+        Ok(())
+    }
+
+    /// Returns whether another Service has `value` in this field of its spec or of one of its ports.
+    fn is_taken(&self, service: &Key, field: &str, value: &Value) -> bool {
+        let text = format!("\"{field}\":{value}");
+        let finder = memchr::memmem::Finder::new(&text);
+        let others = self.view.list(&kinds::SERVICE, None).filter(|other| other.key != *service);
+        others.filter(|other| finder.find(&other.json).is_some()).any(|other| {
+            let spec = &other.value()["spec"];
+            spec[field] == *value || items(&spec["ports"]).iter().any(|port| port[field] == *value)
+        })
+    }
+
+    fn find(&self, key: &Key, when: Precondition) -> Result<Arc<Entry>, Rejected> {
+        let entry = self.view.get(key).ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
+        if when.uid.is_some_and(|uid| uid != entry.uid) || when.revision.is_some_and(|at| at != entry.revision) {
+            return Err(Rejected::Stale { key: key.clone() });
+        }
+        Ok(Arc::clone(entry))
+    }
+
+    /// Replaces `old`, unless nothing changes. Completes its deletion if nothing holds it any more.
+    fn store(&mut self, old: &Arc<Entry>, new: &Value) -> Committed {
+        let meta = &new["metadata"];
+        if meta["deletionGracePeriodSeconds"] == 0 && items(&meta["finalizers"]).is_empty() {
+            return self.remove(old);
+        }
+        if *new == old.value() {
+            return Committed { entry: Arc::clone(old), removed: false };
+        }
+        self.put(&old.key, new.clone())
+    }
+
+    fn put(&mut self, key: &Key, mut object: Value) -> Committed {
+        let revision = self.next_revision();
+        object["metadata"]["resourceVersion"] = revision.to_string().into();
+        let entry = Arc::new(Entry::of(key.clone(), revision, &object));
+        self.publish(key, Some(Arc::clone(&entry)));
+        Committed { entry, removed: false }
+    }
+
+    fn publish(&mut self, key: &Key, entry: Option<Arc<Entry>>) {
+        let revision = self.next_revision();
+        self.events.extend(self.view.publish(key, entry, revision));
+        self.touched.insert(key.clone());
+    }
+
+    fn next_revision(&self) -> Revision {
+        Revision(self.view.revision().0 + REVISION_STEP)
+    }
+}
+
+/// Returns `new` with the status and the other fields of `old` that an update cannot change.
+fn updated(old: &Entry, mut new: Value) -> Value {
+    let before = old.value();
+    keep(&before, &mut new, "status");
+    for field in SERVER_FIELDS {
+        keep(&before["metadata"], &mut new["metadata"], field);
+    }
+    if *old.key.kind == kinds::POD {
+        keep(&before["spec"], &mut new["spec"], "nodeName");
+    }
+    if let Some(generation) = before["metadata"]["generation"].as_i64().filter(|_| before["spec"] != new["spec"]) {
+        new["metadata"]["generation"] = json!(generation.saturating_add(1));
+    }
+    new
+}
+
+fn keep(old: &Value, new: &mut Value, field: &str) {
+    if let Some(members) = new.as_object_mut() {
+        members.remove(field);
+        members.extend(old.get(field).map(|value| (field.to_owned(), value.clone())));
+    }
+}

@@ -1,0 +1,64 @@
+//! Events as evidence.
+
+use skein_base::time::Wall;
+use skein_state::store::Entry;
+
+use crate::scope::Scope;
+use crate::text::{self, string};
+
+/// Maximum number of an object's Events that are read.
+const MAX_EVENTS: usize = 40;
+
+/// The fields of an Event that explanations use.
+#[derive(Clone, Debug)]
+pub struct Event {
+    /// The reason, such as `FailedMount`.
+    pub reason: String,
+    /// The message.
+    pub message: String,
+    /// The container that the Event is about, or an empty string.
+    pub container: String,
+    /// Whether its type is `Warning`.
+    pub is_warning: bool,
+    /// The number of occurrences.
+    pub count: u64,
+    /// The time of the last occurrence.
+    pub at: Option<Wall>,
+}
+
+impl Event {
+    /// Parses an Event.
+    pub fn of(entry: &Entry) -> Self {
+        let event = entry.value();
+        let path = string(&event["involvedObject"]["fieldPath"]);
+        let times = [
+            &event["series"]["lastObservedTime"],
+            &event["lastTimestamp"],
+            &event["eventTime"],
+            &event["metadata"]["creationTimestamp"],
+        ];
+        Self {
+            reason: string(&event["reason"]).to_owned(),
+            message: string(&event["message"]).trim().to_owned(),
+            container: path.split(['{', '}']).nth(1).unwrap_or_default().to_owned(),
+            is_warning: event["type"] == "Warning",
+            count: event["series"]["count"].as_u64().or(event["count"].as_u64()).unwrap_or(1),
+            at: times.into_iter().find_map(text::time),
+        }
+    }
+
+    /// Formats the Event as a line of evidence.
+    pub fn line(&self, now: Wall) -> String {
+        let times = if self.count > 1 { format!("{} times, last ", self.count) } else { String::new() };
+        let age = text::duration(now.since(self.at.unwrap_or(now)));
+        format!("Event {} ({times}{age} ago): {}", self.reason, self.message)
+    }
+}
+
+/// Lists the Events about an object that the user may see, newest first.
+pub fn about(scope: &Scope<'_>, entry: &Entry) -> Vec<Event> {
+    // Anyone can write an Event about any uid in a namespace of their own.
+    let home = if entry.key.namespace.is_empty() { "default" } else { &entry.key.namespace };
+    let events = scope.events(entry).into_iter().filter(|event| event.key.namespace == home);
+    events.take(MAX_EVENTS).map(|event| Event::of(event)).collect()
+}

@@ -1,0 +1,232 @@
+//! Objects that are gone, reconstructed from Events and from the last state in the watch history.
+
+use std::sync::Arc;
+
+use memchr::memmem::Finder;
+use serde_json::Value;
+
+use skein_base::ids::Revision;
+use skein_object::Key;
+use skein_object::disruption::TARGET;
+use skein_object::kinds::{DEPLOYMENT, EVENT, JOB, NODE, POD, REPLICA_SET};
+use skein_state::store::Entry;
+
+use super::cause::{ask, between, kubectl, some_of};
+use super::events::Event;
+use super::owners;
+use crate::finding::{Finding, Severity};
+use crate::scope::Scope;
+use crate::text::{self, items, string};
+
+/// Maximum number of Events that are read, and that are quoted.
+const MAX_READ_EVENTS: usize = 100;
+const MAX_QUOTED_EVENTS: usize = 4;
+
+/// Returns the last state of a deleted object, if this node remembers it and the user could have watched it.
+pub fn last_state<'a>(scope: &Scope<'a>, key: &Key) -> Option<&'a Arc<Entry>> {
+    if !(scope.rights)("watch", key.kind, &key.namespace, "") {
+        return None;
+    }
+    let oldest = scope.snapshot.events_since(key.kind, Revision(0)).err().map_or(Revision(0), |error| error.oldest);
+    let changes = scope.snapshot.events_since(key.kind, oldest).ok()?;
+    changes.filter(|change| change.key() == key).last()?.old.as_ref()
+}
+
+/// The traces of a deleted object.
+struct Traces<'a> {
+    scope: &'a Scope<'a>,
+    key: &'a Key,
+    /// The last state, or null.
+    last: Value,
+    /// The Events about the object, newest first.
+    events: Vec<Event>,
+    /// The object's controller.
+    owner: Option<Key>,
+    /// The controller's Event about deleting the object.
+    deletion: Option<Event>,
+}
+
+/// A cause, its severity, and the clause that follows "because".
+type Fate = (&'static str, Severity, String);
+
+/// Explains why an object is gone. Returns `None` if it has left no trace.
+pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Finding> {
+    let traces = Traces::of(scope, key);
+    if traces.last.is_null() && traces.events.is_empty() && traces.owner.is_none() {
+        return None;
+    }
+    let fate = traces.disrupted().or_else(|| traces.by_owner()).or_else(|| traces.drained());
+    let (cause, severity, reason) = fate.unwrap_or_else(|| traces.deleted());
+    let mut finding = Finding::info(cause, key, format!("{} is gone because {reason}.", text::name(key)));
+    let quoted = traces.deletion.iter().chain(&traces.events).take(MAX_QUOTED_EVENTS);
+    finding.evidence.extend(quoted.map(|event| event.line(scope.now)));
+    finding.evidence.extend(traces.node().map(|node| format!("It was on node {node}.")));
+    let since = traces.deletion.iter().chain(&traces.events).filter_map(|event| event.at).max();
+    Some(traces.successors(Finding { severity, ..finding.since(since) }))
+}
+
+impl<'a> Traces<'a> {
+    fn of(scope: &'a Scope<'a>, key: &'a Key) -> Self {
+        let last = last_state(scope, key).map(|entry| entry.value()).unwrap_or_default();
+        let reference = |to: &Value| {
+            let kind = scope.snapshot.kind_of(string(&to["apiVersion"]), string(&to["kind"]))?;
+            Some(Key::new(kind, if kind.namespaced { key.namespace.as_str() } else { "" }, string(&to["name"])))
+        };
+        let owner = items(&last["metadata"]["ownerReferences"]).iter().find(|owner| owner["controller"] == true);
+        let mut traces =
+            Self { scope, key, owner: owner.and_then(reference), last, events: Vec::new(), deletion: None };
+        let mut uid = traces.last["metadata"]["uid"].clone();
+        for entry in mentions(scope, key) {
+            let (event, about) = (Event::of(entry), entry.value()["involvedObject"].take());
+            if about["kind"] == key.kind.kind && about["name"] == *key.name {
+                // Earlier objects of the same name have their own stories.
+                uid = if uid.is_null() { about["uid"].clone() } else { uid };
+                traces.events.extend((about["uid"] == uid).then_some(event));
+            } else if is_about_child(&event, key) {
+                traces.owner = traces.owner.or_else(|| reference(&about));
+                traces.deletion = traces.deletion.or((event.reason != "SuccessfulCreate").then_some(event));
+            }
+        }
+        traces
+    }
+
+    fn event(&self, reason: &str) -> Option<&Event> {
+        self.events.iter().find(|event| event.reason == reason)
+    }
+
+    fn node(&self) -> Option<&str> {
+        let scheduled = || self.event("Scheduled")?.message.rsplit(' ').next();
+        self.last["spec"]["nodeName"].as_str().or_else(scheduled)
+    }
+
+    /// Returns the pod's node as it is now, or null.
+    fn node_now(&self) -> Value {
+        let node = self.node().and_then(|node| self.scope.get(&Key::cluster(&NODE, node)).found());
+        node.map(|node| node.value()).unwrap_or_default()
+    }
+
+    /// Recognizes the deletions that the cluster decided on.
+    fn disrupted(&self) -> Option<Fate> {
+        let told = text::condition(&self.last, TARGET).map_or("", |condition| string(&condition["reason"]));
+        let (node, status) = (self.node().unwrap_or("?"), &self.last["status"]);
+        let (cause, reason) = if told == "PreemptionByScheduler" || self.event("Preempted").is_some() {
+            ("Preempted", format!("{} needed its room on node {node}", self.preemptor()))
+        } else if told == "DeletionByTaintManager" || self.event("TaintManagerEviction").is_some() {
+            let is_unreachable = |taint: &Value| taint["key"] == "node.kubernetes.io/unreachable";
+            if status["reason"] == "NodeLost" || items(&self.node_now()["spec"]["taints"]).iter().any(is_unreachable) {
+                ("NodeLost", format!("its node {node} stopped responding"))
+            } else {
+                ("EvictedByTaint", format!("its node {node} was lost or got a NoExecute taint"))
+            }
+        } else if told == "DeletionByPodGC" {
+            ("NodeMissing", format!("its node {node} does not exist"))
+        } else if status["reason"] == "Evicted" || self.event("Evicted").is_some() {
+            let message = self.event("Evicted").map_or(string(&status["message"]), |event| &event.message);
+            let resource = between(message, "low on resource: ", ".").unwrap_or("the pod's share of the disk");
+            ("Evicted", format!("node {node} evicted it when {resource} ran out"))
+        } else if told == "EvictionByEvictionAPI" {
+            return Some(("Drained", Severity::Info, format!("it was evicted from node {node}, as by kubectl drain")));
+        } else {
+            return None;
+        };
+        Some((cause, Severity::Warning, reason))
+    }
+
+    fn preemptor(&self) -> String {
+        let uid = self.event("Preempted").and_then(|event| between(&event.message, "by pod ", " ")?.parse().ok());
+        let pod = uid.and_then(|uid| self.scope.snapshot.by_uid(uid)).filter(|pod| self.scope.may_get(&pod.key));
+        pod.map_or("a pod of higher priority".into(), |pod| format!("{}, of higher priority,", text::name(&pod.key)))
+    }
+
+    /// Recognizes the deletions that the object's controller or the garbage collector made.
+    fn by_owner(&self) -> Option<Fate> {
+        let key = self.owner.as_ref()?;
+        let lookup = self.scope.get(key);
+        if lookup.is_absent() || lookup.found().is_some_and(|owner| owner.terminating) {
+            return Some(("OwnerDeleted", Severity::Info, format!("its owner, {}, was deleted", text::name(key))));
+        }
+        let deletion = self.deletion.as_ref()?;
+        let name = text::name(lookup.found().map_or(key, |owner| &owners::workload(self.scope, owner).key));
+        let (cause, reason) = if deletion.reason == "Rebalanced" {
+            ("Rebalanced", format!("{name} moved a replica to a node that came back"))
+        } else if *key.kind == JOB {
+            ("JobEnded", format!("{} ended or was suspended", text::name(key)))
+        } else if *self.key.kind != POD {
+            ("Deleted", format!("{name} keeps only its latest runs"))
+        } else if lookup.found().is_some_and(|owner| self.is_superseded(owner, deletion)) {
+            ("RolledOut", format!("a rollout of {name} replaced it"))
+        } else {
+            ("ScaledDown", format!("{name} was scaled down"))
+        };
+        Some((cause, Severity::Info, reason))
+    }
+
+    /// Returns whether the pod's template was outdated when it was deleted.
+    fn is_superseded(&self, owner: &Entry, deletion: &Event) -> bool {
+        let Some(deployment) = owners::controller(self.scope, owner).filter(|it| *it.key.kind == DEPLOYMENT) else {
+            let revision = self.last["metadata"]["labels"]["controller-revision-hash"].as_str();
+            let pods = owners::children(self.scope, owner, &POD);
+            let mut revisions = pods.iter().filter_map(|pod| pod.labels.get("controller-revision-hash")).peekable();
+            return revision.is_some_and(|old| revisions.peek().is_some() && revisions.all(|new| new != old));
+        };
+        let revision = |set: &Value| {
+            string(&set["metadata"]["annotations"]["deployment.kubernetes.io/revision"]).parse::<u64>().unwrap_or(0)
+        };
+        let own = revision(&owner.value());
+        // With the strategy Recreate, the new ReplicaSet is created only after the old pods are gone.
+        let is_recreated = deployment.value()["spec"]["strategy"]["type"] == "Recreate";
+        owners::children(self.scope, deployment, &REPLICA_SET).iter().map(|set| set.value()).any(|set| {
+            revision(&set) > own && (is_recreated || text::time(&set["metadata"]["creationTimestamp"]) <= deletion.at)
+        })
+    }
+
+    /// Infers a drain from a cordoned node, once the pod's last state is forgotten.
+    fn drained(&self) -> Option<Fate> {
+        let node = self.node().filter(|_| self.last.is_null() && self.node_now()["spec"]["unschedulable"] == true)?;
+        Some(("Drained", Severity::Info, format!("its node {node} is cordoned and was probably drained")))
+    }
+
+    fn deleted(&self) -> Fate {
+        let has_ttl = self.last["spec"]["ttlSecondsAfterFinished"].is_u64() && self.last["status"]["active"].is_null();
+        let reason =
+            if has_ttl { "it finished and has ttlSecondsAfterFinished" } else { "a user or a program deleted it" };
+        ("Deleted", Severity::Info, reason.into())
+    }
+
+    /// Points to what has taken the object's place.
+    fn successors(&self, finding: Finding) -> Finding {
+        let Some(owner) = self.owner.as_ref().and_then(|owner| self.scope.get(owner).found()) else {
+            let is_bare = *self.key.kind == POD && self.owner.is_none() && !self.last.is_null();
+            return finding.evidence(if is_bare { "It had no controller, so nothing replaces it." } else { "" });
+        };
+        let workload = owners::workload(self.scope, owner);
+        if *self.key.kind != POD {
+            return finding.command(kubectl("describe", &workload.key));
+        }
+        let pods = owners::pods(self.scope, workload);
+        let names = some_of(pods.iter().filter(|pod| !pod.terminating).map(|pod| pod.key.name.as_str()));
+        let now = format!("The pods of {} are now: {names}.", text::name(&workload.key));
+        finding.evidence(if names.is_empty() { names } else { now }).command(ask(&workload.key))
+    }
+}
+
+/// Lists the Events that mention an object's name, newest first.
+fn mentions<'a>(scope: &Scope<'a>, key: &Key) -> Vec<&'a Arc<Entry>> {
+    let name = Finder::new(&key.name);
+    let is_word = |json: &[u8], at: usize| {
+        let ends = [json.get(at.wrapping_sub(1)), json.get(at + key.name.len())];
+        ends.iter().all(|end| matches!(end, Some(b'"' | b' ')))
+    };
+    let mut events = scope.list(&EVENT, Some(if key.namespace.is_empty() { "default" } else { &key.namespace }));
+    events.retain(|event| name.find_iter(&event.json).any(|at| is_word(&event.json, at)));
+    events.sort_by_key(|event| std::cmp::Reverse(event.revision));
+    events.truncate(MAX_READ_EVENTS);
+    events
+}
+
+/// Returns whether a controller's Event tells of creating or deleting the object at `key`.
+fn is_about_child(event: &Event, key: &Key) -> bool {
+    let words: Vec<_> = event.message.split(' ').take(3).collect();
+    ["SuccessfulCreate", "SuccessfulDelete", "Rebalanced"].contains(&event.reason.as_str())
+        && matches!(words[..], [_, kind, name] if name == key.name && kind.trim_end_matches(':').eq_ignore_ascii_case(key.kind.kind))
+}

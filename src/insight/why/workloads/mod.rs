@@ -1,0 +1,90 @@
+//! Pods and the workloads that own them.
+
+mod autoscaler;
+mod cause;
+pub(super) mod deletion;
+pub(super) mod events;
+pub(super) mod gone;
+mod groups;
+mod jobs;
+mod owners;
+mod pod;
+mod refusal;
+mod rollout;
+mod scan;
+
+use std::collections::BTreeSet;
+
+use skein_object::Kind;
+use skein_object::kinds::{
+    CRON_JOB, DAEMON_SET, DEPLOYMENT, HORIZONTAL_POD_AUTOSCALER, JOB, POD, REPLICA_SET, REPLICATION_CONTROLLER,
+    STATEFUL_SET,
+};
+use skein_state::store::Entry;
+
+use crate::finding::{Finding, Severity};
+use crate::scope::Scope;
+pub(super) use cause::{ask, kubectl, some_of};
+pub(super) use groups::of_workload as pods_of;
+pub(super) use refusal::cite;
+pub use scan::is_ready;
+
+/// The kinds that run or scale pods.
+const WORKLOADS: [&Kind; 8] = [
+    &DEPLOYMENT,
+    &STATEFUL_SET,
+    &DAEMON_SET,
+    &REPLICA_SET,
+    &REPLICATION_CONTROLLER,
+    &JOB,
+    &CRON_JOB,
+    &HORIZONTAL_POD_AUTOSCALER,
+];
+
+/// Explains an object with at least one finding. Returns `None` if its kind belongs to another area.
+pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Option<Vec<Finding>> {
+    Some(match entry.key.kind {
+        kind if *kind == POD => pod::explain(scope, entry),
+        kind if !WORKLOADS.contains(&kind) => return None,
+        _ if entry.terminating => {
+            deletion::explain(scope, entry, &entry.value()).into_iter().chain(pods_of(scope, entry)).collect()
+        }
+        kind if *kind == JOB => jobs::explain_job(scope, entry),
+        kind if *kind == CRON_JOB => jobs::explain_cron_job(scope, entry),
+        kind if *kind == HORIZONTAL_POD_AUTOSCALER => autoscaler::explain(scope, entry),
+        _ => rollout::explain(scope, entry),
+    })
+}
+
+/// Returns the root cause of a pod that is neither ready nor completed. It is `Info` while the pod starts normally.
+pub fn pod_cause(scope: &Scope<'_>, pod: &Entry) -> Option<Finding> {
+    if is_ready(pod) && !pod.terminating {
+        return None;
+    }
+    Some(pod::diagnose(scope, pod, false)?.of_pod(&pod.key))
+}
+
+/// Lists this area's problems, with one finding for each workload and cause.
+pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
+    let mut findings = groups::problems(scope, namespace);
+    let workloads = WORKLOADS.iter().flat_map(|kind| scope.list(kind, namespace));
+    findings.extend(workloads.flat_map(|entry| obstacles(scope, entry)).filter(|it| it.severity != Severity::Info));
+    let is_symptom = |finding: &Finding| finding.cause == rollout::DEADLINE_EXCEEDED;
+    if findings.iter().any(is_symptom) {
+        let explained: BTreeSet<_> = findings.iter().filter(|it| !is_symptom(it)).map(|it| it.object.clone()).collect();
+        findings.retain(|finding| !is_symptom(finding) || !explained.contains(&finding.object));
+    }
+    findings
+}
+
+/// Lists what is wrong with a workload apart from its pods.
+fn obstacles(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
+    match entry.key.kind {
+        _ if entry.terminating => deletion::explain(scope, entry, &entry.value()).into_iter().collect(),
+        _ if owners::workload(scope, entry).uid != entry.uid => Vec::new(),
+        kind if *kind == JOB => jobs::job_obstacle(scope, entry, &entry.key).into_iter().collect(),
+        kind if *kind == CRON_JOB => jobs::cron_job_obstacles(scope, entry),
+        kind if *kind == HORIZONTAL_POD_AUTOSCALER => autoscaler::obstacle(scope, entry).into_iter().collect(),
+        _ => rollout::obstacles(scope, entry),
+    }
+}

@@ -1,0 +1,159 @@
+//! Containers that exit.
+//!
+//! A crash loop cycles through running, terminated and waiting. The cause is taken from the latest exit in all three
+//! states, so that it stays the same throughout.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use skein_object::Quantity;
+use skein_object::kinds::CRON_JOB;
+
+use super::start::runtime_error;
+use super::subject::{Container, Pod, probe_action, probe_timing};
+use crate::finding::Severity;
+use crate::text::{self, string};
+use crate::why::workloads::cause::{BLOCKED, Cause, RESTARTED, RESTARTING, State, UNREADY, kubectl};
+use crate::why::workloads::owners;
+
+/// Running time after which a container has left its crash loop in any case. The kubelet resets its back-off then.
+pub const MAX_LOOP_PERIOD: Duration = Duration::from_secs(600);
+/// Running time, beyond twice that of its last run, after which a container has left its crash loop.
+const RECOVERY_MARGIN: Duration = Duration::from_secs(60);
+
+/// Explains a container that has exited and is restarted. Returns `None` once it has recovered.
+pub fn restarting(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
+    let exit = container.last_exit()?;
+    let has_ended = container.status["state"]["terminated"].is_object();
+    let is_final = container.is_init || pod.spec()["restartPolicy"] != "Always";
+    if exit["exitCode"] == 0 && has_ended && is_final {
+        return None;
+    }
+    let lifetime = lifetime(exit);
+    let running = container.running_since().map(|since| pod.scope.now.since(since));
+    if running.is_some_and(|running| running >= (lifetime * 2 + RECOVERY_MARGIN).min(MAX_LOOP_PERIOD)) {
+        return None;
+    }
+    if has_ended && pod.spec()["restartPolicy"] == "Never" {
+        return Some(explain(pod, container, exit, UNREADY));
+    }
+    let exits = container.status["restartCount"].as_u64().unwrap_or(0) + u64::from(running.is_none());
+    let is_loop = exits > 1 && lifetime < MAX_LOOP_PERIOD;
+    let cause = explain(pod, container, exit, if is_loop { RESTARTING } else { RESTARTED });
+    let severity = match cause.name.as_str() {
+        _ if is_loop || cause.state == BLOCKED => Severity::Problem,
+        "OutOfMemory" => Severity::Warning,
+        _ => Severity::Info,
+    };
+    Some(cause.severity(severity))
+}
+
+/// Explains one exit of a container.
+pub fn explain(pod: &Pod<'_>, container: &Container<'_>, exit: &Value, state: State) -> Cause {
+    let message = string(&exit["message"]).trim();
+    let cause = if exit["reason"] == "OOMKilled" {
+        out_of_memory(pod, container, state)
+    } else if exit["reason"] == "StartError" || message.contains("exec format error") {
+        runtime_error(pod, container, message)
+    } else {
+        killed_by_kubelet(pod, container, exit, state).unwrap_or_else(|| by_code(pod, container, exit, state))
+    };
+    let last_words = if message.is_empty() { String::new() } else { format!("Its last message: {message}") };
+    cause.evidence(history(pod, container, exit)).evidence(last_words)
+}
+
+/// Describes a container's latest exit and its restarts.
+pub fn history(pod: &Pod<'_>, container: &Container<'_>, exit: &Value) -> String {
+    let ago = text::time(&exit["finishedAt"]).map(|at| pod.scope.now.since(at)).unwrap_or_default();
+    let restarts = container.status["restartCount"].as_u64().and_then(|count| count.try_into().ok()).unwrap_or(0);
+    let backoff = if container.waiting().0 == "CrashLoopBackOff" { " and is in CrashLoopBackOff" } else { "" };
+    format!(
+        "Container {} ended {} ago with code {} ({}) after running for {}; it has had {}{backoff}.",
+        container.name,
+        text::duration(ago),
+        exit["exitCode"],
+        string(&exit["reason"]),
+        text::duration(lifetime(exit)),
+        text::count(restarts, "restart"),
+    )
+}
+
+fn lifetime(exit: &Value) -> Duration {
+    // A container that never started has the Unix epoch as its start time.
+    let started = text::time(&exit["startedAt"]).filter(|started| started.0 > 0);
+    started.zip(text::time(&exit["finishedAt"])).map(|(started, finished)| finished.since(started)).unwrap_or_default()
+}
+
+fn out_of_memory(pod: &Pod<'_>, container: &Container<'_>, state: State) -> Cause {
+    let Ok(limit) = Quantity::of(&container.spec["resources"]["limits"]["memory"]) else {
+        return Cause::new("OutOfMemory", state, format!("the kernel killed {} for lack of memory", container.title()))
+            .evidence("The container has no memory limit of its own, so the pod or the node ran out.")
+            .command(pod.edit());
+    };
+    let reason = format!("{} needs more memory than its limit of {limit}", container.title());
+    let doubled = Quantity::binary(limit.value().saturating_mul(2));
+    let raise = format!(
+        "{} -c {} --limits=memory={doubled}",
+        kubectl("set resources", pod.workload),
+        text::quote(container.name)
+    );
+    let can_set = owners::is_editable(pod.workload) && *pod.workload.kind != CRON_JOB && !container.is_init;
+    Cause::new("OutOfMemory", state, reason).command(if can_set { raise } else { pod.edit() })
+}
+
+/// Recognizes an exit that the kubelet brought about, for a failed probe or hook.
+fn killed_by_kubelet(pod: &Pod<'_>, container: &Container<'_>, exit: &Value, state: State) -> Option<Cause> {
+    let started = text::time(&exit["startedAt"]);
+    let since_start = |part: &str| pod.event(container, part).filter(|event| event.at >= started);
+    if let Some(event) = since_start("PostStartHook failed") {
+        let cause =
+            Cause::new("PostStartHookFailed", state, format!("the postStart hook of {} fails", container.title()));
+        return Some(cause.evidence(pod.cite(Some(event))).command(pod.edit()));
+    }
+    [("liveness", "Liveness"), ("startup", "Startup")].into_iter().find_map(|(kind, title)| {
+        let probe = container.spec.get(format!("{kind}Probe"))?;
+        since_start(&format!("failed {kind} probe"))?;
+        let reason = format!("{} fails its {kind} probe ({})", container.title(), probe_action(probe));
+        let cause = Cause::new(&format!("{title}ProbeFailed"), state, reason);
+        let failure = pod.cite(pod.event(container, &format!("{title} probe failed")));
+        Some(cause.evidence(failure).evidence(probe_timing(probe)).command(last_logs(pod, container)))
+    })
+}
+
+fn by_code(pod: &Pod<'_>, container: &Container<'_>, exit: &Value, state: State) -> Cause {
+    let (title, code) = (container.title(), exit["exitCode"].as_i64().unwrap_or(0));
+    let (name, reason, hint) = match code {
+        0 => ("ContainerCompletes", format!("{title} ends without an error and is expected to keep running"), RUN_ONCE),
+        126 => ("CommandNotExecutable", format!("{title} cannot execute a command (exit code 126)"), ""),
+        127 => ("CommandNotFound", format!("{title} cannot find a command (exit code 127)"), ""),
+        137 => ("ContainerKilled", format!("{title} was killed (SIGKILL, exit code 137)"), KILLERS),
+        143 => ("ContainerKilled", format!("{title} was told to stop (SIGTERM, exit code 143)"), KILLERS),
+        _ => {
+            let name = if container.is_init { "InitContainerFailed" } else { "ContainerCrashed" };
+            let hint = if code == 255 && lifetime(exit).as_secs() < 2 { WRONG_PROCESSOR } else { "" };
+            (name, format!("{title} exits with code {code}{}", signal(code)), hint)
+        }
+    };
+    Cause::new(name, state, reason).evidence(hint).command(last_logs(pod, container))
+}
+
+const RUN_ONCE: &str = "A server must stay in the foreground. Work that ends belongs in a Job.";
+const KILLERS: &str = "The signal came from outside: a failed probe, a restart of Docker or the machine, or a user.";
+const WRONG_PROCESSOR: &str = "If the log says \"exec format error\", the image is built for another processor.";
+
+fn signal(code: i64) -> &'static str {
+    match code {
+        132 => " (SIGILL: an instruction that this processor lacks)",
+        134 => " (SIGABRT: it aborted itself)",
+        135 => " (SIGBUS: a bad memory access)",
+        139 => " (SIGSEGV: a segmentation fault)",
+        _ => "",
+    }
+}
+
+/// Builds the command that shows the log of the run that ended.
+fn last_logs(pod: &Pod<'_>, container: &Container<'_>) -> String {
+    let is_previous = container.running_since().is_some();
+    format!("{}{}", pod.logs(container), if is_previous { " --previous" } else { "" })
+}

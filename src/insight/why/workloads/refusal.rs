@@ -1,0 +1,103 @@
+//! Workloads whose pods, claims or Jobs are refused at their creation.
+
+use serde_json::Value;
+
+use skein_object::Key;
+use skein_object::kinds::{CRON_JOB, RESOURCE_QUOTA};
+use skein_object::pod_security::ENFORCE;
+use skein_state::store::Entry;
+
+use super::cause::{between, has_any, kubectl};
+use super::{events, owners};
+use crate::finding::Finding;
+use crate::scope::Scope;
+use crate::text::{self, quote, string};
+
+/// Explains why `creator`, which lacks pods, cannot create them. The finding is about `subject`.
+pub fn explain(scope: &Scope<'_>, creator: &Entry, object: &Value, subject: &Key) -> Option<Finding> {
+    let events = events::about(scope, creator);
+    let attempts = ["FailedCreate", "ReplicaSetCreateError", "SuccessfulCreate", "ScalingReplicaSet"];
+    let event = events.iter().find(|event| attempts.contains(&event.reason.as_str())).filter(|event| event.is_warning);
+    // The condition keeps the first refusal, and the Event has the latest.
+    let condition = text::condition(object, "ReplicaFailure").unwrap_or(&Value::Null);
+    let message = event.map(|event| event.message.as_str()).or(condition["message"].as_str())?;
+    let template = &owners::workload(scope, creator).key;
+    let (cause, reason, command) = by_limits(message, template).unwrap_or_else(|| by_admission(message, template));
+    let what = if *creator.key.kind == CRON_JOB { "Jobs" } else { "pods" };
+    let finding =
+        Finding::problem(cause, subject, format!("{} cannot create {what} because {reason}.", text::name(subject)));
+    let evidence = event.map_or_else(|| format!("Condition ReplicaFailure: {message}"), |event| event.line(scope.now));
+    Some(finding.evidence(evidence).command(command).since(text::time(&condition["lastTransitionTime"])))
+}
+
+/// A cause, the clause that follows "because", and the command that helps.
+type Refusal = (&'static str, String, String);
+
+/// Recognizes the refusals of quotas, limit ranges and missing objects.
+fn by_limits(message: &str, template: &Key) -> Option<Refusal> {
+    let namespace = quote(&template.namespace);
+    Some(if let Some(quota) = between(message, "exceeded quota: ", ",") {
+        let describe = kubectl("describe", &Key::new(&RESOURCE_QUOTA, &template.namespace, quota));
+        let limit = message.rsplit_once("limited: ").map_or("", |(_, limit)| limit);
+        ("QuotaExceeded", format!("that would exceed the quota {quota} ({limit})"), describe)
+    } else if let Some(quota) = between(message, "failed quota: ", ":") {
+        let reason = format!("the quota {quota} requires requests or limits that the containers do not set");
+        ("QuotaNeedsResources", reason, owners::edit(template))
+    } else if has_any(message, &[" usage per ", " ratio per "]) {
+        let reason = "their requests or limits are outside the namespace's LimitRange".into();
+        ("LimitRangeViolated", reason, format!("kubectl describe limitranges -n {namespace}"))
+    } else if let Some(account) = between(message, "serviceaccount \"", "\"") {
+        let create = format!("kubectl create serviceaccount {} -n {namespace}", quote(account));
+        ("ServiceAccountMissing", format!("the service account {account} does not exist"), create)
+    } else if let Some(class) = between(message, "no PriorityClass with name ", " ") {
+        (
+            "PriorityClassMissing",
+            format!("the PriorityClass {class} does not exist"),
+            "kubectl get priorityclasses".into(),
+        )
+    } else {
+        let class = between(message, "RuntimeClass \"", "\"").filter(|_| message.contains("not found"))?;
+        ("RuntimeClassMissing", format!("the RuntimeClass {class} does not exist"), "kubectl get runtimeclasses".into())
+    })
+}
+
+/// Recognizes the refusals of pod security, webhooks and policies.
+fn by_admission(message: &str, template: &Key) -> Refusal {
+    let edit = owners::edit(template);
+    if let Some(hook) = between(message, "failed calling webhook \"", "\"") {
+        let list = "kubectl get validatingwebhookconfigurations,mutatingwebhookconfigurations".to_owned();
+        let command = webhook_service(message).unwrap_or(list);
+        ("WebhookUnreachable", format!("the admission webhook {hook} does not answer"), command)
+    } else if let Some(hook) = between(message, "admission webhook \"", "\"") {
+        ("WebhookDenied", format!("the admission webhook {hook} rejects them"), edit)
+    } else if let Some(policy) = between(message, "olicy '", "'").filter(|_| message.contains("denied request")) {
+        ("PolicyDenied", format!("the admission policy {policy} rejects them"), edit)
+    } else if let Some(level) = between(message, "violates PodSecurity \"", "\"") {
+        ("PodSecurityViolated", format!("they break the namespace's pod security standard {level}"), edit)
+    } else if message.contains("exposes the agent's data directory") {
+        let label = format!("kubectl label namespace {} {ENFORCE}=privileged --overwrite", quote(&template.namespace));
+        let reason = "a hostPath exposes the agent's keys and data, which only a privileged namespace allows";
+        ("PodSecurityViolated", reason.into(), label)
+    } else {
+        ("CreateRefused", "the API refuses them".into(), edit)
+    }
+}
+
+/// Builds the command that explains the Service of a webhook, from its URL `https://NAME.NAMESPACE.svc`.
+fn webhook_service(message: &str) -> Option<String> {
+    let (name, namespace) = between(message, "https://", ":")?.strip_suffix(".svc")?.split_once('.')?;
+    Some(format!("agent why {} -n {}", quote(&format!("service/{name}")), quote(namespace)))
+}
+
+/// Returns a count in a spec or status, which omits zeros.
+pub fn number(field: &Value) -> u64 {
+    field.as_u64().unwrap_or(0)
+}
+
+/// Quotes a condition as evidence.
+pub fn cite(condition: &Value) -> String {
+    let [kind, status, reason, message] =
+        ["type", "status", "reason", "message"].map(|field| string(&condition[field]));
+    let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+    format!("Condition {kind} is {status}{reason}{}{message}", if message.is_empty() { "." } else { ": " })
+}

@@ -1,0 +1,206 @@
+//! Deployments, ReplicaSets, StatefulSets and DaemonSets: what holds them up apart from their pods.
+
+use serde_json::{Value, json};
+
+use skein_object::kinds::{DAEMON_SET, DEPLOYMENT, POD, REPLICA_SET, STATEFUL_SET};
+use skein_state::store::Entry;
+
+use super::cause::kubectl;
+use super::refusal::{self, cite, number};
+use super::{events, groups, owners, pod, scan};
+use crate::finding::{Finding, Severity};
+use crate::scope::Scope;
+use crate::text;
+
+/// The cause of a rollout that has timed out. It is a symptom, so any other cause comes first.
+pub const DEADLINE_EXCEEDED: &str = "ProgressDeadlineExceeded";
+
+/// A workload with the counts of its pods.
+struct Rollout<'a> {
+    scope: &'a Scope<'a>,
+    entry: &'a Entry,
+    object: Value,
+    name: String,
+    wanted: u64,
+    existing: u64,
+    updated: u64,
+    ready: u64,
+}
+
+/// Explains a workload, down to the causes of its pods.
+pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
+    let rollout = Rollout::of(scope, entry);
+    let mut findings = groups::of_workload(scope, entry);
+    findings.extend(rollout.obstacles());
+    findings.sort_by_key(|finding| finding.severity);
+    let is_fine = findings.iter().all(|finding| finding.severity == Severity::Info);
+    if is_fine && !findings.iter().any(|finding| finding.cause.starts_with("Rollout")) {
+        let place = if findings.iter().any(|it| it.cause != "Terminating") { findings.len() } else { 0 };
+        findings.insert(place, rollout.state());
+    } else if let Some(first) = findings.first_mut() {
+        first.evidence.extend(rollout.context());
+    }
+    findings
+}
+
+/// Lists what holds up a workload apart from its pods.
+pub fn obstacles(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
+    // Deployments are the most numerous workloads, and their conditions tell which are worth parsing.
+    let has = |sign: &&str| scan::status_has(entry, sign);
+    let signs = ["ReplicaFailure", "DeploymentPaused", DEADLINE_EXCEEDED];
+    if *entry.key.kind == DEPLOYMENT && has(&"Progressing") && !signs.iter().any(has) && !owners::is_leaderless(scope) {
+        return Vec::new();
+    }
+    Rollout::of(scope, entry).obstacles()
+}
+
+impl<'a> Rollout<'a> {
+    fn of(scope: &'a Scope<'a>, entry: &'a Entry) -> Self {
+        let object = entry.value();
+        let count = |field: &str| number(&object["status"][field]);
+        let [wanted, existing, updated, ready] = if *entry.key.kind == DAEMON_SET {
+            ["desiredNumberScheduled", "currentNumberScheduled", "updatedNumberScheduled", "numberReady"].map(count)
+        } else {
+            let has_revisions = [&DEPLOYMENT, &STATEFUL_SET].contains(&entry.key.kind);
+            let updated = count(if has_revisions { "updatedReplicas" } else { "replicas" });
+            [number(&object["spec"]["replicas"]), count("replicas"), updated, count("readyReplicas")]
+        };
+        Self { scope, entry, name: text::name(&entry.key), object, wanted, existing, updated, ready }
+    }
+
+    fn obstacles(&self) -> Vec<Finding> {
+        [self.leaderless(), self.refused(), self.paused(), self.held(), self.nowhere(), self.timed_out()]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
+
+    fn is_observed(&self) -> bool {
+        number(&self.object["status"]["observedGeneration"]) >= number(&self.object["metadata"]["generation"])
+    }
+
+    fn is_rolling(&self) -> bool {
+        self.updated < self.existing
+    }
+
+    fn leaderless(&self) -> Option<Finding> {
+        (!self.is_observed() && owners::is_leaderless(self.scope)).then(|| {
+            let summary = format!("The latest change of {} waits because the cluster has no leader.", self.name);
+            Finding::problem("NoLeader", &self.entry.key, summary).command("agent why")
+        })
+    }
+
+    fn refused(&self) -> Option<Finding> {
+        let (scope, key) = (self.scope, &self.entry.key);
+        if self.existing >= self.wanted && self.updated >= self.wanted {
+            return None;
+        }
+        if *key.kind != DEPLOYMENT {
+            return (self.existing < self.wanted).then(|| refusal::explain(scope, self.entry, &self.object, key))?;
+        }
+        let sets = owners::children(scope, self.entry, &REPLICA_SET).into_iter();
+        let mut failing = sets.filter(|set| scan::status_has(set, r#""type":"ReplicaFailure""#));
+        let of_set = failing.find_map(|set| refusal::explain(scope, set, &set.value(), key));
+        of_set.or_else(|| refusal::explain(scope, self.entry, &self.object, key))
+    }
+
+    fn paused(&self) -> Option<Finding> {
+        let key = &self.entry.key;
+        let finding = if self.object["spec"]["paused"] != true {
+            return None;
+        } else if self.updated < self.wanted || self.is_rolling() {
+            let summary = format!("{} does not roll out its latest template because it is paused.", self.name);
+            Finding::warning("RolloutPaused", key, summary)
+        } else {
+            Finding::info("RolloutPaused", key, format!("{} is paused, so changes will not be rolled out.", self.name))
+        };
+        Some(finding.command(kubectl("rollout resume", key)))
+    }
+
+    /// Recognizes a rollout that its update strategy holds back.
+    fn held(&self) -> Option<Finding> {
+        let (key, strategy) = (&self.entry.key, &self.object["spec"]["updateStrategy"]);
+        let partition = number(&strategy["rollingUpdate"]["partition"]);
+        let patch = |strategy: Value| {
+            let patch = json!({"spec": {"updateStrategy": strategy}}).to_string();
+            format!("{} --type=merge -p {}", kubectl("patch", key), text::quote(&patch))
+        };
+        if !self.is_rolling() || !self.is_observed() {
+            None
+        } else if strategy["type"] == "OnDelete" {
+            let summary = format!("{} updates a pod only when you delete it, as its strategy is OnDelete.", self.name);
+            Some(Finding::info("RolloutOnDelete", key, summary).command(patch(json!({"type": "RollingUpdate"}))))
+        } else if partition > 0 && self.updated >= self.wanted.saturating_sub(partition) {
+            let summary =
+                format!("{} keeps its old template on the pods below its partition of {partition}.", self.name);
+            let command = patch(json!({"rollingUpdate": {"partition": 0}}));
+            Some(Finding::info("RolloutPartitioned", key, summary).command(command))
+        } else {
+            None
+        }
+    }
+
+    /// Recognizes a DaemonSet that no node is eligible for.
+    fn nowhere(&self) -> Option<Finding> {
+        if *self.entry.key.kind != DAEMON_SET || self.wanted > 0 || !self.is_observed() {
+            return None;
+        }
+        let reason = match pod::selection(&self.object["spec"]["template"]["spec"]) {
+            selection if selection.is_empty() => "it does not tolerate the taints of any node".to_owned(),
+            selection => format!("no node that it tolerates has {selection}"),
+        };
+        let summary = format!("{} runs no pods because {reason}.", self.name);
+        let skipped = events::about(self.scope, self.entry).into_iter().find(|event| event.reason == "WorkersSkipped");
+        let finding = Finding::warning("NoEligibleNodes", &self.entry.key, summary);
+        let skipped = skipped.map(|event| event.line(self.scope.now)).unwrap_or_default();
+        Some(finding.evidence(skipped).command("kubectl get nodes --show-labels"))
+    }
+
+    fn timed_out(&self) -> Option<Finding> {
+        let condition = text::condition(&self.object, "Progressing").filter(|it| it["reason"] == DEADLINE_EXCEEDED)?;
+        let (key, seconds) = (&self.entry.key, &self.object["spec"]["progressDeadlineSeconds"]);
+        let summary = format!("The rollout of {} has made no progress within its deadline of {seconds} s.", self.name);
+        let command = kubectl(if self.is_rolling() { "rollout undo" } else { "describe" }, key);
+        let finding = Finding::problem(DEADLINE_EXCEEDED, key, summary).evidence(cite(condition)).command(command);
+        Some(finding.since(text::time(&condition["lastTransitionTime"])))
+    }
+
+    /// Describes how far the workload has come, as evidence for its first finding.
+    fn context(&self) -> Vec<String> {
+        let mut lines = vec![format!("Ready pods: {} of {} wanted.", self.ready, self.wanted)];
+        if self.is_rolling() {
+            let (new, old) = (self.updated, self.existing - self.updated);
+            let undo = kubectl("rollout undo", &self.entry.key);
+            lines.push(format!("The rollout is incomplete, with {new} new and {old} old pods. `{undo}` goes back."));
+        }
+        let is_ordered =
+            *self.entry.key.kind == STATEFUL_SET && self.object["spec"]["podManagementPolicy"] != "Parallel";
+        if is_ordered && self.existing < self.wanted && self.ready < self.existing {
+            lines.push("A StatefulSet creates its next pod only when the earlier ones are ready.".into());
+        }
+        lines
+    }
+
+    /// Describes a workload that nothing holds up, as far as the user can see.
+    fn state(&self) -> Finding {
+        let Self { name, wanted, ready, updated, .. } = self;
+        let key = &self.entry.key;
+        if self.is_observed() && *wanted == 0 {
+            let finding = Finding::info("ScaledToZero", key, format!("{name} runs no pods because it is scaled to 0."));
+            let is_own = *key.kind != REPLICA_SET || self.entry.controller.is_none();
+            return if is_own { finding.command(format!("{} --replicas=1", kubectl("scale", key))) } else { finding };
+        }
+        if self.is_observed() && ready >= wanted && !self.is_rolling() {
+            return Finding::info("Healthy", key, format!("{name} is healthy, with {ready} of {wanted} pods ready."));
+        }
+        if ready < wanted && !self.scope.may_list(&POD, Some(&key.namespace)) {
+            let summary = format!("{name} has {ready} of {wanted} pods ready, and you may not list pods to see why.");
+            return Finding::warning("PodsNotReady", key, summary);
+        }
+        let summary =
+            format!("{name} is rolling out: of {wanted} pods, {updated} are up to date and {ready} are ready.");
+        let has_status = [&DEPLOYMENT, &STATEFUL_SET, &DAEMON_SET].contains(&key.kind);
+        Finding::info("Progressing", key, summary)
+            .command(kubectl(if has_status { "rollout status" } else { "get" }, key))
+    }
+}

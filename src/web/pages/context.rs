@@ -8,6 +8,7 @@ use maud::Markup;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use url::form_urlencoded;
 
+use skein_api::Access;
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::Entry;
 
@@ -108,6 +109,18 @@ impl<'a> Context<'a> {
         match kinds.first() {
             Some(kind) if lists.is_empty() => self.viewer.list(kind, self.namespace()),
             _ => Ok(lists.into_iter().flatten().collect()),
+        }
+    }
+
+    /// Records a read of a kind through the Snapshot's indexes, which leave no audit event of their own.
+    pub fn audit_list(&self, kind: &'static Kind, namespace: Option<&str>) {
+        let namespace = namespace.filter(|name| kind.namespaced && !name.is_empty());
+        match namespace {
+            Some(name) if self.viewer.may("list", kind, "", name, "") => {
+                let _ = self.viewer.authorize(&Access::to("list", kind, name, ""));
+            }
+            None if self.can_list(kind) => drop(self.viewer.list(kind, None)),
+            _ => {}
         }
     }
 

@@ -16,16 +16,15 @@ use skein_state::storage::{PRIMARY, replicas};
 use skein_state::store::Entry;
 
 use super::context::Context;
-use super::nodes;
 use super::parts::{Badge, Tone, action, empty, name_cell, section};
 use super::pod_state::is_finished;
 use super::table::{Row, paged};
 use crate::backend::{Failure, object_path};
 use crate::viewer::Viewer;
 
-/// Pause between attempts to evict the pods that a disruption budget protects.
-const RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Time without any eviction after which a drain gives up.
+/// Pause before the pods that are protected by a budget or still shutting down are looked at again.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Time without progress after which a drain gives up.
 const STALL_TIMEOUT: Duration = Duration::from_secs(45);
 /// Maximum duration of a drain.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(270);
@@ -74,7 +73,7 @@ fn pods_on(viewer: &Viewer, node: &Key) -> Vec<Arc<Entry>> {
 
 /// Renders the button that drains a node, and what that would do to each pod.
 pub fn preview(context: &Context<'_>, node: &Key) -> Markup {
-    nodes::audit_pods(context);
+    context.audit_list(&POD, None);
     let pods = pods_on(context.viewer, node);
     let row = |pod: &Arc<Entry>| {
         let (badge, reason) = context.viewer.with_scope(|scope| outlook(scope, pod));
@@ -107,7 +106,7 @@ fn outlook(scope: &Scope<'_>, pod: &Entry) -> (Badge, String) {
             (Badge::new(Tone::Warn, "Stops"), format!("Volume {claim} has no replica, so the pod waits for this node."))
         }
         _ if is_finished(pod) => (Badge::new(Tone::Idle, "Removed"), "It has finished.".into()),
-        _ => (Badge::new(Tone::Ok, "Evicted"), "Its controller replaces it on another node, if one fits.".into()),
+        _ => (Badge::new(Tone::Ok, "Moves"), "Its controller replaces it on another node, if one fits.".into()),
     }
 }
 
@@ -143,7 +142,7 @@ pub async fn cordon(viewer: &Viewer, node: &Key, is_cordoned: bool) -> Result<()
     viewer.request(Method::PATCH, &object_path(node), Some(&patch)).await.map(drop)
 }
 
-/// Cordons a node and evicts its pods. With `force`, also those that need consent.
+/// Cordons a node, evicts its pods and waits until they are gone. With `force`, also those that need consent.
 ///
 /// # Errors
 /// 403 without the rights. 409 with the pods that remain and why, or if the node is uncordoned meanwhile.
@@ -155,10 +154,11 @@ pub async fn run(viewer: &Viewer, node: &Key, force: bool) -> Result<String, Fai
     }
     cordon(viewer, node, true).await?;
     let (started, mut progressed, mut evicted) = (Instant::now(), Instant::now(), 0);
+    let mut fewest = usize::MAX;
     loop {
         let round = evict_all(viewer, node, force).await;
-        if round.evicted > 0 {
-            (progressed, evicted) = (Instant::now(), evicted + round.evicted);
+        if round.evicted > 0 || round.remaining.len() < fewest {
+            (progressed, evicted, fewest) = (Instant::now(), evicted + round.evicted, round.remaining.len());
         }
         if !round.can_retry || progressed.elapsed() > STALL_TIMEOUT || started.elapsed() > DRAIN_TIMEOUT {
             return conclude(node, evicted, &round.remaining);
@@ -181,17 +181,28 @@ struct Round {
     can_retry: bool,
 }
 
+impl Round {
+    fn wait_for(&mut self, pod: &str) {
+        self.can_retry = true;
+        self.remaining.push(format!("{pod} is still shutting down."));
+    }
+}
+
 async fn evict_all(viewer: &Viewer, node: &Key, force: bool) -> Round {
     let mut round = Round::default();
     for pod in pods_on(viewer, node) {
         let name = text::name(&pod.key);
         match treatment(&pod) {
-            Treatment::Stays(_) | Treatment::Leaving => {}
+            Treatment::Stays(_) => {}
+            Treatment::Leaving => round.wait_for(&name),
             Treatment::NeedsConsent(reason) if !force => {
-                round.remaining.push(format!("{name} needs consent. {reason}"))
+                round.remaining.push(format!("{name} needs consent. {reason}"));
             }
             _ => match evict(viewer, &pod).await {
-                Ok(_) => round.evicted += 1,
+                Ok(_) => {
+                    round.evicted += 1;
+                    round.wait_for(&name);
+                }
                 Err(failure) if failure.status == StatusCode::NOT_FOUND => {}
                 Err(failure) => {
                     round.can_retry |= matches!(failure.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::CONFLICT);

@@ -81,6 +81,7 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
 
 /// Renders the latest Events about an object, if there are any that the user may see.
 pub fn about(context: &Context<'_>, entry: &Entry) -> Markup {
+    context.audit_list(&EVENT, Some(&entry.key.namespace));
     let entries: Vec<_> = context.viewer.with_scope(|scope| scope.events(entry).into_iter().cloned().collect());
     let row = |event: &Event| event.row(vec![event.reason(), event.message(), ago(event.time())]);
     let rows: Vec<Row> = newest_first(&entries).iter().take(MAX_OBJECT_EVENTS).map(row).collect();

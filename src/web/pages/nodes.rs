@@ -127,17 +127,10 @@ pub fn badge(node: &Value) -> Badge {
 /// 403 if the user may not list nodes.
 pub fn all(context: &Context<'_>) -> Result<Vec<NodeState>, Failure> {
     let entries = context.viewer.list(&NODE, None)?;
-    audit_pods(context);
+    context.audit_list(&POD, None);
     let mut nodes: Vec<NodeState> = entries.iter().map(|entry| NodeState::of(context, entry)).collect();
     nodes.sort_by_cached_key(|node| if node.is_ready { Tone::Ok } else { Tone::Bad });
     Ok(nodes)
-}
-
-/// Records that the user reads pods. They are then found through the index by node, which leaves no audit event.
-pub fn audit_pods(context: &Context<'_>) {
-    if context.can_list(&POD) {
-        let _ = context.viewer.list(&POD, None);
-    }
 }
 
 /// Renders the page of all nodes.
@@ -208,11 +201,12 @@ fn card_pods(node: &NodeState) -> Markup {
 
 /// Renders the body of a node's page.
 pub fn details(context: &Context<'_>, entry: &Arc<Entry>) -> Markup {
-    audit_pods(context);
+    context.audit_list(&POD, None);
     let node = NodeState::of(context, entry);
     let measurements = Measurements::of(context.viewer, [node.name()].into_iter());
+    let history = measurements.node_history();
     html! {
-        div.tiles data-key="charts" { (load_tiles(&node.load(&measurements), &measurements.node_history())) }
+        div.tiles data-key="charts" { (load_tiles(&node.load(&measurements), Some(&history))) }
         @if !node.pods.is_empty() { (section("Pods", pods::list(context, &node.pods))) }
         @else if context.can_list(&POD) { (section("Pods", empty("No pods", "None runs on this node.", None))) }
     }

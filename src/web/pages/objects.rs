@@ -20,6 +20,7 @@ pub fn kinds(context: &Context<'_>) -> Content {
         let kinds = kinds.filter(|kind| kind.namespaced || context.namespace().is_none());
         kinds.map(|kind| (kind, scope.list(kind, context.namespace()).len())).filter(|(_, count)| *count > 0).collect()
     });
+    counts.iter().for_each(|(kind, _)| context.audit_list(kind, context.namespace()));
     counts.sort_by_cached_key(|(kind, _)| kind.kind);
     let body = html! {
         (heading("Objects", "Every kind that has objects, with their YAML and history."))

@@ -13,7 +13,7 @@ use super::nodes::{Leaders, NodeState, PAGE_CARDS};
 use super::parts::{Badge, Tone, empty, section};
 use super::pod_state::{PodState, load_of};
 use super::table::namespace_choice;
-use super::usage::{Load, Measurements, Resource};
+use super::usage::{Load, Measurements};
 use super::{findings, nodes, partitions, workloads};
 
 /// Maximum number of findings on the overview.
@@ -77,9 +77,9 @@ fn cluster(context: &Context<'_>) -> (Markup, Markup) {
     };
     let note = html! { (cells(nodes.iter().map(|node| node.badge.tone))) p.note { (leaders.summary()) } };
     let tiles = html! {
-        (tile("Nodes", &ready.len().to_string(), &format!("of {} ready", nodes.len()), note))
+        (tile("Nodes", "", &ready.len().to_string(), &format!("of {} ready", nodes.len()), note))
         @if context.can_list(&POD) { (pod_tile(&cluster_pods(context, &nodes))) }
-        (load_tiles(&load, &measurements.node_history()))
+        (load_tiles(&load, Some(&measurements.node_history())))
     };
     let cards = html! {
         (nodes::cards(context, &nodes[..nodes.len().min(PAGE_CARDS)], &measurements, &leaders))
@@ -119,10 +119,7 @@ fn namespace_tiles(context: &Context<'_>, pods: &[PodState]) -> Markup {
     let load = load_of(pods, &Measurements::of(context.viewer, pods.iter().map(PodState::node)));
     html! {
         (pod_tile(&pods.iter().map(|pod| pod.badge.tone).collect::<Vec<_>>()))
-        @for resource in Resource::ALL {
-            @let used = load.used.map_or("–".into(), |used| resource.format(resource.of(used)));
-            (tile(resource.name(), &used, load.caption(resource).trim_start_matches("· "), load.bar(resource)))
-        }
+        (load_tiles(&load, None))
     }
 }
 
@@ -130,14 +127,14 @@ fn pod_tile(pods: &[Tone]) -> Markup {
     let count = |tone: Tone| pods.iter().filter(|other| **other == tone).count();
     let others = [(Tone::Bad, "failing"), (Tone::Warn, "waiting"), (Tone::Idle, "completed")];
     let more = html! {
-        (cells(others.iter().map(|(tone, _)| *tone).chain([Tone::Ok]).flat_map(|tone| vec![tone; count(tone)])))
+        (cells(pods.iter().copied()))
         p.note {
             @for (tone, word) in others {
                 @if count(tone) > 0 { (Badge::new(tone, format!("{} {word}", count(tone)))) " " }
             }
         }
     };
-    tile("Pods", &count(Tone::Ok).to_string(), &format!("of {} ready", pods.len() - count(Tone::Idle)), more)
+    tile("Pods", "", &count(Tone::Ok).to_string(), &format!("of {} ready", pods.len() - count(Tone::Idle)), more)
 }
 
 /// Renders a cell for each of the first few things.

@@ -88,6 +88,9 @@ fn side(label: &str, nodes: &[String], caretaker: &str) -> Markup {
 
 fn consequences(partition: &Partition) -> Markup {
     let ([here, _], [there, _]) = (partition.pods.made_here, partition.pods.made_there);
+    let created = html! {
+        @if here > 0 || there > 0 { (here) " on this side" @if there > 0 { ", " (there) " on the other" } }
+    };
     facts(&[
         ("Changes on this side", changes(&partition.done_here)),
         ("Changes on the other side", html! { @if partition.healed.is_some() { (changes(&partition.done_there)) } }),
@@ -95,7 +98,7 @@ fn consequences(partition: &Partition) -> Markup {
         ("Displaced by an older object", names(&partition.displaced)),
         ("Edits dropped", names(&partition.dropped)),
         ("Services with a new address", names(&partition.moved)),
-        ("Pods created", html! { @if here > 0 || there > 0 { (here) " on this side, " (there) " on the other" } }),
+        ("Pods created", created),
         ("Surplus pods stopped", names(&partition.pods.stopped)),
     ])
 }

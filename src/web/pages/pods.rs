@@ -79,7 +79,7 @@ pub fn charts(context: &Context<'_>, pods: &[PodState], prefix: &str) -> Markup 
     let histories: Vec<_> = nodes.iter().flat_map(|node| context.viewer.pod_history(node, namespace, prefix)).collect();
     let own = histories.iter().filter(|history| names.contains(history.pod.as_str()));
     let history = by_minute(own.map(|history| history.points.as_slice()));
-    html! { @if load.used.is_some() { div.tiles data-key="charts" { (load_tiles(&load, &history)) } } }
+    html! { @if load.used.is_some() { div.tiles data-key="charts" { (load_tiles(&load, Some(&history))) } } }
 }
 
 /// Renders the body of a pod's page.

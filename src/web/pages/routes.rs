@@ -9,6 +9,7 @@ use serde_json::Value;
 use x509_parser::pem::Pem;
 
 use skein_base::time::Wall;
+use skein_insight::Severity;
 use skein_insight::text::{items, string};
 use skein_object::kinds::{INGRESS, NODE, SECRET, SERVICE};
 use skein_object::{Key, Kind, gateway};
@@ -17,7 +18,7 @@ use skein_state::store::Entry;
 use super::addresses::Address;
 use super::context::{Content, Context};
 use super::nodes;
-use super::parts::{Badge, Tone, ago, empty, heading, name_cell, none, reference, scalar};
+use super::parts::{Badge, Tone, ago, empty, heading, name_cell, none, reference, scalar, shorten};
 use super::table::{Row, filters, nothing, paged};
 use crate::backend::Failure;
 
@@ -43,7 +44,7 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
     entries.retain(|entry| is_published(entry) && (!context.is_filtered() || matches(context, entry)));
     let row = |entry: &Arc<Entry>| {
         let route = Route::of(context, entry, &entry.value());
-        let start = [name_cell(&entry.key, true), route.badge.render()];
+        let start = [name_cell(&entry.key, true), status(context, &entry.key, &route)];
         Row::new(&entry.uid, start.into_iter().chain(route.facts().into_iter().map(|(_, cell)| cell)).collect())
     };
     let columns = ["Route", "Status", "Addresses", "Backends", "Certificate"];
@@ -56,6 +57,15 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
         @else { (paged(context, "Routes", &columns, &entries, &row)) }
     };
     Ok(Content::new("Routes", body))
+}
+
+/// Renders a route's state. A route that is published may still fail at a later hop, which only `why` knows.
+fn status(context: &Context<'_>, key: &Key, route: &Route) -> Markup {
+    let report = context.viewer.explain(key).unwrap_or_default();
+    match report.findings.iter().find(|finding| finding.severity == Severity::Problem) {
+        Some(finding) => html! { (Badge::new(Tone::Bad, "Not working")) small { (shorten(&finding.summary)) } },
+        None => route.badge.render(),
+    }
 }
 
 /// Returns whether an object of one of [`kinds`] is reachable from outside.

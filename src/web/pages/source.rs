@@ -66,7 +66,7 @@ pub async fn history(context: &Context<'_>, key: &Key) -> Markup {
         Ok(history) => history,
         Err(failure) => return empty("No history", &failure.message, None),
     };
-    let changes: Vec<&Value> = items(&history["changes"]).iter().rev().collect();
+    let changes: Vec<&Value> = items(&history["changes"]).iter().rev().filter(|change| is_shown(change)).collect();
     let (shown, pager) = paginate(context, &changes, PAGE_CHANGES);
     let may_undo = context.may("update", key, "") && context.may("get", key, "");
     html! {
@@ -74,6 +74,12 @@ pub async fn history(context: &Context<'_>, key: &Key) -> Markup {
         (pager)
         @if history["cut"] == true { p.muted { "Earlier changes are not kept." } }
     }
+}
+
+/// Leaves out the revision number that a controller writes after each rollout, which would hide the change itself.
+fn is_shown(change: &Value) -> bool {
+    let is_revision = |field: &Value| field["field"] == "metadata.annotations[deployment.kubernetes.io/revision]";
+    change["created"] == true || change["user"] != "controllers" || !items(&change["fields"]).iter().all(is_revision)
 }
 
 fn change_item(key: &Key, change: &Value, may_undo: bool) -> Markup {

@@ -142,13 +142,17 @@ impl Load {
         }
     }
 
-    /// Describes the request and the capacity.
-    pub fn caption(&self, resource: Resource) -> String {
-        let (requested, capacity) = (resource.of(self.requested), resource.of(self.capacity));
-        let request = if requested > 0.0 { resource.format(requested) + " requested" } else { "no request".into() };
+    /// Describes the request.
+    pub fn request(&self, resource: Resource) -> String {
+        let requested = resource.of(self.requested);
+        if requested > 0.0 { resource.format(requested) + " requested" } else { "no request".into() }
+    }
+
+    fn caption(&self, resource: Resource) -> String {
+        let (request, capacity) = (self.request(resource), resource.of(self.capacity));
         match (capacity > 0.0, self.used.is_some()) {
             (true, true) => format!("of {} · {request}", resource.format(capacity)),
-            (true, false) => format!("{} · {request}", resource.format(capacity)),
+            (true, false) => format!("{} in all · {request}", resource.format(capacity)),
             (false, true) => format!("· {request}"),
             (false, false) => request,
         }

@@ -158,6 +158,7 @@ pub fn list(context: &Context<'_>, workloads: &[Workload]) -> Markup {
 
 /// Lists the pods that a workload controls, directly or through its ReplicaSets or Jobs.
 fn pods_of(context: &Context<'_>, workload: &Entry) -> Vec<PodState> {
+    context.audit_list(&POD, Some(&workload.key.namespace));
     context.viewer.with_scope(|scope| {
         let parts = [&REPLICA_SET, &JOB].into_iter().flat_map(|kind| scope.snapshot.controlled_by(workload.uid, kind));
         let owners = parts.map(|part| part.uid).chain([workload.uid]);
@@ -170,7 +171,7 @@ fn pods_of(context: &Context<'_>, workload: &Entry) -> Vec<PodState> {
 /// Renders the body of a workload's page.
 pub fn details(context: &Context<'_>, entry: &Entry) -> Markup {
     let namespace = &entry.key.namespace;
-    if !context.viewer.may("list", &POD, "", namespace, "") || context.viewer.list(&POD, Some(namespace)).is_err() {
+    if !context.viewer.may("list", &POD, "", namespace, "") {
         return html! {};
     }
     let pods = pods_of(context, entry);

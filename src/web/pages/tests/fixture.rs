@@ -95,11 +95,12 @@ impl Cluster {
 pub fn pod() -> Value {
     let container =
         json!({"name": "c", "image": "web:1", "resources": {"requests": {"cpu": "100m", "memory": "64Mi"}}});
+    let ready = json!({"type": "Ready", "status": "True"});
     let running = json!({"name": "c", "ready": true, "state": {"running": {}}});
     json!({
         "metadata": {"labels": {"app": "web"}},
         "spec": {"nodeName": "n1", "containers": [container]},
-        "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}], "containerStatuses": [running]},
+        "status": {"phase": "Running", "conditions": [ready], "containerStatuses": [running]},
     })
 }
 

@@ -188,7 +188,7 @@ async fn use_is_shown_beside_requests() {
     let cluster = Cluster::new();
     cluster.deploy("shop/web", 2);
     let overview = measured(&cluster.admin(), "/").await;
-    assert_has(&overview, &["1.5 cores", "of 4 cores · 200m requested", "CPU in the last hour", "web-1"]);
+    assert_has(&overview, &["1.5 cores", "of 4 cores · 200m requested", "CPU in the last 59 min", "web-1"]);
     assert_has(&html(&cluster.admin(), "/workloads").await, &["<b>30m</b>", "200m requested", "128 Mi requested"]);
 }
 

@@ -15,7 +15,9 @@ pub fn name(key: &Key) -> String {
 
 /// Names an object as the arguments of kubectl or `agent why`: `deployment/web -n shop`.
 pub fn arguments(key: &Key) -> String {
-    let object = quote(&format!("{}/{}", key.kind.singular, key.name));
+    // Custom kinds of different groups may share a name.
+    let group = if key.kind.is_custom() { format!(".{}", key.kind.group) } else { String::new() };
+    let object = quote(&format!("{}{group}/{}", key.kind.singular, key.name));
     if key.namespace.is_empty() { object } else { format!("{object} -n {}", quote(&key.namespace)) }
 }
 

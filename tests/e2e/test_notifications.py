@@ -64,7 +64,7 @@ class Story(unittest.TestCase):
 
     def test_3_a_problem_is_announced_and_ended_once_across_a_change_of_leader(self):
         eventually("three voters", lambda: "answer (n1, n2, n3)" in on_said("n2", "agent", "recover")[1])
-        kubectl("apply", "-f", "-", input=CLAIM)
+        kubectl("apply", "-f", "-", stdin=CLAIM)
         on("n1", "agent", "notify", "set", f"{URL}/json", "--after", "3s")
         [first] = eventually("the announcement", lambda: senders("firing", "PersistentVolumeClaim"), seconds=60)
         self.assertEqual(first, leader("n1"))
@@ -73,7 +73,7 @@ class Story(unittest.TestCase):
             node, "kubectl", "get", "secret", "skein-notifications", "-n", "kube-system", "-o", "jsonpath={.metadata.annotations}") for node in others))
 
         testnet("cut", first)
-        eventually("a message from each side", lambda: len(set(senders("firing", "Cluster"))) == 2, seconds=90)
+        eventually("a message from each side", lambda: len(set(senders("firing", "Cluster"))) == 2, seconds=60)
         self.assertIn(first, senders("firing", "Cluster"))
         testnet("heal")
         eventually("one leader", lambda: len({leader(node) for node in NODES} - {""}) == 1 and leader(first))

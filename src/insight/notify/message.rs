@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Severity};
 use crate::text::{count, printable};
 
 use super::webhook::Format;
@@ -72,6 +72,7 @@ impl Message {
 
     fn title(&self) -> String {
         match (self.firing.len(), self.resolved.len()) {
+            (1, 0) if self.firing[0].severity == Severity::Info => "Skein: test".into(),
             (firing, 0) => format!("Skein: {}", count(firing, "problem")),
             (0, resolved) => format!("Skein: {} resolved", count(resolved, "problem")),
             (firing, resolved) => format!("Skein: {}, {resolved} resolved", count(firing, "problem")),

@@ -25,5 +25,5 @@ pub fn secret() -> Key {
 pub fn is_sender(snapshot: &Snapshot, node: &str) -> bool {
     let lease =
         [LEADER, CARETAKER].into_iter().find_map(|name| snapshot.get(&Key::new(&kinds::LEASE, NODE_LEASES, name)));
-    snapshot.is_complete() && lease.is_some_and(|lease| lease.value()["spec"]["holderIdentity"] == node)
+    lease.is_some_and(|lease| lease.value()["spec"]["holderIdentity"] == node)
 }

@@ -1,6 +1,6 @@
 //! Decides which problems are announced, and when.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -8,7 +8,7 @@ use sha2::{Digest as _, Sha256};
 
 use skein_base::time::Mono;
 
-use crate::finding::{Finding, ObjectRef};
+use crate::finding::{Finding, ObjectRef, Severity};
 
 use super::message::{Announced, Message};
 
@@ -73,15 +73,19 @@ impl Tracker {
     pub fn observe(&mut self, now: Mono, delay: Duration, problems: Vec<Finding>) -> Option<Message> {
         let current: BTreeMap<String, Finding> =
             problems.into_iter().map(|it| (annotation(&it.cause, &it.object), it)).collect();
+        // A worse problem of an object, such as a node that does not respond, hides its others without ending them.
+        let hides = |it: &&Finding| it.severity == Severity::Problem && !it.object.name.is_empty();
+        let broken: BTreeSet<&ObjectRef> = current.values().filter(hides).map(|it| &it.object).collect();
+        let is_hidden = |name: &String| self.announced.get(name).is_some_and(|it| broken.contains(&it.object));
         for name in current.keys().chain(self.announced.keys()) {
             let sightings = self.seen.entry(name.clone()).or_insert(Sightings { first: now, last: now });
-            if current.contains_key(name) {
+            if current.contains_key(name) || is_hidden(name) {
                 sightings.last = now;
             }
         }
         // A short absence, such as between two crashes, neither ends a problem nor restarts its delay.
         let has_ended = |name: &String, it: &Sightings| {
-            !current.contains_key(name) && now.since(it.last) >= delay.min(MAX_SETTLE_TIME)
+            !current.contains_key(name) && now.since(it.last) > delay.min(MAX_SETTLE_TIME)
         };
         self.seen.retain(|name, it| self.announced.contains_key(name) || !has_ended(name, it));
         let ended = self.announced.iter().filter(|(name, _)| has_ended(name, &self.seen[*name]));
@@ -151,7 +155,7 @@ mod tests {
             let causes: Vec<_> = causes.iter().filter(|(_, is_on)| *is_on).map(|(cause, _)| *cause).collect();
             messages.extend(step(&mut tracker, second, &causes).map(|counts| (second, counts)));
         }
-        assert_eq!(messages, [(120, (1, 0)), (630, (0, 1))]);
+        assert_eq!(messages, [(120, (1, 0)), (640, (0, 1))]);
         assert!(tracker.seen.is_empty());
     }
 
@@ -164,7 +168,7 @@ mod tests {
         first.store(&mut secret);
         next.load(&secret);
         assert_eq!([step(&mut next, 0, &["A"]), step(&mut next, 200, &["A"]), step(&mut next, 210, &[])], [None; 3]);
-        assert_eq!(step(&mut next, 260, &[]), Some((0, 1)));
+        assert_eq!(step(&mut next, 261, &[]), Some((0, 1)));
         next.store(&mut secret);
         assert_eq!(secret, json!({"metadata": {"annotations": {"mine": "kept"}}}));
     }
@@ -176,6 +180,18 @@ mod tests {
         let sent: Vec<_> =
             (0..400).filter_map(|second| step(&mut tracker, second, &names[..150.min(second as usize)])).collect();
         assert_eq!((sent.len(), sent.iter().map(|(firing, _)| firing).sum::<usize>()), (8, 150));
+    }
+
+    #[test]
+    fn a_problem_does_not_end_while_another_hides_it() {
+        let (mut tracker, node) = (Tracker::default(), ObjectRef { name: "n1".into(), ..ObjectRef::default() });
+        let mut ended = |second, cause: Option<&str>| {
+            let problems = cause.map(|cause| Finding::problem(cause, node.clone(), "It fails.")).into_iter().collect();
+            let message = tracker.observe(Mono(Duration::from_secs(second)), Duration::ZERO, problems).unwrap();
+            tracker.delivered(&message);
+            message.resolved.len()
+        };
+        assert_eq!([ended(0, Some("DockerDown")), ended(100, Some("Unreachable")), ended(200, None)], [0, 0, 2]);
     }
 
     #[test]

@@ -15,6 +15,14 @@ pub fn size(columns: &str, rows: &str) -> Option<(u16, u16)> {
     Some((columns.parse::<u16>().ok()?.clamp(2, MAX_SIZE.0), rows.parse::<u16>().ok()?.clamp(2, MAX_SIZE.1)))
 }
 
+/// Skips the plain lines at the start of `output` that would scroll off unseen, so that a flood can be interrupted.
+pub fn visible_part(output: &[u8]) -> &[u8] {
+    let plain = memchr::memchr(0x1b, output).unwrap_or(output.len());
+    let kept = MAX_SCROLLED_ROWS + usize::from(MAX_SIZE.1);
+    let unseen = memchr::memrchr_iter(b'\n', output).skip(kept).find(|end| *end < plain);
+    &output[unseen.map_or(0, |end| end + 1)..]
+}
+
 /// A terminal, and what the browser has seen of it.
 pub struct Screen {
     terminal: Terminal,
@@ -55,6 +63,11 @@ impl Screen {
         let complete = bytes.len() - if is_incomplete { tail.len() } else { 0 };
         self.partial = bytes.split_off(complete);
         self.terminal.feed_with(&*String::from_utf8_lossy(&bytes), &mut self.scrolled);
+    }
+
+    /// Returns the number of rows that have scrolled off since the last update.
+    pub fn scrolled_rows(&self) -> u32 {
+        self.scrolled.0.len().try_into().unwrap_or(u32::MAX)
     }
 
     /// Changes the size.
@@ -138,6 +151,14 @@ mod tests {
         let row = json!([["<é", "", "#ff0000", null], [" ", "t-cursor", null, null]]);
         assert_eq!(screen.update()["changed"], json!([[0, row]]));
         assert_eq!(screen.update()["changed"], json!([]));
+    }
+
+    #[test]
+    fn a_flood_is_skipped_up_to_its_first_control_sequence() {
+        let flood = "y\r\n".repeat(5_000);
+        assert_eq!(visible_part(flood.as_bytes()).len(), 3 * 1_200);
+        assert_eq!(visible_part(format!("a\n\x1b[1m{flood}").as_bytes()), format!("\x1b[1m{flood}").as_bytes());
+        assert_eq!(visible_part(b"a\nb\n"), b"a\nb\n");
     }
 
     #[test]

@@ -39,9 +39,11 @@ pub struct Web {
 impl Site for Web {
     fn handle(self: Arc<Self>, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         Box::pin(async move {
-            let is_data = request.uri().path().starts_with("/-/");
+            let (is_data, is_head) = (request.uri().path().starts_with("/-/"), request.method() == Method::HEAD);
             let response = if is_data { self.data(request).await } else { file(&request) };
-            response.unwrap_or_else(|failure| http::failure(&failure))
+            let response = response.unwrap_or_else(|failure| http::failure(&failure));
+            // Over HTTP/2, hyper would send the body.
+            if is_head { response.map(|_| Body::empty()) } else { response }
         })
     }
 }

@@ -45,7 +45,7 @@ pub fn document() -> Markup {
                 link rel="icon" href="/assets/icon.svg";
                 link rel="stylesheet" href="/assets/style.css";
                 link rel="stylesheet" href="/assets/shell.css";
-                link rel="modulepreload" href="/assets/client.js";
+                @for name in ["client", "logs", "terminal"] { link rel="modulepreload" href={ "/assets/" (name) ".js" }; }
                 script src="/assets/theme.js" {}
                 script type="module" src="/assets/app.js" {}
             }

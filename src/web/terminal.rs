@@ -24,6 +24,10 @@ use super::streams::Events;
 const SHELL: [&str; 3] = ["sh", "-c", "export TERM=xterm-256color; command -v bash >/dev/null && exec bash; exec sh"];
 /// Minimum interval between updates of the screen.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(25);
+/// Time added to that interval for each row that has scrolled off, so that a browser keeps up with a flood.
+const SCROLLED_ROW_TIME: Duration = Duration::from_micros(300);
+/// Maximum number of frames of output that are interpreted together.
+const MAX_BATCH_FRAMES: usize = 32;
 /// Bytes interpreted between looks at the clock. A few bytes can repeat a character thousands of times.
 const FEED_BYTES: usize = 64;
 /// Time spent interpreting output before resting as long, which bounds a flooding terminal to half a core.
@@ -108,28 +112,43 @@ impl Terminal {
     /// Sends the terminal's id, then updates of its screen, then how it ended.
     pub async fn run(mut self, events: Events) {
         events.send(json!({"id": self.id})).await;
-        let (mut is_dirty, mut next_update) = (true, Instant::now());
+        let (mut is_dirty, mut next_update, mut frames) = (true, Instant::now(), Vec::new());
         let ended = loop {
             tokio::select! {
                 biased;
                 () = sleep_until(next_update), if is_dirty => {
+                    let rest = UPDATE_INTERVAL + SCROLLED_ROW_TIME * self.screen.scrolled_rows();
                     events.send(self.screen.update()).await;
-                    (is_dirty, next_update) = (false, Instant::now() + UPDATE_INTERVAL);
+                    (is_dirty, next_update) = (false, Instant::now() + rest);
                     continue;
                 }
                 Ok(()) = self.sizes.changed() => self.screen.resize(*self.sizes.borrow()),
-                frame = self.session.channel.rx.recv() => match frame {
-                    Some(Frame::Output(bytes) | Frame::Error(bytes)) => feed(&mut self.screen, &bytes).await,
-                    Some(Frame::Ended(SessionEnd::Exit(code))) => break format!("The process exited with code {code}."),
-                    Some(Frame::Ended(SessionEnd::Failed(why))) => break why,
-                    Some(_) => {}
-                    None => break "The connection to the pod's node was lost.".into(),
-                },
+                _ = self.session.channel.rx.recv_many(&mut frames, MAX_BATCH_FRAMES) => {
+                    if let Some(ended) = self.receive(std::mem::take(&mut frames)).await {
+                        break ended;
+                    }
+                }
             }
             is_dirty = true;
         };
         events.send(self.screen.update()).await;
         events.send(json!({"ended": ended})).await;
+    }
+
+    /// Interprets a batch of frames, which is empty if the channel has closed. Returns how the session ended, if it did.
+    async fn receive(&mut self, frames: Vec<Frame>) -> Option<String> {
+        let mut ended = frames.is_empty().then(|| "The connection to the pod's node was lost.".to_owned());
+        let mut output = Vec::new();
+        for frame in frames {
+            match frame {
+                Frame::Output(bytes) | Frame::Error(bytes) => output.extend_from_slice(&bytes),
+                Frame::Ended(SessionEnd::Exit(code)) => ended = Some(format!("The process exited with code {code}.")),
+                Frame::Ended(SessionEnd::Failed(why)) => ended = Some(why),
+                Frame::Input(_) | Frame::InputEnd | Frame::Resize(..) => {}
+            }
+        }
+        feed(&mut self.screen, screen::visible_part(&output)).await;
+        ended
     }
 }
 

@@ -6,13 +6,11 @@ import re
 import signal
 import subprocess
 import time
-import urllib.error
-import urllib.request
 from pathlib import Path
 from typing import Any
 
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
-ENTER, TAB = "\ue007", "\ue004"
+ENTER, CONTROL = "\ue007", "\ue009"
 # The cluster's CA is unknown to the browser, root cannot use the sandbox, and nothing else needs the network.
 FLAGS = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--ignore-certificate-errors",
          "--no-proxy-server", "--disable-background-networking", "--disable-component-update", "--window-size=1360,900"]
@@ -25,9 +23,11 @@ class BrowserError(Exception):
 class Browser:
     """One browser with an empty profile. Use it in a `with` statement, or call `close`."""
 
-    def __init__(self) -> None:
-        self.driver = subprocess.Popen(["chromedriver", "--port=0"], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
-                                       text=True, start_new_session=True)
+    def __init__(self, namespace: str = "") -> None:
+        """Chromium drops its connections whenever an interface changes, so tests give it a quiet network `namespace`."""
+        self.prefix = ["nsenter", f"--net=/run/netns/{namespace}"] if namespace else []
+        self.driver = subprocess.Popen([*self.prefix, "chromedriver", "--port=0"], stdout=subprocess.PIPE,
+                                       stderr=subprocess.DEVNULL, text=True, start_new_session=True)
         assert self.driver.stdout
         port = next(found[1] for line in self.driver.stdout if (found := re.search(r"successfully on port (\d+)", line)))
         self.url = f"http://127.0.0.1:{port}/session"
@@ -50,13 +50,14 @@ class Browser:
 
     def call(self, path: str, body: object = None, method: str | None = None) -> Any:
         """Sends a command of the session."""
-        request = urllib.request.Request(self.url + path, None if body is None else json.dumps(body).encode(), method=method)
-        try:
-            with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(request, timeout=120) as response:
-                return json.load(response)["value"]
-        except urllib.error.HTTPError as error:
-            with error:
-                raise BrowserError(json.load(error)["value"]["message"]) from None
+        method = method or ("GET" if body is None else "POST")
+        curl = ["curl", "-sS", "--noproxy", "*", "-m", "120", "-X", method, *["--data-binary", "@-"] * (body is not None)]
+        answer = subprocess.run([*self.prefix, *curl, self.url + path], input=json.dumps(body), stdout=subprocess.PIPE,
+                                text=True, check=True)
+        value = json.loads(answer.stdout)["value"]
+        if isinstance(value, dict) and "error" in value:
+            raise BrowserError(value["message"])
+        return value
 
     def open(self, url: str) -> None:
         """Loads a page."""
@@ -71,7 +72,7 @@ class Browser:
         script = "return [...document.querySelectorAll(arguments[0])].map(it => it.innerText).join('\\n')"
         return str(self.run(script, selector))
 
-    def wait(self, text: str, selector: str = "body", seconds: float = 30) -> None:
+    def wait(self, text: str, selector: str = "body", seconds: float = 20) -> None:
         """Waits until the elements that match show `text`."""
         deadline = time.monotonic() + seconds
         while text not in self.text(selector):

@@ -1,5 +1,7 @@
 // Logs in, navigates, and keeps the page in step with the HTML that the server sends.
 import { Refusal, describe, element, follow, post } from "./client.js";
+import { mount as mountLogs } from "./logs.js";
+import { mount as mountTerminal } from "./terminal.js";
 
 const $ = (selector) => document.querySelector(selector);
 const app = $("#app");
@@ -67,8 +69,7 @@ function syncWidgets() {
     if (widgets.has(root)) continue;
     const life = new AbortController();
     widgets.set(root, life);
-    const module = root.dataset.widget === "logs" ? import("./logs.js") : import("./terminal.js");
-    module.then(({ mount }) => life.signal.aborted || mount(root, life.signal));
+    (root.dataset.widget === "logs" ? mountLogs : mountTerminal)(root, life.signal);
   }
 }
 
@@ -134,7 +135,8 @@ function showLogin(message) {
 
 async function logIn(fields) {
   try {
-    const { session } = await post("login", {}, new URLSearchParams(fields));
+    const attempt = () => post("login", {}, new URLSearchParams(fields));
+    const { session } = await attempt().catch((error) => (error instanceof Refusal ? Promise.reject(error) : attempt()));
     if (localStorage.session) post("logout").catch(() => {});
     localStorage.session = session;
   } catch (error) {

@@ -76,7 +76,8 @@ export async function follow(path, params, signal, onEvent, onError) {
     }).catch((error) => error);
     listening.abort();
     if (signal.aborted || hidden.signal.aborted) continue;
-    onError(failure);
+    // A connection that comes back at the first attempt is not worth a message, unless it had gone silent.
+    if (first || failure?.name === "AbortError") onError(failure);
     delay = failure instanceof Refusal ? 6 * MAX_RETRY_MS : Math.min(2 * delay, MAX_RETRY_MS);
     await new Promise((wake) => setTimeout(wake, delay));
   }

@@ -3,6 +3,8 @@
 //! Docker's statistics are not used: they are empty for a container whose sandbox network Docker does not manage.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use skein_io::cgroup::hierarchies;
@@ -11,6 +13,8 @@ use skein_io::stats::{CgroupStats, CpuQuota, DiskStats};
 use crate::host::{self, DeviceNames, NANOS_PER_TICK, field};
 
 const ROOT: &str = "/sys/fs/cgroup";
+/// Maximum size of a file that is read. The longest hold a line for each block device.
+const MAX_FILE_BYTES: usize = 16 << 10;
 /// cgroup v1 reports the lack of a memory limit as a number above this one.
 const MAX_MEMORY_LIMIT: u64 = 1 << 62;
 
@@ -81,7 +85,7 @@ impl Cgroup {
     }
 
     /// Adds everything else to the result of [`cpu_and_memory`](Self::cpu_and_memory).
-    pub fn complete(&self, stats: CgroupStats, devices: &DeviceNames) -> CgroupStats {
+    pub fn complete(&self, stats: &CgroupStats, devices: &DeviceNames) -> CgroupStats {
         let (acct, memory) = (&self.cpuacct, &self.memory);
         let times = acct.text(acct.pick("cpuacct.stat", "cpu.stat"));
         let time = |v1, v2| Some(field(&times, acct.pick(v1, v2))?.saturating_mul(acct.pick(NANOS_PER_TICK, 1_000)));
@@ -96,7 +100,7 @@ impl Cgroup {
             threads: self.pids.number("pids.current"),
             max_threads: self.pids.number("pids.max"),
             disks: self.disks(devices),
-            ..stats
+            ..*stats
         }
     }
 
@@ -151,7 +155,8 @@ impl Cgroup {
         let file = |name: &str, read, write| {
             self.blkio.text(&format!("blkio.throttle.{name}")).replace("Read ", read).replace("Write ", write)
         };
-        file("io_service_bytes", "rbytes=", "wbytes=") + &file("io_serviced", "rios=", "wios=")
+        let bytes = file("io_service_bytes", "rbytes=", "wbytes=");
+        if bytes.contains(':') { bytes + &file("io_serviced", "rios=", "wios=") } else { bytes }
     }
 }
 
@@ -161,7 +166,10 @@ impl Controller {
     }
 
     fn text(&self, file: &str) -> String {
-        host::read(self.dir.join(file)).unwrap_or_default()
+        // The kernel returns a cgroup's file in one piece, and a scrape reads a thousand of them.
+        let mut buffer = [0; MAX_FILE_BYTES];
+        let length = File::open(self.dir.join(file)).and_then(|mut file| file.read(&mut buffer)).unwrap_or_default();
+        str::from_utf8(&buffer[..length]).unwrap_or_default().to_owned()
     }
 
     fn number(&self, file: &str) -> Option<u64> {
@@ -262,7 +270,7 @@ mod tests {
         };
         for (table, path) in [(V1, "/docker/c0ffee"), (V2, "/system.slice/docker-c0ffee.scope")] {
             let cgroup = Cgroup::find(root.path(), table, "c0ffee").unwrap();
-            let stats = cgroup.complete(cgroup.cpu_and_memory().unwrap(), &[("8:0".into(), "/dev/sda".into())].into());
+            let stats = cgroup.complete(&cgroup.cpu_and_memory().unwrap(), &[("8:0".into(), "/dev/sda".into())].into());
             assert_eq!((&stats, cgroup.memory_limit(), cgroup.path.as_str()), (&expected, Some(4096), path));
         }
     }

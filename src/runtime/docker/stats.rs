@@ -75,7 +75,7 @@ impl PodReader<'_> {
             stats.nano_cores = Some(self.cpu_usage(container, stats.cpu));
         }
         if !container.is_sandbox() && self.detail == Detail::Full {
-            stats = cgroup.complete(stats, &self.devices);
+            stats = cgroup.complete(&stats, &self.devices);
             let files = container.log.as_ref().map(|log| [log.clone(), log.with_extension("log.1")]);
             log_bytes = files.map(|files| files.iter().flat_map(std::fs::metadata).map(|file| file.len()).sum());
         }

@@ -33,11 +33,11 @@ pub const GATEWAY_CA: &str = "skein-gateway-ca";
 pub const SERVED_API_NAMES: &str = "skein.dev/served-api-names";
 
 /// Ingress or Gateway annotation that selects the issuer: `acme`, `cluster` or `none`.
-const ISSUER_ANNOTATION: &str = "skein.dev/certificate";
+pub const ISSUER_ANNOTATION: &str = "skein.dev/certificate";
 /// Node annotation: additional API host names set by an administrator.
 const API_NAMES: &str = "skein.dev/api-names";
 /// Annotation on Secrets issued by Skein, recording the issuer and hosts.
-const ISSUED_ANNOTATION: &str = "skein.dev/issued";
+pub const ISSUED_ANNOTATION: &str = "skein.dev/issued";
 /// Top-level domains for which no public CA issues certificates.
 const PRIVATE_TLDS: [&str; 10] =
     ["corp", "example", "home", "arpa", "internal", "invalid", "lan", "local", "localhost", "test"];

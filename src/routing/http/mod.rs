@@ -22,6 +22,7 @@ mod fail_closed;
 mod gateways;
 mod guards;
 mod ingresses;
+mod leaf;
 mod matching;
 mod names;
 mod pairs;
@@ -37,6 +38,7 @@ mod guard_tests;
 mod tests;
 
 pub use ingresses::admit;
+pub use leaf::Leaf;
 pub use matching::{Hosts, Paths, Pattern, RequestInfo, RouteMatch};
 pub use pairs::{TlsPair, data};
 pub use path::normalize;

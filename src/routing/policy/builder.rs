@@ -56,6 +56,19 @@ impl Policy {
     }
 }
 
+/// Returns the ingress rules of `policies` for `pod`, with address sets that leave out all pods and nodes.
+pub(super) fn rules_for_built_in_peers(
+    reader: &Reader,
+    policies: &[&Object],
+    pod: &Entry,
+) -> (Vec<AllowRule>, Vec<Vec<Span>>) {
+    let mut builder =
+        Builder { skips_pods: true, members: Vec::new().into(), ..Builder::new(reader, Ipv4Addr::UNSPECIFIED) };
+    let pod = Peer { address: Ipv4Addr::UNSPECIFIED, entry: Some(pod) };
+    let rules = policies.iter().flat_map(|policy| builder.allow_rules(policy, false, &[&pod])).flatten().collect();
+    (rules, builder.peers)
+}
+
 /// A pod or, without an entry, DNS or the gateway.
 struct Peer<'a> {
     address: Ipv4Addr,
@@ -106,12 +119,14 @@ struct Builder<'a> {
     addresses: RefCell<BTreeMap<Uid, Option<Ipv4Addr>>>,
     ranges: RefCell<PodRanges>,
     members: OnceCell<Vec<Member>>,
+    /// Whether selectors resolve only to DNS and the gateway.
+    skips_pods: bool,
 }
 
 impl<'a> Builder<'a> {
     fn new(reader: &'a Reader<'a>, dns: Ipv4Addr) -> Self {
         let (peers, within, known, addresses, ranges, members) = Default::default();
-        Self { reader, dns, peers, within, known, addresses, ranges, members }
+        Self { reader, dns, peers, within, known, addresses, ranges, members, skips_pods: false }
     }
 
     /// Computes which pods in `own` the pods of other nodes admit.
@@ -202,7 +217,14 @@ impl<'a> Builder<'a> {
                 spans.extend(self.block(&end["ipBlock"]));
             } else if end["namespaceSelector"].is_object() {
                 let view = self.reader.any(&kinds::NAMESPACE);
-                for namespace in view.selected(&kinds::NAMESPACE, None, &selector(&end["namespaceSelector"])) {
+                let wanted = selector(&end["namespaceSelector"]);
+                let namespaces = if self.skips_pods {
+                    let system = self.reader.get(&kinds::NAMESPACE, "", "kube-system");
+                    Vec::from_iter(system.filter(|system| wanted.matches(&system.labels)))
+                } else {
+                    view.selected(&kinds::NAMESPACE, None, &wanted)
+                };
+                for namespace in namespaces {
                     spans.extend(self.pods(Some(&namespace.key.name), &pods).iter().map(Peer::span));
                 }
             } else {
@@ -216,7 +238,8 @@ impl<'a> Builder<'a> {
     where
         'a: 'b,
     {
-        let pods = self.reader.any(&kinds::POD).selected(&kinds::POD, namespace, selector);
+        let view = self.reader.any(&kinds::POD);
+        let pods = if self.skips_pods { Vec::new() } else { view.selected(&kinds::POD, namespace, selector) };
         let built_in = [(self.dns, "kube-dns"), (GATEWAY, "skein-gateway")].into_iter().filter(|(_, name)| {
             namespace.is_none_or(|n| n == "kube-system")
                 && selector.matches(&[("k8s-app".into(), (*name).into())].into())
@@ -279,7 +302,7 @@ impl<'a> Builder<'a> {
 }
 
 /// Parses a selector. An omitted one selects everything, an invalid one nothing.
-fn selector(value: &Value) -> Selector {
+pub(super) fn selector(value: &Value) -> Selector {
     if value.is_null() {
         Selector::everything()
     } else {

@@ -9,6 +9,7 @@
 
 mod blocked_services;
 mod builder;
+mod isolation;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use skein_base::transport::Protocol;
 
 pub use blocked_services::{BlockedServices, ServiceBlocker};
+pub use isolation::{Admission, Isolation};
 
 /// Pseudo address that represents any node's gateway. No packet has it as its source.
 pub const GATEWAY: Ipv4Addr = Ipv4Addr::new(0, 0, 0, 1);
@@ -71,8 +73,11 @@ pub struct AllowRule {
 impl AllowRule {
     /// Returns whether the rule allows a connection to `port` whose peer is `other`.
     fn matches(&self, peers: &[Vec<Span>], protocol: Protocol, other: Ipv4Addr, port: u16) -> bool {
+        self.has_port(protocol, port) && contains(&peers[self.peers], other)
+    }
+
+    fn has_port(&self, protocol: Protocol, port: u16) -> bool {
         self.ports.is_none_or(|(number, first, last)| number == protocol.number() && (first..=last).contains(&port))
-            && contains(&peers[self.peers], other)
     }
 }
 

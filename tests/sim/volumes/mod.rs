@@ -6,6 +6,8 @@ mod faults;
 mod memo;
 mod schedules;
 mod traffic;
+mod what_if;
+mod why;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

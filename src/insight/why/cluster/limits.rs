@@ -1,0 +1,67 @@
+//! Disruption budgets and quotas that allow nothing more.
+
+use serde_json::{Value, json};
+
+use skein_object::Quantity;
+use skein_state::store::Entry;
+
+use crate::finding::Finding;
+use crate::text::{self, string};
+use crate::why::support;
+
+/// Explains a PodDisruptionBudget.
+pub fn budget(entry: &Entry) -> Finding {
+    let (key, name, object) = (&entry.key, text::name(&entry.key), entry.value());
+    let count =
+        |name: &str| object["status"][name].as_u64().and_then(|it| usize::try_from(it).ok()).unwrap_or_default();
+    let (allowed, expected, healthy, needed) =
+        (count("disruptionsAllowed"), count("expectedPods"), count("currentHealthy"), count("desiredHealthy"));
+    let counts = format!("It covers {}, needs {needed} ready, and has {healthy}.", text::count(expected, "pod"));
+    let pods = format!("kubectl get pods -n {} --show-labels", text::quote(&key.namespace));
+    let failure = text::condition(&object, "DisruptionAllowed").filter(|it| it["reason"] == "SyncFailed");
+    if let Some(failure) = failure {
+        let summary = format!("{name} allows no eviction because it cannot tell how many pods there should be.");
+        Finding::warning("BudgetAllowsNothing", key, summary)
+            .evidence(string(&failure["message"]))
+            .command(support::edit(key))
+    } else if allowed > 0 {
+        Finding::info("Healthy", key, format!("{name} allows {}.", text::count(allowed, "eviction"))).evidence(counts)
+    } else if expected == 0 {
+        Finding::warning("BudgetSelectsNothing", key, format!("{name} protects nothing because it covers no pod."))
+            .command(pods)
+    } else if needed >= expected {
+        let fix = json!({"spec": {"minAvailable": null, "maxUnavailable": 1}}).to_string();
+        Finding::warning(
+            "BudgetAllowsNothing",
+            key,
+            format!("{name} never allows an eviction, so a drain of its pods' nodes waits forever."),
+        )
+        .evidence(counts)
+        .evidence("Run more pods, or let one be unavailable with the command.")
+        .command(format!("kubectl patch {} --type=merge -p {}", text::arguments(key), text::quote(&fix)))
+    } else {
+        Finding::warning("BudgetExhausted", key, format!("{name} allows no eviction until more of its pods are ready."))
+            .evidence(counts)
+            .command(format!("agent why namespace/{}", text::quote(&key.namespace)))
+    }
+}
+
+/// Explains a ResourceQuota. A limit of zero is a deliberate ban, not an exhausted quota.
+pub fn quota(entry: &Entry) -> Finding {
+    let (key, name, object) = (&entry.key, text::name(&entry.key), entry.value());
+    let amount = |value: &Value| Quantity::of(value).ok().filter(|amount| !amount.is_zero());
+    let (mut exhausted, mut lines) = (Vec::new(), Vec::new());
+    for (resource, hard) in object["status"]["hard"].as_object().into_iter().flatten() {
+        let used = &object["status"]["used"][resource];
+        lines.push(format!("{resource}: {} of {} used", used.as_str().unwrap_or("0"), string(hard)));
+        exhausted.extend(amount(used).zip(amount(hard)).filter(|(used, hard)| used >= hard).map(|_| resource));
+    }
+    let finding = if exhausted.is_empty() {
+        Finding::info("Healthy", key, format!("{name} has room left."))
+    } else {
+        let summary =
+            format!("{name} is used up for {}, so whatever needs more is refused.", support::list(&exhausted));
+        Finding::warning("QuotaExhausted", key, summary).command(support::edit(key))
+    };
+    support::with_evidence(finding, lines)
+}

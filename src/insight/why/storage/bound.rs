@@ -1,0 +1,153 @@
+//! Claims that have a volume: the state of its primary node, and a resize.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use skein_base::time::Now;
+use skein_control::controllers::{self, Controller};
+use skein_object::{Key, Quantity, kinds};
+use skein_state::storage::damage::{self, Cause};
+use skein_state::storage::disk::StorageNode;
+use skein_state::storage::{Claim, PROMOTE, Volume, VolumeBinding, VolumeKind, replicas as model};
+
+use crate::finding::Finding;
+use crate::scope::Scope;
+use crate::text::{self, string};
+use crate::why::support;
+
+use super::replicas;
+
+/// A cache of parsed Nodes, since many volumes share one.
+#[derive(Default)]
+pub struct Hosts(RefCell<BTreeMap<String, Option<Rc<StorageNode>>>>);
+
+impl Hosts {
+    fn get(&self, scope: &Scope<'_>, node: &str) -> Option<Rc<StorageNode>> {
+        let read = || StorageNode::of(scope.snapshot, node).map(Rc::new);
+        self.0.borrow_mut().entry(node.to_owned()).or_insert_with(read).clone()
+    }
+}
+
+/// Explains a bound claim.
+pub fn explain(scope: &Scope<'_>, hosts: &Hosts, claim: &Claim, volume: &Volume) -> Vec<Finding> {
+    let key = &claim.entry.key;
+    let binding = VolumeBinding::of(scope.snapshot, volume.name()).filter(|it| it.kind == VolumeKind::Local);
+    let mut findings = Vec::from_iter(resize(scope, claim, volume));
+    if let Some(binding) = &binding {
+        let host = hosts.get(scope, &binding.primary);
+        match outage(scope, claim, binding, host.as_deref()) {
+            Some(outage) => findings.push(outage),
+            None => {
+                findings.extend(host.and_then(|host| full_disk(scope, key, &host)));
+                findings.extend(replicas::problems(scope, claim, binding));
+            }
+        }
+    }
+    if findings.is_empty() {
+        findings.push(healthy(scope, claim, volume, binding.as_ref()));
+    }
+    findings
+}
+
+fn healthy(scope: &Scope<'_>, claim: &Claim, volume: &Volume, binding: Option<&VolumeBinding>) -> Finding {
+    let key = &claim.entry.key;
+    let node = binding.filter(|_| scope.may_get(&volume.entry.key)).map(|it| format!(" on node {}", it.primary));
+    let size = string(&claim.object["status"]["capacity"]["storage"]);
+    let summary = format!("{} is bound to the volume {}{}.", text::name(key), volume.name(), node.unwrap_or_default());
+    let users: Vec<_> =
+        scope.visible(claim.users(scope.snapshot).map(|(pod, _)| pod)).iter().map(|it| text::name(&it.key)).collect();
+    let finding = Finding::info("Healthy", key, summary)
+        .evidence(if size.is_empty() { String::new() } else { format!("Its size is {size}.") })
+        .evidence(if users.is_empty() { String::new() } else { format!("It is used by {}.", support::list(&users)) });
+    let known = replicas::lines(scope, claim);
+    let lacks_replica = binding.is_some() && known.is_empty();
+    support::with_evidence(finding, known).evidence(if lacks_replica {
+        "It has no replica on another node."
+    } else {
+        ""
+    })
+}
+
+/// Explains why the primary node cannot serve the volume.
+fn outage(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding, host: Option<&StorageNode>) -> Option<Finding> {
+    let (key, name, node) = (&claim.entry.key, text::name(&claim.entry.key), &binding.primary);
+    let Some(host) = host.filter(|host| host.is_reachable()) else {
+        // The leader says as much in an Event, once the node is lost.
+        let is_in_event = support::may_read_events(scope, key) && host.is_none_or(|host| host.lost_since().is_some());
+        let state = if host.is_some() { "is unreachable" } else { "has left the cluster" };
+        let summary = format!("{name} cannot be used because its data is on node {node}, which {state}.");
+        let finding =
+            Finding::problem("VolumeNodeUnreachable", key, summary).since(host.and_then(StorageNode::lost_since));
+        let may_tell = is_in_event || scope.may_get(&Key::cluster(&kinds::NODE, node));
+        return may_tell.then(|| with_remedy(scope, finding, claim, binding));
+    };
+    let found = damage::of(claim, host, &binding.volume)?;
+    let message = text::condition(&claim.object, damage::DAMAGED).map_or("", |it| string(&it["message"]));
+    let finding = if found.cause == Cause::Runtime {
+        Finding::problem(
+            "VolumeRuntimeDown",
+            key,
+            format!("{name} cannot be mounted because Docker is down on node {node}."),
+        )
+        .evidence(message)
+        .evidence("The data is intact. Start Docker there, or drain the node.")
+        .command(support::ask_why(&host.entry.key))
+    } else {
+        let summary = format!("{name} cannot be used because its volume on node {node} is damaged.");
+        with_remedy(scope, Finding::problem("VolumeDamaged", key, summary).evidence(message), claim, binding)
+    };
+    Some(finding.since(Some(found.since)))
+}
+
+/// Adds the way out of an outage: promoting a replica, if there is one.
+fn with_remedy(scope: &Scope<'_>, finding: Finding, claim: &Claim, binding: &VolumeBinding) -> Finding {
+    let key = &claim.entry.key;
+    let can_take = |node: &str| StorageNode::of(scope.snapshot, node).is_some_and(|host| host.can_take_volumes());
+    let mut usable = model::known(claim).into_iter().filter(|it| it.node != binding.primary && !it.is_missing);
+    let Some((as_of, node)) = usable.find_map(|it| Some((it.as_of.filter(|_| can_take(&it.node))?, it.node))) else {
+        let advice = format!("No reachable node has a replica: repair node {}, or restore a backup.", binding.primary);
+        return finding.evidence(advice).command(support::ask_why(&Key::cluster(&kinds::NODE, &binding.primary)));
+    };
+    let automatic = claim.replica_policy(scope.snapshot).promote_after;
+    let automatic = automatic.map(|after| format!("The leader promotes it by itself after {}.", text::duration(after)));
+    finding
+        .evidence(format!(
+            "Node {node} has a replica from {}. Promoting it discards later writes.",
+            as_of.whole_seconds()
+        ))
+        .evidence(automatic.unwrap_or_default())
+        .evidence(if support::lacks_leader(scope) { "A promotion needs a leader, and there is none." } else { "" })
+        .command(format!("kubectl annotate {} {PROMOTE}=true --overwrite", text::arguments(key)))
+}
+
+fn full_disk(scope: &Scope<'_>, key: &Key, host: &StorageNode) -> Option<Finding> {
+    let mut conditions = host.node.status.as_ref()?.conditions.iter().flatten();
+    conditions
+        .find(|it| it.type_ == "DiskPressure" && it.status == "True")
+        .filter(|_| scope.may_get(&host.entry.key))?;
+    let summary = format!(
+        "Writes to {} may fail because the disk of node {} is full or nearly so.",
+        text::name(key),
+        host.name()
+    );
+    let finding = Finding::warning("VolumeDiskFull", key, summary).evidence(host.wal_failure().unwrap_or_default());
+    Some(finding.command(support::ask_why(&host.entry.key)))
+}
+
+fn resize(scope: &Scope<'_>, claim: &Claim, volume: &Volume) -> Option<Finding> {
+    let key = &claim.entry.key;
+    if claim.size() <= volume.size() || !support::may_read_events(scope, key) {
+        return None;
+    }
+    let plan =
+        controllers::reconcile(Controller::Claim, scope.snapshot, key, Now { wall: scope.now, ..Now::default() });
+    let note = plan.notes.into_iter().find(|note| note.reason == "VolumeResizeFailed")?;
+    let summary =
+        format!("{} cannot grow to {} because its node has no room.", text::name(key), Quantity::binary(claim.size()));
+    Some(
+        Finding::warning("VolumeResizeFailed", key, summary)
+            .evidence(note.message)
+            .command("kubectl get persistentvolumes"),
+    )
+}

@@ -1,0 +1,80 @@
+//! Replicas that are missing or out of date.
+
+use std::time::Duration;
+
+use skein_object::{Key, kinds};
+use skein_state::storage::replicas::{self, ReplicaStatus};
+use skein_state::storage::{Claim, VolumeBinding, disk};
+
+use crate::finding::Finding;
+use crate::scope::Scope;
+use crate::text::{self, string};
+use crate::why::support;
+
+/// Time that a replica may lag, on top of [`MAX_MISSED_SYNCS`] intervals. Syncs that change nothing are reported
+/// only every ten minutes.
+const MAX_LAG: Duration = Duration::from_secs(15 * 60);
+/// Number of sync intervals that a replica may lag.
+const MAX_MISSED_SYNCS: u32 = 3;
+
+/// Lists what is wrong with the replicas of a volume whose primary node works.
+pub fn problems(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Vec<Finding> {
+    let policy = claim.replica_policy(scope.snapshot);
+    if policy.replicas == 0 {
+        return Vec::new();
+    }
+    let max_age = policy.sync_interval.saturating_mul(MAX_MISSED_SYNCS).saturating_add(MAX_LAG);
+    let mut known = replicas::known(claim);
+    known.retain(|replica| replica.node != binding.primary);
+    let is_stale = |it: &ReplicaStatus| it.is_failing || it.is_missing || support::is_older(scope, it.as_of, max_age);
+    let is_enough = known.iter().filter(|replica| !is_stale(replica)).count() >= policy.replicas;
+    let stale = known.iter().filter(|replica| !is_enough && is_stale(replica));
+    let mut findings = support::merged(stale.map(|replica| stale_replica(scope, claim, replica)));
+    if known.len() < policy.replicas && support::may_read_events(scope, &claim.entry.key) {
+        let possible = replicas::wanted(scope.snapshot, claim, binding, scope.now).len();
+        findings.extend((possible < policy.replicas).then(|| too_few(claim, possible, policy.replicas)));
+    }
+    findings
+}
+
+/// Describes each replica in a line.
+pub fn lines(scope: &Scope<'_>, claim: &Claim) -> Vec<String> {
+    let line = |replica: ReplicaStatus| match replica.as_of {
+        Some(as_of) => {
+            format!("The replica on node {} is at most {} old.", replica.node, text::duration(scope.now.since(as_of)))
+        }
+        None => format!("The replica on node {} is not complete yet.", replica.node),
+    };
+    replicas::known(claim).into_iter().map(line).collect()
+}
+
+fn stale_replica(scope: &Scope<'_>, claim: &Claim, replica: &ReplicaStatus) -> Finding {
+    let (key, name, node) = (&claim.entry.key, text::name(&claim.entry.key), Key::cluster(&kinds::NODE, &replica.node));
+    let finding = if scope.may_get(&node) && !disk::is_reachable(scope.snapshot, &node.name) {
+        let summary =
+            format!("The replica of {name} on node {} is not updated because that node is unreachable.", node.name);
+        Finding::warning("ReplicaNodeUnreachable", key, summary).command(support::ask_why(&node))
+    } else {
+        let summary =
+            format!("The replica of {name} on node {} is out of date, so a failover would lose data.", node.name);
+        Finding::warning("ReplicaStale", key, summary).command(support::describe(key))
+    };
+    let condition = text::condition(&claim.object, &format!("CopyOn-{}", node.name));
+    let finding = finding.evidence(condition.map_or("", |it| string(&it["message"]))).since(replica.as_of);
+    support::with_evidence(finding, lines(scope, claim))
+}
+
+fn too_few(claim: &Claim, possible: usize, wanted: usize) -> Finding {
+    let key = &claim.entry.key;
+    let wanted = text::count(wanted, "replica");
+    let summary = format!(
+        "{} should have {wanted} but can have {possible}, because too few other nodes can hold one.",
+        text::name(key)
+    );
+    Finding::warning("ReplicaMissing", key, summary)
+        .evidence(
+            "A replica needs another node that is reachable, not cordoned or tainted, matches copies-on and has room.",
+        )
+        .evidence("Add such a node, or lower the annotation skein.dev/copies.")
+        .command("kubectl get nodes")
+}

@@ -1,0 +1,128 @@
+//! Lookups and phrases that the explanations of storage, traffic and the cluster share.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use skein_base::time::Wall;
+use skein_node::LEADER;
+use skein_object::{Key, kinds};
+use skein_state::store::Entry;
+use skein_state::store::class::NODE_LEASES;
+
+use crate::finding::Finding;
+use crate::scope::Scope;
+use crate::text::{self, items, string};
+
+/// Maximum number of names that a sentence lists.
+const MAX_LISTED: usize = 5;
+
+/// Joins names for a sentence: `a, b and c`, or `a, b, c, d, e and 7 more`.
+pub fn list<T: AsRef<str>>(names: &[T]) -> String {
+    let mut listed: Vec<String> = names.iter().take(MAX_LISTED).map(|name| name.as_ref().to_owned()).collect();
+    if names.len() > MAX_LISTED {
+        listed.push(format!("{} more", names.len() - MAX_LISTED));
+    }
+    match listed.split_last() {
+        Some((last, rest)) if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
+        _ => listed.concat(),
+    }
+}
+
+/// Appends lines of evidence to a finding.
+pub fn with_evidence(finding: Finding, lines: impl IntoIterator<Item = String>) -> Finding {
+    lines.into_iter().fold(finding, Finding::evidence)
+}
+
+/// Merges the findings that have the same object and cause, keeping the first one's place.
+pub fn merged(findings: impl IntoIterator<Item = Finding>) -> Vec<Finding> {
+    let (mut all, mut places) = (Vec::<Finding>::new(), std::collections::BTreeMap::new());
+    for finding in findings {
+        let place = *places.entry((finding.object.clone(), finding.cause.clone())).or_insert(all.len());
+        match all.get_mut(place) {
+            None => all.push(finding),
+            Some(first) if first.summary == finding.summary || first.evidence.last() == Some(&finding.summary) => {}
+            Some(first) => first.evidence.push(finding.summary),
+        }
+    }
+    all
+}
+
+/// Returns the command that describes an object.
+pub fn describe(key: &Key) -> String {
+    format!("kubectl describe {}", text::arguments(key))
+}
+
+/// Returns the command that opens an object in an editor.
+pub fn edit(key: &Key) -> String {
+    format!("kubectl edit {}", text::arguments(key))
+}
+
+/// Returns the command that explains an object.
+pub fn ask_why(key: &Key) -> String {
+    format!("agent why {}", text::arguments(key))
+}
+
+/// Returns the command that applies a JSON patch to an object.
+pub fn patch(key: &Key, operations: &Value) -> String {
+    format!("kubectl patch {} --type=json -p {}", text::arguments(key), text::quote(&operations.to_string()))
+}
+
+/// Returns the command that removes the finalizer at `index`, provided that it is still `name`.
+pub fn remove_finalizer(key: &Key, index: usize, name: &str) -> String {
+    let path = format!("/metadata/finalizers/{index}");
+    patch(key, &serde_json::json!([{"op": "test", "path": path, "value": name}, {"op": "remove", "path": path}]))
+}
+
+/// Lists an object's finalizers.
+pub fn finalizers(object: &Value) -> Vec<&str> {
+    items(&object["metadata"]["finalizers"]).iter().map(string).collect()
+}
+
+/// Returns an object's creation time.
+pub fn created(object: &Value) -> Option<Wall> {
+    text::time(&object["metadata"]["creationTimestamp"])
+}
+
+/// Returns whether `since` is longer ago than `limit`.
+pub fn is_older(scope: &Scope<'_>, since: Option<Wall>, limit: Duration) -> bool {
+    since.is_some_and(|since| scope.now.since(since) > limit)
+}
+
+/// Returns the holder of one of the role Leases. The caller checks the user's rights.
+pub fn holder(scope: &Scope<'_>, lease: &str) -> Option<String> {
+    let lease = scope.snapshot.get(&Key::new(&kinds::LEASE, NODE_LEASES, lease))?;
+    lease.value()["spec"]["holderIdentity"].as_str().map(str::to_owned)
+}
+
+/// Returns whether the answering node knows no leader, and the user may learn that.
+pub fn lacks_leader(scope: &Scope<'_>) -> bool {
+    scope.may_list(&kinds::NODE, None) && holder(scope, LEADER).is_none()
+}
+
+/// Returns whether the user may read the Events in an object's namespace, and with them what controllers say about it.
+pub fn may_read_events(scope: &Scope<'_>, key: &Key) -> bool {
+    scope.may_list(&kinds::EVENT, Some(if key.namespace.is_empty() { "default" } else { &key.namespace }))
+}
+
+/// Returns the message of the newest warning with this reason about an object, unless it is older than `max_age`.
+pub fn recent_warning(scope: &Scope<'_>, entry: &Entry, reason: &str, max_age: Duration) -> Option<String> {
+    let mut events = scope.events(entry).into_iter().map(|event| event.value());
+    let event = events.find(|event| event["reason"] == reason && event["type"] == "Warning")?;
+    let times = [&event["series"]["lastObservedTime"], &event["lastTimestamp"], &event["eventTime"]];
+    let at = times.into_iter().find_map(text::time).or_else(|| created(&event));
+    (!is_older(scope, at, max_age)).then(|| string(&event["message"]).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_is_cut() {
+        assert_eq!(list::<&str>(&[]), "");
+        assert_eq!(list(&["a"]), "a");
+        assert_eq!(list(&["a", "b", "c"]), "a, b and c");
+        assert_eq!(list(&["a", "b", "c", "d", "e", "f", "g"]), "a, b, c, d, e and 2 more");
+    }
+}

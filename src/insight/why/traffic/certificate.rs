@@ -1,0 +1,202 @@
+//! TLS Secrets: missing, unusable, out of date or for other names. Only a certificate's public facts are shown.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use skein_object::Key;
+use skein_routing::certificates::{ISSUED_ANNOTATION, ISSUER_ANNOTATION};
+use skein_routing::http::{Leaf, TlsPair};
+use skein_state::store::Entry;
+
+use crate::finding::{Finding, Severity};
+use crate::scope::Lookup;
+use crate::text;
+use crate::why::support;
+
+use super::context::Context;
+
+/// The hop at which a certificate is presented.
+const HOP: &str = "client -> TLS";
+/// Remaining validity below which a certificate is about to expire.
+const EXPIRY_NOTICE: Duration = Duration::from_secs(14 * 86_400);
+/// A certificate that is renewed automatically is overdue in this last fraction of its lifetime, if that is shorter.
+const OVERDUE_DIVISOR: u32 = 5;
+/// Annotations that ask cert-manager for a certificate.
+const CERT_MANAGER: [&str; 3] = ["cert-manager.io/issuer", "cert-manager.io/cluster-issuer", "kubernetes.io/tls-acme"];
+
+/// A reference to a TLS Secret, with the hosts that it must cover.
+pub struct SecretUse {
+    pub secret: Key,
+    pub hosts: Vec<String>,
+}
+
+/// Explains a Secret's own certificate. Returns `None` if it has none.
+pub fn explain(context: &Context<'_>, secret: &Entry) -> Option<Finding> {
+    let object = secret.value();
+    let is_tls = object["type"] == "kubernetes.io/tls" && !context.scope.snapshot.is_undecryptable(&secret.key);
+    is_tls.then(|| inspect(context, &secret.key, &object).0)
+}
+
+/// Checks the certificate that the Ingress or Gateway `user` presents. Returns nothing if it is fine.
+pub fn check(context: &Context<'_>, user: &Key, object: &Value, usage: &SecretUse) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(failed_order(context, user));
+    match context.scope.get(&usage.secret) {
+        Lookup::Absent if findings.is_empty() => findings.push(missing(context, user, object, usage)),
+        Lookup::Found(secret) if !context.scope.snapshot.is_undecryptable(&secret.key) => {
+            let (own, leaf) = inspect(context, &secret.key, &secret.value());
+            findings.extend(Some(own).filter(|own| own.severity != Severity::Info));
+            findings.extend(leaf.and_then(|leaf| other_names(user, usage, &leaf)));
+        }
+        _ => {}
+    }
+    findings
+}
+
+/// Describes a certificate for an object that works.
+pub fn line(context: &Context<'_>, usage: &SecretUse) -> String {
+    match context.scope.get(&usage.secret) {
+        Lookup::Found(secret) => inspect(context, &secret.key, &secret.value()).0.summary,
+        _ => format!("{} is not checked, since you may not read it.", text::name(&usage.secret)),
+    }
+}
+
+/// Words routing's refusal of a certificate, for a Secret that the user may not read.
+pub fn unusable(context: &Context<'_>, user: &Key, message: &str) -> Finding {
+    let summary = format!("{} has no usable certificate.", text::name(user));
+    let finding =
+        Finding::problem("CertificateUnusable", user, summary).evidence(context.redact(&user.namespace, message));
+    finding.hop(HOP).command(support::describe(user))
+}
+
+fn inspect(context: &Context<'_>, key: &Key, secret: &Value) -> (Finding, Option<Leaf>) {
+    let (name, pair) = (text::name(key), TlsPair::of(secret));
+    let leaf = pair.load().and_then(|_| Leaf::of(&pair.chain).ok_or_else(|| "tls.crt cannot be parsed".to_owned()));
+    match leaf {
+        Ok(leaf) => (validity(context, key, secret, &leaf), Some(leaf)),
+        Err(why) => {
+            let finding =
+                Finding::problem("TlsSecretInvalid", key, format!("{name} cannot be used for TLS because {why}."));
+            (finding.hop(HOP).evidence(REPLACE_ADVICE).command(replace(key)), None)
+        }
+    }
+}
+
+const REPLACE_ADVICE: &str = "The command replaces it with the files tls.crt and tls.key of the current directory.";
+
+fn replace(secret: &Key) -> String {
+    let (name, namespace) = (text::quote(&secret.name), text::quote(&secret.namespace));
+    format!(
+        "kubectl create secret tls {name} -n {namespace} --cert=tls.crt --key=tls.key --dry-run=client -o yaml | kubectl apply -f -"
+    )
+}
+
+fn validity(context: &Context<'_>, key: &Key, secret: &Value, leaf: &Leaf) -> Finding {
+    let (name, now, annotations) = (text::name(key), context.scope.now, &secret["metadata"]["annotations"]);
+    let is_renewed =
+        annotations[ISSUED_ANNOTATION].is_string() || annotations["cert-manager.io/certificate-name"].is_string();
+    let notice = if is_renewed {
+        EXPIRY_NOTICE.min(leaf.not_after.since(leaf.not_before) / OVERDUE_DIVISOR)
+    } else {
+        EXPIRY_NOTICE
+    };
+    let (left, from, until) =
+        (leaf.not_after.since(now), leaf.not_before.whole_seconds(), leaf.not_after.whole_seconds());
+    let facts =
+        format!("It is for {}, from the issuer {:?}, and valid from {from} to {until}.", names(leaf), leaf.issuer);
+    let finding = if now > leaf.not_after {
+        let summary = format!(
+            "The certificate in {name} expired {} ago, so clients reject it.",
+            text::duration(now.since(leaf.not_after))
+        );
+        Finding::problem("CertificateExpired", key, summary).since(Some(leaf.not_after))
+    } else if now < leaf.not_before {
+        Finding::problem(
+            "CertificateNotYetValid",
+            key,
+            format!("The certificate in {name} is not valid before {from}, so clients reject it."),
+        )
+    } else if left < notice {
+        Finding::warning(
+            "CertificateExpiring",
+            key,
+            format!("The certificate in {name} expires in {}.", text::duration(left)),
+        )
+    } else {
+        let summary =
+            format!("The certificate in {name} is valid for {} for another {}.", names(leaf), text::duration(left));
+        return Finding::info("Healthy", key, summary).evidence(facts);
+    };
+    let finding = finding.hop(HOP).evidence(facts);
+    if is_renewed {
+        let command = format!("kubectl events -n {} --types=Warning", text::quote(&key.namespace));
+        return finding.evidence("Its automatic renewal is overdue.").command(command);
+    }
+    finding.evidence(format!("Nothing renews it. {REPLACE_ADVICE}")).command(replace(key))
+}
+
+fn names(leaf: &Leaf) -> String {
+    if leaf.names.is_empty() { "no host name".to_owned() } else { support::list(&leaf.names) }
+}
+
+fn other_names(user: &Key, usage: &SecretUse, leaf: &Leaf) -> Option<Finding> {
+    // A wildcard host is served well enough by a certificate for any name below it.
+    let is_covered = |host: &str| {
+        leaf.covers(host) || host.strip_prefix('*').is_some_and(|end| leaf.names.iter().any(|it| it.ends_with(end)))
+    };
+    let uncovered: Vec<_> = usage.hosts.iter().filter(|host| !host.is_empty() && !is_covered(host)).collect();
+    let summary = format!(
+        "Clients reject the certificate of {} for {}, because it is for {}.",
+        text::name(user),
+        support::list(&uncovered),
+        names(leaf)
+    );
+    let finding = Finding::problem("CertificateForOtherNames", user, summary)
+        .evidence("Clients read a certificate's subject alternative names, and ignore its common name.")
+        .evidence(format!("It is in {}. {REPLACE_ADVICE}", text::name(&usage.secret)));
+    (!uncovered.is_empty()).then(|| finding.hop(HOP).command(replace(&usage.secret)))
+}
+
+fn failed_order(context: &Context<'_>, user: &Key) -> Option<Finding> {
+    let note = context.notes(user).iter().find(|note| note.reason == "CertificateFailed");
+    let message = &note.filter(|_| support::may_read_events(context.scope, user))?.message;
+    let finding = if message.starts_with("no certificate was issued") {
+        Finding::problem(
+            "CertificateOrderFailed",
+            user,
+            format!("{} gets no new certificate because its order failed.", text::name(user)),
+        )
+        .evidence(message)
+        .evidence("An ACME server must reach a node under each host name, on port 80 or 443: check DNS and the router.")
+        .command(support::describe(user))
+    } else {
+        let summary = format!("Skein cannot issue a certificate for {}, because {message}.", text::name(user));
+        Finding::problem("CertificateNotIssuable", user, summary).command(support::edit(user))
+    };
+    Some(finding.hop(HOP))
+}
+
+fn missing(context: &Context<'_>, user: &Key, object: &Value, usage: &SecretUse) -> Finding {
+    let (name, secret) = (text::name(user), text::name(&usage.secret));
+    if context.order(&usage.secret).is_some() {
+        let summary = format!("{name} waits while Skein issues its certificate into {secret}.");
+        let leader = if support::lacks_leader(context.scope) { "That needs a leader, and there is none." } else { "" };
+        return Finding::info("CertificatePending", user, summary).evidence(leader).command(support::describe(user));
+    }
+    let finding = Finding::problem(
+        "TlsSecretMissing",
+        user,
+        format!("{name} has no trusted certificate because {secret} does not exist."),
+    )
+    .hop(HOP);
+    if CERT_MANAGER.iter().any(|annotation| object["metadata"]["annotations"][annotation].is_string()) {
+        let command = format!("kubectl events -n {}", text::quote(&user.namespace));
+        return finding
+            .evidence("Its annotations ask cert-manager for the Secret: check that it runs, and its orders.")
+            .command(command);
+    }
+    finding
+        .evidence("No issuer is configured for it. Create the Secret, or have Skein issue it.")
+        .evidence("The command uses the cluster's own CA. For a public host name, write acme instead of cluster.")
+        .command(format!("kubectl annotate {} {ISSUER_ANNOTATION}=cluster --overwrite", text::arguments(user)))
+}

@@ -1,0 +1,144 @@
+//! Gateways: their class, address, listeners and certificates.
+
+use serde_json::{Value, json};
+
+use skein_object::{Key, gateway, kinds};
+use skein_routing::http::{CLASS, CONTROLLER};
+use skein_state::store::Entry;
+
+use crate::finding::Finding;
+use crate::scope::Lookup;
+use crate::text::{self, items, string};
+use crate::why::support;
+
+use super::certificate::{self, SecretUse};
+use super::context::{Context, mentions};
+
+/// The hop at which a connection arrives.
+const HOP: &str = "client -> Gateway";
+
+/// Returns the reason and message of a condition of `holder` that is false.
+pub fn failure<'a>(holder: &'a Value, name: &str) -> Option<(&'a str, &'a str)> {
+    let condition = items(&holder["conditions"]).iter().find(|it| it["type"] == name && it["status"] == "False")?;
+    Some((string(&condition["reason"]), string(&condition["message"])))
+}
+
+/// Explains a Gateway.
+pub fn explain(context: &Context<'_>, entry: &Entry) -> Vec<Finding> {
+    let (key, object) = (&entry.key, entry.value());
+    if let Some(finding) = class(context, key, &object) {
+        return vec![finding];
+    }
+    let status = context.status(key, &object);
+    let mut findings: Vec<_> = items(&status["listeners"]).iter().filter_map(|it| listener(context, key, it)).collect();
+    findings.extend(whole(context, key, status).filter(|it| findings.is_empty() || it.cause == "GatewayNotAccepted"));
+    let secrets = secrets(key, &object);
+    let is_denied = findings.iter().any(|finding| finding.cause == "ReferenceNotPermitted");
+    let permitted = secrets.iter().filter(|usage| !is_denied || usage.secret.namespace == key.namespace);
+    findings.extend(permitted.flat_map(|usage| certificate::check(context, key, &object, usage)));
+    if findings.is_empty() && context.is_full() {
+        let certificates = secrets.iter().map(|usage| certificate::line(context, usage));
+        findings.push(support::with_evidence(healthy(key, status), certificates));
+    }
+    findings
+}
+
+/// Lists the TLS Secrets that a Gateway's listeners name.
+pub fn secrets(key: &Key, object: &Value) -> Vec<SecretUse> {
+    let mut all = Vec::new();
+    for listener in items(&object["spec"]["listeners"]).iter().filter(|it| it["tls"]["mode"] != "Passthrough") {
+        let references = items(&listener["tls"]["certificateRefs"]);
+        // Among several certificates, each may be for other names.
+        let hosts = Vec::from_iter(listener["hostname"].as_str().filter(|_| references.len() == 1).map(str::to_owned));
+        for to in references.iter().filter(|to| to["kind"].as_str().is_none_or(|kind| kind == "Secret")) {
+            let secret =
+                Key::new(&kinds::SECRET, to["namespace"].as_str().unwrap_or(&key.namespace), string(&to["name"]));
+            all.push(SecretUse { secret, hosts: hosts.clone() });
+        }
+    }
+    all
+}
+
+/// Explains a reference into another namespace that no ReferenceGrant permits.
+pub fn not_permitted(from: &Key, message: &str) -> Finding {
+    let target = mentions(message).into_iter().next();
+    let what = target.as_ref().map_or_else(|| "an object".to_owned(), text::name);
+    let summary =
+        format!("{} may not use {what}, because no ReferenceGrant in that namespace permits it.", text::name(from));
+    let grant = target.map(|to| {
+        json!({"apiVersion": format!("{}/v1beta1", gateway::GROUP), "kind": "ReferenceGrant",
+            "metadata": {"generateName": "grant-", "namespace": to.namespace},
+            "spec": {"from": [{"group": gateway::GROUP, "kind": from.kind.kind, "namespace": from.namespace}],
+                "to": [{"group": "", "kind": to.kind.kind, "name": to.name}]}})
+    });
+    let command = grant.map(|grant| format!("echo {} | kubectl create -f -", text::quote(&grant.to_string())));
+    let finding = Finding::problem("ReferenceNotPermitted", from, summary)
+        .evidence("The owner of that namespace can run the command.");
+    Finding { command, ..finding }
+}
+
+fn class(context: &Context<'_>, key: &Key, object: &Value) -> Option<Finding> {
+    let (name, class) = (text::name(key), string(&object["spec"]["gatewayClassName"]));
+    let is_pending = !items(&context.status(key, object)["conditions"]).iter().any(|it| it["status"] != "Unknown");
+    let finding = match context.scope.get(&Key::cluster(gateway::kind("GatewayClass"), class)) {
+        Lookup::Absent => Finding::problem(
+            "GatewayClassMissing",
+            key,
+            format!("{name} is not served because its GatewayClass {class} does not exist."),
+        ),
+        Lookup::Found(entry) if entry.value()["spec"]["controllerName"] == CONTROLLER => return None,
+        _ if is_pending => Finding::problem(
+            "GatewayNotAccepted",
+            key,
+            format!("{name} is not served because no controller of the class {class} has accepted it."),
+        ),
+        _ => return None,
+    };
+    let command = support::patch(key, &json!([{"op": "replace", "path": "/spec/gatewayClassName", "value": CLASS}]));
+    Some(finding.evidence(format!("Skein's own class is {CLASS}.")).command(command).hop(HOP))
+}
+
+fn whole(context: &Context<'_>, key: &Key, status: &Value) -> Option<Finding> {
+    let name = text::name(key);
+    let (finding, message) = match failure(status, "Accepted").filter(|(reason, _)| *reason != "ListenersNotValid") {
+        Some((_, message)) => (
+            Finding::problem(
+                "GatewayNotAccepted",
+                key,
+                format!("{name} is not served because it asks for something unsupported."),
+            ),
+            message,
+        ),
+        None => (
+            Finding::problem("GatewayNoAddress", key, format!("{name} is not reachable because it has no address.")),
+            failure(status, "Programmed")?.1,
+        ),
+    };
+    Some(finding.evidence(context.redact(&key.namespace, message)).command(support::edit(key)).hop(HOP))
+}
+
+fn listener(context: &Context<'_>, key: &Key, status: &Value) -> Option<Finding> {
+    let (reason, message) = failure(status, "Accepted").or_else(|| failure(status, "ResolvedRefs"))?;
+    match (reason, mentions(message).first()) {
+        ("RefNotPermitted", _) => Some(not_permitted(key, message).hop(HOP)),
+        ("InvalidCertificateRef", Some(secret)) => {
+            (!context.scope.may_get(secret)).then(|| certificate::unusable(context, key, message))
+        }
+        _ => {
+            let (listener, message) = (string(&status["name"]), context.redact(&key.namespace, message));
+            let summary = format!("The listener {listener} of {} does not work because {message}.", text::name(key));
+            Some(Finding::problem("ListenerInvalid", key, summary).command(support::edit(key)).hop(HOP))
+        }
+    }
+}
+
+fn healthy(key: &Key, status: &Value) -> Finding {
+    let addresses: Vec<_> = items(&status["addresses"]).iter().map(|address| string(&address["value"])).collect();
+    let at = if addresses.is_empty() { String::new() } else { format!(" at {}", support::list(&addresses)) };
+    let line = |listener: &Value| {
+        let routes = listener["attachedRoutes"].as_u64().and_then(|it| usize::try_from(it).ok()).unwrap_or_default();
+        format!("The listener {} has {}.", string(&listener["name"]), text::count(routes, "route"))
+    };
+    let finding = Finding::info("Healthy", key, format!("{} is served{at}.", text::name(key)));
+    support::with_evidence(finding, items(&status["listeners"]).iter().map(line))
+}

@@ -28,6 +28,8 @@ pub struct World {
     pub routes: Routes,
     /// The members that the node last published.
     pub trust: TrustState,
+    /// If set, the node's requests to admit a new pod are refused with this error, in place of the API server.
+    pub admission_error: Option<String>,
     next: RequestId,
 }
 
@@ -66,7 +68,7 @@ pub fn expect(findings: &[Finding], cause: &str, words: &[&str]) -> Finding {
 impl World {
     pub fn new() -> Self {
         let (routes, trust) = Default::default();
-        let mut world = Self { machine: Machine::new(), routes, trust, next: RequestId(1) };
+        let mut world = Self { machine: Machine::new(), routes, trust, admission_error: None, next: RequestId(1) };
         for image in ["app:1", "app:2"] {
             world.machine.docker.set_image(image, Image::default());
         }
@@ -182,6 +184,11 @@ impl World {
                 }
                 Effect::Route(routes) => self.routes = Routes::clone(&routes),
                 Effect::TrustState(trust) => self.trust = TrustState::clone(&trust),
+                Effect::Review(review) if self.admission_error.is_some() => {
+                    let error = self.admission_error.clone().filter(|_| *review.change.key().kind == kinds::POD);
+                    self.machine
+                        .handle(Input::Reviewed { id: review.id, result: error.map_or(Ok(review.change), Err) });
+                }
                 _ => {}
             }
         }

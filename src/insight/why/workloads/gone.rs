@@ -1,6 +1,7 @@
 //! Objects that are gone, reconstructed from Events and from the last state in the watch history.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use memchr::memmem::Finder;
 use serde_json::Value;
@@ -8,18 +9,21 @@ use serde_json::Value;
 use skein_base::ids::Revision;
 use skein_object::Key;
 use skein_object::disruption::TARGET;
-use skein_object::kinds::{DEPLOYMENT, EVENT, JOB, NODE, POD, REPLICA_SET};
+use skein_object::kinds::{DAEMON_SET, DEPLOYMENT, EVENT, JOB, NODE, POD, REPLICA_SET};
 use skein_state::store::Entry;
 
 use super::cause::{ask, between, kubectl, some_of};
-use super::events::Event;
+use super::events::{self, Event};
 use super::owners;
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
 use crate::text::{self, items, string};
 
-/// Maximum number of Events that are read, and that are quoted.
+/// Maximum time from a Deployment's scaling to the deletion of a pod that it causes.
+const MAX_SCALING_DELAY: Duration = Duration::from_secs(60);
+/// Maximum number of Events that are read.
 const MAX_READ_EVENTS: usize = 100;
+/// Maximum number of Events that are quoted.
 const MAX_QUOTED_EVENTS: usize = 4;
 
 /// Returns the last state of a deleted object, if this node remembers it and the user could have watched it.
@@ -112,12 +116,9 @@ impl<'a> Traces<'a> {
         let (cause, reason) = if told == "PreemptionByScheduler" || self.event("Preempted").is_some() {
             ("Preempted", format!("{} needed its room on node {node}", self.preemptor()))
         } else if told == "DeletionByTaintManager" || self.event("TaintManagerEviction").is_some() {
-            let is_unreachable = |taint: &Value| taint["key"] == "node.kubernetes.io/unreachable";
-            if status["reason"] == "NodeLost" || items(&self.node_now()["spec"]["taints"]).iter().any(is_unreachable) {
-                ("NodeLost", format!("its node {node} stopped responding"))
-            } else {
-                ("EvictedByTaint", format!("its node {node} was lost or got a NoExecute taint"))
-            }
+            ("EvictedByTaint", format!("its node {node} got a NoExecute taint that it does not tolerate"))
+        } else if status["reason"] == "NodeLost" {
+            ("NodeLost", format!("its node {node} stopped responding"))
         } else if told == "DeletionByPodGC" {
             ("NodeMissing", format!("its node {node} does not exist"))
         } else if status["reason"] == "Evicted" || self.event("Evicted").is_some() {
@@ -155,6 +156,10 @@ impl<'a> Traces<'a> {
             ("Deleted", format!("{name} keeps only its latest runs"))
         } else if lookup.found().is_some_and(|owner| self.is_superseded(owner, deletion)) {
             ("RolledOut", format!("a rollout of {name} replaced it"))
+        } else if *key.kind == DAEMON_SET {
+            ("ScaledDown", format!("{name} no longer wanted it on that node"))
+        } else if lookup.found().is_some_and(|owner| self.was_surplus(owner, deletion)) {
+            ("Surplus", format!("{name} had too many pods, as when a lost node returns after its pods were replaced"))
         } else {
             ("ScaledDown", format!("{name} was scaled down"))
         };
@@ -178,6 +183,18 @@ impl<'a> Traces<'a> {
         owners::children(self.scope, deployment, &REPLICA_SET).iter().map(|set| set.value()).any(|set| {
             revision(&set) > own && (is_recreated || text::time(&set["metadata"]["creationTimestamp"]) <= deletion.at)
         })
+    }
+
+    /// Returns whether a ReplicaSet deleted the pod although its Deployment had not just scaled it down.
+    fn was_surplus(&self, set: &Entry, deletion: &Event) -> bool {
+        let scaled = format!("Scaled down replica set {} ", set.key.name);
+        let is_cause = |event: &Event| {
+            let is_in_time =
+                event.at.zip(deletion.at).is_none_or(|(at, deleted)| deleted.since(at) < MAX_SCALING_DELAY);
+            is_in_time && event.message.starts_with(&scaled)
+        };
+        let deployment = owners::controller(self.scope, set).filter(|it| *it.key.kind == DEPLOYMENT);
+        deployment.is_some_and(|deployment| !events::about(self.scope, deployment).iter().any(is_cause))
     }
 
     /// Infers a drain from a cordoned node, once the pod's last state is forgotten.
@@ -227,6 +244,8 @@ fn mentions<'a>(scope: &Scope<'a>, key: &Key) -> Vec<&'a Arc<Entry>> {
 /// Returns whether a controller's Event tells of creating or deleting the object at `key`.
 fn is_about_child(event: &Event, key: &Key) -> bool {
     let words: Vec<_> = event.message.split(' ').take(3).collect();
+    let [_, kind, name] = words[..] else { return false };
     ["SuccessfulCreate", "SuccessfulDelete", "Rebalanced"].contains(&event.reason.as_str())
-        && matches!(words[..], [_, kind, name] if name == key.name && kind.trim_end_matches(':').eq_ignore_ascii_case(key.kind.kind))
+        && name == key.name
+        && kind.trim_end_matches(':').eq_ignore_ascii_case(key.kind.kind)
 }

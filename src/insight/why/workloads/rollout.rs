@@ -197,8 +197,7 @@ impl<'a> Rollout<'a> {
             let summary = format!("{name} has {ready} of {wanted} pods ready, and you may not list pods to see why.");
             return Finding::warning("PodsNotReady", key, summary);
         }
-        let summary =
-            format!("{name} is rolling out: of {wanted} pods, {updated} are up to date and {ready} are ready.");
+        let summary = format!("{name} is rolling out, with {updated} of {wanted} pods up to date and {ready} ready.");
         let has_status = [&DEPLOYMENT, &STATEFUL_SET, &DAEMON_SET].contains(&key.kind);
         Finding::info("Progressing", key, summary)
             .command(kubectl(if has_status { "rollout status" } else { "get" }, key))

@@ -95,7 +95,7 @@ fn stopping(pod: &Pod<'_>, left: Duration) -> Cause {
     let reason = match string(&pod.condition(TARGET)["reason"]) {
         "EvictionByEvictionAPI" => "an eviction was requested, as by a drain",
         "PreemptionByScheduler" => "a pod of higher priority needs the room",
-        "DeletionByTaintManager" => "the node is lost or has a NoExecute taint",
+        "DeletionByTaintManager" => "the node has a NoExecute taint",
         _ => "a deletion was requested",
     };
     let finalizers = some_of(deletion::finalizers(&pod.object));

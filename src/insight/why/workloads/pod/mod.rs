@@ -52,7 +52,8 @@ fn examine(pod: &Pod<'_>, is_detailed: bool) -> Option<Cause> {
             None => containers(pod).or_else(|| readiness::gated(pod)).unwrap_or_else(|| start::creating(pod)),
         },
     };
-    let since = cause.since.or_else(|| pod.changed("Ready"));
+    // Readiness changes with every turn of a crash loop, so it does not tell when the loop began.
+    let since = cause.since.or_else(|| pod.changed("Ready").filter(|_| cause.state != RESTARTING));
     Some(outdated(pod, cause.since(since)))
 }
 

@@ -86,6 +86,7 @@ pub fn node_fault(pod: &Pod<'_>, state: State) -> Option<Cause> {
     let cause = if is_lost || pod.condition("Ready")["reason"] == "NodeUnreachable" || ready["status"] == "Unknown" {
         Cause::new("NodeUnreachable", state, format!("node {name} does not respond"))
             .evidence("The pod may still be running there. Its status is the last that the node reported.")
+            .evidence(if is_lost && pod.entry.controller.is_none() { "No controller replaces the pod." } else { "" })
     } else if ready["status"] == "False" {
         Cause::new("NodeNotReady", state, format!("node {name} is not ready"))
             .evidence(format!("The node says: {}", string(&ready["message"])))

@@ -84,7 +84,7 @@ pub fn claim_fault(pod: &Pod<'_>, state: State) -> Option<Cause> {
         }
         let findings = storage::explain(pod.scope, pod.scope.get(&key).found()?)?;
         let found = findings.into_iter().find(|finding| finding.severity == Severity::Problem)?;
-        let cause = Cause::new(&found.cause, state, found.summary.trim_end_matches('.'));
+        let cause = Cause::new(&found.cause, state, found.summary.trim_end_matches('.').replace(" because ", ": "));
         let command = found.command.or_else(|| Some(ask(&key)));
         Some(Cause { evidence: found.evidence, command, is_listed_elsewhere: true, ..cause })
     })

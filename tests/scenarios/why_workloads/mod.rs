@@ -1,0 +1,8 @@
+//! `why` for pods and workloads. The real scheduler, controllers and kubelet bring each cause about.
+
+mod containers;
+mod controllers;
+mod endings;
+mod listing;
+mod scheduling;
+mod support;

@@ -6,6 +6,9 @@ use clap::error::{ContextKind, ContextValue};
 
 use skein_insight::text::quote;
 
+/// Minimum length of an argument that is taken for a join token.
+const MIN_TOKEN_LEN: usize = 64;
+
 /// The commands of kubectl that `agent` lacks.
 const KUBECTL_COMMANDS: &str = "annotate api-resources apply attach auth autoscale cluster-info cordon cp create debug \
                                 delete describe diff drain edit events exec explain expose get kubectl label patch \
@@ -53,7 +56,17 @@ pub fn exit_with_error(mut error: clap::Error, command: &clap::Command) -> ! {
             error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(similar));
         }
     }
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue, ContextKind::InvalidSubcommand] {
+        if matches!(error.get(kind), Some(ContextValue::String(word)) if looks_like_token(word)) {
+            error.insert(kind, ContextValue::String("<a join token>".into()));
+        }
+    }
     error.exit()
+}
+
+/// Returns whether an argument looks like a join token, even a damaged one, and so must not be printed.
+pub fn looks_like_token(word: &str) -> bool {
+    word.starts_with("SK") && word.len() >= MIN_TOKEN_LEN && !word.contains('/')
 }
 
 /// Prints `message` and exits with the code of a usage error.

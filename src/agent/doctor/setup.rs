@@ -18,6 +18,8 @@ pub struct Setup {
     listen: Option<Ipv4Addr>,
     api_port: Option<u16>,
     mesh_port: Option<u16>,
+    ui_port: Option<String>,
+    kubelet_port: Option<u16>,
     pods: Option<Ipv4Net>,
     services: Option<Ipv4Net>,
     docker: Option<PathBuf>,
@@ -35,6 +37,8 @@ impl Setup {
             listen: Some(config.listen).filter(|listen| !listen.is_unspecified()),
             api_port: Some(config.api_port),
             mesh_port: Some(config.mesh_port),
+            ui_port: Some(config.ui_port.map_or_else(|| "off".into(), |port| port.to_string())),
+            kubelet_port: Some(config.kubelet_port),
             pods: Some(config.pods),
             services: Some(config.services),
             docker: std::path::absolute(&config.docker).ok(),
@@ -60,13 +64,17 @@ impl Setup {
 
     /// Converts to settings, with all others unset.
     pub fn into_settings(self) -> Settings {
-        let Self { address, listen, api_port, mesh_port, pods, services, docker, volumes, .. } = self;
+        let Self {
+            address, listen, api_port, mesh_port, ui_port, kubelet_port, pods, services, docker, volumes, ..
+        } = self;
         let least_disk = self.least_disk.map(|bytes| bytes.to_string());
         Settings {
             address,
             listen,
             api_port,
             mesh_port,
+            ui_port,
+            kubelet_port,
             pods,
             services,
             docker,

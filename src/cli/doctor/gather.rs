@@ -36,8 +36,10 @@ const MAX_PEER_LEN: usize = 100;
 pub struct Request {
     /// The data directory.
     pub data: PathBuf,
-    /// The settings from flags, the environment and the file.
-    pub settings: Settings,
+    /// The settings from flags and the environment.
+    pub flags: Settings,
+    /// The settings from the file.
+    pub from_file: Settings,
     /// The join token.
     pub invitation: Option<Invitation>,
     /// Further machines to probe.
@@ -114,11 +116,12 @@ async fn ask_members(data: &Path, is_running: bool) -> Vec<(String, Answer)> {
     answers.unwrap_or_else(|| vec![("the other members".into(), Answer::TimedOut)])
 }
 
-/// Combines the settings. Those of a running agent win; those of a stopped one fill the gaps.
+/// Combines the settings. Flags come first. The file may have changed since a running agent read it.
 fn config(request: &Request, stored: Option<&Stored>, is_running: bool) -> anyhow::Result<Config> {
     let last = Setup::read(&request.data).filter(|_| is_running || stored.is_some()).unwrap_or_default();
-    let (given, last) = (request.settings.clone(), last.into_settings());
-    let mut settings = if is_running { last.with_fallback(given) } else { given.with_fallback(last) };
+    let (file, last) = (request.from_file.clone(), last.into_settings());
+    let fallback = if is_running { last.with_fallback(file) } else { file.with_fallback(last) };
+    let mut settings = request.flags.clone().with_fallback(fallback);
     if let Some(Stored { identity, .. }) = stored {
         (settings.pods, settings.services) = (identity.pods.or(settings.pods), Some(identity.service_range));
     }

@@ -61,11 +61,17 @@ fn read(path: impl AsRef<Path>) -> String {
 
 fn ports(config: &Config) -> Vec<Port> {
     let table = read("/proc/net/tcp") + &read("/proc/net/tcp6");
-    let port = |(setting, number)| {
+    let port = |(setting, number, is_required)| {
         let inode = listener(&table, config.listen, number);
-        Port { setting, number, is_taken: inode.is_some(), holder: inode.and_then(holder) }
+        Port { setting, number, is_required, is_taken: inode.is_some(), holder: inode.and_then(holder) }
     };
-    [("mesh-port", config.mesh_port), ("api-port", config.api_port)].map(port).into()
+    let all = [
+        ("mesh-port", config.mesh_port, true),
+        ("api-port", config.api_port, true),
+        ("ui-port", config.ui_port.unwrap_or(0), false),
+        ("kubelet-port", config.kubelet_port, false),
+    ];
+    all.into_iter().filter(|(_, number, _)| *number != 0).map(port).collect()
 }
 
 /// Finds the inode of a listening socket that conflicts with `address` and `port`, in the format of `/proc/net/tcp`.

@@ -48,17 +48,17 @@ pub struct Args {
 /// Runs all checks and prints them. Fails if one finds a problem, unless a bundle was asked for.
 pub fn run(mut args: Args, from_file: Settings) -> anyhow::Result<()> {
     // In `--bundle TOKEN` the token would otherwise become a file name, and be printed.
-    let is_token = |file: &mut PathBuf| file.to_str().is_some_and(|text| Invitation::parse(text).is_ok());
+    let is_token = |file: &mut PathBuf| file.to_str().is_some_and(super::hints::looks_like_token);
     if let Some(token) = args.bundle.as_mut().and_then(|file| file.take_if(is_token)) {
         args.token = token.to_str().map(str::to_owned);
     }
-    let settings = args.settings.with_fallback(from_file);
     let request = gather::Request {
-        data: settings.data.clone().unwrap_or_else(|| DATA.into()),
+        data: args.settings.data.clone().or_else(|| from_file.data.clone()).unwrap_or_else(|| DATA.into()),
         invitation: args.token.filter(|token| !token.is_empty()).map(|token| Invitation::parse(&token)).transpose()?,
         peers: args.peer,
         is_witness: args.witness,
-        settings,
+        flags: args.settings,
+        from_file,
     };
     let (facts, config, parts) = collect(&request, args.bundle.is_some())?;
     let checks = judge(&facts);

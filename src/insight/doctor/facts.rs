@@ -24,7 +24,7 @@ pub struct Facts {
     pub agent: Agent,
     /// The join token, if one was given.
     pub token: Option<TokenFacts>,
-    /// The mesh port, then the API port.
+    /// The agent's ports, starting with the mesh's.
     pub ports: Vec<Port>,
     /// The file systems that the node writes to.
     pub disks: Vec<Disk>,
@@ -212,6 +212,8 @@ pub struct Port {
     pub setting: &'static str,
     /// The port number.
     pub number: u16,
+    /// Whether the agent cannot start without it.
+    pub is_required: bool,
     /// Whether a socket listens on it.
     pub is_taken: bool,
     /// The name and id of the process that listens, if visible.

@@ -90,6 +90,9 @@ fn docker(facts: &Facts) -> Check {
                 .of("docker", format!("Docker from snap cannot see {}: use --data {SNAP_DIR}common/skein", facts.data))
         }
         Observed::Value(docker) => Ok.of("docker", format!("version {} responds at {socket}", docker.version)),
+        Observed::Absent if facts.agent == Agent::Older => {
+            Skipped.of("docker", format!("there is no socket {socket}: pass the agent's with --docker"))
+        }
         Observed::Denied => Skipped.of("docker", format!("only root can open {socket}")),
         Observed::TimedOut => Problem
             .of("docker", format!("Docker accepts connections at {socket} but does not respond"))

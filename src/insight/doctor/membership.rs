@@ -12,7 +12,9 @@ pub(super) fn judge(facts: &Facts) -> Vec<Check> {
         checks.extend(node(facts, overview));
     }
     checks.extend(facts.token.as_ref().map(|given| token(facts, given)));
-    checks.extend(facts.ports.iter().map(|listening| port(facts, listening)));
+    let (required, optional): (Vec<_>, Vec<_>) = facts.ports.iter().partition(|port| port.is_required);
+    checks.extend(required.into_iter().map(|listening| port(facts, listening)));
+    checks.extend(optional.into_iter().filter_map(|listening| optional_port(facts, listening)));
     checks
 }
 
@@ -76,7 +78,7 @@ fn token(facts: &Facts, token: &TokenFacts) -> Check {
     }
 }
 
-fn port(facts: &Facts, Port { setting, number, is_taken, holder }: &Port) -> Check {
+fn port(facts: &Facts, Port { setting, number, is_taken, holder, .. }: &Port) -> Check {
     let port = format!("tcp/{number} ({setting})");
     let list = format!("ss -ltnp 'sport = :{number}'");
     let holder_name = holder.as_ref().map(|(name, pid)| format!("{name} (pid {pid})"));
@@ -100,4 +102,12 @@ fn port(facts: &Facts, Port { setting, number, is_taken, holder }: &Port) -> Che
                 .command(list)
         }
     }
+}
+
+/// Warns if a port that the agent can do without is held by a process other than that of the mesh port.
+fn optional_port(facts: &Facts, Port { setting, number, holder, .. }: &Port) -> Option<Check> {
+    let agent = facts.ports.first().and_then(|mesh| mesh.holder.as_ref());
+    let (name, pid) = holder.as_ref().filter(|holder| Some(*holder) != agent)?;
+    let taken = format!("tcp/{number} is taken by {name} (pid {pid})");
+    Some(Warning.of("port", format!("{taken}, so the agent runs without it: choose another with --{setting}")))
 }

@@ -85,9 +85,10 @@ fn mesh_failure(from: &str, hop: &Hop) -> (String, String) {
         Outcome::NoAnswer if is_up => {
             (format!("no answer; tcp/{api} is reachable, so a firewall drops this port"), allow)
         }
-        Outcome::NoAnswer => {
-            (format!("no answer; nor on tcp/{api}, so {to} is off or cut off, or a firewall drops both"), allow)
-        }
+        Outcome::NoAnswer => (
+            format!("no answer; nor on tcp/{api}, so {to} is off or cut off, or a firewall drops both"),
+            format!("ping -c 3 {ip}    # on {from}; if it answers, open tcp/{} on {to}", hop.address.port()),
+        ),
         Outcome::Refused if hop.api == Outcome::Open => {
             (format!("refused; tcp/{api} is open, so a firewall rejects this port, or the mesh uses another"), allow)
         }
@@ -154,6 +155,7 @@ fn unanswered(facts: &Facts, name: &str, answer: &Answer) -> Option<Check> {
             return Some(check.command("agent logs -n 50"));
         }
         Answer::NotConnected => "it is not connected",
+        Answer::Declined if !is_open => "it did not answer",
         Answer::Declined => "its agent is busy, or runs an older build",
         Answer::TimedOut => "it did not respond in time",
     };

@@ -18,7 +18,13 @@ fn probed(from: &str, hops: Vec<Hop>) -> (String, Answer) {
 }
 
 fn healthy() -> Facts {
-    let port = |setting, number| Port { setting, number, is_taken: true, holder: Some(("agent".into(), 7)) };
+    let port = |setting, number| Port {
+        setting,
+        number,
+        is_required: true,
+        is_taken: true,
+        holder: Some(("agent".into(), 7)),
+    };
     let space = Space { bytes: 100 << 30, free_bytes: 50 << 30, inodes: 1000, free_inodes: 900, min_free_bytes: None };
     let own_rules = "table inet skein-0a {\n tcp dport 7443 drop\n}\n";
     Facts {
@@ -124,7 +130,7 @@ fn faults_of_the_host_are_named() {
     only(Status::Warning, "900 ms", |facts| facts.sync = Observed::Value(Duration::from_millis(900)));
     only(Status::Problem, "does not respond", |facts| facts.docker = Observed::TimedOut);
     only(Status::Problem, "rootless", |it| {
-        it.docker = Observed::Value(Docker { is_rootless: true, ..Docker::default() })
+        it.docker = Observed::Value(Docker { is_rootless: true, ..Docker::default() });
     });
     only(Status::Problem, "ip_forward is off", |facts| facts.kernel.forwards = false);
     only(Status::Problem, "forward to itself", |facts| facts.dns.servers = vec!["10.96.0.10".into()]);
@@ -147,6 +153,18 @@ fn a_taken_port_and_an_expired_token_keep_a_machine_from_joining() {
             TokenFacts { expires: Wall(1), is_for_other_cluster: false, excluding_range: None, role_conflict: None };
         facts.token = Some(token);
     });
+}
+
+#[test]
+fn an_optional_port_is_a_warning_only_in_other_hands() {
+    let held_by = |pid| {
+        let holder = Some(("agent".into(), pid));
+        move |it: &mut Facts| {
+            it.ports.push(Port { setting: "ui-port", number: 7843, is_required: false, is_taken: true, holder });
+        }
+    };
+    assert_eq!(alarms(held_by(7)), []);
+    only(Status::Warning, "tcp/7843 is taken", held_by(8));
 }
 
 #[test]

@@ -220,3 +220,18 @@ fn a_budget_slows_a_drain_and_stops_it_only_if_replacements_do_not_fit() {
     assert!(causes(&prediction).contains(&"BudgetRefuses web".into()), "{prediction:#?}");
     assert_eq!(predicted(placement(&world, 0), &prediction).values().sum::<usize>(), 8);
 }
+
+#[test]
+fn a_pod_that_is_not_ready_is_lost_too() {
+    let mut world = world(3);
+    create(
+        &mut world,
+        &kinds::POD,
+        "bare",
+        &json!({"nodeName": "n3", "containers": [{"name": "a", "image": "app:1"}],
+        "readinessGates": [{"conditionType": "example.com/never"}]}),
+    );
+    pass(&mut world, 5);
+    assert!(placement(&world, 0).is_empty());
+    assert_eq!(causes(&predict(&world, 0, &json!({"lose": ["n3"]}))), ["PodLost bare", "QuorumKept"]);
+}

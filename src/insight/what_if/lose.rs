@@ -48,6 +48,8 @@ fn mark_lost(node: &mut Value, now: &str) {
 
 fn stop(simulation: &mut Simulation<'_>, pod: &Arc<Entry>, now: &str) {
     simulation.nodes.displaced.insert(pod.uid);
+    // A pod that is not ready stops without any change to its status.
+    simulation.sandbox.touched.insert(pod.key.clone());
     simulation.sandbox.edit(pod, |pod| set_ready(pod, "False", now));
 }
 

@@ -46,18 +46,15 @@ pub struct Quorum {
 impl Quorum {
     /// Counts the voters that remain without the `lost` nodes and those that are unreachable already.
     pub fn without(scope: &Scope<'_>, lost: &[String]) -> Self {
-        let lease = scope.snapshot.get(&Key::new(&kinds::LEASE, NODE_LEASES, skein_node::LEADER));
-        let lease = lease.map(|lease| lease.value()).unwrap_or_default();
-        let voters = string(&lease["metadata"]["annotations"][VOTERS]).split(',').filter(|name| !name.is_empty());
         let nodes = scope.snapshot.list(&kinds::NODE, None);
         let nodes = nodes.filter(|node| !lost.contains(&node.key.name) && is_reachable(node));
         let mut quorum = Self {
             authority: Authority::Nobody,
-            voters: voters.map(str::to_owned).collect(),
+            voters: voters(scope),
             reachable: nodes.map(|node| node.key.name.clone()).collect(),
         };
         let workers: BTreeSet<&String> = scope.trust.members.workers().map(|worker| &worker.name).collect();
-        if !lease.is_null() && lost.is_empty() || quorum.is_majority(&quorum.left(&[])) {
+        if !quorum.voters.is_empty() && lost.is_empty() || quorum.is_majority(&quorum.left(&[])) {
             quorum.authority = Authority::Leader;
         } else if quorum.reachable.iter().any(|node| !workers.contains(node)) {
             quorum.authority = Authority::Caretaker;
@@ -118,4 +115,16 @@ impl Quorum {
         let names = if left.is_empty() { String::new() } else { format!(": {}", left.join(", ")) };
         format!(" ({} of {}{names})", left.len(), count(self.voters.len(), "voter"))
     }
+}
+
+/// Lists the voters, or none if there is no leader.
+fn voters(scope: &Scope<'_>) -> Vec<String> {
+    // A sole member is its own majority, and is elected before the Lease's namespace exists.
+    if let [sole] = scope.trust.members.trusted().take(2).collect::<Vec<_>>()[..] {
+        return vec![sole.name.clone()];
+    }
+    let lease = scope.snapshot.get(&Key::new(&kinds::LEASE, NODE_LEASES, skein_node::LEADER));
+    let lease = lease.map(|lease| lease.value()).unwrap_or_default();
+    let names = string(&lease["metadata"]["annotations"][VOTERS]).split(',');
+    names.filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }

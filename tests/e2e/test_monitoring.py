@@ -4,6 +4,7 @@ Debian builds Prometheus without Kubernetes discovery, so this module lists the 
 gives them. With SKEIN_LONG, conda-forge's Prometheus discovers them.
 """
 
+import functools
 import gzip
 import json
 import os
@@ -23,7 +24,7 @@ sys.path[:0] = [str(HERE.parent / "lib"), str(HERE.parent / "clients")]
 import agents  # noqa: E402
 from commands import eventually, said, sh  # noqa: E402
 from installed import conda, install, place  # noqa: E402
-from testnet import ROOT, RUN, boot, create, function, get, kubectl, on, ready_nodes, testnet  # noqa: E402
+from testnet import AGENT, ROOT, RUN, boot, container_of, create, docker, function, get, kubectl, on, ready_nodes, testnet  # noqa: E402
 from traffic import apply, host, ingress, served, service, unpacked, within  # noqa: E402
 from volumes import claim, inside, pod  # noqa: E402
 
@@ -51,7 +52,7 @@ PORT_LABELS = ["__meta_kubernetes_namespace", "__meta_kubernetes_service_name", 
 def setUpModule():
     boot("--nodes", "1", "--bare")
     function("make_host", "n2")
-    (RUN / "n2/token").write_text(on("n1", "agent", "token", "create", "--role", "worker"))
+    (RUN / "n2/token").write_text(on("n1", AGENT, "token", "create", "--role", "worker"))
     testnet("start", "n2")
     eventually("the worker to be Ready", lambda: "n2" in ready_nodes("n1"))
     WORK.mkdir()
@@ -93,11 +94,17 @@ def start_workload():
     web["metadata"]["labels"] = {"app": "web"}
     web["spec"]["containers"][0] |= {"image": "web:1", "command": None}
     create(**web)
-    stuck = pod("stuck", {"emptyDir": {}}, nodeSelector={"no": "where"})
-    create(**stuck)
-    apply(service("web", {"app": "web"}, target=80), ingress("web", "web", secret="web-tls", ssl_redirect="false"))
+    create(**pod("stuck", {"emptyDir": {}}, nodeSelector={"no": "where"}))
+    apply(service("web", {"app": "web"}, target=80),
+          ingress("web", "web", secret="web-tls", annotations={"skein.dev/certificate": "cluster"}, ssl_redirect="false"))
     inside("web", "head -c 3000000 /dev/urandom >/data/file")
     served(address("n1"), name="web.example")
+
+
+@functools.cache
+def pod_network():
+    """Prometheus runs in the network namespace of a pod, so that it reaches the nodes as it does when a chart installs it."""
+    return f"/proc/{docker('inspect', '-f', '{{.State.Pid}}', container_of(get('pod', 'web'))).strip()}/ns/net"
 
 
 def listed_targets(role):
@@ -106,7 +113,7 @@ def listed_targets(role):
         return [{"targets": [f"{status['addresses'][0]['address']}:{status['daemonEndpoints']['kubeletEndpoint']['Port']}"],
                  "labels": {"instance": node["metadata"]["name"]}} for node in get("nodes")["items"] for status in [node["status"]]]
     return [{"targets": [f"{target['ip']}:{port['port']}" for target in subset.get("addresses", [])],
-             "labels": dict(zip(PORT_LABELS, (item["metadata"]["namespace"], item["metadata"]["name"], port.get("name", ""))))}
+             "labels": dict(zip(PORT_LABELS, (item["metadata"]["namespace"], item["metadata"]["name"], port["name"]), strict=True))}
             for item in get("endpoints", "-A")["items"] for subset in item.get("subsets", []) for port in subset["ports"]]
 
 
@@ -114,7 +121,7 @@ def job(name, port, path, tls):
     role, trust = "endpoints" if port else "node", {"ca_file": str(WORK / "ca.crt")}
     login = {"bearer_token_file": str(WORK / "token")}
     if DISCOVERS:
-        found = {"kubernetes_sd_configs": [{"role": role, "api_server": f"https://{address('n1')}:6443", "tls_config": trust, **login}]}
+        found = {"kubernetes_sd_configs": [{"role": role, "api_server": "https://10.96.0.1", "tls_config": trust, **login}]}
     else:
         (WORK / f"{role}.json").write_text(json.dumps(listed_targets(role)))
         found = {"file_sd_configs": [{"files": [str(WORK / f"{role}.json")]}]}
@@ -132,7 +139,7 @@ def start_prometheus():
     config = {"global": {"scrape_interval": "2s", "evaluation_interval": "2s"}, "rule_files": [str(SHIPPED / "alerts.yaml")],
               "scrape_configs": [job(name, *settings) for name, settings in JOBS.items()]}
     (WORK / "config.json").write_text(json.dumps(config))
-    with within(host("n1")), (WORK / "log").open("w") as log:
+    with within(pod_network()), (WORK / "log").open("w") as log:
         process = subprocess.Popen([program, f"--config.file={WORK}/config.json", f"--storage.tsdb.path={WORK}/data",
                                     f"--web.listen-address={PROMETHEUS}"], stderr=log)
     unittest.addModuleCleanup(process.wait)
@@ -141,7 +148,7 @@ def start_prometheus():
 
 def prometheus(path, **parameters):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with within(host("n1")), opener.open(f"http://{PROMETHEUS}/api/v1/{path}?{urllib.parse.urlencode(parameters)}", timeout=10) as answer:
+    with within(pod_network()), opener.open(f"http://{PROMETHEUS}/api/v1/{path}?{urllib.parse.urlencode(parameters)}", timeout=10) as answer:
         return json.load(answer)["data"]
 
 
@@ -217,7 +224,7 @@ class Monitoring(unittest.TestCase):
         [group] = prometheus("rules")["groups"]
         self.assertEqual({rule["health"] for rule in group["rules"]}, {"ok"})
         until('ALERTS{alertname="SkeinProblem"}')
-        self.assertEqual(query('ALERTS{alertname!~"SkeinProblem|SkeinDiskSlow|SkeinGatewayErrors"}[1s]'), [])
+        self.assertEqual(query('ALERTS{alertname!~"SkeinProblem|SkeinDiskSlow"}'), [])
         names = set(prometheus("label/__name__/values"))
         names |= {name.removesuffix("_bucket") for name in names}
         documented = set(re.findall(METRIC_NAME, (ROOT / "docs/monitoring.md").read_text()))
@@ -242,6 +249,7 @@ class Monitoring(unittest.TestCase):
 
     def test_9_a_taken_port_is_only_a_warning(self):
         agents.gone(agents.kill("n2"))
+        eventually("the worker to be missed", lambda: 'skein_mesh_peers{state="unreachable",node="n1"} 1' in scrape("n1")[1])
         with within(host("n2")), socket.create_server(("", 10250)):
             testnet("start", "n2")
             eventually("the worker's metrics", lambda: scrape("n2")[0] == 200, despite=(OSError,))

@@ -4,7 +4,7 @@ mod background;
 pub mod kubelet_port;
 mod process;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -77,29 +77,28 @@ pub fn install(api: &Arc<Api>, sources: Sources) {
 
 impl Collector {
     async fn collect(self: Arc<Self>) -> Metrics {
-        let (event_loop, data_path, problems, volumes, sizes) = tokio::join!(
+        let (event_loop, data_path, problems, volumes) = tokio::join!(
             timeout(COLLECT_TIMEOUT, self.event_loop()),
             timeout(COLLECT_TIMEOUT, self.sources.data_path.metrics()),
             self.problems(),
-            self.of_volumes(&self.volumes, VolumeManager::metrics),
-            self.of_volumes(&self.volume_sizes, VolumeManager::measure),
+            self.volumes(),
         );
         let mut metrics = process::metrics();
-        for (name, answer) in
-            [("event-loop", event_loop.ok().flatten()), ("data-path", data_path.ok().and_then(Result::ok))]
-        {
-            metrics
-                .gauge("skein_component_up", "Whether a component answered.")
-                .add(&[("name", name)], answer.is_some());
+        let (event_loop, data_path) = (event_loop.ok().flatten(), data_path.ok().and_then(Result::ok));
+        for (name, answer) in [("event-loop", event_loop), ("data-path", data_path)] {
+            let up = metrics.gauge("skein_component_up", "Whether a component answered.");
+            up.add(&[("name", name)], answer.is_some());
             metrics.extend(answer.unwrap_or_default());
         }
-        [problems, volumes, sizes].into_iter().for_each(|more| metrics.extend(more));
+        metrics.extend(problems);
+        metrics.extend(volumes);
         skein_net::mesh::counters::collect(&mut metrics);
         self.certificates(&mut metrics);
         // Several jobs scrape a node, each with its own target labels. Queries tell nodes apart by this label.
         let own = metrics.families.iter_mut().filter(|family| family.name.starts_with("skein_"));
-        own.flat_map(|family| &mut family.series)
-            .for_each(|it| it.labels.push(("node".into(), self.sources.node.clone())));
+        for series in own.flat_map(|family| &mut family.series) {
+            series.labels.push(("node".into(), self.sources.node.clone()));
+        }
         metrics
     }
 
@@ -109,9 +108,18 @@ impl Collector {
         answer.await.ok()
     }
 
-    async fn of_volumes(&self, background: &Background, collect: fn(&VolumeManager) -> Metrics) -> Metrics {
-        let Some(manager) = self.sources.volumes.clone() else { return Metrics::default() };
-        background.get(move || collect(&manager)).await
+    async fn volumes(&self) -> Metrics {
+        let Some(manager) = &self.sources.volumes else { return Metrics::default() };
+        let (quick, slow) = (Arc::clone(manager), Arc::clone(manager));
+        let (mut metrics, mut sizes) =
+            tokio::join!(self.volumes.get(move || quick.metrics()), self.volume_sizes.get(move || slow.measure()));
+        // A size may have been measured before its claim was deleted or moved.
+        let current: BTreeSet<_> = metrics.families.iter().flat_map(|it| &it.series).map(|it| &it.labels).collect();
+        for family in &mut sizes.families {
+            family.series.retain(|series| current.contains(&series.labels));
+        }
+        metrics.extend(sizes);
+        metrics
     }
 
     /// Counts the findings of `why`. A worker cannot read Secrets, so it would find problems that do not exist.

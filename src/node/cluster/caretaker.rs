@@ -200,7 +200,7 @@ impl Cluster {
         let name = caretaker.map(|id| self.peers.name_of(&id));
         if name != self.caretaker.published {
             let spec = name.as_ref().map(|name| json!({"holderIdentity": name, "acquireTime": now.wall.micro_time()}));
-            project_role_lease(now, &mut ledger.store, CARETAKER, spec);
+            project_role_lease(now, &mut ledger.store, CARETAKER, spec, None);
             self.partitions.set_caretaker(name.as_deref());
             self.caretaker.published = name;
         }

@@ -27,6 +27,8 @@ use super::pace::Pace;
 
 /// Name of the Lease that shows the current leader.
 pub const LEADER: &str = "skein-leader";
+/// Annotation on that Lease that lists the names of the voters, separated by commas.
+const VOTERS: &str = "skein.dev/voters";
 
 /// Returns whether `view` shows `node` as the leader.
 pub fn leads(view: &Snapshot, node: &str) -> bool {
@@ -225,22 +227,34 @@ impl Cluster {
         let spec = leader.map(|leader| {
             json!({"holderIdentity": leader, "leaseTransitions": ledger.term.0, "acquireTime": acquired.micro_time()})
         });
-        project_role_lease(now, &mut ledger.store, LEADER, spec);
+        let voters: BTreeSet<_> = self.leadership.voters().members.iter().map(|id| self.peers.name_of(id)).collect();
+        let annotations = json!({VOTERS: Vec::from_iter(voters).join(",")});
+        project_role_lease(now, &mut ledger.store, LEADER, spec, Some(annotations));
     }
 }
 
 /// Projects the Lease `name` next to the node Leases, or removes it if `spec` is `None`.
-pub(super) fn project_role_lease(now: Now, store: &mut Store, name: &str, spec: Option<Value>) {
+pub(super) fn project_role_lease(
+    now: Now,
+    store: &mut Store,
+    name: &str,
+    spec: Option<Value>,
+    annotations: Option<Value>,
+) {
     let namespace = store.snapshot().get(&Key::cluster(&kinds::NAMESPACE, NODE_LEASES)).map(|entry| entry.value());
     let lease = spec.zip(namespace).map(|(spec, namespace)| {
-        json!({
+        let mut lease = json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {
                 "name": name, "namespace": NODE_LEASES, "uid": Uid::derived(&[b"lease", name.as_bytes()]),
                 "creationTimestamp": namespace["metadata"]["creationTimestamp"],
             },
             "spec": spec,
-        })
+        });
+        if let Some(annotations) = annotations {
+            lease["metadata"]["annotations"] = annotations;
+        }
+        lease
     });
     store.project(now, &Key::new(&kinds::LEASE, NODE_LEASES, name), lease);
 }

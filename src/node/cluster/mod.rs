@@ -302,6 +302,8 @@ impl Node {
         self.update_electorate(now);
         self.cluster.refresh_reaches(now, &mut self.ledger);
         self.update_trust_state(now);
+        // A voter's name may arrive after the configuration that has it.
+        self.cluster.publish_leader(now, &mut self.ledger);
     }
 
     /// Sends the peers' addresses to the mesh if they have changed.
@@ -320,6 +322,7 @@ impl Node {
 
     /// Passes an input to the election and executes its outputs.
     pub(super) fn elect(&mut self, now: Now, input: election::Input) {
+        let voters = self.cluster.leadership.voters().id();
         for output in self.cluster.leadership.handle(now.mono, input) {
             match output {
                 Output::Send { to, message } => self.cluster.leadership.send(&mut self.ledger.out, to, message),
@@ -341,6 +344,9 @@ impl Node {
                     self.guard_decided(now, id, result);
                 }
             }
+        }
+        if self.cluster.leadership.voters().id() != voters {
+            self.cluster.publish_leader(now, &mut self.ledger);
         }
     }
 

@@ -144,6 +144,8 @@ fn mixed_versions_are_listed() {
 fn lost_records_are_listed() {
     let mut world = world(1);
     world.hosts[0].node.as_mut().expect("it runs").lost_records(vec!["512 bytes of log/1 are corrupted".into()]);
+    // The agent reports the loss before it starts the node. Here, a disk report wakes the kubelet instead.
+    world.deliver(0, skein_node::Input::Disk { error: None }).expect("invariants hold");
     pass(&mut world, 15);
     expect(&problems(&world, 0), "NodeDataLost", &["log/1"]);
 }

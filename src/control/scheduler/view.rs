@@ -167,6 +167,8 @@ impl View {
         let mut bound = pod.clone();
         (bound.node, bound.revision) = (Some(node.to_owned()), next);
         self.cluster.publish(&pod.key, Some(Arc::new(bound)), next);
+        // Otherwise a preemptor would count twice, and the next one would take a needless victim.
+        self.nominated.remove(&pod.uid);
         self.refresh_pod(pod.uid);
         self.stale.1.insert(pod.uid);
     }

@@ -1,43 +1,77 @@
 //! `/skein.dev/why`: explanations within the rights of the user who asks.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use axum::body::Body;
 use axum::http::Response;
+use tokio::sync::Semaphore;
 
 use skein_auth::authorization::Attributes;
-use skein_auth::trust::User;
+use skein_auth::trust::{TrustState, User};
 use skein_insight::{Scope, reference, why};
+use skein_node::partition::Partition;
 use skein_object::{Key, Kind};
+use skein_routing::Routes;
+use skein_state::store::Snapshot;
 
 use super::authorize::refused;
 use super::clock::now;
 use super::params::Params;
 use super::request_info::RequestInfo;
 use super::respond;
-use super::state::Api;
+use super::state::{Api, CachedRules};
 use super::status::Status;
 
-impl Api {
-    /// Runs `work` on the current state as `user` may see it. The caller audits the access.
-    pub fn with_scope<T>(&self, user: &User, work: impl FnOnce(&Scope<'_>) -> T) -> T {
-        let rules = (!user.is_admin()).then(|| self.rules());
+/// Maximum time that a question waits for its turn.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Permits for the questions that are answered at once. Every authenticated user may ask, so the work must not crowd
+/// out the event loop.
+static QUESTIONS: Semaphore = Semaphore::const_new(2);
+
+/// Everything that a [`Scope`] borrows, so that it can be used on another thread.
+struct Capture {
+    user: User,
+    /// `None` for an administrator.
+    rules: Option<Arc<CachedRules>>,
+    snapshot: Snapshot,
+    node: String,
+    trust: Arc<TrustState>,
+    partitions: Arc<Vec<Partition>>,
+    routes: Arc<Routes>,
+}
+
+impl Capture {
+    fn with_scope<T>(&self, work: impl FnOnce(&Scope<'_>) -> T) -> T {
+        let Self { user, rules, snapshot, node, trust, partitions, routes } = self;
         let rights = |verb: &str, kind: &Kind, namespace: &str, name: &str| {
             let (group, resource) = (kind.group, kind.plural);
             let attributes = Attributes { verb, group, resource, namespace, name, ..Attributes::default() };
             rules.as_ref().is_none_or(|rules| rules.1.decide(user, &attributes).allowed)
         };
-        let (snapshot, trust) = (self.handle.snapshot(), self.handle.trust_state());
-        let (partitions, routes) = (self.handle.partitions(), self.handle.routes().borrow().clone());
+        work(&Scope { snapshot, now: now(), node, trust, partitions, routes, rights: &rights })
+    }
+}
+
+impl Api {
+    /// Runs `work` on the current state as `user` may see it. The caller audits the access.
+    pub fn with_scope<T>(&self, user: &User, work: impl FnOnce(&Scope<'_>) -> T) -> T {
+        self.capture(user).with_scope(work)
+    }
+
+    fn capture(&self, user: &User) -> Capture {
+        let trust = self.handle.trust_state();
         let own = self.tokens.as_ref().and_then(|tokens| trust.members.get(&tokens.issuer.id()));
-        let node = own.map_or("", |member| &member.name);
-        work(&Scope {
-            snapshot: &snapshot,
-            now: now(),
-            node,
-            trust: &trust,
-            partitions: &partitions,
-            routes: &routes,
-            rights: &rights,
-        })
+        Capture {
+            user: user.clone(),
+            rules: (!user.is_admin()).then(|| self.rules()),
+            snapshot: self.handle.snapshot(),
+            node: own.map(|member| member.name.clone()).unwrap_or_default(),
+            partitions: self.handle.partitions(),
+            routes: self.handle.routes().borrow().clone(),
+            trust,
+        }
     }
 
     /// Resolves `KIND/NAME`, with any name of a built-in or custom kind that kubectl accepts.
@@ -52,17 +86,23 @@ impl Api {
 /// Explains the object in the parameter `object`, or without it lists all problems. `namespace` narrows either.
 ///
 /// # Errors
-/// 400 for a malformed reference, 403 if the user may not read the object.
-pub fn why(api: &Api, user: &User, params: &Params) -> Result<Response<Body>, Status> {
-    let namespace = params.text("namespace").filter(|namespace| !namespace.is_empty());
-    let report = match params.text("object") {
-        None => api.with_scope(user, |scope| why::problems(scope, namespace)),
-        Some(object) => {
-            let key = api.resolve(object, namespace.unwrap_or("default"));
-            let key = key.map_err(|error| Status::bad_request(error.to_string()))?;
-            let report = api.with_scope(user, |scope| why::explain(scope, &key));
-            report.ok_or_else(|| refused(user, &RequestInfo::of_key("get", &key), ""))?
-        }
+/// 400 for a malformed reference, 403 if the user may not read the object, 429 while other questions take too long.
+pub async fn why(api: &Api, user: &User, params: &Params) -> Result<Response<Body>, Status> {
+    let namespace = params.text("namespace").filter(|namespace| !namespace.is_empty()).map(str::to_owned);
+    let resolve = |object| api.resolve(object, namespace.as_deref().unwrap_or("default"));
+    let key = params.text("object").map(resolve).transpose().map_err(|error| Status::bad_request(error.to_string()))?;
+    let busy = |_| Status::new(429, "TooManyRequests", "this node is busy with other questions; try again later");
+    let permit = tokio::time::timeout(QUEUE_TIMEOUT, QUESTIONS.acquire()).await.map_err(busy)?;
+    let capture = api.capture(user);
+    let answer = move || {
+        let _permit = permit;
+        capture.with_scope(|scope| match &key {
+            None => Ok(why::problems(scope, namespace.as_deref())),
+            Some(key) => {
+                why::explain(scope, key).ok_or_else(|| refused(&capture.user, &RequestInfo::of_key("get", key), ""))
+            }
+        })
     };
+    let report = tokio::task::spawn_blocking(answer).await.map_err(Status::internal)??;
     Ok(respond::value(&serde_json::to_value(report).map_err(Status::internal)?))
 }

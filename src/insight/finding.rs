@@ -5,6 +5,9 @@ use serde::{Deserialize, Serialize};
 use skein_base::time::Wall;
 use skein_object::Key;
 
+/// Maximum number of characters in a summary or a line of evidence.
+const MAX_LINE_CHARS: usize = 1_000;
+
 /// The answer to one question.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
@@ -101,6 +104,16 @@ impl Finding {
     fn new(cause: &str, severity: Severity, object: ObjectRef, summary: String) -> Self {
         let cause = cause.to_owned();
         Self { cause, severity, object, summary, evidence: Vec::new(), command: None, hop: None, since: None }
+    }
+
+    /// Bounds the finding's size: keeps `evidence_lines` lines of evidence, and cuts long lines.
+    pub fn shorten(&mut self, evidence_lines: usize) {
+        self.evidence.truncate(evidence_lines);
+        for line in self.evidence.iter_mut().chain([&mut self.summary]) {
+            if let Some((end, _)) = line.char_indices().nth(MAX_LINE_CHARS) {
+                line.replace_range(end.., "...");
+            }
+        }
     }
 
     /// Adds a line of evidence, unless it is empty.

@@ -16,6 +16,14 @@ use super::message::{Announced, Message};
 const ANNOTATION_PREFIX: &str = "announced.skein.dev/";
 /// Maximum number of problems that are announced and have not ended. Others wait for their turn.
 const MAX_ANNOUNCED: usize = 200;
+/// The part of [`MAX_ANNOUNCED`] that only the problems of the cluster and its nodes may use.
+const RESERVED_FOR_CLUSTER: usize = 50;
+/// Maximum number of announced problems of one namespace, so that it cannot silence the others.
+const MAX_PER_NAMESPACE: usize = 25;
+/// Maximum number of new problems in one message.
+const MAX_PER_MESSAGE: usize = 50;
+/// Maximum number of lines of evidence for each problem in a message.
+const MAX_EVIDENCE_LINES: usize = 3;
 /// Maximum number of characters recorded of a summary, so that all records fit into an object's annotations.
 const MAX_RECORDED_CHARS: usize = 100;
 /// The longest time for which a problem must be absent before it counts as ended.
@@ -93,7 +101,7 @@ impl Tracker {
         let is_due = |name: &String| !self.announced.contains_key(name) && now.since(self.seen[name].first) >= delay;
         let mut firing: Vec<Finding> = current.into_iter().filter(|(name, _)| is_due(name)).map(|(_, it)| it).collect();
         firing.sort_by(|a, b| order(a).cmp(&order(b)));
-        firing.truncate((MAX_ANNOUNCED + resolved.len()).saturating_sub(self.announced.len()));
+        let firing = self.admit(firing);
         let is_empty = firing.is_empty() && resolved.is_empty();
         (!is_empty && self.may_send(now)).then_some(Message { firing, resolved })
     }
@@ -107,6 +115,26 @@ impl Tracker {
             let record = Announced { cause: cause.clone(), object: object.clone(), summary: start };
             self.announced.insert(annotation(cause, object), record);
         }
+    }
+
+    /// Keeps the findings that fit into the limits and into one message.
+    fn admit(&self, due: Vec<Finding>) -> Vec<Finding> {
+        let mut namespaces: Vec<String> = self.announced.values().map(|it| it.object.namespace.clone()).collect();
+        let has_room = |finding: &Finding| {
+            let own = &finding.object.namespace;
+            let has_room = match own.as_str() {
+                "" => namespaces.len() < MAX_ANNOUNCED,
+                _ => {
+                    namespaces.len() < MAX_ANNOUNCED - RESERVED_FOR_CLUSTER
+                        && namespaces.iter().filter(|it| *it == own).count() < MAX_PER_NAMESPACE
+                }
+            };
+            namespaces.extend(has_room.then(|| own.clone()));
+            has_room
+        };
+        let mut admitted: Vec<Finding> = due.into_iter().filter(has_room).take(MAX_PER_MESSAGE).collect();
+        admitted.iter_mut().for_each(|finding| finding.shorten(MAX_EVIDENCE_LINES));
+        admitted
     }
 
     /// Spends one message of the rate limit, if there is one.
@@ -192,6 +220,18 @@ mod tests {
             message.resolved.len()
         };
         assert_eq!([ended(0, Some("DockerDown")), ended(100, Some("Unreachable")), ended(200, None)], [0, 0, 2]);
+    }
+
+    #[test]
+    fn a_noisy_namespace_leaves_room_for_the_cluster() {
+        let pod = |n: usize| ObjectRef { namespace: "noisy".into(), name: n.to_string(), ..ObjectRef::default() };
+        let mut problems: Vec<_> = (0..300).map(|n| Finding::problem("A", pod(n), "It fails.")).collect();
+        let mut tracker = Tracker::default();
+        let first = tracker.observe(Mono::default(), Duration::ZERO, problems.clone()).unwrap();
+        tracker.delivered(&first);
+        problems.push(Finding::problem("NoLeader", ObjectRef::cluster(), "It fails."));
+        let second = tracker.observe(Mono::default(), Duration::ZERO, problems).unwrap();
+        assert_eq!((first.firing.len(), second.firing.len(), second.firing[0].cause.as_str()), (25, 1, "NoLeader"));
     }
 
     #[test]

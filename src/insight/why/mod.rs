@@ -6,6 +6,7 @@
 mod cluster;
 mod other;
 mod storage;
+mod support;
 mod traffic;
 mod workloads;
 
@@ -18,14 +19,12 @@ use crate::scope::{Lookup, Scope};
 pub const MAX_FINDINGS: usize = 200;
 /// Maximum number of lines of evidence in a finding.
 const MAX_EVIDENCE_LINES: usize = 20;
-/// Maximum number of characters in a summary or a line of evidence.
-const MAX_LINE_CHARS: usize = 1_000;
 
 /// Explains an object's state, or its absence. Returns `None` if the user may not read it.
 pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
     let findings = match scope.get(key) {
         Lookup::Hidden => return None,
-        Lookup::Absent => other::absent(scope, key),
+        Lookup::Absent => traffic::absent(scope, key).unwrap_or_else(|| other::absent(scope, key)),
         Lookup::Found(entry) => storage::explain(scope, entry)
             .or_else(|| workloads::explain(scope, entry))
             .or_else(|| traffic::explain(scope, entry))
@@ -42,7 +41,7 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Report {
 
 /// Like [`problems`], but without a limit on their number or length.
 pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
-    let areas = [cluster::problems, storage::problems, workloads::problems, traffic::problems];
+    let areas = [cluster::problems, storage::problems, workloads::problems, traffic::problems, other::problems];
     let findings = areas.iter().flat_map(|problems| problems(scope, namespace));
     findings.filter(|finding| finding.severity != Severity::Info).collect()
 }
@@ -51,15 +50,6 @@ fn report(mut findings: Vec<Finding>) -> Report {
     findings.sort_by_key(|finding| finding.severity);
     let omitted = findings.len().saturating_sub(MAX_FINDINGS);
     findings.truncate(MAX_FINDINGS);
-    for finding in &mut findings {
-        finding.evidence.truncate(MAX_EVIDENCE_LINES);
-        finding.evidence.iter_mut().chain([&mut finding.summary]).for_each(shorten);
-    }
+    findings.iter_mut().for_each(|finding| finding.shorten(MAX_EVIDENCE_LINES));
     Report { findings, omitted }
-}
-
-fn shorten(line: &mut String) {
-    if let Some((end, _)) = line.char_indices().nth(MAX_LINE_CHARS) {
-        line.replace_range(end.., "...");
-    }
 }

@@ -2,6 +2,7 @@
 
 pub mod lenient;
 mod oidc;
+mod ui_port;
 
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,8 @@ use skein_routing::certificates::LETS_ENCRYPT;
 pub const API_PORT: u16 = 6443;
 /// The default port at which other members reach this node.
 pub const MESH_PORT: u16 = 7443;
+/// The port at which the Prometheus operator expects a kubelet.
+pub const KUBELET_PORT: u16 = 10_250;
 /// The default data directory.
 pub const DATA: &str = "/var/lib/skein";
 /// The default config file, which is read if it exists.
@@ -110,6 +113,13 @@ pub struct Settings {
     #[arg(long, env = "SKEIN_MESH_PORT", value_name = "PORT")]
     #[serde(default, deserialize_with = "lenient::number")]
     pub mesh_port: Option<u16>,
+    /// Second port of the API, at which the Prometheus operator scrapes nodes; 0 turns it off [default: 10250]
+    #[arg(long, env = "SKEIN_KUBELET_PORT", value_name = "PORT")]
+    #[serde(default, deserialize_with = "lenient::number")]
+    pub kubelet_port: Option<u16>,
+    /// Port of the web UI, or off [default: 7843]
+    #[arg(long, env = "SKEIN_UI_PORT", value_name = "PORT")]
+    pub ui_port: Option<String>,
     /// Address range of all pods; each node gets a /24 of it [default: 10.240.0.0/12]
     #[arg(long, env = "SKEIN_PODS", value_name = "CIDR")]
     pub pods: Option<Ipv4Net>,
@@ -229,6 +239,10 @@ pub struct Config {
     pub api_port: u16,
     /// The port at which the other members reach this node.
     pub mesh_port: u16,
+    /// The web UI's port; `None` if it is turned off.
+    pub ui_port: Option<u16>,
+    /// The port that is forwarded to the API's for the Prometheus operator; 0 for none.
+    pub kubelet_port: u16,
     /// The range of all pods, at least as wide as one node's.
     pub pods: Ipv4Net,
     /// The range of all Services.
@@ -337,6 +351,8 @@ impl Settings {
             api_name: self.api_name.or(fallback.api_name),
             api_port: self.api_port.or(fallback.api_port),
             mesh_port: self.mesh_port.or(fallback.mesh_port),
+            ui_port: self.ui_port.or(fallback.ui_port),
+            kubelet_port: self.kubelet_port.or(fallback.kubelet_port),
             pods: self.pods.or(fallback.pods),
             services: self.services.or(fallback.services),
             docker: self.docker.or(fallback.docker),
@@ -385,6 +401,7 @@ impl Settings {
             given,
             kubelet: self.kubelet()?,
             oidc: self.oidc()?,
+            ui_port: self.ui_port()?,
             oidc_ca_file: self.oidc_ca_file,
             volumes: self.volumes.unwrap_or_else(|| self.data.as_deref().unwrap_or(DATA.as_ref()).join("volumes")),
             copy_bandwidth: size("copy-bandwidth", self.copy_bandwidth.as_deref().unwrap_or(COPY_BANDWIDTH))?,
@@ -399,6 +416,7 @@ impl Settings {
             api_names: self.api_name.unwrap_or_default(),
             api_port: self.api_port.unwrap_or(API_PORT),
             mesh_port: self.mesh_port.unwrap_or(MESH_PORT),
+            kubelet_port: self.kubelet_port.unwrap_or(KUBELET_PORT),
             pods: range(self.pods, PODS),
             services: range(self.services, SERVICES),
             docker: self.docker.unwrap_or_else(|| DOCKER.into()),

@@ -4,11 +4,14 @@
 
 pub mod admin;
 pub mod bootstrap;
+pub mod doctor;
 pub mod driver;
 pub mod host;
+mod metrics;
 pub mod peer;
 pub mod pki;
 pub mod traffic;
+pub mod ui;
 mod wiring;
 
 pub use skein_kubelet::node_status::{CLOCK_SKEWED, DATA_LOST};
@@ -94,6 +97,7 @@ pub async fn run(mut config: Config, join_options: Option<JoinOptions>) -> anyho
     }
     if let Some(message) = removal::message(&handle.trust_state(), &boot.node_id()) {
         skein_runtime::docker::remove_bridge(&component_config::docker_config(&config, &boot).bridge).await;
+        skein_runtime::docker::remove_log_links(dir.path());
         removal::wipe(dir.path(), &message)?;
         routes::set_main_table_rules(&config, &boot, false).await;
         bail!(Removed(message));

@@ -22,7 +22,7 @@ use skein_auth::trust::{Issuer, JoinRequest, Role};
 use skein_certificates::{CertIssuer, publish_api_names};
 use skein_control::controllers::Unsigned;
 use skein_handle::{self as handle, Handle};
-use skein_io::{Calls, Containers};
+use skein_io::{Call, Calls, Containers};
 use skein_kubelet::action::Observation;
 use skein_net::datapath::DataPathClient;
 use skein_net::firewall::firewalld;
@@ -42,11 +42,13 @@ use super::bootstrap::node_identity::{self, BootState};
 use super::driver::damage::DamageReport;
 use super::driver::displaced::DisplacedFiles;
 use super::driver::frame_reader::{self, PeerInputs};
+use super::driver::stats::LoopStats;
 use super::driver::watchdog::Watchdog;
 use super::driver::{Driver, JoinResult, ShutdownSignals};
 use super::host::open_files::FileBudgets;
 use super::host::pod_fencer::DeadlineFile;
 use super::host::{address, clock, dialable, host_info, static_pods};
+use super::metrics::{self, kubelet_port};
 use super::peer::address_book::{self, AddressBook};
 use super::peer::api_relay;
 use super::peer::call_server::{CallServer, LocalServices};
@@ -57,6 +59,7 @@ use super::pki::node_certs::{NodeCertManager, extra_names, name_changes};
 use super::pki::token_secrets::{self, TokenSecretWriter};
 use super::pki::{csr_signer, front_proxy};
 use super::traffic::{RouteFeed, StatusWriter};
+use super::ui::{DiskHistories, Ui, UiPort};
 use super::{log_startup, notify_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
@@ -124,14 +127,32 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         local: Arc::clone(&local),
         calls: Arc::clone(&calls),
     };
-    let api = startup.api(&handle, Arc::new(containers))?;
+    let containers: Arc<dyn Containers> = Arc::new(containers);
+    let api = startup.api(&handle, Arc::clone(&containers))?;
+    let ui = startup.start_ui(&handle, &api, containers, Arc::clone(&calls), &watched)?;
     let relays = api::Relays::default();
-    if startup.is_trusted() {
+    let (scrapes, stats) = LoopStats::new();
+    let mut sources = metrics::Sources {
+        node: startup.config.node_name.clone(),
+        handle: handle.clone(),
+        scrapes,
+        data_path: data_path.clone(),
+        volumes: volume_manager.clone(),
+        ca_provider: ca_provider.clone(),
+        certificate: None,
+    };
+    if let Some(ui) = &ui {
         let certificates = startup.certificates(ca_provider.clone(), calls, &watched)?;
-        startup.serve_api(listener, &handle, Arc::clone(&api), certificates, relays.clone(), &watched).await?;
+        sources.certificate = Some(certificates.api.clone());
+        startup.tasks.spawn(Arc::clone(ui).run(certificates.api.clone(), relays.clone(), startup.shutdown.clone()));
+        let servers = (Arc::clone(&api), Arc::clone(ui));
+        startup.serve_api(listener, &handle, servers, certificates, relays.clone(), &watched).await?;
     } else {
         startup.until_shutdown(api_relay::run(listener, handle.clone(), calls));
     }
+
+    metrics::install(&api, sources);
+    startup.until_shutdown(kubelet_port::serve(startup.config, relays.clone(), watched.directory.subscribe()));
 
     let (joins_tx, joins) = mpsc::channel(JOIN_QUEUE_CAPACITY);
     let (urgent_tx, urgent) = mpsc::channel(frame_reader::URGENT_QUEUE_CAPACITY);
@@ -147,6 +168,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         volume_manager,
         handle: handle.clone(),
         api: at,
+        ui,
+        pages: Some(Arc::clone(&api)),
         upgrader: Arc::clone(&upgrader),
     };
     let call_server = startup.call_server(local, ca_provider.clone(), joins_tx, &watched);
@@ -160,6 +183,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         calls,
         upgrader,
         feed,
+        setup: super::doctor::setup::Setup::of(startup.config),
     };
     startup.until_shutdown(admin_server.serve(dir));
     startup.until_shutdown(firewalld::trust([startup.config.api_port, startup.config.mesh_port]));
@@ -214,6 +238,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         tasks: JoinSet::new(),
         token_requests: startup.start_token_writer(&handle, ca_provider),
         watchdog: Watchdog::default(),
+        stats,
     };
     startup.tasks.spawn(driver.run(startup.stop_signals.clone(), startup.shutdown.clone()));
     let (name, dir) = (startup.config.node_name.clone(), startup.config.static_pods.clone());
@@ -287,6 +312,7 @@ impl StartupContext<'_> {
         docker.set_traffic(feed);
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).report_gauges());
+        self.tasks.spawn(Arc::clone(&docker).link_logs(component_config::LOG_DIR.into()));
         let config = component_config::volumes_config(self.config);
         let mounter = Arc::new(Mounter::new(&config));
         docker.set_mounter(Arc::clone(&mounter) as _);
@@ -362,7 +388,7 @@ impl StartupContext<'_> {
     fn api(&self, handle: &Handle, containers: Arc<dyn Containers>) -> anyhow::Result<Arc<api::Api>> {
         let tokens = api::Tokens { issuer: Issuer::new(self.boot.key.clone()), trust_state: handle.trust_states() };
         let mut api = api::Api::new(handle.clone(), containers, self.shutdown.clone());
-        api = api.with_tokens(tokens).with_data_dir(self.dir.path());
+        api = api.with_tokens(tokens).with_data_dir(self.dir.path()).with_node(&self.config.node_name);
         if let Some(provider) = self.config.oidc.clone() {
             api = api.with_oidc(api::Oidc::new(provider, self.config.oidc_ca_file.clone()));
         }
@@ -373,12 +399,40 @@ impl StartupContext<'_> {
         Ok(Arc::new(api))
     }
 
+    /// Creates a trusted member's web UI. On a worker, starts the relay of its port instead and returns `None`.
+    fn start_ui(
+        &self,
+        handle: &Handle,
+        api: &Arc<api::Api>,
+        containers: Arc<dyn Containers>,
+        calls: Arc<dyn Calls>,
+        watched: &Watched,
+    ) -> anyhow::Result<Option<Arc<Ui>>> {
+        let (port, handle) = (UiPort::new(self.config, handle.clone()), handle.clone());
+        if !self.is_trusted() {
+            // Sessions live on the member, so the choice must outlast a restart of the worker.
+            let first = usize::from(self.boot.node_id().0[0]);
+            self.until_shutdown(async move {
+                if let Some(listener) = port.bind().await {
+                    api_relay::relay(listener, handle, calls, Call::Ui, first).await;
+                }
+            });
+            return Ok(None);
+        }
+        let verifier = api::ProofVerifier::new(Arc::clone(api), &self.boot.identity.ca_cert)?;
+        let auth = skein_web::Auth::new(self.config.node_name.clone(), handle.clone(), verifier, calls);
+        let histories = Arc::new(DiskHistories(self.dir.path().to_owned()));
+        let backend = skein_web::Backend::new(Arc::clone(api), handle, containers, histories);
+        let web = Arc::new(skein_web::Web::new(backend, auth, self.shutdown.clone()));
+        Ok(Some(Arc::new(Ui { web, port, address: watched.address.subscribe() })))
+    }
+
     /// Starts the API server and the tasks that maintain its certificate and the kubeconfig.
     async fn serve_api(
         &self,
         listener: TcpListener,
         handle: &Handle,
-        api: Arc<api::Api>,
+        (api, ui): (Arc<api::Api>, Arc<Ui>),
         mut certificates: NodeCertManager,
         relays: api::Relays,
         watched: &Watched,
@@ -388,9 +442,10 @@ impl StartupContext<'_> {
         certificates.extra_names = Box::new(move || extra_names(&given, &seen.snapshot(), &name));
         self.tasks.spawn(csr_signer::run(handle.clone(), certificates.ca_provider.clone(), self.shutdown.clone()));
         let (node, ca_provider) = (self.config.node_name.clone(), certificates.ca_provider.clone());
+        self.until_shutdown(Arc::clone(&api).send_notifications(node.clone()));
         self.until_shutdown(front_proxy::run(Arc::clone(&api), node, handle.clone(), ca_provider));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
-        self.tasks.spawn(server.with_relays(relays).run(listener, self.shutdown.clone()));
+        self.tasks.spawn(server.with_relays(relays).with_login_codes(ui).run(listener, self.shutdown.clone()));
 
         let address = *watched.address.borrow();
         // Subscribed before the first certificate is issued, so that no change is missed.

@@ -19,7 +19,8 @@ use super::status::Status;
 
 impl Api {
     fn converter_to(&self, version: &Arc<Version>) -> Converter {
-        Converter::new(self.handle.clone(), Arc::clone(&self.containers), Arc::clone(version))
+        let converter = Converter::new(self.handle.clone(), Arc::clone(&self.containers), Arc::clone(version));
+        if self.is_simulated() { converter.without_webhook() } else { converter }
     }
 
     /// Returns the converter to the renderer's version, if its CRD has a conversion webhook.

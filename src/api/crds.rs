@@ -31,6 +31,12 @@ pub struct CachedCatalog {
     definitions: BTreeMap<Uid, (Revision, Arc<Definition>)>,
 }
 
+impl From<Arc<CachedCatalog>> for CrdCache {
+    fn from(catalog: Arc<CachedCatalog>) -> Self {
+        Self(ArcSwapOption::new(Some(catalog)))
+    }
+}
+
 impl CrdCache {
     /// Returns the current catalog, rebuilding it if a CRD has changed.
     pub fn current(&self, handle: &Handle) -> Arc<CachedCatalog> {

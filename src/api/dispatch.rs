@@ -8,7 +8,7 @@ use axum::http::request::Parts;
 use axum::http::{Method, Request, Response, StatusCode};
 
 use skein_auth::trust::{User, service_account};
-use skein_object::kinds::Subresource;
+use skein_object::kinds::{NODE, Subresource};
 use skein_object::write::Part;
 use skein_object::{Key, Kind, json, openapi};
 
@@ -28,8 +28,8 @@ use super::unstored::{COMPONENT_STATUS, METRICS_KINDS};
 use super::verbs::{bind, delete, evict, read, review, token, write};
 use super::websocket::StreamSocket;
 use super::{
-    adapters, aggregator, body, components, discovery, forward, health, impersonate, logs, metrics, protobuf, proxied,
-    sessions, version,
+    adapters, aggregator, body, components, discovery, forward, health, impersonate, insight, kubelet, logs, metrics,
+    notifier, protobuf, proxied, sessions, version,
 };
 
 impl Api {
@@ -48,12 +48,14 @@ impl Api {
         if let Some(relay) = request.extensions().get::<Relay>() {
             pending.trace.annotations.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
         }
+        let timer = self.requests.start(&request);
         let (request, unread) = body::Unread::track(request);
         let reply = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, client_cert, &mut pending.trace)).await;
         let late = || Status::timeout("request did not complete within the allotted timeout");
         let reply = reply.unwrap_or_else(|_| Err(late())).unwrap_or_else(|status| status.response());
         let (code, user) = (reply.status().as_u16(), pending.trace.user.as_ref().map_or("", |user| &user.name));
         tracing::debug!(%method, path, user, code, "request");
+        let reply = timer.finish(&path, &pending.trace, reply);
         pending.finish(code);
         unread.announce_close(reply)
     }
@@ -83,11 +85,12 @@ impl Api {
         } else {
             let info = match &extension {
                 Some(extension) => aggregator::request_info(extension, &head.method, &path, &params),
-                None => RequestInfo::of(route.as_ref(), &head.method, &path, &params),
+                None => kubelet::request_info(self, route.as_ref(), &head)
+                    .unwrap_or_else(|| RequestInfo::of(route.as_ref(), &head.method, &path, &params)),
             };
             trace.long =
                 info.verb == "watch" || matches!(&route, Some(Route::Sub(_, sub)) if is_long_running(*sub, &params));
-            let authorized = self.check_access(&info, &head, client_cert, trace).await;
+            let authorized = self.check_access(route.as_ref(), &info, &head, client_cert, trace).await;
             trace.info = Some(info);
             authorized?
         };
@@ -152,11 +155,17 @@ impl Api {
                 bind::bind(self, &namespace, None, call).await
             }
             Route::Review(..) | Route::Bindings(_) => Err(Status::method_not_allowed()),
+            Route::UiLogin => super::ui_login::issue(&call),
+            Route::WhatIf if call.head.method == Method::POST => super::what_if::predict(self, call).await,
+            Route::WhatIf => Err(Status::method_not_allowed()),
             Route::Recover if call.head.method == Method::POST => self.recover(&call.params).await,
-            Route::Recover => Err(Status::method_not_allowed()),
+            Route::TestNotification if call.head.method == Method::POST => notifier::test(self).await,
+            Route::Recover | Route::TestNotification => Err(Status::method_not_allowed()),
             _ if call.head.method != Method::GET => Err(Status::method_not_allowed()),
             Route::Health(name) => health::serve(self, name, call.head.uri.path(), &call.params),
             Route::Partitions => Ok(respond::value(&serde_json::json!({"partitions": *self.handle.partitions()}))),
+            Route::Why => insight::why(self, &call.identity, &call.params).await,
+            Route::Kubelet(page) => kubelet::direct(self, page, call).await,
             Route::Version => Ok(respond::value(&version::document())),
             Route::OpenIdConfiguration => Ok(respond::value(&service_account::discovery())),
             Route::OpenIdKeys => {
@@ -182,6 +191,7 @@ impl Api {
     /// Authenticates, applies impersonation and authorizes. Returns the effective user.
     async fn check_access(
         &self,
+        route: Option<&Route>,
         info: &RequestInfo,
         head: &Parts,
         client_cert: &ClientCert,
@@ -196,6 +206,8 @@ impl Api {
         let user = trace.impersonated.clone().unwrap_or(user);
         trace.reason = match self.authorize(&user, info) {
             Err(_) if adapters::may_list(self, &user, info) => String::new(),
+            Err(_) if kubelet::may_read(self, &user, route, head) => String::new(),
+            Err(_) if !user.is_anonymous() && route.is_some_and(Route::checks_rights_itself) => String::new(),
             decision => decision?,
         };
         trace.allowed = true;
@@ -255,6 +267,7 @@ impl Api {
 
     async fn subresource(&self, key: Key, subresource: Subresource, call: Call) -> Result<Response<Body>, Status> {
         match (subresource, &call.head.method) {
+            (Subresource::Proxy, _) if *key.kind == NODE => kubelet::proxy(self, &key, call).await,
             (Subresource::Proxy, _) => proxied::proxy(self, &key, call.head, call.body).await,
             (
                 Subresource::Status | Subresource::Approval | Subresource::EphemeralContainers | Subresource::Resize,

@@ -13,13 +13,16 @@
 //! ```text
 //! server                                                    connections
 //! dispatch                                                  request routing
+//! what_if                                                   operations on a copy of the state
 //! verbs, classes, pod_security, quota                       operations on objects
-//! admission, aggregator, components, health, metrics
+//! admission, aggregator, components, health, kubelet, metrics
+//! embedded, ui_login                                        the web UI's access
 //! adapters, builtin_objects
 //! aggregator_client
-//! auth_request, conversion, forward, impersonate, outbound_service, sessions
-//! authorize, logs, proxied, websocket                       handlers that need an Api
+//! auth_request, conversion, forward, impersonate, insight, notifier, outbound_service, sessions
+//! authorize, logs, prometheus_node, proxied, websocket      handlers that need an Api
 //! state                                                     Api and Call
+//! prometheus
 //! audit, flow_control, oidc, watch
 //! converter
 //! outbound, protobuf, spdy
@@ -54,6 +57,7 @@ mod converter;
 mod crds;
 mod discovery;
 mod dispatch;
+mod embedded;
 mod errors;
 mod filter;
 mod flow_control;
@@ -61,10 +65,13 @@ mod forward;
 mod health;
 mod hooks;
 mod impersonate;
+mod insight;
+mod kubelet;
 mod lists;
 mod logs;
 mod metrics;
 mod negotiate;
+mod notifier;
 mod oidc;
 mod openapi;
 mod outbound;
@@ -72,6 +79,8 @@ mod outbound_service;
 mod params;
 mod pod_security;
 mod present;
+mod prometheus;
+mod prometheus_node;
 mod protobuf;
 mod proxied;
 mod quota;
@@ -90,12 +99,14 @@ mod table;
 #[cfg(test)]
 mod tests;
 mod tls;
+mod ui_login;
 mod unstored;
 mod user_info;
 mod verbs;
 mod version;
 mod watch;
 mod websocket;
+mod what_if;
 
 use std::sync::Arc;
 
@@ -108,13 +119,18 @@ use skein_io::Containers;
 pub use aggregator::FrontProxy;
 pub use audit::Audit;
 pub use authenticate::{ClientCert, Tokens};
+pub use axum::body::Body;
 pub use body::MAX_BODY;
+pub use conn_limits::ConnPermit;
+pub use embedded::{Access, Caller};
 pub use oidc::Oidc;
 pub use relays::{Relay, RelayGuard, Relays};
-pub use server::Server;
+pub use server::{Server, Site};
+pub use sessions::{LocalSession, SessionSlot};
 pub use state::{Api, REQUEST_TIMEOUT};
 pub use tls::{ApiError, Certificate, Tls};
-pub use version::git_version;
+pub use ui_login::{LoginCodes, Proof, ProofVerifier, UI_LOGIN_PATH};
+pub use version::{document as version_document, git_version};
 
 /// Configuration of the API server.
 #[derive(Debug)]

@@ -102,7 +102,8 @@ impl Api {
         };
         let uid = known.map_or_else(random_uid, Ok)?;
         let request = QuotaRequest { key: proposed.key.clone(), uid, by_key, cost, increase, grows };
-        if proposed.dry_run {
+        // A simulation has no concurrent writers to reserve against.
+        if proposed.dry_run || self.is_simulated() {
             return check_quota(&view, &request).map(|()| None);
         }
         self.charges.charge(&self.handle, request).await?;

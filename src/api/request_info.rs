@@ -74,9 +74,14 @@ impl RequestInfo {
             | Some(
                 Route::Root
                 | Route::Health(_)
+                | Route::Kubelet(_)
                 | Route::Version
                 | Route::Recover
+                | Route::TestNotification
                 | Route::Partitions
+                | Route::Why
+                | Route::WhatIf
+                | Route::UiLogin
                 | Route::OpenIdConfiguration
                 | Route::OpenIdKeys
                 | Route::CoreVersions

@@ -1,5 +1,6 @@
 //! Parses request paths into routes.
 
+use skein_io::stats::Page;
 use skein_object::custom::Catalog;
 use skein_object::kinds::{self, SERVED, Subresource};
 use skein_object::{Key, Kind};
@@ -14,12 +15,22 @@ pub enum Route {
     Root,
     /// `/healthz`, `/livez`, `/readyz`, or one of their checks.
     Health(&'static str),
+    /// `/metrics`, `/metrics/cadvisor`, `/stats/summary` and the other pages about one node.
+    Kubelet(Page),
     /// `/version`.
     Version,
     /// `/skein.dev/recover`: starts a new generation of the cluster with this node as its first voter.
     Recover,
+    /// `/skein.dev/notifications/test`: sends a test message to the cluster's webhook.
+    TestNotification,
     /// `/skein.dev/partitions`: this node's partition history.
     Partitions,
+    /// `/skein.dev/why`: explains an object, or lists all problems.
+    Why,
+    /// `/skein.dev/what-if`: predicts the effects of a scenario.
+    WhatIf,
+    /// `/skein.dev/ui-login`: a one-time code for the web UI.
+    UiLogin,
     /// `/.well-known/openid-configuration`: OIDC discovery for service account tokens.
     OpenIdConfiguration,
     /// `/openid/v1/jwks`: the public keys for service account tokens.
@@ -66,6 +77,11 @@ pub enum Route {
 }
 
 impl Route {
+    /// Returns whether the handler answers within the user's rights, so that every authenticated user may call it.
+    pub fn checks_rights_itself(&self) -> bool {
+        matches!(self, Self::UiLogin | Self::Why | Self::WhatIf)
+    }
+
     /// Returns the kind of the targeted objects.
     pub fn kind(&self) -> Option<&'static Kind> {
         match self {
@@ -86,8 +102,18 @@ pub fn parse(path: &str) -> Option<Route> {
         ["livez", ..] => Some(Route::Health("livez")),
         ["readyz", ..] => Some(Route::Health("readyz")),
         ["version"] => Some(Route::Version),
+        ["metrics"] => Some(Route::Kubelet(Page::Metrics)),
+        ["metrics", "slis"] => Some(Route::Kubelet(Page::Slis)),
+        ["metrics", "cadvisor"] => Some(Route::Kubelet(Page::Cadvisor)),
+        ["metrics", "resource"] => Some(Route::Kubelet(Page::Resource)),
+        ["metrics", "probes"] => Some(Route::Kubelet(Page::Probes)),
+        ["stats", "summary"] => Some(Route::Kubelet(Page::Summary)),
+        ["skein.dev", "notifications", "test"] => Some(Route::TestNotification),
         ["skein.dev", "recover"] => Some(Route::Recover),
         ["skein.dev", "partitions"] => Some(Route::Partitions),
+        ["skein.dev", "ui-login"] => Some(Route::UiLogin),
+        ["skein.dev", "why"] => Some(Route::Why),
+        ["skein.dev", "what-if"] => Some(Route::WhatIf),
         [".well-known", "openid-configuration"] => Some(Route::OpenIdConfiguration),
         ["openid", "v1", "jwks"] => Some(Route::OpenIdKeys),
         ["openapi", "v2"] => Some(Route::OpenApiV2),

@@ -30,6 +30,8 @@ use super::oidc::Oidc;
 use super::openapi::{Documents, OpenApi, Swagger};
 use super::params::Params;
 use super::present::Renderer;
+use super::prometheus::Collector;
+use super::prometheus::requests::Requests;
 use super::status::Status;
 use super::watch::{self, Hub};
 
@@ -70,8 +72,15 @@ pub struct Api {
     pub(super) audit: Option<Audit>,
     /// The agent's data directory, which pods must not access.
     pub(super) data_dir: PathBuf,
+    pub(super) requests: Requests,
+    /// The source of the other components' metrics.
+    pub(super) collector: std::sync::OnceLock<Collector>,
+    /// This node's name.
+    pub(super) node: String,
     /// Cache of the RBAC rules.
     pub(super) rules: ArcSwapOption<CachedRules>,
+    /// Set only in a `what-if` simulation, which calls no webhook: the names of those that it would have called.
+    pub(super) skipped_webhooks: Option<std::sync::Mutex<std::collections::BTreeSet<String>>>,
 }
 
 /// The RBAC rules and the versions they were built from.
@@ -127,7 +136,11 @@ impl Api {
             oidc: None,
             audit: None,
             data_dir: "/var/lib/skein".into(),
+            requests: Requests::default(),
+            collector: std::sync::OnceLock::new(),
+            node: String::new(),
             rules: ArcSwapOption::empty(),
+            skipped_webhooks: None,
         }
     }
 
@@ -152,11 +165,23 @@ impl Api {
         self
     }
 
+    /// Sets this node's name.
+    #[must_use]
+    pub fn with_node(mut self, name: &str) -> Self {
+        name.clone_into(&mut self.node);
+        self
+    }
+
     /// Enables the audit log.
     #[must_use]
     pub fn with_audit(mut self, audit: Audit) -> Self {
         self.audit = Some(audit);
         self
+    }
+
+    /// Returns whether this API serves a `what-if` simulation.
+    pub(super) fn is_simulated(&self) -> bool {
+        self.skipped_webhooks.is_some()
     }
 
     /// Returns the current CRD catalog.

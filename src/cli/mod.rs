@@ -1,21 +1,31 @@
-//! The command line: `agent up | join | token | status | kubeconfig | backup | restore | history | undo | volume | recover |
-//! remove | leave | access | pace | settings | install | uninstall | upgrade | completions`.
+//! The command line. Each command has a module of its own.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod access;
 mod backup;
 mod client;
+mod client_config;
+mod connection;
+mod doctor;
+mod hints;
 mod history;
 mod install;
 mod kubeconfig;
+mod logs;
+mod notify;
+mod progress;
 mod recover;
 mod releases;
 mod settings;
 mod status;
 mod token;
+mod ui;
 mod upgrade;
+mod version;
 mod volume;
+mod what_if;
+mod why;
 
 use std::io::{IsTerminal, Write as _};
 use std::path::PathBuf;
@@ -132,6 +142,35 @@ enum Command {
     Status {
         #[command(flatten)]
         data_dir: DataDirArgs,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: status::Format,
+    },
+    /// Explain an object's state, or list everything that is wrong
+    ///
+    /// Each answer is one sentence, then the evidence, then the command that helps. Works on any machine with a
+    /// kubeconfig, within the rights of its user.
+    Why(why::Args),
+    /// Predict the effects of losing or draining nodes, applying manifests, or scaling
+    ///
+    /// Runs the cluster's own admission, controllers and scheduler on a copy of its state, and changes nothing. Exits
+    /// with 4 if it predicts a problem. Works on any machine with a kubeconfig, within the rights of its user.
+    WhatIf(what_if::Args),
+    /// Print a one-time link that logs a browser in to the web UI
+    ///
+    /// Works on any machine with a kubeconfig. The browser gets the rights of its user.
+    Ui(ui::Args),
+    /// Send a message to a webhook when a problem lasts, and when it ends
+    Notify(notify::Args),
+    /// Check this machine and its network paths to the other members
+    ///
+    /// Changes nothing, takes at most ten seconds, and contacts only members and the addresses that you give. Works
+    /// whether or not the agent runs, and before joining. Exits with 1 if it finds a problem.
+    Doctor(doctor::Args),
+    /// Show the agent's own log, from the systemd journal
+    Logs(logs::Args),
+    /// Print the version of this build, its Kubernetes version and its feature level
+    Version {
         /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: status::Format,
@@ -278,11 +317,11 @@ struct DataDirArgs {
 }
 
 /// Runs the program. Exit codes: 0 for success, 1 for failure (with a message on standard error), 2 for wrong usage,
-/// and 3 if this machine has been removed from its cluster.
+/// 3 if this machine has been removed from its cluster, and 4 if `what-if` predicts a problem.
 pub fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     agent::host::nss::use_builtin_resolvers();
-    let cli = Cli::parse();
+    let cli = Cli::try_parse().unwrap_or_else(|error| hints::exit_with_error(error, &Cli::command()));
     let result = match cli.command {
         Command::Up { settings, log_json } => up(settings, None, log_json, cli.config),
         Command::Join { token, witness, settings, log_json } => {
@@ -323,6 +362,16 @@ pub fn main() -> ExitCode {
         Command::Status { data_dir, output } => {
             resolve_data_dir(data_dir, cli.config).and_then(|path| status::run(&path, output))
         }
+        Command::Ui(args) => ui::run(&args, cli.config),
+        Command::Why(args) => why::run(&args, cli.config),
+        Command::WhatIf(args) => match what_if::run(args, cli.config) {
+            Ok(code) => return code,
+            Err(error) => Err(error),
+        },
+        Command::Notify(args) => notify::run(&args, cli.config),
+        Command::Doctor(args) => from_file(cli.config).and_then(|file| doctor::run(args, file)),
+        Command::Logs(args) => from_file(cli.config).and_then(|file| logs::run(args, file)),
+        Command::Version { output } => version::run(output),
         Command::Kubeconfig { data_dir } => {
             resolve_data_dir(data_dir, cli.config).and_then(|path| kubeconfig::run(&path))
         }

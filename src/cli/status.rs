@@ -96,6 +96,13 @@ pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
     }
 }
 
+/// Returns the report in its JSON form.
+pub async fn document(dir: &Path) -> anyhow::Result<Value> {
+    use crate::agent::admin::join_token::{cluster, level};
+    let report = report(&kubeconfig::read(dir)?, cluster(dir)?, level(dir)?).await?;
+    Ok(serde_json::to_value(Report { displaced: displaced(dir), ..report })?)
+}
+
 fn print(report: &Report) {
     let colour = std::io::stdout().is_terminal() && std::env::var_os("NO_COLOR").is_none();
     let paint = |text: &str, code: u8| if colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() };

@@ -8,7 +8,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use skein_base::transport::Protocol;
 
-use crate::{LogOptions, Session};
+use crate::stats::Page;
+use crate::{LogOptions, PodFilter, Session};
 
 /// A bidirectional byte stream.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -69,6 +70,13 @@ pub enum Call {
     /// The resource usage of the node and its containers. The response is one JSON document: a [`Usage`](crate::Usage)
     /// or an error message.
     Usage,
+    /// Like `Usage`, but answered at once.
+    RecentUsage {
+        /// The pods whose history is wanted.
+        pods: Option<PodFilter>,
+    },
+    /// One of the kubelet's pages. The response is one JSON document: the page's contents or an error message.
+    Scrape(Page),
     /// A certificate signing request from a member that does not hold the CA key. One JSON document in each direction.
     Sign,
     /// A request to join the cluster, and the only call that a non-member may make. One JSON document in each
@@ -76,6 +84,12 @@ pub enum Call {
     Join,
     /// A client connection to a worker's API port, forwarded byte for byte, including TLS.
     Api,
+    /// The same for a worker's web UI port.
+    Ui,
+    /// Spends a login code of the web UI that the remote agent has issued. The response is one JSON document.
+    UiLogin(String),
+    /// A request to probe the network paths to other members, for `agent doctor`. The response is one JSON document.
+    Probe,
     /// A step of `agent upgrade`.
     Upgrade,
     /// An operation on a local volume.

@@ -120,11 +120,13 @@ impl Cluster {
         let address_book = watch::Sender::new(address_book).subscribe();
         let call_server = CallServer::new(
             LocalServices {
+                pages: None,
                 data_path,
                 containers: Arc::new(NoLogs),
                 volume_manager: None,
                 handle,
                 api: None,
+                ui: None,
                 upgrader,
             },
             ca_provider,

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use skein_api::Relay;
+use skein_api::{Api, Relay};
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_io::{Call, Containers, Stream, VolumeOp};
@@ -21,12 +21,14 @@ use skein_volumes::VolumeManager;
 
 use crate::agent::admin::upgrade::Upgrader;
 use crate::agent::bootstrap::join_handshake::JoinServer;
+use crate::agent::doctor::survey;
 use crate::agent::pki::cluster_ca::CaProvider;
 use crate::agent::pki::node_certs;
+use crate::agent::ui::Ui;
 
 use super::address_book::AddressBook;
 use super::api_relay::{MAX_RELAYED, RelayServer};
-use super::{logs, sessions, usage};
+use super::{logs, sessions, stats, usage};
 
 /// Maximum number of container logs streamed to other nodes at once.
 const MAX_LOG_STREAMS: usize = 256;
@@ -34,7 +36,9 @@ const MAX_LOG_STREAMS: usize = 256;
 const MAX_SESSIONS: usize = 256;
 /// Maximum number of concurrent volume syncs from other nodes. Each uses a thread.
 const MAX_VOLUME_SYNCS: usize = 16;
-/// Maximum number of concurrent calls of other kinds. Joins have a separate limit of the same size.
+/// Maximum number of concurrent probes for `agent doctor`. Each takes one of a peer's handshake slots.
+const MAX_PROBE_CALLS: usize = 4;
+/// Maximum number of concurrent calls of other kinds. Joins and scrapes each have a limit of the same size.
 const MAX_OTHER_CALLS: usize = 16;
 /// Timeout for usage, signing and join calls. An unknown peer's connection lives no longer than this either.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -55,6 +59,10 @@ pub struct LocalServices {
     pub handle: Handle,
     /// The API server for relayed requests; `None` on a worker.
     pub api: Option<RelayServer>,
+    /// The web UI; `None` on a worker.
+    pub ui: Option<Arc<Ui>>,
+    /// Builds this node's metrics and statistics.
+    pub pages: Option<Arc<Api>>,
     /// Receives new builds.
     pub upgrader: Arc<Upgrader>,
 }
@@ -67,9 +75,13 @@ struct Inner {
     ca_provider: CaProvider,
     handle: Handle,
     api: Option<RelayServer>,
+    ui: Option<Arc<Ui>>,
+    pages: Option<Arc<Api>>,
+    scrape_permits: Arc<Semaphore>,
     upgrader: Arc<Upgrader>,
     relay_permits: Arc<Semaphore>,
     join_permits: Arc<Semaphore>,
+    probe_permits: Arc<Semaphore>,
     join_server: JoinServer,
     address_book: watch::Receiver<AddressBook>,
     log_permits: Arc<Semaphore>,
@@ -83,7 +95,7 @@ impl CallServer {
     /// Creates a server that runs calls on `tasks` until `shutdown`. It signs certificates only if this node holds the
     /// CA key.
     pub fn new(
-        LocalServices { data_path, containers, volume_manager, handle, api, upgrader }: LocalServices,
+        LocalServices { data_path, containers, volume_manager, handle, api, ui, pages, upgrader }: LocalServices,
         ca_provider: CaProvider,
         join_server: JoinServer,
         address_book: watch::Receiver<AddressBook>,
@@ -101,9 +113,13 @@ impl CallServer {
             ca_provider,
             handle,
             api,
+            ui,
+            pages,
+            scrape_permits: permits(MAX_OTHER_CALLS),
             upgrader,
             relay_permits: permits(MAX_RELAYED),
             join_permits: permits(MAX_OTHER_CALLS),
+            probe_permits: permits(MAX_PROBE_CALLS),
             join_server,
             address_book,
             log_permits,
@@ -147,12 +163,33 @@ impl CallServer {
             Call::Usage => self.spawn(&self.0.other_permits, async move {
                 timeout(CALL_TIMEOUT, usage::serve(&*inner.containers, stream)).await?
             }),
+            Call::RecentUsage { pods } => self.spawn(&self.0.scrape_permits, async move {
+                timeout(CALL_TIMEOUT, usage::serve_recent(&*inner.containers, pods, stream)).await?
+            }),
+            Call::Scrape(page) => self.spawn(&self.0.scrape_permits, async move {
+                let api = inner.pages.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+                timeout(CALL_TIMEOUT, stats::serve(api, page, stream)).await?
+            }),
             Call::Sign => self.spawn(&self.0.other_permits, async move {
                 timeout(CALL_TIMEOUT, node_certs::serve(inner.ca_provider.signer().as_deref(), &from, stream)).await?
             }),
             Call::Api => self.spawn(&self.0.relay_permits, async move {
                 let worker = inner.handle.trust_state().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
                 inner.api.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(Relay { worker, address }, stream).await
+            }),
+            Call::Probe => self.spawn(&self.0.probe_permits, async move {
+                let address_book = inner.address_book.borrow().clone();
+                timeout(CALL_TIMEOUT, survey::serve(&inner.handle, address_book, from, stream)).await?
+            }),
+            Call::Ui => self.spawn(&self.0.relay_permits, async move {
+                let worker = inner.handle.trust_state().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
+                let port = inner.ui.as_ref().and_then(|ui| ui.open_port());
+                let (api, port) = inner.api.as_ref().zip(port).ok_or(io::ErrorKind::Unsupported)?;
+                api.serve_port(port, Relay { worker, address }, stream).await
+            }),
+            Call::UiLogin(code) => self.spawn(&self.0.other_permits, async move {
+                let ui = inner.ui.as_ref().ok_or(io::ErrorKind::Unsupported)?;
+                timeout(CALL_TIMEOUT, ui.web.auth().serve_code(&code, stream)).await?
             }),
             Call::Upgrade => self.spawn(&self.0.other_permits, async move { inner.upgrader.serve(stream).await }),
             Call::Join => self.spawn(&self.0.join_permits, async move {
@@ -193,6 +230,8 @@ impl CallServer {
 fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> Option<&'static str> {
     match call {
         Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
+        // A worker is told only about the path to itself.
+        Call::Probe => None,
         Call::Volume { op: VolumeOp::Send, .. } => Some("read volumes of other nodes"),
         Call::Volume { volume, primary, .. }
             if primary == worker
@@ -203,7 +242,9 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
         Call::Volume { .. } => Some("write or delete copies of volumes that are not its own"),
         Call::Log { .. } => Some("read logs on other nodes"),
         Call::Session(_) => Some("enter containers on other nodes"),
-        Call::Usage => Some("ask what other nodes use"),
+        Call::Usage | Call::RecentUsage { .. } | Call::Scrape(_) => Some("ask what other nodes use"),
+        Call::Ui => None,
+        Call::UiLogin(_) => Some("take over logins to the web UI"),
         Call::Upgrade => Some("upgrade other nodes"),
         Call::Sign => Some("have certificates signed"),
     }
@@ -222,6 +263,8 @@ mod tests {
             log,
             Call::Upgrade,
             Call::Usage,
+            Call::RecentUsage { pods: None },
+            Call::Scrape(skein_io::stats::Page::Summary),
             Call::Sign,
             volume(VolumeOp::Send),
             volume(VolumeOp::Receive),

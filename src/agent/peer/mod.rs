@@ -7,4 +7,5 @@ pub(crate) mod cluster_containers;
 pub mod json_codec;
 pub mod logs;
 pub(crate) mod sessions;
+pub(crate) mod stats;
 pub(crate) mod usage;

@@ -164,6 +164,10 @@ impl Api {
         if !self.meets_conditions(hook, proposed, &request)? {
             return Ok(None);
         }
+        if let Some(skipped) = &self.skipped_webhooks {
+            skipped.lock().unwrap_or_else(std::sync::PoisonError::into_inner).insert(hook.name.clone());
+            return Ok(None);
+        }
         if proposed.dry_run && !hook.supports_dry_run {
             let why = format!("admission webhook {:?} does not support dry run", hook.name);
             return Err(Status::bad_request(why));

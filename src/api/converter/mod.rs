@@ -23,12 +23,19 @@ const MAX_BATCH_BYTES: usize = 512 << 10;
 pub struct Converter {
     client: WebhookClient,
     version: Arc<Version>,
+    calls_webhook: bool,
 }
 
 impl Converter {
     /// Creates a converter to `version`, which reaches webhooks in pods through `containers`.
     pub fn new(handle: Handle, containers: Arc<dyn Containers>, version: Arc<Version>) -> Self {
-        Self { client: WebhookClient { handle, containers }, version }
+        Self { client: WebhookClient { handle, containers }, version, calls_webhook: true }
+    }
+
+    /// Returns a converter that changes only `apiVersion`, as if the CRD had no webhook.
+    #[must_use]
+    pub fn without_webhook(self) -> Self {
+        Self { calls_webhook: false, ..self }
     }
 
     /// Returns one converted entry for each of `entries`.
@@ -65,7 +72,7 @@ impl Converter {
     pub async fn convert(&self, objects: &mut [Value], to: &str) -> Result<(), Status> {
         let storage = &self.version.storage;
         let mut others: Vec<&mut Value> = objects.iter_mut().filter(|object| object["apiVersion"] != to).collect();
-        if let Some(webhook) = storage.webhook.as_ref().filter(|_| !others.is_empty()) {
+        if let Some(webhook) = storage.webhook.as_ref().filter(|_| self.calls_webhook && !others.is_empty()) {
             let originals: Vec<Value> = others.iter_mut().map(|object| object.take()).collect();
             let converted = self.client.review(webhook, &originals, to).await.map_err(failure)?;
             others.iter_mut().zip(converted).for_each(|(object, converted)| **object = converted);

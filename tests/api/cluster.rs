@@ -220,9 +220,7 @@ impl Meters for FakeContainers {
             amounts: ResourceUsage { nano_cores: each, bytes: 1 << 20 },
         });
         let containers = containers.collect();
-        Box::pin(async move {
-            Ok(Usage { at, window: Duration::from_secs(10), node: ResourceUsage::default(), containers })
-        })
+        Box::pin(async move { Ok(Usage { at, window: Duration::from_secs(10), containers, ..Usage::default() }) })
     }
 }
 

@@ -29,4 +29,5 @@ mod statuses;
 mod watchers;
 mod watching;
 mod webhooks;
+mod what_if;
 mod workloads;

@@ -20,8 +20,14 @@ END_TO_END = {
     "clients": ["clients/clients"],
     "differential": ["differential/replay"],
     "e2e": [
-        "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access",
+        "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access", "e2e/ui",
         "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/backup", "e2e/recover", "e2e/damage", "e2e/aggregation",
+        "e2e/monitoring",
+        "e2e/what_if",
+        "e2e/doctor",
+        "e2e/notifications",
+        "e2e/why",
+        "e2e/node_metrics",
     ],
 }
 GATE = [*END_TO_END, *INTEGRATION, "unit", "lint"]
@@ -30,7 +36,7 @@ QUICK_SEEDS = 20
 KNOWN = [*GATE, "seeds", "long"]
 
 # Crates whose unit tests use sockets, files or timers.
-IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api certificates handle io net runtime volumes".split()}
+IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api certificates handle io net runtime volumes web".split()}
 
 # Test binaries by target name, each with the directory of its package.
 Binaries = dict[str, tuple[str, Path]]
@@ -109,5 +115,6 @@ def long() -> list[Job]:
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "fencing")),
         end_to_end("long", "differential/live"),
         end_to_end("long", "clients/tools"),
+        end_to_end("long", "e2e/monitoring", SKEIN_LONG="1"),
         end_to_end("long", "e2e/damage", SKEIN_DAMAGE="20"),
     ]

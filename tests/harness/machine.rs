@@ -24,6 +24,9 @@ const URGENT_SYNC_DELAY: Duration = Duration::from_millis(2);
 /// Delay until any other write is synced.
 const LAZY_SYNC_DELAY: Duration = Duration::from_secs(2);
 
+/// Free memory below which the node is under pressure. Only tests that report gauges reach it.
+const MIN_FREE_MEMORY: u64 = 100 << 20;
+
 /// A simulated host: its clock, its disk, its Docker, and the agent if it is running.
 pub struct Machine {
     /// The fake container runtime, into which tests inject faults.
@@ -158,6 +161,7 @@ impl Machine {
         let seed = [u8::try_from(self.incarnation).expect("few starts"); 32];
         let mut config = config(self.incarnation, seed);
         config.pod_security = self.pod_security;
+        config.kubelet.options.min_free_memory = MIN_FREE_MEMORY;
         config.ballot = self.ballot.clone().unwrap_or(config.ballot);
         config.registers = self.registers.clone().unwrap_or(config.registers);
         let (mut node, report) = Node::new(config, recovered.records, now);

@@ -19,6 +19,9 @@ mod scenario;
 mod script;
 mod show;
 mod visits;
+mod why;
+mod why_paths;
+mod why_workloads;
 mod writes;
 
 use std::path::{Path, PathBuf};

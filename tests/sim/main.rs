@@ -38,6 +38,7 @@ mod levels;
 mod long_absence;
 mod network;
 mod partition_history;
+mod pods_why;
 mod power;
 mod priorities;
 mod quiet;
@@ -59,6 +60,8 @@ mod volumes;
 #[path = "../harness/watchers/mod.rs"]
 mod watchers;
 mod watching;
+mod what_if;
+mod why;
 mod witness;
 mod world;
 

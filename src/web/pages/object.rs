@@ -74,7 +74,7 @@ fn tabs(context: &Context<'_>, key: &Key) -> Vec<(&'static str, &'static str)> {
         ("terminal", "Terminal", *key.kind == POD && context.may("create", key, "exec")),
         ("drain", "Drain", *key.kind == NODE && drain::is_allowed(context.viewer, key)),
         ("yaml", "YAML", true),
-        ("history", "History", true),
+        ("history", "History", context.may("update", key, "")),
     ];
     tabs.into_iter().filter(|(.., is_shown)| *is_shown).map(|(name, label, _)| (name, label)).collect()
 }

@@ -4,14 +4,16 @@ use std::time::Duration;
 
 use maud::{Markup, html};
 
-use skein_insight::{Scope, text};
+use skein_insight::text;
 use skein_node::partition::{ChangeCounts, Names, Partition};
 use skein_object::Key;
-use skein_object::kinds::{NODE, SECRET};
+use skein_object::kinds::NODE;
 
 use super::context::Context;
 use super::parts::{Badge, Tone, ago_text, facts, section};
 
+/// The non-resource path that a user must be allowed to get, to see what a partition has changed.
+const REPORT_PATH: &str = "/skein.dev/partitions";
 /// Maximum number of heal reports on a page.
 const MAX_REPORTS: usize = 5;
 /// Maximum number of nodes named on one side.
@@ -24,7 +26,7 @@ pub fn ongoing(context: &Context<'_>) -> Markup {
         // A partition from a machine that was then removed never heals.
         let exists = |name: &String| scope.get(&Key::cluster(&NODE, name)).found().is_some();
         let open = latest.filter(|partition| partition.healed.is_none() && partition.there.iter().any(exists));
-        html! { @if let Some(partition) = open { (section("Network partition", report(scope, partition))) } }
+        html! { @if let Some(partition) = open { (section("Network partition", report(context, partition))) } }
     })
 }
 
@@ -36,7 +38,7 @@ pub fn healed(context: &Context<'_>, within: Option<Duration>) -> Markup {
             healed.is_some_and(|healed| within.is_none_or(|within| scope.now.since(healed) <= within))
         };
         let all = scope.partitions.iter().rev().filter(is_shown).take(if within.is_some() { 1 } else { MAX_REPORTS });
-        let reports: Vec<Markup> = all.map(|partition| report(scope, partition)).collect();
+        let reports: Vec<Markup> = all.map(|partition| report(context, partition)).collect();
         html! {
             @if !reports.is_empty() && scope.may_list(&NODE, None) {
                 (section("Healed partitions", html! { @for report in &reports { (report) } }))
@@ -45,7 +47,7 @@ pub fn healed(context: &Context<'_>, within: Option<Duration>) -> Markup {
     })
 }
 
-fn report(scope: &Scope<'_>, partition: &Partition) -> Markup {
+fn report(context: &Context<'_>, partition: &Partition) -> Markup {
     html! {
         div.panel.partition.open[partition.healed.is_none()] data-key=(partition.since) {
             p { (headline(partition)) }
@@ -55,7 +57,7 @@ fn report(scope: &Scope<'_>, partition: &Partition) -> Markup {
                 (side("Other side", &partition.there, ""))
             }
             // The report names objects of every kind and namespace.
-            @if scope.may_list(&SECRET, None) { (consequences(partition)) }
+            @if context.viewer.may_get_path(REPORT_PATH) { (consequences(partition)) }
         }
     }
 }

@@ -111,8 +111,9 @@ async fn buttons_need_their_rights() {
     let cluster = Cluster::new();
     cluster.deploy("shop/web", 1);
     let history = format!("{WEB}/history");
-    let pages =
-        [(WEB, "/act/scale"), (WEB, "/act/restart"), (&history, "/act/undo"), ("/o/pods/shop/web-0", "/terminal")];
+    assert_has(&html(&cluster.tenant(&["*"]), &history).await, &["/act/undo"]);
+    assert_eq!(open(&cluster.tenant(&["get", "list"]), &history).await.0, StatusCode::NOT_FOUND);
+    let pages = [(WEB, "/act/scale"), (WEB, "/act/restart"), (WEB, "/history"), ("/o/pods/shop/web-0", "/terminal")];
     for (url, control) in pages {
         assert_has(&html(&cluster.tenant(&["*"]), url).await, &[control]);
         assert_lacks(&html(&cluster.tenant(&["get", "list"]), url).await, &[control]);

@@ -4,21 +4,29 @@ use std::collections::BTreeMap;
 
 use skein_io::metrics::Metrics;
 
-use super::prometheus::Collector;
 use super::prometheus::requests::LONG_RUNNING;
+use super::prometheus::{Collector, Source};
 use super::state::{Api, MAX_SESSIONS};
 use super::{routes, version};
 
 impl Api {
-    /// Sets the source of the other components' metrics. Only the first call has an effect.
-    pub fn set_collector(&self, collector: Collector) {
-        self.collector.set(collector).ok();
+    /// Sets the sources of all other components' metrics, and of the volumes' alone. Only the first call has an effect.
+    pub fn set_collector(&self, all: Source, volumes: Source) {
+        self.collector.set(Collector { all, volumes }).ok();
+    }
+
+    /// Returns the metrics of this node's volumes.
+    pub(super) async fn volume_metrics(&self) -> Metrics {
+        match self.collector.get() {
+            Some(collector) => (collector.volumes)().await,
+            None => Metrics::default(),
+        }
     }
 
     /// Returns this node's metrics, apart from those of pods. A worker serves no API and has no `apiserver_*` series.
     pub async fn node_metrics(&self) -> Metrics {
         let mut metrics = match self.collector.get() {
-            Some(collector) => collector().await,
+            Some(collector) => (collector.all)().await,
             None => Metrics::default(),
         };
         build_info(&mut metrics);

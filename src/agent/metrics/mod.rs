@@ -72,7 +72,12 @@ pub fn install(api: &Arc<Api>, sources: Sources) {
         volumes: Background::new(Duration::ZERO),
         volume_sizes: Background::new(MEASURE_INTERVAL),
     });
-    api.set_collector(Box::new(move || Arc::clone(&collector).collect().boxed()));
+    let for_volumes = Arc::clone(&collector);
+    let volumes = move || {
+        let collector = Arc::clone(&for_volumes);
+        async move { collector.volumes().await }.boxed()
+    };
+    api.set_collector(Box::new(move || Arc::clone(&collector).collect().boxed()), Box::new(volumes));
 }
 
 impl Collector {

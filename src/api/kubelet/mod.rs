@@ -10,6 +10,7 @@ mod summary;
 use axum::body::Body;
 use axum::http::request::Parts;
 use axum::http::{Method, Response, StatusCode};
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -36,7 +37,8 @@ const USUAL_PORT: &str = "10250";
 #[serde(rename_all = "kebab-case")]
 enum Contents {
     Metrics(Metrics),
-    Summary(Value),
+    /// JSON text. As a `Value`, a worker's document could take many times its size in memory.
+    Summary(String),
 }
 
 /// Returns the attributes of a request for a page that only a kubelet has. As upstream, it needs a right on the Node.
@@ -112,10 +114,13 @@ fn addressed_node<'a>(api: &'a Api, head: &'a Parts) -> &'a str {
 
 async fn serve(api: &Api, node: &str, page: Page, head: &Parts, params: &Params) -> Result<Response<Body>, Status> {
     let is_short = page == Page::Summary && params.flag("only_cpu_and_memory");
-    Ok(match contents(api, node, if is_short { Page::CpuAndMemory } else { page }).await? {
-        Contents::Metrics(metrics) => encode::respond(metrics, &head.headers),
-        Contents::Summary(summary) => respond::value(&summary),
-    })
+    match contents(api, node, if is_short { Page::CpuAndMemory } else { page }).await? {
+        Contents::Metrics(metrics) => {
+            let headers = head.headers.clone();
+            blocking(move || encode::respond(metrics, &headers)).await?
+        }
+        Contents::Summary(summary) => Ok(respond::with_type(StatusCode::OK, "application/json", summary + "\n")),
+    }
 }
 
 async fn contents(api: &Api, node: &str, page: Page) -> Result<Contents, Status> {
@@ -123,9 +128,25 @@ async fn contents(api: &Api, node: &str, page: Page) -> Result<Contents, Status>
         api.build_page(page).await
     } else {
         let answer = api.containers.scrape(node, page).await.map_err(Status::unavailable)?;
-        serde_json::from_slice(&answer).unwrap_or_else(|e| Err(format!("invalid answer: {e}")))
+        blocking(move || decode(&answer)).await?
     };
     built.map_err(|why| Status::unavailable(format!("failed to read the metrics of node {node}: {why}")))
+}
+
+/// Decodes another node's answer. A summary is served as it came, so it must be JSON.
+fn decode(answer: &[u8]) -> Result<Contents, String> {
+    let invalid = |error: serde_json::Error| format!("invalid answer: {error}");
+    let contents = serde_json::from_slice::<Result<Contents, String>>(answer).map_err(invalid)??;
+    if let Contents::Summary(text) = &contents {
+        serde_json::from_str::<IgnoredAny>(text).map_err(invalid)?;
+    }
+    Ok(contents)
+}
+
+/// Runs `work` on a blocking thread, because a large page would stall other requests.
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Status> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|error| Status::unavailable(format!("failed to process the metrics: {error}")))
 }
 
 impl Api {
@@ -150,13 +171,24 @@ impl Api {
             Page::CpuAndMemory => self.summary(&self.containers.stats(short).await?, &Metrics::default()),
             Page::Summary => {
                 let has_claims = self.handle.snapshot().on_node(&self.node).any(|pod| !pod.ties.is_empty());
-                let volumes = if has_claims { self.node_metrics().await } else { Metrics::default() };
+                let volumes = if has_claims { self.volume_metrics().await } else { Metrics::default() };
                 self.summary(&self.containers.stats(full).await?, &volumes)
             }
         })
     }
 
     fn summary(&self, stats: &NodeStats, volumes: &Metrics) -> Contents {
-        Contents::Summary(summary::document(&self.node, stats, &self.handle.snapshot(), volumes))
+        Contents::Summary(summary::document(&self.node, stats, &self.handle.snapshot(), volumes).to_string())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remote_summary_must_be_json() {
+        assert!(matches!(decode(br#"{"Ok":{"summary":"{}"}}"#), Ok(Contents::Summary(text)) if text == "{}"));
+        assert!(decode(br#"{"Ok":{"summary":"<html>"}}"#).unwrap_err().starts_with("invalid answer"));
     }
 }

@@ -16,26 +16,48 @@ use prometheus_client::registry::Registry;
 use skein_io::metrics::{Family, MetricKind, Metrics, Series};
 
 use crate::respond::with_type;
+use crate::status::Status;
 
+/// Maximum size of an encoded page. The text repeats names and labels, so it can be far larger than the data.
+const MAX_TEXT_BYTES: usize = 32 << 20;
 const TEXT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// Builds the response to a scrape, in the format and the encoding that `headers` ask for.
 ///
 /// `metrics` may come from an untrusted worker, so families and series with invalid names are left out.
-pub fn respond(metrics: Metrics, headers: &HeaderMap) -> Response<Body> {
+///
+/// # Errors
+/// 503 if the text is too large.
+pub fn respond(metrics: Metrics, headers: &HeaderMap) -> Result<Response<Body>, Status> {
     let is_open = quality(headers, ACCEPT, "application/openmetrics-text") > quality(headers, ACCEPT, "text/plain");
-    let (mut registry, mut body) = (Registry::default(), String::new());
+    let (mut registry, mut body) = (Registry::default(), BoundedText::default());
     registry.register_collector(Box::new(Scrape(metrics)));
-    // Writing to a String cannot fail.
-    let _ = if is_open { text::encode(&mut body, &registry) } else { prometheus_text::encode(&mut body, &registry) };
+    let written =
+        if is_open { text::encode(&mut body, &registry) } else { prometheus_text::encode(&mut body, &registry) };
+    written.map_err(|_| Status::unavailable(format!("the metrics exceed {} MiB as text", MAX_TEXT_BYTES >> 20)))?;
+    let BoundedText(body) = body;
     let media = if is_open { OPEN_METRICS } else { TEXT };
     let Some(packed) = (quality(headers, ACCEPT_ENCODING, "gzip") > 0.0).then(|| gzip(&body)).flatten() else {
-        return with_type(StatusCode::OK, media, body);
+        return Ok(with_type(StatusCode::OK, media, body));
     };
     let mut response = with_type(StatusCode::OK, media, packed);
     response.headers_mut().insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    response
+    Ok(response)
+}
+
+/// A string that refuses to grow past [`MAX_TEXT_BYTES`].
+#[derive(Default)]
+struct BoundedText(String);
+
+impl fmt::Write for BoundedText {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        if self.0.len() + text.len() > MAX_TEXT_BYTES {
+            return Err(fmt::Error);
+        }
+        self.0.push_str(text);
+        Ok(())
+    }
 }
 
 /// Returns the highest `q` with which the header `name` lists `value`, or 0.
@@ -118,7 +140,7 @@ mod tests {
     use super::*;
 
     async fn encoded(metrics: Metrics, accept: &'static str) -> String {
-        let response = respond(metrics, &HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]));
+        let response = respond(metrics, &HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))])).unwrap();
         String::from_utf8(response.into_body().collect().await.unwrap().to_bytes().into()).unwrap()
     }
 
@@ -146,6 +168,20 @@ mod tests {
             let text = encoded(metrics.clone(), accept).await;
             let samples: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
             assert_eq!(samples, [r#"a{n="\"}\nforged 1"} 1"#]);
+        }
+    }
+
+    #[test]
+    fn a_page_that_expands_past_the_limit_is_refused() {
+        let mut metrics = Metrics::default();
+        let family = metrics.gauge("a", "A.");
+        for number in 0..40 {
+            family.add(&[("n", &number.to_string())], 1);
+        }
+        metrics.families[0].name = "a".repeat(1 << 20).into();
+        for accept in ["text/plain", "application/openmetrics-text"] {
+            let headers = HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(accept))]);
+            assert_eq!(respond(metrics.clone(), &headers).unwrap_err().response().status(), 503);
         }
     }
 }

@@ -7,5 +7,13 @@ use futures_util::future::BoxFuture;
 
 use skein_io::metrics::Metrics;
 
-/// Collects the metrics of the agent's other components.
-pub type Collector = Box<dyn Fn() -> BoxFuture<'static, Metrics> + Send + Sync>;
+/// Collects a set of metrics.
+pub type Source = Box<dyn Fn() -> BoxFuture<'static, Metrics> + Send + Sync>;
+
+/// The sources of the metrics of the agent's other components.
+pub struct Collector {
+    /// Collects those of all components.
+    pub all: Source,
+    /// Collects only those of volumes.
+    pub volumes: Source,
+}

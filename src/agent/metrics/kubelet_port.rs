@@ -3,6 +3,7 @@
 //! A firewall that guards the API's port may not know this one, so clients with a public address are refused unless
 //! they are pods or members.
 
+use std::cmp::Reverse;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use ipnet::Ipv4Net;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
-use tokio::task::JoinSet;
+use tokio::task::{AbortHandle, JoinSet};
 
 use skein_api::{Relay, Relays};
 use skein_net::mesh::Directory;
@@ -20,6 +21,8 @@ use crate::config::Config;
 
 /// Maximum number of open connections. The API closes idle ones.
 const MAX_CONNECTIONS: usize = 64;
+/// Maximum number of open connections from one address.
+const MAX_CONNECTIONS_PER_ADDRESS: usize = 8;
 /// Delay before the next accept after one has failed.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(200);
 /// The shared address space of RFC 6598, which VPNs use.
@@ -35,20 +38,37 @@ pub fn serve(
     let api = SocketAddrV4::new(if listen.is_unspecified() { Ipv4Addr::LOCALHOST } else { listen }, config.api_port);
     async move {
         let Some(listener) = bind(listen, port, api.port()).await else { return };
-        let mut clients = JoinSet::new();
+        let (mut clients, mut open) = (JoinSet::new(), Vec::<(Ipv4Addr, AbortHandle)>::new());
         loop {
             let Ok((client, SocketAddr::V4(from))) = listener.accept().await else {
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
             while clients.try_join_next().is_some() {}
+            open.retain(|(_, task)| !task.is_finished());
             let is_own = client.local_addr().is_ok_and(|own| own.ip() == *from.ip());
-            if clients.len() < MAX_CONNECTIONS && (is_own || is_nearby(*from.ip(), pods, &members.borrow())) {
+            if is_own || is_nearby(*from.ip(), pods, &members.borrow()) {
+                if let Some(index) = evicted(&open, *from.ip()) {
+                    open.remove(index).1.abort();
+                }
                 let relay = Relay { worker: node.clone(), address: Some(IpAddr::V4(*from.ip())) };
-                clients.spawn(forward(client, api, relays.clone(), relay));
+                open.push((*from.ip(), clients.spawn(forward(client, api, relays.clone(), relay))));
             }
         }
     }
+}
+
+/// Picks the connection in `open`, oldest first, that must make room for one from `client`: the client's oldest if it
+/// is at its limit, or else, if the port is full, the oldest of the address with the most.
+fn evicted<T>(open: &[(Ipv4Addr, T)], client: Ipv4Addr) -> Option<usize> {
+    let count = |address| open.iter().filter(|(other, _)| *other == address).count();
+    if count(client) >= MAX_CONNECTIONS_PER_ADDRESS {
+        return open.iter().position(|(address, _)| *address == client);
+    }
+    if open.len() < MAX_CONNECTIONS {
+        return None;
+    }
+    (0..open.len()).min_by_key(|&index| Reverse(count(open[index].0)))
 }
 
 async fn bind(address: Ipv4Addr, port: u16, api_port: u16) -> Option<TcpListener> {
@@ -109,5 +129,15 @@ mod tests {
         ] {
             assert_eq!(is_nearby(client.parse().unwrap(), pods, &members), is_served, "{client}");
         }
+    }
+
+    #[test]
+    fn the_address_with_the_most_connections_makes_room() {
+        let host = |number| Ipv4Addr::new(10, 0, 0, number);
+        let mut open = vec![(host(1), ())];
+        open.extend([(host(2), ()); MAX_CONNECTIONS_PER_ADDRESS]);
+        assert_eq!((evicted(&open, host(1)), evicted(&open, host(2))), (None, Some(1)));
+        open.extend((3..=255).map(|number| (host(number), ())).take(MAX_CONNECTIONS - open.len()));
+        assert_eq!((evicted(&open, host(1)), evicted(&open, host(200))), (Some(1), Some(1)));
     }
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use skein_base::ids::{NodeId, Uid};
 use skein_kubelet::action::architecture;
-use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE};
+use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE, is_worker};
 use skein_object::{Key, kinds};
 use skein_routing::members::Member;
 use skein_routing::slices::SERVICE_NAME;
@@ -137,7 +137,11 @@ impl Machine {
         let entry = view.get(service)?;
         let object = entry.value();
         let others = view.list(&kinds::NODE, None).filter(|node| node.key.name != name);
-        let others = others.filter(|node| !node.labels.contains_key(WORKER_ROLE)).filter_map(|node| Member::of(node));
+        // Only a Node with the label needs parsing.
+        let others = others.filter(|node| {
+            !node.labels.contains_key(WORKER_ROLE) || node.typed().is_some_and(|node| !is_worker(&node))
+        });
+        let others = others.filter_map(|node| Member::of(node));
         // All endpoints of a slice share one port.
         let others = others.filter(|other| other.is_reachable && other.api_port == Some(self.api_port));
         let mut servers: Vec<_> = others.map(|other| (other.address, other.name)).collect();

@@ -33,7 +33,7 @@ pub struct Args {
 }
 
 /// Replaces this process with `journalctl`.
-pub fn run(args: Args, from_file: Settings) -> anyhow::Result<()> {
+pub fn run(args: Args, from_file: anyhow::Result<Settings>) -> anyhow::Result<()> {
     if !args.pod.is_empty() {
         let command = hints::as_kubectl(std::env::args_os());
         hints::exit(&format!("`agent logs` shows the agent's own log. For a pod's, run: {command}"));
@@ -42,6 +42,10 @@ pub fn run(args: Args, from_file: Settings) -> anyhow::Result<()> {
     if lines != "all" && lines.parse::<u32>().is_err() {
         hints::exit(&format!("--lines {lines:?}: expected a number, or all"));
     }
+    let from_file = from_file.unwrap_or_else(|error| {
+        eprintln!("agent: warning: {error:#}; using the defaults");
+        Settings::default()
+    });
     let data = args.data.or(from_file.data).unwrap_or_else(|| DATA.into());
     if let Some(file) = Setup::read(&data).and_then(|setup| setup.log_file) {
         let file = quote(&file.to_string_lossy());

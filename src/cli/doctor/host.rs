@@ -1,5 +1,6 @@
 //! Observes the host. Nothing here changes it, or sends anything to another machine.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write as _};
 use std::net::Ipv4Addr;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
@@ -41,9 +42,8 @@ pub async fn observe_into(facts: &mut Facts, config: &Config) {
         tokio::time::timeout(HOST_TIMEOUT, routes::all()),
     );
     disks.extend(docker_disk);
-    let total =
-        |disk: &Disk| if let Observed::Value(space) = disk.space { Some((space.bytes, space.inodes)) } else { None };
-    disks.dedup_by(|next, first| total(next).is_some() && total(next) == total(first));
+    let mut devices = BTreeSet::new();
+    disks.retain(|disk| if let Observed::Value(space) = &disk.space { devices.insert(space.device) } else { true });
     if let Observed::Value(ports) = ports {
         facts.ports = ports;
     }
@@ -106,12 +106,14 @@ async fn disk(path: PathBuf, config: &Config, limit: Duration) -> Disk {
         if let Some(mount) = preflight::missing_disk(&path).filter(|_| !path.exists()) {
             return Err(io::Error::other(format!("/etc/fstab lists {}, which is not mounted", mount.display())));
         }
-        let stats = nix::sys::statvfs::statvfs(&existing(&path)?)?;
+        let path = existing(&path)?;
+        let stats = nix::sys::statvfs::statvfs(&path)?;
         // The fields are 32 bits wide on some targets.
         let wide = |count| u64::try_from(u128::from(count)).unwrap_or_default();
         let block = u64::try_from(u128::from(stats.fragment_size())).unwrap_or_default();
         let (bytes, free_bytes) = (wide(stats.blocks()) * block, wide(stats.blocks_available()) * block);
         Ok(Space {
+            device: path.metadata()?.dev(),
             bytes,
             free_bytes,
             min_free_bytes,

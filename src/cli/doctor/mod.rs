@@ -12,10 +12,10 @@ use std::path::PathBuf;
 use anyhow::bail;
 
 use skein_auth::trust::Invitation;
-use skein_insight::doctor::{Status, judge};
+use skein_insight::doctor::{Check, Status, judge};
 use skein_insight::text::count;
 
-use crate::config::{DATA, Settings};
+use crate::config::{ConfigError, DATA, Settings};
 
 use super::progress::Progress;
 use super::status::Format;
@@ -46,13 +46,15 @@ pub struct Args {
 }
 
 /// Runs all checks and prints them. Fails if one finds a problem, unless a bundle was asked for.
-pub fn run(mut args: Args, from_file: Settings) -> anyhow::Result<()> {
+pub fn run(mut args: Args, from_file: anyhow::Result<Settings>) -> anyhow::Result<()> {
+    let mut config_error = from_file.as_ref().err().map(|error| format!("{error:#}"));
+    let from_file = from_file.unwrap_or_default();
     // In `--bundle TOKEN` the token would otherwise become a file name, and be printed.
     let is_token = |file: &mut PathBuf| file.to_str().is_some_and(super::hints::looks_like_token);
     if let Some(token) = args.bundle.as_mut().and_then(|file| file.take_if(is_token)) {
         args.token = token.to_str().map(str::to_owned);
     }
-    let request = gather::Request {
+    let mut request = gather::Request {
         data: args.settings.data.clone().or_else(|| from_file.data.clone()).unwrap_or_else(|| DATA.into()),
         invitation: args.token.filter(|token| !token.is_empty()).map(|token| Invitation::parse(&token)).transpose()?,
         peers: args.peer,
@@ -60,8 +62,16 @@ pub fn run(mut args: Args, from_file: Settings) -> anyhow::Result<()> {
         flags: args.settings,
         from_file,
     };
-    let (facts, config, parts) = collect(&request, args.bundle.is_some())?;
-    let checks = judge(&facts);
+    let (facts, config, parts) = match collect(&request, args.bundle.is_some()) {
+        // If the invalid value is a flag's, the second attempt fails too.
+        Err(error) if error.is::<ConfigError>() => {
+            config_error = Some(format!("config file: {error:#}"));
+            request.from_file = Settings { data: Some(request.data.clone()), ..Settings::default() };
+            collect(&request, args.bundle.is_some())?
+        }
+        collected => collected?,
+    };
+    let checks: Vec<_> = config_error.map(config_problem).into_iter().chain(judge(&facts)).collect();
     // A closed pipe must not cost the bundle or the exit code.
     std::io::stdout().write_all(render::for_stdout(&facts.node, &checks, args.output).as_bytes()).ok();
     if let Some(file) = args.bundle {
@@ -73,6 +83,11 @@ pub fn run(mut args: Args, from_file: Settings) -> anyhow::Result<()> {
         0 => Ok(()),
         problems => bail!("found {}", count(problems, "problem")),
     }
+}
+
+fn config_problem(error: String) -> Check {
+    let effect = "the agent cannot start with this file, and the other checks ignore it";
+    Status::Problem.of("config", error).evidence([effect.to_owned()])
 }
 
 fn collect(

@@ -232,6 +232,8 @@ pub struct Disk {
 /// The capacity of a file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Space {
+    /// The device number, which identifies the file system.
+    pub device: u64,
     /// Total bytes.
     pub bytes: u64,
     /// Available bytes.

@@ -80,13 +80,24 @@ impl Scrubber {
 
     fn push_field(&self, field: &str, out: &mut String) {
         let (kept, url) = field.split_once("://").map_or((field, None), |(kept, rest)| (kept, Some(rest)));
-        for piece in kept.split_inclusive(|c| !is_word_char(c)) {
-            let word = piece.trim_end_matches(|c| !is_word_char(c));
-            let is_private = looks_like_key(word) || self.private_words.contains(word);
-            out.extend([if is_private { REMOVED } else { word }, &piece[word.len()..]]);
+        for piece in kept.split_inclusive(|c| !is_run_char(c)) {
+            let run = piece.trim_end_matches(|c| !is_run_char(c));
+            if holds_base64(run) {
+                out.extend([REMOVED, &piece[run.len()..]]);
+            } else {
+                self.push_words(piece, out);
+            }
         }
         if let Some(url) = url {
             out.extend(["://", REMOVED, &url[url.trim_end().len()..]]);
+        }
+    }
+
+    fn push_words(&self, text: &str, out: &mut String) {
+        for piece in text.split_inclusive(|c| !is_word_char(c)) {
+            let word = piece.trim_end_matches(|c| !is_word_char(c));
+            let is_private = looks_like_key(word) || self.private_words.contains(word);
+            out.extend([if is_private { REMOVED } else { word }, &piece[word.len()..]]);
         }
     }
 
@@ -178,6 +189,18 @@ fn is_word_char(c: char) -> bool {
     c.is_alphanumeric() || matches!(c, '_' | '-' | '+')
 }
 
+fn is_run_char(c: char) -> bool {
+    is_word_char(c) || matches!(c, '/' | '=')
+}
+
+/// Returns whether `text` holds a base64 key, which slashes may split into short words. Paths rarely mix both cases
+/// and digits.
+fn holds_base64(text: &str) -> bool {
+    let classes = [char::is_ascii_uppercase, char::is_ascii_lowercase, char::is_ascii_digit];
+    text.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '+' | '/' | '='))
+        .any(|run| run.len() >= MIN_KEY_LEN && classes.iter().all(|class| run.chars().any(|c| class(&c))))
+}
+
 /// Returns whether a word looks like hexadecimal or base64. Long object names are lower case and have hyphens.
 fn looks_like_key(word: &str) -> bool {
     word.len() >= MIN_KEY_LEN
@@ -234,5 +257,12 @@ mod tests {
         let expected = "post url=https://[removed] failed\nkey=[removed] é pod=a-long-name-of-a-deployment-5d8f7c9b6-x2x9z\n\
                         start: exec: [removed]\nsaid \"[removed]\", [removed].";
         assert_eq!(Scrubber::for_pods(&pods()).text(&log), expected);
+    }
+
+    #[test]
+    fn a_key_with_slashes_is_removed_and_a_path_stays() {
+        let path = "/var/lib/skein/volumes/default/data0/file";
+        let log = format!("key \"q3Zx8LmT0aB/c9RkW2yHn5Vd/7JpUe4GsXo1+fNiK6w=\", in {path}\n");
+        assert_eq!(Scrubber::default().text(&log), format!("key \"[removed]\", in {path}\n"));
     }
 }

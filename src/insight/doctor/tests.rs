@@ -25,7 +25,14 @@ fn healthy() -> Facts {
         is_taken: true,
         holder: Some(("agent".into(), 7)),
     };
-    let space = Space { bytes: 100 << 30, free_bytes: 50 << 30, inodes: 1000, free_inodes: 900, min_free_bytes: None };
+    let space = Space {
+        device: 1,
+        bytes: 100 << 30,
+        free_bytes: 50 << 30,
+        inodes: 1000,
+        free_inodes: 900,
+        min_free_bytes: None,
+    };
     let own_rules = "table inet skein-0a {\n tcp dport 7443 drop\n}\n";
     Facts {
         node: "n1".into(),
@@ -121,7 +128,7 @@ fn the_clock_that_differs_from_the_others_is_blamed() {
 #[test]
 fn faults_of_the_host_are_named() {
     let space = |free_bytes, free_inodes| {
-        let space = Space { bytes: 100 << 30, free_bytes, inodes: 1000, free_inodes, min_free_bytes: None };
+        let space = Space { device: 1, bytes: 100 << 30, free_bytes, inodes: 1000, free_inodes, min_free_bytes: None };
         move |facts: &mut Facts| facts.disks[0].space = Observed::Value(space)
     };
     only(Status::Problem, "512 MiB free of 100.0 GiB", space(512 << 20, 900));

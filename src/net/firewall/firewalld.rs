@@ -14,7 +14,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits for firewalld and adds our interfaces to its `trusted` zone. Opening `ports` is left to the administrator;
 /// closed ones are logged.
-pub async fn trust(ports: [u16; 2]) {
+pub async fn trust(ports: Vec<u16>) {
     let mut wait = POLL_INTERVAL;
     while !(may_run() && change("add").await) {
         tokio::time::sleep(wait).await;

@@ -104,6 +104,7 @@ impl SandboxServer {
     fn predict(&mut self, scope: &Scope<'_>, scenario: Scenario) -> Result<Prediction, Status> {
         what_if::predict(scope, scenario, self).map_err(|error| match error {
             ScenarioError::Malformed(why) => Status::bad_request(why),
+            ScenarioError::TooLarge(_) => Status::bad_request(error.to_string()),
             ScenarioError::NotFound(key) => Status::not_found(&key),
             ScenarioError::Forbidden(verb, key) => refused(&self.user, &RequestInfo::of_key(verb, &key), ""),
             ScenarioError::OutOfTime => {

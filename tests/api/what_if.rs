@@ -290,3 +290,19 @@ async fn bad_scenarios_get_clear_errors() {
         assert_eq!(predict(&cluster, &apply(&[&object])).await.verdict, Verdict::Problem);
     }
 }
+
+#[tokio::test]
+async fn many_large_pods_are_refused() {
+    let cluster = started().await;
+    let with_template = |name: &str, replicas, bytes: usize| {
+        let mut large = deployment(name, replicas);
+        large["spec"]["template"]["spec"]["containers"][0]["env"] = json!([{"name": "A", "value": "a".repeat(bytes)}]);
+        large
+    };
+    let several: Vec<Value> = (0..5).map(|n| with_template(&format!("web{n}"), 75, 200_000)).collect();
+    for (objects, words) in [(vec![with_template("web", 5_000, 200_000)], "exceed 16 MiB"), (several, "exceed 64 MiB")]
+    {
+        let (code, status) = cluster.post(WHAT_IF, &json!({"apply": {"objects": objects}})).await;
+        assert!(code == 400 && status["message"].as_str().unwrap().contains(words), "{words}: {status}");
+    }
+}

@@ -28,7 +28,7 @@ pub fn manifests(
     let objects = expand_lists(documents)?;
     let subject = format!("Applying {}", count(objects.len(), "object"));
     for (index, object) in objects.into_iter().enumerate() {
-        simulation.check_time()?;
+        simulation.check_limits()?;
         let catalog = simulation.server.catalog(simulation.sandbox.view());
         let key = key_of(&object, namespace, catalog);
         let key = key.map_err(|why| ScenarioError::Malformed(format!("object {}: {why}", index + 1)))?;

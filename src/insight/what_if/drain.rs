@@ -50,7 +50,7 @@ fn evict_all(
         pods.retain(|pod| simulation.sandbox.view().by_uid(pod.uid).is_some_and(|pod| is_active(pod)));
         let mut refused = Vec::new();
         for pod in &pods {
-            simulation.check_time()?;
+            simulation.check_limits()?;
             match simulation.server.write(&mut simulation.sandbox, &pod.key, Write::Evict) {
                 Ok(_) => drop(simulation.nodes.displaced.insert(pod.uid)),
                 Err(refusal) => refused.push((Arc::clone(pod), refusal)),

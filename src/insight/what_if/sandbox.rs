@@ -24,6 +24,8 @@ use super::pod;
 
 /// The distance between two revisions. The bits below it hold the node's tag.
 const REVISION_STEP: u64 = 1 << 16;
+/// Maximum total size of the object versions that one simulation writes, in bytes.
+pub const MAX_WRITTEN_BYTES: usize = 64 << 20;
 /// The ports that a Service may request on the nodes.
 const NODE_PORTS: RangeInclusive<u64> = 30_000..=32_767;
 /// The metadata that an update cannot change.
@@ -51,17 +53,24 @@ pub struct Sandbox {
     pub(super) events: Vec<Arc<WatchEvent>>,
     /// The keys of all changed objects.
     pub(super) touched: BTreeSet<Key>,
+    /// The total size of the published object versions, which the watch history may keep.
+    written_bytes: usize,
 }
 
 impl Sandbox {
     pub(super) fn new(view: Snapshot, wall: Wall, has_quorum: bool) -> Self {
         let now = Now { mono: Mono(Duration::ZERO), wall };
-        Self { view, now, has_quorum, events: Vec::new(), touched: BTreeSet::new() }
+        Self { view, now, has_quorum, events: Vec::new(), touched: BTreeSet::new(), written_bytes: 0 }
     }
 
     /// Returns the current state.
     pub fn view(&self) -> &Snapshot {
         &self.view
+    }
+
+    /// Returns whether the simulation has written more than it may.
+    pub(super) fn is_full(&self) -> bool {
+        self.written_bytes > MAX_WRITTEN_BYTES
     }
 
     /// Applies a change and publishes it at once.
@@ -235,6 +244,7 @@ impl Sandbox {
 
     fn publish(&mut self, key: &Key, entry: Option<Arc<Entry>>) {
         let revision = self.next_revision();
+        self.written_bytes += entry.as_ref().map_or(0, |entry| entry.json.len());
         self.events.extend(self.view.publish(key, entry, revision));
         self.touched.insert(key.clone());
     }

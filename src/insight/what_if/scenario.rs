@@ -56,6 +56,9 @@ pub enum ScenarioError {
     /// The user lacks the right to perform this verb on this object.
     #[error("cannot {0} {1}")]
     Forbidden(&'static str, Key),
+    /// The simulation would need too much memory.
+    #[error("the scenario is too large to simulate: its objects and pods exceed {0} MiB")]
+    TooLarge(usize),
     /// The simulation ran out of time.
     #[error("the simulation did not settle in time")]
     OutOfTime,

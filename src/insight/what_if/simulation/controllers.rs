@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_base::time::{Mono, Now};
-use skein_control::controllers::{self, Controller};
+use skein_control::controllers::{self, Controller, MAX_DEPENDENTS_PER_PLAN};
 use skein_object::pod_security::Rules;
 use skein_object::{Key, kinds, write};
 use skein_state::storage;
@@ -16,10 +16,13 @@ use skein_state::store::{Change, Rejected, Snapshot, WatchEvent};
 use crate::text::time;
 use crate::what_if::quorum::Authority;
 use crate::what_if::sandbox::Sandbox;
+use crate::what_if::scenario::ScenarioError;
 use crate::what_if::server::ApiServer;
 
 /// Maximum virtual time of a simulation.
 const MAX_WAIT: Duration = Duration::from_secs(24 * 3_600);
+/// Maximum total size of the pods that one reconcile may plan, in bytes.
+const MAX_PLAN_BYTES: usize = 16 << 20;
 /// Number of times in a row that a key may ask for a later reconcile without changing anything.
 const MAX_IDLE_WAITS: u8 = 5;
 /// The controllers that follow the calendar or the load, and not the scenario.
@@ -67,8 +70,14 @@ impl Controllers {
     }
 
     /// Reconciles one key. Returns whether any was due.
-    pub fn run(&mut self, sandbox: &mut Sandbox, server: &mut dyn ApiServer, authority: Authority) -> bool {
-        let Some(work) = self.due.pop_first() else { return false };
+    pub fn run(
+        &mut self,
+        sandbox: &mut Sandbox,
+        server: &mut dyn ApiServer,
+        authority: Authority,
+    ) -> Result<bool, ScenarioError> {
+        let Some(work) = self.due.pop_first() else { return Ok(false) };
+        check_plan_size(sandbox.view(), &work)?;
         let reconcile =
             if authority == Authority::Leader { controllers::reconcile } else { controllers::reconcile_as_caretaker };
         let plan = reconcile(work.0, sandbox.view(), &work.1, sandbox.now);
@@ -82,7 +91,10 @@ impl Controllers {
                     .refused
                     .get(&work)
                     .is_some_and(|(first, _)| *first.kind == kinds::POD && first.kind == key.kind);
-            if !is_doomed && let Err(why) = apply(sandbox, server, work.0, change) {
+            if !is_doomed
+                && !sandbox.is_full()
+                && let Err(why) = apply(sandbox, server, work.0, change)
+            {
                 self.refused.entry(work.clone()).or_insert((key, why));
             }
         }
@@ -91,7 +103,7 @@ impl Controllers {
         if has_changed {
             self.due.insert(work);
         }
-        true
+        Ok(true)
     }
 
     /// Queues the refused plans again if they may succeed by now. Returns whether there are any.
@@ -124,6 +136,23 @@ impl Controllers {
             self.timers.insert(work.clone(), sandbox.now.mono + wait);
         }
     }
+}
+
+/// Fails if a reconcile could take too much memory. It builds all its pods before the sandbox sees the first.
+fn check_plan_size(view: &Snapshot, (controller, key): &Work) -> Result<(), ScenarioError> {
+    let Some(owner) = view.get(key).filter(|owner| owner.json.len() * MAX_DEPENDENTS_PER_PLAN > MAX_PLAN_BYTES) else {
+        return Ok(());
+    };
+    let spec = owner.value().get_mut("spec").map(Value::take).unwrap_or_default();
+    let number = |field: &str| spec[field].as_u64().and_then(|number| usize::try_from(number).ok());
+    let pods = match controller {
+        Controller::ReplicaSet | Controller::ReplicationController | Controller::StatefulSet => number("replicas"),
+        Controller::Job => number("parallelism"),
+        Controller::DaemonSet => Some(view.list(&kinds::NODE, None).count()),
+        _ => None,
+    };
+    let bytes = pods.unwrap_or(0).min(MAX_DEPENDENTS_PER_PLAN) * spec.to_string().len();
+    if bytes > MAX_PLAN_BYTES { Err(ScenarioError::TooLarge(MAX_PLAN_BYTES >> 20)) } else { Ok(()) }
 }
 
 /// Returns whether a Job or a rollout would time out after `wait`. Simulated pods neither finish nor take time to

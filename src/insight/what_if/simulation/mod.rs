@@ -12,7 +12,7 @@ use skein_object::kinds;
 use crate::Scope;
 
 use super::quorum::Authority;
-use super::sandbox::Sandbox;
+use super::sandbox::{MAX_WRITTEN_BYTES, Sandbox};
 use super::scenario::ScenarioError;
 use super::server::ApiServer;
 use super::services::Services;
@@ -62,32 +62,35 @@ impl<'a> Simulation<'a> {
     /// Runs until nothing is left to do.
     ///
     /// # Errors
-    /// [`ScenarioError::OutOfTime`] if that takes too long.
+    /// Fails if that takes too much time or memory.
     pub fn settle(&mut self) -> Result<(), ScenarioError> {
         loop {
-            self.check_time()?;
+            self.check_limits()?;
             self.dispatch_events();
-            if !self.step() {
+            if !self.step()? {
                 return Ok(());
             }
         }
     }
 
-    /// Fails if the simulation has used up its time.
-    pub fn check_time(&self) -> Result<(), ScenarioError> {
+    /// Fails if the simulation has used up its time or its memory.
+    pub fn check_limits(&self) -> Result<(), ScenarioError> {
+        if self.sandbox.is_full() {
+            return Err(ScenarioError::TooLarge(MAX_WRITTEN_BYTES >> 20));
+        }
         if self.server.is_out_of_time() { Err(ScenarioError::OutOfTime) } else { Ok(()) }
     }
 
     /// Does the next piece of work. Returns whether there was any.
-    fn step(&mut self) -> bool {
+    fn step(&mut self) -> Result<bool, ScenarioError> {
         let Self { scope, sandbox, server, authority, controllers, scheduler, nodes, services } = self;
         if *authority != Authority::Nobody
-            && (controllers.run(sandbox, &mut **server, *authority) || scheduler.run(sandbox, &**server, *authority))
+            && (controllers.run(sandbox, &mut **server, *authority)? || scheduler.run(sandbox, &**server, *authority))
         {
-            return true;
+            return Ok(true);
         }
         services.check(sandbox.view());
-        nodes.run(sandbox, scope) || controllers.retry_refused() || controllers.advance_clock(sandbox)
+        Ok(nodes.run(sandbox, scope) || controllers.retry_refused() || controllers.advance_clock(sandbox))
     }
 
     fn dispatch_events(&mut self) {

@@ -1,7 +1,7 @@
 //! The web UI's port. A trusted member serves it. A worker, which must not see credentials, relays it to one.
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,9 +28,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// Maximum number of connections to the UI.
 const MAX_CONNECTIONS: usize = 512;
 
+/// The file in the data directory that holds the port that belongs to the UI.
+const PORT_FILE: &str = "ui-port";
+
 /// The UI's port, and whether it is open.
 pub struct UiPort {
     node: String,
+    dir: PathBuf,
     listen: Ipv4Addr,
     port: Option<u16>,
     handle: Handle,
@@ -44,20 +48,22 @@ impl UiPort {
         let node = config.node_name.clone();
         let why = if config.ui_port.is_some() { "has not started yet" } else { "is turned off by the setting ui-port" };
         let state = watch::Sender::new(Err(format!("the web UI of node {node} {why}")));
-        Self { node, listen: config.listen, port: config.ui_port, handle, state }
+        Self { node, dir: config.data.clone(), listen: config.listen, port: config.ui_port, handle, state }
     }
 
     /// Waits until the port is free, and binds it. Returns `None` if the UI is turned off.
     pub async fn bind(&self) -> Option<TcpListener> {
         let port = self.port?;
+        let is_own = is_recorded(&self.dir, port);
         loop {
-            let bound = match claimant(&self.handle.snapshot(), &self.node, port) {
+            let bound = match claimant(&self.handle.snapshot(), &self.node, port).filter(|_| !is_own) {
                 Some(object) => Err(format!("{object} uses it")),
                 None => TcpListener::bind((self.listen, port)).await.map_err(|error| error.to_string()),
             };
             let node = &self.node;
             let why = match bound {
                 Ok(listener) => {
+                    record(&self.dir, port);
                     drop(self.state.send_replace(Ok(port)));
                     tracing::info!(port, "serving the web UI; `agent ui` prints a login link");
                     return Some(listener);
@@ -73,6 +79,30 @@ impl UiPort {
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
+}
+
+/// Makes the port the UI's for good, unless a pod has it. Called before the data path starts, which then leaves it alone.
+pub fn reserve_port(config: &Config, snapshot: &Snapshot) {
+    if let Some(port) = config.ui_port.filter(|port| claimant(snapshot, &config.node_name, *port).is_none()) {
+        record(&config.data, port);
+    }
+}
+
+/// Returns the port if it is the UI's. Browsers hold sessions for that origin, so no pod may get it.
+pub fn reserved_port(config: &Config) -> Option<u16> {
+    config.ui_port.filter(|port| is_recorded(&config.data, *port))
+}
+
+fn record(dir: &Path, port: u16) {
+    if !is_recorded(dir, port)
+        && let Err(error) = std::fs::write(dir.join(PORT_FILE), format!("{port}\n"))
+    {
+        tracing::warn!(%error, "failed to record the web UI's port");
+    }
+}
+
+fn is_recorded(dir: &Path, port: u16) -> bool {
+    std::fs::read_to_string(dir.join(PORT_FILE)).is_ok_and(|text| text.trim().parse() == Ok(port))
 }
 
 /// Returns an object that is served on the host's `port`. It goes first even if its socket is not open yet, as after
@@ -143,6 +173,8 @@ impl Histories for DiskHistories {
 mod tests {
     use serde_json::json;
 
+    use skein_base::ids::{Revision, Uid};
+
     use super::*;
 
     #[test]
@@ -152,8 +184,10 @@ mod tests {
         let balancer = json!({"type": "LoadBalancer", "ports": [{"port": 7002, "protocol": "TCP"}]});
         let internal = json!({"type": "ClusterIP", "ports": [{"port": 7003}]});
         for (kind, name, spec) in [(&POD, "a", pod), (&SERVICE, "b", balancer), (&SERVICE, "c", internal)] {
-            let (key, revision) = (Key::new(kind, "default", name), snapshot.revision());
-            let entry = Entry::of(key.clone(), revision, &json!({"metadata": {"name": name}, "spec": spec}));
+            let (key, revision) = (Key::new(kind, "default", name), Revision(snapshot.revision().0 + 1));
+            let uid = Uid::derived(&[name.as_bytes()]).to_string();
+            let entry =
+                Entry::of(key.clone(), revision, &json!({"metadata": {"name": name, "uid": uid}, "spec": spec}));
             snapshot.publish(&key, Some(Arc::new(entry)), revision);
         }
         let claimed = |node| [7001, 7002, 7003, 700].map(|port| claimant(&snapshot, node, port).is_some());

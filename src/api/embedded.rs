@@ -126,7 +126,18 @@ impl Api {
         decision.map(drop).map_err(|status| status.message)
     }
 
-    /// Audits a request for a path that every authenticated user may call. An anonymous caller's counts as refused.
+    /// Audits an access that the caller has authorized by another right.
+    pub fn audit_allowed(&self, caller: &Caller, access: &Access<'_>) {
+        self.record(caller, &access.uri(), Trace { info: Some(access.info()), allowed: true, ..Trace::default() });
+    }
+
+    /// Returns whether `user` may get a non-resource path.
+    pub fn allows_path(&self, user: &User, path: &str) -> bool {
+        let info = RequestInfo { verb: "get".into(), path: Some(path.into()), ..RequestInfo::default() };
+        self.decide(user, &info.attributes()).allowed
+    }
+
+    /// Audits a request for a non-resource path that the user may call. An anonymous caller's counts as refused.
     pub fn audit_path(&self, caller: &Caller, verb: &str, path: &str) {
         let info = RequestInfo { verb: verb.into(), path: Some(path.into()), ..RequestInfo::default() };
         self.record(caller, path, Trace { info: Some(info), allowed: !caller.user.is_anonymous(), ..Trace::default() });

@@ -15,6 +15,7 @@ use super::auth::Verifier;
 use super::auth_request::bearer;
 use super::authenticate::ClientCert;
 use super::clock::now;
+use super::relays::Relay;
 use super::respond;
 use super::state::{Api, Call};
 use super::status::{Details, Status};
@@ -76,7 +77,9 @@ pub(super) fn issue(call: &Call) -> Result<Response<Body>, Status> {
         let message = "a login link needs the user's own certificate or token, without impersonation";
         return Err(Status::access_denied(message.into(), Details::default()));
     };
-    Ok(respond::value(&request.codes.issue(&call.identity, proof).map_err(Status::unavailable)?))
+    let mut document = request.codes.issue(&call.identity, proof).map_err(Status::unavailable)?;
+    document["relayed"] = call.head.extensions.get::<Relay>().is_some().into();
+    Ok(respond::value(&document))
 }
 
 /// Verifies [`Proof`]s as the API verifies the credentials of a request.

@@ -32,6 +32,8 @@ struct Issued {
     code: String,
     port: u16,
     address: String,
+    /// Whether a worker relayed the request, whose own UI port may be another or off.
+    relayed: bool,
     user: String,
     expiration_seconds: u64,
 }
@@ -56,6 +58,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
 fn link(issued: &Issued, server: &str, host: Option<&str>) -> anyhow::Result<Url> {
     let host = match (host, server.parse::<IpAddr>()) {
         (Some(host), _) => host.trim_start_matches("https://").trim_end_matches('/').to_owned(),
+        (None, _) if issued.relayed => issued.address.clone(),
         // A node's own kubeconfig names loopback, but the browser is usually on another machine.
         (None, Ok(address)) if address.is_loopback() => issued.address.clone(),
         (None, Ok(IpAddr::V6(address))) => format!("[{address}]"),
@@ -76,7 +79,7 @@ mod tests {
     #[test]
     fn the_link_names_a_host_that_a_browser_reaches() {
         let (code, address) = ("c.n1".into(), "192.0.2.1".into());
-        let issued = Issued { code, port: 7843, address, user: String::new(), expiration_seconds: 600 };
+        let issued = Issued { code, port: 7843, address, relayed: false, user: String::new(), expiration_seconds: 600 };
         for (server, host, expected) in [
             ("127.0.0.1", None, Some("192.0.2.1:7843")),
             ("nas.example", None, Some("nas.example:7843")),
@@ -87,5 +90,7 @@ mod tests {
             let expected = expected.map(|host| format!("https://{host}/login#c.n1"));
             assert_eq!(link(&issued, server, host).ok().map(String::from), expected);
         }
+        let relayed = link(&Issued { relayed: true, ..issued }, "worker.example", None).unwrap();
+        assert_eq!(relayed.host_str(), Some("192.0.2.1"));
     }
 }

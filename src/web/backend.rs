@@ -25,6 +25,10 @@ const USAGE_MAX_AGE: Duration = Duration::from_secs(25);
 const USAGE_EXPIRY: Duration = Duration::from_secs(120);
 /// Maximum number of histories kept in memory.
 const MAX_CACHED_HISTORIES: usize = 4;
+/// An object's history is read again only after this many times as long as the last read took.
+const HISTORY_REST_FACTOR: u32 = 20;
+/// Maximum length of that rest.
+const MAX_HISTORY_REST: Duration = Duration::from_secs(10);
 /// Maximum number of attempts at an undo while the object keeps changing.
 const MAX_UNDO_ATTEMPTS: usize = 5;
 /// The characters that are escaped in a segment of a path.
@@ -79,6 +83,15 @@ struct Measured {
     usage: Option<(Instant, Arc<Usage>)>,
 }
 
+/// A history, and the version of the object for which it was read.
+#[derive(Clone)]
+struct ReadHistory {
+    entry: Arc<Entry>,
+    history: Arc<Value>,
+    /// The earliest time for the next read.
+    rest_until: Instant,
+}
+
 /// The agent, as the UI uses it.
 pub struct Backend {
     pub(crate) api: Arc<Api>,
@@ -88,7 +101,7 @@ pub struct Backend {
     usage: Mutex<BTreeMap<Meter, Measured>>,
     /// Counts the measurements that have arrived.
     pub(crate) measurements: watch::Sender<u64>,
-    recent_histories: Mutex<VecDeque<(Arc<Entry>, Arc<Value>)>>,
+    recent_histories: Mutex<VecDeque<ReadHistory>>,
     /// Reading a history loads the whole write-ahead log, so only one is read at a time.
     history_permit: Arc<Semaphore>,
 }
@@ -155,16 +168,23 @@ impl Backend {
     }
 
     pub(crate) async fn history(&self, entry: Arc<Entry>) -> Result<Arc<Value>, Failure> {
-        let is_current = |known: &Entry| known.key == entry.key && known.revision == entry.revision;
-        if let Some((_, history)) = lock(&self.recent_histories).iter().find(|(known, _)| is_current(known)) {
-            return Ok(Arc::clone(history));
+        let last = || lock(&self.recent_histories).iter().find(|read| read.entry.key == entry.key).cloned();
+        while let Some(last) = last() {
+            if last.entry.revision >= entry.revision {
+                return Ok(last.history);
+            }
+            if last.rest_until <= Instant::now() {
+                break;
+            }
+            tokio::time::sleep_until(last.rest_until).await;
         }
-        let key = entry.key.clone();
+        let (key, started) = (entry.key.clone(), Instant::now());
         let history = self.with_histories(Box::new(move |histories| histories.read(&key))).await?;
         let history = Arc::new(history.map_err(Failure::internal)?);
         let mut recent = lock(&self.recent_histories);
         recent.truncate(MAX_CACHED_HISTORIES - 1);
-        recent.push_front((entry, Arc::clone(&history)));
+        let rest_until = Instant::now() + MAX_HISTORY_REST.min(started.elapsed() * HISTORY_REST_FACTOR);
+        recent.push_front(ReadHistory { entry, history: Arc::clone(&history), rest_until });
         Ok(history)
     }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use skein_node::{CARETAKER, LEADER};
 use skein_object::{Key, kinds};
 
-use super::backend::{Backend, Failure};
+use super::backend::{Backend, Failure, lock};
 use super::pages::{self, Page};
 use super::streams::Events;
 use super::viewer::Viewer;
@@ -65,11 +65,13 @@ impl LivePage {
     async fn render(mut self) -> Result<(Self, Page), Failure> {
         let (permit, runtime) = (RENDER_PERMITS.acquire().await, tokio::runtime::Handle::current());
         let work = move || {
-            let (_permit, started) = (permit, Instant::now());
+            let started = Instant::now();
+            *lock(&self.viewer.render_permit) = permit.ok();
             self.inputs = fingerprint(self.viewer.backend());
             self.viewer.refresh();
             let (path, query) = self.url.split_once('?').unwrap_or((&self.url, ""));
             let page = runtime.block_on(pages::render(&self.viewer, path, query));
+            drop(lock(&self.viewer.render_permit).take());
             self.took = started.elapsed();
             (self, page)
         };

@@ -81,10 +81,13 @@ impl Web {
             (Method::GET, path @ ("/-/page" | "/-/logs")) | (Method::POST, path @ "/-/terminal") => {
                 return self.stream(path, query, session, caller).await;
             }
-            (Method::POST, "/-/act") => self.act(caller, field(query, "url"), &http::body(request).await?).await?,
+            (Method::POST, "/-/act") => {
+                self.act(session, caller, field(query, "url"), &http::body(request).await?).await?
+            }
             (Method::POST, "/-/input") => {
                 self.terminals.input(&session, query, http::body(request).await?).await.map(|()| String::new())?
             }
+            (Method::POST, "/-/whoami") => caller.user.name,
             (Method::POST, "/-/logout") => {
                 self.auth.log_out(&secret);
                 self.backend.api.audit_path(&caller, "delete", AUDITED_LOGIN);
@@ -113,11 +116,17 @@ impl Web {
         Ok(http::document(StatusCode::OK, &json!({"session": outcome?.1, "user": caller.user.name})))
     }
 
-    /// Runs an action in a task of its own, so that closing the tab does not leave it half done.
-    async fn act(&self, caller: Caller, path: String, form: &[u8]) -> Result<String, Failure> {
+    /// Runs an action in a task of its own, so that closing the tab does not leave it half done. It stops with its session.
+    async fn act(&self, session: Arc<Login>, caller: Caller, path: String, form: &[u8]) -> Result<String, Failure> {
         let (viewer, form) =
             (Viewer::new(Arc::clone(&self.backend), caller), String::from_utf8_lossy(form).into_owned());
-        let action = async move { tokio::time::timeout(ACTION_TIMEOUT, pages::act(&viewer, &path, &form)).await.ok() };
+        let auth = Arc::clone(&self.auth);
+        let action = async move {
+            tokio::select! {
+                outcome = tokio::time::timeout(ACTION_TIMEOUT, pages::act(&viewer, &path, &form)) => outcome.ok(),
+                () = auth.ended(&session) => None,
+            }
+        };
         let outcome = tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(action)).await;
         let unfinished = || Failure::new(StatusCode::GATEWAY_TIMEOUT, "The action did not finish.");
         outcome.ok().flatten().flatten().ok_or_else(unfinished)?

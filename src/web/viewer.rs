@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use hyper::{Method, StatusCode};
 use serde_json::Value;
+use tokio::sync::SemaphorePermit;
 
 use skein_api::{Access, Caller};
 use skein_auth::trust::User;
@@ -18,6 +19,8 @@ use super::backend::{Backend, Failure, lock, now};
 
 /// The API group of resource usage.
 const METRICS_GROUP: &str = "metrics.k8s.io";
+/// The path under which findings appear in the audit log.
+const WHY_PATH: &str = "/skein.dev/why";
 
 /// One user's view of one page. A live page keeps its viewer, so that each read is audited once, though it is
 /// authorized at every refresh.
@@ -26,11 +29,19 @@ pub struct Viewer {
     caller: Caller,
     snapshot: Snapshot,
     audited: Mutex<BTreeSet<(String, bool)>>,
+    /// The permit under which a page is being rendered. It is given up before waiting for the disk.
+    pub(crate) render_permit: Mutex<Option<SemaphorePermit<'static>>>,
 }
 
 impl Viewer {
     pub(crate) fn new(backend: Arc<Backend>, caller: Caller) -> Self {
-        Self { snapshot: backend.handle.snapshot(), backend, caller, audited: Mutex::default() }
+        Self {
+            snapshot: backend.handle.snapshot(),
+            backend,
+            caller,
+            audited: Mutex::default(),
+            render_permit: Mutex::default(),
+        }
     }
 
     /// Moves on to the latest Snapshot.
@@ -122,13 +133,13 @@ impl Viewer {
 
     /// Returns everything that is wrong now, in one namespace or in all.
     pub fn problems(&self, namespace: Option<&str>) -> Report {
-        self.record_why();
+        self.record_path(WHY_PATH);
         self.with_scope(|scope| why::problems(scope, namespace))
     }
 
     /// Explains an object's state. `None` if the user may not read it.
     pub fn explain(&self, key: &Key) -> Option<Report> {
-        self.record_why();
+        self.record_path(WHY_PATH);
         self.with_scope(|scope| why::explain(scope, key))
     }
 
@@ -169,9 +180,18 @@ impl Viewer {
     /// Returns an object's history, in the form of `agent history -o json`. It is read from disk once per revision.
     ///
     /// # Errors
-    /// As [`Self::get`], or 500 if the history cannot be read.
+    /// As [`Self::get`]. 403 without the right to update the object, since earlier values may have been removed for
+    /// a reason. 500 if the history cannot be read.
     pub async fn history(&self, key: &Key) -> Result<Arc<Value>, Failure> {
-        self.backend.history(self.get(key)?).await
+        let (entry, update) = (self.get(key)?, Access::of_key("update", key));
+        let forbidden = |message| Failure::new(StatusCode::FORBIDDEN, message);
+        self.backend.api.check(self.user(), &update).map_err(forbidden)?;
+        let read = Access { subresource: "history", ..Access::of_key("get", key) };
+        if lock(&self.audited).insert((read.uri(), true)) {
+            self.backend.api.audit_allowed(&self.caller, &read);
+        }
+        drop(lock(&self.render_permit).take());
+        self.backend.history(entry).await
     }
 
     /// Reverts one change of an object's history with an update as the user.
@@ -192,10 +212,18 @@ impl Viewer {
         decision.map_err(|message| Failure::new(StatusCode::FORBIDDEN, message))
     }
 
-    fn record_why(&self) {
-        const PATH: &str = "/skein.dev/why";
-        if lock(&self.audited).insert((PATH.to_owned(), true)) {
-            self.backend.api.audit_path(&self.caller, "get", PATH);
+    /// Returns whether the user may get a non-resource path, and audits that if so.
+    pub fn may_get_path(&self, path: &str) -> bool {
+        let is_allowed = self.backend.api.allows_path(self.user(), path);
+        if is_allowed {
+            self.record_path(path);
+        }
+        is_allowed
+    }
+
+    fn record_path(&self, path: &str) {
+        if lock(&self.audited).insert((path.to_owned(), true)) {
+            self.backend.api.audit_path(&self.caller, "get", path);
         }
     }
 }
@@ -219,6 +247,9 @@ mod tests {
         }
         let viewer = crate::fixture::viewer(User { name: "jane".into(), ..User::default() }, &objects);
         assert_eq!(viewer.namespaces(), ["shop"]);
+        let history = viewer.history(&Key::new(&kinds::POD, "shop", "web")).await;
+        assert_eq!(history.unwrap_err().status, StatusCode::FORBIDDEN);
+        assert!(!viewer.may_get_path("/skein.dev/partitions"));
         let pods = viewer.list(&kinds::POD, None).unwrap();
         assert_eq!(pods.iter().map(|pod| pod.key.namespace.as_str()).collect::<Vec<_>>(), ["shop"]);
         assert!(viewer.list(&kinds::POD, Some("bank")).is_err() && viewer.list(&kinds::SECRET, None).is_err());

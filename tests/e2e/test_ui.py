@@ -199,6 +199,9 @@ class Ui(unittest.TestCase):
             browser.wait(name, "h1")
             self.assertNotRegex(browser.run("return document.body.innerHTML"), "bank|vault|talk")
         browser.wait("till", "main")
+        browser.open(link())
+        browser.click("#confirm button", "Cancel")
+        browser.wait("shop:clerk", "header")
         bearer = "-H", f"Authorization: Bearer {browser.run('return localStorage.session')}"
         self.assertEqual(status("/-/logs?object=pod/vault&namespace=bank", *bearer), 403)
         self.assertEqual(status("/-/terminal?pod=till&namespace=shop", "-X", "POST", *bearer), 403)
@@ -222,6 +225,9 @@ class Ui(unittest.TestCase):
 
     def test_11_a_taken_port_stops_only_the_ui(self):
         browser = self.log_in(link("--context=n2"))
+        # Once the UI has had its port, a Service does not get it.
+        kubectl("expose", "deployment/talk", "--name=usurper", "--type=LoadBalancer", f"--port={PORT}")
+        eventually("the Service at n2", lambda: get("--context=n2", "service", "usurper"))
         testnet("kill", "n2")
         browser.wait("Offline", "#offline")
         squat = f"import socket, time; s = socket.create_server(('', {PORT})); print(flush=True); time.sleep(600)"
@@ -234,6 +240,7 @@ class Ui(unittest.TestCase):
                 squatter.kill()
         # Sessions do not outlast the agent.
         browser.wait("Log in", "h1")
+        kubectl("delete", "service", "usurper")
 
     def test_12_a_worker_relays_and_a_revoked_certificate_ends_its_session(self):
         function("make_host", "n4")

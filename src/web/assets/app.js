@@ -136,7 +136,11 @@ function showLogin(message) {
 async function logIn(fields) {
   try {
     const attempt = () => post("login", {}, new URLSearchParams(fields));
-    const { session } = await attempt().catch((error) => (error instanceof Refusal ? Promise.reject(error) : attempt()));
+    const { session, user } = await attempt().catch((error) => (error instanceof Refusal ? Promise.reject(error) : attempt()));
+    // Anybody can send a link, so one must not make this browser another user unnoticed.
+    const current = localStorage.session && (await post("whoami").catch(() => ({}))).message;
+    const question = `You are logged in as ${current}. Log in as ${user} instead?`;
+    if (current && current !== user && !(await confirmed(question))) return load();
     if (localStorage.session) post("logout").catch(() => {});
     localStorage.session = session;
   } catch (error) {

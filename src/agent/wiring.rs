@@ -59,7 +59,7 @@ use super::pki::node_certs::{NodeCertManager, extra_names, name_changes};
 use super::pki::token_secrets::{self, TokenSecretWriter};
 use super::pki::{csr_signer, front_proxy};
 use super::traffic::{RouteFeed, StatusWriter};
-use super::ui::{DiskHistories, Ui, UiPort};
+use super::ui::{self, DiskHistories, Ui, UiPort};
 use super::{log_startup, notify_systemd};
 
 /// Capacity of the queue of runtime observations for the event loop.
@@ -186,7 +186,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         setup: super::doctor::setup::Setup::of(startup.config),
     };
     startup.until_shutdown(admin_server.serve(dir));
-    startup.until_shutdown(firewalld::trust([startup.config.api_port, startup.config.mesh_port]));
+    let ports = [startup.config.api_port, startup.config.mesh_port].into_iter().chain(startup.config.ui_port);
+    startup.until_shutdown(firewalld::trust(ports.collect()));
     let inputs = PeerInputs { urgent: urgent_tx, bulk: bulk_tx };
     startup.tasks.spawn(frame_reader::run(
         events,
@@ -344,7 +345,10 @@ impl StartupContext<'_> {
         ca_provider: CaProvider,
         watched: &Watched,
     ) -> anyhow::Result<(DataPathClient, Arc<RouteFeed>)> {
-        let data_path = DataPathClient::new(component_config::data_path(self.config, self.boot)?);
+        let mut setup = component_config::data_path(self.config, self.boot)?;
+        ui::reserve_port(self.config, &handle.snapshot());
+        setup.proxy.reserved.extend(ui::reserved_port(self.config));
+        let data_path = DataPathClient::new(setup);
         let attached = data_path.attach().await?;
         let (members, own_pods) = (watched.directory.subscribe(), self.boot.identity.pod_range);
         let feed = Arc::new(RouteFeed::new(handle.clone(), members, self.config, own_pods));

@@ -45,7 +45,8 @@ impl Api {
         let from = request.extensions().get::<SocketAddr>().copied();
         let http = self.audit.as_ref().map(|_| HttpInfo::of(request.uri(), request.headers(), from, now()));
         let mut pending = Pending::new(self.audit.as_ref().zip(http));
-        if let Some(relay) = request.extensions().get::<Relay>() {
+        // This node relays to itself from the kubelet's port.
+        if let Some(relay) = request.extensions().get::<Relay>().filter(|relay| relay.worker != self.node) {
             pending.trace.annotations.add(vec![("skein.dev/relayed-by", relay.worker.clone())]);
         }
         let timer = self.requests.start(&request);

@@ -369,8 +369,8 @@ pub fn main() -> ExitCode {
             Err(error) => Err(error),
         },
         Command::Notify(args) => notify::run(&args, cli.config),
-        Command::Doctor(args) => from_file(cli.config).and_then(|file| doctor::run(args, file)),
-        Command::Logs(args) => from_file(cli.config).and_then(|file| logs::run(args, file)),
+        Command::Doctor(args) => doctor::run(args, from_file(cli.config)),
+        Command::Logs(args) => logs::run(args, from_file(cli.config)),
         Command::Version { output } => version::run(output),
         Command::Kubeconfig { data_dir } => {
             resolve_data_dir(data_dir, cli.config).and_then(|path| kubeconfig::run(&path))

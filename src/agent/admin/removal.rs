@@ -23,7 +23,8 @@ use crate::agent::replace_file;
 /// The file that holds the removal message. Without it, the next start would create a new cluster.
 pub const FILE: &str = "removed";
 /// Name prefixes of the files in the data directory that belong to the cluster.
-const CLUSTER_FILE_PREFIXES: [&str; 9] = [
+const CLUSTER_FILE_PREFIXES: [&str; 10] = [
+    "ui-port",
     "identity",
     "vote",
     "registers",

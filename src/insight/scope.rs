@@ -105,7 +105,10 @@ impl<'a> Scope<'a> {
 
     /// Lists the Events about an object that the user may list, most recently changed first.
     pub fn events(&self, entry: &Entry) -> Vec<&'a Arc<Entry>> {
+        // Anyone can write an Event about any uid in a namespace of their own.
+        let home = if entry.key.namespace.is_empty() { "default" } else { &entry.key.namespace };
         let mut events = self.visible(self.snapshot.events_about(entry.uid));
+        events.retain(|event| event.key.namespace == home);
         events.sort_by_key(|event| std::cmp::Reverse(event.revision));
         events
     }

@@ -10,7 +10,8 @@ mod support;
 mod traffic;
 mod workloads;
 
-use skein_object::Key;
+use skein_object::{Key, kinds};
+use skein_state::store::Entry;
 
 use crate::finding::{Finding, Report, Severity};
 use crate::scope::{Lookup, Scope};
@@ -27,11 +28,22 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
         Lookup::Absent => traffic::absent(scope, key).unwrap_or_else(|| other::absent(scope, key)),
         Lookup::Found(entry) => storage::explain(scope, entry)
             .or_else(|| workloads::explain(scope, entry))
-            .or_else(|| traffic::explain(scope, entry))
-            .or_else(|| cluster::explain(scope, entry))
+            .or_else(|| {
+                let findings = traffic::explain(scope, entry).or_else(|| cluster::explain(scope, entry))?;
+                Some(with_deletion(scope, entry, findings))
+            })
             .unwrap_or_else(|| other::explain(scope, entry)),
     };
     Some(report(findings))
+}
+
+/// Puts a pending deletion before the findings about an object's function. A namespace explains its own.
+fn with_deletion(scope: &Scope<'_>, entry: &Entry, mut findings: Vec<Finding>) -> Vec<Finding> {
+    if entry.terminating && *entry.key.kind != kinds::NAMESPACE {
+        findings.retain(|finding| finding.cause != "Healthy");
+        findings.splice(..0, workloads::deletion::explain(scope, entry, &entry.value()));
+    }
+    findings
 }
 
 /// Lists what is wrong now in one namespace, or (with `None`) in the whole cluster, as far as the user may see.

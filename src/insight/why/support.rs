@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use skein_base::time::Wall;
 use skein_node::LEADER;
-use skein_object::{Key, kinds};
+use skein_object::{Key, custom, kinds};
+use skein_state::storage::{CLAIM_PROTECTION, VOLUME_PROTECTION};
 use skein_state::store::Entry;
 use skein_state::store::class::NODE_LEASES;
 
@@ -16,6 +17,17 @@ use crate::text::{self, items, string};
 
 /// Maximum number of names that a sentence lists.
 const MAX_LISTED: usize = 5;
+/// Time that controllers get to remove their finalizers.
+pub const FINALIZER_GRACE: Duration = Duration::from_secs(30);
+/// Finalizers that Skein removes by itself. Removing one by hand can delete what the user wants kept.
+const BUILT_IN: [&str; 6] = [
+    CLAIM_PROTECTION,
+    VOLUME_PROTECTION,
+    custom::CLEANUP,
+    "foregroundDeletion",
+    "orphan",
+    "batch.kubernetes.io/job-tracking",
+];
 
 /// Joins names for a sentence: `a, b and c`, or `a, b, c, d, e and 7 more`.
 pub fn list<T: AsRef<str>>(names: &[T]) -> String {
@@ -77,6 +89,16 @@ pub fn remove_finalizer(key: &Key, index: usize, name: &str) -> String {
 /// Lists an object's finalizers.
 pub fn finalizers(object: &Value) -> Vec<&str> {
     items(&object["metadata"]["finalizers"]).iter().map(string).collect()
+}
+
+/// Returns the first finalizer that Skein does not remove by itself, with its index.
+pub fn foreign_finalizer(object: &Value) -> Option<(usize, &str)> {
+    finalizers(object).into_iter().enumerate().find(|(_, name)| !BUILT_IN.contains(name))
+}
+
+/// Returns whether an object's deletion has outlasted [`FINALIZER_GRACE`].
+pub fn is_overdue(scope: &Scope<'_>, object: &Value) -> bool {
+    text::time(&object["metadata"]["deletionTimestamp"]).is_some_and(|due| scope.now.since(due) >= FINALIZER_GRACE)
 }
 
 /// Returns an object's creation time.

@@ -94,6 +94,12 @@ fn a_stuck_namespace_names_each_finalizer_until_it_is_gone() {
     add(&mut world, "shop/cm/settings", "metadata: {finalizers: [example.com/cleanup]}");
     world.delete("ns/shop");
     world.wait(5);
+    assert_silent(&world);
+    assert_eq!(
+        expect(&world.why("ns/shop"), "Deleting", &["example.com/cleanup", "example.com/billing"]).command,
+        None
+    );
+    world.wait(30);
     assert_eq!(world.problems_as(&tenant), []);
     let finding =
         expect(&world.problems(), "NamespaceHeldByFinalizer", &["ConfigMap shop/settings", "example.com/cleanup"]);
@@ -116,7 +122,7 @@ fn a_namespace_waits_for_a_pod_that_nobody_stops() {
     world.delete("ns/shop");
     world.wait(2);
     expect(&world.why("ns/shop"), "Deleting", &[]);
-    world.wait(10);
+    world.wait(35);
     expect(&world.why("ns/shop"), "NamespaceWaitsForPod", &["Pod shop/db"]);
 }
 
@@ -153,6 +159,7 @@ fn an_unavailable_api_service_is_listed_but_not_blamed_for_a_namespace() {
     expect(&world.problems(), "ApiServiceUnavailable", &["MissingEndpoints", "agent why service/api"]);
     add(&mut world, "ns/shop", "metadata: {finalizers: [example.com/billing]}");
     world.delete("ns/shop");
+    world.wait(35);
     expect(
         &world.why("ns/shop"),
         "NamespaceHeldByFinalizer",

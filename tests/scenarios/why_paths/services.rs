@@ -199,3 +199,46 @@ fn load_balancers_without_an_address_say_why() {
     expect(&told, "LoadBalancerPortConflict", &["another namespace's Service"]);
     assert!(!format!("{told:?}").contains("classified"));
 }
+
+#[test]
+fn another_program_or_version_is_not_offered_as_a_patch() {
+    for (wanted, running) in
+        [("redis", "redis-exporter"), ("api-v1", "api-v2"), ("shard1", "shard2"), ("db-rw", "db-ro")]
+    {
+        let mut world = world();
+        app(&mut world, &format!("deploy/{running}"));
+        add(&mut world, "svc/s", &format!("spec: {{selector: {{app: {wanted}}}, ports: [{{port: 8080}}]}}"));
+        settle(&mut world);
+        expect(&world.why("svc/s"), "SelectorMatchesNothing", &[running, "kubectl edit service/s"]);
+    }
+}
+
+#[test]
+fn headless_placeholders_and_ports_are_not_listed() {
+    let mut world = world();
+    let headless = |app: &str| format!("spec: {{clusterIP: None, selector: {{app: {app}}}, ports: [{{port: 2381}}]}}");
+    app(&mut world, "deploy/web");
+    add(&mut world, "svc/peers", &headless("web"));
+    add(&mut world, "kube-system/svc/etcd", &headless("etcd"));
+    add(&mut world, "svc/config", "spec: {clusterIP: None}");
+    settle(&mut world);
+    assert_silent(&world);
+    expect(&world.why("kube-system/svc/etcd"), "SelectorMatchesNothing", &[]);
+    expect(&world.why("svc/config"), "NoEndpoints", &[]);
+    add(&mut world, "svc/etcd", &headless("etcd"));
+    assert_eq!(causes(&world.problems()), ["SelectorMatchesNothing"]);
+}
+
+#[test]
+fn a_service_that_is_being_deleted_is_not_healthy() {
+    let mut world = world();
+    web(&mut world, "default");
+    world.patch("svc/web", "metadata: {finalizers: [example.com/dns]}");
+    world.delete("svc/web");
+    for (seconds, cause) in [(5, "Terminating"), (30, "FinalizerPending")] {
+        world.wait(seconds);
+        let findings = world.why("svc/web");
+        expect(&findings[..1], cause, &["example.com/dns"]);
+        assert!(findings.iter().all(|finding| finding.cause != "Healthy"), "{findings:#?}");
+    }
+}

@@ -136,3 +136,16 @@ fn damage_without_a_replica_needs_a_backup() {
     world.request(damage::report(&claim, "n1", fault, world.machine.clock().wall).unwrap());
     expect(&world.problems(), "VolumeDamaged", &["the directory is gone", "restore a backup"]);
 }
+
+#[test]
+fn a_claims_finalizer_gets_time() {
+    let mut world = world();
+    claim(&mut world, "data", "1Gi", "");
+    world.patch("pvc/data", "metadata: {finalizers: [example.com/backup]}");
+    world.delete("pvc/data");
+    world.wait(5);
+    assert_eq!(world.problems(), []);
+    assert_eq!(expect(&world.why("pvc/data"), "Deleting", &["example.com/backup"]).command, None);
+    world.wait(30);
+    assert_eq!(causes(&world.problems()), ["ClaimHeldByFinalizer"]);
+}

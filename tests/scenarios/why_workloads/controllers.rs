@@ -90,7 +90,8 @@ fn rollouts_that_are_held_on_purpose() {
     fails(&world, "deploy/web", "RolloutPaused", &["kubectl rollout resume deployment/web"]);
     says(&world, "sts/db", "RolloutPartitioned", &["partition of 2", "1 new and 2 old"]);
     says(&world, "ds/logs", "RolloutOnDelete", &[]);
-    fails(&world, "ds/gpu", "NoEligibleNodes", &["gpu=yes"]);
+    says(&world, "ds/gpu", "NoEligibleNodes", &["gpu=yes"]);
+    assert!(world.problems().iter().all(|finding| finding.object.name != "gpu"));
 }
 
 #[test]
@@ -129,7 +130,12 @@ fn classes_and_pod_security() {
     world.wait(5);
     fails(&world, "deploy/vip", "PriorityClassMissing", &["high"]);
     fails(&world, "deploy/vm", "RuntimeClassMissing", &["kata"]);
-    fails(&world, "ds/exporter", "PodSecurityViolated", &["kubectl label namespace default"]);
+    fails(
+        &world,
+        "ds/exporter",
+        "PodSecurityViolated",
+        &["kubectl edit daemonset/exporter", "enforce=privileged", "everybody who can create pods"],
+    );
     world.patch("ns/default", "{metadata: {labels: {pod-security.kubernetes.io/enforce: baseline}}}");
     world.create(&workload("Deployment", "root", &spec("app:1", "securityContext: {privileged: true}", ""), ""));
     world.wait(5);

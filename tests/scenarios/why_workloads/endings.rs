@@ -219,3 +219,20 @@ fn foreground_deletion_waits_for_a_dependent() {
     fails(&world, "deploy/web", "DependentsRemain", &["ReplicaSet default/web-"]);
     expect(&world.why("deploy/web"), "FinalizerPending", &["example.com/backup"]);
 }
+
+#[test]
+fn built_in_finalizers_are_not_offered_for_removal() {
+    let mut world = running(&web(1));
+    let pod = world.pods("web").remove(0);
+    world.create("{apiVersion: v1, kind: ConfigMap, metadata: {name: c}}");
+    // No controller handles this finalizer on these kinds, so it stays.
+    for object in ["cm/c", &pod] {
+        world.patch(object, "{metadata: {finalizers: [kubernetes.io/pvc-protection, example.com/keep]}}");
+        world.delete(object);
+        world.wait(70);
+        says(&world, object, "FinalizerPending", &[r#""path":"/metadata/finalizers/1","value":"example.com/keep""#]);
+        world.patch(object, "{metadata: {$deleteFromPrimitiveList/finalizers: [example.com/keep]}}");
+        let finding = says(&world, object, "FinalizerPending", &["Skein removes"]);
+        assert_eq!(finding.command.as_deref(), Some("agent why"));
+    }
+}

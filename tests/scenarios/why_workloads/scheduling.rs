@@ -187,3 +187,16 @@ fn volumes_that_keep_a_pod_away() {
     expect(&world.why_as(&only_pods, "pod/second"), "ClaimInUse", &["agent why persistentvolumeclaim/single"]);
     expect(&world.why_as(&only_pods, "pod/away"), "VolumeNodeConflict", &["far"]);
 }
+
+#[test]
+fn outage_is_blamed_before_a_witness_or_a_cordon() {
+    let mut world = World::new();
+    world.create("{apiVersion: v1, kind: Node, metadata: {name: a}, spec: {taints: [{key: skein.dev/witness, effect: NoSchedule}]}}");
+    world.machine.docker.stop_daemon(world.machine.clock(), false);
+    world.wait(10);
+    pending(&mut world, "", "");
+    fails(&world, "pod/p", "NodesUnavailable", &["not-ready", "agent why node/n1"]);
+    world.patch("node/n1", "{spec: {unschedulable: true}}");
+    world.wait(2);
+    fails(&world, "pod/p", "NodesUnavailable", &["not-ready", "agent why node/n1"]);
+}

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use skein_object::{Key, kinds};
-use skein_state::storage::CLAIM_PROTECTION;
 use skein_state::store::{Entry, class};
 
 use crate::finding::{Finding, Severity};
@@ -17,21 +16,19 @@ use super::extensions;
 const MAX_EXAMINED: usize = 200;
 /// Maximum number of remaining objects that are named.
 const MAX_NAMED: usize = 8;
-/// Finalizers that Skein removes by itself, once other objects are gone.
-const BUILT_IN: [&str; 4] = [CLAIM_PROTECTION, "foregroundDeletion", "orphan", "batch.kubernetes.io/job-tracking"];
 
 /// Explains a terminating namespace.
 pub fn deletion(scope: &Scope<'_>, namespace: &Entry) -> Finding {
-    let (key, name, object) = (&namespace.key, text::name(&namespace.key), namespace.value());
+    let (key, object) = (&namespace.key, namespace.value());
     let contents = contents(scope, &key.name);
-    let finding = held_objects(key, &contents)
+    let finding = held_objects(scope, key, &contents)
         .or_else(|| stuck_pod(scope, key, &contents))
-        .or_else(|| own_finalizer(namespace))
+        .or_else(|| own_finalizer(namespace).filter(|_| support::is_overdue(scope, &object)))
         .or_else(|| support::lacks_leader(scope).then(|| without_leader(key)));
     let conditions = items(&object["status"]["conditions"]).iter().filter(|condition| condition["status"] == "True");
     let finding = match finding {
         Some(finding) => support::with_evidence(finding, unavailable_apis(scope)),
-        None => Finding::info("Deleting", key, format!("{name} is being deleted, and waits for its objects to go.")),
+        None => in_progress(namespace, &contents),
     };
     let finding = support::with_evidence(finding, conditions.map(|condition| string(&condition["message"]).to_owned()));
     finding.since(text::time(&object["metadata"]["deletionTimestamp"]))
@@ -50,11 +47,20 @@ fn contents<'a>(scope: &Scope<'a>, namespace: &str) -> Vec<&'a Arc<Entry>> {
     all
 }
 
-fn held_objects(key: &Key, contents: &[&Arc<Entry>]) -> Option<Finding> {
+/// Describes a deletion in which nothing is overdue yet.
+fn in_progress(namespace: &Entry, contents: &[&Arc<Entry>]) -> Finding {
+    let wait = |entry: &Entry| {
+        Some(format!("{} waits for {}.", text::name(&entry.key), support::foreign_finalizer(&entry.value())?.1))
+    };
+    let lines = contents.iter().filter_map(|entry| wait(entry)).take(MAX_NAMED).chain(wait(namespace));
+    let summary = format!("{} is being deleted, and waits for its objects to go.", text::name(&namespace.key));
+    support::with_evidence(Finding::info("Deleting", &namespace.key, summary), lines)
+}
+
+fn held_objects(scope: &Scope<'_>, key: &Key, contents: &[&Arc<Entry>]) -> Option<Finding> {
     let holder = |entry: &&Arc<Entry>| {
         let object = entry.value();
-        let (index, finalizer) =
-            support::finalizers(&object).into_iter().enumerate().find(|(_, it)| !BUILT_IN.contains(it))?;
+        let (index, finalizer) = support::foreign_finalizer(&object).filter(|_| support::is_overdue(scope, &object))?;
         Some((entry.key.clone(), index, finalizer.to_owned()))
     };
     let held: Vec<_> = contents.iter().filter_map(holder).take(MAX_NAMED).collect();
@@ -71,9 +77,8 @@ fn held_objects(key: &Key, contents: &[&Arc<Entry>]) -> Option<Finding> {
 }
 
 fn stuck_pod(scope: &Scope<'_>, key: &Key, contents: &[&Arc<Entry>]) -> Option<Finding> {
-    let is_overdue =
-        |pod: &Entry| text::time(&pod.value()["metadata"]["deletionTimestamp"]).is_some_and(|due| due < scope.now);
-    let pod = contents.iter().find(|entry| *entry.key.kind == kinds::POD && is_overdue(entry))?;
+    let pod =
+        contents.iter().find(|entry| *entry.key.kind == kinds::POD && support::is_overdue(scope, &entry.value()))?;
     let summary = format!(
         "{} is not deleted yet because {} is still there after its grace period.",
         text::name(key),
@@ -85,8 +90,8 @@ fn stuck_pod(scope: &Scope<'_>, key: &Key, contents: &[&Arc<Entry>]) -> Option<F
 
 fn own_finalizer(namespace: &Entry) -> Option<Finding> {
     let (key, object) = (&namespace.key, namespace.value());
-    let (finalizer, command) = match support::finalizers(&object).first().copied() {
-        Some(finalizer) => (finalizer, support::remove_finalizer(key, 0, finalizer)),
+    let (finalizer, command) = match support::foreign_finalizer(&object) {
+        Some((index, finalizer)) => (finalizer, support::remove_finalizer(key, index, finalizer)),
         None => {
             let finalizer = items(&object["spec"]["finalizers"]).iter().map(string).find(|it| *it != "kubernetes")?;
             let body = serde_json::json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": key.name}, "spec": {"finalizers": []}});

@@ -8,7 +8,7 @@ mod volume;
 use std::sync::Arc;
 
 use skein_object::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM};
-use skein_state::storage::{CLAIM_PROTECTION, Claim, Volume};
+use skein_state::storage::{Claim, Volume};
 use skein_state::store::Entry;
 
 use crate::finding::{Finding, Severity};
@@ -73,7 +73,10 @@ fn terminating(scope: &Scope<'_>, claim: &Claim) -> Finding {
             .command(format!("kubectl delete {}", text::arguments(&first.key)))
             .since(since);
     }
-    match support::finalizers(&claim.object).into_iter().enumerate().find(|(_, it)| *it != CLAIM_PROTECTION) {
+    match support::foreign_finalizer(&claim.object) {
+        Some((_, finalizer)) if !support::is_overdue(scope, &claim.object) => {
+            Finding::info("Deleting", key, format!("{name} is being deleted and waits for the finalizer {finalizer}."))
+        }
         Some((index, finalizer)) => {
             let summary = format!("{name} is not deleted yet because it waits for the finalizer {finalizer}.");
             Finding::warning("ClaimHeldByFinalizer", key, summary)

@@ -75,7 +75,7 @@ fn with_near_miss(context: &Context<'_>, finding: Finding, service: &Key, select
     let mut pods = scope.list(&kinds::POD, Some(&service.namespace));
     pods.dedup_by(|a, b| Arc::ptr_eq(&a.labels, &b.labels));
     let misses = pods.iter().filter_map(|pod| Some((NearMiss::of(selector, &pod.labels)?, pod)));
-    let mut finding = match misses.min_by_key(|(miss, _)| (miss.unrelated, miss.typos)) {
+    let mut finding = match misses.min_by_key(|(miss, _)| (miss.unrelated, miss.is_doubtful, miss.typos)) {
         Some((miss, pod)) if miss.differences.is_empty() => {
             return finding.evidence(format!("{} has these labels, but it has finished.", text::name(&pod.key)));
         }
@@ -84,6 +84,7 @@ fn with_near_miss(context: &Context<'_>, finding: Finding, service: &Key, select
                 format!("The closest is {}, which has {}.", text::name(&pod.key), support::list(&miss.differences));
             let fix =
                 support::patch(service, &json!([{"op": "replace", "path": "/spec/selector", "value": miss.fixed}]));
+            let fix = if miss.is_doubtful { support::edit(service) } else { fix };
             if miss.unrelated == 0 { finding.evidence(line).command(fix) } else { finding.evidence(line) }
         }
         None if pods.is_empty() => finding.evidence(format!("The namespace {} has no pods.", service.namespace)),
@@ -106,6 +107,8 @@ struct NearMiss {
     typos: usize,
     /// The number of differences that do not look like typing errors.
     unrelated: usize,
+    /// Whether a similar label may well belong to another program or version.
+    is_doubtful: bool,
 }
 
 impl NearMiss {
@@ -119,6 +122,8 @@ impl NearMiss {
                 similar.or_else(|| labels.iter().find(|(other, own)| *own == value && is_similar(other, name)));
             let closest = similar.or(same_name);
             is_related |= closest.is_some();
+            miss.is_doubtful |=
+                similar.is_some_and(|(other, own)| !is_respelling(other, name) || !is_respelling(own, value));
             miss.fixed.extend(similar.map(|(name, value)| (name.clone(), value.clone())));
             match closest {
                 Some(label) if label == (name, value) => continue,
@@ -141,6 +146,15 @@ pub fn is_similar(a: &str, b: &str) -> bool {
     a == b
         || short.len() > MAX_TYPO_CHARS
             && (common == short.len() || common > 0 && long.len() - common <= MAX_TYPO_CHARS)
+}
+
+/// Returns whether two names have the same words, apart from case and from typing errors in words without digits.
+fn is_respelling(a: &str, b: &str) -> bool {
+    let [a, b] = [a, b].map(|name| name.split(['-', '_', '.', '/']).collect::<Vec<_>>());
+    let is_typo = |a: &str, b: &str| {
+        !a.chars().chain(b.chars()).any(|it| it.is_ascii_digit()) && a.len().abs_diff(b.len()) <= 1 && is_similar(a, b)
+    };
+    a.len() == b.len() && a.iter().zip(&b).all(|(a, b)| a.eq_ignore_ascii_case(b) || is_typo(a, b))
 }
 
 #[cfg(test)]

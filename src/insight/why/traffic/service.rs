@@ -35,10 +35,23 @@ pub fn explain(context: &Context<'_>, service: &Entry) -> Vec<Finding> {
         }
         _ => vec![by_endpoints(context.scope, key, &spec)],
     });
+    if !context.is_full() {
+        findings.retain(|finding| !is_placeholder(service, &spec, &finding.cause));
+    }
     if findings.iter().any(|finding| finding.severity != Severity::Info) {
         findings.retain(|finding| finding.severity != Severity::Info);
     }
     findings
+}
+
+/// Returns whether `cause` only says that a Service is empty which is commonly left so. Monitoring charts add headless
+/// Services to kube-system for components that Skein does not run as pods, and operators fill theirs on demand.
+fn is_placeholder(service: &Entry, spec: &ServiceSpec, cause: &str) -> bool {
+    match cause {
+        "SelectorMatchesNothing" => spec.is_headless() && service.key.namespace == "kube-system",
+        "NoEndpoints" => spec.is_headless() || service.controller.is_some(),
+        _ => false,
+    }
 }
 
 /// Lists the unfinished pods that a selector matches. The caller checks the user's rights.
@@ -92,12 +105,15 @@ fn check_ports(
     for (index, port) in spec.ports.iter().enumerate() {
         let restrict = |(pod, ports): &(&Arc<Entry>, PodPorts)| Restriction::of(context, key, port, (pod, ports));
         let check = |sample: &(&Arc<Entry>, PodPorts)| {
-            ports::check(key, index, port, &sample.1).or_else(|| restrict(sample)?.denial(context))
+            // Clients of a headless Service connect to the pods directly, on any port.
+            let fault = ports::check(key, index, port, &sample.1).filter(|_| !spec.is_headless());
+            fault.or_else(|| restrict(sample)?.denial(context))
         };
         let faults: Option<Vec<_>> = samples.iter().map(check).collect();
         findings.extend(faults.into_iter().flatten().take(1));
-        if let Some(sample) = samples.first().filter(|_| context.is_full()) {
-            let target = sample.1.resolve(port).unwrap_or_default();
+        if let Some(sample) = samples.first().filter(|_| context.is_full())
+            && let Some(target) = sample.1.resolve(port)
+        {
             let on_nodes = if port.node_port == 0 {
                 String::new()
             } else {
@@ -149,7 +165,7 @@ fn healthy(
 ) -> Finding {
     let key = &service.key;
     let summary = format!("{} works: it leads to {}.", text::name(key), text::count(ready.len(), "ready pod"));
-    let target = if spec.cluster_ip == "None" { "the pods' own addresses" } else { &spec.cluster_ip };
+    let target = if spec.is_headless() { "the pods' own addresses" } else { &spec.cluster_ip };
     let mut finding = Finding::info("Healthy", key, summary)
         .evidence(format!("The name {}.{}.svc resolves to {target}.", key.name, key.namespace));
     if spec.r#type == "LoadBalancer" {

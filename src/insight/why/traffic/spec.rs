@@ -51,6 +51,11 @@ pub struct ServicePort {
 }
 
 impl ServiceSpec {
+    /// Returns whether the Service has no address of its own.
+    pub fn is_headless(&self) -> bool {
+        self.cluster_ip == "None"
+    }
+
     pub fn of(service: &Entry) -> Self {
         spec_of(service)
     }

@@ -1,19 +1,16 @@
 //! Objects whose deletion waits for finalizers.
 
-use std::time::Duration;
-
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use skein_object::Key;
 use skein_state::store::Entry;
 
-use super::cause::{ask, kubectl, some_of};
+use super::cause::{ask, some_of};
 use crate::finding::Finding;
 use crate::scope::Scope;
 use crate::text::{self, items, string};
+use crate::why::support::{self, FINALIZER_GRACE};
 
-/// Time that controllers get to remove their finalizers.
-pub const FINALIZER_GRACE: Duration = Duration::from_secs(30);
 /// The finalizer with which the garbage collector waits for an object's dependents.
 const FOREGROUND: &str = "foregroundDeletion";
 
@@ -31,25 +28,31 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry, object: &Value) -> Option<Findi
         Finding::problem("DependentsRemain", key, summary).command(ask(dependent))
     } else {
         let summary = format!("{name} is stuck terminating because nothing has removed the finalizer {names}.");
-        Finding::problem("FinalizerPending", key, summary).evidence(FINALIZER_ADVICE).command(release(key, object))
+        let (advice, command) = remedy(key, object);
+        Finding::problem("FinalizerPending", key, summary).evidence(advice).command(command)
     };
     Some(finding.evidence(format!("Its deletion was requested {} ago.", text::duration(waited))).since(Some(since)))
 }
-
-/// The warning that goes with [`release`].
-pub const FINALIZER_ADVICE: &str = "The controller that set a finalizer removes it after cleaning up. Check that it \
-                                    runs: removing the finalizer by hand skips the cleanup.";
 
 /// Lists an object's finalizers.
 pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
     items(&object["metadata"]["finalizers"]).iter().map(string)
 }
 
-/// Builds the command that removes an object's first finalizer, and fails if that has changed.
-pub fn release(key: &Key, object: &Value) -> String {
-    let (path, first) = ("/metadata/finalizers/0", finalizers(object).next());
-    let patch = json!([{"op": "test", "path": path, "value": first}, {"op": "remove", "path": path}]);
-    format!("{} --type=json -p {}", kubectl("patch", key), text::quote(&patch.to_string()))
+/// Returns the advice and the command for finalizers that are overdue. A built-in one is never offered for removal.
+pub fn remedy(key: &Key, object: &Value) -> (&'static str, String) {
+    match support::foreign_finalizer(object) {
+        Some((index, name)) => (
+            "The controller that set a finalizer removes it after cleaning up. Check that it runs: removing the \
+             finalizer by hand skips the cleanup.",
+            support::remove_finalizer(key, index, name),
+        ),
+        None => (
+            "Skein removes such a finalizer itself, which takes a leader. Removing it by hand can delete what you \
+             want kept.",
+            "agent why".into(),
+        ),
+    }
 }
 
 fn dependent<'a>(scope: &Scope<'a>, entry: &Entry, object: &Value) -> Option<&'a Key> {

@@ -57,8 +57,5 @@ impl Event {
 
 /// Lists the Events about an object that the user may see, newest first.
 pub fn about(scope: &Scope<'_>, entry: &Entry) -> Vec<Event> {
-    // Anyone can write an Event about any uid in a namespace of their own.
-    let home = if entry.key.namespace.is_empty() { "default" } else { &entry.key.namespace };
-    let events = scope.events(entry).into_iter().filter(|event| event.key.namespace == home);
-    events.take(MAX_EVENTS).map(|event| Event::of(event)).collect()
+    scope.events(entry).into_iter().take(MAX_EVENTS).map(|event| Event::of(event)).collect()
 }

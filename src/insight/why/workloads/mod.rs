@@ -17,7 +17,7 @@ use std::collections::BTreeSet;
 
 use skein_object::Kind;
 use skein_object::kinds::{
-    CRON_JOB, DAEMON_SET, DEPLOYMENT, HORIZONTAL_POD_AUTOSCALER, JOB, POD, REPLICA_SET, REPLICATION_CONTROLLER,
+    CRON_JOB, DAEMON_SET, DEPLOYMENT, HORIZONTAL_POD_AUTOSCALER, JOB, NODE, POD, REPLICA_SET, REPLICATION_CONTROLLER,
     STATEFUL_SET,
 };
 use skein_state::store::Entry;
@@ -67,6 +67,11 @@ pub fn pod_cause(scope: &Scope<'_>, pod: &Entry) -> Option<Finding> {
 /// Lists this area's problems, with one finding for each workload and cause.
 pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
     let mut findings = groups::problems(scope, namespace);
+    if namespace.is_none() && scope.may_list(&NODE, None) {
+        // The node is listed itself, and every DaemonSet has a pod on it.
+        let is_of_node = |finding: &Finding| ["NodeUnreachable", "NodeNotReady"].contains(&&*finding.cause);
+        findings.retain(|finding| finding.object.kind != DAEMON_SET.kind || !is_of_node(finding));
+    }
     let workloads = WORKLOADS.iter().flat_map(|kind| scope.list(kind, namespace));
     findings.extend(workloads.flat_map(|entry| obstacles(scope, entry)).filter(|it| it.severity != Severity::Info));
     let is_symptom = |finding: &Finding| finding.cause == rollout::DEADLINE_EXCEEDED;

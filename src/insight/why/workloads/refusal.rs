@@ -13,6 +13,9 @@ use crate::finding::Finding;
 use crate::scope::Scope;
 use crate::text::{self, quote, string};
 
+/// The part of a refusal that blames a hostPath over the agent's data directory.
+const EXPOSES_AGENT: &str = "exposes the agent's data directory";
+
 /// Explains why `creator`, which lacks pods, cannot create them. The finding is about `subject`.
 pub fn explain(scope: &Scope<'_>, creator: &Entry, object: &Value, subject: &Key) -> Option<Finding> {
     let events = events::about(scope, creator);
@@ -27,7 +30,20 @@ pub fn explain(scope: &Scope<'_>, creator: &Entry, object: &Value, subject: &Key
     let finding =
         Finding::problem(cause, subject, format!("{} cannot create {what} because {reason}.", text::name(subject)));
     let evidence = event.map_or_else(|| format!("Condition ReplicaFailure: {message}"), |event| event.line(scope.now));
-    Some(finding.evidence(evidence).command(command).since(text::time(&condition["lastTransitionTime"])))
+    let finding = finding.evidence(evidence).evidence(privilege_warning(message, template));
+    Some(finding.command(command).since(text::time(&condition["lastTransitionTime"])))
+}
+
+/// Names the label that would admit a hostPath over the agent's data, and its price. Empty for other refusals.
+fn privilege_warning(message: &str, template: &Key) -> String {
+    if !message.contains(EXPOSES_AGENT) {
+        return String::new();
+    }
+    format!(
+        "Mount a narrower path. The label {ENFORCE}=privileged on the namespace {} would allow this one, but then \
+         everybody who can create pods there can read the node's keys and take over the cluster.",
+        template.namespace
+    )
 }
 
 /// A cause, the clause that follows "because", and the command that helps.
@@ -74,10 +90,9 @@ fn by_admission(message: &str, template: &Key) -> Refusal {
         ("PolicyDenied", format!("the admission policy {policy} rejects them"), edit)
     } else if let Some(level) = between(message, "violates PodSecurity \"", "\"") {
         ("PodSecurityViolated", format!("they break the namespace's pod security standard {level}"), edit)
-    } else if message.contains("exposes the agent's data directory") {
-        let label = format!("kubectl label namespace {} {ENFORCE}=privileged --overwrite", quote(&template.namespace));
+    } else if message.contains(EXPOSES_AGENT) {
         let reason = "a hostPath exposes the agent's keys and data, which only a privileged namespace allows";
-        ("PodSecurityViolated", reason.into(), label)
+        ("PodSecurityViolated", reason.into(), edit)
     } else {
         ("CreateRefused", "the API refuses them".into(), edit)
     }

@@ -51,7 +51,10 @@ pub fn obstacles(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     if *entry.key.kind == DEPLOYMENT && has(&"Progressing") && !signs.iter().any(has) && !owners::is_leaderless(scope) {
         return Vec::new();
     }
-    Rollout::of(scope, entry).obstacles()
+    let rollout = Rollout::of(scope, entry);
+    let mut findings = rollout.obstacles();
+    findings.retain(|finding| finding.cause != "NoEligibleNodes" || !rollout.awaits_nodes());
+    findings
 }
 
 impl<'a> Rollout<'a> {
@@ -150,10 +153,19 @@ impl<'a> Rollout<'a> {
             selection => format!("no node that it tolerates has {selection}"),
         };
         let summary = format!("{} runs no pods because {reason}.", self.name);
-        let skipped = events::about(self.scope, self.entry).into_iter().find(|event| event.reason == "WorkersSkipped");
         let finding = Finding::warning("NoEligibleNodes", &self.entry.key, summary);
-        let skipped = skipped.map(|event| event.line(self.scope.now)).unwrap_or_default();
+        let skipped = self.workers_skipped().map(|event| event.line(self.scope.now)).unwrap_or_default();
         Some(finding.evidence(skipped).command("kubectl get nodes --show-labels"))
+    }
+
+    fn workers_skipped(&self) -> Option<events::Event> {
+        events::about(self.scope, self.entry).into_iter().find(|event| event.reason == "WorkersSkipped")
+    }
+
+    /// Returns whether a DaemonSet is for a kind of node that the cluster lacks, as charts ship for Windows or GPUs.
+    fn awaits_nodes(&self) -> bool {
+        let spec = &self.object["spec"]["template"]["spec"];
+        !pod::selection(spec).is_empty() && !pod::selects_any(self.scope, spec) && self.workers_skipped().is_none()
     }
 
     fn timed_out(&self) -> Option<Finding> {

@@ -8,8 +8,9 @@ use super::subject::Pod;
 use super::{exit, readiness};
 use crate::finding::Severity;
 use crate::text::{self, string};
+use crate::why::support::FINALIZER_GRACE;
 use crate::why::workloads::cause::{Cause, EVICTED, FAILED, STOPPING, STUCK, ask, between, kubectl, some_of};
-use crate::why::workloads::deletion::{self, FINALIZER_ADVICE, FINALIZER_GRACE};
+use crate::why::workloads::deletion;
 
 /// Explains a pod in the phase `Failed`.
 pub fn failed(pod: &Pod<'_>) -> Cause {
@@ -84,9 +85,10 @@ pub fn terminating(pod: &Pod<'_>) -> Cause {
             .evidence("A forced deletion removes the object, though its processes may live on.")
             .command(format!("{} --grace-period=0 --force", kubectl("delete", &pod.entry.key)));
         }
+        let (advice, command) = deletion::remedy(&pod.entry.key, &pod.object);
         Cause::new("FinalizerPending", STUCK, format!("nothing has removed the finalizer {finalizers}"))
-            .evidence(FINALIZER_ADVICE)
-            .command(deletion::release(&pod.entry.key, &pod.object))
+            .evidence(advice)
+            .command(command)
     });
     cause.evidence(format!("The pod should have been gone {} ago.", text::duration(overdue))).since(deadline)
 }

@@ -18,7 +18,7 @@ use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
 use crate::text::{self, string};
 pub use exit::MAX_LOOP_PERIOD;
-pub use nodes::selection;
+pub use nodes::{selection, selects_any};
 use subject::Pod;
 
 /// Explains a pod: what is wrong with it, if anything, and why it is on its node.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
 use skein_object::kinds::{DAEMON_SET, NODE, PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD};
@@ -15,21 +15,48 @@ use crate::text::{self, items, string};
 use crate::why::workloads::cause::some_of;
 use crate::why::workloads::scan;
 
+/// The taint of a node that votes but runs no pods.
+pub const WITNESS: &str = "skein.dev/witness";
+/// The taint that mirrors a cordon.
+const CORDON: &str = "node.kubernetes.io/unschedulable";
+
+/// Returns whether a pod spec's selector and node affinity allow a node that the user may see.
+pub fn selects_any(scope: &Scope<'_>, spec: &Value) -> bool {
+    scope.list(&NODE, None).into_iter().any(|node| is_selected(spec, node))
+}
+
 /// Lists the nodes that the user may see and the pod's selector and node affinity allow.
 pub fn candidates<'a>(pod: &Pod<'a>) -> Vec<(&'a Entry, Value)> {
     let nodes = pod.scope.list(&NODE, None).into_iter().filter(|node| is_selected(pod.spec(), node));
     nodes.map(|node| (&**node, node.value())).collect()
 }
 
-/// Returns the first taint of a node that keeps the pod away.
-pub fn untolerated<'n>(pod: &Pod<'_>, node: &'n Value) -> Option<&'n Value> {
+/// Lists the taints of a node that keep the pod away, apart from that of a cordon.
+pub fn untolerated(pod: &Pod<'_>, node: &Value) -> Vec<Value> {
     let tolerates = |toleration: &Value, taint: &Value| {
         let matches = |field: &str| string(&toleration[field]).is_empty() || toleration[field] == taint[field];
         let has_value = toleration["operator"] == "Exists" || string(&toleration["value"]) == string(&taint["value"]);
         matches("key") && matches("effect") && has_value
     };
-    let mut taints = items(&node["spec"]["taints"]).iter().filter(|taint| taint["effect"] != "PreferNoSchedule");
-    taints.find(|taint| !items(&pod.spec()["tolerations"]).iter().any(|toleration| tolerates(toleration, taint)))
+    let is_tolerated = |taint: &Value| items(&pod.spec()["tolerations"]).iter().any(|it| tolerates(it, taint));
+    let taints = items(&node["spec"]["taints"]).iter().cloned().chain(implied_taints(pod, node));
+    taints
+        .filter(|taint| taint["effect"] != "PreferNoSchedule" && taint["key"] != CORDON && !is_tolerated(taint))
+        .collect()
+}
+
+/// Lists the taints that the scheduler derives from a node's conditions. They are not in its spec.
+fn implied_taints(pod: &Pod<'_>, node: &Value) -> Vec<Value> {
+    let status = |name: &str| text::condition(node, name).map_or("", |condition| string(&condition["status"]));
+    let taints = [
+        ("unreachable", status("Ready") == "Unknown"),
+        ("not-ready", !["True", "Unknown"].contains(&status("Ready"))),
+        ("network-unavailable", status("NetworkUnavailable") == "True"),
+        ("memory-pressure", status("MemoryPressure") == "True" && pod.object["status"]["qosClass"] == "BestEffort"),
+        ("disk-pressure", status("DiskPressure") == "True"),
+    ];
+    let names = taints.into_iter().filter(|(_, applies)| *applies).map(|(name, _)| name);
+    names.map(|name| json!({"key": format!("node.kubernetes.io/{name}"), "effect": "NoSchedule"})).collect()
 }
 
 /// Returns the amount of a resource that a pod requests. Every pod takes one of `pods`.
@@ -47,7 +74,7 @@ pub fn request(spec: &Value, resource: &str) -> Quantity {
 pub fn nearest(pod: &Pod<'_>, resource: &str) -> Option<String> {
     let sees_all_pods = pod.scope.may_list(&POD, None);
     let mut requests = BTreeMap::new();
-    let open = candidates(pod).into_iter().filter(|(_, node)| !is_cordoned(node) && untolerated(pod, node).is_none());
+    let open = candidates(pod).into_iter().filter(|(_, node)| !is_cordoned(node) && untolerated(pod, node).is_empty());
     let room = open.map(|(entry, node)| {
         let all = Quantity::of(&node["status"]["allocatable"][resource]).unwrap_or_default();
         let mut free = all;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use skein_object::kinds::{NODE, PERSISTENT_VOLUME_CLAIM};
+use skein_state::store::Entry;
 
 use super::nodes;
 use super::subject::Pod;
@@ -123,7 +124,10 @@ fn unexamined(pod: &Pod<'_>) -> Cause {
 
 fn refused(pod: &Pod<'_>, message: &str, is_detailed: bool) -> Cause {
     let message = verdict(message);
-    let Some((_, name, reason)) = REASONS.iter().find(|(part, ..)| message.contains(part)) else {
+    // A witness refuses every pod, so its taint is the cause only if there is no other.
+    let of_others = message.replace(&format!("untolerated taint {{{}:", nodes::WITNESS), "");
+    let reason_in = |message: &str| REASONS.iter().find(|(part, ..)| message.contains(part));
+    let Some((_, name, reason)) = reason_in(&of_others).or_else(|| reason_in(message)) else {
         return Cause::new("Unschedulable", PENDING, "no node can take the pod").command(pod.describe());
     };
     let cause = Cause::new(name, PENDING, *reason).command(pod.edit());
@@ -131,7 +135,7 @@ fn refused(pod: &Pod<'_>, message: &str, is_detailed: bool) -> Cause {
         "InsufficientResource" => shortage(pod, message, is_detailed),
         "TooManyPods" => cause.evidence(nearest(pod, "pods", is_detailed)).command("kubectl get nodes".into()),
         "HostPortInUse" => cause.evidence(format!("The pod asks for the host port {}.", host_ports(pod))),
-        "NodesCordoned" | "UntoleratedTaint" | "NodeSelectorMismatch" => closed(pod, message, cause),
+        "NodesCordoned" | "UntoleratedTaint" | "NodeSelectorMismatch" => closed(pod, &of_others, cause),
         "WorkersNotAllowed" => cause.evidence("A toleration of skein.dev/worker lets such a pod run on a worker."),
         "NoNodes" => cause.command("kubectl get nodes".into()),
         "ClaimNotBound" => claims(pod, cause).normal_for(WAITING_GRACE, pod.changed("PodScheduled"), pod.scope.now),
@@ -161,30 +165,53 @@ fn shortage(pod: &Pod<'_>, message: &str, is_detailed: bool) -> Cause {
 /// Tells cordons, taints and selectors apart. The scheduler checks the selector last, so its message also blames
 /// cordons and taints of nodes that the pod would not accept anyway.
 fn closed(pod: &Pod<'_>, message: &str, by_message: Cause) -> Cause {
-    let candidates = nodes::candidates(pod);
+    let is_witness = |node: &Value| nodes::untolerated(pod, node).iter().any(|taint| taint["key"] == nodes::WITNESS);
+    let (witnesses, others): (Vec<_>, Vec<_>) = nodes::candidates(pod).into_iter().partition(|(_, it)| is_witness(it));
+    let only_witnesses = others.is_empty() && !witnesses.is_empty();
+    let candidates = if only_witnesses { witnesses } else { others };
     let selection = nodes::selection(pod.spec());
     let none_match = candidates.is_empty() && pod.scope.may_list(&NODE, None) && !selection.is_empty();
-    if none_match || by_message.name == "NodeSelectorMismatch" {
+    if none_match || (by_message.name == "NodeSelectorMismatch" && !only_witnesses) {
         let command = if none_match { "kubectl get nodes --show-labels".into() } else { pod.edit() };
         return Cause::new("NodeSelectorMismatch", PENDING, format!("no node has {selection}")).command(command);
     }
-    if let Some((node, _)) = candidates.iter().find(|(_, node)| nodes::is_cordoned(node)) {
+    let is_only_cordoned = |node: &Value| nodes::is_cordoned(node) && nodes::untolerated(pod, node).is_empty();
+    if let Some((node, _)) = candidates.iter().find(|(_, node)| is_only_cordoned(node)) {
         return Cause::new("NodesCordoned", PENDING, format!("node {} is cordoned and no other fits", node.key.name))
             .command(format!("kubectl uncordon {}", text::quote(&node.key.name)));
     }
-    let seen = candidates.iter().find_map(|(entry, node)| Some((*entry, nodes::untolerated(pod, node)?)));
-    let told = between(message, "untolerated taint {", "}").and_then(|taint| taint.split_once(':'));
-    let taint = seen.map(|(_, taint)| (string(&taint["key"]), string(&taint["value"]))).or(told);
-    let Some((key, value)) = taint else { return by_message.command(pod.describe()) };
+    by_taint(pod, message, &candidates).unwrap_or_else(|| {
+        let reason = if by_message.reason.is_empty() { "no node can take the pod".into() } else { by_message.reason };
+        Cause { reason, ..by_message }.command(pod.describe())
+    })
+}
+
+/// Blames a taint of the candidates, or else one in the scheduler's message. An outage comes before a deliberate taint.
+fn by_taint(pod: &Pod<'_>, message: &str, candidates: &[(&Entry, Value)]) -> Option<Cause> {
+    let seen = candidates
+        .iter()
+        .flat_map(|(entry, node)| nodes::untolerated(pod, node).into_iter().map(move |it| (*entry, it)));
+    let seen = seen.min_by_key(|(_, taint)| !is_outage(string(&taint["key"])));
+    let told = message.split("untolerated taint {").skip(1).filter_map(|rest| rest.split_once('}')?.0.split_once(':'));
+    let told = told.min_by_key(|(key, _)| !is_outage(key));
+    let (key, value) = seen.as_ref().map(|(_, taint)| (string(&taint["key"]), string(&taint["value"]))).or(told)?;
     let taint = format!("{key}={}", value.trim());
     let cause = tainted(pod, taint.trim_end_matches('='));
-    let Some((node, _)) = seen else { return cause };
-    let cause = cause.evidence(format!("Node {} has that taint.", node.key.name));
-    if cause.name == "NodesUnavailable" { cause.command(ask(&node.key)) } else { cause }
+    let Some((node, _)) = &seen else { return Some(cause) };
+    let cause = cause.evidence(format!(
+        "Node {} {}.",
+        node.key.name,
+        if is_outage(key) { "is in that state" } else { "has that taint" }
+    ));
+    Some(if is_outage(key) { cause.command(ask(&node.key)) } else { cause })
+}
+
+fn is_outage(taint: &str) -> bool {
+    has_any(taint, &["node.kubernetes.io/", "skein.dev/returning"])
 }
 
 fn tainted(pod: &Pod<'_>, taint: &str) -> Cause {
-    if has_any(taint, &["node.kubernetes.io/", "skein.dev/returning"]) {
+    if is_outage(taint) {
         let state = taint.rsplit('/').next().unwrap_or_default();
         let reason = format!("the nodes that could take the pod are unavailable ({state})");
         return Cause::new("NodesUnavailable", PENDING, reason).command(pod.describe());

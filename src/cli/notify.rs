@@ -43,7 +43,7 @@ struct Settings {
     /// The shape of the messages [default: guessed from the URL, else json]
     #[arg(long, value_parser = ["ntfy", "slack", "json"])]
     format: Option<String>,
-    /// How long a problem must last before it is announced [default: 2m]
+    /// The time that a problem must last before it is announced [default: 2m]
     #[arg(long, value_name = "DURATION")]
     after: Option<String>,
     /// A bearer token for the webhook

@@ -43,7 +43,7 @@ pub struct Finding {
     pub since: Option<String>,
 }
 
-/// How much a finding matters, from most to least.
+/// The importance of a finding, from most to least.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {

@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use url::Url;
 
-/// How long a problem lasts before it is announced, unless the Secret says otherwise.
+/// The time that a problem lasts before it is announced, unless the Secret says otherwise.
 const DEFAULT_DELAY: Duration = Duration::from_secs(120);
 /// The longest delay that can be set.
 const MAX_DELAY: Duration = Duration::from_secs(7 * 86_400);
@@ -30,7 +30,7 @@ pub struct Webhook {
     pub url: Url,
     /// The shape of the requests.
     pub format: Format,
-    /// How long a problem lasts before it is announced.
+    /// The time that a problem lasts before it is announced.
     pub delay: Duration,
     /// The value of the `Authorization` header.
     pub authorization: Option<String>,

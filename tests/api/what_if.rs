@@ -82,7 +82,7 @@ async fn scaling_past_the_capacity_goes_as_predicted() {
     let before = cluster.get(&format!("{DEPLOYMENTS}/web")).await.1;
     let prediction = predict(&cluster, &scale("web", 5)).await;
     let summary =
-        "Scaling Deployment default/web to 5 would cause 1 problem: 2 pods would stay pending and 2 would be created.";
+        "Scaling Deployment default/web to 5 would cause 1 problem; 2 pods would stay pending and 2 would be created.";
     assert_eq!((prediction.verdict, &*prediction.summary), (Verdict::Problem, summary));
     assert_eq!(cluster.get(&format!("{DEPLOYMENTS}/web")).await.1["spec"], before["spec"]);
     assert!(!cluster.get("/api/v1/events").await.1.to_string().contains("FailedScheduling"));

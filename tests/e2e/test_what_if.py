@@ -48,7 +48,7 @@ class WhatIf(unittest.TestCase):
             real = [line.split()[-1] for line in kubectl("apply", "-f", "-", "-n", "shop", stdin=manifest).splitlines()]
             self.assertEqual([change["action"] for change in json.loads(text)["objects"]], real)
         code, text = what_if("scale", "deploy/web", "--replicas", "2", "-n", "shop")
-        self.assertEqual((code, text.splitlines()[0]), (4, "Scaling Deployment shop/web to 2 would cause 1 problem: 2 pods would stay pending."))
+        self.assertEqual((code, text.splitlines()[0]), (4, "Scaling Deployment shop/web to 2 would cause 1 problem; 2 pods would stay pending."))
         self.assertEqual(kubectl("get", "pods", "-n", "shop", "-o", "name"), "")
 
     def test_a_directory_is_read_and_a_broken_file_is_named(self):

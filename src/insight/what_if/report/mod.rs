@@ -44,7 +44,10 @@ pub fn finish(
     };
     let objects: Vec<_> =
         written.iter().map(|(key, action)| ObjectChange { object: key.into(), action: *action }).collect();
-    let summary = format!("{subject} {}{}.", judgement(verdict, &findings), totals(&objects, &pods, hidden.is_some()));
+    // After "would cause 1 problem", a colon would present the totals as that problem.
+    let separator = if matches!(verdict, Verdict::Problem) { ";" } else { ":" };
+    let totals = totals(&objects, &pods, hidden.is_some()).map(|totals| format!("{separator} {totals}"));
+    let summary = format!("{subject} {}{}.", judgement(verdict, &findings), totals.unwrap_or_default());
     let omitted = findings.len().saturating_sub(MAX_FINDINGS) + pods.len().saturating_sub(MAX_POD_CHANGES);
     findings.truncate(MAX_FINDINGS);
     pods.truncate(MAX_POD_CHANGES);
@@ -62,8 +65,8 @@ fn judgement(verdict: Verdict, findings: &[Finding]) -> String {
     }
 }
 
-/// Formats the end of the verdict: `: 3 pods would move and 1 would be lost`.
-fn totals(objects: &[ObjectChange], pods: &[PodChange], has_hidden: bool) -> String {
+/// Formats the end of the verdict: `3 pods would move and 1 would be lost`.
+fn totals(objects: &[ObjectChange], pods: &[PodChange], has_hidden: bool) -> Option<String> {
     let mut totals = BTreeMap::new();
     for change in pods {
         *totals.entry(change.action).or_insert(0) += change.count;
@@ -73,11 +76,11 @@ fn totals(objects: &[ObjectChange], pods: &[PodChange], has_hidden: bool) -> Str
     });
     let mut phrases: Vec<String> = phrases.collect();
     let is_unchanged = !objects.is_empty() && objects.iter().all(|object| object.action == ObjectAction::Unchanged);
-    match phrases.pop() {
-        None if has_hidden => String::new(),
-        None if is_unchanged => ": nothing would change".into(),
-        None => ": no pod would start or stop".into(),
-        Some(only) if phrases.is_empty() => format!(": {only}"),
-        Some(last) => format!(": {} and {last}", phrases.join(", ")),
-    }
+    Some(match phrases.pop() {
+        None if has_hidden => return None,
+        None if is_unchanged => "nothing would change".into(),
+        None => "no pod would start or stop".into(),
+        Some(only) if phrases.is_empty() => only,
+        Some(last) => format!("{} and {last}", phrases.join(", ")),
+    })
 }

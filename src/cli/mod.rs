@@ -8,6 +8,7 @@ mod client;
 mod client_config;
 mod connection;
 mod doctor;
+mod findings;
 mod hints;
 mod history;
 mod install;

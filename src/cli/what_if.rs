@@ -1,7 +1,7 @@
 //! `agent what-if`.
 
 use std::fmt::Write as _;
-use std::io::{Read, Write as _};
+use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use skein_object::raw::Raw;
 
 use super::client::Client;
 use super::connection::ConnectionArgs;
+use super::findings;
 use super::status::Format;
 
 /// The exit code for a prediction with a problem.
@@ -92,10 +93,8 @@ pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<std::pr
         Format::Json => serde_json::to_string_pretty(&prediction)? + "\n",
         Format::Text => render(&prediction),
     };
-    match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(if prediction.verdict == Verdict::Problem { PROBLEM_EXIT_CODE } else { 0 }.into()),
-    }
+    findings::print(&text)?;
+    Ok(if prediction.verdict == Verdict::Problem { PROBLEM_EXIT_CODE } else { 0 }.into())
 }
 
 /// Waits for as long as the server may take, which is longer than for other commands.
@@ -215,12 +214,7 @@ fn paragraph(finding: &Finding) -> String {
         Severity::Warning => "Warning: ",
         Severity::Info => "",
     };
-    let mut text = format!("{label}{}\n", printable(&finding.summary));
-    let evidence = finding.evidence.iter().map(|line| ("- ", line));
-    for (prefix, line) in evidence.chain(finding.command.iter().map(|command| ("Try: ", command))) {
-        writeln!(text, "  {prefix}{}", printable(line)).ok();
-    }
-    text
+    findings::paragraph(label, finding)
 }
 
 fn row(change: &PodChange) -> Vec<String> {

@@ -1,16 +1,15 @@
 //! `agent why`.
 
-use std::fmt::Write as _;
-use std::io::Write as _;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
 
-use skein_insight::text::{count, printable};
+use skein_insight::text::count;
 use skein_insight::{Finding, Report, Severity};
 
 use super::client;
 use super::connection::ConnectionArgs;
+use super::findings;
 use super::status::Format;
 
 /// The arguments of `agent why`.
@@ -52,10 +51,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         Format::Json => serde_json::to_string_pretty(&report)? + "\n",
         Format::Text => render(&report),
     };
-    match std::io::stdout().write_all(text.as_bytes()) {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(()),
-    }
+    Ok(findings::print(&text)?)
 }
 
 fn render(report: &Report) -> String {
@@ -71,13 +67,7 @@ fn render(report: &Report) -> String {
 
 fn paragraph(finding: &Finding) -> String {
     let label = if finding.severity == Severity::Warning { "Warning: " } else { "" };
-    let mut text = format!("{label}{}\n", printable(&finding.summary));
-    let hop = finding.hop.iter().map(|hop| ("Fails at: ", hop));
-    let evidence = finding.evidence.iter().map(|line| ("- ", line));
-    for (prefix, line) in hop.chain(evidence).chain(finding.command.iter().map(|command| ("Try: ", command))) {
-        writeln!(text, "  {prefix}{}", printable(line)).ok();
-    }
-    text
+    findings::paragraph(label, finding)
 }
 
 #[cfg(test)]

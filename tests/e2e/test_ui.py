@@ -188,12 +188,12 @@ class Ui(unittest.TestCase):
         self.assertEqual(audited(name="till", subresource="exec")[0]["verb"], "create")
 
     def test_09_a_user_of_one_namespace_sees_no_other_and_ends_with_the_account(self):
-        kubectl("-n", "shop", "create", "serviceaccount", "clerk")
-        kubectl("-n", "shop", "create", "rolebinding", "clerk", "--clusterrole=view", "--serviceaccount=shop:clerk")
+        kubectl("-n", "shop", "create", "serviceaccount", "viewer")
+        kubectl("-n", "shop", "create", "rolebinding", "viewer", "--clusterrole=view", "--serviceaccount=shop:viewer")
         browser = self.log_in()
         browser.click("[data-logout]")
-        browser.fill("#token", kubectl("-n", "shop", "create", "token", "clerk").strip() + ENTER)
-        browser.wait("shop:clerk")
+        browser.fill("#token", kubectl("-n", "shop", "create", "token", "viewer").strip() + ENTER)
+        browser.wait("shop:viewer")
         for name in ("Workloads", "Events", "Overview", "Pods"):
             browser.click("nav a", name)
             browser.wait(name, "h1")
@@ -201,15 +201,15 @@ class Ui(unittest.TestCase):
         browser.wait("till", "main")
         browser.open(link())
         browser.click("#confirm button", "Cancel")
-        browser.wait("shop:clerk", "header")
+        browser.wait("shop:viewer", "header")
         bearer = "-H", f"Authorization: Bearer {browser.run('return localStorage.session')}"
         self.assertEqual(status("/-/logs?object=pod/vault&namespace=bank", *bearer), 403)
         self.assertEqual(status("/-/terminal?pod=till&namespace=shop", "-X", "POST", *bearer), 403)
         self.assertEqual(status("/-/act?url=/act/cordon", "-d", "object=node/n1", *bearer), 403)
         browser.open(origin() + "/o/pods/bank/vault")
         browser.wait("Not allowed", "h1")
-        eventually("the refusal's event", lambda: "system:serviceaccount:shop:clerk" in str(audited(name="vault")))
-        kubectl("-n", "shop", "delete", "serviceaccount", "clerk")
+        eventually("the refusal's event", lambda: "system:serviceaccount:shop:viewer" in str(audited(name="vault")))
+        kubectl("-n", "shop", "delete", "serviceaccount", "viewer")
         browser.wait("Your session has ended", seconds=10)
 
     def test_10_a_partition_is_shown_as_it_happens_and_after_it_heals(self):

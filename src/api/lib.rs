@@ -121,6 +121,7 @@ pub use audit::Audit;
 pub use authenticate::{ClientCert, Tokens};
 pub use axum::body::Body;
 pub use body::MAX_BODY;
+pub use clock::now;
 pub use conn_limits::ConnPermit;
 pub use embedded::{Access, Caller};
 pub use oidc::Oidc;

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use url::Position;
 
-use skein_auth::trust::User;
+use skein_auth::trust::{ADMINS, User};
 use skein_base::time::Mono;
 use skein_insight::notify::{self, Message, Tracker, Webhook};
 use skein_insight::{Finding, ObjectRef, why};
@@ -136,7 +136,7 @@ pub async fn test(api: &Api) -> Result<Response<Body>, Status> {
 }
 
 fn admin() -> User {
-    User { groups: vec!["system:masters".into()], ..User::anonymous() }
+    User { groups: vec![ADMINS.into()], ..User::anonymous() }
 }
 
 /// Posts a message. An error names only the URL's origin, and never quotes the response, which may repeat the URL.

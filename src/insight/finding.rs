@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 use skein_base::time::Wall;
 use skein_object::Key;
 
+use crate::text;
+
 /// Maximum number of characters in a summary or a line of evidence.
 const MAX_LINE_CHARS: usize = 1_000;
 
@@ -110,9 +112,7 @@ impl Finding {
     pub fn shorten(&mut self, evidence_lines: usize) {
         self.evidence.truncate(evidence_lines);
         for line in self.evidence.iter_mut().chain([&mut self.summary]) {
-            if let Some((end, _)) = line.char_indices().nth(MAX_LINE_CHARS) {
-                line.replace_range(end.., "...");
-            }
+            *line = text::shorten(line, MAX_LINE_CHARS);
         }
     }
 
@@ -123,7 +123,7 @@ impl Finding {
         self
     }
 
-    /// Sets the command that helps. Text from objects must go through [`quote`](crate::text::quote).
+    /// Sets the command that helps. Text from objects must go through [`quote`](text::quote).
     #[must_use]
     pub fn command(mut self, command: impl Into<String>) -> Self {
         self.command = Some(command.into());

@@ -43,6 +43,14 @@ pub fn printable(text: &str) -> String {
     escaped
 }
 
+/// Cuts text after `max_chars` characters, and marks the cut.
+pub fn shorten(text: &str, max_chars: usize) -> String {
+    match text.char_indices().nth(max_chars) {
+        Some((end, _)) => format!("{}...", &text[..end]),
+        None => text.to_owned(),
+    }
+}
+
 /// Formats a count with its noun: `1 pod`, `2 pods`.
 pub fn count(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })

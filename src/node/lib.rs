@@ -69,7 +69,7 @@ use leader::LeaderTasks;
 use ledger::Ledger;
 use slice::Slice;
 
-pub use cluster::{CARETAKER, LEADER, leads, leases, partition};
+pub use cluster::{CARETAKER, LEADER, VOTERS, leads, leases, partition};
 pub use guard::{CaRotation, ForwardedWrite, Order, OrderResult, granted_report, keys_in};
 pub use io::{Effect, Input, Request, Review};
 pub use leader::classify;

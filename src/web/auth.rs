@@ -8,13 +8,13 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use skein_api::{Proof, ProofVerifier};
+use skein_api::{Proof, ProofVerifier, now};
 use skein_auth::trust::User;
 use skein_handle::Handle;
 use skein_io::{Call, Calls, Stream};
 use skein_object::kinds::{NODE, POD, SECRET, SERVICE_ACCOUNT};
 
-use super::backend::{Failure, now};
+use super::backend::Failure;
 use super::logins::{CODE_LIFETIME, Login, Logins, SESSION_LIFETIME};
 
 /// Maximum interval between checks of an open stream's credential, since expiry produces no event.

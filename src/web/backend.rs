@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use http_body_util::BodyExt as _;
 use hyper::http::request::Builder;
@@ -13,7 +13,6 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
 use skein_api::{Api, Body, Caller};
-use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_io::{Containers, PodFilter, Usage};
 use skein_object::Key;
@@ -233,12 +232,6 @@ pub fn object_path(key: &Key) -> String {
 pub fn field(form: &str, name: &str) -> String {
     let mut fields = url::form_urlencoded::parse(form.as_bytes());
     fields.find(|(field, _)| field == name).map(|(_, value)| value.into_owned()).unwrap_or_default()
-}
-
-/// Reads this machine's clock.
-pub fn now() -> Wall {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Wall(i64::try_from(since.as_micros()).unwrap_or(i64::MAX))
 }
 
 /// Locks a mutex whose content stays valid if a holder panics.

@@ -12,13 +12,13 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use skein_api::{Access, Body, Caller};
+use skein_api::{Access, Body, Caller, now};
 use skein_base::ids::Uid;
 use skein_object::selector::Selector;
 use skein_object::{Key, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use super::backend::{Backend, Failure, field, now, object_path};
+use super::backend::{Backend, Failure, field, object_path};
 use super::log_lines::LineSplitter;
 use super::streams::Events;
 use super::viewer::Viewer;

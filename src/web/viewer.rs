@@ -7,7 +7,7 @@ use hyper::{Method, StatusCode};
 use serde_json::Value;
 use tokio::sync::SemaphorePermit;
 
-use skein_api::{Access, Caller};
+use skein_api::{Access, Caller, now};
 use skein_auth::trust::User;
 use skein_base::time::Wall;
 use skein_insight::{Report, Scope, why};
@@ -15,7 +15,7 @@ use skein_io::{PodHistory, Usage};
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use super::backend::{Backend, Failure, lock, now};
+use super::backend::{Backend, Failure, lock};
 
 /// The API group of resource usage.
 const METRICS_GROUP: &str = "metrics.k8s.io";

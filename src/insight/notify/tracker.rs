@@ -9,6 +9,7 @@ use sha2::{Digest as _, Sha256};
 use skein_base::time::Mono;
 
 use crate::finding::{Finding, ObjectRef, Severity};
+use crate::text;
 
 use super::message::{Announced, Message};
 
@@ -110,8 +111,7 @@ impl Tracker {
     pub fn delivered(&mut self, message: &Message) {
         self.announced.retain(|_, record| !message.resolved.contains(record));
         for Finding { cause, object, summary, .. } in &message.firing {
-            let mut start: String = summary.chars().take(MAX_RECORDED_CHARS).collect();
-            start.push_str(if start.len() < summary.len() { "..." } else { "" });
+            let start = text::shorten(summary, MAX_RECORDED_CHARS);
             let record = Announced { cause: cause.clone(), object: object.clone(), summary: start };
             self.announced.insert(annotation(cause, object), record);
         }

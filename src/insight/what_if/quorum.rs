@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use skein_node::VOTERS;
 use skein_object::{Key, kinds};
 use skein_state::store::class::NODE_LEASES;
 
@@ -9,9 +10,6 @@ use crate::text::{count, string};
 use crate::{Finding, ObjectRef, Scope};
 
 use super::pod::is_reachable;
-
-/// The annotation on the leader's Lease that lists the voters.
-const VOTERS: &str = "skein.dev/voters";
 
 /// The effects of having no leader.
 const WITHOUT_LEADER: [&str; 3] = [

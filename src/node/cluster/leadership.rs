@@ -28,7 +28,7 @@ use super::pace::Pace;
 /// Name of the Lease that shows the current leader.
 pub const LEADER: &str = "skein-leader";
 /// Annotation on that Lease that lists the names of the voters, separated by commas.
-const VOTERS: &str = "skein.dev/voters";
+pub const VOTERS: &str = "skein.dev/voters";
 
 /// Returns whether `view` shows `node` as the leader.
 pub fn leads(view: &Snapshot, node: &str) -> bool {

@@ -61,7 +61,7 @@ pub use caretaker::CARETAKER;
 pub(super) use caretaker::{ActingAs, mark_caretaker_pod};
 pub(super) use join::JoinRequester;
 pub(super) use leadership::Leadership;
-pub use leadership::{LEADER, leads};
+pub use leadership::{LEADER, VOTERS, leads};
 pub(super) use peers::MESH_ADDRESS;
 pub(super) use watermark::REGISTER as WATERMARK;
 pub(super) use worker_limits::check_types;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use skein_insight::Scope;
 use skein_insight::text::{self, items, string};
+use skein_insight::what_if::is_finished;
 use skein_object::kinds::{PERSISTENT_VOLUME, PERSISTENT_VOLUME_CLAIM, POD, POD_DISRUPTION_BUDGET};
 use skein_object::{Key, Selector};
 use skein_state::storage::{PRIMARY, replicas};
@@ -17,7 +18,6 @@ use skein_state::store::Entry;
 
 use super::context::Context;
 use super::parts::{Badge, Tone, action, empty, name_cell, section};
-use super::pod_state::is_finished;
 use super::table::{Row, paged};
 use crate::backend::{Failure, object_path};
 use crate::viewer::Viewer;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 
+use skein_insight::what_if::is_finished;
 use skein_state::store::Entry;
 
 use super::parts::{Badge, Tone};
@@ -127,11 +128,6 @@ impl PodState {
     pub fn node(&self) -> &str {
         self.entry.node.as_deref().unwrap_or_default()
     }
-}
-
-/// Returns whether a pod has succeeded or failed.
-pub fn is_finished(pod: &Entry) -> bool {
-    matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
 /// Adds up the use and the requests of pods.

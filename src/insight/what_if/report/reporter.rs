@@ -3,7 +3,7 @@
 use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot};
 
-use crate::text::name;
+use crate::text::{name, shorten};
 use crate::what_if::pod::workload;
 use crate::what_if::prediction::ObjectAction;
 use crate::what_if::server::Refusal;
@@ -90,7 +90,14 @@ impl<'a> Reporter<'a> {
         if !warnings.is_empty() && self.may_write(key) {
             let summary = format!("The API server would accept {} with a warning.", name(key));
             let finding = Finding::warning("ApiWarning", key, summary);
-            self.add(key, warnings.iter().take(10).map(|warning| shorten(warning)).fold(finding, Finding::evidence));
+            self.add(
+                key,
+                warnings
+                    .iter()
+                    .take(10)
+                    .map(|warning| shorten(warning, MAX_DETAIL_CHARS))
+                    .fold(finding, Finding::evidence),
+            );
         }
     }
 
@@ -121,7 +128,7 @@ impl<'a> Reporter<'a> {
             Some(_) => false,
             None => [400, 404, 409, 422].contains(&refusal.code),
         };
-        if is_visible { shorten(&refusal.message) } else { "You may not read the details.".into() }
+        if is_visible { shorten(&refusal.message, MAX_DETAIL_CHARS) } else { "You may not read the details.".into() }
     }
 
     /// Returns whether the user could really create or change an object.
@@ -147,11 +154,4 @@ impl<'a> Reporter<'a> {
 
 fn guard_of(refusal: &Refusal) -> Option<&'static Guard> {
     GUARDS.iter().find(|guard| guard.markers.iter().any(|marker| refusal.message.contains(marker)))
-}
-
-fn shorten(text: &str) -> String {
-    match text.char_indices().nth(MAX_DETAIL_CHARS) {
-        Some((end, _)) => format!("{}...", &text[..end]),
-        None => text.to_owned(),
-    }
 }

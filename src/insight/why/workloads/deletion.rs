@@ -8,7 +8,7 @@ use skein_state::store::Entry;
 use super::cause::{ask, some_of};
 use crate::finding::Finding;
 use crate::scope::Scope;
-use crate::text::{self, items, string};
+use crate::text;
 use crate::why::support::{self, FINALIZER_GRACE};
 
 /// The finalizer with which the garbage collector waits for an object's dependents.
@@ -18,7 +18,7 @@ const FOREGROUND: &str = "foregroundDeletion";
 pub fn explain(scope: &Scope<'_>, entry: &Entry, object: &Value) -> Option<Finding> {
     let since = text::time(&object["metadata"]["deletionTimestamp"])?;
     let (key, name, waited) = (&entry.key, text::name(&entry.key), scope.now.since(since));
-    let names = some_of(finalizers(object));
+    let names = some_of(support::finalizers(object));
     let finding = if names.is_empty() {
         Finding::info("Terminating", key, format!("{name} is being deleted."))
     } else if waited < FINALIZER_GRACE {
@@ -32,11 +32,6 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry, object: &Value) -> Option<Findi
         Finding::problem("FinalizerPending", key, summary).evidence(advice).command(command)
     };
     Some(finding.evidence(format!("Its deletion was requested {} ago.", text::duration(waited))).since(Some(since)))
-}
-
-/// Lists an object's finalizers.
-pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
-    items(&object["metadata"]["finalizers"]).iter().map(string)
 }
 
 /// Returns the advice and the command for finalizers that are overdue. A built-in one is never offered for removal.
@@ -56,6 +51,6 @@ pub fn remedy(key: &Key, object: &Value) -> (&'static str, String) {
 }
 
 fn dependent<'a>(scope: &Scope<'a>, entry: &Entry, object: &Value) -> Option<&'a Key> {
-    finalizers(object).find(|name| *name == FOREGROUND)?;
+    support::finalizers(object).into_iter().find(|name| *name == FOREGROUND)?;
     scope.snapshot.owned_by(entry.uid).map(|dependent| &dependent.key).find(|key| scope.may_get(key))
 }

@@ -8,7 +8,7 @@ use super::subject::Pod;
 use super::{exit, readiness};
 use crate::finding::Severity;
 use crate::text::{self, string};
-use crate::why::support::FINALIZER_GRACE;
+use crate::why::support::{self, FINALIZER_GRACE};
 use crate::why::workloads::cause::{Cause, EVICTED, FAILED, STOPPING, STUCK, ask, between, kubectl, some_of};
 use crate::why::workloads::deletion;
 
@@ -70,7 +70,7 @@ pub fn terminating(pod: &Pod<'_>) -> Cause {
     if overdue < FINALIZER_GRACE {
         return stopping(pod, deadline.map(|deadline| deadline.since(pod.scope.now)).unwrap_or_default());
     }
-    let finalizers = some_of(deletion::finalizers(&pod.object));
+    let finalizers = some_of(support::finalizers(&pod.object));
     let is_running = pod.containers().iter().any(|container| container.running_since().is_some());
     let by_node =
         (pod.entry.node.is_some() && (is_running || finalizers.is_empty())).then(|| readiness::node_fault(pod, STUCK));
@@ -100,7 +100,7 @@ fn stopping(pod: &Pod<'_>, left: Duration) -> Cause {
         "DeletionByTaintManager" => "the node has a NoExecute taint",
         _ => "a deletion was requested",
     };
-    let finalizers = some_of(deletion::finalizers(&pod.object));
+    let finalizers = some_of(support::finalizers(&pod.object));
     let containers = pod.containers();
     let running = some_of(containers.iter().filter(|it| it.running_since().is_some()).map(|it| it.name));
     let wait = format!("Still running: {running}. What ignores SIGTERM is killed in {}.", text::duration(left));

@@ -115,15 +115,16 @@ end_process() {
 }
 
 start_docker() {
-  local dir
+  local dir engine=()
   [ ! -e "$run/no-docker" ] || return 0
   dir=$(folder "$1")
+  [ ! -s "$run/engine" ] || engine=("$here/engine" "$(cat "$run/engine")")
   alive "$dir/docker.pid" && return
   rm -f "$dir/docker.pid"
   echo '{}' >"$dir/docker.json"
-  nsenter --net="/run/netns/$(ns "$1")" setsid dockerd --config-file "$dir/docker.json" --data-root "$dir/docker" \
+  nsenter --net="/run/netns/$(ns "$1")" setsid "${engine[@]}" dockerd --config-file "$dir/docker.json" --data-root "$dir/docker" \
     --exec-root "$dir/docker-exec" --pidfile "$dir/docker.pid" -H "unix://$dir/docker.sock" --live-restore \
-    --userland-proxy=false >>"$dir/docker.log" 2>&1 </dev/null &
+    --userland-proxy=false --insecure-registry "10.200.$(subnet).253/32" >>"$dir/docker.log" 2>&1 </dev/null &
   disown
 }
 

@@ -60,7 +60,7 @@ const GUARD_WORDS: [&str; 25] = [
 ];
 
 /// Name prefixes that contain a guard word but never affect access.
-const HARMLESS: [&str; 10] = [
+const HARMLESS: [&str; 11] = [
     "auth-always-set-cookie",
     "auth-cache-",
     "auth-keepalive",
@@ -69,6 +69,7 @@ const HARMLESS: [&str; 10] = [
     "auth-response-headers",
     "auth-secret-type",
     "auth-signin",
+    "auth-tls-error-page",
     "limit-",
     "rate-limit-",
 ];
@@ -115,6 +116,15 @@ pub(super) fn of(object: &Value) -> impl Iterator<Item = (&str, &str)> {
 /// Returns whether a guard applies to all paths of a host, including those of other Ingresses.
 pub(super) fn covers_host(key: &str) -> bool {
     ["auth-tls-", "server-snippet", "tls.options", "client-ca"].iter().any(|word| key.contains(word))
+}
+
+/// Returns whether ignoring an invalid value of this ingress-nginx annotation could admit a request or a forged header.
+pub(super) fn closes_if_invalid(name: &str) -> bool {
+    match name {
+        "auth-response-headers" | "auth-secret-type" | "enable-global-auth" => true,
+        _ if HARMLESS.iter().any(|start| name.starts_with(start)) => false,
+        _ => name.starts_with("auth-") || name.ends_with("-source-range"),
+    }
 }
 
 /// Builds the `Unguarded` Event message for an annotation that cannot be applied.

@@ -132,7 +132,7 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
             ));
         }
         "BackendNotFound" => return Some(backend::not_found(context, key, &note.message)),
-        "CertificateFailed" => return None,
+        "CertificateFailed" | "CertificateIncomplete" => return None,
         "InvalidCertificate" => {
             let is_hidden = mentions(&note.message).first().is_some_and(|secret| !context.scope.may_get(secret));
             return is_hidden.then(|| certificate::unusable(context, key, &note.message));
@@ -168,6 +168,14 @@ fn of_note(context: &Context<'_>, key: &Key, ingress: &Value, note: &Note) -> Op
             "SelfSignedCertificate",
             key,
             format!("{name} presents a self-signed certificate because it names no TLS Secret."),
+        ),
+        "InvalidCredentials" => {
+            Finding::warning("UsersLockedOut", key, format!("Some users of {name} cannot log in with any password."))
+        }
+        "ClientCertificateNotRequired" => Finding::warning(
+            "ClientCertificateNotRequired",
+            key,
+            format!("{name} is served without the client certificates that another namespace requires on its host."),
         ),
         "UnsupportedAnnotation" | "InvalidAnnotation" => {
             Finding::warning("AnnotationIgnored", key, format!("{name} has annotations that Skein ignores."))

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use rustls::ServerConfig;
-use rustls::crypto::ring;
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::{Accepted, Acceptor, NoServerSessionStorage, ParsedCertificate};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ServerConfig, SupportedCipherSuite};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -15,20 +15,25 @@ use tokio::net::TcpStream;
 use tokio_rustls::StartHandshake;
 
 use skein_io::Stream;
-use skein_routing::http::{GatewayConfig, GatewayPort, Mode, Site, TlsPair};
+use skein_routing::http::{GatewayConfig, GatewayPort, Handshake, Mode, Site, TlsPair};
 use skein_routing::routes::Listen;
 
 use crate::proxy::shared::{Shared, lock};
 
+use super::client_cert_handshake::{KeyHolder, Presented};
 use super::connection_state::BUFFER_BYTES;
 
 /// ALPN protocol of the ACME TLS-ALPN-01 challenge (RFC 8737).
 const ACME: &[u8] = b"acme-tls/1";
+const HTTP: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
+/// Maximum number of handshake settings that are cached for one certificate.
+const MAX_VARIANTS: usize = 256;
 /// The fatal alert `unrecognized_name`.
 const UNKNOWN_NAME: [u8; 7] = [21, 3, 3, 0, 2, 2, 112];
 
 pub(super) enum TlsAccepted {
-    Http(Stream),
+    /// The stream, and the client's answer if a certificate was requested.
+    Http(Stream, Option<Box<Presented>>),
     Terminated(Stream),
     /// The raw stream and the bytes already read from it.
     Passthrough(TcpStream, Vec<u8>),
@@ -45,28 +50,44 @@ pub(super) async fn accept(
     let name = accepted.client_hello().server_name().unwrap_or_default().trim_end_matches('.').to_ascii_lowercase();
     let is_acme = accepted.client_hello().alpn().is_some_and(|mut all| all.any(|protocol| protocol == ACME));
     if let Some(answer) = web.challenges.get(&name).filter(|_| is_acme) {
-        let config = config(challenge_certificate(&name, answer).map_err(io::Error::other)?, &[ACME])?;
+        let config = config(challenge_certificate(&name, answer).map_err(io::Error::other)?, &[ACME], None)?;
         StartHandshake::from_parts(accepted, stream).into_stream(config).await?.shutdown().await?;
         return Err(io::Error::other("connection closed after answering an ACME challenge"));
     }
-    let sites = || web.port(listen).into_iter().flat_map(|gateway_port| gateway_port.sites(&name));
-    let mode = sites().next().map(|site| site.mode).unwrap_or_default();
+    let port = web.port(listen);
+    let mode = port.and_then(|port| port.sites(&name).next()).map(|site| site.mode).unwrap_or_default();
     if mode == Mode::Pass {
         return Ok((name, TlsAccepted::Passthrough(stream, read)));
     }
-    let certificates = &shared.gateway.certificates;
-    let default = || sites().any(|site| site.default_certificate).then(default_certificate).flatten();
-    let Some(loaded) = sites().find_map(|site| certificates.of(&web, site, &name)).or_else(default) else {
+    let Some(loaded) = port.and_then(|port| shared.gateway.certificates.choose(&web, port, &name)) else {
         // The alert tells a browser what is wrong. On stream-only ports, the Gateway API requires just closing the
         // connection.
-        if web.port(listen).is_some_and(GatewayPort::speaks_http) {
+        if port.is_some_and(GatewayPort::speaks_http) {
             stream.write_all(&UNKNOWN_NAME).await?;
         }
         return Err(io::Error::other(format!("no certificate for {name:?}")));
     };
-    let config = Arc::clone(if mode == Mode::Http { &loaded.http } else { &loaded.other });
-    let stream = Box::new(StartHandshake::from_parts(accepted, stream).into_stream(config).await?);
-    Ok((name, if mode == Mode::Http { TlsAccepted::Http(stream) } else { TlsAccepted::Terminated(stream) }))
+    let (start, handshake) =
+        (StartHandshake::from_parts(accepted, stream), port.and_then(|port| port.handshake(&name)));
+    Ok((name, terminate(start, &loaded, mode, handshake, &web).await?))
+}
+
+async fn terminate(
+    start: StartHandshake<TcpStream>,
+    loaded: &Loaded,
+    mode: Mode,
+    handshake: Option<&Handshake>,
+    web: &GatewayConfig,
+) -> io::Result<TlsAccepted> {
+    let config = match (mode, handshake) {
+        (Mode::Http, Some(handshake)) => loaded.with(handshake, web)?,
+        (Mode::Http, None) => Arc::clone(&loaded.http),
+        _ => Arc::clone(&loaded.other),
+    };
+    let stream = Box::new(start.into_stream(config).await?);
+    let was_asked = handshake.is_some_and(|handshake| !handshake.client_authorities.is_empty());
+    let presented = was_asked.then(|| Presented::new(stream.get_ref().1.peer_certificates()));
+    Ok(if mode == Mode::Http { TlsAccepted::Http(stream, presented) } else { TlsAccepted::Terminated(stream) })
 }
 
 async fn read_client_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
@@ -94,13 +115,28 @@ struct Loaded {
     leaf: CertificateDer<'static>,
     http: Arc<ServerConfig>,
     other: Arc<ServerConfig>,
+    /// Configurations for sites with their own settings. Each has its own ticket key, so no session crosses over.
+    variants: Mutex<BTreeMap<Handshake, Arc<ServerConfig>>>,
 }
 
 impl Loaded {
     fn of(pair: TlsPair) -> Option<Arc<Self>> {
         let key = pair.load().ok()?;
-        let (leaf, http) = (key.cert.first()?.clone(), config(key.clone(), &[b"h2", b"http/1.1", b"http/1.0"]).ok()?);
-        Some(Arc::new(Self { pair, leaf, http, other: config(key, &[]).ok()? }))
+        let (leaf, http) = (key.cert.first()?.clone(), config(key.clone(), &HTTP, None).ok()?);
+        Some(Arc::new(Self { pair, leaf, http, other: config(key, &[], None).ok()?, variants: Mutex::default() }))
+    }
+
+    fn with(&self, handshake: &Handshake, web: &GatewayConfig) -> io::Result<Arc<ServerConfig>> {
+        let mut variants = lock(&self.variants);
+        if let Some(known) = variants.get(handshake) {
+            return Ok(Arc::clone(known));
+        }
+        if variants.len() >= MAX_VARIANTS {
+            variants.clear();
+        }
+        let new = config(self.pair.load().map_err(io::Error::other)?, &HTTP, Some((handshake, web)))?;
+        variants.insert(handshake.clone(), Arc::clone(&new));
+        Ok(new)
     }
 }
 
@@ -116,6 +152,19 @@ fn default_certificate() -> Option<Arc<Loaded>> {
 }
 
 impl Certificates {
+    /// Returns the certificate for `name`: a site's or the cluster's default, preferring one that is valid for it.
+    fn choose(&self, web: &GatewayConfig, port: &GatewayPort, name: &str) -> Option<Arc<Loaded>> {
+        let own = port.sites(name).find_map(|site| self.of(web, site, name));
+        let default = web.default_certificate.as_ref().filter(|_| {
+            own.as_ref().is_none_or(|own| !is_for(&own.leaf, name))
+                && port.speaks_http()
+                && !port.sites(name).any(|site| site.isolated)
+        });
+        let default = default.and_then(|secret| self.load(secret, web.certificates.get(secret)?));
+        let self_signed = || port.serves_ingress(name).then(default_certificate).flatten();
+        default.filter(|default| own.is_none() || is_for(&default.leaf, name)).or(own).or_else(self_signed)
+    }
+
     /// Returns the site's first certificate that is valid for `name`, or else its first one.
     fn of(&self, web: &GatewayConfig, site: &Site, name: &str) -> Option<Arc<Loaded>> {
         let all = || site.certificates.iter().filter_map(|secret| self.load(secret, web.certificates.get(secret)?));
@@ -140,19 +189,39 @@ pub(super) fn is_for(certificate: &CertificateDer, name: &str) -> bool {
     both.is_some_and(|(certificate, name)| rustls::client::verify_server_name(&certificate, &name).is_ok())
 }
 
-fn config(key: CertifiedKey, protocols: &[&[u8]]) -> io::Result<Arc<ServerConfig>> {
-    let builder =
-        ServerConfig::builder_with_provider(Arc::new(ring::default_provider())).with_safe_default_protocol_versions();
-    let mut config = builder
-        .map_err(io::Error::other)?
-        .with_no_client_auth()
-        .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+fn config(
+    key: CertifiedKey,
+    protocols: &[&[u8]],
+    settings: Option<(&Handshake, &GatewayConfig)>,
+) -> io::Result<Arc<ServerConfig>> {
+    let provider = provider(settings.map_or(&[], |(handshake, _)| &handshake.ciphers));
+    let builder = ServerConfig::builder_with_provider(Arc::new(provider)).with_safe_default_protocol_versions();
+    let builder = builder.map_err(io::Error::other)?;
+    let builder = match settings.filter(|(handshake, _)| !handshake.client_authorities.is_empty()) {
+        Some((handshake, web)) => {
+            let bundles: Vec<_> =
+                handshake.client_authorities.iter().filter_map(|key| web.authorities.get(key)).collect();
+            builder.with_client_cert_verifier(Arc::new(KeyHolder::new(&bundles)))
+        }
+        None => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
+    config.ignore_client_order = settings.is_some_and(|(handshake, _)| handshake.prefer_server_ciphers);
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     // Session resumption is stateless. One ticket is enough, since it can be reused.
     config.send_tls13_tickets = 1;
     (config.ticketer, config.session_storage) =
         (ring::Ticketer::new().map_err(io::Error::other)?, Arc::new(NoServerSessionStorage {}));
     Ok(Arc::new(config))
+}
+
+/// Returns the provider with only these TLS 1.2 suites, in this order. An empty list keeps them all.
+fn provider(ciphers: &[u16]) -> CryptoProvider {
+    let mut provider = ring::default_provider();
+    let rank = |suite: &SupportedCipherSuite| ciphers.iter().position(|cipher| *cipher == u16::from(suite.suite()));
+    provider.cipher_suites.retain(|suite| ciphers.is_empty() || suite.tls13().is_some() || rank(suite).is_some());
+    provider.cipher_suites.sort_by_key(rank);
+    provider
 }
 
 /// Creates the certificate that answers a TLS-ALPN-01 challenge.

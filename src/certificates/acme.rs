@@ -1,116 +1,119 @@
-//! Runs one order against an ACME server (RFC 8555).
+//! Obtains one certificate from an ACME server (RFC 8555).
+//!
+//! A server fails a whole order for one name. So orders are placed in rounds, each without the names that have failed,
+//! until one is ready or too few names are left. Servers reuse the authorizations of earlier rounds.
+
+mod account;
+mod authorizations;
+mod challenges;
+mod problems;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use instant_acme::{
-    Account, AuthorizationStatus, ChallengeType, HttpClient, Identifier, NewAccount, NewOrder, Order, OrderStatus,
-    RetryPolicy,
-};
+use instant_acme::{OrderStatus, RetryPolicy};
 use x509_parser::extensions::GeneralName;
 
-use skein_object::kinds;
-use skein_routing::certificates::Failure;
-use skein_routing::http::{TlsPair, data};
+use skein_routing::certificates::{Failure, NameFailure, Order};
+use skein_routing::http::TlsPair;
 
-use super::client::{Client, Error};
-use super::issuer::{CertIssuer, state_key};
+use super::client::Client;
+use super::http::Error;
+use super::store::Store;
 
-/// Time for a challenge to reach every node that the server may contact.
-const CHALLENGE_PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+use challenges::Prover;
+use problems::with_fresh_nonce;
+
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(70));
-const ACCOUNT_DOES_NOT_EXIST: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
+/// Time for all rounds, besides the waits for DNS records.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(600);
+/// Maximum number of names that are ordered one by one to find those that a server rejects without naming them.
+const MAX_PROBED_NAMES: usize = 20;
 
-pub(super) async fn obtain(cert_issuer: &CertIssuer, server: &str, hosts: &[String]) -> Result<TlsPair, Failure> {
-    let client = Client::new(cert_issuer.clock);
-    let obtained = async {
-        let names: Vec<_> = hosts.iter().cloned().map(Identifier::Dns).collect();
-        let mut refusals = Vec::new();
-        // Many home networks have only one of ports 80 and 443 open.
-        for (name, kind) in [("HTTP-01", ChallengeType::Http01), ("TLS-ALPN-01", ChallengeType::TlsAlpn01)] {
-            let mut order = new_order(cert_issuer, server, client.clone(), &names).await?;
-            match solve_challenges(cert_issuer, &mut order, &kind).await {
-                Ok(()) => return finish(order, hosts).await,
-                Err(why) => refusals.push(format!("{name}: {why}")),
-            }
-        }
-        Err(refusals.join("; ").into())
-    };
-    obtained.await.map_err(|why| client.failure(why.to_string()))
-}
-
-/// Creates an order with the cluster's account at the server. Registers an account first if there is none, or if the
-/// server no longer knows it (RFC 8555, section 6.7), as after the reset of a private CA.
-async fn new_order(
-    cert_issuer: &CertIssuer,
+/// Returns a certificate and its names, or `None` if the names that could be proved are not worth one. Adds the others
+/// to `failed`.
+pub(super) async fn obtain(
+    store: &Store,
     server: &str,
-    client: impl HttpClient + Clone,
-    names: &[Identifier],
-) -> Result<Order, Error> {
-    let (key, name) = (state_key(&kinds::SECRET), blake3::hash(server.as_bytes()).to_string());
-    let stored = cert_issuer
-        .handle
-        .snapshot()
-        .get(&key)
-        .and_then(|secret| serde_json::from_str(&data(&secret.value(), &name)).ok());
-    if let Some(credentials) = stored {
-        let account = Account::builder_with_http(Box::new(client.clone())).from_credentials(credentials).await?;
-        match account.new_order(&NewOrder::new(names)).await {
-            Err(instant_acme::Error::Api(problem)) if problem.r#type.as_deref() == Some(ACCOUNT_DOES_NOT_EXIST) => {
-                tracing::warn!(server, "the ACME server does not know the account; registering a new one");
+    order: &Order,
+    failed: &mut BTreeMap<String, NameFailure>,
+) -> Result<Option<(Vec<String>, TlsPair)>, Failure> {
+    let client = Client::new(store.clock);
+    let waits = order.providers.values().filter_map(|it| it.settings.as_ref().ok()).map(|it| it.timeout + it.delay);
+    let limit = ORDER_TIMEOUT + waits.max().unwrap_or_default() * 4;
+    let mut rounds = Rounds { store, server, order, client: &client, prover: Prover::new(store, order), failed };
+    let obtained = tokio::time::timeout(limit, rounds.run()).await;
+    let obtained = obtained.unwrap_or_else(|_| Err(format!("the order took more than {} s", limit.as_secs()).into()));
+    obtained.map_err(|why| client.failure(why.to_string()))
+}
+
+struct Rounds<'a> {
+    store: &'a Store,
+    server: &'a str,
+    order: &'a Order,
+    client: &'a Client,
+    prover: Prover<'a>,
+    failed: &'a mut BTreeMap<String, NameFailure>,
+}
+
+impl Rounds<'_> {
+    async fn run(&mut self) -> Result<Option<(Vec<String>, TlsPair)>, Error> {
+        let now = self.store.now().max(self.order.due);
+        loop {
+            let names = self.order.names(now, &|host| self.failed.contains_key(host));
+            if !self.order.is_improved_by(&names, now) {
+                return Ok(None);
             }
-            order => return Ok(order?),
+            match self.round(&names).await {
+                Ok(Some(pair)) => return Ok(Some((names, pair))),
+                Ok(None) => {}
+                Err(error) => self.blame(error, &names).await?,
+            }
         }
     }
-    let request = NewAccount { contact: &[], terms_of_service_agreed: true, only_return_existing: false };
-    let builder = Account::builder_with_http(Box::new(client));
-    let (account, credentials) = builder.create(&request, server.to_owned(), None).await?;
-    let credentials = STANDARD.encode(serde_json::to_vec(&credentials)?);
-    cert_issuer.edit(key, |secret| secret["data"][name] = credentials.into()).await?;
-    Ok(account.new_order(&NewOrder::new(names)).await?)
+
+    /// Places one order. Returns `None` if a challenge has failed, which makes the next round differ.
+    async fn round(&mut self, names: &[String]) -> Result<Option<TlsPair>, Error> {
+        let current = self.order.current.as_ref().filter(|it| names.iter().any(|name| it.names.contains(name)));
+        let replaces = current.and_then(|current| current.id.as_deref());
+        let mut placed = account::new_order(self.store, self.server, self.client.clone(), names, replaces).await?;
+        if self.prover.prove(&mut placed, names, self.failed).await? {
+            finish(placed, names).await.map(Some)
+        } else {
+            Ok(None)
+        }
+    }
+
+    /// Marks the names that `error` is about as failed, or returns the error if it is about the whole order.
+    async fn blame(&mut self, error: Error, names: &[String]) -> Result<(), Error> {
+        let Some(problem) = problems::of(&error) else { return Err(error) };
+        let mut blamed = problems::blame(problem, names);
+        if blamed.is_empty() && problems::is_rejection(problem) && (2..=MAX_PROBED_NAMES).contains(&names.len()) {
+            for name in names.chunks(1) {
+                let probe = account::new_order(self.store, self.server, self.client.clone(), name, None).await.err();
+                let rejection = probe.as_ref().and_then(problems::of).filter(|it| problems::is_rejection(it));
+                blamed.extend(rejection.map(|problem| (name[0].clone(), problems::describe(problem))));
+            }
+        }
+        if blamed.is_empty() {
+            return Err(error);
+        }
+        let not_before = self.client.take_not_before();
+        self.failed
+            .extend(blamed.into_iter().map(|(name, why)| (name, NameFailure { why, is_refused: true, not_before })));
+        Ok(())
+    }
 }
 
-async fn solve_challenges(cert_issuer: &CertIssuer, order: &mut Order, kind: &ChallengeType) -> Result<(), Error> {
-    let (mut answers, mut all) = (BTreeMap::new(), order.authorizations());
-    while let Some(mut authorization) = all.next().await.transpose()? {
-        if authorization.status != AuthorizationStatus::Valid {
-            let challenge = authorization.challenge(kind.clone()).ok_or("the server does not offer this challenge")?;
-            answers.insert(challenge.identifier().to_string(), challenge.key_authorization().as_str().to_owned());
-        }
+async fn finish(mut order: instant_acme::Order, hosts: &[String]) -> Result<TlsPair, Error> {
+    if with_fresh_nonce!(order.poll_ready(&POLLING))? != OrderStatus::Ready {
+        return Err("the server refused the order and gave no reason".into());
     }
-    cert_issuer.edit_state(|state| state.challenges = answers).await?;
-    tokio::time::sleep(CHALLENGE_PROPAGATION_DELAY).await;
-    let mut all = order.authorizations();
-    while let Some(mut authorization) = all.next().await.transpose()? {
-        if authorization.status != AuthorizationStatus::Valid {
-            authorization
-                .challenge(kind.clone())
-                .ok_or("the server does not offer this challenge")?
-                .set_ready()
-                .await?;
-        }
-    }
-    if order.poll_ready(&POLLING).await? == OrderStatus::Ready {
-        return Ok(());
-    }
-    let mut all = order.authorizations();
-    while let Some(mut authorization) = all.next().await.transpose()? {
-        if let Some(problem) =
-            authorization.refresh().await?.challenges.iter().find_map(|challenge| challenge.error.clone())
-        {
-            return Err(problem.into());
-        }
-    }
-    Err("the server gave no reason".into())
-}
-
-async fn finish(mut order: Order, hosts: &[String]) -> Result<TlsPair, Error> {
     let (key, mut params) = (rcgen::KeyPair::generate()?, rcgen::CertificateParams::new(hosts)?);
     params.distinguished_name = rcgen::DistinguishedName::new();
-    order.finalize_csr(params.serialize_request(&key)?.der()).await?;
-    let chain = order.poll_certificate(&POLLING).await?;
+    let request = params.serialize_request(&key)?;
+    with_fresh_nonce!(order.finalize_csr(request.der()))?;
+    let chain = with_fresh_nonce!(order.poll_certificate(&POLLING))?;
     check_names(&chain, hosts)?;
     Ok(TlsPair { chain, key: key.serialize_pem() })
 }

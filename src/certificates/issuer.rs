@@ -1,30 +1,31 @@
-//! Runs due certificate orders one at a time and records their outcomes.
+//! Starts the orders, cleanups and polls that are due, and records their outcomes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
-use tokio::time::{sleep, timeout};
+use futures_util::FutureExt as _;
+use tokio::time::{sleep, sleep_until, timeout};
 
 use skein_auth::trust::Ca;
 use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_node::leads;
-use skein_object::time::KubeTime;
-use skein_object::{Key, Kind, Note, NoteType, kinds, write};
-use skein_routing::certificates::{self, Failure, NAME, Order, OrderState};
-use skein_routing::reader::Reader;
+use skein_routing::certificates::{self, Order, OrderState, TxtRecord};
+use skein_routing::reader::{ReadSet, Reader};
 use skein_routing::status::warning;
-use skein_state::storage;
-use skein_state::store::{Change, Precondition};
 
-use super::acme;
+use super::jobs::{self, Attempt, Outcome};
+use super::pool::{Needs, Pool};
 use super::queue::Queue;
-use super::signing::{self, Issued};
+use super::store::Store;
+use super::{ari, dns};
 
-/// Timeout of one order. The Lease is held a minute longer, to allow for clock skew.
-const ORDER_TIMEOUT: Duration = Duration::from_secs(240);
-/// Time after an order during which no other node starts one, so that its outcome reaches all nodes first.
+/// Duration of the Lease. It is renewed while jobs run, and the rest allows for clock skew.
+const LEASE_DURATION: Duration = Duration::from_secs(60);
+const LEASE_RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+/// Time without a renewal of the Lease after which the jobs are aborted, because another node may take over.
+const LEASE_RENEWAL_DEADLINE: Duration = Duration::from_secs(35);
+/// Time after the last order during which no other node starts one, so that its outcome reaches all nodes first.
 const ORDER_COOLDOWN: Duration = Duration::from_secs(5);
 /// Minimum interval between scans for orders, so that the routes of one manifest share one certificate.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_secs(1);
@@ -46,130 +47,165 @@ pub struct CertIssuer {
 impl CertIssuer {
     /// Runs until the event loop stops.
     pub async fn run(self) -> Option<()> {
-        let (mut pause, mut queue) = (MIN_SCAN_INTERVAL, Queue::default());
+        let store = Arc::new(Store::new(self.handle, self.node, self.clock));
+        let (pool, queue, polls) = Default::default();
+        Scheduler { store, ca: self.ca, pool, queue, polls, leased_at: Instant::now() }.run().await
+    }
+}
+
+struct Scheduler {
+    store: Arc<Store>,
+    ca: Box<dyn Fn() -> Option<Arc<Ca>> + Send + Sync>,
+    pool: Pool,
+    queue: Queue,
+    polls: ari::Schedule,
+    leased_at: Instant,
+}
+
+impl Scheduler {
+    async fn run(mut self) -> Option<()> {
+        let (mut pause, store) = (MIN_SCAN_INTERVAL, Arc::clone(&self.store));
         loop {
             sleep(pause).await;
-            let view = self.handle.wait_until(|view| (self.ca)().is_some() || leads(view, &self.node)).await?;
-            let (started, is_leader) = (Instant::now(), leads(&view, &self.node));
-            let (orders, mut read) =
-                tokio::task::spawn_blocking(move || Reader::track(&view, certificates::orders)).await.ok()?;
+            let is_busy = !self.pool.is_empty();
+            let ca = &self.ca;
+            let view = store.handle.wait_until(|view| is_busy || ca().is_some() || leads(view, &store.node)).await?;
+            let (started, is_leader) = (Instant::now(), leads(&view, &store.node));
+            let scan = move || Reader::track(&view, |it| (certificates::orders(it), OrderState::read(it).records));
+            let ((mut orders, mut records), read) = tokio::task::spawn_blocking(scan).await.ok()?;
             pause = MIN_SCAN_INTERVAL + started.elapsed() * 10;
-            let ours =
-                orders.iter().filter(|order| if order.acme.is_some() { is_leader } else { (self.ca)().is_some() });
-            match queue.next(ours, (self.clock)()) {
-                Some((order, Duration::ZERO)) => {
-                    if let Err(why) = self.run_order(order, &mut queue).await {
-                        tracing::debug!(secret = order.name(), why, "postponed a certificate order");
-                        pause += ORDER_COOLDOWN;
-                    }
-                }
-                next => {
-                    let changed = self.handle.wait_until(|view| {
-                        read.is_stale(view) || !orders.is_empty() && leads(view, &self.node) != is_leader
-                    });
-                    timeout(next.map_or(MAX_SCAN_INTERVAL, |(_, wait)| wait.min(MAX_SCAN_INTERVAL)), changed)
-                        .await
-                        .ok();
-                }
-            }
+            let role = (!orders.is_empty() || !records.is_empty()).then_some(is_leader);
+            orders.retain(|order| if order.acme.is_some() { is_leader } else { (self.ca)().is_some() });
+            records.retain(|_| is_leader);
+            let wait = self.start_due(&orders, &records).await.unwrap_or_else(|why| {
+                tracing::debug!(why, "postponed a certificate order");
+                ORDER_COOLDOWN
+            });
+            self.wait(wait, read, role).await;
         }
     }
 
-    async fn run_order(&self, order: &Order, queue: &mut Queue) -> Result<(), String> {
-        self.acquire_lease(ORDER_TIMEOUT + Duration::from_secs(60)).await?;
-        let failed = |why| Failure { why, reached: true, not_before: None };
-        let issued = match &order.acme {
-            Some(server) => timeout(ORDER_TIMEOUT, acme::obtain(self, server, &order.hosts))
-                .await
-                .unwrap_or_else(|elapsed| Err(failed(elapsed.to_string())))
-                .map(|pair| (pair, None)),
-            // No server's rate limit is at stake, so it can be retried soon.
-            None => signing::issue(self, order).await.map_err(|why| Failure { reached: false, ..failed(why) }),
-        };
-        let failure = match issued {
-            Ok(issued) => self.deliver(order, &issued).await.err().map(failed),
-            Err(failure) => Some(failure),
-        };
-        // The outcome must be recorded, or the order would be repeated immediately.
-        let mut close = |state: &mut OrderState| {
-            state.close(order, failure.as_ref(), (self.clock)());
-            queue.trim(state, (self.clock)());
-        };
-        while self.edit_state(&mut close).await.is_err() {
-            sleep(ORDER_COOLDOWN).await;
+    /// Starts all jobs that are due and have room. Returns the time until the next one is due.
+    async fn start_due(&mut self, orders: &[Order], records: &[TxtRecord]) -> Result<Duration, String> {
+        let (now, mut wait) = (self.store.now(), MAX_SCAN_INTERVAL);
+        for record in records {
+            let needs = Needs::cleanup(&record.order);
+            if now < Wall(record.retry_at) {
+                wait = wait.min(Wall(record.retry_at).since(now));
+            } else if self.pool.has_room(&needs) {
+                self.take_lease().await?;
+                let left = records.iter().filter(|it| it.order == record.order && Wall(it.retry_at) <= now).cloned();
+                let (store, left) = (Arc::clone(&self.store), Vec::from_iter(left));
+                let job = async move { dns::remove_all(&store, &left).await };
+                self.pool.start(needs, job.map(|()| Outcome::Nothing).boxed());
+            }
         }
-        // Other failures become Events through their record.
-        if let Some(failure) = failure.filter(|_| queue.is_evicted(order)) {
-            let message =
-                format!("failed to issue a certificate for Secret {}: {:.512}", order.secret.name, failure.why);
-            self.handle.note(warning(&order.by, "CertificateFailed", message));
-        }
-        self.acquire_lease(ORDER_COOLDOWN).await
+        Ok(wait.min(self.start_polls(orders, now)).min(self.start_orders(orders, now).await?))
     }
 
-    async fn deliver(&self, order: &Order, (pair, gateway_ca): &Issued) -> Result<(), String> {
-        // Otherwise it would be reordered immediately, forever.
-        certificates::renewal(pair)
-            .filter(|due| *due > (self.clock)())
-            .ok_or("the issued certificate is unusable, or a clock is wrong")?;
-        if order.is_free(&self.handle.snapshot()) {
-            self.edit(order.secret.clone(), |secret| order.fill(secret, pair, gateway_ca.as_deref())).await?;
-            let message = format!("Secret {} has a new certificate for {}", order.secret.name, order.hosts.join(", "));
-            self.handle.note(Note { kind: NoteType::Normal, ..warning(&order.by, "CertificateIssued", message) });
-            if let Some(name) = &order.exposes {
-                let why = format!(
-                    "its previous certificate is valid for {name}, a name of the API, until it expires; to end \
-                     that, run `agent access rotate`"
-                );
-                self.handle.note(warning(&order.by, "CertificateReplaced", why));
-            }
+    async fn start_orders(&mut self, orders: &[Order], now: Wall) -> Result<Duration, String> {
+        loop {
+            let open = orders.iter().filter(|order| now < order.due || self.pool.has_room(&Needs::order(order)));
+            let next = self.queue.next(open, now);
+            let Some((order, Duration::ZERO)) = next else {
+                return Ok(next.map_or(MAX_SCAN_INTERVAL, |(_, wait)| wait));
+            };
+            self.take_lease().await?;
+            let job = jobs::run_order(Arc::clone(&self.store), (self.ca)(), order.clone());
+            self.pool.start(Needs::order(order), job.boxed());
+        }
+    }
+
+    fn start_polls(&mut self, orders: &[Order], now: Wall) -> Duration {
+        if !self.pool.has_room(&Needs::renewal_info()) {
+            return MAX_SCAN_INTERVAL;
+        }
+        let (due, wait) = self.polls.due(orders, now);
+        if !due.is_empty() {
+            let job = ari::poll_all(Arc::clone(&self.store), due);
+            self.pool.start(Needs::renewal_info(), job.map(Outcome::RenewalInfo).boxed());
+        }
+        wait.unwrap_or(MAX_SCAN_INTERVAL)
+    }
+
+    async fn take_lease(&mut self) -> Result<(), String> {
+        if !self.pool.needs_lease() {
+            self.store.acquire_lease(LEASE_DURATION).await?;
+            self.leased_at = Instant::now();
         }
         Ok(())
     }
 
-    /// Acquires the Lease for `time`, unless another node holds it.
-    async fn acquire_lease(&self, time: Duration) -> Result<(), String> {
-        let (now, mut is_free) = ((self.clock)(), true);
-        let take = |lease: &mut Value| {
-            let spec = &mut lease["spec"];
-            let since = serde_json::from_value(spec["renewTime"].clone()).map_or(Wall(0), |time| Wall::of(&time));
-            is_free = spec["holderIdentity"] == self.node
-                || now.since(since).as_secs() >= spec["leaseDurationSeconds"].as_u64().unwrap_or(0);
-            if is_free {
-                *spec = json!({"holderIdentity": self.node, "renewTime": now.micro_time(), "leaseDurationSeconds": time.as_secs()});
-            }
-        };
-        self.edit(state_key(&kinds::LEASE), take).await?;
-        if is_free { Ok(()) } else { Err("another node is running an order".into()) }
-    }
-
-    pub(super) async fn edit_state(&self, edit: impl FnOnce(&mut OrderState)) -> Result<(), String> {
-        self.edit(state_key(&kinds::CONFIG_MAP), |map| {
-            let mut state = OrderState::of(map);
-            edit(&mut state);
-            state.write(map);
-        })
-        .await
-    }
-
-    /// Updates an object, creating it if needed.
-    pub(super) async fn edit(&self, key: Key, edit: impl FnOnce(&mut Value)) -> Result<(), String> {
-        let entry = self.handle.snapshot().get(&key).cloned();
-        let mut object = entry.as_ref().map_or_else(|| json!({}), |entry| entry.value());
-        edit(&mut object);
-        let mut change = match entry {
-            Some(entry) if entry.value() == object => return Ok(()),
-            Some(entry) => Change::Update { key, object, when: Precondition::unchanged(&entry) },
-            None => storage::create(key, object),
-        };
-        if let Change::Create { key, object } = &mut change {
-            *object =
-                write::create_value(key.kind, &key.namespace, object.take()).map_err(|error| error.to_string())?.object;
+    async fn renew_lease(&mut self) {
+        if !self.pool.needs_lease() || self.leased_at.elapsed() < LEASE_RENEWAL_INTERVAL {
+            return;
         }
-        self.handle.commit(change, false).await.map(drop).map_err(|refused| refused.to_string())
+        if let Ok(Ok(())) = timeout(LEASE_RENEWAL_INTERVAL, self.store.acquire_lease(LEASE_DURATION)).await {
+            self.leased_at = Instant::now();
+        } else if self.leased_at.elapsed() > LEASE_RENEWAL_DEADLINE {
+            tracing::warn!("failed to renew the Lease for certificate orders; leaving them to the next leader");
+            self.pool = Pool::default();
+        }
     }
-}
 
-pub(super) fn state_key(kind: &'static Kind) -> Key {
-    Key::new(kind, "kube-system", NAME)
+    /// Waits for `time`, for the end of a job, for a change of what was `read`, or until this node's leadership differs
+    /// from `role`.
+    async fn wait(&mut self, time: Duration, mut read: ReadSet, role: Option<bool>) {
+        let (store, deadline) = (Arc::clone(&self.store), Instant::now() + time);
+        loop {
+            let had_lease = self.pool.needs_lease();
+            self.renew_lease().await;
+            if had_lease && self.pool.is_empty() {
+                return;
+            }
+            let changed = store
+                .handle
+                .wait_until(|view| read.is_stale(view) || role.is_some_and(|led| led != leads(view, &store.node)));
+            let outcome = tokio::select! {
+                biased;
+                outcome = self.pool.next() => outcome,
+                _ = changed => return,
+                () = sleep_until(deadline.into()) => return,
+                () = sleep(LEASE_RENEWAL_INTERVAL / 2), if had_lease => continue,
+            };
+            self.record(outcome).await;
+            while let Some(outcome) = self.pool.next().now_or_never() {
+                self.record(outcome).await;
+            }
+            if had_lease && !self.pool.needs_lease() {
+                store.acquire_lease(ORDER_COOLDOWN).await.ok();
+            }
+            return;
+        }
+    }
+
+    async fn record(&mut self, outcome: Outcome) {
+        match outcome {
+            Outcome::Order(attempt) => self.close(&attempt).await,
+            Outcome::RenewalInfo(polled) => self.polls.record(polled),
+            Outcome::Nothing => {}
+        }
+    }
+
+    async fn close(&mut self, Attempt { order, issued, failed, failure }: &Attempt) {
+        let (now, is_last, queue) = (self.store.now(), !self.pool.needs_lease(), &mut self.queue);
+        let mut close = |state: &mut OrderState| {
+            state.close(order, failure.as_ref(), now);
+            state.close_names(order, issued, failed, now);
+            state.challenges.retain(|_, _| !is_last);
+            queue.trim(state, now);
+        };
+        // The outcome must be recorded, or the order would be repeated immediately.
+        while self.store.edit_state(&mut close).await.is_err() {
+            sleep(ORDER_COOLDOWN).await;
+        }
+        // Other failures become Events through their record.
+        let of_name = || failed.iter().next().map(|(host, failure)| format!("{host}: {}", failure.why));
+        if let Some(why) = failure.as_ref().map(|it| it.why.clone()).or_else(of_name)
+            && self.queue.is_evicted(order)
+        {
+            let message = format!("failed to issue a certificate for Secret {}: {why:.512}", order.secret.name);
+            self.store.handle.note(warning(&order.by, "CertificateFailed", message));
+        }
+    }
 }

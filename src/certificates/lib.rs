@@ -1,16 +1,22 @@
 //! Issues the certificates that `routing::certificates` requests, from an ACME server or from the gateway CA.
 //!
-//! Only one order runs at a time in the whole cluster. The issuing node holds a Lease, which requires a majority, so
+//! Only one node runs orders at a time. It holds a Lease, which requires a majority, so
 //! two sides of a partition cannot both use up a server's rate limits.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod acme;
 mod api_names;
+mod ari;
 mod client;
+mod dns;
+mod http;
 mod issuer;
+mod jobs;
+mod pool;
 mod queue;
 mod signing;
+mod store;
 
 pub use api_names::publish_api_names;
 pub use issuer::CertIssuer;

@@ -13,7 +13,7 @@ const MAX_RECORD_BYTES: usize = 256 * 1024;
 /// The back-off of an order whose failure record did not fit.
 const EVICTED_BACKOFF: Duration = Duration::from_secs(3_600);
 
-/// Picks the next order. Orders run one at a time and a failing one takes minutes, so without round-robin one namespace
+/// Picks the next order. Few orders run at a time and a failing one takes minutes, so without round-robin one namespace
 /// could block all other renewals.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
@@ -57,7 +57,8 @@ impl Queue {
         {
             total -= bytes;
             state.refusals.remove(&name);
-            self.evicted.insert(name, now + EVICTED_BACKOFF);
+            let order: Vec<_> = name.split('/').take(2).collect();
+            self.evicted.insert(order.join("/"), now + EVICTED_BACKOFF);
         }
     }
 
@@ -84,7 +85,7 @@ mod tests {
         let metadata = json!({"name": name, "namespace": namespace, "uid": "00000000-0000-4000-8000-000000000001"});
         let by = Arc::new(Entry::of(secret.clone(), Default::default(), &json!({"metadata": metadata})));
         let hosts = (0..hosts).map(|n| format!("{n:060}.example.com")).collect();
-        Order { by, secret, hosts, acme: Some("https://acme.test/directory".into()), due, renews: None, exposes: None }
+        Order { due, ..Order::new(by, secret, hosts, Some("https://acme.test/directory".into())) }
     }
 
     #[test]

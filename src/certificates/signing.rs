@@ -14,24 +14,24 @@ use skein_object::{Key, kinds};
 use skein_routing::certificates::{GATEWAY_CA, Order};
 use skein_routing::http::TlsPair;
 
-use super::issuer::CertIssuer;
+use super::store::Store;
 
 /// A certificate with its key, plus the gateway CA's certificate if that CA signed it.
 pub(super) type Issued = (TlsPair, Option<String>);
 
 /// Issues the certificate of an order, and creates the gateway CA when it is first needed.
-pub(super) async fn issue(cert_issuer: &CertIssuer, order: &Order) -> Result<Issued, String> {
-    let (cluster, now) = ((cert_issuer.ca)().ok_or("this node has no CA key")?, (cert_issuer.clock)());
-    if keeps_cluster_ca(&cluster, order.renews.as_deref(), &order.hosts) {
-        return Ok((sign(&cluster, &order.hosts, now)?, None));
+pub(super) async fn issue(store: &Store, cluster: &Ca, order: &Order) -> Result<Issued, String> {
+    let now = store.now();
+    if keeps_cluster_ca(cluster, order.renews.as_deref(), &order.hosts) {
+        return Ok((sign(cluster, &order.hosts, now)?, None));
     }
-    let ca = gateway_ca(cert_issuer, now).await?;
+    let ca = gateway_ca(store, now).await?;
     Ok((sign(&ca, &order.hosts, now)?, Some(ca.pem().to_owned())))
 }
 
-async fn gateway_ca(cert_issuer: &CertIssuer, now: Wall) -> Result<Ca, String> {
+async fn gateway_ca(store: &Store, now: Wall) -> Result<Ca, String> {
     let key = Key::new(&kinds::SECRET, "kube-system", GATEWAY_CA);
-    if let Some(secret) = cert_issuer.handle.snapshot().get(&key) {
+    if let Some(secret) = store.handle.snapshot().get(&key) {
         let TlsPair { chain, key } = TlsPair::of(&secret.value());
         return Ca::of_pem(&chain, &key).map_err(|error| {
             format!("failed to load Secret kube-system/{GATEWAY_CA}: {error}; delete it for a new CA")
@@ -43,7 +43,7 @@ async fn gateway_ca(cert_issuer: &CertIssuer, now: Wall) -> Result<Ca, String> {
     let name = format!("skein-gateway-{}", &blake3::hash(pair.public_key_pem().as_bytes()).to_hex()[..8]);
     let ca = Ca::new(pair, &name, now).map_err(|error| failed(error.to_string()))?;
     let data = json!({"tls.crt": STANDARD.encode(ca.pem()), "tls.key": STANDARD.encode(ca.key_pem())});
-    cert_issuer
+    store
         .edit(key, |secret| (secret["type"], secret["data"]) = ("kubernetes.io/tls".into(), data))
         .await
         .map_err(failed)?;

@@ -27,15 +27,19 @@ pub struct ReadSet {
 struct KindReads {
     all: bool,
     keys: BTreeSet<Key>,
+    namespaces: BTreeSet<String>,
     node: Option<String>,
     tie: Option<&'static str>,
     label: Option<&'static str>,
+    namespace: Option<&'static str>,
 }
 
 impl KindReads {
     fn covers(&self, entry: &Entry) -> bool {
         self.all
             || self.keys.contains(&entry.key)
+            || self.namespace == Some(&*entry.key.namespace)
+            || self.namespaces.contains(&entry.key.namespace)
             || self.node.is_some() && self.node == entry.node
             || entry.ties.iter().any(|tie| Some(&**tie) == self.tie)
             || self.label.is_some_and(|label| entry.labels.contains_key(label))
@@ -69,6 +73,11 @@ impl<'a> Reader<'a> {
         by_age(self.any(kind).list(kind, None))
     }
 
+    /// Lists the objects of `kind` in one namespace, oldest first.
+    pub(super) fn in_namespace(&self, kind: &'static Kind, namespace: &str) -> Vec<Object> {
+        by_age(self.record(kind, |wanted| wanted.namespaces.extend([namespace.to_owned()])).list(kind, Some(namespace)))
+    }
+
     pub(super) fn tied(&self, kind: &'static Kind, tie: &'static str) -> Vec<Object> {
         by_age(self.record(kind, |wanted| wanted.tie = Some(tie)).tied(kind, None, tie))
     }
@@ -76,6 +85,11 @@ impl<'a> Reader<'a> {
     pub(super) fn labelled(&self, kind: &'static Kind, label: &'static str) -> Vec<Object> {
         let all = self.record(kind, |wanted| wanted.label = Some(label)).list(kind, None);
         by_age(all.filter(|entry| entry.labels.contains_key(label)))
+    }
+
+    /// Lists the objects of `kind` in one namespace, by name.
+    pub(super) fn within(&self, kind: &'static Kind, namespace: &'static str) -> Vec<&'a Arc<Entry>> {
+        self.record(kind, |wanted| wanted.namespace = Some(namespace)).list(kind, Some(namespace)).collect()
     }
 
     pub(super) fn pods_on(&self, node: &str) -> Vec<Arc<Entry>> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt as _};
 use http_body_util::Full;
 use hyper::{Request, Response};
-use instant_acme::{BodyWrapper, BytesResponse};
+use instant_acme::{BodyWrapper, BytesResponse, HttpClient};
 use serde_json::json;
 
 use skein_base::time::Wall;
@@ -33,7 +33,7 @@ impl HttpClient for Server {
                 (201, json!({}))
             }
             "/order" if state.1 => (201, json!({"status": "pending", "authorizations": [], "finalize": url("end")})),
-            "/order" => (400, json!({"type": ACCOUNT_DOES_NOT_EXIST})),
+            "/order" => (400, json!({"type": "urn:ietf:params:acme:error:accountDoesNotExist"})),
             _ => (200, json!({"newNonce": url("nonce"), "newAccount": url("account"), "newOrder": url("order")})),
         };
         let response = Response::builder().status(code).header("replay-nonce", "n").header("location", url("1"));
@@ -61,10 +61,10 @@ async fn an_account_is_reused_until_the_server_forgets_it() {
     let (view, server) = (Snapshot::starting_at(Default::default()), Server::default());
     let (handle, inbox) = channel(view.clone());
     tokio::spawn(store(inbox, view));
-    let cert_issuer = CertIssuer { handle, node: "n1".into(), ca: Box::new(|| None), clock: || Wall(0) };
+    let store = Store::new(handle, "n1".into(), || Wall(0));
     for (is_reset, registrations) in [(false, 1), (false, 1), (true, 2), (false, 2)] {
         server.0.lock().unwrap().1 &= !is_reset;
-        new_order(&cert_issuer, DIRECTORY, server.clone(), &[Identifier::Dns("a.example".into())]).await.unwrap();
+        account::new_order(&store, DIRECTORY, server.clone(), &["a.example".into()], Some("a.b")).await.unwrap();
         assert_eq!(server.0.lock().unwrap().0, registrations);
     }
 }
@@ -77,4 +77,21 @@ fn an_issued_certificate_must_have_every_ordered_name() {
     let refused = check_names(&chain(&hosts[..1]), &hosts).unwrap_err();
     assert_eq!(refused.to_string(), "the issued certificate is not valid for b.example");
     check_names("<html>", &hosts).unwrap_err();
+}
+
+#[test]
+fn a_refused_order_is_blamed_on_the_names_that_the_server_gives() {
+    let names = ["*.a.org", "a.org", "b.a.org"].map(str::to_owned);
+    let blamed = |kind: &str, mut problem: serde_json::Value| {
+        problem["type"] = format!("urn:ietf:params:acme:error:{kind}").into();
+        let found = problems::blame(&serde_json::from_value(problem).unwrap(), &names);
+        Vec::from_iter(found.into_keys()).join(" ")
+    };
+    let subproblem = json!({"identifier": {"type": "dns", "value": "b.a.org"}, "detail": "CAA"});
+    assert_eq!(blamed("compound", json!({"detail": "a.org and more", "subproblems": [subproblem]})), "b.a.org");
+    assert_eq!(blamed("rejectedIdentifier", json!({"detail": "Cannot issue for \"*.a.org\": forbidden"})), "*.a.org");
+    assert_eq!(blamed("caa", json!({"detail": "CAA record for b.a.org. prevents issuance"})), "b.a.org");
+    assert_eq!(blamed("rateLimited", json!({"detail": "too many failed authorizations (5) for \"a.org\""})), "a.org");
+    assert_eq!(blamed("rateLimited", json!({"detail": "too many certificates (50) for \"a.org\""})), "");
+    assert_eq!(blamed("serverInternal", json!({"detail": "a.org"})), "");
 }

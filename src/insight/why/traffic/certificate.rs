@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use skein_object::Key;
-use skein_routing::certificates::{ISSUED_ANNOTATION, ISSUER_ANNOTATION};
+use skein_object::{Key, kinds};
+use skein_routing::certificates::{INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, default_covers};
 use skein_routing::http::{Leaf, TlsPair};
+use skein_routing::reader::Reader;
 use skein_state::store::Entry;
 
 use crate::finding::{Finding, Severity};
@@ -41,12 +42,19 @@ pub fn explain(context: &Context<'_>, secret: &Entry) -> Option<Finding> {
 /// Checks the certificate that the Ingress or Gateway `user` presents. Returns nothing if it is fine.
 pub fn check(context: &Context<'_>, user: &Key, object: &Value, usage: &SecretUse) -> Vec<Finding> {
     let mut findings = Vec::from_iter(failed_order(context, user));
+    let has_failed = !findings.is_empty();
+    findings.extend(left_out(context, user));
     match context.scope.get(&usage.secret) {
-        Lookup::Absent if findings.is_empty() => findings.push(missing(context, user, object, usage)),
+        Lookup::Absent if !has_failed && !uses_default(context, user, usage) => {
+            findings.push(missing(context, user, object, usage));
+        }
         Lookup::Found(secret) if !context.scope.snapshot.is_undecryptable(&secret.key) => {
             let (own, leaf) = inspect(context, &secret.key, &secret.value());
             findings.extend(Some(own).filter(|own| own.severity != Severity::Info));
-            findings.extend(leaf.and_then(|leaf| other_names(user, usage, &leaf)));
+            // Replacing the Secret is no remedy for a name that its order lacks.
+            let is_explained =
+                findings.iter().any(|it| matches!(&*it.cause, "CertificateOrderFailed" | "CertificateIncomplete"));
+            findings.extend(leaf.filter(|_| !is_explained).and_then(|leaf| other_names(user, usage, &leaf)));
         }
         _ => {}
     }
@@ -57,6 +65,7 @@ pub fn check(context: &Context<'_>, user: &Key, object: &Value, usage: &SecretUs
 pub fn line(context: &Context<'_>, usage: &SecretUse) -> String {
     match context.scope.get(&usage.secret) {
         Lookup::Found(secret) => inspect(context, &secret.key, &secret.value()).0.summary,
+        Lookup::Absent => format!("{} does not exist, and the default certificate is used.", text::name(&usage.secret)),
         _ => format!("{} is not checked, since you may not read it.", text::name(&usage.secret)),
     }
 }
@@ -157,23 +166,45 @@ fn other_names(user: &Key, usage: &SecretUse, leaf: &Leaf) -> Option<Finding> {
     (!uncovered.is_empty()).then(|| finding.hop(HOP).command(replace(&usage.secret)))
 }
 
+/// Returns whether the default certificate stands in for a missing Secret, which only an Ingress allows.
+fn uses_default(context: &Context<'_>, user: &Key, usage: &SecretUse) -> bool {
+    *user.kind == kinds::INGRESS && Reader::track(context.scope.snapshot, |it| default_covers(it, &usage.hosts)).0
+}
+
+/// Returns the messages of routing's warnings about `user` with one reason, if the user may read Events.
+fn warnings<'a>(context: &'a Context<'_>, user: &Key, reason: &str) -> Vec<&'a str> {
+    let notes = context.notes(user).iter().filter(|note| note.reason == reason);
+    notes.filter(|_| support::may_read_events(context.scope, user)).map(|note| &*note.message).collect()
+}
+
 fn failed_order(context: &Context<'_>, user: &Key) -> Option<Finding> {
-    let note = context.notes(user).iter().find(|note| note.reason == "CertificateFailed");
-    let message = &note.filter(|_| support::may_read_events(context.scope, user))?.message;
-    let finding = if message.starts_with("no certificate was issued") {
-        Finding::problem(
-            "CertificateOrderFailed",
-            user,
-            format!("{} gets no new certificate because its order failed.", text::name(user)),
-        )
-        .evidence(message)
-        .evidence("An ACME server must reach a node under each host name, on port 80 or 443: check DNS and the router.")
-        .command(support::describe(user))
-    } else {
-        let summary = format!("Skein cannot issue a certificate for {}, because {message}.", text::name(user));
-        Finding::problem("CertificateNotIssuable", user, summary).command(support::edit(user))
-    };
-    Some(finding.hop(HOP))
+    let (messages, name) = (warnings(context, user, "CertificateFailed"), text::name(user));
+    let first = messages.first()?;
+    if !first.starts_with("no certificate was issued") {
+        let summary = format!("Skein cannot issue a certificate for {name}, because {first}.");
+        return Some(Finding::problem("CertificateNotIssuable", user, summary).command(support::edit(user)).hop(HOP));
+    }
+    let advice = [
+        (
+            "HTTP-01: ",
+            "An ACME server must reach a node under each host name, on port 80 or 443: check DNS and the router. Without open ports, add a DNS provider.",
+        ),
+        (
+            "DNS-01: ",
+            "An administrator can correct the DNS provider's Secret in kube-system, which starts a new attempt at once.",
+        ),
+    ];
+    let advice = advice.into_iter().filter(|(kind, _)| messages.iter().any(|it| it.contains(kind))).map(|(_, it)| it);
+    let summary = format!("{name} gets no new certificate for some or all of its hosts because an order failed.");
+    let finding = Finding::problem("CertificateOrderFailed", user, summary).command(support::describe(user));
+    Some(support::with_evidence(finding.hop(HOP), messages.iter().copied().chain(advice).map(str::to_owned)))
+}
+
+fn left_out(context: &Context<'_>, user: &Key) -> Option<Finding> {
+    let messages = Some(warnings(context, user, INCOMPLETE)).filter(|messages| !messages.is_empty())?;
+    let summary = format!("The certificate of {} lacks names that its issuer cannot prove.", text::name(user));
+    let finding = Finding::warning("CertificateIncomplete", user, summary).hop(HOP).command(support::edit(user));
+    Some(support::with_evidence(finding, messages.into_iter().map(str::to_owned)))
 }
 
 fn missing(context: &Context<'_>, user: &Key, object: &Value, usage: &SecretUse) -> Finding {

@@ -1,0 +1,134 @@
+//! Proves the names of an order: by DNS-01 where a provider has the zone, else by HTTP-01 and then TLS-ALPN-01.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use instant_acme::ChallengeType;
+
+use skein_routing::certificates::{DnsProvider, NameFailure, Order};
+
+use crate::dns;
+use crate::http::Error;
+use crate::store::Store;
+
+use super::authorizations::{self, Challenge};
+
+/// Time for a challenge to reach every node that the server may contact.
+const CHALLENGE_PROPAGATION_DELAY: Duration = Duration::from_secs(2);
+
+pub(super) struct Prover<'a> {
+    store: &'a Store,
+    order: &'a Order,
+    /// The names that failed HTTP-01, with the reason. Many home networks have only one of ports 80 and 443 open.
+    without_http: BTreeMap<String, String>,
+}
+
+/// The challenges of one round that have failed.
+type Failures<'c> = Vec<(&'c Challenge, NameFailure)>;
+
+impl<'a> Prover<'a> {
+    pub fn new(store: &'a Store, order: &'a Order) -> Self {
+        Self { store, order, without_http: BTreeMap::new() }
+    }
+
+    /// Meets the challenges of `placed`, an order for `names`, and returns whether all are valid. Adds the names for
+    /// which no type of challenge is left to `failed`.
+    pub async fn prove(
+        &mut self,
+        placed: &mut instant_acme::Order,
+        names: &[String],
+        failed: &mut BTreeMap<String, NameFailure>,
+    ) -> Result<bool, Error> {
+        let all = authorizations::pending(placed, &|name| self.choose(name)).await?;
+        if let Some(other) = all.iter().find(|challenge| !names.contains(&challenge.name)) {
+            return Err(format!("the server asks to prove {:?}, which was not ordered", other.name).into());
+        }
+        let (mut failures, mut groups) = (Failures::new(), BTreeMap::<_, Vec<_>>::new());
+        for challenge in &all {
+            match challenge.answer {
+                Some(_) => groups.entry(self.provider(challenge).map(|it| &it.name)).or_default().push(challenge),
+                None => failures.push((challenge, refusal("the server does not offer this challenge".into()))),
+            }
+        }
+        for group in groups.into_values() {
+            let Some(provider) = self.provider(group[0]) else {
+                failures.extend(self.by_gateway(placed, group).await?);
+                continue;
+            };
+            for batch in group.chunks(dns::batch_size(provider)) {
+                failures.extend(self.by_dns(placed, provider, batch).await?);
+            }
+        }
+        let is_valid = failures.is_empty();
+        failed.extend(failures.into_iter().filter_map(|(challenge, failure)| self.give_up(challenge, failure)));
+        Ok(is_valid)
+    }
+
+    fn choose(&self, name: &str) -> ChallengeType {
+        if self.order.providers.contains_key(name) {
+            ChallengeType::Dns01
+        } else if self.without_http.contains_key(name) {
+            ChallengeType::TlsAlpn01
+        } else {
+            ChallengeType::Http01
+        }
+    }
+
+    fn provider(&self, challenge: &Challenge) -> Option<&'a DnsProvider> {
+        self.order.providers.get(&challenge.name).map(|provider| &**provider)
+    }
+
+    /// Returns the failure of a name, unless it has another type of challenge left for the next round.
+    fn give_up(&mut self, challenge: &Challenge, failure: NameFailure) -> Option<(String, NameFailure)> {
+        let name = challenge.name.clone();
+        let why = match (&challenge.kind, self.without_http.get(&name)) {
+            (ChallengeType::Dns01, _) => format!("DNS-01: {}", failure.why),
+            (_, Some(first)) => format!("HTTP-01: {first:.240}; TLS-ALPN-01: {}", failure.why),
+            (_, None) => {
+                self.without_http.insert(name, failure.why);
+                return None;
+            }
+        };
+        Some((name, NameFailure { why, ..failure }))
+    }
+
+    async fn by_gateway<'c>(
+        &self,
+        placed: &mut instant_acme::Order,
+        challenges: Vec<&'c Challenge>,
+    ) -> Result<Failures<'c>, Error> {
+        let answers = answers(&challenges);
+        self.store.edit_state(|state| state.challenges.extend(answers)).await?;
+        tokio::time::sleep(CHALLENGE_PROPAGATION_DELAY).await;
+        let refused = authorizations::validate(placed, challenges).await?;
+        Ok(refused.into_iter().map(|(challenge, why)| (challenge, refusal(why))).collect())
+    }
+
+    async fn by_dns<'c>(
+        &self,
+        placed: &mut instant_acme::Order,
+        provider: &DnsProvider,
+        challenges: &[&'c Challenge],
+    ) -> Result<Failures<'c>, Error> {
+        let published = dns::publish(self.store, provider, &self.order.name(), &answers(challenges)).await?;
+        let (mut ready, mut failures) = (Vec::new(), Failures::new());
+        for (challenge, result) in challenges.iter().zip(published.results) {
+            match result {
+                Ok(()) => ready.push(*challenge),
+                Err(why) => failures.push((*challenge, NameFailure { why, is_refused: false, not_before: None })),
+            }
+        }
+        let refused = authorizations::validate(placed, ready).await;
+        dns::remove_all(self.store, &published.records).await;
+        failures.extend(refused?.into_iter().map(|(challenge, why)| (challenge, refusal(why))));
+        Ok(failures)
+    }
+}
+
+fn answers(challenges: &[&Challenge]) -> Vec<(String, String)> {
+    challenges.iter().map(|it| (it.name.clone(), it.answer.clone().unwrap_or_default())).collect()
+}
+
+fn refusal(why: String) -> NameFailure {
+    NameFailure { why, is_refused: true, not_before: None }
+}

@@ -1,0 +1,31 @@
+//! Certificate planning: decides which certificates to issue, for which names, from which issuer, and when.
+//!
+//! A TLS Secret referenced by an Ingress or Gateway is created if it is missing, and renewed if Skein issued it.
+//! Pending challenges and failures are stored in the [`OrderState`], so that every node can answer challenges and
+//! rate limits survive a restart.
+
+mod default;
+mod issuers;
+mod names;
+mod order;
+mod plan;
+mod providers;
+mod renewal;
+mod request;
+mod state;
+
+#[cfg(test)]
+mod tests;
+
+pub use default::{default_covers, default_secret};
+pub use names::{
+    GATEWAY_CA, INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, LETS_ENCRYPT, NAME, PROVIDER_TYPE, SERVED_API_NAMES,
+};
+pub use order::{Current, Order};
+pub use plan::orders;
+pub use providers::{DnsApi, DnsProvider, DnsSettings, Endpoint, Tsig, provider};
+pub use renewal::{record_window, renewal};
+pub use state::{Failure, NameFailure, OrderState, Refusal, TxtRecord};
+
+pub(super) use plan::plan;
+pub(super) use request::CertRequest;

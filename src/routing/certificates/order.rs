@@ -1,0 +1,158 @@
+//! A managed certificate, and the choice of names for each attempt to issue it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use skein_base::time::Wall;
+use skein_object::Key;
+use skein_state::store::{Entry, Snapshot};
+
+use crate::http::TlsPair;
+use crate::reader::text;
+
+use super::names::{CLUSTER_ISSUER, ISSUED_ANNOTATION, covers, wildcard_of};
+use super::providers::DnsProvider;
+use super::renewal::{EARLY_RENEWAL_PAUSE, Lifetime, RENEW_AT, RENEW_NOT_BEFORE};
+
+/// A managed certificate.
+#[derive(Clone, Debug)]
+pub struct Order {
+    /// The Ingress or Gateway that requests it; for the default certificate, the namespace with the setting.
+    pub by: Arc<Entry>,
+    /// The Secret that stores it.
+    pub secret: Key,
+    /// The host names that it should cover, sorted.
+    pub hosts: Vec<String>,
+    /// Directory URL of the ACME server, or `None` for a cluster-internal CA.
+    pub acme: Option<String>,
+    /// Time at which to issue or renew it.
+    pub due: Wall,
+    /// The Secret's current chain, if the cluster CA may renew it. The caller must still verify that this CA signed it.
+    pub renews: Option<String>,
+    /// An API host name covered by the Secret's current certificate, if that is not from the gateway CA.
+    pub exposes: Option<String>,
+    /// The providers of the hosts that are proved by DNS-01.
+    pub providers: BTreeMap<String, Arc<DnsProvider>>,
+    /// The hosts that could not be proved, with the time of their next attempt.
+    pub deferred: BTreeMap<String, Wall>,
+    /// The Secret's certificate, if it is usable and from the same ACME server.
+    pub current: Option<Current>,
+}
+
+/// The certificate that an ACME order replaces.
+#[derive(Clone, Debug)]
+pub struct Current {
+    /// Its names, sorted.
+    pub names: Vec<String>,
+    /// The requested hosts that it covers. They must not be lost before its renewal.
+    pub keeps: Vec<String>,
+    /// Its renewal time.
+    pub renewal: Wall,
+    /// Its ARI identifier (RFC 9773, section 4.1).
+    pub id: Option<String>,
+}
+
+impl Order {
+    /// Creates an order that is due at once and has no history.
+    pub fn new(by: Arc<Entry>, secret: Key, hosts: Vec<String>, acme: Option<String>) -> Self {
+        let (providers, deferred) = Default::default();
+        Self { by, secret, hosts, acme, due: Wall(0), renews: None, exposes: None, providers, deferred, current: None }
+    }
+
+    /// Returns the Secret's `namespace/name`.
+    pub fn name(&self) -> String {
+        format!("{}/{}", self.secret.namespace, self.secret.name)
+    }
+
+    pub(super) fn terms(&self) -> String {
+        self.terms_for(&self.hosts)
+    }
+
+    fn terms_for(&self, names: &[String]) -> String {
+        format!("by {} for {}", self.acme.as_deref().unwrap_or(CLUSTER_ISSUER), names.join(" "))
+    }
+
+    /// Returns the names to order at `now`: all hosts but those that are deferred or have just `failed`.
+    ///
+    /// A host is left to a wildcard that covers it, because Let's Encrypt refuses an order with both.
+    pub fn names(&self, now: Wall, failed: &dyn Fn(&str) -> bool) -> Vec<String> {
+        let is_open = |host: &&String| !failed(host) && self.deferred.get(*host).is_none_or(|until| *until <= now);
+        let open: Vec<_> = self.hosts.iter().filter(is_open).cloned().collect();
+        let is_needed = |host: &&String| wildcard_of(host).is_none_or(|wildcard| !covers(&open, &wildcard));
+        open.iter().filter(is_needed).cloned().collect()
+    }
+
+    /// Returns whether a certificate for `names` should replace the current one. Before its renewal, that takes a
+    /// gain without a loss.
+    pub fn is_improved_by(&self, names: &[String], now: Wall) -> bool {
+        match self.current.as_ref().filter(|current| now < current.renewal) {
+            Some(current) => {
+                current.keeps.iter().all(|host| covers(names, host))
+                    && names.iter().any(|name| !covers(&current.names, name))
+            }
+            None => !names.is_empty(),
+        }
+    }
+
+    /// Returns the earliest time at which an attempt can improve on the current certificate.
+    pub(super) fn next_attempt(&self) -> Wall {
+        let renewal = self.current.as_ref().map(|current| current.renewal);
+        let mut times: Vec<_> = self.deferred.values().copied().chain(renewal).chain([Wall(0)]).collect();
+        times.sort_unstable();
+        times.dedup();
+        // Names only become available as time passes, and the last time has them all.
+        let first = times.partition_point(|time| !self.is_improved_by(&self.names(*time, &|_| false), *time));
+        times.get(first).copied().unwrap_or(Wall(0))
+    }
+
+    /// Returns whether the Secret may be written. A user may have supplied their own in the meantime.
+    pub fn is_free(&self, view: &Snapshot) -> bool {
+        view.get(&self.secret).is_none_or(|secret| is_ours(&secret.value()))
+    }
+
+    /// Stores `pair`, which covers all hosts, in `secret`. If the gateway CA signed it, pass that CA's certificate to
+    /// store as `ca.crt`.
+    pub fn fill(&self, secret: &mut Value, pair: &TlsPair, gateway_ca: Option<&str>) {
+        secret["type"] = "kubernetes.io/tls".into();
+        secret["metadata"]["annotations"][ISSUED_ANNOTATION] = self.terms().into();
+        if let Some(annotations) = secret["metadata"]["annotations"].as_object_mut() {
+            annotations.retain(|name, _| name != RENEW_AT && name != RENEW_NOT_BEFORE);
+        }
+        secret["data"] = json!({"tls.crt": STANDARD.encode(&pair.chain), "tls.key": STANDARD.encode(&pair.key)});
+        if let Some(ca) = gateway_ca {
+            secret["data"]["ca.crt"] = STANDARD.encode(ca).into();
+        }
+    }
+
+    /// Stores `pair`, which an ACME server issued for `names` at `now`, in `secret`.
+    pub fn fill_for(&self, names: &[String], secret: &mut Value, pair: &TlsPair, now: Wall) {
+        let is_renewal = self.current.as_ref().is_some_and(|current| current.renewal <= now);
+        let is_early = is_renewal && Lifetime::of(&TlsPair::of(secret)).is_some_and(|old| now < old.at(50));
+        self.fill(secret, pair, None);
+        let annotations = &mut secret["metadata"]["annotations"];
+        annotations[ISSUED_ANNOTATION] = self.terms_for(names).into();
+        if is_early {
+            annotations[RENEW_NOT_BEFORE] = (now + EARLY_RENEWAL_PAUSE).whole_seconds().to_string().into();
+        }
+    }
+}
+
+/// Returns whether Skein issued a Secret and cert-manager has not taken it over. cert-manager keeps existing
+/// annotations.
+pub(super) fn is_ours(secret: &Value) -> bool {
+    let annotations = &secret["metadata"]["annotations"];
+    annotations[ISSUED_ANNOTATION].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
+}
+
+/// Returns the issuer of a Secret that Skein filled, and its names, sorted.
+pub(super) fn issued(secret: &Value) -> Option<(&str, Vec<String>)> {
+    let terms = text(&secret["metadata"]["annotations"][ISSUED_ANNOTATION]);
+    let (issuer, names) = terms.strip_prefix("by ")?.split_once(" for ")?;
+    let mut names: Vec<_> = names.split(' ').map(str::to_owned).collect();
+    names.sort();
+    Some((issuer, names))
+}

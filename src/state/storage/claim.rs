@@ -120,10 +120,15 @@ impl Claim {
     }
 
     /// Returns the replica policy. If the class is missing, the parameters recorded at provisioning apply: a class is
-    /// changed by deleting and recreating it, which must not delete replicas.
+    /// changed by deleting and recreating it, which must not delete replicas. They also outlast the takeover of
+    /// [`class::ALIAS`] by another provisioner.
     pub fn replica_policy(&self, view: &Snapshot) -> ReplicaPolicy {
         let recorded = || Some(self.volume(view)?.object["spec"]["csi"]["volumeAttributes"].clone());
-        let parameters = self.class(view).map(|mut class| class.0["parameters"].take()).or_else(recorded);
+        let is_taken_over =
+            |it: &Class| self.class_name() == class::ALIAS && it.provisions() == Some(VolumeKind::Foreign);
+        let of_class = |mut class: Class| class.0["parameters"].take();
+        let stored = Class::stored(view, self.class_name()).filter(|class| !is_taken_over(class));
+        let parameters = stored.map(of_class).or_else(recorded).or_else(|| self.class(view).map(of_class));
         ReplicaPolicy::of(&self.object["metadata"]["annotations"], &parameters.unwrap_or_default())
     }
 

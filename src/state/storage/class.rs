@@ -13,6 +13,9 @@ use super::{items, text};
 
 /// The class that every cluster has.
 pub const BUILT_IN: &str = "local";
+/// The default class of k3s. It stands for [`BUILT_IN`] while no class has this name. It is not stored, so that the
+/// real provisioner can be installed later.
+pub const ALIAS: &str = "local-path";
 const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 
 /// A StorageClass.
@@ -20,8 +23,13 @@ const DEFAULT: &str = "storageclass.kubernetes.io/is-default-class";
 pub struct Class(pub Value);
 
 impl Class {
-    /// Looks up a StorageClass by name.
+    /// Looks up a StorageClass by name, or by [`ALIAS`].
     pub fn named(view: &Snapshot, name: &str) -> Option<Self> {
+        Self::stored(view, name).or_else(|| Self::stored(view, BUILT_IN).filter(|_| name == ALIAS))
+    }
+
+    /// Looks up the StorageClass that has this name.
+    pub(super) fn stored(view: &Snapshot, name: &str) -> Option<Self> {
         Some(Self(view.get(&Key::cluster(&kinds::STORAGE_CLASS, name))?.value()))
     }
 

@@ -456,3 +456,18 @@ fn draft_volume_is_discarded_with_its_claim() {
     view.set_gone(uid, false);
     assert!(matches!(actions::next(&view, "n1", &format!("pvc-{uid}"), &local_state), Some(VolumeAction::Discard)));
 }
+
+#[test]
+fn local_path_means_local_until_another_provisioner_takes_the_name() {
+    let mut c = with_disks();
+    c.edit(&Key::cluster(&kinds::STORAGE_CLASS, "local"), |class| class["parameters"] = json!({"copies": "1"}));
+    let (mut c, key, _) = with_provisioned(c, "local-path");
+    assert!(!c.exists(&Key::cluster(&kinds::STORAGE_CLASS, "local-path")));
+    c.create(json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "local-path"},
+        "provisioner": "rancher.io/local-path"}));
+    let late = claim(&mut c, "late", "1Gi", json!({"storageClassName": "local-path"}));
+    c.settle();
+    assert_eq!((phase(&c, &key), data(&c).replica_policy(&c.view).replicas), (json!("Bound"), 1));
+    let annotations = c.value(&late)["metadata"]["annotations"].take();
+    assert_eq!(annotations["volume.kubernetes.io/storage-provisioner"], "rancher.io/local-path");
+}

@@ -14,7 +14,12 @@ use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
 
 /// Built-in CRDs, served unless a CRD of the same name is stored.
 static BUILT_IN: LazyLock<Vec<Arc<Definition>>> =
-    LazyLock::new(|| gateway::definitions().filter_map(|object| Definition::of(&object)).map(Arc::new).collect());
+    LazyLock::new(|| built_in().filter_map(|object| Definition::of(&object)).map(Arc::new).collect());
+
+/// Iterates over the built-in CRDs, building each on demand.
+pub fn built_in() -> impl Iterator<Item = serde_json::Value> {
+    super::k3s::definitions().chain(gateway::definitions())
+}
 
 /// Cache of the most recently built catalog.
 #[derive(Debug, Default)]

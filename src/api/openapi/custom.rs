@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use skein_handle::Handle;
 use skein_object::custom::Catalog;
 use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
-use skein_object::{Key, gateway, openapi};
+use skein_object::{Key, openapi};
 use skein_state::store::Snapshot;
 
 use crate::status::Status;
@@ -36,7 +36,7 @@ pub fn hash(catalog: &Catalog, group: &str, version: &str) -> String {
 /// Returns the schema of a `version` of the CRD `name`, or null if it has none.
 pub fn schema(view: &Snapshot, name: &str, version: &str) -> Value {
     let stored = view.get(&Key::cluster(&CUSTOM_RESOURCE_DEFINITION, name)).map(|entry| entry.value());
-    let built_in = || gateway::definitions().find(|object| object["metadata"]["name"] == name);
+    let built_in = || crate::crds::built_in().find(|object| object["metadata"]["name"] == name);
     let mut object = stored.or_else(built_in).unwrap_or_default();
     let found = object["spec"]["versions"].as_array_mut().into_iter().flatten().find(|one| one["name"] == version);
     found.and_then(|found| found.pointer_mut("/schema/openAPIV3Schema")).map(Value::take).unwrap_or_default()

@@ -8,6 +8,7 @@ use skein_auth::trust::User;
 use skein_object::admission::Operation;
 use skein_object::write::{self, ApplyOptions, FieldValidation, Part, Rules, WriteError, Written};
 use skein_object::{Key, view};
+use skein_routing::status::displacement_warning;
 use skein_state::store::Entry;
 
 use crate::admission::{Objects, ProposedWrite};
@@ -225,6 +226,12 @@ impl Request<'_> {
         let warnings =
             self.api.check_pod_security(proposed, Objects { new: &written.object, old: current }, self.annotations)?;
         written.warnings.extend(warnings);
+        let view = self.api.handle.snapshot();
+        written.warnings.extend(crate::k3s::check(&view, proposed, &written.object)?);
+        if *proposed.key.kind == skein_object::kinds::SERVICE && proposed.part == Part::Spec {
+            written.warnings.extend(displacement_warning(&view, proposed.key, &written.object, current));
+        }
+        drop(view);
         self.api.check_default_class(proposed, &written.object)?;
         self.api.check_growth(proposed, &written.object, current)?;
         if self.api.has_validators(proposed) {

@@ -165,6 +165,13 @@ roles:
     rbac.authorization.k8s.io/aggregate-to-view: "true"
   rules:
   - {apiGroups: [metrics.k8s.io], resources: [pods, nodes], verbs: [get, list, watch]}
+# Not upstream's: the gateway applies Middlewares, which are as much a part of an Ingress as its annotations.
+- name: skein:middleware-editor
+  labels: {rbac.authorization.k8s.io/aggregate-to-edit: "true"}
+  rules:
+  - apiGroups: [traefik.io, traefik.containo.us]
+    resources: [middlewares]
+    verbs: [create, delete, deletecollection, get, list, patch, update, watch]
 - name: system:basic-user
   rules:
   - {apiGroups: [authorization.k8s.io], resources: [selfsubjectaccessreviews, selfsubjectrulesreviews], verbs: [create]}

@@ -11,6 +11,7 @@ use super::encoding::canonical_expression;
 use super::expression::literal_prefix;
 use super::matching::{MAX_OBJECT_BYTES, Matcher, Pattern, RouteMatch};
 use super::rule::{Cors, Filter, HeaderEdit, PathRewrite, Redirect, Rule, Upstream, WeightedBackend};
+use super::traefik::{self, Extensions};
 use super::{guards, path};
 
 /// Upper bound on a route's `retry.attempts`.
@@ -27,7 +28,9 @@ pub(super) fn compile(
     gateways: &[&Object],
     copies: usize,
 ) -> (Result<Vec<RouteMatch>, String>, Result<(), Rejection>) {
-    let mut parser = RuleParser { backends: &mut builder.backends, route, gateways, resolved: Ok(()), unguarded: None };
+    let middlewares = traefik::of_route(builder, route);
+    let mut parser =
+        RuleParser { backends: &mut builder.backends, middlewares, route, gateways, resolved: Ok(()), unguarded: None };
     let (mut route_matches, mut budget) = (Vec::new(), MAX_OBJECT_BYTES / copies.max(1));
     let read = items(&route.spec()["rules"]).try_for_each(|spec| {
         let rule = builder.web.rules.len();
@@ -133,6 +136,7 @@ fn matchers(list: &Value, normalize_name: fn(&str) -> String) -> Result<Vec<(Str
 
 struct RuleParser<'a, 'b> {
     backends: &'a mut Backends<'b>,
+    middlewares: Extensions,
     route: &'a Object,
     gateways: &'a [&'a Object],
     resolved: Result<(), Rejection>,
@@ -161,6 +165,8 @@ impl RuleParser<'_, '_> {
             backoff: duration(text(&retry["backoff"])),
             ..Rule::default()
         };
+        let middlewares = items(&spec["filters"]).filter_map(|filter| self.middlewares.get(filter)?.as_ref().ok());
+        middlewares.for_each(|steps| steps.configure(&mut rule));
         if let Some((key, _)) = guards::of(&self.route.value).next() {
             (rule.filters, rule.backends) = (vec![Filter::Fail(503)], Vec::new());
             self.unguarded = Some(guards::not_applied(key));
@@ -206,16 +212,24 @@ impl RuleParser<'_, '_> {
                     filters.extend(self.backend(&body["backendRef"]).map(|to| Filter::Mirror(to, some, of)));
                 }
                 "CORS" => filters.push(Filter::Cors(cors(body))),
-                _ => {
-                    // An unknown filter may be access control, so fail closed.
-                    self.resolved = Err(("InvalidKind", format!("filters of type {kind} are not supported")));
-                    self.unguarded =
-                        Some(format!("a rule answers 503, since its filter of type {kind} cannot be applied"));
-                    filters.push(Filter::Fail(503));
-                }
+                _ => filters.extend(self.extension(spec, kind)),
             }
         }
         Ok(filters)
+    }
+
+    /// Compiles a filter that names a Middleware. Any other may be access control, so it fails closed.
+    fn extension(&mut self, spec: &Value, kind: &str) -> Vec<Filter> {
+        let (rejection, why) = match self.middlewares.get(spec) {
+            Some(Ok(steps)) => return steps.filters.clone(),
+            Some(Err(why)) => (("BackendNotFound", why.clone()), why.clone()),
+            None => (
+                ("InvalidKind", format!("filters of type {kind} are not supported")),
+                format!("its filter of type {kind} cannot be applied"),
+            ),
+        };
+        (self.resolved, self.unguarded) = (Err(rejection), Some(format!("a rule answers 503, since {why}")));
+        vec![Filter::Fail(503)]
     }
 }
 

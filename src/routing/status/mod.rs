@@ -4,6 +4,7 @@
 //! at once, off the event loop. Statuses are written as a client, because a leader's writes would hide those of other
 //! load balancer and gateway controllers.
 
+mod displacement;
 mod services;
 mod web;
 
@@ -21,6 +22,8 @@ use super::listen::Listen;
 use super::members::{self, Member};
 use super::reader::{Object, Reader, items};
 use super::{certificates, settings, sleep};
+
+pub use displacement::displacement_warning;
 
 pub use super::events::warning;
 
@@ -49,13 +52,15 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
     let requests: Vec<_> =
         balanced.iter().map(services::address_request).chain(web::address_requests(&report)).collect();
     let mut results = requests.iter().zip(addresses::allocate(&requests, &members));
+    let mut on_nodes = Vec::new();
     for (service, (request, allocation)) in balanced.iter().zip(&mut results) {
         if allocation == Ok(Allocation::Nodes) {
             web::yield_ports(&mut report, request);
+            on_nodes.push(request);
         }
         services::write_status(reader, &mut plan, service, &members, (request, allocation));
     }
-    web::write_statuses(&mut plan, report, &members, results);
+    web::write_statuses(&mut plan, report, &members, &on_nodes, results);
     web::ensure_classes(reader, &mut plan);
     sleep::plan(reader, &mut plan);
     plan

@@ -24,32 +24,41 @@ const PREFIXES: [&str; 3] = ["skein.dev", "metallb.io", "metallb.universe.tf"];
 
 /// Lists the Services handled by the built-in load balancer, excluding those with an address from another one.
 pub fn managed(reader: &Reader, members: &[Member]) -> Vec<Object> {
-    let has_cloud = members.iter().any(|member| member.annotation(CLOUD_PROVIDER).is_some());
     let mut all = reader.tied(&kinds::SERVICE, "LoadBalancer");
-    all.retain(|service| match service.spec()["loadBalancerClass"].as_str() {
-        Some(class) => class == CLASS,
-        None => !has_cloud && (reason(service).is_some() || ingress_points(service)[0].is_null()),
-    });
+    all.retain(|service| is_managed(&service.value, members));
     all
 }
 
-fn reason(service: &Object) -> Option<&str> {
-    items(&service.value["status"]["conditions"]).find(|condition| condition["type"] == LOAD_BALANCER_CONDITION)?["reason"].as_str()
+pub fn is_managed(service: &Value, members: &[Member]) -> bool {
+    let has_cloud = || members.iter().any(|member| member.annotation(CLOUD_PROVIDER).is_some());
+    match service["spec"]["loadBalancerClass"].as_str() {
+        Some(class) => class == CLASS,
+        None => !has_cloud() && (reason(service).is_some() || ingress_points(service)[0].is_null()),
+    }
 }
 
-fn ingress_points(service: &Object) -> &Value {
-    &service.value["status"]["loadBalancer"]["ingress"]
+fn reason(service: &Value) -> Option<&str> {
+    items(&service["status"]["conditions"]).find(|condition| condition["type"] == LOAD_BALANCER_CONDITION)?["reason"]
+        .as_str()
+}
+
+fn ingress_points(service: &Value) -> &Value {
+    &service["status"]["loadBalancer"]["ingress"]
 }
 
 pub fn address_request(service: &Object) -> AddressRequest {
-    let spec = service.spec();
-    let annotation = |name| PREFIXES.iter().find_map(|prefix| service.annotation(&format!("{prefix}/{name}")));
+    request_of(service.title(), service.namespace(), &service.value)
+}
+
+pub fn request_of(owner: String, namespace: &str, service: &Value) -> AddressRequest {
+    let (spec, annotations) = (&service["spec"], &service["metadata"]["annotations"]);
+    let annotation = |name| PREFIXES.iter().find_map(|prefix| annotations[format!("{prefix}/{name}")].as_str());
     let listed = annotation("loadBalancerIPs").and_then(|all| all.split(',').find(|address| !address.contains(':')));
     let port = |port: &Value| {
         Some(Listen::Node { protocol: Protocol::of(port["protocol"].as_str())?, port: number(&port["port"])? })
     };
     AddressRequest {
-        owner: service.title(),
+        owner,
         ports: items(&spec["ports"]).filter_map(port).collect(),
         requested: listed
             .or(spec["loadBalancerIP"].as_str())
@@ -61,8 +70,7 @@ pub fn address_request(service: &Object) -> AddressRequest {
             _ => text(&ingress_points(service)[0]["ip"]).parse().ok().map(Allocation::Lan),
         },
         sharing: annotation("allow-shared-ip").map(str::to_owned),
-        needs_pods: (spec["externalTrafficPolicy"] == "Local")
-            .then(|| format!("{} {}", service.namespace(), spec["selector"])),
+        needs_pods: (spec["externalTrafficPolicy"] == "Local").then(|| format!("{namespace} {}", spec["selector"])),
         is_web: false,
     }
 }

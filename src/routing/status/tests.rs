@@ -214,3 +214,26 @@ fn failed_orders_back_off_and_honor_retry_after() {
     }
     assert!(settle(&mut view, 0)[0].ends_with("for a.example.org: too many; next try at 1970-01-07T22:40:00Z"));
 }
+
+#[test]
+fn an_ingress_loses_its_address_to_a_service_whose_author_is_warned() {
+    let backend = "defaultBackend: {service: {name: web, port: {number: 80}}}";
+    let plain = yaml_object("Ingress", "plain", backend);
+    let mut view = view([node(1, json!({})), plain, yaml_object("Ingress", "tls", &format!("tls: [{{}}], {backend}"))]);
+    settle(&mut view, 0);
+    let warns = |view: &Snapshot, new: &Value, old: &Value| {
+        displacement_warning(view, &service_key(text(&new["metadata"]["name"])), new, old).is_some()
+    };
+    let http = balancer("http", 80, "");
+    assert!(warns(&view, &http, &Value::Null) && !warns(&view, &http, &http));
+    assert!(!warns(&view, &balancer("a", 81, ""), &Value::Null));
+    assert!(!warns(&view, &balancer("a", 80, "loadBalancerClass: a.test/b"), &Value::Null));
+    for (service, addresses) in [(http, ["", "192.0.2.1"]), (balancer("https", 443, ""), ["", ""])] {
+        upsert(&mut view, service);
+        settle(&mut view, 0);
+        assert_eq!(["plain", "tls"].map(|name| ingress_ip(&view, name)), addresses);
+    }
+    assert!(!warns(&view, &balancer("late", 80, ""), &Value::Null), "an older Service has the port");
+    upsert(&mut view, node(1, json!({LAN_ADDRESSES: "192.0.2.8-192.0.2.12"})));
+    assert!(!warns(&view, &balancer("late", 80, ""), &Value::Null));
+}

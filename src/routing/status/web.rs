@@ -15,7 +15,7 @@ use crate::reader::{Object, Reader, items};
 
 use super::{StatusPlan, reachable_addresses};
 
-const INGRESS_PORTS: [Listen; 2] =
+pub const INGRESS_PORTS: [Listen; 2] =
     [Listen::Node { protocol: Protocol::Tcp, port: 80 }, Listen::Node { protocol: Protocol::Tcp, port: 443 }];
 
 /// The sorted `supportedFeatures` of the GatewayClass, from which upstream's conformance suite selects its tests.
@@ -84,11 +84,12 @@ pub fn yield_ports(report: &mut Report, service: &AddressRequest) {
     }
 }
 
-/// Writes all statuses. `results` correspond to [`address_requests`].
+/// Writes all statuses. `results` correspond to [`address_requests`], and `services` are those on the nodes' addresses.
 pub fn write_statuses<'a>(
     plan: &mut StatusPlan,
     report: Report,
     members: &[Member],
+    services: &[&AddressRequest],
     mut results: impl Iterator<Item = (&'a AddressRequest, Result<Allocation, String>)>,
 ) {
     plan.notes.extend(report.notes);
@@ -100,21 +101,39 @@ pub fn write_statuses<'a>(
     for (gateway, (request, allocation)) in report.gateways.iter().zip(&mut results) {
         write_gateway_status(plan, gateway, members, request, &allocation);
     }
-    if let Some((request, allocation)) = results.next() {
-        let (addresses, problem) =
-            reachable_addresses(allocation.unwrap_or(Allocation::Nodes), &request.ports, members.iter());
-        let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
-        let balancer = if points.is_empty() { json!({}) } else { json!({"ingress": points}) };
-        for ingress in &report.ingresses {
-            plan.set_status(ingress, [("loadBalancer", balancer.clone())]);
-            problem.iter().for_each(|why| plan.warn(&ingress.entry, "PortUnavailable", why.clone()));
-        }
+    if let Some((_, allocation)) = results.next() {
+        write_ingress_statuses(plan, &report.ingresses, members, services, allocation.unwrap_or(Allocation::Nodes));
     }
     for (route, parents) in &report.routes {
         write_parent_statuses(plan, route, ("parents", "parentRef"), parents);
     }
     for (policy, ancestors) in &report.policies {
         write_parent_statuses(plan, policy, ("ancestors", "ancestorRef"), ancestors);
+    }
+}
+
+/// Lists on each Ingress the addresses at which it answers. A node is left out if Services take every port that the
+/// Ingress needs.
+fn write_ingress_statuses(
+    plan: &mut StatusPlan,
+    ingresses: &[Object],
+    members: &[Member],
+    services: &[&AddressRequest],
+    allocation: Allocation,
+) {
+    let reach = |needed: &[Listen]| {
+        let is_taken =
+            |member: &Member, port: &Listen| services.iter().any(|it| it.accepts(member) && it.ports.contains(port));
+        let members = members.iter().filter(|member| !needed.iter().all(|port| is_taken(member, port)));
+        let (addresses, problem) = reachable_addresses(allocation, &INGRESS_PORTS, members);
+        let points: Vec<_> = addresses.iter().map(|address| json!({"ip": address})).collect();
+        (if points.is_empty() { json!({}) } else { json!({"ingress": points}) }, problem)
+    };
+    let (plain, secured) = (reach(&INGRESS_PORTS[..1]), reach(&INGRESS_PORTS));
+    for ingress in ingresses {
+        let (balancer, problem) = if ingress.spec()["tls"][0].is_null() { &plain } else { &secured };
+        plan.set_status(ingress, [("loadBalancer", balancer.clone())]);
+        problem.iter().for_each(|why| plan.warn(&ingress.entry, "PortUnavailable", why.clone()));
     }
 }
 

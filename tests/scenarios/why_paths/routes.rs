@@ -79,10 +79,10 @@ fn a_working_ingress_is_traced_and_its_broken_service_listed_once() {
 fn an_ingress_needs_a_class_that_somebody_serves() {
     let mut world = served();
     add(&mut world, "ingressclass/traefik", "spec: {controller: traefik.io/ingress-controller}");
-    ingress(&mut world, "a", "", ("web", 80), "ingressClassName: nginx");
+    ingress(&mut world, "a", "", ("web", 80), "ingressClassName: haproxy");
     ingress(&mut world, "b", "", ("web", 80), "ingressClassName: traefik");
     expect(&world.why("ing/b"), "OtherController", &["traefik.io", "no address"]);
-    let finding = expect(&world.problems(), "IngressClassMissing", &["nginx"]);
+    let finding = expect(&world.problems(), "IngressClassMissing", &["haproxy"]);
     run_patch(&mut world, &finding);
     assert_silent(&world);
 }

@@ -1,0 +1,85 @@
+//! The custom kinds that k3s preinstalls: Traefik's and those of its Helm controller.
+//!
+//! They are served from built-in CRDs that are not stored, so the real ones can be installed at any time. The gateway
+//! applies Middlewares. Creating any other kind is refused with its replacement, until its real CRD exists.
+
+mod helm;
+
+use serde_json::{Value, json};
+
+use skein_object::admission::Operation;
+use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
+use skein_object::write::Part;
+use skein_object::{Key, Kind};
+use skein_routing::http::traefik::{self, GROUP as TRAEFIK, LEGACY_GROUP};
+use skein_state::store::Snapshot;
+
+use super::admission::ProposedWrite;
+use super::status::Status;
+
+const HELM: &str = "helm.cattle.io";
+const USE_INGRESS: &str = "write it as an Ingress or an HTTPRoute, which can use the same Middlewares";
+
+/// The group, kind and replacement of each kind.
+const KINDS: [(&str, &str, &str); 14] = [
+    (HELM, "HelmChart", ""),
+    (HELM, "HelmChartConfig", ""),
+    (TRAEFIK, "Middleware", ""),
+    (TRAEFIK, "IngressRoute", USE_INGRESS),
+    (TRAEFIK, "IngressRouteTCP", "use a Service of type LoadBalancer, a TCPRoute or a TLSRoute"),
+    (TRAEFIK, "IngressRouteUDP", "use a Service of type LoadBalancer or a UDPRoute"),
+    (TRAEFIK, "MiddlewareTCP", "restrict clients with loadBalancerSourceRanges on a Service of type LoadBalancer"),
+    (TRAEFIK, "ServersTransport", "use a BackendTLSPolicy, or the Service annotation service.serversscheme: https"),
+    (TRAEFIK, "ServersTransportTCP", "use a TLSRoute"),
+    (TRAEFIK, "TLSOption", "require client certificates with nginx.ingress.kubernetes.io/auth-tls-secret"),
+    (TRAEFIK, "TLSStore", "name the Secret in spec.tls of the Ingress, or make it the gateway's default certificate"),
+    (TRAEFIK, "TraefikService", "use the weighted backendRefs and the RequestMirror filter of an HTTPRoute"),
+    (LEGACY_GROUP, "Middleware", ""),
+    (LEGACY_GROUP, "IngressRoute", USE_INGRESS),
+];
+
+/// Iterates over the built-in CRDs. They keep all fields, so that the gateway can refuse those that it does not know.
+pub fn definitions() -> impl Iterator<Item = Value> {
+    KINDS.into_iter().map(|(group, kind, _)| {
+        let plural = format!("{}s", kind.to_ascii_lowercase());
+        let spec = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+        let version = json!({"name": if group == HELM { "v1" } else { "v1alpha1" }, "served": true, "storage": true,
+            "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
+        json!({
+            // Newer than any stored CRD, so that a stored CRD wins the name conflict.
+            "metadata": {"name": format!("{plural}.{group}"), "creationTimestamp": "9999-01-01T00:00:00Z"},
+            "spec": {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": [version]},
+        })
+    })
+}
+
+/// Checks a write to one of the built-in CRDs. Returns a warning for a Middleware that the gateway cannot apply.
+///
+/// # Errors
+/// 403 for a new object that nothing would act on.
+pub fn check(view: &Snapshot, proposed: &ProposedWrite<'_>, object: &Value) -> Result<Option<String>, Status> {
+    let key = proposed.key;
+    let Some(replacement) = replacement(view, key.kind).filter(|_| proposed.part == Part::Spec) else {
+        return Ok(None);
+    };
+    let why = match key.kind.kind {
+        "Middleware" => {
+            let why = traefik::check_fields(&object["spec"]).err();
+            return Ok(why.map(|why| format!("routes that use this Middleware will answer 503: {why}")));
+        }
+        _ if proposed.operation != Operation::Create => return Ok(None),
+        "HelmChart" => helm::chart_refusal(&key.namespace, object),
+        "HelmChartConfig" => helm::config_refusal(&key.namespace, object),
+        kind => format!(
+            "Traefik is not installed, and Skein's gateway does not act on {kind}: {replacement}; or install Traefik with its CRDs first"
+        ),
+    };
+    Err(Status::forbidden(key, &why))
+}
+
+/// Returns the replacement of `kind` if a built-in CRD serves it.
+fn replacement(view: &Snapshot, kind: &Kind) -> Option<&'static str> {
+    let (.., replacement) = KINDS.into_iter().find(|(group, name, _)| (*group, *name) == (kind.group, kind.kind))?;
+    let stored = view.get(&Key::cluster(&CUSTOM_RESOURCE_DEFINITION, format!("{}.{}", kind.plural, kind.group)));
+    stored.is_none().then_some(replacement)
+}

@@ -1,0 +1,25 @@
+//! Compiles Traefik's Ingress annotations, Service annotations and Middlewares, as k3s users write them.
+//!
+//! Any Middleware may be a guard, so a route answers 503 if one of its Middlewares is missing or has a type or field
+//! that is not implemented.
+
+mod access;
+mod classes;
+mod compile;
+mod fields;
+mod headers;
+mod references;
+mod router;
+mod service;
+#[cfg(test)]
+mod tests;
+
+pub use super::traefik_index::{GROUP, LEGACY_GROUP};
+pub use super::traefik_middleware::{
+    AllowList, ChangedPath, CorsHeaders, Expression, ForwardAuth, Middleware, PathChange, UrlChange,
+};
+pub use fields::check_fields;
+
+pub(super) use classes::{adapt, is_implied};
+pub(super) use references::{Extensions, of_route};
+pub(super) use router::{Router, precedence, read};

@@ -1,0 +1,196 @@
+//! Traefik's `router.*` annotations of an Ingress.
+
+use std::cmp::Reverse;
+
+use serde_json::Value;
+
+use crate::http::annotations::parser::{Parser, Phase, list};
+use crate::http::builder::Builder;
+use crate::http::encoding::canonical;
+use crate::http::matching::{Matcher, Pattern};
+use crate::http::path;
+use crate::reader::{Object, items, text};
+
+use super::classes::{PREFIX, annotation, has_implied_class};
+use super::{references, service};
+
+/// Prefixes of the annotations that are applied or need no action. `router.tls.options` is neither: it is a guard.
+const KNOWN: [&str; 8] = [
+    "router.entrypoints",
+    "router.middlewares",
+    "router.observability.",
+    "router.pathmatcher",
+    "router.priority",
+    "router.rulesyntax",
+    "router.tls.certresolver",
+    "router.tls.domains.",
+];
+
+/// The ports and the path matching of an Ingress.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Router {
+    /// Whether Traefik's rules replace those of ingress-nginx: string prefixes, and no automatic redirect to HTTPS.
+    pub is_native: bool,
+    skips_http: bool,
+    skips_https: bool,
+    /// The matching of an `ImplementationSpecific` path.
+    matching: Matching,
+    priority: Option<i64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Matching {
+    Exact,
+    #[default]
+    Prefix,
+    Expression,
+}
+
+/// Reads an Ingress's annotations, and adds its Middlewares and the settings of its Services to `parser`.
+pub fn read(parser: &mut Parser, builder: &mut Builder, is_for_nginx: bool) -> Router {
+    let ingress = parser.ingress;
+    let mut router = Router { priority: priority(ingress), ..Router::default() };
+    read_entry_points(parser, &mut router);
+    read_matching(parser, &mut router);
+    let middlewares = annotation(&ingress.value, "router.middlewares");
+    // Under any other class, an Ingress that only asks for HTTPS keeps its redirect from port 80.
+    let is_for_traefik =
+        middlewares.is_some() || router.skips_https || router.priority.is_some() || router.matching != Matching::Prefix;
+    router.is_native = has_implied_class(builder.reader, ingress) || is_for_traefik && !is_for_nginx;
+    if let Some(references) = middlewares {
+        add_middlewares(parser, builder, references);
+    }
+    report_unknown(parser);
+    parser.effects.rule_edits.push(Box::new(move |builder, ingress, location, rule| {
+        service::configure(builder, ingress, location.service, router.is_native, rule);
+    }));
+    router
+}
+
+fn priority(ingress: &Object) -> Option<i64> {
+    annotation(&ingress.value, "router.priority")?.parse().ok().filter(|priority| *priority != 0)
+}
+
+/// Returns a sort key that moves the Ingresses with a priority below every default to the end, highest first.
+pub fn precedence(ingress: &Object) -> Option<Reverse<i64>> {
+    let host = items(&ingress.spec()["rules"]).map(|rule| text(&rule["host"])).max_by_key(|host| host.len());
+    priority(ingress).filter(|priority| rank(*priority, host.unwrap_or_default()) == 0).map(Reverse)
+}
+
+/// Converts a priority to the length of a path with that default priority, which is the length of its rule's text.
+fn rank(priority: i64, host: &str) -> usize {
+    let host = if host.is_empty() { 0 } else { "Host(``) && ".len() + host.len() };
+    usize::try_from(priority).unwrap_or(0).saturating_sub(host + "PathPrefix(``)".len())
+}
+
+fn read_entry_points(parser: &mut Parser, router: &mut Router) {
+    let ingress = &parser.ingress.value;
+    let names = annotation(ingress, "router.entrypoints");
+    let has = |known: [&str; 2]| names.is_none_or(|names| list(names).any(|name| known.contains(&name)));
+    let (has_http, has_https) = (has(["web", "http"]), has(["websecure", "https"]));
+    // With only other entry points, the Ingress was not meant for the public ports and stays closed.
+    if has_http || has_https {
+        mark_applied(parser, "router.entrypoints");
+        let wants_tls = annotation(ingress, "router.tls").is_some_and(|on| !on.eq_ignore_ascii_case("false"))
+            || annotation(ingress, "router.tls.certresolver").is_some();
+        (router.skips_http, router.skips_https) = (!has_http || wants_tls, !has_https && !wants_tls);
+    }
+}
+
+fn read_matching(parser: &mut Parser, router: &mut Router) {
+    let ingress = &parser.ingress.value;
+    match annotation(ingress, "router.pathmatcher") {
+        None | Some("PathPrefix") => {}
+        Some("Path") => router.matching = Matching::Exact,
+        Some("PathRegexp") => router.matching = Matching::Expression,
+        Some(other) => parser.fail_closed(format!(
+            "all requests are answered with 503, since {PREFIX}router.pathmatcher is {other:?}; expected Path, PathPrefix or PathRegexp"
+        )),
+    }
+    if let Some(given) = annotation(ingress, "router.priority").filter(|given| given.parse::<i64>().is_err()) {
+        parser.warn("InvalidAnnotation", format!("{PREFIX}router.priority: {given:?} is invalid"));
+    }
+}
+
+fn add_middlewares(parser: &mut Parser, builder: &mut Builder, names: &str) {
+    mark_applied(parser, "router.middlewares");
+    match references::of_ingress(builder, parser.ingress, list(names)) {
+        Ok(mut steps) => {
+            steps.filters.drain(..).for_each(|filter| parser.add(Phase::Access, filter));
+            steps.problems.drain(..).for_each(|why| parser.warn("InvalidCredentials", why));
+            steps.configure(&mut parser.effects.rule);
+            parser.effects.size += steps.size;
+        }
+        Err(why) => parser.fail_closed(format!("all requests are answered with 503, since {why}")),
+    }
+}
+
+fn keys<'a>(parser: &Parser<'a>) -> impl Iterator<Item = (&'a String, String)> + use<'a> {
+    let all = parser.ingress.value["metadata"]["annotations"].as_object().into_iter().flatten();
+    all.filter_map(|(key, _)| Some((key, key.strip_prefix(PREFIX)?.to_ascii_lowercase())))
+}
+
+/// Marks the spelling of a guard that [`annotation`] reads. A second spelling stays unapplied.
+fn mark_applied(parser: &mut Parser, name: &str) {
+    let key = keys(parser).find(|(_, own)| own == name).map(|(key, _)| key.clone());
+    parser.applied.extend(key);
+}
+
+fn report_unknown(parser: &mut Parser) {
+    let is_known = |name: &str| name == "router.tls" || KNOWN.iter().any(|known| name.starts_with(known));
+    let unknown: Vec<_> = keys(parser).filter(|(_, name)| !is_known(name)).map(|(key, _)| key.as_str()).collect();
+    if !unknown.is_empty() {
+        parser.warn("UnsupportedAnnotation", format!("unsupported annotations: {}", unknown.join(", ")));
+    }
+}
+
+impl Router {
+    /// Returns whether the Ingress is served on a port with or without TLS.
+    pub fn serves(self, tls: bool) -> bool {
+        !self.is_native || !if tls { self.skips_https } else { self.skips_http }
+    }
+
+    /// Returns whether to redirect to HTTPS, or `None` if that depends on the host's having TLS.
+    pub fn redirects(self) -> Option<bool> {
+        if self.is_native { Some(false) } else { self.skips_http.then_some(true) }
+    }
+
+    /// Returns whether each path may be compiled to an expression.
+    pub fn uses_expressions(self) -> bool {
+        self.priority.is_some() || self.matching == Matching::Expression
+    }
+
+    /// Compiles an entry of a rule's `paths`.
+    pub(in crate::http) fn matcher(self, host: &str, entry: Option<&Value>) -> Result<Matcher, String> {
+        let entry = entry.unwrap_or(&Value::Null);
+        let written = entry["path"].as_str().filter(|path| !path.is_empty()).unwrap_or("/");
+        let matching = match text(&entry["pathType"]) {
+            "Exact" => Matching::Exact,
+            "Prefix" => Matching::Prefix,
+            _ => self.matching,
+        };
+        let ranked = self.priority.map(|priority| rank(priority, host));
+        if matching == Matching::Expression {
+            return Ok(Matcher::Pattern(Pattern::try_from(written.to_owned())?, ranked.unwrap_or(written.len())));
+        }
+        let plain = path::matcher(written, matching == Matching::Exact)?;
+        let literal = canonical(&path::normalize(written).unwrap_or_default()).into_owned();
+        Ok(match (ranked, matching) {
+            (Some(0), Matching::Prefix) if literal == "/" => Matcher::Rest,
+            (Some(rank), _) => {
+                let end = if matching == Matching::Exact { "$" } else { "" };
+                Matcher::Pattern(Pattern::try_from(format!("^{}{end}", regex::escape(&literal)))?, rank)
+            }
+            (None, Matching::Prefix) if literal != "/" && literal.ends_with('/') => Matcher::TextPrefix(literal),
+            (None, _) => plain,
+        })
+    }
+
+    /// Returns the match besides a path's own `test`: in Traefik, the prefix `/admin` also matches `/adminer`.
+    pub(in crate::http) fn string_prefix(test: &Matcher) -> Option<Matcher> {
+        match test {
+            Matcher::Prefix(text) if !text.is_empty() => Some(Matcher::TextPrefix(text.clone())),
+            _ => None,
+        }
+    }
+}

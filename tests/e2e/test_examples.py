@@ -1,12 +1,16 @@
-"""Follows docs/getting-started.md from the deployment on, and applies the other examples."""
+"""Follows docs/getting-started.md from the deployment on and docs/k3s.md's copy of a volume, and applies the other examples."""
 
+import hashlib
+import json
+import os
+import re
 import sys
 import unittest
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, sh
-from testnet import ROOT, RUN, address, boot, get, kubectl, kubectl_said, on, settled, testnet
+from testnet import KUBECTL, ROOT, RUN, address, boot, get, kubectl, kubectl_said, on, settled, testnet
 
 EXAMPLES = ROOT / "docs/examples"
 PAGES = "/usr/share/nginx/html"
@@ -19,7 +23,12 @@ def setUpModule():
     sh(ROOT / "testnet/sample/build", "1", files)
     config = files / "etc/nginx.conf"
     config.write_text(config.read_text().replace("root /www;", f"root {PAGES};"))
-    testnet("image", "nginx:1.28-alpine", files)
+    (files / PAGES[1:]).mkdir(parents=True, exist_ok=True)
+    (files / PAGES[1:] / "index.html").write_text("Welcome\n")
+    for applet in ("find", "sort", "stat"):
+        (files / "bin" / applet).symlink_to("busybox")
+    for name in ("nginx:1.28-alpine", "busybox:1.37"):
+        testnet("image", name, files)
 
 
 class Examples(unittest.TestCase):
@@ -52,9 +61,51 @@ class Examples(unittest.TestCase):
         self.assert_page_is_served(ingress)
         kubectl("uncordon", before)
 
-    def test_2_every_example_is_accepted_without_a_warning(self):
+    def test_2_a_login_with_a_wildcard_certificate(self):
+        # The testnet reaches no ACME server, so the Secret that Skein would fill is supplied.
+        chain, key = RUN / "wildcard.crt", RUN / "wildcard.key"
+        sh("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=home",
+           "-addext", "subjectAltName=DNS:*.home.example.com", "-addext", "basicConstraints=CA:FALSE", "-out", chain, "-keyout", key)
+        kubectl("-n", "kube-system", "create", "secret", "tls", "wildcard", "--cert", chain, "--key", key)
+        on("n1", "agent", "settings", "set", "default-certificate", "kube-system/wildcard")
+        kubectl("create", "secret", "generic", "notes-users", "--from-literal", "auth=ann:" + sh("openssl", "passwd", "-6", "open").strip())
+        kubectl("apply", "-f", EXAMPLES / "login.yaml")
+        ingress = eventually("an address", lambda: kubectl("get", "ingress", "notes", "-o", "jsonpath={..ingress[0].ip}"))
+
+        def status(*more):
+            return on("n1", "curl", "-sS", "-m", "3", "-o", "/dev/null", "-w", "%{http_code}", "--cacert", chain, *more,
+                      "--resolve", f"notes.home.example.com:443:{ingress}", "https://notes.home.example.com/")
+
+        eventually("the page", lambda: status("-u", "ann:open") == "200", 60)
+        self.assertEqual([status(), status("-u", "ann:wrong")], ["401", "401"])
+
+    def test_3_the_data_of_a_local_path_claim_is_copied(self):
+        claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": {
+            "storageClassName": "local-path", "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "50Mi"}}}}
+        for namespace in ("old", "new"):
+            kubectl("create", "namespace", namespace)
+            kubectl("-n", namespace, "create", "-f", "-", stdin=json.dumps(claim))
+        directory = RUN / "old-volume"
+        (directory / "db").mkdir(mode=0o700, parents=True)
+        (directory / "db/table").write_bytes(os.urandom(3 << 20))
+        (directory / "link").symlink_to("db/table")
+        os.chown(directory / "db", 999, 998)
+        _, between_clusters, from_directory = re.findall(r"```sh\n(.*?)```", (ROOT / "docs/k3s.md").read_text(), re.DOTALL)
+        start = "sed s/my-claim/data/ mover.yaml | new apply -f -; new wait --for=condition=Ready pod/mover --timeout=60s\n"
+        client = " ".join(KUBECTL)
+        script = f"""set -e; cd {EXAMPLES}; claim=data directory={directory}
+            old() {{ {client} -n old "$@"; }}; new() {{ {client} -n old "$@"; }}; {start}{from_directory}
+            new() {{ {client} -n new "$@"; }}; {between_clusters}{start}
+            new exec mover -- stat -c '%n %u:%g %a %F' /data/db /data/link"""
+        output = sh("sh", "-c", script, timeout=120)
+        digest = hashlib.sha256((directory / "db/table").read_bytes()).hexdigest()
+        self.assertEqual(output.count(hashlib.sha256(f"{digest}  ./db/table\n".encode()).hexdigest()), 2, output)
+        self.assertIn("/data/db 999:998 700 directory\n/data/link 0:0 777 symbolic link", output)
+        self.assertEqual(get("-n", "new", "pvc", "data")["spec"]["storageClassName"], "local-path")
+
+    def test_4_every_example_is_accepted_without_a_warning(self):
         manifests = sorted(EXAMPLES.glob("*.yaml"))
-        self.assertGreaterEqual(len(manifests), 4)
+        self.assertGreaterEqual(len(manifests), 6)
         for manifest in manifests:
             code, output = kubectl_said("apply", "--validate=strict", "-f", manifest)
             self.assertEqual(code, 0, output)

@@ -14,7 +14,11 @@ use super::kubeconfig;
 pub enum Command {
     /// List the settings and their values
     Ls,
-    /// Change a setting; accepts the same values as the `agent up` flag
+    /// Change a setting
+    ///
+    /// lan-addresses, acme and cloud-provider take the same values as the flags of `agent up`. trusted-proxies takes
+    /// addresses, ranges and pods:NAMESPACE, separated by commas; default-certificate a Secret as NAMESPACE/NAME;
+    /// compression on or off.
     Set {
         /// The setting's name
         #[arg(value_parser = setting())]
@@ -48,7 +52,7 @@ pub fn run(dir: &Path, command: &Command) -> anyhow::Result<()> {
             let namespace = client::wait(client.get(&path))?;
             for setting in Setting::ALL {
                 let value = setting.stored(&namespace).filter(|value| !value.is_empty());
-                println!("{:16} {}", setting.name(), value.unwrap_or("<unset>").escape_debug());
+                println!("{:20} {}", setting.name(), value.unwrap_or("<unset>").escape_debug());
             }
             return Ok(());
         }

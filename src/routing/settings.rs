@@ -3,10 +3,12 @@
 //! Each agent publishes its flags as annotations on its Node. The leader copies a new or changed flag into the stored
 //! setting and records what it copied. A setting therefore outlives the node, and a restart with the same flag does not
 //! undo an administrator's later change. Until a setting is stored, the nodes' flags apply directly, as in older
-//! builds.
+//! builds. The gateway's settings have no flag and are only ever stored.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
+use ipnet::IpNet;
 use serde_json::Value;
 
 use skein_object::{Note, kinds};
@@ -20,6 +22,8 @@ use super::reader::{Reader, text};
 
 /// The namespace whose annotations hold the settings.
 pub const NAMESPACE: &str = "kube-system";
+/// Maximum number of entries in `trusted-proxies`.
+const MAX_PROXY_SOURCES: usize = 1_024;
 
 /// A cluster-wide setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,11 +34,26 @@ pub enum Setting {
     Acme,
     /// Whether load balancers are left to a cloud controller manager.
     CloudProvider,
+    /// The proxies in front of the gateway whose forwarding headers are believed.
+    TrustedProxies,
+    /// The Secret, as `NAMESPACE/NAME`, whose certificate serves hosts that have none of their own.
+    DefaultCertificate,
+    /// Whether the gateway compresses responses: `on` or `off`.
+    Compression,
 }
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
+    pub const ALL: [Self; 6] = [
+        Self::LanAddresses,
+        Self::Acme,
+        Self::CloudProvider,
+        Self::TrustedProxies,
+        Self::DefaultCertificate,
+        Self::Compression,
+    ];
+    /// The settings that are also flags of `agent up`.
+    const FLAGS: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
 
     /// Returns the annotation that holds the setting, on the namespace and on Nodes.
     pub fn annotation(self) -> &'static str {
@@ -42,10 +61,13 @@ impl Setting {
             Self::LanAddresses => LAN_ADDRESSES,
             Self::Acme => ACME,
             Self::CloudProvider => CLOUD_PROVIDER,
+            Self::TrustedProxies => "skein.dev/trusted-proxies",
+            Self::DefaultCertificate => "skein.dev/default-certificate",
+            Self::Compression => "skein.dev/compression",
         }
     }
 
-    /// Returns the setting's name, which is also the name of its flag.
+    /// Returns the setting's name, which is also the name of its flag, if it has one.
     pub fn name(self) -> &'static str {
         self.annotation().trim_start_matches("skein.dev/")
     }
@@ -55,6 +77,7 @@ impl Setting {
     /// # Errors
     /// Returns a message that names the setting and the invalid value.
     pub fn parse(self, value: &str) -> Result<String, String> {
+        let invalid = |why: &str| format!("{} {value:?}: {why}", self.name());
         let checked = match self {
             Self::LanAddresses => value.parse::<Pool>().map(|_| value),
             Self::Acme if value == "letsencrypt" => Ok(LETS_ENCRYPT),
@@ -62,8 +85,20 @@ impl Setting {
             Self::Acme => Err("expected letsencrypt or an https:// URL"),
             Self::CloudProvider if value == "external" => Ok(value),
             Self::CloudProvider => Err("the only supported value is external"),
+            Self::TrustedProxies => ProxySource::list(value).map(|_| Ok(value)).map_err(|why| invalid(&why))?,
+            Self::DefaultCertificate if is_secret_name(value) => Ok(value),
+            Self::DefaultCertificate => Err("expected the NAMESPACE/NAME of a Secret"),
+            Self::Compression if matches!(value, "on" | "true" | "gzip") => Ok("on"),
+            Self::Compression if matches!(value, "off" | "false") => Ok("off"),
+            Self::Compression => Err("expected on or off"),
         };
-        checked.map(str::to_owned).map_err(|why| format!("{} {value:?}: {why}", self.name()))
+        checked.map(str::to_owned).map_err(invalid)
+    }
+
+    /// Returns the stored value in canonical form, or `None` if it is unset or invalid.
+    pub fn value(self, reader: &Reader) -> Option<String> {
+        let namespace = reader.get(&kinds::NAMESPACE, "", NAMESPACE)?.value();
+        self.parse(self.stored(&namespace).filter(|value| !value.is_empty())?).ok()
     }
 
     /// Returns the stored value: empty if it was unset, `None` if it was never stored.
@@ -92,6 +127,39 @@ impl Setting {
     }
 }
 
+/// An entry of [`Setting::TrustedProxies`].
+pub(super) enum ProxySource {
+    Range(IpNet),
+    /// All pods of a namespace.
+    Pods(String),
+}
+
+impl ProxySource {
+    /// Parses a comma-separated list.
+    pub fn list(list: &str) -> Result<Vec<Self>, String> {
+        if !(1..=MAX_PROXY_SOURCES).contains(&ranges(list).count()) {
+            return Err(format!("expected 1 to {MAX_PROXY_SOURCES} entries, separated by commas"));
+        }
+        let invalid = |entry| format!("{entry:?} is not an address, a range such as 192.168.1.0/24, or pods:NAMESPACE");
+        ranges(list).map(|entry| Self::parse(entry).ok_or_else(|| invalid(entry))).collect()
+    }
+
+    fn parse(entry: &str) -> Option<Self> {
+        match entry.strip_prefix("pods:") {
+            Some(namespace) => is_name(namespace).then(|| Self::Pods(namespace.to_owned())),
+            None => entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from)).ok().map(Self::Range),
+        }
+    }
+}
+
+fn is_secret_name(value: &str) -> bool {
+    value.split_once('/').is_some_and(|(namespace, name)| is_name(namespace) && is_name(name))
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=253).contains(&name.len()) && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.'))
+}
+
 fn ranges(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|range| !range.is_empty())
 }
@@ -99,7 +167,7 @@ fn ranges(list: &str) -> impl Iterator<Item = &str> {
 /// Replaces the members' flags with the stored settings. An invalid value counts as unset.
 pub(super) fn apply(reader: &Reader, members: &mut [Member]) {
     let Some(namespace) = reader.get(&kinds::NAMESPACE, "", NAMESPACE).map(|entry| entry.value()) else { return };
-    for setting in Setting::ALL {
+    for setting in Setting::FLAGS {
         let Some(stored) = setting.stored(&namespace) else { continue };
         let value = setting.parse(stored).ok();
         members.iter_mut().for_each(|member| member.replace(setting.annotation(), value.clone()));
@@ -120,7 +188,7 @@ pub fn store_flags(reader: &Reader) -> Option<Change> {
     let entry = reader.get(&kinds::NAMESPACE, "", NAMESPACE)?;
     let (members, before) = (members::with_own_flags(reader), entry.value());
     let mut namespace = before.clone();
-    for setting in Setting::ALL {
+    for setting in Setting::FLAGS {
         let recorded = text(&before["metadata"]["annotations"][setting.record()]);
         let recorded: BTreeMap<String, String> = serde_json::from_str(recorded).unwrap_or_default();
         let (mut copied, mut value) = (recorded.clone(), setting.stored(&before).unwrap_or_default().to_owned());
@@ -187,7 +255,7 @@ mod tests {
         store(&mut view);
         remove(&mut view, &Key::cluster(&kinds::NODE, "n1"));
         store(&mut view);
-        for setting in Setting::ALL {
+        for setting in Setting::FLAGS {
             assert_eq!(in_force(&view, setting), flags[setting.annotation()]);
         }
     }
@@ -213,6 +281,13 @@ mod tests {
             store(&mut view);
             assert_eq!(in_force(&view, Setting::Acme), expected);
         }
+    }
+
+    #[test]
+    fn a_node_cannot_set_what_has_no_flag() {
+        let mut view = cluster([json!({Setting::TrustedProxies.annotation(): "0.0.0.0/0"}), json!({})]);
+        store(&mut view);
+        assert_eq!(Reader::track(&view, |reader| Setting::TrustedProxies.value(reader)).0, None);
     }
 
     #[test]

@@ -2,11 +2,16 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rustls::crypto::ring::sign::any_supported_type;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::public_key::PublicKey;
+
+use super::leaf::{certificates, end_entity, is_issuer, parse, tidy_pem};
 
 /// A certificate chain and its private key, both in PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,19 +34,62 @@ impl TlsPair {
         Self { chain: data(secret, "tls.crt"), key: data(secret, "tls.key") }
     }
 
-    /// Parses the pair for use in TLS handshakes.
+    /// Parses the pair for use in TLS handshakes. The certificates may be in any order, and repeated.
     ///
     /// # Errors
     /// Returns a message if either part is invalid or the key does not match the certificate.
     pub fn load(&self) -> Result<CertifiedKey, String> {
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.chain.as_bytes()).collect();
-        let chain = chain.ok().filter(|chain| !chain.is_empty()).ok_or("tls.crt contains no PEM certificate")?;
-        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).map_err(|_| "tls.key contains no PEM key")?;
-        CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => "tls.key does not match tls.crt".into(),
-            other => other.to_string(),
-        })
+        let chain = certificates(&self.chain)?;
+        let key = any_supported_type(&self.private_key()?).map_err(|_| unsupported_key(&chain))?;
+        let public_key = key.public_key().map(|info| info.to_vec()).unwrap_or_default();
+        if let Some(chain) = ordered(&chain, &public_key) {
+            return Ok(CertifiedKey::new(chain, key));
+        }
+        let as_given = CertifiedKey::new(chain, key);
+        match as_given.keys_match() {
+            Ok(()) => Ok(as_given),
+            Err(_) if parse(&as_given.cert[0]).is_none() => Err("tls.crt is not a valid X.509 certificate".into()),
+            Err(_) => Err("tls.key does not match tls.crt".into()),
+        }
     }
+
+    fn private_key(&self) -> Result<PrivateKeyDer<'static>, &'static str> {
+        if self.key.contains("BEGIN ENCRYPTED PRIVATE KEY") || self.key.contains("Proc-Type: 4,ENCRYPTED") {
+            return Err("tls.key is encrypted; remove its passphrase with `openssl pkey`");
+        }
+        let read = |text| PrivateKeyDer::from_pem_slice(tidy_pem(text).as_bytes());
+        read(&self.key).or_else(|_| read(&self.chain)).or(Err("tls.key contains no PEM key"))
+    }
+}
+
+/// Returns the certificate for `public_key`, then its issuers in order, then the others.
+fn ordered(chain: &[CertificateDer<'static>], public_key: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
+    let mut rest: Vec<_> = chain.iter().map(|der| (der, parse(der))).collect();
+    let has_key = |found: &X509Certificate| {
+        let bits = &found.public_key().subject_public_key.data;
+        !bits.is_empty() && public_key.ends_with(bits)
+    };
+    let mut next = Some(rest.iter().position(|(_, found)| found.as_ref().is_some_and(has_key))?);
+    let mut ordered = Vec::new();
+    while let Some((der, Some(last))) = next.map(|at| rest.remove(at)) {
+        ordered.push(der.clone());
+        next = rest.iter().position(|(_, found)| found.as_ref().is_some_and(|found| is_issuer(found, &last)));
+    }
+    ordered.extend(rest.into_iter().map(|(der, _)| der.clone()));
+    Some(ordered)
+}
+
+fn unsupported_key(chain: &[CertificateDer]) -> String {
+    let parsed: Vec<_> = chain.iter().filter_map(|der| parse(der)).collect();
+    let found = match end_entity(&parsed).and_then(|leaf| leaf.public_key().parsed().ok()) {
+        Some(PublicKey::RSA(key)) => format!(" (the certificate has RSA of {} bits)", key.key_size()),
+        Some(PublicKey::EC(point)) if point.data().len() == 133 => " (the certificate has ECDSA P-521)".into(),
+        _ => String::new(),
+    };
+    format!(
+        "tls.key is damaged or of an unsupported type{found}; use RSA of 2048, 3072 or 4096 bits, ECDSA P-256 or \
+         P-384, or Ed25519"
+    )
 }
 
 /// Decodes the Secret's value `name` as text. Returns an empty string if it is missing.

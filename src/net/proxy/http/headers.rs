@@ -6,11 +6,13 @@ use hyper::header::{
     self, CONNECTION, CONTENT_LENGTH, COOKIE, HOST, HeaderName, HeaderValue, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use hyper::http::request::Parts;
-use hyper::{HeaderMap, Method, Version};
+use hyper::{HeaderMap, Method, Response, StatusCode, Version};
 
-use skein_routing::http::{HeaderEdit, RequestInfo};
+use skein_routing::http::{HeaderEdit, RequestInfo, TrustedProxies};
 
 use super::connection_state::Connection;
+use super::forwarded::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, Forwarded, split_host};
+use super::log::RequestRecord;
 
 /// Header counting how often a request was sent to a non-pod address, which may be a gateway of this cluster. Detects
 /// loops.
@@ -35,37 +37,90 @@ impl RequestInfo for RequestHead<'_> {
     }
 }
 
-/// Validates and normalizes a request head for forwarding, and returns its `Host`.
+/// The headers of a request that need more than forwarding. One pass finds them, so a usual request costs no lookups.
+#[derive(Default)]
+struct Census {
+    hosts: usize,
+    cookies: usize,
+    hops: usize,
+    has_hop_by_hop: bool,
+    has_reserved: bool,
+}
+
+impl Census {
+    fn of(headers: &HeaderMap) -> Self {
+        let mut census = Self::default();
+        for (name, _) in headers {
+            match name.as_str() {
+                "host" => census.hosts += 1,
+                "cookie" => census.cookies += 1,
+                "x-skein-hops" => census.hops += 1,
+                name if is_hop_by_hop(name) => census.has_hop_by_hop = true,
+                name => census.has_reserved |= is_reserved(name),
+            }
+        }
+        census
+    }
+}
+
+/// Validates and normalizes a request head for forwarding, and notes its host and its client in `record`.
 ///
 /// # Errors
 /// Returns a status code if servers could interpret the head in different ways, or if the request is looping.
-pub(super) fn receive(head: &mut Parts, connection: &Connection) -> Result<HeaderValue, u16> {
+pub(super) fn receive(head: &mut Parts, record: &mut RequestRecord, trusted: &TrustedProxies) -> Result<(), u16> {
+    let census = Census::of(&head.headers);
+    // `*` and the bare host of a CONNECT are no targets that a route could match.
+    if census.hosts > 1 || head.method == Method::CONNECT || !head.uri.path().starts_with('/') {
+        return Err(400);
+    }
+    if census.hops > MAX_HOPS {
+        return Err(508);
+    }
+    record.host = host(head, &record.connection).ok_or(400_u16)?;
     let headers = &mut head.headers;
+    record.forwarded = Forwarded::of(headers, &record.host, record.connection.peer, trusted);
+    if census.cookies > 1 {
+        headers.insert(COOKIE, joined(headers, COOKIE, b"; ").ok_or(400_u16)?);
+    }
+    if census.has_hop_by_hop {
+        strip_request(headers, head.version)?;
+    }
+    if census.has_reserved {
+        remove_reserved(headers, record.forwarded.is_some());
+    }
+    set_forwarded(headers, record);
+    Ok(())
+}
+
+fn host(head: &Parts, connection: &Connection) -> Option<HeaderValue> {
+    let host = match (head.uri.authority(), head.headers.get(HOST)) {
+        (Some(authority), _) => authority.as_str().parse().ok(),
+        (None, None) if head.version == Version::HTTP_10 => connection.client.to.to_string().parse().ok(),
+        (None, host) => host.cloned(),
+    };
+    host.filter(|host| split_host(host.as_bytes()).is_some())
+}
+
+/// Returns all values of a header as one, or `None` if there is none.
+fn joined(headers: &HeaderMap, name: HeaderName, separator: &[u8]) -> Option<HeaderValue> {
+    let values: Vec<_> = headers.get_all(name).iter().map(HeaderValue::as_bytes).collect();
+    values.join(separator).try_into().ok().filter(|_| !values.is_empty())
+}
+
+/// Removes hop-by-hop headers, but passes on the wish for an upgrade or for trailers.
+fn strip_request(headers: &mut HeaderMap, version: Version) -> Result<(), u16> {
     let count = |name| headers.get_all(name).iter().count();
     let is_ambiguous = |coding: &HeaderValue| {
         !coding.as_bytes().eq_ignore_ascii_case(b"chunked") || count(TRANSFER_ENCODING) + count(CONTENT_LENGTH) > 1
     };
-    if count(HOST) > 1 || headers.get(TRANSFER_ENCODING).is_some_and(is_ambiguous) || head.method == Method::CONNECT {
+    if headers.get(TRANSFER_ENCODING).is_some_and(is_ambiguous) {
         return Err(400);
     }
-    if count(HOPS) > MAX_HOPS {
-        return Err(508);
-    }
-    let host = match head.uri.authority() {
-        Some(authority) => authority.as_str().parse().ok(),
-        None if head.version == Version::HTTP_10 && count(HOST) == 0 => connection.client.to.to_string().parse().ok(),
-        None => headers.get(HOST).cloned(),
-    };
-    let host = host.filter(|host| is_host(host.as_bytes())).ok_or(400_u16)?;
     // After an upgrade to h2c, a client could reach every path of the pod regardless of the routes.
     let is_passed =
-        |to: &&HeaderValue| head.version == Version::HTTP_11 && !tokens(to).any(|to| to.eq_ignore_ascii_case("h2c"));
+        |to: &&HeaderValue| version == Version::HTTP_11 && !tokens(to).any(|to| to.eq_ignore_ascii_case("h2c"));
     let upgrade = headers.get(UPGRADE).filter(is_passed).cloned();
     let trailers = headers.get(TE).is_some_and(|wanted| tokens(wanted).any(|token| token == "trailers"));
-    if count(COOKIE) > 1 {
-        let joined = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect::<Vec<_>>().join(&b"; "[..]);
-        headers.insert(COOKIE, joined.try_into().or(Err(400_u16))?);
-    }
     strip(headers);
     if let Some(upgrade) = upgrade {
         headers.extend([(UPGRADE, upgrade), (CONNECTION, HeaderValue::from_static("upgrade"))]);
@@ -73,56 +128,92 @@ pub(super) fn receive(head: &mut Parts, connection: &Connection) -> Result<Heade
     if trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    set_forwarded(headers, &host, connection);
-    Ok(host)
-}
-
-fn is_host(host: &[u8]) -> bool {
-    let (name, port) =
-        host.iter().position(|b| *b == b':').map_or((host, &[][..]), |at| (&host[..at], &host[at + 1..]));
-    (1..=254).contains(&name.len())
-        && name.iter().all(|b| b.is_ascii_alphanumeric() || b"-._".contains(b))
-        && port.iter().all(u8::is_ascii_digit)
+    Ok(())
 }
 
 /// Normalizes a `Host` value to the form that routes use.
 pub(super) fn host_name(authority: &str) -> Cow<'_, str> {
-    let name = authority.split(':').next().unwrap_or_default().trim_end_matches('.');
+    let end = if authority.starts_with('[') { authority.find(']').map(|at| at + 1) } else { authority.find(':') };
+    let name = authority[..end.unwrap_or(authority.len())].trim_end_matches('.');
     if name.bytes().any(|b| b.is_ascii_uppercase()) { name.to_ascii_lowercase().into() } else { name.into() }
 }
 
-/// Sets the forwarding headers, replacing any that the client sent.
-fn set_forwarded(headers: &mut HeaderMap, host: &HeaderValue, connection: &Connection) {
-    // Many servers treat underscores as dashes, so a client could spoof these as `X_Real_IP`.
-    let is_disguised = |name: &&HeaderName| {
-        name.as_str().contains('_') && {
-            let name = name.as_str().replace('_', "-");
-            name == "x-real-ip" || name.starts_with("x-forwarded-")
-        }
+/// Returns whether a header is meant for the gateway, or would let a client pose as a proxy and is not replaced. CGI
+/// programs take `Proxy` for the variable `HTTP_PROXY`, and many servers treat underscores as dashes.
+fn is_reserved(name: &str) -> bool {
+    let is_replaced = |name: &str| name == "x-real-ip" || name.starts_with("x-forwarded-");
+    let is_removed = |name: &str| {
+        matches!(name, "expect" | "forwarded" | "proxy" | "x-scheme" | "x-forwarded-scheme")
+            || name.starts_with("x-original-forwarded-")
     };
-    while let Some(name) = headers.keys().find(is_disguised).cloned() {
+    is_removed(name)
+        || is_client_certificate(name)
+        || name.starts_with('x') && name.contains('_') && {
+            let name = name.replace('_', "-");
+            is_replaced(&name) || is_removed(&name)
+        }
+}
+
+fn remove_reserved(headers: &mut HeaderMap, is_trusted: bool) {
+    let is_removed = |name: &str| is_reserved(name) && !(is_trusted && is_client_certificate(name));
+    for name in headers.keys().filter(|name| is_removed(name.as_str())).cloned().collect::<Vec<_>>() {
         headers.remove(name);
     }
-    headers.reserve(6);
-    headers.remove(header::FORWARDED);
+}
+
+/// Returns whether a header describes a client certificate. Only a trusted proxy may send one.
+fn is_client_certificate(name: &str) -> bool {
+    name.starts_with("ssl") && name.replace('_', "-").starts_with("ssl-client-")
+}
+
+/// Sets the forwarding headers, replacing any that the client sent.
+fn set_forwarded(headers: &mut HeaderMap, record: &RequestRecord) {
+    let (host, client) = (record.authority_header(), record.client_header());
+    let mut port = record.connection.port.clone();
+    headers.reserve(9);
+    if record.forwarded.is_some() {
+        port = record.port().into();
+        if let Some(chain) = joined(headers, FORWARDED_FOR, b", ") {
+            headers.insert(const { HeaderName::from_static("x-original-forwarded-for") }, chain);
+        }
+    }
     headers.insert(HOST, host.clone());
-    headers.insert(const { HeaderName::from_static("x-forwarded-for") }, connection.address.clone());
-    headers.insert(const { HeaderName::from_static("x-real-ip") }, connection.address.clone());
-    headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host.clone());
-    headers.insert(const { HeaderName::from_static("x-forwarded-port") }, connection.port.clone());
-    headers
-        .insert(const { HeaderName::from_static("x-forwarded-proto") }, HeaderValue::from_static(connection.scheme()));
+    headers.insert(FORWARDED_FOR, client.clone());
+    headers.insert(const { HeaderName::from_static("x-real-ip") }, client.clone());
+    headers.insert(FORWARDED_HOST, host.clone());
+    headers.insert(FORWARDED_PORT, port);
+    headers.insert(FORWARDED_PROTO, scheme(record));
+}
+
+/// Adds the headers that applications behind ingress-nginx expect besides the usual ones.
+pub(super) fn set_for_ingress(headers: &mut HeaderMap, record: &RequestRecord) {
+    headers.insert(const { HeaderName::from_static("x-forwarded-scheme") }, scheme(record));
+    headers.insert(const { HeaderName::from_static("x-scheme") }, scheme(record));
+    if let header::Entry::Vacant(entry) = headers.entry(const { HeaderName::from_static("x-request-id") }) {
+        let mut id = [0; 32];
+        if hex::encode_to_slice(rand::random::<u128>().to_ne_bytes(), &mut id).is_ok()
+            && let Ok(id) = HeaderValue::from_bytes(&id)
+        {
+            entry.insert(id);
+        }
+    }
+}
+
+fn scheme(record: &RequestRecord) -> HeaderValue {
+    if record.is_https() {
+        const { HeaderValue::from_static("https") }
+    } else {
+        const { HeaderValue::from_static("http") }
+    }
+}
+
+fn is_hop_by_hop(name: &str) -> bool {
+    matches!(name, "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade")
 }
 
 /// Removes hop-by-hop headers (RFC 9110, 7.6.1).
 pub(super) fn strip(headers: &mut HeaderMap) {
-    let is_hop_by_hop = |name: &&HeaderName| {
-        matches!(
-            name.as_str(),
-            "connection" | "keep-alive" | "proxy-connection" | "te" | "transfer-encoding" | "upgrade"
-        )
-    };
-    while let Some(name) = headers.keys().find(is_hop_by_hop).cloned() {
+    while let Some(name) = headers.keys().find(|name| is_hop_by_hop(name.as_str())).cloned() {
         match headers.remove(&name) {
             Some(named) if name == CONNECTION => {
                 // `Transfer-Encoding` is removed by its own branch, together with `Content-Length`.
@@ -134,6 +225,15 @@ pub(super) fn strip(headers: &mut HeaderMap) {
             _ => {}
         }
     }
+}
+
+/// Prepares the headers of a backend's response for the client.
+pub(super) fn pass_response<B>(response: &mut Response<B>) {
+    // HTTP/2 clients take a length without a body for a broken stream.
+    if response.status() == StatusCode::NO_CONTENT {
+        response.headers_mut().remove(CONTENT_LENGTH);
+    }
+    strip(response.headers_mut());
 }
 
 fn tokens(value: &HeaderValue) -> impl Iterator<Item = &str> {

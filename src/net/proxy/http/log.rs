@@ -2,7 +2,7 @@
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
-use std::net::SocketAddrV4;
+use std::net::{IpAddr, SocketAddrV4};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,9 @@ use hyper::{Method, Request, Uri};
 
 use crate::proxy::shared::{LogLimiter, lock};
 
+use super::auth_state::Admission;
 use super::connection_state::Connection;
+use super::forwarded::Forwarded;
 use super::stats::CLIENT_CLOSED_REQUEST;
 
 /// File size in bytes at which the log is rotated. Also the limit on bytes buffered for a slow disk.
@@ -90,13 +92,19 @@ struct LogEntry<'a> {
 /// A request in flight. It is counted and logged on drop.
 pub(super) struct RequestRecord {
     pub connection: Arc<Connection>,
+    /// The `Host` as the request has it.
     pub host: HeaderValue,
+    /// The report of the trusted proxy that sent the request.
+    pub forwarded: Option<Box<Forwarded>>,
     pub uri: Uri,
     pub status: u16,
     pub bytes: usize,
     pub route: String,
     pub pod: Option<SocketAddrV4>,
     pub error: Option<String>,
+    pub admission: Admission,
+    /// Whether the request appears in the access log.
+    pub is_logged: bool,
     method: Method,
     started: Instant,
 }
@@ -108,20 +116,53 @@ impl RequestRecord {
         Box::new(Self {
             connection,
             host,
+            forwarded: None,
             uri,
             status: CLIENT_CLOSED_REQUEST,
             bytes: 0,
             route: String::new(),
             pod: None,
             error: None,
+            admission: Admission::default(),
+            is_logged: true,
             method,
             started: Instant::now(),
         })
     }
 
-    /// Returns the request's `Host`.
+    /// Returns the client's address. This and the following methods believe a trusted proxy.
+    pub fn client(&self) -> IpAddr {
+        self.forwarded.as_ref().map_or(self.connection.peer, |forwarded| forwarded.client)
+    }
+
+    /// Returns the client's address as a header value.
+    pub fn client_header(&self) -> &HeaderValue {
+        self.forwarded.as_ref().map_or(&self.connection.address, |forwarded| &forwarded.address)
+    }
+
+    /// Returns whether the client used TLS.
+    pub fn is_https(&self) -> bool {
+        self.forwarded.as_ref().and_then(|forwarded| forwarded.https).unwrap_or(self.connection.is_https())
+    }
+
+    /// Returns the scheme that the client used.
+    pub fn scheme(&self) -> &'static str {
+        if self.is_https() { "https" } else { "http" }
+    }
+
+    /// Returns the port that the client dialled.
+    pub fn port(&self) -> u16 {
+        self.forwarded.as_ref().and_then(|forwarded| forwarded.port).unwrap_or(self.connection.dialled_port())
+    }
+
+    /// Returns the host that the client asked for, with its port if it wrote one.
     pub fn authority(&self) -> &str {
-        self.host.to_str().unwrap_or_default()
+        self.authority_header().to_str().unwrap_or_default()
+    }
+
+    /// Returns [`Self::authority`] as a header value.
+    pub fn authority_header(&self) -> &HeaderValue {
+        self.forwarded.as_ref().and_then(|forwarded| forwarded.host.as_ref()).unwrap_or(&self.host)
     }
 }
 
@@ -130,10 +171,10 @@ impl Drop for RequestRecord {
         self.connection.finished.fetch_add(1, Ordering::Relaxed);
         let (gateway, took) = (&self.connection.shared.gateway, self.started.elapsed());
         gateway.stats.record(&self.route, self.status, self.bytes, took);
-        let Some(log) = &gateway.log else { return };
+        let Some(log) = gateway.log.as_ref().filter(|_| self.is_logged) else { return };
         log.add(&LogEntry {
             time: jiff::Timestamp::now(),
-            client: self.connection.address.to_str().unwrap_or_default(),
+            client: self.client_header().to_str().unwrap_or_default(),
             method: self.method.as_str(),
             host: self.authority(),
             path: self.uri.path(),

@@ -8,7 +8,12 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::header::{EXPECT, UPGRADE};
+use hyper::{HeaderMap, Request};
 use tokio::sync::oneshot;
+
+use super::connection_state::Connection;
+use super::linger::ClientBody;
 
 /// Maximum body size of a mirrored request, in bytes. Larger requests are not mirrored.
 const MAX_MIRROR_BYTES: usize = 1 << 20;
@@ -23,42 +28,62 @@ pub(super) enum RequestBody {
 }
 
 pub(super) struct StreamingBody {
-    body: Incoming,
+    body: ClientBody,
     /// Remaining bytes allowed by the body size limit.
     pub left: u64,
     pub progress: Arc<Progress>,
     /// Mirrors waiting for a copy of the complete body.
     pub mirrors: Vec<oneshot::Sender<Bytes>>,
     copy: Vec<u8>,
+    /// Data that was read ahead, which is sent first.
+    pub read_ahead: Bytes,
 }
 
 #[derive(Default)]
 pub(super) struct Progress {
     /// Whether data was sent since this flag was last cleared.
     pub moved: AtomicBool,
+    /// Whether the client has yet to send the next part.
+    pub waiting: AtomicBool,
     pub too_long: AtomicBool,
     /// Whether reading from the client failed.
     pub broken: AtomicBool,
 }
 
 impl RequestBody {
-    pub fn of(body: Incoming) -> Self {
+    /// Takes charge of a request's body. Must be called before the connection is read again.
+    pub fn adopt(request: Request<Incoming>, connection: &Arc<Connection>) -> Request<Self> {
+        let (head, body) = request.into_parts();
+        if head.headers.contains_key(UPGRADE) {
+            connection.open_payloads.fetch_add(1, Ordering::Relaxed);
+        }
+        let body = Self::of(body, &head.headers, connection);
+        Request::from_parts(head, body)
+    }
+
+    fn of(body: Incoming, headers: &HeaderMap, connection: &Arc<Connection>) -> Self {
         if body.is_end_stream() {
             return Self::Buffered(Bytes::new());
         }
         Self::Streaming(Box::new(StreamingBody {
-            body,
+            body: ClientBody::new(body, connection, headers.contains_key(EXPECT)),
             left: u64::MAX,
             progress: Arc::default(),
             mirrors: Vec::new(),
             copy: Vec::new(),
+            read_ahead: Bytes::new(),
         }))
     }
 }
 
 impl StreamingBody {
     fn next(&mut self, cx: &mut Context<'_>) -> Next {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx)).transpose();
+        if !self.read_ahead.is_empty() {
+            return take_frame(&mut self.read_ahead);
+        }
+        let polled = self.body.poll_frame(cx);
+        self.progress.waiting.store(polled.is_pending(), Ordering::Relaxed);
+        let frame = ready!(polled).transpose();
         let frame =
             frame.inspect_err(|_| self.progress.broken.store(true, Ordering::Relaxed)).map_err(io::Error::other)?;
         let data = frame.as_ref().and_then(Frame::data_ref);
@@ -98,14 +123,17 @@ impl Body for RequestBody {
     fn is_end_stream(&self) -> bool {
         match self {
             Self::Buffered(bytes) => bytes.is_empty(),
-            Self::Streaming(streaming) => streaming.body.is_end_stream(),
+            Self::Streaming(streaming) => streaming.read_ahead.is_empty() && streaming.body.is_end_stream(),
         }
     }
 
     fn size_hint(&self) -> SizeHint {
         match self {
             Self::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            Self::Streaming(streaming) => streaming.body.size_hint(),
+            Self::Streaming(streaming) => match streaming.body.size_hint().exact() {
+                Some(left) => SizeHint::with_exact(left + streaming.read_ahead.len() as u64),
+                None => streaming.body.size_hint(),
+            },
         }
     }
 }

@@ -32,6 +32,29 @@ pub struct Balancer {
     random: StdRng,
     loads: BTreeMap<SocketAddrV4, Load>,
     sticky: BTreeMap<Ipv4Addr, Sticky>,
+    /// The endpoint that round robin picked last.
+    last_turn: Option<SocketAddrV4>,
+}
+
+/// The demands of one HTTP request on the choice of its endpoint.
+#[derive(Clone, Debug, Default)]
+pub struct Preference {
+    /// Endpoints to pick before all others, best first.
+    pub ranked: Vec<SocketAddrV4>,
+    /// Whether to pick a ranked endpoint even while it is ejected.
+    pub ignores_ejection: bool,
+    /// Whether to pick none but the ranked endpoints.
+    pub exclusive: bool,
+    /// Whether the other endpoints take turns.
+    pub round_robin: bool,
+    /// Endpoints that have failed this request. They are picked only if no other is left.
+    pub failed: Vec<SocketAddrV4>,
+    /// Maximum number of endpoints to dial.
+    pub max_dials: Option<usize>,
+    /// Whether to give up when a dial is refused.
+    pub stops_at_refusal: bool,
+    /// Replaces the proxy's timeout for dialling.
+    pub dial_timeout: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -62,7 +85,7 @@ struct Sticky {
 impl Balancer {
     /// Creates a balancer whose random choices are determined by `seed`.
     pub fn new(seed: u64) -> Self {
-        Self { random: StdRng::seed_from_u64(seed), loads: BTreeMap::new(), sticky: BTreeMap::new() }
+        Self { random: StdRng::seed_from_u64(seed), loads: BTreeMap::new(), sticky: BTreeMap::new(), last_turn: None }
     }
 
     /// Picks an endpoint that is not in `tried` and counts a connection to it, which the caller must release with
@@ -89,13 +112,47 @@ impl Balancer {
             let pinned = self.sticky.get(&client).filter(is_listed).map_or(chosen.address, |sticky| sticky.address);
             self.set_affinity(now, client, pinned, seconds);
         }
+        Some(self.count(now, chosen))
+    }
+
+    /// Like [`Balancer::pick`], but follows `preference`.
+    pub fn pick_preferred(
+        &mut self,
+        (now, client): (Mono, Ipv4Addr),
+        backends: &Backends,
+        tried: &[SocketAddrV4],
+        preference: &Preference,
+    ) -> Option<Endpoint> {
+        if preference.max_dials.is_some_and(|limit| tried.len() >= limit) {
+            return None;
+        }
+        let with_failed = [tried, &preference.failed].concat();
+        let has_others = !preference.exclusive && backends.endpoints.iter().any(|e| !with_failed.contains(&e.address));
+        let skipped = if has_others { &with_failed } else { tried };
+        let left = || backends.endpoints.iter().filter(|e| !skipped.contains(&e.address));
+        let mut ranked =
+            preference.ranked.iter().filter(|at| preference.ignores_ejection || self.is_eligible(now, **at));
+        let mut chosen = ranked.find_map(|address| left().find(|e| e.address == *address));
+        if chosen.is_none() && preference.round_robin {
+            let eligible = || left().filter(|e| self.is_eligible(now, e.address));
+            chosen = eligible().find(|e| Some(e.address) > self.last_turn).or_else(|| eligible().next());
+            self.last_turn = chosen.map(|e| e.address);
+        }
+        match chosen {
+            Some(endpoint) => Some(self.count(now, endpoint.clone())),
+            None if preference.exclusive && !tried.is_empty() => None,
+            None => self.pick(now, client, backends, skipped),
+        }
+    }
+
+    fn count(&mut self, now: Mono, chosen: Endpoint) -> Endpoint {
         let load = self.loads.entry(chosen.address).or_default();
         load.open += 1;
         if load.ejected.is_some() {
             // This connection is the probe. Keep the endpoint ejected until its result is known.
             load.ejected = Some(now + BASE_EJECTION_TIME);
         }
-        Some(chosen)
+        chosen
     }
 
     /// Records a successful dial.

@@ -170,3 +170,24 @@ fn affinity_table_is_bounded() {
     assert_eq!(balancer.sticky.len(), MAX_AFFINITY_ENTRIES);
     assert!(!balancer.sticky.contains_key(&Ipv4Addr::new(10, 0, 0, 0)), "the oldest entry is evicted first");
 }
+
+#[test]
+fn preference_orders_and_limits_the_endpoints() {
+    let ranked = Preference { ranked: vec![address(2), address(0)], ..Preference::default() };
+    let pinned = Preference { ranked: vec![address(2)], exclusive: true, ignores_ejection: true, ..ranked.clone() };
+    for (preference, ejected, expected) in [
+        (ranked.clone(), None, vec![2, 0, 1]),
+        (ranked.clone(), Some(2), vec![0, 1, 2]),
+        (Preference { failed: vec![address(2)], ..ranked.clone() }, None, vec![0, 1, 2]),
+        (Preference { max_dials: Some(2), ..ranked }, None, vec![2, 0]),
+        (Preference { failed: vec![address(2)], ..pinned }, Some(2), vec![2]),
+        (Preference { round_robin: true, ..Preference::default() }, Some(1), vec![0, 2, 1]),
+    ] {
+        let (mut balancer, mut tried) = (Balancer::new(0), Vec::new());
+        ejected.into_iter().for_each(|i| balancer.failed(at(0), address(i)));
+        while let Some(endpoint) = balancer.pick_preferred((at(0), client(1)), &backends(3), &tried, &preference) {
+            tried.push(endpoint.address);
+        }
+        assert_eq!(tried, expected.into_iter().map(address).collect::<Vec<_>>(), "{preference:?}");
+    }
+}

@@ -14,6 +14,7 @@ use skein_state::store::class::LOAD_BALANCER_CONDITION;
 use super::config::Config;
 use super::listen::Listen;
 use super::routes::{Backends, Endpoint, Name};
+use super::slices::TOPOLOGY_MODE;
 use super::{addresses, sleep};
 
 /// Kubernetes' default for `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
@@ -38,7 +39,7 @@ pub(super) fn service_routes(
     slices: &[EndpointSlice],
 ) -> ServiceRoutes {
     let Some(spec) = &service.spec else { return ServiceRoutes::default() };
-    let view = View { config, zone, key, service, spec, slices };
+    let view = View { config, zone, key, service, spec, slices, follows_hints: true };
     if spec.type_.as_deref() == Some("ExternalName") {
         return ServiceRoutes { listeners: Vec::new(), names: view.alias() };
     }
@@ -65,6 +66,7 @@ struct View<'a> {
     service: &'a Service,
     spec: &'a ServiceSpec,
     slices: &'a [EndpointSlice],
+    follows_hints: bool,
 }
 
 impl View<'_> {
@@ -75,7 +77,9 @@ impl View<'_> {
 
     fn listeners(&self, cluster_ip: Ipv4Addr) -> Vec<(Listen, Arc<Backends>)> {
         let local_only = is_local(self.spec.internal_traffic_policy.as_ref());
-        let mut listeners = if local_only { self.for_gateway() } else { Vec::new() };
+        let has_hints = self.spec.traffic_distribution.is_some()
+            || self.service.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(TOPOLOGY_MODE));
+        let mut listeners = if local_only || has_hints { self.for_gateway() } else { Vec::new() };
         // Every node serves the API itself, even during a partition.
         let local_only = local_only || (self.key.namespace == "default" && self.key.name == "kubernetes");
         for (port, protocol) in self.ports() {
@@ -128,11 +132,13 @@ impl View<'_> {
         Some((Listen::Node { protocol: Protocol::Tcp, port }, Arc::new(backends)))
     }
 
+    /// Returns listeners without an address, whose endpoints are the same on every node.
     fn for_gateway(&self) -> Vec<(Listen, Arc<Backends>)> {
+        let everywhere = View { follows_hints: false, ..*self };
         let uid: Option<Uid> = self.service.metadata.uid.as_ref().and_then(|uid| uid.parse().ok());
         let listener = |(port, protocol): (&ServicePort, Protocol)| {
             let listen = Listen::Nowhere { protocol, service: uid?, port: port_number(Some(port.port))? };
-            Some((listen, Arc::new(self.backends(port, protocol, false))))
+            Some((listen, Arc::new(everywhere.backends(port, protocol, false))))
         };
         self.ports().filter_map(listener).collect()
     }
@@ -191,7 +197,7 @@ impl View<'_> {
         };
         // Hints apply only if all ready endpoints have them and some match this node.
         for hint in [Self::is_for_node, Self::is_for_zone] {
-            if !local && all().all(|(e, _)| !is_ready(e) || hint(self, e).is_some()) {
+            if !local && self.follows_hints && all().all(|(e, _)| !is_ready(e) || hint(self, e).is_some()) {
                 let near = collect(&|e| is_ready(e) && hint(self, e) == Some(true));
                 if !near.is_empty() {
                     return near;

@@ -125,7 +125,9 @@ fn traffic_stays_in_its_zone_while_there_is_a_pod() {
             pod["spec"]["nodeName"] = format!("n{n}").into();
             objects.extend([node, if n == 1 { unready(pod) } else { pod }]);
         }
-        assert_eq!(listeners(&routed(objects))[0].1, expected);
+        let all = listeners(&routed(objects));
+        assert_eq!(all[0].1, expected);
+        assert!(all.contains(&("Tcp gateway:80".into(), "10.240.2.2:8080@n2 10.240.3.2:8080@n3".into())), "{all:?}");
     }
 }
 

@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use skein_base::transport::Protocol;
 use skein_io::{Call, Stream};
+use skein_routing::Preference;
 
 use super::access::Client;
 use super::chunked::ChunkedStream;
@@ -68,15 +69,26 @@ impl Server {
 }
 
 /// Connects a client to an endpoint, starting with `first` if one was already picked.
-pub(super) async fn dial(
+pub(super) fn dial(
+    target: &Arc<Target>,
+    client: Client,
+    shared: &Shared,
+    first: Option<Pick>,
+) -> impl Future<Output = io::Result<(Pick, Server)>> {
+    dial_preferred(target, client, shared, first, None)
+}
+
+/// Like [`dial`], but follows a `preference` if there is one.
+pub(super) async fn dial_preferred(
     target: &Arc<Target>,
     client: Client,
     shared: &Shared,
     mut first: Option<Pick>,
+    preference: Option<&Preference>,
 ) -> io::Result<(Pick, Server)> {
     let deadline = Instant::now() + shared.config.wake;
     loop {
-        match race(target, client, shared, first.take()).await {
+        match race(target, client, shared, first.take(), preference).await {
             Ok((pick, mut server)) => {
                 if target.backends().proxy_protocol {
                     server.send(&proxy_header(client)).await?;
@@ -117,15 +129,17 @@ async fn race(
     client: Client,
     shared: &Shared,
     mut first: Option<Pick>,
+    preference: Option<&Preference>,
 ) -> io::Result<(Pick, Server)> {
-    let deadline = Instant::now() + shared.config.dial_timeout;
+    let timeout = preference.and_then(|preference| preference.dial_timeout).unwrap_or(shared.config.dial_timeout);
+    let deadline = Instant::now() + timeout;
+    let is_affine = target.backends().affinity_seconds.is_some() || preference.is_some_and(|p| !p.ranked.is_empty());
     // With session affinity, it is worth waiting for a retransmission.
-    let hedge_delay =
-        target.backends().affinity_seconds.map_or(shared.config.hedge_delay, |_| shared.config.dial_timeout / 2);
+    let hedge_delay = if is_affine { timeout.min(shared.config.dial_timeout) / 2 } else { shared.config.hedge_delay };
     let mut tried: Vec<SocketAddrV4> = Vec::new();
     let (mut attempts, mut last) = (FuturesUnordered::new(), io::Error::from(io::ErrorKind::NotFound));
     loop {
-        let next = first.take().or_else(|| target.pick(*client.from.ip(), &tried));
+        let next = first.take().or_else(|| target.pick_preferred(*client.from.ip(), &tried, preference));
         let mut until = deadline;
         if let Some(pick) = next {
             tried.push(pick.address);
@@ -142,6 +156,9 @@ async fn race(
                 }
                 Some((pick, Err(error))) => {
                     record_failure(&pick, &error);
+                    if preference.is_some_and(|preference| preference.stops_at_refusal) {
+                        return Err(error);
+                    }
                     last = error;
                 }
             },

@@ -9,8 +9,8 @@ use arc_swap::ArcSwap;
 use nix::time::{ClockId, clock_gettime};
 
 use skein_base::time::Mono;
-use skein_routing::Balancer;
 use skein_routing::routes::{Backends, Listen};
+use skein_routing::{Balancer, Preference};
 
 /// One listener's backends and balancer.
 #[derive(Debug)]
@@ -55,6 +55,18 @@ impl Target {
     /// Picks an endpoint for `client` that is not in `tried`.
     pub(super) fn pick(self: &Arc<Self>, client: Ipv4Addr, tried: &[SocketAddrV4]) -> Option<Pick> {
         let endpoint = self.balancer().pick(now(), client, &self.backends.load(), tried)?;
+        Some(Pick { target: Arc::clone(self), address: endpoint.address, node: endpoint.node })
+    }
+
+    /// Like [`Target::pick`], but follows a `preference` if there is one.
+    pub(super) fn pick_preferred(
+        self: &Arc<Self>,
+        client: Ipv4Addr,
+        tried: &[SocketAddrV4],
+        preference: Option<&Preference>,
+    ) -> Option<Pick> {
+        let Some(preference) = preference else { return self.pick(client, tried) };
+        let endpoint = self.balancer().pick_preferred((now(), client), &self.backends.load(), tried, preference)?;
         Some(Pick { target: Arc::clone(self), address: endpoint.address, node: endpoint.node })
     }
 

@@ -215,5 +215,5 @@ fn parse_backend_tls(
         authorities.insert(hash.clone(), given);
         Roots::Given(hash)
     };
-    Ok(BackendTls { name: text(&validation["hostname"]).to_owned(), alt_names: others.collect(), roots })
+    Ok(BackendTls { alt_names: others.collect(), ..BackendTls::new(text(&validation["hostname"]).to_owned(), roots) })
 }

@@ -25,6 +25,7 @@ use crate::proxy::shared::{Shared, lock};
 use crate::proxy::target::Pick;
 
 use super::connection_state::BUFFER_BYTES;
+use super::linger::BackendStream;
 use super::request_body::RequestBody;
 
 /// Maximum number of pooled connections in total.
@@ -44,7 +45,8 @@ pub(super) enum BackendConn {
 }
 
 impl BackendConn {
-    pub async fn open(stream: Stream, h2: bool) -> hyper::Result<Self> {
+    pub async fn open(stream: Stream, h2: bool, max_head_bytes: usize) -> hyper::Result<Self> {
+        let buffer_bytes = max_head_bytes.max(BUFFER_BYTES);
         if h2 {
             let mut builder = http2::Builder::new(TokioExecutor::new());
             // The connection window covers all streams, so a client that stops reading does not block the others.
@@ -52,14 +54,17 @@ impl BackendConn {
                 .initial_stream_window_size(256 << 10)
                 .initial_connection_window_size((256 << 10) * (MAX_STREAMS as u32 + 1));
             let (sender, connection) =
-                builder.max_header_list_size(BUFFER_BYTES as u32).handshake(TokioIo::new(stream)).await?;
+                builder.max_header_list_size(buffer_bytes as u32).handshake(TokioIo::new(stream)).await?;
             tokio::spawn(connection);
             return Ok(Self::Http2(sender, Arc::default()));
         }
         let (sender, connection) = http1::Builder::new()
             .title_case_headers(true)
-            .max_buf_size(BUFFER_BYTES)
-            .handshake(TokioIo::new(stream))
+            .allow_spaces_after_header_name_in_responses(true)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
+            .max_buf_size(buffer_bytes)
+            .handshake(TokioIo::new(BackendStream::new(stream)))
             .await?;
         // Connection errors are reported through the request.
         Ok(Self::Http1(sender, Some(connection.with_upgrades().map(drop).boxed())))
@@ -91,7 +96,8 @@ impl BackendConn {
     }
 }
 
-pub(super) type Key = (SocketAddrV4, Upstream);
+/// An endpoint, the way to speak to it, and the rule's own limit on response heads.
+pub(super) type Key = (SocketAddrV4, Upstream, usize);
 
 #[derive(Default)]
 pub(super) struct Pool(Mutex<Idle>);
@@ -143,22 +149,16 @@ pub(super) struct PooledConn {
     pub pick: Option<Pick>,
     pub is_new: bool,
     conn: Option<BackendConn>,
-    return_to: Option<(Arc<Shared>, Upstream)>,
+    return_to: Option<(Arc<Shared>, Key)>,
 }
 
 impl PooledConn {
     /// Wraps a connection. Without a `pool`, it is used for this request only.
-    pub fn new(
-        conn: BackendConn,
-        (address, upstream): Key,
-        pick: Option<Pick>,
-        is_new: bool,
-        pool: Option<&Arc<Shared>>,
-    ) -> Self {
+    pub fn new(conn: BackendConn, key: Key, pick: Option<Pick>, is_new: bool, pool: Option<&Arc<Shared>>) -> Self {
         if let Some((shared, shared_conn)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, conn.share()?))) {
-            shared.gateway.pool.put((address, upstream.clone()), shared_conn);
+            shared.gateway.pool.put(key.clone(), shared_conn);
         }
-        let return_to = pool.filter(|_| !upstream.h2).map(|shared| (Arc::clone(shared), upstream));
+        let (address, return_to) = (key.0, pool.filter(|_| !key.1.h2).map(|shared| (Arc::clone(shared), key)));
         Self { address, pick, is_new, conn: Some(conn), return_to }
     }
 
@@ -191,10 +191,10 @@ impl PooledConn {
 
 impl Drop for PooledConn {
     fn drop(&mut self) {
-        if let (Some(mut conn), Some((shared, upstream))) = (self.conn.take(), self.return_to.take())
+        if let (Some(mut conn), Some((shared, key))) = (self.conn.take(), self.return_to.take())
             && conn.is_ready()
         {
-            shared.gateway.pool.put((self.address, upstream), conn);
+            shared.gateway.pool.put(key, conn);
         }
     }
 }

@@ -96,12 +96,17 @@ impl Refusals {
         let Some(refusal) = error.get_ref().and_then(|inner| inner.downcast_ref::<NotPermitted>()) else {
             return false;
         };
+        self.report(source, &refusal.to_string());
+        true
+    }
+
+    /// Records a message for an Event on the object `source`, unless it has one.
+    pub(super) fn report(&self, source: &str, why: &str) {
         let mut all = lock(&self.by_source);
         if !all.contains_key(source) {
-            all.insert(source.to_owned(), (refusal.to_string(), Instant::now()));
+            all.insert(source.to_owned(), (why.to_owned(), Instant::now()));
             self.added.notify_one();
         }
-        true
     }
 
     /// Drops expired entries and returns the remaining messages, keyed by the source of their rule.

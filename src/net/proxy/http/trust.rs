@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{self, WebPkiSupportedAlgorithms, ring};
-use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls::sign::SingleCertAndKey;
+use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme, version};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio_rustls::TlsConnector;
@@ -41,7 +42,7 @@ impl Connectors {
         let Some(tls) = &upstream.tls else { return Ok(stream) };
         let config = match lock(&self.0).entry(upstream.clone()) {
             Entry::Occupied(known) => Arc::clone(known.get()),
-            Entry::Vacant(slot) => Arc::clone(slot.insert(config(BackendVerifier::of(tls, web)?, upstream.h2))),
+            Entry::Vacant(slot) => Arc::clone(slot.insert(config(tls, web, upstream.h2)?)),
         };
         // rustls sends no SNI for an IP address.
         let name = ServerName::try_from(tls.name.clone()).unwrap_or_else(|_| Ipv4Addr::UNSPECIFIED.into());
@@ -53,16 +54,25 @@ impl Connectors {
     }
 }
 
-fn config(verifier: BackendVerifier, h2: bool) -> Arc<ClientConfig> {
-    let (provider, verifier) = (Arc::new(ring::default_provider()), Arc::new(verifier));
-    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let mut config = builder
-        .expect("ring supports TLS 1.2 and 1.3")
-        .dangerous()
-        .with_custom_certificate_verifier(verifier)
-        .with_no_client_auth();
+fn config(tls: &BackendTls, web: &GatewayConfig, h2: bool) -> io::Result<Arc<ClientConfig>> {
+    let (mut provider, ciphers) = (ring::default_provider(), &tls.options.ciphers);
+    provider
+        .cipher_suites
+        .retain(|it| ciphers.is_empty() || it.tls13().is_some() || ciphers.contains(&it.suite().into()));
+    let (provider, verifier) = (Arc::new(provider), Arc::new(BackendVerifier::of(tls, web)?));
+    let versions = [(&version::TLS13, tls.options.no_tls13), (&version::TLS12, tls.options.no_tls12)];
+    let versions: Vec<_> = versions.into_iter().filter(|(_, is_off)| !is_off).map(|(version, _)| version).collect();
+    let builder = ClientConfig::builder_with_provider(provider).with_protocol_versions(&versions);
+    let builder = builder.map_err(io::Error::other)?.dangerous().with_custom_certificate_verifier(verifier);
+    let mut config = match &tls.options.certificate {
+        Some(name) => {
+            let key = web.certificates.get(name).ok_or(io::ErrorKind::NotFound)?.load().map_err(io::Error::other)?;
+            builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(key)))
+        }
+        None => builder.with_no_client_auth(),
+    };
     config.alpn_protocols.extend(h2.then(|| b"h2".to_vec()));
-    Arc::new(config)
+    Ok(Arc::new(config))
 }
 
 /// A certificate verifier that accepts a policy's alternative names. The rustls default only accepts the SNI name.
@@ -72,6 +82,8 @@ struct BackendVerifier {
     /// The certificates named by the policy. A backend may present one of them directly.
     pinned: Vec<CertificateDer<'static>>,
     names: Vec<String>,
+    /// Set for an Ingress, whose backend is verified as nginx does it: the maximum number of intermediate certificates.
+    depth: Option<usize>,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
@@ -91,7 +103,8 @@ impl BackendVerifier {
             }
         };
         let names = if tls.alt_names.is_empty() { vec![tls.name.clone()] } else { tls.alt_names.clone() };
-        Ok(Self { roots, pinned, names, algorithms: ring::default_provider().signature_verification_algorithms })
+        let algorithms = ring::default_provider().signature_verification_algorithms;
+        Ok(Self { roots, pinned, names, depth: tls.options.depth, algorithms })
     }
 
     /// Returns whether the policy names this exact certificate and it is currently valid. `openssl req -x509` marks its
@@ -111,6 +124,13 @@ fn has_uri(certificate: &CertificateDer, uri: &str) -> bool {
     matches!(parsed.subject_alternative_name(), Ok(Some(names)) if names.value.general_names.contains(&GeneralName::URI(uri)))
 }
 
+/// Returns whether a certificate has no alternative names and `name` as its common name.
+fn has_only_common_name(certificate: &CertificateDer, name: &str) -> bool {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else { return false };
+    matches!(parsed.subject_alternative_name(), Ok(None))
+        && parsed.subject().iter_common_name().any(|own| own.as_str().is_ok_and(|own| own.eq_ignore_ascii_case(name)))
+}
+
 impl ServerCertVerifier for BackendVerifier {
     fn verify_server_cert(
         &self,
@@ -126,12 +146,15 @@ impl ServerCertVerifier for BackendVerifier {
                 rustls::client::verify_server_cert_signed_by_trust_anchor(
                     &leaf,
                     roots,
-                    others,
+                    self.depth.and_then(|depth| others.get(..depth)).unwrap_or(others),
                     now,
                     self.algorithms.all,
                 )?;
             }
-            if !self.names.iter().any(|name| is_for(leaf, name) || has_uri(leaf, name)) {
+            let is_named = |name: &String| {
+                is_for(leaf, name) || has_uri(leaf, name) || self.depth.is_some() && has_only_common_name(leaf, name)
+            };
+            if !self.names.iter().any(is_named) {
                 return Err(CertificateError::NotValidForName.into());
             }
         }
@@ -181,11 +204,8 @@ mod tests {
             (&own, "b.test", 2029, false),
             (&own, "a.test", 2031, false),
         ] {
-            let verifier = BackendVerifier::of(
-                &BackendTls { name: name.into(), alt_names: Vec::new(), roots: Roots::Given("own".into()) },
-                &web,
-            )
-            .unwrap();
+            let verifier =
+                BackendVerifier::of(&BackendTls::new(name.into(), Roots::Given("own".into())), &web).unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
             let verdict = verifier.verify_server_cert(presented.der(), &[], &name.try_into().unwrap(), &[], now);
             assert_eq!(verdict.is_ok(), expected, "{name} in {year}");

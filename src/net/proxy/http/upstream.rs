@@ -1,6 +1,7 @@
 //! Sends requests to backends: acquires a connection, enforces timeouts and retries where that is safe.
 
 use std::io::{self, ErrorKind};
+use std::net::SocketAddrV4;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -14,10 +15,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use skein_base::transport::Protocol;
 use skein_io::Stream;
+use skein_routing::Preference;
 use skein_routing::http::{BackendAddress, Rule, Upstream};
 use skein_routing::routes::Listen;
 
-use crate::proxy::dial::dial;
+use crate::proxy::dial::dial_preferred;
 use crate::proxy::shared::Shared;
 use crate::proxy::socket_options::prepare;
 use crate::proxy::target::Pick;
@@ -25,12 +27,13 @@ use crate::proxy::target::Pick;
 use super::bodies::ResponseBody;
 use super::connection_state::{BUFFER_BYTES, Connection};
 use super::headers::HOPS;
+use super::log::RequestRecord;
 use super::pool::{BackendConn, Key, PooledConn};
 use super::request_body::{Progress, RequestBody};
 use super::resolve;
+use super::upstream_retries::Retries;
+use super::upstream_timeouts::Timeouts;
 
-/// Number of retries for idempotent requests if the route sets none.
-const DEFAULT_RETRIES: u32 = 2;
 /// Timeout for reading a request body that is buffered for retries.
 const BODY_BUFFER_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -47,49 +50,92 @@ pub(super) fn status(error: &io::Error, rule: &Rule) -> u16 {
     }
 }
 
-pub(super) async fn send(
+/// Records a failure for the log and for Events, and returns the status code for the client.
+pub(super) fn report(error: &io::Error, rule: &Rule, record: &mut RequestRecord) -> u16 {
+    record.connection.shared.gateway.refusals.record(&rule.source, error);
+    record.error = Some(error.to_string());
+    status(error, rule)
+}
+
+/// Sends a request to `to`, with the timeouts and retries of `rule`.
+pub(super) fn send(
     connection: &Connection,
     to: &Upstream,
     rule: &Rule,
-    mut head: Parts,
-    mut body: RequestBody,
+    head: Parts,
+    body: RequestBody,
+) -> impl Future<Output = io::Result<Response<ResponseBody>>> {
+    send_preferred(connection, to, rule, None, (head, body))
+}
+
+/// Like [`send`], but picks endpoints by `preference` if there is one.
+pub(super) async fn send_preferred(
+    connection: &Connection,
+    to: &Upstream,
+    rule: &Rule,
+    mut preference: Option<&mut Preference>,
+    (mut head, mut body): (Parts, RequestBody),
 ) -> io::Result<Response<ResponseBody>> {
-    let deadline = rule.request_timeout.map(|limit| Instant::now() + limit);
-    let mut left = rule.retries.unwrap_or(if head.method.is_idempotent() { DEFAULT_RETRIES } else { 0 });
-    if left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
-        let until = deadline.into_iter().fold(Instant::now() + BODY_BUFFER_TIMEOUT, Instant::min);
-        body = RequestBody::Buffered(
-            Box::pin(timeout_at(until, body.collect())).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes(),
-        );
+    let mut retries = Retries::new(rule, &head.method);
+    if retries.left > 0 && body.size_hint().exact().is_some_and(|length| (1..=BUFFER_BYTES as u64).contains(&length)) {
+        body = Box::pin(buffer(body, retries.deadline)).await?;
     }
-    set_target(&mut head, to, &body).or(Err(ErrorKind::InvalidInput))?;
+    set_target(&mut head, to, &body, rule).or(Err(ErrorKind::InvalidInput))?;
     loop {
-        let replay = if let (1.., RequestBody::Buffered(bytes)) = (left, &body) {
-            Some((head.clone(), bytes.clone()))
-        } else {
-            None
+        let replay = match &body {
+            RequestBody::Buffered(bytes) if retries.left > 0 => Some((head.clone(), bytes.clone())),
+            _ => None,
         };
-        let until = deadline.into_iter().chain(rule.attempt_timeout.map(|attempt| Instant::now() + attempt)).min();
-        let connected = until.into_iter().chain(rule.connect_timeout.map(|connect| Instant::now() + connect)).min();
+        let until = retries.attempt_deadline();
+        let demands = Demands::new(rule, replay.is_some() && retries.repeats_errors(), preference.as_deref());
         // Dial errors are not retried: the dial has already tried all endpoints.
-        let conn = match pooled(connection, to, replay.is_some()) {
+        let conn = match pooled(connection, to, demands) {
             Ok(conn) => conn,
-            Err(first) => Box::pin(within(connected, connect(connection, to, first, replay.is_some()))).await?,
+            Err(first) => {
+                let connected = until.into_iter().chain(rule.connect_timeout.map(|limit| Instant::now() + limit)).min();
+                Box::pin(within(connected, connect(connection, to, first, demands))).await?
+            }
         };
-        if !connection.shared.config.pods.contains(conn.address.ip()) {
-            head.headers.append(HOPS, HeaderValue::from_static("1"));
-        }
-        let outcome = attempt(conn, Request::from_parts(head, body), until, rule.idle_timeout).await;
-        let has_failed = match &outcome {
-            Ok(response) => rule.retry_codes.contains(&response.status().as_u16()),
-            Err(error) => error.kind() != ErrorKind::TimedOut || rule.retries.is_some(),
-        };
-        let pause = rule.backoff.unwrap_or_default();
-        match replay.filter(|_| has_failed && deadline.is_none_or(|deadline| Instant::now() + pause < deadline)) {
-            Some((same, bytes)) => (head, body, left) = (same, RequestBody::Buffered(bytes), left - 1),
-            None => return outcome,
-        }
-        sleep(pause).await;
+        let address = conn.address;
+        address_to(&mut head, address, connection, rule);
+        let outcome = attempt(conn, Request::from_parts(head, body), until, rule).await;
+        let Some((same, bytes)) = replay.filter(|_| retries.take(&outcome)) else { return outcome };
+        (head, body) = (same, RequestBody::Buffered(bytes));
+        preference.iter_mut().for_each(|preference| preference.failed.push(address));
+        sleep(rule.backoff.unwrap_or_default()).await;
+    }
+}
+
+/// Reads a small body, so that it can be sent again.
+async fn buffer(body: RequestBody, deadline: Option<Instant>) -> io::Result<RequestBody> {
+    let until = deadline.into_iter().fold(Instant::now() + BODY_BUFFER_TIMEOUT, Instant::min);
+    Ok(RequestBody::Buffered(timeout_at(until, body.collect()).await?.or(Err(ErrorKind::InvalidInput))?.to_bytes()))
+}
+
+/// Sets the headers that depend on the endpoint.
+fn address_to(head: &mut Parts, endpoint: SocketAddrV4, connection: &Connection, rule: &Rule) {
+    if !connection.shared.config.pods.contains(endpoint.ip()) {
+        head.headers.append(HOPS, HeaderValue::from_static("1"));
+    }
+    if rule.options.as_ref().is_some_and(|options| options.endpoint_as_host)
+        && let (Some(host), Ok(address)) = (head.headers.get_mut(HOST), endpoint.to_string().parse())
+    {
+        *host = address;
+    }
+}
+
+/// The demands of one attempt on its connection.
+#[derive(Clone, Copy)]
+struct Demands<'a> {
+    /// Whether the request is sent again if the connection turns out to be closed.
+    repeatable: bool,
+    preference: Option<&'a Preference>,
+    max_head_bytes: usize,
+}
+
+impl<'a> Demands<'a> {
+    fn new(rule: &Rule, repeatable: bool, preference: Option<&'a Preference>) -> Self {
+        Self { repeatable, preference, max_head_bytes: rule.options.as_ref().map_or(0, |o| o.max_head_bytes) }
     }
 }
 
@@ -101,9 +147,13 @@ async fn within<T>(until: Option<Instant>, work: impl Future<Output = io::Result
 }
 
 /// Formats the request target for the backend's HTTP version.
-fn set_target(head: &mut Parts, to: &Upstream, body: &RequestBody) -> hyper::http::Result<()> {
+fn set_target(head: &mut Parts, to: &Upstream, body: &RequestBody, rule: &Rule) -> hyper::http::Result<()> {
     head.extensions.clear();
-    head.version = if to.h2 { Version::HTTP_2 } else { Version::HTTP_11 };
+    head.version = match &rule.options {
+        _ if to.h2 => Version::HTTP_2,
+        Some(options) if options.http_10 => Version::HTTP_10,
+        _ => Version::HTTP_11,
+    };
     let path = || Uri::builder().path_and_query(head.uri.path_and_query().map_or("/", |path| path.as_str()));
     if let Some(host) = to.h2.then(|| head.headers.remove(HOST)).flatten() {
         head.uri = path().scheme(if to.tls.is_some() { "https" } else { "http" }).authority(host.as_bytes()).build()?;
@@ -121,7 +171,7 @@ async fn attempt(
     mut conn: PooledConn,
     request: Request<RequestBody>,
     until: Option<Instant>,
-    idle_timeout: Option<Duration>,
+    rule: &Rule,
 ) -> io::Result<Response<ResponseBody>> {
     let progress = if let RequestBody::Streaming(streaming) = request.body() {
         Some(Arc::clone(&streaming.progress))
@@ -132,20 +182,15 @@ async fn attempt(
         progress.as_deref().is_some_and(|p| flag(p).swap(false, Ordering::Relaxed))
     };
     let mut response = conn.send(request);
-    let outcome = loop {
-        let idle_deadline = idle_timeout
-            .map(|idle_timeout| Instant::now() + idle_timeout)
-            .filter(|idle_deadline| until.is_none_or(|until| *idle_deadline < until));
-        match within(idle_deadline.or(until), &mut response).await {
-            // A backend that is still receiving the body is not idle.
-            Err(error) if error.kind() == ErrorKind::TimedOut && idle_deadline.is_some() && take_flag(|p| &p.moved) => {
-            }
-            outcome => break outcome,
-        }
+    let timeouts = Timeouts { send: rule.options.as_ref().and_then(|o| o.send_timeout), read: rule.idle_timeout };
+    let outcome = if timeouts.send.or(timeouts.read).is_some() {
+        Box::pin(within(until, timeouts.watch(&mut response, progress.as_ref()))).await
+    } else {
+        within(until, &mut response).await
     };
     drop(response);
     match outcome {
-        Ok(response) => Ok(response.map(|body| ResponseBody::of(body, conn, until, idle_timeout))),
+        Ok(response) => Ok(response.map(|body| ResponseBody::of(body, conn, until, rule.idle_timeout))),
         Err(_) if take_flag(|p| &p.too_long) => Err(ErrorKind::FileTooLarge.into()),
         Err(_) if take_flag(|p| &p.broken) => Err(ErrorKind::InvalidInput.into()),
         Err(error) => {
@@ -158,17 +203,18 @@ async fn attempt(
 }
 
 /// Picks an endpoint and returns a pooled connection to it, or else the pick for dialling.
-fn pooled(connection: &Connection, to: &Upstream, repeatable: bool) -> Result<PooledConn, Option<Pick>> {
+fn pooled(connection: &Connection, to: &Upstream, demands: Demands) -> Result<PooledConn, Option<Pick>> {
     let (Connection { shared, client, .. }, BackendAddress::Service(listen)) = (connection, &to.destination) else {
         return Err(None);
     };
-    let pick = shared.target(*listen).and_then(|target| target.pick(*client.from.ip(), &[])).ok_or(None)?;
-    let key = (pick.address, to.clone());
+    let pick =
+        shared.target(*listen).ok_or(None)?.pick_preferred(*client.from.ip(), &[], demands.preference).ok_or(None)?;
+    let key = (pick.address, to.clone(), demands.max_head_bytes);
     match shared
         .access
         .check(Protocol::Tcp, client.identity, pick.address)
         .ok()
-        .and_then(|()| shared.gateway.pool.take(&key, repeatable))
+        .and_then(|()| shared.gateway.pool.take(&key, demands.repeatable))
     {
         Some(conn) => {
             pick.succeeded();
@@ -182,7 +228,7 @@ async fn connect(
     connection: &Connection,
     to: &Upstream,
     mut first: Option<Pick>,
-    repeatable: bool,
+    demands: Demands<'_>,
 ) -> io::Result<PooledConn> {
     let (Connection { shared, client, .. }, mut to) = (connection, to.clone());
     let listen = match &to.destination {
@@ -191,16 +237,16 @@ async fn connect(
             let address =
                 resolve::external(&shared.access, host, *port, matches!(to.destination, BackendAddress::Published(..)))
                     .await?;
-            return connect_direct(connection, (address, to), repeatable).await;
+            return connect_direct(connection, (address, to, demands.max_head_bytes), demands).await;
         }
         BackendAddress::Cluster(name, port) => {
             let address = resolve::in_cluster(&shared.access.routes(), name, *port)?;
             if !shared.access.is_cluster_ip(*address.ip()) {
-                return connect_direct(connection, (address, to), repeatable).await;
+                return connect_direct(connection, (address, to, demands.max_head_bytes), demands).await;
             }
             let listen = Listen::Virtual { protocol: Protocol::Tcp, address };
             to.destination = BackendAddress::Service(listen);
-            match pooled(connection, &to, repeatable) {
+            match pooled(connection, &to, demands) {
                 Ok(conn) => return Ok(conn),
                 Err(pick) => first = pick,
             }
@@ -208,32 +254,27 @@ async fn connect(
         }
     };
     let target = shared.target(listen).ok_or(ErrorKind::NotFound)?;
-    let (pick, server) = dial(&target, *client, shared, first).await?;
-    let conn = open(shared, server.into_stream(), &to).await?;
+    let (pick, server) = dial_preferred(&target, *client, shared, first, demands.preference).await?;
+    let key = (pick.address, to, demands.max_head_bytes);
+    let conn = open(shared, server.into_stream(), &key).await?;
     // The PROXY protocol names one client for the whole connection, so it cannot be pooled.
-    Ok(PooledConn::new(
-        conn,
-        (pick.address, to),
-        Some(pick),
-        true,
-        Some(shared).filter(|_| !target.backends().proxy_protocol),
-    ))
+    Ok(PooledConn::new(conn, key, Some(pick), true, Some(shared).filter(|_| !target.backends().proxy_protocol)))
 }
 
 async fn connect_direct(
     Connection { shared, client, .. }: &Connection,
     key: Key,
-    repeatable: bool,
+    demands: Demands<'_>,
 ) -> io::Result<PooledConn> {
-    if let Some(conn) = shared.gateway.pool.take(&key, repeatable) {
+    if let Some(conn) = shared.gateway.pool.take(&key, demands.repeatable) {
         return Ok(PooledConn::new(conn, key, None, false, Some(shared)));
     }
-    let stream =
-        timeout(shared.config.dial_timeout, shared.access.tcp(client.identity, key.0)).await?.inspect(prepare)?;
-    Ok(PooledConn::new(open(shared, Box::new(stream), &key.1).await?, key, None, true, Some(shared)))
+    let limit = demands.preference.and_then(|preference| preference.dial_timeout).unwrap_or(shared.config.dial_timeout);
+    let stream = timeout(limit, shared.access.tcp(client.identity, key.0)).await?.inspect(prepare)?;
+    Ok(PooledConn::new(open(shared, Box::new(stream), &key).await?, key, None, true, Some(shared)))
 }
 
-async fn open(shared: &Shared, stream: Stream, to: &Upstream) -> io::Result<BackendConn> {
+async fn open(shared: &Shared, stream: Stream, (_, to, max_head_bytes): &Key) -> io::Result<BackendConn> {
     let stream = shared.gateway.connectors.secure(stream, to, &shared.access.routes().web).await?;
-    BackendConn::open(stream, to.h2).await.map_err(io::Error::other)
+    BackendConn::open(stream, to.h2, *max_head_bytes).await.map_err(io::Error::other)
 }

@@ -20,13 +20,15 @@ from commands import eventually, sh  # noqa: E402
 FOLDER = net.RUN / "n1"
 
 
-def arguments(text, rounds=None, nodes=1):
-    """Reads the command line: --nodes, unless there is no choice, and --rounds if there are any."""
+def arguments(text, rounds=None, nodes=1, **more):
+    """Reads the command line: --nodes, unless there is no choice, --rounds if there are any, and `more` options by their help."""
     parser = argparse.ArgumentParser(description=text, formatter_class=argparse.RawDescriptionHelpFormatter)
     if nodes:
         parser.add_argument("--nodes", type=int, default=nodes, help=f"how many hosts [default: {nodes}]")
     if rounds:
         parser.add_argument("--rounds", type=int, default=rounds, help=f"how often [default: {rounds}]")
+    for name, explanation in more.items():
+        parser.add_argument(f"--{name}", help=explanation)
     return parser.parse_args()
 
 

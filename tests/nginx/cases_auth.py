@@ -63,6 +63,11 @@ def cached_verdicts(send):
             is_asked("d", reply=COOKIE), is_asked("d", 403), is_asked("e", reply={"Cache-Control": "no-store"}), is_asked("e", 403)]
 
 
+def disguised_identity(send):
+    answer = send(asked(200, None, headers={"X_User": "forged"}))
+    return [arrival.headers.get("x_user") for arrival in answer.arrivals if arrival.backend == "echo"]
+
+
 def guesses_delay_no_other_route(send):
     if send.gateway == "nginx":
         return True
@@ -98,7 +103,7 @@ CASES = [
     Case("auth-url", [ingress(auth_url=URL + "?from=$remote_addr&uri=$request_uri", auth_response_headers="X-User")],
          subrequest(target="/check?from=$remote_addr&uri=$request_uri") + site(f"{ASK} add_header Set-Cookie $cookies; include proxy.conf; {USER}"),
          [asked(200, 200, "/a?b=c", {"Cookie": "id=1", "X-User": "forged", "X-Original-URL": "forged"}, {"X-User": "ada", "X-Other": "1"}),
-          asked(204, 200, headers={"X-User": "forged", "X_User": "forged"}), asked(200, 200, method="POST", body="text"),
+          asked(204, 200, headers={"X-User": "forged"}), disguised_identity, asked(200, 200, method="POST", body="text"),
           asked(200, 200, reply=COOKIE), asked(200, 404, reply=COOKIE, backend=404),
           asked(401, 401, reply={"WWW-Authenticate": "Bearer", **COOKIE}), asked(403, 403),
           asked(302, 500, reply={"Location": "/login"}), asked(404, 500), asked(503, 500)]),

@@ -68,10 +68,11 @@ def client(version, certificate=None, ciphers=None):
     return context
 
 
-def visit(send, context, name="@host@", session=None):
+def visit(send, context, name="@host@", session=None, resumes=False):
     """Returns the status, the subject that the backend saw, the cipher and the session."""
     with send.connect(Request(), 443) as raw, context.wrap_socket(raw, server_hostname=send.fill(name), session=session) as stream:
         stream.sendall(wire.request_bytes(send.fill(Request("/a", host=name))))
+        assert stream.session_reused or not resumes, "the session was not resumed"
         with stream.makefile("rb") as reader:
             status = wire.read_answer(reader).status
         return status, [arrival.headers.get("ssl-client-subject-dn") for arrival in backends.arrivals], stream.cipher()[0], stream.session
@@ -82,10 +83,17 @@ def resumed_sessions(send):
     for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
         for context in (client(version, OLD), client(version, BOB), client(version, STRANGER), client(version)):
             first = visit(send, context)
-            found += [first[:2], visit(send, context, session=first[3])[:2]]
-        context = client(version)
-        found.append(visit(send, context, session=visit(send, context, "auth-open.test")[3])[0] in (400, 421))
+            found += [first[:2], visit(send, context, session=first[3], resumes=send.gateway == "skein")[:2]]
+        found.append(is_refused_with_foreign_session(send, client(version)))
     return found
+
+
+def is_refused_with_foreign_session(send, context):
+    session = visit(send, context, "auth-open.test")[3]
+    try:
+        return visit(send, context, session=session)[0] in (400, 421)
+    except ssl.SSLError:
+        return True
 
 
 def chosen_ciphers(send):

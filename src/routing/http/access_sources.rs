@@ -6,8 +6,6 @@ use serde_json::Value;
 
 use skein_object::Kind;
 
-use crate::reader::Object;
-
 use super::access_passwords::PasswordFile;
 use super::builder::Builder;
 use super::pairs::data;
@@ -29,15 +27,7 @@ impl Builder<'_> {
         Ok((title, entry.value()))
     }
 
-    /// Stores an htpasswd file under `key`, which Events show, and reports its unusable lines on `about`.
-    pub(super) fn password_file(&mut self, about: &Object, key: String, text: &str) -> String {
-        if let Some(why) = self.add_password_file(&key, text) {
-            self.warn(about, "InvalidCredentials", why);
-        }
-        key
-    }
-
-    /// Like [`Builder::password_file`], but returns the message about unusable lines.
+    /// Stores an htpasswd file under `key`, which Events show. Returns a message if some of its lines are unusable.
     pub(super) fn add_password_file(&mut self, key: &str, text: &str) -> Option<String> {
         let file = self.web.password_files.entry(key.to_owned()).or_insert_with(|| PasswordFile::parse(text));
         file.problem.as_ref().map(|problem| format!("{key}: {problem}"))

@@ -142,6 +142,14 @@ fn client_certificates_cover_the_namespaces_paths_on_the_host_but_no_acme_solver
 }
 
 #[test]
+fn a_default_backend_needs_the_certificate_on_other_hosts_too() {
+    let mut guarded = ingress("a", "/", &[CLIENTS]);
+    guarded["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let site = Compiled::of([guarded, secret("clients", &[("ca.crt", &authority())])]);
+    assert!(rule(&site, "other.test", "/").filters.iter().any(|filter| matches!(filter, Filter::ClientCert(_))));
+}
+
+#[test]
 fn an_unusable_ca_secret_closes_the_host() {
     let pem = authority();
     for data in [&[("tls.crt", &*pem)][..], &[("ca.crt", "text")], &[("ca.crt", &pem), ("ca.crl", "text")]] {

@@ -34,7 +34,8 @@ pub(super) async fn apply(chain: &mut FilterChain<'_>, wanted: &ClientCert) -> O
         return Err(421);
     }
     let Some(presented) = connection.client_cert.as_deref().filter(|it| is_wanted && !it.chain.is_empty()) else {
-        return if is_required { refuse(chain, wanted, "none was sent") } else { describe(chain, wanted, "NONE", &[]) };
+        let state = if connection.sni.is_some() { "NONE" } else { "" };
+        return if is_required { refuse(chain, wanted, "none was sent") } else { describe(chain, wanted, state, &[]) };
     };
     let state = match validation(chain.record, presented, wanted).await? {
         Ok(()) => "SUCCESS".to_owned(),

@@ -16,12 +16,14 @@ pub(super) fn read(parser: &mut Parser, builder: &mut Builder) {
     let is_required = wanted.verify == VerifyClient::On;
     let own = Filter::ClientCert(Box::new(wanted));
     parser.effects.host_filters.push((Phase::Host, own.clone()));
-    if is_required {
+    parser.effects.rule_edits.push(Box::new(move |_, _, _, rule| {
         // The host's oldest setting covers its other paths, but must not weaken this one.
-        parser.effects.rule_edits.push(Box::new(move |_, _, _, rule| {
-            rule.filters.retain(|filter| !matches!(filter, Filter::ClientCert(_)) || *filter == own);
-        }));
-    }
+        rule.filters.retain(|filter| !is_required || !matches!(filter, Filter::ClientCert(_)) || *filter == own);
+        // A default backend also serves hosts that the Ingress does not name.
+        if !rule.filters.contains(&own) {
+            rule.filters.insert(0, own.clone());
+        }
+    }));
 }
 
 fn client_cert(parser: &mut Parser, builder: &mut Builder) -> Option<ClientCert> {

@@ -12,6 +12,7 @@ use skein_state::store::Entry;
 
 use super::admission::{Objects, ProposedWrite};
 use super::audit::AuditAnnotations;
+use super::embedded::Access;
 use super::state::Api;
 use super::status::{Cause, Details, Status};
 
@@ -32,9 +33,7 @@ impl Api {
         let kind = proposed.key.kind.stored();
         let verdict = match proposed.part {
             Part::Spec if *kind == NAMESPACE => return self.check_namespace(&proposed.key.name, objects),
-            Part::Spec | Part::EphemeralContainers if *kind == POD => {
-                self.rules_of(&proposed.key.namespace)?.check_pod(objects.new, objects.old, &self.data_dir)
-            }
+            Part::Spec | Part::EphemeralContainers if *kind == POD => self.check_pod(proposed, objects)?,
             Part::Spec => match pod_security::template(kind, objects.new) {
                 Some(template) => self.rules_of(&proposed.key.namespace)?.check_template(template, &self.data_dir),
                 None => return Ok(Vec::new()),
@@ -46,6 +45,18 @@ impl Api {
             notes.add(annotations);
         }
         refused.map_or(Ok(warnings), |why| Err(Status::forbidden(proposed.key, &why)))
+    }
+
+    fn check_pod(&self, proposed: &ProposedWrite<'_>, objects: Objects<'_>) -> Result<Verdict, Status> {
+        let name = &*proposed.key.namespace;
+        let rules = self.rules_of(name)?;
+        let verdict = rules.check_pod(objects.new, objects.old, &self.data_dir);
+        let (group, version, resource) = (NAMESPACE.group, NAMESPACE.version, NAMESPACE.plural);
+        let label = Access { verb: "update", group, version, resource, subresource: "", namespace: "", name };
+        if verdict.refused.is_some() && self.allows(proposed.user, &label) {
+            return Ok(rules.for_administrator().check_pod(objects.new, objects.old, &self.data_dir));
+        }
+        Ok(verdict)
     }
 
     fn rules_of(&self, namespace: &str) -> Result<Rules, Status> {

@@ -4,9 +4,6 @@ apiVersion: v1
 kind: Namespace
 metadata:
   name: monitoring
-  labels:
-    # It reads the whole host.
-    pod-security.kubernetes.io/enforce: privileged
 ---
 apiVersion: apps/v1
 kind: DaemonSet
@@ -72,6 +69,7 @@ spec:
               readOnly: true
             - name: root
               mountPath: /host/root
+              mountPropagation: HostToContainer
               readOnly: true
       volumes:
         - name: proc

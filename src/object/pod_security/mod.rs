@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use super::Kind;
 
-pub use data_dir::{allows_data_dir, data_dir_error, paths_overlap};
+pub use data_dir::{allows_data_dir, data_dir_error, writable_parent_error};
 pub use existing_pods::{ExistingPodsCheck, MAX_PODS};
 pub use policy::{BadLabel, ENFORCE, Policy};
 pub use standard::{Level, Standard, Version};
@@ -40,6 +40,8 @@ pub struct Rules {
     invalid_labels: Vec<BadLabel>,
     /// Whether pods may mount the agent's data directory.
     allows_data_dir: bool,
+    /// Whether the pod may mount the host's root directory for writing.
+    may_write_root: bool,
 }
 
 /// The result of evaluating a pod or pod template.
@@ -74,7 +76,13 @@ impl Rules {
         });
         let data_dir_allowed = allows_data_dir(label(ENFORCE));
         let (policy, invalid_labels) = Policy::of(label, Policy::of_level(default));
-        Self { policy, invalid_labels, allows_data_dir: data_dir_allowed }
+        Self { policy, invalid_labels, allows_data_dir: data_dir_allowed, may_write_root: false }
+    }
+
+    /// Returns the rules for a user who could label the namespace `privileged`. That user's pods may mount the host's
+    /// root directory for writing, as `kubectl debug node` does.
+    pub fn for_administrator(self) -> Self {
+        Self { may_write_root: true, ..self }
     }
 
     /// Returns the labels with invalid values.
@@ -90,9 +98,8 @@ impl Rules {
     /// Evaluates a pod on creation (`old` is null) or update. `dir` is the agent's data directory.
     pub fn check_pod(&self, pod: &Value, old: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.check_pod_standards(pod, old);
-        // Volumes are immutable, so check them only on creation.
-        if verdict.refused.is_none() && old.is_null() && !self.allows_data_dir {
-            verdict.refused = data_dir::check_volumes(&pod["spec"], dir);
+        if verdict.refused.is_none() && !self.allows_data_dir {
+            verdict.refused = data_dir::check_volumes(&pod["spec"], &old["spec"], dir, self.may_write_root);
         }
         verdict
     }
@@ -113,7 +120,7 @@ impl Rules {
     pub fn check_template(&self, template: &Value, dir: &Path) -> Verdict {
         let mut verdict = self.check_template_standards(template);
         if !self.allows_data_dir {
-            let violation = data_dir::check_volumes(&template["spec"], dir);
+            let violation = data_dir::check_volumes(&template["spec"], &Value::Null, dir, false);
             verdict.warnings.extend(violation.map(|why| format!("its pods will be refused: {why}")));
         }
         verdict

@@ -94,7 +94,11 @@ pub fn unmount_below(dir: &Path) -> Result<(), Error> {
     for point in below()?.iter().rev() {
         // Containers that still use the mount keep it in their own namespace.
         let flags = MntFlags::MNT_DETACH | MntFlags::UMOUNT_NOFOLLOW;
-        umount2(point, flags).map_err(refused("unmount", point))?;
+        match umount2(point, flags) {
+            // A mount that another one covers has no path of its own, and goes with its parent.
+            Ok(()) | Err(Errno::ENOENT | Errno::EINVAL) => {}
+            Err(errno) => return Err(refused("unmount", point)(errno)),
+        }
     }
     match below()?.first() {
         Some(point) => Err(Error::Files(format!("{} is still mounted", point.display()))),

@@ -40,8 +40,9 @@ fn privilege_warning(message: &str, template: &Key) -> String {
         return String::new();
     }
     format!(
-        "Mount a narrower path. The label {ENFORCE}=privileged on the namespace {} would allow this one, but then \
-         everybody who can create pods there can read the node's keys and take over the cluster.",
+        "Mount a narrower path, or a parent directory read-only. The label {ENFORCE}=privileged on the namespace {} \
+         would allow this mount, but then everybody who can create pods there can read the node's keys and take over \
+         the cluster.",
         template.namespace
     )
 }

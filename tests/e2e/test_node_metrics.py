@@ -1,6 +1,5 @@
 """The kubelet's metrics and the links to container logs, on a trusted node and a worker with real Docker."""
 
-import json
 import os
 import re
 import sys
@@ -122,7 +121,7 @@ class Logs(unittest.TestCase):
         run("twice", "echo start; until [ -e /data/stop ]; do sleep 0.2; done; rm /data/stop")
         ready("twice")
         first = get("pod", "twice")
-        eventually("the first log", lambda: json.loads(container_log(first).read_text())["log"] == "start\n", despite=(OSError, ValueError))
+        eventually("the first log", lambda: container_log(first).read_text().endswith("Z stdout F start\n"), despite=(OSError,))
         self.assertEqual(os.readlink(container_log(first)), str(pod_logs(first) / "c/0.log"))
         self.assert_a_shipper_reads(container_log(first))
         inside("twice", "touch /data/stop")
@@ -137,14 +136,11 @@ class Logs(unittest.TestCase):
         self.assertNotIn("twice", page("/metrics/cadvisor") + page("/metrics/resource") + page("/stats/summary"))
 
     def assert_a_shipper_reads(self, link):
-        """Reads a link from a pod with the mounts of Fluent Bit's chart."""
-        containers = str(RUN / "n1/docker/containers")
+        """Reads a link from a pod that mounts only /var/log."""
         manifest = pod("shipper", {"hostPath": {"path": "/var/log"}}, mount={"mountPath": "/var/log"}, nodeName="n1")
-        manifest["spec"]["volumes"].append({"name": "docker", "hostPath": {"path": containers}})
-        manifest["spec"]["containers"][0]["volumeMounts"].append({"name": "docker", "mountPath": containers, "readOnly": True})
         manifest["spec"]["containers"][0]["image"] = "web:1"
         create(**manifest)
-        self.assertEqual(json.loads(inside("shipper", f"cat {link}"))["stream"], "stdout")
+        self.assertIn("stdout F start", inside("shipper", f"cat {link}"))
 
     def test_running_containers_are_linked_when_the_agent_starts(self):
         probed = get("pod", "probed")

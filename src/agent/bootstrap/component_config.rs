@@ -96,6 +96,13 @@ fn tag(boot: &BootState) -> String {
     hex::encode(&boot.node_id().0[..4])
 }
 
+pub(crate) fn registry_files(config: &Config) -> docker::RegistryFiles {
+    docker::RegistryFiles {
+        registries: config.registries.clone(),
+        docker_config: config.kubelet_dir.join("config.json"),
+    }
+}
+
 pub(crate) fn docker_config(config: &Config, boot: &BootState) -> docker::Config {
     docker::Config {
         socket: config.docker.clone(),
@@ -106,9 +113,6 @@ pub(crate) fn docker_config(config: &Config, boot: &BootState) -> docker::Config
         pids_limit: config.pids_limit.or_else(host_info::default_pids_limit),
     }
 }
-
-/// The directory in which log shippers expect `pods` and `containers`.
-pub(crate) const LOG_DIR: &str = "/var/log";
 
 pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
     let absolute = |path: &PathBuf| std::path::absolute(path).unwrap_or_else(|_| path.clone());

@@ -14,6 +14,8 @@ const MAX_TIMESTAMP_BYTES: usize = 36;
 /// Decoder for one log.
 pub struct Lines {
     with_times: bool,
+    /// Whether the daemon omits the newline after a line that it split, as the driver `local` does before Docker 23.
+    lacks_newlines: bool,
     /// State of stdout and stderr, in that order.
     streams: [StreamState; 2],
 }
@@ -26,22 +28,37 @@ struct StreamState {
 }
 
 impl Lines {
-    pub fn new(with_times: bool) -> Self {
-        Self { with_times, streams: Default::default() }
+    pub fn new(with_times: bool, lacks_newlines: bool) -> Self {
+        Self { with_times, lacks_newlines, streams: Default::default() }
     }
 
     /// Returns the part of a chunk to output.
     pub fn decode(&mut self, chunk: LogOutput, now: Wall) -> Bytes {
         let state = &mut self.streams[usize::from(matches!(chunk, LogOutput::StdErr { .. }))];
         // Terminal output is unframed and arrives up to the end of a line.
-        let max_len = if matches!(chunk, LogOutput::Console { .. }) { MAX_CHUNK_BYTES } else { usize::MAX };
+        let is_terminal = matches!(chunk, LogOutput::Console { .. });
         let (chunk, mut output) = (chunk.into_bytes(), Vec::new());
         let mut rest = &chunk[..];
         while let Some((time, length)) = parse_timestamp(rest) {
+            let is_continued = state.is_within_a_line;
+            let max_len = match is_terminal {
+                true if is_continued && self.lacks_newlines => until_next_timestamp(&rest[length..]),
+                true => MAX_CHUNK_BYTES,
+                false => usize::MAX,
+            };
             let (whole, more) = rest.split_at(length.saturating_add(max_len).min(rest.len()));
             if !state.repeats(time, now) {
-                output.extend(if self.with_times && !state.is_within_a_line { whole } else { &whole[length..] });
+                output.extend(if self.with_times && !is_continued { whole } else { &whole[length..] });
                 state.is_within_a_line = !whole.ends_with(b"\n");
+                // Only the last part of a line is shorter than the others.
+                if self.lacks_newlines
+                    && is_continued
+                    && state.is_within_a_line
+                    && whole.len() - length < MAX_CHUNK_BYTES
+                {
+                    output.push(b'\n');
+                    state.is_within_a_line = false;
+                }
             }
             rest = more;
         }
@@ -63,6 +80,13 @@ impl StreamState {
     }
 }
 
+/// Returns the length of a part of a line in a terminal's output, where the next chunk follows without a separator.
+fn until_next_timestamp(text: &[u8]) -> usize {
+    // Docker pads its timestamps to nine decimals.
+    let starts_chunk = |at: &usize| text[*at..].get(29..31) == Some(b"Z ") && parse_timestamp(&text[*at..]).is_some();
+    (0..text.len().min(MAX_CHUNK_BYTES)).find(starts_chunk).unwrap_or(MAX_CHUNK_BYTES)
+}
+
 /// Parses a chunk's leading timestamp and returns it with its length.
 fn parse_timestamp(chunk: &[u8]) -> Option<(jiff::Timestamp, usize)> {
     let end = chunk.iter().take(MAX_TIMESTAMP_BYTES).position(|byte| *byte == b' ')?;
@@ -78,7 +102,7 @@ mod tests {
     }
 
     fn read(with_times: bool, now: i64, chunks: &[(u8, &str)]) -> String {
-        let mut lines = Lines::new(with_times);
+        let mut lines = Lines::new(with_times, false);
         let take = |(second, text): &(u8, &str)| {
             lines.decode(LogOutput::StdOut { message: at(*second, text).into() }, Wall::from_secs(now))
         };
@@ -90,7 +114,18 @@ mod tests {
         assert_eq!(read(true, 9, &[(1, "a"), (1, "b\n"), (2, "\n")]), at(1, "ab\n") + &at(2, "\n"));
         let long = "x".repeat(MAX_CHUNK_BYTES);
         let message = (at(1, &long) + &at(1, "y\n")).into();
-        assert_eq!(Lines::new(false).decode(LogOutput::Console { message }, Wall(0)), long + "y\n");
+        assert_eq!(Lines::new(false, false).decode(LogOutput::Console { message }, Wall(0)), long + "y\n");
+    }
+
+    #[test]
+    fn a_missing_newline_after_a_split_line_is_restored() {
+        let long = "x".repeat(MAX_CHUNK_BYTES);
+        let chunks = [at(1, &long), at(1, &long), at(1, "y"), at(2, "next\n"), at(3, "unfinished")];
+        let (expected, mut lines) = (format!("{long}{long}y\nnext\nunfinished"), Lines::new(false, true));
+        let framed = chunks.clone().map(|chunk| lines.decode(LogOutput::StdOut { message: chunk.into() }, Wall(0)));
+        assert_eq!(framed.concat(), expected.as_bytes());
+        let message = chunks.concat().into();
+        assert_eq!(Lines::new(false, true).decode(LogOutput::Console { message }, Wall(0)), expected);
     }
 
     #[test]

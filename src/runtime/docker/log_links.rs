@@ -1,17 +1,17 @@
-//! Symlinks to the daemon's log files, at the paths where log shippers look for them.
+//! Container logs at the paths where log shippers look for them.
 //!
 //! ```text
-//! LOGS/pods/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log -> the daemon's file
-//! LOGS/containers/POD_NAMESPACE_CONTAINER-ID.log    -> the link above
-//! DIR/log-links/ID                                  the record of both
+//! LOGS/pods/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log    a copy of the log, or a link to the daemon's JSON file
+//! LOGS/containers/POD_NAMESPACE_CONTAINER-ID.log       a link to the file above
+//! DIR/log-links/ID                                     the record of both
 //! ```
 //!
-//! Other programs and other agents may use the same directory. A link is therefore recorded before it is created, and
-//! is removed only if it has a record and still points where that says. One task follows the inventory, so no pod ever
-//! waits for a link.
+//! Only containers that an earlier release started have a JSON file. Other programs and other agents may use the same
+//! directory. A file is therefore recorded before it is created, and is removed only if it has a record and is still
+//! what that says. One task follows the inventory, so no pod ever waits for it.
 
-use std::collections::BTreeSet;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -19,42 +19,68 @@ use std::time::Duration;
 
 use cap_std::ambient_authority;
 use cap_std::fs::Dir;
+use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 use serde::{Deserialize, Serialize};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+use tokio::time::sleep;
 
+use skein_io::readiness;
 use skein_io::safe_fs::ignore_not_found;
 
 use super::inventory::Container;
+use super::log_copy::{LogCopy, local_log, rotated};
 use super::{Engine, lock};
 
 /// The directory of the records, in the runtime's directory.
 const RECORDS: &str = "log-links";
 /// Maximum length of a file name.
 const MAX_NAME_BYTES: usize = 255;
-/// Delay before links that failed are tried again.
+/// Delay before links and copies that failed are tried again.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
+/// Time for which new lines are gathered before they are copied.
+const COPY_DELAY: Duration = Duration::from_millis(250);
+/// Interval between copies if the kernel does not report changes.
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Keeps the links in `logs` in step with the inventory, forever.
+/// Keeps the files in `logs` in step with the inventory and the containers' output, forever.
 pub async fn run(engine: Arc<Engine>, logs: PathBuf) {
-    let mut linker = Linker { logs, records: engine.config.dir.join(RECORDS), linked: BTreeSet::new() };
-    let mut has_failed = false;
+    let changes = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).map_err(io::Error::from);
+    let changes = changes.and_then(|fd| readiness::register(fd, Interest::READABLE)).ok().map(Arc::new);
+    let mut linker = Linker { changes: changes.clone(), ..Linker::new(logs, &engine.config.dir) };
+    let (mut has_failed, mut is_behind) = (false, false);
     loop {
-        let changed = engine.inventory_changed.notified();
-        if has_failed {
-            tokio::time::timeout(RETRY_INTERVAL, changed).await.ok();
-        } else {
-            changed.await;
-        }
-        let known = Some(lock(&engine.inventory)).filter(|known| known.is_complete).map(|known| known.containers());
-        let Some(containers) = known else { continue };
-        let synced = tokio::task::spawn_blocking(move || (linker.sync(&containers), linker)).await;
-        let Ok((result, returned)) = synced else { return };
+        let is_new = tokio::select! {
+            () = engine.inventory_changed.notified() => true,
+            () = sleep(RETRY_INTERVAL), if has_failed => true,
+            () = sleep(POLL_INTERVAL), if linker.must_poll => false,
+            () = std::future::ready(()), if is_behind => false,
+            () = written(changes.as_deref()) => false,
+        };
+        let known =
+            Some(lock(&engine.inventory)).filter(|known| is_new && known.is_complete).map(|known| known.containers());
+        linker.docker_root = engine.docker_root();
+        let step = move || {
+            let synced = known.map_or(Ok(()), |containers| linker.sync(&containers));
+            (synced.and(linker.copy()), linker)
+        };
+        let Ok((result, returned)) = tokio::task::spawn_blocking(step).await else { return };
         linker = returned;
         if let (Err(error), false) = (&result, has_failed) {
             let dir = linker.logs.display();
-            tracing::warn!(%error, %dir, "failed to link container logs; log shippers may miss some");
+            tracing::warn!(%error, %dir, "failed to write container logs; log shippers may miss some");
         }
-        has_failed = result.is_err();
+        (has_failed, is_behind) = (result.is_err() || has_failed && !is_new, result.is_ok_and(|more| more));
     }
+}
+
+/// Waits until a watched log has been written to.
+async fn written(changes: Option<&AsyncFd<File>>) {
+    let Some(changes) = changes else { return std::future::pending().await };
+    let Ok(mut ready) = changes.readable().await else { return std::future::pending().await };
+    sleep(COPY_DELAY).await;
+    let mut events = [0; 4096];
+    while ready.try_io(|changes| Ok(rustix::io::read(changes, &mut events)?)).is_ok_and(|read| read.is_ok()) {}
 }
 
 /// Removes all links of the runtime whose directory is `dir`, as far as possible.
@@ -70,15 +96,31 @@ pub fn remove_all(dir: &Path) {
 struct Linker {
     logs: PathBuf,
     records: PathBuf,
-    /// The containers whose links this process has created or verified.
-    linked: BTreeSet<String>,
+    docker_root: PathBuf,
+    /// The containers whose files this process has created or verified, with the progress of their copies.
+    linked: BTreeMap<String, Option<LogCopy>>,
+    /// The inotify instance that watches the daemon's files.
+    changes: Option<Arc<AsyncFd<File>>>,
+    /// Whether some log could not be watched.
+    must_poll: bool,
 }
 
 impl Linker {
+    fn new(logs: PathBuf, dir: &Path) -> Self {
+        let (docker_root, linked, changes, must_poll) = Default::default();
+        Self { logs, records: dir.join(RECORDS), docker_root, linked, changes, must_poll }
+    }
+
+    /// Copies the new lines of all logs. Returns whether more may be waiting.
+    fn copy(&mut self) -> io::Result<bool> {
+        let results: Vec<_> = self.linked.values_mut().flatten().map(LogCopy::advance).collect();
+        results.into_iter().try_fold(false, |any, more| Ok(more? || any))
+    }
+
     /// Creates the links of `containers` and removes all others. A failure does not keep the rest from being tried.
     fn sync(&mut self, containers: &[Arc<Container>]) -> io::Result<()> {
         let ids: BTreeSet<&str> = containers.iter().map(|container| container.id.as_str()).collect();
-        self.linked.retain(|id| ids.contains(id.as_str()));
+        self.linked.retain(|id, _| ids.contains(id.as_str()));
         let mut result = Ok(());
         for record in fs::read_dir(&self.records).into_iter().flatten().flatten() {
             if !ids.contains(&*record.file_name().to_string_lossy()) {
@@ -86,7 +128,7 @@ impl Linker {
             }
         }
         for container in containers {
-            if !self.linked.contains(&container.id) {
+            if !self.linked.contains_key(&container.id) {
                 result = result.and(self.link(container));
             }
         }
@@ -94,6 +136,7 @@ impl Linker {
     }
 
     fn link(&mut self, container: &Container) -> io::Result<()> {
+        let mut copy = None;
         if let Some(links) = Links::of(&self.logs, container) {
             let (record, text) = (self.records.join(&container.id), serde_json::to_vec(&links)?);
             if !fs::read(&record).is_ok_and(|stored| stored == text) {
@@ -101,9 +144,19 @@ impl Linker {
                 fs::write(record, text)?;
             }
             links.create()?;
+            if links.target.is_none() {
+                let source = local_log(&self.docker_root, &container.id);
+                self.must_poll |= self.watch(&source).is_none();
+                copy = Some(LogCopy::open(source, self.logs.join("pods"), links.by_pod)?);
+            }
         }
-        self.linked.insert(container.id.clone());
+        self.linked.insert(container.id.clone(), copy);
         Ok(())
+    }
+
+    /// Watches the directory of a log, which outlasts rotations. The watch ends when Docker deletes it.
+    fn watch(&self, log: &Path) -> Option<i32> {
+        inotify::add_watch(self.changes.as_deref()?, log.parent()?, WatchFlags::MODIFY).ok()
     }
 }
 
@@ -115,7 +168,7 @@ fn remove_recorded(record: &Path) -> io::Result<()> {
     fs::remove_file(record)
 }
 
-/// The two links of a container.
+/// The two files of a container.
 #[derive(Debug, Serialize, Deserialize)]
 struct Links {
     logs: PathBuf,
@@ -123,17 +176,19 @@ struct Links {
     by_pod: PathBuf,
     /// The link's name in `containers`.
     by_id: PathBuf,
-    /// The daemon's file.
-    target: PathBuf,
+    /// The daemon's JSON file, or `None` if the log is copied.
+    target: Option<PathBuf>,
 }
 
 impl Links {
-    /// Names the links as upstream's kubelet does; `None` for a container without a log file.
+    /// Names the links as upstream's kubelet does; `None` for a sandbox.
     fn of(logs: &Path, container: &Container) -> Option<Self> {
         let Container { id, pod, name, attempt, .. } = container;
-        let target = container.log.clone().filter(|_| !container.is_sandbox())?;
+        let target = container.log.clone();
         let (namespace, uid) = (&pod.namespace, pod.uid.to_string());
-        if [id, name, namespace, &pod.name].iter().any(|part| !part.is_ascii() || part.contains('/')) {
+        if container.is_sandbox()
+            || [id, name, namespace, &pod.name].iter().any(|part| !part.is_ascii() || part.contains('/'))
+        {
             return None;
         }
         // The pod's name gives way, so that both names stay unique and can be parsed.
@@ -145,10 +200,10 @@ impl Links {
     }
 
     /// Returns each link's directory, its path in there, and its target.
-    fn each(&self) -> [(PathBuf, &Path, PathBuf); 2] {
+    fn each(&self) -> [(PathBuf, &Path, Option<PathBuf>); 2] {
         let pods = self.logs.join("pods");
         let first = pods.join(&self.by_pod);
-        [(pods, &self.by_pod, self.target.clone()), (self.logs.join("containers"), &self.by_id, first)]
+        [(pods, &self.by_pod, self.target.clone()), (self.logs.join("containers"), &self.by_id, Some(first))]
     }
 
     fn create(&self) -> io::Result<()> {
@@ -157,6 +212,7 @@ impl Links {
             // Log shippers may write here, so no symlink may lead out of the directory.
             let dir = Dir::open_ambient_dir(dir, ambient_authority())?;
             parents(link).next().map_or(Ok(()), |parent| dir.create_dir_all(parent))?;
+            let Some(target) = target else { continue };
             match dir.symlink_contents(&target, link) {
                 Err(_) if dir.read_link_contents(link).is_ok_and(|found| found == target) => {}
                 result => result.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", link.display())))?,
@@ -171,8 +227,9 @@ impl Links {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
                 opened => opened?,
             };
-            if dir.read_link_contents(link).is_ok_and(|found| found == target) {
+            if dir.read_link_contents(link).ok() == target {
                 ignore_not_found(dir.remove_file(link))?;
+                ignore_not_found(dir.remove_file(rotated(link)))?;
             }
             // Fails harmlessly unless the directory is empty.
             parents(link).for_each(|parent| drop(dir.remove_dir(parent)));
@@ -194,7 +251,7 @@ mod tests {
     use super::*;
 
     fn linker(root: &Path) -> Linker {
-        Linker { logs: root.join("log"), records: root.join(RECORDS), linked: BTreeSet::new() }
+        Linker { docker_root: root.join("docker"), ..Linker::new(root.join("log"), root) }
     }
 
     fn pod_dir(root: &Path) -> PathBuf {
@@ -218,6 +275,17 @@ mod tests {
         remove_all(root);
         assert!(names(root.join("log/pods")).is_empty() && names(root.join("log/containers")).is_empty());
         assert!(!root.join(RECORDS).exists());
+    }
+
+    #[test]
+    fn a_copy_goes_with_its_container() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (root, mut linker) = (tmp.path(), linker(tmp.path()));
+        linker.sync(&[Arc::new(Container { log: None, ..example("a", 0) })]).unwrap();
+        assert!(root.join("log/containers/web_shop_main-a.log").is_file());
+        fs::write(pod_dir(root).join("main/0.log.1"), "").unwrap();
+        linker.sync(&[]).unwrap();
+        assert!(names(root.join("log/pods")).is_empty());
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub fn open(
         if label_of(&found, labels::NODE) != Some(&engine.config.node) {
             return Err(format!("No such container: {container}"));
         }
-        let mut lines = Lines::new(options.timestamps);
+        let mut lines = Lines::new(options.timestamps, client.omits_newlines());
         let chunks = client.logs(&container, query(LogOptions { timestamps: true, ..options }));
         let chunks = chunks.map_ok(move |chunk| lines.decode(chunk, super::now())).map_err(|e| e.to_string());
         let chunks = chunks.try_filter(|chunk| std::future::ready(!chunk.is_empty()));

@@ -18,6 +18,9 @@ use nix::fcntl::OFlag;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use rustix::io::Errno;
 
+/// Number of files that may refuse a new group before the rest of a volume is skipped.
+const MAX_FS_GROUP_ERRORS: usize = 1_000;
+
 /// Opens a directory by a host path that no pod can modify.
 pub fn open_root(dir: &Path) -> io::Result<Dir> {
     Dir::open_ambient_dir(dir, ambient_authority())
@@ -47,6 +50,9 @@ pub fn open_path_nofollow(root: &Dir, path: &Path) -> io::Result<fs::File> {
 
 /// Recursively gives a group ownership and read-write access, as `fsGroup` requires. The root directory is changed
 /// last, so that with `on_root_mismatch` a matching root proves that the rest is done.
+///
+/// # Errors
+/// Returns the first error, after trying the other files. It gives up early on a file system that refuses every change.
 pub fn apply_fs_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<()> {
     let bits = |found: &fs::Metadata| found.mode() | if found.is_dir() { 0o2770 } else { 0o660 };
     let has_group = |found: &fs::Metadata| found.is_symlink() || found.gid() == group && found.mode() == bits(found);
@@ -63,11 +69,12 @@ pub fn apply_fs_group(dir: &Path, group: u32, trusts_root: bool) -> io::Result<(
         }
         io::Result::Ok(())
     };
-    let mut all = walkdir::WalkDir::new(dir).contents_first(true).into_iter();
+    let all = walkdir::WalkDir::new(dir).contents_first(true).into_iter();
     // Another pod may be deleting files concurrently.
-    all.try_for_each(|entry| {
-        ignore_not_found(entry.map_err(io::Error::from).and_then(|entry| apply(entry.path()))).map(drop)
-    })
+    let errors = all.filter_map(|entry| {
+        ignore_not_found(entry.map_err(io::Error::from).and_then(|entry| apply(entry.path()))).err()
+    });
+    errors.take(MAX_FS_GROUP_ERRORS).reduce(|first, _| first).map_or(Ok(()), Err)
 }
 
 /// Converts a `NotFound` error into `Ok(None)`.

@@ -118,17 +118,15 @@ impl VolumeResolver<'_> {
         }
         let own_handle = || format!("csi-{}-{}", meta.uid.as_deref().unwrap_or_default(), self.volume.name);
         let mut csi = CsiVolume {
-            driver: name.into(),
             handle: source["volumeHandle"].as_str().map_or_else(own_handle, Into::into),
             inline: volume.is_none(),
-            mode: spec["accessModes"][0].as_str().unwrap_or("ReadWriteOnce").into(),
-            fs_type: text(&source["fsType"]).into(),
-            options: items(&spec["mountOptions"]).map(|option| text(option).into()).collect(),
+            fs_group: fs_group(self.pod),
             read_only: source["readOnly"] == true || is_read_only(self.volume),
             context: string_map(&source["volumeAttributes"]),
             publish_context: volume.map_or(Ok(StringMap::new()), |volume| self.attached(volume))?,
             stage_secret: self.secret(&source["nodeStageSecretRef"])?,
             publish_secret: self.secret(&source["nodePublishSecretRef"])?,
+            ..CsiVolume::of(spec)
         };
         if driver["podInfoOnMount"] == true {
             let account = self.pod.spec.as_ref().and_then(|spec| spec.service_account_name.as_ref());
@@ -159,16 +157,19 @@ impl VolumeResolver<'_> {
     }
 
     fn secret(&self, reference: &Value) -> Result<StringMap, String> {
-        let Some(name) = reference["name"].as_str() else { return Ok(StringMap::new()) };
-        let namespace = reference["namespace"].as_str().or(self.pod.metadata.namespace.as_deref()).unwrap_or_default();
-        let found = secret(self.view, namespace, name)?.ok_or_else(|| format!("secret {name:?} not found"))?;
-        Ok(found
-            .data
-            .into_iter()
-            .flatten()
-            .map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into()))
-            .collect())
+        driver_secret(self.view, reference, self.pod.metadata.namespace.as_deref().unwrap_or_default())
     }
+}
+
+/// Reads the Secret that a CSI volume references, by default in `namespace`. Empty if there is no reference.
+///
+/// # Errors
+/// Returns a message if the Secret is missing or cannot be decrypted.
+pub fn driver_secret(view: &Snapshot, reference: &Value, namespace: &str) -> Result<StringMap, String> {
+    let Some(name) = reference["name"].as_str() else { return Ok(StringMap::new()) };
+    let namespace = reference["namespace"].as_str().unwrap_or(namespace);
+    let found = secret(view, namespace, name)?.ok_or_else(|| format!("secret {name:?} not found"))?;
+    Ok(found.data.into_iter().flatten().map(|(name, value)| (name, String::from_utf8_lossy(&value.0).into())).collect())
 }
 
 fn string_map(map: &Value) -> StringMap {

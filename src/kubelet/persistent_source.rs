@@ -68,6 +68,8 @@ pub struct CsiVolume {
     pub options: Vec<String>,
     /// Whether the volume is read-only.
     pub read_only: bool,
+    /// The pod's `fsGroup`.
+    pub fs_group: Option<u32>,
     /// The volume attributes, plus pod information if the driver sets `podInfoOnMount`.
     pub context: StringMap,
     /// The attachment metadata (CSI `publish_context`).
@@ -76,6 +78,21 @@ pub struct CsiVolume {
     pub stage_secret: StringMap,
     /// Secret data for `NodePublishVolume`.
     pub publish_secret: StringMap,
+}
+
+impl CsiVolume {
+    /// Reads the parameters that `spec` itself holds: a PersistentVolume's spec, or a pod's inline volume.
+    pub fn of(spec: &Value) -> Self {
+        let source = &spec["csi"];
+        Self {
+            driver: text(&source["driver"]).into(),
+            handle: text(&source["volumeHandle"]).into(),
+            mode: spec["accessModes"][0].as_str().unwrap_or("ReadWriteOnce").into(),
+            fs_type: text(&source["fsType"]).into(),
+            options: items(&spec["mountOptions"]).map(|option| text(option).into()).collect(),
+            ..Self::default()
+        }
+    }
 }
 
 /// Omits the secrets, because steps are logged.

@@ -60,7 +60,7 @@ METHODS = {
     "NodeStageVolume": stage, "NodePublishVolume": publish,
     "NodeUnpublishVolume": lambda asked: os.unlink(asked[2][0]),
     "NodeUnstageVolume": lambda asked: os.unlink(asked[2][0] + b"/staged"),
-    "NodeExpandVolume": lambda asked: print("grown to", read(asked[3][0])[1][0], os.path.isdir(asked[2][0]), flush=True),
+    "NodeExpandVolume": lambda asked: print("grown to", read(asked[3][0])[1][0], os.path.isdir(asked[2][0]) and 5 in asked, flush=True),
 }
 
 

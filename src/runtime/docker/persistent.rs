@@ -1,11 +1,10 @@
 //! Mounts a pod's persistent volumes before its sandbox is created, and unmounts them when the pod is cleaned up.
 
 use skein_io::safe_fs;
-use skein_kubelet::action::{PodRef, VolumeSource, VolumeSpec};
+use skein_kubelet::action::{PodEvent, PodRef, VolumeSource, VolumeSpec};
 use skein_kubelet::persistent::PersistentSource;
 
 use super::error::Error;
-use super::paths::failed;
 use super::{Engine, blocking};
 
 impl Engine {
@@ -29,10 +28,14 @@ impl Engine {
         }
         let Some(group) = volume.group else { return Ok(()) };
         let path = dir.volume(&volume.name)?;
-        blocking(move || {
-            safe_fs::apply_fs_group(&path, group, on_root_mismatch).map_err(failed("set the group of", &path))
-        })
-        .await
+        let applied = blocking(move || Ok(safe_fs::apply_fs_group(&path, group, on_root_mismatch))).await?;
+        // As in Kubernetes the pod starts anyway: NFS with root squashing, SMB and exFAT all refuse chown.
+        if let Err(error) = applied {
+            let name = &volume.name;
+            let message = format!("could not apply fsGroup {group} to volume {name:?}, so writes may fail: {error}");
+            self.report(pod, PodEvent::Warning { reason: "FsGroupFailed", message }).await;
+        }
+        Ok(())
     }
 
     pub(super) async fn unmount_persistent(&self, pod: &PodRef) -> Result<(), Error> {

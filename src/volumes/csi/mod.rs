@@ -31,6 +31,7 @@ use wire::{Capabilities, Mount, Number, PublishRequest, StageRequest, UnpublishR
 /// Capabilities of a driver's node service.
 const STAGE_UNSTAGE_VOLUME: i64 = 1;
 const SINGLE_NODE_MULTI_WRITER: i64 = 5;
+const VOLUME_MOUNT_GROUP: i64 = 6;
 
 /// The drivers of this node.
 pub struct Drivers {
@@ -84,10 +85,9 @@ impl Drivers {
     /// Stages and publishes a volume for a pod whose symlink will be at `link`. Returns the target path.
     pub async fn publish(&self, pod: Uid, csi: &CsiVolume, link: &Path) -> io::Result<PathBuf> {
         let (socket, _lock) = (self.socket(&csi.driver)?, self.locks.lock(&csi.handle).await);
-        let Capabilities { all } = call(&socket, "/csi.v1.Node/NodeGetCapabilities", ()).await?;
-        let has_capability = |value| all.iter().any(|one| one.rpc == Some(Number { value }));
+        let capabilities = Capabilities::of(&socket).await?;
         let staging =
-            (has_capability(STAGE_UNSTAGE_VOLUME) && !csi.inline).then(|| self.staging(&csi.driver, &csi.handle));
+            (capabilities.has(STAGE_UNSTAGE_VOLUME) && !csi.inline).then(|| self.staging(&csi.driver, &csi.handle));
         let record = Published {
             driver: csi.driver.clone(),
             handle: csi.handle.clone(),
@@ -100,10 +100,8 @@ impl Drivers {
         fs::rename(draft, link.with_extension("csi"))?;
         let CsiVolume { handle: volume, publish_context, context, read_only, publish_secret: secrets, .. } =
             csi.clone();
-        let (access, staging) = (
-            Some(access(csi, has_capability(SINGLE_NODE_MULTI_WRITER))),
-            record.staging.as_deref().map(text).unwrap_or_default(),
-        );
+        let (access, staging) =
+            (Some(access(csi, &capabilities)), record.staging.as_deref().map(text).unwrap_or_default());
         let publish = PublishRequest {
             volume,
             publish_context,
@@ -157,8 +155,11 @@ impl Drivers {
     }
 }
 
-/// Builds the volume capability. The flag is whether the driver supports `SINGLE_NODE_MULTI_WRITER`.
-fn access(csi: &CsiVolume, multi_writer: bool) -> VolumeCapability {
+/// Builds the volume capability. A driver that can apply the pod's `fsGroup` itself is told of it.
+fn access(csi: &CsiVolume, capabilities: &Capabilities) -> VolumeCapability {
+    let multi_writer = capabilities.has(SINGLE_NODE_MULTI_WRITER);
+    let group = csi.fs_group.filter(|_| capabilities.has(VOLUME_MOUNT_GROUP));
+    let group = group.map(|group| group.to_string()).unwrap_or_default();
     let value = match &*csi.mode {
         "ReadOnlyMany" => 3,
         "ReadWriteMany" => 5,
@@ -167,7 +168,7 @@ fn access(csi: &CsiVolume, multi_writer: bool) -> VolumeCapability {
         _ => 1,
     };
     VolumeCapability {
-        mount: Some(Mount { fs_type: csi.fs_type.clone(), flags: csi.options.clone() }),
+        mount: Some(Mount { fs_type: csi.fs_type.clone(), flags: csi.options.clone(), group }),
         mode: Some(Number { value }),
     }
 }

@@ -10,14 +10,15 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use skein_kubelet::persistent::{CsiVolume, driver_secret};
 use skein_object::validation::names;
 use skein_object::{NoteType, kinds};
 use skein_state::storage::drivers::{self, Driver};
 use skein_state::storage::{self, Claim};
 
 use super::super::manager::{POLL_INTERVAL, VolumeManager};
-use super::wire::{ExpandRequest, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
-use super::{Drivers, text};
+use super::wire::{Capabilities, ExpandRequest, NodeInfo, Number, PluginInfo, RegistrationStatus, call};
+use super::{Drivers, access, text};
 
 /// Poll interval for the plugin registry directory, if it exists.
 const REGISTRY_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,9 +78,12 @@ impl Drivers {
                 .unwrap_or_default();
             let (path, size) = (text(&self.target(pod, driver, handle)), Some(Number { value: volume.size() }));
             let expanded = async {
-                let (_lock, expand) =
-                    (self.locks.lock(handle).await, ExpandRequest { volume: handle.into(), path, size, staging });
-                call::<_, ()>(&self.socket(driver)?, "/csi.v1.Node/NodeExpandVolume", expand).await?;
+                let (socket, _lock) = (self.socket(driver)?, self.locks.lock(handle).await);
+                let access = Some(access(&CsiVolume::of(&volume.object["spec"]), &Capabilities::of(&socket).await?));
+                let secrets = driver_secret(&manager.handle.snapshot(), &csi["nodeExpandSecretRef"], "");
+                let secrets = secrets.map_err(Error::other)?;
+                let expand = ExpandRequest { volume: handle.into(), path, size, staging, access, secrets };
+                call::<_, ()>(&socket, "/csi.v1.Node/NodeExpandVolume", expand).await?;
                 manager.write(|view| Some(drivers::expanded(&Claim::by_uid(view, claim.entry.uid)?, &volume))).await
             };
             if let Err(why) = expanded.await {

@@ -11,7 +11,7 @@ use hyper::{HeaderMap, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message as _;
 
-use super::wire::{NodeInfo, PluginInfo, Topology};
+use super::wire::{Capability, NodeInfo, PluginInfo, Topology};
 use super::*;
 
 /// Serves a driver that returns `info` for `NodeGetInfo` and an empty message for every other call.
@@ -49,6 +49,15 @@ fn volume(driver: &str) -> CsiVolume {
 
 fn pod() -> Uid {
     Uid::derived(&[b"pod"])
+}
+
+#[test]
+fn only_a_driver_that_offers_it_is_told_the_mount_group() {
+    let group = |value| {
+        let capabilities = Capabilities { all: vec![Capability { rpc: Some(Number { value }) }] };
+        access(&CsiVolume { fs_group: Some(2000), ..volume("smb") }, &capabilities).mount.unwrap().group
+    };
+    assert_eq!([VOLUME_MOUNT_GROUP, STAGE_UNSTAGE_VOLUME].map(group), ["2000", ""]);
 }
 
 #[tokio::test]

@@ -93,6 +93,17 @@ pub struct Capabilities {
     pub all: Vec<Capability>,
 }
 
+impl Capabilities {
+    /// Asks the driver at `socket`.
+    pub async fn of(socket: &Path) -> io::Result<Self> {
+        call(socket, "/csi.v1.Node/NodeGetCapabilities", ()).await
+    }
+
+    pub fn has(&self, value: i64) -> bool {
+        self.all.iter().any(|one| one.rpc == Some(Number { value }))
+    }
+}
+
 /// `NodeServiceCapability`.
 #[derive(Clone, PartialEq, Message)]
 pub struct Capability {
@@ -123,6 +134,8 @@ pub struct Mount {
     pub fs_type: String,
     #[prost(string, repeated, tag = "2")]
     pub flags: Vec<String>,
+    #[prost(string, tag = "3")]
+    pub group: String,
 }
 
 /// `NodeStageVolumeRequest`.
@@ -183,4 +196,8 @@ pub struct ExpandRequest {
     pub size: Option<Number>,
     #[prost(string, tag = "4")]
     pub staging: String,
+    #[prost(message, tag = "5")]
+    pub access: Option<VolumeCapability>,
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub secrets: StringMap,
 }

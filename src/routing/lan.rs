@@ -21,6 +21,8 @@ use super::fence::Freshness;
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 /// Time without a heartbeat after which the first node probes. The others follow up to 255 ms later.
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(1_000);
+/// Extra time that a wireless node waits, so that every wired node has had its turn.
+const WIRELESS_DELAY: Duration = Duration::from_millis(600);
 /// Time to wait for a reply to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 /// Number of announcements that a new holder sends, since frames can be lost.
@@ -45,19 +47,28 @@ pub struct Fitness {
     missing: u16,
     /// Whether the agent is connected. Without it, the node cannot know that it is fitter.
     may_take_over: bool,
+    is_wireless: bool,
 }
 
 impl Fitness {
     /// Creates a fitness from the values described at [`Claim::visible_nodes`] and [`Claim::missing`].
     pub fn new(visible_nodes: usize, missing: usize, freshness: Freshness) -> Self {
         if freshness == Freshness::Outdated {
-            return Self { visible_nodes: 0, missing: OUTDATED, may_take_over: false };
+            return Self { visible_nodes: 0, missing: OUTDATED, ..Self::default() };
         }
         Self {
             visible_nodes: visible_nodes.try_into().unwrap_or(u16::MAX),
             missing: missing.try_into().unwrap_or(OUTDATED).min(OUTDATED - 1),
             may_take_over: freshness == Freshness::Current,
+            is_wireless: false,
         }
+    }
+
+    /// Returns the fitness on a wireless link. It counts as one more missing Service, so that wired nodes of any build
+    /// take over: many wireless cards drop ARP requests for addresses that are not their own.
+    pub fn wireless(self) -> Self {
+        let missing = self.missing + u16::from(self.missing < OUTDATED - 1);
+        Self { missing, is_wireless: true, ..self }
     }
 }
 
@@ -149,16 +160,17 @@ impl AddressElection {
 
     /// Returns the time at which [`Self::tick`] next has work to do.
     pub fn due(&self) -> Mono {
-        Mono(self.due)
+        let defers = self.fitness.is_wireless && matches!(self.stage, Stage::Waiting);
+        Mono(if defers { self.due + WIRELESS_DELAY } else { self.due })
     }
 
     /// Advances the timers and returns the frame to send, if any.
     pub fn tick(&mut self, now: Mono, fitness: Fitness) -> Option<LanAction> {
-        let Fitness { visible_nodes, missing, .. } = fitness;
+        let Fitness { visible_nodes, missing, is_wireless, .. } = fitness;
         if visible_nodes < std::mem::replace(&mut self.fitness, fitness).visible_nodes {
             self.announce_until = now + REANNOUNCE_FOR;
         }
-        if now.0 < self.due {
+        if now < self.due() {
             return None;
         }
         // A returning node sees its peers before it hears the holder. Until then it must keep claiming its old, lower
@@ -178,7 +190,7 @@ impl AddressElection {
         };
         (self.stage, self.due) =
             (Stage::Holding { announcements: announcements.saturating_sub(1) }, now.0 + HEARTBEAT_INTERVAL);
-        let announces = announcements > 0 || missing == 0 && now < self.announce_until;
+        let announces = announcements > 0 || missing == u16::from(is_wireless) && now < self.announce_until;
         Some(if announces { LanAction::Announce(self.claim) } else { LanAction::Heartbeat(self.claim) })
     }
 
@@ -204,7 +216,7 @@ impl AddressElection {
     }
 
     fn consider_takeover(&mut self, now: Mono, holder: Claim) {
-        let Fitness { visible_nodes, missing, may_take_over } = self.fitness;
+        let Fitness { visible_nodes, missing, may_take_over, .. } = self.fitness;
         // With fewer visible nodes, this node's claim would lose to the holder's.
         let is_better = may_take_over && missing < holder.missing && visible_nodes >= holder.visible_nodes;
         let was_heard = self.last_heartbeat.is_some_and(|(_, _, at)| now.since(at) < HOLDER_TIMEOUT);

@@ -7,6 +7,7 @@ struct Segment {
     /// Visible nodes and missing Services of each node.
     fitness: Vec<(usize, usize)>,
     freshness: Vec<Freshness>,
+    wireless: Option<usize>,
     broken: Vec<[usize; 2]>,
     /// The node that announced last, to which the client sends.
     target: Option<usize>,
@@ -20,7 +21,8 @@ impl Segment {
         let elections =
             [10, 130, 255].into_iter().take(nodes).map(|priority| AddressElection::new(now, priority)).collect();
         let (fitness, freshness) = (vec![(nodes, 0); nodes], vec![Freshness::Current; nodes]);
-        let mut segment = Self { now, elections, fitness, freshness, broken: Vec::new(), target: None, moves: 0 };
+        let mut segment =
+            Self { now, elections, fitness, freshness, wireless: None, broken: Vec::new(), target: None, moves: 0 };
         segment.run(2_000);
         assert_eq!((segment.holders(), segment.target), (vec![0], Some(0)));
         segment.moves = 0;
@@ -32,8 +34,9 @@ impl Segment {
             self.now = self.now + Duration::from_millis(1);
             for from in 0..self.elections.len() {
                 let (visible_nodes, missing) = self.fitness[from];
-                let action =
-                    self.elections[from].tick(self.now, Fitness::new(visible_nodes, missing, self.freshness[from]));
+                let fitness = Fitness::new(visible_nodes, missing, self.freshness[from]);
+                let fitness = if self.wireless == Some(from) { fitness.wireless() } else { fitness };
+                let action = self.elections[from].tick(self.now, fitness);
                 if matches!(action, Some(LanAction::Announce(_))) && self.target.replace(from) != Some(from) {
                     self.moves += 1;
                 }
@@ -162,4 +165,24 @@ fn state_of_older_build_is_parsed() {
         "stage": {"Holding": {"announcements": 0}}, "due": {"secs": 1, "nanos": 0}}"#;
     let election: AddressElection = serde_json::from_str(old).unwrap();
     assert_eq!(election.holds(), Some(Claim { visible_nodes: 3, term: 4, priority: 9, missing: 0 }));
+}
+
+#[test]
+fn a_wired_node_takes_over_from_a_wireless_one() {
+    let mut segment = Segment::new(2);
+    segment.wireless = Some(0);
+    segment.run(10_000);
+    assert_eq!((segment.holders(), segment.target, segment.moves), (vec![1], Some(1), 1));
+}
+
+#[test]
+fn a_wireless_node_holds_an_address_only_if_no_wired_one_can() {
+    let mut segment = Segment::new(3);
+    segment.wireless = Some(1);
+    segment.broken = vec![[0, 1], [0, 2]];
+    segment.run(3_000);
+    assert_eq!((segment.holders(), segment.moves), (vec![0, 2], 1));
+    segment.broken.push([1, 2]);
+    segment.run(3_000);
+    assert_eq!(segment.target, Some(1));
 }

@@ -3,7 +3,7 @@
 //! The addresses are not assigned to any interface, so they expose no host listener and a crash leaves none behind.
 //! Nodes exchange their claims in the padding of ARP frames.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
 use std::net::Ipv4Addr;
@@ -11,8 +11,6 @@ use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
-use nix::net::if_::InterfaceFlags;
 use nix::sys::socket::{LinkAddr, MsgFlags, recvfrom, sendto};
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
@@ -25,6 +23,7 @@ use skein_routing::Routes;
 use skein_routing::fence::Freshness;
 use skein_routing::lan::{AddressElection, Claim, Fitness, LanAction, LanEvent, MacAddress as Mac};
 
+use super::links;
 use super::shared::{LogLimiter, lock};
 use super::target::now;
 
@@ -72,14 +71,23 @@ impl Lan {
             let socket =
                 Socket::new(Domain::PACKET, Type::RAW.nonblocking(), Some(i32::from(ETHER_TYPE.to_be()).into()))?;
             let socket = readiness::register(socket.into(), Interest::READABLE)?;
+            let mut promiscuous = BTreeSet::new();
             loop {
                 let current = Arc::clone(&routes.borrow());
-                let (all, links, fitness) = (current.lan(), links(), current.lan_fitness(freshness()));
-                let link_to = |address: &Ipv4Addr| {
-                    links.iter().find(|(net, _)| net.contains(address)).map(|(_, link)| (*address, *link))
-                };
-                let interfaces = fitness.keys().filter_map(link_to).collect();
-                let arp = ArpSender { socket: &socket, interfaces, fitness };
+                let (all, links) = (current.lan(), links::all());
+                let mut arp = ArpSender { socket: &socket, interfaces: BTreeMap::new(), fitness: BTreeMap::new() };
+                for (address, fitness) in current.lan_fitness(freshness()) {
+                    let Some(link) = links.iter().find(|link| link.network.contains(&address)) else { continue };
+                    // Otherwise a Raspberry Pi's card filters out the requests for this address.
+                    if link.is_wireless
+                        && promiscuous.insert(link.address.ifindex())
+                        && let Err(error) = links::make_promiscuous(&socket, link.address.ifindex())
+                    {
+                        tracing::warn!(%error, %address, "failed to enable promiscuous mode on a wireless link");
+                    }
+                    arp.interfaces.insert(address, link.address);
+                    arp.fitness.insert(address, if link.is_wireless { fitness.wireless() } else { fitness });
+                }
                 tokio::time::timeout(RESCAN_INTERVAL, self.serve(&arp)).await.ok();
                 if all.is_empty() {
                     break;
@@ -216,18 +224,4 @@ impl Frame {
             is_relayed: bytes.get(58) == Some(&RELAYED),
         })
     }
-}
-
-/// Lists the networks of the host's running broadcast interfaces.
-fn links() -> Vec<(Ipv4Net, LinkAddr)> {
-    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let all: Vec<_> =
-        all.filter(|link| link.flags.contains(InterfaceFlags::IFF_RUNNING | InterfaceFlags::IFF_BROADCAST)).collect();
-    let network = |link: &nix::ifaddrs::InterfaceAddress| {
-        let net =
-            Ipv4Net::with_netmask(link.address?.as_sockaddr_in()?.ip(), link.netmask?.as_sockaddr_in()?.ip()).ok()?;
-        let mut same = all.iter().filter(|other| link.interface_name.split(':').next() == Some(&other.interface_name));
-        Some((net, same.find_map(|other| other.address?.as_link_addr().copied())?))
-    };
-    all.iter().filter_map(network).collect()
 }

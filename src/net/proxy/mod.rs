@@ -34,6 +34,7 @@ mod exit;
 mod flow;
 mod http;
 mod link;
+mod links;
 mod namespace;
 mod packets;
 mod relay;

@@ -11,6 +11,7 @@ use skein_base::ids::Revision;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot};
 
+use super::kube_dns;
 use super::listen::Listen;
 use super::pod_address::range_of;
 use super::project::{ServiceRoutes, service_routes};
@@ -105,12 +106,15 @@ impl Router {
         let known = self.listeners.by_owner.keys().chain(self.names.by_owner.keys()).map(|key| Key::clone(key));
         let present =
             [&kinds::SERVICE, &kinds::NAMESPACE, &kinds::NODE].into_iter().flat_map(|kind| view.list(kind, None));
-        known.chain(present.map(|entry| entry.key.clone())).collect()
+        known.chain(present.map(|entry| entry.key.clone())).chain([kube_dns::key()]).collect()
     }
 
     /// Returns the contribution of a Service or Namespace, which is empty if it was deleted.
     fn service_routes(&self, view: &Snapshot, key: &Key) -> ServiceRoutes {
-        let Some(entry) = view.get(key) else { return ServiceRoutes::default() };
+        let Some(entry) = view.get(key) else {
+            let names = if *key == kube_dns::key() { kube_dns::names(&self.config) } else { Vec::new() };
+            return ServiceRoutes { names, ..ServiceRoutes::default() };
+        };
         if *key.kind == kinds::NAMESPACE {
             let name = format!("{}.svc.{}", key.name, self.config.cluster_domain);
             return ServiceRoutes {

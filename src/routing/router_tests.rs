@@ -82,7 +82,7 @@ fn unchanged_routes_yield_no_update() {
     assert!(router.update(&view).is_none(), "labels do not affect routes");
     remove_and_project(&mut view, &service_key("web"));
     let gone = router.update(&view).expect("the service is gone");
-    assert_eq!(*gone, Routes::default());
+    assert_eq!(*gone, Routes { names: kube_dns::names(&Config::of("n1")).into_iter().collect(), ..Routes::default() });
 }
 
 #[test]
@@ -93,6 +93,24 @@ fn first_service_wins_conflicting_listener() {
     let routes = routes(&view([web(), second]), &Config::of("n1"), &Routes::default());
     let owners: Vec<_> = routes.listeners.values().map(|b| b.service.as_str()).collect();
     assert_eq!(owners, ["shop/api:80"]);
+}
+
+#[test]
+fn kube_dns_names_the_built_in_resolver_unless_a_service_has_that_name() {
+    let (mut view, mut router) = (view([namespace("kube-system")]), Router::new(Config::of("n1")));
+    let mut resolve = |view: &Snapshot| {
+        router.update(view);
+        Name::clone(&router.routes().names["kube-dns.kube-system.svc.cluster.local"])
+    };
+    assert_eq!(resolve(&view), Name::Addresses(vec![[10, 96, 0, 10].into()]));
+    upsert(
+        &mut view,
+        json!({"apiVersion": "v1", "kind": "Service",
+        "metadata": {"name": "kube-dns", "namespace": "kube-system"}, "spec": {"clusterIP": "10.96.0.53"}}),
+    );
+    assert_eq!(resolve(&view), Name::Addresses(vec![[10, 96, 0, 53].into()]));
+    remove(&mut view, &kube_dns::key());
+    assert_eq!(resolve(&view), Name::Addresses(vec![[10, 96, 0, 10].into()]));
 }
 
 #[test]

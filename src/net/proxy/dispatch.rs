@@ -7,7 +7,7 @@ use skein_routing::policy::GATEWAY;
 use skein_routing::routes::{Backends, Listen};
 
 use super::access::Client;
-use super::shared::Shared;
+use super::shared::{Shared, lock};
 use super::target::Target;
 
 pub(super) enum Disposition {
@@ -29,6 +29,11 @@ pub(super) fn dispatch(shared: &Shared, listen: Listen, client: Client) -> Optio
         }
         if backends.health {
             return Some(Disposition::Health(Arc::clone(backends)));
+        }
+        // Only the kernel keeps the client's address, which `externalTrafficPolicy: Local` promises.
+        let keeps_address = backends.inside.is_some() && !own.contains(&client.identity) && backends.suits_kernel(own);
+        if keeps_address && lock(&shared.in_kernel).as_ref().is_some_and(|forwarded| !forwarded.contains(&listen)) {
+            return None;
         }
         let listen = backends.inside.filter(|_| own.contains(&client.identity)).unwrap_or(listen);
         return Some(Disposition::Service(shared.target(listen)?, client));

@@ -239,6 +239,11 @@ impl Proxy {
         if outcome.is_ok() && *self.blocked.borrow() != fenced {
             self.blocked.send_replace(fenced);
         }
+        let suits_kernel = |listen: &&Listen| {
+            routes.backends(**listen).is_some_and(|backends| backends.suits_kernel(self.shared.config.own_pods))
+        };
+        *lock(&self.shared.in_kernel) =
+            outcome.is_ok().then(|| self.open.keys().filter(suits_kernel).copied().collect());
         self.shared.access.use_stand_ins.store(self.has_stand_ins && outcome.is_ok(), Ordering::Relaxed);
         outcome
     }

@@ -98,6 +98,8 @@ pub(super) struct Shared {
     pub(super) gateway: Gateway,
     /// Notified when a scale-to-zero Service gets a client.
     pub(super) demand: Notify,
+    /// The listeners whose clients the firewall sends straight to pods; `None` without a working firewall.
+    pub(super) in_kernel: Mutex<Option<BTreeSet<Listen>>>,
     /// The target of each listener, created for its first client.
     targets: Mutex<BTreeMap<Listen, Arc<Target>>>,
     connections: Arc<Semaphore>,
@@ -135,6 +137,7 @@ impl Shared {
             access,
             stopping: CancellationToken::new(),
             demand: Notify::new(),
+            in_kernel: Mutex::default(),
             targets: Mutex::default(),
             tasks: TaskTracker::new(),
             abort: CancellationToken::new(),

@@ -147,7 +147,6 @@ class Why(unittest.TestCase):
         limits = get("deploy", "hog")["spec"]["template"]["spec"]["containers"][0]["resources"]["limits"]
         self.assertEqual(limits, {"memory": "32Mi"})
         kubectl("set", "image", "statefulset/typo", "c=web:1")
-        paste(until("sts/typo", "OutdatedPodBlocksRollout")["command"])
         until("sts/typo", "Healthy")
         until("deploy/unconfigured", "Healthy")
 

@@ -60,9 +60,10 @@ fn stuck_rollout_is_traced_to_the_image() {
 }
 
 #[test]
-fn stateful_set_keeps_its_broken_pod_after_the_template_is_corrected() {
+fn on_delete_keeps_a_broken_pod_after_the_template_is_corrected() {
     let mut world = World::new();
-    world.create(&workload("StatefulSet", "db", &spec("app:typo", "imagePullPolicy: Never", ""), "replicas: 2"));
+    let broken = spec("app:typo", "imagePullPolicy: Never", "");
+    world.create(&workload("StatefulSet", "db", &broken, "replicas: 2, updateStrategy: {type: OnDelete}"));
     world.wait(5);
     fails(&world, "sts/db", "ImageNotOnNode", &["only when the earlier ones are ready"]);
     world.patch("sts/db", &image_patch("app:1"));
@@ -124,7 +125,7 @@ fn classes_and_pod_security() {
     world.create(&workload(
         "DaemonSet",
         "exporter",
-        &spec("app:1", "", "volumes: [{name: r, hostPath: {path: /}}]"),
+        &spec("app:1", "volumeMounts: [{name: r, mountPath: /host}]", "volumes: [{name: r, hostPath: {path: /}}]"),
         "",
     ));
     world.wait(5);

@@ -6,7 +6,7 @@ use k8s_openapi::api::autoscaling::v2::CrossVersionObjectReference;
 use serde_json::Value;
 
 use skein_object::custom::{self, Definition};
-use skein_object::kinds::{CUSTOM_RESOURCE_DEFINITION, POD, Subresource};
+use skein_object::kinds::{CUSTOM_RESOURCE_DEFINITION, JOB, POD, Subresource};
 use skein_object::{Key, Kind, Selector, write};
 use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
@@ -48,8 +48,12 @@ impl ScaleTarget {
         &self.entry.key.namespace
     }
 
+    /// Lists the target's pods. Charts often give a migration Job the same labels, and its pods are no replicas.
     pub fn pods<'a>(&'a self, view: &'a Snapshot) -> Vec<&'a Arc<Entry>> {
-        view.selected(&POD, Some(self.namespace()), &self.selector)
+        let is_foreign_job = |owner: &Arc<Entry>| *owner.key.kind == JOB && !self.entry.key.kind.is_custom();
+        let mut pods = view.selected(&POD, Some(self.namespace()), &self.selector);
+        pods.retain(|pod| !pod.controller.and_then(|owner| view.by_uid(owner)).is_some_and(is_foreign_job));
+        pods
     }
 
     /// Returns the change that sets the desired replica count.

@@ -102,6 +102,16 @@ fn average_value_target_scales() {
 }
 
 #[test]
+fn a_finished_pod_without_requests_is_ignored() {
+    let object = json!({"metadata": {"name": "migrate", "namespace": "shop", "uid": Uid([7; 16])},
+        "spec": {"containers": [{"name": "c"}]}, "status": {"phase": "Succeeded"}});
+    let finished = Arc::new(Entry::of(Key::new(&POD, "shop", "migrate"), Revision(1), &object));
+    let (pods, measured) = ([pod(0, "Running", true, 3_600), finished], measured(&[1_000]));
+    let share = metric("cpu", &json!({"type": "Utilization", "averageUtilization": 50}));
+    assert_eq!(propose(&share, &Pods::of(pods.iter(), &measured, at(10_000)), 1).unwrap().replicas, 2);
+}
+
+#[test]
 fn missing_metrics_are_reported() {
     let share = |name| metric(name, &json!({"type": "Utilization", "averageUtilization": 50}));
     let table = [

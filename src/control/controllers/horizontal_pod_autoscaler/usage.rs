@@ -17,7 +17,7 @@ use skein_object::fit::amounts;
 use skein_object::time::KubeTime;
 use skein_state::store::Entry;
 
-use crate::controllers::pod::ready_since;
+use crate::controllers::pod::{finished, ready_since};
 
 use super::{CollectedMetrics, PodUsage};
 
@@ -64,7 +64,7 @@ enum PodState {
 
 impl<'a> Pods<'a> {
     pub fn of<'b>(entries: impl Iterator<Item = &'b Arc<Entry>>, measured: &'a CollectedMetrics, now: Now) -> Self {
-        let all = entries.filter(|entry| !entry.terminating && entry.phase.as_deref() != Some("Failed"));
+        let all = entries.filter(|entry| !entry.terminating && !finished(entry));
         let used = |entry: &Entry| measured.pods.get(&(entry.key.namespace.to_string(), entry.key.name.to_string()));
         Self { all: all.filter_map(|entry| Some((entry.typed()?, used(entry)))).collect(), now }
     }

@@ -98,8 +98,27 @@ impl StatefulSetSync<'_, '_> {
         } else if member.is_available() || !self.params.ordered {
             self.identify(ordinal, member);
             return true;
+        } else if self.blocks_rollout(ordinal, member) {
+            let pod = &member.entry.key.name;
+            let message = format!("Pod {pod} is not ready and has an outdated template; replacing it");
+            self.plan.notes.push(note(self.entry, NoteType::Normal, COMPONENT, "ReplacingStuckPod", message));
+            self.delete(member, None);
         }
         false
+    }
+
+    /// Returns whether an unready pod should be replaced now. Waiting for it, as Kubernetes does, would keep a
+    /// corrected template from ever being rolled out.
+    fn blocks_rollout(&mut self, ordinal: u64, member: &Member) -> bool {
+        let is_in_rollout = self.params.rolling && ordinal >= self.params.partition;
+        if !is_in_rollout || member.is_ready() || !self.is_outdated(member) || !self.is_reachable(member) {
+            return false;
+        }
+        // A pod of the last good revision waits its turn, so that a bad template cannot spread by way of a restart.
+        let has_had_turn =
+            |pod: &Member| if pod.revision() == self.update.name { pod.is_available() } else { !pod.is_ready() };
+        let mut higher = self.members.numbered().filter(|(n, _)| *n > ordinal && self.params.ordinals.contains(n));
+        member.revision() != self.current.name || higher.all(|(_, pod)| has_had_turn(pod))
     }
 
     /// Deletes the pods outside the ordinal range, highest first. Returns whether a rollout may proceed.

@@ -270,7 +270,7 @@ fn on_delete_replaces_only_deleted_pods() {
 }
 
 #[test]
-fn broken_rollout_blocks_until_pod_is_deleted() {
+fn broken_rollout_blocks_until_the_template_is_corrected() {
     let mut c = Cluster::new(7);
     let key = c.create(stateful_set("db", 3));
     c.settle();
@@ -279,10 +279,32 @@ fn broken_rollout_blocks_until_pod_is_deleted() {
     assert_eq!(images(&c), ["one", "one", BROKEN]);
     c.edit(&key, |set| set_image(set, "one"));
     c.settle();
-    assert_eq!(images(&c), ["one", "one", BROKEN], "it may be about to get ready");
-    c.delete(&pod("db-2"), Propagation::Background);
-    c.settle();
     assert!(is_done(&c, &key) && images(&c) == ["one", "one", "one"]);
+}
+
+#[test]
+fn a_first_pod_that_never_gets_ready_is_replaced_by_the_corrected_template() {
+    let (mut c, mut set) = (Cluster::new(7), stateful_set("db", 2));
+    set_image(&mut set, BROKEN);
+    let key = c.create(set);
+    c.settle();
+    assert_eq!(images(&c), [BROKEN]);
+    c.edit(&key, |set| set_image(set, "two"));
+    c.settle();
+    assert!(is_done(&c, &key) && images(&c) == ["two", "two"]);
+}
+
+#[test]
+fn a_restarting_pod_does_not_get_a_template_that_is_failing() {
+    let mut c = Cluster::new(7);
+    let key = c.create(stateful_set("db", 3));
+    c.settle();
+    c.edit(&key, |set| set_image(set, BROKEN));
+    c.settle();
+    c.kubelets = false;
+    c.status(&pod("db-0"), json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "False"}]}));
+    c.settle();
+    assert!(c.value(&pod("db-0"))["metadata"]["deletionTimestamp"].is_null());
 }
 
 #[test]

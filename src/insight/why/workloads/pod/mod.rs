@@ -83,11 +83,11 @@ fn outdated(pod: &Pod<'_>, cause: Cause) -> Cause {
     let first = spec["ordinals"]["start"].as_u64().unwrap_or(0);
     let is_held = ordinal < first + spec["updateStrategy"]["rollingUpdate"]["partition"].as_u64().unwrap_or(0);
     let is_old = pod.entry.labels.get("controller-revision-hash").is_some_and(|revision| revision != newest);
-    let waits = spec["podManagementPolicy"] != "Parallel" || spec["updateStrategy"]["type"] == "OnDelete";
+    let waits = spec["updateStrategy"]["type"] == "OnDelete";
     if newest.is_empty() || !is_old || is_held || !waits {
         return cause;
     }
-    let reason = "the changed template is not applied to a broken pod until that pod is deleted";
+    let reason = "the strategy OnDelete applies the changed template only once the broken pod is deleted";
     let old = format!("With the old template, {}.", cause.reason);
     let mut outdated = Cause::new("OutdatedPodBlocksRollout", cause.state, reason).since(cause.since).evidence(old);
     outdated.evidence.extend(cause.evidence);

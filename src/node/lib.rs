@@ -258,6 +258,7 @@ impl Node {
         self.expire_reviews(now);
         self.measure_load(now);
         self.rebalance(now);
+        self.relocate(now);
         self.run_self_check(now);
         self.expire_lease_writes(now);
         self.maintain_leases(now);

@@ -5,6 +5,7 @@
 //! gates. The order and messages of the filters are upstream's.
 
 mod affinity;
+mod architectures;
 mod equivalence;
 mod filter;
 mod images;
@@ -25,10 +26,11 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::Pod;
 use sha2::{Digest, Sha256};
 
+pub use architectures::Mismatch;
 pub use equivalence::equivalence_hash;
 pub use preempt::{Preemption, PreemptionError, preempt};
 pub use queue::{Rank, is_waiting};
-pub use rebalance::misplaced;
+pub use rebalance::{misplaced, replacement_node};
 pub use unschedulable::Unschedulable;
 pub use view::View;
 
@@ -53,6 +55,11 @@ pub fn schedule(view: &View, pod: &Pod) -> Result<String, Unschedulable> {
         return Ok(node.name.clone());
     }
     let mut nodes = feasible(view, pod, &filter)?;
+    // If no node would be left, the kubelet tries again: the tag may have got another build since.
+    let may_run = |node: &&NodeView| view.architectures.may_run(pod, &node.node);
+    if nodes.iter().any(may_run) {
+        nodes.retain(may_run);
+    }
     filter.volumes.keep_best_for_move(&mut nodes);
     let scores = score::scores(view, pod, &nodes);
     let best_score = scores.iter().max();

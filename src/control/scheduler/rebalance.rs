@@ -1,5 +1,5 @@
-//! Rebalancing: picks a ReplicaSet pod to move to a node that has returned. Only pods that are safe to evict are
-//! chosen.
+//! Picks pods to move: to a node that has returned, or to one that can run their images. Only pods that are safe to
+//! evict are chosen.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,6 +36,25 @@ pub fn misplaced(
     let node = cluster.get(&Key::cluster(&kinds::NODE, &to))?;
     let all_allow = [deployment, namespace, node].into_iter().all(|entry| allows_rebalance(entry));
     (super::is_waiting(&replacement) && has + 2 <= max_count && all_allow).then(|| (Arc::clone(entry), to))
+}
+
+/// Returns the node on which a replacement of `pod` would run, if its controller would create one and that node may
+/// have a build of its images.
+pub fn replacement_node(view: &View, cluster: &Snapshot, pod: &Entry) -> Option<String> {
+    let owner = cluster.by_uid(pod.controller?)?;
+    let spec = owner.value()["spec"].take();
+    // A deleted pod counts as a failure of its Job.
+    let is_replaced = [&kinds::REPLICA_SET, &kinds::REPLICATION_CONTROLLER, &kinds::STATEFUL_SET]
+        .contains(&owner.key.kind)
+        || *owner.key.kind == kinds::JOB && spec["backoffLimit"] != 0 && spec["backoffLimitPerIndex"] != 0;
+    let mut replacement: Pod = pod.typed()?;
+    (replacement.spec.as_mut()?.node_name, replacement.status) = (None, None);
+    if !is_replaced || spec["template"]["spec"]["nodeName"].is_string() || !super::is_waiting(&replacement) {
+        return None;
+    }
+    let name = super::schedule(view, &replacement).ok()?;
+    let is_suitable = view.architectures.may_run(&replacement, &view.node(&name)?.node);
+    (is_suitable && pod.node.as_ref() != Some(&name)).then_some(name)
 }
 
 /// Returns whether `entry` is a Deployment whose replicas are all updated and available, and which tolerates one

@@ -2,6 +2,7 @@
 
 #![allow(clippy::needless_pass_by_value, reason = "test tables pass JSON literals")]
 
+mod architectures;
 mod preemption;
 mod volumes;
 mod workers;

@@ -18,6 +18,7 @@ use skein_object::time::KubeTime;
 use skein_object::{Key, Selector, kinds};
 use skein_state::store::{Entry, Snapshot, UNREACHABLE, WatchEvent};
 
+use super::architectures::{Architectures, Mismatch};
 use super::indexes::{ANY, ByLabel, index_labels, pairs};
 use super::node_images;
 use super::workers::Workers;
@@ -49,6 +50,7 @@ pub struct View {
     /// Whether pods without requests are filtered by their default scoring requests.
     cautious: bool,
     pub(super) workers: Workers,
+    pub(super) architectures: Architectures,
 }
 
 /// A node and its current usage.
@@ -153,6 +155,11 @@ impl View {
         for uid in std::mem::take(&mut self.stale.1) {
             self.refresh_pod(uid);
         }
+    }
+
+    /// Remembers that an image does not run on an architecture.
+    pub fn learn(&mut self, mismatch: Mismatch) {
+        self.architectures.learn(mismatch);
     }
 
     /// Drops the snapshot until the next refresh, so that old object versions can be freed.

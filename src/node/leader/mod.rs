@@ -4,7 +4,8 @@
 //! ```text
 //! watch event -> work ──due keys──> controllers ──plan──> admission (webhooks) -> pod_security -> store
 //!             └> placement ──pending pods──> scheduler ──bindings──> store
-//! periodically -> upkeep, conflicts, gc (tombstones), epochs (long histories), lease_granter, rebalancing
+//! periodically -> upkeep, conflicts, gc (tombstones), epochs (long histories), lease_granter, rebalancing,
+//!                 relocation
 //! ```
 //!
 //! `self_check` verifies that this work gets done, and transfers leadership if it does not.
@@ -19,6 +20,7 @@ mod pod_security;
 mod preemption;
 mod queue;
 mod rebalancing;
+mod relocation;
 mod scaling;
 mod self_check;
 mod sweep;
@@ -39,6 +41,7 @@ use lease_granter::LeaseGranter;
 use placement::Placement;
 use pod_security::PodSecurityState;
 use rebalancing::Rebalancing;
+use relocation::Relocation;
 use scaling::Scaling;
 use self_check::SelfCheck;
 use upkeep::Upkeep;
@@ -53,6 +56,7 @@ pub(super) struct LeaderTasks {
     pub work: WorkQueue,
     pub upkeep: Upkeep,
     pub rebalancing: Rebalancing,
+    relocation: Relocation,
     reviews: Reviews,
     scaling: Scaling,
     pod_security: PodSecurityState,
@@ -69,6 +73,7 @@ impl LeaderTasks {
             upkeep: Upkeep::default(),
             work: WorkQueue::default(),
             rebalancing: Rebalancing::default(),
+            relocation: Relocation::default(),
             reviews: Reviews::default(),
             scaling: Scaling::default(),
             pod_security: PodSecurityState::new(config.dir.clone(), config.pod_security),
@@ -98,6 +103,7 @@ impl LeaderTasks {
         self.forget_reviews(now, ledger);
         self.work.clear();
         self.placement.clear();
+        self.relocation = Relocation::default();
         self.lease_granter = LeaseGranter::default();
     }
 
@@ -111,6 +117,7 @@ impl LeaderTasks {
     pub fn on_event(&mut self, now: Now, view: &Snapshot, event: &WatchEvent) {
         self.work.add_all(skein_control::controllers::affected(event, view), now.mono);
         self.placement.on_event(event);
+        self.relocation.on_event(event);
     }
 
     /// Returns whether more work is due than fit into this iteration.

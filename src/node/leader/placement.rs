@@ -140,7 +140,7 @@ impl Placement {
     }
 
     /// Calls `query` with the scheduler's cache, refreshed from `snapshot`.
-    pub fn with_view<T>(&mut self, snapshot: &Snapshot, query: impl FnOnce(&View) -> T) -> T {
+    pub fn with_view<T>(&mut self, snapshot: &Snapshot, query: impl FnOnce(&mut View) -> T) -> T {
         let view = self.view.get_or_insert_with(|| View::of(snapshot));
         view.refresh(snapshot);
         let answer = query(view);

@@ -9,7 +9,12 @@ use crate::why::workloads::cause::{BLOCKED, Cause, has_any, kubectl, some_of};
 /// Parts of pull errors in lower case, with the cause and its wording around the image's name. The first match counts.
 const PULL_ERRORS: &[(&[&str], &str, [&str; 2])] = &[
     (
-        &["no matching manifest for", "no match for platform", "does not match the specified platform"],
+        &[
+            "has no build for",
+            "no matching manifest for",
+            "no match for platform",
+            "does not match the specified platform",
+        ],
         "ImageWrongArchitecture",
         ["the image", "is not built for the node's processor architecture"],
     ),

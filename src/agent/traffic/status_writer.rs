@@ -147,11 +147,14 @@ fn error_events(node: &Entry, errors: &ApplyErrors) -> Vec<Note> {
     closed.chain(errors.firewall.clone().map(|why| warning(node, "FirewallFailed", why))).collect()
 }
 
-/// Returns an Event for each Ingress whose backend or `auth-url` the data path has refused to dial.
+/// Returns an Event for each Ingress whose backend or `auth-url` the data path has refused to dial, or whose path
+/// expression has reached its limit.
 fn refusals(view: &Snapshot, errors: &ApplyErrors) -> Vec<Note> {
     let note = |(source, why): (&String, &String)| {
         let (namespace, name) = source.strip_prefix("Ingress ")?.split_once('/')?;
-        Some(warning(view.get(&Key::new(&kinds::INGRESS, namespace, name))?, "BackendNotPermitted", why.clone()))
+        let is_slow = why.starts_with(skein_routing::http::TOO_MANY_STEPS);
+        let reason = if is_slow { "ExpressionTooSlow" } else { "BackendNotPermitted" };
+        Some(warning(view.get(&Key::new(&kinds::INGRESS, namespace, name))?, reason, why.clone()))
     };
     errors.refused.iter().filter_map(note).collect()
 }

@@ -30,9 +30,23 @@ pub(super) fn decode(path: &str) -> Vec<u8> {
 
 /// Encodes raw bytes canonically.
 pub(super) fn encode(bytes: &[u8]) -> String {
+    encode_all_but(bytes, is_unescaped)
+}
+
+/// Encodes a decoded path as nginx does after a rewrite.
+pub(super) fn encode_for_backend(bytes: &[u8]) -> String {
+    encode_all_but(bytes, |byte| is_unescaped(byte) || b";[]".contains(&byte))
+}
+
+/// Encodes only what a URL cannot contain.
+pub(super) fn encode_invalid(url: &str) -> String {
+    encode_all_but(url.as_bytes(), |byte| byte.is_ascii_graphic() && !b"\"<>`".contains(&byte))
+}
+
+fn encode_all_but(bytes: &[u8], is_kept: fn(u8) -> bool) -> String {
     let mut text = String::with_capacity(bytes.len());
     for &byte in bytes {
-        if is_unescaped(byte) {
+        if is_kept(byte) {
             text.push(byte.into());
         } else {
             text.push_str(percent_encode_byte(byte));

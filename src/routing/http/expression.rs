@@ -1,4 +1,5 @@
-//! Structural analysis of PCRE path expressions that the `regex` crate rejects.
+//! Compiles PCRE path expressions. Those that the `regex` crate rejects are split in two if possible, and otherwise
+//! left to a backtracking engine.
 
 use super::encoding::canonical_expression;
 use super::matching::{Matcher, Pattern};
@@ -9,13 +10,28 @@ const MAX_LOOKAHEADS: usize = 16;
 
 /// Compiles the path of an Ingress with `use-regex`: anchored at the start and case-insensitive, as in ingress-nginx.
 pub(super) fn compile(path: &str) -> Result<Matcher, String> {
-    let (rank, path) = (path.len() - 1, canonical_expression(path));
-    match anchored(&path) {
-        Ok(pattern) => Ok(Matcher::Pattern(pattern, rank)),
-        Err(why) => {
-            split_lookaheads(&path).map(|(wanted, excluded)| Matcher::Except(wanted, excluded, rank)).ok_or(why)
-        }
+    let (rank, text) = (path.len() - 1, canonical_expression(path));
+    if let Ok(pattern) = anchored(&text) {
+        return Ok(Matcher::Pattern(pattern, rank));
     }
+    match split_lookaheads(&text) {
+        Some((wanted, excluded)) => Ok(Matcher::Except(wanted, excluded, rank)),
+        None => Ok(Matcher::Backtracking(literal_prefix(path), text.try_into()?, rank)),
+    }
+}
+
+/// Estimates the number of linear expressions that `path` compiles to.
+pub(super) fn parts(path: &str) -> usize {
+    1 + ["(?=", "(?!", "(?<=", "(?<!", "(?>"].iter().map(|start| path.matches(start).count()).sum::<usize>()
+}
+
+/// Iterates over the capture groups of `path`, by name. An unnamed group has the empty name.
+pub(super) fn group_names(path: &str) -> impl Iterator<Item = &str> {
+    operators(path).filter(|operator| operator.sign == b'(').filter_map(|Operator { at, .. }| {
+        let Some(rest) = path[at + 1..].strip_prefix('?') else { return Some("") };
+        let rest = ["<", "P<", "'"].into_iter().find_map(|start| rest.strip_prefix(start))?;
+        rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').next().filter(|name| !name.is_empty())
+    })
 }
 
 fn anchored(path: &str) -> Result<Pattern, String> {
@@ -41,7 +57,7 @@ fn is_literal(c: char) -> bool {
     c.is_ascii_alphanumeric() || "/_-".contains(c)
 }
 
-/// Splits `P(?!X)S` into `PS`, which a path must match, and `PX`, which it must not. This is exact if `PodCase` has a fixed
+/// Splits `P(?!X)S` into `PS`, which a path must match, and `PX`, which it must not. This is exact if `P` has a fixed
 /// length and is matched exactly once, and it keeps matching linear in the path length.
 fn split_lookaheads(path: &str) -> Option<(Pattern, Pattern)> {
     let (head, _) = path.split_once("(?!")?;

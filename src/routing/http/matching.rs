@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use regex::bytes::{Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
+use super::backtracking::Backtracking;
 use super::encoding;
 
 /// Maximum compiled size of one regular expression, in bytes.
@@ -25,6 +26,10 @@ pub trait RequestInfo {
     fn query(&self) -> &str;
     /// Returns a header by its lower-case name. Multiple values are joined.
     fn header(&self, name: &str) -> Option<Cow<'_, str>>;
+    /// Returns whether the path is known not to match `expression`.
+    fn rules_out(&self, _expression: &Backtracking) -> bool {
+        false
+    }
 }
 
 /// A map keyed by host pattern. Wildcards are stored without the `*`, and the empty key matches any host.
@@ -115,6 +120,8 @@ pub(super) enum Matcher {
     Except(Pattern, Pattern, usize),
     /// A case-insensitive string prefix. Ranked like [`Matcher::Pattern`].
     Begins(String, usize),
+    /// Like [`Matcher::Begins`], with an expression that the data path still has to run.
+    Backtracking(String, Backtracking, usize),
     /// The fallback when nothing else matches.
     Rest,
 }
@@ -133,7 +140,9 @@ impl Matcher {
             Self::TextPrefix(start) => value.starts_with(start.as_str()),
             Self::Pattern(pattern, _) => matches(pattern),
             Self::Except(wanted, excluded, _) => matches(wanted) && !matches(excluded),
-            Self::Begins(start, _) => value.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start)),
+            Self::Begins(start, _) | Self::Backtracking(start, ..) => {
+                value.get(..start.len()).is_some_and(|found| found.eq_ignore_ascii_case(start))
+            }
             Self::Rest => true,
         }
     }
@@ -141,7 +150,10 @@ impl Matcher {
     fn length(&self) -> usize {
         match self {
             Self::Exact(text) | Self::Prefix(text) | Self::TextPrefix(text) => text.len(),
-            Self::Pattern(_, length) | Self::Except(_, _, length) | Self::Begins(_, length) => *length,
+            Self::Pattern(_, length)
+            | Self::Except(_, _, length)
+            | Self::Begins(_, length)
+            | Self::Backtracking(_, _, length) => *length,
             Self::Rest => 0,
         }
     }
@@ -156,11 +168,22 @@ pub struct RouteMatch {
     pub(super) method: Option<String>,
     pub(super) headers: Vec<(String, Matcher)>,
     pub(super) query: Vec<(String, Matcher)>,
+    /// Whether the rule restricts access.
+    pub(super) is_guarded: bool,
+    /// Whether the match leaves a request to a guarded rule that would otherwise get it. This holds for what an
+    /// unguarded path matches only because ingress-nginx reads it more widely than Kubernetes defines it.
+    pub(super) yields: bool,
 }
 
 impl RouteMatch {
     pub(super) fn of(rule: usize, path: Matcher) -> Self {
-        Self { rule, path, method: None, headers: Vec::new(), query: Vec::new() }
+        Self { rule, path, method: None, headers: Vec::new(), query: Vec::new(), is_guarded: false, yields: false }
+    }
+
+    /// Returns the expression that the path must match as well. If it does not, the request has to be routed again
+    /// with [`RequestInfo::rules_out`].
+    pub fn backtracking(&self) -> Option<&Backtracking> {
+        if let Matcher::Backtracking(_, expression, _) = &self.path { Some(expression) } else { None }
     }
 
     /// Returns the estimated memory use in bytes.
@@ -175,6 +198,7 @@ impl RouteMatch {
         let parameter =
             |name: &str| url::form_urlencoded::parse(request.query().as_bytes()).find(|(found, _)| found == name);
         self.path.matches(path, alternatives)
+            && self.backtracking().is_none_or(|expression| !request.rules_out(expression))
             && self.method.as_ref().is_none_or(|method| method == request.method())
             && self
                 .headers
@@ -191,8 +215,8 @@ impl RouteMatch {
     }
 
     fn has_same_conditions(&self, other: &Self) -> bool {
-        (&self.path, &self.method, &self.headers, &self.query)
-            == (&other.path, &other.method, &other.headers, &other.query)
+        (&self.path, &self.method, &self.headers, &self.query, self.yields)
+            == (&other.path, &other.method, &other.headers, &other.query, other.yields)
     }
 }
 
@@ -203,6 +227,8 @@ pub struct Paths {
     prefixes: BTreeMap<String, Vec<RouteMatch>>,
     #[serde(default)]
     text_prefixes: BTreeMap<String, Vec<RouteMatch>>,
+    /// The length of the longest key in `text_prefixes`.
+    longest_text: usize,
     patterns: Vec<RouteMatch>,
     rest: Vec<RouteMatch>,
 }
@@ -219,11 +245,19 @@ impl Paths {
         let list = match &route_match.path {
             Matcher::Exact(path) => self.exact.entry(path.clone()).or_default(),
             Matcher::Prefix(path) => self.prefixes.entry(path.clone()).or_default(),
-            Matcher::TextPrefix(path) => self.text_prefixes.entry(path.clone()).or_default(),
-            Matcher::Pattern(..) | Matcher::Except(..) | Matcher::Begins(..) => &mut self.patterns,
+            Matcher::TextPrefix(path) => {
+                self.longest_text = self.longest_text.max(path.len());
+                self.text_prefixes.entry(path.clone()).or_default()
+            }
+            Matcher::Pattern(..) | Matcher::Except(..) | Matcher::Begins(..) | Matcher::Backtracking(..) => {
+                &mut self.patterns
+            }
             Matcher::Rest => &mut self.rest,
         };
-        let rival = list.iter().find(|other| other.has_same_conditions(&route_match)).map(|other| other.rule);
+        let rival = list.iter_mut().find(|other| other.has_same_conditions(&route_match)).map(|other| {
+            other.is_guarded |= route_match.is_guarded;
+            other.rule
+        });
         if rival.is_none() {
             list.insert(list.partition_point(|other| other.rank() <= route_match.rank()), route_match);
         }
@@ -235,16 +269,24 @@ impl Paths {
     }
 
     pub(super) fn find<'a>(&'a self, path: &str, request: &impl RequestInfo) -> Option<&'a RouteMatch> {
+        let found = self.best(path, request, true)?;
+        let strict = found.yields.then(|| self.best(path, request, false)).flatten();
+        // An expression that is still to be run may hide a guarded rule.
+        strict.filter(|strict| strict.is_guarded || strict.backtracking().is_some()).or(Some(found))
+    }
+
+    /// Finds the match with the highest precedence. Those that yield count only with `is_wide`.
+    fn best<'a>(&'a self, path: &str, request: &impl RequestInfo, is_wide: bool) -> Option<&'a RouteMatch> {
         let (canonical, alternatives) = (encoding::canonical(path), encoding::alternatives(path));
         let path = &*canonical;
         let first = |list: &'a Vec<RouteMatch>| {
-            list.iter().find(|route_match| route_match.matches(path, &alternatives, request))
+            list.iter().find(|it| (is_wide || !it.yields) && it.matches(path, &alternatives, request))
         };
         self.exact.get(path).and_then(first).or_else(|| {
             let mut prefixes = std::iter::once(path).chain(path.rmatch_indices('/').map(|(at, _)| &path[..at]));
             let prefix = prefixes.find_map(|prefix| first(self.prefixes.get(prefix)?));
             let shortest = prefix.map_or(0, |found| found.path.length()) + 1;
-            let longest = if self.text_prefixes.is_empty() { 0 } else { path.len() };
+            let longest = self.longest_text.min(path.len());
             let prefix =
                 (shortest..=longest).rev().find_map(|end| first(self.text_prefixes.get(&path[..end])?)).or(prefix);
             let pattern =

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use super::encoding::{canonical, decode, encode, is_unescaped};
+use super::encoding::{canonical, decode, encode_for_backend, is_unescaped};
 use super::matching::{Matcher, Pattern, RouteMatch};
 use super::rule::PathRewrite;
 
@@ -42,9 +42,18 @@ pub(super) fn matcher(path: &str, exact: bool) -> Result<Matcher, String> {
 }
 
 impl RouteMatch {
+    /// Returns the capture groups of a matched `path`, given as the client sent it.
+    pub fn groups(&self, path: &str) -> Vec<String> {
+        match &self.path {
+            Matcher::Pattern(pattern, _) | Matcher::Except(pattern, ..) => {
+                groups(pattern, &normalize(path).unwrap_or_default())
+            }
+            _ => Vec::new(),
+        }
+    }
+
     /// Rewrites a matched `path`, given as the client sent it.
     pub fn rewritten(&self, path: &str, new: &PathRewrite) -> String {
-        let is_url = new.is_url();
         let new = match (new, &self.path) {
             // The suffix keeps its escapes: many servers treat `a%2Fb` as one segment and `a/b` as two.
             (PathRewrite::Prefix(new), Matcher::Prefix(old)) => {
@@ -53,55 +62,22 @@ impl RouteMatch {
                     None => new.trim_end_matches('/').to_owned(),
                 }
             }
-            (PathRewrite::Groups(template), Matcher::Pattern(pattern, _) | Matcher::Except(pattern, ..)) => {
-                expand_groups(template, &groups(pattern, &normalize(path).unwrap_or_default()))
-            }
-            (PathRewrite::Groups(template), _) => expand_groups(template, &[]),
+            (PathRewrite::Groups(target), _) => return target.expand(&self.groups(path), "", &|_| String::new()),
             (PathRewrite::Whole(new) | PathRewrite::Prefix(new), _) => new.clone(),
         };
-        if new.starts_with('/') || is_url { new } else { format!("/{new}") }
+        if new.starts_with('/') { new } else { format!("/{new}") }
     }
 }
 
-impl PathRewrite {
-    /// Returns whether this is a `rewrite-target` with a scheme, which nginx turns into a redirect.
-    pub fn is_url(&self) -> bool {
-        matches!(self, Self::Groups(target) if target.starts_with("http://") || target.starts_with("https://"))
-    }
-
-    /// Returns whether this is a `rewrite-target` ending in `?`, which makes nginx drop the client's query.
-    pub fn drops_query(&self) -> bool {
-        matches!(self, Self::Groups(target) if target.ends_with('?'))
-    }
-}
-
-/// Returns the capture groups, in the client's encoding if the expression matches that.
+/// Returns the capture groups, of the decoded path as in nginx, unless the expression matches only an encoded form.
 fn groups(pattern: &Pattern, path: &str) -> Vec<String> {
     let capture = |text: &[u8], spell: fn(&[u8]) -> String| -> Option<Vec<String>> {
         let all = pattern.0.captures(text)?;
         Some(all.iter().map(|group| group.map(|group| spell(group.as_bytes())).unwrap_or_default()).collect())
     };
     let verbatim = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    capture(path.as_bytes(), verbatim)
+    capture(&decode(path), encode_for_backend)
+        .or_else(|| capture(path.as_bytes(), verbatim))
         .or_else(|| capture(canonical(path).as_bytes(), verbatim))
-        .or_else(|| capture(&decode(path), encode))
         .unwrap_or_default()
-}
-
-/// Replaces `$1` to `$9` in `template` with the capture groups.
-fn expand_groups(template: &str, groups: &[String]) -> String {
-    let mut parts = template.strip_suffix('?').unwrap_or(template).split('$');
-    let group = |n: usize| groups.get(n).map_or("", String::as_str);
-    let mut new = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        match part.get(..1).and_then(|digit| digit.parse().ok()) {
-            // Escape the capture, or a path could inject query parameters.
-            Some(n) if new.contains('?') => {
-                new.extend([&group(n).replace('&', "%26").replace('+', "%2B"), &part[1..]]);
-            }
-            Some(n) => new.extend([group(n), &part[1..]]),
-            None => new.extend(["$", part]),
-        }
-    }
-    new
 }

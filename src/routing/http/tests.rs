@@ -183,7 +183,9 @@ fn ingresses_share_hosts_and_oldest_wins_path() {
         yaml_object(
             "Ingress",
             name,
-            &format!("rules: [{{host: '{host}', http: {{paths: [{{path: {path}, backend: {backend}}}]}}}}]"),
+            &format!(
+                "rules: [{{host: '{host}', http: {{paths: [{{path: {path}, pathType: Prefix, backend: {backend}}}]}}}}]"
+            ),
         )
     };
     let rest = yaml_object("Ingress", "rest", &format!("defaultBackend: {backend}"));

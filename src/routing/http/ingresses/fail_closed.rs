@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::http::annotations::Annotations;
+use crate::http::expression::literal_prefix;
+use crate::http::matching::{Matcher, RouteMatch, intersection};
+use crate::http::rule::{Filter, Rule};
 use crate::reader::Object;
 
-use super::annotations::Annotations;
-use super::expression::literal_prefix;
-use super::ingresses::{IngressCompiler, IngressPath, fits, ingress_paths};
-use super::matching::{Matcher, RouteMatch, intersection};
-use super::rule::{Filter, Rule};
+use super::compiler::IngressCompiler;
+use super::paths::{IngressPath, fits, ingress_paths};
 
 impl IngressCompiler<'_, '_> {
     /// Responds with 503 to everything a rule might have matched, at the precedence that the rule would have had.
@@ -36,11 +37,14 @@ impl IngressCompiler<'_, '_> {
     /// Closes the paths of a guarded Ingress whose class does not exist, if other Ingresses in its namespace would
     /// serve them.
     pub(super) fn close_classless(&mut self, ingress: &Object, served: &[Object]) {
+        let annotations = Annotations::of(ingress, self.builder);
+        if !annotations.is_guarded() {
+            return;
+        }
         let neighbours = || served.iter().filter(|other| other.namespace() == ingress.namespace());
         let has_default = neighbours().any(|other| other.spec()["defaultBackend"].is_object());
         let hosts: BTreeSet<_> = neighbours().flat_map(ingress_paths).map(|entry| entry.host).collect();
         let is_served = |host: &str| has_default || hosts.iter().any(|other| intersection(other, host).is_some());
-        let annotations = Annotations::of(ingress);
         if fits(ingress, &annotations) {
             for entry in ingress_paths(ingress).iter().filter(|entry| is_served(entry.host)) {
                 self.close_path(ingress, &annotations, entry, "its class does not exist");

@@ -1,0 +1,91 @@
+//! Ingress compilation. All Ingresses share ports 80 and 443 on every node and on one LAN address.
+
+mod aliases;
+mod classes;
+mod compiler;
+mod fail_closed;
+mod paths;
+mod redirects;
+mod rules;
+mod tls;
+
+use skein_base::transport::Protocol;
+
+use crate::listen::Listen;
+use crate::reader::Object;
+
+use super::annotations::Annotations;
+use super::builder::Builder;
+
+pub use classes::admit;
+pub(crate) use classes::default_class;
+use compiler::IngressCompiler;
+pub(super) use paths::{IngressPath, ingress_paths};
+use rules::Job;
+
+pub(super) fn add(builder: &mut Builder) {
+    let (mut ours, mut classless) = classes::partition_by_class(builder);
+    aliases::expand(builder, &mut ours, &mut classless);
+    let address = ours
+        .iter()
+        .find_map(|ingress| builder.lan_address(&ingress.value["status"]["loadBalancer"]["ingress"][0]["ip"]));
+    let ports = |address| [80, 443].map(|port| (Listen::outside(Protocol::Tcp, address, port), port == 443));
+    let mut compiler = IngressCompiler::new(builder, [None, address].into_iter().flat_map(ports).collect());
+    let mut all: Vec<_> = ours.iter().map(|ingress| (ingress, compiler.annotations(ingress))).collect();
+    all.retain(|(ingress, annotations)| is_small_enough(&mut compiler, ingress, annotations));
+    all.iter().for_each(|(ingress, _)| compiler.certificates(ingress));
+    all.iter().for_each(|(ingress, _)| compiler.alias_certificates(ingress));
+    all.iter().for_each(|(ingress, _)| compiler.report_default_certificates(ingress));
+    all.sort_by_key(|(_, annotations)| annotations.canary.is_some());
+    all.iter().for_each(|(ingress, annotations)| add_paths(&mut compiler, ingress, annotations));
+    all.retain(|(_, annotations)| annotations.canary.is_none());
+    all.iter().for_each(|(ingress, annotations)| add_default_backend(&mut compiler, ingress, annotations));
+    all.iter().for_each(|(ingress, annotations)| compiler.edit_sites(ingress, annotations));
+    classless.iter().for_each(|ingress| compiler.close_classless(ingress, &ours));
+    add_redirects(&mut compiler, &all);
+    (builder.report.ingresses, builder.report.ingress_address) = (ours, address);
+}
+
+/// Returns whether an Ingress can be served. If not, reports that and closes what it guards.
+fn is_small_enough(compiler: &mut IngressCompiler, ingress: &Object, annotations: &Annotations) -> bool {
+    let fits = paths::fits(ingress, annotations);
+    if !fits {
+        compiler.builder.warn(
+            ingress,
+            "InvalidRule",
+            "the Ingress has too many paths and is not served; split it".into(),
+        );
+        if annotations.is_guarded() {
+            compiler.close_all(ingress, "it has too many paths", |_| true);
+        }
+    }
+    fits
+}
+
+fn add_paths(compiler: &mut IngressCompiler, ingress: &Object, annotations: &Annotations) {
+    annotations.effects.warnings.iter().for_each(|(reason, why)| compiler.builder.warn(ingress, reason, why.clone()));
+    let entries = ingress_paths(ingress);
+    for entry in &entries {
+        if let Err(why) = compiler.add_path(&Job { ingress, annotations, entry, paths: entries.len() }, true) {
+            compiler.builder.warn(ingress, "InvalidRule", why);
+        }
+    }
+}
+
+/// Lets a default backend serve the hosts that no rule names. Those of Ingresses without rules were added with the
+/// paths, and take precedence.
+fn add_default_backend(compiler: &mut IngressCompiler, ingress: &Object, annotations: &Annotations) {
+    if let Some(backend) = ingress.spec().get("defaultBackend").filter(|_| !ingress.spec()["rules"][0].is_null()) {
+        let entry = &IngressPath { host: "", is_alias: false, path: None, backend };
+        // A conflict with another default backend is not this Ingress's error.
+        compiler.add_path(&Job { ingress, annotations, entry, paths: 1 }, false).ok();
+    }
+}
+
+fn add_redirects(compiler: &mut IngressCompiler, all: &[(&Object, Annotations)]) {
+    let entries: Vec<_> = all.iter().flat_map(|(ingress, _)| ingress_paths(ingress)).collect();
+    let written = entries.iter().map(|entry| (entry.host, entry.written().unwrap_or_default())).collect();
+    for (ingress, annotations) in all.iter().filter(|(_, annotations)| !annotations.effects.is_closed) {
+        compiler.add_redirects(ingress, annotations, &written);
+    }
+}

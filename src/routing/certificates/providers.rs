@@ -152,10 +152,10 @@ impl DnsProvider {
         namespace == SYSTEM || lists(&self.wildcard_namespaces, namespace)
     }
 
-    /// Returns how many orders may use the provider at once. Some keep only the last one or two values.
+    /// Returns how many orders may use the provider at once. An acme-dns account keeps only its last two values.
     pub fn max_orders(&self) -> usize {
         match self.settings.as_ref().map(|settings| &settings.api) {
-            Ok(DnsApi::AcmeDns(..) | DnsApi::Webhook(_)) => 1,
+            Ok(DnsApi::AcmeDns(..)) => 1,
             _ => 4,
         }
     }

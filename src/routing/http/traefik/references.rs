@@ -33,7 +33,7 @@ pub fn of_ingress<'a>(
     let mut resolver = Resolver::new(builder, ingress);
     for reference in references {
         let middleware = resolver.by_reference(reference)?;
-        resolver.add(middleware)?;
+        resolver.add(&middleware)?;
     }
     Ok(resolver.steps)
 }
@@ -56,7 +56,7 @@ pub fn of_route(builder: &mut Builder, route: &Object) -> Extensions {
         let steps = all.entry(name.to_owned()).or_insert_with(|| {
             let mut resolver = Resolver::new(builder, route);
             let middleware = resolver.by_name(route.namespace(), name)?;
-            resolver.add(middleware).map(|()| resolver.steps)
+            resolver.add(&middleware).map(|()| resolver.steps)
         });
         size += steps.as_ref().map_or(0, |steps| steps.size);
         if size > MAX_OBJECT_BYTES {
@@ -113,20 +113,20 @@ impl<'a, 'b> Resolver<'a, 'b> {
         found.cloned().ok_or_else(|| format!("Middleware {}/{} does not exist", printable(namespace), printable(name)))
     }
 
-    fn add(&mut self, middleware: Rc<Object>) -> Result<(), String> {
+    fn add(&mut self, middleware: &Rc<Object>) -> Result<(), String> {
         self.count += 1;
         if self.count > MAX_MIDDLEWARES {
             return Err(format!("it has more than {MAX_MIDDLEWARES} Middlewares"));
         }
         if middleware.namespace() != self.user.namespace() {
-            check_sharing(&middleware)?;
+            check_sharing(middleware)?;
         }
         let failed = |why: String| format!("{} cannot be applied: {why}", middleware.title());
         if middleware.spec()["chain"].is_object() {
             check_fields(middleware.spec()).map_err(failed)?;
-            return self.add_chain(&middleware);
+            return self.add_chain(middleware);
         }
-        let mut steps = self.compiled(&middleware).map_err(failed)?;
+        let mut steps = self.compiled(middleware).map_err(failed)?;
         for filter in &mut steps.filters {
             // As in Traefik, each user of a limit counts its own requests.
             if let Filter::Limit(limits) = filter {
@@ -147,7 +147,7 @@ impl<'a, 'b> Resolver<'a, 'b> {
             let namespace = member["namespace"].as_str().filter(|it| !it.is_empty()).unwrap_or(chain.namespace());
             let name = text(&member["name"]);
             let found = if name.contains('@') { self.by_reference(name) } else { self.by_name(namespace, name) };
-            self.add(found.map_err(|why| format!("{} cannot be applied: spec.chain: {why}", chain.title()))?)?;
+            self.add(&found.map_err(|why| format!("{} cannot be applied: spec.chain: {why}", chain.title()))?)?;
         }
         self.chains.pop();
         Ok(())

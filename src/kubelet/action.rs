@@ -95,6 +95,16 @@ pub struct RegistryAuth {
     pub password: String,
 }
 
+impl RegistryAuth {
+    /// The user name by which Docker marks a password as an identity token.
+    pub const TOKEN_USER: &str = "<token>";
+
+    /// Returns credentials that consist of an OAuth identity token.
+    pub fn identity_token(password: String) -> Self {
+        Self { user: Self::TOKEN_USER.into(), password }
+    }
+}
+
 /// Omits the password, because steps are logged.
 impl std::fmt::Debug for RegistryAuth {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -120,6 +130,8 @@ pub struct SandboxSpec {
     pub at_most_once: bool,
     /// Sysctls for the pod's namespaces, with dot-separated names.
     pub sysctls: Vec<(String, String)>,
+    /// The handler of the pod's RuntimeClass, which runs its containers; `None` for the default runtime.
+    pub runtime: Option<String>,
 }
 
 /// Contents of a pod's resolv.conf.
@@ -212,6 +224,8 @@ pub struct ContainerSpec {
     pub mounts: Vec<MountSpec>,
     /// Paths of the mounts that receive later host mounts. `true` also propagates the container's mounts to the host.
     pub propagation: Vec<(String, bool)>,
+    /// Paths of the read-only mounts whose submounts are read-only too. With `true` the start fails if they cannot be.
+    pub recursive_read_only: Vec<(String, bool)>,
     /// Limits.
     pub resources: ResourceSpec,
     /// Host devices.
@@ -603,6 +617,13 @@ pub enum PodEvent {
         /// The probe's output. Reported on failure, or as a warning for a successful HTTP probe.
         message: String,
     },
+    /// A fault that does not stop the current step, for an Event.
+    Warning {
+        /// The Event's reason.
+        reason: &'static str,
+        /// The Event's message.
+        message: String,
+    },
     /// The pod was removed completely.
     PodRemoved,
 }
@@ -616,6 +637,9 @@ pub enum ImageError {
     NeverPull,
     /// The pull failed (`ErrImagePull`, then `ImagePullBackOff`).
     PullFailed,
+    /// As `PullFailed`, because the image cannot run on this node. The message starts with `image "NAME" has no build
+    /// for linux/ARCH`.
+    WrongPlatform,
 }
 
 /// Container labels that tie containers to pods. They are read back on adoption.
@@ -634,6 +658,10 @@ pub mod labels {
     pub const DEVICES: &str = "skein.dev/devices";
     /// The attempt.
     pub const ATTEMPT: &str = "skein.dev/attempt";
+    /// The image as the pod names it, on a container. Docker may know it only under a mirror's name.
+    pub const IMAGE: &str = "skein.dev/image";
+    /// The handler of the pod's RuntimeClass, on a sandbox.
+    pub const RUNTIME: &str = "skein.dev/runtime";
     /// The spec's hash.
     pub const HASH: &str = "skein.dev/hash";
     /// The pod's address, on a sandbox.

@@ -14,7 +14,7 @@ use super::persistent;
 use super::pod::{Context, PendingStep, Worker};
 use super::pull_secrets::credentials;
 use super::restart::Policy;
-use super::sandbox::sandbox_spec;
+use super::sandbox::{runtime_handler, sandbox_spec};
 use super::slot::{Kill, NextStart, RestartMode, Role};
 use super::tokens::TokenMinter;
 use super::volumes::volumes;
@@ -162,15 +162,16 @@ impl Worker {
             self.wake(at);
             return None;
         }
+        let runtime = match runtime_handler(cx.view, spec) {
+            Ok(runtime) => runtime,
+            Err(why) => return self.refuse_sandbox(cx, &why),
+        };
         let persistent = self.find_persistent(cx, pod)?;
         let volumes = self.resolve_volumes(cx, pod)?;
         if !self.host_network() && self.address.is_none() {
             self.address = cx.addresses.allocate(self.pod.uid);
             if self.address.is_none() {
-                let message = format!("Failed to create pod sandbox: no free address in {}", cx.config.pod_range);
-                self.note(cx, Warning, "FailedCreatePodSandBox", message);
-                self.sandbox_retry.fail(cx.now.mono);
-                return self.create_sandbox(cx, pod, spec);
+                return self.refuse_sandbox(cx, &format!("no free address in {}", cx.config.pod_range));
             }
         }
         self.volumes.written = Some(volumes.clone());
@@ -178,8 +179,16 @@ impl Worker {
         let sandbox = sandbox_spec(cx.config, pod, spec, address, [volumes, persistent].concat());
         Some((
             PendingStep::Sandbox,
-            PodStep::CreateSandbox(SandboxSpec { at_most_once: self.slot.is_some(), ..sandbox }),
+            PodStep::CreateSandbox(SandboxSpec { at_most_once: self.slot.is_some(), runtime, ..sandbox }),
         ))
+    }
+
+    /// Reports why the sandbox cannot be created, and schedules another try.
+    fn refuse_sandbox(&mut self, cx: &mut Context<'_>, why: &str) -> NextStep {
+        self.note(cx, Warning, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {why}"));
+        self.sandbox_retry.fail(cx.now.mono);
+        self.wake(self.sandbox_retry.pending(cx.now.mono)?);
+        None
     }
 
     /// Resolves the pod's persistent volumes. `FailedMount` is emitted only from the second try, since a new claim

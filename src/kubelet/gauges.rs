@@ -14,8 +14,10 @@ pub struct Gauges {
     pub memory: Option<u64>,
     /// The file system that holds pod volumes.
     pub volumes: Option<FsStats>,
-    /// The file system that holds images, writable layers and logs. Usually the same as `volumes`.
+    /// The file system that holds images and writable layers. Usually the same as `volumes`.
     pub containers: Option<FsStats>,
+    /// The file system that holds container logs, if the runtime keeps them apart from `containers`.
+    pub logs: Option<FsStats>,
     /// All images.
     pub images: Vec<Image>,
 }

@@ -121,9 +121,11 @@ impl Puller {
         Some(match kind {
             ImageError::InvalidName => ("InvalidImageName", invalid_name(image, message), None),
             ImageError::NeverPull => ("ErrImageNeverPull", never_pull(image), None),
-            ImageError::PullFailed if now < *at + ERR_IMAGE_PULL_DURATION => {
+            ImageError::PullFailed | ImageError::WrongPlatform if now < *at + ERR_IMAGE_PULL_DURATION => {
                 ("ErrImagePull", message.clone(), Some(*at + ERR_IMAGE_PULL_DURATION))
             }
+            // The leader recognizes this failure by the start of its message.
+            ImageError::WrongPlatform => ("ImagePullBackOff", message.clone(), None),
             ImageError::PullFailed => {
                 ("ImagePullBackOff", format!("Back-off pulling image {image:?}: ErrImagePull: {message}"), None)
             }

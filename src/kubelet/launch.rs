@@ -42,6 +42,7 @@ pub(super) fn container_spec(
         working_dir: container.working_dir.clone().filter(|d| !d.is_empty()),
         mounts: mounts(spec, container, &env)?,
         propagation: propagation(container),
+        recursive_read_only: recursive_read_only(container),
         resources: resources(spec, container, downward.capacity),
         security: security(downward.pod, spec, container, image_user)?,
         stdin: container.stdin.unwrap_or(false),
@@ -107,6 +108,14 @@ fn propagation(container: &Container) -> Vec<(String, bool)> {
     let mounts = container.volume_mounts.iter().flatten().filter_map(|mount| {
         let mode = mount.mount_propagation.as_deref().filter(|mode| *mode != "None")?;
         Some((absolute(&mount.mount_path), mode == "Bidirectional"))
+    });
+    mounts.collect()
+}
+
+fn recursive_read_only(container: &Container) -> Vec<(String, bool)> {
+    let mounts = container.volume_mounts.iter().flatten().filter_map(|mount| {
+        let mode = mount.recursive_read_only.as_deref().filter(|mode| *mode != "Disabled")?;
+        Some((absolute(&mount.mount_path), mode == "Enabled"))
     });
     mounts.collect()
 }

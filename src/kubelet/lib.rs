@@ -53,7 +53,7 @@ mod pod;
 mod pod_ref;
 mod pressure;
 mod probes;
-mod pull_secrets;
+pub mod pull_secrets;
 mod resize;
 mod resources;
 mod restart;

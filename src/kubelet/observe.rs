@@ -80,6 +80,7 @@ impl Worker {
                 }
             }
             PodEvent::Probed { id, ok, message } => self.on_probe_result(cx, &id, ok, &message),
+            PodEvent::Warning { reason, message } => self.note(cx, Warning, reason, message),
             PodEvent::Killed => self.on_fenced(cx),
             PodEvent::PodRemoved => {
                 if self.complete_step(|d| matches!(d, PendingStep::RemovePod { .. })).is_some() {
@@ -134,6 +135,7 @@ impl Worker {
         let (reason, text, error) = match kind {
             ImageError::InvalidName => ("InspectFailed", invalid_name(image, message), "InvalidImageName"),
             ImageError::NeverPull => ("ErrImageNeverPull", never_pull(image), "ErrImageNeverPull"),
+            ImageError::WrongPlatform => ("Failed", message.to_owned(), "ErrImagePull"),
             ImageError::PullFailed => ("Failed", format!("Failed to pull image {image:?}: {message}"), "ErrImagePull"),
         };
         self.note_on(cx, &name, Warning, reason, text);

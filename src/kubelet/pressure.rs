@@ -30,8 +30,8 @@ const MIN_IMAGE_AGE: Duration = Duration::from_secs(120);
 #[derive(Debug, Default)]
 pub(super) struct Pressure {
     memory: Signal,
-    /// Signals for the volume disk and the container disk, in that order.
-    disks: [Signal; 2],
+    /// Signals for the disks of volumes, containers and logs, in that order.
+    disks: [Signal; 3],
     /// Earliest time of the next memory and disk measurement, in that order.
     next: [Mono; 2],
     /// Images whose removal was requested since the disk got low, so that an unremovable one does not block the rest.
@@ -71,7 +71,7 @@ impl Pressure {
         workers: &BTreeMap<Uid, Worker>,
     ) -> Vec<HostAction> {
         self.memory.update(now.mono, options.min_free_memory, gauges.memory.unwrap_or(u64::MAX));
-        for (signal, space) in self.disks.iter_mut().zip([gauges.volumes, gauges.containers]) {
+        for (signal, space) in self.disks.iter_mut().zip([gauges.volumes, gauges.containers, gauges.logs]) {
             let (threshold, available) =
                 space.map_or((0, 0), |space| (disk_threshold(options, space), space.available));
             signal.update(now.mono, threshold, available);
@@ -138,7 +138,8 @@ impl Pressure {
             return over;
         }
         // Count only the usage on disks that are under pressure.
-        let under_pressure = self.disks.each_ref().map(|disk| disk.shortage.is_some());
+        let [volumes, containers, logs] = self.disks.each_ref().map(|disk| disk.shortage.is_some());
+        let under_pressure = [volumes, containers || logs];
         let used = disk_usage.iter().map(|(uid, disk_usage)| {
             let parts = [&disk_usage.volumes, &disk_usage.containers]
                 .into_iter()

@@ -1,4 +1,5 @@
-//! Registry credentials: selects the entries of a pod's `imagePullSecrets` that match an image.
+//! Registry credentials: parses the entries of a Docker config, such as a pod's `imagePullSecrets`, and selects those
+//! that match an image.
 
 use std::cmp::Reverse;
 
@@ -12,8 +13,10 @@ use skein_state::store::Snapshot;
 use super::action::RegistryAuth;
 use super::env::secret;
 
-/// The default registry, followed by its aliases.
-const HUB: [&str; 3] = ["docker.io", "index.docker.io", "registry-1.docker.io"];
+/// The default registry.
+pub const HUB: &str = "docker.io";
+/// The other names of the default registry.
+const HUB_ALIASES: [&str; 2] = ["index.docker.io", "registry-1.docker.io"];
 
 /// Returns the credentials for an image, longest path match first, and the names of missing Secrets.
 pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Vec<RegistryAuth>, Vec<&'a str>) {
@@ -26,9 +29,14 @@ pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Ve
             None => missing.push(name),
         }
     }
-    found.retain(|(scope, _)| matches_image(scope, image));
-    found.sort_by_key(|(scope, _)| Reverse(split_scope(scope).1.len()));
-    (found.into_iter().map(|(_, login)| login).collect(), missing)
+    (select(found, image), missing)
+}
+
+/// Returns the credentials whose scope matches an image, longest path first.
+pub fn select(mut entries: Vec<(String, RegistryAuth)>, image: &str) -> Vec<RegistryAuth> {
+    entries.retain(|(scope, _)| matches_image(scope, image));
+    entries.sort_by_key(|(scope, _)| Reverse(split_scope(scope).1.len()));
+    entries.into_iter().map(|(_, login)| login).collect()
 }
 
 /// Parses a Secret in either Docker config format into pairs of registry scope and credentials.
@@ -42,13 +50,22 @@ fn entries(secret: &Secret) -> Option<Vec<(String, RegistryAuth)>> {
     Some(all.as_object()?.iter().filter_map(|(scope, entry)| Some((scope.clone(), parse_auth(entry)?))).collect())
 }
 
-fn parse_auth(entry: &Value) -> Option<RegistryAuth> {
+/// Parses one entry of a Docker config.
+pub fn parse_auth(entry: &Value) -> Option<RegistryAuth> {
+    if let Some(token) = entry["identitytoken"].as_str().filter(|token| !token.is_empty()) {
+        return Some(RegistryAuth::identity_token(token.into()));
+    }
     let Some(auth) = entry["auth"].as_str().filter(|auth| !auth.is_empty()) else {
         return Some(RegistryAuth {
             user: entry["username"].as_str()?.into(),
             password: entry["password"].as_str()?.into(),
         });
     };
+    decode_auth(auth)
+}
+
+/// Decodes `USER:PASSWORD` in base64.
+pub fn decode_auth(auth: &str) -> Option<RegistryAuth> {
     // The `base64` command wraps long lines.
     let auth = auth.replace(['\r', '\n', '='], "");
     let auth = String::from_utf8(STANDARD_NO_PAD.decode(auth).ok()?).ok()?;
@@ -63,19 +80,25 @@ fn split_scope(scope: &str) -> (&str, &str) {
     (canonical(registry), path)
 }
 
-fn canonical(registry: &str) -> &str {
-    if HUB.contains(&registry) { HUB[0] } else { registry }
+/// Returns the usual name of a registry.
+pub fn canonical(registry: &str) -> &str {
+    if HUB_ALIASES.contains(&registry) { HUB } else { registry }
+}
+
+/// Splits an image reference into the usual name of its registry and the rest.
+pub fn split_image(image: &str) -> (&str, &str) {
+    let is_host =
+        |first: &str| first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase);
+    let (registry, rest) = image.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or((HUB, image));
+    (canonical(registry), rest)
 }
 
 /// Returns whether an image matches a scope: same port, same host (`*` is a wildcard within one label), and the scope's
 /// path as a prefix.
 fn matches_image(scope: &str, image: &str) -> bool {
-    let is_host =
-        |first: &str| first == "localhost" || first.contains(['.', ':']) || first.contains(char::is_uppercase);
-    let (registry, path) = image.split_once('/').filter(|(first, _)| is_host(first)).unwrap_or((HUB[0], image));
+    let (registry, path) = split_image(image);
     let (pattern, prefix) = split_scope(scope);
-    let [(pattern, wanted), (host, port)] =
-        [pattern, canonical(registry)].map(|at| at.split_once(':').unwrap_or((at, "")));
+    let [(pattern, wanted), (host, port)] = [pattern, registry].map(|at| at.split_once(':').unwrap_or((at, "")));
     let matches = |(pattern, part): (&str, &str)| match pattern.split_once('*') {
         Some((head, tail)) => part.strip_prefix(head).is_some_and(|rest| rest.ends_with(tail)),
         None => pattern == part,

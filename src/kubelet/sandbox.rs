@@ -4,7 +4,8 @@ use std::net::Ipv4Addr;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Sysctl};
 
-use skein_object::sysctl;
+use skein_object::{Key, classes, kinds, sysctl};
+use skein_state::store::Snapshot;
 
 use super::Config;
 use super::action::{DnsSpec, SandboxSpec, VolumeSpec};
@@ -42,6 +43,20 @@ pub(super) fn sandbox_spec(
         host_aliases,
         at_most_once: false,
         sysctls,
+        runtime: None,
+    }
+}
+
+/// Returns the handler of a pod's RuntimeClass.
+///
+/// # Errors
+/// Returns upstream's message if the class was deleted. The pod must not run without the isolation that it asked for.
+pub(super) fn runtime_handler(view: &Snapshot, spec: &PodSpec) -> Result<Option<String>, String> {
+    let Some(name) = spec.runtime_class_name.as_deref().filter(|name| !name.is_empty()) else { return Ok(None) };
+    match view.get(&Key::cluster(&kinds::RUNTIME_CLASS, name)) {
+        Some(class) => Ok(class.value()["handler"].as_str().map(str::to_owned)),
+        None if classes::IMPLICIT_RUNTIMES.contains(&name) => Ok(Some(name.into())),
+        None => Err(format!("runtimeclass.node.k8s.io {name:?} not found")),
     }
 }
 

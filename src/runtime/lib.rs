@@ -23,11 +23,16 @@ mod noop;
 pub use docker::Docker;
 pub use noop::NoopRuntime;
 
+/// The parent cgroup of all pods under Docker's cgroupfs driver.
+const PODS_CGROUP: &str = "skein";
+/// The parent cgroup of all pods under Docker's systemd driver.
+const PODS_SLICE: &str = "skein.slice";
+
 /// Returns the parent cgroups of an at-most-once pod, relative to the root of a hierarchy. The first is for Docker's
 /// cgroupfs driver, the second for its systemd driver, where a dash in a name means one level down.
 pub fn cgroup_parents(pod: Uid) -> [String; 2] {
     let plain = pod.to_string();
-    [format!("skein/{plain}"), format!("skein.slice/skein-{}.slice", plain.replace('-', "_"))]
+    [format!("{PODS_CGROUP}/{plain}"), format!("{PODS_SLICE}/skein-{}.slice", plain.replace('-', "_"))]
 }
 
 /// A container runtime. It sends observations on the channel passed to its constructor.

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use skein_kubelet::action::{Action, Observation};
 use skein_kubelet::contract::{Behaviour, Driver, Program};
-use skein_runtime::docker::Config;
+use skein_runtime::docker::{Config, RegistryFiles};
 use skein_runtime::{Docker, Runtime};
 
 use crate::host;
@@ -100,8 +100,13 @@ fn start_agent(dir: &std::path::Path) -> (tokio::runtime::Runtime, Arc<Docker>, 
         let _within = runtime.enter();
         Arc::new(Docker::new(config, out, CancellationToken::new()))
     };
+    docker.set_registry_files(registry_files(dir));
     runtime.spawn(docker.clone().run());
     (runtime, docker, observations)
+}
+
+pub fn registry_files(dir: &std::path::Path) -> RegistryFiles {
+    RegistryFiles { registries: dir.join("registries.yaml"), docker_config: dir.join("config.json") }
 }
 
 /// A root file system with a shell and a little web server, as a tar archive.

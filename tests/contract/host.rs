@@ -12,6 +12,8 @@ pub const DIR: &str = "SKEIN_CONTRACT_FOLDER";
 pub const OUTSIDE: &str = "SKEIN_CONTRACT_OUTSIDE";
 /// The addresses of the host and of the outside peer.
 pub const ADDRESSES: (&str, &str) = ("10.203.0.1", "10.203.0.254");
+/// A second name of the daemon's runtime.
+pub const RUNTIME: &str = "second";
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -116,7 +118,11 @@ fn await_daemon(dir: &Path) -> bool {
 fn spawn_daemon(dir: &Path, wrapper: &[&str]) -> Child {
     let log = fs::OpenOptions::new().create(true).append(true).open(dir.join("log")).expect("a log");
     let mut words: Vec<String> = wrapper.iter().map(|w| (*w).to_owned()).collect();
-    words.extend(["dockerd", "--live-restore", "--userland-proxy=false"].map(str::to_owned));
+    // The soft limit is that of a systemd service.
+    words.extend(
+        ["prlimit", "--nofile=1024:", "dockerd", "--live-restore", "--userland-proxy=false"].map(str::to_owned),
+    );
+    words.push(format!("--add-runtime={RUNTIME}=runc"));
     for (flag, path) in [("--data-root", "data"), ("--exec-root", "exec"), ("--pidfile", "pid")] {
         words.extend([flag.to_owned(), dir.join(path).display().to_string()]);
     }

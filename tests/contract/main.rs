@@ -6,11 +6,14 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod driver;
+mod equipment;
 mod faulty_daemon;
 mod host;
 mod images;
 mod network;
 mod pods;
+mod pulls;
+mod registry;
 mod secrets;
 mod speed;
 
@@ -34,6 +37,11 @@ fn docker_connects_and_equips_pods() {
     TestHost::new().run("pods_inside");
 }
 
+#[test]
+fn docker_pulls_images_and_adapts_to_its_host() {
+    TestHost::new().run("images_inside");
+}
+
 /// Not part of CI, because the results depend on the machine's load.
 #[test]
 #[ignore = "a measurement: run it on a quiet machine"]
@@ -51,12 +59,17 @@ fn the_contract_inside() {
 #[ignore = "run by docker_connects_and_equips_pods"]
 fn pods_inside() {
     run(
-        &[network::SCENARIOS, pods::SCENARIOS, images::SCENARIOS, faulty_daemon::SCENARIOS, secrets::SCENARIOS]
-            .concat(),
+        &[network::SCENARIOS, pods::SCENARIOS, faulty_daemon::SCENARIOS, secrets::SCENARIOS].concat(),
         |driver, scenario| {
             scenario(driver);
         },
     );
+}
+
+#[test]
+#[ignore = "run by docker_pulls_images_and_adapts_to_its_host"]
+fn images_inside() {
+    run(&[equipment::SCENARIOS, images::SCENARIOS, pulls::SCENARIOS].concat(), |driver, scenario| scenario(driver));
 }
 
 #[test]

@@ -176,7 +176,7 @@ fn mounting_the_data_dir_needs_permission(driver: &mut DockerDriver) {
         let mut spec = pod.container("curious", 0, &Behaviour::Run);
         spec.mounts = mount(name, sub_path);
         let (created, why) = pod.fails_to_start(spec);
-        let reason = if name == "own" { "leads out of its volume" } else { "exposes the agent's data directory" };
+        let reason = if name == "own" { "leads out of its volume" } else { "the agent's data directory" };
         assert!(!created && why.contains(reason), "{name} {sub_path}: {why}");
     }
     for (name, may_mount_data_dir, file) in [("own", false, "/own/link"), ("link", true, "/link/pods")] {
@@ -214,10 +214,9 @@ fn mounts_propagate_as_requested(driver: &mut DockerDriver) {
         |id: &str, script: &str| pod.probe(id, ProbeHandler::Exec { command: shell(script) }, PROBE_TIMEOUT).1;
     assert_eq!(run(&ids[0], "mount -t tmpfs tmpfs /s/disk && echo > /s/disk/new"), "");
     let seen = (shared.join("disk/new").exists(), run(&ids[1], "ls /s/disk"), run(&ids[2], "ls /s/disk"));
+    nix::mount::umount(&shared.join("disk")).ok();
     pod.remove();
-    for mount in [shared.join("disk"), shared] {
-        nix::mount::umount(&mount).ok();
-    }
+    assert!(nix::mount::umount(&shared).is_err(), "the mount that made the path shared must go with the pod");
     assert_eq!(seen, (true, "new\n".into(), String::new()));
 }
 

@@ -6,6 +6,7 @@
 import base64
 import hashlib
 import json
+import platform
 import subprocess
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -21,7 +22,8 @@ def part(media, content):
 
 
 layer = part("image.rootfs.diff.tar", subprocess.check_output(["tar", "-C", sys.argv[1], "-c", "bin"]))
-config = {"os": "linux", "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}, "config": {}}
+config = {"os": "linux", "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[platform.machine()],
+          "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}, "config": {}}
 blobs["1"] = json.dumps({"schemaVersion": 2, "mediaType": MANIFEST, "layers": [layer],
                          "config": part("container.image.v1+json", json.dumps(config).encode())}).encode()
 part("", blobs["1"])
@@ -29,9 +31,11 @@ part("", blobs["1"])
 
 class Registry(BaseHTTPRequestHandler):
     def handle(self):
-        # Docker tries TLS first, and would wait 10 s for an answer to that.
+        # Docker tries TLS first. With the containerd image store it tries HTTP only after an answer in HTTP.
         if self.rfile.peek(1)[:1].isalpha():
             super().handle()
+        else:
+            self.wfile.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")
 
     def do_GET(self):
         known = self.headers["Authorization"] == f"Basic {base64.b64encode(sys.argv[2].encode()).decode()}"

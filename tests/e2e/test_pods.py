@@ -18,7 +18,7 @@ from testnet import (ROOT, RUN, Prober, address, boot, create, docker, get, is_r
 HOST = RUN / "n1"
 MANIFESTS = ROOT / "testnet/manifests"
 SETTINGS = {"allowed-unsafe-sysctls": ["net.core.*"], "pids-limit": 64, "devices": ["example.com/fuse=/dev/fuse"],
-            "static-pods": str(HOST / "static")}
+            "static-pods": str(HOST / "static"), "registries": str(HOST / "registries.yaml")}
 # One of three such letters in a row is written in another way by each of base64's alphabets.
 PASSWORD = "what???~~~"
 
@@ -176,18 +176,32 @@ class Story(unittest.TestCase):
         (folder / "queue").write_text("15")
         eventually("workers for all", lambda: sizes() == [2, 3, 2])
 
+    def test_06b_a_runtime_class_needs_its_runtime(self):
+        run("usual", runtimeClassName="runc")
+        run("graphic", runtimeClassName="nvidia")
+        self.assertEqual(inside("usual", "echo in"), "in")
+        says("graphic", 'no runtime for "nvidia" is configured')
+
     def test_07_a_private_image_comes_with_a_password_and_goes_when_the_disk_is_full(self):
         registry = f"127.0.0.1:{self.serve('registry.py', RUN / 'images/web-1', f'goose:{PASSWORD}')}"
         for name, password in (("wrong", "guess"), ("right", PASSWORD)):
             kubectl("create", "secret", "docker-registry", name, f"--docker-server={registry}", "--docker-username=goose", f"--docker-password={password}")
         private = {"image": f"{registry}/private:1"}
         run("stranger", container=private, imagePullSecrets=[{"name": "wrong"}, {"name": "gone"}])
-        says("stranger", "unauthorized")
+        says("stranger", "ErrImagePull")
         says("stranger", "Unable to retrieve some image pull secrets (gone)")
         run("member", container=private, imagePullSecrets=[{"name": "wrong"}, {"name": "right"}])
         self.assertEqual(inside("member", "echo in"), "in")
         eventually("the node to have it", lambda: private["image"] in str(get("node", "n1")["status"]["images"]))
         kubectl("delete", "pod", "stranger", "member")
+
+        (HOST / "kubelet").mkdir(exist_ok=True)
+        (HOST / "kubelet/config.json").write_text(json.dumps({"auths": {registry: {"username": "goose", "password": PASSWORD}}}))
+        (HOST / "registries.yaml").write_text(f"mirrors:\n  '127.0.0.1:1':\n    endpoint: ['http://{registry}']\nconfig:\n")
+        run("mirrored", container={"image": "127.0.0.1:1/other:1"})
+        self.assertEqual(inside("mirrored", "cat /etc/hostname"), "mirrored")
+        says("mirrored", 'registries.yaml: the file: unknown key "config"')
+        kubectl("delete", "pod", "mirrored")
 
         run("writes")
         inside("writes", "head -c 50000000 /dev/zero >/tmp/much")
@@ -197,7 +211,7 @@ class Story(unittest.TestCase):
         restart({"least-disk": "1000Ti"})
         says("writes", "The node was low on resource: ephemeral-storage")
         images = docker("images", "--format", "{{.Repository}}:{{.Tag}}").split()
-        self.assertEqual((private["image"] in images, "web:2" in images, condition("DiskPressure")), (False, True, "True"))
+        self.assertEqual(([name for name in images if name.startswith("127.")], "web:2" in images, condition("DiskPressure")), ([], True, "True"))
         eventually("its files to go", lambda: not docker("ps", "-aq", "--filter", "label=io.kubernetes.pod.name=writes").strip())
         run("late")
         says("late", "node.kubernetes.io/disk-pressure")

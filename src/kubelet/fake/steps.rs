@@ -199,7 +199,8 @@ impl FakeRuntime {
         };
         let pulls = (always || !local) && !never;
         if let (true, Some(error)) = (pulls, &found.pull_error) {
-            return failed(ImageError::PullFailed, error);
+            let is_foreign = error.contains("has no build for");
+            return failed(if is_foreign { ImageError::WrongPlatform } else { ImageError::PullFailed }, error);
         }
         found.local = true;
         let id = format!("sha256:{image}");

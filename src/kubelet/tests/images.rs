@@ -66,6 +66,19 @@ fn failed_pull_is_retried_with_backoff() {
 }
 
 #[test]
+fn a_foreign_architecture_starts_the_message_in_both_states() {
+    let message = "image \"web:1\" has no build for linux/amd64: it is built for linux/arm64";
+    let mut harness = Harness::new();
+    harness.fake.set_image("web:1", absent(Some(message)));
+    harness.pod("web", web());
+    for reason in ["ErrImagePull", "ImagePullBackOff"] {
+        harness.secs(3);
+        assert_eq!(harness.container("web")["state"]["waiting"], json!({"reason": reason, "message": message}));
+    }
+    assert_eq!(harness.events("web")[1], format!("Failed: {message}"));
+}
+
+#[test]
 fn changed_image_is_tried_immediately() {
     let mut harness = Harness::new();
     harness.fake.set_image("web:1", absent(Some("manifest unknown")));

@@ -13,6 +13,7 @@ mod probing;
 mod resizing;
 mod restart_rules;
 mod run_leases;
+mod runtime_classes;
 mod shutdown;
 mod termination;
 mod tokens;

@@ -114,3 +114,13 @@ fn pod_over_its_storage_limit_is_evicted() {
         assert_eq!(harness.status("web")["message"], why);
     }
 }
+
+#[test]
+fn a_full_log_disk_is_pressure_but_costs_no_image() {
+    let mut harness = Harness::new();
+    harness.secs(200);
+    let image = Image { id: "old".into(), names: vec![], size: MI, unused_since: Some(world::at(10).wall) };
+    let [containers, logs] = [9_000, 1].map(|mi| Some(FsStats { capacity: 10_000 * MI, available: mi * MI }));
+    harness.inject(Observation::Gauged(Gauges { containers, logs, images: vec![image], ..Gauges::default() }));
+    assert!(condition(&harness, 1) == "True" && harness.host_actions.is_empty());
+}

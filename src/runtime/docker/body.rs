@@ -11,12 +11,15 @@ use bollard::models::{
 use skein_kubelet::action::{ContainerSpec, PodRef, ResourceSpec, SandboxSpec, labels};
 use skein_kubelet::devices::{Device, DevicePart};
 
-use crate::cgroup_parents;
+use crate::{PODS_CGROUP, PODS_SLICE, cgroup_parents};
 
 /// The lowest memory limit that Docker accepts.
 const MIN_MEMORY_BYTES: i64 = 6 << 20;
 /// The kubelet's `cpuCFSQuotaPeriod`, in microseconds.
 const CPU_PERIOD: i64 = 100_000;
+
+/// The label by which a container opts out of Watchtower, which would replace it behind the kubelet's back.
+const WATCHTOWER: &str = "com.centurylinklabs.watchtower.enable";
 
 /// Value of [`labels::TYPE`] for a sandbox.
 pub const SANDBOX: &str = "sandbox";
@@ -49,6 +52,7 @@ pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> Con
     if let Some(address) = spec.address {
         labels.insert(labels::ADDRESS.into(), address.to_string());
     }
+    labels.extend(spec.runtime.clone().map(|handler| (labels::RUNTIME.into(), handler)));
     let host = HostConfig {
         network_mode: Some(if spec.address.is_some() { "none" } else { "host" }.into()),
         ipc_mode: Some("shareable".into()),
@@ -86,6 +90,7 @@ pub fn container(
     let mut labels = pod_labels(node, pod, CONTAINER);
     labels.insert(labels::CONTAINER_NAME.into(), spec.name.clone());
     labels.insert(labels::ATTEMPT.into(), spec.attempt.to_string());
+    labels.insert(labels::IMAGE.into(), spec.image.clone());
     labels.insert(labels::HASH.into(), spec.hash.clone());
     labels.insert(labels::TERMINATION_MESSAGE_PATH.into(), spec.termination_message_path.clone());
     labels.extend(spec.message_from_log.then(|| (labels::MESSAGE_FROM_LOG.into(), "true".into())));
@@ -117,7 +122,8 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
     let join = Some(format!("container:{sandbox}"));
     let of_host = |wanted: bool| wanted.then(|| "host".to_owned());
     let ContainerUpdateBody { memory, memory_swap, cpu_period, cpu_quota, cpu_shares, .. } = limits(resources);
-    let log = HashMap::from([("max-size".into(), "10m".into()), ("max-file".into(), "2".into())]);
+    let log = [("max-size", "10m"), ("max-file", "2"), ("compress", "false")];
+    let log = HashMap::from(log.map(|(name, value)| (name.into(), value.into())));
     HostConfig {
         network_mode: join.clone(),
         ipc_mode: of_host(security.host_ipc).or(join),
@@ -135,7 +141,8 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
         cap_drop: Some(security.drop_capabilities.clone()),
         group_add: Some(security.groups.iter().map(i64::to_string).collect()),
         security_opt: security.no_new_privileges.then(|| vec!["no-new-privileges".into()]),
-        log_config: Some(HostConfigLogConfig { typ: Some("json-file".into()), config: Some(log) }),
+        // The driver `json-file` replaces bytes that are not UTF-8.
+        log_config: Some(HostConfigLogConfig { typ: Some("local".into()), config: Some(log) }),
         ..with_devices(&spec.devices, never_restarted())
     }
 }
@@ -179,13 +186,15 @@ fn cpu_quota(nano_cpus: i64) -> i64 {
     (nano_cpus / (1_000_000_000 / CPU_PERIOD)).clamp(1_000, 1 << 40)
 }
 
-/// Places a container of an at-most-once pod under the pod's own cgroup, where the pod fencer finds it.
-pub fn with_cgroup_parent(body: ContainerCreateBody, pod: &PodRef, systemd: bool) -> ContainerCreateBody {
-    let [plain, slice] = cgroup_parents(pod.uid);
-    let parent = match slice.rsplit_once('/') {
-        Some((_, slice)) if systemd => slice.to_owned(),
-        _ => format!("/{plain}"),
-    };
+/// Places a container under the cgroup of all pods or, for an at-most-once pod, under that pod's own, where the pod
+/// fencer finds it.
+pub fn with_cgroup_parent(
+    body: ContainerCreateBody,
+    at_most_once: Option<&PodRef>,
+    systemd: bool,
+) -> ContainerCreateBody {
+    let [plain, slice] = at_most_once.map_or([PODS_CGROUP.into(), PODS_SLICE.into()], |pod| cgroup_parents(pod.uid));
+    let parent = if systemd { slice.rsplit('/').next().unwrap_or_default().to_owned() } else { format!("/{plain}") };
     let host = HostConfig { cgroup_parent: Some(parent), ..body.host_config.unwrap_or_default() };
     ContainerCreateBody { host_config: Some(host), ..body }
 }
@@ -211,6 +220,7 @@ fn never_restarted() -> HostConfig {
 fn pod_labels(node: &str, pod: &PodRef, kind: &str) -> HashMap<String, String> {
     HashMap::from([
         (labels::NODE.into(), node.into()),
+        (WATCHTOWER.into(), "false".into()),
         (labels::TYPE.into(), kind.into()),
         (labels::POD_UID.into(), pod.uid.to_string()),
         (labels::POD_NAME.into(), pod.name.clone()),
@@ -302,6 +312,20 @@ mod tests {
             let host = body.host_config.unwrap();
             assert_eq!(host.cpu_quota, Some(quota.min(1 << 40)), "{cores}");
             assert_eq!((host.memory, host.memory_swap), (Some(6 << 20), Some(6 << 20)));
+        }
+    }
+
+    #[test]
+    fn all_pods_are_below_one_cgroup() {
+        let (pod, uid) = (pod(), pod().uid.to_string());
+        for (at_most_once, systemd, expected) in [
+            (None, false, "/skein".to_owned()),
+            (None, true, "skein.slice".to_owned()),
+            (Some(&pod), false, format!("/skein/{uid}")),
+            (Some(&pod), true, format!("skein-{}.slice", uid.replace('-', "_"))),
+        ] {
+            let body = with_cgroup_parent(ContainerCreateBody::default(), at_most_once, systemd);
+            assert_eq!(body.host_config.unwrap().cgroup_parent, Some(expected));
         }
     }
 

@@ -4,7 +4,8 @@ use std::path::Path;
 
 use super::client::Client;
 use super::error::Error;
-use super::{Config, body, images, log_links, mounts, remove_bridge};
+use super::pulled::PulledImages;
+use super::{Config, body, host_paths, images, log_links, mounts, parent_cgroup, remove_bridge};
 
 /// Removes the node's containers and their bridge, then calls [`remove_leftovers`].
 ///
@@ -18,19 +19,27 @@ pub async fn remove_all(config: &Config, force: bool) -> Result<(), String> {
     remove_leftovers(&config.socket, &config.dir).await
 }
 
-/// Removes what outlives a node's pods: their mounts, their log links and, if Docker responds, the images pulled for them.
+/// Removes what outlives a node's pods: their mounts, log links and slices and, if Docker responds, the images pulled for them.
 ///
 /// # Errors
 /// Returns a one-line message if something is still mounted.
 pub async fn remove_leftovers(socket: &Path, dir: &Path) -> Result<(), String> {
     log_links::remove_all(dir);
     if let Ok(client) = Client::connect(socket).await {
-        let pulled = std::fs::read_dir(dir.join("pulled")).into_iter().flatten().flatten();
-        for image in pulled.filter_map(|file| file.file_name().into_string().ok()).chain([images::pause()]) {
-            // Fails if another user's container uses the image.
-            client.remove_image(&image).await.ok();
+        let pulled = PulledImages::of(dir);
+        // An image stays if another user's container uses it.
+        for id in pulled.ids() {
+            pulled.remove(&client, &id).await.ok();
+        }
+        client.remove_image(&images::pause()).await.ok();
+    }
+    for pod in std::fs::read_dir(dir.join("pods")).into_iter().flatten().flatten() {
+        if let Ok(uid) = pod.file_name().to_string_lossy().parse() {
+            parent_cgroup::remove_of_pod(uid).await;
         }
     }
+    parent_cgroup::remove_of_all().await;
+    host_paths::remove_shared_mounts(dir);
     let Ok(pods) = dir.join("pods").canonicalize() else { return Ok(()) };
     mounts::unmount_below(&pods).map_err(|error| error.to_string())
 }

@@ -6,19 +6,19 @@ use std::time::Duration;
 
 use bollard::auth::DockerCredentials;
 use bollard::models::{
-    ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ContainerUpdateBody, EventMessage, ImageInspect,
-    ImageSummary, SystemInfo,
+    ContainerCreateBody, ContainerInspectResponse, ContainerSummary, ContainerUpdateBody, CreateImageInfo,
+    EventMessage, ImageInspect, ImageSummary, SystemInfo,
 };
 use bollard::query_parameters::{
     CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, InspectContainerOptions,
     ListContainersOptionsBuilder, ListImagesOptions, LogsOptions, RemoveContainerOptionsBuilder, RemoveImageOptions,
-    ResizeContainerTTYOptionsBuilder, StopContainerOptionsBuilder,
+    ResizeContainerTTYOptionsBuilder, StopContainerOptionsBuilder, TagImageOptionsBuilder,
 };
 use futures_util::stream::BoxStream;
-use futures_util::{FutureExt as _, Stream, StreamExt};
+use futures_util::{FutureExt as _, StreamExt, TryStreamExt as _};
 
 use skein_io::Streams;
-use skein_kubelet::action::RegistryAuth;
+use skein_kubelet::action::{RegistryAuth, labels};
 
 use super::error::Error;
 use super::hijack::{self, Hijacked};
@@ -28,8 +28,6 @@ use super::quirks::{DETACH_KEYS, fix_podman_states, url_safe_login, versioned};
 pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for calls that create, start or remove something. On a small machine, dozens of starts may be queued ahead.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
-/// An image pull fails after this long without progress.
-const PULL_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A connection to the daemon. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -184,34 +182,51 @@ impl Client {
             .map(drop)
     }
 
-    /// Pulls an image; `reference` has a tag or a digest.
-    pub async fn pull(&self, reference: &str, login: Option<&RegistryAuth>) -> Result<(), Error> {
+    /// Returns whether any container, running or not, was created from an image.
+    pub async fn is_image_used(&self, id: &str) -> Result<bool, Error> {
+        Ok(self.list(&[]).await?.iter().any(|container| container.image_id.as_deref() == Some(id)))
+    }
+
+    /// Gives an image another name; `reference` has a tag.
+    pub async fn tag(&self, id: &str, reference: &str) -> Result<(), Error> {
+        let (repository, tag) = reference.rsplit_once(':').unwrap_or((reference, "latest"));
+        let options = TagImageOptionsBuilder::default().repo(repository).tag(tag).build();
+        self.call("tag an image", WRITE_TIMEOUT, self.docker.tag_image(id, Some(options))).await
+    }
+
+    /// Pulls an image; `reference` has a tag or a digest. The image is present only if the stream of progress messages
+    /// ends without an error. The stream has no timeout.
+    pub fn pull(&self, reference: &str, login: Option<&RegistryAuth>) -> BoxStream<'_, Result<CreateImageInfo, Error>> {
         let options = CreateImageOptionsBuilder::default().from_image(reference).build();
-        let credentials = login.cloned().map(|RegistryAuth { user, password }| DockerCredentials {
-            username: Some(user),
-            password: Some(password),
-            ..DockerCredentials::default()
-        });
-        self.drain(self.docker.create_image(Some(options), None, credentials)).await
+        let messages = self.docker.create_image(Some(options), None, login.map(credentials));
+        messages.map_err(|error| Error::classify(&self.socket, error)).boxed()
+    }
+
+    /// Asks an image's registry for the architectures that it lists.
+    pub async fn architectures(&self, reference: &str, login: Option<&RegistryAuth>) -> Result<Vec<String>, Error> {
+        let call = self.docker.inspect_registry_image(reference, login.map(credentials));
+        let found = self.call("inspect an image in its registry", WRITE_TIMEOUT, call).await?;
+        Ok(found.platforms.into_iter().filter_map(|platform| platform.architecture).collect())
     }
 
     /// Imports a tar archive of a root file system as an image. Podman accepts the tag only as part of the reference.
     pub async fn import(&self, reference: &str, archive: Vec<u8>) -> Result<(), Error> {
         let options = CreateImageOptionsBuilder::default().from_src("-").repo(reference).build();
-        self.drain(self.docker.create_image(Some(options), Some(bollard::body_full(archive.into())), None)).await
+        let messages = self.docker.create_image(Some(options), Some(bollard::body_full(archive.into())), None);
+        self.call("import an image", WRITE_TIMEOUT, messages.try_for_each(|_| std::future::ready(Ok(())))).await
     }
 
-    /// Drains a progress stream. The image is present only if the stream ends without an error.
-    async fn drain<T>(&self, stream: impl Stream<Item = Result<T, bollard::errors::Error>>) -> Result<(), Error> {
-        let mut stream = std::pin::pin!(stream);
-        loop {
-            match tokio::time::timeout(PULL_IDLE_TIMEOUT, stream.next()).await {
-                Ok(None) => return Ok(()),
-                Ok(Some(Ok(_))) => {}
-                Ok(Some(Err(error))) => return Err(Error::classify(&self.socket, error)),
-                Err(_) => return Err(Error::Timeout { what: "make progress on an image", limit: PULL_IDLE_TIMEOUT }),
-            }
-        }
+    /// Returns whether the daemon knows recursively read-only mounts, which came with API version 1.44.
+    pub fn has_recursive_read_only(&self) -> bool {
+        let version = self.docker.client_version();
+        (version.major_version, version.minor_version) >= (1, 44)
+    }
+
+    /// Returns whether the log driver `local` omits the newline after a line that it split, as it does before API
+    /// version 1.42.
+    pub fn omits_newlines(&self) -> bool {
+        let version = self.docker.client_version();
+        (version.major_version, version.minor_version) < (1, 42)
     }
 
     /// Opens a container's log.
@@ -318,6 +333,20 @@ impl Client {
             Err(_) => Err(Error::Timeout { what, limit }),
         }
     }
+}
+
+fn credentials(login: &RegistryAuth) -> DockerCredentials {
+    let (username, password) = (Some(login.user.clone()), Some(login.password.clone()));
+    if login.user == RegistryAuth::TOKEN_USER {
+        return DockerCredentials { identitytoken: password, ..DockerCredentials::default() };
+    }
+    DockerCredentials { username, password, ..DockerCredentials::default() }
+}
+
+/// Returns the reference of a container's image as its pod names it.
+pub(super) fn image_of(found: &ContainerInspectResponse) -> String {
+    let created_from = || found.config.as_ref()?.image.as_deref();
+    label_of(found, labels::IMAGE).or_else(created_from).unwrap_or_default().to_owned()
 }
 
 pub(super) fn label_of<'a>(found: &'a ContainerInspectResponse, name: &str) -> Option<&'a str> {

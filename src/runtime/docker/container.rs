@@ -1,5 +1,6 @@
 //! Starts, stops and removes containers, and reports their exits.
 
+use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,7 +10,9 @@ use skein_kubelet::action::{ContainerSpec, Exit, PodEvent, PodRef, labels};
 
 use super::client::{Client, label_of};
 use super::error::Error;
-use super::{Engine, blocking, body, host_paths, lock, logs, mounts, now, wall, worker};
+use super::host_paths::Usage;
+use super::volumes::PodDir;
+use super::{Engine, blocking, body, equip, host_paths, images, lock, logs, mounts, now, wall, worker};
 
 /// A failed start: the error, and whether the container was created.
 struct StartFailure {
@@ -44,6 +47,7 @@ impl Engine {
             }
         };
         self.remember(pod, &found);
+        self.weigh(pod.uid).await;
         let started = wall(state_of(&found).started_at.as_deref());
         let image_id = found.image.clone().unwrap_or_default();
         self.report(pod, PodEvent::ContainerStarted { name, attempt, id: id.clone(), image_id, started }).await;
@@ -69,16 +73,8 @@ impl Engine {
         let client = self.client()?;
         let sandbox = self.with_pod(pod.uid, |pod_state| pod_state.sandbox.clone());
         let sandbox = sandbox.ok_or_else(|| Error::Files("the pod has no sandbox".into()))?;
-        let mounts = self.mounts(pod, &spec).await?;
-        let (mounts, binds) = self.relabel(pod, &spec, mounts);
         let name = body::container_name(pod, &spec.name, spec.attempt);
-        let mut body = self.with_cgroup_parent(
-            pod,
-            spec.at_most_once,
-            body::container(&self.config.node, pod, &spec, &sandbox, mounts),
-        );
-        body.host_config.get_or_insert_default().binds = Some(binds).filter(|binds| !binds.is_empty());
-        self.confine(&spec.security, body.host_config.get_or_insert_default()).await?;
+        let body = self.configure(&client, pod, spec.clone(), &sandbox).await?;
 
         let _permit = self.starts.acquire().await.expect("the semaphore is never closed");
         let _thawed = if self.dir(pod.uid).persistent().exists() { Some(self.freeze_lock.read().await) } else { None };
@@ -100,6 +96,29 @@ impl Engine {
         let id = started.map_err(|error| StartFailure { created: true, error })?;
         let found = client.inspect(&id).await?;
         Ok((id, found))
+    }
+
+    /// Builds the request that creates a container, and prepares its mounts.
+    async fn configure(
+        &self,
+        client: &Client,
+        pod: &PodRef,
+        mut spec: ContainerSpec,
+        sandbox: &str,
+    ) -> Result<ContainerCreateBody, Error> {
+        spec.resources = self.enforceable(&spec.resources);
+        let of_sandbox = client.inspect(sandbox).await?;
+        let hostname = of_sandbox.config.as_ref().and_then(|config| config.hostname.clone());
+        let mut mounts = self.mounts(pod, &spec, hostname).await?;
+        self.limit_read_only(client, pod, &spec, &mut mounts)?;
+        let (mounts, binds) = self.relabel(pod, &spec, mounts);
+        let mut body = body::container(&self.config.node, pod, &spec, sandbox, mounts);
+        body.image = Some(images::local_name(self, client, &spec.image).await?);
+        let host = body.host_config.get_or_insert_default();
+        host.binds = Some(binds).filter(|binds| !binds.is_empty());
+        equip::complete(host, &of_sandbox);
+        self.confine(&spec.security, host).await?;
+        Ok(self.with_cgroup_parent(pod, spec.at_most_once, body))
     }
 
     /// Handles a name conflict. Adopts the existing container if it has the same spec and is running in this sandbox;
@@ -138,41 +157,18 @@ impl Engine {
         }
     }
 
-    async fn mounts(&self, pod: &PodRef, spec: &ContainerSpec) -> Result<Vec<Mount>, Error> {
+    async fn mounts(&self, pod: &PodRef, spec: &ContainerSpec, hostname: Option<String>) -> Result<Vec<Mount>, Error> {
         let (dir, spec, data_dir) = (self.dir(pod.uid), spec.clone(), self.config.dir.clone());
         blocking(move || {
-            let mut binds = Vec::new();
-            for (index, mount) in spec.mounts.iter().enumerate() {
-                let mut source = dir.volume(&mount.volume)?;
-                let bidirectional = spec
-                    .propagation
-                    .iter()
-                    .find(|(path, _)| *path == mount.path)
-                    .map(|(_, is_bidirectional)| *is_bidirectional);
-                if !spec.may_mount_data_dir && dir.is_host_path(&mount.volume) {
-                    let target = dir.sub_paths(&spec.name).join(format!("{index}.host"));
-                    host_paths::pin(&source, &target, &data_dir)?;
-                    // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full
-                    // control of the host anyway.
-                    if bidirectional != Some(true) {
-                        source = target;
-                    }
-                }
-                if !mount.sub_path.is_empty() {
-                    let target = dir.sub_paths(&spec.name).join(index.to_string());
-                    mounts::mount_sub_path(&source, &mount.sub_path, &target)?;
-                    source = target;
-                }
-                let propagation = bidirectional
-                    .map(|is_bidirectional| host_paths::propagation(&source, is_bidirectional))
-                    .transpose()?;
-                let bind_options =
-                    propagation.map(|mode| MountBindOptions { propagation: Some(mode), ..Default::default() });
-                binds.push(Mount { bind_options, ..body::bind(&source, &mount.path, mount.read_only) });
-            }
+            let volumes = (0..spec.mounts.len()).map(|index| volume_mount(&dir, &data_dir, &spec, index));
+            let mut binds = volumes.collect::<Result<Vec<_>, _>>()?;
             let is_free = |path: &str| !path.is_empty() && !spec.mounts.iter().any(|m| m.path == path);
             if is_free("/etc/hosts") {
                 binds.push(body::bind(&dir.hosts(), "/etc/hosts", false));
+            }
+            // Docker leaves this file empty in a sandbox whose network it does not manage.
+            if let Some(name) = hostname.filter(|_| is_free("/etc/hostname")) {
+                binds.push(body::bind(&dir.hostname(&name)?, "/etc/hostname", spec.security.read_only_root));
             }
             if is_free("/etc/resolv.conf") && dir.resolv_conf().exists() {
                 binds.push(body::bind(&dir.resolv_conf(), "/etc/resolv.conf", spec.security.read_only_root));
@@ -336,6 +332,35 @@ impl Engine {
             message: if message.is_empty() { state.error.unwrap_or_default() } else { message },
         }
     }
+}
+
+/// Prepares the source of a container's volume mount number `index`.
+fn volume_mount(dir: &PodDir, data_dir: &Path, spec: &ContainerSpec, index: usize) -> Result<Mount, Error> {
+    let mount = &spec.mounts[index];
+    let mut source = dir.volume(&mount.volume)?;
+    let bidirectional = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, both_ways)| *both_ways);
+    if !spec.may_mount_data_dir && dir.is_host_path(&mount.volume) {
+        let target = dir.sub_paths(&spec.name).join(format!("{index}.host"));
+        let usage = match bidirectional {
+            Some(true) => Usage::Bidirectional,
+            _ if mount.read_only => Usage::ReadOnly,
+            _ => Usage::Writable,
+        };
+        host_paths::pin(&source, &target, data_dir, usage)?;
+        // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full control of
+        // the host anyway.
+        if usage != Usage::Bidirectional {
+            source = target;
+        }
+    }
+    if !mount.sub_path.is_empty() {
+        let target = dir.sub_paths(&spec.name).join(index.to_string());
+        mounts::mount_sub_path(&source, &mount.sub_path, &target)?;
+        source = target;
+    }
+    let mode = bidirectional.map(|both_ways| host_paths::propagation(&source, both_ways, data_dir)).transpose()?;
+    let bind_options = mode.flatten().map(|mode| MountBindOptions { propagation: Some(mode), ..Default::default() });
+    Ok(Mount { bind_options, ..body::bind(&source, &mount.path, mount.read_only) })
 }
 
 /// Removes a negative OOM score adjustment. Returns whether there was one.

@@ -45,7 +45,7 @@ impl Cgroup {
 
     /// Finds it in `table`, the contents of /proc/PID/cgroup. A controller without a v1 hierarchy belongs to v2.
     fn find(root: &Path, table: &str, container: &str) -> Option<Self> {
-        let path = cgroup_path(table, "memory", container).or_else(|| cgroup_path(table, "", container))?;
+        let path = ["memory", "", "cpuacct"].into_iter().find_map(|name| cgroup_path(table, name, container))?;
         let controller = |name: &str| match cgroup_path(table, name, container) {
             Some(v1) => Controller { dir: root.join(name).join(v1), is_v1: true },
             None => Controller { dir: root.join(&path), is_v1: false },
@@ -54,13 +54,15 @@ impl Cgroup {
         Some(Self { path: format!("/{}", path.display()), cpuacct, cpu, memory, pids, blkio })
     }
 
-    /// Reads CPU time and memory; `None` if the container has exited or accounting is disabled.
+    /// Reads CPU time and memory; `None` if the container has exited.
     pub fn cpu_and_memory(&self) -> Option<CgroupStats> {
         let cpu = match self.cpuacct.is_v1 {
             true => self.cpuacct.number("cpuacct.usage")?,
             false => field(&self.cpuacct.text("cpu.stat"), "usage_usec")?.saturating_mul(1_000),
         };
-        let memory = self.memory.number(self.memory.pick("memory.usage_in_bytes", "memory.current"))?;
+        let Some(memory) = self.memory.number(self.memory.pick("memory.usage_in_bytes", "memory.current")) else {
+            return Some(CgroupStats { cpu, ..self.memory_of_processes() });
+        };
         let text = self.memory.text("memory.stat");
         let stat = |v1, v2| field(&text, self.memory.pick(v1, v2));
         Some(CgroupStats {
@@ -76,6 +78,20 @@ impl Cgroup {
             major_faults: stat("total_pgmajfault", "pgmajfault"),
             ..CgroupStats::default()
         })
+    }
+
+    /// Estimates memory on a kernel without the memory controller. Mapped files and shared memory are mostly the same
+    /// in all processes of a container, so they count once.
+    fn memory_of_processes(&self) -> CgroupStats {
+        let (mut private, mut shared) = (0, 0);
+        for pid in self.cpuacct.text("cgroup.procs").lines() {
+            let status = host::read(format!("/proc/{pid}/status")).unwrap_or_default().replace('\t', " ");
+            let bytes = |name| field(&status, name).unwrap_or_default() << 10;
+            private += bytes("RssAnon:");
+            shared = shared.max(bytes("RssFile:") + bytes("RssShmem:"));
+        }
+        let memory = private + shared;
+        CgroupStats { memory, working_set: memory, rss: Some(private), ..CgroupStats::default() }
     }
 
     /// Reads the memory limit.
@@ -284,6 +300,18 @@ mod tests {
         for table in [V1, V2] {
             let cgroup = Cgroup::find(root.path(), table, "c0ffee").unwrap();
             assert_eq!((cgroup.quota(), cgroup.memory_limit()), (None, None));
+        }
+    }
+
+    #[test]
+    fn without_the_memory_controller_processes_give_the_memory() {
+        let (root, pid) = (tempfile::tempdir().unwrap(), format!("{}\n", std::process::id()));
+        let files = Vec::from_iter(FILES.into_iter().filter(|(name, _)| !name.contains("memory")));
+        write(root.path(), &[&files[..], &[("v2/cgroup.procs", &pid)]].concat());
+        fs::write(root.path().join("cpuacct/docker/c0ffee/cgroup.procs"), &pid).unwrap();
+        for table in ["2:cpu,cpuacct:/docker/c0ffee\n", V2] {
+            let stats = Cgroup::find(root.path(), table, "c0ffee").unwrap().cpu_and_memory().unwrap();
+            assert!(stats.cpu == 30_000_000 && stats.working_set > 1 << 20, "{stats:?}");
         }
     }
 

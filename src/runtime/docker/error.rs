@@ -36,6 +36,9 @@ pub enum Error {
         /// The daemon's error message.
         message: String,
     },
+    /// A registry stopped answering.
+    #[error("{0}")]
+    Stalled(String),
     /// The daemon's response was invalid.
     #[error("invalid response from Docker: {0}")]
     InvalidResponse(String),

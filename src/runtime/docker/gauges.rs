@@ -30,12 +30,17 @@ pub async fn run(engine: &Engine) {
         if changed || poll.is_multiple_of(POLLS_PER_IMAGE_LIST) {
             images = list_images(engine).await.unwrap_or(images);
         }
-        let (agent_dir, docker_root, images) = (engine.config.dir.clone(), lock(&engine.root).clone(), images.clone());
+        let (agent_dir, images) = (engine.config.dir.clone(), images.clone());
+        let (store, root) = {
+            let mut host = lock(&engine.host);
+            (host.image_store(), host.root.clone())
+        };
         let read = move || {
             Ok(Gauges {
                 memory: host::available_memory(),
                 volumes: fs_stats(&agent_dir),
-                containers: fs_stats(&docker_root),
+                containers: fs_stats(&store),
+                logs: if store == root { None } else { fs_stats(&root) },
                 images,
             })
         };
@@ -87,11 +92,8 @@ pub async fn execute(engine: Arc<Engine>, action: HostAction) {
 
 async fn remove_images(engine: &Engine, ids: Vec<String>) {
     for id in ids {
-        match async { engine.client()?.remove_image(&id).await }.await {
-            Ok(()) => {
-                engine.pulled().forget(&id);
-                tracing::info!(id, "removed an unused image because disk space is low");
-            }
+        match async { engine.pulled().remove(&engine.client()?, &id).await }.await {
+            Ok(()) => tracing::info!(id, "removed an unused image because disk space is low"),
             Err(error) => tracing::info!(id, %error, "failed to remove an image"),
         }
     }

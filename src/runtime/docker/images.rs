@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
-use skein_kubelet::action::{ImageError, PodEvent, RegistryAuth};
+use skein_kubelet::action::{ImageError, PodEvent, PodRef, RegistryAuth};
 
-use super::Engine;
 use super::client::Client;
 use super::error::Error;
+use super::pull::Origin;
+use super::{Engine, lock, platform};
 
 /// The program that holds a pod's namespaces, built by build.rs.
 const PAUSE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
@@ -20,9 +21,13 @@ pub fn pause() -> String {
     format!("{PAUSE_REPOSITORY}:{PAUSE_TAG}")
 }
 
-/// Imports the pause image into the daemon.
-pub async fn import_pause(client: &Client) -> Result<(), Error> {
-    client.import(&pause(), pause_archive()?).await
+/// Imports the pause image into the daemon, unless another pod has just done so.
+pub async fn import_pause(engine: &Engine, client: &Client) -> Result<(), Error> {
+    let _lock = engine.pause_import.lock().await;
+    match inspect(client, &pause()).await? {
+        Some(_) => Ok(()),
+        None => client.import(&pause(), pause_archive()?).await,
+    }
 }
 
 fn pause_archive() -> Result<Vec<u8>, Error> {
@@ -35,24 +40,40 @@ fn pause_archive() -> Result<Vec<u8>, Error> {
     archive.into_inner().map_err(failed)
 }
 
-/// Ensures that `image` is present. Returns `ImageReady` or `ImageFailed`.
-pub async fn ensure(engine: &Engine, image: &str, always: bool, never: bool, logins: &[RegistryAuth]) -> PodEvent {
-    let failed = |kind, message| PodEvent::ImageFailed { image: image.into(), kind, message };
+/// A pod's request for an image.
+pub struct Request {
+    pub image: String,
+    pub always: bool,
+    pub never: bool,
+    pub logins: Vec<RegistryAuth>,
+}
+
+/// Ensures that an image is present and can run here. Returns `ImageReady` or `ImageFailed`.
+pub async fn ensure(engine: &Engine, pod: &PodRef, request: &Request) -> PodEvent {
+    let image = &request.image;
+    let failed = |kind, message| PodEvent::ImageFailed { image: image.clone(), kind, message };
     let Some(reference) = normalize(image) else {
         let message = format!(
             "Failed to apply default image tag {image:?}: couldn't parse image name {image:?}: invalid reference format"
         );
         return failed(ImageError::InvalidName, message);
     };
-    match find_or_pull(engine, &reference, always, never, logins).await {
-        Ok(Some((ImageInfo { id, size, user }, pulled_in))) => {
+    let node = lock(&engine.host).architecture.clone();
+    let no_build =
+        |why| failed(ImageError::WrongPlatform, format!("image {image:?} has no build for linux/{node}: {why}"));
+    match find_or_pull(engine, pod, &reference, request).await {
+        Ok(Some((found, _))) if !is_runnable(engine, &found).await => {
+            no_build(format!("it is built for linux/{}", found.architecture))
+        }
+        Ok(Some((ImageInfo { id, size, user, .. }, pulled_in))) => {
             engine.pulled().touch(&id);
-            PodEvent::ImageReady { image: image.into(), id, pulled_in, size, user }
+            PodEvent::ImageReady { image: image.clone(), id, pulled_in, size, user }
         }
         Ok(None) => {
             let message = format!("Container image {image:?} is not present with pull policy of Never");
             failed(ImageError::NeverPull, message)
         }
+        Err(error) if platform::is_mismatch(&error.to_string()) => no_build(error.to_string()),
         Err(error) => failed(ImageError::PullFailed, error.to_string()),
     }
 }
@@ -63,56 +84,93 @@ struct ImageInfo {
     id: String,
     size: u64,
     user: Option<String>,
+    architecture: String,
+}
+
+/// Returns whether this node can run an image. Some images name the wrong architecture, so one that has containers
+/// already is accepted.
+async fn is_runnable(engine: &Engine, image: &ImageInfo) -> bool {
+    let node = lock(&engine.host).architecture.clone();
+    platform::can_run(&node, &image.architecture)
+        || engine.pulled().is_native(&image.id)
+        || async { engine.client()?.is_image_used(&image.id).await }.await.unwrap_or(true)
 }
 
 /// Finds or pulls an image and returns it with the pull's duration. `None` if it is absent and may not be pulled.
 async fn find_or_pull(
     engine: &Engine,
+    pod: &PodRef,
     reference: &str,
-    always: bool,
-    never: bool,
-    logins: &[RegistryAuth],
+    request: &Request,
 ) -> Result<Option<(ImageInfo, Option<Duration>)>, Error> {
-    let client = engine.client()?;
-    let before = match inspect(&client, reference).await {
-        Err(error) if error.is_missing() => None,
-        found => Some(found?),
-    };
-    if never || !always && before.is_some() {
+    let (client, started) = (engine.client()?, Instant::now());
+    // Replicas wait for one pull, and then find the image.
+    let _lock = if request.never { None } else { Some(engine.pulls.lock_image(reference).await) };
+    let before = find(engine, &client, reference).await?.map(|(_, found)| found);
+    if request.never || !request.always && before.is_some() {
         return Ok(before.map(|found| (found, None)));
     }
-    let started = Instant::now();
-    pull(&client, reference, logins).await?;
-    let pulled_in = Some(started.elapsed());
-    let found = inspect(&client, reference).await?;
+    let origin = engine.pull(pod, reference, &request.logins).await?;
+    let found = image_info(client.image(&origin.reference).await?)?;
+    // Docker cannot give an image a name with a digest, so `find` looks for that under the mirror's name.
+    if origin.reference != reference && !reference.contains('@') {
+        client.tag(&found.id, reference).await?;
+    }
+    if origin.previous.as_ref() != Some(&found.id) {
+        engine.pulled().add(&found.id, &origin.reference);
+    }
     if before.is_none_or(|before| before.id != found.id) {
-        engine.pulled().add(&found.id);
+        engine.pulled().add(&found.id, reference);
         engine.images_changed.notify_one();
     }
-    Ok(Some((found, pulled_in)))
+    trust_index(engine, &client, &origin, &found).await;
+    Ok(Some((found, Some(started.elapsed()))))
 }
 
-/// Tries each set of credentials in order. On failure returns the first error, since the first credentials are the best
-/// match.
-async fn pull(client: &Client, reference: &str, logins: &[RegistryAuth]) -> Result<(), Error> {
-    let Err(first) = client.pull(reference, logins.first()).await else { return Ok(()) };
-    for login in logins.iter().skip(1) {
-        if client.pull(reference, Some(login)).await.is_ok() {
-            return Ok(());
+/// Accepts an image that names a foreign architecture if its registry lists it for this node's. Cross-built images often
+/// name the architecture of the machine that built them.
+async fn trust_index(engine: &Engine, client: &Client, origin: &Origin, image: &ImageInfo) {
+    let node = lock(&engine.host).architecture.clone();
+    if !is_runnable(engine, image).await
+        && client.architectures(&origin.reference, origin.login.as_ref()).await.is_ok_and(|all| all.contains(&node))
+    {
+        engine.pulled().mark_native(&image.id);
+    }
+}
+
+/// Returns the name under which Docker has an image.
+pub async fn local_name(engine: &Engine, client: &Client, image: &str) -> Result<String, Error> {
+    let found = if image.contains('@') { find(engine, client, image).await? } else { None };
+    Ok(found.map_or_else(|| image.to_owned(), |(name, _)| name))
+}
+
+/// Looks for an image under its own name and, if that has a digest, under its names on the mirrors.
+async fn find(engine: &Engine, client: &Client, reference: &str) -> Result<Option<(String, ImageInfo)>, Error> {
+    let own = inspect(client, reference).await?;
+    if own.is_some() || !reference.contains('@') {
+        return Ok(own.map(|found| (reference.into(), found)));
+    }
+    for source in engine.registry_settings().await.sources(reference, &[]) {
+        // A faulty rewrite may yield an invalid name.
+        if let Ok(Some(found)) = inspect(client, &source.reference).await {
+            return Ok(Some((source.reference, found)));
         }
     }
-    Err(first)
+    Ok(None)
 }
 
-async fn inspect(client: &Client, reference: &str) -> Result<ImageInfo, Error> {
-    image_info(client.image(reference).await?)
+async fn inspect(client: &Client, reference: &str) -> Result<Option<ImageInfo>, Error> {
+    match client.image(reference).await {
+        Err(error) if error.is_missing() => Ok(None),
+        found => image_info(found?).map(Some),
+    }
 }
 
 fn image_info(image: ImageInspect) -> Result<ImageInfo, Error> {
     let id = image.id.ok_or_else(|| Error::InvalidResponse("an image without an id".into()))?;
     let size = image.size.and_then(|s| u64::try_from(s).ok()).unwrap_or_default();
     let user = image.config.and_then(|c| c.user).filter(|u| !u.is_empty());
-    Ok(ImageInfo { id, size, user })
+    Ok(ImageInfo { id, size, user, architecture: image.architecture.unwrap_or_default() })
 }
 
 /// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull
@@ -216,7 +274,12 @@ mod tests {
             ("", None),
         ] {
             let inspected = serde_json::from_str(&format!(r#"{{"Id": "sha256:a", "Size": 7{config}}}"#)).unwrap();
-            let expected = ImageInfo { id: "sha256:a".into(), size: 7, user: expected.map(str::to_owned) };
+            let expected = ImageInfo {
+                id: "sha256:a".into(),
+                size: 7,
+                user: expected.map(str::to_owned),
+                architecture: String::new(),
+            };
             assert_eq!(image_info(inspected).unwrap(), expected, "{config}");
         }
     }

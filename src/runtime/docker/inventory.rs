@@ -13,7 +13,7 @@ use skein_io::metrics::{Histogram, Metrics};
 use skein_io::stats::RuntimeMetrics;
 use skein_kubelet::action::{PodRef, ProbeId, ProbeKind, labels};
 
-use super::client::label_of;
+use super::client::{image_of, label_of};
 use super::counters::Cgroup;
 use super::{Engine, lock, wall};
 
@@ -46,7 +46,7 @@ impl Container {
             pod: pod.clone(),
             name: label_of(found, labels::CONTAINER_NAME).unwrap_or_default().to_owned(),
             attempt: label_of(found, labels::ATTEMPT).and_then(|attempt| attempt.parse().ok()).unwrap_or_default(),
-            image: found.config.as_ref().and_then(|config| config.image.clone()).unwrap_or_default(),
+            image: image_of(found),
             started: wall(state.started_at.as_deref()),
             network_pid: pid.filter(|_| label_of(found, labels::ADDRESS).is_some()),
             cgroup: pid.and_then(|pid| Cgroup::of(&id, pid)),

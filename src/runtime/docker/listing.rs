@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use skein_base::ids::Uid;
 use skein_kubelet::action::{ContainerState, ListedContainer, ListedPod, ListedSandbox, PodRef, labels};
 
-use super::client::{Client, label_of};
+use super::client::{Client, image_of, label_of};
 use super::container::{attempt_of, is_running, state_of};
 use super::error::Error;
 use super::{Engine, body, wall};
@@ -92,7 +92,7 @@ impl Engine {
             name: label_of(found, labels::CONTAINER_NAME)?.to_owned(),
             attempt: attempt_of(found),
             hash: label_of(found, labels::HASH).unwrap_or_default().to_owned(),
-            image: found.config.as_ref().and_then(|c| c.image.clone()).unwrap_or_default(),
+            image: image_of(found),
             image_id: found.image.clone().unwrap_or_default(),
             devices: label_of(found, labels::DEVICES).unwrap_or_default().split(',').flat_map(str::parse).collect(),
             state,

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use walkdir::WalkDir;
 use walkdir::os::unix::MetadataExt;
@@ -14,7 +14,7 @@ use skein_kubelet::gauges::{DiskUsage, PodUsage};
 use super::client::label_of;
 use super::container::is_running;
 use super::error::Error;
-use super::{Engine, blocking, usage};
+use super::{Engine, blocking, log_copy, usage};
 
 /// Measures the memory usage of pods.
 pub async fn memory(engine: &Engine, pods: Vec<PodRef>) -> PodUsage {
@@ -40,8 +40,9 @@ async fn container_sizes(engine: &Engine, pod: &PodRef) -> Result<BTreeMap<Strin
     for id in client.list(&engine.labels_of(pod)).await?.into_iter().filter_map(|container| container.id) {
         let found = client.inspect_with_size(&id).await?;
         let Some(name) = label_of(&found, labels::CONTAINER_NAME).filter(|_| is_running(&found)) else { continue };
-        let logs = found.log_path.iter().flat_map(|log| [log.clone(), format!("{log}.1")]);
-        let logged: u64 = logs.flat_map(fs::metadata).map(|log| log.len()).sum();
+        let log = found.log_path.as_ref().filter(|path| !path.is_empty());
+        let log = log.map_or_else(|| log_copy::local_log(&engine.docker_root(), &id), PathBuf::from);
+        let logged: u64 = [log_copy::rotated(&log), log].iter().flat_map(fs::metadata).map(|log| log.len()).sum();
         sizes.insert(
             name.to_owned(),
             logged + found.size_rw.and_then(|size| u64::try_from(size).ok()).unwrap_or_default(),

@@ -15,6 +15,8 @@ mod client;
 mod confine;
 mod container;
 mod counters;
+mod daemon;
+mod equip;
 mod error;
 mod freezer;
 mod gauges;
@@ -27,18 +29,22 @@ mod kill;
 mod legacy_secrets;
 mod lines;
 mod listing;
+mod log_copy;
 mod log_links;
 mod logs;
 mod measure;
 mod mounts;
 mod netlink;
 mod network;
+mod parent_cgroup;
 mod paths;
 mod persistent;
+mod platform;
 mod probe;
 mod probe_dial;
 mod probe_grpc;
 mod probe_http;
+mod pull;
 mod pulled;
 mod quirks;
 mod sample;
@@ -53,6 +59,7 @@ mod worker;
 pub use cleanup::{remove_all, remove_leftovers};
 pub use log_links::remove_all as remove_log_links;
 pub use network::remove_bridge;
+pub use pull::RegistryFiles;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -143,7 +150,11 @@ impl Docker {
             inventory: Mutex::default(),
             inventory_changed: Notify::new(),
             history: Mutex::default(),
-            root: Mutex::default(),
+            host: Mutex::default(),
+            slice_weighted: AtomicBool::new(false),
+            pulls: pull::PullQueue::default(),
+            pause_import: tokio::sync::Mutex::default(),
+            registry_files: OnceLock::new(),
             images_changed: Notify::new(),
             mounter: OnceLock::new(),
             traffic: OnceLock::new(),
@@ -156,6 +167,14 @@ impl Docker {
     /// Sets the mounter for persistent volumes. Only the first call has an effect.
     pub fn set_mounter(&self, mounts: Arc<dyn Mounts>) {
         self.engine.mounter.get_or_init(|| mounts);
+    }
+
+    /// Makes pulls use the node's mirrors and logins, and logs the faults in those files. Only the first call has an
+    /// effect.
+    pub fn set_registry_files(&self, files: RegistryFiles) {
+        for problem in pull::Settings::load(self.engine.registry_files.get_or_init(|| files)).problems {
+            tracing::warn!("{problem}");
+        }
     }
 
     /// Makes container starts and stops wait until `traffic` has settled.
@@ -250,8 +269,13 @@ struct Engine {
     selinux: AtomicBool,
     /// Whether the daemon cannot lower OOM scores, because it lacks `CAP_SYS_RESOURCE`.
     oom_score_floor: AtomicBool,
-    /// The daemon's data root.
-    root: Mutex<PathBuf>,
+    host: Mutex<daemon::Host>,
+    /// Whether systemd was given the CPU weight of pods since the last connect.
+    slice_weighted: AtomicBool,
+    pulls: pull::PullQueue,
+    /// Held while the pause image is imported.
+    pause_import: tokio::sync::Mutex<()>,
+    registry_files: OnceLock<RegistryFiles>,
     /// Triggers a new image listing.
     images_changed: Notify,
     mounter: OnceLock<Arc<dyn Mounts>>,
@@ -273,13 +297,19 @@ impl Engine {
         lock(&self.client).clone().map_err(Error::Disconnected)
     }
 
+    /// Returns the daemon's data root.
+    fn docker_root(&self) -> PathBuf {
+        lock(&self.host).root.clone()
+    }
+
     fn dir(&self, uid: Uid) -> PodDir {
         PodDir::new(&self.config.dir, uid)
     }
 
-    /// Places an at-most-once pod's container in a cgroup where it can be found without Docker.
+    /// Places a container below the cgroup of all pods. An at-most-once pod has its own there, where it can be found
+    /// without Docker.
     fn with_cgroup_parent(&self, pod: &PodRef, at_most_once: bool, body: ContainerCreateBody) -> ContainerCreateBody {
-        if at_most_once { body::with_cgroup_parent(body, pod, self.systemd.load(Ordering::Relaxed)) } else { body }
+        body::with_cgroup_parent(body, at_most_once.then_some(pod), self.systemd.load(Ordering::Relaxed))
     }
 
     /// Runs a closure on a pod's state, creating the state if needed.

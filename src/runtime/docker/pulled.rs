@@ -1,30 +1,54 @@
-//! Tracks the images that were pulled for pods. Only those are garbage-collected: the daemon is shared with the
-//! administrator, whose built or loaded images may exist nowhere else.
+//! Tracks the images that were pulled for pods, and removes them. Only those are garbage-collected: the daemon is
+//! shared with the administrator, whose built or loaded images may exist nowhere else.
 //!
-//! Each image has an empty marker file whose mtime is the last time a pod needed it. If the marker cannot be written,
-//! the image is simply never removed.
+//! Each image has a marker file whose mtime is the last time a pod needed it. It lists the names under which the image
+//! was pulled, unless an older agent wrote it. If the marker cannot be written, the image is simply never removed.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use skein_base::time::Wall;
 
 use super::Engine;
+use super::client::Client;
+use super::error::Error;
+
+/// The line in a marker for an image that its registry lists for this node's architecture, whatever it says itself.
+const NATIVE: &str = "#native";
 
 /// The directory of marker files.
 pub struct PulledImages(PathBuf);
 
 impl Engine {
     pub(super) fn pulled(&self) -> PulledImages {
-        PulledImages(self.config.dir.join("pulled"))
+        PulledImages::of(&self.config.dir)
     }
 }
 
 impl PulledImages {
-    /// Records a newly pulled image.
-    pub fn add(&self, id: &str) {
-        let _ = fs::create_dir_all(&self.0).and_then(|()| File::create(self.file(id)));
+    /// Returns the markers in the runtime's directory.
+    pub fn of(dir: &Path) -> Self {
+        Self(dir.join("pulled"))
+    }
+
+    /// Records that a pull has given an image the name `reference`.
+    pub fn add(&self, id: &str, reference: &str) {
+        let lines = self.lines(id).unwrap_or_default();
+        if !lines.lines().any(|line| line == reference) {
+            let _ =
+                fs::create_dir_all(&self.0).and_then(|()| fs::write(self.file(id), format!("{lines}{reference}\n")));
+        }
+    }
+
+    /// Records that a pulled image runs on this node, although it names another architecture.
+    pub fn mark_native(&self, id: &str) {
+        self.add(id, NATIVE);
+    }
+
+    /// Returns whether an image is exempt from the architecture check: it is marked, or an older agent pulled it.
+    pub fn is_native(&self, id: &str) -> bool {
+        self.lines(id).is_some_and(|lines| lines.is_empty() || lines.lines().any(|line| line == NATIVE))
     }
 
     /// Records that a pod needs an image.
@@ -38,12 +62,50 @@ impl PulledImages {
         Some(Wall::default() + time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
     }
 
-    /// Deletes the marker of a removed image.
-    pub fn forget(&self, id: &str) {
+    /// Lists the IDs of all pulled images.
+    pub fn ids(&self) -> Vec<String> {
+        let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        files.map(|file| file.file_name().to_string_lossy().replacen('-', ":", 1)).collect()
+    }
+
+    /// Removes an image that no container uses, and its marker. An image that the administrator has tagged too only
+    /// loses the names that were pulled for pods.
+    pub async fn remove(&self, client: &Client, id: &str) -> Result<(), Error> {
+        if client.is_image_used(id).await? {
+            return Err(Error::Refused { status: 409, message: "a container uses it".into() });
+        }
+        let lines = self.lines(id).unwrap_or_default();
+        let names: Vec<_> = lines.lines().filter(|line| *line != NATIVE).collect();
+        let removed = if names.is_empty() { client.remove_image(id).await } else { untag(client, id, &names).await };
+        removed.or_else(|error| if error.is_missing() { Ok(()) } else { Err(error) })?;
         let _ = fs::remove_file(self.file(id));
+        Ok(())
+    }
+
+    fn lines(&self, id: &str) -> Option<String> {
+        fs::read_to_string(self.file(id)).ok()
     }
 
     fn file(&self, id: &str) -> PathBuf {
         self.0.join(id.replace(|c: char| !c.is_ascii_alphanumeric(), "-"))
     }
+}
+
+/// Removes `names` from an image, and then the image if it has no tag left. Docker refuses to remove an image with
+/// several names by its ID.
+async fn untag(client: &Client, id: &str, names: &[&str]) -> Result<(), Error> {
+    for name in names {
+        // The name may have moved to a newer image.
+        if client.image(name).await.is_ok_and(|image| image.id.as_deref() == Some(id)) {
+            client.remove_image(name).await?;
+        }
+    }
+    let left = client.image(id).await?;
+    if left.repo_tags.is_some_and(|tags| !tags.is_empty()) {
+        return Ok(());
+    }
+    for digest in left.repo_digests.iter().flatten().skip(1) {
+        client.remove_image(digest).await?;
+    }
+    client.remove_image(id).await
 }

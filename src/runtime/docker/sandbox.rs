@@ -10,7 +10,7 @@ use skein_kubelet::action::{ListedSandbox, PodEvent, PodRef, SandboxSpec, labels
 use super::client::{Client, label_of};
 use super::container::{NAME_CONFLICT_DELAY, NAME_CONFLICT_RETRIES, is_running, state_of};
 use super::error::Error;
-use super::{Engine, blocking, body, images, wall, worker};
+use super::{Engine, blocking, body, equip, images, parent_cgroup, wall, worker};
 
 impl Engine {
     /// Creates a pod's sandbox, or returns the existing one.
@@ -35,6 +35,9 @@ impl Engine {
         prepared?;
         if let Some(found) = self.find_or_clear(&client, pod, &spec, existing?).await? {
             return Ok(found);
+        }
+        if let Some(handler) = &spec.runtime {
+            equip::check_runtime(&client, handler).await?;
         }
         if spec.address.is_some() {
             self.ensure_network().await?;
@@ -114,7 +117,7 @@ impl Engine {
         let created = loop {
             match self.create(client, pod, &name, body.clone()).await {
                 Err(error) if error.is_missing() && tries == NAME_CONFLICT_RETRIES => {
-                    images::import_pause(client).await?;
+                    images::import_pause(self, client).await?;
                     tries -= 1;
                 }
                 // The container was not listed by its labels, so it is left over from an interrupted create.
@@ -188,6 +191,7 @@ impl Engine {
             join_all(ids.map(|id| client.remove(id))).await.into_iter().collect::<Result<Vec<_>, _>>()?;
         }
         self.network.unplug(pod.uid).await?;
+        parent_cgroup::remove_of_pod(pod.uid).await;
         let dir = self.dir(pod.uid);
         blocking(move || dir.delete()).await
     }

@@ -8,7 +8,7 @@ use crate::host::{self, DeviceNames};
 
 use super::inventory::Container;
 use super::sample::{Sample, nano_cores};
-use super::{Engine, lock};
+use super::{Engine, lock, log_copy};
 
 /// Reads the statistics on the blocking thread pool.
 pub async fn read(engine: Arc<Engine>, detail: Detail) -> Result<NodeStats, String> {
@@ -22,9 +22,9 @@ fn read_node(engine: &Engine, detail: Detail) -> Result<NodeStats, String> {
         .as_ref()
         .map(|then| nano_cores(node.machine.cpu.saturating_sub(then.machine.cpu), then.taken.elapsed()));
     if detail == Detail::Full {
-        let docker_root = lock(&engine.root).clone();
+        let image_store = lock(&engine.host).image_store();
         node.node_fs = host::fs_usage(&engine.config.dir, &devices);
-        node.image_fs = host::fs_usage(&docker_root, &devices);
+        node.image_fs = host::fs_usage(&image_store, &devices);
     }
     let reader = PodReader { engine, detail, devices, baseline };
     let containers = lock(&engine.inventory).containers();
@@ -76,8 +76,10 @@ impl PodReader<'_> {
         }
         if !container.is_sandbox() && self.detail == Detail::Full {
             stats = cgroup.complete(&stats, &self.devices);
-            let files = container.log.as_ref().map(|log| [log.clone(), log.with_extension("log.1")]);
-            log_bytes = files.map(|files| files.iter().flat_map(std::fs::metadata).map(|file| file.len()).sum());
+            let log = container.log.clone();
+            let log = log.unwrap_or_else(|| log_copy::local_log(&self.engine.docker_root(), &container.id));
+            let files = [log_copy::rotated(&log), log];
+            log_bytes = files.iter().flat_map(std::fs::metadata).map(|file| file.len()).reduce(u64::saturating_add);
         }
         let (name, id, image) = (container.name.clone(), container.id.clone(), container.image.clone());
         Some(ContainerStats {

@@ -6,6 +6,7 @@
 //! DIR/pods/UID/secrets                  a tmpfs, mounted if the pod has Secret volumes
 //! DIR/pods/UID/secrets/NAME             a volume that holds secrets
 //! DIR/pods/UID/etc-hosts                the containers' /etc/hosts
+//! DIR/pods/UID/hostname                 the containers' /etc/hostname
 //! DIR/pods/UID/resolv.conf              the containers' /etc/resolv.conf
 //! DIR/pods/UID/messages/NAME/ATTEMPT    a container's termination message
 //! DIR/pods/UID/parts/NAME/N             a subPath of a volume, mounted here so that it cannot be swapped
@@ -46,6 +47,16 @@ impl PodDir {
     /// The containers' /etc/resolv.conf. Missing for a sandbox created by an older agent, where Docker wrote that file.
     pub fn resolv_conf(&self) -> PathBuf {
         self.0.join("resolv.conf")
+    }
+
+    /// Returns the file that containers see as /etc/hostname, and creates it if it is missing.
+    pub fn hostname(&self, name: &str) -> Result<PathBuf, Error> {
+        let path = self.0.join("hostname");
+        if !path.metadata().is_ok_and(|file| file.len() > 0) {
+            fs::write(&path, format!("{name}\n")).map_err(failed("write", &path))?;
+            set_mode(&path, 0o644)?;
+        }
+        Ok(path)
     }
 
     /// The directory of the volumes that hold no secrets.
@@ -206,6 +217,7 @@ impl PodDir {
                 _ => {}
             }
         }
+        host_paths::remove_unused_shared_mounts(self.data_dir());
         Ok(())
     }
 
@@ -213,7 +225,9 @@ impl PodDir {
     /// could be a host path.
     pub fn delete(&self) -> Result<(), Error> {
         mounts::unmount_below(&self.0)?;
-        delete(&self.0)
+        delete(&self.0)?;
+        host_paths::remove_unused_shared_mounts(self.data_dir());
+        Ok(())
     }
 }
 

@@ -15,7 +15,7 @@ use skein_kubelet::action::{
 use super::client::Client;
 use super::error::Error;
 use super::listing::{Phase, Phases, pod_from};
-use super::{Engine, body, lock, quirks};
+use super::{Engine, body, daemon, lock, quirks};
 
 /// The events that affect a listing. Exec and health check events would be a flood. The last two are Podman's names.
 const ACTIONS: [&str; 6] = ["create", "start", "die", "destroy", "died", "remove"];
@@ -114,7 +114,8 @@ impl Session<'_> {
         }
         engine.apparmor.store(quirks::has_security_option(&info, "apparmor"), Ordering::Relaxed);
         engine.selinux.store(quirks::has_security_option(&info, "selinux"), Ordering::Relaxed);
-        *lock(&engine.root) = info.docker_root_dir.clone().unwrap_or_default().into();
+        *lock(&engine.host) = daemon::Host::of(&info);
+        engine.slice_weighted.store(false, Ordering::Relaxed);
         self.info = describe(info);
         *lock(&engine.client) = Ok(client.clone());
         if let Err(error) = engine.ensure_network().await {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::Uid;
-use skein_kubelet::action::{Action, ImageError, PodEvent, PodRef, PodStep, RegistryAuth};
+use skein_kubelet::action::{Action, ImageError, PodEvent, PodRef, PodStep};
 
 use super::error::Error;
 use super::{Engine, blocking, body, images, lock, probe};
@@ -112,13 +112,15 @@ async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
     let event = match step {
         PodStep::CreateSandbox(spec) => engine.create_sandbox(pod, spec).await,
         PodStep::PullImage { image, always, never, logins } => {
-            pull(engine, pod.uid, image, always, never, &logins).await
+            pull(engine, pod, images::Request { image, always, never, logins }).await
         }
         PodStep::StartContainer(spec) => return engine.start_container(pod, spec).await,
         PodStep::StopContainer { id, name, grace } => engine.stop_container(pod, id, name, grace).await,
         PodStep::ResizeContainer { id, resources } => {
-            let resized = async { engine.client()?.update(&id, body::limits(&resources)).await };
-            PodEvent::ContainerResized(resized.await.map_err(|error| error.to_string()))
+            let resized = async { engine.client()?.update(&id, body::limits(&engine.enforceable(&resources))).await };
+            let resized = resized.await.map_err(|error| error.to_string());
+            engine.weigh(pod.uid).await;
+            PodEvent::ContainerResized(resized)
         }
         PodStep::RemoveContainer { id } => engine.remove_container(pod, id).await,
         PodStep::WriteVolumes(volumes) => {
@@ -143,21 +145,14 @@ async fn perform(engine: &Engine, pod: &PodRef, step: PodStep) {
     engine.report(pod, event).await;
 }
 
-async fn pull(
-    engine: &Engine,
-    uid: Uid,
-    image: String,
-    always: bool,
-    never: bool,
-    logins: &[RegistryAuth],
-) -> PodEvent {
+async fn pull(engine: &Engine, pod: &PodRef, request: images::Request) -> PodEvent {
     let cancel = CancellationToken::new();
-    engine.with_pod(uid, |pod_state| pod_state.pulling = Some(cancel.clone()));
-    let event = cancel.run_until_cancelled(images::ensure(engine, &image, always, never, logins)).await;
-    engine.with_pod(uid, |pod_state| pod_state.pulling = None);
+    engine.with_pod(pod.uid, |pod_state| pod_state.pulling = Some(cancel.clone()));
+    let event = cancel.run_until_cancelled(images::ensure(engine, pod, &request)).await;
+    engine.with_pod(pod.uid, |pod_state| pod_state.pulling = None);
     event.unwrap_or_else(|| {
         let message = "the pull was cancelled because the pod is being removed".into();
-        PodEvent::ImageFailed { image, kind: ImageError::PullFailed, message }
+        PodEvent::ImageFailed { image: request.image, kind: ImageError::PullFailed, message }
     })
 }
 

@@ -1,0 +1,86 @@
+//! Facts about the Docker daemon and its host, and the directory of its image store.
+
+use std::path::{Path, PathBuf};
+
+use bollard::models::SystemInfo;
+
+use skein_kubelet::action::architecture;
+
+use super::mounts::unescape;
+
+/// The name that containerd gives its snapshotters. Their directories start with it.
+const SNAPSHOTTER: &str = "io.containerd.snapshotter.v1";
+/// The directory of containerd, if it is a service of its own.
+const CONTAINERD_ROOT: &str = "/var/lib/containerd";
+
+/// The facts that the daemon reported when it was last reached.
+#[derive(Clone, Debug, Default)]
+pub struct Host {
+    /// The value of `kubernetes.io/arch`.
+    pub architecture: String,
+    pub cores: u32,
+    /// Whether the kernel has no memory cgroup.
+    pub lacks_memory_limits: bool,
+    /// The daemon's data root, which holds the logs.
+    pub root: PathBuf,
+    uses_containerd_store: bool,
+    /// The directory of containerd's layers, once a container has shown it.
+    snapshots: Option<PathBuf>,
+}
+
+impl Host {
+    pub fn of(info: &SystemInfo) -> Self {
+        Self {
+            architecture: architecture(info.architecture.as_deref().unwrap_or_default()).into(),
+            cores: info.ncpu.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
+            lacks_memory_limits: info.memory_limit == Some(false),
+            root: info.docker_root_dir.clone().unwrap_or_default().into(),
+            uses_containerd_store: info.driver_status.iter().flatten().flatten().any(|word| word == SNAPSHOTTER),
+            snapshots: None,
+        }
+    }
+
+    /// Returns the directory that holds images and writable layers. Docker does not report containerd's directory, so
+    /// it is taken from the mount of a running container.
+    pub fn image_store(&mut self) -> PathBuf {
+        if !self.uses_containerd_store {
+            return self.root.clone();
+        }
+        if self.snapshots.is_none() {
+            self.snapshots = snapshots(&crate::host::read("/proc/self/mountinfo").unwrap_or_default(), &self.root);
+        }
+        let usual = [self.root.join("containerd/daemon"), CONTAINERD_ROOT.into()];
+        let found = self.snapshots.clone().into_iter().chain(usual).find(|dir| dir.is_dir());
+        found.unwrap_or_else(|| self.root.clone())
+    }
+}
+
+/// Finds the snapshotter's directory in a mount table, from a container's root file system below `root`.
+fn snapshots(table: &str, root: &Path) -> Option<PathBuf> {
+    table.lines().find_map(|line| {
+        line.split(' ').nth(4).filter(|point| Path::new(&unescape(point)).starts_with(root))?;
+        let upper = unescape(line.split([' ', ',']).find_map(|option| option.strip_prefix("upperdir="))?);
+        let is_snapshotter =
+            |dir: &&Path| dir.file_name().is_some_and(|name| name.to_string_lossy().starts_with(SNAPSHOTTER));
+        Path::new(&upper).ancestors().find(is_snapshotter).map(Path::to_owned)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn containerds_directory_is_that_of_this_daemons_containers() {
+        let mount = |root: &str, store: &str| {
+            format!(
+                "9 1 0:5 / {root}/rootfs/overlayfs/c0ffee rw - overlay overlay rw,lowerdir=1/fs,\
+                 upperdir={store}/{SNAPSHOTTER}.overlayfs/snapshots/2/fs,workdir=w\n"
+            )
+        };
+        let table = mount("/other", "/not/ours") + &mount("/var/lib/docker", r"/big\040disk");
+        let expected = format!("/big disk/{SNAPSHOTTER}.overlayfs");
+        assert_eq!(snapshots(&table, "/var/lib/docker".as_ref()), Some(expected.into()));
+        assert_eq!(snapshots(&table, "/idle".as_ref()), None);
+    }
+}

@@ -1,0 +1,110 @@
+//! The parts of a container's configuration that depend on the host: runtime, open files, devices and mount options.
+
+use std::fs;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
+
+use bollard::models::{ContainerInspectResponse, DeviceMapping, HostConfig, Mount, ResourcesUlimits};
+use walkdir::WalkDir;
+
+use skein_kubelet::action::{ContainerSpec, PodRef, ResourceSpec, labels};
+
+use crate::host;
+
+use super::client::{Client, label_of};
+use super::error::Error;
+use super::{Engine, lock};
+
+/// The highest limit on open files, which is that of k3s. Some programs allocate memory for each possible file.
+const MAX_OPEN_FILES: u64 = 1 << 20;
+/// The handler that stood for Docker's default runtime in dockershim.
+const DEFAULT_HANDLER: &str = "docker";
+
+/// Fails unless Docker has a runtime for a RuntimeClass's handler.
+pub async fn check_runtime(client: &Client, handler: &str) -> Result<(), Error> {
+    let mut known: Vec<_> = client.info().await?.runtimes.unwrap_or_default().into_keys().collect();
+    if handler == DEFAULT_HANDLER || known.iter().any(|name| name == handler) {
+        return Ok(());
+    }
+    known.sort();
+    Err(Error::Files(format!(
+        "no runtime for {handler:?} is configured: this node's Docker has {}; add it to \"runtimes\" in \
+         /etc/docker/daemon.json and reload Docker",
+        known.join(", ")
+    )))
+}
+
+/// Adds the runtime and the limit on open files, which a container takes from its sandbox, and resolves its devices.
+pub fn complete(host: &mut HostConfig, sandbox: &ContainerInspectResponse) {
+    host.runtime = label_of(sandbox, labels::RUNTIME).filter(|name| *name != DEFAULT_HANDLER).map(str::to_owned);
+    let pid = sandbox.state.as_ref().and_then(|state| state.pid);
+    host.ulimits = pid
+        .and_then(open_files)
+        .map(|limit| vec![ResourcesUlimits { name: Some("nofile".into()), soft: Some(limit), hard: Some(limit) }]);
+    host.devices = host.devices.take().map(|devices| devices.into_iter().flat_map(resolve_device).collect());
+}
+
+/// Returns the limit on open files for a pod. The sandbox has inherited the engine's hard limit, which the engine may
+/// not be allowed to exceed.
+fn open_files(sandbox: i64) -> Option<i64> {
+    let limits = host::read(format!("/proc/{sandbox}/limits")).ok()?;
+    let hard = limits.lines().find_map(|line| line.strip_prefix("Max open files")?.split_whitespace().nth(1));
+    let of_kernel = host::read("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
+    hard?.parse::<u64>().ok()?.min(of_kernel.unwrap_or(u64::MAX)).min(MAX_OPEN_FILES).try_into().ok()
+}
+
+/// Maps each device at or below a path from its real file. Docker skips the symlinks in a directory, and for a
+/// privileged container it skips every path that is mapped to itself.
+fn resolve_device(mapping: DeviceMapping) -> Vec<DeviceMapping> {
+    let paths = mapping.path_on_host.iter().flat_map(WalkDir::new).flatten();
+    let found = paths.filter_map(|entry| {
+        let real = fs::canonicalize(entry.path()).ok()?;
+        let kind = real.metadata().ok()?.file_type();
+        let text = |path: &Path| Some(path.display().to_string());
+        (kind.is_char_device() || kind.is_block_device()).then(|| DeviceMapping {
+            path_on_host: text(&real),
+            path_in_container: text(entry.path()),
+            ..mapping.clone()
+        })
+    });
+    let found: Vec<_> = found.collect();
+    // Docker reports a missing device.
+    if found.is_empty() { vec![mapping] } else { found }
+}
+
+impl Engine {
+    /// Leaves out a memory limit that the kernel cannot enforce.
+    pub(super) fn enforceable(&self, resources: &ResourceSpec) -> ResourceSpec {
+        let memory_limit = resources.memory_limit.filter(|_| !lock(&self.host).lacks_memory_limits);
+        ResourceSpec { memory_limit, ..resources.clone() }
+    }
+
+    /// Applies `recursiveReadOnly`. Docker 25 and newer make the mounts below a read-only mount read-only by default,
+    /// whereas Kubernetes does not. Volumes that the agent creates have no mounts below them.
+    pub(super) fn limit_read_only(
+        &self,
+        client: &Client,
+        pod: &PodRef,
+        spec: &ContainerSpec,
+        mounts: &mut [Mount],
+    ) -> Result<(), Error> {
+        let dir = self.dir(pod.uid);
+        for given in spec.mounts.iter().filter(|given| given.read_only && !dir.is_managed(&given.volume)) {
+            let Some(mount) = mounts.iter_mut().find(|mount| mount.target.as_ref() == Some(&given.path)) else {
+                continue;
+            };
+            let options = mount.bind_options.get_or_insert_default();
+            match spec.recursive_read_only.iter().find(|(path, _)| *path == given.path) {
+                None => options.read_only_non_recursive = Some(true),
+                Some((_, false)) => {}
+                Some(_) if client.has_recursive_read_only() => options.read_only_force_recursive = Some(true),
+                Some((path, _)) => {
+                    return Err(Error::Files(format!(
+                        "the mount at {path:?} has recursiveReadOnly: Enabled, which needs Docker 25 or newer"
+                    )));
+                }
+            }
+        }
+        Ok(())
+    }
+}

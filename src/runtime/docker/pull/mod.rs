@@ -1,0 +1,135 @@
+//! Pulls an image from the first of its mirrors that has it, or else from its own registry.
+
+mod files;
+mod mirrors;
+mod progress;
+mod queue;
+
+pub use files::{RegistryFiles, Settings};
+pub use queue::PullQueue;
+
+use skein_kubelet::action::{PodEvent, PodRef, RegistryAuth};
+
+use super::client::Client;
+use super::error::Error;
+use super::{Engine, blocking, platform};
+
+use files::Source;
+
+/// Parts of the errors for a registry that does not answer.
+const NO_ANSWER: [&str; 6] =
+    [" timeout", "Client.Timeout", "deadline exceeded", "no route to host", "network is unreachable", queue::STALLED];
+
+/// The place that an image came from.
+pub struct Origin {
+    /// The reference that Docker pulled.
+    pub reference: String,
+    /// The ID of the image that had this name before the pull.
+    pub previous: Option<String>,
+    /// The credentials that the registry accepted.
+    pub login: Option<RegistryAuth>,
+}
+
+impl Engine {
+    /// Reads the node's registry settings, so that a changed file applies to the next pull.
+    pub(super) async fn registry_settings(&self) -> Settings {
+        let Some(files) = self.registry_files.get().cloned() else { return Settings::default() };
+        blocking(move || Ok(Settings::load(&files))).await.unwrap_or_default()
+    }
+
+    /// Pulls `reference`, which has a tag or a digest. `logins` are the pod's, and go only to the image's own registry.
+    pub(super) async fn pull(&self, pod: &PodRef, reference: &str, logins: &[RegistryAuth]) -> Result<Origin, Error> {
+        let (client, settings) = (self.client()?, self.registry_settings().await);
+        for problem in &settings.problems {
+            tracing::warn!("{problem}");
+            self.warn(pod, "InvalidRegistryConfig", problem.clone()).await;
+        }
+        let (mut origin_error, mut mirror_errors) = (None, Vec::new());
+        for source in settings.sources(reference, logins) {
+            let previous = client.image(&source.reference).await.ok().and_then(|image| image.id);
+            let error = match self.pull_from(&client, &source).await {
+                Ok(login) => return Ok(Origin { reference: source.reference, previous, login }),
+                Err(error) => error,
+            };
+            if !source.is_mirror {
+                origin_error = Some(error);
+                continue;
+            }
+            // It is normal for a mirror to lack an image.
+            if !error.is_missing() {
+                let message = format!("Failed to pull {:?} from a mirror: {error}", source.reference);
+                self.warn(pod, "MirrorFailed", message).await;
+            }
+            mirror_errors.push(format!("; mirror {}: {error}", source.reference));
+        }
+        let message = origin_error.map(|error| error.to_string()).unwrap_or_default() + &mirror_errors.concat();
+        Err(Error::Refused { status: 500, message })
+    }
+
+    /// Tries each set of credentials in order and returns the one that worked. On failure returns the first error,
+    /// since the first credentials are the best match.
+    async fn pull_from(&self, client: &Client, source: &Source) -> Result<Option<RegistryAuth>, Error> {
+        let mut turn = self.pulls.turn(&source.registry).await;
+        if source.is_mirror && self.pulls.is_silent(&source.registry) {
+            return Err(Error::Stalled("skipped, because it has just failed to answer".into()));
+        }
+        let mut first = None;
+        for login in &source.logins {
+            let Err(error) = turn.follow(client.pull(&source.reference, login.as_ref())).await else {
+                return Ok(login.clone());
+            };
+            let text = error.to_string();
+            if platform::is_mismatch(&text) {
+                return Err(error);
+            }
+            first.get_or_insert(explained(&source.registry, error));
+            if NO_ANSWER.iter().any(|sign| text.contains(sign)) {
+                self.pulls.mark_silent(&source.registry);
+                break;
+            }
+        }
+        first.map_or(Ok(None), Err)
+    }
+
+    async fn warn(&self, pod: &PodRef, reason: &'static str, message: String) {
+        self.report(pod, PodEvent::Warning { reason, message }).await;
+    }
+}
+
+/// Adds the remedy to an error that the node's administrator can fix.
+fn explained(registry: &str, error: Error) -> Error {
+    let text = error.to_string();
+    let has = |signs: &[&str]| signs.iter().any(|sign| text.to_lowercase().contains(sign));
+    let message = if has(&["toomanyrequests", "too many requests", "rate limit"]) {
+        format!(
+            "{registry} refused the pull with 429 Too Many Requests, its rate limit; the pull will be retried, and a \
+             registry login or a mirror avoids the limit: {text}"
+        )
+    } else if has(&["http response to https client"]) {
+        format!("{text}; add {registry:?} to \"insecure-registries\" in /etc/docker/daemon.json and reload Docker")
+    } else if has(&["x509:", "certificate required", "bad certificate"]) {
+        format!("{text}; Docker reads ca.crt, client.cert and client.key from /etc/docker/certs.d/{registry}/")
+    } else {
+        return error;
+    };
+    Error::Refused { status: 500, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_name_their_remedy() {
+        for (said, remedy) in [
+            ("toomanyrequests: You have reached your pull rate limit", "r.example refused the pull with 429"),
+            ("unexpected status from HEAD request: 429 Too Many Requests", "r.example refused the pull with 429"),
+            ("http: server gave HTTP response to HTTPS client", "add \"r.example\" to \"insecure-registries\""),
+            ("x509: certificate signed by unknown authority", "/etc/docker/certs.d/r.example/"),
+        ] {
+            let text = explained("r.example", Error::Refused { status: 500, message: said.into() }).to_string();
+            assert!(text.contains(said) && text.contains(remedy), "{text}");
+        }
+        assert!(explained("r", Error::Refused { status: 404, message: "manifest unknown".into() }).is_missing());
+    }
+}

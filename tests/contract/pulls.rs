@@ -1,0 +1,183 @@
+//! Mirrors, the node's logins, faulty registries, foreign architectures and the removal of pulled images.
+
+use std::fs;
+use std::time::{Duration, Instant};
+
+use bollard::query_parameters::{ListImagesOptions, TagImageOptionsBuilder};
+use serde_json::json;
+
+use skein_kubelet::action::{ContainerSpec, ImageError, PodEvent, PodStep, RegistryAuth, architecture};
+use skein_kubelet::contract::{Behaviour, Driver, Pod};
+use skein_runtime::docker::remove_leftovers;
+
+use crate::driver::{DockerDriver, IMAGE, registry_files};
+use crate::registry::{Mode, Registry};
+use crate::{DockerScenario, host};
+
+pub const SCENARIOS: &[(&str, DockerScenario)] = &[
+    ("the_pods_login_comes_before_the_nodes", the_pods_login_comes_before_the_nodes),
+    ("a_mirror_serves_tags_and_digests", a_mirror_serves_tags_and_digests),
+    ("the_origin_stands_in_for_mirrors_and_bad_files", the_origin_stands_in_for_mirrors_and_bad_files),
+    ("faulty_registries_do_not_block_other_images", faulty_registries_do_not_block_other_images),
+    ("a_foreign_architecture_is_named", a_foreign_architecture_is_named),
+    ("only_pulled_images_are_removed", only_pulled_images_are_removed),
+];
+
+type TestPod<'a> = Pod<'a, DockerDriver>;
+
+/// Pulls an image and returns the warnings, or the failure.
+fn pull(pod: &mut TestPod<'_>, image: &str, always: bool, login: Option<&str>) -> Result<String, (ImageError, String)> {
+    let logins = Vec::from_iter(login.map(|user| RegistryAuth { user: user.into(), password: "pw".into() }));
+    pod.act(PodStep::PullImage { image: image.into(), always, never: false, logins });
+    let mut warnings = String::new();
+    pod.expect("ImageReady or ImageFailed", |event| match event {
+        PodEvent::ImageReady { .. } => Some(Ok(warnings.clone())),
+        PodEvent::ImageFailed { kind, message, .. } => Some(Err((*kind, message.clone()))),
+        PodEvent::Warning { reason, message } => {
+            warnings += &format!("{reason}: {message}\n");
+            None
+        }
+        _ => None,
+    })
+}
+
+/// Writes the node's `registries.yaml` and `config.json`.
+fn configure(driver: &DockerDriver, registries: &str, docker_config: &str) {
+    let files = registry_files(&driver.dir);
+    fs::write(files.registries, registries)
+        .and_then(|()| fs::write(files.docker_config, docker_config))
+        .expect("files");
+}
+
+/// Runs an image's own command, which exits with 7.
+fn runs(pod: &mut TestPod<'_>, name: &str, image: &str) {
+    let spec = pod.container(name, 0, &Behaviour::Run);
+    let (id, _) = pod.start_spec(ContainerSpec { image: image.into(), command: Vec::new(), ..spec });
+    assert_eq!(pod.exited(&id).code, 7);
+}
+
+fn the_pods_login_comes_before_the_nodes(driver: &mut DockerDriver) {
+    let (registry, other) = (Registry::start("private"), Registry::start("other"));
+    let (image, mut pod) = (registry.image(), Pod::new(driver, "member"));
+    registry.set(Mode::Private("node:pw"));
+    assert!(pull(&mut pod, &image, true, None).is_err());
+    configure(pod.driver, "", &json!({"auths": {&registry.host: {"username": "node", "password": "pw"}}}).to_string());
+    assert_eq!(pull(&mut pod, &image, true, None), Ok(String::new()), "a new file needs no restart");
+    assert_eq!(pull(&mut pod, &image, true, Some("wrong")), Ok(String::new()));
+    registry.set(Mode::Private("pod:pw"));
+    registry.requests();
+    assert_eq!(pull(&mut pod, &image, true, Some("pod")), Ok(String::new()));
+    assert!(!registry.requests().contains("node:"));
+    other.set(Mode::Private("node:pw"));
+    assert!(pull(&mut pod, &other.image(), true, None).is_err(), "another port is another registry");
+    configure(pod.driver, "", "");
+    pod.remove();
+}
+
+fn a_mirror_serves_tags_and_digests(driver: &mut DockerDriver) {
+    let (origin, mirror) = (Registry::start("unasked"), Registry::start("mirrored"));
+    mirror.set(Mode::Private("mirror:pw"));
+    let registries = json!({
+        "mirrors": {&origin.host: {"endpoint": [format!("http://{}/v2/cache", mirror.host)], "rewrite": {"^team/(.*)": "ours/$1"}}},
+        "configs": {&mirror.host: {"auth": {"username": "mirror", "password": "pw"}}},
+    });
+    configure(driver, &registries.to_string(), "");
+    let mut pod = Pod::new(driver, "mirrored");
+    pod.sandbox();
+    let digest = mirror.digest();
+    let images = ["a:1".into(), format!("b@{digest}"), format!("c:1@{digest}")];
+    let images = images.map(|name: String| format!("{}/team/{name}", origin.host));
+    for (name, image) in ["a", "b", "c"].into_iter().zip(&images) {
+        assert_eq!(pull(&mut pod, image, false, Some("pod")), Ok(String::new()));
+        let asked = mirror.requests();
+        assert!(asked.contains(&format!("/v2/cache/ours/{name}/manifests/")) && !asked.contains("pod:"), "{asked}");
+        runs(&mut pod, name, image);
+        assert_eq!((pull(&mut pod, image, false, None), mirror.requests()), (Ok(String::new()), String::new()));
+    }
+    assert_eq!(origin.requests(), "");
+    pod.driver.restart_agent();
+    let listed = pod.listed().expect("the pod").containers;
+    assert_eq!(Vec::from_iter(listed.into_iter().map(|container| container.image)), images);
+    configure(pod.driver, "", "");
+    pod.remove();
+}
+
+fn the_origin_stands_in_for_mirrors_and_bad_files(driver: &mut DockerDriver) {
+    let (origin, mirror) = (Registry::start("fallback"), Registry::start("limited"));
+    let (image, mut pod) = (origin.image(), Pod::new(driver, "fallback"));
+    mirror.set(Mode::RateLimited);
+    origin.set(Mode::Private("pod:pw"));
+    configure(pod.driver, &json!({"mirrors": {"*": {"endpoint": [&mirror.host]}}}).to_string(), "");
+    let said = pull(&mut pod, &image, true, Some("pod")).expect("the origin has it");
+    assert!(said.starts_with("MirrorFailed") && said.contains("429"), "{said}");
+    configure(pod.driver, "mirrors: {'*': {endpoint: ['ftp://m']}}", "{");
+    let said = pull(&mut pod, &image, true, Some("pod")).expect("the origin has it");
+    assert!(said.contains("registries.yaml: mirrors[\"*\"].endpoint: \"ftp://m\""), "{said}");
+    assert!(said.contains("config.json: invalid JSON"), "{said}");
+    configure(pod.driver, "", "");
+    pod.remove();
+}
+
+fn faulty_registries_do_not_block_other_images(driver: &mut DockerDriver) {
+    let [stuck, limited, sound] = ["stuck", "busy", "sound"].map(Registry::start);
+    stuck.set(Mode::NoManifests);
+    limited.set(Mode::RateLimited);
+    let waiting = ["w1", "w2", "w3", "w4", "w5"].map(|name| {
+        let mut pod = Pod::new(driver, name);
+        let image = format!("{}/{name}:1", stuck.host);
+        pod.act(PodStep::PullImage { image, always: false, never: false, logins: vec![] });
+        pod.plan
+    });
+    std::thread::sleep(Duration::from_secs(1));
+    let asked = stuck.requests();
+    assert_eq!(waiting.iter().filter(|plan| asked.contains(&format!("/{}/", plan.pod.name))).count(), 2, "{asked}");
+    let (started, mut pod) = (Instant::now(), Pod::new(driver, "passing"));
+    assert_eq!(pull(&mut pod, &sound.image(), false, None), Ok(String::new()));
+    assert!(started.elapsed() < Duration::from_secs(25), "{:?}", started.elapsed());
+    let (kind, said) = pull(&mut pod, &limited.image(), false, None).expect_err("a refusal");
+    assert!(
+        kind == ImageError::PullFailed && said.starts_with(&format!("{} refused the pull with 429", limited.host)),
+        "{said}"
+    );
+    pod.remove();
+    waiting.iter().for_each(|plan| Pod::resume(driver, plan).remove());
+}
+
+fn a_foreign_architecture_is_named(driver: &mut DockerDriver) {
+    // Emulators for this one are rare.
+    const FOREIGN: &str = "mips64le";
+    let (own, mut pod) = (architecture(std::env::consts::ARCH), Pod::new(driver, "foreign"));
+    for (name, listed_for) in [("single", None), ("listed", Some(FOREIGN))] {
+        let image = Registry::for_architecture(name, FOREIGN, listed_for).image();
+        // The second try may find the image that the first has pulled.
+        for _ in 0..2 {
+            let (kind, said) = pull(&mut pod, &image, false, None).expect_err("a refusal");
+            let expected = format!("image {image:?} has no build for linux/{own}");
+            assert!(kind == ImageError::WrongPlatform && said.starts_with(&expected), "{said}");
+        }
+    }
+    let mislabelled = Registry::for_architecture("mislabelled", FOREIGN, Some(own)).image();
+    assert_eq!(
+        [true, false].map(|always| pull(&mut pod, &mislabelled, always, None)),
+        [const { Ok(String::new()) }; 2]
+    );
+    pod.remove();
+}
+
+fn only_pulled_images_are_removed(driver: &mut DockerDriver) {
+    let [twice, shared] = ["twice", "shared"].map(Registry::start);
+    let (socket, mut pod) = (host::socket(&driver.dir), Pod::new(driver, "leaving"));
+    let pinned = format!("{}/pinned@{}", twice.host, twice.digest());
+    for image in [twice.image(), format!("{}/again:one", twice.host), pinned, shared.image()] {
+        pull(&mut pod, &image, false, None).expect("an image");
+    }
+    pod.remove();
+    let owners = TagImageOptionsBuilder::default().repo("owners").tag("1").build();
+    host::with_docker(&socket, async |docker| docker.tag_image(&shared.image(), Some(owners)).await.expect("a tag"));
+    driver.block_on(remove_leftovers(&socket, &driver.dir.join("agent"))).expect("no mounts");
+    let left = host::with_docker(&socket, async |docker| docker.list_images(None::<ListImagesOptions>).await);
+    let left = left.expect("the daemon answers").expect("a list").into_iter().map(|image| image.repo_tags.join(" "));
+    let mut left = Vec::from_iter(left);
+    left.sort();
+    assert_eq!(left, ["owners:1", IMAGE]);
+}

@@ -89,6 +89,15 @@ class Case:
     events: tuple = ()
 
 
+def only_skein(observe, expected):
+    """A request for what this nginx cannot judge: `observe(send)` must return `expected`."""
+    def request(send):
+        return observe(send) if send.gateway == "skein" else send.fill(expected)
+
+    request.__name__ = repr(expected)
+    return request
+
+
 def path(text="/", to="echo", kind="Prefix"):
     return {"path": text, "pathType": kind, "backend": {"service": {"name": to, "port": {"number": 80}}}}
 

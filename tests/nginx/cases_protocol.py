@@ -4,7 +4,7 @@ from urllib.parse import unquote
 
 import backends
 import wire
-from case import Case, Reply, Request, ingress, path
+from case import Case, Reply, Request, ingress, only_skein, path
 
 PLAIN = "location / { proxy_pass http://echo; }"
 LARGE = b"x" * (12 << 20)
@@ -196,7 +196,8 @@ CASES = [
     Case("refusals", REFUSING, REFUSING_NGINX, [
         *uploads("/small", 413), *uploads("/closed", 403), *uploads("/login", 401, replies={"auth": Reply(401)}),
         *uploads("/none", 404), *uploads("/empty", 503),
-        *uploads("/open", 403, replies={"echo": Reply(403, early=True)}),
+        # nginx itself sometimes loses a backend's early answer to the reset that follows it.
+        *(only_skein(lambda send, upload=upload: send(upload).status, 403) for upload in uploads("/open", 403, replies={"echo": Reply(403, early=True)})),
     ]),
     Case("expect", REFUSING, REFUSING_NGINX, [
         expecting("/open"), expecting("/open", 100_000), expecting("/small", 100_000), expecting("/closed"), expecting("/none"),

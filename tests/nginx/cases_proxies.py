@@ -7,7 +7,7 @@ import struct
 import backends
 import pki
 import wire
-from case import Case, Request, ingress, path, secret
+from case import Case, Request, ingress, only_skein, path, secret
 
 PLAIN = "location / { proxy_pass http://echo; }"
 FORWARDED = {"X-Forwarded-For": "198.51.100.7", "X-Forwarded-Proto": "https", "X-Forwarded-Port": "8443", "X-Forwarded-Host": "outer.example"}
@@ -18,15 +18,6 @@ HTTPS = {"X-Forwarded-Proto": "https", "X-Forwarded-Port": "443"}
 
 def via(*chain, **more):
     return Request(headers=[("X-Forwarded-For", line) for line in chain], source="proxy", **more)
-
-
-def only_skein(observe, expected):
-    """For what this nginx is not set up to do."""
-    def request(send):
-        return observe(send) if send.gateway == "skein" else send.fill(expected)
-
-    request.__name__ = repr(expected)
-    return request
 
 
 def announced(header, expected, source="proxy", tls=False):

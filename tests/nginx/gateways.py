@@ -12,7 +12,7 @@ import pki
 import wire
 from case import Request, ingress, secret
 from commands import eventually, sh
-from testnet import NAME, RUN, boot, get, kubectl, on
+from testnet import AGENT, NAME, RUN, boot, get, kubectl, on
 from traffic import host, lan, listed, unpacked, within
 
 CLIENTS = {"client": 201, "second": 202, "third": 203, "proxy": 204}
@@ -97,7 +97,7 @@ def services():
 def configure(settings):
     """Changes cluster settings; None unsets one. Returns once they, and all objects so far, are in force."""
     for name, value in settings.items():
-        on("n1", "agent", "settings", *(("unset", name) if value is None else ("set", name, value)))
+        on("n1", AGENT, "settings", *(("unset", name) if value is None else ("set", name, value)))
     mark = f"mark-{next(marks)}"
     create([ingress(name=mark, host=f"{mark}.test")])
     eventually(mark, lambda: wire.send(address("skein"), words["client"], Request(host=f"{mark}.test")).status == 200, every=0.05)

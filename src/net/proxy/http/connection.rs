@@ -112,8 +112,8 @@ async fn forward_tls_route(accepted: TlsAccepted, name: &str, caller: Caller, sh
 
 fn admits_stream(guard: &Filter, client: IpAddr) -> bool {
     match guard {
-        Filter::Allow(ranges) => ranges.iter().any(|range| ipnet::IpNet::from(*range).contains(&client)),
-        Filter::Deny(ranges) => !ranges.iter().any(|range| ipnet::IpNet::from(*range).contains(&client)),
+        Filter::Allow(ranges) => ranges.iter().any(|range| range.contains(&client)),
+        Filter::Deny(ranges) => !ranges.iter().any(|range| range.contains(&client)),
         _ => false,
     }
 }

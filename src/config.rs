@@ -29,6 +29,8 @@ pub const KUBELET_PORT: u16 = 10_250;
 pub const DATA: &str = "/var/lib/skein";
 /// The default config file, which is read if it exists.
 pub const FILE: &str = "/etc/skein/config.yaml";
+/// The default file with registry mirrors and logins.
+const REGISTRIES: &str = "/etc/skein/registries.yaml";
 /// The default address range of all nodes' pods.
 pub const PODS: &str = "10.240.0.0/12";
 /// The default address range of Services.
@@ -170,6 +172,9 @@ pub struct Settings {
     /// Directory in which CSI drivers register and mount volumes [default: /var/lib/kubelet]
     #[arg(long, env = "SKEIN_KUBELET_DIR", value_name = "DIR")]
     pub kubelet_dir: Option<PathBuf>,
+    /// Registry mirrors and logins, in the format of k3s [default: /etc/skein/registries.yaml, if it exists]
+    #[arg(long, env = "SKEIN_REGISTRIES", value_name = "FILE")]
+    pub registries: Option<PathBuf>,
     /// Unused LAN addresses for load balancers and gateways, such as 192.0.2.240-192.0.2.250 [default: the nodes'
     /// addresses]
     #[arg(long, env = "SKEIN_LAN_ADDRESSES", value_name = "RANGES", value_delimiter = ',')]
@@ -182,6 +187,9 @@ pub struct Settings {
     /// Path of the gateway's access log, or off [default: /run/skein-*/access.log]
     #[arg(long, env = "SKEIN_ACCESS_LOG", value_name = "FILE")]
     pub access_log: Option<PathBuf>,
+    /// Directory for the container logs that log shippers read, or off [default: /var/log]
+    #[arg(long, env = "SKEIN_POD_LOG_DIR", value_name = "DIR")]
+    pub pod_log_dir: Option<PathBuf>,
     /// Let a cloud controller manager handle new nodes and load balancers
     #[arg(long, env = "SKEIN_CLOUD_PROVIDER", value_name = "external")]
     pub cloud_provider: Option<String>,
@@ -265,12 +273,16 @@ pub struct Config {
     pub copy_bandwidth: u64,
     /// The directory in which CSI drivers expect the kubelet's files.
     pub kubelet_dir: PathBuf,
+    /// The file with registry mirrors and logins, which may be missing.
+    pub registries: PathBuf,
     /// Comma-separated address ranges for load balancers.
     pub lan_addresses: String,
     /// The directory URL of an ACME server.
     pub acme: Option<String>,
     /// The `access-log` setting as given: a path or `off`.
     pub access_log: Option<PathBuf>,
+    /// The directory that gets `pods` and `containers` with copies of the containers' logs; `None` for no copies.
+    pub pod_log_dir: Option<PathBuf>,
     /// The issuer whose ID tokens the API accepts.
     pub oidc: Option<Provider>,
     /// The CAs that verify that issuer; `None` for the host's.
@@ -368,9 +380,11 @@ impl Settings {
             volumes: self.volumes.or(fallback.volumes),
             copy_bandwidth: self.copy_bandwidth.or(fallback.copy_bandwidth),
             kubelet_dir: self.kubelet_dir.or(fallback.kubelet_dir),
+            registries: self.registries.or(fallback.registries),
             lan_addresses: self.lan_addresses.or(fallback.lan_addresses),
             acme: self.acme.or(fallback.acme),
             access_log: self.access_log.or(fallback.access_log),
+            pod_log_dir: self.pod_log_dir.or(fallback.pod_log_dir),
             cloud_provider: self.cloud_provider.or(fallback.cloud_provider),
             oidc_issuer_url: self.oidc_issuer_url.or(fallback.oidc_issuer_url),
             oidc_client_id: self.oidc_client_id.or(fallback.oidc_client_id),
@@ -406,6 +420,7 @@ impl Settings {
             volumes: self.volumes.unwrap_or_else(|| self.data.as_deref().unwrap_or(DATA.as_ref()).join("volumes")),
             copy_bandwidth: size("copy-bandwidth", self.copy_bandwidth.as_deref().unwrap_or(COPY_BANDWIDTH))?,
             kubelet_dir: self.kubelet_dir.unwrap_or_else(|| KUBELET_DIR.into()),
+            registries: self.registries.unwrap_or_else(|| REGISTRIES.into()),
             data: self.data.unwrap_or_else(|| DATA.into()),
             node_name: self.node_name.unwrap_or_else(|| host_name.to_ascii_lowercase()),
             address: self.address.or(self.listen.filter(|listen| !listen.is_unspecified())),
@@ -428,6 +443,7 @@ impl Settings {
             lan_addresses: self.lan_addresses.unwrap_or_default().join(","),
             acme: self.acme.map(|server| if server == "letsencrypt" { LETS_ENCRYPT.into() } else { server }),
             access_log: self.access_log,
+            pod_log_dir: Some(self.pod_log_dir.unwrap_or_else(|| "/var/log".into())).filter(|dir| dir != "off"),
             log_json: false,
         };
         config.check()?;
@@ -523,7 +539,7 @@ impl Config {
 
     /// Returns the address of the cluster's DNS: the tenth of the range.
     pub fn dns_address(&self) -> Ipv4Addr {
-        nth_address(self.services, 10)
+        nth_address(self.services, skein_routing::kube_dns::ADDRESS_INDEX)
     }
 }
 

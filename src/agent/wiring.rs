@@ -311,9 +311,14 @@ impl StartupContext<'_> {
         let config = component_config::docker_config(self.config, self.boot);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
         docker.set_traffic(feed);
+        docker.set_registry_files(component_config::registry_files(self.config));
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).report_gauges());
-        self.tasks.spawn(Arc::clone(&docker).link_logs(component_config::LOG_DIR.into()));
+        if let Some(dir) = &self.config.pod_log_dir {
+            self.tasks.spawn(Arc::clone(&docker).link_logs(dir.clone()));
+        } else {
+            skein_runtime::docker::remove_log_links(&self.config.data);
+        }
         let config = component_config::volumes_config(self.config);
         let mounter = Arc::new(Mounter::new(&config));
         docker.set_mounter(Arc::clone(&mounter) as _);

@@ -66,6 +66,7 @@ mod health;
 mod hooks;
 mod impersonate;
 mod insight;
+mod k3s;
 mod kubelet;
 mod lists;
 mod logs;

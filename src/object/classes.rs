@@ -25,6 +25,22 @@ pub const BUILT_IN: [(&str, i64, &str); 2] = [
     ),
 ];
 
+/// The RuntimeClasses that k3s installs, and `runc`. While no class has such a name, it stands for the handler of the
+/// same name. They are not stored, so that a chart can create its own.
+pub const IMPLICIT_RUNTIMES: [&str; 11] = [
+    "crun",
+    "lunatic",
+    "nvidia",
+    "nvidia-experimental",
+    "runc",
+    "slight",
+    "spin",
+    "wasmedge",
+    "wasmer",
+    "wasmtime",
+    "wws",
+];
+
 /// The default `preemptionPolicy`.
 const DEFAULT_PREEMPTION_POLICY: &str = "PreemptLowerPriority";
 
@@ -123,7 +139,8 @@ fn runtime(spec: &mut Map<String, Value>, classes: &Classes<'_>) -> Result<(), S
     let class = match named {
         Some(name) => {
             let missing = || format!("pod rejected: RuntimeClass {name:?} not found");
-            (classes.named)(&RUNTIME_CLASS, name).ok_or_else(missing)?
+            let implicit = IMPLICIT_RUNTIMES.contains(&name).then_some(Value::Null);
+            (classes.named)(&RUNTIME_CLASS, name).or(implicit).ok_or_else(missing)?
         }
         None => Value::Null,
     };
@@ -238,6 +255,7 @@ mod tests {
             (json!({"priorityClassName": "a/b"}), Some("no PriorityClass with name a/b was found")),
             (json!({"runtimeClassName": "A"}), Some("pod rejected: RuntimeClass \"A\" not found")),
             (json!({"runtimeClassName": "a/b"}), None),
+            (json!({"runtimeClassName": "nvidia"}), None),
             (json!({"overhead": {"a": "1"}}), None),
         ] {
             assert_eq!(check_before_validation(json!({ "spec": spec }), &classes).err().as_deref(), why);

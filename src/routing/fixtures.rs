@@ -18,11 +18,16 @@ use super::status;
 pub(super) const CREATED: &str = "2025-11-23T07:25:30Z";
 
 /// Inserts or updates `object` in `view`, as the store would.
-pub(super) fn upsert(view: &mut Snapshot, mut object: Value) -> Arc<WatchEvent> {
+pub(super) fn upsert(view: &mut Snapshot, object: Value) -> Arc<WatchEvent> {
     let key = Key::of(&object).unwrap_or_else(|| {
         let meta = &object["metadata"];
         Key::new(gateway::kind(text(&object["kind"])), text(&meta["namespace"]), text(&meta["name"]))
     });
+    upsert_at(view, key, object)
+}
+
+/// Like [`upsert`], for a custom kind.
+pub(super) fn upsert_at(view: &mut Snapshot, key: Key, mut object: Value) -> Arc<WatchEvent> {
     let revision = next(view);
     let meta = &mut object["metadata"];
     if meta["uid"].is_null() {

@@ -36,6 +36,7 @@ mod endpoints;
 mod events;
 pub mod fence;
 pub mod http;
+pub mod kube_dns;
 pub mod lan;
 mod listen;
 pub mod machine;
@@ -59,7 +60,7 @@ pub mod writers;
 mod fixtures;
 
 pub use answer::{Answer, Question, answer};
-pub use balance::Balancer;
+pub use balance::{Balancer, Preference};
 pub use config::Config;
 pub use endpoints::endpoints;
 pub use router::{Router, routes};

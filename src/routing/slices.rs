@@ -27,7 +27,7 @@ pub use super::slice_names::SERVICE_NAME;
 pub const MAX_ENDPOINTS: usize = 100;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
-const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// Computes the EndpointSlices of a Service. A deleted Service has none, and one without a selector mirrors its

@@ -248,7 +248,7 @@ class Story(unittest.TestCase):
         self.assertEqual([ask(*moved, "/app", "POST", b"x" * size).status for size in (1024, 1025)], [200, 413])
         self.assertIn(" 413 ", raw(f"PUT /app HTTP/1.1\nHost: moved.example\nConnection: close\nTransfer-Encoding: chunked\n\n401\n{'x' * 1025}\n0\n\n"))
         self.assertEqual(ask(*moved, "/app/slow").status, 504)
-        says("ingress", "moved", "unsupported annotations: nginx.ingress.kubernetes.io/affinity")
+        says("ingress", "moved", "is invalid: expected cookie")
         self.assertEqual([ask(*main, path).status for path in ("/admin", "//admin/", "/%61dmin", "/x/%2e%2e/admin")], [403, 403, 403, 400])
         self.assertTrue(50 < collections.Counter(ask(*main).pod for _ in range(300))["b"] < 130)
         self.assertEqual({(word, ask(*main, bird=word).pod) for word in ("always", "never") * 15}, {("always", "b"), ("never", "a1")})

@@ -18,17 +18,23 @@ INTEGRATION = {
 END_TO_END = {
     "kubectl": ["kubectl/kubectl", "e2e/workloads"],
     "clients": ["clients/clients"],
-    "differential": ["differential/replay"],
+    "differential": ["differential/replay", "nginx/nginx"],
     "e2e": [
         "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access", "e2e/ui",
-        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/backup", "e2e/recover", "e2e/damage", "e2e/aggregation",
+        "e2e/certificates",
+        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/k3s",
+        "e2e/backup", "e2e/recover", "e2e/damage", "e2e/aggregation",
         "e2e/monitoring", "e2e/node_metrics", "e2e/doctor", "e2e/notifications", "e2e/why", "e2e/what_if",
+        "e2e/host_access",
     ],
 }
 GATE = [*END_TO_END, *INTEGRATION, "unit", "lint"]
 QUICK = ["seeds", "scenarios", "unit", "lint"]
 QUICK_SEEDS = 20
-KNOWN = [*GATE, "seeds", "long"]
+# The parts of `long` that can also be run alone: other Docker engines, and whole machines in QEMU.
+MACHINES = ["docker-trixie", "docker-sid", "cgroup2", "arm64"]
+LONG = ["long", *MACHINES]
+KNOWN = [*GATE, "seeds", *LONG]
 
 # Crates whose unit tests use sockets, files or timers.
 IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api certificates handle io net runtime volumes web".split()}
@@ -70,6 +76,8 @@ def jobs(group: str, binaries: Binaries) -> list[Job]:
         job = rust(group, "sim", binaries, False)
         only = ("--exact", "invariants_hold_for_every_seed")
         return [replace(job, command=job.command + only, env=job.env | {"SKEIN_SEEDS": str(QUICK_SEEDS)})]
+    if group in MACHINES:
+        return machines(group)
     return lint() if group == "lint" else long()
 
 
@@ -100,6 +108,14 @@ def lint() -> list[Job]:
     ]
 
 
+def machines(group: str) -> list[Job]:
+    if not group.startswith("docker-"):
+        return [end_to_end(group, f"machines/{group}")]
+    suite = group.removeprefix("docker-")
+    contract = ("testnet/engine", suite, "cargo", "test", "--quiet", "--locked", "--test=contract")
+    return [Job(group, "contract", contract, Format.LIBTEST), end_to_end(group, "e2e/pods", SKEIN_ENGINE=suite)]
+
+
 def long() -> list[Job]:
     cargo = ("cargo", "test", "--no-fail-fast")
     return [
@@ -107,9 +123,10 @@ def long() -> list[Job]:
         Job("long", "3000 seeds", (*cargo, "--test", "sim"), Format.LIBTEST, env={"SKEIN_SEEDS": "3000"}),
         Job("long", "quotas and NFS", ("tests/kernel/run",), env={"SKEIN_PROFILE": "release"}),
         *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "slow_disk", "machine")),
-        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "fencing")),
+        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "fencing", "certificates")),
         end_to_end("long", "differential/live"),
         end_to_end("long", "clients/tools"),
         end_to_end("long", "e2e/monitoring", SKEIN_LONG="1"),
         end_to_end("long", "e2e/damage", SKEIN_DAMAGE="20"),
+        *(job for group in MACHINES for job in machines(group)),
     ]

@@ -31,7 +31,7 @@ def main(arguments: list[str]) -> int:
         return 1
     build_seconds = time.monotonic() - started
     jobs = [job for group in dict.fromkeys(selected) for job in groups.jobs(group, binaries)]
-    if "long" in selected:
+    if any(group in groups.LONG for group in selected):
         # Several of these measure time, so they need a quiet machine.
         results = [show(run(job)) for job in jobs]
     else:

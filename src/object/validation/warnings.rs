@@ -240,14 +240,8 @@ fn node_label_map(labels: &Field<'_>, path: impl Fn(&str) -> String) -> Vec<Stri
     labels.entries().filter_map(|(key, _)| Some(format!("{}: {}", path(key), deprecated_node_label(key)?))).collect()
 }
 
-/// Returns the warnings for a RuntimeClass. Its handler is ignored, and a user who requests a sandbox must know that
-/// there is none.
+/// Returns the warnings for a RuntimeClass.
 pub(super) fn runtime_class(root: &Field<'_>) -> Vec<String> {
     let labels = root.child("scheduling").child("nodeSelector");
-    let mut all = node_label_map(&labels, |_| labels.path.clone());
-    let handler = root.child("handler").text();
-    if handler != "runc" {
-        all.push(format!("handler: {handler:?} is ignored: pods of this class run in Docker's default runtime"));
-    }
-    all
+    node_label_map(&labels, |_| labels.path.clone())
 }

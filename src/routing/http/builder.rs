@@ -8,18 +8,22 @@ use serde_json::Value;
 use skein_object::{Key, Note, kinds};
 
 use crate::addresses::Pool;
-use crate::certificates::{CertRequest, OrderState};
+use crate::certificates::{CertRequest, OrderState, default_secret};
 use crate::events::warning;
 use crate::listen::Listen;
 use crate::members::{self, Member};
 use crate::reader::{Object, Reader, text};
 
+use super::access_hosts;
 use super::backends::Backends;
 use super::conditions::{Condition, ParentStatuses, Rejection};
 use super::gateways::{self, Gateway};
+use super::leaf::Leaf;
 use super::matching::RouteMatch;
 use super::pairs::TlsPair;
+use super::proxies::TrustedProxies;
 use super::rule::{Filter, Rule};
+use super::traefik_index::MiddlewareIndex;
 use super::web::{GatewayConfig, GatewayPort, Mode, Site};
 use super::{ingresses, routes};
 
@@ -45,9 +49,11 @@ pub(super) struct Builder<'a> {
     pub web: GatewayConfig,
     ports: BTreeMap<Listen, GatewayPort>,
     order_state: OrderState,
+    default_leaf: Option<Leaf>,
     members: Option<Vec<Member>>,
     /// Cache of the Services found by ClusterIP.
     pub cluster_ips: BTreeMap<Ipv4Addr, Option<Key>>,
+    pub middlewares: MiddlewareIndex,
 }
 
 pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
@@ -60,16 +66,23 @@ pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
         web,
         ports: BTreeMap::new(),
         order_state,
+        default_leaf: None,
         members: None,
         cluster_ips: BTreeMap::new(),
+        middlewares: MiddlewareIndex::default(),
     };
+    builder.load_default_certificate();
     let mut gateways = gateways::open(&mut builder);
     routes::attach(&mut builder, &mut gateways);
     ingresses::add(&mut builder);
+    super::annotations::passthrough::apply(&mut builder);
+    builder.settle_access();
+    super::upstream_compression::apply(&mut builder);
     let Builder { mut backends, report, web, ports, .. } = builder;
     (
         GatewayConfig {
             ports: ports.into_iter().collect(),
+            trusted_proxies: TrustedProxies::read(reader),
             authorities: std::mem::take(&mut backends.authorities),
             ..web
         },
@@ -78,6 +91,16 @@ pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
 }
 
 impl Builder<'_> {
+    /// Completes the guards that depend on other Ingresses of their host.
+    fn settle_access(&mut self) {
+        let warnings = access_hosts::settle(&mut self.ports, &mut self.web.rules);
+        let ingresses = self.report.ingresses.iter().filter(|_| !warnings.is_empty());
+        let ingresses: BTreeMap<_, _> = ingresses.map(|ingress| (ingress.title(), &ingress.entry)).collect();
+        for (source, reason, message) in warnings {
+            self.report.notes.extend(ingresses.get(&source).map(|entry| warning(entry, reason, message)));
+        }
+    }
+
     /// Returns the members, loading them lazily: once they are read, every Node change triggers a recompilation.
     pub fn members(&mut self) -> &[Member] {
         self.members.get_or_insert_with(|| members::all(self.reader))
@@ -123,7 +146,8 @@ impl Builder<'_> {
 
     /// Adds a match to an existing site. Returns the rule of another object that shadows it, if any.
     pub fn add_match(&mut self, listen: Listen, site: &str, host: &str, route_match: RouteMatch) -> Option<usize> {
-        let own = &self.web.rules[route_match.rule].source;
+        let Rule { source: own, filters, .. } = &self.web.rules[route_match.rule];
+        let route_match = RouteMatch { is_guarded: filters.iter().any(Filter::is_guard), ..route_match };
         let rival = self.ports.get_mut(&listen)?.sites.entry(site).hosts.entry(host).add(route_match)?;
         (self.web.rules[rival].source != *own).then_some(rival)
     }
@@ -153,7 +177,7 @@ impl Builder<'_> {
         if !self.web.certificates.contains_key(&full_name) {
             let Some(secret) = self.reader.get(&kinds::SECRET, namespace, name) else {
                 let why =
-                    self.order_state.refusals.get(&full_name).map(|refusal| format!(": {refusal}")).unwrap_or_default();
+                    self.order_state.any_refusal(&full_name).map(|refusal| format!(": {refusal}")).unwrap_or_default();
                 return Err(format!("Secret {full_name} does not exist{why}"));
             };
             let pair = TlsPair::of(&secret.value());
@@ -161,6 +185,19 @@ impl Builder<'_> {
             self.web.certificates.insert(full_name.clone(), pair);
         }
         Ok(full_name)
+    }
+
+    /// Loads the default certificate. The plan of certificates warns if it is not usable.
+    fn load_default_certificate(&mut self) {
+        let name =
+            default_secret(self.reader).and_then(|secret| self.certificate(&secret.namespace, &secret.name).ok());
+        self.default_leaf = name.as_ref().and_then(|name| Leaf::of(&self.web.certificates[name].chain));
+        self.web.default_certificate = name;
+    }
+
+    /// Returns whether the default certificate is valid for `host`. The empty host stands for any name.
+    pub fn has_default_for(&self, host: &str) -> bool {
+        self.default_leaf.as_ref().is_some_and(|leaf| host.is_empty() || leaf.covers(host))
     }
 
     pub fn warn(&mut self, about: &Object, reason: &'static str, message: String) {

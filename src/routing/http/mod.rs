@@ -10,15 +10,20 @@
 //! ```
 //!
 //! An invalid object does not affect the others. Access restrictions (*guards*) fail closed: if one cannot be applied,
-//! every request that it might cover gets a 503 (see `guards` and `fail_closed`).
+//! every request that it might cover gets a 503 (see `guards` and `ingresses`).
 
+mod access;
+mod access_ciphers;
+mod access_hosts;
+mod access_passwords;
+mod access_sources;
 mod annotations;
 mod backends;
+mod backtracking;
 mod builder;
 mod conditions;
 mod encoding;
 mod expression;
-mod fail_closed;
 mod gateways;
 mod guards;
 mod ingresses;
@@ -27,25 +32,50 @@ mod matching;
 mod names;
 mod pairs;
 mod path;
+mod proxies;
+mod rewrite;
 mod routes;
 mod rule;
 mod rules;
+pub mod traefik;
+mod traefik_index;
+mod traefik_middleware;
+mod upstream;
+mod upstream_affinity;
+mod upstream_compression;
+mod upstream_options;
+mod variables;
 mod web;
 
 #[cfg(test)]
+mod access_tests;
+#[cfg(test)]
 mod guard_tests;
+#[cfg(test)]
+mod nginx_tests;
 #[cfg(test)]
 mod tests;
 
+pub use access::{Auth, AuthCache, BasicAuth, ClientCert, Handshake, Limits, Rate, VerifyClient};
+pub use access_passwords::{PasswordFile, PasswordHash};
+pub use backtracking::{Backtracking, MAX_BACKTRACKING_PATH_BYTES, TOO_MANY_STEPS};
 pub use ingresses::admit;
 pub use leaf::Leaf;
 pub use matching::{Hosts, Paths, Pattern, RequestInfo, RouteMatch};
 pub use pairs::{TlsPair, data};
 pub use path::normalize;
+pub use proxies::TrustedProxies;
+pub use rewrite::RewriteTarget;
 pub use rule::{
-    Auth, BackendAddress, BackendTls, Cors, Filter, HeaderEdit, PathRewrite, Redirect, Roots, Rule, Upstream,
-    VARIABLES, WeightedBackend, pick_weighted,
+    BackendAddress, BackendTls, Cors, Filter, HeaderEdit, Login, PathRewrite, Redirect, Roots, Rule, Upstream,
+    WeightedBackend, pick_weighted,
 };
+pub use upstream::BackendTlsOptions;
+pub use upstream_affinity::{Session, rank};
+pub use upstream_options::{
+    Affinity, Balance, Bandwidth, Compression, ErrorPages, MirrorTarget, NextUpstream, ProxyOptions, Replacement,
+};
+pub use variables::{Piece, Template, Variable, basic_user};
 pub use web::{GatewayConfig, GatewayPort, Mode, Site};
 
 pub(super) use builder::{Report, compile};

@@ -2,14 +2,17 @@
 
 use std::time::Duration;
 
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-use crate::listen::Listen;
+use super::access::{Auth, BasicAuth, ClientCert, Limits};
 
-/// The nginx variables that the gateway substitutes in URLs.
-pub const VARIABLES: [&str; 6] =
-    ["scheme", "host", "http_host", "request_method", "request_uri", "escaped_request_uri"];
+use super::traefik_middleware::{ForwardAuth, Middleware};
+pub use super::upstream::{BackendAddress, BackendTls, Roots, Upstream};
+use super::upstream_options::ProxyOptions;
+
+use super::rewrite::RewriteTarget;
+use super::variables::Template;
 
 /// A rule of a route, or a path of an Ingress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +42,15 @@ pub struct Rule {
     pub retry_codes: Vec<u16>,
     /// Delay before a retry.
     pub backoff: Option<Duration>,
+    /// Further settings for proxying.
+    pub options: Option<Box<ProxyOptions>>,
+}
+
+impl Rule {
+    /// Returns whether an Ingress defines the rule.
+    pub fn is_ingress(&self) -> bool {
+        self.source.starts_with("Ingress ")
+    }
 }
 
 /// A backend of a rule, with its share of the requests.
@@ -58,54 +70,6 @@ pub fn pick_weighted(backends: &[WeightedBackend], random: u64) -> Option<&Weigh
     backends.iter().find(|backend| left.checked_sub(backend.weight.into()).map(|rest| left = rest).is_none())
 }
 
-/// A backend and the protocol used to reach it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Upstream {
-    /// The backend's address.
-    #[serde(rename = "place")]
-    pub destination: BackendAddress,
-    /// Whether to use HTTP/2.
-    pub h2: bool,
-    /// TLS settings, or `None` for plaintext.
-    pub tls: Option<Box<BackendTls>>,
-}
-
-/// The address of a backend.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum BackendAddress {
-    /// The endpoints that the routes list for this Service port.
-    Service(Listen),
-    /// A host and port outside the cluster. The data path rejects addresses of pods, Services and nodes.
-    Named(String, u16),
-    /// Like [`BackendAddress::Named`], but the gateway's own ports are allowed too.
-    Published(String, u16),
-    /// A fully qualified cluster DNS name that the rule's namespace may use, and a port.
-    Cluster(String, u16),
-}
-
-/// Requirements for a backend's TLS certificate.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct BackendTls {
-    /// The server name sent with SNI.
-    pub name: String,
-    /// Subject alternative names (hosts or URIs) of which the certificate must have one. If empty, `name` is required.
-    #[serde(rename = "others")]
-    pub alt_names: Vec<String>,
-    /// The trusted CAs.
-    pub roots: Roots,
-}
-
-/// The CAs trusted for a backend's certificate.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Roots {
-    /// No verification.
-    Any,
-    /// The host's trust store.
-    System,
-    /// A key into [`GatewayConfig::authorities`](super::GatewayConfig).
-    Given(String),
-}
-
 /// A processing step applied to a request or its response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Filter {
@@ -115,10 +79,16 @@ pub enum Filter {
     Response(HeaderEdit),
     /// Redirects to a modified request URL.
     Redirect(Redirect),
-    /// Redirects to a fixed URL with this status code.
-    Location(String, u16),
+    /// Redirects to a URL with this status code.
+    Location(Template, u16),
     /// Redirects plaintext requests to HTTPS.
     Secure,
+    /// Redirects plaintext requests to this URL.
+    SecureAt(Template),
+    /// Sets a request header, or removes it if the value is empty.
+    Header(String, Template),
+    /// Keeps the request out of the access log.
+    Unlogged,
     /// Rewrites the host.
     Host(String),
     /// Rewrites the path.
@@ -127,14 +97,24 @@ pub enum Filter {
     Mirror(Upstream, u32, u32),
     /// Handles CORS requests.
     Cors(Cors),
+    /// Handles CORS requests as ingress-nginx does.
+    IngressCors(Cors),
     /// Rejects clients outside these ranges.
-    Allow(Vec<Ipv4Net>),
+    Allow(Vec<IpNet>),
     /// Rejects clients within these ranges.
-    Deny(Vec<Ipv4Net>),
+    Deny(Vec<IpNet>),
     /// Rejects bodies larger than this many bytes.
     BodyLimit(u64),
-    /// Asks an external auth server first.
-    Auth(Auth),
+    /// Authenticates the client.
+    Login(Box<Login>),
+    /// Checks the client's certificate.
+    ClientCert(Box<ClientCert>),
+    /// Limits each client's requests.
+    Limit(Box<Limits>),
+    /// A step of a Traefik Middleware.
+    Middleware(Box<Middleware>),
+    /// Asks an auth server first, as Traefik does.
+    ForwardAuth(Box<(Upstream, ForwardAuth)>),
     /// Responds with this status code.
     Fail(u16),
 }
@@ -142,7 +122,9 @@ pub enum Filter {
 impl Filter {
     /// Returns whether the filter restricts access.
     pub(super) fn is_guard(&self) -> bool {
-        matches!(self, Self::Allow(_) | Self::Deny(_) | Self::Auth(_) | Self::Fail(_))
+        matches!(self, Self::Allow(_) | Self::Deny(_) | Self::Login(_) | Self::ClientCert(_) | Self::Fail(_))
+            || matches!(self, Self::ForwardAuth(_))
+            || matches!(self, Self::Middleware(step) if step.is_guard())
     }
 }
 
@@ -179,8 +161,8 @@ pub enum PathRewrite {
     Whole(String),
     /// Replaces the matched prefix.
     Prefix(String),
-    /// Replaces the whole path with a template in which `$1` to `$9` are capture groups.
-    Groups(String),
+    /// Replaces the whole path with a template that may use its capture groups.
+    Groups(RewriteTarget),
 }
 
 /// Cross-origin resource sharing settings. Lists are formatted as in the headers; `*` allows whatever is requested.
@@ -210,17 +192,15 @@ impl Cors {
     }
 }
 
-/// External authentication, as configured by `auth-url`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Auth {
-    /// The auth server.
-    pub to: Upstream,
-    /// The `Host` header sent to the auth server.
-    pub host: String,
-    /// Path and query, which may contain nginx variables.
-    pub path: String,
-    /// Redirect target when the auth server responds with 401. May contain nginx variables.
-    pub sign_in: Option<String>,
-    /// Headers copied from the auth response to the backend request.
-    pub headers: Vec<String>,
+/// Authentication by password, by an auth server, or by both.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Login {
+    /// The password check, which comes first.
+    pub basic: Option<BasicAuth>,
+    /// The subrequest to `server`.
+    pub external: Option<Auth>,
+    /// The auth server. Without one, requests that need it get 503.
+    pub server: Option<Upstream>,
+    /// If set, one successful check is enough, and these address filters count as one. Otherwise all must succeed.
+    pub any_of: Option<Vec<Filter>>,
 }

@@ -7,8 +7,11 @@ use serde::{Deserialize, Serialize};
 use crate::listen::Listen;
 use crate::reader::Reader;
 
+use super::access::Handshake;
+use super::access_passwords::PasswordFile;
 use super::matching::{Hosts, Paths, RequestInfo, RouteMatch};
 use super::pairs::TlsPair;
+use super::proxies::TrustedProxies;
 use super::rule::{BackendAddress, Rule};
 
 /// The complete configuration of the gateway.
@@ -21,11 +24,20 @@ pub struct GatewayConfig {
     pub rules: Vec<Rule>,
     /// Certificates, by the `namespace/name` of their Secret.
     pub certificates: BTreeMap<String, TlsPair>,
-    /// PEM CA bundles for verifying backends, by hash. Deduplicated, because a bundle is large and many rules may use
-    /// it.
+    /// The key in `certificates` of the cluster's default certificate, if one is set and usable.
+    #[serde(default)]
+    pub default_certificate: Option<String>,
+    /// PEM CA bundles for verifying backends and clients, by hash. Deduplicated, because a bundle is large and many
+    /// rules may use it.
     pub authorities: BTreeMap<String, String>,
+    /// The users of basic authentication, by the Secret that lists them.
+    #[serde(default)]
+    pub password_files: BTreeMap<String, PasswordFile>,
     /// ACME key authorizations, by host.
     pub challenges: BTreeMap<String, String>,
+    /// The proxies whose forwarding headers are believed.
+    #[serde(default)]
+    pub trusted_proxies: TrustedProxies,
 }
 
 /// The configuration of one listening port.
@@ -49,6 +61,9 @@ pub struct Site {
     /// Whether to present a self-signed certificate if neither this site nor a less specific one has any.
     #[serde(default)]
     pub default_certificate: bool,
+    /// Settings of the TLS handshake, if any differ from the defaults.
+    #[serde(default)]
+    pub handshake: Option<Box<Handshake>>,
     /// Routes by host. Stream routes are stored as the fallback match.
     pub hosts: Hosts<Paths>,
 }

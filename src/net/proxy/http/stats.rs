@@ -7,7 +7,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 
 use skein_io::metrics::{Histogram, Metrics};
-use skein_routing::http::GatewayConfig;
+use skein_routing::http::{GatewayConfig, Leaf};
 
 use crate::proxy::shared::lock;
 
@@ -87,11 +87,9 @@ impl GatewayStats {
 pub const CERTIFICATE_EXPIRY: (&str, &str) =
     ("skein_certificate_expiry_timestamp_seconds", "The time at which a certificate expires.");
 
-/// Returns the Unix time at which the first certificate of a PEM chain expires.
+/// Returns the Unix time at which the server's certificate in a PEM chain expires.
 fn expiry(chain: &str) -> Option<i64> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(chain.as_bytes()).ok()?;
-    let expiry = pem.parse_x509().ok()?.validity().not_after.timestamp();
-    Some(expiry)
+    Some(Leaf::of(chain)?.not_after.millis() / 1_000)
 }
 
 #[cfg(test)]

@@ -75,9 +75,4 @@ fn container(container: &Field<'_>, warnings: &mut Warnings) {
             warnings.add(&action, "Skein restarts only the container that exited");
         }
     }
-    for recursive in container.child("volumeMounts").items().map(|mount| mount.child("recursiveReadOnly")) {
-        if recursive.text() == "Enabled" {
-            warnings.add(&recursive, &format!("{IGNORED}; Docker decides whether mounts below it are read-only"));
-        }
-    }
 }

@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from testnet import function
 
 OCI = "application/vnd.oci.image"
-APPLETS = "sh cat dd echo httpd mkdir rm sha256sum sleep test touch uname wget".split()
+APPLETS = "sh cat dd echo httpd mkdir rm sha256sum sleep test timeout touch uname wget".split()
 
 
 class Registry(ThreadingHTTPServer):

@@ -31,7 +31,7 @@ def setUpModule():
 
 def reaches(client, service):
     """The machine type that answers a pod's request to a Service, or None."""
-    code, text = kubectl_said("exec", client, "--", "wget", "-qO-", "-T", "5", f"http://{service}/")
+    code, text = kubectl_said("exec", client, "--", "timeout", "10", "wget", "-qO-", f"http://{service}/")
     return text.strip() if code == 0 else None
 
 

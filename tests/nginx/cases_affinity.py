@@ -70,6 +70,16 @@ def failing_endpoint_is_left(send):
     assert second in ALL - {first} and visit(send, new) == (second, None), (first, second, new)
 
 
+@only_skein
+def one_cookie_serves_two_services(send):
+    first, cookie = visit(send)
+    for _ in range(10):
+        cookie = visit(send, cookie, "/b")[1] or cookie
+        endpoint, new = visit(send, cookie)
+        assert endpoint == first, (endpoint, first)
+        cookie = new or cookie
+
+
 def sets(pattern, **request):
     @only_skein
     def attributes(send):
@@ -132,4 +142,8 @@ CASES = [
     Case("hash-by-subset", [ingress(POOL, upstream_hash_by="$arg_user", upstream_hash_by_subset="true", upstream_hash_by_subset_size="2")], None,
          [hashes_to(2)]),
     Case("round-robin", [ingress(POOL, load_balance="round_robin")], "location / { proxy_pass http://pool; }", [takes_turns]),
+    *(Case(f"affinity-shared-{mode}", [ingress(POOL, path("/b", "echo"), affinity="cookie", affinity_mode=mode, session_cookie_path="/")], None,
+           [one_cookie_serves_two_services]) for mode in ("balanced", "persistent")),
+    Case("canary-hash-by", [ingress(), ingress(POOL, name="@name@-canary", canary="true", canary_weight="100", upstream_hash_by="$arg_user")], None,
+         [hashes_to(1)]),
 ]

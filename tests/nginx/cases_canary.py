@@ -20,4 +20,10 @@ CASES = [
            canary_by_header="X-Bird", canary_by_header_pattern="t.t"),
     canary("all", "~/never$ echo; default other;", [{}, {"Cookie": "bird=never"}], canary_weight="1000", canary_weight_total="1000", canary_by_cookie="bird"),
     canary("empty", "default echo;", [{}], to="empty", canary_weight="100"),
+    Case("canary-protocol", [ingress(path(to="dead"), backend_protocol="HTTPS"),
+                             ingress(path(to="secure"), name="@name@-2", canary="true", canary_weight="100")],
+         "location / { proxy_pass https://secure; }", [Request(status=200)]),
+    Case("canary-types", [ingress(path("/a", kind="Exact"), "/a"),
+                          ingress(path("/a", "other"), path("/a", "auth", "Exact"), name="@name@-2", canary="true", canary_weight="100")],
+         "location = /a { proxy_pass http://auth; } location /a/ { proxy_pass http://other; }", [Request("/a", status=200), Request("/a/b", status=200)]),
 ]

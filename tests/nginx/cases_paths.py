@@ -67,4 +67,12 @@ CASES = [
          " ".join(f'location ~* "^{text}" {to(backend)}' for text, backend in
                   [("/app/v[0-9]", "other"), ("/app/", "auth"), ("/one", "errors"), ("/app", "auth"), ("/", "echo")]),
          [Request(one, status=200) for one in ("/app/v1", "/APP/V2/x", "/app/vx", "/APP", "/apple", "/one/two", "/ONE", "/other")]),
+    Case("equal-length", [ingress(path("/(.*)", kind=FREE), path("/docs", "other"), path("/a.*s", "auth", FREE), use_regex="true")],
+         f'location ~* "^/docs" {to("other")} location ~* "^/a.*s" {to("auth")} location ~* "^/(.*)" {to("echo")}',
+         [Request(one, status=200) for one in ("/docs/a", "/apps", "/x")]),
+    around("branches", "/static|\\.css$", ["/static/a", "/a/b.css", "/a/static", "/a.css.map"]),
+    around("line-end", "/admin$", ["/admin", "/admin%0A", "/admin%0A%0A"]),
+    Case("rewrite-subdomain", [ingress(path("/(.*)", kind=FREE), host="*.@host@", rewrite_target="/$subdomain/$1")],
+         'server_name "~^(?<subdomain>[^.]+)\\.@host@$"; location / { rewrite /(.*) /$subdomain/$1 break; proxy_pass http://echo; }',
+         [Request("/a", host="ann.@host@", status=200)]),
 ]

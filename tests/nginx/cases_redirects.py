@@ -3,6 +3,7 @@
 from case import Case, Request, ingress, path
 
 PASS = "location / { proxy_pass http://echo; }"
+BARE = {"rules": [{"host": "@host@"}]}
 
 
 def server(name, inside):
@@ -54,4 +55,10 @@ CASES = [
          f"server_name a.@host@ *.b.@host@; {PASS} location /admin {{ allow @second@; deny all; proxy_pass http://echo; }}",
          [Request(host="a.@host@", status=200), Request(host="x.b.@host@", status=200), Request("/admin", host="a.@host@", status=403),
           Request("/admin", host="a.@host@", source="second", status=200)]),
+    Case("alias-depth", [ingress(server_alias="*.@host@")], f"server_name *.@host@; {PASS}", [Request(host="a.b.@host@", status=200)]),
+    Case("bare-host", [ingress(permanent_redirect="https://there.example$request_uri", spec=BARE)],
+         "return 301 https://there.example$request_uri;", [Request("/a?b", status=301)]),
+    Case("bare-root", [ingress(app_root="/app", spec=BARE), ingress("/app", name="@name@-2")],
+         "if ($uri = /) { return 302 $scheme://$http_host/app; } location /app { proxy_pass http://echo; } location / { return 404; }",
+         [Request(status=302), Request("/app", status=200), Request("/x", status=404)]),
 ]

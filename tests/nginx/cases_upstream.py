@@ -92,6 +92,7 @@ CASES = [
     Case("connection-header", [ingress(connection_proxy_header="keep-alive")],
          "location / { proxy_pass http://echo; proxy_set_header Connection keep-alive; }",
          [lambda send: send(Request()).arrivals[0].headers["connection"]]),
+    Case("connection-hops", [ingress(connection_proxy_header="X-Skein-Hops")], None, [], events=("connection-proxy-header",)),
     Case("auto-http", [ingress("/plain", path("/tls", "secure"), tls=True, ssl_redirect="false", backend_protocol="AUTO_HTTP")],
          "location /plain { proxy_pass $scheme://echo; } location /tls { proxy_pass $scheme://secure; }",
          [Request("/plain", status=200), Request("/tls", tls=True, status=200)]),
@@ -113,6 +114,8 @@ CASES = [
     Case("mirror-head", [ingress(mirror_target="http://mirror.default.svc$request_uri", mirror_host="copy.test", mirror_request_body="off")],
          mirrored('proxy_set_header Host copy.test; proxy_set_header Content-Length ""; proxy_pass http://mirror$request_uri;', "mirror_request_body off;"),
          [Request("/a", method="POST", body="secret", arrivals=2, status=200)]),
+    Case("mirror-fixed", [ingress(mirror_target="http://mirror.default.svc/all")],
+         mirrored("proxy_set_header Host mirror.default.svc; proxy_pass http://mirror/all;"), [Request("/a?b=c", arrivals=2, status=200)]),
     Case("mirror-chosen-by-client", [ingress(mirror_target="http://mirror$http_x_to/")], "location / { proxy_pass http://echo; }",
          [Request(headers={"X-To": ".default.svc"}, status=200)], events=("a server without variables",)),
 ]

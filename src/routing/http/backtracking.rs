@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use fancy_regex::{BytesMode, Expr, Regex, RegexBuilder};
+use fancy_regex::{BytesMode, CompileError, Error, Expr, Regex, RegexBuilder};
 use serde::{Deserialize, Serialize};
 
 use super::encoding::{canonical, decode, encode_for_backend};
@@ -64,9 +64,18 @@ impl TryFrom<String> for Backtracking {
             .delegate_size_limit(MAX_PART_BYTES)
             .delegate_dfa_size_limit(MAX_PART_BYTES)
             .build()
-            .map_err(|error| invalid(&error))?;
+            .map_err(|error| match &error {
+                Error::CompileError(cause) if is_too_large(cause) => {
+                    invalid(&"it is too large; write + or * in place of a long {MIN,MAX}")
+                }
+                _ => invalid(&error),
+            })?;
         Ok(Self(Arc::new((text, regex))))
     }
+}
+
+fn is_too_large(error: &CompileError) -> bool {
+    matches!(error, CompileError::InnerError(inner) if inner.size_limit().is_some())
 }
 
 /// Returns whether the limit on steps also limits time. The engine does not count the work of a look-around or atomic

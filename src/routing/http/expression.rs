@@ -10,19 +10,46 @@ const MAX_LOOKAHEADS: usize = 16;
 
 /// Compiles the path of an Ingress with `use-regex`: anchored at the start and case-insensitive, as in ingress-nginx.
 pub(super) fn compile(path: &str) -> Result<Matcher, String> {
-    let (rank, text) = (path.len() - 1, canonical_expression(path));
-    if let Ok(pattern) = anchored(&text) {
+    ranked(path, path.len() - 1)
+}
+
+/// Compiles what `A|B` matches besides in ingress-nginx, whose `^` anchors only the first branch.
+pub(super) fn with_free_branches(path: &str) -> Option<Matcher> {
+    let at = first_branch_end(path)?;
+    ranked(&format!("{}|(?s:.)*?(?:{})", &path[..at], &path[at + 1..]), path.len() - 1).ok()
+}
+
+fn first_branch_end(path: &str) -> Option<usize> {
+    operators(path).find(|operator| operator.sign == b'|' && operator.depth <= 0).map(|operator| operator.at)
+}
+
+fn ranked(path: &str, rank: usize) -> Result<Matcher, String> {
+    let text = canonical_expression(path);
+    let linear = with_pcre_ends(&text);
+    if let Ok(pattern) = anchored(&linear) {
         return Ok(Matcher::Pattern(pattern, rank));
     }
-    match split_lookaheads(&text) {
+    match split_lookaheads(&linear) {
         Some((wanted, excluded)) => Ok(Matcher::Except(wanted, excluded, rank)),
         None => Ok(Matcher::Backtracking(literal_prefix(path), text.try_into()?, rank)),
     }
 }
 
+/// Lets `$` match before a final line feed, as in PCRE and in many backends. Otherwise `/admin%0A` would pass a guard on
+/// `/admin$`.
+fn with_pcre_ends(text: &str) -> String {
+    let (mut new, mut from) = (String::new(), 0);
+    for Operator { at, .. } in operators(text).filter(|operator| operator.sign == b'$') {
+        new.extend([&text[from..at], "(?:\\n?$)"]);
+        from = at + 1;
+    }
+    new + &text[from..]
+}
+
 /// Estimates the number of linear expressions that `path` compiles to.
 pub(super) fn parts(path: &str) -> usize {
-    1 + ["(?=", "(?!", "(?<=", "(?<!", "(?>"].iter().map(|start| path.matches(start).count()).sum::<usize>()
+    let arounds: usize = ["(?=", "(?!", "(?<=", "(?<!", "(?>"].iter().map(|start| path.matches(start).count()).sum();
+    (1 + arounds) * (1 + usize::from(first_branch_end(path).is_some()))
 }
 
 /// Iterates over the capture groups of `path`, by name. An unnamed group has the empty name.
@@ -40,8 +67,7 @@ fn anchored(path: &str) -> Result<Pattern, String> {
 
 /// Returns a prefix shared by every path that `path` could match, whether it is read as an expression or as a literal.
 pub(super) fn literal_prefix(path: &str) -> String {
-    let is_single = operators(path).all(|operator| operator.sign != b'|' || operator.depth > 0);
-    let Some(path) = normalize(path).filter(|_| is_single) else { return String::new() };
+    let Some(path) = normalize(path).filter(|_| first_branch_end(path).is_none()) else { return String::new() };
     let path = path.trim_start_matches('^');
     let end = path.find(|c| !is_literal(c)).unwrap_or(path.len());
     let is_last_optional = path[end..].starts_with(['?', '*', '{']);
@@ -91,7 +117,7 @@ fn split_lookaheads(path: &str) -> Option<(Pattern, Pattern)> {
     Some((wanted, anchored(&format!("{literal}(?:{})", excluded.join("|"))).ok()?))
 }
 
-/// A parenthesis or `|` that is neither escaped nor in a class.
+/// A parenthesis, `|` or `$` that is neither escaped nor in a class.
 struct Operator {
     at: usize,
     sign: u8,
@@ -113,7 +139,7 @@ fn operators(text: &str) -> impl Iterator<Item = Operator> {
                     let ends_name = inside.ends_with(':') && inside.rfind("[:") > inside.rfind(":]");
                     class = class.filter(|_| matches!(inside, "" | "^") || ends_name);
                 }
-                (b'(' | b')' | b'|', None) => {
+                (b'(' | b')' | b'|' | b'$', None) => {
                     depth += isize::from(sign == b'(') - isize::from(sign == b')');
                     return Some(Operator { at, sign, depth });
                 }

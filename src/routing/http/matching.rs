@@ -173,11 +173,14 @@ pub struct RouteMatch {
     /// Whether the match leaves a request to a guarded rule that would otherwise get it. This holds for what an
     /// unguarded path matches only because ingress-nginx reads it more widely than Kubernetes defines it.
     pub(super) yields: bool,
+    /// The path as an Ingress has it. Of two expressions of one length, ingress-nginx tries the greater text first.
+    pub(super) written: String,
 }
 
 impl RouteMatch {
     pub(super) fn of(rule: usize, path: Matcher) -> Self {
-        Self { rule, path, method: None, headers: Vec::new(), query: Vec::new(), is_guarded: false, yields: false }
+        let (method, headers, query, is_guarded, yields, written) = Default::default();
+        Self { rule, path, method, headers, query, is_guarded, yields, written }
     }
 
     /// Returns the expression that the path must match as well. If it does not, the request has to be routed again
@@ -210,8 +213,9 @@ impl RouteMatch {
                 .all(|(name, matcher)| parameter(name).is_some_and(|(_, value)| matcher.matches(&value, &[])))
     }
 
-    fn rank(&self) -> impl Ord + use<> {
-        Reverse((self.path.length(), self.method.is_some(), self.headers.len(), self.query.len()))
+    fn rank(&self) -> Reverse<(usize, bool, &str, bool, usize, usize)> {
+        let Self { path, written, method, headers, query, .. } = self;
+        Reverse((path.length(), written.is_empty(), written, method.is_some(), headers.len(), query.len()))
     }
 
     fn has_same_conditions(&self, other: &Self) -> bool {

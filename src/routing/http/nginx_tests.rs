@@ -199,6 +199,33 @@ fn rewrites_substitute_groups_and_variables() {
 }
 
 #[test]
+fn a_default_backend_is_rewritten_only_as_the_root_of_its_host() {
+    for (target, expected) in [("/", [false, false]), ("/x", [true, false])] {
+        let mut ingress = ingress("a", "/app", &[("rewrite-target", target)]);
+        ingress["spec"]["defaultBackend"] = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let site = Compiled::of([ingress]);
+        assert_eq!(
+            ["a.test", "b.test"].map(|host| !site.route(host, "/b", &[]).unwrap().0.filters.is_empty()),
+            expected
+        );
+    }
+}
+
+#[test]
+fn a_page_for_unmatched_paths_is_guarded_and_takes_none_from_others() {
+    let page = ingress("a", "/own", &[RANGE, ("custom-http-errors", "404"), ("default-backend", "web")]);
+    let site = Compiled::of([page, ingress("b", "/api", &[])]);
+    let (rule, _) = site.route("a.test", "/x", &[]).unwrap();
+    assert!(matches!(rule.filters[..], [Filter::Allow(_)]) && rule.backends[0].to == Err(404), "{rule:?}");
+    assert_eq!(site.owner("/api-docs"), "b");
+}
+
+#[test]
+fn an_expression_that_is_too_large_says_so() {
+    assert!(expression::compile("/.{1,2000}$").unwrap_err().contains("too large"));
+}
+
+#[test]
 fn an_alias_has_the_paths_and_guards_of_its_host() {
     let aliased = ingress("a", "/", &[("server-alias", "b.test, *.c.test, taken.test, ~^d.*")]);
     let (mut taken, mut classless) = (ingress("d", "/d", &[]), ingress("e", "/lost", &[RANGE]));

@@ -11,16 +11,19 @@ pub struct RewriteTarget {
     template: Template,
     /// Whether the target starts with a scheme.
     pub is_url: bool,
+    /// Whether the access log shows the new path.
+    pub is_logged: bool,
     /// Whether the target ends in `?`, which drops the client's query.
     drops_query: bool,
 }
 
 impl RewriteTarget {
     /// Parses a target. `parse` turns its text into a template.
-    pub(super) fn of(text: &str, parse: impl FnOnce(&str) -> Template) -> Self {
+    pub(super) fn of(text: &str, is_logged: bool, parse: impl FnOnce(&str) -> Template) -> Self {
         Self {
             template: parse(text.strip_suffix('?').unwrap_or(text)),
             is_url: ["http://", "https://", "$scheme"].iter().any(|start| text.starts_with(start)),
+            is_logged,
             drops_query: text.ends_with('?'),
         }
     }

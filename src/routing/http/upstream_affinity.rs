@@ -31,9 +31,19 @@ impl Affinity {
     /// Finds the session for the backend `to` in a `Cookie` header. Browsers send one cookie of a name per path.
     pub fn session(&self, cookies: &str, to: &Upstream) -> Option<Session> {
         let backend = self.backend_hash(to)?;
+        self.sessions(cookies).find(|session| session.backend == backend)
+    }
+
+    /// Derives a session for `to` from the key in another backend's cookie. Backends whose cookies have the same name
+    /// and path overwrite each other's, and the shared key keeps the client at one endpoint of each.
+    pub fn adopted(&self, cookies: &str, to: &Upstream, endpoints: &[Endpoint]) -> Option<Session> {
+        let other = self.backend_hash(to).and(self.sessions(cookies).next())?;
+        Some(Session { endpoint: self.endpoint_hash(owner(other.key, endpoints)?), ..other })
+    }
+
+    fn sessions(&self, cookies: &str) -> impl Iterator<Item = Session> {
         let pairs = cookies.split(';').filter_map(|pair| pair.trim().split_once('='));
-        let values = pairs.filter(|(name, _)| *name == self.name);
-        values.filter_map(|(_, value)| Session::parse(value)).find(|session| session.backend == backend)
+        pairs.filter(|(name, _)| *name == self.name).filter_map(|(_, value)| Session::parse(value))
     }
 
     /// Returns the endpoint of a session, or `None` if the one that last served it is not ready.
@@ -51,10 +61,12 @@ impl Affinity {
         served: SocketAddrV4,
         random: u64,
     ) -> Option<Session> {
-        let fits = |key: &u64| self.persistent || owner(*key, endpoints) == Some(served);
+        let endpoint = self.endpoint_hash(served);
+        let stays = self.persistent && old.is_some_and(|old| old.endpoint == endpoint);
+        let fits = |key: &u64| stays || owner(*key, endpoints) == Some(served);
         let drawn = (0..MAX_KEY_DRAWS).map(|draw| mix(random.wrapping_add(draw)));
         let key = old.map(|old| old.key).into_iter().chain(drawn).find(fits).unwrap_or(random);
-        let new = Session { key, endpoint: self.endpoint_hash(served), backend: self.backend_hash(to)? };
+        let new = Session { key, endpoint, backend: self.backend_hash(to)? };
         (Some(new) != old).then_some(new)
     }
 

@@ -14,6 +14,8 @@ use super::variables::Template;
 pub struct ProxyOptions {
     /// The choice among a Service's endpoints.
     pub balance: Balance,
+    /// The choice among the endpoints of a canary, if it has its own.
+    pub canary_balance: Option<Balance>,
     /// Conditions for trying another endpoint. Replaces the gateway's default retries.
     pub next_upstream: Option<NextUpstream>,
     /// Maximum time for which a backend may accept no more of a request body.
@@ -36,6 +38,8 @@ pub struct ProxyOptions {
     pub fallback: Option<Upstream>,
     /// Replacements for error responses. The first that lists a status applies.
     pub error_pages: Vec<ErrorPages>,
+    /// The statuses with which a backend's response gives way to the gateway's plain page.
+    pub hidden_errors: Vec<u16>,
     /// The headers, such as `X-Namespace`, that describe the rule to `fallback` and `error_pages`.
     pub origin: Vec<(String, String)>,
     /// Rewrites the `Location` and `Refresh` headers of a response.
@@ -133,6 +137,8 @@ pub struct ErrorPages {
     /// Traefik's form: the path to `GET`, with `{status}` and `{url}` filled in; the error's status is kept. Without
     /// it, `/` is requested with `X-Code`, and the page's status is used.
     pub query: Option<String>,
+    /// With a `query`: inclusive ranges of statuses, each with the status that the client gets instead.
+    pub rewrites: Vec<((u16, u16), u16)>,
 }
 
 /// A rewrite of part of a response header.

@@ -39,6 +39,8 @@ pub enum Variable {
     Host,
     /// `$http_host`: as the client sent it.
     Authority,
+    /// `$subdomain`: the label that a wildcard host stands for.
+    Subdomain,
     /// `$server_port`.
     Port,
     /// `$server_protocol`.
@@ -72,7 +74,7 @@ pub enum Variable {
 }
 
 /// The names of the variables. ingress-nginx defines several for the same value.
-const NAMES: [(&str, Variable); 29] = [
+const NAMES: [(&str, Variable); 30] = [
     ("args", Variable::Query),
     ("best_http_host", Variable::Authority),
     ("binary_remote_addr", Variable::ClientAddress),
@@ -99,6 +101,7 @@ const NAMES: [(&str, Variable); 29] = [
     ("server_port", Variable::Port),
     ("server_protocol", Variable::Protocol),
     ("ssl_server_name", Variable::ServerName),
+    ("subdomain", Variable::Subdomain),
     ("the_real_ip", Variable::ClientAddress),
     ("trimmed_request_uri", Variable::TrimmedRequestUri),
     ("uri", Variable::Path),

@@ -71,8 +71,9 @@ pub(super) fn choose<'a>(
             preference.ranked = rank(&key, *subset, &all.endpoints, rand::random::<u32>() as usize);
         }
         Balance::Cookie(affinity) => {
-            let session = affinity.session(&header(head, &COOKIE), to);
-            let pinned = session.and_then(|session| affinity.endpoint(session, &endpoints(record, to)?.endpoints));
+            let (cookies, all) = (header(head, &COOKIE), endpoints(record, to).unwrap_or_default());
+            let session = affinity.session(&cookies, to).or_else(|| affinity.adopted(&cookies, to, &all.endpoints));
+            let pinned = session.and_then(|session| affinity.endpoint(session, &all.endpoints));
             preference.ranked.extend(pinned);
             (preference.ignores_ejection, preference.exclusive) =
                 (true, pinned.is_some() && !affinity.change_on_failure);

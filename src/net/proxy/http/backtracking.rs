@@ -8,7 +8,9 @@ use std::time::Duration;
 use hyper::http::request::Parts;
 use tokio::sync::Semaphore;
 
-use skein_routing::http::{Backtracking, GatewayConfig, MAX_BACKTRACKING_PATH_BYTES, RequestInfo, RouteMatch};
+use skein_routing::http::{
+    Backtracking, GatewayConfig, MAX_BACKTRACKING_PATH_BYTES, RequestInfo, RouteMatch, TOO_MANY_STEPS,
+};
 
 use crate::proxy::shared::lock;
 
@@ -23,7 +25,9 @@ const MAX_CANDIDATES: usize = 64;
 
 /// Limits the threads that match at once.
 static THREADS: Semaphore = Semaphore::const_new(4);
-/// One turn per Ingress, so that the requests of one cannot take all threads.
+/// Maximum number of those threads for one namespace. Each Ingress gets one.
+const MAX_NAMESPACE_THREADS: usize = 2;
+/// The turns of Ingresses and of namespaces, so that none can take all threads.
 static TURNS: Mutex<BTreeMap<String, Weak<Semaphore>>> = Mutex::new(BTreeMap::new());
 
 /// A request, and the expressions that it does not match.
@@ -89,10 +93,14 @@ async fn run(
     if path.len() > MAX_BACKTRACKING_PATH_BYTES {
         return Err((414, None));
     }
-    let (turn, expression, path) = (turn(source), expression.clone(), path.to_owned());
+    let (own, shared) = (turns(source, 1), turns(source.split('/').next().unwrap_or_default(), MAX_NAMESPACE_THREADS));
+    let (expression, path, mut is_others_turn) = (expression.clone(), path.to_owned(), false);
     let work = async {
         // The thread holds the permits, because it goes on when the client leaves.
-        let permits = (turn.acquire_owned().await.ok()?, THREADS.acquire().await.ok()?);
+        let own = own.acquire_owned().await.ok()?;
+        is_others_turn = true;
+        let permits = (own, shared.acquire_owned().await.ok()?, THREADS.acquire().await.ok()?);
+        is_others_turn = false;
         let matching = move || {
             let _permits = permits;
             expression.groups(&path)
@@ -100,13 +108,14 @@ async fn run(
         tokio::task::spawn_blocking(matching).await.ok()
     };
     let done = tokio::time::timeout(TIMEOUT, work).await.ok().flatten();
-    done.ok_or((503, None))?.map_err(|why| (503, Some(why)))
+    let late = || format!("{TOO_MANY_STEPS}: requests that wait over {TIMEOUT:?} for it are answered with 503");
+    done.ok_or_else(|| (503, (!is_others_turn).then(late)))?.map_err(|why| (503, Some(why)))
 }
 
-fn turn(source: &str) -> Arc<Semaphore> {
+fn turns(source: &str, count: usize) -> Arc<Semaphore> {
     let mut turns = lock(&TURNS);
     turns.get(source).and_then(Weak::upgrade).unwrap_or_else(|| {
-        let turn = Arc::new(Semaphore::new(1));
+        let turn = Arc::new(Semaphore::new(count));
         turns.retain(|_, other| other.strong_count() > 0);
         turns.insert(source.to_owned(), Arc::downgrade(&turn));
         turn

@@ -48,15 +48,31 @@ pub(super) async fn replace(
     let body = RequestBody::Buffered(Bytes::new());
     let mut page = upstream::send(&record.connection, &pages.to, &rule, head, body).await.ok()?;
     if pages.query.is_some() {
-        *page.status_mut() = StatusCode::from_u16(status).ok()?;
+        *page.status_mut() = StatusCode::from_u16(rewritten(status, pages)).ok()?;
         page.extensions_mut().remove::<hyper::ext::ReasonPhrase>();
     }
-    // Without the challenge, a browser would not ask for a password.
-    for challenge in outcome.iter().flat_map(|error| error.headers().get_all(header::WWW_AUTHENTICATE)) {
-        page.headers_mut().append(header::WWW_AUTHENTICATE, challenge.clone());
-    }
+    outcome.iter().for_each(|error| keep_challenges(error, &mut page));
     *outcome = Ok(page);
     Some(())
+}
+
+/// Returns the gateway's own page for the status of a backend's error.
+pub(super) fn instead_of(error: &Response<ResponseBody>) -> Response<ResponseBody> {
+    let mut page = ResponseBody::local(error.status().as_u16(), format!("{}\n", error.status()));
+    page.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+    keep_challenges(error, &mut page);
+    page
+}
+
+/// Copies the challenges of a 401, without which a browser would not ask for a password.
+fn keep_challenges(error: &Response<ResponseBody>, page: &mut Response<ResponseBody>) {
+    for challenge in error.headers().get_all(header::WWW_AUTHENTICATE) {
+        page.headers_mut().append(header::WWW_AUTHENTICATE, challenge.clone());
+    }
+}
+
+fn rewritten(status: u16, pages: &ErrorPages) -> u16 {
+    pages.rewrites.iter().find(|((low, high), _)| (*low..=*high).contains(&status)).map_or(status, |(_, new)| *new)
 }
 
 /// Turns the head of the failed request into that of the request for its page.
@@ -76,7 +92,8 @@ fn request(
         let url = format!("{}://{}{original}", record.scheme(), record.authority());
         head.method = Method::GET;
         let url = utf8_percent_encode(&url, NON_ALPHANUMERIC).to_string();
-        query.replace("{status}", &status.to_string()).replace("{url}", &url)
+        let query = query.replace("{originalStatus}", &status.to_string());
+        query.replace("{status}", &rewritten(status, pages).to_string()).replace("{url}", &url)
     } else {
         describe(&mut head.headers, status, options);
         head.headers.insert("x-original-uri", original.parse().ok()?);

@@ -76,6 +76,9 @@ impl FilterChain<'_> {
 
     fn rewrite(&mut self, new: &PathRewrite) -> Result<(), u16> {
         self.head.uri = self.target(Some(new)).parse().or(Err(500_u16))?;
+        if matches!(new, PathRewrite::Groups(target) if target.is_logged) {
+            self.record.rewritten = Some(self.head.uri.path().into());
+        }
         // Joining the parts may have turned `/files..` into a `..` segment.
         normalize(self.head.uri.path()).map(drop).ok_or(400)
     }

@@ -39,6 +39,9 @@ pub(super) async fn respond(
         error_pages::replace(&mut outcome, options, chain.record, head).await;
     }
     let mut response = outcome?;
+    if response.body().backend.is_some() && options.hidden_errors.contains(&response.status().as_u16()) {
+        response = error_pages::instead_of(&response);
+    }
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         add_stages(&mut response, options, is_head, accepts_gzip);
     }
@@ -54,9 +57,11 @@ async fn forward(
     if let Some(target) = &options.mirror {
         start_mirror(chain, target);
     }
-    let to = destination(chain, options, weighted.ok_or(500_u16)?)?;
+    let weighted = weighted.ok_or(500_u16)?;
+    let to = destination(chain, options, weighted)?;
+    let balance = options.canary_balance.as_ref().filter(|_| !std::ptr::eq(weighted, &rule.backends[0]));
     let rewrites = Rewrites::new(options, &|piece| variables::value(piece, chain.record, &chain.head).into());
-    let (preference, sticky) = affinity::choose(&options.balance, &to, chain.record, &chain.head);
+    let (preference, sticky) = affinity::choose(balance.unwrap_or(&options.balance), &to, chain.record, &chain.head);
     let mut head = std::mem::replace(&mut chain.head, hyper::Request::new(()).into_parts().0);
     let mut body = std::mem::replace(&mut chain.body, RequestBody::Buffered(bytes::Bytes::new()));
     let _budget = if to.h2 { None } else { prepare_http1(&mut head, &mut body, options).await? };

@@ -62,6 +62,9 @@ fn variable<'a>(variable: Variable, record: &'a RequestRecord, head: &'a Parts) 
         Variable::Https => if record.is_https() { "on" } else { "" }.into(),
         Variable::Host => headers::host_name(record.authority()),
         Variable::Authority => record.authority().into(),
+        Variable::Subdomain => {
+            headers::host_name(record.authority()).split('.').next().unwrap_or_default().to_owned().into()
+        }
         Variable::Port => record.port().to_string().into(),
         Variable::Protocol => format!("{:?}", head.version).into(),
         Variable::Method => head.method.as_str().into(),

@@ -29,13 +29,18 @@ pub(super) fn read(parser: &mut Parser) {
     }
 }
 
-/// Withholds the cookie of `main` from the clients of the canary `own`, if `ingress` asks for that.
-pub(in crate::http) fn exempt_canary(main: &mut Rule, ingress: &Object, own: &Rule) {
+/// Records in `main` how the endpoints of its canary `own` are chosen. The cookie of `main` covers them, unless
+/// `ingress` declines it.
+pub(in crate::http) fn balance_canary(main: &mut Rule, ingress: &Object, own: &Rule) {
     let behavior = ingress.annotation(&format!("{NGINX}{CANARY_BEHAVIOR}")).unwrap_or_default();
-    if let Some(Balance::Cookie(affinity)) = main.options.as_mut().map(|options| &mut options.balance)
-        && behavior.trim().eq_ignore_ascii_case("legacy")
-    {
+    if let Some(Balance::Cookie(affinity)) = main.options.as_mut().map(|options| &mut options.balance) {
+        if !behavior.trim().eq_ignore_ascii_case("legacy") {
+            return;
+        }
         affinity.except = own.backends.first().and_then(|canary| canary.to.clone().ok());
+    }
+    if let Some(balance @ (Balance::Hash(..) | Balance::RoundRobin)) = own.options.as_ref().map(|it| &it.balance) {
+        main.options.get_or_insert_default().canary_balance = Some(balance.clone());
     }
 }
 

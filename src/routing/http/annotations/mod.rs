@@ -22,7 +22,7 @@ use super::builder::Builder;
 use super::guards::{self, NGINX};
 use super::traefik;
 
-pub(super) use affinity::exempt_canary;
+pub(super) use affinity::balance_canary;
 pub(super) use canary::Canary;
 pub(super) use hosts::aliases;
 use parser::{Effects, Parser};
@@ -41,7 +41,8 @@ pub(super) struct Annotations {
 impl Annotations {
     pub fn of(ingress: &Object, builder: &mut Builder) -> Self {
         let mut parser = Parser::new(ingress);
-        let is_for_nginx = !parser.remaining.is_empty() || ingress.spec()["ingressClassName"] == "nginx";
+        let class = ingress.spec()["ingressClassName"].as_str().or(ingress.annotation("kubernetes.io/ingress.class"));
+        let is_for_nginx = !parser.remaining.is_empty() || class == Some("nginx");
         modules::read(&mut parser);
         cors::read(&mut parser);
         auth::read(&mut parser, builder);

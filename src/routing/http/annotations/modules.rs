@@ -6,13 +6,12 @@ use crate::http::rule::Filter;
 use super::parser::{Parser, Phase};
 
 /// Switches that need a missing feature when they are on, and what the user loses.
-const SWITCHES: [(&str, &str); 6] = [
+const SWITCHES: [(&str, &str); 5] = [
     ("enable-modsecurity", "requests are not inspected by a web application firewall"),
     ("enable-owasp-core-rules", "requests are not inspected by a web application firewall"),
     ("enable-opentelemetry", "the gateway sends no traces, but passes trace headers on"),
     ("enable-opentracing", "the gateway sends no traces, but passes trace headers on"),
     ("enable-influxdb", "the gateway has Prometheus metrics only"),
-    ("enable-rewrite-log", "rewrites are not logged"),
 ];
 
 /// Annotations that only tune one of those switches, or that nginx itself ignores.

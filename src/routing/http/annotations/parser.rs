@@ -1,6 +1,7 @@
 //! The state that the readers of annotations share: the values not yet taken, and the effects of those taken.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::time::Duration;
 
 use crate::http::builder::Builder;
@@ -47,6 +48,8 @@ pub struct Location<'a> {
 }
 
 type RuleEdit = Box<dyn Fn(&mut Builder, &Object, &Location, &mut Rule)>;
+/// Sets the protocol with which a rule reaches its backends.
+pub type ProtocolEdit = Rc<dyn Fn(&Object, &Location, &mut Rule)>;
 type SiteEdit = Box<dyn Fn(&mut Site, bool) -> Result<(), String>>;
 
 /// The effects of an Ingress's annotations.
@@ -58,6 +61,8 @@ pub struct Effects {
     /// Filters for all paths that the Ingress's namespace has on its hosts.
     pub host_filters: Vec<(Phase, Filter)>,
     pub rule_edits: Vec<RuleEdit>,
+    /// The edit that a canary inherits. It is also among `rule_edits`.
+    pub protocol: Option<ProtocolEdit>,
     pub site_edits: Vec<SiteEdit>,
     pub warnings: Vec<Rejection>,
     /// Whether a guard cannot be applied, so that all requests are answered with 503.

@@ -19,6 +19,7 @@ pub struct PathOptions {
     /// The names of the capture groups of all paths.
     group_names: BTreeSet<String>,
     target: Option<String>,
+    logs_rewrites: bool,
     forwarded_prefix: Option<String>,
     backend_host: Option<String>,
     redirect: Option<(String, u16)>,
@@ -42,6 +43,7 @@ pub(super) fn read(parser: &mut Parser) -> PathOptions {
     PathOptions {
         use_regex: parser.is_on("use-regex"),
         target: checked(parser, names, "rewrite-target"),
+        logs_rewrites: parser.is_on("enable-rewrite-log"),
         forwarded_prefix: checked(parser, names, "x-forwarded-prefix"),
         backend_host: checked(parser, names, "upstream-vhost"),
         group_names: names.clone(),
@@ -86,13 +88,13 @@ fn of_location(ingress: &Object, location: &Location, groups: &BTreeSet<String>,
 
 impl PathOptions {
     /// Returns the `rewrite-target` of `path`. ingress-nginx does not rewrite a path that equals the target.
-    fn target(&self, path: Option<&str>) -> Option<&str> {
-        self.target.as_deref().filter(|target| Some(*target) != path)
+    fn target(&self, path: &str) -> Option<&str> {
+        self.target.as_deref().filter(|target| *target != path)
     }
 
     /// Returns whether `path` is treated as a regular expression.
     pub fn is_pattern(&self, path: &str) -> bool {
-        self.use_regex || self.target(Some(path)).is_some()
+        self.use_regex || self.target(path).is_some()
     }
 
     /// Parses a text for one path. An unknown variable stays as it is.
@@ -104,12 +106,14 @@ impl PathOptions {
     }
 
     /// Returns the filters of one path. With `is_guarded`, a rewrite that redirects waits for the guards.
-    pub fn filters(&self, ingress: &Object, location: &Location, is_guarded: bool) -> Vec<(Phase, Filter)> {
+    pub fn filters(&self, ingress: &Object, host: &str, location: &Location, is_guarded: bool) -> Vec<(Phase, Filter)> {
         let parse = |text: &str| self.template(ingress, location, text);
         let header = |name: &str, value: &Option<String>| {
             Some((Phase::Request, Filter::Header(name.into(), parse(value.as_ref()?))))
         };
-        let target = self.target(location.path).map(|target| RewriteTarget::of(target, parse));
+        // A default backend has the path `/`. That of all hosts is never rewritten.
+        let target = location.path.or((!host.is_empty()).then_some("/")).and_then(|path| self.target(path));
+        let target = target.map(|target| RewriteTarget::of(target, self.logs_rewrites, parse));
         let prefix = target.as_ref().and_then(|_| header("x-forwarded-prefix", &self.forwarded_prefix));
         let rewrite = target.map(|target| {
             let phase = if target.is_url && !is_guarded { Phase::Redirect } else { Phase::Request };

@@ -12,12 +12,14 @@ use crate::http::rule::{BackendAddress, Rule, Upstream};
 use crate::http::upstream_options::{Bandwidth, ErrorPages, ProxyOptions, Replacement};
 use crate::reader::{Object, text};
 
-use super::parser::{Location, Parser, list};
+use super::parser::{Location, Parser, constant, list};
 
 /// Maximum total size of the names and values in a `custom-headers` ConfigMap, in bytes.
 const MAX_HEADER_BYTES: usize = 16 << 10;
 /// Estimated size in bytes of a compiled expression, which each path holds.
 const PATTERN_BYTES: usize = crate::http::matching::MAX_PATTERN_BYTES;
+/// The quotation marks of nginx's configuration.
+const QUOTES: [char; 2] = ['"', '\''];
 /// Headers that delimit a response, which only the gateway may set.
 const FRAMING_HEADERS: [&str; 5] = ["connection", "content-length", "keep-alive", "transfer-encoding", "upgrade"];
 
@@ -39,14 +41,20 @@ fn error_pages(parser: &mut Parser, builder: &mut Builder, options: &mut ProxyOp
     let namespace = parser.ingress.namespace();
     let statuses = parser.try_read("custom-http-errors", statuses);
     let intercepts = !parser.is_on("disable-proxy-intercept-errors");
-    if statuses.is_some() && parser.peek("default-backend").is_none() {
-        let why = format!("{NGINX}custom-http-errors has no effect without {NGINX}default-backend");
-        parser.warn("InvalidAnnotation", why);
-    }
-    let Some(to) = parser.try_read("default-backend", |name| first_port(builder, namespace, name)) else { return };
+    parser.effects.size += statuses.as_deref().map_or(0, size_of_val);
+    let Some(to) = parser.try_read("default-backend", |name| first_port(builder, namespace, name)) else {
+        let all = statuses.into_iter().flatten().map(|(status, _)| status);
+        options.hidden_errors = all.filter(|status| intercepts && *status >= 400).collect();
+        return;
+    };
     options.fallback = Some(to.clone());
-    options.error_pages.extend(statuses.map(|statuses| ErrorPages { statuses, to, intercepts, query: None }));
-    parser.effects.size += options.error_pages.iter().map(|pages| size_of_val(&pages.statuses[..])).sum::<usize>();
+    options.error_pages.extend(statuses.map(|statuses| ErrorPages {
+        statuses,
+        to,
+        intercepts,
+        query: None,
+        rewrites: Vec::new(),
+    }));
     parser.effects.rule_edits.push(Box::new(describe));
 }
 
@@ -75,16 +83,9 @@ fn first_port(builder: &mut Builder, namespace: &str, name: &str) -> Result<Upst
 
 /// Records the headers that tell the default backend which path failed.
 fn describe(_: &mut Builder, ingress: &Object, location: &Location, rule: &mut Rule) {
-    let port = &location.service["port"];
-    let port =
-        port["number"].as_u64().filter(|number| *number > 0).map_or(text(&port["name"]).into(), |n| n.to_string());
-    let headers = [
-        ("x-namespace", ingress.namespace()),
-        ("x-ingress-name", &ingress.entry.key.name),
-        ("x-service-name", text(&location.service["name"])),
-        ("x-service-port", &port),
-    ];
-    rule.options.get_or_insert_default().origin = headers.map(|(name, value)| (name.into(), value.into())).into();
+    let header = |name: &str| Some((format!("x-{}", name.replace('_', "-")), constant(ingress, location, name)?));
+    let all = ["namespace", "ingress_name", "service_name", "service_port"].into_iter().filter_map(header);
+    rule.options.get_or_insert_default().origin = all.collect();
 }
 
 /// Reads `custom-headers`. As in ingress-nginx, the Ingress is not served without them: they often protect its pages.
@@ -133,7 +134,10 @@ fn redirect(parser: &mut Parser) -> Option<Replacement> {
 
 fn cookie_rewrite<'a>(parser: &mut Parser<'a>, name: &'a str) -> Option<Replacement> {
     let value = parser.text(name).filter(|value| value != "off")?;
-    let [from, to] = value.split_whitespace().collect::<Vec<_>>()[..] else {
+    // A quoted value may have spaces, as in `/ "/; Secure"`.
+    let is_argument = |text: &str| !text.contains(' ') || text.starts_with(QUOTES) && text.ends_with(QUOTES);
+    let Some((from, to)) = value.split_once(' ').map(|(from, to)| (from, to.trim())).filter(|(_, to)| is_argument(to))
+    else {
         parser.reject(name, "expected the old and the new value, separated by a space");
         return None;
     };
@@ -142,7 +146,7 @@ fn cookie_rewrite<'a>(parser: &mut Parser<'a>, name: &'a str) -> Option<Replacem
 
 /// Parses the two arguments of an nginx directive. A leading `~` marks an expression, `~*` one that ignores case.
 fn replacement<'a>(parser: &mut Parser<'a>, name: &'a str, from: &str, to: &str) -> Option<Replacement> {
-    let [from, to] = [from, to].map(|argument| argument.trim_matches(['"', '\'']));
+    let [from, to] = [from, to].map(|argument| argument.trim_matches(QUOTES));
     let parsed = parser.parse_template(to).and_then(|to| {
         let Some(pattern) = from.strip_prefix('~') else {
             return Ok(Replacement::Text(parser.parse_template(from)?, to));

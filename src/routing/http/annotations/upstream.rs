@@ -26,7 +26,9 @@ pub(super) fn read(parser: &mut Parser, builder: &mut Builder) {
     options.send_timeout = parser.seconds("proxy-send-timeout");
     options.next_upstream = next_upstream(parser);
     options.connection = parser.read("connection-proxy-header", |value| {
-        value.bytes().all(|b| b.is_ascii_alphanumeric() || b"-, ".contains(&b)).then(|| value.to_owned())
+        // The next gateway would remove a header named here, and so lose the count that ends a loop.
+        let hides_loops = value.to_ascii_lowercase().contains("x-skein-");
+        (!hides_loops && value.bytes().all(|b| b.is_ascii_alphanumeric() || b"-, ".contains(&b))).then(|| value.into())
     });
     options.http_10 =
         parser.read("proxy-http-version", |value| ["1.0", "1.1"].contains(&value).then_some(value)) == Some("1.0");
@@ -114,6 +116,8 @@ fn mirror_target(parser: &Parser, builder: &mut Builder, target: &str) -> Result
     let destination: BackendAddress = builder.resolve(parser.ingress.namespace(), host, port, Purpose::Auth)?;
     // Like nginx, does not verify the mirror's certificate.
     let tls = (scheme == "https").then(|| Box::new(BackendTls::new(host.into(), Roots::Any)));
-    let path = parser.parse_template(if path.is_empty() { "$request_uri" } else { path })?;
+    // nginx adds the client's query to a fixed path.
+    let query = if path.contains(['$', '?']) { "" } else { "$is_args$args" };
+    let path = parser.parse_template(&if path.is_empty() { "$request_uri".into() } else { [path, query].concat() })?;
     Ok(MirrorTarget { to: Upstream { destination, h2: false, tls }, host: host.into(), path, with_body: true })
 }

@@ -1,5 +1,7 @@
 //! The annotations for a backend's protocol and TLS: `backend-protocol` and `proxy-ssl-*`.
 
+use std::rc::Rc;
+
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, ServerName};
 
@@ -13,7 +15,7 @@ use crate::http::rule::{BackendAddress, BackendTls, Roots, Upstream};
 use crate::http::upstream::BackendTlsOptions;
 use crate::reader::text;
 
-use super::parser::Parser;
+use super::parser::{Parser, ProtocolEdit};
 use super::upstream::switch;
 
 const PROTOCOLS: [&str; 5] = ["HTTP", "HTTPS", "GRPC", "GRPCS", "AUTO_HTTP"];
@@ -32,13 +34,15 @@ pub(super) fn read(parser: &mut Parser, builder: &mut Builder) {
     if protocol == "AUTO_HTTP" {
         parser.effects.rule.options.get_or_insert_default().follows_scheme = true;
     }
-    parser.effects.rule_edits.push(Box::new(move |_, ingress, location, rule| {
+    let edit: ProtocolEdit = Rc::new(move |ingress, location, rule| {
         let service = format!("{}.{}.svc", text(&location.service["name"]), ingress.namespace());
         for to in rule.backends.iter_mut().flat_map(|backend| &mut backend.to) {
             to.tls = (!matches!(protocol, "HTTP" | "GRPC")).then(|| Box::new(ssl.for_backend(to, &service)));
             to.h2 |= protocol.starts_with("GRPC");
         }
-    }));
+    });
+    parser.effects.protocol = Some(Rc::clone(&edit));
+    parser.effects.rule_edits.push(Box::new(move |_, ingress, location, rule| edit(ingress, location, rule)));
 }
 
 fn protocol(value: &str) -> Result<&'static str, String> {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::http::annotations::Annotations;
-use crate::http::annotations::parser::Phase;
+use crate::http::annotations::parser::{Phase, ProtocolEdit};
 use crate::http::builder::Builder;
 use crate::http::matching::RouteMatch;
 use crate::http::rule::Filter;
@@ -17,14 +17,21 @@ use super::paths::ingress_paths;
 /// A namespace and a host. Annotations that concern a whole host act on one namespace only.
 pub type Place = [String; 2];
 
+/// A path that a canary can attach to.
+pub struct MainPath {
+    /// Its matches, which all have the same rule.
+    pub matches: Vec<RouteMatch>,
+    pub protocol: Option<ProtocolEdit>,
+}
+
 pub struct IngressCompiler<'a, 'b> {
     pub builder: &'a mut Builder<'b>,
     /// The addresses on which Ingresses are served, and whether each uses TLS.
     pub listeners: BTreeSet<(Listen, bool)>,
     /// Hosts with TLS, and the names of their certificates.
     pub secured: BTreeMap<String, Vec<String>>,
-    /// Matches that a canary can attach to, by namespace, host and path. All of one path have the same rule.
-    pub mains: BTreeMap<[String; 3], Vec<RouteMatch>>,
+    /// The paths without a canary, by namespace, host and path, and whether they are `Exact`.
+    pub mains: BTreeMap<([String; 3], bool), MainPath>,
     /// The rules that match exactly `/`.
     pub exact_roots: BTreeMap<Place, usize>,
     /// Host-wide guards that cannot be applied.
@@ -75,6 +82,13 @@ impl<'a, 'b> IngressCompiler<'a, 'b> {
     }
 
     pub fn edit_sites(&mut self, ingress: &Object, annotations: &Annotations) {
+        for entry in ingress_paths(ingress).iter().filter(|entry| entry.is_alias && entry.host.starts_with('*')) {
+            for (listen, tls) in &self.listeners {
+                if let Ok(site) = self.builder.site(*listen, *tls, Mode::Http, entry.host) {
+                    site.has_any_depth = true;
+                }
+            }
+        }
         for edit in &annotations.effects.site_edits {
             for host in ingress_paths(ingress).iter().map(|entry| entry.host).collect::<BTreeSet<_>>() {
                 for (listen, tls) in &self.listeners {

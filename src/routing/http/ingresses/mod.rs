@@ -3,11 +3,14 @@
 mod aliases;
 mod classes;
 mod compiler;
+mod entry_points;
 mod fail_closed;
 mod paths;
 mod redirects;
 mod rules;
 mod tls;
+
+use serde_json::Value;
 
 use skein_base::transport::Protocol;
 
@@ -40,7 +43,9 @@ pub(super) fn add(builder: &mut Builder) {
     all.iter().for_each(|(ingress, annotations)| add_paths(&mut compiler, ingress, annotations));
     all.retain(|(_, annotations)| annotations.canary.is_none());
     all.iter().for_each(|(ingress, annotations)| add_default_backend(&mut compiler, ingress, annotations));
+    all.iter().for_each(|(ingress, annotations)| add_not_found_page(&mut compiler, ingress, annotations));
     all.iter().for_each(|(ingress, annotations)| compiler.edit_sites(ingress, annotations));
+    compiler.cover_plain_port(&all);
     classless.iter().for_each(|ingress| compiler.close_classless(ingress, &ours));
     add_redirects(&mut compiler, &all);
     (builder.report.ingresses, builder.report.ingress_address) = (ours, address);
@@ -78,6 +83,21 @@ fn add_default_backend(compiler: &mut IngressCompiler, ingress: &Object, annotat
     if let Some(backend) = ingress.spec().get("defaultBackend").filter(|_| !ingress.spec()["rules"][0].is_null()) {
         let entry = &IngressPath { host: "", is_alias: false, path: None, backend };
         // A conflict with another default backend is not this Ingress's error.
+        compiler.add_path(&Job { ingress, annotations, entry, paths: 1 }, false).ok();
+    }
+}
+
+/// Lets an error page for 404 answer the requests that match no path of its hosts.
+fn add_not_found_page(compiler: &mut IngressCompiler, ingress: &Object, annotations: &Annotations) {
+    let mut pages = annotations.effects.rule.options.iter().flat_map(|options| &options.error_pages);
+    let has_page = pages.any(|pages| pages.query.is_none() && pages.statuses.contains(&(404, 404)));
+    if !has_page || annotations.effects.is_closed {
+        return;
+    }
+    let mut entries = ingress_paths(ingress);
+    entries.dedup_by_key(|entry| entry.host);
+    for entry in entries {
+        let entry = &IngressPath { path: None, backend: &Value::Null, ..entry };
         compiler.add_path(&Job { ingress, annotations, entry, paths: 1 }, false).ok();
     }
 }

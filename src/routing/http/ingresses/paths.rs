@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use crate::http::annotations::Annotations;
 use crate::http::encoding::canonical;
+use crate::http::guards::NGINX;
 use crate::http::matching::{MATCH_OVERHEAD_BYTES, MAX_OBJECT_BYTES, MAX_PATTERN_BYTES, Matcher};
 use crate::http::{expression, path};
 use crate::reader::{Object, items, text};
@@ -17,16 +18,22 @@ pub struct IngressPath<'a> {
     /// Whether the host comes from `server-alias`.
     pub is_alias: bool,
     pub path: Option<&'a Value>,
+    /// Null for a host that has no backend for its remaining paths, which then get 404.
     pub backend: &'a Value,
 }
 
 pub fn ingress_paths(ingress: &Object) -> Vec<IngressPath<'_>> {
     let (rules, mut paths) = (items(&ingress.spec()["rules"]), Vec::new());
     let any = (rules.len() == 0).then_some(&Value::Null);
+    let annotations = ingress.value["metadata"]["annotations"].as_object();
+    let is_annotated = annotations.is_some_and(|all| all.keys().any(|key| key.starts_with(NGINX)));
     for rule in rules.chain(any) {
         let (host, is_alias) = (text(&rule["host"]), rule[ALIAS_FIELD].is_string());
         let own = items(&rule["http"]["paths"]).map(|path| (Some(path), &path["backend"]));
-        let all = own.chain(ingress.spec().get("defaultBackend").map(|backend| (None, backend)));
+        // Annotations such as a redirect also act on a host without paths.
+        let is_bare = is_annotated && !host.is_empty() && own.len() == 0;
+        let rest = ingress.spec().get("defaultBackend").or(is_bare.then_some(&Value::Null));
+        let all = own.chain(rest.map(|backend| (None, backend)));
         paths.extend(all.map(|(path, backend)| IngressPath { host, is_alias, path, backend }));
     }
     paths

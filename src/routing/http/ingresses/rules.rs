@@ -5,15 +5,15 @@ use serde_json::Value;
 use skein_base::transport::Protocol;
 
 use crate::http::annotations::parser::{Location, Phase};
-use crate::http::annotations::{Annotations, Canary, exempt_canary};
+use crate::http::annotations::{Annotations, Canary, balance_canary};
 use crate::http::expression;
 use crate::http::matching::{Matcher, RouteMatch};
 use crate::http::names::Purpose;
-use crate::http::rule::{BackendAddress, Filter, Rule, WeightedBackend};
+use crate::http::rule::{BackendAddress, Filter, Rule, Upstream, WeightedBackend};
 use crate::http::traefik::Router;
 use crate::reader::{Object, text};
 
-use super::compiler::{IngressCompiler, place};
+use super::compiler::{IngressCompiler, MainPath, place};
 use super::paths::IngressPath;
 
 /// Maximum number of expressions that the paths of one Ingress may get because of other Ingresses on their host.
@@ -32,6 +32,10 @@ impl Job<'_> {
     fn name(&self) -> [String; 3] {
         [self.ingress.namespace(), self.entry.host, self.entry.written().unwrap_or_default()].map(str::to_owned)
     }
+
+    fn location(&self) -> Location<'_> {
+        Location { path: self.entry.written(), service: &self.entry.backend["service"] }
+    }
 }
 
 impl IngressCompiler<'_, '_> {
@@ -44,7 +48,9 @@ impl IngressCompiler<'_, '_> {
         }
         let test = entry.matcher(annotations).map_err(|why| self.drop_path(job, why))?;
         let (others, yields) = (self.other_matchers(job, &test), !annotations.is_guarded());
-        let main = RouteMatch::of(self.builder.rule(rule), test);
+        let written = entry.written().filter(|_| !annotations.router.is_native).unwrap_or_default().to_owned();
+        let main =
+            RouteMatch { written, yields: entry.backend.is_null(), ..RouteMatch::of(self.builder.rule(rule), test) };
         let others: Vec<_> = others.into_iter().map(|path| RouteMatch { path, yields, ..main.clone() }).collect();
         // A conflict is reported once, for the path itself.
         others.iter().for_each(|other| drop(self.add_on_all_ports(entry.host, other, None)));
@@ -52,7 +58,8 @@ impl IngressCompiler<'_, '_> {
         if matches!(&main.path, Matcher::Exact(path) if path == "/") {
             self.exact_roots.entry(place(ingress, entry.host)).or_insert(main.rule);
         }
-        self.mains.entry(job.name()).or_insert_with(|| [vec![main], others].concat());
+        let path = MainPath { matches: [vec![main], others].concat(), protocol: annotations.effects.protocol.clone() };
+        self.mains.entry((job.name(), entry.is_of_type("Exact"))).or_insert(path);
         added
     }
 
@@ -79,16 +86,21 @@ impl IngressCompiler<'_, '_> {
             let why = format!("the path {path:?} looks like an expression, but use-regex is not set");
             self.close(ingress, entry.host, [entry.widest_matcher()], &why);
         }
-        entry.text_prefix(test).into_iter().chain(expressions).collect()
+        let pattern = entry.written().filter(|path| annotations.paths.is_pattern(path));
+        let branches = pattern.and_then(expression::with_free_branches);
+        entry.text_prefix(test).into_iter().chain(expressions).chain(branches).collect()
     }
 
     fn rule(&mut self, job: &Job) -> Rule {
         let Job { ingress, annotations, entry, .. } = *job;
-        let (effects, service) = (&annotations.effects, &entry.backend["service"]);
-        let (filters, backends) = (self.filters(job), vec![self.weighted_backend(ingress, service)]);
+        let (effects, location) = (&annotations.effects, job.location());
+        let to = if entry.backend.is_null() { Err(404) } else { self.upstream(ingress, location.service) };
+        let (filters, backends) = (self.filters(job), vec![WeightedBackend { weight: 1, to, filters: Vec::new() }]);
         let mut rule = Rule { source: ingress.title(), filters, backends, ..effects.rule.clone() };
-        let location = Location { path: entry.written(), service };
         effects.rule_edits.iter().for_each(|edit| edit(self.builder, ingress, &location, &mut rule));
+        if let Some(options) = rule.options.as_mut().filter(|_| entry.backend.is_null()) {
+            options.fallback = None;
+        }
         let host_guard = self.closed_hosts.get(&place(ingress, entry.host));
         if let Some(guard) = host_guard.filter(|_| effects.host_guard.is_none()) {
             let why = format!("the host {:?} answers 503, since {guard} cannot be applied", entry.host);
@@ -106,8 +118,7 @@ impl IngressCompiler<'_, '_> {
         let Job { ingress, annotations, entry, .. } = *job;
         let of_host = self.host_filters.get(&place(ingress, entry.host)).into_iter().flatten();
         let mut all: Vec<_> = of_host.chain(&annotations.effects.filters).cloned().collect();
-        let location = Location { path: entry.written(), service: &entry.backend["service"] };
-        all.extend(annotations.paths.filters(ingress, &location, annotations.is_guarded()));
+        all.extend(annotations.paths.filters(ingress, entry.host, &job.location(), annotations.is_guarded()));
         all.sort_by_key(|(phase, _)| *phase);
         let first = all.iter().take_while(|(phase, filter)| *phase < Phase::Limit && !filter.is_guard()).count();
         let mut filters: Vec<_> = all.into_iter().map(|(_, filter)| filter).collect();
@@ -117,7 +128,7 @@ impl IngressCompiler<'_, '_> {
         filters
     }
 
-    fn weighted_backend(&mut self, ingress: &Object, service: &Value) -> WeightedBackend {
+    fn upstream(&mut self, ingress: &Object, service: &Value) -> Result<Upstream, u16> {
         let port = service["port"].get("name").filter(|name| *name != "").unwrap_or(&service["port"]["number"]);
         let found = match service["name"].as_str() {
             Some(name) => self.builder.backends.service(ingress.namespace(), name, port, Protocol::Tcp),
@@ -132,19 +143,21 @@ impl IngressCompiler<'_, '_> {
             }
             Ok(upstream)
         });
-        let found = found.map_err(|(reason, why)| self.builder.warn(ingress, reason, why));
-        WeightedBackend { weight: 1, to: found.or(Err(503)), filters: Vec::new() }
+        found.map_err(|(reason, why)| self.builder.warn(ingress, reason, why)).or(Err(503))
     }
 
-    /// Adds a canary, which inherits all guards and rewrites of its main Ingress.
-    fn add_canary(&mut self, job: &Job, own: Rule, canary: &Canary) -> Result<(), String> {
+    /// Adds a canary, which inherits the guards, rewrites and backend protocol of its main Ingress.
+    fn add_canary(&mut self, job: &Job, mut own: Rule, canary: &Canary) -> Result<(), String> {
         let [_, host, path] = &job.name();
-        let Some(mains) = self.mains.remove(&job.name()) else {
+        let is_exact = job.entry.is_of_type("Exact");
+        let found = [is_exact, !is_exact].into_iter().find_map(|is_exact| self.mains.remove(&(job.name(), is_exact)));
+        let Some(MainPath { matches: mains, protocol }) = found else {
             let why = format!("no Ingress in this namespace serves {host}{path} without already having a canary");
             return Err(self.drop_path(job, why));
         };
         let main = &mut self.builder.web.rules[mains[0].rule];
-        exempt_canary(main, job.ingress, &own);
+        protocol.iter().for_each(|edit| edit(job.ingress, &job.location(), &mut own));
+        balance_canary(main, job.ingress, &own);
         let guards = own.filters.into_iter().filter(|filter| filter.is_guard() && !main.filters.contains(filter));
         let backend = WeightedBackend { filters: guards.collect(), ..own.backends[0].clone() };
         if backend.to.is_err() && backend.filters.is_empty() {

@@ -23,6 +23,15 @@ pub fn ordinal(set: &str, pod: &str) -> Option<u64> {
 /// Delay before replacing a pod that its node rejected. Without it, replacements would be rejected in a tight loop.
 const REJECTION_BACKOFF: Duration = Duration::from_secs(10);
 
+/// Reasons for which a container waits after it has failed repeatedly, or cannot be created.
+const FAILURES: [&str; 4] = ["CrashLoopBackOff", "CreateContainerConfigError", "ErrImageNeverPull", "ImagePullBackOff"];
+
+fn is_failing(pod: &Pod) -> bool {
+    let lists = pod.status.iter().flat_map(|status| [&status.init_container_statuses, &status.container_statuses]);
+    let mut reasons = lists.flatten().flatten().filter_map(|it| it.state.as_ref()?.waiting.as_ref()?.reason.as_deref());
+    reasons.any(|reason| FAILURES.contains(&reason))
+}
+
 /// A pod of a StatefulSet.
 #[derive(Debug)]
 pub struct Member {
@@ -34,6 +43,8 @@ pub struct Member {
     pub is_in_backoff: bool,
     /// Whether the pod is lost and its run-lease prevents it from running alongside a replacement.
     pub is_replaceable: bool,
+    /// Whether a container waits for one of the `FAILURES`.
+    pub is_failing: bool,
 }
 
 impl Member {
@@ -93,7 +104,8 @@ impl Members {
             let is_held = entry.terminating && pod.metadata.deletion_grace_period_seconds == Some(0);
             let is_replaceable = until_lost == Some(Duration::ZERO) && !is_held;
             let is_in_backoff = backoff.is_some_and(|left| !left.is_zero());
-            members.insert(ordinal, Member { entry, until_available, is_in_backoff, is_replaceable });
+            let is_failing = is_failing(&pod);
+            members.insert(ordinal, Member { entry, until_available, is_in_backoff, is_replaceable, is_failing });
         }
         Self(members)
     }

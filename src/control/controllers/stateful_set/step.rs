@@ -115,8 +115,10 @@ impl StatefulSetSync<'_, '_> {
             return false;
         }
         // A pod of the last good revision waits its turn, so that a bad template cannot spread by way of a restart.
-        let has_had_turn =
-            |pod: &Member| if pod.revision() == self.update.name { pod.is_available() } else { !pod.is_ready() };
+        // One that keeps failing would wait forever, so only a failure of the new template holds it back.
+        let has_had_turn = |pod: &Member| {
+            if pod.revision() == self.update.name { pod.is_available() } else { member.is_failing || !pod.is_ready() }
+        };
         let mut higher = self.members.numbered().filter(|(n, _)| *n > ordinal && self.params.ordinals.contains(n));
         member.revision() != self.current.name || higher.all(|(_, pod)| has_had_turn(pod))
     }

@@ -308,6 +308,24 @@ fn a_restarting_pod_does_not_get_a_template_that_is_failing() {
 }
 
 #[test]
+fn a_crash_looping_pod_gets_the_new_template_before_the_healthy_ones() {
+    for (reason, is_replaced) in [("CrashLoopBackOff", true), ("ContainerCreating", false)] {
+        let mut c = Cluster::new(7);
+        let key = c.create(stateful_set("db", 3));
+        c.settle();
+        c.kubelets = false;
+        let container = json!({"name": "c", "image": "one", "imageID": "", "ready": false, "restartCount": 5,
+            "state": {"waiting": {"reason": reason}}});
+        let unready = json!([{"type": "Ready", "status": "False"}]);
+        c.status(&pod("db-0"), json!({"phase": "Running", "conditions": unready, "containerStatuses": [container]}));
+        c.edit(&key, |set| set_image(set, "two"));
+        c.settle();
+        let is_deleted = |name| !c.value(&pod(name))["metadata"]["deletionTimestamp"].is_null();
+        assert_eq!(["db-0", "db-1", "db-2"].map(is_deleted), [is_replaced, false, false], "{reason}");
+    }
+}
+
+#[test]
 fn rollout_respects_max_unavailable() {
     for seed in 1..5 {
         let mut c = Cluster::new(seed);

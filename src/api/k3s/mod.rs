@@ -1,16 +1,18 @@
 //! The custom kinds that k3s preinstalls: Traefik's and those of its Helm controller.
 //!
 //! They are served from built-in CRDs that are not stored, so the real ones can be installed at any time. The gateway
-//! applies Middlewares. Creating any other kind is refused with its replacement, until its real CRD exists.
+//! applies Middlewares. Creating any other kind is refused with its replacement, until its real CRD exists;
+//! from then on it gets a warning, until Traefik's IngressClass exists too.
 
 mod helm;
 
 use serde_json::{Value, json};
 
+use skein_insight::text::quote;
+use skein_object::Key;
 use skein_object::admission::Operation;
-use skein_object::kinds::CUSTOM_RESOURCE_DEFINITION;
+use skein_object::kinds::{CUSTOM_RESOURCE_DEFINITION, INGRESS_CLASS};
 use skein_object::write::Part;
-use skein_object::{Key, Kind};
 use skein_routing::http::traefik::{self, GROUP as TRAEFIK, LEGACY_GROUP};
 use skein_state::store::Snapshot;
 
@@ -18,6 +20,7 @@ use super::admission::ProposedWrite;
 use super::status::Status;
 
 const HELM: &str = "helm.cattle.io";
+const TRAEFIK_CONTROLLER: &str = "traefik.io/ingress-controller";
 const USE_INGRESS: &str = "write it as an Ingress or an HTTPRoute, which can use the same Middlewares";
 
 /// The group, kind and replacement of each kind.
@@ -31,7 +34,11 @@ const KINDS: [(&str, &str, &str); 14] = [
     (TRAEFIK, "MiddlewareTCP", "restrict clients with loadBalancerSourceRanges on a Service of type LoadBalancer"),
     (TRAEFIK, "ServersTransport", "use a BackendTLSPolicy, or the Service annotation service.serversscheme: https"),
     (TRAEFIK, "ServersTransportTCP", "use a TLSRoute"),
-    (TRAEFIK, "TLSOption", "require client certificates with nginx.ingress.kubernetes.io/auth-tls-secret"),
+    (
+        TRAEFIK,
+        "TLSOption",
+        "drop it and router.tls.options, and replace clientAuth with the annotation auth-tls-secret",
+    ),
     (TRAEFIK, "TLSStore", "name the Secret in spec.tls of the Ingress, or make it the gateway's default certificate"),
     (TRAEFIK, "TraefikService", "use the weighted backendRefs and the RequestMirror filter of an HTTPRoute"),
     (LEGACY_GROUP, "Middleware", ""),
@@ -53,33 +60,49 @@ pub fn definitions() -> impl Iterator<Item = Value> {
     })
 }
 
-/// Checks a write to one of the built-in CRDs. Returns a warning for a Middleware that the gateway cannot apply.
+/// Checks a write to one of the kinds in [`KINDS`]. Returns a warning for an object that will not act as written.
 ///
 /// # Errors
-/// 403 for a new object that nothing would act on.
+/// 403 for a new object of a built-in CRD that nothing would act on.
 pub fn check(view: &Snapshot, proposed: &ProposedWrite<'_>, object: &Value) -> Result<Option<String>, Status> {
-    let key = proposed.key;
-    let Some(replacement) = replacement(view, key.kind).filter(|_| proposed.part == Part::Spec) else {
+    let (key, kind) = (proposed.key, proposed.key.kind);
+    let found = KINDS.into_iter().find(|(group, name, _)| (*group, *name) == (kind.group, kind.kind));
+    let Some((.., replacement)) = found.filter(|_| proposed.part == Part::Spec) else { return Ok(None) };
+    let definition = Key::cluster(&CUSTOM_RESOURCE_DEFINITION, format!("{}.{}", kind.plural, kind.group));
+    let is_stored = view.get(&definition).is_some();
+    // Traefik's CRDs are often applied without Traefik, because manifests need them elsewhere.
+    if is_stored && (kind.group == HELM || has_traefik(view)) {
         return Ok(None);
-    };
-    let why = match key.kind.kind {
+    }
+    let why = match kind.kind {
         "Middleware" => {
             let why = traefik::check_fields(&object["spec"]).err();
             return Ok(why.map(|why| format!("routes that use this Middleware will answer 503: {why}")));
         }
-        _ if proposed.operation != Operation::Create => return Ok(None),
+        "ServersTransport" if only_skips_verification(&object["spec"]) => return Ok(None),
         "HelmChart" => helm::chart_refusal(&key.namespace, object),
         "HelmChartConfig" => helm::config_refusal(&key.namespace, object),
-        kind => format!(
-            "Traefik is not installed, and Skein's gateway does not act on {kind}: {replacement}; or install Traefik with its CRDs first"
-        ),
+        _ => traefik_refusal(key, &object["spec"], replacement),
     };
-    Err(Status::forbidden(key, &why))
+    if is_stored || proposed.operation != Operation::Create { Ok(Some(why)) } else { Err(Status::forbidden(key, &why)) }
 }
 
-/// Returns the replacement of `kind` if a built-in CRD serves it.
-fn replacement(view: &Snapshot, kind: &Kind) -> Option<&'static str> {
-    let (.., replacement) = KINDS.into_iter().find(|(group, name, _)| (*group, *name) == (kind.group, kind.kind))?;
-    let stored = view.get(&Key::cluster(&CUSTOM_RESOURCE_DEFINITION, format!("{}.{}", kind.plural, kind.group)));
-    stored.is_none().then_some(replacement)
+fn has_traefik(view: &Snapshot) -> bool {
+    view.list(&INGRESS_CLASS, None).any(|class| class.value()["spec"]["controller"] == TRAEFIK_CONTROLLER)
+}
+
+/// Returns whether a ServersTransport asks for no more than the gateway does with Traefik's HTTPS backends anyway.
+fn only_skips_verification(spec: &Value) -> bool {
+    spec["insecureSkipVerify"] == true && spec.as_object().is_some_and(|fields| fields.len() == 1)
+}
+
+fn traefik_refusal(key: &Key, spec: &Value, replacement: &str) -> String {
+    let replacement = match spec["defaultCertificate"]["secretName"].as_str() {
+        Some(secret) => {
+            format!("run `agent settings set default-certificate {}`", quote(&format!("{}/{secret}", key.namespace)))
+        }
+        None => replacement.to_owned(),
+    };
+    let kind = key.kind.kind;
+    format!("Traefik is not installed, and Skein's gateway does not act on {kind}: {replacement}; or install Traefik")
 }

@@ -133,6 +133,13 @@ CASES = {
         reaches("/", "/", method="POST", body="a" * 10), Check(Request(method="POST", body="a" * 11), 413)]),
     "errors": ([{"errors": {"status": ["500-502"], "query": "/{status}.html", "service": {"name": "errors", "port": 80}}}], [
         Check(Request(replies={"echo": Reply(501)}), 501, seen={"errors": {"target": "/501.html"}}, body=b"errors")]),
+    "oauth2-proxy": ([{"errors": {"status": ["401-403"], "statusRewrites": {"401": 302}, "query": "/{originalStatus}/{status}",
+                                  "service": {"name": "errors", "port": 80}}}, {"forwardAuth": {"address": "http://@auth@/"}}], [
+        Check(Request(replies={"auth": Reply(401), "errors": Reply(302, {"Location": "https://sso.test/"})}), 302,
+              {"location": "https://sso.test/"}, {"errors": {"target": "/401/302"}}),
+        Check(Request(replies={"auth": Reply(403)}), 403, body=b"errors")]),
+    "sign-in": ([{"forwardAuth": {"address": "http://@auth@/", "authSigninURL": "https://sso.test/"}}], [
+        moves("/", 302, "https://sso.test/", replies={"auth": Reply(401)}), Check(Request(replies={"auth": Reply(403)}), 403)]),
     "chain": ([{"chain": {"middlewares": [{"name": "scheme-0"}, {"name": "basic-0"}]}}], [
         moves("/", 301, "https://@host@/"), Check(Request(tls=True), 401), reaches("/", "/", headers=LOGIN, tls=True)]),
 }
@@ -238,6 +245,30 @@ class Habits(unittest.TestCase):
         self.assertEqual([send("from-nginx", Request(target)).status for target in ("/api/x", "/apix")], [200, 404])
         self.assertEqual(gateways.warnings(["pair", "pair-tls", "secure", "from-nginx"]), [])
 
+    def test_2_one_ingress_redirects_port_80_for_all(self):
+        everything = routed("everything", entrypoints="web", middlewares="default-scheme-0@kubernetescrd")
+        del everything["spec"]["rules"][0]["host"]
+        apply(everything, routed("lonely", entrypoints="websecure"))
+        self.assertEqual([send("lonely", Request(tls=tls)).status for tls in (False, True)], [301, 200])
+        kubectl("delete", "ingress", "everything")
+        gateways.configure({})
+
+    def test_2_a_guard_on_port_443_is_not_bypassed_on_port_80(self):
+        apply(routed("vault"), routed("vault-admin", "/admin", of="vault", entrypoints="websecure", middlewares="default-basic-0@kubernetescrd"))
+        requests = [Request("/"), Request("/admin"), Request("/admin", tls=True), Request("/admin", {"X-Forwarded-Proto": "https"}, source="proxy")]
+        self.assertEqual([send("vault", request).status for request in requests], [200, 308, 401, 404])
+
+    def test_3_the_auth_server_judges_the_host_of_the_route(self):
+        send("forward", Request("/", {"X-Forwarded-Host": "public.test"}, source="proxy"))
+        self.assertEqual(backends.arrivals[0].headers["x-forwarded-host"], "forward.test")
+
+    def test_3_no_middleware_resets_the_count_of_hops(self):
+        apply(middleware("unset", {"headers": {"customRequestHeaders": {"X-Skein-Hops": ""}}}),
+              middleware("all", fill({"forwardAuth": {"address": "http://@auth@/", "authResponseHeadersRegex": "^(Remote|X).*$"}}, "hops")),
+              routed("hops", middlewares="default-unset@kubernetescrd,default-all@kubernetescrd"))
+        send("hops", Request("/", {"X-Skein-Hops": "earlier"}))
+        self.assertEqual(["earlier" in arrival.headers["x-skein-hops"] for arrival in backends.arrivals], [True, True])
+
     def test_3_service_annotations(self):
         kubectl("annotate", "service", "pool", f"{PREFIX}service.sticky.cookie=true", f"{PREFIX}service.sticky.cookie.name=stick",
                 f"{PREFIX}service.passhostheader=false")
@@ -260,6 +291,9 @@ class Habits(unittest.TestCase):
         apply(middleware("waf", {"addPrefix": {"prefix": "/x"}}))
         self.assertEqual(send("closed").status, 200)
         self.assertIn("basic-0", kubectl("get", "middlewares"))
+        kubectl("delete", "middlewares.traefik.io,middlewares.traefik.containo.us", "waf")
+        gateways.configure({})
+        self.assertEqual(send("closed").status, 503)
 
     def test_4_an_unknown_hash_locks_out_only_its_user(self):
         apply(secret({"users": f"bob:$9$secret\n{USERS}"}, "odd"), middleware("odd", {"basicAuth": {"secret": "odd"}}),
@@ -280,10 +314,13 @@ class Habits(unittest.TestCase):
              "helm upgrade --install app oci://r.test/c --namespace=default --version='1 2'"),
             ("helm.cattle.io/v1", "HelmChartConfig", {"valuesContent": "a: b"}, "--reuse-values"),
             ("traefik.io/v1alpha1", "IngressRoute", {"routes": []}, "write it as an Ingress or an HTTPRoute"),
+            ("traefik.io/v1alpha1", "TLSStore", {"defaultCertificate": {"secretName": "all"}}, "set default-certificate default/all"),
+            ("traefik.io/v1alpha1", "ServersTransport", {"rootCAsSecrets": ["ca"]}, "use a BackendTLSPolicy"),
         ]:
             code, output = kubectl_said("apply", "-f", "-", stdin=listed([{"apiVersion": version, "kind": kind, "metadata": {"name": "app"}, "spec": spec}]))
             self.assertNotEqual(code, 0)
             self.assertIn(answer, output)
+        apply({"apiVersion": "traefik.io/v1alpha1", "kind": "ServersTransport", "metadata": {"name": "app"}, "spec": {"insecureSkipVerify": True}})
 
     def test_6_an_editor_may_write_middlewares(self):
         kubectl("create", "rolebinding", "ann", "--clusterrole=edit", "--user=ann")
@@ -297,11 +334,16 @@ class Habits(unittest.TestCase):
                              "versions": [{"name": "v1alpha1", "served": True, "storage": True, "schema": schema}]}}
 
         gateways.create([definition("Middleware"), definition("IngressRoute")])
-        apply({"apiVersion": "traefik.io/v1alpha1", "kind": "IngressRoute", "metadata": {"name": "dashboard"}, "spec": {}})
+        route = {"apiVersion": "traefik.io/v1alpha1", "kind": "IngressRoute", "metadata": {"name": "dashboard"}, "spec": {}}
+        code, output = kubectl_said("create", "-f", "-", stdin=listed([route, middleware("digest", {"digestAuth": {}})]))
+        self.assertEqual(code, 0, output)
+        self.assertIn("Warning: Traefik is not installed", output)
+        self.assertIn("spec.digestAuth is not supported", output)
         self.assertEqual(send("basic").status, 401)
         apply({"apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "metadata": {"name": "traefik"},
                "spec": {"controller": "traefik.io/ingress-controller"}})
         self.assertEqual(send("plain").status, 404)
+        self.assertNotIn("Warning", kubectl_said("create", "-f", "-", stdin=listed([route | {"metadata": {"name": "app"}}]))[1])
         self.assertTrue(get("ingress", "from-nginx")["status"]["loadBalancer"])
         code, output = kubectl_said("create", "service", "loadbalancer", "traefik", "--tcp=80:8000", "--tcp=443:8443")
         self.assertIn("Warning: this Service takes port 80/TCP and port 443/TCP", output)

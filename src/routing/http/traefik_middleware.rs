@@ -269,8 +269,15 @@ pub struct ForwardAuth {
     pub response_headers: Vec<String>,
     /// An expression for more of those.
     pub response_expression: Option<Expression>,
+    /// The URL to which the client is redirected if the auth server answers 401.
+    pub sign_in: Option<String>,
     /// The cookies of an approval that the client gets.
     pub cookies: Vec<String>,
+}
+
+/// Returns whether a request header frames or routes the request, so that no login may replace it.
+pub(super) fn is_structural(name: &str) -> bool {
+    matches!(name, "connection" | "content-length" | "host" | "transfer-encoding" | "upgrade" | "x-skein-hops")
 }
 
 impl ForwardAuth {
@@ -278,8 +285,8 @@ impl ForwardAuth {
     pub fn owns_header(&self, name: &str) -> bool {
         let dashed = name.replace('_', "-");
         let is_match = |it: &Expression| it.0.is_match(name.as_bytes()) || it.0.is_match(dashed.as_bytes());
-        self.response_headers.iter().any(|listed| listed.replace('_', "-") == dashed)
-            || self.response_expression.as_ref().is_some_and(is_match)
+        let is_listed = self.response_headers.iter().any(|listed| listed.replace('_', "-") == dashed);
+        !is_structural(name) && (is_listed || self.response_expression.as_ref().is_some_and(is_match))
     }
 
     /// Returns the absolute form of a redirect's target, if it is to be changed.

@@ -3,13 +3,13 @@
 use http_body_util::BodyExt;
 use hyper::header::{self, HeaderMap, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
-use hyper::{Method, Response};
+use hyper::{Method, Response, StatusCode};
 
 use skein_routing::http::traefik::ForwardAuth;
 use skein_routing::http::{Rule, Upstream};
 
 use super::bodies::ResponseBody;
-use super::chain::{FilterChain, Outcome, SUBREQUEST_TIMEOUT};
+use super::chain::{FilterChain, Outcome, SUBREQUEST_TIMEOUT, redirect};
 use super::request_body::RequestBody;
 use super::{headers, upstream};
 
@@ -42,11 +42,13 @@ pub(super) async fn authorize(chain: &mut FilterChain<'_>, to: &Upstream, auth: 
 fn auth_request(chain: &FilterChain, auth: &ForwardAuth) -> Option<Parts> {
     let (mut head, record) = (chain.head.clone(), &*chain.record);
     let target = head.uri.path_and_query().map_or("/", |target| target.as_str());
+    // A trusted proxy may pass on a client's `X-Forwarded-Host`, but the host that is judged must be the route's.
+    let is_host_edited = head.headers.get("x-forwarded-host") != Some(record.authority_header());
     let described = [
         ("x-forwarded-method", head.method.as_str().parse().ok()?, false),
         ("x-forwarded-uri", target.parse().ok()?, false),
         ("x-forwarded-for", record.client_header().clone(), auth.keeps_forwarded),
-        ("x-forwarded-host", record.authority_header().clone(), auth.keeps_forwarded),
+        ("x-forwarded-host", record.host.clone(), auth.keeps_forwarded && is_host_edited),
         ("x-forwarded-port", record.port().into(), auth.keeps_forwarded),
         ("x-forwarded-proto", HeaderValue::from_static(record.scheme()), auth.keeps_forwarded),
         ("host", auth.authority.parse().ok()?, false),
@@ -81,6 +83,9 @@ fn refusal(mut verdict: Response<ResponseBody>, auth: &ForwardAuth) -> Outcome {
     if verdict.status().is_informational() {
         return Err(500);
     }
+    if let Some(url) = auth.sign_in.as_ref().filter(|_| verdict.status() == StatusCode::UNAUTHORIZED) {
+        return redirect(url, 302);
+    }
     let location = verdict.headers().get(header::LOCATION).and_then(|location| auth.resolve(location.to_str().ok()?));
     if let Some(location) = location {
         verdict.headers_mut().insert(header::LOCATION, location.parse().or(Err(500_u16))?);
@@ -90,10 +95,8 @@ fn refusal(mut verdict: Response<ResponseBody>, auth: &ForwardAuth) -> Outcome {
 
 /// Passes the chosen headers of an approval on to the backend, and its chosen cookies to the client.
 fn approve(chain: &mut FilterChain, approval: &HeaderMap, auth: &ForwardAuth) -> Result<(), u16> {
-    let is_owned =
-        |name: &str| !matches!(name, "connection" | "content-length" | "host" | "upgrade") && auth.owns_header(name);
-    remove_all(&mut chain.head.headers, is_owned);
-    for (name, value) in approval.iter().filter(|(name, _)| is_owned(name.as_str())) {
+    remove_all(&mut chain.head.headers, |name| auth.owns_header(name));
+    for (name, value) in approval.iter().filter(|(name, _)| auth.owns_header(name.as_str())) {
         chain.head.headers.try_append(name, value.clone()).or(Err(500_u16))?;
     }
     for cookie in approval.get_all(header::SET_COOKIE) {

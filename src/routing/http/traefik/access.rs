@@ -14,7 +14,7 @@ use crate::http::builder::Builder;
 use crate::http::names::Purpose;
 use crate::http::pairs::data;
 use crate::http::rule::{BackendTls, Filter, Login, Roots, Upstream};
-use crate::http::traefik_middleware::{AllowList, Expression, ForwardAuth, Middleware};
+use crate::http::traefik_middleware::{AllowList, Expression, ForwardAuth, Middleware, is_structural};
 use crate::reader::{Object, duration, items, number, text, texts};
 
 use super::fields::printable;
@@ -72,7 +72,7 @@ pub fn basic_auth(
 }
 
 fn is_settable(name: &str) -> bool {
-    is_token(name) && !matches!(name, "connection" | "content-length" | "host" | "transfer-encoding" | "upgrade")
+    is_token(name) && !is_structural(name)
 }
 
 /// Returns the users of a Secret in the form of an htpasswd file.
@@ -105,6 +105,10 @@ pub fn forward_auth(builder: &mut Builder, middleware: &Object, body: &Value) ->
     let names = |field: &str| items(&body[field]).map(|name| text(name).to_ascii_lowercase()).collect();
     let expression = body["authResponseHeadersRegex"].as_str().filter(|it| !it.is_empty());
     let expression = expression.map(|it| Expression::try_from(format!("(?i){it}"))).transpose();
+    let sign_in = body["authSigninURL"].as_str().filter(|url| !url.is_empty());
+    if sign_in.is_some_and(|url| url.contains(char::is_control)) {
+        return Err("authSigninURL must be one line".into());
+    }
     let auth = ForwardAuth {
         authority: url[Position::BeforeHost..Position::AfterPort].to_owned(),
         target: url[Position::BeforePath..Position::AfterQuery].to_owned(),
@@ -114,6 +118,7 @@ pub fn forward_auth(builder: &mut Builder, middleware: &Object, body: &Value) ->
         request_headers: names("authRequestHeaders"),
         response_headers: names("authResponseHeaders"),
         response_expression: expression.map_err(|why| format!("authResponseHeadersRegex: {why}"))?,
+        sign_in: sign_in.map(str::to_owned),
         cookies: texts(&body["addAuthCookiesToResponse"]),
     };
     Ok(Filter::ForwardAuth(Box::new((Upstream { destination, h2: false, tls }, auth))))

@@ -146,6 +146,9 @@ fn error_pages(builder: &mut Builder, middleware: &Object, body: &Value) -> Resu
     };
     let statuses: Option<_> = items(&body["status"]).flat_map(|ranges| text(ranges).split(',')).map(range).collect();
     let statuses = statuses.ok_or("status must list codes or ranges, such as 500-599")?;
+    let rewrite = |(from, to): (&String, &Value)| range(from).zip(number(to).filter(|to| (200..600).contains(to)));
+    let rewrites: Option<_> = body["statusRewrites"].as_object().into_iter().flatten().map(rewrite).collect();
+    let rewrites = rewrites.ok_or("statusRewrites must map codes or ranges to codes between 200 and 599")?;
     let (service, namespace) = (&body["service"], middleware.namespace());
     if ![namespace, ""].contains(&text(&service["namespace"])) || !["Service", ""].contains(&text(&service["kind"])) {
         return Err("service must be a Service in the Middleware's namespace".into());
@@ -157,5 +160,5 @@ fn error_pages(builder: &mut Builder, middleware: &Object, body: &Value) -> Resu
             builder.resolve(namespace, host, *port, Purpose::Backend).map_err(|why| format!("service: {why}"))?;
     }
     let query = format!("/{}", plain_text("query", &body["query"])?.trim_start_matches('/'));
-    Ok(ErrorPages { statuses, to, intercepts: true, query: Some(query) })
+    Ok(ErrorPages { statuses, to, intercepts: true, query: Some(query), rewrites })
 }

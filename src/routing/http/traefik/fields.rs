@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// The fields of each type of Middleware, as `NAME:TYPE`. A type is `string`, `bool`, `count`, `scalar`, `list` (of
-/// strings), `map` (of strings), an entry of [`PARTS`], or a list of one, written with a leading `*`.
+/// strings), `map` (of strings), `counts` (a map of them), an entry of [`PARTS`], or a list of one, written with a leading `*`.
 const TYPES: [(&str, &str); 19] = [
     ("addPrefix", "prefix:string"),
     ("basicAuth", "secret:string realm:string removeHeader:bool headerField:string"),
@@ -18,12 +18,12 @@ const TYPES: [(&str, &str); 19] = [
         "excludedContentTypes:list includedContentTypes:list minResponseBodyBytes:count encodings:list \
          defaultEncoding:string",
     ),
-    ("errors", "status:list service:service query:string"),
+    ("errors", "status:list statusRewrites:counts service:service query:string"),
     (
         "forwardAuth",
         "address:string trustForwardHeader:bool authResponseHeaders:list authResponseHeadersRegex:string \
          authRequestHeaders:list addAuthCookiesToResponse:list preserveRequestMethod:bool preserveLocationHeader:bool \
-         headerField:string maxResponseBodySize:scalar maxBodySize:scalar tls:tls",
+         headerField:string maxResponseBodySize:scalar maxBodySize:scalar authSigninURL:string tls:tls",
     ),
     (
         "headers",
@@ -101,6 +101,7 @@ fn check_value(path: &str, value: &Value, kind: &str) -> Result<(), String> {
         ("scalar", _) => (value.is_string() || value.is_i64(), "a string or a whole number"),
         ("list", _) => (value.as_array().is_some_and(|all| all.iter().all(Value::is_string)), "a list of strings"),
         ("map", _) => (value.as_object().is_some_and(|all| all.values().all(Value::is_string)), "a map of strings"),
+        ("counts", _) => (value.as_object().is_some_and(|all| all.values().all(Value::is_u64)), "a map of numbers"),
         _ => (false, "a list"),
     };
     if is_valid { Ok(()) } else { Err(format!("{path} must be {expected}")) }

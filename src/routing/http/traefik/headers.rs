@@ -7,8 +7,8 @@ use crate::reader::{items, text, texts};
 
 use super::fields::printable;
 
-/// Headers that concern one connection. The gateway sets them itself, also for WebSockets.
-const HOP_BY_HOP: [&str; 5] = ["connection", "keep-alive", "proxy-connection", "te", "upgrade"];
+/// Headers that the gateway manages itself: those that concern one connection, and its count against routing loops.
+const MANAGED: [&str; 6] = ["connection", "keep-alive", "proxy-connection", "te", "upgrade", "x-skein-hops"];
 /// Fields that are copied into a response header.
 const COPIED: [(&str, &str); 7] = [
     ("contentSecurityPolicy", "content-security-policy"),
@@ -115,7 +115,7 @@ fn checked<'a>(headers: impl Iterator<Item = (&'a str, &'a str)>) -> Result<Pair
         }
         Ok((name, value))
     };
-    headers.filter(|(name, _)| !HOP_BY_HOP.iter().any(|it| it.eq_ignore_ascii_case(name))).map(check).collect()
+    headers.filter(|(name, _)| !MANAGED.iter().any(|it| it.eq_ignore_ascii_case(name))).map(check).collect()
 }
 
 /// Returns whether `name` is valid for a header or a cookie.

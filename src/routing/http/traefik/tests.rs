@@ -199,6 +199,19 @@ fn only_the_implied_class_loses_its_redirect_to_https() {
 }
 
 #[test]
+fn a_guard_on_port_443_is_not_bypassed_on_port_80() {
+    let admin = ingress("admin", "/admin", &[("entrypoints", "websecure"), ("middlewares", "shop-m@kubernetescrd")]);
+    let alone = Compiled::of(std::slice::from_ref(&admin), &[("shop/m", ALLOW)]);
+    assert!(alone.0.port(Listen::Node { protocol: Protocol::Tcp, port: 80 }).is_some(), "HTTP-01 needs the port");
+    assert_eq!(alone.source("/admin"), "");
+    let compiled = Compiled::of(&[admin.clone(), ingress("open", "/", &[])], &[("shop/m", ALLOW)]);
+    assert_eq!(["/", "/admin/a", "/adminer"].map(|path| compiled.source(path)), ["open", "admin", "admin"]);
+    assert_eq!(compiled.rule(80, "/admin").unwrap().filters, [Filter::Secure, Filter::Fail(404)]);
+    let plain = ingress("plain", "/admin", &[("entrypoints", "web")]);
+    assert_eq!(Compiled::of(&[admin, plain], &[("shop/m", ALLOW)]).source("/admin/a"), "plain");
+}
+
+#[test]
 fn a_certificate_resolver_names_a_secret() {
     let compiled = Compiled::of(&[ingress("a", "/", &[("tls.certresolver", "le")])], &[]);
     assert!(compiled.1.contains("shop/a-certresolver") && compiled.rule(443, "/").is_some(), "{}", compiled.1);

@@ -3,6 +3,7 @@
 #   agent install --devices example.com/zigbee=/dev/ttyUSB0      # as root, on the machine with the stick
 #   kubectl apply -f home-assistant.yaml
 #
+# With several sticks, name yours under /dev/serial/by-id/, which survives a reboot.
 # The pod stays Pending until a node offers the device (../nodes.md#devices). If that machine dies, move the stick
 # to the node with the replica, offer it there, and run `agent volume promote home-assistant`.
 apiVersion: v1
@@ -29,6 +30,7 @@ spec:
     metadata:
       labels: {app: home-assistant}
     spec:
+      terminationGracePeriodSeconds: 60 # time to close its database
       hostNetwork: true # for mDNS and SSDP discovery on the LAN
       dnsPolicy: ClusterFirstWithHostNet
       containers:

@@ -1,10 +1,11 @@
 # Pi-hole as the DNS server of a LAN, with its web interface at http://pihole.home.example/admin/.
 #
+#   agent settings set lan-addresses 192.168.1.240-192.168.1.250      # free addresses outside your DHCP pool
 #   kubectl create secret generic pihole --from-literal=password=YOUR-PASSWORD
 #   kubectl apply -f pihole.yaml
 #   kubectl get service pihole-dns      # give EXTERNAL-IP to your router as the DNS server
 #
-# Set `lan-addresses` first, so that the address follows the pod (../load-balancers.md).
+# The address follows the pod (../load-balancers.md). Point the web interface's name at the Ingress's ADDRESS.
 # Keep the nodes themselves on another DNS server: they must be able to pull this image while Pi-hole is down.
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -37,7 +38,7 @@ spec:
           imagePullPolicy: IfNotPresent
           env:
             - {name: TZ, value: Etc/UTC}
-            - {name: FTLCONF_dns_listeningMode, value: all} # clients are not in the pod's subnet
+            - {name: FTLCONF_dns_listeningMode, value: ALL} # clients are not in the pod's subnet
             - name: FTLCONF_webserver_api_password
               valueFrom:
                 secretKeyRef: {name: pihole, key: password}
@@ -61,6 +62,7 @@ metadata:
   name: pihole-dns
 spec:
   type: LoadBalancer
+  # loadBalancerIP: 192.168.1.250 # keeps the address if you create the Service again
   externalTrafficPolicy: Local # Pi-hole sees each client's address
   selector: {app: pihole}
   ports:

@@ -30,6 +30,7 @@ spec:
     metadata:
       labels: {app: postgres}
     spec:
+      terminationGracePeriodSeconds: 120 # time for the last checkpoint
       containers:
         - name: postgres
           image: postgres:17

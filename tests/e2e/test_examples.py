@@ -1,9 +1,13 @@
-"""Follows docs/getting-started.md from the deployment on and docs/k3s.md's copy of a volume, and applies the other examples."""
+"""Follows docs/getting-started.md from the deployment on and docs/k3s.md's copy of a volume, and runs the other examples.
+
+The testnet cannot pull images, so the sample app's nginx stands in for all: this proves the manifests, not the programs.
+"""
 
 import hashlib
 import json
 import os
 import re
+import subprocess
 import sys
 import unittest
 from pathlib import Path
@@ -18,17 +22,25 @@ PAGES = "/usr/share/nginx/html"
 
 def setUpModule():
     boot("--nodes", "3", "--bare")
-    # The testnet cannot pull images, so the sample app's nginx takes the name and the document root of the official one.
     files = RUN / "images/nginx"
     sh(ROOT / "testnet/sample/build", "1", files)
     config = files / "etc/nginx.conf"
-    config.write_text(config.read_text().replace("root /www;", f"root {PAGES};"))
+    config.write_text(config.read_text().replace("root /www;", f"root {PAGES}; listen 53; listen 8123; listen 5432;"))
     (files / PAGES[1:]).mkdir(parents=True, exist_ok=True)
     (files / PAGES[1:] / "index.html").write_text("Welcome\n")
     for applet in ("find", "sort", "stat"):
         (files / "bin" / applet).symlink_to("busybox")
-    for name in ("nginx:1.28-alpine", "busybox:1.37"):
-        testnet("image", name, files)
+    (files / "bin/pg_isready").write_text('#!/bin/sh\nexec curl -fsS "http://$2:5432/"\n')
+    (files / "bin/pg_isready").chmod(0o755)
+    testnet("image", "stand-in:1", files)
+    names = {name for manifest in EXAMPLES.glob("*.yaml") for name in re.findall(r"image: (\S+)", manifest.read_text())}
+    for node in ("n1", "n2", "n3"):
+        on(node, "sh", "-ec", "; ".join(f"docker tag stand-in:1 {name}" for name in names))
+
+
+def has_replica(claim):
+    conditions = get("pvc", claim)["status"].get("conditions", [])
+    return any(c["type"].startswith("CopyOn-") and c["status"] == "True" for c in conditions)
 
 
 class Examples(unittest.TestCase):
@@ -48,11 +60,7 @@ class Examples(unittest.TestCase):
         self.assertIn(ingress, [f"{lan}.{n}" for n in range(240, 251)])
         self.assert_page_is_served(ingress)
 
-        def has_replica():
-            conditions = get("pvc", "hello")["status"].get("conditions", [])
-            return any(c["type"].startswith("CopyOn-") and c["status"] == "True" for c in conditions)
-
-        eventually("a replica", has_replica, 60)
+        eventually("a replica", lambda: has_replica("hello"), 60)
         (before,) = [pod["spec"]["nodeName"] for pod in settled(1, "app=hello").values()]
         kubectl("drain", before, "--ignore-daemonsets", timeout=90)
         kubectl("rollout", "status", "deployment/hello", "--timeout=90s", timeout=100)
@@ -104,12 +112,48 @@ class Examples(unittest.TestCase):
         self.assertEqual(get("-n", "new", "pvc", "data")["spec"]["storageClassName"], "local-path")
 
     def test_4_every_example_is_accepted_without_a_warning(self):
+        for name in ("pihole", "postgres"):
+            kubectl("create", "secret", "generic", name, "--from-literal=password=open")
         manifests = sorted(EXAMPLES.glob("*.yaml"))
         self.assertGreaterEqual(len(manifests), 6)
         for manifest in manifests:
             code, output = kubectl_said("apply", "--validate=strict", "-f", manifest)
             self.assertEqual(code, 0, output)
             self.assertNotIn("Warning", output)
+
+    def test_5_pihole_answers_on_a_lan_address_and_sees_its_clients(self):
+        settled(1, "app=pihole")
+        dns = eventually("an address", lambda: kubectl("get", "service", "pihole-dns", "-o", "jsonpath={..ingress[0].ip}"))
+        self.assertGreaterEqual(int(dns.rsplit(".", 1)[1]), 240)
+        client = sh("ip", "-o", "route", "get", dns).split(" src ")[1].split()[0]
+        eventually("port 53", lambda: sh("curl", "-fsS", "-m", "3", "--noproxy", "*", f"http://{dns}:53/"), 30)
+        eventually("the client", lambda: f"{client} - " in kubectl("logs", "deployment/pihole"))
+
+    def test_5_postgres_has_a_name_and_a_replica(self):
+        settled(1, "app=postgres")
+        eventually("the name", lambda: kubectl("exec", "deployment/hello", "--", "curl", "-fsS", "-m", "3", "http://postgres:5432/"))
+        eventually("a replica", lambda: has_replica("data-postgres-0"), 60)
+
+    def test_6_home_assistant_waits_for_its_stick(self):
+        self.assertEqual(kubectl("get", "pods", "-l", "app=home-assistant", "-o", "jsonpath={..spec.nodeName}"), "")
+        # The stand-in also listens on port 80, which the gateway has on the host's network.
+        start = ["sh", "-c", f"echo 'user root; daemon off; events {{}} http {{ server {{ listen 8123; root {PAGES}; }} }}' >/c; nginx -c /c"]
+        kubectl("patch", "deployment", "home-assistant", "-p", json.dumps(
+            {"spec": {"template": {"spec": {"containers": [{"name": "home-assistant", "command": start}]}}}}))
+        stick = "/dev/fuse"
+        (RUN / "n3/config.yaml").write_text(json.dumps({"devices": [f"example.com/zigbee={stick}"]}))
+        testnet("kill", "n3")
+        testnet("start", "n3")
+        eventually("the page", lambda: on("n1", "curl", "-fsS", "-m", "3", f"http://{address('n3')}:8123/"), 60)
+        kubectl("exec", "deployment/home-assistant", "--", "sh", "-c", f"test -c {stick} && touch /config/written")
+
+    def test_7_a_long_line_of_a_log_stays_one_line(self):
+        script = r"echo first; head -c 40000 /dev/zero | busybox tr '\0' x; echo; busybox printf 'raw \377\376\n'"
+        kubectl("run", "lines", "--image=stand-in:1", "--restart=Never", "--", "sh", "-c", script)
+        kubectl("wait", "pod/lines", "--for=jsonpath={.status.phase}=Succeeded", "--timeout=60s", timeout=70)
+        lines = [b"first\n", b"x" * 40000 + b"\n", b"raw \xff\xfe\n"]
+        for count in (1, 2, 3, 4):
+            self.assertEqual(subprocess.check_output([*KUBECTL, "logs", "lines", f"--tail={count}"]), b"".join(lines[-count:]))
 
 
 if __name__ == "__main__":

@@ -5,7 +5,7 @@ import hashlib
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from case import Case, Reply, Request, config_map, ingress, path, secret
+from case import Case, Reply, Request, config_map, ingress, only_skein, path, secret
 from commands import sh
 
 URL = "http://auth.default.svc.cluster.local/check"
@@ -60,12 +60,30 @@ def cached_verdicts(send):
         return answer.status, [(arrival.backend, arrival.headers.get("x-user")) for arrival in answer.arrivals]
 
     return [is_asked("a"), is_asked("a", 401, target="/other"), is_asked("b", 401), is_asked("b"), is_asked("c", 403), is_asked("c"),
-            is_asked("d", reply=COOKIE), is_asked("d", 403), is_asked("e", reply={"Cache-Control": "no-store"}), is_asked("e", 403)]
+            is_asked("d", reply=COOKIE), is_asked("d", 403), is_asked("e", reply={"Cache-Control": "no-store"}), is_asked("e", 403),
+            is_asked("f", reply={"Expires": "Thu, 01 Jan 1970 00:00:01 GMT"}), is_asked("f", 403),
+            is_asked("g", reply={"X-Accel-Expires": "0"}), is_asked("g", 403)]
 
 
 def disguised_identity(send):
     answer = send(asked(200, None, headers={"X_User": "forged"}))
     return [arrival.headers.get("x_user") for arrival in answer.arrivals if arrival.backend == "echo"]
+
+
+def judged_host(send):
+    """A trusted proxy may pass on a client's X-Forwarded-Host, which must not choose the auth server's policy."""
+    answer = send(asked(403, None, headers={"X-Forwarded-Host": "public.test"}, source="proxy"))
+    return answer.arrivals[0].headers["x-original-url"], send.gateway == "skein" and "public.test" in answer.arrivals[0].headers.values()
+
+
+def authentik(send):
+    """The outpost chooses the application by X-Forwarded-Host, and sets several cookies."""
+    reply = [("Set-Cookie", "a=1"), ("Set-Cookie", "b=2"), ("X-authentik-username", "ada")]
+    refused = send(Request("/a?b=c", replies={"auth": Reply(401, reply)}))
+    admitted = send(Request("/", {"X-authentik-groups": "forged"}, replies={"auth": Reply(200, reply)}))
+    question, request = (arrival.headers for arrival in admitted.arrivals)
+    return [refused.headers["location"], refused.headers["set-cookie"], admitted.headers["set-cookie"], question["x-forwarded-host"],
+            request["x-authentik-username"], "x-authentik-groups" in request]
 
 
 def guesses_delay_no_other_route(send):
@@ -103,7 +121,7 @@ CASES = [
     Case("auth-url", [ingress(auth_url=URL + "?from=$remote_addr&uri=$request_uri", auth_response_headers="X-User")],
          subrequest(target="/check?from=$remote_addr&uri=$request_uri") + site(f"{ASK} add_header Set-Cookie $cookies; include proxy.conf; {USER}"),
          [asked(200, 200, "/a?b=c", {"Cookie": "id=1", "X-User": "forged", "X-Original-URL": "forged"}, {"X-User": "ada", "X-Other": "1"}),
-          asked(204, 200, headers={"X-User": "forged"}), disguised_identity, asked(200, 200, method="POST", body="text"),
+          asked(204, 200, headers={"X-User": "forged"}), disguised_identity, judged_host, asked(200, 200, method="POST", body="text"),
           asked(200, 200, reply=COOKIE), asked(200, 404, reply=COOKIE, backend=404),
           asked(401, 401, reply={"WWW-Authenticate": "Bearer", **COOKIE}), asked(403, 403),
           asked(302, 500, reply={"Location": "/login"}), asked(404, 500), asked(503, 500)]),
@@ -115,6 +133,8 @@ CASES = [
                     "proxy_set_header X-Place 'at $http_host'; proxy_set_header Cookie '';", back="/back")
          + site(f"{ASK} add_header Set-Cookie $cookies always;"),
          [asked(200, 404, headers={"X-Group": "forged", "Cookie": "a=1"}, reply=COOKIE, backend=404), asked(403, 403, reply=COOKIE)]),
+    Case("auth-cookie", [ingress(auth_url=URL + "?id=$cookie_id&next=1")], None,
+         [only_skein(lambda send: send(Request("/", {"Cookie": 'id="a #b"'})).arrivals[0].target, "/check?id=%22a%20%23b%22&next=1")]),
     Case("auth-dead", [ingress(auth_url="http://dead.default.svc/")], "location = /_auth { proxy_pass http://dead; }" + site(ASK),
          [Request(status=500)]),
     Case("auth-signin", [ingress(auth_url=URL, auth_signin="https://login.test/?rm=$request_method", auth_signin_redirect_param="next")],
@@ -127,6 +147,12 @@ CASES = [
          subrequest(target="/oauth2/auth", host="$host") + site(f"{ASK} error_page 401 = @signin;") +
          "location /oauth2 { proxy_pass http://auth; } location @signin { return 302 https://$host/oauth2/start?rd=%2Fa; }",
          [asked(202, 200, tls=True), asked(401, 302, "/a", tls=True), Request("/oauth2/start", tls=True, status=200)]),
+    Case("authentik", [ingress(auth_url="http://auth.default.svc.cluster.local:80/outpost.goauthentik.io/auth/nginx",
+                               auth_signin="https://@host@/outpost.goauthentik.io/start?rd=$scheme://$http_host$escaped_request_uri",
+                               auth_response_headers="Set-Cookie,X-authentik-username,X-authentik-groups",
+                               auth_snippet="proxy_set_header X-Forwarded-Host $http_host;\n")], None,
+         [only_skein(authentik, ["https://@host@/outpost.goauthentik.io/start?rd=http://@host@%2Fa%3Fb%3Dc", "a=1\nb=2", "a=1\nb=2", "@host@",
+                                 "ada", False])]),
     Case("auth-cache", [ingress(auth_url=URL, auth_cache_key="$cookie_id", auth_response_headers="X-User")],
          subrequest("proxy_buffering on; proxy_cache verdicts; proxy_cache_key $cookie_id; proxy_cache_valid 200 202 401 5m;")
          + site(f"{ASK} include proxy.conf; {USER}"), [cached_verdicts], http="proxy_cache_path @dir@/cache keys_zone=verdicts:1m;"),

@@ -13,6 +13,7 @@ ROOT = pki.issue("root", authority=True)
 INTERMEDIATE = pki.issue("intermediate", ROOT, authority=True)
 LEAF = pki.issue("leaf", INTERMEDIATE, names=("*.test",))
 RSA = pki.issue("rsa", key=("rsa:2048",))
+P384 = pki.issue("p-384", key=("ec", "-pkeyopt", "ec_paramgen_curve:secp384r1"))
 leaf, key, intermediate, root = map(pki.text, (*LEAF, INTERMEDIATE[0], ROOT[0]))
 
 
@@ -40,6 +41,11 @@ def generated(name, *kind):
 def version_1(days):
     request = sh("openssl", "req", "-new", "-key", RSA[1], "-subj", "/CN=old.test")
     return sh("openssl", "x509", "-req", "-signkey", RSA[1], "-days", days, stdin=request)
+
+
+def without_point(file):
+    """The key as Java writes it."""
+    return sh("openssl", "pkcs8", "-topk8", "-nocrypt", stdin=sh("openssl", "ec", "-no_public", "-in", file))
 
 
 def verifies(send):
@@ -76,7 +82,14 @@ CASES = [
     served("indented", re.sub("(?m)^", "  ", leaf), re.sub("(?m)^", "  ", key), nginx=LEAF),
     served("rsa-3072", *generated("rsa-3072", "rsa:3072")),
     served("rsa-4096", *generated("rsa-4096", "rsa:4096")),
-    served("p-384", *generated("p-384", "ec", "-pkeyopt", "ec_paramgen_curve:secp384r1")),
+    served("p-384", *map(pki.text, P384)),
+    served("no-point", intermediate + leaf, without_point(LEAF[1]), verifies, nginx=CHAIN),
+    served("no-point-384", pki.text(P384[0]), without_point(P384[1])),
+    served("no-point-sec1", leaf, sh("openssl", "ec", "-no_public", "-in", LEAF[1])),
+    served("label-ec", leaf, key.replace("PRIVATE", "EC PRIVATE")),
+    served("label-rsa", pki.text(RSA[0]), pki.text(RSA[1]).replace("PRIVATE", "RSA PRIVATE")),
+    served("label-pkcs8", pki.text(RSA[0]), sh("openssl", "rsa", "-traditional", "-in", RSA[1]).replace("RSA PRIVATE", "PRIVATE"), nginx=RSA),
+    refused("no-point-other", leaf, without_point(ROOT[1]), "tls.key"),
     served("ed25519", *generated("ed25519", "ed25519")),
     refused("rsa-1024", *generated("rsa-1024", "rsa:1024"), "RSA of 1024 bits"),
     refused("p-521", *generated("p-521", "ec", "-pkeyopt", "ec_paramgen_curve:secp521r1"), "ECDSA P-521"),

@@ -1,6 +1,7 @@
 """Client certificates and cipher settings."""
 
 import ssl
+import textwrap
 from pathlib import Path
 
 import backends
@@ -16,6 +17,7 @@ ADA = pki.issue("ada", CA, subject="/C=DE/O=Home, Ltd./OU=a+OU=b/CN=ada/emailAdd
 BOB = pki.issue("bob", CA, key=("rsa:2048",))
 STRANGER = pki.issue("stranger", pki.issue("strangers", authority=True))
 SELF_SIGNED = pki.issue("self-signed")
+P521 = pki.issue("p-521-ca", authority=True, key=("ec", "-pkeyopt", "ec_paramgen_curve:secp521r1"))
 
 
 def chain(name, *issuers):
@@ -131,6 +133,10 @@ CASES = [
     case("client-alias", "server_name client-alias-too.test;",
          [holding(certificate, status, target, host="client-alias-too.test") for certificate, status in ((ADA, 200), (None, 400)) for target in ("/a", "/")],
          server_alias="client-alias-too.test"),
+    case("client-joined", "", [holding(ADA, 200)], data={"ca.crt": pki.text(SELF_SIGNED[0]).rstrip() + textwrap.indent(pki.text(CA[0]), "  ")}),
+    case("client-upload", "", [holding(None, 400, method="POST", body=b"x" * (12 << 20), h2=h2) for h2 in (False, True)]),
+    Case("client-p-521", [ingress(tls=True, auth_tls_secret="@name@"), secret({"ca.crt": pki.text(P521[0])})], "return 503;",
+         [holding(None, 503)], events=("a root CA with an unsupported key",)),
     Case("ciphers", [ingress(tls=True, ssl_ciphers=CIPHERS)],
          f"ssl_ciphers {CIPHERS}; ssl_prefer_server_ciphers on; location / {{ proxy_pass http://echo; }}", [chosen_ciphers]),
 ]

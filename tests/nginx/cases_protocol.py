@@ -70,7 +70,7 @@ def plain_text_to_the_tls_port(send):
 
 
 def uploads(target, status, **more):
-    ways = [{}, {"tls": True}, {"chunked": True}, {"h2": True}, {"h2": True, "chunked": True}]
+    ways = [{}, {"tls": True}, {"chunked": True}, {"h2": True}, {"h2": True, "chunked": True}, {"headers": {"Connection": "close"}}]
     return [Request(target, method="POST", body=LARGE, status=status, ignore=("arrivals",), **way, **more) for way in ways]
 
 
@@ -195,6 +195,7 @@ CASES = [
           Request(replies={"echo": Reply(raw=b"HTTP/1.1 200 OK\nX-Backend: echo\n\nbare line feeds")}, status=200)),
     Case("refusals", REFUSING, REFUSING_NGINX, [
         *uploads("/small", 413), *uploads("/closed", 403), *uploads("/login", 401, replies={"auth": Reply(401)}),
+        Request(raw=f"POST /closed HTTP/1.0\r\nHost: @host@\r\nContent-Length: {1 << 23}\r\n\r\n" + "x" * (1 << 23), status=403),
         *uploads("/none", 404), *uploads("/empty", 503),
         # nginx itself sometimes loses a backend's early answer to the reset that follows it.
         *(only_skein(lambda send, upload=upload: send(upload).status, 403) for upload in uploads("/open", 403, replies={"echo": Reply(403, early=True)})),

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::listen::Listen;
 
 use super::access::{Auth, Handshake, VerifyClient};
+use super::backtracking::Backtracking;
 use super::matching::{Matcher, Paths, RequestInfo, RouteMatch};
 use super::rule::{Filter, Login, Rule, Upstream};
 use super::variables::{Piece, Template};
@@ -86,12 +87,16 @@ fn trim_guards(rule: &mut Rule, path: &Matcher) {
         Matcher::Exact(path) | Matcher::Prefix(path) | Matcher::TextPrefix(path) => path.starts_with(SOLVER_PATH),
         _ => false,
     };
-    let mut wants_certificate = !is_solver;
+    let (mut wants_certificate, mut ranges) = (!is_solver, Vec::new());
     rule.filters.retain(|filter| match filter {
         Filter::ClientCert(_) => std::mem::take(&mut wants_certificate),
-        Filter::Login(_) => !is_solver,
+        Filter::Login(login) if is_solver => {
+            ranges.extend(login.any_of.iter().flatten().cloned());
+            false
+        }
         _ => true,
     });
+    rule.filters.splice(..0, ranges);
 }
 
 /// The backend that serves a path of a host, and the path after any rewrite.
@@ -153,21 +158,18 @@ fn with_path(template: &Template, length: usize, path: &str) -> Template {
 
 /// Finds the backend for `path` on the rule's own host pattern, so that a client's `Host` has no say.
 fn find_server(port: &GatewayPort, host: &str, owner: &str, path: &str, rules: &[Rule]) -> Server {
-    let is_own = |route_match: &&RouteMatch| namespace(&rules[route_match.rule].source) == owner;
-    let mut own = Paths::default();
-    let mut found = port.choose(None, host, path, &Subrequest).ok()?;
-    if !is_own(&found) {
-        // Another namespace may provide the login, but not displace the namespace's own with a longer path.
-        for route_match in port.sites(host).flat_map(matches).filter(is_own) {
-            own.add(route_match.clone());
-        }
-        let for_all = own.find(ANY_PATH, &Subrequest).map(|route_match| route_match.rule);
-        found = own.find(path, &Subrequest).filter(|route_match| Some(route_match.rule) != for_all).unwrap_or(found);
-    }
+    let is_own = |route_match: &RouteMatch| namespace(&rules[route_match.rule].source) == owner;
+    let usual = port.choose(None, host, path, &Subrequest { skips_backtracking: false }).ok()?;
+    let found = if is_own(usual) && usual.backtracking().is_none() {
+        usual.clone()
+    } else {
+        // An expression that is not run here may be the one that serves the path.
+        contested_match(port, host, owner, path, rules, usual.backtracking().is_none())?
+    };
     let (rule, mut path) = (&rules[found.rule], path.to_owned());
     for filter in &rule.filters {
         match filter {
-            Filter::Login(_) | Filter::Fail(_) => return None,
+            Filter::Login(_) | Filter::Fail(_) | Filter::Location(..) => return None,
             // The subrequest passes no filters, so it must not get around those of another namespace.
             _ if filter.is_guard() && !is_own(&found) => return None,
             Filter::Path(new) => path = found.rewritten(&path, new),
@@ -177,7 +179,37 @@ fn find_server(port: &GatewayPort, host: &str, owner: &str, path: &str, rules: &
     Some((rule.backends.first()?.to.clone().ok()?, path)).filter(|(_, path)| path.starts_with('/'))
 }
 
-struct Subrequest;
+/// Chooses among each namespace's match for `path`, so that none takes over a login by adding a longer path. A match for
+/// all paths comes last, and only with `accepts_any`. Within each kind the owner's comes first, then the oldest.
+fn contested_match(
+    port: &GatewayPort,
+    host: &str,
+    owner: &str,
+    path: &str,
+    rules: &[Rule],
+    accepts_any: bool,
+) -> Option<RouteMatch> {
+    let (mut all, request) = (BTreeMap::<_, Paths>::new(), Subrequest { skips_backtracking: true });
+    for (index, site) in port.sites(host).enumerate() {
+        for route_match in matches(site) {
+            let namespace = namespace(&rules[route_match.rule].source);
+            // Another namespace's wildcard or default backend is not meant to decide who gets in here.
+            if index == 0 || namespace == owner {
+                all.entry(namespace).or_default().add(route_match.clone());
+            }
+        }
+    }
+    let candidates = all.iter().filter_map(|(namespace, paths)| {
+        let found = paths.find(path, &request)?;
+        let is_for_all = paths.find(ANY_PATH, &request).is_some_and(|other| other.rule == found.rule);
+        (accepts_any || !is_for_all).then_some(((is_for_all, *namespace != owner, found.rule), found))
+    });
+    candidates.min_by_key(|(rank, _)| *rank).map(|(_, found)| found.clone())
+}
+
+struct Subrequest {
+    skips_backtracking: bool,
+}
 
 impl RequestInfo for Subrequest {
     fn method(&self) -> &str {
@@ -190,6 +222,10 @@ impl RequestInfo for Subrequest {
 
     fn header(&self, _: &str) -> Option<Cow<'_, str>> {
         None
+    }
+
+    fn rules_out(&self, _: &Backtracking) -> bool {
+        self.skips_backtracking
     }
 }
 

@@ -81,8 +81,12 @@ fn the_own_host_of_an_auth_url_is_served_by_the_route_for_its_path() {
     let fenced = server("zoo", 4, "a.test", "/oauth2", &[("allowlist-source-range", "10.0.0.0/8")]);
     for (others, expected) in [
         (vec![own.clone(), public.clone()], Some("Ingress shop/s1")),
-        (vec![public, foreign.clone()], Some("Ingress zoo/s3")),
-        (vec![own, foreign], Some("Ingress shop/s1")),
+        (vec![public.clone(), foreign.clone()], Some("Ingress zoo/s3")),
+        (vec![own, foreign.clone()], Some("Ingress shop/s1")),
+        (vec![server("login", 6, "a.test", "/oauth2", &[]), foreign], Some("Ingress login/s6")),
+        (vec![public.clone(), server("zoo", 7, "a.test", "/.*", &[("use-regex", "true")])], Some("Ingress shop/s2")),
+        (vec![server("portal", 8, "a.test", "/", &[])], Some("Ingress portal/s8")),
+        (vec![server("zoo", 8, "", "/", &[]), server("zoo", 9, "*.test", "/oauth2", &[])], None),
         (vec![fenced], None),
         (vec![server("shop", 5, "a.test", "/oauth2", &[OWN_HOST])], None),
         (vec![], None),
@@ -90,6 +94,41 @@ fn the_own_host_of_an_auth_url_is_served_by_the_route_for_its_path() {
         let site = Compiled::of([ingress("a", "/admin", &[OWN_HOST])].into_iter().chain(others.concat()));
         assert_eq!((asked(&site, "a.test").as_deref(), site.has("a Unguarded")), (expected, expected.is_none()));
     }
+}
+
+#[test]
+fn a_guarded_look_around_hides_no_auth_server_but_lets_no_site_stand_in() {
+    let guarded = ingress("a", "/(?:(?!oauth2).)*$", &[OWN_HOST, ("use-regex", "true")]);
+    for (path, expected) in [("/oauth2", Some("Ingress shop/s1")), ("/", None)] {
+        let site = Compiled::of([guarded.clone()].into_iter().chain(server("shop", 1, "a.test", path, &[])));
+        assert_eq!(asked(&site, "a.test").as_deref(), expected);
+    }
+}
+
+#[test]
+fn a_subrequest_cannot_drop_the_count_of_hops() {
+    for name in ["X-Skein-Hops", "x_skein_hops"] {
+        let snippet = format!("proxy_set_header {name} '';");
+        let site = Compiled::of([ingress("a", "/", &[("auth-url", "http://a.test/"), ("auth-snippet", &snippet)])]);
+        assert_eq!((&*site.get("/"), site.has("a Unguarded")), ("503", true));
+    }
+}
+
+#[test]
+fn an_acme_solver_keeps_the_ranges_that_stood_beside_a_login() {
+    let path = "/.well-known/acme-challenge/token";
+    let any = [("auth-url", "http://login.test/"), ("satisfy", "any"), ("allowlist-source-range", "10.0.0.0/8")];
+    assert_eq!(Compiled::of([ingress("a", path, &any)]).get(path), "403");
+}
+
+#[test]
+fn an_older_setting_does_not_lift_the_check_of_a_subject() {
+    let site = Compiled::of([
+        ingress("a", "/", &[CLIENTS, ("auth-tls-verify-client", "off")]),
+        ingress("b", "/admin", &[CLIENTS, ("auth-tls-verify-client", "optional"), ("auth-tls-match-cn", "CN=ada")]),
+        secret("clients", &[("ca.crt", &authority())]),
+    ]);
+    assert_eq!(verifications(&site, "/admin"), [VerifyClient::Optional]);
 }
 
 #[test]

@@ -1,9 +1,11 @@
 //! TLS certificates and keys loaded from Secrets.
 
+use std::sync::Arc;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use rustls::crypto::ring::sign::any_supported_type;
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use serde::{Deserialize, Serialize};
@@ -40,7 +42,7 @@ impl TlsPair {
     /// Returns a message if either part is invalid or the key does not match the certificate.
     pub fn load(&self) -> Result<CertifiedKey, String> {
         let chain = certificates(&self.chain)?;
-        let key = any_supported_type(&self.private_key()?).map_err(|_| unsupported_key(&chain))?;
+        let key = signing_key(self.private_key()?.secret_der(), &chain).ok_or_else(|| unsupported_key(&chain))?;
         let public_key = key.public_key().map(|info| info.to_vec()).unwrap_or_default();
         if let Some(chain) = ordered(&chain, &public_key) {
             return Ok(CertifiedKey::new(chain, key));
@@ -60,6 +62,29 @@ impl TlsPair {
         let read = |text| PrivateKeyDer::from_pem_slice(tidy_pem(text).as_bytes());
         read(&self.key).or_else(|_| read(&self.chain)).or(Err("tls.key contains no PEM key"))
     }
+}
+
+/// Parses a key by its structure, since programs often write the PEM label of another format.
+fn signing_key(der: &[u8], chain: &[CertificateDer]) -> Option<Arc<dyn SigningKey>> {
+    let load = |der: &[u8]| any_supported_type(&der.try_into().ok()?).ok();
+    let completed = |certificate: &CertificateDer| {
+        load(&with_public_point(der, &parse(certificate)?.public_key().subject_public_key.data)?)
+    };
+    load(der).or_else(|| chain.iter().find_map(completed))
+}
+
+/// Rewrites an elliptic curve key as SEC1 (RFC 5915) with its public point. Java leaves that out, but ring requires it,
+/// and checks that the two belong together.
+fn with_public_point(der: &[u8], point: &[u8]) -> Option<Vec<u8>> {
+    /// Version 1, and the tag of the private number.
+    const START: [u8; 4] = [0x02, 1, 1, 0x04];
+    let size = [32_u8, 48].into_iter().find(|size| point.len() == 2 * usize::from(*size) + 1)?;
+    let at = der.windows(START.len()).position(|found| found == START)? + START.len();
+    let (length, rest) = der[at..].split_first()?;
+    let number = rest.get(..usize::from(*length))?;
+    let padding = vec![0; size.checked_sub(*length)?.into()];
+    let head: &[u8] = if size == 32 { &[0x30, 107] } else { &[0x30, 0x81, 155] };
+    Some([head, &START, &[size], &padding, number, &[0xa1, 2 * size + 4, 0x03, 2 * size + 2, 0], point].concat())
 }
 
 /// Returns the certificate for `public_key`, then its issuers in order, then the others.

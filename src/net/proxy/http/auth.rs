@@ -22,7 +22,8 @@ pub(super) async fn apply(chain: &mut FilterChain<'_>, filter: &Filter) -> Outco
     }
 }
 
-fn refuses(filter: &Filter, client: IpAddr) -> bool {
+/// Returns whether `filter` is a list of source ranges that keeps `client` out.
+pub(super) fn refuses(filter: &Filter, client: IpAddr) -> bool {
     let client = client.to_canonical();
     match filter {
         Filter::Allow(ranges) => !ranges.iter().any(|range| range.contains(&client)),

@@ -32,7 +32,7 @@ pub(super) async fn user(
     let Some(hash) = hash else { return Ok(None) };
     let parsed = PasswordHash::parse(&hash).or(Err(500_u16))?;
     let is_valid = if is_slow(&parsed) {
-        password.len() <= MAX_PASSWORD_BYTES && verify_slowly(record, &basic.users, password, hash).await?
+        password.len() <= MAX_PASSWORD_BYTES && verify_slowly(record, password, hash).await?
     } else {
         verify(&password, &parsed)
     };
@@ -53,7 +53,7 @@ fn credentials(headers: &HeaderMap) -> Option<(String, Vec<u8>)> {
 }
 
 /// Verifies a password on another thread, unless it has matched this hash before.
-async fn verify_slowly(record: &RequestRecord, file: &str, password: Vec<u8>, hash: String) -> Result<bool, u16> {
+async fn verify_slowly(record: &RequestRecord, password: Vec<u8>, hash: String) -> Result<bool, u16> {
     static KEY: LazyLock<[u8; 32]> = LazyLock::new(rand::random);
     // A hash has no colon, so the parts cannot run into each other.
     let key = blake3::keyed_hash(&KEY, &[hash.as_bytes(), b":", &password].concat());
@@ -61,7 +61,7 @@ async fn verify_slowly(record: &RequestRecord, file: &str, password: Vec<u8>, ha
     if lock(known).get(key).is_some() {
         return Ok(true);
     }
-    let turn = Turn::wait(record.client(), file).await?;
+    let turn = Turn::wait(record).await?;
     // A browser sends many requests at once, and only the first needs the check.
     if lock(known).get(key).is_some() {
         return Ok(true);

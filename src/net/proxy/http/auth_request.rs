@@ -7,6 +7,7 @@ use http_body_util::BodyExt;
 use hyper::header::{self, HeaderName, HeaderValue};
 use hyper::http::request::Parts;
 use hyper::{HeaderMap, Response};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use skein_routing::http::{Auth, AuthCache, Rule, Upstream};
 
@@ -18,6 +19,8 @@ use super::chain::{FilterChain, SUBREQUEST_TIMEOUT};
 use super::request_body::RequestBody;
 use super::{headers, upstream};
 
+/// The characters that a variable, such as a quoted cookie, may hold but a request's target may not.
+const NOT_IN_TARGET: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'#').add(b'<').add(b'>').add(b'`');
 /// Maximum size of the headers of a cached response, in bytes.
 const MAX_CACHED_BYTES: usize = 8 << 10;
 /// Time allowed for the rest of a response, which is read only so that its connection can be used again.
@@ -28,7 +31,8 @@ pub(super) async fn ask(chain: &mut FilterChain<'_>, auth: &Auth, server: &Upstr
     let connection = std::sync::Arc::clone(&chain.record.connection);
     let gateway = &connection.shared.gateway;
     let cache = auth.cache.as_ref().map(|cache| {
-        (cache, blake3::hash(format!("{} {} {}", cache.scope, chain.host, chain.expand(&cache.key)).as_bytes()))
+        let key = with_own_host(chain, &|chain| chain.expand(&cache.key));
+        (cache, blake3::hash(format!("{} {} {key}", cache.scope, chain.host).as_bytes()))
     });
     if let Some((_, key)) = cache
         && let Some((verdict, until)) = lock(&gateway.access.verdicts).get(key)
@@ -37,7 +41,7 @@ pub(super) async fn ask(chain: &mut FilterChain<'_>, auth: &Auth, server: &Upstr
         return Ok(verdict.clone());
     }
     let rule = Rule { request_timeout: Some(SUBREQUEST_TIMEOUT), ..Rule::default() };
-    let head = subrequest(chain, auth).ok_or(500_u16)?;
+    let head = with_own_host(chain, &|chain| subrequest(chain, auth)).ok_or(500_u16)?;
     let sent = upstream::send(&connection, server, &rule, head, RequestBody::Buffered(Bytes::new())).await;
     let mut response = sent.map_err(|error| {
         chain.record.error = Some(format!("failed to ask the auth server: {error}"));
@@ -53,10 +57,22 @@ pub(super) async fn ask(chain: &mut FilterChain<'_>, auth: &Auth, server: &Upstr
     Ok(verdict)
 }
 
+/// Calls `build` while variables name the host that chose the route. Many proxies pass on a client's `X-Forwarded-Host`,
+/// with which it could have a public host judged instead.
+fn with_own_host<T>(chain: &mut FilterChain, build: &dyn Fn(&FilterChain) -> T) -> T {
+    let reported = chain.record.forwarded.as_mut().and_then(|forwarded| forwarded.host.take());
+    let built = build(chain);
+    if let Some(forwarded) = &mut chain.record.forwarded {
+        forwarded.host = reported;
+    }
+    built
+}
+
 /// Builds the subrequest: the request without its body, and with the rule's headers.
 fn subrequest(chain: &FilterChain, auth: &Auth) -> Option<Parts> {
     let mut head = chain.head.clone();
-    (head.method, head.uri) = (auth.method.parse().ok()?, chain.expand(&auth.path).parse().ok()?);
+    let target = utf8_percent_encode(&chain.expand(&auth.path), NOT_IN_TARGET).to_string();
+    (head.method, head.uri) = (auth.method.parse().ok()?, target.parse().ok()?);
     headers::strip(&mut head.headers);
     head.headers.remove(header::CONTENT_LENGTH);
     head.headers.remove(header::EXPECT);
@@ -92,6 +108,13 @@ fn lifetime(cache: &AuthCache, verdict: &Verdict, headers: &HeaderMap) -> Option
         let values = headers.get_all(name).into_iter().map(|value| value.to_str().unwrap_or("no-store"));
         values.flat_map(|value| value.split(',')).map(|word| word.trim().to_ascii_lowercase())
     };
+    // The date is not parsed: servers write one in the past to forbid caching.
+    if headers.contains_key(header::EXPIRES) && !words(header::CACHE_CONTROL).any(|word| word.contains("age=")) {
+        return None;
+    }
+    for seconds in words(HeaderName::from_static("x-accel-expires")) {
+        lifetime = lifetime.min(Duration::from_secs(seconds.parse().ok()?));
+    }
     for directive in words(header::CACHE_CONTROL) {
         match directive.split_once('=').unwrap_or((&directive, "")) {
             ("no-cache" | "no-store" | "private", _) => return None,

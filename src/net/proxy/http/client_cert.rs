@@ -59,7 +59,7 @@ async fn validation(
     let web = Arc::clone(&record.connection.shared.access.routes().web);
     let (chain, key, depth) = (presented.chain.clone(), wanted.authorities.clone(), wanted.depth.into());
     let check = move || Some(validate(&chain, web.authorities.get(&key)?, depth, UnixTime::now()));
-    let result = Turn::wait(record.client(), &wanted.authorities).await?.run(check).await?.ok_or(503_u16)?;
+    let result = Turn::wait(record).await?.run(check).await?.ok_or(503_u16)?;
     *lock(&presented.validation) = Some((wanted.authorities.clone(), wanted.depth, result));
     Ok(result)
 }

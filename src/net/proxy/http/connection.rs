@@ -32,7 +32,7 @@ use super::connection_stream::ClientStream;
 use super::forwarded_stream::{self, Origin};
 use super::request_body::RequestBody;
 use super::tls::{self, TlsAccepted};
-use super::{exchange, linger};
+use super::{auth, exchange, linger};
 
 /// The SNI name of a TLS connection, and the client's certificates if they were asked for.
 type Session = (String, Option<Box<Presented>>);
@@ -110,12 +110,9 @@ async fn forward_tls_route(accepted: TlsAccepted, name: &str, caller: Caller, sh
     }
 }
 
+/// Returns whether a stream passes a guard. Only source ranges can act on one.
 fn admits_stream(guard: &Filter, client: IpAddr) -> bool {
-    match guard {
-        Filter::Allow(ranges) => ranges.iter().any(|range| range.contains(&client)),
-        Filter::Deny(ranges) => !ranges.iter().any(|range| range.contains(&client)),
-        _ => false,
-    }
+    matches!(guard, Filter::Allow(_) | Filter::Deny(_)) && !auth::refuses(guard, client)
 }
 
 fn open(caller: Caller, session: Option<Session>, shared: &Arc<Shared>) -> io::Result<Connection> {

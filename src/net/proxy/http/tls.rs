@@ -160,15 +160,23 @@ impl Certificates {
                 && port.speaks_http()
                 && !port.sites(name).any(|site| site.isolated)
         });
-        let default = default.and_then(|secret| self.load(secret, web.certificates.get(secret)?));
+        let default = default.and_then(|secret| self.of_secret(web, secret, name));
         let self_signed = || port.serves_ingress(name).then(default_certificate).flatten();
         default.filter(|default| own.is_none() || is_for(&default.leaf, name)).or(own).or_else(self_signed)
     }
 
     /// Returns the site's first certificate that is valid for `name`, or else its first one.
     fn of(&self, web: &GatewayConfig, site: &Site, name: &str) -> Option<Arc<Loaded>> {
-        let all = || site.certificates.iter().filter_map(|secret| self.load(secret, web.certificates.get(secret)?));
+        let all = || site.certificates.iter().filter_map(|secret| self.of_secret(web, secret, name));
         all().find(|loaded| site.certificates.len() == 1 || is_for(&loaded.leaf, name)).or_else(|| all().next())
+    }
+
+    /// Returns the certificate in `secret`, or its previous one if only that is valid for `name`.
+    fn of_secret(&self, web: &GatewayConfig, secret: &str, name: &str) -> Option<Arc<Loaded>> {
+        let current = self.load(secret, web.certificates.get(secret)?)?;
+        let previous = web.previous_certificates.get(secret).filter(|_| !is_for(&current.leaf, name));
+        let previous = previous.and_then(|pair| self.load(&format!("{secret}/previous"), pair));
+        Some(previous.filter(|previous| is_for(&previous.leaf, name)).unwrap_or(current))
     }
 
     fn load(&self, secret: &str, pair: &TlsPair) -> Option<Arc<Loaded>> {

@@ -20,8 +20,9 @@ const OWN_HOSTS: [&str; 5] = ["$host", "${host}", "$http_host", "$best_http_host
 const KEEPALIVE: [&str; 4] =
     ["auth-keepalive", "auth-keepalive-requests", "auth-keepalive-share-vars", "auth-keepalive-timeout"];
 /// Headers of every subrequest, beside the `X-Forwarded-` headers that backends get.
-const HEADERS: [(&str, &str); 7] = [
+const HEADERS: [(&str, &str); 8] = [
     ("x-auth-request-redirect", "$request_uri"),
+    ("x-forwarded-host", "$http_host"),
     ("x-forwarded-method", "$request_method"),
     ("x-forwarded-uri", "$request_uri"),
     ("x-original-method", "$request_method"),
@@ -31,6 +32,8 @@ const HEADERS: [(&str, &str); 7] = [
 ];
 /// Headers that frame a request, which only the gateway may set.
 const FRAMING: [&str; 4] = ["connection", "content-length", "transfer-encoding", "upgrade"];
+/// The header that ends a loop of subrequests through the gateway.
+const HOPS: &str = "x-skein-hops";
 /// Maximum lifetime of a cached response.
 const MAX_LIFETIME: Duration = Duration::from_secs(24 * 3_600);
 
@@ -135,7 +138,8 @@ fn header(parser: &Parser, name: &str, value: &str) -> Result<(String, Template)
 fn header_name(name: &str) -> Result<String, String> {
     let lower = name.to_ascii_lowercase();
     let is_token = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
-    if is_token && !FRAMING.contains(&&*lower) { Ok(lower) } else { Err(format!("the header {name:?} cannot be set")) }
+    let is_reserved = FRAMING.contains(&&*lower) || lower.replace('_', "-") == HOPS;
+    if is_token && !is_reserved { Ok(lower) } else { Err(format!("the header {name:?} cannot be set")) }
 }
 
 /// Reads `auth-signin`, and adds the URL to return to unless it has one.

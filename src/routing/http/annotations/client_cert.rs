@@ -13,7 +13,7 @@ use super::parser::{Parser, Phase};
 pub(super) fn read(parser: &mut Parser, builder: &mut Builder) {
     ciphers(parser);
     let Some(wanted) = client_cert(parser, builder) else { return };
-    let is_required = wanted.verify == VerifyClient::On;
+    let is_required = wanted.verify == VerifyClient::On || wanted.subject.is_some();
     let own = Filter::ClientCert(Box::new(wanted));
     parser.effects.host_filters.push((Phase::Host, own.clone()));
     parser.effects.rule_edits.push(Box::new(move |_, _, _, rule| {

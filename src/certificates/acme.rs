@@ -40,7 +40,8 @@ pub(super) async fn obtain(
 ) -> Result<Option<(Vec<String>, TlsPair)>, Failure> {
     let client = Client::new(store.clock);
     let waits = order.providers.values().filter_map(|it| it.settings.as_ref().ok()).map(|it| it.timeout + it.delay);
-    let limit = ORDER_TIMEOUT + waits.max().unwrap_or_default() * 4;
+    // Names may lag one after the other, and must then fail on their own rather than as a whole order.
+    let limit = ORDER_TIMEOUT + waits.clone().max().unwrap_or_default() * 3 + waits.sum::<Duration>();
     let mut rounds = Rounds { store, server, order, client: &client, prover: Prover::new(store, order), failed };
     let obtained = tokio::time::timeout(limit, rounds.run()).await;
     let obtained = obtained.unwrap_or_else(|_| Err(format!("the order took more than {} s", limit.as_secs()).into()));

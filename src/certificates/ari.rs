@@ -91,14 +91,18 @@ async fn poll(store: &Store, http: &Http, order: &Order, base: &str, id: &str) -
     if response.status().is_success() {
         let info: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let record = |secret: &mut Value| {
-            // The Secret may have been deleted meanwhile.
-            if !secret["data"].is_null()
+            // The Secret may have been deleted or replaced meanwhile.
+            if certificates::is_ours(secret)
                 && let Err(why) = certificates::record_window(secret, id, &info)
             {
                 tracing::debug!(secret = order.name(), why, "ignored renewal information");
             }
         };
-        store.edit(order.secret.clone(), record).await?;
+        // This is no failure of the server, which must still be asked about the other certificates.
+        if let Err(why) = store.edit(order.secret.clone(), record).await {
+            tracing::debug!(secret = order.name(), why, "failed to store renewal information");
+            return Ok(RETRY_INTERVAL);
+        }
     }
     let default = if response.status().is_server_error() { RETRY_INTERVAL } else { DEFAULT_INTERVAL };
     let wanted = response.headers().get(RETRY_AFTER).and_then(|value| retry_after(value.to_str().ok()?, now));

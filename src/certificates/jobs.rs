@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use skein_auth::trust::Ca;
 use skein_object::{Note, NoteType};
@@ -12,6 +13,10 @@ use super::acme;
 use super::ari::Polled;
 use super::signing::{self, Issued};
 use super::store::Store;
+
+/// Attempts to store a certificate. Ordering it again would count against the server's rate limits.
+const MAX_STORE_ATTEMPTS: u32 = 10;
+const STORE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The result of a job, which the issuer records before it plans again.
 pub(super) enum Outcome {
@@ -57,19 +62,14 @@ async fn sign(store: &Store, ca: Option<&Ca>, order: &Order) -> Result<Issued, F
     signing::issue(store, ca, order).await.map_err(failure)
 }
 
-async fn deliver(store: &Store, order: &Order, names: &[String], (pair, gateway_ca): &Issued) -> Result<(), String> {
+async fn deliver(store: &Store, order: &Order, names: &[String], issued: &Issued) -> Result<(), String> {
     // Otherwise it would be reordered immediately, forever.
-    certificates::renewal(pair)
+    certificates::renewal(&issued.0)
         .filter(|due| *due > store.now())
         .ok_or("the issued certificate is unusable, or a clock is wrong")?;
-    if !order.is_free(&store.handle.snapshot()) {
+    if !save(store, order, names, issued).await? {
         return Ok(());
     }
-    let fill = |secret: &mut serde_json::Value| match order.acme {
-        Some(_) => order.fill_for(names, secret, pair, store.now()),
-        None => order.fill(secret, pair, gateway_ca.as_deref()),
-    };
-    store.edit(order.secret.clone(), fill).await?;
     let message = format!("Secret {} has a new certificate for {}", order.secret.name, names.join(", "));
     store.handle.note(Note { kind: NoteType::Normal, ..warning(&order.by, "CertificateIssued", message) });
     if let Some(name) = &order.exposes {
@@ -80,4 +80,25 @@ async fn deliver(store: &Store, order: &Order, names: &[String], (pair, gateway_
         store.handle.note(warning(&order.by, "CertificateReplaced", why));
     }
     Ok(())
+}
+
+/// Writes the Secret, and retries through an election or a conflict. Returns `false` if a user has supplied their own.
+async fn save(store: &Store, order: &Order, names: &[String], (pair, gateway_ca): &Issued) -> Result<bool, String> {
+    let (mut attempts, mut is_free) = (1, true);
+    loop {
+        let fill = |secret: &mut serde_json::Value| {
+            is_free = secret["metadata"].is_null() || certificates::is_ours(secret);
+            match order.acme {
+                _ if !is_free => {}
+                Some(_) => order.fill_for(names, secret, pair, store.now()),
+                None => order.fill(secret, pair, gateway_ca.as_deref()),
+            }
+        };
+        match store.edit(order.secret.clone(), fill).await {
+            Ok(()) => return Ok(is_free),
+            Err(why) if attempts == MAX_STORE_ATTEMPTS => return Err(format!("failed to write the Secret: {why}")),
+            Err(_) => attempts += 1,
+        }
+        tokio::time::sleep(STORE_RETRY_DELAY).await;
+    }
 }

@@ -1,6 +1,7 @@
 """The servers of test_certificates.py, all on the testnet's switch: Pebble, two Knot DNS servers, and mocks of DNS providers."""
 
 import base64
+import contextlib
 import http.client
 import http.server
 import itertools
@@ -45,6 +46,7 @@ def create_server_certificate():
 def start(name, *command, **env):
     with within(host("lab")):
         process = subprocess.Popen(command, cwd=FOLDER, env=env, stdout=(FOLDER / f"{name}.log").open("w"), stderr=subprocess.STDOUT)
+    unittest.addModuleCleanup(process.wait)
     unittest.addModuleCleanup(process.kill)
 
 
@@ -63,14 +65,15 @@ def start_knot(program, address, zones):
 
 
 def start_dns(node):
-    """Starts the server of RECORDS, whose hosts point at the address `node`, and one that only delegates to it."""
+    """Starts the server of RECORDS, whose hosts point at the address `node`, and one that delegates to it but has its own example.org."""
     with within(host("lab")):
         sh("ip", "link", "set", "lo", "up")
         sh("ip", "addr", "add", f"{lan(PARENT)}/24", "dev", "sw0")
     program = unpacked("knot", "usr/sbin/knotd")
     start_knot(program, lan(ZONES), {zone: records.format(node=node) for zone, records in RECORDS.items()})
     children = [zone.removesuffix(".example") for zone in RECORDS if zone.endswith(".example")]
-    start_knot(program, lan(PARENT), {"example": "".join(f"{child} NS ns.{child}\nns.{child} A {lan(ZONES)}\n" for child in children)})
+    delegations = "".join(f"{child} NS ns.{child}\nns.{child} A {lan(ZONES)}\n" for child in children)
+    start_knot(program, lan(PARENT), {"example": delegations, "example.org": ""})
 
 
 def update(action, name, value):
@@ -83,19 +86,21 @@ def txt(name):
 
 def pebble(method, path, body=None, headers=None, port=14000):
     """Asks Pebble; returns the status, the headers and the body."""
-    connection = http.client.HTTPSConnection(lan(ZONES), port, context=ssl.create_default_context(cafile=FOLDER / "ca.crt"), timeout=20)
-    connection.request(method, path, body, headers or {})
-    answer = connection.getresponse()
-    return answer.status, dict(answer.headers), answer.read()
+    context = ssl.create_default_context(cafile=FOLDER / "ca.crt")
+    with contextlib.closing(http.client.HTTPSConnection(lan(ZONES), port, context=context, timeout=20)) as connection:
+        connection.request(method, path, body, headers or {})
+        answer = connection.getresponse()
+        return answer.status, dict(answer.headers), answer.read()
 
 
 def start_pebble(program):
-    """Starts Pebble, which rejects a third of all nonces. Returns the file of the root that it issues from."""
+    """Starts Pebble, which rejects a third of all nonces and reuses every authorization. Returns the file of the root that it issues from."""
     config = {"listenAddress": f"{lan(ZONES)}:14000", "managementListenAddress": f"{lan(ZONES)}:15000", "certificate": "server.crt",
               "privateKey": "server.key", "httpPort": 80, "tlsPort": 443, "domainBlocklist": ["blocked.example.org"],
               "profiles": {"default": {"description": "90 days", "validityPeriod": 90 * 86400}}}
     (FOLDER / "pebble.json").write_text(json.dumps({"pebble": config}))
-    start("pebble", program, "-config", "pebble.json", "-dnsserver", f"{lan(ZONES)}:53", PEBBLE_VA_NOSLEEP="1", PEBBLE_WFE_NONCEREJECT="33")
+    start("pebble", program, "-config", "pebble.json", "-dnsserver", f"{lan(ZONES)}:53", PEBBLE_VA_NOSLEEP="1", PEBBLE_WFE_NONCEREJECT="33",
+          PEBBLE_AUTHZREUSE="100")
     (FOLDER / "root.crt").write_bytes(eventually("Pebble", lambda: pebble("GET", "/roots/0", port=15000)[2], despite=(OSError,)))
     return FOLDER / "root.crt"
 

@@ -153,6 +153,7 @@ class Certificates(unittest.TestCase):
         cloudflare, common = lab.Cloudflare(), {"resolvers": lan(lab.PARENT), "wildcard_namespaces": "default"}
         hook("slow", zones="lag.hook.example", propagation_timeout="5m")
         hook("brief", zones="brief.hook.example", propagation_timeout="2s")
+        hook("split", zones="split.example.org", propagation_timeout="2s")
         hook("hook", zones="hook.example", **common)
         hook("locked", zones="locked.hook.example", password="wrong-" + lab.PASSWORD)
         provider("cf", provider="cloudflare", zones="cf.example", url=cloudflare.url, api_token=lab.TOKEN, propagation_delay=0, **common)
@@ -160,7 +161,8 @@ class Certificates(unittest.TestCase):
         provider("acmedns", provider="acme-dns", zones="acmedns.example", url=lab.AcmeDns().url, username="user", password=lab.PASSWORD,
                  subdomain="account", **common)
         wanted = {"cf": ["cf.example", "*.cf.example", "a.b.cf.example"], "hook": ["hook.example", "*.hook.example"],
-                  "acmedns": ["acmedns.example", "*.acmedns.example", "a.b.acmedns.example"], "late": ["late.example.org"]}
+                  "acmedns": ["acmedns.example", "*.acmedns.example", "a.b.acmedns.example"], "late": ["late.example.org"],
+                  "split": ["split.example.org"]}
         site("slow", "lag.hook.example")
         eventually("the slow order", lambda: SERVERS.webhook.present)
         site("refused", "locked.hook.example", "two.cf.example", "lag.brief.hook.example", "second.example.org")
@@ -203,8 +205,20 @@ class Certificates(unittest.TestCase):
         site("ari", "ari.example.org", "second.example.org")
         issued("ari", "ari.example.org", "second.example.org")
 
+    def test_6_a_proof_is_not_reused_without_its_provider_and_the_name_keeps_its_certificate(self):
+        provider("mail", zones="mail.example.org", server=lan(lab.ZONES), **KNOT)
+        site("kept", "plain.example.org", "mail.example.org")
+        first = issued("kept", "plain.example.org", "mail.example.org")
+        provider("mail", zones="mail.example.org", server=lan(lab.ZONES), namespaces="mail", **KNOT)
+        site("kept", "plain.example.org", "mail.example.org", "second.example.org")
+        second = issued("kept", "plain.example.org", "second.example.org")
+        says("kept", "for mail.example.org: HTTP-01: ", "its previous certificate is valid until")
+        trusted("second.example.org")
+        trusted("mail.example.org")
+        self.assertTrue(first.startswith(presented("mail.example.org")) and second.startswith(presented("plain.example.org")))
+
     @unittest.skipUnless(LONG, "Debian 12's Pebble has no ARI")
-    def test_6_pebble_s_own_ari_is_understood(self):
+    def test_7_pebble_s_own_ari_is_understood(self):
         site("real", "late.example.org")
         issued("real", "late.example.org")
         serial, at = renew_at("real")

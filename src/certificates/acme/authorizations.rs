@@ -33,6 +33,21 @@ pub(super) async fn pending(
     Ok(found)
 }
 
+/// Deactivates the authorizations that were validated by DNS-01 for a name that `may_use_dns` denies (RFC 8555, section
+/// 7.5.2). Returns those names, each with whether the server has complied.
+pub(super) async fn deactivate_foreign(
+    order: &mut Order,
+    may_use_dns: &(dyn Fn(&str) -> bool + Sync),
+) -> Result<Vec<(String, bool)>, Error> {
+    let mut found = Vec::new();
+    for index in 0..order.state().authorizations.len() {
+        if let Some(name) = with_fresh_nonce!(proved_by_dns(order, index))?.filter(|name| !may_use_dns(name)) {
+            found.push((name, with_fresh_nonce!(deactivate(order, index)).is_ok()));
+        }
+    }
+    Ok(found)
+}
+
 /// Asks the server to validate `challenges` and waits for it. Returns the reason for each that has failed.
 pub(super) async fn validate<'a>(
     order: &mut Order,
@@ -91,6 +106,19 @@ async fn read(
         _ => challenge.key_authorization().as_str().to_owned(),
     });
     Ok(Some(Challenge { index, name, kind, answer }))
+}
+
+/// Returns the name of an authorization that is valid by a DNS-01 challenge.
+async fn proved_by_dns(order: &mut Order, index: usize) -> Result<Option<String>, Error> {
+    select!(authorization = order[index]);
+    let (name, status) = (authorization.identifier().to_string().to_ascii_lowercase(), authorization.status);
+    let by_dns = authorization.challenge(ChallengeType::Dns01).is_some_and(|it| it.status == ChallengeStatus::Valid);
+    Ok((status == AuthorizationStatus::Valid && by_dns).then_some(name))
+}
+
+async fn deactivate(order: &mut Order, index: usize) -> Result<(), Error> {
+    select!(authorization = order[index]);
+    authorization.deactivate().await.map(drop)
 }
 
 async fn submit(order: &mut Order, challenge: &Challenge) -> Result<(), Error> {

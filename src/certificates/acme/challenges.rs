@@ -1,13 +1,13 @@
 //! Proves the names of an order: by DNS-01 where a provider has the zone, else by HTTP-01 and then TLS-ALPN-01.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use instant_acme::ChallengeType;
 
 use skein_routing::certificates::{DnsProvider, NameFailure, Order};
 
-use crate::dns;
+use crate::dns::{self, RecordState};
 use crate::http::Error;
 use crate::store::Store;
 
@@ -21,6 +21,8 @@ pub(super) struct Prover<'a> {
     order: &'a Order,
     /// The names that failed HTTP-01, with the reason. Many home networks have only one of ports 80 and 443 open.
     without_http: BTreeMap<String, String>,
+    /// The names whose earlier proof by DNS-01 has been deactivated.
+    deactivated: BTreeSet<String>,
 }
 
 /// The challenges of one round that have failed.
@@ -28,7 +30,7 @@ type Failures<'c> = Vec<(&'c Challenge, NameFailure)>;
 
 impl<'a> Prover<'a> {
     pub fn new(store: &'a Store, order: &'a Order) -> Self {
-        Self { store, order, without_http: BTreeMap::new() }
+        Self { store, order, without_http: BTreeMap::new(), deactivated: BTreeSet::new() }
     }
 
     /// Meets the challenges of `placed`, an order for `names`, and returns whether all are valid. Adds the names for
@@ -43,8 +45,41 @@ impl<'a> Prover<'a> {
         if let Some(other) = all.iter().find(|challenge| !names.contains(&challenge.name)) {
             return Err(format!("the server asks to prove {:?}, which was not ordered", other.name).into());
         }
+        if self.reject_foreign_proofs(placed, names, failed).await? {
+            return Ok(false);
+        }
+        let failures = self.meet(placed, &all).await?;
+        let is_valid = failures.is_empty();
+        failed.extend(failures.into_iter().filter_map(|(challenge, failure)| self.give_up(challenge, failure)));
+        Ok(is_valid)
+    }
+
+    /// Returns whether the order rests on a proof by a DNS provider that it may not use, and voids that proof.
+    ///
+    /// All namespaces share one account, and servers reuse its authorizations for weeks. So a namespace could otherwise
+    /// get a certificate for any name that a provider has proved for another.
+    async fn reject_foreign_proofs(
+        &mut self,
+        placed: &mut instant_acme::Order,
+        names: &[String],
+        failed: &mut BTreeMap<String, NameFailure>,
+    ) -> Result<bool, Error> {
+        let found = authorizations::deactivate_foreign(placed, &|name| self.order.providers.contains_key(name)).await?;
+        for (name, is_deactivated) in &found {
+            if !names.contains(name) {
+                return Err(format!("the server has an authorization for {name:?}, which was not ordered").into());
+            }
+            if !is_deactivated || !self.deactivated.insert(name.clone()) {
+                let why = "the server reuses a proof by a DNS provider that this namespace may not use";
+                failed.insert(name.clone(), refusal(why.into()));
+            }
+        }
+        Ok(!found.is_empty())
+    }
+
+    async fn meet<'c>(&self, placed: &mut instant_acme::Order, all: &'c [Challenge]) -> Result<Failures<'c>, Error> {
         let (mut failures, mut groups) = (Failures::new(), BTreeMap::<_, Vec<_>>::new());
-        for challenge in &all {
+        for challenge in all {
             match challenge.answer {
                 Some(_) => groups.entry(self.provider(challenge).map(|it| &it.name)).or_default().push(challenge),
                 None => failures.push((challenge, refusal("the server does not offer this challenge".into()))),
@@ -59,9 +94,7 @@ impl<'a> Prover<'a> {
                 failures.extend(self.by_dns(placed, provider, batch).await?);
             }
         }
-        let is_valid = failures.is_empty();
-        failed.extend(failures.into_iter().filter_map(|(challenge, failure)| self.give_up(challenge, failure)));
-        Ok(is_valid)
+        Ok(failures)
     }
 
     fn choose(&self, name: &str) -> ChallengeType {
@@ -111,22 +144,34 @@ impl<'a> Prover<'a> {
         challenges: &[&'c Challenge],
     ) -> Result<Failures<'c>, Error> {
         let published = dns::publish(self.store, provider, &self.order.name(), &answers(challenges)).await?;
-        let (mut ready, mut failures) = (Vec::new(), Failures::new());
-        for (challenge, result) in challenges.iter().zip(published.results) {
-            match result {
-                Ok(()) => ready.push(*challenge),
-                Err(why) => failures.push((*challenge, NameFailure { why, is_refused: false, not_before: None })),
+        let (mut ready, mut unseen, mut failures) = (Vec::new(), BTreeMap::new(), Failures::new());
+        for (&challenge, state) in challenges.iter().zip(published.states) {
+            match state {
+                RecordState::Visible => ready.push(challenge),
+                // The server may see what this network does not, as with split DNS or a cached absence.
+                RecordState::Unseen(why) => {
+                    ready.push(challenge);
+                    unseen.insert(challenge.index, why);
+                }
+                RecordState::Failed(why) => failures.push((challenge, provider_failure(why))),
             }
         }
         let refused = authorizations::validate(placed, ready).await;
         dns::remove_all(self.store, &published.records).await;
-        failures.extend(refused?.into_iter().map(|(challenge, why)| (challenge, refusal(why))));
+        failures.extend(refused?.into_iter().map(|(challenge, why)| match unseen.get(&challenge.index) {
+            Some(lag) => (challenge, provider_failure(format!("{lag}; the ACME server says: {why}"))),
+            None => (challenge, refusal(why)),
+        }));
         Ok(failures)
     }
 }
 
 fn answers(challenges: &[&Challenge]) -> Vec<(String, String)> {
     challenges.iter().map(|it| (it.name.clone(), it.answer.clone().unwrap_or_default())).collect()
+}
+
+fn provider_failure(why: String) -> NameFailure {
+    NameFailure { why, is_refused: false, not_before: None }
 }
 
 fn refusal(why: String) -> NameFailure {

@@ -8,6 +8,8 @@ use crate::http::Error;
 
 /// Calls after which a rejected nonce is an error. The library itself tries three nonces in each.
 pub(super) const MAX_NONCE_ATTEMPTS: u32 = 6;
+/// Phrases of Let's Encrypt's rate limits that concern single names: recent failures, and the pause after many.
+const PER_NAME_LIMITS: [&str; 2] = ["failed authoriz", "temporarily prevented"];
 
 /// Awaits a call of the library, and repeats it while the server rejects its nonces.
 macro_rules! with_fresh_nonce {
@@ -60,10 +62,12 @@ pub(super) fn blame(problem: &Problem, names: &[String]) -> BTreeMap<String, Str
     }
     // Let's Encrypt sends subproblems only for several names. Its other rate limits name a domain, not a host.
     let detail = problem.detail.as_deref().unwrap_or_default();
-    let is_per_name = is_rejection(problem) || kind(problem) == "rateLimited" && detail.contains("failed authoriz");
+    let is_per_name = is_rejection(problem)
+        || kind(problem) == "rateLimited" && PER_NAME_LIMITS.iter().any(|phrase| detail.contains(phrase));
     if blamed.is_empty() && is_per_name {
-        let words = detail.split(|c: char| !c.is_ascii_alphanumeric() && !"*.-_".contains(c));
-        let named = words.filter_map(|word| names.iter().find(|name| *name == word.trim_end_matches('.')));
+        let mut words = detail.split(|c: char| !c.is_ascii_alphanumeric() && !"*.-_".contains(c));
+        // A later name may be a parent with the CAA record. If it fails too, the next round finds that.
+        let named = words.find_map(|word| names.iter().find(|name| *name == word.trim_end_matches('.')));
         blamed.extend(named.map(|name| (name.clone(), describe(problem))));
     }
     blamed

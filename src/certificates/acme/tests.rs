@@ -93,5 +93,9 @@ fn a_refused_order_is_blamed_on_the_names_that_the_server_gives() {
     assert_eq!(blamed("caa", json!({"detail": "CAA record for b.a.org. prevents issuance"})), "b.a.org");
     assert_eq!(blamed("rateLimited", json!({"detail": "too many failed authorizations (5) for \"a.org\""})), "a.org");
     assert_eq!(blamed("rateLimited", json!({"detail": "too many certificates (50) for \"a.org\""})), "");
+    let caa = "While processing CAA for *.a.org: CAA record for a.org prevents issuance";
+    assert_eq!(blamed("caa", json!({"detail": caa})), "*.a.org");
+    let paused = "Your account is temporarily prevented from requesting certificates for b.a.org and possibly others.";
+    assert_eq!(blamed("rateLimited", json!({"detail": paused})), "b.a.org");
     assert_eq!(blamed("serverInternal", json!({"detail": "a.org"})), "");
 }

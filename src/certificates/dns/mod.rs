@@ -30,10 +30,21 @@ const ACME_DNS_VALUES: usize = 2;
 
 /// The outcome of [`publish`].
 pub(super) struct Published {
-    /// For each answer, whether the ACME server can see it.
-    pub results: Vec<Result<(), String>>,
+    /// The state of each answer's record.
+    pub states: Vec<RecordState>,
     /// The records that may exist, to be passed to [`remove_all`].
     pub records: Vec<TxtRecord>,
+}
+
+/// The state of a record after the wait for it.
+#[derive(Clone)]
+pub(super) enum RecordState {
+    /// The name servers have it, or the check is turned off.
+    Visible,
+    /// The provider has accepted it, but it has not appeared in time.
+    Unseen(String),
+    /// The provider has not accepted it.
+    Failed(String),
 }
 
 /// Returns how many answers may be published at once.
@@ -52,8 +63,8 @@ pub(super) async fn publish(
     let settings = match &provider.settings {
         Ok(settings) => settings,
         Err(why) => {
-            let results = vec![Err(format!("the provider's Secret is invalid: {why}")); answers.len()];
-            return Ok(Published { results, records: Vec::new() });
+            let states = vec![RecordState::Failed(format!("the provider's Secret is invalid: {why}")); answers.len()];
+            return Ok(Published { states, records: Vec::new() });
         }
     };
     let resolvers = Resolvers::of(settings).await;
@@ -74,7 +85,7 @@ pub(super) async fn publish(
     store.edit_state(|state| state.records.retain(|it| absent.iter().all(|(other, _)| !it.is_same(other)))).await?;
     let records = records.into_iter().map(|(record, _)| record.clone()).collect();
     let waits = (0..all.len()).map(|n| confirm(&resolvers, settings, &targets[n], &all[n], &created[n]));
-    Ok(Published { results: join_all(waits).await, records })
+    Ok(Published { states: join_all(waits).await, records })
 }
 
 /// Waits until a record can be seen, if it was `created`.
@@ -84,20 +95,23 @@ async fn confirm(
     target: &Target,
     record: &TxtRecord,
     created: &Result<(), ApiError>,
-) -> Result<(), String> {
-    created.as_ref().map_err(|error| format!("failed to create the TXT record {}: {}", record.name, error.why))?;
-    if !settings.timeout.is_zero() {
-        resolvers.wait_for(target, &record.value, settings.timeout).await.map_err(|at| {
-            let advice = match settings.api {
-                DnsApi::AcmeDns(..) if !target.is_delegated => "it must be a CNAME for the account's fulldomain",
-                _ => "check the provider's keys resolvers and propagation-timeout",
-            };
-            let seconds = settings.timeout.as_secs();
-            format!("the TXT record {} did not appear at {at} within {seconds} s; {advice}", record.name)
-        })?;
+) -> RecordState {
+    if let Err(error) = created {
+        return RecordState::Failed(format!("failed to create the TXT record {}: {}", record.name, error.why));
+    }
+    if !settings.timeout.is_zero()
+        && let Err(at) = resolvers.wait_for(target, &record.value, settings.timeout).await
+    {
+        let advice = match settings.api {
+            DnsApi::AcmeDns(..) if !target.is_delegated => "it must be a CNAME for the account's fulldomain",
+            _ => "check the provider's keys resolvers and propagation-timeout",
+        };
+        let seconds = settings.timeout.as_secs();
+        let why = format!("the TXT record {} did not appear at {at} within {seconds} s; {advice}", record.name);
+        return RecordState::Unseen(why);
     }
     tokio::time::sleep(settings.delay).await;
-    Ok(())
+    RecordState::Visible
 }
 
 /// Removes records. Those that remain are retried later, with back-off.

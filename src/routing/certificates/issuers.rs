@@ -51,7 +51,8 @@ impl Issuers {
         };
         let hosts = request.hosts.keys().cloned().collect();
         let mut order = Order::new(Arc::clone(&request.by), request.secret.clone(), hosts, acme.map(str::to_owned));
-        let skipped = if acme.is_some() { self.assign(request, &mut order, secret) } else { Skipped::new() };
+        let skipped =
+            if acme.is_some() { self.assign(request, &mut order, secret) } else { self.skip_reserved(&mut order) };
         if order.hosts.is_empty() {
             let why = skipped.iter().next().map(|(host, why)| format!(": {host} is left out, since {why}"));
             let name = &request.secret.name;
@@ -60,12 +61,14 @@ impl Issuers {
                 why.unwrap_or_default()
             ));
         }
-        if let Some(host) = order.hosts.iter().find(|host| acme.is_none() && is_reserved(host, &self.members)) {
-            return Err(format!(
-                "the cluster CA does not sign for {host:?}: clients would mistake it for the cluster itself"
-            ));
-        }
         Ok(Some((order, skipped)))
+    }
+
+    /// Removes the hosts that the cluster's own CAs must not sign for.
+    fn skip_reserved(&self, order: &mut Order) -> Skipped {
+        let why = "the cluster does not sign for a name that clients would mistake for the cluster itself";
+        let reserved = order.hosts.extract_if(.., |host| is_reserved(host, &self.members));
+        reserved.map(|host| (host, why.to_owned())).collect()
     }
 
     /// Returns whether a request without an annotation goes to the ACME server. One with both public and private

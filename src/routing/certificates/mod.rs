@@ -9,6 +9,7 @@ mod issuers;
 mod names;
 mod order;
 mod plan;
+mod previous;
 mod providers;
 mod renewal;
 mod request;
@@ -21,11 +22,12 @@ pub use default::{default_covers, default_secret};
 pub use names::{
     GATEWAY_CA, INCOMPLETE, ISSUED_ANNOTATION, ISSUER_ANNOTATION, LETS_ENCRYPT, NAME, PROVIDER_TYPE, SERVED_API_NAMES,
 };
-pub use order::{Current, Order};
+pub use order::{Current, Order, is_ours};
 pub use plan::orders;
 pub use providers::{DnsApi, DnsProvider, DnsSettings, Endpoint, Tsig, provider};
 pub use renewal::{record_window, renewal};
 pub use state::{Failure, NameFailure, OrderState, Refusal, TxtRecord};
 
 pub(super) use plan::plan;
+pub(super) use previous::previous_pair;
 pub(super) use request::CertRequest;

@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 
 use skein_base::time::Wall;
 use skein_object::Key;
-use skein_state::store::{Entry, Snapshot};
+use skein_state::store::Entry;
 
 use crate::http::TlsPair;
 use crate::reader::text;
 
 use super::names::{CLUSTER_ISSUER, ISSUED_ANNOTATION, covers, wildcard_of};
+use super::previous::{self, Coverage, previous_pair};
 use super::providers::DnsProvider;
 use super::renewal::{EARLY_RENEWAL_PAUSE, Lifetime, RENEW_AT, RENEW_NOT_BEFORE};
 
@@ -48,12 +49,23 @@ pub struct Order {
 pub struct Current {
     /// Its names, sorted.
     pub names: Vec<String>,
-    /// The requested hosts that it covers. They must not be lost before its renewal.
-    pub keeps: Vec<String>,
     /// Its renewal time.
     pub renewal: Wall,
     /// Its ARI identifier (RFC 9773, section 4.1).
     pub id: Option<String>,
+    pub(super) coverage: Coverage,
+    /// The coverage of the Secret's previous certificate.
+    pub(super) previous: Option<Coverage>,
+}
+
+impl Current {
+    /// Returns the certificate in `secret` that serves the most hosts which a new one for `names` lacks.
+    fn fallback(&self, secret: &Value, names: &[String], now: Wall) -> Option<TlsPair> {
+        let older = self.previous.as_ref().zip(previous_pair(secret));
+        let candidates = older.into_iter().chain([(&self.coverage, TlsPair::of(secret))]);
+        let ranked = candidates.map(|(coverage, pair)| (coverage.beyond(names, now), pair));
+        ranked.filter(|(rank, _)| *rank > (0, 0)).max_by_key(|(rank, _)| *rank).map(|(_, pair)| pair)
+    }
 }
 
 impl Order {
@@ -87,31 +99,27 @@ impl Order {
     }
 
     /// Returns whether a certificate for `names` should replace the current one. Before its renewal, that takes a
-    /// gain without a loss.
+    /// gain. A host that the previous certificate serves is no gain that is worth a loss, or two hosts that fail in
+    /// turn would use up the server's rate limits.
     pub fn is_improved_by(&self, names: &[String], now: Wall) -> bool {
-        match self.current.as_ref().filter(|current| now < current.renewal) {
-            Some(current) => {
-                current.keeps.iter().all(|host| covers(names, host))
-                    && names.iter().any(|name| !covers(&current.names, name))
-            }
-            None => !names.is_empty(),
-        }
+        let Some(current) = self.current.as_ref().filter(|current| now < current.renewal) else {
+            return !names.is_empty();
+        };
+        let is_lossless = current.coverage.hosts.iter().all(|host| covers(names, host));
+        let is_unserved = |name: &str| current.previous.as_ref().is_none_or(|previous| !previous.serves(name, now));
+        names.iter().any(|name| !covers(&current.names, name) && (is_lossless || is_unserved(name)))
     }
 
     /// Returns the earliest time at which an attempt can improve on the current certificate.
     pub(super) fn next_attempt(&self) -> Wall {
         let renewal = self.current.as_ref().map(|current| current.renewal);
-        let mut times: Vec<_> = self.deferred.values().copied().chain(renewal).chain([Wall(0)]).collect();
+        let expiry = self.current.as_ref().and_then(|current| Some(current.previous.as_ref()?.expiry));
+        let mut times: Vec<_> = self.deferred.values().copied().chain(renewal).chain(expiry).chain([Wall(0)]).collect();
         times.sort_unstable();
         times.dedup();
         // Names only become available as time passes, and the last time has them all.
         let first = times.partition_point(|time| !self.is_improved_by(&self.names(*time, &|_| false), *time));
         times.get(first).copied().unwrap_or(Wall(0))
-    }
-
-    /// Returns whether the Secret may be written. A user may have supplied their own in the meantime.
-    pub fn is_free(&self, view: &Snapshot) -> bool {
-        view.get(&self.secret).is_none_or(|secret| is_ours(&secret.value()))
     }
 
     /// Stores `pair`, which covers all hosts, in `secret`. If the gateway CA signed it, pass that CA's certificate to
@@ -130,9 +138,17 @@ impl Order {
 
     /// Stores `pair`, which an ACME server issued for `names` at `now`, in `secret`.
     pub fn fill_for(&self, names: &[String], secret: &mut Value, pair: &TlsPair, now: Wall) {
+        // A write that was reported as failed may have succeeded.
+        if TlsPair::of(secret) == *pair {
+            return;
+        }
         let is_renewal = self.current.as_ref().is_some_and(|current| current.renewal <= now);
         let is_early = is_renewal && Lifetime::of(&TlsPair::of(secret)).is_some_and(|old| now < old.at(50));
+        let fallback = self.current.as_ref().and_then(|current| current.fallback(secret, names, now));
         self.fill(secret, pair, None);
+        if let Some(fallback) = fallback {
+            previous::store(secret, &fallback);
+        }
         let annotations = &mut secret["metadata"]["annotations"];
         annotations[ISSUED_ANNOTATION] = self.terms_for(names).into();
         if is_early {
@@ -143,7 +159,7 @@ impl Order {
 
 /// Returns whether Skein issued a Secret and cert-manager has not taken it over. cert-manager keeps existing
 /// annotations.
-pub(super) fn is_ours(secret: &Value) -> bool {
+pub fn is_ours(secret: &Value) -> bool {
     let annotations = &secret["metadata"]["annotations"];
     annotations[ISSUED_ANNOTATION].is_string() && annotations["cert-manager.io/certificate-name"].is_null()
 }

@@ -13,6 +13,7 @@ use crate::reader::Reader;
 use super::issuers::{Issuers, Skipped, has_current_ca};
 use super::names::{FAILED, INCOMPLETE, ISSUED_ANNOTATION, SYSTEM, covers};
 use super::order::{Current, Order, is_ours, issued};
+use super::previous::{Coverage, previous_pair};
 use super::renewal::{Lifetime, renewal};
 use super::request::CertRequest;
 use super::state::OrderState;
@@ -123,9 +124,11 @@ impl Planner<'_> {
                 return Some(warning(by, INCOMPLETE, format!("{host} is left out of Secret {name}, since {why}")));
             }
             let refusal = self.state.unproved(order, host)?;
-            let is_kept = order.current.as_ref().is_some_and(|current| covers(&current.names, host));
-            let kept = "; until its renewal, the current certificate is not replaced by one without this name";
-            Some(warning(by, FAILED, format!("{refusal}{}", if is_kept { kept } else { "" })))
+            let previous = order.current.as_ref().and_then(|current| current.previous.as_ref());
+            let kept = previous.filter(|previous| covers(&previous.hosts, host));
+            let kept =
+                kept.map(|it| format!("; its previous certificate is valid until {}", it.expiry.whole_seconds()));
+            Some(warning(by, FAILED, format!("{refusal}{}", kept.unwrap_or_default())))
         });
         self.notes.extend(notes.by_ref().take(MAX_NAME_EVENTS));
         if let more @ 1.. = notes.count() {
@@ -140,7 +143,8 @@ impl Planner<'_> {
 
 fn current(request: &CertRequest, order: &Order, secret: &Value) -> Option<Current> {
     let (_, names) = issued(secret).filter(|(issuer, _)| Some(*issuer) == order.acme.as_deref())?;
-    let lifetime = Lifetime::of(&TlsPair::of(secret))?;
-    let keeps = request.hosts.keys().filter(|host| covers(&names, host)).cloned().collect();
-    Some(Current { names, keeps, renewal: lifetime.renewal(secret), id: lifetime.id })
+    let pair = TlsPair::of(secret);
+    let (lifetime, coverage) = (Lifetime::of(&pair)?, Coverage::of(&pair, request.hosts.keys())?);
+    let previous = previous_pair(secret).and_then(|pair| Coverage::of(&pair, request.hosts.keys()));
+    Some(Current { names, renewal: lifetime.renewal(secret), id: lifetime.id, coverage, previous })
 }

@@ -18,6 +18,8 @@ pub(super) const RENEW_AT: &str = "skein.dev/renew-at";
 pub(super) const RENEW_NOT_BEFORE: &str = "skein.dev/renew-not-before";
 /// Pause after an early renewal. Without it, a server that always suggests the past would cause endless orders.
 pub(super) const EARLY_RENEWAL_PAUSE: Duration = Duration::from_secs(3_600);
+/// Maximum length of an ARI identifier. Real ones have about 55 bytes, but a tenant can put anything into a Secret.
+const MAX_ID_BYTES: usize = 256;
 
 /// The validity period and the ARI identifier of a usable certificate.
 pub(super) struct Lifetime {
@@ -35,10 +37,11 @@ impl Lifetime {
             _ => None,
         });
         let serial = URL_SAFE_NO_PAD.encode(leaf.raw_serial());
+        let id = authority.map(|key| format!("{}.{serial}", URL_SAFE_NO_PAD.encode(key.0)));
         Some(Self {
             from: leaf.validity().not_before.timestamp(),
             to: leaf.validity().not_after.timestamp(),
-            id: authority.map(|key| format!("{}.{serial}", URL_SAFE_NO_PAD.encode(key.0))),
+            id: id.filter(|id| id.len() <= MAX_ID_BYTES),
         })
     }
 

@@ -19,7 +19,7 @@ use super::order::Order;
 /// Encrypt's limit of five failures per hour.
 const INITIAL_BACKOFF: Duration = Duration::from_secs(15 * 60);
 const MAX_BACKOFF: Duration = Duration::from_secs(86_400);
-/// Retry delay after a failure that counts against no limit of the ACME server.
+/// Retry delay after a failure that is not the ACME server's doing. Tripled, it allows five attempts in the first hour.
 const SHORT_BACKOFF: Duration = Duration::from_secs(60);
 /// Attempts to remove a TXT record before it is given up, about 18 hours after the first.
 const MAX_CLEANUP_ATTEMPTS: u32 = 8;
@@ -73,7 +73,7 @@ pub struct Failure {
 pub struct NameFailure {
     /// A one-sentence error message.
     pub why: String,
-    /// Whether the ACME server refused the name, rather than its DNS provider failing before that.
+    /// Whether the ACME server refused the name, rather than its DNS provider failing or lagging.
     pub is_refused: bool,
     /// The server's `Retry-After` time.
     pub not_before: Option<Wall>,

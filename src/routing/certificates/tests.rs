@@ -11,7 +11,7 @@ use skein_base::time::Wall;
 use skein_state::store::Snapshot;
 
 use crate::fixtures::{named, namespace, node, settle, upsert, view, yaml_object};
-use crate::http::{GatewayConfig, TlsPair};
+use crate::http::{GatewayConfig, Leaf, TlsPair};
 use crate::members::ACME;
 use crate::reader::Reader;
 
@@ -107,18 +107,50 @@ fn a_refused_name_blocks_neither_new_names_nor_the_renewal() {
     assert_eq!(first(&view).due, START + DAY * 60);
 }
 
+/// Returns the names of the previous certificate that the gateway is given.
+fn previous_names(view: &Snapshot) -> String {
+    let pair = Reader::track(view, GatewayConfig::of).0.previous_certificates.into_values().next();
+    pair.map(|pair| Leaf::of(&pair.chain).unwrap().names.join(" ")).unwrap_or_default()
+}
+
 #[test]
-fn no_name_is_lost_before_the_renewal() {
+fn a_name_that_stops_being_provable_blocks_no_new_one_and_keeps_its_certificate() {
     let mut view = cluster("a.org b.org");
     issue(&mut view, START);
     ask(&mut view, "a.org");
     assert_eq!(first(&view).due, START + DAY * 60);
-    ask(&mut view, "a.org b.org c.org");
-    let without_b = ["a.org".to_owned(), "c.org".to_owned()];
-    assert!(!first(&view).is_improved_by(&without_b, START + DAY * 59));
-    assert!(first(&view).is_improved_by(&without_b, START + DAY * 60));
-    refuse(&mut view, "b.org", START);
-    assert_eq!(first(&view).due, START + Duration::from_secs(900));
+    for hosts in ["a.org b.org c.org", "a.org b.org c.org d.org"] {
+        ask(&mut view, hosts);
+        refuse(&mut view, "b.org", START);
+        assert_eq!((first(&view).due, names(&view, START)), (Wall(0), hosts.replace(" b.org", "")));
+        issue(&mut view, START);
+        assert_eq!(previous_names(&view), "a.org b.org");
+    }
+    assert!(warnings(&mut view).contains("its previous certificate is valid until 2030-04-01T00:00:00Z"));
+    let swapped = ["a.org", "b.org", "c.org"].map(str::to_owned);
+    assert!(!first(&view).is_improved_by(&swapped, START + DAY), "b.org is not worth the loss of d.org");
+    issue(&mut view, START + DAY);
+    assert_eq!(previous_names(&view), "");
+}
+
+#[test]
+fn a_wildcard_that_fails_at_its_renewal_is_served_until_it_expires() {
+    for (days, kept) in [(60, "*.home.example home.example"), (90, "")] {
+        let mut view = cluster("home.example *.home.example");
+        add_provider(&mut view, &[("wildcard-namespaces", "*")]);
+        issue(&mut view, START);
+        refuse(&mut view, "*.home.example", START + DAY * days);
+        assert_eq!(names(&view, START + DAY * days), "home.example");
+        issue(&mut view, START + DAY * days);
+        assert_eq!(previous_names(&view), kept);
+    }
+}
+
+#[test]
+fn a_reserved_name_does_not_block_the_gateway_ca() {
+    let mut view = cluster("nas nas.lan");
+    assert_eq!(first(&view).hosts, ["nas.lan"]);
+    assert!(warnings(&mut view).contains("nas is left out of Secret s, since the cluster does not sign"));
 }
 
 #[test]

@@ -16,6 +16,8 @@ use crate::{DockerScenario, host};
 
 pub const SCENARIOS: &[(&str, DockerScenario)] = &[
     ("the_pods_login_comes_before_the_nodes", the_pods_login_comes_before_the_nodes),
+    ("a_private_image_stays_in_its_namespaces", a_private_image_stays_in_its_namespaces),
+    ("a_present_image_waits_for_no_pull", a_present_image_waits_for_no_pull),
     ("a_mirror_serves_tags_and_digests", a_mirror_serves_tags_and_digests),
     ("the_origin_stands_in_for_mirrors_and_bad_files", the_origin_stands_in_for_mirrors_and_bad_files),
     ("faulty_registries_do_not_block_other_images", faulty_registries_do_not_block_other_images),
@@ -72,6 +74,44 @@ fn the_pods_login_comes_before_the_nodes(driver: &mut DockerDriver) {
     assert!(pull(&mut pod, &other.image(), true, None).is_err(), "another port is another registry");
     configure(pod.driver, "", "");
     pod.remove();
+}
+
+fn a_private_image_stays_in_its_namespaces(driver: &mut DockerDriver) {
+    let registry = Registry::start("secret");
+    let image = registry.image();
+    let mut pull_in = |namespace: &str, login| {
+        let mut pod = Pod::new(driver, namespace);
+        pod.plan.pod.namespace = namespace.into();
+        registry.requests();
+        let is_ready = pull(&mut pod, &image, false, login).is_ok();
+        pod.remove();
+        (is_ready, !registry.requests().is_empty())
+    };
+    let (pulled, found, refused) = ((true, true), (true, false), (false, true));
+    registry.set(Mode::Private("pod:pw"));
+    assert_eq!([pull_in("owner", Some("pod")), pull_in("owner", None)], [pulled, found]);
+    assert_eq!([pull_in("stranger", None), pull_in("stranger", Some("wrong"))], [refused; 2]);
+    assert_eq!(
+        [pull_in("friend", Some("pod")), pull_in("friend", None), pull_in("owner", None)],
+        [pulled, found, found]
+    );
+    registry.set(Mode::Sound);
+    assert_eq!([pull_in("stranger", None), pull_in("anybody", None)], [pulled, found]);
+}
+
+fn a_present_image_waits_for_no_pull(driver: &mut DockerDriver) {
+    let registry = Registry::start("present");
+    let mut pod = Pod::new(driver, "always");
+    pull(&mut pod, &registry.image(), false, None).expect("an image");
+    registry.set(Mode::NoManifests);
+    pod.act(PodStep::PullImage { image: registry.image(), always: true, never: false, logins: vec![] });
+    let waiting = pod.plan;
+    std::thread::sleep(Duration::from_millis(300));
+    let (started, mut pod) = (Instant::now(), Pod::new(driver, "present"));
+    assert_eq!(pull(&mut pod, &registry.image(), false, None), Ok(String::new()));
+    assert!(started.elapsed() < Duration::from_secs(10), "{:?}", started.elapsed());
+    pod.remove();
+    Pod::resume(driver, &waiting).remove();
 }
 
 fn a_mirror_serves_tags_and_digests(driver: &mut DockerDriver) {

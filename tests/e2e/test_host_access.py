@@ -4,11 +4,13 @@ import json
 import subprocess
 import sys
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "lib"))
 from commands import eventually, sh  # noqa: E402
 from testnet import KUBECTL, ROOT, RUN, boot, container_of, create, get, kubectl, kubectl_said, testnet  # noqa: E402
+from traffic import lan, reaches  # noqa: E402
 from volumes import claim, inside, of, pod, ready  # noqa: E402
 
 EDITOR = "--as=editor"
@@ -48,6 +50,18 @@ class RootDirectory(unittest.TestCase):
     def test_a_sub_path_does_not_reach_the_keys(self):
         kubectl(EDITOR, "create", "-f", "-", stdin=host_path("part", DATA.parent, readOnly=True, subPath="data"))
         self.assertEqual(inside("part", "ls -A /data"), "")
+
+    def test_a_container_that_could_unmask_the_keys_gets_no_parent(self):
+        unmasking = json.loads(host_path("unmasking", "/", readOnly=True))
+        unmasking["spec"]["containers"][0]["securityContext"] = {"capabilities": {"add": ["SYS_ADMIN"]}}
+        kubectl(EDITOR, "create", "-f", "-", stdin=json.dumps(unmasking))
+        eventually("the node's refusal", lambda: "neither SYS_ADMIN nor SYS_PTRACE" in events("unmasking"))
+
+    def test_a_controller_is_no_administrator(self):
+        spec = json.loads(host_path("job", "/"))["spec"] | {"restartPolicy": "Never"}
+        job = {"apiVersion": "batch/v1", "kind": "Job", "metadata": {"name": "job"}, "spec": {"template": {"spec": spec}}}
+        kubectl(EDITOR, "create", "-f", "-", stdin=json.dumps(job))
+        eventually("the refusal of its pod", lambda: "exposes the agent's data directory" in events("job"))
 
     def test_an_editor_cannot_write_to_a_parent(self):
         code, text = kubectl_said(EDITOR, "create", "-f", "-", stdin=host_path("writer", "/"))
@@ -91,6 +105,7 @@ class Pods(unittest.TestCase):
         create(**manifest("lines", {"hostPath": {"path": str(RUN / "raw")}}, command=("cat", "/data"), restartPolicy="Never"))
         eventually("the pod to finish", lambda: get("pod", "lines")["status"]["phase"] == "Succeeded")
         self.assertEqual(subprocess.run([*KUBECTL, "logs", "lines"], capture_output=True, check=True).stdout, raw)
+        create(**manifest("shipper", {"hostPath": {"path": "/var/log/containers"}}))
         copy = Path(f"/var/log/containers/lines_default_c-{container_of(get('pod', 'lines'))}.log")
 
         def shipped():
@@ -98,6 +113,17 @@ class Pods(unittest.TestCase):
             return b"".join(text + (b"\n" if tag == b"F" else b"") for _, _, tag, text in entries)
 
         eventually("the same bytes in /var/log", lambda: shipped() == raw, despite=(OSError,))
+
+    def test_the_first_client_of_a_local_node_port_keeps_its_address(self):
+        create(**manifest("local", command=("/bin/start",)) | {"metadata": {"name": "local", "labels": {"app": "local"}}})
+        ready("local")
+        for port in range(30100, 30105):
+            spec = {"type": "NodePort", "externalTrafficPolicy": "Local", "selector": {"app": "local"}, "ports": [{"port": 80, "nodePort": port}]}
+            with ThreadPoolExecutor() as pool:
+                created = pool.submit(create, apiVersion="v1", kind="Service", metadata={"name": f"local-{port}"}, spec=spec)
+                eventually("the port", lambda port=port: reaches(lan(1), port), 20, 0.001)
+                created.result()
+        self.assertEqual({line.split()[0] for line in kubectl("logs", "local").splitlines() if "GET" in line}, {lan(253)})
 
     def test_kube_dns_is_the_resolver(self):
         create(**manifest("resolver"))

@@ -21,6 +21,7 @@ def setUpModule():
     boot("--nodes", "1", "--bare")
     function("make_host", "n2")
     (RUN / "n2/token").write_text(on("n1", "agent", "token", "create", "--role", "worker"))
+    (RUN / "n2/config.yaml").write_text("pod-log-dir: /var/log\n")
     testnet("start", "n2")
     eventually("the worker to be Ready", lambda: "n2" in ready_nodes("n1"))
     sh(ROOT / "testnet/sample/build", "1", RUN / "images/web-1")
@@ -121,9 +122,9 @@ class Logs(unittest.TestCase):
         run("twice", "echo start; until [ -e /data/stop ]; do sleep 0.2; done; rm /data/stop")
         ready("twice")
         first = get("pod", "twice")
-        eventually("the first log", lambda: container_log(first).read_text().endswith("Z stdout F start\n"), despite=(OSError,))
-        self.assertEqual(os.readlink(container_log(first)), str(pod_logs(first) / "c/0.log"))
+        self.assertFalse(pod_logs(first).exists(), "no copies without a shipper")
         self.assert_a_shipper_reads(container_log(first))
+        self.assertEqual(os.readlink(container_log(first)), str(pod_logs(first) / "c/0.log"))
         inside("twice", "touch /data/stop")
         eventually("a restart", lambda: restarts(get("pod", "twice")) == 1 and (pod_logs(first) / "c/1.log").exists(), 60)
         ready("twice")
@@ -140,7 +141,7 @@ class Logs(unittest.TestCase):
         manifest = pod("shipper", {"hostPath": {"path": "/var/log"}}, mount={"mountPath": "/var/log"}, nodeName="n1")
         manifest["spec"]["containers"][0]["image"] = "web:1"
         create(**manifest)
-        self.assertIn("stdout F start", inside("shipper", f"cat {link}"))
+        eventually("the first log", lambda: inside("shipper", f"cat {link} || true").endswith("Z stdout F start"))
 
     def test_running_containers_are_linked_when_the_agent_starts(self):
         probed = get("pod", "probed")

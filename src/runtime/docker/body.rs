@@ -122,8 +122,6 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
     let join = Some(format!("container:{sandbox}"));
     let of_host = |wanted: bool| wanted.then(|| "host".to_owned());
     let ContainerUpdateBody { memory, memory_swap, cpu_period, cpu_quota, cpu_shares, .. } = limits(resources);
-    let log = [("max-size", "10m"), ("max-file", "2"), ("compress", "false")];
-    let log = HashMap::from(log.map(|(name, value)| (name.into(), value.into())));
     HostConfig {
         network_mode: join.clone(),
         ipc_mode: of_host(security.host_ipc).or(join),
@@ -141,10 +139,15 @@ fn container_host(spec: &ContainerSpec, sandbox: &str, mounts: Vec<Mount>) -> Ho
         cap_drop: Some(security.drop_capabilities.clone()),
         group_add: Some(security.groups.iter().map(i64::to_string).collect()),
         security_opt: security.no_new_privileges.then(|| vec!["no-new-privileges".into()]),
-        // The driver `json-file` replaces bytes that are not UTF-8.
-        log_config: Some(HostConfigLogConfig { typ: Some("local".into()), config: Some(log) }),
         ..with_devices(&spec.devices, never_restarted())
     }
+}
+
+/// Builds the settings of a container's log.
+pub fn log_config(driver: &str) -> HostConfigLogConfig {
+    let options = [("max-size", "10m"), ("max-file", "2"), ("compress", "false")];
+    let options = HashMap::from(options.map(|(name, value)| (name.into(), value.into())));
+    HostConfigLogConfig { typ: Some(driver.into()), config: Some(options) }
 }
 
 fn with_devices(devices: &[Device], mut host: HostConfig) -> HostConfig {

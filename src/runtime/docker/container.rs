@@ -116,6 +116,7 @@ impl Engine {
         body.image = Some(images::local_name(self, client, &spec.image).await?);
         let host = body.host_config.get_or_insert_default();
         host.binds = Some(binds).filter(|binds| !binds.is_empty());
+        host.log_config = Some(body::log_config(lock(&self.host).log_driver));
         equip::complete(host, &of_sandbox);
         self.confine(&spec.security, host).await?;
         Ok(self.with_cgroup_parent(pod, spec.at_most_once, body))
@@ -339,24 +340,20 @@ fn volume_mount(dir: &PodDir, data_dir: &Path, spec: &ContainerSpec, index: usiz
     let mount = &spec.mounts[index];
     let mut source = dir.volume(&mount.volume)?;
     let bidirectional = spec.propagation.iter().find(|(path, _)| *path == mount.path).map(|(_, both_ways)| *both_ways);
+    let mut place = dir.sub_paths(&spec.name).join(index.to_string());
     if !spec.may_mount_data_dir && dir.is_host_path(&mount.volume) {
-        let target = dir.sub_paths(&spec.name).join(format!("{index}.host"));
-        let usage = match bidirectional {
-            Some(true) => Usage::Bidirectional,
-            _ if mount.read_only => Usage::ReadOnly,
-            _ => Usage::Writable,
-        };
-        host_paths::pin(&source, &target, data_dir, usage)?;
+        let usage = Usage::of(&spec.security, mount.read_only, bidirectional == Some(true));
+        let pinned = host_paths::pin(&source, &place.with_extension("host"), data_dir, usage)?;
+        place = pinned.with_extension("part");
         // A pinned mount does not propagate mounts back to the host. Bidirectional propagation implies full control of
         // the host anyway.
         if usage != Usage::Bidirectional {
-            source = target;
+            source = pinned;
         }
     }
     if !mount.sub_path.is_empty() {
-        let target = dir.sub_paths(&spec.name).join(index.to_string());
-        mounts::mount_sub_path(&source, &mount.sub_path, &target)?;
-        source = target;
+        mounts::mount_sub_path(&source, &mount.sub_path, &place)?;
+        source = place;
     }
     let mode = bidirectional.map(|both_ways| host_paths::propagation(&source, both_ways, data_dir)).transpose()?;
     let bind_options = mode.flatten().map(|mode| MountBindOptions { propagation: Some(mode), ..Default::default() });

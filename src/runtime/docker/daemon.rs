@@ -12,6 +12,8 @@ use super::mounts::unescape;
 const SNAPSHOTTER: &str = "io.containerd.snapshotter.v1";
 /// The directory of containerd, if it is a service of its own.
 const CONTAINERD_ROOT: &str = "/var/lib/containerd";
+/// The log driver that keeps a container's output as it is. `json-file` replaces bytes that are not UTF-8.
+pub const LOCAL_LOG_DRIVER: &str = "local";
 
 /// The facts that the daemon reported when it was last reached.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +25,8 @@ pub struct Host {
     pub lacks_memory_limits: bool,
     /// The daemon's data root, which holds the logs.
     pub root: PathBuf,
+    /// The log driver for new containers. Podman has no `local`.
+    pub log_driver: &'static str,
     uses_containerd_store: bool,
     /// The directory of containerd's layers, once a container has shown it.
     snapshots: Option<PathBuf>,
@@ -30,11 +34,13 @@ pub struct Host {
 
 impl Host {
     pub fn of(info: &SystemInfo) -> Self {
+        let mut log_drivers = info.plugins.iter().flat_map(|plugins| plugins.log.iter().flatten());
         Self {
             architecture: architecture(info.architecture.as_deref().unwrap_or_default()).into(),
             cores: info.ncpu.and_then(|n| u32::try_from(n).ok()).unwrap_or_default(),
             lacks_memory_limits: info.memory_limit == Some(false),
             root: info.docker_root_dir.clone().unwrap_or_default().into(),
+            log_driver: if log_drivers.any(|name| name == LOCAL_LOG_DRIVER) { LOCAL_LOG_DRIVER } else { "json-file" },
             uses_containerd_store: info.driver_status.iter().flatten().flatten().any(|word| word == SNAPSHOTTER),
             snapshots: None,
         }
@@ -68,7 +74,18 @@ fn snapshots(table: &str, root: &Path) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
+    use bollard::models::PluginsInfo;
+
     use super::*;
+
+    #[test]
+    fn the_log_driver_is_one_that_the_daemon_has() {
+        let driver = |offered: [&str; 2]| {
+            let plugins = Some(PluginsInfo { log: Some(offered.map(Into::into).into()), ..PluginsInfo::default() });
+            Host::of(&SystemInfo { plugins, ..SystemInfo::default() }).log_driver
+        };
+        assert_eq!([["json-file", "local"], ["k8s-file", "journald"]].map(driver), ["local", "json-file"]);
+    }
 
     #[test]
     fn containerds_directory_is_that_of_this_daemons_containers() {

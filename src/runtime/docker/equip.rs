@@ -45,12 +45,15 @@ pub fn complete(host: &mut HostConfig, sandbox: &ContainerInspectResponse) {
 }
 
 /// Returns the limit on open files for a pod. The sandbox has inherited the engine's hard limit, which the engine may
-/// not be allowed to exceed.
+/// not be allowed to exceed. `None` if containers get that limit anyway: given any limit, Podman drops its other defaults.
 fn open_files(sandbox: i64) -> Option<i64> {
     let limits = host::read(format!("/proc/{sandbox}/limits")).ok()?;
-    let hard = limits.lines().find_map(|line| line.strip_prefix("Max open files")?.split_whitespace().nth(1));
+    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
+    let mut numbers = line.split_whitespace().flat_map(str::parse::<u64>);
+    let (soft, hard) = (numbers.next()?, numbers.next()?);
     let of_kernel = host::read("/proc/sys/fs/nr_open").ok().and_then(|text| text.trim().parse().ok());
-    hard?.parse::<u64>().ok()?.min(of_kernel.unwrap_or(u64::MAX)).min(MAX_OPEN_FILES).try_into().ok()
+    let limit = hard.min(of_kernel.unwrap_or(u64::MAX)).min(MAX_OPEN_FILES);
+    limit.try_into().ok().filter(|_| (soft, hard) != (limit, limit))
 }
 
 /// Maps each device at or below a path from its real file. Docker skips the symlinks in a directory, and for a

@@ -104,27 +104,62 @@ async fn find_or_pull(
     request: &Request,
 ) -> Result<Option<(ImageInfo, Option<Duration>)>, Error> {
     let (client, started) = (engine.client()?, Instant::now());
+    let is_open = |found: &ImageInfo| engine.pulled().is_open_to(&found.id, &pod.namespace);
+    let look = || async { Ok::<_, Error>(find(engine, &client, reference).await?.map(|(_, found)| found)) };
+    // An image that is here does not wait for another pod's pull, which may be queued or stuck.
+    match look().await?.filter(is_open) {
+        found if request.never => return Ok(found.map(|found| (found, None))),
+        Some(found) if !request.always && is_runnable(engine, &found).await => return Ok(Some((found, None))),
+        _ => {}
+    }
     // Replicas wait for one pull, and then find the image.
-    let _lock = if request.never { None } else { Some(engine.pulls.lock_image(reference).await) };
-    let before = find(engine, &client, reference).await?.map(|(_, found)| found);
-    if request.never || !request.always && before.is_some() {
+    let _lock = engine.pulls.lock_image(reference).await;
+    let before = look().await?;
+    if !request.always && before.as_ref().is_some_and(is_open) {
         return Ok(before.map(|found| (found, None)));
     }
     let origin = engine.pull(pod, reference, &request.logins).await?;
-    let found = image_info(client.image(&origin.reference).await?)?;
-    // Docker cannot give an image a name with a digest, so `find` looks for that under the mirror's name.
-    if origin.reference != reference && !reference.contains('@') {
-        client.tag(&found.id, reference).await?;
-    }
-    if origin.previous.as_ref() != Some(&found.id) {
-        engine.pulled().add(&found.id, &origin.reference);
-    }
-    if before.is_none_or(|before| before.id != found.id) {
-        engine.pulled().add(&found.id, reference);
-        engine.images_changed.notify_one();
-    }
+    let found = client.image(&origin.reference).await?;
+    record_access(engine, pod, request, &origin, &found);
+    let found = image_info(found)?;
+    record_names(engine, &client, reference, &origin, &found, before).await?;
     trust_index(engine, &client, &origin, &found).await;
     Ok(Some((found, Some(started.elapsed()))))
+}
+
+/// Records which pods may use an image that has just been pulled.
+fn record_access(engine: &Engine, pod: &PodRef, request: &Request, origin: &Origin, image: &ImageInspect) {
+    let id = image.id.as_deref().unwrap_or_default();
+    if origin.login.as_ref().is_some_and(|login| request.logins.contains(login)) {
+        let has_other_tags = image.repo_tags.as_ref().is_some_and(|tags| tags.len() > 1);
+        engine.pulled().open_to(id, &pod.namespace, origin.previous != image.id && !has_other_tags);
+    } else {
+        engine.pulled().open_to_all(id);
+    }
+}
+
+/// Gives an image from a mirror the name `reference` too, and records the names that the pull has added. `before` is the
+/// image that had that name.
+async fn record_names(
+    engine: &Engine,
+    client: &Client,
+    reference: &str,
+    origin: &Origin,
+    image: &ImageInfo,
+    before: Option<ImageInfo>,
+) -> Result<(), Error> {
+    if origin.previous.as_ref() != Some(&image.id) {
+        engine.pulled().add(&image.id, &origin.reference);
+    }
+    // Docker cannot give an image a name with a digest, so `find` looks for that under the mirror's name.
+    if origin.reference != reference && !reference.contains('@') {
+        client.tag(&image.id, reference).await?;
+    }
+    if before.is_none_or(|before| before.id != image.id) {
+        engine.pulled().add(&image.id, reference);
+        engine.images_changed.notify_one();
+    }
+    Ok(())
 }
 
 /// Accepts an image that names a foreign architecture if its registry lists it for this node's. Cross-built images often

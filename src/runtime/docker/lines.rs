@@ -80,6 +80,12 @@ impl StreamState {
     }
 }
 
+/// Returns whether a chunk without a timestamp is a part of a split line, other than its last.
+pub fn is_partial(chunk: &LogOutput) -> bool {
+    let bytes = chunk.as_ref();
+    bytes.len() == MAX_CHUNK_BYTES && !bytes.ends_with(b"\n")
+}
+
 /// Returns the length of a part of a line in a terminal's output, where the next chunk follows without a separator.
 fn until_next_timestamp(text: &[u8]) -> usize {
     // Docker pads its timestamps to nine decimals.
@@ -124,8 +130,9 @@ mod tests {
         let (expected, mut lines) = (format!("{long}{long}y\nnext\nunfinished"), Lines::new(false, true));
         let framed = chunks.clone().map(|chunk| lines.decode(LogOutput::StdOut { message: chunk.into() }, Wall(0)));
         assert_eq!(framed.concat(), expected.as_bytes());
-        let message = chunks.concat().into();
-        assert_eq!(Lines::new(false, true).decode(LogOutput::Console { message }, Wall(0)), expected);
+        let (mut lines, unframed) = (Lines::new(false, true), [chunks[..4].concat(), chunks[4].clone()]);
+        let unframed = unframed.map(|line| lines.decode(LogOutput::Console { message: line.into() }, Wall(0)));
+        assert_eq!(unframed.concat(), expected.as_bytes());
     }
 
     #[test]

@@ -6,9 +6,12 @@
 //! DIR/log-links/ID                                     the record of both
 //! ```
 //!
-//! Only containers that an earlier release started have a JSON file. Other programs and other agents may use the same
-//! directory. A file is therefore recorded before it is created, and is removed only if it has a record and is still
-//! what that says. One task follows the inventory, so no pod ever waits for it.
+//! Only containers that an earlier release started have a JSON file. A copy doubles a log's writes, so there are none
+//! until a pod mounts these directories.
+//!
+//! Other programs and other agents may use the same directory. A file is therefore recorded before it is created, and is
+//! removed only if it has a record and is still what that says. One task follows the inventory, so no pod ever waits for
+//! it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -30,7 +33,7 @@ use skein_io::safe_fs::ignore_not_found;
 
 use super::inventory::Container;
 use super::log_copy::{LogCopy, local_log, rotated};
-use super::{Engine, lock};
+use super::{Engine, lock, volumes};
 
 /// The directory of the records, in the runtime's directory.
 const RECORDS: &str = "log-links";
@@ -43,11 +46,12 @@ const COPY_DELAY: Duration = Duration::from_millis(250);
 /// Interval between copies if the kernel does not report changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Keeps the files in `logs` in step with the inventory and the containers' output, forever.
-pub async fn run(engine: Arc<Engine>, logs: PathBuf) {
+/// Keeps the files in `logs` in step with the inventory and the containers' output, forever. `is_read` is whether
+/// they are known to have a reader.
+pub async fn run(engine: Arc<Engine>, logs: PathBuf, is_read: bool) {
     let changes = inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).map_err(io::Error::from);
     let changes = changes.and_then(|fd| readiness::register(fd, Interest::READABLE)).ok().map(Arc::new);
-    let mut linker = Linker { changes: changes.clone(), ..Linker::new(logs, &engine.config.dir) };
+    let mut linker = Linker { changes: changes.clone(), is_read, ..Linker::new(logs, &engine.config.dir) };
     let (mut has_failed, mut is_behind) = (false, false);
     loop {
         let is_new = tokio::select! {
@@ -95,6 +99,8 @@ pub fn remove_all(dir: &Path) {
 /// The state of the task that maintains the links.
 struct Linker {
     logs: PathBuf,
+    /// The runtime's directory.
+    dir: PathBuf,
     records: PathBuf,
     docker_root: PathBuf,
     /// The containers whose files this process has created or verified, with the progress of their copies.
@@ -103,12 +109,25 @@ struct Linker {
     changes: Option<Arc<AsyncFd<File>>>,
     /// Whether some log could not be watched.
     must_poll: bool,
+    /// Whether the files have had a reader. It stays set, or a replaced shipper would get all lines again in new files.
+    is_read: bool,
 }
 
 impl Linker {
     fn new(logs: PathBuf, dir: &Path) -> Self {
-        let (docker_root, linked, changes, must_poll) = Default::default();
-        Self { logs, records: dir.join(RECORDS), docker_root, linked, changes, must_poll }
+        let (docker_root, linked, changes, must_poll, is_read) = Default::default();
+        Self { logs, dir: dir.to_owned(), records: dir.join(RECORDS), docker_root, linked, changes, must_poll, is_read }
+    }
+
+    /// Returns whether a pod mounts the files. A mount of `/` does not count, since node-exporter has one.
+    fn has_shipper(&self) -> bool {
+        let overlaps = |path: &Path| {
+            ["pods", "containers"]
+                .iter()
+                .map(|name| self.logs.join(name))
+                .any(|own| own.starts_with(path) || path.starts_with(own))
+        };
+        volumes::all_host_paths(&self.dir).any(|path| path.parent().is_some() && overlaps(&path))
     }
 
     /// Copies the new lines of all logs. Returns whether more may be waiting.
@@ -119,6 +138,8 @@ impl Linker {
 
     /// Creates the links of `containers` and removes all others. A failure does not keep the rest from being tried.
     fn sync(&mut self, containers: &[Arc<Container>]) -> io::Result<()> {
+        self.is_read = self.is_read || self.has_shipper();
+        let containers: Vec<_> = containers.iter().filter(|one| self.is_read || one.log.is_some()).collect();
         let ids: BTreeSet<&str> = containers.iter().map(|container| container.id.as_str()).collect();
         self.linked.retain(|id, _| ids.contains(id.as_str()));
         let mut result = Ok(());
@@ -278,11 +299,22 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_goes_with_its_container() {
+    fn a_copy_waits_for_a_shipper_and_goes_with_its_container() {
         let tmp = tempfile::tempdir().unwrap();
         let (root, mut linker) = (tmp.path(), linker(tmp.path()));
-        linker.sync(&[Arc::new(Container { log: None, ..example("a", 0) })]).unwrap();
-        assert!(root.join("log/containers/web_shop_main-a.log").is_file());
+        let (containers, volumes) =
+            ([Arc::new(Container { log: None, ..example("a", 0) })], root.join("pods/b/volumes"));
+        let mut is_copied = || {
+            linker.sync(&containers).unwrap();
+            root.join("log/containers/web_shop_main-a.log").is_file()
+        };
+        fs::create_dir_all(&volumes).unwrap();
+        symlink("/", volumes.join("root")).and_then(|()| symlink(root.join("log/app"), volumes.join("app"))).unwrap();
+        assert!(!is_copied());
+        symlink(root.join("log"), volumes.join("logs")).unwrap();
+        assert!(is_copied());
+        fs::remove_dir_all(volumes).unwrap();
+        assert!(is_copied());
         fs::write(pod_dir(root).join("main/0.log.1"), "").unwrap();
         linker.sync(&[]).unwrap();
         assert!(names(root.join("log/pods")).is_empty());

@@ -12,7 +12,11 @@ use skein_kubelet::action::labels;
 
 use super::Engine;
 use super::client::{READ_TIMEOUT, label_of};
-use super::lines::Lines;
+use super::daemon::LOCAL_LOG_DRIVER;
+use super::lines::{Lines, is_partial};
+
+/// Number of entries beyond the wanted lines that are searched for the parts of split lines. They hold 4 MiB.
+const MAX_EXTRA_ENTRIES: u64 = 256;
 
 /// Opens the log of a container managed by this node.
 pub fn open(
@@ -26,12 +30,35 @@ pub fn open(
         if label_of(&found, labels::NODE) != Some(&engine.config.node) {
             return Err(format!("No such container: {container}"));
         }
-        let mut lines = Lines::new(options.timestamps, client.omits_newlines());
-        let chunks = client.logs(&container, query(LogOptions { timestamps: true, ..options }));
+        let driver = found.host_config.and_then(|host| host.log_config?.typ);
+        let lacks_newlines = driver.as_deref() == Some(LOCAL_LOG_DRIVER) && client.omits_newlines();
+        let mut lines = Lines::new(options.timestamps, lacks_newlines);
+        let tail_lines = match options.tail_lines {
+            Some(lines @ 1..) => {
+                Some(lines.saturating_add(extra_entries(&engine, &container, lines).await.unwrap_or(0)))
+            }
+            other => other,
+        };
+        let chunks = client.logs(&container, query(LogOptions { timestamps: true, tail_lines, ..options }));
         let chunks = chunks.map_ok(move |chunk| lines.decode(chunk, super::now())).map_err(|e| e.to_string());
         let chunks = chunks.try_filter(|chunk| std::future::ready(!chunk.is_empty()));
         Ok(limited(chunks, options.limit_bytes).boxed())
     })
+}
+
+/// Returns how many more entries than `lines` hold that many last lines. The daemon counts each part of a split line.
+async fn extra_entries(engine: &Engine, container: &str, lines: u64) -> Option<u64> {
+    let options = LogOptions { tail_lines: Some(lines.saturating_add(MAX_EXTRA_ENTRIES)), ..LogOptions::default() };
+    let partial = engine.client().ok()?.logs(container, query(options)).map_ok(|chunk| is_partial(&chunk));
+    let partial: Vec<_> = tokio::time::timeout(READ_TIMEOUT, partial.try_collect()).await.ok()?.ok()?;
+    let (mut ends, mut parts) = (0, 0);
+    for is_partial in partial.into_iter().rev() {
+        *if is_partial { &mut parts } else { &mut ends } += 1;
+        if ends > lines {
+            break;
+        }
+    }
+    Some(parts)
 }
 
 /// Returns the log tail for a termination message, with Kubernetes' limits: 80 lines and 2,048 bytes.

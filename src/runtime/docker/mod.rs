@@ -188,9 +188,9 @@ impl Docker {
     }
 
     /// Maintains links to the containers' logs in `logs/pods` and `logs/containers`, until the shutdown token is
-    /// cancelled.
-    pub async fn link_logs(self: Arc<Self>, logs: PathBuf) {
-        self.engine.shutdown.run_until_cancelled(log_links::run(Arc::clone(&self.engine), logs)).await;
+    /// cancelled. Logs that must be copied for that wait for a pod that mounts those directories, unless `is_read`.
+    pub async fn link_logs(self: Arc<Self>, logs: PathBuf, is_read: bool) {
+        self.engine.shutdown.run_until_cancelled(log_links::run(Arc::clone(&self.engine), logs, is_read)).await;
     }
 
     /// Watches the daemon until the shutdown token is cancelled. Pods keep running afterwards.

@@ -3,8 +3,12 @@
 //!
 //! Each image has a marker file whose mtime is the last time a pod needed it. It lists the names under which the image
 //! was pulled, unless an older agent wrote it. If the marker cannot be written, the image is simply never removed.
+//!
+//! An image that came with a pod's own login is private: its marker lists the namespaces that have pulled it, and a pod
+//! of another must pull it too. The unit is a namespace because its pods can all name the same Secrets.
 
 use std::fs::{self, File};
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -16,6 +20,8 @@ use super::error::Error;
 
 /// The line in a marker for an image that its registry lists for this node's architecture, whatever it says itself.
 const NATIVE: &str = "#native";
+/// The start of a line in a marker that names a namespace that may use a private image.
+const NAMESPACE: &str = "#namespace ";
 
 /// The directory of marker files.
 pub struct PulledImages(PathBuf);
@@ -36,8 +42,11 @@ impl PulledImages {
     pub fn add(&self, id: &str, reference: &str) {
         let lines = self.lines(id).unwrap_or_default();
         if !lines.lines().any(|line| line == reference) {
-            let _ =
-                fs::create_dir_all(&self.0).and_then(|()| fs::write(self.file(id), format!("{lines}{reference}\n")));
+            let _ = fs::create_dir_all(&self.0).and_then(|()| {
+                // Appending cannot lose the namespaces, even if the disk is full.
+                let mut file = File::options().append(true).create(true).open(self.file(id))?;
+                file.write_all(format!("{reference}\n").as_bytes())
+            });
         }
     }
 
@@ -49,6 +58,32 @@ impl PulledImages {
     /// Returns whether an image is exempt from the architecture check: it is marked, or an older agent pulled it.
     pub fn is_native(&self, id: &str) -> bool {
         self.lines(id).is_some_and(|lines| lines.is_empty() || lines.lines().any(|line| line == NATIVE))
+    }
+
+    /// Returns whether the pods of a namespace may use an image without pulling it.
+    pub fn is_open_to(&self, id: &str, namespace: &str) -> bool {
+        let allowed = self.namespaces(id);
+        allowed.is_empty() || allowed.iter().any(|name| name == namespace)
+    }
+
+    /// Records that a pod has pulled an image with its own login. Only an image that `is_new` becomes private.
+    pub fn open_to(&self, id: &str, namespace: &str, is_new: bool) {
+        if is_new || !self.namespaces(id).is_empty() {
+            self.add(id, &format!("{NAMESPACE}{namespace}"));
+        }
+    }
+
+    /// Records that an image can be pulled without a pod's login.
+    pub fn open_to_all(&self, id: &str) {
+        if let Some(lines) = self.lines(id).filter(|lines| lines.contains(NAMESPACE)) {
+            let kept: String = lines.split_inclusive('\n').filter(|line| !line.starts_with(NAMESPACE)).collect();
+            let _ = fs::write(self.file(id), kept);
+        }
+    }
+
+    fn namespaces(&self, id: &str) -> Vec<String> {
+        let lines = self.lines(id).unwrap_or_default();
+        lines.lines().filter_map(|line| line.strip_prefix(NAMESPACE)).map(str::to_owned).collect()
     }
 
     /// Records that a pod needs an image.
@@ -75,7 +110,7 @@ impl PulledImages {
             return Err(Error::Refused { status: 409, message: "a container uses it".into() });
         }
         let lines = self.lines(id).unwrap_or_default();
-        let names: Vec<_> = lines.lines().filter(|line| *line != NATIVE).collect();
+        let names: Vec<_> = lines.lines().filter(|line| !line.starts_with('#')).collect();
         let removed = if names.is_empty() { client.remove_image(id).await } else { untag(client, id, &names).await };
         removed.or_else(|error| if error.is_missing() { Ok(()) } else { Err(error) })?;
         let _ = fs::remove_file(self.file(id));

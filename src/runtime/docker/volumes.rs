@@ -231,6 +231,12 @@ impl PodDir {
     }
 }
 
+/// Lists the `hostPath` volumes of all pods in the runtime's directory, as they were written.
+pub fn all_host_paths(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    entries(dir.join("pods")).flat_map(move |pod| entries(pod.join("volumes"))).flat_map(fs::read_link)
+}
+
 /// Deletes a directory that pods have written to, if it exists.
 pub fn delete(dir: &Path) -> Result<(), Error> {
     match safe_fs::delete(dir, &dir.with_added_extension("old")) {

@@ -1,7 +1,7 @@
 //! Restricts a private copy of a host directory before a container gets it.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::mount::{MsFlags, mount};
@@ -9,9 +9,21 @@ use nix::mount::{MsFlags, mount};
 use skein_io::safe_fs::ignore_not_found;
 
 use super::super::error::Error;
-use super::super::mounts::unmount_below;
+use super::super::mounts::{create_mount_point, mount_tmpfs, unmount_below};
 use super::super::paths::failed;
 use super::mount_table::mount_table;
+
+/// Creates an unbindable mount at `place`, and returns a path in it for a copy of a directory that contains `place`.
+///
+/// On a shared mount, each such copy would otherwise contain the earlier ones and propagate into them, so that a handful
+/// exhausts the kernel's mount table. It would also reach other mount namespaces without its masks.
+pub fn isolate(place: &Path) -> Result<PathBuf, Error> {
+    create_mount_point(place, true)?;
+    mount_tmpfs(place, None)?;
+    mount(None::<&str>, place, None::<&str>, MsFlags::MS_UNBINDABLE, None::<&str>)
+        .map_err(|errno| failed("isolate", place)(errno.into()))?;
+    Ok(place.join("copy"))
+}
 
 /// Covers `path` with an empty, read-only directory or file.
 pub fn hide(path: &Path) -> Result<(), Error> {

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use nix::mount::{MsFlags, mount};
 
 use skein_io::safe_fs::fd_path;
+use skein_kubelet::action::SecuritySpec;
 use skein_object::pod_security::{data_dir_error, writable_parent_error};
 
 use super::error::Error;
@@ -23,6 +24,9 @@ use super::paths::failed;
 use mount_table::{aliases, locate, mount_table, open};
 
 pub use propagation::{propagation, remove_shared_mounts, remove_unused_shared_mounts};
+
+/// The capabilities with which a container can unmount a mask, or pass it through the host's `/proc/PID/root`.
+const UNMASKING_CAPABILITIES: [&str; 3] = ["ALL", "SYS_ADMIN", "SYS_PTRACE"];
 
 /// The relation of a host path to the data directory.
 #[derive(Debug, PartialEq)]
@@ -37,26 +41,45 @@ enum Exposure {
 #[derive(Clone, Copy, PartialEq)]
 pub enum Usage {
     ReadOnly,
+    /// Read-only, for a container that could uncover anything that is hidden from it.
+    Privileged,
     Writable,
     /// Mounts propagate back to the host, so the container gets the host's own path, in which nothing can be hidden.
     Bidirectional,
 }
 
-/// Bind-mounts the resolved host `path` at `target`, which is created, and hides the agent's `data_dir` in it. Fails if
-/// the container could reach or replace that directory anyway.
-pub fn pin(path: &Path, target: &Path, data_dir: &Path, usage: Usage) -> Result<(), Error> {
+impl Usage {
+    pub fn of(security: &SecuritySpec, read_only: bool, bidirectional: bool) -> Self {
+        // Docker accepts a capability in any case, and with its prefix.
+        let unmasks = |name: &String| UNMASKING_CAPABILITIES.contains(&name.to_uppercase().trim_start_matches("CAP_"));
+        match (bidirectional, read_only) {
+            (true, _) => Self::Bidirectional,
+            (_, false) => Self::Writable,
+            _ if security.privileged || security.add_capabilities.iter().any(unmasks) => Self::Privileged,
+            _ => Self::ReadOnly,
+        }
+    }
+}
+
+/// Bind-mounts the resolved host `path` at or below `place`, which is created, and hides the agent's `data_dir` in it.
+/// Returns the mount point. Fails if the container could reach or replace that directory anyway.
+pub fn pin(path: &Path, place: &Path, data_dir: &Path, usage: Usage) -> Result<PathBuf, Error> {
     let opened = open(path)?;
     let hidden = to_hide(path, exposure(&opened, data_dir)?, usage).map_err(Error::Files)?;
     let source = fd_path(&opened);
     let is_dir = fs::metadata(&source).map_err(failed("read", path))?.is_dir();
-    create_mount_point(target, is_dir)?;
-    let at = |source: Option<&Path>, flags| mount(source, target, None::<&str>, flags, None::<&str>);
+    let target = if hidden.is_empty() { place.to_owned() } else { mask::isolate(place)? };
+    create_mount_point(&target, is_dir)?;
+    let at = |source: Option<&Path>, flags| mount(source, &target, None::<&str>, flags, None::<&str>);
     at(Some(&source), MsFlags::MS_BIND | MsFlags::MS_REC)
         // Otherwise a mount or unmount here would propagate to the host.
         .and_then(|()| at(None, MsFlags::MS_SLAVE | MsFlags::MS_REC))
         .map_err(|errno| failed("mount", path)(errno.into()))?;
     hidden.iter().try_for_each(|below| mask::hide(&target.join(below)))?;
-    if usage == Usage::ReadOnly && !hidden.is_empty() { mask::make_read_only(target) } else { Ok(()) }
+    if usage == Usage::ReadOnly && !hidden.is_empty() {
+        mask::make_read_only(&target)?;
+    }
+    Ok(target)
 }
 
 /// Returns the paths to hide in a mount of `path`, or the reason to refuse it.
@@ -68,6 +91,10 @@ fn to_hide(path: &Path, exposure: Exposure, usage: Usage) -> Result<Vec<PathBuf>
         Usage::ReadOnly => Ok(hidden),
         // Every API server recognises this one path, and admits it only from an administrator.
         Usage::Writable if path == Path::new("/") => Ok(hidden),
+        Usage::Privileged => Err(format!(
+            "{}, or a container that is not privileged and adds neither SYS_ADMIN nor SYS_PTRACE",
+            data_dir_error(&name)
+        )),
         Usage::Writable => Err(writable_parent_error(&name)),
         Usage::Bidirectional => Err(data_dir_error(&name)),
     }
@@ -106,7 +133,39 @@ fn exposure(opened: &File, data_dir: &Path) -> Result<Exposure, Error> {
 mod tests {
     use std::os::unix::fs::symlink;
 
+    use super::super::mounts::{mount_tmpfs, unmount_below};
     use super::*;
+
+    #[test]
+    fn a_container_that_could_remove_the_mask_gets_no_parent() {
+        let is_refused = |privileged, added: &str, hidden: &[&str]| {
+            let security = SecuritySpec { privileged, add_capabilities: vec![added.into()], ..SecuritySpec::default() };
+            let exposure = Exposure::Contains(hidden.iter().map(PathBuf::from).collect());
+            to_hide(Path::new("/"), exposure, Usage::of(&security, true, false)).is_err()
+        };
+        for added in ["SYS_ADMIN", "cap_sys_ptrace", "all"] {
+            assert!(is_refused(false, added, &["skein"]), "{added}");
+        }
+        assert!(is_refused(true, "SYS_TIME", &["skein"]));
+        assert!(!is_refused(false, "SYS_TIME", &["skein"]) && !is_refused(true, "ALL", &[]));
+    }
+
+    #[test]
+    fn parents_on_a_shared_mount_do_not_multiply() {
+        let tmp = tempfile::tempdir().unwrap();
+        let (root, data_dir) = (tmp.path(), tmp.path().join("skein"));
+        mount_tmpfs(root, None).unwrap();
+        mount(None::<&str>, root, None::<&str>, MsFlags::MS_SHARED, None::<&str>).unwrap();
+        fs::create_dir(&data_dir).and_then(|()| fs::write(data_dir.join("identity"), "secret")).unwrap();
+        let pins =
+            ["a", "b", "c", "d"].map(|name| pin(root, &data_dir.join(name), &data_dir, Usage::ReadOnly).unwrap());
+        let visible = pins.map(|pinned| fs::read_dir(pinned.join("skein")).unwrap().count());
+        let mounts = mount_table().unwrap().iter().filter(|mount| mount.point.starts_with(&data_dir)).count();
+        unmount_below(root).unwrap();
+        assert_eq!(visible, [0; 4]);
+        // Each has three mounts of its own, and receives the empty place of each later one.
+        assert!(mounts <= 4 * 3 + 6, "{mounts} mounts");
+    }
 
     #[test]
     fn symlinks_and_dot_dot_cannot_reach_data_dir() {

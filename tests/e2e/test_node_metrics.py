@@ -1,5 +1,6 @@
 """The kubelet's metrics and the links to container logs, on a trusted node and a worker with real Docker."""
 
+import json
 import os
 import re
 import sys

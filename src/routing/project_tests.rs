@@ -176,17 +176,22 @@ fn user_written_slices_are_used() {
     assert_eq!(listeners(&routes), owned(&[("Tcp 10.96.7.7:80", "192.0.2.7:8080@-")]));
 }
 
+/// Lists the DNS names, without those of the DNS server itself.
+fn names(routes: &Routes) -> Vec<(&str, Name)> {
+    let all = routes.names.iter().map(|(name, record)| (name.as_str(), (**record).clone()));
+    all.filter(|(name, _)| !name.contains("kube-dns") && *name != "10.0.96.10.in-addr.arpa").collect()
+}
+
 #[test]
 fn names_of_a_service() {
     let routes = routed([web(), pod("a", "10.240.0.5")]);
-    let names: Vec<_> = routes.names.iter().map(|(k, v)| (k.as_str(), (**v).clone())).collect();
     let name = "web.shop.svc.cluster.local".to_owned();
     let want = vec![
         ("7.7.96.10.in-addr.arpa", Name::Pointer(name.clone())),
         ("_http._tcp.web.shop.svc.cluster.local", Name::Service(vec![(name, 80)])),
         ("web.shop.svc.cluster.local", Name::Addresses(vec![Ipv4Addr::new(10, 96, 7, 7)])),
     ];
-    assert_eq!(names, want);
+    assert_eq!(names(&routes), want);
 }
 
 #[test]
@@ -199,7 +204,6 @@ fn names_of_a_headless_service() {
     let objects = [service("db", spec), first, pod("x", "10.240.0.6"), fixtures::unready(pod("y", "10.240.0.7"))];
     let routes = routed(objects);
     assert_eq!(routes.listen_addresses().count(), 0);
-    let names: Vec<_> = routes.names.iter().map(|(k, v)| (k.as_str(), (**v).clone())).collect();
     let (one, two) = (Ipv4Addr::new(10, 240, 0, 5), Ipv4Addr::new(10, 240, 0, 6));
     let (host, dashed) = ("db-0.db.shop.svc.cluster.local", "10-240-0-6.db.shop.svc.cluster.local");
     let want = vec![
@@ -210,7 +214,7 @@ fn names_of_a_headless_service() {
         (host, Name::Addresses(vec![one])),
         ("db.shop.svc.cluster.local", Name::Addresses(vec![one, two])),
     ];
-    assert_eq!(names, want);
+    assert_eq!(names(&routes), want);
 }
 
 #[test]
@@ -222,6 +226,5 @@ fn names_of_external_name_and_incomplete_services() {
         service("garbled", json!({"clusterIP": "10.96", "ports": [{"port": 80}]})),
     ]);
     assert_eq!(routes.listeners.len(), 0);
-    let names: Vec<_> = routes.names.iter().map(|(k, v)| (k.as_str(), (**v).clone())).collect();
-    assert_eq!(names, [("out.shop.svc.cluster.local", Name::Alias("example.com".into()))]);
+    assert_eq!(names(&routes), [("out.shop.svc.cluster.local", Name::Alias("example.com".into()))]);
 }

@@ -1,8 +1,9 @@
 //! The limits of the answers: a user's rights, and thousands of pods.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use nix::time::{ClockId, clock_gettime};
 use serde_json::{Value, json};
 
 use skein_base::ids::{Revision, Uid};
@@ -74,6 +75,7 @@ fn five_thousand_pods_are_not_parsed_one_by_one() {
     world.create(&workload("Deployment", "stuck", &spec("app:1", "", "nodeSelector: {a: b}"), ""));
     world.wait(3);
     let (fine, stuck) = (world.pods("fine").remove(0), world.pods("stuck").remove(0));
+    let cpu_time = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap());
     let orphan = |pod: &mut Value| pod["metadata"]["ownerReferences"] = json!([]);
     let cases = [
         ("healthy", multiplied(&world, &fine, |_| ()), 1),
@@ -82,14 +84,14 @@ fn five_thousand_pods_are_not_parsed_one_by_one() {
     ];
     for (name, snapshot, expected) in &cases {
         let time = |_| {
-            let start = Instant::now();
+            let start = cpu_time();
             let findings = world.with_scope(&admin, |scope| why::all_problems(&Scope { snapshot, ..*scope }, None));
             assert_eq!(findings.iter().filter(|it| it.cause == "NodeSelectorMismatch").count(), *expected);
-            start.elapsed()
+            cpu_time() - start
         };
         let fastest = (0..5).map(time).min().unwrap();
         println!("5,000 pods, {name}: {fastest:?}");
-        // The limit allows for an unoptimised build on a busy machine.
+        // The limit allows for an unoptimised build on a slow machine.
         assert!(fastest < Duration::from_millis(1_500), "{name}: {fastest:?}");
     }
 }

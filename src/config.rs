@@ -187,7 +187,7 @@ pub struct Settings {
     /// Path of the gateway's access log, or off [default: /run/skein-*/access.log]
     #[arg(long, env = "SKEIN_ACCESS_LOG", value_name = "FILE")]
     pub access_log: Option<PathBuf>,
-    /// Directory for the container logs that log shippers read, or off [default: /var/log]
+    /// Directory for the container logs that log shippers read, or off [default: /var/log, once a pod mounts it]
     #[arg(long, env = "SKEIN_POD_LOG_DIR", value_name = "DIR")]
     pub pod_log_dir: Option<PathBuf>,
     /// Let a cloud controller manager handle new nodes and load balancers
@@ -283,6 +283,8 @@ pub struct Config {
     pub access_log: Option<PathBuf>,
     /// The directory that gets `pods` and `containers` with copies of the containers' logs; `None` for no copies.
     pub pod_log_dir: Option<PathBuf>,
+    /// Whether that directory was named, so that the copies do not wait for a pod that mounts it.
+    pub always_copy_logs: bool,
     /// The issuer whose ID tokens the API accepts.
     pub oidc: Option<Provider>,
     /// The CAs that verify that issuer; `None` for the host's.
@@ -443,6 +445,7 @@ impl Settings {
             lan_addresses: self.lan_addresses.unwrap_or_default().join(","),
             acme: self.acme.map(|server| if server == "letsencrypt" { LETS_ENCRYPT.into() } else { server }),
             access_log: self.access_log,
+            always_copy_logs: self.pod_log_dir.is_some(),
             pod_log_dir: Some(self.pod_log_dir.unwrap_or_else(|| "/var/log".into())).filter(|dir| dir != "off"),
             log_json: false,
         };

@@ -315,7 +315,7 @@ impl StartupContext<'_> {
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).report_gauges());
         if let Some(dir) = &self.config.pod_log_dir {
-            self.tasks.spawn(Arc::clone(&docker).link_logs(dir.clone()));
+            self.tasks.spawn(Arc::clone(&docker).link_logs(dir.clone(), self.config.always_copy_logs));
         } else {
             skein_runtime::docker::remove_log_links(&self.config.data);
         }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use skein_object::{Key, Note, kinds};
 
 use crate::addresses::Pool;
-use crate::certificates::{CertRequest, OrderState, default_secret};
+use crate::certificates::{CertRequest, OrderState, default_secret, previous_pair};
 use crate::events::warning;
 use crate::listen::Listen;
 use crate::members::{self, Member};
@@ -180,9 +180,11 @@ impl Builder<'_> {
                     self.order_state.any_refusal(&full_name).map(|refusal| format!(": {refusal}")).unwrap_or_default();
                 return Err(format!("Secret {full_name} does not exist{why}"));
             };
-            let pair = TlsPair::of(&secret.value());
+            let secret = secret.value();
+            let pair = TlsPair::of(&secret);
             pair.load().map_err(|why| format!("Secret {full_name}: {why}"))?;
             self.web.certificates.insert(full_name.clone(), pair);
+            self.web.previous_certificates.extend(previous_pair(&secret).map(|pair| (full_name.clone(), pair)));
         }
         Ok(full_name)
     }

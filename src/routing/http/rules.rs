@@ -243,7 +243,11 @@ fn edit(body: &Value) -> Result<HeaderEdit, String> {
         Ok((name, value.to_owned()))
     };
     let pairs = |name: &str| items(&body[name]).map(pair).collect::<Result<_, _>>();
-    Ok(HeaderEdit { set: pairs("set")?, add: pairs("add")?, remove: texts(&body["remove"]) })
+    let mut edit = HeaderEdit { set: pairs("set")?, add: pairs("add")?, remove: texts(&body["remove"]) };
+    // Without its count of hops, the gateway could not end a routing loop.
+    edit.set.retain(|(name, _)| name != "x-skein-hops");
+    edit.remove.retain(|name| !name.eq_ignore_ascii_case("x-skein-hops"));
+    Ok(edit)
 }
 
 fn new_path(spec: &Value) -> Option<PathRewrite> {

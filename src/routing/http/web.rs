@@ -24,6 +24,9 @@ pub struct GatewayConfig {
     pub rules: Vec<Rule>,
     /// Certificates, by the `namespace/name` of their Secret.
     pub certificates: BTreeMap<String, TlsPair>,
+    /// The certificates that some of these have replaced. They serve the names that could not be proved again.
+    #[serde(default)]
+    pub previous_certificates: BTreeMap<String, TlsPair>,
     /// The key in `certificates` of the cluster's default certificate, if one is set and usable.
     #[serde(default)]
     pub default_certificate: Option<String>,
@@ -56,6 +59,9 @@ pub struct Site {
     pub mode: Mode,
     /// Whether unmatched requests stop here, as for listeners. For Ingresses they fall through to less specific hosts.
     pub isolated: bool,
+    /// Whether a wildcard stands for any number of labels, as in an Ingress's `server-alias`.
+    #[serde(default)]
+    pub has_any_depth: bool,
     /// Keys into [`GatewayConfig::certificates`].
     pub certificates: Vec<String>,
     /// Whether to present a self-signed certificate if neither this site nor a less specific one has any.
@@ -115,7 +121,10 @@ impl GatewayPort {
     /// Iterates over the sites for `name`, most specific first. An Ingress wildcard matches one label, a listener
     /// wildcard many.
     pub fn sites<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a Site> {
-        self.sites.find(name).filter(|(labels, site)| site.isolated || *labels <= 1).map(|(_, site)| site)
+        self.sites
+            .find(name)
+            .filter(|(labels, site)| *labels <= 1 || site.isolated || site.has_any_depth)
+            .map(|(_, site)| site)
     }
 
     /// Returns whether any site serves HTTP rather than streams.
@@ -137,7 +146,7 @@ impl GatewayPort {
         // Browsers reuse a connection for all names in its certificate, and open a new one on a 421.
         if let Some((name, site)) =
             sni.filter(|name| *name != host).and_then(|name| Some((name, self.sites(host).next()?)))
-            && site.isolated
+            && (site.isolated || site.mode != Mode::Http)
             && self.sites(name).next().is_none_or(|other| !std::ptr::eq(site, other))
         {
             return Err(421);

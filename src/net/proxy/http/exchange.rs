@@ -29,7 +29,7 @@ pub(super) async fn handle(connection: Arc<Connection>, request: Request<Request
     let outcome = route(&mut record, request, &mut reply).await;
     record.status = outcome.as_ref().map_or_else(|status| *status, |response| response.status().as_u16());
     let is_last =
-        matches!(outcome, Err(400)) || record.status != 101 && record.connection.shared.stopping.is_cancelled();
+        matches!(outcome, Err(400 | 421)) || record.status != 101 && record.connection.shared.stopping.is_cancelled();
     let mut response = outcome.unwrap_or_else(|status| error_response(status, is_grpc));
     reply.apply(response.headers_mut());
     record.admission.set_cookies(record.status, response.headers_mut());

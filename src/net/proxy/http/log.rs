@@ -80,6 +80,8 @@ struct LogEntry<'a> {
     method: &'a str,
     host: &'a str,
     path: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    rewritten: Option<&'a str>,
     status: u16,
     bytes: usize,
     micros: u64,
@@ -97,6 +99,8 @@ pub(super) struct RequestRecord {
     /// The report of the trusted proxy that sent the request.
     pub forwarded: Option<Box<Forwarded>>,
     pub uri: Uri,
+    /// The path for the backend, if the rule logs its rewrites.
+    pub rewritten: Option<Box<str>>,
     pub status: u16,
     pub bytes: usize,
     pub route: String,
@@ -118,6 +122,7 @@ impl RequestRecord {
             host,
             forwarded: None,
             uri,
+            rewritten: None,
             status: CLIENT_CLOSED_REQUEST,
             bytes: 0,
             route: String::new(),
@@ -178,6 +183,7 @@ impl Drop for RequestRecord {
             method: self.method.as_str(),
             host: self.authority(),
             path: self.uri.path(),
+            rewritten: self.rewritten.as_deref(),
             status: self.status,
             bytes: self.bytes,
             micros: took.as_micros().try_into().unwrap_or(u64::MAX),

@@ -14,7 +14,7 @@ use crate::listen::Listen;
 use crate::members::{self, Member};
 use crate::reader::{Object, Reader, text};
 
-use super::access_hosts;
+use super::access::hosts;
 use super::backends::Backends;
 use super::conditions::{Condition, ParentStatuses, Rejection};
 use super::gateways::{self, Gateway};
@@ -77,7 +77,7 @@ pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
     ingresses::add(&mut builder);
     super::annotations::passthrough::apply(&mut builder);
     builder.settle_access();
-    super::upstream_compression::apply(&mut builder);
+    super::upstream::compression::apply(&mut builder);
     let Builder { mut backends, report, web, ports, .. } = builder;
     (
         GatewayConfig {
@@ -93,7 +93,7 @@ pub(crate) fn compile(reader: &Reader) -> (GatewayConfig, Report) {
 impl Builder<'_> {
     /// Completes the guards that depend on other Ingresses of their host.
     fn settle_access(&mut self) {
-        let warnings = access_hosts::settle(&mut self.ports, &mut self.web.rules);
+        let warnings = hosts::settle(&mut self.ports, &mut self.web.rules);
         let ingresses = self.report.ingresses.iter().filter(|_| !warnings.is_empty());
         let ingresses: BTreeMap<_, _> = ingresses.map(|ingress| (ingress.title(), &ingress.entry)).collect();
         for (source, reason, message) in warnings {

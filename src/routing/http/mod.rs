@@ -13,10 +13,6 @@
 //! every request that it might cover gets a 503 (see `guards` and `ingresses`).
 
 mod access;
-mod access_ciphers;
-mod access_hosts;
-mod access_passwords;
-mod access_sources;
 mod annotations;
 mod backends;
 mod backtracking;
@@ -41,14 +37,9 @@ pub mod traefik;
 mod traefik_index;
 mod traefik_middleware;
 mod upstream;
-mod upstream_affinity;
-mod upstream_compression;
-mod upstream_options;
 mod variables;
 mod web;
 
-#[cfg(test)]
-mod access_tests;
 #[cfg(test)]
 mod guard_tests;
 #[cfg(test)]
@@ -56,8 +47,8 @@ mod nginx_tests;
 #[cfg(test)]
 mod tests;
 
+pub use access::passwords::{PasswordFile, PasswordHash};
 pub use access::{Auth, AuthCache, BasicAuth, ClientCert, Handshake, Limits, Rate, VerifyClient};
-pub use access_passwords::{PasswordFile, PasswordHash};
 pub use backtracking::{Backtracking, MAX_BACKTRACKING_PATH_BYTES, TOO_MANY_STEPS};
 pub use ingresses::admit;
 pub use leaf::Leaf;
@@ -71,8 +62,8 @@ pub use rule::{
     WeightedBackend, pick_weighted,
 };
 pub use upstream::BackendTlsOptions;
-pub use upstream_affinity::{Session, rank};
-pub use upstream_options::{
+pub use upstream::affinity::{Session, rank};
+pub use upstream::options::{
     Affinity, Balance, Bandwidth, Compression, ErrorPages, MirrorTarget, NextUpstream, ProxyOptions, Replacement,
 };
 pub use variables::{Piece, Template, Variable, basic_user};

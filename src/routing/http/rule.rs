@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::access::{Auth, BasicAuth, ClientCert, Limits};
 
 use super::traefik_middleware::{ForwardAuth, Middleware};
+use super::upstream::options::ProxyOptions;
 pub use super::upstream::{BackendAddress, BackendTls, Roots, Upstream};
-use super::upstream_options::ProxyOptions;
 
 use super::rewrite::RewriteTarget;
 use super::variables::Template;

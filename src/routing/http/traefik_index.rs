@@ -10,7 +10,7 @@ use skein_object::custom::{self, KindNames};
 use crate::reader::{Object, Reader};
 
 use super::rule::{Filter, Rule};
-use super::upstream_options::{Compression, ErrorPages};
+use super::upstream::options::{Compression, ErrorPages};
 
 /// The API group of Traefik's kinds.
 pub const GROUP: &str = "traefik.io";

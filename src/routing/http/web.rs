@@ -8,7 +8,7 @@ use crate::listen::Listen;
 use crate::reader::Reader;
 
 use super::access::Handshake;
-use super::access_passwords::PasswordFile;
+use super::access::passwords::PasswordFile;
 use super::matching::{Hosts, Paths, RequestInfo, RouteMatch};
 use super::pairs::TlsPair;
 use super::proxies::TrustedProxies;

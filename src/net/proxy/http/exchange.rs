@@ -16,10 +16,11 @@ use crate::proxy::shared::lock;
 
 use super::bodies::ResponseBody;
 use super::chain::{FilterChain, ReplyHeaders};
-use super::connection_state::Connection;
+use super::connection::state::Connection;
 use super::log::RequestRecord;
 use super::request_body::RequestBody;
-use super::{affinity, headers, response, upstream, upstream_options};
+use super::upstream::{self, affinity, with_options};
+use super::{headers, response};
 
 pub(super) async fn handle(connection: Arc<Connection>, request: Request<RequestBody>) -> Response<ResponseBody> {
     let (mut record, version) = (RequestRecord::start(connection, &request), request.version());
@@ -79,7 +80,7 @@ async fn route(
     let filtered =
         if steps.iter().all(|filters| filters.is_empty()) { Ok(None) } else { Box::pin(chain.run(steps)).await };
     let mut response = if let Some(options) = &rule.options {
-        Box::pin(upstream_options::respond(chain, filtered, (rule, options), weighted)).await?
+        Box::pin(with_options::respond(chain, filtered, (rule, options), weighted)).await?
     } else if let Some(response) = filtered? {
         response
     } else {

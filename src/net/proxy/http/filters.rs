@@ -5,7 +5,8 @@ use hyper::header::{self, HeaderName};
 use skein_routing::http::{CHALLENGE_PATH, Filter, PathRewrite, Redirect, RewriteTarget, normalize};
 
 use super::chain::{FilterChain, Outcome, redirect};
-use super::{auth, cors, headers, middleware, middleware_auth, mirror, response, variables};
+use super::upstream::mirror;
+use super::{auth, cors, headers, middleware, middleware_auth, response, variables};
 
 impl FilterChain<'_> {
     /// Applies the filters of the rule, then those of its backend.

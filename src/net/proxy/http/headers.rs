@@ -10,7 +10,7 @@ use hyper::{HeaderMap, Method, Response, StatusCode, Version};
 
 use skein_routing::http::{HeaderEdit, RequestInfo, TrustedProxies};
 
-use super::connection_state::Connection;
+use super::connection::state::Connection;
 use super::forwarded::{FORWARDED_FOR, FORWARDED_HOST, FORWARDED_PORT, FORWARDED_PROTO, Forwarded, split_host};
 use super::log::RequestRecord;
 

@@ -14,8 +14,8 @@ use hyper::{Method, Request, Uri};
 
 use crate::proxy::shared::{LogLimiter, lock};
 
-use super::auth_state::Admission;
-use super::connection_state::Connection;
+use super::auth::state::Admission;
+use super::connection::state::Connection;
 use super::forwarded::Forwarded;
 use super::stats::CLIENT_CLOSED_REQUEST;
 

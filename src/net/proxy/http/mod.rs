@@ -3,52 +3,26 @@
 //! Every request is parsed and re-serialized, so a pod and the gateway cannot disagree about its length. Bodies are
 //! streamed.
 
-mod affinity;
 mod auth;
-mod auth_basic;
-mod auth_hashes;
-mod auth_recent;
-mod auth_request;
-mod auth_state;
-mod auth_workers;
 mod backtracking;
 mod bodies;
 mod chain;
 mod client_cert;
-mod client_cert_chain;
-mod client_cert_handshake;
-mod client_cert_names;
-mod compress;
 mod connection;
-mod connection_state;
-mod connection_stream;
 mod cors;
-mod error_pages;
 mod exchange;
 mod filters;
 mod forwarded;
-mod forwarded_stream;
 mod headers;
-mod linger;
 mod log;
 mod middleware;
 mod middleware_auth;
-mod mirror;
-mod pool;
 mod rate_limits;
 mod request_body;
-mod resolve;
 mod response;
-mod response_rate;
-mod response_rewrite;
 mod stats;
 mod tls;
-mod trust;
 mod upstream;
-mod upstream_buffer;
-mod upstream_options;
-mod upstream_retries;
-mod upstream_timeouts;
 mod variables;
 
 use std::path::PathBuf;
@@ -57,16 +31,16 @@ use skein_routing::http::GatewayConfig;
 
 pub(super) use connection::{health, serve};
 pub use stats::{CERTIFICATE_EXPIRY, GatewayStats};
-pub use trust::system_roots;
+pub use upstream::trust::system_roots;
 
 /// Gateway state shared between requests.
 pub(super) struct Gateway {
-    pub refusals: resolve::Refusals,
+    pub refusals: upstream::resolve::Refusals,
     pub stats: std::sync::Arc<GatewayStats>,
-    access: auth_state::AccessState,
-    pool: pool::Pool,
+    access: auth::state::AccessState,
+    pool: upstream::pool::Pool,
     certificates: tls::Certificates,
-    connectors: trust::Connectors,
+    connectors: upstream::trust::Connectors,
     log: Option<std::sync::Arc<log::Log>>,
 }
 

@@ -12,7 +12,7 @@ use skein_routing::http::{Limits, Rate};
 
 use crate::proxy::shared::lock;
 
-use super::auth_recent::Recent;
+use super::auth::recent::Recent;
 
 /// Number of most recent buckets that a zone remembers at least. It holds up to twice as many.
 const BUCKETS: usize = 14_000;

@@ -12,8 +12,8 @@ use hyper::header::{EXPECT, UPGRADE};
 use hyper::{HeaderMap, Request};
 use tokio::sync::oneshot;
 
-use super::connection_state::Connection;
-use super::linger::ClientBody;
+use super::connection::linger::ClientBody;
+use super::connection::state::Connection;
 
 /// Maximum body size of a mirrored request, in bytes. Larger requests are not mirrored.
 const MAX_MIRROR_BYTES: usize = 1 << 20;

@@ -20,8 +20,8 @@ use skein_routing::routes::Listen;
 
 use crate::proxy::shared::{Shared, lock};
 
-use super::client_cert_handshake::{KeyHolder, Presented};
-use super::connection_state::BUFFER_BYTES;
+use super::client_cert::handshake::{KeyHolder, Presented};
+use super::connection::state::BUFFER_BYTES;
 
 /// ALPN protocol of the ACME TLS-ALPN-01 challenge (RFC 8737).
 const ACME: &[u8] = b"acme-tls/1";

@@ -5,7 +5,7 @@ use skein_object::kinds;
 use crate::http::builder::Builder;
 use crate::http::guards::NGINX;
 use crate::http::rule::{BackendAddress, Rule};
-use crate::http::upstream_options::{Affinity, Balance};
+use crate::http::upstream::options::{Affinity, Balance};
 use crate::listen::Listen;
 use crate::reader::{Object, text};
 use crate::slices::TOPOLOGY_MODE;

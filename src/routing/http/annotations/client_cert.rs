@@ -2,8 +2,8 @@
 
 use skein_object::kinds;
 
+use crate::http::access::ciphers;
 use crate::http::access::{ClientCert, Handshake, VerifyClient};
-use crate::http::access_ciphers;
 use crate::http::builder::Builder;
 use crate::http::matching::Pattern;
 use crate::http::rule::Filter;
@@ -66,7 +66,7 @@ fn error_page(url: &str) -> Result<String, String> {
 fn ciphers(parser: &mut Parser) {
     let ciphers = parser.try_read("ssl-ciphers", |list| {
         let none = || "it selects no ECDHE suite with AES-GCM or ChaCha20, so all of those stay enabled".to_owned();
-        Some(access_ciphers::select(list)).filter(|chosen| !chosen.is_empty()).ok_or_else(none)
+        Some(ciphers::select(list)).filter(|chosen| !chosen.is_empty()).ok_or_else(none)
     });
     let prefer_server = parser.flag("ssl-prefer-server-ciphers");
     if ciphers.is_none() && prefer_server.is_none() {

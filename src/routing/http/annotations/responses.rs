@@ -9,7 +9,7 @@ use crate::http::builder::Builder;
 use crate::http::guards::{self, NGINX};
 use crate::http::names::Purpose;
 use crate::http::rule::{BackendAddress, Rule, Upstream};
-use crate::http::upstream_options::{Bandwidth, ErrorPages, ProxyOptions, Replacement};
+use crate::http::upstream::options::{Bandwidth, ErrorPages, ProxyOptions, Replacement};
 use crate::reader::{Object, text};
 
 use super::parser::{Location, Parser, constant, list};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::http::builder::Builder;
 use crate::http::names::Purpose;
 use crate::http::rule::{BackendAddress, BackendTls, Filter, Roots, Upstream};
-use crate::http::upstream_options::{MirrorTarget, NextUpstream, ProxyOptions};
+use crate::http::upstream::options::{MirrorTarget, NextUpstream, ProxyOptions};
 
 use super::parser::{Parser, Phase, size};
 

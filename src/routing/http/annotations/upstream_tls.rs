@@ -7,7 +7,7 @@ use rustls_pki_types::{CertificateDer, ServerName};
 
 use skein_object::kinds;
 
-use crate::http::access_ciphers;
+use crate::http::access::ciphers;
 use crate::http::builder::Builder;
 use crate::http::guards::NGINX;
 use crate::http::pairs::data;
@@ -97,7 +97,7 @@ fn secret(builder: &mut Builder, namespace: &str, name: &str) -> Result<(Option<
 
 fn ciphers(list: &str) -> Result<Vec<u16>, String> {
     let none = || "it selects no ECDHE suite with AES-GCM or ChaCha20, so all of those stay enabled".to_owned();
-    Some(access_ciphers::select(list)).filter(|chosen| !chosen.is_empty()).ok_or_else(none)
+    Some(ciphers::select(list)).filter(|chosen| !chosen.is_empty()).ok_or_else(none)
 }
 
 /// Returns whether a list of protocols lacks TLS 1.2, and whether it lacks TLS 1.3.

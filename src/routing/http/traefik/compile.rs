@@ -13,7 +13,7 @@ use crate::http::traefik_index::Steps;
 use crate::http::traefik_middleware::{
     Expression, MAX_EXPRESSION_BYTES, Middleware, PathChange, UrlChange, explicit_port,
 };
-use crate::http::upstream_options::{Compression, ErrorPages};
+use crate::http::upstream::options::{Compression, ErrorPages};
 use crate::reader::{Object, items, number, text};
 
 use super::fields::{check_fields, printable};

@@ -7,7 +7,7 @@ use skein_state::store::Entry;
 
 use crate::http::builder::Builder;
 use crate::http::rule::{BackendTls, Roots, Rule};
-use crate::http::upstream_options::{Affinity, Balance};
+use crate::http::upstream::options::{Affinity, Balance};
 use crate::reader::{Object, items, mentions, text};
 
 use super::classes::{PREFIX, annotation};

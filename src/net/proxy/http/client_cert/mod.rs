@@ -1,0 +1,8 @@
+//! Client certificates: the request in the handshake, and the check of each HTTP request.
+
+mod chain;
+mod filter;
+pub(super) mod handshake;
+mod names;
+
+pub use filter::apply;

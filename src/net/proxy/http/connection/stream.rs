@@ -1,0 +1,171 @@
+//! The stream of a client connection, as hyper reads it.
+//!
+//! hyper refuses request targets with bytes that nginx accepts and that scripts and old devices send, such as the quotes
+//! in `?q={"a":1}`. They are percent-encoded here, where it is certain that the bytes read open a request.
+
+use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use percent_encoding::percent_encode_byte;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Sleep, sleep};
+
+use skein_io::Stream;
+
+use super::linger::LINGER_IDLE_TIMEOUT;
+use super::state::Connection;
+
+/// Size in bytes of the first read, and of those that discard input.
+const READ_BYTES: usize = 8 << 10;
+
+pub struct ClientStream {
+    stream: Stream,
+    connection: Arc<Connection>,
+    /// Bytes that were read but not yet passed on.
+    pending: Bytes,
+    /// Whether the client speaks HTTP/1; unknown until its first bytes arrive.
+    is_http1: Option<bool>,
+    /// The number of started requests when a part of a request head was last read.
+    head_read_at: Option<u64>,
+    linger: Option<Pin<Box<Sleep>>>,
+}
+
+impl ClientStream {
+    pub fn new(stream: Stream, connection: Arc<Connection>) -> Self {
+        Self { stream, connection, pending: Bytes::new(), is_http1: None, head_read_at: None, linger: None }
+    }
+
+    /// Reads the first bytes. hyper would ask for only as many as tell it the protocol.
+    fn read_first(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut space = [MaybeUninit::uninit(); READ_BYTES];
+        let mut first = ReadBuf::uninit(&mut space);
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut first))?;
+        let first = first.filled();
+        self.is_http1 = Some(!b"PRI ".starts_with(&first[..first.len().min(4)]));
+        self.pending = self.inspect(first).unwrap_or_else(|| first.to_vec()).into();
+        Poll::Ready(Ok(()))
+    }
+
+    /// Returns a replacement for bytes that were just read, if they need one.
+    fn inspect(&mut self, read: &[u8]) -> Option<Vec<u8>> {
+        if read.is_empty() || self.is_http1 != Some(true) || !self.connection.is_between_requests() {
+            return None;
+        }
+        // Only the first read since the last request can open a head.
+        let started = Some(self.connection.started.load(Ordering::Relaxed));
+        if std::mem::replace(&mut self.head_read_at, started) == started { None } else { escape_target(read) }
+    }
+}
+
+/// Returns `read` with a target that hyper accepts, if it opens with a request line whose target hyper might refuse.
+fn escape_target(read: &[u8]) -> Option<Vec<u8>> {
+    let start = read.iter().position(|byte| !byte.is_ascii_uppercase()).filter(|at| *at > 0)? + 1;
+    let length = read.get(start..)?.iter().position(|byte| *byte <= b' ')?;
+    let (target, rest) = read[start..].split_at(length);
+    let is_odd = |byte: &u8| matches!(byte, b'"' | b'<' | b'>' | b'`' | 0x80..);
+    if !target.iter().any(is_odd) || read[start - 1] != b' ' || !rest.starts_with(b" HTTP/1.") {
+        return None;
+    }
+    let (mut escaped, mut in_query, is_utf8) = (read[..start].to_vec(), false, str::from_utf8(target).is_ok());
+    for byte in target {
+        in_query |= *byte == b'?';
+        let is_refused = match byte {
+            b'"' => in_query,
+            b'`' => !in_query,
+            0x80.. => !is_utf8,
+            _ => is_odd(byte),
+        };
+        escaped.extend(if is_refused { percent_encode_byte(*byte).as_bytes() } else { std::slice::from_ref(byte) });
+    }
+    escaped.extend(rest);
+    Some(escaped)
+}
+
+impl AsyncRead for ClientStream {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.is_http1.is_none() {
+            ready!(self.read_first(cx))?;
+        } else if self.pending.is_empty() {
+            let before = buf.filled().len();
+            ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+            let Some(replacement) = self.inspect(&buf.filled()[before..]) else { return Poll::Ready(Ok(())) };
+            buf.set_filled(before);
+            self.pending = replacement.into();
+        }
+        let length = self.pending.len().min(buf.remaining());
+        buf.put_slice(&self.pending.split_to(length));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ClientStream {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    /// Lingers after a head that hyper has refused, since the client may still be sending.
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { stream, connection, head_read_at, linger, .. } = self.get_mut();
+        if linger.is_none() {
+            ready!(Pin::new(&mut *stream).poll_shutdown(cx))?;
+            if *head_read_at != Some(connection.started.load(Ordering::Relaxed)) {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        let deadline = linger.get_or_insert_with(|| Box::pin(sleep(LINGER_IDLE_TIMEOUT)));
+        let mut space = [MaybeUninit::uninit(); READ_BYTES];
+        while deadline.as_mut().poll(cx).is_pending() {
+            let mut discarded = ReadBuf::uninit(&mut space);
+            if ready!(Pin::new(&mut *stream).poll_read(cx, &mut discarded)).is_err() || discarded.filled().is_empty() {
+                break;
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_visible_byte_gives_a_target_that_hyper_accepts() {
+        for byte in (b'!'..=b'~').chain(0x80..=0xff) {
+            let line = [&b"GET /a"[..], &[byte, b'?', byte], b" HTTP/1.1"].concat();
+            let line = escape_target(&line).unwrap_or(line);
+            assert!(hyper::Uri::try_from(&line[4..line.len() - 9]).is_ok(), "{byte:#x}");
+        }
+    }
+
+    #[test]
+    fn nothing_but_the_target_of_a_request_line_changes() {
+        let escaped = escape_target(b"POST /?\"\xc3\xa4 HTTP/1.1\r\nA: \"\r\n\r\n<");
+        assert_eq!(escaped.unwrap(), b"POST /?%22\xc3\xa4 HTTP/1.1\r\nA: \"\r\n\r\n<");
+        for other in
+            [&b""[..], b"GET", b"GET /<", b"GET /< b\r\n", b"A:/< HTTP/1.1", b" /< HTTP/1.1", b"GET / HTTP/1.1"]
+        {
+            assert_eq!(escape_target(other), None);
+        }
+    }
+}

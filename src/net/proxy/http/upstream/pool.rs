@@ -1,0 +1,200 @@
+//! Connection pool for backends.
+//!
+//! An HTTP/1.1 connection has no task of its own: the request that holds it drives it. This saves two task switches per
+//! request, and an idle connection causes no wake-ups.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddrV4;
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper::{Request, Response};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+
+use skein_io::Stream;
+use skein_routing::http::Upstream;
+
+use crate::proxy::shared::{Shared, lock};
+use crate::proxy::target::Pick;
+
+use crate::proxy::http::connection::linger::BackendStream;
+use crate::proxy::http::connection::state::BUFFER_BYTES;
+use crate::proxy::http::request_body::RequestBody;
+
+/// Maximum number of pooled connections in total.
+const MAX_IDLE_CONNECTIONS: usize = 1_024;
+/// Minimum time for which an idle connection is kept.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum idle time of a connection used for a non-retryable request. Servers close idle connections after as little
+/// as two seconds.
+const MAX_IDLE_WITHOUT_RETRY: Duration = Duration::from_secs(1);
+/// Maximum concurrent requests per HTTP/2 connection: the minimum that servers are advised to allow.
+const MAX_STREAMS: usize = 100;
+
+pub enum BackendConn {
+    Http1(http1::SendRequest<RequestBody>, Option<BoxFuture<'static, ()>>),
+    /// The `Arc` counts the connection's users.
+    Http2(http2::SendRequest<RequestBody>, Arc<()>),
+}
+
+impl BackendConn {
+    pub async fn open(stream: Stream, h2: bool, max_head_bytes: usize) -> hyper::Result<Self> {
+        let buffer_bytes = max_head_bytes.max(BUFFER_BYTES);
+        if h2 {
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            // The connection window covers all streams, so a client that stops reading does not block the others.
+            builder
+                .initial_stream_window_size(256 << 10)
+                .initial_connection_window_size((256 << 10) * (MAX_STREAMS as u32 + 1));
+            let (sender, connection) =
+                builder.max_header_list_size(buffer_bytes as u32).handshake(TokioIo::new(stream)).await?;
+            tokio::spawn(connection);
+            return Ok(Self::Http2(sender, Arc::default()));
+        }
+        let (sender, connection) = http1::Builder::new()
+            .title_case_headers(true)
+            .allow_spaces_after_header_name_in_responses(true)
+            .allow_obsolete_multiline_headers_in_responses(true)
+            .ignore_invalid_headers_in_responses(true)
+            .max_buf_size(buffer_bytes)
+            .handshake(TokioIo::new(BackendStream::new(stream)))
+            .await?;
+        // Connection errors are reported through the request.
+        Ok(Self::Http1(sender, Some(connection.with_upgrades().map(drop).boxed())))
+    }
+
+    fn drive(&mut self, cx: &mut Context<'_>) {
+        if let Self::Http1(_, connection) = self {
+            connection.take_if(|connection| connection.poll_unpin(cx).is_ready());
+        }
+    }
+
+    /// Returns whether the connection can take a request now. Detects a close by the backend.
+    fn is_ready(&mut self) -> bool {
+        let ready = poll_fn(|cx| {
+            self.drive(cx);
+            Poll::Ready(match self {
+                Self::Http1(sender, _) => sender.is_ready(),
+                Self::Http2(sender, _) => sender.is_ready(),
+            })
+        });
+        // A task that has exhausted its coop budget would see no data to read.
+        tokio::task::unconstrained(ready).now_or_never() == Some(true)
+    }
+
+    fn share(&self) -> Option<Self> {
+        let Self::Http2(sender, users) = self else { return None };
+        (sender.is_ready() && Arc::strong_count(users) <= MAX_STREAMS)
+            .then(|| Self::Http2(sender.clone(), Arc::clone(users)))
+    }
+}
+
+/// An endpoint, the way to speak to it, and the rule's own limit on response heads.
+pub type Key = (SocketAddrV4, Upstream, usize);
+
+#[derive(Default)]
+pub struct Pool(Mutex<Idle>);
+
+#[derive(Default)]
+struct Idle {
+    /// Idle connections, most recently used last.
+    conns: BTreeMap<Key, Vec<(Instant, BackendConn)>>,
+    count: usize,
+}
+
+impl Pool {
+    pub fn take(&self, key: &Key, repeatable: bool) -> Option<BackendConn> {
+        let Idle { conns, count } = &mut *lock(&self.0);
+        let conns = conns.get_mut(key)?;
+        if key.1.h2 {
+            return conns.iter_mut().find_map(|(used, conn)| conn.share().inspect(|_| *used = Instant::now()));
+        }
+        loop {
+            let (_, mut conn) = conns.pop_if(|(used, _)| repeatable || used.elapsed() < MAX_IDLE_WITHOUT_RETRY)?;
+            *count -= 1;
+            if conn.is_ready() {
+                return Some(conn);
+            }
+        }
+    }
+
+    fn put(&self, key: Key, conn: BackendConn) {
+        let mut idle = lock(&self.0);
+        if idle.count < MAX_IDLE_CONNECTIONS {
+            idle.count += 1;
+            idle.conns.entry(key).or_default().push((Instant::now(), conn));
+        }
+    }
+
+    pub fn prune(&self) {
+        let Idle { conns, count } = &mut *lock(&self.0);
+        conns
+            .values_mut()
+            .for_each(|conns| conns.retain_mut(|(used, conn)| used.elapsed() < IDLE_TIMEOUT && conn.is_ready()));
+        conns.retain(|_, conns| !conns.is_empty());
+        *count = conns.values().map(Vec::len).sum();
+    }
+}
+
+/// A connection checked out for a request. Returns to the pool on drop if the request and response are complete.
+pub struct PooledConn {
+    pub address: SocketAddrV4,
+    pub pick: Option<Pick>,
+    pub is_new: bool,
+    conn: Option<BackendConn>,
+    return_to: Option<(Arc<Shared>, Key)>,
+}
+
+impl PooledConn {
+    /// Wraps a connection. Without a `pool`, it is used for this request only.
+    pub fn new(conn: BackendConn, key: Key, pick: Option<Pick>, is_new: bool, pool: Option<&Arc<Shared>>) -> Self {
+        if let Some((shared, shared_conn)) = pool.filter(|_| is_new).and_then(|shared| Some((shared, conn.share()?))) {
+            shared.gateway.pool.put(key.clone(), shared_conn);
+        }
+        let (address, return_to) = (key.0, pool.filter(|_| !key.1.h2).map(|shared| (Arc::clone(shared), key)));
+        Self { address, pick, is_new, conn: Some(conn), return_to }
+    }
+
+    /// Polls something that depends on this connection. An HTTP/1.1 connection only makes progress here, so only its
+    /// socket needs to wake the task.
+    pub fn poll_with<T>(&mut self, cx: &mut Context<'_>, mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>) -> Poll<T> {
+        let Some(conn @ BackendConn::Http1(..)) = &mut self.conn else { return poll(cx) };
+        let mut quiet = || {
+            std::pin::pin!(tokio::task::unconstrained(poll_fn(&mut poll))).poll(&mut Context::from_waker(Waker::noop()))
+        };
+        let first = quiet();
+        if first.is_ready() {
+            return first;
+        }
+        conn.drive(cx);
+        quiet()
+    }
+
+    pub fn send(
+        &mut self,
+        request: Request<RequestBody>,
+    ) -> impl Future<Output = io::Result<Response<Incoming>>> + Unpin {
+        let mut response = match self.conn.as_mut().expect("connection is present until drop") {
+            BackendConn::Http1(sender, _) => sender.send_request(request).boxed(),
+            BackendConn::Http2(sender, _) => sender.send_request(request).boxed(),
+        };
+        poll_fn(move |cx| self.poll_with(cx, |cx| response.poll_unpin(cx)).map_err(io::Error::other))
+    }
+}
+
+impl Drop for PooledConn {
+    fn drop(&mut self) {
+        if let (Some(mut conn), Some((shared, key))) = (self.conn.take(), self.return_to.take())
+            && conn.is_ready()
+        {
+            shared.gateway.pool.put(key, conn);
+        }
+    }
+}

@@ -1,0 +1,165 @@
+//! Resolves backend host names, and rejects external names that point back into the cluster.
+//!
+//! The checked address is the one that is dialled, which defeats DNS rebinding.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, UdpSocket};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+
+use tokio::sync::Notify;
+
+use skein_base::transport::Protocol;
+use skein_routing::Routes;
+use skein_routing::routes::{Listen, Name};
+
+use crate::proxy::access::Access;
+use crate::proxy::shared::lock;
+
+/// Interval after which a rejection is reported again if requests still hit it.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+
+/// An external name resolved to an address that the gateway does not dial for tenants.
+#[derive(Debug, thiserror::Error)]
+#[error("{host} resolves to {address}, which is the address of {owner}; requests are answered with 503")]
+pub struct NotPermitted {
+    host: String,
+    address: Ipv4Addr,
+    owner: &'static str,
+}
+
+/// Looks up a fully qualified name in the cluster's DNS.
+pub fn in_cluster(routes: &Routes, name: &str, port: u16) -> io::Result<SocketAddrV4> {
+    let found = match routes.names.get(name).map(|name| &**name) {
+        Some(Name::Addresses(addresses)) => addresses.first(),
+        _ => None,
+    };
+    let missing = || io::Error::new(ErrorKind::NotFound, format!("{name} has no address"));
+    found.map(|address| SocketAddrV4::new(*address, port)).ok_or_else(missing)
+}
+
+/// Looks up a name with the host's resolver. With `or_gateway`, the gateway's own ports are permitted too.
+pub async fn external(access: &Access, host: &str, port: u16, or_gateway: bool) -> io::Result<SocketAddrV4> {
+    let mut all = tokio::net::lookup_host((host, port)).await?;
+    let found = all.find_map(|at| if let SocketAddr::V4(at) = at { Some(at) } else { None });
+    let found = found.ok_or_else(|| io::Error::other(format!("{host} has no IPv4 address")))?;
+    match owner(access, found, is_local(found)?, or_gateway) {
+        Some(owner) => Err(io::Error::new(
+            ErrorKind::NotFound,
+            NotPermitted { host: host.to_owned(), address: *found.ip(), owner },
+        )),
+        None => Ok(found),
+    }
+}
+
+/// Names the part of the cluster that owns an address, or returns `None` if it may be dialled.
+fn owner(access: &Access, to: SocketAddrV4, is_local: bool, or_gateway: bool) -> Option<&'static str> {
+    let (routes, address, protocol) = (access.routes(), *to.ip(), Protocol::Tcp);
+    if address.is_loopback() || address.is_link_local() || address.octets()[0] == 0 {
+        return Some("the node or its link");
+    }
+    let (outer, on_nodes) = (Listen::Outer { protocol, address: to }, Listen::Node { protocol, port: to.port() });
+    let is_node = is_local || routes.machine.addresses.contains(&address);
+    let is_gateway = routes.web.port(outer).is_some() || is_node && routes.web.port(on_nodes).is_some();
+    if or_gateway && is_gateway {
+        None
+    } else if is_node {
+        Some("a node")
+    } else if access.is_pod(address) {
+        Some("a pod")
+    } else if access.is_cluster_ip(address) || routes.backends(outer).is_some() {
+        Some("a Service")
+    } else {
+        (is_gateway || routes.machine.pool.contains(address)).then_some("a load balancer of the cluster")
+    }
+}
+
+/// Returns whether an address belongs to any of this host's interfaces, in which case the kernel also picks it as the
+/// source. Connecting a UDP socket sends nothing.
+fn is_local(to: SocketAddrV4) -> io::Result<bool> {
+    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+    Ok(socket.connect(to).is_ok() && socket.local_addr()?.ip() == *to.ip())
+}
+
+/// Recent [`NotPermitted`] errors, one per Ingress, which the agent turns into Events.
+#[derive(Default)]
+pub(in crate::proxy) struct Refusals {
+    by_source: Mutex<BTreeMap<String, (String, Instant)>>,
+    /// Notified when an error is added.
+    pub added: Notify,
+}
+
+impl Refusals {
+    /// Records `error` if it is a [`NotPermitted`], and returns whether it is.
+    pub fn record(&self, source: &str, error: &io::Error) -> bool {
+        let Some(refusal) = error.get_ref().and_then(|inner| inner.downcast_ref::<NotPermitted>()) else {
+            return false;
+        };
+        self.report(source, &refusal.to_string());
+        true
+    }
+
+    /// Records a message for an Event on the object `source`, unless it has one.
+    pub fn report(&self, source: &str, why: &str) {
+        let mut all = lock(&self.by_source);
+        if !all.contains_key(source) {
+            all.insert(source.to_owned(), (why.to_owned(), Instant::now()));
+            self.added.notify_one();
+        }
+    }
+
+    /// Drops expired entries and returns the remaining messages, keyed by the source of their rule.
+    pub fn current(&self) -> BTreeMap<String, String> {
+        let mut all = lock(&self.by_source);
+        all.retain(|_, (_, since)| since.elapsed() < REPORT_INTERVAL);
+        all.iter().map(|(source, (why, _))| (source.clone(), why.clone())).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use skein_routing::http::{GatewayConfig, GatewayPort};
+    use skein_routing::machine::Machine;
+
+    use super::*;
+
+    #[test]
+    fn only_addresses_outside_the_cluster_are_dialled() {
+        let (protocol, at) = (Protocol::Tcp, |text: &str| text.parse::<SocketAddrV4>().unwrap());
+        let machine = Machine {
+            addresses: [*at("192.0.2.2:0").ip()].into(),
+            pool: "192.0.2.240/29".parse().unwrap(),
+            ..Machine::default()
+        };
+        let ports = [Listen::Node { protocol, port: 443 }, Listen::Outer { protocol, address: at("192.0.2.241:443") }];
+        let web = GatewayConfig {
+            ports: ports.map(|listen| (listen, GatewayPort::default())).into(),
+            ..GatewayConfig::default()
+        };
+        let mut routes = Routes { machine: Arc::new(machine), web: Arc::new(web), ..Routes::default() };
+        routes.listeners.insert(Listen::Outer { protocol, address: at("203.0.113.5:80") }, Arc::default());
+        let [pods, own, services] =
+            ["10.240.0.0/12", "10.240.1.0/24", "10.96.0.0/16"].map(|text| text.parse().unwrap());
+        let access =
+            Access::new(pods, own, None, tokio::sync::watch::channel(Arc::new(routes)).1).with_services(services);
+        // The address, whether it is this host's, and whether it is permitted as a backend and as an auth-url.
+        for (to, is_local, expected) in [
+            ("192.0.2.77:80", false, [true, true]),
+            ("192.0.2.2:443", false, [false, true]),
+            ("192.0.2.241:443", false, [false, true]),
+            ("192.0.2.2:6443", false, [false, false]),
+            ("172.17.0.1:22", true, [false, false]),
+            ("192.0.2.242:80", false, [false, false]),
+            ("203.0.113.5:80", false, [false, false]),
+            ("10.240.9.9:443", false, [false, false]),
+            ("10.96.9.9:443", false, [false, false]),
+            ("127.0.0.1:443", true, [false, false]),
+            ("0.0.0.0:443", false, [false, false]),
+        ] {
+            assert_eq!([false, true].map(|auth| owner(&access, at(to), is_local, auth).is_none()), expected, "{to}");
+        }
+    }
+}

@@ -3,14 +3,13 @@
 //! They start as soon as the sandbox exists, run once, and affect neither the pod's phase nor its readiness.
 
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod};
-use serde::Deserialize as _;
 
 use super::pod::Worker;
 use super::slot::{ContainerSlot, Role};
 
 /// Converts an ephemeral container to a `Container`. The fields are the same except for `targetContainerName`.
 pub(super) fn as_container(ephemeral: &EphemeralContainer) -> Option<Container> {
-    Container::deserialize(&serde_json::to_value(ephemeral).ok()?).ok()
+    serde_json::from_slice(&serde_json::to_vec(ephemeral).ok()?).ok()
 }
 
 impl Worker {

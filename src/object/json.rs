@@ -5,6 +5,7 @@
 //! a copy and serving a list is a concatenation.
 
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::Kind;
@@ -20,6 +21,13 @@ pub fn write(document: &Value) -> Vec<u8> {
         other => append(&mut out, other),
     }
     out
+}
+
+/// Converts a value to a k8s-openapi type. `None` if its shape does not fit.
+///
+/// It goes through text, because each other kind of deserializer adds 400 KB to the binary for Pod alone.
+pub fn typed<T: DeserializeOwned>(value: &Value) -> Option<T> {
+    serde_json::from_slice(&write(value)).ok()
 }
 
 fn write_members(out: &mut Vec<u8>, members: &Map<String, Value>) {

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, LimitRange, LimitRangeItem, PersistentVolumeClaim, Pod};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::fit::{Resources, amounts, without_overhead};
@@ -64,10 +63,10 @@ fn fill(container: &mut Value, part: &str, defaults: &Resources) -> Vec<String> 
 pub fn violation(range: &LimitRange, kind: &Kind, new: &Value, old: &Value) -> Option<String> {
     let mut errors = Vec::new();
     if *kind == kinds::POD && old.is_null() {
-        check_pod(range, &Pod::deserialize(new).ok()?, &mut errors);
+        check_pod(range, &crate::json::typed::<Pod>(new)?, &mut errors);
     } else if *kind == kinds::PERSISTENT_VOLUME_CLAIM && !old["metadata"]["deletionTimestamp"].is_string() {
         let requests_of = |object: &Value| {
-            let claim = PersistentVolumeClaim::deserialize(object).unwrap_or_default();
+            let claim = crate::json::typed::<PersistentVolumeClaim>(object).unwrap_or_default();
             amounts(claim.spec.and_then(|spec| spec.resources?.requests).as_ref())
         };
         let (new, old) = (requests_of(new), requests_of(old));

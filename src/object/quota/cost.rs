@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, Pod, PodAffinityTerm, PodSpec, ScopedResourceSelectorRequirement, Service,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, from_slice};
 
 use skein_base::time::Wall;
 
@@ -87,14 +88,14 @@ pub struct Cost {
 }
 
 impl Cost {
-    /// Computes the cost from an object's serialized JSON.
-    pub fn read(kind: &Kind, json: &[u8]) -> Self {
-        Self::of(kind, &mut serde_json::Deserializer::from_slice(json))
+    /// Computes the cost of a parsed object.
+    pub fn of(kind: &Kind, object: &Value) -> Self {
+        Self::read(kind, &crate::json::write(object))
     }
 
-    /// Computes the cost from any deserializer, such as a `&Value`. An object that does not fit its kind's schema,
+    /// Computes the cost from an object's serialized JSON. An object that does not fit its kind's schema,
     /// which validation prevents, adds only to the object count.
-    pub fn of<'de>(kind: &Kind, object: impl Deserializer<'de>) -> Self {
+    pub fn read(kind: &Kind, json: &[u8]) -> Self {
         let mut usage = Resources::new();
         if !is_counted(kind) {
             return Self::default();
@@ -106,14 +107,14 @@ impl Cost {
         let mut class = None;
         if *kind == kinds::POD {
             class = Some(Class::default());
-            if let Ok(pod) = Pod::deserialize(object) {
+            if let Ok(pod) = from_slice::<Pod>(json) {
                 class = pod.spec.as_ref().map(|spec| Class::of(&pod.metadata, spec));
                 of_pod(&mut usage, &pod);
             }
         } else if *kind == kinds::SERVICE {
-            of_service(&mut usage, &Service::deserialize(object).unwrap_or_default());
+            of_service(&mut usage, &from_slice(json).unwrap_or_default());
         } else if *kind == kinds::PERSISTENT_VOLUME_CLAIM {
-            of_claim(&mut usage, &PersistentVolumeClaim::deserialize(object).unwrap_or_default());
+            of_claim(&mut usage, &from_slice(json).unwrap_or_default());
         }
         Self { class, usage }
     }

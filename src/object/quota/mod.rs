@@ -16,7 +16,6 @@ mod tests;
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceQuota, ScopedResourceSelectorRequirement};
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use skein_base::time::Wall;
@@ -105,7 +104,7 @@ impl Quota {
 
     /// Returns the error message if `pod` omits requests or limits that this quota requires.
     pub fn missing_resources(&self, pod: &Value) -> Option<String> {
-        let spec = Pod::deserialize(pod).ok()?.spec?;
+        let spec = crate::json::typed::<Pod>(pod)?.spec?;
         let all = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
         let missing = REQUIRED_RESOURCES.iter().filter(|name| self.hard.contains_key(**name)).filter_map(|name| {
             let missing_in: BTreeSet<&str> = all().filter(|c| !specifies(c, name)).map(|c| c.name.as_str()).collect();

@@ -20,7 +20,6 @@ fn pod(resources: &Value) -> Value {
 /// Returns an object's quota usage as text.
 fn usage(kind: &Kind, object: &Value) -> String {
     let cost = Cost::of(kind, object);
-    assert_eq!(cost, Cost::of(kind, &mut serde_json::Deserializer::from_slice(object.to_string().as_bytes())));
     cost.usage.iter().map(|(name, amount)| format!("{name}={amount}")).collect::<Vec<_>>().join(" ")
 }
 
@@ -108,7 +107,7 @@ fn quota_errors_match_upstream() {
     let quota = quota(&json!({"hard": {"pods": "2", "requests.cpu": "1", "requests.memory": "4Gi"}}));
     let mut tally = Tally::default();
     let requests = json!({"requests": {"cpu": "600m", "memory": "1Gi"}});
-    let cost = Cost::of(&kinds::POD, pod(&requests));
+    let cost = Cost::of(&kinds::POD, &pod(&requests));
     assert_eq!(quota.exceeded(&cost.usage, &quota.used(&tally, NOW)), None);
     tally.add(cost.clone());
     let text = "exceeded quota: q, requested: requests.cpu=600m, used: requests.cpu=600m, limited: requests.cpu=1";
@@ -127,7 +126,7 @@ fn exceeded_resource_does_not_block_objects_that_do_not_use_it() {
     let mut tally = Tally::default();
     let node_port = json!({"spec": {"type": "NodePort", "ports": [{"port": 80}]}});
     tally.add(Cost::of(&kinds::SERVICE, &node_port));
-    let plain = Cost::of(&kinds::SERVICE, json!({}));
+    let plain = Cost::of(&kinds::SERVICE, &json!({}));
     let text = "exceeded quota: q, requested: services=1, used: services=1, limited: services=1";
     assert_eq!(quota.exceeded(&plain.usage, &quota.used(&tally, NOW)).as_deref(), Some(text));
     assert_eq!(plain.increase_over(&Cost::of(&kinds::SERVICE, &node_port)), Resources::new());
@@ -152,7 +151,7 @@ fn stuck_pod_counts_for_twice_its_grace_period() {
 #[test]
 fn charges_stay_in_the_lease_until_objects_are_visible() {
     let at = Wall::from_secs(1_000);
-    let cost = Cost::of(&kinds::POD, pod(&json!({"requests": {"cpu": "1"}})));
+    let cost = Cost::of(&kinds::POD, &pod(&json!({"requests": {"cpu": "1"}})));
     let charge = |n: u8, grows| Charge { uid: Uid([n; 16]), key: None, at, cost: cost.clone(), grows };
     let mut ledger = Ledger((0..200).map(|n| charge(n, n == 7)).collect());
     ledger.0[9].key = Some(crate::Key::new(&kinds::JOB, "shop", "tidy-1"));

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use maud::{Markup, Render as _, html};
-use serde::Deserialize as _;
 use serde_json::Value;
 
 use skein_insight::text::{self, items, string};
@@ -123,7 +122,7 @@ pub fn container_names(pod: &Value) -> Vec<String> {
 
 fn container_row(container: &Value, status: &Value, label: &str, used: Option<Amounts>) -> Row {
     let name = string(&container["name"]);
-    let badge: Badge = ContainerStatus::deserialize(status).unwrap_or_default().badge();
+    let badge: Badge = skein_object::json::typed::<ContainerStatus>(status).unwrap_or_default().badge();
     let load = Load { used, requested: Amounts::of(&container["resources"]["requests"]), ..Load::default() };
     let limits = Amounts::of(&container["resources"]["limits"]);
     let gauge = |resource: Resource| {

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
-use serde::Deserialize as _;
 use serde_json::json;
 
 use skein_base::time::Now;
@@ -122,7 +121,7 @@ fn read(entry: &Entry) -> Option<ReplicaSet> {
     object["spec"]["selector"] = json!({ "matchLabels": labels });
     object["apiVersion"] = kinds::REPLICA_SET.api_version().into();
     object["kind"] = kinds::REPLICA_SET.kind.into();
-    ReplicaSet::deserialize(&object).ok()
+    skein_object::json::typed(&object)
 }
 
 /// Returns the source component for Events about `set`.

@@ -54,7 +54,7 @@ pub fn without_place(scope: &Scope<'_>, node: &Key) -> Vec<Finding> {
     for pod in pods {
         let mut object = pod.value();
         object["spec"]["nodeName"] = Value::Null;
-        let Ok(unbound) = serde_json::from_value(object) else { continue };
+        let Some(unbound) = skein_object::json::typed(&object) else { continue };
         match scheduler::schedule(&view, &unbound) {
             Ok(other) => view.assume(pod, &other),
             Err(why) => {

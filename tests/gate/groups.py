@@ -110,7 +110,8 @@ def lint() -> list[Job]:
 
 def machines(group: str) -> list[Job]:
     if not group.startswith("docker-"):
-        return [end_to_end(group, f"machines/{group}")]
+        # An unoptimised agent cannot keep up with its heartbeats under emulation.
+        return [end_to_end(group, f"machines/{group}", SKEIN_PROFILE="release")]
     suite = group.removeprefix("docker-")
     contract = ("testnet/engine", suite, "cargo", "test", "--quiet", "--locked", "--test=contract")
     return [Job(group, "contract", contract, Format.LIBTEST), end_to_end(group, "e2e/pods", SKEIN_ENGINE=suite)]

@@ -52,15 +52,15 @@ class CgroupV2(unittest.TestCase):
         wait("about its limit and 10 MiB", lambda: 100 < (used := usage("busy"))[0] < 300 and 10 <= used[1] <= 32)
         self.assertRegex(kubectl("top", "node", HOST, "--no-headers"), r"[1-9]\d*m .* [1-9]\d*Mi")
         ended = wait("the end of greedy", lambda: get("pod", "greedy")["status"]["containerStatuses"][0]["state"]["terminated"])
-        self.assertEqual((ended["reason"], ended["exitCode"]), ("OOMKilled", 137))
+        state = machine.run(f"docker inspect -f '{{{{json .State}}}}' {container_of(get('pod', 'greedy'))}")
+        self.assertEqual((ended["reason"], ended["exitCode"]), ("OOMKilled", 137), state)
 
     def test_3_a_pod_without_requests_gets_a_quarter_beside_a_busy_neighbour(self):
         run_pod("modest", pod_spec(image, BURN))
         cgroups = [cgroup_of("modest"), "/sys/fs/cgroup"]
         machine.run(f"docker run -d --name neighbour --network none {image} sh -c '{BURN}'")
-        self.addCleanup(machine.run, "docker rm -f neighbour")
         read = f"awk '/^usage_usec/ {{print $2}}' {' '.join(f'{cgroup}/cpu.stat' for cgroup in cgroups)}"
-        pod_before, all_before, pod_after, all_after = map(int, machine.run(f"{read}; sleep 10; {read}").split())
+        pod_before, all_before, pod_after, all_after = map(int, machine.run(f"{read}; sleep 10; {read}; docker rm -f neighbour >&2").split())
         share = (pod_after - pod_before) / (all_after - all_before)
         print(f"the pod's share of the machine: {share:.0%}")
         self.assertGreater(share, 0.25)

@@ -66,7 +66,7 @@ pub async fn clean_up(mut config: Config, force: bool) -> anyhow::Result<()> {
         }
     }
     firewalld::untrust().await;
-    pod_fencer::clean_up(&config.data);
+    pod_fencer::clean_up(&config.data).await;
     let plugins = ["plugins_registry", "plugins", "pods"].map(|name| config.kubelet_dir.join(name));
     for dir in
         plugins.iter().chain([&config.kubelet_dir, &config.volumes, &config.data, &component_config::SOCKET_DIR.into()])

@@ -39,6 +39,8 @@ const EXPIRED_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The parent of the directories for state that does not survive a reboot.
 const RUN: &str = "/run";
+/// Time allowed for the fencer to exit and leave its cgroup.
+const EXIT_TIME: Duration = Duration::from_secs(2);
 
 const DEADLINES: &str = "deadlines";
 const LOCK: &str = "lock";
@@ -60,9 +62,14 @@ pub fn runtime_dir(data: &Path) -> PathBuf {
     Path::new(RUN).join(format!("skein-{name}"))
 }
 
-/// Removes a data directory's runtime directory and all of the agent's empty cgroups.
-pub(crate) fn clean_up(data: &Path) {
-    std::fs::remove_dir_all(runtime_dir(data)).ok();
+/// Removes a data directory's runtime directory, which ends its fencer, and all of the agent's empty cgroups.
+pub(crate) async fn clean_up(data: &Path) {
+    let dir = runtime_dir(data);
+    let has_fencer = matches!(lock(&dir), Ok(None));
+    std::fs::remove_dir_all(dir).ok();
+    if has_fencer {
+        tokio::time::sleep(POLL_INTERVAL + EXIT_TIME).await;
+    }
     cgroup::remove_empty();
 }
 
@@ -148,7 +155,7 @@ pub fn run(dir: &Path) -> anyhow::Result<()> {
                 eprintln!("agent warden: the run-lease of pod {pod} has expired; killed its processes");
             }
         }
-        if now.since(active) > IDLE_TIMEOUT {
+        if now.since(active) > IDLE_TIMEOUT || known.is_empty() && !dir.exists() {
             return Ok(());
         }
         let any_expired = known.values().any(|until| *until <= now);

@@ -64,7 +64,9 @@ fn a_node_port_answers_on_every_address_of_the_host() {
         assert_eq!(blocking(|| fetch(bridge)).expect("the host is answered"), "10.240.0.5");
         assert_eq!(b.within(move || fetch(bridge)).expect("a pod is answered"), "10.240.0.5");
         traffic.route(&[]);
-        eventually("the port is closed", || fetch(local).is_err());
+        eventually("the port is closed", || {
+            fetch(local).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        });
         blocking(|| assert_refused(|| fetch(bridge)));
     });
 }
@@ -186,7 +188,9 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
         let (mut established, _) = blocking(|| call(vip(1, 80))).expect("an answer");
 
         traffic.route(&[(listen, &[])]);
-        eventually("the port is closed", || call(vip(1, 80)).is_err());
+        eventually("the port is closed", || {
+            call(vip(1, 80)).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        });
         blocking(|| assert_refused(|| call(vip(1, 80))));
         a.within(|| assert_refused(|| call(vip(1, 80))));
         // Established connections survive any route change.
@@ -204,7 +208,9 @@ fn without_a_ready_endpoint_connections_are_refused_at_once() {
         echo(b"and here");
         traffic.route(&[]);
         drop(server);
-        eventually("the port is closed", || call(vip(1, 80)).is_err());
+        eventually("the port is closed", || {
+            call(vip(1, 80)).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        });
         echo(b"and still");
     });
 }
@@ -373,7 +379,9 @@ fn shutdown_drains_then_aborts_connections() {
         let (mut stream, _) = blocking(|| call(vip(1, 80))).expect("a connection");
         let start = Instant::now();
         traffic.shutdown.cancel();
-        eventually("the port is closed", || call(vip(1, 80)).is_err());
+        eventually("the port is closed", || {
+            call(vip(1, 80)).is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+        });
         blocking(|| {
             stream.write_all(b"bye").expect("send succeeds");
             assert_eq!(stream.read(&mut [0; 64]).expect("the data is echoed"), 3);

@@ -59,4 +59,3 @@ pub(super) fn partition_by_class(builder: &mut Builder) -> (Vec<Object>, Vec<Obj
     ours.sort_by_cached_key(traefik::precedence);
     (ours, classless)
 }
-

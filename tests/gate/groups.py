@@ -37,7 +37,7 @@ LONG = ["long", *MACHINES]
 KNOWN = [*GATE, "seeds", *LONG]
 
 # Crates whose unit tests use sockets, files or timers.
-IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api certificates handle io net runtime volumes web".split()}
+IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api certificates handle images io net runtime volumes web".split()}
 
 # Test binaries by target name, each with the directory of its package.
 Binaries = dict[str, tuple[str, Path]]

@@ -13,7 +13,7 @@ use sources::{identifier, paths_used, root, shipped_sources};
 
 /// The crates that make decisions and do no I/O.
 const SANS_IO: &[&str] =
-    &["base", "object", "consensus", "state", "auth", "control", "kubelet", "routing", "node", "insight"];
+    &["base", "object", "consensus", "state", "auth", "control", "kubelet", "routing", "node", "insight", "compose"];
 
 /// What sans-IO code must not name: clocks, sockets, files, threads, locks and processes.
 const IMPURE_STD: &[&str] = &[

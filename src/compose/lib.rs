@@ -1,0 +1,14 @@
+//! Turns Docker Compose files into Kubernetes objects.
+//!
+//! [`load`] resolves the files to one [`Project`], as `docker compose config` does. [`convert`] turns that into objects
+//! and warnings. Both read the caller's disk only through [`Files`].
+
+pub mod convert;
+pub mod diagnostic;
+pub mod files;
+pub mod load;
+pub mod project;
+
+pub use diagnostic::{Error, Position, Warning};
+pub use files::Files;
+pub use project::Project;

@@ -1,0 +1,1 @@
+//! Resolves Compose files to a project.

@@ -1,0 +1,38 @@
+//! A loaded project.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use crate::diagnostic::{Position, Warning};
+
+/// The meaning of a set of Compose files.
+#[derive(Clone, Debug, Default)]
+pub struct Project {
+    /// The project's name.
+    pub name: String,
+    /// The absolute path of the project directory.
+    pub dir: PathBuf,
+    /// The absolute paths of the files that were named or found, without those that they include.
+    pub files: Vec<PathBuf>,
+    /// The model in long syntax, as `docker compose config --format json` prints it, except that `$` is not doubled.
+    /// It has only the enabled services, and keeps the `x-` keys.
+    pub model: Value,
+    /// The services that the profiles or the command's arguments leave out, in the same form.
+    pub disabled: BTreeMap<String, Value>,
+    /// The variables of the process and of the `.env` files.
+    pub environment: BTreeMap<String, String>,
+    /// The places where the model's values were written, by their paths in the model. A list index is a decimal number.
+    pub positions: BTreeMap<Vec<String>, Position>,
+    /// The loader's warnings.
+    pub warnings: Vec<Warning>,
+}
+
+impl Project {
+    /// Returns the place of the value at `path` in the model, or else of its nearest ancestor that has one.
+    pub fn position(&self, path: &[&str]) -> Position {
+        let path: Vec<String> = path.iter().map(|&key| key.to_owned()).collect();
+        (0..=path.len()).rev().find_map(|len| self.positions.get(&path[..len])).cloned().unwrap_or_default()
+    }
+}

@@ -1,6 +1,6 @@
 //! A loaded project.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde_json::Value;
@@ -16,15 +16,17 @@ pub struct Project {
     pub dir: PathBuf,
     /// The absolute paths of the files that were named or found, without those that they include.
     pub files: Vec<PathBuf>,
-    /// The model in long syntax, as `docker compose config --format json` prints it, except that `$` is not doubled.
-    /// It has only the enabled services, and keeps the `x-` keys.
+    /// The model in long syntax, as `docker compose config --format json` prints it, except that `$` is not doubled
+    /// and there are no empty defaults such as `command: null`. It has only the enabled services, and keeps the `x-` keys.
     pub model: Value,
-    /// The services that the profiles or the command's arguments leave out, in the same form.
+    /// The services that the profiles or the command's arguments leave out, in the same form, but with `env_file` unread.
     pub disabled: BTreeMap<String, Value>,
     /// The variables of the process and of the `.env` files.
     pub environment: BTreeMap<String, String>,
     /// The places where the model's values were written, by their paths in the model. A list index is a decimal number.
     pub positions: BTreeMap<Vec<String>, Position>,
+    /// The absolute forms of the bind sources that were written as relative paths. `~` is not relative.
+    pub relative_binds: BTreeSet<PathBuf>,
     /// The loader's warnings.
     pub warnings: Vec<Warning>,
 }

@@ -1,6 +1,6 @@
 //! Combines documents into one model, following `include` and `extends`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::lookup;
@@ -32,6 +32,8 @@ pub struct Assembler<'a, 'b> {
     including: Vec<Position>,
     /// The variables that secrets and configs are made from, which an included `.env` may have set.
     pub file_variables: Variables,
+    /// The bind sources that were written as relative paths.
+    pub relative_binds: BTreeSet<PathBuf>,
 }
 
 /// The state of the `extends` of one document.
@@ -48,7 +50,13 @@ struct Inheritance<'a> {
 impl<'a, 'b> Assembler<'a, 'b> {
     /// Creates an assembler for the project in `project_dir`.
     pub fn new(session: &'a mut Session<'b>, project_dir: &'a Path) -> Self {
-        Self { session, project_dir, including: Vec::new(), file_variables: Variables::new() }
+        Self {
+            session,
+            project_dir,
+            including: Vec::new(),
+            file_variables: Variables::new(),
+            relative_binds: BTreeSet::new(),
+        }
     }
 
     /// Merges documents in order.
@@ -90,7 +98,8 @@ impl<'a, 'b> Assembler<'a, 'b> {
     fn resolve(&mut self, scope: &Scope<'_>, mut document: Node) -> Result<Node, Error> {
         self.interpolate(scope, &mut document)?;
         expand(self.session, &mut document, &PROJECT, "")?;
-        document.each(&["services", "*"], &mut |service| self.base(scope.dir).service(service));
+        document
+            .each(&["services", "*"], &mut |service| self.base(scope.dir).service(service, &mut self.relative_binds));
         if let Some(include) = document.remove("include") {
             self.including.push(Position { line: 0, ..include.at.clone() });
             let mut imported = include.with_fields(&[]);
@@ -213,7 +222,7 @@ impl<'a, 'b> Assembler<'a, 'b> {
             let mut service = self.session.copy(at, written, 0)?;
             self.interpolate(state.scope, &mut service)?;
             expand(self.session, &mut service, &SERVICE, &format!("services.{name}"))?;
-            self.base(file.parent().unwrap_or(file)).service(&mut service);
+            self.base(file.parent().unwrap_or(file)).service(&mut service, &mut self.relative_binds);
             merge(merged.get_or_insert_with(|| written.with(Data::Null)), service, &SERVICE);
         }
         merged.ok_or_else(|| missing(&self.session.place(file).file))

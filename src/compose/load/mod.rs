@@ -63,7 +63,7 @@ fn read(session: &mut Session<'_>) -> Result<Project, Error> {
     found.variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
     let mut assembler = Assembler::new(session, &found.dir);
     let mut root = assembler.assemble(&Scope { dir: &found.dir, variables: &found.variables }, documents)?;
-    let mut environment = assembler.file_variables;
+    let Assembler { file_variables: mut environment, relative_binds, .. } = assembler;
     environment.extend(found.variables);
     root.remove("version");
     root.set("name", root.with_text(&name));
@@ -73,7 +73,16 @@ fn read(session: &mut Session<'_>) -> Result<Project, Error> {
     let mut model = root.to_json();
     json::set_default(&mut model, "services", serde_json::json!({}));
     found.files.retain(|file| file.is_absolute());
-    Ok(Project { name, dir: found.dir, files: found.files, model, environment, positions, ..Project::default() })
+    Ok(Project {
+        name,
+        dir: found.dir,
+        files: found.files,
+        model,
+        environment,
+        positions,
+        relative_binds,
+        ..Project::default()
+    })
 }
 
 fn parse(session: &mut Session<'_>, found: &Found) -> Result<Vec<Node>, Error> {

@@ -106,7 +106,9 @@ pub fn read_files(session: &mut Session<'_>, project: &Project, name: &str, serv
                 dotenv::read(session, &at, &path, syntax, scopes, &mut read)?;
             }
         }
-        remove(service, list);
+        if list == "env_file" {
+            remove(service, list);
+        }
         for (variable, value) in read {
             set_default(service, key, json!({}));
             set_default(&mut service[key], &variable, value.into());

@@ -1,5 +1,6 @@
 //! Makes the paths in a file absolute.
 
+use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 use super::node::{Data, Node};
@@ -21,8 +22,8 @@ impl<'a> Base<'a> {
         Self { dir: (dir != project_dir).then(|| dir.strip_prefix(project_dir).unwrap_or(dir)), home }
     }
 
-    /// Resolves the paths of a service in long syntax.
-    pub fn service(&self, service: &mut Node) {
+    /// Resolves the paths of a service in long syntax, and notes the bind sources that were relative.
+    pub fn service(&self, service: &mut Node, relative_binds: &mut BTreeSet<PathBuf>) {
         for path in [&["env_file", "*", "path"][..], &["label_file", "*"], &["develop", "watch", "*", "path"]] {
             service.each(path, &mut |node| self.path(node));
         }
@@ -36,7 +37,9 @@ impl<'a> Base<'a> {
         });
         service.each(&["volumes", "*"], &mut |mount| {
             if mount.field("type") == "bind" {
+                let is_relative = !mount.field("source").starts_with(['/', '~']);
                 mount.each(&["source"], &mut |node| self.path(node));
+                relative_binds.extend(is_relative.then(|| PathBuf::from(mount.field("source"))));
             }
         });
     }

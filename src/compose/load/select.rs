@@ -19,8 +19,9 @@ pub fn apply_profiles(project: &mut Project, options: &Options) {
     let services = &project.model["services"];
     let mut active = BTreeSet::new();
     active.extend(options.profiles.iter().map(String::as_str));
-    if let (true, Some(list)) = (active.is_empty(), setting(&project.environment, "COMPOSE_PROFILES")) {
-        active.extend(list.split(',').map(str::trim));
+    if active.is_empty() {
+        // Without the variable the empty profile is active, which `profiles: ["${PROFILE:-}"]` relies on.
+        active.extend(setting(&project.environment, "COMPOSE_PROFILES").unwrap_or_default().split(',').map(str::trim));
     }
     let is_enabled = |active: &BTreeSet<&str>, service: &Value| {
         let profiles = items(&service["profiles"]);

@@ -1,6 +1,6 @@
 //! Merges two values in long syntax: an override file into its base, or a service into the one that it extends.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::shape::{Identity, Merge, Shape};
 use crate::load::node::{Data, Node, Tag};
@@ -41,10 +41,13 @@ fn merge_lists(items: &mut Vec<Node>, others: Vec<Node>, shape: &Shape) {
         }
         return;
     }
-    items.extend(others);
     if let Merge::Unique(identity) = shape.merge {
-        deduplicate(items, identity);
+        items.extend(others);
+        return deduplicate(items, identity);
     }
+    let mut present = BTreeSet::new();
+    present.extend(items.iter().map(|item| item.to_json().to_string()));
+    items.extend(others.into_iter().filter(|other| present.insert(other.to_json().to_string())));
 }
 
 /// Keeps the last of the items with one identity, in the place of the first.

@@ -101,7 +101,7 @@ pub enum Missing {
 /// The way in which a later file changes a value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Merge {
-    /// Mappings are merged by key, lists are joined, and scalars are replaced.
+    /// Mappings are merged by key, a list gains the items that it lacks, and scalars are replaced.
     Deep,
     /// It is replaced, even by null.
     Replace,

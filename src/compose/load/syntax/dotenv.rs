@@ -30,7 +30,7 @@ pub fn read(
     let mut cursor = Cursor { rest: &text, at: Position { line: 1, ..session.place(path) } };
     while cursor.skip_comments() {
         let at = cursor.at.clone();
-        let (name, value) = if syntax == Syntax::Raw { cursor.raw_entry() } else { cursor.entry()? };
+        let (name, value) = if syntax == Syntax::Raw { cursor.raw_entry()? } else { cursor.entry()? };
         let value = match value {
             Value::Inherited => template::lookup(scopes, name).map(str::to_owned),
             Value::Literal(text) => Some(text),
@@ -76,9 +76,13 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    fn raw_entry(&mut self) -> (&'a str, Value) {
-        let line = self.take_until(|c| c == '\n').trim_end_matches('\r');
-        line.split_once('=').map_or((line, Value::Inherited), |(name, value)| (name, Value::Literal(value.to_owned())))
+    fn raw_entry(&mut self) -> Result<(&'a str, Value), Error> {
+        let name = self.take_until(|c| matches!(c, '=' | '\r' | '\n'));
+        if name.contains(char::is_whitespace) {
+            return Err(Error::new(self.at.clone(), "a variable's name cannot contain a space"));
+        }
+        let value = self.take_until(|c| c == '\n').trim_end_matches('\r').strip_prefix('=');
+        Ok((name, value.map_or(Value::Inherited, |value| Value::Literal(value.to_owned()))))
     }
 
     fn entry(&mut self) -> Result<(&'a str, Value), Error> {

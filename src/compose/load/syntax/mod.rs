@@ -2,6 +2,7 @@
 
 pub mod dotenv;
 mod encoding;
+mod repair;
 mod scalar;
 pub mod short;
 pub mod template;

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use granit_parser::{Event, Parser, ScalarStyle, StrInput};
 
-use super::{encoding, scalar};
+use super::{encoding, repair, scalar};
 use crate::diagnostic::{Error, Position};
 use crate::load::node::{Data, Entries, Node, Tag, quoted};
 use crate::load::session::{Session, check_depth};
 
 /// The length of a key. Every value below it repeats it in its path.
 const MAX_KEY_BYTES: usize = 1024;
+/// The cost of parsing a file again after a repair, in multiples of its size. It bounds the time of all repairs.
+const REPAIR_COST: usize = 4;
 
 /// Returns the documents of the file at `file` that are not empty. Each is a mapping.
 pub fn parse(session: &mut Session<'_>, file: &Position, bytes: &[u8]) -> Result<Vec<Node>, Error> {
@@ -19,9 +23,13 @@ pub fn parse(session: &mut Session<'_>, file: &Position, bytes: &[u8]) -> Result
         let line = bytes[..error.valid_up_to()].split(|&byte| byte == b'\n').count();
         Error::new(line_of(file, line), "the text is not UTF-8")
     })?;
+    let mut text = text.to_owned();
+    while repair::first_error(&mut text) {
+        session.spend(file, 0, text.len() * REPAIR_COST)?;
+    }
     let mut options = granit_parser::Options::default();
     options.block_scalar_eof_without_line_feed = true;
-    let parser = Parser::new_from_str_with_options(text, options);
+    let parser = Parser::new_from_str_with_options(&text, options);
     Reader { session, file, parser, anchors: BTreeMap::new() }.documents()
 }
 
@@ -69,6 +77,11 @@ impl<'a> Reader<'a, '_> {
         let (tag, keeps_type) = meaning_of(event.tag());
         let data = match event {
             Event::Alias { anchor_id, .. } => return self.alias(*anchor_id, &at, depth).map(Some),
+            Event::Scalar { value, .. } if event.tag().and_then(|tag| tag.core_suffix()) == Some("binary") => {
+                let bytes = STANDARD.decode(value.replace(char::is_whitespace, ""));
+                let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
+                Data::Text(text.ok_or_else(|| Error::new(at.clone(), "the `!!binary` value is not text in base64"))?)
+            }
             Event::Scalar { value, style: ScalarStyle::Plain { .. }, .. } if keeps_type => scalar::resolve(value),
             Event::Scalar { value, .. } => Data::Text(value.to_string()),
             Event::SequenceStart { .. } => self.sequence(depth)?,

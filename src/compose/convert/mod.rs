@@ -1,1 +1,32 @@
 //! Turns a project into Kubernetes objects.
+//!
+//! Storage is planned for the whole project first, since services share it. Then each pod is built, attached to its
+//! networks, placed, and wrapped in a workload. `keys` has the table that accounts for every key of the format.
+
+mod assemble;
+mod constraints;
+pub mod context;
+mod conversion;
+mod keys;
+mod labels;
+pub mod names;
+mod network;
+mod placement;
+mod pod;
+mod report;
+mod services;
+mod settings;
+mod storage;
+mod target;
+#[cfg(test)]
+mod tests;
+mod traefik;
+pub mod value;
+mod workload;
+mod yaml;
+
+pub use assemble::convert;
+pub use conversion::{Claim, Condition, Conversion, Converted, Import, Origin, WorkloadKind};
+pub use network::check_ports;
+pub use target::{Node, Target};
+pub use yaml::to_yaml;

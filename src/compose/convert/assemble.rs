@@ -1,0 +1,110 @@
+//! The steps of a conversion, in order.
+
+use serde_json::{Value, json};
+
+use super::context::{Context, Pod};
+use super::conversion::{Conversion, Converted, WorkloadKind};
+use super::names::{self, MANAGED_BY, MANAGER, PINNED, PROJECT};
+use super::pod::{self, lifecycle, process};
+use super::storage::{Source, Storage};
+use super::target::Target;
+use super::{keys, network, placement, services, settings, traefik, workload};
+use crate::diagnostic::Error;
+use crate::files::Files;
+use crate::project::Project;
+
+/// The kinds that others refer to, in the order to apply them.
+const FIRST_KINDS: [&str; 7] =
+    ["Namespace", "NetworkPolicy", "Secret", "ConfigMap", "PersistentVolumeClaim", "Service", "Middleware"];
+
+/// Converts `project`. The same inputs give the same output.
+///
+/// # Errors
+/// Fails if the project cannot run on the target, or if a file that it needs cannot be read.
+pub fn convert(project: &Project, target: &Target, files: &dyn Files) -> Result<Conversion, Error> {
+    let replaced = traefik::without_proxy(project);
+    let (project, warnings) = replaced.as_ref().map_or((project, Vec::new()), |(left, notes)| (left, notes.clone()));
+    let (namespace, services) = (names::namespace(&project.name), services::list(project)?);
+    let mut cx =
+        Context { project, target, files, namespace: &namespace, services: &services, objects: Vec::new(), warnings };
+    settings::check(&cx)?;
+    keys::check(&mut cx);
+    add_namespace(&mut cx)?;
+    let gateway_ports = traefik::convert(&mut cx);
+    let storage = Storage::plan(&mut cx)?;
+    let mut conversion = Conversion { namespace: namespace.clone(), ..Conversion::default() };
+    let workloads = workloads(&mut cx, storage, &mut conversion)?;
+    network::objects(&mut cx, &gateway_ports)?;
+    for kind in FIRST_KINDS {
+        conversion.objects.extend(cx.objects.extract_if(.., |object| object["kind"] == kind));
+    }
+    conversion.objects.extend(cx.objects.into_iter().chain(workloads));
+    conversion.warnings = cx.warnings;
+    conversion.warnings.sort();
+    conversion.warnings.dedup();
+    Ok(conversion)
+}
+
+fn add_namespace(cx: &mut Context<'_>) -> Result<(), Error> {
+    let metadata =
+        json!({ "name": cx.namespace, "labels": { MANAGED_BY: MANAGER }, "annotations": { PROJECT: cx.project.name } });
+    let mut object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
+    network::namespace(cx, &mut object)?;
+    cx.objects.push(object);
+    Ok(())
+}
+
+/// Returns the workloads, dependencies first, and records the services, claims and imports in `conversion`.
+fn workloads<'a>(cx: &mut Context<'a>, storage: Storage<'a>, conversion: &mut Conversion) -> Result<Vec<Value>, Error> {
+    let order = services::pod_order(cx);
+    let mut kinds = vec![WorkloadKind::Deployment; cx.services.len()];
+    order.iter().for_each(|&owner| kinds[owner] = lifecycle::kind(cx, owner));
+    let mut pods = Vec::new();
+    for owner in order {
+        let mut pod = pod::build(cx, owner, &kinds, &storage)?;
+        network::pod(cx, &mut pod)?;
+        pods.push(pod);
+    }
+    let uses_host = placement::place(cx, &storage, &mut pods)?;
+    conversion.claims = storage.claims.clone();
+    let (mut workloads, mut digests) = (Vec::new(), vec![String::new(); cx.services.len()]);
+    for (pod, uses_host) in pods.iter().zip(uses_host) {
+        let kind = kinds[pod.owner.owner];
+        let mut object = workload::build(cx, pod, kind, &mut digests)?;
+        if let Some((node, _)) = pod.node.as_ref().filter(|_| uses_host) {
+            object["metadata"]["annotations"][PINNED] = node.as_str().into();
+        }
+        workloads.push(object);
+        record(cx, &storage, pod, kind, conversion);
+    }
+    conversion.imports = storage.imports;
+    for import in &mut conversion.imports {
+        import.node = conversion.claims.iter().find(|claim| claim.name == import.claim).and_then(|c| c.node.clone());
+    }
+    Ok(workloads)
+}
+
+fn record<'a>(cx: &Context<'a>, storage: &Storage<'a>, pod: &Pod<'a>, kind: WorkloadKind, conversion: &mut Conversion) {
+    let node = pod.node.as_ref().map(|(node, _)| node.clone());
+    for service in &pod.members {
+        let dependencies = services::dependencies(cx, service).into_iter();
+        let converted = Converted {
+            kind,
+            workload: pod.owner.label.clone(),
+            container: service.label.clone(),
+            image: process::image(cx, service),
+            replicas: pod.replicas.unwrap_or(1),
+            depends_on: dependencies.map(|other| (other.service.name.to_owned(), other.condition)).collect(),
+            unhealthy_after: process::unhealthy_after(&service.spec["healthcheck"]),
+            node: node.clone(),
+        };
+        conversion.services.insert(service.name.to_owned(), converted);
+        for mount in storage.mounts(service) {
+            if let Source::Claim { name, .. } = &mount.source
+                && let Ok(index) = conversion.claims.binary_search_by(|claim| claim.name.cmp(name))
+            {
+                conversion.claims[index].node.clone_from(&node);
+            }
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Docker's labels and annotations as an object's metadata.
+
+use serde_json::{Map, Value};
+
+use super::names::{MANAGED_BY, OTHER_LABELS, PART_OF, is_label_key, is_label_value};
+use super::value::{entries, scalar};
+
+/// The keys that controllers select pods by.
+const CONTROLLER_KEYS: [&str; 7] = [
+    MANAGED_BY,
+    PART_OF,
+    "controller-revision-hash",
+    "controller-uid",
+    "job-name",
+    "pod-template-generation",
+    "pod-template-hash",
+];
+/// The annotations of Skein that a file may set.
+const USER_KEYS: [&str; 2] = ["skein.dev/partition", "skein.dev/rebalance"];
+
+/// Adds Docker's `labels` to `metadata`. One that cannot be a label is an annotation, or else an entry of
+/// [`OTHER_LABELS`]. Traefik's labels are left out: they become routes, and can hold password hashes.
+pub fn add_labels(metadata: &mut Value, labels: &Value) {
+    for (key, value) in entries(labels).into_iter().filter(|(key, _)| !key.starts_with("traefik.")) {
+        let value = scalar(value);
+        let is_label = is_label_value(&value) && !USER_KEYS.contains(&key);
+        add(metadata, if is_label { "labels" } else { "annotations" }, key, value);
+    }
+}
+
+/// Adds Docker's `annotations` to `metadata`.
+pub fn add_annotations(metadata: &mut Value, annotations: &Value) {
+    for (key, value) in entries(annotations) {
+        add(metadata, "annotations", key, scalar(value));
+    }
+}
+
+fn add(metadata: &mut Value, section: &str, key: &str, value: String) {
+    let prefix = key.split_once('/').map_or("", |(prefix, _)| prefix);
+    let is_reserved = CONTROLLER_KEYS.contains(&key)
+        || prefix.ends_with("skein.dev") && !USER_KEYS.contains(&key)
+        || prefix.ends_with("kubernetes.io") && prefix != "app.kubernetes.io";
+    if is_label_key(key) && !is_reserved {
+        metadata[section][key] = value.into();
+    } else {
+        // The entries stay an object until `finish`, so that adding one takes constant time.
+        metadata["annotations"][OTHER_LABELS][key] = value.into();
+    }
+}
+
+/// Completes `metadata` after the last addition.
+pub fn finish(metadata: &mut Value) {
+    let Some(annotations) = metadata.get_mut("annotations").and_then(Value::as_object_mut) else { return };
+    if let Some(others) = annotations.get_mut(OTHER_LABELS) {
+        *others = others.to_string().into();
+    }
+}
+
+/// Copies `entries` into the mapping `into`.
+pub fn extend(into: &mut Value, entries: &Map<String, Value>) {
+    for (key, value) in entries {
+        into[key] = value.clone();
+    }
+}

@@ -1,0 +1,213 @@
+//! A container's image, command, environment, health check and hooks.
+
+use serde_json::{Value, json};
+
+use crate::convert::context::{Context, Service};
+use crate::convert::names::image_name;
+use crate::convert::report::{error, note, warn};
+use crate::convert::value::{entries, integer, is_set, items, push, scalar, seconds, text};
+use crate::diagnostic::Error;
+
+/// Docker's interval and timeout of a health check.
+const DEFAULT_HEALTH_SECONDS: f64 = 30.0;
+/// Docker's number of failed checks that make a container unhealthy.
+const DEFAULT_HEALTH_RETRIES: i64 = 3;
+
+/// Returns the service's container, with what describes its process. `options` are its container options.
+pub fn container(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Value) -> Result<Value, Error> {
+    let spec = service.spec;
+    let policy = pull_policy(cx, service);
+    let mut container = json!({ "name": service.label, "image": image(cx, service), "imagePullPolicy": policy });
+    let image = text(&container["image"]);
+    if image.contains(|c: char| !c.is_ascii_graphic())
+        || image.ends_with([':', '/', '@'])
+        || image.starts_with([':', '/'])
+    {
+        return Err(error(cx, service, "image", &format!("{image:?} is not the name of an image")));
+    }
+    command(cx, service, &mut container);
+    environment(cx, service, &spec["environment"], &mut container);
+    for (key, field) in [("working_dir", "workingDir"), ("stdin_open", "stdin"), ("tty", "tty")] {
+        if is_set(&spec[key]) {
+            container[field] = spec[key].clone();
+        }
+    }
+    health_check(spec, &mut container, options);
+    for (key, field) in [("post_start", "postStart"), ("pre_stop", "preStop")] {
+        if is_set(&spec[key]) {
+            container["lifecycle"][field]["exec"]["command"] = hook_command(items(&spec[key]));
+        }
+    }
+    logging(cx, service);
+    Ok(container)
+}
+
+/// Returns the image that a service runs.
+pub fn image(cx: &Context<'_>, service: &Service<'_>) -> String {
+    let given = cx.target.images.get(service.name).cloned();
+    given.unwrap_or_else(|| image_name(&cx.project.name, service.name, service.spec))
+}
+
+fn pull_policy(cx: &mut Context<'_>, service: &Service<'_>) -> &'static str {
+    // A built image is in no registry, and other nodes have to fetch it from their peers.
+    if !service.spec["build"].is_null() || cx.target.images.contains_key(service.name) {
+        return "IfNotPresent";
+    }
+    match text(&service.spec["pull_policy"]) {
+        "always" => "Always",
+        "never" => "Never",
+        "" | "missing" | "if_not_present" | "build" => "IfNotPresent",
+        other => {
+            let message = format!("pull_policy {other:?} is treated as missing; run `agent compose pull` to update");
+            warn(cx, service, "pull_policy", &message);
+            "IfNotPresent"
+        }
+    }
+}
+
+/// As in Docker, a container's `command` replaces the image's ENTRYPOINT and drops its CMD.
+fn command(cx: &mut Context<'_>, service: &Service<'_>, container: &mut Value) {
+    let (entrypoint, command) = (&service.spec["entrypoint"], items(&service.spec["command"]));
+    let is_cleared = entrypoint.as_array().is_some_and(|words| words.is_empty() || words[..] == [""]);
+    if is_cleared && command.is_empty() {
+        let message = "an empty entrypoint without a command is ignored; set command to the image's CMD";
+        warn(cx, service, "entrypoint", message);
+    }
+    let (program, arguments) = if is_cleared { (command, &[][..]) } else { (items(entrypoint), command) };
+    for (field, words) in [("command", program), ("args", arguments)] {
+        if !words.is_empty() {
+            container[field] = escape_all(words);
+        }
+    }
+}
+
+/// Sets `variables` in the container's environment. One without a value stays unset.
+pub fn environment(cx: &mut Context<'_>, service: &Service<'_>, variables: &Value, container: &mut Value) {
+    for (name, value) in entries(variables).into_iter().filter(|(_, value)| !value.is_null()) {
+        if name.is_empty() || name.contains(|c| c == '=' || !(' '..='~').contains(&c)) {
+            let message = format!("the variable {name:?} is not set: a name must be printable ASCII without \"=\"");
+            warn(cx, service, "environment", &message);
+        } else if value == "" {
+            push(&mut container["env"], json!({ "name": name }));
+        } else {
+            push(&mut container["env"], json!({ "name": name, "value": escape(&scalar(value)) }));
+        }
+    }
+}
+
+/// Protects `text` from Kubernetes, which replaces `$(NAME)` by a variable and `$$` by `$`.
+fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for (index, c) in text.char_indices() {
+        if c == '$' && text[index + 1..].starts_with(['$', '(']) {
+            escaped.push('$');
+        }
+        escaped.push(c);
+    }
+    escaped
+}
+
+/// Returns the words of a command, protected from Kubernetes' variable expansion.
+pub fn escape_all(words: &[Value]) -> Value {
+    Value::Array(words.iter().map(|word| escape(&scalar(word)).into()).collect())
+}
+
+/// A health check is a readiness probe. The container options add the parts of Docker's timing that a probe lacks.
+fn health_check(spec: &Value, container: &mut Value, options: &mut Value) {
+    let check = &spec["healthcheck"];
+    let test = items(&check["test"]);
+    if is_set(&check["disable"]) || check["test"][0] == "NONE" {
+        return;
+    }
+    health_timing(check, options);
+    let mut probe = json!({});
+    for (key, field) in [("interval", "periodSeconds"), ("timeout", "timeoutSeconds")] {
+        let default = (test.len() > 1).then_some(DEFAULT_HEALTH_SECONDS);
+        if let Some(seconds) = positive_seconds(&check[key]).or(default) {
+            probe[field] = (seconds.ceil() as i32).into();
+        }
+    }
+    if let Some(retries) = integer(&check["retries"]).filter(|retries| *retries > 0) {
+        probe["failureThreshold"] = retries.min(i32::MAX.into()).into();
+    }
+    let Some((form, words)) = test.split_first().filter(|(_, words)| !words.is_empty()) else {
+        options["imageHealthcheck"] = probe;
+        return;
+    };
+    let shell = if form == "CMD-SHELL" { vec!["/bin/sh".into(), "-c".into()] } else { Vec::new() };
+    probe["exec"]["command"] = escape_probe(spec, [&shell, words].concat());
+    container["readinessProbe"] = probe;
+}
+
+/// A probe is expanded only against the container's own variables, so a shell's `$(...)` can mostly stay as it is.
+fn escape_probe(spec: &Value, command: Vec<Value>) -> Value {
+    let expands = |word: &str| {
+        let mut names = word.split("$(").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0));
+        word.contains("$$") || names.any(|name| !spec["environment"][name].is_null())
+    };
+    if command.iter().map(text).any(expands) { escape_all(&command) } else { command.into() }
+}
+
+fn health_timing(check: &Value, options: &mut Value) {
+    for (key, field) in
+        [("interval", "intervalMs"), ("start_period", "startPeriodMs"), ("start_interval", "startIntervalMs")]
+    {
+        if let Some(seconds) =
+            positive_seconds(&check[key]).filter(|seconds| key != "interval" || seconds.fract() != 0.0)
+        {
+            options["healthcheckTiming"][field] = ((seconds * 1000.0).round() as i32).max(1).into();
+        }
+    }
+}
+
+fn positive_seconds(duration: &Value) -> Option<f64> {
+    seconds(duration).filter(|seconds| *seconds > 0.0)
+}
+
+/// Returns the seconds by which Docker calls a container unhealthy if every run of its `check` fails at once.
+pub fn unhealthy_after(check: &Value) -> Option<u64> {
+    if is_set(&check["disable"]) || items(&check["test"]).len() < 2 {
+        return None;
+    }
+    let retries = integer(&check["retries"]).filter(|retries| *retries > 0).unwrap_or(DEFAULT_HEALTH_RETRIES);
+    let interval = positive_seconds(&check["interval"]).unwrap_or(DEFAULT_HEALTH_SECONDS).ceil();
+    Some((seconds(&check["start_period"]).unwrap_or_default() + (retries as f64 + 1.0) * interval).ceil() as u64)
+}
+
+/// A container has one handler for each event, so several hooks, or one with its own surroundings, need a shell.
+fn hook_command(hooks: &[Value]) -> Value {
+    if let [hook] = hooks
+        && !is_set(&hook["environment"])
+        && !is_set(&hook["working_dir"])
+    {
+        return hook["command"].clone();
+    }
+    let quote = |word: &str| format!("'{}'", word.replace('\'', r"'\''"));
+    let step = |hook: &Value| {
+        let mut words = Vec::new();
+        if is_set(&hook["working_dir"]) {
+            words.push(format!("cd {} &&", quote(text(&hook["working_dir"]))));
+        }
+        for (name, value) in entries(&hook["environment"]).into_iter().filter(|(_, value)| !value.is_null()) {
+            words.push(format!("export {} &&", quote(&format!("{name}={}", scalar(value)))));
+        }
+        words.extend(items(&hook["command"]).iter().map(|word| quote(&scalar(word))));
+        format!("({})", words.join(" "))
+    };
+    json!(["/bin/sh", "-c", hooks.iter().map(step).collect::<Vec<_>>().join(" && ")])
+}
+
+fn logging(cx: &mut Context<'_>, service: &Service<'_>) {
+    let logging = &service.spec["logging"];
+    match text(&logging["driver"]) {
+        "" | "json-file" | "local" if is_set(&logging["options"]) => {
+            let message = "logging.options is ignored: the node rotates the logs of all pods";
+            note(cx, service, "logging.options", message);
+        }
+        "" | "json-file" | "local" => {}
+        driver => {
+            let message = format!("the logging driver {driver:?} is ignored: the logs stay on the node");
+            warn(cx, service, "logging.driver", &message);
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! A container's user, privileges, namespaces and devices.
+
+use serde_json::{Value, json};
+
+use crate::convert::context::{Context, Service};
+use crate::convert::report::warn;
+use crate::convert::services::referenced;
+use crate::convert::value::{entries, is_set, items, push, scalar, text};
+
+/// The keys whose values are container options as they are.
+const OPTIONS: [(&str, &str); 8] = [
+    ("cgroup", "cgroup"),
+    ("cpuset", "cpuset"),
+    ("device_cgroup_rules", "deviceCgroupRules"),
+    ("devices", "devices"),
+    ("init", "init"),
+    ("oom_kill_disable", "oomKillDisable"),
+    ("runtime", "runtime"),
+    ("stop_signal", "stopSignal"),
+];
+
+/// Sets the container's security context, and the container options for what that has no field for.
+pub fn apply(cx: &mut Context<'_>, service: &Service<'_>, container: &mut Value, options: &mut Value) {
+    let spec = service.spec;
+    user(&scalar(&spec["user"]), container, options);
+    for (key, field) in [("privileged", "privileged"), ("read_only", "readOnlyRootFilesystem")] {
+        if is_set(&spec[key]) {
+            container["securityContext"][field] = true.into();
+        }
+    }
+    for (key, field) in [("cap_add", "add"), ("cap_drop", "drop")] {
+        for capability in items(&spec[key]) {
+            let name = text(capability).to_ascii_uppercase();
+            push(&mut container["securityContext"]["capabilities"][field], name.trim_start_matches("CAP_").into());
+        }
+    }
+    for index in 0..items(&spec["security_opt"]).len() {
+        security_option(cx, service, index, container, options);
+    }
+    for (key, option) in OPTIONS.into_iter().filter(|(key, _)| is_set(&spec[key])) {
+        options[option] = without_extensions(&spec[key]);
+    }
+    for group in items(&spec["group_add"]) {
+        push(&mut options["groupAdd"], scalar(group).into());
+    }
+    sysctls(cx, service, options);
+    gpus(spec, options);
+}
+
+fn without_extensions(value: &Value) -> Value {
+    let mut value = value.clone();
+    for item in value.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+        item.retain(|key, _| !key.starts_with("x-"));
+    }
+    value
+}
+
+/// Sets the user from Docker's `USER[:GROUP]`. The standard fields hold only numbers.
+pub fn user(user: &str, container: &mut Value, options: &mut Value) {
+    let ids: Option<Vec<i32>> = user.splitn(2, ':').map(|id| id.parse().ok().filter(|id| *id >= 0)).collect();
+    match ids {
+        Some(ids) => {
+            for (field, id) in ["runAsUser", "runAsGroup"].into_iter().zip(ids) {
+                container["securityContext"][field] = id.into();
+            }
+        }
+        // `${UID}:${GID}` with neither set means root to Docker.
+        None if user == ":" => container["securityContext"]["runAsUser"] = 0.into(),
+        None if user.is_empty() => {}
+        None => options["user"] = user.into(),
+    }
+}
+
+fn security_option(
+    cx: &mut Context<'_>,
+    service: &Service<'_>,
+    index: usize,
+    container: &mut Value,
+    options: &mut Value,
+) {
+    let option = text(&service.spec["security_opt"][index]);
+    let (key, value) = option.split_once(['=', ':']).unwrap_or((option, "true"));
+    let mut set = |field: &str, value: Value| container["securityContext"][field] = value;
+    match (key, value) {
+        // Kubernetes refuses this combination of fields.
+        ("no-new-privileges", "true" | "1") if is_set(&service.spec["privileged"]) => {
+            warn(cx, service, "security_opt", "no-new-privileges is ignored for a privileged container");
+        }
+        ("no-new-privileges", "true" | "1") => set("allowPrivilegeEscalation", false.into()),
+        ("no-new-privileges", "false" | "0") => {}
+        ("seccomp", "unconfined") => set("seccompProfile", json!({ "type": "Unconfined" })),
+        ("seccomp", "builtin") => set("seccompProfile", json!({ "type": "RuntimeDefault" })),
+        ("apparmor", "unconfined") => set("appArmorProfile", json!({ "type": "Unconfined" })),
+        ("apparmor", "docker-default") => set("appArmorProfile", json!({ "type": "RuntimeDefault" })),
+        ("apparmor", name) => set("appArmorProfile", json!({ "type": "Localhost", "localhostProfile": name })),
+        ("label", _) | ("systempaths", "unconfined") => {
+            push(&mut options["securityOpt"], format!("{key}={value}").into())
+        }
+        _ => {
+            if key == "seccomp" {
+                set("seccompProfile", json!({ "type": "RuntimeDefault" }));
+            }
+            let message = format!("security_opt {option:?} is ignored: Docker's default applies");
+            warn(cx, service, &format!("security_opt.{index}"), &message);
+        }
+    }
+}
+
+fn sysctls(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Value) {
+    let is_host_network = cx.owner(service).spec["network_mode"] == "host";
+    for (name, value) in entries(&service.spec["sysctls"]) {
+        if is_host_network && name.starts_with("net.") {
+            warn(cx, service, "sysctls", &format!("the sysctl {name:?} is ignored on the host's network"));
+        } else {
+            options["sysctls"][name] = scalar(value).into();
+        }
+    }
+}
+
+/// Returns a service's requests for GPUs and similar devices.
+pub fn device_requests(spec: &Value) -> impl Iterator<Item = &Value> {
+    items(&spec["gpus"]).iter().chain(items(&spec["deploy"]["resources"]["reservations"]["devices"]))
+}
+
+fn gpus(spec: &Value, options: &mut Value) {
+    let fields = ["driver", "count", "deviceIds", "capabilities", "options"];
+    for request in device_requests(spec) {
+        let mut gpu = json!({});
+        for (key, field) in ["driver", "count", "device_ids", "capabilities", "options"].into_iter().zip(fields) {
+            if is_set(&request[key]) {
+                gpu[field] = request[key].clone();
+            }
+        }
+        push(&mut options["gpus"], gpu);
+    }
+}
+
+/// Sets the namespaces that a service shares with the host or with the other containers of its `pod`.
+pub fn namespaces(cx: &mut Context<'_>, service: &Service<'_>, pod: &mut Value, options: &mut Value) {
+    for key in ["pid", "ipc", "uts", "userns_mode"] {
+        let mode = text(&service.spec[key]);
+        let is_in_pod = referenced(cx, mode).is_some_and(|other| other.owner == service.owner);
+        match (key, mode) {
+            (_, "" | "private") | ("ipc", "shareable") => {}
+            ("pid", "host") => pod["hostPID"] = true.into(),
+            ("ipc", "host") => pod["hostIPC"] = true.into(),
+            ("uts", "host") => options["uts"] = mode.into(),
+            ("userns_mode", "host") => options["usernsMode"] = mode.into(),
+            ("pid", _) if is_in_pod => pod["shareProcessNamespace"] = true.into(),
+            ("ipc", _) if is_in_pod => {}
+            ("pid" | "ipc", _) if mode.contains(':') => {
+                let message = format!("{key} {mode:?} is ignored: it needs the same value in network_mode");
+                warn(cx, service, key, &message);
+            }
+            _ => warn(cx, service, key, &format!("{key} {mode:?} is ignored: it has no equivalent in a cluster")),
+        }
+    }
+}

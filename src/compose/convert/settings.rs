@@ -1,0 +1,112 @@
+//! The extension `x-skein`. An unknown key is an error, since a misspelt one could leave data without its replicas.
+
+use serde_json::Value;
+
+use super::context::{Context, Service};
+use super::names::is_subdomain;
+use super::value::{entries, integer, items, scalar, seconds, text};
+use crate::diagnostic::Error;
+
+/// The extension's key.
+pub const KEY: &str = "x-skein";
+/// The settings of a claim that become its annotations of the same names.
+pub const REPLICATION: [&str; 4] = ["copies", "copies-on", "copy-every", "when-lost"];
+
+const OF_CLAIM: &str = "size, copies, copies-on, copy-every, when-lost";
+const OF_SERVICE: &str = "node, volumes";
+const OF_PROJECT: &str = "node, volumes, size, copies, copies-on, copy-every, when-lost";
+
+/// Validates every `x-skein` of the project.
+pub fn check(cx: &Context<'_>) -> Result<(), Error> {
+    let model = &cx.project.model;
+    check_one(cx, &[KEY], &model[KEY], OF_PROJECT)?;
+    for (name, volume) in entries(&model["volumes"]) {
+        check_one(cx, &["volumes", name, KEY], &volume[KEY], OF_CLAIM)?;
+    }
+    for service in cx.services {
+        check_one(cx, &["services", service.name, KEY], &service.spec[KEY], OF_SERVICE)?;
+        for (index, mount) in items(&service.spec["volumes"]).iter().enumerate() {
+            check_one(cx, &["services", service.name, "volumes", &index.to_string(), KEY], &mount[KEY], OF_CLAIM)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_one(cx: &Context<'_>, path: &[&str], settings: &Value, known: &str) -> Result<(), Error> {
+    if !settings.is_object() && !settings.is_null() {
+        return Err(cx.error(path, format!("{KEY} must be a mapping with the keys {known}, not {settings}")));
+    }
+    for (key, value) in entries(settings) {
+        let path = [path, &[key]].concat();
+        if !known.split(", ").any(|known| known == key) {
+            return Err(cx.error(&path, format!("{KEY} has no key {key:?} here; the keys are {known}")));
+        }
+        if let Some(expected) = expectation(cx, key, value) {
+            return Err(cx.error(&path, format!("{KEY}.{key} must be {expected}, not {value}")));
+        }
+        for (name, claim) in entries(value) {
+            check_one(cx, &[&path[..], &[name]].concat(), claim, OF_CLAIM)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns what the value of `key` has to be, unless it is.
+fn expectation(cx: &Context<'_>, key: &str, value: &Value) -> Option<&'static str> {
+    let is_duration = |text: &str| !text.is_empty() && seconds(&text.into()).is_some();
+    let (is_valid, expected) = match key {
+        "node" => (is_subdomain(text(value)) && cx.target.may_have_node(text(value)), "the name of a node"),
+        "volumes" => (value.is_object(), "a mapping from paths to their settings"),
+        "size" => (quantity(value).is_some(), "a size such as 10Gi"),
+        "copies" => (integer(value).is_some_and(|copies| (0..=4).contains(&copies)), "a number from 0 to 4"),
+        "copy-every" => (is_duration(text(value)), "a duration such as 30s"),
+        "when-lost" => (
+            value == "wait" || text(value).strip_prefix("promote-after=").is_some_and(is_duration),
+            "wait or promote-after=DURATION",
+        ),
+        _ => (value.is_string(), "a node selector such as site=home"),
+    };
+    (!is_valid).then_some(expected)
+}
+
+/// Returns a size as a Kubernetes quantity. Units are binary, as in Compose: `10g`, `10GB` and `10Gi` are the same.
+pub fn quantity(value: &Value) -> Option<String> {
+    let size = scalar(value).to_ascii_lowercase();
+    let digits = size.trim_end_matches(|c: char| c.is_ascii_alphabetic() || c == ' ');
+    let unit = size[digits.len()..].trim_start().trim_end_matches('b').trim_end_matches('i');
+    let power = ["", "k", "m", "g", "t"].iter().position(|known| *known == unit)?;
+    let bytes = digits.parse::<f64>().ok()? * (1_u64 << (10 * power)) as f64;
+    (1.0..1e18).contains(&bytes).then(|| {
+        let bytes = bytes as u64;
+        let power = (bytes.trailing_zeros() as usize / 10).min(4);
+        format!("{}{}", bytes >> (10 * power), ["", "Ki", "Mi", "Gi", "Ti"][power])
+    })
+}
+
+/// Returns the node that the file chooses for a service, with the path of the choice in the model.
+pub fn chosen_node(cx: &Context<'_>, service: &Service<'_>) -> Option<(String, Vec<String>)> {
+    let found = |node: &str, path: &[&str]| Some((node.to_owned(), path.iter().map(|&key| key.to_owned()).collect()));
+    if let Some(node) = service.spec[KEY]["node"].as_str() {
+        return found(node, &["services", service.name, KEY, "node"]);
+    }
+    for constraint in items(&service.spec["deploy"]["placement"]["constraints"]) {
+        if let Some((_, node)) = text(constraint).split_once("==").filter(|(key, _)| key.trim() == "node.hostname") {
+            let path = ["services", service.name, "deploy", "placement", "constraints"];
+            return found(&node.trim().to_ascii_lowercase(), &path);
+        }
+    }
+    found(cx.project.model[KEY]["node"].as_str().filter(|_| !is_global(service))?, &[KEY, "node"])
+}
+
+/// Whether a service runs on every node.
+pub fn is_global(service: &Service<'_>) -> bool {
+    service.spec["deploy"]["mode"] == "global"
+}
+
+/// Returns the node that has a service's host paths: the file's choice, an earlier one, or the caller's.
+pub fn host_node(cx: &Context<'_>, service: &Service<'_>) -> Option<String> {
+    let owner = cx.owner(service);
+    let chosen = chosen_node(cx, service).or_else(|| chosen_node(cx, owner)).map(|(node, _)| node);
+    let earlier = cx.target.pinned.get(service.name).filter(|node| cx.target.may_have_node(node));
+    chosen.or_else(|| earlier.or(cx.target.local_node.as_ref()).filter(|_| !is_global(owner)).cloned())
+}

@@ -1,0 +1,133 @@
+//! Named and anonymous volumes, and the claims of a project.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use super::mount::Source;
+use crate::convert::context::{Context, Service};
+use crate::convert::conversion::{Claim, Origin};
+use crate::convert::labels::{add_labels, finish};
+use crate::convert::names::{KEEP, MAX_LABEL_BYTES, dns_label, with_digest};
+use crate::convert::settings::{KEY, REPLICATION, quantity};
+use crate::convert::value::{entries, is_set, scalar, text};
+
+/// The request of a claim without a `size`. It is not enforced, and small since a node's claims must fit its disk.
+const DEFAULT_SIZE: &str = "100Mi";
+/// The claim annotation that turns off the quota.
+const ENFORCE_SIZE: &str = "skein.dev/enforce-size";
+
+/// The claims so far, by name.
+#[derive(Default)]
+pub struct Claims(pub BTreeMap<String, Claim>);
+
+impl Claims {
+    /// Adds a claim, unless it has been added. Each setting comes from the first of `settings` that has it, or else
+    /// from the project's.
+    pub fn add(&mut self, cx: &mut Context<'_>, name: &str, origin: Origin, settings: &[&Value], labels: &Value) {
+        if self.0.contains_key(name) {
+            return;
+        }
+        let defaults = &cx.project.model[KEY];
+        let setting = |key: &str| settings.iter().chain([&defaults]).map(|of| &of[key]).find(|value| !value.is_null());
+        let mut object = cx.object("v1", "PersistentVolumeClaim", name, None);
+        let metadata = &mut object["metadata"];
+        add_labels(metadata, labels);
+        finish(metadata);
+        for (key, value) in REPLICATION.into_iter().filter_map(|key| Some((key, setting(key)?))) {
+            metadata["annotations"][format!("skein.dev/{key}")] = scalar(value).into();
+        }
+        // Compose never deletes an external volume or a host path.
+        if matches!(origin, Origin::Path(_) | Origin::Volume { external: true, .. }) {
+            metadata["annotations"][KEEP] = "true".into();
+        }
+        let size = setting("size").and_then(quantity).unwrap_or_else(|| {
+            metadata["annotations"][ENFORCE_SIZE] = "false".into();
+            DEFAULT_SIZE.to_owned()
+        });
+        object["spec"] = json!({ "accessModes": ["ReadWriteOnce"], "resources": { "requests": { "storage": size } } });
+        cx.objects.push(object);
+        self.0.insert(name.to_owned(), Claim { name: name.to_owned(), origin, node: None });
+    }
+
+    /// Returns the source of the top-level volume `key`. `settings` are those of the mount.
+    pub fn named(&mut self, cx: &mut Context<'_>, key: &str, settings: &Value, is_seeded: bool) -> Source {
+        let volumes = &cx.project.model["volumes"];
+        // Entries with the same `name` are one volume.
+        let is_same = |(_, other): &(&String, &Value)| is_set(&other["name"]) && other["name"] == volumes[key]["name"];
+        let key = volumes.as_object().into_iter().flatten().find(is_same).map_or(key, |(key, _)| key);
+        let volume = &volumes[key];
+        if let Some(source) = driver_source(cx, key, volume) {
+            return source;
+        }
+        let (name, external) = (object_name(key), is_set(&volume["external"]));
+        if external && !cx.target.claims.contains(&name) {
+            let message = format!(
+                "volume {key:?}: an external volume is the claim {name} of this project alone, and starts empty unless \
+                 `up --adopt` copies its data"
+            );
+            cx.warn(&["volumes", key, "external"], message);
+        }
+        let origin = Origin::Volume { key: key.to_owned(), name: text(&volume["name"]).to_owned(), external };
+        self.add(cx, &name, origin, &[&volume[KEY], settings], &volume["labels"]);
+        Source::Claim { name, is_seeded }
+    }
+
+    /// Returns the name of the claim of an anonymous volume.
+    pub fn anonymous(
+        &mut self,
+        cx: &mut Context<'_>,
+        service: &Service<'_>,
+        mount: &Value,
+        settings: &Value,
+    ) -> String {
+        let target = text(&mount["target"]);
+        let label = dns_label(&format!("{}{target}", service.label), MAX_LABEL_BYTES);
+        let name = with_digest(&label, &format!("{}:{target}", service.name), MAX_LABEL_BYTES);
+        let origin = Origin::Anonymous { service: service.name.to_owned(), target: target.to_owned() };
+        self.add(cx, &name, origin, &[settings], &mount["volume"]["labels"]);
+        name
+    }
+}
+
+/// Returns the name of the object for the top-level entry `key`: the key if it is valid, or else a likeness with a
+/// digest. It depends on no other entry, so data stays with its key when the file changes.
+pub fn object_name(key: &str) -> String {
+    let label = dns_label(key, MAX_LABEL_BYTES);
+    if label == key { label } else { with_digest(&label, key, MAX_LABEL_BYTES) }
+}
+
+/// Returns the source that a volume's `driver_opts` describe, and warns about those that describe none.
+fn driver_source(cx: &mut Context<'_>, key: &str, volume: &Value) -> Option<Source> {
+    let (driver, options) = (text(&volume["driver"]), &volume["driver_opts"]);
+    let (device, flags) = (text(&options["device"]), text(&options["o"]));
+    let flag = |name: &str| flags.split(',').find_map(|flag| flag.trim().strip_prefix(name));
+    let (host, export) = device.rsplit_once(":/").unwrap_or(("", device.trim_start_matches('/')));
+    let server = flag("addr=").unwrap_or(host);
+    let problem = match text(&options["type"]) {
+        _ if !["", "local"].contains(&driver) => format!("the driver {driver:?} is not available"),
+        _ if entries(options).is_empty() => return None,
+        _ if flag("bind").or(flag("rbind")).is_some() && !device.is_empty() => {
+            return Some(Source::Host(cx.project.dir.join(device).components().collect::<PathBuf>()));
+        }
+        "nfs" | "nfs4" if !server.is_empty() => {
+            if flags.split(',').any(|flag| !flag.starts_with("addr=") && !["", "rw", "ro"].contains(&flag)) {
+                let message = format!("volume {key:?}: the export is mounted with the node's default NFS options");
+                cx.note(&["volumes", key, "driver_opts", "o"], message);
+            }
+            let read_only = flags.split(',').any(|flag| flag == "ro");
+            return Some(Source::Inline(
+                json!({ "nfs": { "server": server, "path": format!("/{export}"), "readOnly": read_only } }),
+            ));
+        }
+        "tmpfs" => {
+            cx.warn(&["volumes", key, "driver_opts"], format!("volume {key:?}: each container gets its own tmpfs"));
+            return Some(Source::Tmpfs(flags.to_owned()));
+        }
+        kind => format!("driver_opts of the type {kind:?} cannot be mounted"),
+    };
+    let at = if is_set(options) { "driver_opts" } else { "driver" };
+    cx.warn(&["volumes", key, at], format!("volume {key:?}: {problem}, so it is an empty claim on a node's disk"));
+    None
+}

@@ -1,0 +1,14 @@
+//! Volumes, bind mounts, secrets and configs.
+
+mod binds;
+mod bundle;
+mod claims;
+pub mod host;
+mod mount;
+mod plan;
+mod secrets;
+mod volumes;
+
+pub use mount::Source;
+pub use plan::Storage;
+pub use volumes::Volumes;

@@ -1,0 +1,69 @@
+//! A mount and its source.
+
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use crate::convert::context::Service;
+
+/// One mount of a container.
+#[derive(Clone, Debug)]
+pub struct Mount<'a> {
+    /// The service that declares it.
+    pub service: &'a Service<'a>,
+    /// Its path below the service in the model, with dots.
+    pub key: String,
+    /// Its entry in the model.
+    pub spec: &'a Value,
+    /// The absolute path in the container.
+    pub target: String,
+    /// Whether the container cannot write to it.
+    pub read_only: bool,
+    /// The path within the source to mount, or nothing for all of it.
+    pub sub_path: String,
+    /// The data.
+    pub source: Source,
+}
+
+/// The data behind a mount.
+#[derive(Clone, Debug)]
+pub enum Source {
+    /// A path of the node.
+    Host(PathBuf),
+    /// A claim.
+    Claim {
+        /// The claim's name.
+        name: String,
+        /// Whether it is filled from the image while it is empty.
+        is_seeded: bool,
+    },
+    /// A ConfigMap or a Secret.
+    Files {
+        /// The object's name.
+        name: String,
+        /// The source of the pod's volume.
+        volume: Value,
+        /// A digest of the contents.
+        digest: String,
+    },
+    /// Any other source of a pod's volume.
+    Inline(Value),
+    /// A tmpfs with these options.
+    Tmpfs(String),
+}
+
+impl<'a> Mount<'a> {
+    /// Creates a mount of all of `source`. A relative `target` starts at the root.
+    pub fn new(service: &'a Service<'a>, key: String, spec: &'a Value, target: &str, source: Source) -> Self {
+        let mut parts = Vec::new();
+        for part in target.split('/') {
+            match part {
+                "" | "." => {}
+                ".." => parts.truncate(parts.len().saturating_sub(1)),
+                part => parts.push(part),
+            }
+        }
+        let (target, read_only) = (format!("/{}", parts.join("/")), spec["read_only"] == true);
+        Self { service, key, spec, target, read_only, sub_path: String::new(), source }
+    }
+}

@@ -1,0 +1,84 @@
+//! The facts about the caller and the cluster that a conversion depends on.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use serde_json::Value;
+
+use super::names::{IMAGE_IDS, PINNED, SERVICES};
+use super::value::{entries, items, text};
+
+/// The place where a project is to run. The default is a laptop that knows nothing about the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Target {
+    /// The name of the caller's own node, if the caller's machine is one.
+    pub local_node: Option<String>,
+    /// The cluster's nodes. Empty if they are not known.
+    pub nodes: Vec<Node>,
+    /// The node that an earlier `up` chose for the host paths, by service: the workloads' [`PINNED`] annotations.
+    pub pinned: BTreeMap<String, String>,
+    /// The host paths that the pinned services mount, by service and path in the container.
+    pub host_mounts: BTreeMap<String, BTreeMap<String, String>>,
+    /// The names of the claims that the project's namespace has. A directory that became a claim stays one.
+    pub claims: BTreeSet<String>,
+    /// A value that changes with the image, such as its ID, by service. A change restarts the service's pods.
+    pub image_ids: BTreeMap<String, String>,
+    /// The image to run instead of [`image_name`]'s, by service.
+    ///
+    /// [`image_name`]: super::names::image_name
+    pub images: BTreeMap<String, String>,
+    /// The replica counts of `--scale`, by service.
+    pub scale: BTreeMap<String, u32>,
+    /// Whether the objects are only printed. A secret or config whose file or variable is missing is then left to the
+    /// user, as an external one is, and is no error.
+    pub is_preview: bool,
+}
+
+impl Target {
+    /// Records what an earlier `up` decided, from one of the project's workloads or claims.
+    pub fn observe(&mut self, object: &Value) {
+        let (metadata, template) = (&object["metadata"], &object["spec"]["template"]);
+        if object["spec"]["accessModes"].is_array() {
+            self.claims.insert(text(&metadata["name"]).to_owned());
+        }
+        let parse = |json: &Value| serde_json::from_str::<Value>(text(json)).unwrap_or_default();
+        let image_ids = parse(&template["metadata"]["annotations"][IMAGE_IDS]);
+        for (container, service) in entries(&parse(&metadata["annotations"][SERVICES])) {
+            if let Some(id) = image_ids[container].as_str() {
+                self.image_ids.insert(text(service).to_owned(), id.to_owned());
+            }
+            if let Some(node) = metadata["annotations"][PINNED].as_str() {
+                self.pinned.insert(text(service).to_owned(), node.to_owned());
+                self.host_mounts.insert(text(service).to_owned(), host_mounts(&template["spec"], container));
+            }
+        }
+    }
+
+    /// Whether the node `name` exists, or the nodes are not known.
+    pub fn may_have_node(&self, name: &str) -> bool {
+        self.nodes.is_empty() || self.nodes.iter().any(|node| node.name == name)
+    }
+}
+
+fn host_mounts(pod: &Value, container: &str) -> BTreeMap<String, String> {
+    let mut paths = BTreeMap::new();
+    let container = items(&pod["containers"]).iter().find(|candidate| candidate["name"] == container);
+    for mount in container.map_or(&[][..], |container| items(&container["volumeMounts"])) {
+        let volume = items(&pod["volumes"]).iter().find(|volume| volume["name"] == mount["name"]);
+        if let Some(path) = volume.and_then(|volume| volume["hostPath"]["path"].as_str()) {
+            paths.insert(text(&mount["mountPath"]).to_owned(), path.to_owned());
+        }
+    }
+    paths
+}
+
+/// A node of the cluster.
+#[derive(Clone, Debug, Default)]
+pub struct Node {
+    /// The Node's name.
+    pub name: String,
+    /// The addresses in its status.
+    pub addresses: Vec<IpAddr>,
+    /// Whether it is ready, schedulable and without a `NoSchedule` taint.
+    pub schedulable: bool,
+}

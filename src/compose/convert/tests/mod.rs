@@ -1,0 +1,6 @@
+//! Tests that load Compose files and look at their objects.
+
+mod containers;
+mod fixture;
+mod storage;
+mod workloads;

@@ -78,6 +78,9 @@ def service(random: Random, name: str, extra: list[str], tags: bool = False) -> 
     # Compose forgets the label files of a service that only the command line enables.
     if name == "tool":
         values.pop("label_file", None)
+    # In a chain of three, Compose loses a pair that restores the value of the first.
+    if name == "root":
+        values = {key: value for key, value in values.items() if key not in ("environment", "labels", "sysctls")}
     for key, choices in (("ports", PORTS), ("volumes", MOUNTS)):
         values[key] = "[" + ", ".join(random.sample(choices, random.randint(0, 3))) + "]"
     for key, value in values.items():

@@ -55,7 +55,7 @@ pub fn apply_names(project: &mut Project, options: &Options) -> Result<(), Error
     let off = entries(services).map(|(name, _)| name.clone()).filter(|name| !chosen.contains(name)).collect();
     disable(project, off);
     each(&mut project.model, "services.*", &mut |service| {
-        retain(service, "depends_on", &|name, _| chosen.contains(name))
+        retain(service, "depends_on", &|name, _| chosen.contains(name));
     });
     Ok(())
 }

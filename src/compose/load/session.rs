@@ -19,6 +19,8 @@ const MAX_TEXT_BYTES: usize = 64 << 20;
 pub const MAX_DEPTH: usize = 64;
 /// The cost of opening a file, in values. It bounds files that include each other many times.
 const FILE_COST: usize = 50;
+/// The memory of even the smallest mapping. It bounds an alias bomb that is made of them.
+const MAPPING_BYTES: usize = 1024;
 
 /// Variables by name.
 pub type Variables = BTreeMap<String, String>;
@@ -54,7 +56,7 @@ impl<'a> Session<'a> {
         self.bytes += bytes;
         let limit = match (self.values > MAX_VALUES, self.bytes > MAX_TEXT_BYTES) {
             (true, _) => format!("{MAX_VALUES} values"),
-            (_, true) => format!("{} MiB of text", MAX_TEXT_BYTES >> 20),
+            (_, true) => format!("{} MiB", MAX_TEXT_BYTES >> 20),
             _ => return Ok(()),
         };
         Err(Error::new(at.clone(), format!("with its aliases and variables expanded, the project has over {limit}")))
@@ -70,6 +72,7 @@ impl<'a> Session<'a> {
         check_depth(at, depth, "values")?;
         self.spend(at, 1, node.as_str().map_or(0, str::len))?;
         if let Data::Map(entries) = &node.data {
+            self.spend(at, 0, MAPPING_BYTES)?;
             for (key, value) in entries {
                 self.spend(at, 0, key.len())?;
                 self.measure(at, value, depth + 1)?;

@@ -119,8 +119,8 @@ fn env_files_have_quotes_comments_and_variables() {
 
 #[test]
 fn an_alias_may_be_a_key_and_an_empty_profile_is_active() {
-    let a = service("x-name: &name A\nprofiles: ['${UNSET:-}']\nenvironment:\n  *name: b");
-    assert_eq!(a["environment"], json!({"A": "b"}));
+    let a = service("x-name: &name A\nprofiles: ['${UNSET:-}']\nenvironment:\n  *name: b\nlabels:\n  c: d\n  *name: e");
+    assert_eq!([&a["environment"]["A"], &a["labels"]["A"]], ["b", "e"]);
 }
 
 #[test]

@@ -27,6 +27,7 @@ pub fn read(
 ) -> Result<(), Error> {
     let bytes = session.read(named_at, path)?;
     let text = String::from_utf8_lossy(&encoding::without_mark(&bytes)).into_owned();
+    let text = if text.contains('\n') { text } else { text.replace('\r', "\n") };
     let mut cursor = Cursor { rest: &text, at: Position { line: 1, ..session.place(path) } };
     while cursor.skip_comments() {
         let at = cursor.at.clone();

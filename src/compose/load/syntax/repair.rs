@@ -13,7 +13,7 @@ pub fn first_error(text: &mut String) -> bool {
         // `"it\'s"`
         ErrorKind::UnknownQuotedScalarEscape => without_escaped_apostrophes(rest),
         // `*name: value`
-        ErrorKind::UnknownAnchor => match rest.split_whitespace().next().and_then(|word| word.strip_suffix(':')) {
+        _ if rest.starts_with('*') => match rest.split_whitespace().next().and_then(|word| word.strip_suffix(':')) {
             Some(alias) => (alias.len(), format!("{alias} ")),
             None => return false,
         },

@@ -77,7 +77,7 @@ impl<'a> Reader<'a, '_> {
         let (tag, keeps_type) = meaning_of(event.tag());
         let data = match event {
             Event::Alias { anchor_id, .. } => return self.alias(*anchor_id, &at, depth).map(Some),
-            Event::Scalar { value, .. } if event.tag().and_then(|tag| tag.core_suffix()) == Some("binary") => {
+            Event::Scalar { value, .. } if event.tag().is_some_and(|tag| tag.suffix() == "binary") => {
                 let bytes = STANDARD.decode(value.replace(char::is_whitespace, ""));
                 let text = bytes.ok().and_then(|bytes| String::from_utf8(bytes).ok());
                 Data::Text(text.ok_or_else(|| Error::new(at.clone(), "the `!!binary` value is not text in base64"))?)

@@ -71,6 +71,8 @@ pub(super) struct AddressRequest {
     pub ports: Vec<Listen>,
     /// The specific address requested, if any.
     pub requested: Option<String>,
+    /// Whether the request stays on the nodes' own addresses although there is a pool.
+    pub stays_on_nodes: bool,
     /// The allocation currently in the object's status.
     pub current: Option<Allocation>,
     /// Sharing key. Requests with the same key share an address if their ports differ.
@@ -127,7 +129,8 @@ impl<'a> Allocator<'a> {
 
     fn reusable(&self, request: &AddressRequest) -> Option<Allocation> {
         let is_right = match request.current? {
-            Allocation::Nodes => self.pool.0.is_empty() && request.requested.is_none(),
+            Allocation::Nodes => self.is_for_nodes(request) && request.requested.is_none(),
+            Allocation::Lan(_) if request.stays_on_nodes && request.requested.is_none() => false,
             Allocation::Lan(has) => {
                 self.is_usable(has) && request.requested.as_ref().is_none_or(|requested| requested.parse() == Ok(has))
             }
@@ -144,7 +147,7 @@ impl<'a> Allocator<'a> {
                 _ => Err(format!("the address {requested:?} is neither a node address nor within --lan-addresses")),
             };
         }
-        if self.pool.0.is_empty() {
+        if self.is_for_nodes(request) {
             return self.fits(request, Allocation::Nodes);
         }
         let shared = self
@@ -162,6 +165,10 @@ impl<'a> Allocator<'a> {
             .chain(free)
             .find_map(|allocation| self.fits(request, allocation).ok());
         found.ok_or_else(|| "all addresses in --lan-addresses are taken".to_owned())
+    }
+
+    fn is_for_nodes(&self, request: &AddressRequest) -> bool {
+        self.pool.0.is_empty() || request.stays_on_nodes
     }
 
     fn is_node(&self, address: Ipv4Addr) -> bool {

@@ -92,6 +92,8 @@ pub enum Answer {
     Unknown,
     /// The name is outside the cluster and must be forwarded upstream.
     Forward,
+    /// The name is outside the cluster, and the client must ask another server (REFUSED).
+    Refused,
 }
 
 /// Answers a question within the cluster domain `domain`, or a reverse lookup of a cluster address.

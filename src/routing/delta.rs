@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::http::GatewayConfig;
 use super::listen::Listen;
 use super::machine::Machine;
+use super::networks::Networks;
 use super::policy::Policy;
 use super::routes::{Backends, Name, Routes};
 use super::writers::{Generations, Writers};
@@ -25,6 +26,8 @@ pub struct Delta {
     machine: Option<Arc<Machine>>,
     writers: Option<Arc<Writers>>,
     generations: Option<Arc<Generations>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    networks: Option<Arc<Networks>>,
 }
 
 impl Delta {
@@ -39,6 +42,7 @@ impl Delta {
             machine: if_changed(&old.machine, &new.machine),
             writers: if_changed(&old.writers, &new.writers),
             generations: if_changed(&old.generations, &new.generations),
+            networks: if_changed(&old.networks, &new.networks),
         }
     }
 
@@ -53,6 +57,7 @@ impl Delta {
             machine: self.machine.unwrap_or(old.machine),
             writers: self.writers.unwrap_or(old.writers),
             generations: self.generations.unwrap_or(old.generations),
+            networks: self.networks.unwrap_or(old.networks),
         }
     }
 }

@@ -13,6 +13,7 @@
 //! the [`reader`] tracked changes:
 //!
 //! - [`http`]: Ingresses and the Gateway API. [`policy`]: NetworkPolicies. [`machine`]: host ports and LAN addresses.
+//! - [`networks`]: names by network, and ClusterIPs that forward every port.
 //! - [`status`] (leader only): load balancer [`addresses`], statuses and scale-to-zero ([`sleep`]).
 //! - [`standby`]: pods whose agent is unreachable. [`writers`] and [`fence`]: fencing of pods whose volume has failed
 //!   over.
@@ -39,9 +40,11 @@ pub mod http;
 pub mod kube_dns;
 pub mod lan;
 mod listen;
+pub mod lookup;
 pub mod machine;
 pub mod members;
 mod mirror;
+pub mod networks;
 mod pod_address;
 pub mod policy;
 mod project;

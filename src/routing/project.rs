@@ -23,6 +23,9 @@ const AFFINITY_SECONDS: u32 = 10_800;
 /// Service annotation that passes client addresses to its pods with the PROXY protocol.
 const PROXY_PROTOCOL: &str = "skein.dev/proxy-protocol";
 
+/// Annotation of a Service with `publishNotReadyAddresses`: unready pods get traffic only while no other is ready.
+const PREFER_READY: &str = "skein.dev/prefer-ready";
+
 /// One Service's contribution to the routes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ServiceRoutes {
@@ -204,6 +207,11 @@ impl View<'_> {
                 }
             }
         }
+        let annotations = self.service.metadata.annotations.as_ref();
+        if annotations.and_then(|all| all.get(PREFER_READY)).is_some_and(|value| value == "true") {
+            let best = all().filter(|(e, _)| is_ready(e)).map(|(e, _)| unfitness(e)).min();
+            return collect(&|e| is_ready(e) && Some(unfitness(e)) == best);
+        }
         let ready = collect(&is_ready);
         if ready.is_empty() { collect(&serves_terminating) } else { ready }
     }
@@ -328,6 +336,12 @@ fn slice_port(slice: &EndpointSlice, name: &str, wanted: Protocol) -> Option<u16
 /// Returns whether an endpoint is ready. Unset counts as ready, per `EndpointConditions`.
 fn is_ready(endpoint: &SliceEndpoint) -> bool {
     endpoint.conditions.as_ref().and_then(|c| c.ready).unwrap_or(true)
+}
+
+/// Returns whether an endpoint is terminating, and whether it fails its readiness probe.
+fn unfitness(endpoint: &SliceEndpoint) -> (bool, bool) {
+    let conditions = endpoint.conditions.clone().unwrap_or_default();
+    (conditions.terminating == Some(true), conditions.serving == Some(false))
 }
 
 fn serves_terminating(endpoint: &SliceEndpoint) -> bool {

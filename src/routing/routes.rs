@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::http::GatewayConfig;
 use super::machine::Machine;
+use super::networks::Networks;
 use super::policy::Policy;
 use super::writers::{Generations, Writers};
 
@@ -35,6 +36,8 @@ pub struct Routes {
     pub writers: Arc<Writers>,
     /// The generations of the volumes that have moved, for fencing.
     pub generations: Arc<Generations>,
+    /// The names by network, and the ClusterIPs that forward every port.
+    pub networks: Arc<Networks>,
 }
 
 impl Routes {

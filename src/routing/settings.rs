@@ -40,17 +40,20 @@ pub enum Setting {
     DefaultCertificate,
     /// Whether the gateway compresses responses: `on` or `off`.
     Compression,
+    /// Whether nodes fetch the images of pods that they would take over: `on` or `off`.
+    ImagePrefetch,
 }
 
 impl Setting {
     /// All settings.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::LanAddresses,
         Self::Acme,
         Self::CloudProvider,
         Self::TrustedProxies,
         Self::DefaultCertificate,
         Self::Compression,
+        Self::ImagePrefetch,
     ];
     /// The settings that are also flags of `agent up`.
     const FLAGS: [Self; 3] = [Self::LanAddresses, Self::Acme, Self::CloudProvider];
@@ -64,6 +67,7 @@ impl Setting {
             Self::TrustedProxies => "skein.dev/trusted-proxies",
             Self::DefaultCertificate => "skein.dev/default-certificate",
             Self::Compression => "skein.dev/compression",
+            Self::ImagePrefetch => "skein.dev/image-prefetch",
         }
     }
 
@@ -89,8 +93,9 @@ impl Setting {
             Self::DefaultCertificate if is_secret_name(value) => Ok(value),
             Self::DefaultCertificate => Err("expected the NAMESPACE/NAME of a Secret"),
             Self::Compression if matches!(value, "on" | "true" | "gzip") => Ok("on"),
-            Self::Compression if matches!(value, "off" | "false") => Ok("off"),
-            Self::Compression => Err("expected on or off"),
+            Self::ImagePrefetch if matches!(value, "on" | "true") => Ok("on"),
+            Self::Compression | Self::ImagePrefetch if matches!(value, "off" | "false") => Ok("off"),
+            Self::Compression | Self::ImagePrefetch => Err("expected on or off"),
         };
         checked.map(str::to_owned).map_err(invalid)
     }

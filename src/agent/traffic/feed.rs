@@ -19,6 +19,7 @@ use skein_object::kinds;
 use skein_routing::delta::Delta;
 use skein_routing::http::GatewayConfig;
 use skein_routing::machine::Machine;
+use skein_routing::networks::Networks;
 use skein_routing::policy::Policy;
 use skein_routing::standby::Standby;
 use skein_routing::writers::{self, Generations, Writers};
@@ -45,6 +46,7 @@ pub struct RouteFeed {
     machine: Derived<Machine>,
     writers: Derived<Writers>,
     generations: Derived<Generations>,
+    networks: Derived<Networks>,
     routing: routing::Config,
     /// The nodes to which the data path has a tunnel connection.
     connected: watch::Sender<BTreeSet<String>>,
@@ -58,7 +60,7 @@ pub struct RouteFeed {
 impl RouteFeed {
     pub fn new(handle: Handle, members: watch::Receiver<Arc<Directory>>, config: &Config, own_pods: Ipv4Net) -> Self {
         let (node, dns) = (config.node_name.clone(), config.dns_address());
-        let (machine_node, own) = (node.clone(), node.clone());
+        let (machine_node, networks_node, own) = (node.clone(), node.clone(), node.clone());
         let routing =
             routing::Config { node: node.clone(), cluster_domain: DOMAIN.into(), service_range: config.services };
         Self {
@@ -67,6 +69,7 @@ impl RouteFeed {
             machine: derive_value(&handle, move |reader| Machine::of(reader, &machine_node)),
             writers: derive_value(&handle, move |reader| Writers::of(reader, &own)),
             generations: derive_value(&handle, writers::generations),
+            networks: derive_value(&handle, move |reader| Networks::of(reader, &networks_node)),
             routing,
             connected: watch::Sender::default(),
             fenced: watch::Sender::default(),
@@ -121,6 +124,7 @@ impl RouteFeed {
         let (mut web, mut policy, mut machine) =
             (self.web.value.clone(), self.policy.value.clone(), self.machine.value.clone());
         let (mut writers, mut generations) = (self.writers.value.clone(), self.generations.value.clone());
+        let mut networks = self.networks.value.clone();
         let (mut trust_states, mut connected) = (self.handle.trust_states(), self.connected.subscribe());
         let (mut sent, mut known, mut trusted) = (None, Arc::default(), BTreeSet::new());
         let mut standby = Standby::new(self.routing.clone());
@@ -139,16 +143,17 @@ impl RouteFeed {
             }
             let (of_services, view) = (Arc::unwrap_or_clone(latest(&mut services)), self.handle.snapshot());
             let slices = view.last_change(&kinds::ENDPOINT_SLICE);
-            if let (Some(web), Some(policy), Some(machine), Some(writers), Some(generations)) = (
+            if let (Some(web), Some(policy), Some(machine), Some(writers), Some(generations), Some(networks)) = (
                 latest(&mut web),
                 latest(&mut policy),
                 latest(&mut machine),
                 latest(&mut writers),
                 latest(&mut generations),
+                latest(&mut networks),
             ) {
                 // A data path that cannot be fenced must not receive traffic without its agent.
                 let usable = latest(&mut connected).intersection(&machine.fencing_peers).cloned().collect();
-                let mut routes = Routes { web, policy, machine, writers, generations, ..of_services };
+                let mut routes = Routes { web, policy, machine, writers, generations, networks, ..of_services };
                 standby.apply(&mut routes, &view, &usable);
                 let delta = Delta::between(sent.as_ref().unwrap_or(&Routes::default()), &routes);
                 if sent.replace(routes).is_none() || delta != Delta::default() {
@@ -170,6 +175,7 @@ impl RouteFeed {
                     Ok(()) = machine.changed() => break,
                     Ok(()) = writers.changed() => break,
                     Ok(()) = generations.changed() => break,
+                    Ok(()) = networks.changed() => break,
                     Ok(()) = connected.changed() => break,
                     Some(_) = new_slices, if standby.is_active() => break,
                     _ = flush_requested.changed() => break,
@@ -209,6 +215,7 @@ impl Traffic for RouteFeed {
         let now = Some(self.handle.snapshot().revision());
         let settled = async move {
             self.policy.seen.clone().wait_for(|seen| *seen >= now).await.ok();
+            self.networks.seen.clone().wait_for(|seen| *seen >= now).await.ok();
             // The pod may reuse the address of a fenced one.
             self.writers.seen.clone().wait_for(|seen| *seen >= now).await.ok();
             self.flush_requested.send_modify(|flush_id| *flush_id += 1);

@@ -127,7 +127,7 @@ impl Process {
             dns::Config { domain: self.setup.domain.clone(), ..dns::Config::default() },
             routes.clone(),
         );
-        self.tasks.spawn(names.run(udp, tcp, self.retired.clone()));
+        self.tasks.spawn(names.with_firewall(proxy.has_firewall()).run(udp, tcp, self.retired.clone()));
         let reporter = self.session.reporter.clone();
         tokio::spawn(proxy.demand().map(move |services| reporter.send(Report::Demand(services))).collect::<()>());
         let (fencer, name) = (Arc::clone(&host_resources.fencer), self.setup.proxy.node.clone());

@@ -4,7 +4,8 @@ use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, Query, Res
 use hickory_proto::rr::rdata::{A, CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use skein_routing::answer::{Data, Kind, Record as ClusterRecord, TTL, answer};
+use skein_routing::answer::{Data, Kind, Record as ClusterRecord, TTL};
+use skein_routing::lookup::{Asker, answer_for};
 use skein_routing::{Answer, Question, Routes};
 
 /// Maximum UDP response size, whatever the client advertises. It avoids fragmentation on any network (DNS flag day
@@ -39,7 +40,7 @@ pub(super) struct Reply {
 }
 
 /// Decides how to handle a packet. `stream` is `true` if it arrived over TCP.
-pub(super) fn decide(routes: &Routes, domain: &str, packet: &[u8], stream: bool) -> Outcome {
+pub(super) fn decide(routes: &Routes, domain: &str, packet: &[u8], stream: bool, asker: Asker) -> Outcome {
     let query = match Message::from_vec(packet) {
         Ok(message) if message.metadata.message_type == MessageType::Query => message,
         Ok(_) => return Outcome::Ignore,
@@ -59,7 +60,8 @@ pub(super) fn decide(routes: &Routes, domain: &str, packet: &[u8], stream: bool)
     let question = query.queries[0].clone();
     let parsed = Question { name: question.name().to_ascii(), kind: kind(question.query_type()) };
     let zone = Zone { domain, question: &question };
-    let filled = match answer(routes, domain, &parsed) {
+    let filled = match answer_for(routes, domain, &parsed, asker) {
+        Answer::Refused => return Outcome::Send(Box::new(reply.failed(ResponseCode::Refused))),
         Answer::Forward => return Outcome::Forward { question, refusal: Box::new(reply) },
         Answer::Found { records, additional } => zone.add(&mut reply.message, &records, &additional),
         Answer::Empty => zone.add_soa(&mut reply.message, ResponseCode::NoError),

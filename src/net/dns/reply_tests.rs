@@ -11,6 +11,7 @@ use super::*;
 const DOMAIN: &str = "cluster.local";
 const WEB: &str = "web.shop.svc.cluster.local.";
 const CROWD: &str = "crowd.shop.svc.cluster.local.";
+const HOST: Asker = Asker { address: Ipv4Addr::LOCALHOST, has_firewall: true };
 
 fn routes() -> Routes {
     let crowd = (0..200).map(|i| Ipv4Addr::new(10, 240, 0, i)).collect();
@@ -40,7 +41,7 @@ fn with_payload(mut message: Message, payload: u16) -> Message {
 }
 
 fn ask(message: &Message) -> Outcome {
-    decide(&routes(), DOMAIN, &message.to_vec().expect("encoding succeeds"), false)
+    decide(&routes(), DOMAIN, &message.to_vec().expect("encoding succeeds"), false, HOST)
 }
 
 fn sent(outcome: Outcome) -> (Message, usize) {
@@ -91,7 +92,7 @@ fn answer_is_truncated_to_client_limit() {
     ];
     for (query, stream, limit, truncated) in table {
         let packet = query.to_vec().expect("encoding succeeds");
-        let (answer, length) = sent(decide(&routes(), DOMAIN, &packet, stream));
+        let (answer, length) = sent(decide(&routes(), DOMAIN, &packet, stream, HOST));
         assert!(length <= limit, "{length} > {limit}");
         assert_eq!(answer.metadata.truncation, truncated);
         assert_eq!(answer.edns.is_some(), query.edns.is_some(), "EDNS is answered with EDNS");
@@ -172,7 +173,7 @@ fn non_queries_are_ignored_and_garbage_gets_formerr() {
     let packet = query(WEB, RecordType::A).to_vec().expect("encoding succeeds");
     let mut ignored = 0;
     for length in 0..packet.len() {
-        match decide(&routes(), DOMAIN, &packet[..length], false) {
+        match decide(&routes(), DOMAIN, &packet[..length], false, HOST) {
             Outcome::Ignore => ignored += 1,
             outcome => assert_eq!(sent(outcome).0.metadata.response_code, ResponseCode::FormErr),
         }
@@ -183,12 +184,12 @@ fn non_queries_are_ignored_and_garbage_gets_formerr() {
 proptest::proptest! {
     #[test]
     fn arbitrary_packets_do_not_panic(packet in proptest::collection::vec(proptest::prelude::any::<u8>(), 0..64), at in 0..40usize) {
-        decide(&routes(), DOMAIN, &packet, false);
+        decide(&routes(), DOMAIN, &packet, false, HOST);
         let mut query = query(WEB, RecordType::A).to_vec().expect("encoding succeeds");
         for (byte, noise) in query.iter_mut().skip(at).zip(&packet) {
             *byte ^= noise;
         }
-        if let Outcome::Send(reply) = decide(&routes(), DOMAIN, &query, false) {
+        if let Outcome::Send(reply) = decide(&routes(), DOMAIN, &query, false, HOST) {
             reply.encode();
         }
     }

@@ -2,6 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use hickory_proto::op::{Query, ResponseCode};
@@ -13,6 +14,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use skein_routing::Routes;
+use skein_routing::lookup::Asker;
 
 use super::cache::ResponseCache;
 use super::reply::{Outcome, Reply, decide};
@@ -59,12 +61,18 @@ impl Default for Config {
 pub struct Server {
     config: Config,
     routes: watch::Receiver<Arc<Routes>>,
+    has_firewall: Arc<AtomicBool>,
 }
 
 impl Server {
     /// Creates a server that answers each query from the current `routes`.
     pub fn new(config: Config, routes: watch::Receiver<Arc<Routes>>) -> Self {
-        Self { config, routes }
+        Self { config, routes, has_firewall: Arc::default() }
+    }
+
+    /// Makes names on networks resolve to ClusterIPs while `has_firewall` is set. Otherwise they resolve to pods.
+    pub fn with_firewall(self, has_firewall: Arc<AtomicBool>) -> Self {
+        Self { has_firewall, ..self }
     }
 
     /// Serves both sockets until `shutdown`, and returns once they are closed.
@@ -72,7 +80,8 @@ impl Server {
         let own = udp.local_addr().map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
         let Config { upstreams, upstream_timeout, forwards, .. } = self.config.clone();
         let forwarder = Forwarder::new(upstreams, own, upstream_timeout, forwards);
-        let worker = Arc::new(Worker { config: self.config, routes: self.routes, forwarder });
+        let Self { config, routes, has_firewall } = self;
+        let worker = Arc::new(Worker { config, routes, has_firewall, forwarder });
         tokio::join!(serve_udp(&worker, udp, &shutdown), serve_tcp(&worker, tcp, &shutdown));
     }
 }
@@ -93,15 +102,20 @@ async fn serve_udp(worker: &Arc<Worker>, socket: UdpSocket, shutdown: &Cancellat
             continue;
         };
         let packet = &buffer[..length];
-        let known = cache.find(&worker.routes.borrow(), packet);
+        let (routes, asker) = (worker.routes(), worker.asker(client));
+        // A pod on networks gets answers of its own.
+        let is_shared = !routes.networks.clients.contains_key(&asker.address);
+        let known = is_shared.then(|| cache.find(&routes, packet)).flatten();
         if known.is_some() {
             send(&socket, client, known).await;
             continue;
         }
-        match worker.decide(packet, false) {
+        match decide(&routes, &worker.config.domain, packet, false, asker) {
             Outcome::Ignore => {}
             Outcome::Send(reply) => {
-                send(&socket, client, reply.encode().inspect(|answer| cache.insert(packet, answer))).await;
+                let answer = reply.encode();
+                answer.iter().filter(|_| is_shared).for_each(|answer| cache.insert(packet, answer));
+                send(&socket, client, answer).await;
             }
             outcome => {
                 let Some(fair_permit) = limiter.take(client.ip(), worker.config.forwards) else {
@@ -149,7 +163,7 @@ async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &Cance
         let worker = Arc::clone(worker);
         clients.spawn(async move {
             // An error only means that the client disconnected or was idle.
-            let _ = worker.serve_connection(stream).await;
+            let _ = worker.serve_connection(stream, client).await;
             drop((fair_permit, permit));
         });
     }
@@ -159,13 +173,18 @@ async fn serve_tcp(worker: &Arc<Worker>, listener: TcpListener, shutdown: &Cance
 struct Worker {
     config: Config,
     routes: watch::Receiver<Arc<Routes>>,
+    has_firewall: Arc<AtomicBool>,
     forwarder: Forwarder,
 }
 
 impl Worker {
-    fn decide(&self, packet: &[u8], stream: bool) -> Outcome {
-        let routes = Arc::clone(&self.routes.borrow());
-        decide(&routes, &self.config.domain, packet, stream)
+    fn routes(&self) -> Arc<Routes> {
+        Arc::clone(&self.routes.borrow())
+    }
+
+    fn asker(&self, client: SocketAddr) -> Asker {
+        let address = if let IpAddr::V4(address) = client.ip() { address } else { Ipv4Addr::UNSPECIFIED };
+        Asker { address, has_firewall: self.has_firewall.load(Ordering::Relaxed) }
     }
 
     /// Carries out `outcome` and returns the encoded response.
@@ -185,13 +204,13 @@ impl Worker {
     }
 
     /// Answers one TCP client's queries in sequence (RFC 7766).
-    async fn serve_connection(&self, mut stream: TcpStream) -> std::io::Result<()> {
+    async fn serve_connection(&self, mut stream: TcpStream, client: SocketAddr) -> std::io::Result<()> {
         stream.set_nodelay(true)?;
         loop {
             let length = timeout(self.config.idle, stream.read_u16()).await??;
             let mut packet = vec![0; usize::from(length)];
             timeout(self.config.idle, stream.read_exact(&mut packet)).await??;
-            let outcome = self.decide(&packet, true);
+            let outcome = decide(&self.routes(), &self.config.domain, &packet, true, self.asker(client));
             let Some(answer) = self.finish(outcome, &packet, true).await else { return Ok(()) };
             let Ok(length) = u16::try_from(answer.len()) else { return Ok(()) };
             let framed = [&length.to_be_bytes(), answer.as_slice()].concat();

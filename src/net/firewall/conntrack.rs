@@ -1,7 +1,7 @@
 //! Deletes stale UDP conntrack entries whose destination no rule leads to any more. A client that keeps sending keeps
 //! its entry alive and would talk to a deleted pod forever.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddrV4, UdpSocket};
 
@@ -15,18 +15,20 @@ use rtnetlink::sys::{SocketAddr, protocols::NETLINK_NETFILTER};
 use tokio_util::task::AbortOnDropHandle;
 
 use skein_base::transport::Protocol;
-use skein_routing::routes::Listen;
 
-use super::table::DnatTarget;
+use super::table::Rules;
 
-type DnatRules = BTreeMap<Listen, DnatTarget>;
-
-pub(super) async fn delete_stale(before: &DnatRules, now: &DnatRules) {
+pub(super) async fn delete_stale(before: &Rules, now: &Rules) {
+    let (old_pods, new_pods, before, now) = (&before.all_ports, &now.all_ports, &before.dnat, &now.dnat);
     let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let changed =
         all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));
     let changed: Vec<_> = changed.map(|listen| (listen.parts().1, now.get(listen))).collect();
     let is_stale = |destination: SocketAddrV4, reply_source: SocketAddrV4| {
+        let pods = new_pods.get(destination.ip());
+        if pods != old_pods.get(destination.ip()) {
+            return pods.is_none_or(|pods| !pods.contains(reply_source.ip()));
+        }
         changed.iter().any(|(at, target)| {
             let is_own = || {
                 at.ip().is_unspecified()
@@ -37,7 +39,7 @@ pub(super) async fn delete_stale(before: &DnatRules, now: &DnatRules) {
                 && (*at == destination || is_own())
         })
     };
-    if !changed.is_empty()
+    if (!changed.is_empty() || old_pods != new_pods)
         && let Err(error) = delete_matching(is_stale).await
     {
         tracing::warn!(%error, "failed to delete stale conntrack entries; UDP flows may still go to deleted pods");

@@ -68,7 +68,7 @@ impl Firewall {
         }
         if outcome.is_ok() {
             let before = before.filter(|(_, last)| last.is_ok()).map(|(rules, _)| rules).unwrap_or_default();
-            conntrack::delete_stale(&before.dnat, &rules.dnat).await;
+            conntrack::delete_stale(&before, &rules).await;
         }
         self.last = Some((rules, outcome.clone()));
         outcome

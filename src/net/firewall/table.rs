@@ -41,6 +41,8 @@ pub struct Config {
 pub struct Rules {
     /// Listeners whose traffic the kernel forwards.
     pub dnat: BTreeMap<Listen, DnatTarget>,
+    /// The pods behind each ClusterIP that forwards every port. These take precedence over listeners.
+    pub all_ports: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
     /// Addresses of load balancers.
     pub lan: Vec<Ipv4Addr>,
     /// Addresses of all nodes.
@@ -89,6 +91,7 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
             .enumerate()
             .map(|(n, (listen, target))| chain(&format!("place{n}"), dnat_rules(*listen, target))),
     );
+    parts.extend(all_port_targets(config, rules).map(|(address, pods)| all_ports_chain(*address, pods)));
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
     parts.extend(policy_chains(config, rules));
     parts.extend(fence(config, rules));
@@ -108,7 +111,8 @@ fn set<T: ToString>(items: impl IntoIterator<Item = T>) -> Option<String> {
 fn snat_rules(Config { bridge, link, tunnel, pods, own_pods, services, .. }: &Config, rules: &Rules) -> Vec<String> {
     let (stand_ins, first) =
         (format!("{}/{}", stand_in(pods.network()), pods.prefix_len().max(8)), pods.network().octets()[0]);
-    let ends: BTreeSet<_> = rules.dnat.values().flat_map(|target| &target.to).map(SocketAddrV4::ip).collect();
+    let mut ends: BTreeSet<_> = rules.dnat.values().flat_map(|target| &target.to).map(SocketAddrV4::ip).collect();
+    ends.extend(rules.all_ports.values().flatten().filter(|pod| own_pods.contains(*pod)));
     // Hairpin traffic: without masquerading, a pod sent to itself would reply from the wrong address.
     let hairpin =
         set(ends.iter().map(|pod| format!("{pod} . {pod}"))).map(|set| format!("ip saddr . ip daddr {set} masquerade"));
@@ -139,6 +143,8 @@ fn listener_dispatch_rules(config: &Config, rules: &Rules) -> impl Iterator<Item
     let lines = [
         // The kernel cannot forward loopback traffic to pods, so the proxy handles it.
         Some("ip daddr 127.0.0.0/8 return".into()),
+        set(all_port_targets(config, rules).map(|(address, _)| format!("{address} : goto all-{address}")))
+            .map(|map| format!("ip daddr vmap {map}")),
         set(by_address.values()).map(|map| format!("ip daddr . meta l4proto . th dport vmap {map}")),
         set(any).map(|map| format!("meta nfproto ipv4 fib daddr type local meta l4proto . th dport vmap {map}")),
         set(&rules.lan).map(|lan| format!("ip daddr {lan} icmp type echo-request dnat ip to {}", config.proxy)),
@@ -146,6 +152,21 @@ fn listener_dispatch_rules(config: &Config, rules: &Rules) -> impl Iterator<Item
         set(&rules.lan).map(|lan| format!("ip daddr {lan} meta l4proto {{ tcp, udp }} dnat ip to {}:1", config.proxy)),
     ];
     lines.into_iter().flatten()
+}
+
+/// Lists the ClusterIPs that forward every port. One without pods is left to the proxy's namespace, which refuses.
+fn all_port_targets<'a>(config: &Config, rules: &'a Rules) -> impl Iterator<Item = (&'a Ipv4Addr, &'a Vec<Ipv4Addr>)> {
+    let (services, dns) = (config.services, config.dns);
+    let all = rules.all_ports.iter();
+    all.filter(move |(address, pods)| !pods.is_empty() && services.contains(*address) && **address != dns)
+}
+
+fn all_ports_chain(address: Ipv4Addr, pods: &[Ipv4Addr]) -> String {
+    let rule = |(n, pod): (usize, &Ipv4Addr)| match pods.len() - n {
+        1 => format!("dnat ip to {pod}"),
+        left => format!("numgen random mod {left} 0 dnat ip to {pod}"),
+    };
+    chain(&format!("all-{address}"), pods.iter().enumerate().map(rule))
 }
 
 fn dnat_rules(listen: Listen, target: &DnatTarget) -> impl Iterator<Item = String> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddrV4};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::Stream;
@@ -62,6 +62,7 @@ pub struct Proxy {
     firewall: Option<Firewall>,
     blocker: ServiceBlocker,
     has_stand_ins: bool,
+    has_firewall: Arc<AtomicBool>,
     open: BTreeMap<Listen, OpenListener>,
     /// Ports that failed to open, with the attempt count and the error.
     failing: BTreeMap<Listen, (u32, String)>,
@@ -95,6 +96,7 @@ impl Proxy {
             firewall: None,
             blocker: ServiceBlocker::default(),
             has_stand_ins: false,
+            has_firewall: Arc::default(),
             open: BTreeMap::new(),
             failing: BTreeMap::new(),
             applied: watch::Sender::default(),
@@ -110,7 +112,13 @@ impl Proxy {
             shared_fd.inspect_err(|error| tracing::warn!(%error, "failed to route stand-in addresses; pods will not see the calling pod's address")).is_ok();
         // Clients arrive before the table is written. Until then the predecessor's table applies.
         self.shared.access.use_stand_ins.store(has_stand_ins, Ordering::Relaxed);
+        self.has_firewall.store(true, Ordering::Relaxed);
         Self { firewall: Some(firewall), sockets, has_stand_ins, ..self }
+    }
+
+    /// Returns a flag that is set while the firewall's table is in force.
+    pub fn has_firewall(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.has_firewall)
     }
 
     /// Makes the firewall block the pods in `fenced`. Returns the set that it has actually blocked.
@@ -233,9 +241,10 @@ impl Proxy {
         let Some(firewall) = &mut self.firewall else { return Ok(()) };
         // Leave remote pods out, or the table would be rewritten whenever one starts.
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.local_only()));
-        let nodes = routes.machine.addresses.clone();
-        let outcome =
-            firewall.apply(Rules { dnat, lan, nodes, policy, blocked_services, fenced: fenced.clone() }).await;
+        let (nodes, all_ports) = (routes.machine.addresses.clone(), routes.networks.forwards.clone());
+        let rules = Rules { dnat, all_ports, lan, nodes, policy, blocked_services, fenced: fenced.clone() };
+        let outcome = firewall.apply(rules).await;
+        self.has_firewall.store(outcome.is_ok(), Ordering::Relaxed);
         if outcome.is_ok() && *self.blocked.borrow() != fenced {
             self.blocked.send_replace(fenced);
         }

@@ -19,6 +19,8 @@ use super::{StatusPlan, reachable_addresses};
 
 /// The `loadBalancerClass` of the built-in load balancer.
 const CLASS: &str = "skein.dev/lan";
+/// Service annotation that keeps it on the nodes' own addresses although the cluster has a LAN range.
+const NODE_ADDRESSES: &str = "skein.dev/node-addresses";
 /// Accepted annotation prefixes: Skein's own and MetalLB's, which most bare-metal manifests use.
 const PREFIXES: [&str; 3] = ["skein.dev", "metallb.io", "metallb.universe.tf"];
 
@@ -65,6 +67,7 @@ pub fn request_of(owner: String, namespace: &str, service: &Value) -> AddressReq
             .map(str::trim)
             .filter(|a| !a.is_empty())
             .map(str::to_owned),
+        stays_on_nodes: annotations[NODE_ADDRESSES] == "true",
         current: match reason(service) {
             Some(ON_NODES) => Some(Allocation::Nodes),
             _ => text(&ingress_points(service)[0]["ip"]).parse().ok().map(Allocation::Lan),

@@ -46,6 +46,15 @@ fn addresses_are_kept_shared_and_reassigned() {
 }
 
 #[test]
+fn node_addresses_are_used_despite_a_pool() {
+    let mut published = balancer("p", 80, "");
+    published["metadata"]["annotations"] = json!({"skein.dev/node-addresses": "true"});
+    let mut view = view([node(1, json!({LAN_ADDRESSES: "192.0.2.9"})), published, balancer("q", 80, "")]);
+    settle(&mut view, 0);
+    assert_eq!(["p", "q"].map(|name| ingress_ip(&view, name)), ["192.0.2.1", "192.0.2.9"]);
+}
+
+#[test]
 fn foreign_load_balancers_are_ignored() {
     for (annotations, plain) in [(json!({}), "192.0.2.1"), (json!({CLOUD_PROVIDER: "external"}), "")] {
         let mut has = balancer("has", 1, "");

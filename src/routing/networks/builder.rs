@@ -1,0 +1,152 @@
+//! Computes [`Networks`] from Services, pods and Namespaces.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use skein_object::{Selector, kinds};
+use skein_state::store::{Entry, NODE_UNREACHABLE};
+
+use crate::pod_address::PodRanges;
+use crate::reader::{Object, Reader, items, mentions, text};
+
+use super::table::{Client, NameHolder, Networks};
+
+/// Service label: its ClusterIP forwards every port and protocol to its pods.
+pub const ALL_PORTS: &str = "skein.dev/all-ports";
+/// Annotation of such a Service: a JSON object with a list of DNS names for each network.
+pub const NAMES: &str = "skein.dev/names";
+/// Pod annotation: a JSON object with `links`, from alias to name, and `forward`, a boolean.
+pub const DNS_OPTIONS: &str = "skein.dev/dns";
+/// Prefix of the pod and Namespace labels that name a network.
+pub const NETWORK_PREFIX: &str = "network.skein.dev/";
+
+impl Networks {
+    /// Computes the networks for `node`.
+    pub fn of(reader: &Reader, node: &str) -> Self {
+        let services = reader.labelled(&kinds::SERVICE, ALL_PORTS);
+        let mut builder = Builder { reader, ranges: PodRanges::default(), networks: Self::default() };
+        if !services.is_empty() {
+            reader.pods_on(node).iter().for_each(|pod| builder.add_client(pod));
+            services.iter().for_each(|service| builder.add_service(service));
+        }
+        builder.networks
+    }
+}
+
+struct Builder<'a> {
+    reader: &'a Reader<'a>,
+    ranges: PodRanges,
+    networks: Networks,
+}
+
+/// The fitness of a pod for new connections, best first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Ready,
+    Unready,
+    Unreachable,
+    Terminating,
+}
+
+#[derive(Deserialize)]
+struct PartialPod {
+    status: PartialStatus,
+}
+
+#[derive(Deserialize)]
+struct PartialStatus {
+    #[serde(rename = "podIP")]
+    pod: Ipv4Addr,
+    #[serde(rename = "hostIP")]
+    host: Option<Ipv4Addr>,
+    #[serde(default)]
+    conditions: Value,
+}
+
+impl Builder<'_> {
+    fn add_client(&mut self, pod: &Entry) {
+        let namespace = &pod.key.namespace;
+        let named = pod.labels.keys().filter_map(|label| label.strip_prefix(NETWORK_PREFIX));
+        let networks: Vec<_> = named.filter(|network| self.admits(namespace, network)).map(str::to_owned).collect();
+        let options = if mentions(pod, DNS_OPTIONS) { json_annotation(&pod.value(), DNS_OPTIONS) } else { Value::Null };
+        if networks.is_empty() && options.is_null() {
+            return;
+        }
+        let Some((_, address)) = self.endpoint(pod) else { return };
+        let links = options["links"].as_object().into_iter().flatten();
+        let client = Client {
+            namespace: namespace.clone(),
+            networks,
+            services: Vec::new(),
+            links: links.map(|(alias, name)| (normalized(alias), normalized(text(name)))).collect(),
+            refuses_external: options["forward"] == false,
+        };
+        self.networks.clients.insert(address, client);
+    }
+
+    fn add_service(&mut self, service: &Object) {
+        let Ok(address) = text(&service.spec()["clusterIP"]).parse() else { return };
+        // After a partition two Services may have one address. The older keeps it.
+        if service.entry.labels.get(ALL_PORTS).is_none_or(|value| value != "true")
+            || self.networks.forwards.contains_key(&address)
+        {
+            return;
+        }
+        let pods = self.endpoints(service);
+        for (_, pod) in &pods {
+            self.networks.clients.entry(*pod).and_modify(|client| client.services.push(address));
+        }
+        let best = pods.iter().map(|(rank, _)| *rank).min();
+        let fittest = pods.iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, pod)| *pod);
+        self.networks.forwards.insert(address, fittest.collect());
+        let namespace = service.namespace();
+        for (network, names) in json_annotation(&service.value, NAMES).as_object().into_iter().flatten() {
+            if self.admits(namespace, network) {
+                let holder = NameHolder { namespace: namespace.to_owned(), network: network.clone(), address };
+                for name in items(names) {
+                    self.networks.names.entry(normalized(text(name))).or_default().push(holder.clone());
+                }
+            }
+        }
+    }
+
+    fn endpoints(&mut self, service: &Object) -> Vec<(Rank, Ipv4Addr)> {
+        let labels = BTreeMap::<String, String>::deserialize(&service.spec()["selector"]).unwrap_or_default();
+        if labels.is_empty() {
+            return Vec::new();
+        }
+        let selector = Selector::of_labels(&labels);
+        let pods = self.reader.any(&kinds::POD).selected(&kinds::POD, Some(service.namespace()), &selector);
+        pods.into_iter().filter_map(|pod| self.endpoint(pod)).collect()
+    }
+
+    /// Returns `None` if the pod has no address of its own. Every port of a node must not be opened this way.
+    fn endpoint(&mut self, entry: &Entry) -> Option<(Rank, Ipv4Addr)> {
+        let PartialStatus { pod, host, conditions } = entry.typed::<PartialPod>()?.status;
+        let node = self.reader.get(&kinds::NODE, "", entry.node.as_ref()?)?;
+        let has_ended = matches!(entry.phase.as_deref(), Some("Succeeded" | "Failed"));
+        let rank = match items(&conditions).find(|condition| condition["type"] == "Ready") {
+            _ if entry.terminating => Rank::Terminating,
+            Some(ready) if ready["status"] == "True" => Rank::Ready,
+            Some(ready) if ready["reason"] == NODE_UNREACHABLE => Rank::Unreachable,
+            _ => Rank::Unready,
+        };
+        (!has_ended && host != Some(pod) && self.ranges.allow(Some(node), pod)).then_some((rank, pod))
+    }
+
+    fn admits(&self, namespace: &str, network: &str) -> bool {
+        let namespace = self.reader.get(&kinds::NAMESPACE, "", namespace);
+        namespace.is_some_and(|namespace| namespace.labels.contains_key(&format!("{NETWORK_PREFIX}{network}")))
+    }
+}
+
+fn json_annotation(object: &Value, name: &str) -> Value {
+    serde_json::from_str(text(&object["metadata"]["annotations"][name])).unwrap_or_default()
+}
+
+fn normalized(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}

@@ -1,0 +1,99 @@
+//! The networks that a service is on.
+
+use serde_json::Value;
+
+use crate::convert::names::{MAX_LABEL_BYTES, dns_label, with_digest};
+use crate::convert::value::{entries, text};
+use crate::project::Project;
+
+/// Prefix of the pod and Namespace labels that name a network.
+const LABEL_PREFIX: &str = "network.skein.dev/";
+/// Docker's default network, which all projects share.
+const BRIDGE: &str = "bridge";
+
+/// The meaning of a service's `network_mode` and `networks`.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Attachment<'a> {
+    /// The node's own network.
+    Host,
+    /// No network.
+    None,
+    /// The network of another container. A service that owns its pod has none, as it could bypass a VPN otherwise.
+    Shared,
+    /// Named networks.
+    Networks(Vec<Network<'a>>),
+}
+
+/// One network of a service.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Network<'a> {
+    /// The name that Docker would give it, made fit for a label.
+    pub name: String,
+    /// Whether it has no way out.
+    pub is_internal: bool,
+    /// The service's settings for it.
+    pub settings: &'a Value,
+}
+
+impl<'a> Attachment<'a> {
+    /// Reads the service `spec`.
+    pub fn of(project: &Project, spec: &'a Value) -> Self {
+        let plain = |name: &str| Network { name: label_name(name), is_internal: false, settings: &Value::Null };
+        match text(&spec["network_mode"]) {
+            "" => Self::of_networks(project, &spec["networks"]),
+            "host" => Self::Host,
+            "none" => Self::None,
+            "default" => Self::Networks(vec![plain(BRIDGE)]),
+            mode if mode.contains(':') => Self::Shared,
+            name => Self::Networks(vec![plain(name)]),
+        }
+    }
+
+    fn of_networks(project: &Project, listed: &'a Value) -> Self {
+        let mut listed = entries(listed);
+        if listed.is_empty() {
+            listed.push(("default", &Value::Null));
+        }
+        let mut networks: Vec<Network<'a>> = Vec::new();
+        for (key, settings) in listed {
+            let definition = &project.model["networks"][key];
+            let name = definition["name"].as_str().map_or_else(|| format!("{}_{key}", project.name), str::to_owned);
+            match (name.as_str(), text(&definition["driver"])) {
+                ("host", _) | (_, "host") => return Self::Host,
+                ("none", _) | (_, "none" | "null") => {}
+                _ => {
+                    let is_internal = definition["internal"] == true || definition["internal"] == "true";
+                    networks.push(Network { name: label_name(&name), is_internal, settings });
+                }
+            }
+        }
+        if networks.is_empty() { Self::None } else { Self::Networks(networks) }
+    }
+
+    /// Returns the named networks.
+    pub fn networks(&self) -> &[Network<'a>] {
+        if let Self::Networks(networks) = self { networks } else { &[] }
+    }
+
+    /// Returns whether one of the named networks leads out of the cluster.
+    pub fn has_way_out(&self) -> bool {
+        self.networks().iter().any(|network| !network.is_internal)
+    }
+}
+
+impl Network<'_> {
+    /// Returns the label of the pods and Namespaces on this network.
+    pub fn label(&self) -> String {
+        format!("{LABEL_PREFIX}{}", self.name)
+    }
+}
+
+/// Returns `name` if a label can have it, or else a similar name with its digest.
+fn label_name(name: &str) -> String {
+    let is_end = |c: char| c.is_ascii_alphanumeric();
+    let is_plain = name.chars().all(|c| is_end(c) || "-_.".contains(c));
+    if is_plain && name.len() <= MAX_LABEL_BYTES && name.starts_with(is_end) && name.ends_with(is_end) {
+        return name.to_owned();
+    }
+    with_digest(&dns_label(name, MAX_LABEL_BYTES), name, MAX_LABEL_BYTES)
+}

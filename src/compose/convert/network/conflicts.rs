@@ -1,0 +1,127 @@
+//! Finds a published port that something else already has.
+
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
+
+use serde_json::Value;
+
+use super::attachment::Attachment;
+use super::host_ports::node_with;
+use super::ports;
+use super::services::NODE_ADDRESSES;
+use crate::convert::names::{self, MANAGED_BY, MANAGER, PROJECT, SERVICE};
+use crate::convert::target::Target;
+use crate::convert::value::{entries, items, text};
+use crate::diagnostic::Error;
+use crate::project::Project;
+
+/// Checks that the ports which `project` publishes are free.
+///
+/// `existing` holds the Services and pods of all namespaces, each with its `kind`. If it also has the Namespaces,
+/// another project is called by its exact name. The project's own objects do not count.
+///
+/// # Errors
+/// Names the first port that is taken, its line, and the project or object that has it.
+pub fn check_ports(project: &Project, target: &Target, existing: &[Value]) -> Result<(), Error> {
+    let mut taken = Bindings::of_cluster(&names::namespace(&project.name), existing);
+    for (service, spec) in entries(&project.model["services"]) {
+        let attachment = Attachment::of(project, spec);
+        if !attachment.has_way_out() && attachment != Attachment::Shared {
+            continue;
+        }
+        for port in ports::of_service(project, service, spec)? {
+            let Some(number) = port.published else { continue };
+            let node = port.address.and_then(|address| node_with(target, address));
+            let ours = Binding { address: port.address, node, owner: Owner::Service(service) };
+            let others = taken.0.entry((port.protocol == "UDP", number.into())).or_default();
+            if let Some(other) = others.iter().find(|other| other.overlaps(&ours)) {
+                let (protocol, owner) = (port.protocol.to_ascii_lowercase(), other.owner.describe(existing));
+                let message = format!("service {service:?}: port {number}/{protocol} is already published by {owner}");
+                return Err(Error::new(port.position(project), message));
+            }
+            others.push(ours);
+        }
+    }
+    Ok(())
+}
+
+/// The users of each port, by whether it is UDP and by its number.
+struct Bindings<'a>(BTreeMap<(bool, u64), Vec<Binding<'a>>>);
+
+struct Binding<'a> {
+    /// `None` for all addresses.
+    address: Option<Ipv4Addr>,
+    /// `None` for all nodes, or one that is not known yet.
+    node: Option<&'a str>,
+    owner: Owner<'a>,
+}
+
+enum Owner<'a> {
+    Service(&'a str),
+    Object(&'a Value),
+}
+
+impl<'a> Bindings<'a> {
+    fn of_cluster(namespace: &str, existing: &'a [Value]) -> Self {
+        let mut all = Self(BTreeMap::new());
+        for object in existing {
+            let metadata = &object["metadata"];
+            let is_own = metadata["namespace"] == namespace && metadata["labels"][MANAGED_BY] == MANAGER;
+            let has_ended = matches!(text(&object["status"]["phase"]), "Succeeded" | "Failed");
+            if !is_own && !has_ended && metadata["deletionTimestamp"].is_null() {
+                all.add_service(object);
+                all.add_pod(object);
+            }
+        }
+        all
+    }
+
+    fn add_service(&mut self, service: &'a Value) {
+        let is_on_nodes = service["metadata"]["annotations"][NODE_ADDRESSES] == "true"
+            || items(&service["status"]["conditions"]).iter().any(|condition| condition["reason"] == "NodeAddresses");
+        for port in items(&service["spec"]["ports"]) {
+            self.add(service, port, "nodePort", "");
+            if is_on_nodes && service["spec"]["type"] == "LoadBalancer" {
+                self.add(service, port, "port", "");
+            }
+            items(&service["spec"]["externalIPs"]).iter().for_each(|ip| self.add(service, port, "port", text(ip)));
+        }
+    }
+
+    fn add_pod(&mut self, pod: &'a Value) {
+        for container in ["initContainers", "containers"].iter().flat_map(|list| items(&pod["spec"][list])) {
+            items(&container["ports"]).iter().for_each(|port| self.add(pod, port, "hostPort", text(&port["hostIP"])));
+        }
+    }
+
+    fn add(&mut self, object: &'a Value, port: &Value, field: &str, address: &str) {
+        let Some(number) = port[field].as_u64().filter(|_| port["protocol"] != "SCTP") else { return };
+        let address = address.parse().ok().filter(|address: &Ipv4Addr| !address.is_unspecified());
+        let binding = Binding { address, node: object["spec"]["nodeName"].as_str(), owner: Owner::Object(object) };
+        self.0.entry((port["protocol"] == "UDP", number)).or_default().push(binding);
+    }
+}
+
+impl Binding<'_> {
+    fn overlaps(&self, other: &Self) -> bool {
+        let differ = self.address.zip(other.address).is_some_and(|(ours, theirs)| ours != theirs)
+            || self.node.zip(other.node).is_some_and(|(ours, theirs)| ours != theirs);
+        !differ
+    }
+}
+
+impl Owner<'_> {
+    fn describe(&self, existing: &[Value]) -> String {
+        let object = match self {
+            Self::Service(name) => return format!("service {name:?} of this project"),
+            Self::Object(object) => object,
+        };
+        let (metadata, namespace) = (&object["metadata"], text(&object["metadata"]["namespace"]));
+        let Some(service) = metadata["labels"][SERVICE].as_str() else {
+            return format!("{} {namespace}/{}", text(&object["kind"]), text(&metadata["name"]));
+        };
+        let found = existing.iter().find(|it| it["kind"] == "Namespace" && it["metadata"]["name"] == namespace);
+        let project = found.and_then(|found| found["metadata"]["annotations"][PROJECT].as_str());
+        format!("service {service:?} of project {:?}", project.unwrap_or(namespace))
+    }
+}

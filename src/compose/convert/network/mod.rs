@@ -1,0 +1,92 @@
+//! Networks, names and published ports.
+//!
+//! | Compose | objects |
+//! |---|---|
+//! | a network | a label on the pods and on the Namespace, and a NetworkPolicy for each service |
+//! | a name | a headless Service, and an entry on a Service whose ClusterIP forwards every port |
+//! | a published port | a LoadBalancer Service on the nodes' addresses, or with a host address a `hostPort` |
+
+mod attachment;
+mod conflicts;
+mod host_ports;
+mod policy;
+mod ports;
+mod resolver;
+mod services;
+mod unsupported;
+
+use serde_json::Value;
+
+use super::context::{Context, Pod};
+use super::names::{MAX_LABEL_BYTES, Names};
+use super::value::text;
+use crate::diagnostic::Error;
+use attachment::Attachment;
+
+pub use conflicts::check_ports;
+
+/// Puts the Namespace on the project's networks. Disabled services count, since they may still run.
+///
+/// # Errors
+/// Fails if the project publishes a port twice, or too many.
+pub fn namespace(cx: &mut Context<'_>, namespace: &mut Value) -> Result<(), Error> {
+    for spec in cx.services.iter().map(|service| service.spec).chain(cx.project.disabled.values()) {
+        for network in Attachment::of(cx.project, spec).networks() {
+            namespace["metadata"]["labels"][network.label()] = "true".into();
+        }
+    }
+    unsupported::report(cx);
+    check_ports(cx.project, cx.target, &[])
+}
+
+/// Gives a pod its networks, its resolver settings and its host ports.
+///
+/// # Errors
+/// Fails if no node has the host addresses of its ports.
+pub fn pod<'a>(cx: &mut Context<'a>, pod: &mut Pod<'a>) -> Result<(), Error> {
+    let attachment = Attachment::of(cx.project, pod.owner.spec);
+    for network in attachment.networks() {
+        pod.labels.insert(network.label(), "true".into());
+    }
+    if attachment == Attachment::Host {
+        pod.spec["hostNetwork"] = true.into();
+        pod.preferred_node.clone_from(&cx.target.local_node);
+    }
+    resolver::configure(cx, pod, &attachment);
+    host_ports::add(cx, pod)
+}
+
+/// Adds the Services and NetworkPolicies. `gateway_ports` has, for each of [`Context::services`], the ports that the
+/// gateway must reach.
+///
+/// # Errors
+/// Fails if a port is not valid.
+pub fn objects(cx: &mut Context<'_>, gateway_ports: &[Vec<u16>]) -> Result<(), Error> {
+    let mut taken = Names::default();
+    let existing = cx.objects.iter().filter(|object| object["kind"] == "Service");
+    let labels = cx.services.iter().map(|service| service.label.as_str());
+    for name in labels.chain(existing.map(|object| text(&object["metadata"]["name"]))) {
+        taken.take(name, name, MAX_LABEL_BYTES);
+    }
+    let mut groups = vec![(Vec::new(), Vec::new()); cx.services.len()];
+    for (index, service) in cx.services.iter().enumerate() {
+        groups[service.owner].0.push(service);
+        groups[service.owner].1.extend(gateway_ports.get(index).into_iter().flatten());
+    }
+    for (members, _) in groups.iter().filter(|(members, _)| !members.is_empty()) {
+        services::add_headless(cx, members, &mut taken);
+    }
+    for (owner, (members, gateway_ports)) in cx.services.iter().zip(&groups) {
+        let attachment = Attachment::of(cx.project, owner.spec);
+        if !members.is_empty() && attachment != Attachment::Host {
+            let ports = ports::of_pod(cx.project, owner, members)?;
+            services::add_names(cx, members, &attachment, &mut taken);
+            services::add_published(cx, owner, &ports, &mut taken);
+            policy::add(cx, owner, &attachment, &ports, gateway_ports);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

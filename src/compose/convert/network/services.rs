@@ -1,0 +1,150 @@
+//! The Services that carry a service's names and its published ports.
+
+use serde_json::{Map, Value, json};
+
+use super::attachment::Attachment;
+use super::ports::{self, Port};
+use crate::convert::context::{Context, Service};
+use crate::convert::names::{MAX_LABEL_BYTES, Names, is_service_name};
+use crate::convert::value::{integer, items, text};
+
+/// Service annotation that keeps a load balancer on the nodes' own addresses.
+pub(super) const NODE_ADDRESSES: &str = "skein.dev/node-addresses";
+/// Service annotation: unready pods get traffic only while no other is ready.
+const PREFER_READY: &str = "skein.dev/prefer-ready";
+/// Service label: its ClusterIP forwards every port.
+const ALL_PORTS: &str = "skein.dev/all-ports";
+/// Annotation of such a Service: its names by network.
+const NAMES: &str = "skein.dev/names";
+/// Maximum number of replicas that get a name such as `shop-web-2`.
+const MAX_NUMBERED_NAMES: i64 = 16;
+
+/// Adds a headless Service for each name of a pod's `members` that a Service can have. These work on any Kubernetes.
+pub(super) fn add_headless(cx: &mut Context<'_>, members: &[&Service<'_>], taken: &mut Names) {
+    let attachment = Attachment::of(cx.project, cx.owner(members[0]).spec);
+    if attachment.networks().is_empty() {
+        return;
+    }
+    let aliases = attachment.networks().iter().flat_map(|network| items(&network.settings["aliases"]));
+    let further = members.iter().map(|member| &member.spec["container_name"]).chain(aliases);
+    let mut names: Vec<String> = members.iter().map(|member| member.label.clone()).collect();
+    for name in further.map(|name| text(name).to_ascii_lowercase()).filter(|name| is_service_name(name)) {
+        if !names.contains(&name) && taken.take(&name, &name, MAX_LABEL_BYTES) == name {
+            names.push(name);
+        }
+    }
+    for name in names {
+        let mut service = service(cx, members[0], &name);
+        service["spec"]["clusterIP"] = "None".into();
+        cx.objects.push(service);
+    }
+}
+
+/// Adds the Service whose address all names of a pod's `members` resolve to.
+pub(super) fn add_names(
+    cx: &mut Context<'_>,
+    members: &[&Service<'_>],
+    attachment: &Attachment<'_>,
+    taken: &mut Names,
+) {
+    let (common, mut by_network) = (common_names(cx, members), Map::new());
+    for network in attachment.networks() {
+        let aliases = items(&network.settings["aliases"]).iter().map(|alias| text(alias).to_ascii_lowercase());
+        let known = by_network.get(&network.name).map_or(&[][..], items).iter().map(|name| text(name).to_owned());
+        let mut names: Vec<String> = common.iter().cloned().chain(aliases).chain(known).collect();
+        names.retain(|name| !name.is_empty());
+        names.sort_unstable();
+        names.dedup();
+        by_network.insert(network.name.clone(), names.into());
+    }
+    if by_network.is_empty() {
+        return;
+    }
+    let mut service = further_service(cx, members[0], "names", taken);
+    service["metadata"]["labels"][ALL_PORTS] = "true".into();
+    service["metadata"]["annotations"][NAMES] = Value::Object(by_network).to_string().into();
+    // A Service with a ClusterIP must list a port.
+    service["spec"]["ports"] = json!([{ "name": "discard", "port": 9, "protocol": "TCP" }]);
+    cx.objects.push(service);
+}
+
+/// Returns the names that Docker resolves on every network: those of the service, its containers and its host.
+fn common_names(cx: &Context<'_>, members: &[&Service<'_>]) -> Vec<String> {
+    let mut names = Vec::new();
+    for Service { name, spec, .. } in members {
+        let (hostname, domain) = (text(&spec["hostname"]), text(&spec["domainname"]));
+        names.extend([name, hostname, text(&spec["container_name"])].map(str::to_owned));
+        if !hostname.is_empty() && !domain.is_empty() {
+            names.push(format!("{hostname}.{domain}"));
+        }
+        if text(&spec["container_name"]).is_empty() {
+            let written = || integer(&spec["scale"]).or_else(|| integer(&spec["deploy"]["replicas"]));
+            let replicas = cx.target.scale.get(*name).map(|count| i64::from(*count)).or_else(written).unwrap_or(1);
+            names.extend((1..=replicas.min(MAX_NUMBERED_NAMES)).map(|n| format!("{}-{name}-{n}", cx.project.name)));
+        }
+    }
+    names.iter_mut().for_each(|name| name.make_ascii_lowercase());
+    names
+}
+
+/// Adds the Services for the ports that are not a `hostPort`.
+pub(super) fn add_published(cx: &mut Context<'_>, owner: &Service<'_>, ports: &[Port<'_>], taken: &mut Names) {
+    let everywhere = ports.iter().filter(|port| port.address.is_none());
+    if let Some(mut service) = with_ports(cx, owner, "published", everywhere.clone(), true, taken) {
+        service["metadata"]["annotations"][NODE_ADDRESSES] = "true".into();
+        service["spec"]["type"] = "LoadBalancer".into();
+        service["spec"]["allocateLoadBalancerNodePorts"] = false.into();
+        cx.objects.push(service);
+    }
+    if let Some(mut service) = with_ports(cx, owner, "random", everywhere, false, taken) {
+        service["spec"]["type"] = "NodePort".into();
+        cx.objects.push(service);
+    }
+    let mut further = ports::split_bound(ports).1;
+    further.retain(|port| !port.is_private());
+    while let Some(address) = further.first().and_then(|port| port.address) {
+        let on_address = further.iter().filter(|port| port.address == Some(address));
+        if let Some(mut service) = with_ports(cx, owner, &address.to_string(), on_address, true, taken) {
+            service["spec"]["externalIPs"] = json!([address.to_string()]);
+            cx.objects.push(service);
+        }
+        further.retain(|port| port.address != Some(address));
+    }
+}
+
+/// Returns a Service with those of `ports` that have a host's port, or else with those that have none.
+fn with_ports<'a>(
+    cx: &Context<'_>,
+    owner: &Service<'_>,
+    suffix: &str,
+    ports: impl Iterator<Item = &'a Port<'a>>,
+    has_number: bool,
+    taken: &mut Names,
+) -> Option<Value> {
+    let mut entries = Vec::new();
+    for port in ports.filter(|port| port.published.is_some() == has_number) {
+        let number = port.published.unwrap_or(port.target);
+        let name = format!("{}-{number}", port.protocol.to_ascii_lowercase());
+        if !entries.iter().any(|known: &Value| known["name"] == name) {
+            entries.push(json!({ "name": name, "port": number, "targetPort": port.target, "protocol": port.protocol }));
+        }
+    }
+    (!entries.is_empty()).then(|| {
+        let mut service = further_service(cx, owner, suffix, taken);
+        service["metadata"]["annotations"][PREFER_READY] = "true".into();
+        service["spec"]["ports"] = entries.into();
+        service
+    })
+}
+
+fn further_service(cx: &Context<'_>, of: &Service<'_>, suffix: &str, taken: &mut Names) -> Value {
+    let name = format!("{}-{suffix}", cx.owner(of).label);
+    service(cx, of, &taken.take(&name, &name, MAX_LABEL_BYTES))
+}
+
+/// Returns a Service for the pods of `of`. As in Docker, a failing health check does not hide them.
+fn service(cx: &Context<'_>, of: &Service<'_>, name: &str) -> Value {
+    let mut service = cx.object("v1", "Service", name, Some(of));
+    service["spec"] = json!({ "selector": cx.selector(of), "publishNotReadyAddresses": true });
+    service
+}

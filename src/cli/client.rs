@@ -1,19 +1,29 @@
 //! A minimal client for the API.
 
 use std::future::Future;
-use std::sync::Arc;
-use std::time::Duration;
+use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, anyhow, bail};
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
-use hyper::{Method, StatusCode};
+use futures_util::{Stream, TryStreamExt as _};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http1::SendRequest;
+use hyper::http::request::Builder;
+use hyper::upgrade::Upgraded;
+use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::handshake::client::generate_key;
+use tokio_tungstenite::tungstenite::protocol::Role;
 use url::{Position, Url};
 
 use skein_insight::text::printable;
@@ -22,6 +32,24 @@ use super::client_config::ClientConfig;
 
 /// Timeout for API requests.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Timeout for opening a connection, with its TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The longest that a connection may be idle and still be used again. It is far below any server's idle timeout.
+const MAX_IDLE: Duration = Duration::from_secs(2);
+
+/// The media type of JSON.
+pub const JSON: &str = "application/json";
+
+/// The media type of a server-side apply.
+pub const APPLY_PATCH: &str = "application/apply-patch+yaml";
+
+/// The body of a request.
+pub type Body = UnsyncBoxBody<Bytes, io::Error>;
+
+/// A connection that was upgraded to the WebSocket protocol.
+pub type WebSocket = WebSocketStream<TokioIo<Upgraded>>;
 
 /// An API client that authenticates as the kubeconfig's user.
 pub struct Client {
@@ -35,6 +63,8 @@ pub struct Client {
     server_name: ServerName<'static>,
     headers: Vec<(&'static str, String)>,
     connector: TlsConnector,
+    /// The connections between requests, each with the time of its last use.
+    idle: Mutex<Vec<(SendRequest<Body>, Instant)>>,
 }
 
 impl Client {
@@ -58,7 +88,7 @@ impl Client {
         let url = url.ok_or_else(|| anyhow!("the kubeconfig's server {server:?} is not an https:// URL"))?;
         let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let server_name = ServerName::try_from(server_name.unwrap_or_else(|| host.clone()))?;
-        Ok(Self { server, namespace, host, url, server_name, headers, connector })
+        Ok(Self { server, namespace, host, url, server_name, headers, connector, idle: Mutex::default() })
     }
 
     /// Sends a JSON document, unless it is null, to one of Skein's own paths and returns the response.
@@ -68,19 +98,20 @@ impl Client {
     pub async fn send(&self, method: Method, path: &str, document: &Value) -> anyhow::Result<Value> {
         let body = if document.is_null() { Vec::new() } else { serde_json::to_vec(document)? };
         let (status, body) = self.request(method, path, body.into()).await?;
-        let response = serde_json::from_slice::<Value>(&body);
-        if status.is_success() {
-            return Ok(response?);
-        }
-        let response = response.unwrap_or_default();
+        if status.is_success() { Ok(serde_json::from_slice(&body)?) } else { Err(self.refusal(status, &body)) }
+    }
+
+    /// Turns a response that is not a success into an error with the server's message.
+    pub fn refusal(&self, status: StatusCode, body: &[u8]) -> anyhow::Error {
+        let response: Value = serde_json::from_slice(body).unwrap_or_default();
         let message = printable(&text(&response["message"]));
         match status {
-            StatusCode::UNAUTHORIZED => bail!("{} does not accept the kubeconfig's credentials", self.server),
+            StatusCode::UNAUTHORIZED => anyhow!("{} does not accept the kubeconfig's credentials", self.server),
             StatusCode::NOT_FOUND if message.is_empty() || message.starts_with("the server could not find") => {
-                bail!("{} does not support this command: it needs a newer Skein", self.server)
+                anyhow!("{} does not support this command: it needs a newer Skein", self.server)
             }
-            _ if message.is_empty() => bail!("{} returned {status}", self.server),
-            _ => bail!("{message}"),
+            _ if message.is_empty() => anyhow!("{} returned {status}", self.server),
+            _ => anyhow!("{message}"),
         }
     }
 
@@ -118,23 +149,144 @@ impl Client {
         if status.is_success() { Ok(message) } else { bail!("{message}") }
     }
 
+    /// Gets a JSON document, or `None` if it does not exist.
+    ///
+    /// # Errors
+    /// See [`Client::send`].
+    pub async fn find(&self, path: &str) -> anyhow::Result<Option<Value>> {
+        match self.request(Method::GET, path, Bytes::new()).await? {
+            (StatusCode::NOT_FOUND, _) => Ok(None),
+            (status, body) if status.is_success() => Ok(Some(serde_json::from_slice(&body)?)),
+            (status, body) => Err(self.refusal(status, &body)),
+        }
+    }
+
+    /// Sends a request and reads the whole response, whatever its status. The connection is kept for the next request.
+    ///
+    /// # Errors
+    /// Fails if the agent is unreachable.
+    pub async fn raw(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: Bytes,
+    ) -> anyhow::Result<(StatusCode, Bytes)> {
+        let request = self.head(method, path).header("Content-Type", content_type).body(full(body))?;
+        let mut sender = self.connection().await?;
+        let response = sender.send_request(request).await.with_context(|| self.unreachable())?;
+        let status = response.status();
+        let body = response.into_body().collect().await.with_context(|| self.unreachable())?.to_bytes();
+        self.idle.lock().unwrap_or_else(PoisonError::into_inner).push((sender, Instant::now()));
+        Ok((status, body))
+    }
+
+    /// Sends a request whose body may be a stream, and returns a successful response as soon as its head arrives.
+    ///
+    /// # Errors
+    /// See [`Client::send`].
+    pub async fn open(
+        &self,
+        method: Method,
+        path: &str,
+        content_type: &str,
+        body: Body,
+    ) -> anyhow::Result<Response<Incoming>> {
+        let request = self.head(method, path).header("Content-Type", content_type).body(body)?;
+        self.exchange(request, |status| status.is_success()).await
+    }
+
+    /// Opens a WebSocket with a subprotocol.
+    ///
+    /// # Errors
+    /// See [`Client::send`].
+    pub async fn websocket(&self, path: &str, protocol: &str) -> anyhow::Result<WebSocket> {
+        let head = self.head(Method::GET, path).header("Sec-WebSocket-Protocol", protocol);
+        let head = head.header("Sec-WebSocket-Version", "13").header("Sec-WebSocket-Key", generate_key());
+        Ok(WebSocketStream::from_raw_socket(self.switch(head, "websocket").await?, Role::Client, None).await)
+    }
+
+    /// Switches a connection to another protocol.
+    ///
+    /// # Errors
+    /// See [`Client::send`].
+    pub async fn upgrade(&self, method: Method, path: &str, protocol: &str) -> anyhow::Result<TokioIo<Upgraded>> {
+        self.switch(self.head(method, path), protocol).await
+    }
+
+    /// Applies an object server-side as `manager`, taking over the fields of other managers, and returns the result.
+    ///
+    /// # Errors
+    /// See [`Client::send`].
+    pub async fn apply(&self, path: &str, manager: &str, object: &Value) -> anyhow::Result<Value> {
+        let path = format!("{path}?fieldManager={manager}&force=true");
+        let (status, body) = self.raw(Method::PATCH, &path, APPLY_PATCH, serde_json::to_vec(object)?.into()).await?;
+        if status.is_success() { Ok(serde_json::from_slice(&body)?) } else { Err(self.refusal(status, &body)) }
+    }
+
+    async fn switch(&self, head: Builder, protocol: &str) -> anyhow::Result<TokioIo<Upgraded>> {
+        let request = head.header("Connection", "Upgrade").header("Upgrade", protocol).body(full(Bytes::new()))?;
+        let response = self.exchange(request, |status| status == StatusCode::SWITCHING_PROTOCOLS).await?;
+        Ok(TokioIo::new(hyper::upgrade::on(response).await?))
+    }
+
     async fn request(&self, method: Method, path: &str, body: Bytes) -> anyhow::Result<(StatusCode, Bytes)> {
-        let unreachable = || format!("failed to reach the agent at {}", self.server);
-        let address = (self.host.as_str(), self.url.port_or_known_default().unwrap_or_default());
-        let stream = TcpStream::connect(address).await.with_context(unreachable)?;
-        stream.set_nodelay(true)?;
-        let stream = self.connector.connect(self.server_name.clone(), stream).await.with_context(unreachable)?;
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
+        self.raw(method, path, JSON, body).await
+    }
+
+    async fn exchange(
+        &self,
+        request: Request<Body>,
+        is_expected: fn(StatusCode) -> bool,
+    ) -> anyhow::Result<Response<Incoming>> {
+        let response = self.connection().await?.send_request(request).await.with_context(|| self.unreachable())?;
+        match response.status() {
+            status if is_expected(status) => Ok(response),
+            status => Err(self.refusal(status, &response.into_body().collect().await?.to_bytes())),
+        }
+    }
+
+    fn head(&self, method: Method, path: &str) -> Builder {
         let uri = format!("{}{path}", self.url.path().trim_end_matches('/'));
         let host = &self.url[Position::BeforeHost..Position::AfterPort];
-        let request = hyper::Request::builder().method(method).uri(uri).header("Host", host);
-        let request = self.headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
-        let request = request.header("Content-Type", "application/json").body(Full::new(body))?;
-        let response = sender.send_request(request).await.with_context(unreachable)?;
-        let status = response.status();
-        Ok((status, response.into_body().collect().await?.to_bytes()))
+        let request = Request::builder().method(method).uri(uri).header("Host", host);
+        self.headers.iter().fold(request, |request, (name, value)| request.header(*name, value))
     }
+
+    async fn connection(&self) -> anyhow::Result<SendRequest<Body>> {
+        let take_idle = || self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
+        while let Some((mut sender, since)) = take_idle() {
+            if since.elapsed() < MAX_IDLE && sender.ready().await.is_ok() {
+                return Ok(sender);
+            }
+        }
+        let connected = tokio::time::timeout(CONNECT_TIMEOUT, self.connect()).await;
+        connected.unwrap_or_else(|_| Err(anyhow!("timed out"))).with_context(|| self.unreachable())
+    }
+
+    async fn connect(&self) -> anyhow::Result<SendRequest<Body>> {
+        let address = (self.host.as_str(), self.url.port_or_known_default().unwrap_or_default());
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        let stream = self.connector.connect(self.server_name.clone(), stream).await?;
+        let (sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(sender)
+    }
+
+    fn unreachable(&self) -> String {
+        format!("failed to reach the agent at {}", self.server)
+    }
+}
+
+/// Wraps bytes as the body of a request.
+pub fn full(bytes: Bytes) -> Body {
+    Full::new(bytes).map_err(|never| match never {}).boxed_unsync()
+}
+
+/// Wraps a stream as the body of a request. An error in the stream aborts the request.
+pub fn streamed(chunks: impl Stream<Item = io::Result<Bytes>> + Send + 'static) -> Body {
+    StreamBody::new(chunks.map_ok(Frame::data)).boxed_unsync()
 }
 
 fn tls(config: &ClientConfig) -> anyhow::Result<rustls::ClientConfig> {

@@ -1,0 +1,239 @@
+//! Stops, starts and restarts workloads: `stop`, `start`, `restart`, and those steps of `up` and `down`.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+
+use skein_compose::Project;
+use skein_insight::text::string;
+
+use super::args::{Restart, Start, Stop};
+use super::namespace::Namespace;
+use super::objects::{self, POD, STOPPED};
+use super::snapshot::{Poll, Snapshot, is_finished, true_condition};
+use super::wait::{self, Goal};
+use super::{report, source};
+
+/// The annotation whose change replaces a workload's pods, as in `kubectl rollout restart`.
+const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
+
+/// The time that a pod may outlast its grace period.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time after which a pod that is slow to go is checked for being on a lost node.
+const NODE_CHECK_AFTER: Duration = Duration::from_secs(3);
+
+/// The labels that the server adds to the pods of a Job, and that tie them to its UID.
+const JOB_LABELS: [&str; 4] =
+    ["controller-uid", "job-name", "batch.kubernetes.io/controller-uid", "batch.kubernetes.io/job-name"];
+
+/// Runs `stop`.
+pub async fn run_stop(namespace: &Namespace<'_>, project: Option<&Project>, args: &Stop) -> anyhow::Result<()> {
+    let snapshot = Snapshot::read(namespace).await?;
+    stop(namespace, snapshot.workloads_of(&snapshot.select(&args.services, project)?), args.timeout).await
+}
+
+/// Runs `start`.
+pub async fn run_start(namespace: &Namespace<'_>, project: Option<&Project>, args: &Start) -> anyhow::Result<()> {
+    let snapshot = Snapshot::read(namespace).await?;
+    let services = snapshot.select(&args.services, project)?;
+    for workload in start_order(namespace, &snapshot, &services)? {
+        let has_exited = snapshot.containers(workload).iter().any(|container| container.has_exited());
+        if objects::is_stopped(workload) || has_exited {
+            restart(namespace, workload).await?;
+        }
+    }
+    let goals = wait::goals(project, &services, if args.wait.wait { Goal::Healthy } else { Goal::Started });
+    wait::until(namespace, &goals, seconds(args.wait.wait_timeout)).await
+}
+
+/// Runs `restart`.
+pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, args: &Restart) -> anyhow::Result<()> {
+    let snapshot = Snapshot::read(namespace).await?;
+    let mut services = snapshot.select(&args.stop.services, project)?;
+    if let Some(project) = project.filter(|_| !args.no_deps) {
+        source::add_restarting_dependents(project, &mut services);
+    }
+    let workloads = start_order(namespace, &snapshot, &services)?;
+    for workload in &workloads {
+        restart(namespace, workload).await?;
+        report::progress(&format!("{} restarted", objects::title(workload)));
+    }
+    if args.stop.timeout.is_some() {
+        let old = snapshot.pods.iter().filter(|pod| workloads.iter().any(|workload| objects::is_pod_of(pod, workload)));
+        let old: Vec<_> = old.map(|pod| &pod["metadata"]["uid"]).collect();
+        await_removal(namespace, &|pod| old.contains(&&pod["metadata"]["uid"]), args.stop.timeout).await?;
+    }
+    wait::until(namespace, &wait::goals(project, &services, Goal::Started), None).await
+}
+
+/// Converts the value of a flag in which 0 means no limit.
+pub fn seconds(flag: Option<u32>) -> Option<Duration> {
+    flag.filter(|&seconds| seconds > 0).map(|seconds| Duration::from_secs(seconds.into()))
+}
+
+/// Returns the workloads of `services` and the stopped ones that they wait for, dependencies first.
+fn start_order<'a>(
+    namespace: &Namespace<'_>,
+    snapshot: &'a Snapshot,
+    services: &[String],
+) -> anyhow::Result<Vec<&'a Value>> {
+    let mut workloads = snapshot.workloads_of(services);
+    ensure!(!workloads.is_empty(), "project {:?} has nothing to start: run `agent compose up`", namespace.project);
+    let mut next = 0;
+    while let Some(&workload) = workloads.get(next) {
+        for other in snapshot.workloads.iter().filter(|other| objects::is_stopped(other)) {
+            if objects::waits_for(workload, other) && !workloads.contains(&other) {
+                workloads.push(other);
+            }
+        }
+        next += 1;
+    }
+    Ok(objects::stop_order(workloads).into_iter().rev().flatten().collect())
+}
+
+/// Stops workloads, dependents first, and waits until their pods are gone.
+pub async fn stop(namespace: &Namespace<'_>, mut workloads: Vec<&Value>, grace: Option<u32>) -> anyhow::Result<()> {
+    workloads.retain(|workload| !is_finished(workload));
+    for group in objects::stop_order(workloads) {
+        request_stop(namespace, &group).await?;
+        let is_active = |pod: &Value| !matches!(string(&pod["status"]["phase"]), "Succeeded" | "Failed");
+        await_removal(namespace, &|pod| is_active(pod) && is_pod_of_any(pod, &group), grace).await?;
+        group.iter().for_each(|workload| report::progress(&format!("{} stopped", objects::title(workload))));
+    }
+    Ok(())
+}
+
+/// Marks workloads as stopped, which has their controllers delete the pods.
+pub async fn request_stop(namespace: &Namespace<'_>, workloads: &[&Value]) -> anyhow::Result<()> {
+    for workload in workloads.iter().filter(|workload| !objects::is_stopped(workload) && !is_finished(workload)) {
+        let replicas = workload["spec"]["replicas"].as_u64().unwrap_or(1).to_string();
+        let spec = match objects::kind(workload) {
+            "Job" => json!({"suspend": true}),
+            "DaemonSet" => json!({"template": {"spec": {"nodeSelector": {STOPPED: "true"}}}}),
+            _ => json!({"replicas": 0}),
+        };
+        namespace.patch(workload, &json!({"metadata": {"annotations": {STOPPED: replicas}}, "spec": spec})).await?;
+    }
+    Ok(())
+}
+
+/// Deletes workloads, dependents first, and waits until their pods are gone.
+pub async fn remove(namespace: &Namespace<'_>, workloads: Vec<&Value>, grace: Option<u32>) -> anyhow::Result<()> {
+    for group in objects::stop_order(workloads) {
+        try_join_all(group.iter().map(|workload| namespace.delete(workload, None))).await?;
+        await_removal(namespace, &|pod| is_pod_of_any(pod, &group), grace).await?;
+        group.iter().for_each(|workload| report::progress(&format!("{} removed", objects::title(workload))));
+    }
+    Ok(())
+}
+
+fn is_pod_of_any(pod: &Value, workloads: &[&Value]) -> bool {
+    workloads.iter().any(|workload| objects::is_pod_of(pod, workload))
+}
+
+/// Replaces a workload's pods, or starts it if it is stopped. The old pods are gone before the new ones start.
+pub async fn restart(namespace: &Namespace<'_>, workload: &Value) -> anyhow::Result<()> {
+    if objects::kind(workload) == "Job" {
+        return replace(namespace, workload, &fresh_job(workload)).await;
+    }
+    if let Some(replicas) = objects::annotation(workload, STOPPED) {
+        return resume(namespace, workload, Some(replicas.parse().unwrap_or(1))).await;
+    }
+    let annotations = json!({RESTARTED_AT: jiff::Timestamp::now().to_string()});
+    namespace.patch(workload, &json!({"spec": {"template": {"metadata": {"annotations": annotations}}}})).await
+}
+
+/// Undoes [`stop`] for a Deployment or a DaemonSet. Without `replicas`, their number stays as it is.
+pub async fn resume(namespace: &Namespace<'_>, workload: &Value, replicas: Option<u32>) -> anyhow::Result<()> {
+    let mut patch = json!({"metadata": {"annotations": {STOPPED: null}}});
+    if objects::kind(workload) == "DaemonSet" {
+        patch["spec"]["template"]["spec"]["nodeSelector"][STOPPED] = Value::Null;
+    } else if let Some(replicas) = replicas {
+        patch["spec"]["replicas"] = replicas.into();
+    }
+    namespace.patch(workload, &patch).await
+}
+
+/// Deletes an object, waits for its pods to go, and creates its successor.
+pub async fn replace(namespace: &Namespace<'_>, old: &Value, new: &Value) -> anyhow::Result<()> {
+    namespace.delete(old, None).await?;
+    if objects::is_workload(old) {
+        await_removal(namespace, &|pod| objects::is_pod_of(pod, old), None).await?;
+    }
+    await_deletion(namespace, old).await?;
+    namespace.apply(new).await.map(drop)
+}
+
+/// Returns the manifest of a Job that has been read from the server.
+fn fresh_job(job: &Value) -> Value {
+    let mut fresh = json!({"apiVersion": job["apiVersion"], "kind": "Job", "spec": job["spec"]});
+    for field in ["name", "namespace", "labels", "annotations"] {
+        fresh["metadata"][field] = job["metadata"][field].clone();
+    }
+    let mut remove = |pointer: &str, keys: &[&str]| {
+        if let Some(Value::Object(fields)) = fresh.pointer_mut(pointer) {
+            fields.retain(|key, _| !keys.contains(&key.as_str()));
+        }
+    };
+    remove("/metadata/annotations", &[STOPPED]);
+    remove("/spec", &["selector", "suspend"]);
+    remove("/spec/template/metadata/labels", &JOB_LABELS);
+    fresh
+}
+
+/// Waits until a deleted object is gone.
+pub async fn await_deletion(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<()> {
+    let (poll, path) = (Poll::start(), objects::path(object));
+    while namespace.client.find(&path).await?.is_some_and(|it| it["metadata"]["uid"] == object["metadata"]["uid"]) {
+        let title = objects::title(object);
+        ensure!(poll.elapsed() < REMOVAL_TIMEOUT, "{title} is still being deleted after {REMOVAL_TIMEOUT:?}");
+        poll.tick().await;
+    }
+    Ok(())
+}
+
+/// Waits until the selected pods are gone, except those on nodes that are not ready. `grace` shortens their time.
+pub async fn await_removal(
+    namespace: &Namespace<'_>,
+    is_selected: &dyn Fn(&Value) -> bool,
+    grace: Option<u32>,
+) -> anyhow::Result<()> {
+    let poll = Poll::start();
+    loop {
+        let mut pods = namespace.list(&[POD]).await?;
+        pods.retain(is_selected);
+        if pods.is_empty() || (poll.elapsed() > NODE_CHECK_AFTER && are_stranded(namespace, &pods).await?) {
+            return Ok(());
+        }
+        for pod in &pods {
+            let granted = pod["metadata"]["deletionGracePeriodSeconds"].as_u64();
+            if grace.is_some_and(|grace| granted > Some(grace.max(1).into())) {
+                namespace.delete(pod, grace).await?;
+            }
+            if poll.elapsed().saturating_sub(REMOVAL_TIMEOUT).as_secs() > granted.unwrap_or_default() {
+                let title = objects::title(pod);
+                bail!("{title} does not stop; see `agent why {title} -n {}`", namespace.name);
+            }
+        }
+        poll.tick().await;
+    }
+}
+
+/// Whether all of `pods` are deleted and on nodes that cannot confirm it. If so, it warns of each.
+async fn are_stranded(namespace: &Namespace<'_>, pods: &[Value]) -> anyhow::Result<bool> {
+    let mut lost = namespace.list_if_allowed("/api/v1/nodes").await?;
+    lost.retain(|node| true_condition(node, "Ready").is_none());
+    let is_lost = |pod: &Value| lost.iter().any(|node| pod["spec"]["nodeName"] == objects::name(node));
+    let stranded = pods.iter().all(|pod| objects::is_deleting(pod) && is_lost(pod));
+    for pod in pods.iter().filter(|_| stranded) {
+        let node = string(&pod["spec"]["nodeName"]);
+        report::warn(&format!(
+            "{} is on node {node}, which is not ready; it stops when that is back",
+            objects::title(pod)
+        ));
+    }
+    Ok(stranded)
+}

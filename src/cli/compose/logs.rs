@@ -1,0 +1,271 @@
+//! `agent compose logs`, and the logs of an attached `up`.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt as _, StreamExt as _};
+use http_body_util::BodyExt as _;
+use hyper::Method;
+use jiff::Timestamp;
+
+use skein_compose::Project;
+use skein_compose::load::units;
+use skein_insight::text::{printable, string};
+
+use crate::cli::client::{self, JSON};
+
+use super::args::Logs;
+use super::namespace::Namespace;
+use super::snapshot::{Container, Poll, Snapshot, is_finished};
+use super::{objects, report};
+
+/// The longest line that is buffered. A longer one is printed in pieces.
+const MAX_LINE_BYTES: usize = 1 << 20;
+
+/// The time that logs get to arrive after the last container has exited.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The ANSI colours of the prefixes.
+const COLOURS: [u8; 6] = [36, 33, 32, 35, 34, 96];
+
+/// The choice of logs, and their format.
+#[derive(Default)]
+pub struct View {
+    /// The services.
+    pub services: Vec<String>,
+    /// The only replica to show.
+    pub index: Option<usize>,
+    /// Whether lines start with the container's name.
+    pub prefix: bool,
+    /// Whether the prefix is coloured.
+    pub colour: bool,
+    /// Whether lines show their time.
+    pub timestamps: bool,
+    /// The number of earlier lines of each container.
+    pub tail: Option<u64>,
+    /// The time of the first line.
+    pub since: Option<Timestamp>,
+    /// The time after the last line.
+    pub until: Option<Timestamp>,
+    /// The IDs of containers whose earlier lines are not shown.
+    pub skip_past: Vec<String>,
+}
+
+/// The log of one run of a container.
+struct Source {
+    id: String,
+    path: String,
+    prefix: String,
+    is_running: bool,
+}
+
+/// The progress in one log.
+#[derive(Clone, Copy, Default)]
+struct Cursor {
+    /// The time of the last line that was printed.
+    last: Option<Timestamp>,
+    /// Whether the log is being read, or has been read to its end.
+    is_taken: bool,
+}
+
+/// Runs `logs`.
+pub async fn run(
+    namespace: &Namespace<'_>,
+    project: Option<&Project>,
+    args: &Logs,
+    colour: bool,
+) -> anyhow::Result<()> {
+    let snapshot = Snapshot::read(namespace).await?;
+    let view = View {
+        services: snapshot.select(&args.services, project)?,
+        index: args.index,
+        prefix: !args.prefix.no_log_prefix,
+        colour: colour && !args.prefix.no_color,
+        timestamps: args.timestamps,
+        tail: parse_tail(&args.tail)?,
+        since: args.since.as_deref().map(parse_time).transpose()?,
+        until: args.until.as_deref().map(parse_time).transpose()?,
+        skip_past: Vec::new(),
+    };
+    if args.follow {
+        let is_over = || view.until.is_some_and(|until| until < Timestamp::now());
+        return follow(namespace, &view, &mut |snapshot| is_over() || have_ended(snapshot, &view.services)).await;
+    }
+    let mut failed = 0;
+    for source in view.sources(&snapshot) {
+        match view.copy(namespace, &source, false, &mut None).await {
+            Err(error) if is_broken_pipe(&error) => return Ok(()),
+            Err(error) => {
+                report::warn(&format!("failed to read a log: {error:#}"));
+                failed += 1;
+            }
+            Ok(()) => {}
+        }
+    }
+    ensure!(failed == 0, "{failed} of the logs could not be read");
+    Ok(())
+}
+
+/// Whether none of `services` runs or is going to.
+pub fn have_ended(snapshot: &Snapshot, services: &[String]) -> bool {
+    snapshot.workloads_of(services).into_iter().all(|workload| {
+        let mut containers = snapshot.containers(workload);
+        containers.retain(|container| services.contains(&container.service));
+        let is_idle = objects::is_stopped(workload) || workload["spec"]["replicas"] == 0;
+        let is_over = |it: &Container<'_>| it.has_exited() && snapshot.is_current(it.pod, workload);
+        match objects::kind(workload) {
+            _ if is_idle => !containers.iter().any(Container::is_running),
+            "Job" => is_finished(workload),
+            _ => !containers.is_empty() && containers.iter().all(is_over),
+        }
+    })
+}
+
+/// Follows logs, also across restarts and new pods, until `is_done` or standard output is closed.
+pub async fn follow(
+    namespace: &Namespace<'_>,
+    view: &View,
+    is_done: &mut dyn FnMut(&Snapshot) -> bool,
+) -> anyhow::Result<()> {
+    let (poll, cursors) = (Poll::start(), RefCell::new(BTreeMap::<String, Cursor>::new()));
+    let mut streams = FuturesUnordered::new();
+    loop {
+        // The API may be away for a while, as when its node restarts.
+        let snapshot = Snapshot::read(namespace).await.ok();
+        for source in snapshot.iter().flat_map(|snapshot| view.sources(snapshot)) {
+            if !std::mem::replace(&mut cursors.borrow_mut().entry(source.id.clone()).or_default().is_taken, true) {
+                streams.push(view.stream(namespace, source, &cursors));
+            }
+        }
+        let is_last = snapshot.is_some_and(|snapshot| is_done(&snapshot));
+        let mut is_open = true;
+        let pump = async {
+            while is_open && let Some(open) = streams.next().await {
+                is_open = open;
+            }
+        };
+        if is_last {
+            tokio::time::timeout(DRAIN_TIMEOUT, pump).await.ok();
+            return Ok(());
+        }
+        tokio::select! {
+            () = poll.tick() => {}
+            () = pump.then(|()| std::future::pending()) => {}
+        }
+        if !is_open {
+            return Ok(());
+        }
+    }
+}
+
+fn is_broken_pipe(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<io::Error>().is_some_and(|error| error.kind() == io::ErrorKind::BrokenPipe)
+}
+
+impl View {
+    fn sources(&self, snapshot: &Snapshot) -> Vec<Source> {
+        let width = self.services.iter().map(|service| service.len() + 2).max().unwrap_or_default();
+        let source = |container: Container<'_>| {
+            let id = if container.is_running() { container.status } else { container.last_exit() };
+            let position = self.services.iter().position(|service| *service == container.service)?;
+            let name = format!("{:width$}  | ", printable(&container.name()));
+            let prefix = match COLOURS[position % COLOURS.len()] {
+                _ if !self.prefix => String::new(),
+                colour if self.colour => format!("\x1b[{colour}m{name}\x1b[0m"),
+                _ => name,
+            };
+            let (pod, name) = (objects::path(container.pod), string(&container.spec["name"]));
+            let path = format!("{pod}/log?container={name}&timestamps=true");
+            Some(Source {
+                id: id["containerID"].as_str()?.to_owned(),
+                path,
+                prefix,
+                is_running: container.is_running(),
+            })
+        };
+        let containers = snapshot.containers_of(&self.services).into_iter();
+        containers.filter(|it| self.index.is_none_or(|index| index == it.index)).filter_map(source).collect()
+    }
+
+    /// Follows one log from its cursor until the stream ends. Returns whether standard output is still open.
+    async fn stream(
+        &self,
+        namespace: &Namespace<'_>,
+        source: Source,
+        cursors: &RefCell<BTreeMap<String, Cursor>>,
+    ) -> bool {
+        let mut last = cursors.borrow().get(&source.id).and_then(|cursor| cursor.last);
+        let result = self.copy(namespace, &source, true, &mut last).await;
+        cursors.borrow_mut().insert(source.id, Cursor { last, is_taken: !source.is_running });
+        !result.is_err_and(|error| is_broken_pipe(&error))
+    }
+
+    /// Prints the lines after `last`, which it advances.
+    async fn copy(
+        &self,
+        namespace: &Namespace<'_>,
+        source: &Source,
+        follow: bool,
+        last: &mut Option<Timestamp>,
+    ) -> anyhow::Result<()> {
+        let tail = if self.skip_past.contains(&source.id) { Some(0) } else { self.tail };
+        let tail = tail.filter(|_| last.is_none()).map(|lines| format!("&tailLines={lines}")).unwrap_or_default();
+        let since = last.or(self.since).map(|time| format!("&sinceTime={time:.0}")).unwrap_or_default();
+        let path = format!("{}&follow={follow}{tail}{since}", source.path);
+        let response = namespace.client.open(Method::GET, &path, JSON, client::full(bytes::Bytes::new())).await?;
+        let (mut body, mut pending, printed) = (response.into_body(), Vec::new(), *last);
+        loop {
+            let frame = body.frame().await.transpose()?;
+            let chunk = frame.as_ref().and_then(|frame| frame.data_ref()).map_or(&[][..], |data| data);
+            let newline = chunk.iter().rposition(|&byte| byte == b'\n').map(|at| pending.len() + at + 1);
+            pending.extend_from_slice(chunk);
+            let is_flushed = frame.is_none() || pending.len() > MAX_LINE_BYTES;
+            let complete = if is_flushed { pending.len() } else { newline.unwrap_or_default() };
+            io::stdout().write_all(&self.format(&source.prefix, &pending[..complete], printed, last))?;
+            pending.drain(..complete);
+            if frame.is_none() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Formats the timestamped lines that are newer than `printed`, and sets `last` to the time of the last one.
+    fn format(&self, prefix: &str, lines: &[u8], printed: Option<Timestamp>, last: &mut Option<Timestamp>) -> Vec<u8> {
+        let mut text = Vec::with_capacity(lines.len());
+        for line in lines.split_inclusive(|&byte| byte == b'\n') {
+            let stamp = line.split(|&byte| byte == b' ').next().unwrap_or_default();
+            let time = std::str::from_utf8(stamp).ok().and_then(|stamp| stamp.parse::<Timestamp>().ok());
+            if time.is_some()
+                && (time <= printed || time < self.since || time.zip(self.until).is_some_and(|(a, b)| a >= b))
+            {
+                continue;
+            }
+            *last = time.or(*last);
+            let skipped = if time.is_some() && !self.timestamps { stamp.len() + 1 } else { 0 };
+            text.extend_from_slice(prefix.as_bytes());
+            text.extend_from_slice(line.get(skipped..).unwrap_or_default());
+            text.extend((!line.ends_with(b"\n")).then_some(b'\n'));
+        }
+        text
+    }
+}
+
+fn parse_tail(text: &str) -> anyhow::Result<Option<u64>> {
+    let lines = if text == "all" { Ok(-1) } else { text.parse::<i64>() };
+    Ok(lines.ok().with_context(|| format!("--tail is {text:?}: expected a number or all"))?.try_into().ok())
+}
+
+/// Parses a time in RFC 3339, a date or a time in UTC, seconds since 1970, or a duration before now.
+fn parse_time(text: &str) -> anyhow::Result<Timestamp> {
+    let completed = ["", "Z", "T00:00:00Z"].iter().find_map(|suffix| format!("{text}{suffix}").parse().ok());
+    let unix = || Timestamp::from_second(text.parse().ok()?).ok();
+    let ago = || Timestamp::now().checked_sub(units::duration(text)?).ok();
+    let time = completed.or_else(unix).or_else(ago);
+    time.with_context(|| {
+        format!("{text:?} is neither a time, such as 2026-01-02T13:23:37Z, nor a duration, such as 42m")
+    })
+}

@@ -1,0 +1,128 @@
+//! `agent compose`: runs Docker Compose projects on the cluster.
+
+mod adopt;
+mod args;
+mod attach;
+mod build;
+mod config;
+mod down;
+mod exec;
+mod import;
+mod lifecycle;
+mod logs;
+mod namespace;
+mod objects;
+mod plan;
+mod ps;
+mod pull;
+mod report;
+mod selection;
+mod session;
+mod snapshot;
+mod source;
+mod target;
+#[cfg(test)]
+mod tests;
+mod up;
+mod wait;
+
+use std::io::IsTerminal as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::ensure;
+
+use skein_compose::convert::Target;
+use skein_compose::load::Options;
+
+use crate::config::Settings;
+
+use self::args::{Command, Convert};
+use self::namespace::Namespace;
+use self::selection::Selection;
+use self::session::Session;
+use self::target::Survey;
+
+pub use self::args::Args;
+
+/// Runs a subcommand, and returns its exit code.
+pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<u8> {
+    if args.progress.as_deref() == Some("quiet") || matches!(&args.command, Command::Pull(pull) if pull.quiet) {
+        report::silence();
+    }
+    let options = source::options(&args.project)?;
+    match &args.command {
+        Command::Config(config) => config::print_model(&options, config).map(|()| 0),
+        Command::Convert(convert) => run_convert(args, convert, &options, settings_file).map(|()| 0),
+        command => {
+            let session = connect(args, options, settings_file)?;
+            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+            let code = runtime.block_on(Box::pin(dispatch(&session, command)));
+            runtime.shutdown_background();
+            code
+        }
+    }
+}
+
+fn connect(args: &Args, options: Options, settings_file: Option<PathBuf>) -> anyhow::Result<Session> {
+    // Only root may be able to read the default file.
+    let settings = Settings::read(settings_file.as_deref().unwrap_or(Path::new(crate::config::FILE)));
+    let is_plain = !std::io::stdout().is_terminal() || std::env::var_os("NO_COLOR").is_some();
+    Ok(Session {
+        client: args.connection.client(settings_file.clone())?,
+        options,
+        data_dir: args.connection.data_dir(settings_file)?,
+        docker_socket: settings.ok().and_then(|it| it.docker).unwrap_or_else(|| crate::config::DOCKER.into()),
+        dry_run: args.dry_run,
+        colour: args.ansi.as_deref().filter(|&when| when != "auto").map_or(!is_plain, |when| when == "always"),
+    })
+}
+
+async fn dispatch(session: &Session, command: &Command) -> anyhow::Result<u8> {
+    let is_harmless = matches!(command, Command::Up(_) | Command::Down(_) | Command::Ps(_) | Command::Logs(_));
+    ensure!(!session.dry_run || is_harmless, "--dry-run works only with up and down");
+    match command {
+        Command::Up(args) => up::run(session, args).await,
+        Command::Pull(args) => pull::run(session, args).await.map(|()| 0),
+        Command::Build(args) => up::build(session, args).await.map(|()| 0),
+        _ => dispatch_by_name(session, command).await,
+    }
+}
+
+/// Runs the commands that need no files if the project is named.
+async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Result<u8> {
+    let (name, project) = source::name_or_project(&session.options)?;
+    let (namespace, project) = (&Namespace::new(&session.client, &name), project.as_ref());
+    namespace.object().await?;
+    match command {
+        Command::Exec(args) => return exec::run(namespace, project, args).await,
+        Command::Down(args) => down::run(namespace, project, args, session.dry_run).await?,
+        Command::Ps(args) => ps::run(namespace, project, args).await?,
+        Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
+        Command::Restart(args) => lifecycle::run_restart(namespace, project, args).await?,
+        Command::Stop(args) => lifecycle::run_stop(namespace, project, args).await?,
+        Command::Start(args) => lifecycle::run_start(namespace, project, args).await?,
+        Command::Up(_) | Command::Pull(_) | Command::Build(_) | Command::Config(_) | Command::Convert(_) => {}
+    }
+    Ok(0)
+}
+
+fn run_convert(args: &Args, convert: &Convert, options: &Options, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let selection = Selection::load(options, &convert.services, false)?;
+    report::warnings(&selection.project.warnings);
+    let data_dir = args.connection.data_dir(settings_file.clone())?;
+    let ask = || {
+        let client = args.connection.client(settings_file)?;
+        let survey = super::client::wait(Survey::read(&Namespace::new(&client, &selection.project.name)))?;
+        anyhow::Ok(survey.target(&data_dir))
+    };
+    let target = if convert.offline || convert.node.is_some() {
+        Target { local_node: convert.node.clone(), ..Target::default() }
+    } else if args.connection.is_explicit() {
+        ask()?
+    } else if data_dir.join("kubeconfig").exists() {
+        ask().inspect_err(|error| report::warn(&format!("converting without the cluster: {error:#}"))).unwrap_or_default()
+    } else {
+        Target::default()
+    };
+    config::print_objects(&selection.convert(&Target { is_preview: true, ..target })?, &convert.output)
+}

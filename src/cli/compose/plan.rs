@@ -1,0 +1,271 @@
+//! Compares the wanted objects with the cluster through a server-side dry run, and applies the difference.
+
+use anyhow::{bail, ensure};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hyper::{Method, StatusCode};
+use serde_json::Value;
+
+use skein_compose::convert::names;
+use skein_insight::text::{count, printable, string};
+
+use crate::cli::client::APPLY_PATCH;
+
+use super::namespace::Namespace;
+use super::objects::{self, CLAIM};
+use super::target::Survey;
+use super::{lifecycle, report};
+
+/// The number of requests in flight.
+const MAX_CONCURRENT_REQUESTS: usize = 8;
+
+/// The namespace in which objects are tried while their own does not exist.
+const TRIAL_NAMESPACE: &str = "default";
+
+/// The change to one object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// It is as wanted.
+    Keep,
+    /// It does not exist.
+    Create,
+    /// It changes, and any pods that it has stay.
+    Update,
+    /// It changes in a way that replaces its pods.
+    Recreate,
+    /// It is as wanted or changes in place, and its pods are to be replaced.
+    Restart,
+    /// It has to be deleted and created.
+    Replace,
+}
+
+/// One wanted object.
+pub struct Step<'a> {
+    /// The manifest.
+    pub wanted: &'a Value,
+    /// The object in the cluster.
+    pub existing: Option<&'a Value>,
+    /// The change.
+    pub action: Action,
+}
+
+/// The changes that `up` makes.
+pub struct Plan<'a> {
+    /// The wanted objects, in the order to apply them.
+    pub steps: Vec<Step<'a>>,
+    /// The objects to delete.
+    pub obsolete: Vec<&'a Value>,
+}
+
+/// Has the server validate the `wanted` objects, and finds their changes. Nothing is written.
+///
+/// # Errors
+/// Fails if an object is refused, or exists and is not the project's.
+pub async fn check<'a>(
+    namespace: &Namespace<'_>,
+    survey: &'a Survey,
+    wanted: &'a [Value],
+) -> anyhow::Result<Vec<Step<'a>>> {
+    let step = async |wanted: &'a Value| {
+        let existing = survey.namespace.iter().chain(&survey.contents).find(|it| objects::is_same(it, wanted));
+        let action = compare(namespace, survey, wanted, existing).await;
+        let action = action.map_err(|error| error.context(format!("cannot apply {}", objects::title(wanted))))?;
+        anyhow::Ok(Step { wanted, existing, action })
+    };
+    stream::iter(wanted).map(step).buffered(MAX_CONCURRENT_REQUESTS).try_collect().await
+}
+
+async fn compare(
+    namespace: &Namespace<'_>,
+    survey: &Survey,
+    wanted: &Value,
+    existing: Option<&Value>,
+) -> anyhow::Result<Action> {
+    let is_namespace = objects::kind(wanted) == "Namespace";
+    if survey.namespace.is_none() && !is_namespace {
+        return try_stand_in(namespace, wanted, TRIAL_NAMESPACE).await.map(|()| Action::Create);
+    }
+    if let Some(existing) = existing {
+        ensure!(is_namespace || objects::is_managed(existing), "it exists, and `agent compose` has not created it");
+        ensure!(!objects::is_deleting(existing), "it is being deleted; try again when it is gone");
+    }
+    match (dry_run(namespace, wanted).await?, existing) {
+        (Ok(_), None) => Ok(Action::Create),
+        (Ok(result), Some(existing)) => Ok(difference(existing, &result)),
+        // The change may only be to an immutable field.
+        (Err((StatusCode::UNPROCESSABLE_ENTITY, _)), Some(_)) if !is_namespace && objects::kind(wanted) != CLAIM.1 => {
+            try_stand_in(namespace, wanted, &namespace.name).await.map(|()| Action::Replace)
+        }
+        // A user whose rights end at the namespace can run a project in one that has been prepared.
+        (Err((StatusCode::FORBIDDEN, _)), Some(existing)) if is_namespace && has_labels(existing, wanted) => {
+            Ok(Action::Keep)
+        }
+        (Err((_, message)), _) => bail!("{message}"),
+    }
+}
+
+fn has_labels(existing: &Value, wanted: &Value) -> bool {
+    let mut labels = wanted["metadata"]["labels"].as_object().into_iter().flatten();
+    labels.all(|(key, value)| existing["metadata"]["labels"][key] == *value)
+}
+
+/// Validates an object under a name that is free, in the namespace `within`.
+async fn try_stand_in(namespace: &Namespace<'_>, object: &Value, within: &str) -> anyhow::Result<()> {
+    let name = objects::name(object);
+    let alias = names::with_digest(&names::dns_label(name, names::MAX_SERVICE_BYTES), name, names::MAX_SERVICE_BYTES);
+    let mut stand_in = object.clone();
+    (stand_in["metadata"]["name"], stand_in["metadata"]["namespace"]) = (alias.as_str().into(), within.into());
+    match dry_run(namespace, &stand_in).await? {
+        // The rights and the quota of the stand-in are not the object's.
+        Err((StatusCode::FORBIDDEN, message)) if message.contains("quota") || message.contains("\" cannot ") => Ok(()),
+        Err((_, message)) => bail!("{}", message.replace(&alias, name)),
+        Ok(_) => Ok(()),
+    }
+}
+
+/// Whether the server knows the annotation with container options: it then refuses one that is not JSON.
+///
+/// # Errors
+/// Fails if the server is unreachable.
+pub async fn knows_container_options(namespace: &Namespace<'_>, workload: &Value) -> anyhow::Result<bool> {
+    let mut probe = workload.clone();
+    (probe["metadata"]["name"], probe["metadata"]["namespace"]) = (names::MANAGER.into(), TRIAL_NAMESPACE.into());
+    probe["spec"]["template"]["metadata"]["annotations"][skein_object::container_options::ANNOTATION] = "?".into();
+    Ok(dry_run(namespace, &probe).await?.is_err())
+}
+
+async fn dry_run(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<Result<Value, (StatusCode, String)>> {
+    let path = format!("{}?fieldManager={}&force=true&dryRun=All", objects::path(object), names::MANAGER);
+    let client = namespace.client;
+    Ok(match client.raw(Method::PATCH, &path, APPLY_PATCH, serde_json::to_vec(object)?.into()).await? {
+        (status, body) if status.is_success() => Ok(serde_json::from_slice(&body)?),
+        (status, body) => Err((status, printable(&client.refusal(status, &body).to_string()))),
+    })
+}
+
+/// Classifies the change from an object to the result of its dry run.
+fn difference(existing: &Value, result: &Value) -> Action {
+    let is_content = |key: &&String| !["metadata", "status"].contains(&key.as_str());
+    let keys = [existing, result].into_iter().filter_map(Value::as_object).flat_map(serde_json::Map::keys);
+    let same_content = keys.filter(is_content).all(|key| existing[key] == result[key]);
+    let same_metadata =
+        ["labels", "annotations"].iter().all(|key| existing["metadata"][key] == result["metadata"][key]);
+    if existing["spec"]["template"] != result["spec"]["template"] {
+        Action::Recreate
+    } else if same_content && same_metadata {
+        Action::Keep
+    } else {
+        Action::Update
+    }
+}
+
+impl Step<'_> {
+    /// Has the workload's pods replaced, unless its change does that anyway.
+    pub fn restart(&mut self) {
+        if matches!(self.action, Action::Keep | Action::Update) {
+            self.action = if objects::kind(self.wanted) == "Job" { Action::Replace } else { Action::Restart };
+        }
+    }
+
+    /// Returns the line that reports the change.
+    fn outcome(&self) -> Option<String> {
+        let verb = match self.action {
+            _ if self.existing.is_some_and(objects::is_stopped) => "started",
+            Action::Keep => return None,
+            Action::Create => "created",
+            Action::Update => "updated",
+            Action::Recreate | Action::Replace => "recreated",
+            Action::Restart => "restarted",
+        };
+        Some(format!("{} {verb}", objects::title(self.wanted)))
+    }
+
+    async fn apply(&self, namespace: &Namespace<'_>) -> anyhow::Result<()> {
+        let stopped = self.existing.filter(|existing| objects::is_stopped(existing));
+        match (self.action, self.existing) {
+            (Action::Replace, Some(existing)) => lifecycle::replace(namespace, existing, self.wanted).await?,
+            (Action::Keep, Some(existing)) if stopped.is_some() => lifecycle::restart(namespace, existing).await?,
+            (Action::Keep, _) => {}
+            (action, _) => {
+                let applied = namespace.apply(self.wanted).await?;
+                if stopped.is_some() {
+                    lifecycle::resume(namespace, &applied, None).await?;
+                } else if action == Action::Restart {
+                    lifecycle::restart(namespace, &applied).await?;
+                }
+            }
+        }
+        if let Some(line) = self.outcome() {
+            report::progress(&line);
+        }
+        Ok(())
+    }
+}
+
+impl Plan<'_> {
+    /// Prints the changes without making them.
+    pub fn show(&self) {
+        let removals = self.obsolete.iter().map(|object| format!("{} removed", objects::title(object)));
+        for line in self.steps.iter().filter_map(Step::outcome).chain(removals) {
+            report::progress(&format!("{line} (dry run)"));
+        }
+        self.summarize();
+    }
+
+    /// Applies the Namespace, which comes first.
+    ///
+    /// # Errors
+    /// Fails if the server refuses.
+    pub async fn open(&self, namespace: &Namespace<'_>) -> anyhow::Result<()> {
+        let Some(step) = self.steps.first() else { return Ok(()) };
+        step.apply(namespace).await
+    }
+
+    /// Makes the other changes. Obsolete workloads go first, since their successors may use the same data.
+    ///
+    /// # Errors
+    /// Fails if the server refuses.
+    pub async fn apply(&self, namespace: &Namespace<'_>, grace: Option<u32>) -> anyhow::Result<()> {
+        let (workloads, others): (Vec<_>, Vec<_>) = self.obsolete.iter().partition(|it| objects::is_workload(it));
+        lifecycle::remove(namespace, workloads, grace).await?;
+        // Only workloads depend on the order within their kind.
+        let same_batch = |a: &Step, b: &Step| a.wanted["kind"] == b.wanted["kind"] && !objects::is_workload(a.wanted);
+        for batch in self.steps.chunk_by(same_batch).skip(1) {
+            let applied = stream::iter(batch).map(|step| step.apply(namespace)).buffered(MAX_CONCURRENT_REQUESTS);
+            applied.try_collect::<()>().await?;
+        }
+        for object in others {
+            namespace.delete(object, None).await?;
+            report::progress(&format!("{} removed", objects::title(object)));
+        }
+        self.summarize();
+        Ok(())
+    }
+
+    fn summarize(&self) {
+        let unchanged = self.steps.iter().filter(|step| step.outcome().is_none()).count();
+        if unchanged == self.steps.len() && self.obsolete.is_empty() {
+            report::progress(&format!("nothing to change: {} up to date", count(unchanged, "object")));
+        } else if unchanged > 0 {
+            report::progress(&format!("{} unchanged", count(unchanged, "object")));
+        }
+    }
+}
+
+/// Returns the project's objects that nothing needs once only the `wanted` objects and the `kept` workloads remain.
+/// Claims are never among them.
+pub fn obsolete<'a>(contents: &'a [Value], wanted: &[Value], kept: &[&Value]) -> Vec<&'a Value> {
+    let is_needed = |object: &Value, workload: &Value| match objects::service_label(object) {
+        _ if objects::is_workload(object) => objects::is_same(object, workload),
+        _ if objects::is_mountable(object) && objects::uses(workload, object) => true,
+        Some(_) => objects::belongs_to(object, workload),
+        // A network's policy, for example, may protect any pod.
+        None => !objects::is_mountable(object) || string(&object["type"]) == "kubernetes.io/tls",
+    };
+    let is_obsolete = |object: &&Value| {
+        objects::is_managed(object)
+            && objects::kind(object) != CLAIM.1
+            && !wanted.iter().any(|wanted| objects::is_same(wanted, object))
+            && !kept.iter().any(|workload| is_needed(object, workload))
+    };
+    contents.iter().filter(is_obsolete).collect()
+}

@@ -1,0 +1,195 @@
+//! `agent compose ps`.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use skein_compose::Project;
+use skein_insight::text::{self, items, printable, string};
+
+use crate::cli::findings;
+
+use super::args::Ps;
+use super::namespace::Namespace;
+use super::objects::{self, SERVICE};
+use super::snapshot::{Container, Snapshot};
+use super::source;
+
+/// The template of the default table.
+const TABLE: &str = "{{.Name}}\t{{.Image}}\t{{.Service}}\t{{.Node}}\t{{.Status}}\t{{.Ports}}";
+
+/// The fields of a row that are text. They have Compose's names, and `Node` is added.
+const TEXT_FIELDS: [&str; 11] =
+    ["CreatedAt", "Health", "ID", "Image", "Name", "Node", "Ports", "Project", "Service", "State", "Status"];
+
+/// Lists containers.
+pub async fn run(namespace: &Namespace<'_>, project: Option<&Project>, args: &Ps) -> anyhow::Result<()> {
+    let (snapshot, published) = tokio::try_join!(Snapshot::read(namespace), namespace.list(&[SERVICE]))?;
+    let mut services = snapshot.select(&args.names, project.filter(|_| !args.names.is_empty()))?;
+    if let Some(project) = project.filter(|_| args.orphans == Some(false)) {
+        services.retain(|service| source::defines(project, service));
+    }
+    let mut rows: Vec<_> = snapshot.containers_of(&services).iter().map(|it| row(namespace, it, &published)).collect();
+    for workload in snapshot.workloads.iter().filter(|workload| snapshot.containers(workload).is_empty()) {
+        let members = objects::members(workload).into_iter().filter(|(_, service)| services.contains(service));
+        rows.extend(members.map(|(spec, service)| row_without_pod(namespace, workload, spec, &service)));
+    }
+    let states: Vec<_> = args.status.iter().chain(&args.filter).collect();
+    rows.retain(|row| match states.is_empty() {
+        true => args.all || row["State"] != "exited",
+        false => states.iter().any(|state| row["State"] == **state),
+    });
+    Ok(findings::print(&render(&rows, args)?)?)
+}
+
+fn blank_row(namespace: &Namespace<'_>, spec: &Value, service: &str) -> Value {
+    let mut row = json!({"ExitCode": 0, "Publishers": []});
+    TEXT_FIELDS.into_iter().for_each(|field| row[field] = "".into());
+    (row["Project"], row["Service"]) = (namespace.project.as_str().into(), service.into());
+    row["Image"] = spec["image"].clone();
+    row
+}
+
+fn row_without_pod(namespace: &Namespace<'_>, workload: &Value, spec: &Value, service: &str) -> Value {
+    let is_idle = objects::is_stopped(workload) || workload["spec"]["replicas"] == 0;
+    let (state, status) = if is_idle { ("exited", "Stopped") } else { ("created", "No pod") };
+    let mut row = blank_row(namespace, spec, service);
+    (row["Name"], row["State"], row["Status"]) = (objects::name(workload).into(), state.into(), status.into());
+    row
+}
+
+fn row(namespace: &Namespace<'_>, container: &Container<'_>, services: &[Value]) -> Value {
+    let (pod, mut row) = (container.pod, blank_row(namespace, container.spec, &container.service));
+    let ((state, status), publishers) = (state(container), publishers(container, services));
+    let port = |it: &Value| {
+        format!("{}:{}->{}/{}", string(&it["URL"]), it["PublishedPort"], it["TargetPort"], string(&it["Protocol"]))
+    };
+    let fields = [
+        ("Name", objects::name(pod)),
+        ("ID", string(&container.status["containerID"]).trim_start_matches("docker://")),
+        ("Node", string(&pod["spec"]["nodeName"])),
+        ("CreatedAt", string(&pod["metadata"]["creationTimestamp"])),
+        ("State", state),
+        ("Status", &status),
+        ("Health", health(container)),
+        ("Ports", &publishers.iter().map(port).collect::<Vec<_>>().join(", ")),
+    ];
+    fields.into_iter().for_each(|(field, value)| row[field] = value.into());
+    (row["ExitCode"], row["Publishers"]) = (container.exit_code().unwrap_or_default().into(), publishers.into());
+    row
+}
+
+/// Returns Docker's name for a container's state, and a description.
+fn state(container: &Container<'_>) -> (&'static str, String) {
+    let exit = container.last_exit();
+    let exited = |verb: &str| format!("{verb} ({}) {} ago", exit["exitCode"], age(&exit["finishedAt"]));
+    if objects::is_deleting(container.pod) {
+        ("removing", "Stopping".into())
+    } else if container.is_running() {
+        let health = Some(health(container)).filter(|it| !it.is_empty()).map(|it| format!(" ({it})"));
+        let started = &container.status["state"]["running"]["startedAt"];
+        ("running", format!("Up {}{}", age(started), health.unwrap_or_default()))
+    } else if container.has_exited() {
+        ("exited", exited("Exited"))
+    } else if exit.is_object() {
+        ("restarting", exited("Restarting"))
+    } else {
+        let reason = Some(container.waiting_reason()).filter(|reason| !reason.is_empty());
+        ("created", format!("Created ({})", reason.unwrap_or("Pending")))
+    }
+}
+
+fn health(container: &Container<'_>) -> &'static str {
+    let probe = &container.spec["readinessProbe"];
+    let allowed = probe["periodSeconds"].as_u64().unwrap_or(30) * probe["failureThreshold"].as_u64().unwrap_or(3);
+    match container.status["ready"] == true {
+        _ if !container.is_running() => "",
+        true if probe.is_null() => "",
+        true => "healthy",
+        false if elapsed(&container.status["state"]["running"]["startedAt"]).as_secs() > allowed => "unhealthy",
+        false => "starting",
+    }
+}
+
+fn elapsed(time: &Value) -> Duration {
+    let since = |time: jiff::Timestamp| jiff::Timestamp::now().duration_since(time).try_into().ok();
+    string(time).parse().ok().and_then(since).unwrap_or_default()
+}
+
+fn age(time: &Value) -> String {
+    text::duration(elapsed(time))
+}
+
+/// Returns a container's published ports: those of its service's load balancers, and its host ports.
+fn publishers(container: &Container<'_>, services: &[Value]) -> Vec<Value> {
+    let publisher = |port: &Value, published: &Value, target: &Value| {
+        let (address, protocol) = (port["hostIP"].as_str().unwrap_or("0.0.0.0"), string(&port["protocol"]));
+        json!({"URL": address, "PublishedPort": published, "TargetPort": target, "Protocol": protocol.to_lowercase()})
+    };
+    let is_own = |service: &&Value| objects::service_label(service) == container.spec["name"].as_str();
+    let mut found = Vec::new();
+    for spec in services.iter().filter(is_own).map(|service| &service["spec"]) {
+        let field = match string(&spec["type"]) {
+            "LoadBalancer" => "port",
+            "NodePort" => "nodePort",
+            _ => continue,
+        };
+        found.extend(items(&spec["ports"]).iter().map(|port| publisher(port, &port[field], &port["targetPort"])));
+    }
+    let host_ports = items(&container.spec["ports"]).iter().filter(|port| port["hostPort"].is_u64());
+    found.extend(host_ports.map(|port| publisher(port, &port["hostPort"], &port["containerPort"])));
+    found
+}
+
+fn render(rows: &[Value], args: &Ps) -> anyhow::Result<String> {
+    let (template, is_table) = match args.format.as_str() {
+        _ if args.services => ("{{.Service}}", false),
+        _ if args.quiet => ("{{.Name}}", false),
+        "table" | "pretty" => (TABLE, true),
+        "json" | "{{json .}}" => return Ok(rows.iter().map(|row| format!("{row}\n")).collect()),
+        format => format.strip_prefix("table ").map_or((format, false), |template| (template, true)),
+    };
+    let template = template.replace("\\t", "\t");
+    let mut lines = vec![fill(&template, &str::to_uppercase)?];
+    for row in rows {
+        let text = |field: &str| row[field].as_str().map_or_else(|| row[field].to_string(), printable);
+        lines.push(fill(&template, &text)?);
+    }
+    if args.services || args.quiet {
+        lines.dedup();
+    }
+    Ok(if is_table { align(&lines) } else { lines.into_iter().skip(1).map(|line| line + "\n").collect() })
+}
+
+/// Replaces each `{{.Field}}` of a template.
+fn fill(mut template: &str, value_of: &dyn Fn(&str) -> String) -> anyhow::Result<String> {
+    let mut line = String::new();
+    while let Some((before, rest)) = template.split_once("{{") {
+        let (action, after) = rest.split_once("}}").context("--format has a {{ without a }}")?;
+        let field = action.trim().strip_prefix('.').map(|field| if field == "Names" { "Name" } else { field });
+        let field = field.unwrap_or_default();
+        let known = TEXT_FIELDS.join(", .");
+        ensure!(
+            TEXT_FIELDS.contains(&field) || field == "ExitCode",
+            "--format has {action:?}: use .ExitCode, .{known}"
+        );
+        line += &(before.to_owned() + &value_of(field));
+        template = after;
+    }
+    Ok(line + template)
+}
+
+/// Pads the cells of lines that are separated by tabs.
+fn align(lines: &[String]) -> String {
+    let mut widths: Vec<usize> = Vec::new();
+    for (column, cell) in lines.iter().flat_map(|line| line.split('\t').enumerate()) {
+        widths.resize(widths.len().max(column + 1), 0);
+        widths[column] = widths[column].max(cell.chars().count());
+    }
+    let padded = |line: &String| {
+        let cells: String = line.split('\t').zip(&widths).map(|(cell, width)| format!("{cell:width$}   ")).collect();
+        cells.trim_end().to_owned() + "\n"
+    };
+    lines.iter().map(padded).collect()
+}

@@ -1,0 +1,200 @@
+//! `agent compose pull`: has nodes pull images again, through pods that run nothing.
+
+use anyhow::{bail, ensure};
+use futures_util::future::try_join_all;
+use serde_json::{Value, json};
+
+use skein_compose::Project;
+use skein_compose::convert::{Conversion, Target, names};
+use skein_insight::text::{count, items, printable, quote, string};
+
+use crate::cli::image;
+
+use super::args::Pull;
+use super::namespace::Namespace;
+use super::objects::{self, POD};
+use super::report;
+use super::selection::Selection;
+use super::session::Session;
+use super::snapshot::{Container, Poll};
+use super::target::{Survey, describe};
+use super::wait::{self, Verdict};
+
+/// The Namespace's annotation that maps the names of images to the IDs of their latest pulls, as a JSON object.
+const PULLED: &str = "skein.dev/compose-pulled";
+
+/// The label of the pods that pull.
+const PULLER: &str = "skein.dev/compose-pull";
+
+/// A command that no image has, so that none of the image's code runs.
+const NO_COMMAND: &str = "/skein-compose-pull";
+
+/// Runs `pull`.
+pub async fn run(session: &Session, args: &Pull) -> anyhow::Result<()> {
+    let mut selection = Selection::load(&session.options, &args.services, !args.include_deps)?;
+    report::warnings(&selection.project.warnings);
+    let Selection { project, services } = &mut selection;
+    services.retain(|name| is_pullable(project, name));
+    services.retain(|name| !args.ignore_buildable || project.model["services"][name]["build"].is_null());
+    let namespace = Namespace::new(&session.client, &project.name);
+    let survey = Survey::read(&namespace).await?;
+    let conversion = selection.convert(&survey.target(&session.data_dir))?;
+    for image in selection.services.iter().filter_map(|it| conversion.services.get(it)).map(|it| &it.image) {
+        if image::find(&session.client, image).await?.is_some() {
+            let remedy = format!("agent image rm {}", quote(image));
+            report::warn(&format!("{image} was pushed to the cluster; it follows its registry after `{remedy}`"));
+        }
+    }
+    let policy = if args.policy.as_deref() == Some("missing") { "IfNotPresent" } else { "Always" };
+    images(&namespace, &survey, &selection, &conversion, policy, args.ignore_pull_failures).await
+}
+
+/// Whether a service's image may come from a registry.
+pub fn is_pullable(project: &Project, service: &str) -> bool {
+    let spec = &project.model["services"][service];
+    spec["image"].is_string() && !["never", "build"].contains(&string(&spec["pull_policy"]))
+}
+
+/// Pulls the images of the selected services and records their IDs. A service that can be built may fail to pull.
+///
+/// # Errors
+/// Fails with the node's message if a pull fails, unless `is_lenient`.
+pub async fn images(
+    namespace: &Namespace<'_>,
+    survey: &Survey,
+    selection: &Selection,
+    conversion: &Conversion,
+    policy: &str,
+    is_lenient: bool,
+) -> anyhow::Result<()> {
+    let Some(object) = conversion.objects.first().filter(|_| !selection.services.is_empty()) else { return Ok(()) };
+    if survey.namespace.is_none() {
+        namespace.apply(object).await?;
+    }
+    let (pods, services): (Vec<_>, Vec<_>) = pullers(survey, selection, conversion, policy).into_iter().unzip();
+    let outcomes = tokio::select! {
+        outcomes = outcomes(namespace, &pods) => outcomes,
+        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
+    };
+    remove_pullers(namespace).await?;
+    let mut ids = survey.namespace.as_ref().map(|it| objects::json_annotation(it, PULLED)).filter(Value::is_object);
+    let (ids, mut failures) = (ids.get_or_insert(json!({})), Vec::new());
+    for ((pod, service), outcome) in pods.iter().zip(services).zip(outcomes?) {
+        let is_optional = is_lenient || selection.project.model["services"][service]["build"].is_object();
+        match outcome {
+            Ok(id) => ids[string(&pod["spec"]["containers"][0]["image"])] = id.into(),
+            Err(reason) if is_optional => report::warn(&format!("service {service:?} {reason}")),
+            Err(reason) => failures.push(format!("service {service:?} {reason}")),
+        }
+    }
+    namespace.patch(object, &json!({"metadata": {"annotations": {PULLED: ids.to_string()}}})).await?;
+    failures.dedup();
+    ensure!(failures.is_empty(), "{}", printable(&failures.join("; ")));
+    Ok(())
+}
+
+/// Returns a pod for each image and each node that runs it or has it, with the service that it is for.
+fn pullers<'a>(
+    survey: &Survey,
+    selection: &'a Selection,
+    conversion: &Conversion,
+    policy: &str,
+) -> Vec<(Value, &'a str)> {
+    let mut pods: Vec<(Value, &str)> = Vec::new();
+    for (service, converted) in selection.services.iter().filter_map(|it| Some((it, conversion.services.get(it)?))) {
+        let containers = survey.snapshot.containers_of(std::slice::from_ref(service));
+        let is_involved = |node: &&Value| {
+            let (name, tagged) = (objects::name(node), format!("{}:latest", converted.image));
+            let mut stored = items(&node["status"]["images"]).iter().flat_map(|image| items(&image["names"]));
+            converted.node.as_deref() == Some(name)
+                || containers.iter().any(|container| container.pod["spec"]["nodeName"] == name)
+                || stored.any(|stored| *stored == converted.image || *stored == tagged)
+        };
+        let nodes = survey.nodes.iter().filter(is_involved).filter(|node| describe(node).schedulable);
+        let mut nodes: Vec<_> = nodes.map(|node| Some(objects::name(node))).collect();
+        nodes.resize(nodes.len().max(1), None);
+        report::progress(&format!("pulling {} on {}", converted.image, count(nodes.len(), "node")));
+        for pod in nodes.into_iter().map(|node| puller(&conversion.namespace, &converted.image, node, policy)) {
+            if !pods.iter().any(|(other, _)| objects::is_same(other, &pod)) {
+                pods.push((pod, service));
+            }
+        }
+    }
+    pods
+}
+
+fn puller(namespace: &str, image: &str, node: Option<&str>, policy: &str) -> Value {
+    let name = format!("pull-{}", names::digest(format!("{image} {node:?} {}", std::process::id()).as_bytes(), 10));
+    let security = json!({
+        "runAsNonRoot": true, "runAsUser": 65534, "allowPrivilegeEscalation": false,
+        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    let mut pod = json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {"name": name, "namespace": namespace, "labels": {PULLER: "true"}},
+        "spec": {
+            "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
+            "containers": [
+                {"name": "pull", "image": image, "imagePullPolicy": policy, "command": [NO_COMMAND], "securityContext": security},
+            ],
+        },
+    });
+    if let Some(node) = node {
+        pod["spec"]["nodeName"] = node.into();
+    }
+    pod
+}
+
+/// Creates `pods`, and returns for each the ID of its image or the reason why it has none.
+async fn outcomes(namespace: &Namespace<'_>, pods: &[Value]) -> anyhow::Result<Vec<Result<String, String>>> {
+    let poll = Poll::start();
+    // A new namespace refuses pods until it has its ServiceAccount.
+    let account = format!("/api/v1/namespaces/{}/serviceaccounts/default", namespace.name);
+    while poll.elapsed() < wait::SETTLE_TIME && matches!(namespace.client.find(&account).await, Ok(None)) {
+        poll.tick().await;
+    }
+    try_join_all(pods.iter().map(|pod| namespace.apply(pod))).await?;
+    let mut outcomes = vec![None; pods.len()];
+    while outcomes.contains(&None) {
+        poll.tick().await;
+        let listed = namespace.list(&[POD]).await?;
+        for (pod, outcome) in pods.iter().zip(&mut outcomes).filter(|(_, outcome)| outcome.is_none()) {
+            let found = listed.iter().find(|it| objects::is_same(it, pod) && !objects::is_deleting(it));
+            let Some(pod) = found else { bail!("{} was deleted before it had pulled", objects::title(pod)) };
+            *outcome = outcome_of(pod, &poll);
+        }
+    }
+    Ok(outcomes.into_iter().flatten().collect())
+}
+
+fn outcome_of(pod: &Value, poll: &Poll) -> Option<Result<String, String>> {
+    let (spec, status) = (&pod["spec"]["containers"][0], &pod["status"]["containerStatuses"][0]);
+    let id = string(&status["imageID"]);
+    if !id.is_empty() || status["state"]["terminated"].is_object() {
+        report::progress(&format!("{} pulled on {}", string(&spec["image"]), string(&pod["spec"]["nodeName"])));
+        return Some(Ok(id.to_owned()));
+    }
+    match wait::judge_start(&Container { service: String::new(), index: 1, pod, spec, status })? {
+        Verdict::Failing(reason, limit) if poll.elapsed() >= limit => Some(Err(reason)),
+        _ if pod["status"]["phase"] == "Failed" => Some(Err(format!("failed: {}", string(&pod["status"]["message"])))),
+        _ => None,
+    }
+}
+
+/// Deletes the pods that pull, also those that an interrupted command has left.
+pub async fn remove_pullers(namespace: &Namespace<'_>) -> anyhow::Result<()> {
+    let mut pods = namespace.list(&[POD]).await?;
+    pods.retain(|pod| pod["metadata"]["labels"][PULLER] == "true");
+    try_join_all(pods.iter().map(|pod| namespace.delete(pod, None))).await.map(drop)
+}
+
+/// Changes the image IDs of the services that run another image than the one last pulled, so that their pods are replaced.
+pub fn mark_outdated(survey: &Survey, target: &mut Target) {
+    let pulled = survey.namespace.as_ref().map(|it| objects::json_annotation(it, PULLED)).unwrap_or_default();
+    for container in survey.snapshot.containers_of(&survey.snapshot.services()) {
+        let (id, running) = (string(&pulled[string(&container.spec["image"])]), string(&container.status["imageID"]));
+        if !id.is_empty() && !running.is_empty() && id != running {
+            target.image_ids.insert(container.service, id.to_owned());
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! A project's workloads and pods at one moment, seen as the containers of its services.
+
+use std::time::{Duration, Instant};
+
+use anyhow::ensure;
+use serde_json::Value;
+
+use skein_compose::Project;
+use skein_insight::text::{condition, items, string};
+
+use super::namespace::Namespace;
+use super::objects::{self, POD, REPLICA_SET, REVISION, WORKLOADS};
+use super::source;
+
+/// The bounds of the interval between two snapshots.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The annotation that numbers the revisions of a Deployment.
+const DEPLOYMENT_REVISION: &str = "deployment.kubernetes.io/revision";
+
+/// The label that ties a DaemonSet's pod to a revision.
+const REVISION_HASH: &str = "controller-revision-hash";
+
+/// The workloads that `up` has created, and the pods of their namespace.
+#[derive(Default)]
+pub struct Snapshot {
+    /// The workloads.
+    pub workloads: Vec<Value>,
+    /// The pods, oldest first.
+    pub pods: Vec<Value>,
+    /// The ReplicaSets and ControllerRevisions.
+    pub revisions: Vec<Value>,
+}
+
+/// One container of a service.
+pub struct Container<'a> {
+    /// The service's name.
+    pub service: String,
+    /// The number of the replica, from 1.
+    pub index: usize,
+    /// The pod.
+    pub pod: &'a Value,
+    /// The container's spec in the workload.
+    pub spec: &'a Value,
+    /// The container's status, or null.
+    pub status: &'a Value,
+}
+
+impl Snapshot {
+    /// Reads a namespace.
+    ///
+    /// # Errors
+    /// Fails if the server refuses.
+    pub async fn read(namespace: &Namespace<'_>) -> anyhow::Result<Self> {
+        let mut snapshot = Self::default();
+        for object in namespace.list(&[&WORKLOADS[..], &[POD, REPLICA_SET]].concat()).await? {
+            match objects::kind(&object) {
+                "Pod" => snapshot.pods.push(object),
+                "ReplicaSet" => snapshot.revisions.push(object),
+                _ if objects::is_managed(&object) => snapshot.workloads.push(object),
+                _ => {}
+            }
+        }
+        if snapshot.workloads.iter().any(|workload| objects::kind(workload) == "DaemonSet") {
+            snapshot.revisions.extend(namespace.list(&[REVISION]).await?);
+        }
+        snapshot.pods.sort_by(|a, b| created(a).cmp(created(b)));
+        Ok(snapshot)
+    }
+
+    /// Returns the services that have a workload, sorted.
+    pub fn services(&self) -> Vec<String> {
+        let mut services: Vec<_> = self.workloads.iter().flat_map(objects::members).map(|member| member.1).collect();
+        services.sort();
+        services.dedup();
+        services
+    }
+
+    /// Returns the services that a command acts on: the `named` ones, or else the project's enabled ones, or else all.
+    ///
+    /// # Errors
+    /// Fails if a name is neither in the files nor in the cluster.
+    pub fn select(&self, named: &[String], project: Option<&Project>) -> anyhow::Result<Vec<String>> {
+        let deployed = self.services();
+        for name in named {
+            let is_known = deployed.contains(name) || project.is_some_and(|project| source::defines(project, name));
+            ensure!(is_known, "no such service: {name:?}");
+        }
+        Ok(if named.is_empty() { project.map_or(deployed, source::service_names) } else { named.to_vec() })
+    }
+
+    /// Returns the workloads that run any of `services`.
+    pub fn workloads_of(&self, services: &[String]) -> Vec<&Value> {
+        self.workloads.iter().filter(|workload| objects::runs_any(workload, services)).collect()
+    }
+
+    /// Returns the containers of all of a workload's pods. Those of its current revision are numbered first.
+    pub fn containers<'a>(&'a self, workload: &'a Value) -> Vec<Container<'a>> {
+        let pods = self.pods.iter().filter(|pod| objects::is_pod_of(pod, workload));
+        let (current, old): (Vec<_>, Vec<_>) = pods.partition(|pod| self.is_current(pod, workload));
+        let mut containers = Vec::new();
+        for (spec, service) in objects::members(workload) {
+            for (pod, index) in current.iter().chain(&old).zip(1..) {
+                let status = items(&pod["status"]["containerStatuses"]).iter().find(|it| it["name"] == spec["name"]);
+                let status = status.unwrap_or(&Value::Null);
+                containers.push(Container { service: service.clone(), index, pod, spec, status });
+            }
+        }
+        containers
+    }
+
+    /// Returns the containers of `services`, in the order of the names.
+    pub fn containers_of(&self, services: &[String]) -> Vec<Container<'_>> {
+        let mut all: Vec<_> = self.workloads.iter().flat_map(|workload| self.containers(workload)).collect();
+        let mut selected = Vec::new();
+        for service in services {
+            selected.extend(all.extract_if(.., |container| container.service == *service));
+        }
+        selected
+    }
+
+    /// Whether a pod has its workload's present template and is meant to stay.
+    pub fn is_current(&self, pod: &Value, workload: &Value) -> bool {
+        let uid = workload["metadata"]["uid"].as_str();
+        if objects::kind(workload) == "Job" {
+            return objects::owner(pod) == uid && !objects::is_deleting(pod);
+        }
+        if !is_observed(workload) || objects::is_deleting(pod) || pod["status"]["phase"] == "Failed" {
+            return false;
+        }
+        let mut revisions = self.revisions.iter().filter(|revision| objects::owner(revision) == uid);
+        if objects::kind(workload) == "DaemonSet" {
+            let latest = revisions.max_by_key(|revision| revision["revision"].as_i64());
+            let hash = |object: &Value| object["metadata"]["labels"][REVISION_HASH].clone();
+            return latest.is_some_and(|revision| hash(revision) == hash(pod));
+        }
+        revisions.any(|set| set["metadata"]["uid"].as_str() == objects::owner(pod) && has_template_of(set, workload))
+    }
+}
+
+/// Whether a ReplicaSet is its Deployment's newest. While `Recreate` stops the old pods, the Deployment still has the
+/// old set's number, but that set is scaled to 0.
+fn has_template_of(set: &Value, deployment: &Value) -> bool {
+    objects::annotation(set, DEPLOYMENT_REVISION) == objects::annotation(deployment, DEPLOYMENT_REVISION)
+        && set["spec"]["template"]["spec"] == deployment["spec"]["template"]["spec"]
+        && set["spec"]["template"]["metadata"]["annotations"]
+            == deployment["spec"]["template"]["metadata"]["annotations"]
+}
+
+/// Whether a workload's controller has seen its latest change.
+pub fn is_observed(workload: &Value) -> bool {
+    workload["status"]["observedGeneration"].as_i64() >= workload["metadata"]["generation"].as_i64()
+}
+
+/// Returns a status condition if it is true.
+pub fn true_condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    condition(object, name).filter(|condition| condition["status"] == "True")
+}
+
+/// Whether a Job has completed or failed.
+pub fn is_finished(job: &Value) -> bool {
+    true_condition(job, "Complete").or(true_condition(job, "Failed")).is_some()
+}
+
+fn created(object: &Value) -> &str {
+    string(&object["metadata"]["creationTimestamp"])
+}
+
+impl Container<'_> {
+    /// Returns the name that logs show, such as `web-1`.
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.service, self.index)
+    }
+
+    /// Whether the process runs.
+    pub fn is_running(&self) -> bool {
+        self.status["state"]["running"].is_object()
+    }
+
+    /// Returns the exit code of a container that is not running or waiting.
+    pub fn exit_code(&self) -> Option<i64> {
+        self.status["state"]["terminated"]["exitCode"].as_i64()
+    }
+
+    /// Returns the state of the latest exit, or null.
+    pub fn last_exit(&self) -> &Value {
+        self.status["state"].get("terminated").unwrap_or(&self.status["lastState"]["terminated"])
+    }
+
+    /// Returns the reason that the container waits for, or an empty string.
+    pub fn waiting_reason(&self) -> &str {
+        string(&self.status["state"]["waiting"]["reason"])
+    }
+
+    /// Whether the container has exited and is not started again in this pod.
+    pub fn has_exited(&self) -> bool {
+        let options = objects::json_annotation(self.pod, skein_object::container_options::ANNOTATION);
+        let policy = string(&options[string(&self.spec["name"])]["restart"]);
+        let retries = policy.strip_prefix("on-failure:").and_then(|count| count.parse::<i64>().ok());
+        self.exit_code().is_some_and(|code| {
+            matches!(string(&self.pod["status"]["phase"]), "Succeeded" | "Failed")
+                || policy == "no"
+                || (policy.starts_with("on-failure") && code == 0)
+                || retries.is_some_and(|retries| self.status["restartCount"].as_i64() >= Some(retries))
+        })
+    }
+}
+
+/// Paces a loop that polls: quick at first, and slower the longer it lasts.
+pub struct Poll(Instant);
+
+impl Poll {
+    /// Starts the clock.
+    pub fn start() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Returns the time since the start.
+    pub fn elapsed(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    /// Sleeps until the next poll.
+    pub async fn tick(&self) {
+        tokio::time::sleep((self.elapsed() / 30).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)).await;
+    }
+}

@@ -1,0 +1,78 @@
+//! Gathers the facts about this machine and the cluster that a conversion depends on.
+
+use std::net::{IpAddr, UdpSocket};
+use std::path::Path;
+
+use serde_json::Value;
+
+use skein_compose::convert::{Node, Target};
+use skein_insight::text::{items, string};
+
+use crate::agent::admin::join_token;
+
+use super::namespace::Namespace;
+use super::objects::{self, CLAIM};
+use super::snapshot::{Snapshot, true_condition};
+
+/// The kernel's identifier of this boot, which a node on this machine reports too.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+
+/// The state of the cluster before a command changes it.
+pub struct Survey {
+    /// The project's Namespace.
+    pub namespace: Option<Value>,
+    /// The objects in it that are of the kinds that a project can have.
+    pub contents: Vec<Value>,
+    /// Its workloads and pods.
+    pub snapshot: Snapshot,
+    /// The cluster's nodes, if the user may read them.
+    pub nodes: Vec<Value>,
+}
+
+impl Survey {
+    /// Reads the cluster.
+    ///
+    /// # Errors
+    /// Fails if the server refuses, or the namespace is not the project's.
+    pub async fn read(namespace: &Namespace<'_>) -> anyhow::Result<Self> {
+        let (object, nodes) = tokio::try_join!(namespace.object(), namespace.list_if_allowed("/api/v1/nodes"))?;
+        let (contents, snapshot) = match object {
+            Some(_) => tokio::try_join!(namespace.contents(), Snapshot::read(namespace))?,
+            None => Default::default(),
+        };
+        Ok(Self { namespace: object, contents, snapshot, nodes })
+    }
+
+    /// Returns the target of a conversion. `data_dir` is that of this machine's agent, if it has one.
+    pub fn target(&self, data_dir: &Path) -> Target {
+        let nodes = self.nodes.iter().map(describe).collect();
+        let mut target = Target { local_node: local_node(&self.nodes, data_dir), nodes, ..Target::default() };
+        let claims = self.contents.iter().filter(|object| objects::kind(object) == CLAIM.1);
+        claims.chain(&self.snapshot.workloads).for_each(|object| target.observe(object));
+        target
+    }
+}
+
+/// Describes a Node.
+pub fn describe(node: &Value) -> Node {
+    let is_tainted = items(&node["spec"]["taints"]).iter().any(|taint| taint["effect"] != "PreferNoSchedule");
+    let schedulable = true_condition(node, "Ready").is_some() && node["spec"]["unschedulable"] != true && !is_tainted;
+    Node { name: objects::name(node).to_owned(), addresses: addresses(node), schedulable }
+}
+
+fn addresses(node: &Value) -> Vec<IpAddr> {
+    items(&node["status"]["addresses"]).iter().filter_map(|entry| string(&entry["address"]).parse().ok()).collect()
+}
+
+/// Returns the node that runs on this machine. Containers and network namespaces share a kernel, so it must also be the
+/// one in `data_dir`, or have an address that this process has.
+fn local_node(nodes: &[Value], data_dir: &Path) -> Option<String> {
+    let boot_id = std::fs::read_to_string(BOOT_ID).ok()?;
+    let candidates = || nodes.iter().filter(|node| node["status"]["nodeInfo"]["bootID"] == boot_id.trim());
+    candidates().next()?;
+    let identity = join_token::identity(data_dir).ok();
+    let by_name = candidates().find(|node| identity.as_ref().is_some_and(|own| own.name == objects::name(node)));
+    let is_own = |address: IpAddr| UdpSocket::bind((address, 0)).is_ok();
+    let by_address = || candidates().find(|node| addresses(node).into_iter().any(is_own));
+    by_name.or_else(by_address).map(|node| objects::name(node).to_owned())
+}

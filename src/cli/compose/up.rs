@@ -1,0 +1,317 @@
+//! `agent compose up` and `build`.
+
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use futures_util::future::try_join_all;
+use serde_json::Value;
+
+use skein_compose::convert::{self, Conversion, Target};
+use skein_insight::text::string;
+
+use crate::agent::admin::join_token;
+use crate::cli::image;
+
+use super::args::{Build, Up};
+use super::attach::{self, Interrupts};
+use super::build::{self, Policy};
+use super::namespace::Namespace;
+use super::plan::{self, Action, Plan, Step};
+use super::selection::Selection;
+use super::session::Session;
+use super::snapshot::Snapshot;
+use super::target::Survey;
+use super::wait::{self, Awaited, Goal, Verdict};
+use super::{adopt, down, lifecycle, objects, pull, report, source};
+
+/// The feature level from which all nodes heed what a conversion puts in annotations.
+const REQUIRED_LEVEL: u32 = 9;
+
+/// The time that an adopted project gets to become healthy, without `--wait-timeout`.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// One run of `up`.
+struct Run<'a> {
+    session: &'a Session,
+    args: &'a Up,
+    namespace: Namespace<'a>,
+    selection: Selection,
+    survey: Survey,
+    target: Target,
+}
+
+/// Runs `up`, and returns its exit code.
+pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
+    let mut run = Run::start(session, args).await?;
+    let (client, docker) = (&session.client, session.docker(&run.target));
+    let adoption = adopt::inspect(client, &docker, &mut run.selection.project, &run.namespace.name, args.adopt).await?;
+    let conversion = run.selection.convert(&run.target)?;
+    report::warnings(&conversion.warnings);
+    tokio::try_join!(run.check_ports(&conversion), run.check_version(&conversion))?;
+    let conversion = if session.dry_run { conversion } else { run.provide_images(conversion).await? };
+    let kept = run.kept_workloads(&conversion);
+    let wanted = run.wanted(&conversion, &kept);
+    let plan = run.plan(&wanted, &kept).await?;
+    if session.dry_run {
+        plan.show();
+        return Ok(0);
+    }
+    plan.open(&run.namespace).await?;
+    let up = async |must_wait: bool| run.apply(&plan, must_wait).await;
+    adoption.run(client, &docker, &conversion, up, async || run.undo().await).await?;
+    run.finish().await
+}
+
+impl<'a> Run<'a> {
+    async fn start(session: &'a Session, args: &'a Up) -> anyhow::Result<Self> {
+        let mut selection = Selection::load(&session.options, &args.services, args.no_deps)?;
+        report::warnings(&selection.project.warnings);
+        ensure!(!selection.services.is_empty(), "no service selected: the files have none, or all need a --profile");
+        let scaled = args.scale.iter().map(|(service, _)| service);
+        for service in scaled.chain(&args.attach).chain(&args.exit_code_from) {
+            ensure!(selection.services.contains(service), "no such service among those to start: {service:?}");
+        }
+        let namespace = Namespace::new(&session.client, &selection.project.name);
+        let mut survey = Survey::read(&namespace).await?;
+        if let Some(leaving) = survey.namespace.as_ref().filter(|object| objects::is_deleting(object)) {
+            lifecycle::await_deletion(&namespace, leaving).await?;
+            survey = Survey::read(&namespace).await?;
+        }
+        selection.drop_absent_dependencies(&survey.snapshot);
+        if let Some(policy @ ("missing" | "never")) = args.pull.as_deref() {
+            for service in &selection.services {
+                selection.project.model["services"][service]["pull_policy"] = policy.into();
+            }
+        }
+        let mut target = survey.target(&session.data_dir);
+        target.scale.extend(args.scale.iter().cloned());
+        pull::mark_outdated(&survey, &mut target);
+        Ok(Self { session, args, namespace, selection, survey, target })
+    }
+
+    /// Fails if another project, or anything else in the cluster, has a port that a selected service publishes.
+    async fn check_ports(&self, conversion: &Conversion) -> anyhow::Result<()> {
+        let mut project = self.selection.project.clone();
+        for service in conversion.services.keys().filter(|service| !self.selection.services.contains(service)) {
+            project.model["services"][service]["ports"] = Value::Array(Vec::new());
+        }
+        let mut existing = Vec::new();
+        if source::entries(&project.model["services"]).any(|(_, service)| service["ports"][0].is_object()) {
+            for (kind, resource) in [("Service", "services"), ("Pod", "pods"), ("Namespace", "namespaces")] {
+                for mut object in self.namespace.list_if_allowed(&format!("/api/v1/{resource}")).await? {
+                    object["kind"] = kind.into();
+                    existing.push(object);
+                }
+            }
+        }
+        convert::check_ports(&project, &self.target, &existing).map_err(|error| source::failure(&error))
+    }
+
+    /// Fails if the cluster would ignore a part of the objects.
+    async fn check_version(&self, conversion: &Conversion) -> anyhow::Result<()> {
+        let level = self.target.local_node.as_ref().and_then(|_| join_token::level(&self.session.data_dir).ok());
+        if let Some(level) = level.filter(|&level| level < REQUIRED_LEVEL) {
+            bail!("this needs feature level {REQUIRED_LEVEL} and the cluster's is {level}: upgrade all members first");
+        }
+        let Some(workload) = conversion.objects.iter().find(|it| objects::is_workload(it)) else { return Ok(()) };
+        if !plan::knows_container_options(&self.namespace, workload).await? {
+            let (client, server) = (self.namespace.client, &self.namespace.client.server);
+            let is_skein = string(&client.get("/version").await?["gitVersion"]).contains("skein");
+            ensure!(!is_skein, "{server} does not support this command: it needs a newer Skein");
+            report::warn(&format!("{server} is not Skein: start order, user names and some host names do not apply"));
+        }
+        Ok(())
+    }
+
+    /// Pulls, builds and pushes images, and returns the conversion with their IDs.
+    async fn provide_images(&mut self, conversion: Conversion) -> anyhow::Result<Conversion> {
+        let Selection { project, services } = &self.selection;
+        let spec = |service: &String| &project.model["services"][service];
+        let is_pulled = |service: &&String| {
+            let policy = self.args.pull.as_deref().filter(|&policy| policy != "policy");
+            policy.unwrap_or(string(&spec(service)["pull_policy"])) == "always" && pull::is_pullable(project, service)
+        };
+        let pulled: Vec<_> = services.iter().filter(is_pulled).filter(|_| !self.args.adopt).cloned().collect();
+        if !pulled.is_empty() || services.iter().any(|service| spec(service)["build"].is_object()) {
+            plan::check(&self.namespace, &self.survey, &conversion.objects).await?;
+        }
+        if !pulled.is_empty() {
+            let selection = Selection { project: project.clone(), services: pulled };
+            pull::images(&self.namespace, &self.survey, &selection, &conversion, "Always", false).await?;
+            self.survey = Survey::read(&self.namespace).await?;
+            pull::mark_outdated(&self.survey, &mut self.target);
+        }
+        let policy = match (self.args.build, self.args.no_build) {
+            (true, _) => Policy::Always,
+            (_, true) => Policy::Never,
+            _ => Policy::Missing,
+        };
+        let docker = self.session.docker(&self.target);
+        let ids =
+            build::images(self.namespace.client, &docker, project, &self.namespace.name, services, policy).await?;
+        self.follow_pushed_images(&conversion).await?;
+        self.target.image_ids.extend(ids);
+        self.selection.convert(&self.target)
+    }
+
+    /// Records the IDs of images from `agent image push`, so that a new push replaces their pods. A service that already
+    /// runs the pushed image without a recorded ID, as after an adoption, is left as it is.
+    async fn follow_pushed_images(&mut self, conversion: &Conversion) -> anyhow::Result<()> {
+        let selected = conversion.services.iter().filter(|(service, _)| self.selection.services.contains(service));
+        let ids = try_join_all(selected.clone().map(|(_, it)| image::find(self.namespace.client, &it.image))).await?;
+        for (service, id) in selected.zip(ids).filter_map(|((service, _), id)| Some((service, id?))) {
+            let containers = self.survey.snapshot.containers_of(std::slice::from_ref(service));
+            let runs_it =
+                containers.iter().any(|it| id.split(',').any(|id| string(&it.status["imageID"]).ends_with(id)));
+            if !self.args.adopt && (!runs_it || self.target.image_ids.contains_key(service)) {
+                self.target.image_ids.insert(service.clone(), id);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the workloads that this run leaves alone: those of other services, of inactive profiles, and orphans.
+    fn kept_workloads(&self, conversion: &Conversion) -> Vec<&Value> {
+        let Selection { project, .. } = &self.selection;
+        let is_set =
+            |name: &str| project.environment.get(name).is_some_and(|it| ["1", "true"].contains(&&*it.to_lowercase()));
+        let workloads = conversion.objects.iter().filter(|object| objects::is_workload(object));
+        let replaced: Vec<_> = workloads.flat_map(objects::members).map(|member| member.1).collect();
+        let (mut kept, mut orphans) = (Vec::new(), Vec::new());
+        for workload in &self.survey.snapshot.workloads {
+            let is_orphan = !objects::members(workload).iter().any(|(_, service)| source::defines(project, service));
+            let is_replaced = objects::runs_any(workload, &replaced)
+                || conversion.objects.iter().any(|object| objects::is_same(object, workload));
+            if !(is_replaced || is_orphan && (self.args.remove_orphans || is_set("COMPOSE_REMOVE_ORPHANS"))) {
+                kept.push(workload);
+                orphans.extend(objects::members(workload).into_iter().map(|member| member.1).filter(|_| is_orphan));
+            }
+        }
+        if !orphans.is_empty() && !is_set("COMPOSE_IGNORE_ORPHANS") {
+            report::warn(&format!(
+                "kept services that are not in the files: {}; pass --remove-orphans",
+                orphans.join(", ")
+            ));
+        }
+        kept
+    }
+
+    /// Returns the objects to apply. The Namespace stays on the networks that `kept` workloads are on.
+    fn wanted(&self, conversion: &Conversion, kept: &[&Value]) -> Vec<Value> {
+        let mut wanted = conversion.objects.clone();
+        if let (Some(existing), Some(object)) = (&self.survey.namespace, wanted.first_mut()) {
+            for (key, value) in source::entries(&existing["metadata"]["labels"]) {
+                let is_used = |workload: &&Value| !workload["spec"]["template"]["metadata"]["labels"][key].is_null();
+                if kept.iter().any(is_used) && object["metadata"]["labels"][key].is_null() {
+                    object["metadata"]["labels"][key] = value.clone();
+                }
+            }
+        }
+        wanted
+    }
+
+    async fn plan<'p>(&'p self, wanted: &'p [Value], kept: &[&Value]) -> anyhow::Result<Plan<'p>> {
+        let (args, project) = (self.args, &self.selection.project);
+        let mut steps = plan::check(&self.namespace, &self.survey, wanted).await?;
+        let mut restarted = Vec::new();
+        for step in &mut steps {
+            let Some(existing) = step.existing.filter(|existing| objects::is_workload(existing)) else { continue };
+            if args.no_recreate && matches!(step.action, Action::Recreate | Action::Replace) {
+                step.action = Action::Keep;
+            }
+            let is_named = args.services.is_empty() || objects::runs_any(existing, &args.services);
+            let is_forced = if is_named { args.force_recreate } else { args.always_recreate_deps };
+            if is_forced || objects::runs_any(existing, &restarted) || needs_rerun(&self.survey.snapshot, step) {
+                step.restart();
+            }
+            if !matches!(step.action, Action::Keep | Action::Update) {
+                restarted.extend(objects::members(existing).into_iter().map(|member| member.1));
+                source::add_restarting_dependents(project, &mut restarted);
+            }
+        }
+        Ok(Plan { steps, obsolete: plan::obsolete(&self.survey.contents, wanted, kept) })
+    }
+
+    async fn apply(&self, plan: &Plan<'_>, must_wait: bool) -> anyhow::Result<()> {
+        plan.apply(&self.namespace, self.args.timeout).await?;
+        if !must_wait {
+            return Ok(());
+        }
+        self.wait(Goal::Healthy, lifecycle::seconds(self.args.wait.wait_timeout).or(Some(ADOPTION_TIMEOUT))).await
+    }
+
+    /// Removes everything but the claims and the Namespace, after an adoption has failed.
+    async fn undo(&self) -> anyhow::Result<()> {
+        let contents = self.namespace.contents().await?;
+        down::remove(&self.namespace, plan::obsolete(&contents, &[], &[]), self.args.timeout).await
+    }
+
+    async fn wait(&self, goal: Goal, timeout: Option<Duration>) -> anyhow::Result<()> {
+        let Selection { project, services } = &self.selection;
+        wait::until(&self.namespace, &wait::goals(Some(project), services, goal), timeout).await?;
+        wait::for_ports(&self.namespace, services, goal).await
+    }
+
+    async fn finish(&self) -> anyhow::Result<u8> {
+        let (args, before) = (self.args, &self.survey.snapshot);
+        if !args.detach && !args.wait.wait {
+            return attach::run(&self.namespace, &self.selection, before, args, self.session.colour).await;
+        }
+        if args.adopt {
+            return Ok(0);
+        }
+        let (goal, mut interrupts) =
+            (if args.wait.wait { Goal::Healthy } else { Goal::Started }, Interrupts::listen()?);
+        tokio::select! {
+            done = self.wait(goal, lifecycle::seconds(args.wait.wait_timeout)) => done.map(|()| 0),
+            () = interrupts.next() => bail!("interrupted; the services go on starting"),
+        }
+    }
+}
+
+/// Whether a workload has failed or exited, so that `up` starts it again. A Job that has completed stays.
+fn needs_rerun(snapshot: &Snapshot, step: &Step<'_>) -> bool {
+    let Some(workload) = step.existing else { return false };
+    let is_job = objects::kind(workload) == "Job";
+    let has_failed = |service: String| {
+        let goal = if is_job { Goal::Completed } else { Goal::Started };
+        let verdict = wait::judge(snapshot, workload, &Awaited { service, goal, start_period: Duration::ZERO });
+        matches!(verdict, Verdict::Failing(_, limit) if limit <= wait::SETTLE_TIME)
+    };
+    let containers = snapshot.containers(workload);
+    let mut current = containers.iter().filter(|container| snapshot.is_current(container.pod, workload));
+    // One replica that fits on no node is no reason to replace the others.
+    let is_serving = current.clone().any(|container| container.is_running());
+    let has_exited =
+        !is_job && current.any(|it| !it.is_running() && it.last_exit().is_object() && (it.has_exited() || !is_serving));
+    has_exited
+        || (is_job && objects::is_stopped(workload))
+        || (!is_serving && objects::members(workload).into_iter().any(|member| has_failed(member.1)))
+}
+
+/// Runs `build`.
+pub async fn build(session: &Session, args: &Build) -> anyhow::Result<()> {
+    let Selection { mut project, mut services } =
+        Selection::load(&session.options, &args.services, !args.with_dependencies)?;
+    report::warnings(&project.warnings);
+    services.retain(|service| project.model["services"][service]["build"].is_object());
+    if services.is_empty() {
+        report::warn("no selected service has `build`");
+        return Ok(());
+    }
+    for service in &services {
+        let build = &mut project.model["services"][service]["build"];
+        for (key, _) in [("no_cache", args.no_cache), ("pull", args.pull)].into_iter().filter(|flag| flag.1) {
+            build[key] = true.into();
+        }
+        for entry in &args.build_arg {
+            let inherited = || Some((entry.as_str(), project.environment.get(entry)?.as_str()));
+            if let Some((name, value)) = entry.split_once('=').or_else(inherited) {
+                build["args"][name] = value.into();
+            }
+        }
+    }
+    let namespace = Namespace::new(&session.client, &project.name);
+    let docker = session.docker(&Survey::read(&namespace).await?.target(&session.data_dir));
+    build::images(&session.client, &docker, &project, &namespace.name, &services, Policy::Always).await.map(drop)
+}

@@ -1,0 +1,291 @@
+//! Waits until services have started or are healthy, and fails as soon as one cannot.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{anyhow, bail, ensure};
+use serde_json::Value;
+
+use skein_compose::Project;
+use skein_compose::load::units;
+use skein_insight::text::{condition, count, printable, quote, string};
+use skein_object::container_options::DEPENDENCY_FAILED;
+
+use super::namespace::Namespace;
+use super::objects::SERVICE;
+use super::snapshot::{Container, Poll, Snapshot, is_observed, true_condition};
+use super::{objects, report, source};
+
+/// The time for which a fault must last if it can also be a race between controllers.
+pub const SETTLE_TIME: Duration = Duration::from_secs(5);
+
+/// The time for which a pod may be unschedulable because of its claims.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The time that a container gets to pass its image's health check, whose settings only the node knows.
+const IMAGE_HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The time for which the API may be unreachable.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The time after which the reason of a wait is printed.
+const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
+
+/// The state that a service has to reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Goal {
+    /// Its containers have started once.
+    Started,
+    /// Its containers run and pass their health checks, or have exited with 0.
+    Healthy,
+    /// Its containers have exited with 0.
+    Completed,
+}
+
+/// A service to wait for.
+pub struct Awaited {
+    /// The service's name.
+    pub service: String,
+    /// The state that it has to reach.
+    pub goal: Goal,
+    /// The `start_period` of its health check.
+    pub start_period: Duration,
+}
+
+/// The state of a service, measured against its goal.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// It has reached the goal, in this state.
+    Done(&'static str),
+    /// It is on its way.
+    Pending(String),
+    /// It has failed if this lasts for the given time.
+    Failing(String, Duration),
+}
+
+/// Returns the goals of `services`: at least `goal`, and more if another of them depends on it.
+pub fn goals(project: Option<&Project>, services: &[String], goal: Goal) -> Vec<Awaited> {
+    let model = project.map_or(&Value::Null, |project| &project.model["services"]);
+    let awaited = |service: &String| {
+        let dependents = source::entries(model).filter(|(name, _)| services.contains(name));
+        let entries = dependents.map(|(_, spec)| &spec["depends_on"][service]);
+        let required = entries.filter(|entry| entry["required"] != false);
+        let goals = required.map(|entry| match string(&entry["condition"]) {
+            "service_healthy" => Goal::Healthy,
+            "service_completed_successfully" => Goal::Completed,
+            _ => Goal::Started,
+        });
+        let start_period = units::duration(string(&model[service]["healthcheck"]["start_period"]));
+        Awaited {
+            service: service.clone(),
+            goal: goals.fold(goal, Goal::max),
+            start_period: start_period.unwrap_or_default(),
+        }
+    };
+    services.iter().map(awaited).collect()
+}
+
+/// Waits until all services have reached their goals. A service that has no workload is skipped.
+///
+/// # Errors
+/// Fails with the reason if one cannot, or if `timeout` passes.
+pub async fn until(namespace: &Namespace<'_>, awaited: &[Awaited], timeout: Option<Duration>) -> anyhow::Result<()> {
+    let (poll, mut history, mut reached) = (Poll::start(), History::default(), Duration::ZERO);
+    loop {
+        let open = match Snapshot::read(namespace).await {
+            Ok(snapshot) => {
+                reached = poll.elapsed();
+                history.review(namespace, &snapshot, awaited, reached)?
+            }
+            Err(error) if poll.elapsed() > reached + OUTAGE_TIMEOUT => return Err(error),
+            Err(error) => vec![format!("{error:#}")],
+        };
+        match timeout {
+            _ if open.is_empty() => return Ok(()),
+            Some(timeout) if poll.elapsed() >= timeout => {
+                bail!("timed out after {} s: {}", timeout.as_secs(), printable(&open.join("; ")))
+            }
+            _ => poll.tick().await,
+        }
+    }
+}
+
+/// Waits until the published ports of `services` have addresses. If one gets none, that is an error for
+/// [`Goal::Healthy`], and otherwise a warning.
+///
+/// # Errors
+/// Fails with the cluster's reason, such as a port that a node's own program has.
+pub async fn for_ports(namespace: &Namespace<'_>, services: &[String], goal: Goal) -> anyhow::Result<()> {
+    let (poll, workloads) = (Poll::start(), namespace.list(&objects::WORKLOADS).await?);
+    let is_selected = |object: &Value| {
+        workloads.iter().any(|workload| objects::belongs_to(object, workload) && objects::runs_any(workload, services))
+    };
+    loop {
+        let mut open = namespace.list(&[SERVICE]).await?;
+        open.retain(|it| it["spec"]["type"] == "LoadBalancer" && it["status"]["loadBalancer"]["ingress"][0].is_null());
+        let Some(service) = open.iter().find(|service| is_selected(service)) else { return Ok(()) };
+        if poll.elapsed() > 2 * SETTLE_TIME {
+            let reason = condition(service, "skein.dev/LoadBalancer").map(|it| string(&it["message"]));
+            let text =
+                format!("{} is not published: {}", objects::title(service), reason.unwrap_or("it has no address"));
+            ensure!(goal == Goal::Started, "{}", printable(&text));
+            report::warn(&text);
+            return Ok(());
+        }
+        poll.tick().await;
+    }
+}
+
+/// The latest state of each service: its text, the time when it began, and whether it has been printed.
+#[derive(Default)]
+struct History(BTreeMap<String, (String, Duration, bool)>);
+
+impl History {
+    /// Prints the news, and returns a sentence for each service that has not reached its goal.
+    fn review(
+        &mut self,
+        namespace: &Namespace<'_>,
+        snapshot: &Snapshot,
+        awaited: &[Awaited],
+        now: Duration,
+    ) -> anyhow::Result<Vec<String>> {
+        let mut open = Vec::new();
+        for awaited @ Awaited { service, .. } in awaited {
+            let Some(&workload) = snapshot.workloads_of(std::slice::from_ref(service)).first() else { continue };
+            match judge(snapshot, workload, awaited) {
+                Verdict::Done(state) => drop(self.observe(service, state, now, Duration::ZERO)),
+                Verdict::Pending(reason) => {
+                    self.observe(service, &reason, now, EXPLAIN_AFTER);
+                    open.push(format!("service {service:?} {reason}"));
+                }
+                Verdict::Failing(reason, limit) => {
+                    if self.observe(service, &reason, now, limit.saturating_add(EXPLAIN_AFTER).min(CLAIM_TIMEOUT))
+                        >= limit
+                    {
+                        return Err(failure(namespace, workload, service, &reason));
+                    }
+                    open.push(format!("service {service:?} {reason}"));
+                }
+            }
+        }
+        Ok(open)
+    }
+
+    /// Records a state, prints it once it is older than `print_after`, and returns its age.
+    fn observe(&mut self, service: &str, state: &str, now: Duration, print_after: Duration) -> Duration {
+        let (known, since, printed) = self.0.entry(service.to_owned()).or_default();
+        if known != state {
+            (*known, *since, *printed) = (state.to_owned(), now, false);
+        }
+        let age = now.saturating_sub(*since);
+        if !*printed && age >= print_after {
+            report::progress(&format!("{service} {state}"));
+            *printed = true;
+        }
+        age
+    }
+}
+
+fn failure(namespace: &Namespace<'_>, workload: &Value, service: &str, reason: &str) -> anyhow::Error {
+    let logs = format!("agent compose -p {} logs {}", quote(&namespace.project), quote(service));
+    let why = format!("agent why {} -n {}", objects::title(workload), namespace.name);
+    let command = if reason.starts_with("exited") { logs } else { why };
+    anyhow!("service {service:?} {}; see `{command}`", printable(reason))
+}
+
+/// Judges one service of a workload.
+pub fn judge(snapshot: &Snapshot, workload: &Value, awaited: &Awaited) -> Verdict {
+    let mut containers = snapshot.containers(workload);
+    containers.retain(|container| container.service == awaited.service);
+    let is_job = objects::kind(workload) == "Job";
+    let leaving = containers.extract_if(.., |container| !snapshot.is_current(container.pod, workload));
+    let leaving = leaving.filter(Container::is_running).count();
+    if is_job {
+        return judge_job(workload, containers.last(), awaited);
+    }
+    let wanted = workload["spec"]["replicas"].as_u64().or(workload["status"]["desiredNumberScheduled"].as_u64());
+    let mut verdicts: Vec<_> = containers.iter().map(|container| judge_container(container, awaited)).collect();
+    if let Some(refusal) = true_condition(workload, "ReplicaFailure") {
+        verdicts.push(Verdict::Failing(format!("cannot get a pod: {}", string(&refusal["message"])), SETTLE_TIME));
+    } else if (containers.len() as u64) < wanted.unwrap_or_default() || !is_observed(workload) {
+        let old = format!("waits for {} to stop", count(leaving, "old container"));
+        verdicts.push(Verdict::Pending(if leaving > 0 { old } else { "waits for its pods".into() }));
+    }
+    let severity = |verdict: &Verdict| match verdict {
+        Verdict::Done(_) => (0, Duration::ZERO),
+        Verdict::Pending(_) => (1, Duration::ZERO),
+        Verdict::Failing(_, limit) => (2, Duration::MAX - *limit),
+    };
+    verdicts.into_iter().max_by_key(severity).unwrap_or(Verdict::Done("has no replicas"))
+}
+
+fn judge_job(job: &Value, latest: Option<&Container<'_>>, awaited: &Awaited) -> Verdict {
+    if true_condition(job, "Complete").is_some() {
+        return Verdict::Done("completed");
+    }
+    let verdict = latest.map(|container| judge_container(container, awaited));
+    match (verdict, true_condition(job, "Failed")) {
+        (Some(verdict @ Verdict::Failing(..)), Some(_)) => verdict,
+        (Some(verdict @ Verdict::Done(_)), _) if awaited.goal == Goal::Started => verdict,
+        (_, Some(failed)) => Verdict::Failing(format!("failed: {}", string(&failed["message"])), Duration::ZERO),
+        // The Job may try again.
+        (Some(Verdict::Failing(reason, _)), None) if reason.starts_with("exited") => Verdict::Pending(reason),
+        (Some(verdict), None) => verdict,
+        (None, None) => Verdict::Failing("cannot get a pod".into(), CLAIM_TIMEOUT),
+    }
+}
+
+fn judge_container(container: &Container<'_>, awaited: &Awaited) -> Verdict {
+    if let Some(verdict) = judge_start(container) {
+        return verdict;
+    }
+    let (exit, is_ready) = (container.last_exit(), container.status["ready"] == true);
+    match awaited.goal {
+        _ if container.has_exited() && exit["exitCode"] == 0 => Verdict::Done("completed"),
+        Goal::Started => Verdict::Done("started"),
+        _ if !container.is_running() => {
+            let cause = if exit["reason"] == "OOMKilled" { " (out of memory)" } else { "" };
+            let reason = format!("exited with code {}{cause}", exit["exitCode"]);
+            // A service may exit once or twice while the ones that it calls are starting.
+            let is_final = container.has_exited() || container.status["restartCount"].as_i64() >= Some(2);
+            Verdict::Failing(reason, if is_final { Duration::ZERO } else { SETTLE_TIME })
+        }
+        Goal::Completed => Verdict::Pending("has not completed yet".into()),
+        Goal::Healthy if !container.spec["readinessProbe"].is_object() && is_ready => Verdict::Done("running"),
+        Goal::Healthy if is_ready => Verdict::Done("healthy"),
+        Goal::Healthy => Verdict::Failing("does not pass its health check".into(), health_timeout(container, awaited)),
+    }
+}
+
+/// Judges a container that has not been able to start. Returns `None` if it has.
+pub fn judge_start(container: &Container<'_>) -> Option<Verdict> {
+    let scheduled = condition(container.pod, "PodScheduled").filter(|scheduled| scheduled["status"] == "False");
+    if let Some(message) = scheduled.map(|scheduled| string(&scheduled["message"])) {
+        let limit = if message.contains("unbound") { CLAIM_TIMEOUT } else { SETTLE_TIME };
+        return Some(Verdict::Failing(format!("fits on no node: {message}"), limit));
+    }
+    let (exit, message) = (container.last_exit(), string(&container.status["state"]["waiting"]["message"]));
+    Some(match container.waiting_reason() {
+        "ErrImagePull" | "ImagePullBackOff" | "ErrImageNeverPull" | "InvalidImageName" => {
+            Verdict::Failing(format!("cannot get its image {}: {message}", container.spec["image"]), Duration::ZERO)
+        }
+        "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" | DEPENDENCY_FAILED => {
+            Verdict::Failing(format!("cannot start: {message}"), SETTLE_TIME)
+        }
+        _ if container.is_running() => return None,
+        _ if exit["reason"] == "StartError" => {
+            Verdict::Failing(format!("cannot start: {}", string(&exit["message"])), Duration::ZERO)
+        }
+        _ if exit.is_object() => return None,
+        _ if message.is_empty() => Verdict::Pending("waits for its image, its volumes or its node".into()),
+        _ => Verdict::Pending(format!("is {message}")),
+    })
+}
+
+/// Returns the time after which Docker would call a container unhealthy.
+fn health_timeout(container: &Container<'_>, awaited: &Awaited) -> Duration {
+    let Some(probe) = container.spec.get("readinessProbe") else { return IMAGE_HEALTH_TIMEOUT };
+    let number = |field: &str| probe[field].as_u64().unwrap_or(1);
+    let seconds = number("periodSeconds").saturating_mul(number("failureThreshold").saturating_add(1));
+    awaited.start_period.saturating_add(Duration::from_secs(seconds)).saturating_add(SETTLE_TIME)
+}

@@ -1,0 +1,241 @@
+"""`agent compose` with real Docker: nginx, an app and PostgreSQL come up, are changed, lose a node and go down."""
+
+import fcntl
+import json
+import os
+import pty
+import select
+import signal
+import struct
+import subprocess
+import sys
+import termios
+import time
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from commands import eventually  # noqa: E402
+from compose_lab import Project, postgres_image, web_image  # noqa: E402
+from testnet import boot, fetch, function, get, kubectl, testnet  # noqa: E402
+
+SHOP = """
+services:
+  web:
+    image: web:1
+    command: nginx -c /etc/proxy.conf
+    volumes: [./nginx.conf:/etc/proxy.conf:ro]
+    ports: ["8080:80"]
+    depends_on: {app: {condition: service_healthy}}
+  app:
+    image: postgres:1
+    command: httpd -f -vv -p 3000 -h /app
+    init: true
+    stop_signal: SIGTERM
+    restart: unless-stopped
+    environment: {GREETING: "${GREETING:-hello}", PGHOST: db}
+    configs: [{source: page, target: /app/cgi-bin/page, mode: 0555}]
+    healthcheck: {test: "curl -fs localhost:3000/cgi-bin/page", interval: 2s, retries: 10}
+    depends_on: {migrate: {condition: service_completed_successfully}}
+  migrate:
+    image: postgres:1
+    command: psql -h db -c "create table if not exists visits (at serial)"
+    depends_on: {db: {condition: service_healthy}}
+  db:
+    image: postgres:1
+    volumes: [data:/data]
+    healthcheck: {test: pg_isready -h 127.0.0.1, interval: 2s, retries: 20}
+    x-skein: {node: n1}
+  debug:
+    image: web:1
+    profiles: [debug]
+    x-skein: {node: n1}
+volumes: {data: }
+configs:
+  page:
+    content: |
+      #!/bin/sh
+      printf 'Content-Type: text/plain\\r\\n\\r\\n'
+      echo "$$GREETING $$(psql -Atc 'select count(*) from visits')"
+"""
+NGINX = "user root; daemon off; events {} http { access_log /dev/stdout; server { location / { proxy_pass http://app:3000/cgi-bin/page; } } }"
+
+
+def setUpModule():
+    boot("--nodes", "3", "--bare")
+    web_image()
+    postgres_image()
+
+
+def pods(namespace="shop"):
+    """Each service's pod."""
+    found = get("pods", "-n", namespace)["items"]
+    return {pod["metadata"]["labels"]["skein.dev/compose-service"]: pod for pod in found if "deletionTimestamp" not in pod["metadata"]}
+
+
+def uids(namespace="shop"):
+    return {service: pod["metadata"]["uid"] for service, pod in pods(namespace).items()}
+
+
+def replaced(before, namespace="shop"):
+    return {service for service, uid in uids(namespace).items() if before.get(service) != uid}
+
+
+def namespaces():
+    return {item["metadata"]["name"] for item in get("namespaces")["items"]}
+
+
+def shows(page, node="n2", seconds=10):
+    eventually(f"the page {page!r}", lambda: fetch("n1", f"http://{function('address', node)}:8080/")[1].strip() == page, seconds)
+
+
+def read_until(descriptor, text, seconds=20):
+    seen, end = b"", time.monotonic() + seconds
+    while text.encode() not in seen:
+        assert select.select([descriptor], [], [], max(0, end - time.monotonic()))[0], f"no {text!r} in {seen!r}"
+        chunk = os.read(descriptor, 4096)
+        assert chunk, f"no {text!r} in {seen!r}"
+        seen += chunk
+
+
+class Shop(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.shop = Project("shop", SHOP, files={"nginx.conf": NGINX})
+
+    def test_1_up_starts_the_services_in_order(self):
+        self.shop("up", "--wait", "--wait-timeout", "90")
+        shows("hello 0")
+        rows = {row["Service"]: row for row in map(json.loads, self.shop("ps", "-a", "--format", "json").splitlines())}
+        self.assertEqual({service: (row["State"], row["Health"]) for service, row in rows.items()},
+                         {"web": ("running", ""), "app": ("running", "healthy"), "db": ("running", "healthy"), "migrate": ("exited", "")})
+        self.assertEqual(rows["web"]["Ports"], "0.0.0.0:8080->80/tcp")
+        self.assertEqual(self.shop("ps", "--services").split(), ["app", "db", "web"])
+        self.assertIn("hostPath", pods()["web"]["spec"]["volumes"][0], "n1 is recognized as a node")
+        self.assertRegex(self.shop("logs", "migrate"), r"^migrate-1 +\| CREATE TABLE\n$")
+
+    def test_2_a_second_up_changes_nothing_and_convert_prints_the_same(self):
+        before = uids()
+        self.assertIn("nothing to change", self.shop("up", "-d"))
+        self.assertIn("nothing to change", self.shop("up", "-d", "--no-deps", "app"))
+        kubectl("diff", "--server-side", "--field-manager=skein-compose", "-f", "-", stdin=self.shop.run("convert").stdout)
+        self.assertEqual(uids(), before)
+
+    def test_3_exec_passes_input_flags_and_the_exit_code(self):
+        self.assertEqual(self.shop("exec", "db", "psql", stdin="insert into visits default values"), "INSERT 0 1\n")
+        done = self.shop.run("exec", "-e", "A=b c", "-w", "/www", "web", "sh", "-c", 'echo "$A" $PWD; echo bad >&2; exit 7')
+        self.assertEqual((done.returncode, done.stdout, done.stderr), (7, "b c /www\n", "bad\n"))
+        self.assertEqual(self.shop("exec", "-u", "postgres", "db", "id", "-u"), "70\n")
+        self.assertIn('"migrate" is not running', self.shop.refused("exec", "migrate", "true"))
+        self.assertIn("no such service", self.shop.refused("exec", "nobody", "true"))
+
+    def test_3_exec_has_a_terminal_that_follows_the_window(self):
+        main, terminal = pty.openpty()
+        self.addCleanup(os.close, main)
+        self.addCleanup(os.close, terminal)
+        settings = termios.tcgetattr(terminal)
+        fcntl.ioctl(main, termios.TIOCSWINSZ, struct.pack("4H", 31, 91, 0, 0))
+        script = 'for size in "31 91" "32 92"; do until [ "$(stty size)" = "$size" ]; do sleep 0.1; done; echo got $size; done; sleep 60'
+        process = subprocess.Popen(self.shop.command("exec", "web", "sh", "-c", script), stdin=terminal, stdout=terminal)
+        self.addCleanup(process.kill)
+        read_until(main, "got 31 91")
+        fcntl.ioctl(main, termios.TIOCSWINSZ, struct.pack("4H", 32, 92, 0, 0))
+        process.send_signal(signal.SIGWINCH)
+        read_until(main, "got 32 92")
+        os.write(main, b"\x03")
+        self.assertEqual(process.wait(10), 130)
+        self.assertEqual(termios.tcgetattr(terminal), settings)
+
+    def test_4_a_change_replaces_only_its_service(self):
+        before = uids()
+        self.shop.write(".env", "GREETING=welcome")
+        self.assertIn("deployment/app recreated (dry run)", self.shop("up", "--dry-run"))
+        self.assertEqual(uids(), before)
+        # Leaves n3, which the next test loses.
+        kubectl("cordon", "n1", "n2")
+        self.shop("up", "--wait")
+        kubectl("uncordon", "n1", "n2")
+        self.assertEqual(replaced(before), {"app"})
+        shows("welcome 1")
+
+    def test_5_a_service_survives_the_loss_of_its_node(self):
+        before = uids()
+        self.assertEqual(pods()["app"]["spec"]["nodeName"], "n3")
+        testnet("cut", "n3")
+        self.addCleanup(testnet, "heal")
+        eventually("the app on another node", lambda: pods()["app"]["spec"]["nodeName"] != "n3", 60)
+        shows("welcome 1", seconds=30)
+        self.assertEqual(uids()["web"], before["web"], "nginx still has the address that it resolved at its start")
+
+    def test_6_profiles_and_orphans_are_pruned_only_on_request(self):
+        self.shop("--profile", "debug", "up", "-d")
+        self.assertIn("nothing to change", self.shop("up", "-d", "--remove-orphans"))
+        self.shop.edit("  debug:", "  other:")
+        self.assertIn("not in the files: debug", self.shop("up", "-d"))
+        self.assertIn("debug", pods())
+        self.shop("up", "-d", "--remove-orphans")
+        self.assertNotIn("debug", kubectl("get", "pods,deployments,services", "-n", "shop", "-o", "name"))
+
+    def test_7_a_refused_project_leaves_nothing(self):
+        rival = Project("rival", "services: {web: {image: web:1, ports: ['8080:80']}}", node=None)
+        self.assertRegex(rival.refused("up", "-d"), r'compose.yaml:1: .*8080.*"shop"')
+        self.assertNotIn("rival", namespaces())
+        rival.edit("8080", "8081")
+        self.assertIn("not a Compose project's", rival.refused("-p", "kube-system", "up", "-d"))
+        self.assertIn("not a Compose project's", rival.refused("-p", "kube-system", "down", "-v"))
+        self.assertIn('belongs to project "shop"', rival.refused("-p", "shop_", "down"))
+
+    def test_8_down_keeps_the_data_and_what_is_not_the_projects(self):
+        self.shop("down", "-t", "2")
+        self.assertEqual(kubectl("get", "pods,deployments,jobs,services,networkpolicies", "-n", "shop", "-o", "name"), "")
+        self.shop("up", "--wait", "db")
+        self.assertEqual(set(pods()), {"db"})
+        self.assertEqual(self.shop("exec", "db", "psql", "-Atc", "select count(*) from visits"), "1\n")
+        kubectl("create", "role", "mine", "-n", "shop", "--verb=get", "--resource=pods")
+        elsewhere = Project("elsewhere", "", node=None)
+        self.assertIn("roles/mine", elsewhere("-p", "shop", "down", "-v"))
+        self.assertEqual(kubectl("get", "pvc,roles", "-n", "shop", "-o", "name"), "role.rbac.authorization.k8s.io/mine\n")
+        kubectl("delete", "role", "mine", "-n", "shop")
+        elsewhere("-p", "shop", "down")
+        self.assertNotIn("shop", namespaces())
+
+
+class Laptop(unittest.TestCase):
+    """These run before the shop loses a node."""
+
+    def test_an_attached_up_follows_the_logs_and_stops_on_an_interrupt(self):
+        text = "services: {talk: {image: web:1, init: true, command: [sh, -c, 'cat /word; exec sleep 1000'], volumes: ['./word:/word:ro']}}"
+        project = Project("attached", text, node=None, files={"word": "spoken\n"})
+        process = subprocess.Popen(project.command("up"), stdout=subprocess.PIPE)
+        self.addCleanup(process.communicate)
+        self.addCleanup(process.kill)
+        read_until(process.stdout.fileno(), "talk-1  | spoken\n")
+        process.send_signal(signal.SIGINT)
+        self.assertEqual(process.wait(20), 130)
+        self.assertEqual(pods("attached"), {})
+        self.assertIn("deployment/talk started", project("up", "-d"))
+        before = uids("attached")
+        project("restart")
+        self.assertEqual(replaced(before, "attached"), {"talk"})
+        self.assertIn("nothing to change", project("up", "-d"))
+
+    def test_a_failure_is_reported_with_its_reason_and_runs_again(self):
+        project = Project("failing", """
+            services:
+              typo: {image: "web:typo", pull_policy: never}
+              crash: {image: web:1, command: [sh, -c, exit 3]}
+              setup: {image: web:1, command: [sh, -c, exit 4]}
+              after: {image: web:1, depends_on: {setup: {condition: service_completed_successfully}}}
+            """, node=None)
+        self.assertRegex(project.refused("up", "-d", "typo"), '"typo" cannot get its image "web:typo"')
+        self.assertIn('"crash" exited with code 3', project.refused("up", "--wait", "crash"))
+        before = uids("failing")
+        self.assertEqual(project.run("up", "--exit-code-from", "crash", "crash").returncode, 3)
+        self.assertNotEqual(uids("failing").get("crash"), before["crash"])
+        self.assertIn('"setup" exited with code 4', project.refused("up", "-d", "after"))
+        project.edit("exit 4", "exit 0")
+        self.assertIn("job/setup recreated", project("up", "-d", "after"))
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

@@ -1,0 +1,49 @@
+//! Answers the questions of image transfers from the Snapshot.
+
+use std::sync::{Mutex, PoisonError};
+
+use skein_handle::Handle;
+use skein_images::{Blobs, Catalog, Image, canonical};
+use skein_node::images::catalog::{self, PushedImage};
+use skein_node::images::standby::Standby;
+
+/// The catalog in the cluster's state.
+pub struct StoredCatalog {
+    handle: Handle,
+    blobs: Blobs,
+    /// The plans of the workers that have asked for an image, kept so that a question does not read all pods.
+    plans: Mutex<Vec<Standby>>,
+}
+
+impl StoredCatalog {
+    /// Creates the catalog of a node that keeps pushed images in `blobs`.
+    pub fn new(handle: Handle, blobs: Blobs) -> Self {
+        Self { handle, blobs, plans: Mutex::default() }
+    }
+}
+
+impl Catalog for StoredCatalog {
+    fn resolve(&self, reference: &str) -> Vec<Image> {
+        catalog::named(&self.handle.snapshot(), &canonical(reference)).iter().filter_map(image_of).collect()
+    }
+
+    fn blobs(&self) -> Option<Blobs> {
+        Some(self.blobs.clone())
+    }
+
+    fn is_planned(&self, node: &str, namespace: &str, reference: &str) -> bool {
+        let mut plans = self.plans.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = plans.iter().position(|plan| plan.node() == node);
+        let mut plan = known.map_or_else(|| Standby::new(node.to_owned()), |at| plans.swap_remove(at));
+        plan.update(&self.handle.snapshot());
+        let name = canonical(reference);
+        let is_planned = plan.images().any(|wanted| wanted.namespace == namespace && canonical(&wanted.image) == name);
+        plans.push(plan);
+        is_planned
+    }
+}
+
+/// Returns the blobs of an entry; `None` if somebody has edited it into nonsense.
+pub fn image_of(entry: &PushedImage) -> Option<Image> {
+    serde_json::from_value(entry.image.clone()).ok()
+}

@@ -1,0 +1,41 @@
+//! The agent's side of pushed images and of fetching ahead. [`skein_node::images`] decides; the tasks here act.
+
+mod catalog;
+mod keeper;
+mod prefetch;
+mod retry;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+
+use skein_api::{Api, ImageStore};
+use skein_handle::Handle;
+use skein_images::{Blobs, Images};
+
+use catalog::StoredCatalog;
+use keeper::Keeper;
+
+/// The directory of pushed images in the data directory.
+const DIRECTORY: &str = "pushed-images";
+
+/// Connects `images` and `api` to the catalog at once, and returns the background work.
+pub fn start(
+    node: String,
+    data: &Path,
+    handle: &Handle,
+    images: Arc<Images>,
+    api: &Api,
+) -> impl Future<Output = ()> + use<> {
+    let blobs = Blobs::new(data.join(DIRECTORY));
+    images.set_catalog(Arc::new(StoredCatalog::new(handle.clone(), blobs.clone())));
+    let (handle, written) = (handle.clone(), Arc::default());
+    let keeper = Arc::new(Keeper { node, handle, images, blobs: blobs.clone(), written: Arc::clone(&written) });
+    let gatherer = Arc::clone(&keeper);
+    let gather = Box::new(move |image, may_export| Arc::clone(&gatherer).gather(image, may_export).boxed());
+    api.set_images(ImageStore { blobs, gather, written });
+    async move {
+        tokio::join!(keeper.run(), prefetch::run(&keeper.node, &keeper.handle, &keeper.images));
+    }
+}

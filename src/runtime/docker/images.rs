@@ -4,11 +4,12 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
+use skein_images::{Access, Found, canonical};
 use skein_kubelet::action::{ImageError, PodEvent, PodRef, RegistryAuth};
 
 use super::client::Client;
 use super::error::Error;
-use super::pull::Origin;
+use super::pull::{Asker, Origin};
 use super::{Engine, lock, platform};
 
 /// The program that holds a pod's namespaces, built by build.rs.
@@ -108,6 +109,7 @@ async fn find_or_pull(
     let look = || async { Ok::<_, Error>(find(engine, &client, reference).await?.map(|(_, found)| found)) };
     // An image that is here does not wait for another pod's pull, which may be queued or stuck.
     match look().await?.filter(is_open) {
+        _ if engine.is_pushed(reference) => {}
         found if request.never => return Ok(found.map(|found| (found, None))),
         Some(found) if !request.always && is_runnable(engine, &found).await => return Ok(Some((found, None))),
         _ => {}
@@ -115,16 +117,85 @@ async fn find_or_pull(
     // Replicas wait for one pull, and then find the image.
     let _lock = engine.pulls.lock_image(reference).await;
     let before = look().await?;
-    if !request.always && before.as_ref().is_some_and(is_open) {
+    if !request.always && before.as_ref().is_some_and(is_open) && !engine.is_pushed(reference) {
         return Ok(before.map(|found| (found, None)));
     }
+    let is_pulled = pull(engine, &client, pod, reference, request, before).await?;
+    let found = look().await?.ok_or_else(|| Error::InvalidResponse("the image is missing after its pull".into()))?;
+    Ok(Some((found, (is_pulled || request.always).then(|| started.elapsed()))))
+}
+
+/// Gets an image from other members, or else from a registry. Returns false if `before` is the right image.
+async fn pull(
+    engine: &Engine,
+    client: &Client,
+    pod: &PodRef,
+    reference: &str,
+    request: &Request,
+    before: Option<ImageInfo>,
+) -> Result<bool, Error> {
+    let always = request.always.then_some(&request.logins[..]);
+    let asker = Asker { namespace: &pod.namespace, always, before: before.as_ref().map(|image| &image.id[..]) };
+    // Held to the end, since other members wait for this pull.
+    let of_members = engine.pull_from_members(client, reference, &asker).await?;
+    let mut failure = None;
+    if let Some(pull) = &of_members {
+        engine.report_members(pod, &request.image, pull).await;
+        match &pull.result {
+            Ok(Found::Present) => return Ok(false),
+            Ok(Found::Imported(_)) => return Ok(true),
+            Ok(Found::Nowhere) => {}
+            Err(error) if pull.is_pushed => return Err(refused(error.to_string())),
+            Err(error) => failure = Some(error),
+        }
+    }
+    let pulled = pull_from_registry(engine, client, pod, reference, request, before).await;
+    pulled.map(|()| true).map_err(|error| match failure {
+        Some(failure) => refused(format!("{failure}; the registry: {error}")),
+        None => error,
+    })
+}
+
+async fn pull_from_registry(
+    engine: &Engine,
+    client: &Client,
+    pod: &PodRef,
+    reference: &str,
+    request: &Request,
+    before: Option<ImageInfo>,
+) -> Result<(), Error> {
     let origin = engine.pull(pod, reference, &request.logins).await?;
     let found = client.image(&origin.reference).await?;
     record_access(engine, pod, request, &origin, &found);
     let found = image_info(found)?;
-    record_names(engine, &client, reference, &origin, &found, before).await?;
-    trust_index(engine, &client, &origin, &found).await;
-    Ok(Some((found, Some(started.elapsed()))))
+    record_names(engine, client, reference, &origin, &found, before).await?;
+    match &origin.login {
+        None => engine.pulled().mark_access(&found.id, &Access::Public),
+        Some(login) if !request.logins.contains(login) => engine.pulled().mark_access(&found.id, &Access::NodeLogin),
+        Some(_) => {}
+    }
+    trust_index(engine, client, &origin, &found).await;
+    Ok(())
+}
+
+/// Gets an image from other members for the pods of `namespace`, unless they have it here.
+pub async fn fetch_ahead(engine: &Engine, client: &Client, namespace: &str, image: &str) -> Result<(), Error> {
+    let reference = &normalize(image).ok_or_else(|| refused(format!("{image:?} is not a valid image name")))?;
+    let _lock = engine.pulls.lock_image(reference).await;
+    let before = find(engine, client, reference).await?.map(|(_, found)| found.id);
+    if before.as_ref().is_some_and(|id| engine.pulled().is_open_to(id, namespace)) && !engine.is_pushed(reference) {
+        return Ok(());
+    }
+    let asker = Asker { namespace, always: None, before: before.as_deref() };
+    match engine.pull_from_members(client, reference, &asker).await?.map(|pull| pull.result) {
+        Some(Ok(Found::Present | Found::Imported(_))) => Ok(()),
+        Some(Err(error)) => Err(refused(error.to_string())),
+        Some(Ok(Found::Nowhere)) | None => Err(refused(format!("no trusted node has {image:?} for this node"))),
+    }
+}
+
+fn refused(message: String) -> Error {
+    Error::Refused { status: 500, message }
 }
 
 /// Records which pods may use an image that has just been pulled.
@@ -179,7 +250,8 @@ pub async fn local_name(engine: &Engine, client: &Client, image: &str) -> Result
     Ok(found.map_or_else(|| image.to_owned(), |(name, _)| name))
 }
 
-/// Looks for an image under its own name and, if that has a digest, under its names on the mirrors.
+/// Looks for an image under its own name and, if that has a digest, under its names on the mirrors and among the
+/// images from members.
 async fn find(engine: &Engine, client: &Client, reference: &str) -> Result<Option<(String, ImageInfo)>, Error> {
     let own = inspect(client, reference).await?;
     if own.is_some() || !reference.contains('@') {
@@ -189,6 +261,12 @@ async fn find(engine: &Engine, client: &Client, reference: &str) -> Result<Optio
         // A faulty rewrite may yield an invalid name.
         if let Ok(Some(found)) = inspect(client, &source.reference).await {
             return Ok(Some((source.reference, found)));
+        }
+    }
+    let (pulled, name) = (engine.pulled(), canonical(reference));
+    for id in pulled.ids().into_iter().filter(|id| pulled.digests(id).contains(&name)) {
+        if let Some(found) = inspect(client, &id).await? {
+            return Ok(Some((id, found)));
         }
     }
     Ok(None)
@@ -210,7 +288,7 @@ fn image_info(image: ImageInspect) -> Result<ImageInfo, Error> {
 
 /// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull
 /// all tags.
-fn normalize(image: &str) -> Option<String> {
+pub fn normalize(image: &str) -> Option<String> {
     let (named, digest) = match image.split_once('@') {
         Some((named, digest)) => (named, Some(digest)),
         None => (image, None),

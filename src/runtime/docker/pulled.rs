@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use skein_base::time::Wall;
+use skein_images::{Access, Digest};
 
 use super::Engine;
 use super::client::Client;
@@ -22,6 +23,14 @@ use super::error::Error;
 const NATIVE: &str = "#native";
 /// The start of a line in a marker that names a namespace that may use a private image.
 const NAMESPACE: &str = "#namespace ";
+/// The line for an image that came without any login.
+const PUBLIC: &str = "#public";
+/// The line for an image that came with a node's login.
+const NODE_LOGIN: &str = "#node-login";
+/// The start of the line with the configuration's digest of an image from a member.
+const CONFIG: &str = "#config ";
+/// The start of a line with a registry's `REPOSITORY@DIGEST` for an image from a member, which Docker cannot record.
+const DIGEST: &str = "#digest ";
 
 /// The directory of marker files.
 pub struct PulledImages(PathBuf);
@@ -81,9 +90,61 @@ impl PulledImages {
         }
     }
 
+    /// Records that an image came without a login, or with a node's.
+    pub fn mark_access(&self, id: &str, access: &Access) {
+        match access {
+            Access::Public => self.annotate(id, PUBLIC),
+            Access::NodeLogin => self.annotate(id, NODE_LOGIN),
+            Access::Namespaces(_) => {}
+        }
+    }
+
+    /// Returns the pods on other nodes that may have an image. If its marker does not say how it came, it may have
+    /// needed the node's login.
+    pub fn access(&self, id: &str, has_node_login: bool) -> Access {
+        let (Some(lines), namespaces) = (self.lines(id), self.namespaces(id)) else { return Access::Public };
+        let has = |flag| lines.lines().any(|line| line == flag);
+        if !namespaces.is_empty() {
+            Access::Namespaces(namespaces)
+        } else if !has(PUBLIC) && (has(NODE_LOGIN) || has_node_login) {
+            Access::NodeLogin
+        } else {
+            Access::Public
+        }
+    }
+
+    /// Records the digests of an image from a member.
+    pub fn mark_imported(&self, id: &str, config: &Digest, digests: &mut dyn Iterator<Item = &String>) {
+        self.annotate(id, &format!("{CONFIG}{config}"));
+        for digest in digests.filter(|digest| !digest.contains(char::is_whitespace)) {
+            self.annotate(id, &format!("{DIGEST}{digest}"));
+        }
+    }
+
+    /// Returns the configuration's digest of an image from a member.
+    pub fn config(&self, id: &str) -> Option<Digest> {
+        self.values(id, CONFIG).first()?.parse().ok()
+    }
+
+    /// Returns the names with a digest of an image from a member.
+    pub fn digests(&self, id: &str) -> Vec<String> {
+        self.values(id, DIGEST)
+    }
+
+    /// Adds a line to the marker of an image with pulled names. Any other must not become one that may be removed.
+    fn annotate(&self, id: &str, line: &str) {
+        if self.lines(id).is_some_and(|lines| !lines.is_empty()) {
+            self.add(id, line);
+        }
+    }
+
     fn namespaces(&self, id: &str) -> Vec<String> {
+        self.values(id, NAMESPACE)
+    }
+
+    fn values(&self, id: &str, key: &str) -> Vec<String> {
         let lines = self.lines(id).unwrap_or_default();
-        lines.lines().filter_map(|line| line.strip_prefix(NAMESPACE)).map(str::to_owned).collect()
+        lines.lines().filter_map(|line| line.strip_prefix(key)).map(str::to_owned).collect()
     }
 
     /// Records that a pod needs an image.

@@ -1,11 +1,14 @@
-//! Pulls an image from the first of its mirrors that has it, or else from its own registry.
+//! Pulls an image from the first of its mirrors that has it, or else from its own registry. [`members`] come
+//! before both.
 
 mod files;
+mod members;
 mod mirrors;
 mod progress;
 mod queue;
 
 pub use files::{RegistryFiles, Settings};
+pub use members::Asker;
 pub use queue::PullQueue;
 
 use skein_kubelet::action::{PodEvent, PodRef, RegistryAuth};

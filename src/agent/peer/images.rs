@@ -1,0 +1,45 @@
+//! Tells the crate `images` who the members are and which images their pods have.
+
+use skein_auth::trust::TrustState;
+use skein_base::ids::NodeId;
+use skein_handle::Handle;
+use skein_images::{Cluster, Member, canonical};
+use skein_state::store::Snapshot;
+
+/// The cluster as one node sees it.
+pub struct ImagePeers {
+    /// The node's name.
+    pub node: String,
+    /// The handle to its event loop.
+    pub handle: Handle,
+}
+
+impl Cluster for ImagePeers {
+    fn members(&self) -> Vec<Member> {
+        let state = self.handle.trust_state();
+        let others = state.members.iter().filter(|other| other.name != self.node);
+        others.filter_map(|other| member(&state, &other.id)).collect()
+    }
+
+    fn has_pod(&self, node: &str, namespace: &str, reference: &str) -> bool {
+        has_pod(&self.handle.snapshot(), node, namespace, reference)
+    }
+}
+
+/// Describes the member with this key; `None` for a stranger.
+pub fn member(state: &TrustState, id: &NodeId) -> Option<Member> {
+    Some(Member { name: state.members.get(id)?.name.clone(), is_trusted: state.members.is_trusted(id) })
+}
+
+fn has_pod(view: &Snapshot, node: &str, namespace: &str, reference: &str) -> bool {
+    view.on_node(node).any(|pod| {
+        let pod = pod.value();
+        let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
+        let lists = ["containers", "initContainers", "ephemeralContainers"].map(|list| spec[list].as_array());
+        let mut images = lists.into_iter().flatten().flatten().filter_map(|container| container["image"].as_str());
+        // A worker writes its mirror pods itself, so they could name any image.
+        metadata["namespace"] == namespace
+            && metadata["annotations"]["kubernetes.io/config.mirror"].is_null()
+            && images.any(|image| canonical(image) == reference)
+    })
+}

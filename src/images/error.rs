@@ -1,0 +1,56 @@
+//! The errors of image transfers. Each is one sentence for a user.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// An image could not be read, stored or moved.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A digest, a configuration or an archive is malformed.
+    #[error("{0}")]
+    Invalid(String),
+    /// Docker failed.
+    #[error("{0}")]
+    Docker(String),
+    /// A file could not be read or written.
+    #[error("{}", describe_disk(dir, source))]
+    Disk {
+        /// The directory of the file.
+        dir: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// The content does not have the digest or the size that it should have.
+    #[error("the bytes do not match {0}")]
+    Mismatch(String),
+    /// No member delivered the image. The message names those that were tried.
+    #[error("{0}")]
+    Members(String),
+}
+
+impl Error {
+    pub(crate) fn disk(dir: &Path, source: io::Error) -> Self {
+        Self::Disk { dir: dir.to_owned(), source }
+    }
+
+    /// Returns whether a disk is full, Docker's or the agent's.
+    pub fn is_disk_full(&self) -> bool {
+        match self {
+            Self::Disk { source, .. } => is_full(source),
+            Self::Docker(message) => message.contains("no space left on device"),
+            _ => false,
+        }
+    }
+}
+
+fn is_full(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+}
+
+fn describe_disk(dir: &Path, error: &io::Error) -> String {
+    if is_full(error) {
+        format!("the disk of {} is too full for the image: no space left on device", dir.display())
+    } else {
+        format!("failed to keep image layers in {}: {error}", dir.display())
+    }
+}

@@ -1,0 +1,303 @@
+//! Tests of transfers between members in one process.
+
+mod fakes;
+
+use std::io::Write as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+
+use crate::archive;
+use crate::blobs::Blobs;
+use crate::error::Error;
+use crate::image::{Blob, Digest, canonical};
+use crate::pull::{Found, Imported, Pull, Want};
+use crate::traits::{Access, Member};
+use crate::wire::{self, Op, Query};
+
+use fakes::{Content, Fault, Net, Node, Pushed, random, tar_of};
+
+const APP: &str = "app:1";
+const MB: usize = 1 << 20;
+
+fn net() -> Arc<Net> {
+    Arc::default()
+}
+
+fn small() -> Content {
+    Content::new("amd64", &[&random(1_000)])
+}
+
+fn imported(pull: &Pull) -> &Imported {
+    match &pull.result {
+        Ok(Found::Imported(imported)) => imported,
+        other => panic!("not imported: {other:?}"),
+    }
+}
+
+fn is_nowhere(pull: &Pull) -> bool {
+    matches!(pull.result, Ok(Found::Nowhere))
+}
+
+/// Makes a holder the first choice of others.
+async fn warm(node: &Node) {
+    node.images.export(APP).await.unwrap();
+}
+
+#[test]
+fn spellings_of_a_name_agree() {
+    for (given, expected) in [
+        ("nginx", "nginx:latest"),
+        ("docker.io/library/nginx:1", "nginx:1"),
+        ("index.docker.io/a/b", "a/b:latest"),
+        ("library/a/b", "library/a/b:latest"),
+        ("r:5000/a", "r:5000/a:latest"),
+        ("r:5000/a:1@sha256:ab", "r:5000/a@sha256:ab"),
+    ] {
+        assert_eq!(canonical(given), expected);
+    }
+}
+
+#[tokio::test]
+async fn an_archive_yields_its_complete_platforms_and_nothing_else() {
+    let (dir, layer) = (tempfile::tempdir().unwrap(), random(400_000));
+    let (blobs, complete) = (Blobs::new(dir.path()), Content::new("amd64", &[&layer]));
+    let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    gzip.write_all(&layer).unwrap();
+    let other = Content::new("arm64", &[b"absent"]).config;
+    let files = [&other[..], &complete.config, &gzip.finish().unwrap(), br#"{"schemaVersion": 2}"#, b""];
+    assert_eq!(archive::read(tar_of(&files), &blobs).await.unwrap(), [complete.image()]);
+    assert_eq!(std::fs::read(blobs.path(&Digest::of(&layer))).unwrap(), layer);
+    assert!(
+        archive::read(tar_of(&[&other, b"x"]), &blobs).await.unwrap_err().to_string().contains("no complete image")
+    );
+    assert_eq!(dir.path().read_dir().unwrap().count(), 2);
+    assert_eq!(blobs.sweep(Duration::from_secs(60), &|_| false), 2);
+    assert_eq!(blobs.sweep(Duration::ZERO, &|digest| *digest == Digest::of(&layer)), 1);
+}
+
+#[tokio::test]
+async fn a_writer_resumes_and_keeps_only_verified_bytes() {
+    let dir = tempfile::tempdir().unwrap();
+    let (blobs, blob) = (Blobs::new(dir.path()), Blob { digest: Digest::of(b"abcd"), size: 4 });
+    for (rest, is_right) in [("cx", false), ("c", false), ("cd", true)] {
+        blobs.writer(blob).await.unwrap().write("ab".into()).await.unwrap();
+        let mut writer = blobs.writer(blob).await.unwrap();
+        assert_eq!(writer.offset(), 2);
+        writer.write(rest.into()).await.unwrap();
+        assert_eq!((writer.finish().await.is_ok(), blobs.size(&blob.digest).is_some()), (is_right, is_right));
+    }
+    assert!(matches!(blobs.writer(blob).await.unwrap().write("abcde".into()).await, Err(Error::Mismatch(_))));
+}
+
+#[tokio::test]
+async fn only_missing_layers_travel_into_either_store() {
+    for is_containerd in [false, true] {
+        let (net, base, top) = (net(), random(MB), vec![7; 600_000]);
+        let app = Content::new("amd64", &[&base, &top, &top]);
+        let (_a, b) = (net.add("a").with(APP, &app), net.add("b").with("base:1", &Content::new("amd64", &[&base])));
+        *b.docker.is_containerd.lock().unwrap() = is_containerd;
+        let pull = b.pull(APP, "ns").await;
+        assert_eq!(imported(&pull).bytes, (top.len() + app.config.len()) as u64);
+        assert!(b.layers(APP) == Some(app.layers));
+    }
+}
+
+#[tokio::test]
+async fn a_worker_continues_at_the_byte_where_the_first_holder_was_cut_off() {
+    let (net, app) = (net(), Content::new("amd64", &[&random(2 * MB)]));
+    let (_a, _w, c) = (net.add("a").with(APP, &app), net.add("w").with(APP, &app), net.add("c"));
+    net.fail("a", Fault::CutAt(MB));
+    let pull = c.pull(APP, "ns").await;
+    assert_eq!(imported(&pull).senders, ["a", "w"]);
+    assert_eq!(imported(&pull).bytes, (2 * MB + app.config.len()) as u64);
+    assert_eq!(pull.faults, [r#"node "a" failed to send the image: it stopped answering"#]);
+    assert!(c.layers(APP) == Some(app.layers));
+}
+
+#[tokio::test]
+async fn a_later_pull_keeps_what_a_failed_one_received() {
+    let (net, app) = (net(), Content::new("amd64", &[&random(2 * MB)]));
+    let (_a, c) = (net.add("a").with(APP, &app), net.add("c"));
+    net.fail("a", Fault::CutAt(MB + 1_000));
+    assert!(c.pull(APP, "ns").await.result.is_err() && c.layers(APP).is_none());
+    net.faults.lock().unwrap().clear();
+    assert_eq!(imported(&c.pull(APP, "ns").await).bytes, MB as u64);
+    assert!(c.layers(APP) == Some(app.layers));
+}
+
+#[tokio::test]
+async fn wrong_bytes_name_their_sender_and_are_not_imported() {
+    let (net, app) = (net(), Content::new("amd64", &[&random(MB)]));
+    let (a, c) = (net.add("a").with(APP, &app), net.add("c"));
+    net.fail("a", Fault::FlipAt(100_000));
+    let sentence = format!(r#"node "a" sent wrong bytes for {}"#, Digest::of(&app.layers[0]));
+    assert_eq!(c.pull(APP, "ns").await.result.unwrap_err().to_string(), sentence);
+    assert!(c.layers(APP).is_none());
+
+    let _b = net.add("b").with(APP, &app);
+    warm(&a).await;
+    let pull = c.pull(APP, "ns").await;
+    assert_eq!((&imported(&pull).senders, &pull.faults), (&vec!["b".into()], &vec![sentence]));
+    assert!(c.layers(APP) == Some(app.layers));
+}
+
+#[tokio::test]
+async fn a_full_disk_is_named_and_the_cache_is_emptied() {
+    let net = net();
+    let (_a, b) = (net.add("a").with(APP, &small()), net.add("b"));
+    *b.docker.is_full.lock().unwrap() = true;
+    let error = b.pull(APP, "ns").await.result.unwrap_err();
+    assert!(error.to_string().starts_with("the disk of /docker is too full"), "{error}");
+    assert_eq!((b.layers(APP), b.images.cache().list()), (None, vec![]));
+
+    let mut huge = small().image();
+    huge.layers[0].size = u64::MAX;
+    b.images.set_catalog(Arc::new(Pushed(vec![huge], None)));
+    let error = b.pull(APP, "ns").await.result.unwrap_err().to_string();
+    assert!(error.starts_with(&format!("the disk of {}/cache is too full", b.dir.path().display())), "{error}");
+}
+
+#[tokio::test]
+async fn a_worker_never_decides_what_a_name_means() {
+    let (net, right, forged) = (net(), small(), small());
+    let (w, b) = (net.add("w").with(APP, &forged), net.add("b"));
+    w.images.set_catalog(Arc::new(Pushed(vec![forged.image()], None)));
+    warm(&w).await;
+    assert!(is_nowhere(&b.pull(APP, "ns").await));
+    let _a = net.add("a").with(APP, &right);
+    b.pull(APP, "ns").await;
+    assert!(b.layers(APP) == Some(right.layers));
+}
+
+#[tokio::test]
+async fn a_worker_gets_only_the_images_of_its_pods() {
+    let (net, app, secret) = (net(), small(), small());
+    let (a, w, standby) = (net.add("a").with(APP, &app).with("secret:1", &secret), net.add("w"), net.add("w-standby"));
+    a.images.export("secret:1").await.unwrap();
+    net.pods.lock().unwrap().push(["w", "ns", APP]);
+    assert!(is_nowhere(&w.pull("secret:1", "ns").await) && is_nowhere(&w.pull(APP, "other").await));
+    imported(&w.pull(APP, "ns").await);
+
+    let (holder, digest) = (Member { name: "a".into(), is_trusted: true }, Digest::of(&secret.layers[0]));
+    for layers in [vec![], vec![digest]] {
+        let query = Query { reference: APP.into(), namespace: "ns".into(), layers, ..Query::default() };
+        let mut stream = w.images.request(&holder, &query, Op::Read(digest, 0)).await.unwrap();
+        let refused = wire::read_piece(&mut stream, 1_000, Instant::now() + Duration::from_secs(9)).await.unwrap_err();
+        assert_eq!(refused.to_string(), "it has no such image for this pod");
+    }
+    a.images.set_catalog(Arc::new(Pushed(Vec::new(), None)));
+    imported(&standby.pull(APP, "ns").await);
+}
+
+#[tokio::test]
+async fn a_private_image_goes_only_to_its_namespace_or_to_a_node_with_the_login() {
+    let net = net();
+    let of_pod = Content { access: Access::Namespaces(vec!["ns".into(), "hidden".into()]), ..small() };
+    let a = net.add("a").with(APP, &of_pod).with("node:1", &Content { access: Access::NodeLogin, ..small() });
+    let b = net.add("b");
+    assert!(is_nowhere(&b.pull(APP, "other").await));
+    assert_eq!(imported(&b.pull(APP, "ns").await).access, Access::Namespaces(vec!["ns".into()]));
+
+    assert!(is_nowhere(&b.pull("node:1", "ns").await));
+    a.docker.logins.lock().unwrap().push(Digest::of(b"right"));
+    b.docker.logins.lock().unwrap().push(Digest::of(b"wrong"));
+    assert!(is_nowhere(&b.pull("node:1", "ns").await));
+    b.docker.logins.lock().unwrap().push(Digest::of(b"right"));
+    assert_eq!(imported(&b.pull("node:1", "ns").await).access, Access::NodeLogin);
+}
+
+#[tokio::test]
+async fn always_takes_only_the_image_that_the_registry_names() {
+    let (net, app) = (net(), Content { digests: vec!["app@sha256:1".into()], ..small() });
+    let (_a, b) = (net.add("a").with(APP, &app), net.add("b"));
+    let from_member = crate::traits::Held { config: Some(Digest::of(&app.config)), ..app.held() };
+    for (digest, present, expected) in [
+        (None, None, "Ok(Nowhere"),
+        (Some("sha256:2"), Some(&from_member), "Ok(Nowhere"),
+        (Some("sha256:1"), Some(&from_member), "Ok(Present"),
+        (Some("sha256:1"), None, "Ok(Imported"),
+    ] {
+        let registry_digest = Some(std::future::ready(digest.map(String::from)).boxed());
+        let pull =
+            b.images.pull(Want { reference: APP, local_name: APP, namespace: "ns", present, registry_digest }).await;
+        assert!(format!("{:?}", pull.result).starts_with(expected), "{digest:?}: {:?}", pull.result);
+    }
+}
+
+#[tokio::test]
+async fn each_architecture_gets_its_own_image() {
+    let (net, for_arm) = (net(), Content::new("arm64", &[b"arm"]));
+    let (_a, arm) = (net.add("a").with(APP, &small()), net.add("arm1"));
+    assert!(is_nowhere(&arm.pull(APP, "ns").await));
+    let _other = net.add("arm2").with(APP, &for_arm);
+    arm.pull(APP, "ns").await;
+    assert!(arm.layers(APP) == Some(for_arm.layers));
+}
+
+#[tokio::test]
+async fn the_catalog_wins_over_any_docker() {
+    let (net, pushed) = (net(), small());
+    let (a, b, arm) = (net.add("a").with(APP, &small()), net.add("b"), net.add("arm"));
+    let kept = Blobs::new(a.dir.path().join("kept"));
+    a.images.set_catalog(Arc::new(Pushed(archive::read(pushed.archive(), &kept).await.unwrap(), Some(kept))));
+    assert!(b.pull(APP, "ns").await.is_pushed && b.layers(APP) == Some(pushed.layers.clone()));
+    assert!(arm.pull(APP, "ns").await.result.unwrap_err().to_string().ends_with("only linux/amd64"));
+
+    let copy = Blobs::new(arm.dir.path().join("copy"));
+    arm.images.stock(APP, "", &pushed.image(), &copy).await.unwrap();
+    assert_eq!(copy.list().len(), 2);
+}
+
+#[tokio::test]
+async fn base_layers_are_gathered_from_any_name() {
+    let (net, base) = (net(), small());
+    let (_a, b) = (net.add("a").with("base:1", &base), net.add("b"));
+    let into = Blobs::new(b.dir.path().join("kept"));
+    b.images.gather(&Content::new("amd64", &[&base.layers[0], b"new"]).image(), &into).await;
+    assert_eq!(into.list(), [Digest::of(&base.layers[0])]);
+}
+
+#[tokio::test]
+async fn of_nodes_that_pull_at_once_one_asks_the_registry() {
+    let (net, app, outside) = (net(), small(), AtomicUsize::new(0));
+    let nodes = ["d", "b", "c", "a"].map(|name| net.add(name));
+    join_all(nodes.iter().map(|node| async {
+        let pull = node.pull(APP, "ns").await;
+        if is_nowhere(&pull) {
+            outside.fetch_add(1, Ordering::Relaxed);
+            tokio::time::sleep(Duration::from_millis(300)).await;
+            node.docker.images.lock().unwrap().insert(APP.into(), app.clone());
+        }
+    }))
+    .await;
+    assert_eq!(outside.into_inner(), 1);
+    assert!(nodes.iter().all(|node| node.layers(APP).is_some()));
+}
+
+#[tokio::test]
+async fn an_image_is_not_offered_until_its_pull_has_ended() {
+    let net = net();
+    let (a, b) = (net.add("a"), net.add("b"));
+    let pull = a.pull(APP, "ns").await;
+    let _a = a.with(APP, &small());
+    assert_eq!(b.images.keepers(APP).await, [("a".into(), vec![], false)]);
+    drop(pull);
+    assert_eq!(b.images.keepers(APP).await, [("a".into(), vec![], true)]);
+}
+
+#[tokio::test]
+async fn old_absent_and_silent_members_cost_one_short_wait() {
+    let net = net();
+    let (a, _old, _silent) = (net.add("a"), net.add("old"), net.add("silent"));
+    drop(net.add("down"));
+    net.fail("old", Fault::Old);
+    net.fail("silent", Fault::Silent);
+    assert!(is_nowhere(&a.pull(APP, "ns").await));
+    let started = Instant::now();
+    assert!(is_nowhere(&a.pull("other:1", "ns").await));
+    assert!(started.elapsed() < Duration::from_millis(1_400), "{:?}", started.elapsed());
+}

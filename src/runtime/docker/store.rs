@@ -1,0 +1,112 @@
+//! Gives the crate `images` access to this node's Docker.
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::{Arc, Weak};
+
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt as _, stream};
+
+use skein_images::{Base, ByteStream, Digest, Error, Held, Store};
+
+use super::client::Client;
+use super::{Engine, images, lock, platform};
+
+/// The storage drivers whose `load` needs no file for a layer that they have. The containerd store and Podman differ.
+const CLASSIC_DRIVERS: [&str; 5] = ["overlay2", "fuse-overlayfs", "vfs", "btrfs", "zfs"];
+
+/// The runtime, which in turn holds the service that holds this.
+pub struct DockerStore(pub(super) Weak<Engine>);
+
+impl DockerStore {
+    fn connect(&self) -> Result<(Arc<Engine>, Client), Error> {
+        let engine = self.0.upgrade().ok_or_else(|| Error::Docker("the agent is stopping".into()))?;
+        let client = engine.client().map_err(failed)?;
+        Ok((engine, client))
+    }
+}
+
+impl Store for DockerStore {
+    fn architecture(&self) -> String {
+        self.0.upgrade().map(|engine| lock(&engine.host).architecture.clone()).unwrap_or_default()
+    }
+
+    fn can_run(&self, architecture: &str) -> bool {
+        platform::can_run(&self.architecture(), architecture)
+    }
+
+    fn dir(&self) -> PathBuf {
+        self.0.upgrade().map(|engine| lock(&engine.host).image_store()).unwrap_or_default()
+    }
+
+    fn find<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Held>, Error>> {
+        Box::pin(async move {
+            // The name comes from another node, and becomes part of a URL.
+            let Some(reference) = images::normalize(reference) else { return Ok(None) };
+            let (engine, client) = self.connect()?;
+            let name = images::local_name(&engine, &client, &reference).await.map_err(failed)?;
+            match engine.held(&client, &name, &reference).await {
+                Err(error) if error.is_missing() => Ok(None),
+                held => held.map(Some).map_err(failed),
+            }
+        })
+    }
+
+    fn logins<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Vec<Digest>> {
+        Box::pin(async move {
+            let Some(engine) = self.0.upgrade() else { return Vec::new() };
+            engine.node_logins(reference).await
+        })
+    }
+
+    fn base<'a>(&'a self, layers: &'a [Digest]) -> BoxFuture<'a, Option<Base>> {
+        Box::pin(async move { base(&self.connect().ok()?.1, layers).await })
+    }
+
+    fn export(&self, id: &str) -> ByteStream {
+        match self.connect() {
+            Ok((_, client)) => client.export(id),
+            Err(error) => stream::iter([Err(io::Error::other(error.to_string()))]).boxed(),
+        }
+    }
+
+    fn load(&self, archive: ByteStream) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            self.connect()?.1.load(archive).await.map_err(|error| {
+                if error.to_string().contains("no space left on device") {
+                    Error::Disk { dir: self.dir(), source: io::ErrorKind::StorageFull.into() }
+                } else {
+                    Error::Docker(format!("Docker failed to import the image: {error}"))
+                }
+            })
+        })
+    }
+
+    fn ensure<'a>(&'a self, namespace: &'a str, reference: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (engine, client) = self.connect()?;
+            images::fetch_ahead(&engine, &client, namespace, reference).await.map_err(failed)
+        })
+    }
+}
+
+/// Finds the smallest of the images that have the most of `layers` at their bottom.
+async fn base(client: &Client, layers: &[Digest]) -> Option<Base> {
+    let mut best = None;
+    for summary in client.images().await.ok()? {
+        let Ok(image) = client.image(&summary.id).await else { continue };
+        let own = image.root_fs.and_then(|root| root.layers).unwrap_or_default();
+        let shared = own.iter().zip(layers).take_while(|(own, layer)| **own == layer.to_string()).count();
+        best = best.max((shared > 0).then_some((shared, std::cmp::Reverse(summary.size), summary.id)));
+    }
+    let ((layers, _, id), info) = (best?, client.info().await.ok()?);
+    let driver = info.driver.as_deref().unwrap_or_default();
+    let is_containerd = info.driver_status.iter().flatten().flatten().any(|word| word.starts_with("io.containerd."));
+    let is_reused = !is_containerd && CLASSIC_DRIVERS.contains(&driver);
+    Some(Base { id, layers, is_reused })
+}
+
+#[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]
+fn failed(error: super::error::Error) -> Error {
+    Error::Docker(error.to_string())
+}

@@ -1,0 +1,153 @@
+"""Images between three trusted nodes and a worker. A registry runs only on the loopback address of some of them."""
+
+import json
+import os
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from commands import eventually, sh  # noqa: E402
+from testnet import ROOT, RUN, at, boot, create, docker, function, get, kubectl, on, ready_nodes, settled, started, testnet  # noqa: E402
+
+WORKER = "n4"
+CONTEXT = RUN / "images/context"
+REGISTRY = "127.0.0.1:5077"
+PRIVATE = f"{REGISTRY}/private:1"
+MB = 1 << 20
+
+
+def setUpModule():
+    boot("--bare")
+    function("make_host", WORKER)
+    (RUN / WORKER / "token").write_text(on("n1", "agent", "token", "create", "--role", "worker", "--from", function("address", WORKER)))
+    testnet("start", WORKER)
+    sh(ROOT / "testnet/sample/build", "1", RUN / "images/web-1")
+    CONTEXT.mkdir()
+    sh("cp", RUN / "images/web-1/bin/busybox", CONTEXT)
+    (CONTEXT / "Dockerfile").write_text("FROM scratch\nCOPY busybox /bin/\nCOPY data /\n")
+    on("n1", "agent", "settings", "set", "image-prefetch", "off")
+    eventually("four Ready nodes", lambda: len(ready_nodes("n1")) == 4)
+
+
+def build(name, size, node="n1"):
+    """Builds an image on one node, with a top layer of random bytes, and returns their checksum."""
+    (CONTEXT / "data").write_bytes(os.urandom(size))
+    on(node, "env", "DOCKER_BUILDKIT=0", "docker", "build", "-t", name, CONTEXT)
+    return sh("md5sum", CONTEXT / "data").split()[0]
+
+
+def run(name, node, image, policy="IfNotPresent", namespace="default", **spec):
+    container = {"name": "c", "image": image, "imagePullPolicy": policy, "command": ["/bin/busybox", "sleep", "9999"]}
+    create(apiVersion="v1", kind="Pod", metadata={"name": name, "namespace": namespace, "labels": {"app": name}},
+           spec={"nodeName": node, "terminationGracePeriodSeconds": 0, "containers": [container], **spec})
+
+
+def event(pod, reason):
+    """Waits for an Event of a pod, and returns its message."""
+    selector = f"--field-selector=involvedObject.name={pod},reason={reason}"
+    return eventually(f"{reason} of {pod}", lambda: get(*at("n2"), "events", "-A", selector)["items"], seconds=60)[0]["message"]
+
+
+def received(pod):
+    """Waits until a pod runs an image from other nodes, and returns their names and the number of bytes."""
+    message = event(pod, "PulledFromNode")
+    settled(1, f"app={pod}", node="n2")
+    return message.split('"')[3::2], int(message.split()[-2])
+
+
+def checksum(pod):
+    return kubectl(*at("n2"), "exec", pod, "--", "/bin/busybox", "md5sum", "/data").split()[0]
+
+
+def throttle(node, rate):
+    """Limits what the switch sends to a node; no rate lifts the limit."""
+    rule = ["add", "dev", function("port", node), "root", "tbf", "rate", rate, "burst", "128k", "latency", "50ms"]
+    sh("bash", "-c", '. "$0"; tc -n "$lab" qdisc "$@"', ROOT / "testnet/lib.sh", *(rule if rate else ["del", *rule[1:4]]))
+
+
+def arrived(node):
+    return sum(file.stat().st_size for file in (RUN / node / "data/image-cache").glob("*.part"))
+
+
+class Images(unittest.TestCase):
+    def serve(self, node):
+        script = Path(__file__).with_name("registry.py")
+        server = started(node, sys.executable, script, RUN / "images/web-1", "goose:secret", REGISTRY.split(":")[1], stdout=subprocess.PIPE)
+        self.addCleanup(server.communicate)
+        self.addCleanup(server.kill)
+        server.stdout.readline()
+
+    def test_1_only_missing_layers_travel_and_a_worker_vouches_for_nothing(self):
+        first = build("app:1", 1_000)
+        build("forged:1", 1_000, node=WORKER)
+        run("first", "n2", "app:1")
+        run("forged", "n3", "forged:1")
+        senders, size = received("first")
+        self.assertEqual((senders, checksum("first")), (["n1"], first))
+        self.assertGreater(size, MB / 2)
+
+        second = build("app:2", 1_000)
+        sh("rm", "-r", RUN / "n2/data/image-cache")
+        run("second", "n2", "docker.io/library/app:2")
+        self.assertLess(received("second")[1], 10_000)
+        self.assertEqual(checksum("second"), second)
+
+        # A node passes on what it has received, also without its cache.
+        docker("rmi", "--no-prune", "app:2")
+        sh("rm", "-r", RUN / "n2/data/image-cache")
+        run("third", WORKER, "app:2")
+        self.assertEqual((received("third")[0], checksum("third")), (["n2"], second))
+        self.assertEqual(docker("images", "-q", "forged:1", node="n3"), "")
+        kubectl("delete", "pod", "forged", "--wait=false")
+
+    def test_2_a_private_image_stays_in_its_namespace(self):
+        self.serve("n1")
+        kubectl("create", "namespace", "other")
+        kubectl("create", "secret", "docker-registry", "login", f"--docker-server={REGISTRY}", "--docker-username=goose", "--docker-password=secret")
+        login = {"imagePullSecrets": [{"name": "login"}]}
+        run("origin", "n1", PRIVATE, **login)
+        settled(1, "app=origin")
+        [pinned] = json.loads(docker("inspect", PRIVATE))[0]["RepoDigests"]
+
+        run("stranger", "n2", PRIVATE, namespace="other")
+        run("pinned", WORKER, pinned, **login)
+        run("unchecked", "n2", PRIVATE, "Always", **login)
+        self.assertEqual(received("pinned")[0], ["n1"])
+        for pod in ("stranger", "unchecked"):
+            event(pod, "Failed")
+        self.assertEqual(docker("images", "-q", PRIVATE, node="n2"), "")
+
+        self.serve("n3")
+        run("always", "n3", PRIVATE, "Always", **login)
+        received("always")
+        run("neighbour", "n3", PRIVATE, "Never", namespace="other")
+        event("neighbour", "ErrImageNeverPull")
+        kubectl("delete", "pod", "-A", "-l", "app in (stranger, unchecked, neighbour)", "--wait=false")
+
+    def test_3_three_nodes_pull_while_the_first_holder_is_cut_off(self):
+        pullers, size = ("n2", "n3", WORKER), 24 * MB
+        expected = build("big:1", size)
+        for node in pullers:
+            throttle(node, "12mbit")
+        for node in pullers:
+            run(f"big-{node}", node, "big:1")
+        eventually("all three to be under way", lambda: min(map(arrived, pullers)) > 3 * MB, seconds=60, despite=(FileNotFoundError,))
+        throttle("n2", None)
+        eventually("n2 to have the layer", lambda: not arrived("n2"), despite=(FileNotFoundError,))
+        testnet("cut", "n1")
+        for node in pullers[1:]:
+            self.assertLess(arrived(node), size)
+            throttle(node, None)
+        self.assertEqual(received("big-n2")[0], ["n1"])
+        for node in pullers[1:]:
+            senders, count = received(f"big-{node}")
+            self.assertEqual((senders[0], checksum(f"big-{node}")), ("n1", expected))
+            self.assertGreater(len(senders), 1)
+            self.assertLess(count, size + 3 * MB, "the transfer started again from the first byte")
+            self.assertIn('node "n1" failed to send the image', event(f"big-{node}", "NodePullFailed"))
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

@@ -121,7 +121,6 @@ pub fn project_name(session: &mut Session<'_>, found: &Found, documents: &[Node]
     }
     let written = documents.iter().rev().find(|document| !document.field("name").is_empty());
     let (at, name) = match written.and_then(|document| Some((&document.get("name")?.at, document.field("name")))) {
-        Some((_, name)) if session.options.no_interpolate && name.contains('$') => return Ok(name.to_owned()),
         Some((at, name)) => (at.clone(), template::substitute(session, at, name, &[&found.variables])?),
         None => (Position::default(), found.dir.file_name().unwrap_or_default().to_string_lossy().into_owned()),
     };

@@ -17,19 +17,24 @@ mod unsupported;
 
 use serde_json::Value;
 
-use super::context::{Context, Pod};
+use super::context::{Context, Pod, Service};
 use super::names::{MAX_LABEL_BYTES, Names};
-use super::value::text;
+use super::value::{entries, items, text};
 use crate::diagnostic::Error;
 use attachment::Attachment;
 
 pub use conflicts::check_ports;
 
+/// Maximum number of a service's networks, aliases, links, extra hosts and resolver options together. Most of them
+/// travel in an annotation.
+const MAX_ENTRIES: usize = 1_000;
+
 /// Puts the Namespace on the project's networks. Disabled services count, since they may still run.
 ///
 /// # Errors
-/// Fails if the project publishes a port twice, or too many.
+/// Fails if the project publishes a port twice, or a service has too many ports or names.
 pub fn namespace(cx: &mut Context<'_>, namespace: &mut Value) -> Result<(), Error> {
+    cx.services.iter().try_for_each(|service| check_size(cx, service))?;
     for spec in cx.services.iter().map(|service| service.spec).chain(cx.project.disabled.values()) {
         for network in Attachment::of(cx.project, spec).networks() {
             namespace["metadata"]["labels"][network.label()] = "true".into();
@@ -37,6 +42,19 @@ pub fn namespace(cx: &mut Context<'_>, namespace: &mut Value) -> Result<(), Erro
     }
     unsupported::report(cx);
     check_ports(cx.project, cx.target, &[])
+}
+
+fn check_size(cx: &Context<'_>, Service { name, spec, .. }: &Service<'_>) -> Result<(), Error> {
+    let aliases = entries(&spec["networks"]).into_iter().map(|(_, network)| 1 + items(&network["aliases"]).len());
+    let others = ["links", "external_links", "extra_hosts", "dns_opt"].map(|key| items(&spec[key]).len());
+    let count: usize = aliases.chain(others).sum();
+    if count > MAX_ENTRIES {
+        let subject = format!("service {name:?}: networks, aliases, links and extra_hosts");
+        return Err(
+            cx.error(&["services", name], format!("{subject} have {count} entries; the limit is {MAX_ENTRIES}"))
+        );
+    }
+    Ok(())
 }
 
 /// Gives a pod its networks, its resolver settings and its host ports.

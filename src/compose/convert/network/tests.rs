@@ -127,6 +127,13 @@ fn bad_ports_are_refused() {
 }
 
 #[test]
+fn too_many_names_are_refused() {
+    let aliases: Vec<_> = (0..1000).map(|n| format!("a{n}")).collect();
+    let error = try_convert(json!({"web": {"networks": {"default": {"aliases": aliases}}}})).err().unwrap();
+    assert!(error.ends_with("have 1001 entries; the limit is 1000"), "{error}");
+}
+
+#[test]
 fn conflict_names_the_line_and_the_other_project() {
     let check = |address: &str, existing: &[Value]| {
         let project = project(json!({"web": {"ports": [port(address, "80", 80)]}}));

@@ -12,6 +12,7 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod backup;
+pub mod import;
 
 mod csi;
 mod locks;

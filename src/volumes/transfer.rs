@@ -94,6 +94,9 @@ impl VolumeManager {
         volume_op: VolumeOp,
         mut stream: Stream,
     ) -> io::Result<()> {
+        if volume_op == VolumeOp::Import {
+            return self.import(volume, stream).await;
+        }
         let (_lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
         let checked = {
             let view = self.handle.snapshot();
@@ -132,6 +135,7 @@ impl VolumeManager {
                 )
                 .await
             }
+            (Ok(_), VolumeOp::Import) => Err(ErrorKind::Unsupported.into()),
             (Ok(_), VolumeOp::Discard) => {
                 run_detached(move || volume_dir.discard_replica()).await?;
                 stream.write_u8(1).await?;
@@ -239,7 +243,7 @@ impl VolumeManager {
 
     /// Relays between a thread's socket and a stream until `end`. Returns only after the thread has finished, because
     /// it works under the caller's lock.
-    async fn relay<T>(
+    pub(super) async fn relay<T>(
         &self,
         end: impl Future<Output = ()>,
         near: UnixStream,
@@ -292,7 +296,7 @@ impl VolumeManager {
     }
 
     /// Waits until the volume's binding no longer satisfies the predicate.
-    async fn wait_while(&self, binding: &VolumeBinding, predicate: impl Fn(&VolumeBinding) -> bool) {
+    pub(super) async fn wait_while(&self, binding: &VolumeBinding, predicate: impl Fn(&VolumeBinding) -> bool) {
         let mut changes = self.changes.subscribe();
         while self.binding_satisfies(binding, &predicate) && changes.changed().await.is_ok() {}
     }

@@ -169,6 +169,11 @@ impl VolumeDir {
         self.delete(|name| name == "copy" || name == "new" || !has_volume && (name == "claim" || name == "cluster"))
     }
 
+    /// Deletes the partly filled directory of a new volume.
+    pub fn discard_draft(&self) -> io::Result<()> {
+        self.delete(|name| name == "new")
+    }
+
     pub fn erase(&self) -> io::Result<()> {
         self.delete(|name| !name.starts_with("kept-"))
     }

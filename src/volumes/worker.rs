@@ -41,6 +41,8 @@ pub struct VolumeWorker {
     snapshots_at: Instant,
     /// The time at which the container runtime was first seen to be down.
     runtime_down_since: Option<Instant>,
+    /// Whether the wait for an import has been reported.
+    awaits_import: bool,
 }
 
 impl VolumeWorker {
@@ -53,6 +55,7 @@ impl VolumeWorker {
             limited: None,
             snapshots_at: Instant::now(),
             runtime_down_since: None,
+            awaits_import: false,
         }
     }
 
@@ -144,6 +147,9 @@ impl VolumeWorker {
         match action {
             VolumeAction::Maintain(binding, volume) => return self.maintain(&binding, &volume).await,
             VolumeAction::ReportMissing(binding) => return self.check_health(&binding).await.map(|_| POLL_INTERVAL),
+            VolumeAction::Provision(_, claim) if claim.wants_import() && !self.volume_dir.data(0).exists() => {
+                return Ok(self.await_import());
+            }
             VolumeAction::Provision(binding, claim) => self.provision(&binding, &claim).await?,
             VolumeAction::HandOver(binding, to) => self.hand_over(&binding, &to).await?,
             VolumeAction::TakeOver(binding) => self.take_over(&binding).await?,
@@ -157,6 +163,15 @@ impl VolumeWorker {
             VolumeAction::Discard => self.with_dir(VolumeDir::discard_replica).await?,
         }
         Ok(SHORT_POLL_INTERVAL)
+    }
+
+    /// Says once why the volume is not provisioned.
+    fn await_import(&mut self) -> Duration {
+        if !std::mem::replace(&mut self.awaits_import, true) {
+            let message = "The volume is created once `agent compose up` has copied its data";
+            self.emit_event(Normal, "WaitingForImport", message.into());
+        }
+        POLL_INTERVAL
     }
 
     async fn provision(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
@@ -186,12 +201,14 @@ impl VolumeWorker {
     async fn maintain(&mut self, binding: &VolumeBinding, volume: &Volume) -> io::Result<Duration> {
         let is_healthy = self.check_health(binding).await?;
         let Some(claim) = self.claim().filter(|_| is_healthy) else { return Ok(POLL_INTERVAL) };
-        let (generation, size) = (binding.generation, volume.size());
+        let is_enforced = claim.is_size_enforced(&self.manager.handle.snapshot());
+        let (generation, size) = (binding.generation, if is_enforced { volume.size() } else { 0 });
         if self.limited.replace((generation, size)) != Some((generation, size)) {
             let claim_name = format!("{}/{}", claim.entry.key.namespace, claim.entry.key.name);
             if let Err(why) = self
                 .with_dir(move |volume_dir| quota::set_limit(&volume_dir.data(generation), size.unsigned_abs()))
                 .await
+                && is_enforced
             {
                 let (dir, size) = (self.volume_dir.data(generation), Quantity::binary(size));
                 self.emit_event(

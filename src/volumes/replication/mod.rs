@@ -38,6 +38,11 @@ mod wire;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use apply::Tree;
+pub(crate) use metadata::{Attributes, EntryKind};
+pub(crate) use replica::reserve_bytes;
+pub(crate) use wire::FileOp;
+
 pub use index::Index;
 pub use replica::{Replica, ReplicaState};
 pub use sender::{Freeze, SyncJob, SyncReport, Thaw, no_freeze};

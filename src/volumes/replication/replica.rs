@@ -39,6 +39,11 @@ const MIN_RESERVE_BYTES: u64 = 4 * SPACE_CHECK_BYTES;
 /// A file size that some file systems do not support.
 const HUGE_FILE_BYTES: u64 = 1 << 40;
 
+/// Returns the space that is kept free on a disk of the given size.
+pub fn reserve_bytes(disk_bytes: u64) -> u64 {
+    (disk_bytes / 10).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES)
+}
+
 /// The state file of a complete replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaState {
@@ -213,10 +218,7 @@ impl Replica {
         }
         incoming.checked_at = incoming.bytes;
         let disk = rustix::fs::statvfs(&self.0)?;
-        let (left, reserve) = (
-            disk.f_bavail * disk.f_frsize,
-            (disk.f_blocks * disk.f_frsize / 10).clamp(MIN_RESERVE_BYTES, MAX_RESERVE_BYTES),
-        );
+        let (left, reserve) = (disk.f_bavail * disk.f_frsize, reserve_bytes(disk.f_blocks * disk.f_frsize));
         if left < reserve + if is_deferred { incoming.bytes } else { 0 } {
             let why = format!(
                 "the replica's disk is too full: {} MiB are left, of which {} are kept free",

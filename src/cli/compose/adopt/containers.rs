@@ -1,0 +1,168 @@
+//! The containers that Compose made for a project on the caller's Docker: finding, stopping and starting them.
+
+use std::io;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use futures_util::future::join_all;
+use hyper::Method;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use skein_insight::text::{items, quote, string};
+use skein_runtime::docker::local::{LocalDocker, escape};
+
+/// Compose's label with the project's name.
+pub const PROJECT: &str = "com.docker.compose.project";
+const SERVICE: &str = "com.docker.compose.service";
+const ONE_OFF: &str = "com.docker.compose.oneoff";
+const NUMBER: &str = "com.docker.compose.container-number";
+
+/// Time for which a start is retried, since the cluster may still hold a published port.
+const START_TIMEOUT: Duration = Duration::from_secs(20);
+/// The longest wait for a restarted container to become healthy before those that depend on it are started.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// A container of a service, as it was inspected.
+#[derive(Clone, Debug)]
+pub struct Container(pub Value);
+
+/// Lists the containers, running or not, that match one filter of Docker's.
+pub async fn list(docker: &LocalDocker, filter: &str, value: &str) -> io::Result<Vec<Value>> {
+    let filters = escape(&json!({filter: [value]}).to_string());
+    Ok(items(&docker.get(&format!("/containers/json?all=1&filters={filters}")).await?.unwrap_or_default()).to_vec())
+}
+
+/// Finds the containers of a project's services, each service's first replica first.
+pub async fn find(docker: &LocalDocker, project: &str) -> io::Result<Vec<Container>> {
+    let mut found: Vec<Container> = Vec::new();
+    for listed in list(docker, "label", &format!("{PROJECT}={project}")).await? {
+        let is_service = match listed["Labels"][ONE_OFF].as_str() {
+            Some(one_off) => one_off.eq_ignore_ascii_case("false"),
+            // Any container of an image that Compose built, a pod's too, inherits the project's label.
+            None => {
+                let image = docker.image(string(&listed["ImageID"])).await?.unwrap_or_default();
+                image["Config"]["Labels"][PROJECT] != project
+            }
+        };
+        if is_service
+            && let Some(inspected) = docker.get(&format!("/containers/{}/json", string(&listed["Id"]))).await?
+        {
+            let container = Container(inspected);
+            found.insert(found.partition_point(|other| other.rank() <= container.rank()), container);
+        }
+    }
+    Ok(found)
+}
+
+impl Container {
+    pub fn id(&self) -> &str {
+        string(&self.0["Id"])
+    }
+
+    pub fn name(&self) -> &str {
+        string(&self.0["Name"]).trim_start_matches('/')
+    }
+
+    pub fn service(&self) -> &str {
+        string(&self.0["Config"]["Labels"][SERVICE])
+    }
+
+    /// Returns whether the container is running, paused or about to be restarted.
+    pub fn is_running(&self) -> bool {
+        self.0["State"]["Running"] == true
+    }
+
+    /// Lists the volumes, each as its name and its path in the container.
+    pub fn volumes(&self) -> impl Iterator<Item = (&str, &str)> {
+        let volumes = items(&self.0["Mounts"]).iter().filter(|mount| mount["Type"] == "volume");
+        volumes.map(|mount| (string(&mount["Name"]), string(&mount["Destination"])))
+    }
+
+    fn rank(&self) -> (bool, u32) {
+        (!self.is_running(), string(&self.0["Config"]["Labels"][NUMBER]).parse().unwrap_or_default())
+    }
+
+    /// Returns the restart policy, as `docker update` takes it, if it starts a stopped container at boot.
+    pub fn boot_policy(&self) -> Option<String> {
+        let policy = &self.0["HostConfig"]["RestartPolicy"];
+        match (string(&policy["Name"]), policy["MaximumRetryCount"].as_u64().unwrap_or_default()) {
+            (name @ ("always" | "on-failure"), 0) => Some(name.to_owned()),
+            ("on-failure", retries) => Some(format!("on-failure:{retries}")),
+            _ => None,
+        }
+    }
+
+    /// Stops the container, with its own signal and grace period, so that it stays stopped after a reboot.
+    async fn stop(&self, docker: &LocalDocker) -> anyhow::Result<()> {
+        let stopped = async {
+            self.post(docker, "stop", &Value::Null).await?;
+            self.set_boot_policy(docker, &json!({"Name": "no"})).await
+        };
+        stopped.await.with_context(|| format!("failed to stop the container {}", self.name()))
+    }
+
+    /// Puts the container back into the state in which it was inspected.
+    async fn restore(&self, docker: &LocalDocker) -> anyhow::Result<()> {
+        let policy = self.set_boot_policy(docker, &self.0["HostConfig"]["RestartPolicy"]).await;
+        let started = if self.is_running() { self.start(docker).await } else { Ok(()) };
+        started.and(policy).with_context(|| format!("failed to start the container {} again", self.name()))
+    }
+
+    async fn start(&self, docker: &LocalDocker) -> io::Result<()> {
+        let since = Instant::now();
+        while let Err(error) = self.post(docker, "start", &Value::Null).await {
+            if since.elapsed() > START_TIMEOUT {
+                return Err(error);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        let path = format!("/containers/{}/json", self.id());
+        let is_starting = |state: Value| state["State"]["Health"]["Status"] == "starting";
+        while since.elapsed() < HEALTH_TIMEOUT && docker.get(&path).await?.is_some_and(is_starting) {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn set_boot_policy(&self, docker: &LocalDocker, policy: &Value) -> io::Result<()> {
+        if self.boot_policy().is_none() {
+            return Ok(());
+        }
+        self.post(docker, "update", &json!({"RestartPolicy": policy})).await
+    }
+
+    async fn post(&self, docker: &LocalDocker, action: &str, body: &Value) -> io::Result<()> {
+        docker.send(Method::POST, &format!("/containers/{}/{action}", self.id()), body).await.map(drop)
+    }
+}
+
+/// Stops the containers, the last stage first.
+pub async fn stop(docker: &LocalDocker, stages: &[Vec<Container>]) -> anyhow::Result<()> {
+    for stage in stages.iter().rev() {
+        join_all(stage.iter().map(|container| container.stop(docker))).await.into_iter().try_for_each(|done| done)?;
+    }
+    Ok(())
+}
+
+/// Undoes [`stop`] for as many containers as possible, and returns the failures.
+pub async fn restore(docker: &LocalDocker, stages: &[Vec<Container>]) -> Vec<anyhow::Error> {
+    let mut failures = Vec::new();
+    for stage in stages {
+        let restored = join_all(stage.iter().map(|container| container.restore(docker))).await;
+        failures.extend(restored.into_iter().filter_map(Result::err));
+    }
+    failures
+}
+
+/// Returns the commands that undo [`stop`]. If none was running, as after an interrupted adoption, all are started.
+pub fn restore_commands(stages: &[Vec<Container>]) -> Vec<String> {
+    let all = || stages.iter().flatten();
+    let update = |it: &Container| Some(format!("docker update --restart {} {}", it.boot_policy()?, quote(it.name())));
+    let mut commands: Vec<String> = all().filter_map(update).collect();
+    let started = all().filter(|it| it.is_running() || !all().any(Container::is_running));
+    let names: Vec<String> = started.map(|it| quote(it.name())).collect();
+    commands.extend((!names.is_empty()).then(|| format!("docker start {}", names.join(" "))));
+    commands
+}

@@ -1,0 +1,260 @@
+//! The data side of `up`: fills new claims, and with `--adopt` takes a project over from the caller's Docker.
+//!
+//! ```text
+//! check -> push the images -> stop the containers -> copy -> up and wait
+//!                             on failure: down, delete the copies, start the containers again
+//! ```
+//!
+//! Docker's containers and volumes are only stopped and read, so they remain the way back.
+
+mod containers;
+mod plan;
+mod survey;
+mod volumes;
+
+use std::time::Duration;
+
+use anyhow::{anyhow, bail};
+use hyper::Method;
+use serde_json::Value;
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+use skein_compose::Project;
+use skein_compose::convert::Conversion;
+use skein_insight::text::{items, quote, string};
+use skein_runtime::docker::local::{LocalDocker, escape};
+
+use crate::cli::client::Client;
+
+use super::build;
+use super::import::{Claims, say};
+
+use containers::Container;
+use plan::Copy;
+use survey::Image;
+use volumes::Reader;
+
+/// Timeout for removing the project from the cluster after a failure. The old containers wait for it.
+const DOWN_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The project as it exists on the caller's Docker. It is empty without `--adopt`.
+#[derive(Default)]
+pub struct Adoption {
+    is_wanted: bool,
+    project: String,
+    /// The containers of the enabled services. Each group depends only on earlier ones.
+    stages: Vec<Vec<Container>>,
+    images: Vec<Image>,
+}
+
+/// Looks at the project on the caller's Docker, and adds to `project` the volumes and images that it has to keep.
+pub async fn inspect(
+    client: &Client,
+    docker: &LocalDocker,
+    project: &mut Project,
+    namespace: &str,
+    is_wanted: bool,
+) -> anyhow::Result<Adoption> {
+    let claims = client.get(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims")).await?;
+    survey::add_adopted_volumes(project, items(&claims["items"]));
+    if !is_wanted {
+        return survey::check_unadopted(docker, project, items(&claims["items"])).await.map(|()| Adoption::default());
+    }
+    let found = find_containers(docker, project).await?;
+    survey::add_undeclared_volumes(project, &found);
+    let mut images = Vec::new();
+    for (index, container) in found.iter().enumerate() {
+        if !found[..index].iter().any(|earlier| earlier.service() == container.service()) {
+            images.push(survey::image(client, docker, project, container).await?);
+        }
+    }
+    let of_stage = |stage: &Vec<&str>| found.iter().filter(|it| stage.contains(&it.service())).cloned().collect();
+    let stages = build::order::stages(&project.model["services"]).iter().map(of_stage).collect();
+    Ok(Adoption { is_wanted, project: project.name.clone(), stages, images })
+}
+
+/// Returns the containers of the enabled services, after checking that they can be adopted.
+async fn find_containers(docker: &LocalDocker, project: &Project) -> anyhow::Result<Vec<Container>> {
+    let (mut found, name) = (containers::find(docker, &project.name).await?, &project.name);
+    let is_enabled = |container: &Container| project.model["services"][container.service()].is_object();
+    for other in found.iter().filter(|it| it.is_running() && !is_enabled(it)) {
+        say(&format!("warning: the container {} belongs to no enabled service and keeps running", other.name()));
+    }
+    found.retain(is_enabled);
+    if found.is_empty() && volumes::of_project(docker, name).await?.is_empty() {
+        bail!("this machine's Docker has no container or volume of project {name:?}: if it has another name, use -p");
+    }
+    if let Some(fleeting) = found.iter().find(|it| it.0["HostConfig"]["AutoRemove"] == true) {
+        bail!("Docker would delete the container {} when it stops, which leaves no way back", fleeting.name());
+    }
+    Ok(found)
+}
+
+impl Adoption {
+    /// Fills the new claims and calls `up`, whose argument says whether it has to wait until the project is ready. If an
+    /// adoption fails, `down` has to remove the project's pods.
+    pub async fn run(
+        &self,
+        client: &Client,
+        docker: &LocalDocker,
+        conversion: &Conversion,
+        up: impl AsyncFnOnce(bool) -> anyhow::Result<()>,
+        down: impl AsyncFnOnce() -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let (claims, reader) = (Claims { client, conversion }, Reader::new(docker, &conversion.namespace));
+        let mut copies = plan::directories(&claims).await?;
+        if !self.is_wanted {
+            plan::execute(&claims, &reader, &copies, &[]).await?;
+            return up(false).await;
+        }
+        let is_deployed = self.prepare(&claims, docker, &mut copies).await?;
+        let mut interrupts = Interrupts::listen()?;
+        // A stop is not interrupted: Docker would finish it after the rollback.
+        let outcome = match self.stop(docker).await {
+            Err(error) => Err(error),
+            Ok(stopped) => tokio::select! {
+                done = async { plan::execute(&claims, &reader, &copies, &stopped).await?; up(true).await } => done,
+                () = interrupts.next() => Err(anyhow!("interrupted")),
+            },
+        };
+        reader.close().await;
+        match &outcome {
+            Ok(()) => self.print_way_back("adopted. Docker keeps the stopped containers and their volumes"),
+            Err(_) if is_deployed => {}
+            Err(error) => self.roll_back(&claims, docker, &copies, error, down).await,
+        }
+        interrupts.release();
+        outcome
+    }
+
+    /// Does everything that can fail while the containers still run. Returns whether the project is in the cluster.
+    async fn prepare(&self, claims: &Claims<'_>, docker: &LocalDocker, copies: &mut Vec<Copy>) -> anyhow::Result<bool> {
+        let (containers, namespace) = (self.stages.concat(), &claims.conversion.namespace);
+        let pods = claims.client.get(&format!("/api/v1/namespaces/{namespace}/pods")).await?;
+        let is_deployed = items(&pods["items"]).iter().any(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+        if containers.iter().any(Container::is_running) {
+            if is_deployed {
+                bail!("project {:?} already runs in the cluster too: run `agent compose down` first", self.project);
+            }
+            plan::check_directories(claims).await?;
+        }
+        copies.extend(plan::volumes(claims, docker, &self.project, &containers).await?);
+        for copy in copies {
+            claims.place(&copy.claim).await?;
+        }
+        if !docker.is_nodes() {
+            warn_of_host_paths(claims.conversion);
+        }
+        self.push_images(claims.client, docker).await.map(|()| is_deployed)
+    }
+
+    async fn push_images(&self, client: &Client, docker: &LocalDocker) -> anyhow::Result<()> {
+        // A name with a digest can only mean the image that ran.
+        for Image { name, untagged } in self.images.iter().filter(|image| !image.name.contains('@')) {
+            if let Some((id, (repository, tag))) = untagged.as_ref().zip(name.rsplit_once(':')) {
+                let path = format!("/images/{id}/tag?repo={}&tag={tag}", escape(repository));
+                docker.send(Method::POST, &path, &Value::Null).await?;
+            }
+            build::push(client, docker, name).await?;
+        }
+        if !self.images.is_empty() {
+            say("the cluster keeps the images that ran; after `agent image rm NAME` a name follows its registry again");
+        }
+        Ok(())
+    }
+
+    /// Stops the containers, and returns them as they are afterwards.
+    async fn stop(&self, docker: &LocalDocker) -> anyhow::Result<Vec<Container>> {
+        let before = self.stages.concat();
+        let running: Vec<&str> = before.iter().filter(|it| it.is_running()).map(Container::name).collect();
+        if !running.is_empty() {
+            say(&format!("stopping {}", running.join(", ")));
+        }
+        containers::stop(docker, &self.stages).await?;
+        let mut after = containers::find(docker, &self.project).await?;
+        after.retain(|container| before.iter().any(|known| known.service() == container.service()));
+        match after.iter().find(|container| container.is_running()) {
+            Some(revived) => bail!("something has started the container {} again", revived.name()),
+            None => Ok(after),
+        }
+    }
+
+    async fn roll_back(
+        &self,
+        claims: &Claims<'_>,
+        docker: &LocalDocker,
+        copies: &[Copy],
+        error: &anyhow::Error,
+        down: impl AsyncFnOnce() -> anyhow::Result<()>,
+    ) {
+        say(&format!("the adoption failed, so the project goes back to Docker: {error:#}"));
+        let removed = async {
+            down().await?;
+            // The copies become stale as soon as the containers run.
+            for copy in copies {
+                claims.client.raw(Method::DELETE, &claims.path(&copy.claim), "application/json", "".into()).await?;
+            }
+            anyhow::Ok(())
+        };
+        if let Err(why) = tokio::time::timeout(DOWN_TIMEOUT, removed).await.unwrap_or_else(|late| Err(late.into())) {
+            say(&format!("warning: pods may be left in the cluster; run `agent compose down`: {why:#}"));
+        }
+        let failures = containers::restore(docker, &self.stages).await;
+        failures.iter().for_each(|failure| say(&format!("warning: {failure:#}")));
+        if failures.is_empty() {
+            say("the old containers are as they were before");
+        } else {
+            self.print_way_back("not back on Docker yet");
+        }
+    }
+
+    fn print_way_back(&self, state: &str) {
+        let mut commands = containers::restore_commands(&self.stages);
+        if commands.is_empty() {
+            commands.push(format!("docker compose -p {} up -d", quote(&self.project)));
+        }
+        say(&format!("project {} is {state}. To go back, without what the pods wrote to claims:", self.project));
+        say(&format!("  agent compose -p {} down", quote(&self.project)));
+        commands.iter().for_each(|command| say(&format!("  {command}")));
+    }
+}
+
+/// Names the host paths that the pods look for on a node, while their data is on the caller's machine.
+fn warn_of_host_paths(conversion: &Conversion) {
+    for (service, converted) in &conversion.services {
+        let Some(node) = &converted.node else { continue };
+        let workloads = conversion.objects.iter().filter(|object| object["metadata"]["name"] == converted.workload);
+        let volumes = workloads.flat_map(|workload| items(&workload["spec"]["template"]["spec"]["volumes"]));
+        for path in volumes.map(|volume| string(&volume["hostPath"]["path"])).filter(|path| !path.is_empty()) {
+            say(&format!("warning: {service} uses {path} of node {node}; this machine's is not copied"));
+        }
+    }
+}
+
+/// The signals that end an adoption with a rollback: Ctrl-C, `kill`, and a lost terminal.
+struct Interrupts([Signal; 3]);
+
+impl Interrupts {
+    fn listen() -> std::io::Result<Self> {
+        Ok(Self([signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?, signal(SignalKind::hangup())?]))
+    }
+
+    async fn next(&mut self) {
+        let [interrupt, terminate, hangup] = &mut self.0;
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hangup.recv() => {}
+        }
+    }
+
+    /// Lets a lost terminal end the process again, since tokio never removes a handler. An attached `up` handles the
+    /// other signals itself.
+    fn release(self) {
+        let [.., mut hangup] = self.0;
+        tokio::spawn(async move {
+            hangup.recv().await;
+            std::process::exit(129)
+        });
+    }
+}

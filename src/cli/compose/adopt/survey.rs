@@ -1,0 +1,181 @@
+//! Looks at the caller's Docker before a project is converted, and adds to the model what only its containers show.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use skein_compose::Project;
+use skein_compose::convert::names::image_name;
+use skein_insight::text::{items, string};
+use skein_runtime::docker::local::{LocalDocker, escape};
+use skein_state::storage::IMPORT;
+
+use crate::cli::client::Client;
+
+use super::super::import::{has_volume, say};
+use super::containers::{self, Container};
+use super::volumes::{self, is_same_path};
+
+/// The annotation of a claim that was adopted from an anonymous volume: its service and path, as a JSON list.
+pub const ANONYMOUS: &str = "skein.dev/compose-anonymous";
+/// The start of the [`IMPORT`] annotation of an adopted claim.
+pub const ADOPTED: &str = "Docker volume";
+
+/// The longest that an `up` without `--adopt` waits for a Docker that it may not need.
+const GLANCE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// An image that ran.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Image {
+    /// The name that the cluster runs it under.
+    pub name: String,
+    /// Its ID on the caller's Docker, if the name has yet to be given to it.
+    pub untagged: Option<String>,
+}
+
+/// Refuses an `up` without `--adopt` that would run the project twice, or wait for ever.
+pub async fn check_unadopted(docker: &LocalDocker, project: &Project, claims: &[Value]) -> anyhow::Result<()> {
+    let (name, hint) = (&project.name, "`agent compose up --adopt`");
+    let is_adopted = |claim: &Value| string(&claim["metadata"]["annotations"][IMPORT]).starts_with(ADOPTED);
+    if claims.iter().any(|claim| is_adopted(claim) && !has_volume(claim)) {
+        bail!("the adoption of project {name:?} was interrupted: finish it with {hint}, or give it up with `down -v`");
+    }
+    let glance = async { (containers::find(docker, name).await, volumes::of_project(docker, name).await) };
+    let Ok((Ok(found), Ok(volumes))) = tokio::time::timeout(GLANCE_TIMEOUT, glance).await else { return Ok(()) };
+    if let Some(running) =
+        found.iter().find(|it| it.is_running() && project.model["services"][it.service()].is_object())
+    {
+        bail!(
+            "project {name:?} runs on this machine's Docker (container {}): take it over with its data with {hint}, \
+             or stop it first",
+            running.name()
+        );
+    }
+    if claims.is_empty() && !volumes.is_empty() {
+        say(&format!("warning: this machine's Docker has volumes of project {name:?}, which only {hint} copies"));
+    }
+    Ok(())
+}
+
+/// Keeps mounting the anonymous volumes that were adopted, also those that only an image declares.
+pub fn add_adopted_volumes(project: &mut Project, claims: &[Value]) {
+    for claim in claims.iter().filter(|claim| claim["metadata"]["deletionTimestamp"].is_null()) {
+        let place: Value =
+            serde_json::from_str(string(&claim["metadata"]["annotations"][ANONYMOUS])).unwrap_or_default();
+        if let (Some(service), Some(target)) = (place[0].as_str(), place[1].as_str()) {
+            add_volume(project, service, target);
+        }
+    }
+}
+
+/// Adds the containers' volumes that the files do not mention, such as those that an image declares.
+pub fn add_undeclared_volumes(project: &mut Project, containers: &[Container]) {
+    for container in containers {
+        let inherits = !items(&project.model["services"][container.service()]["volumes_from"]).is_empty();
+        for (name, target) in container.volumes() {
+            let others = containers.iter().filter(|other| other.service() != container.service());
+            if !(inherits && others.flat_map(Container::volumes).any(|(other, _)| other == name)) && is_anonymous(name)
+            {
+                add_volume(project, container.service(), target);
+            }
+        }
+    }
+}
+
+fn is_anonymous(volume: &str) -> bool {
+    volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Gives a service an anonymous volume, unless it mounts something at that path.
+fn add_volume(project: &mut Project, service: &str, target: &str) {
+    let Some(spec) = project.model["services"].get_mut(service).filter(|spec| spec.is_object()) else { return };
+    let mut volumes = items(&spec["volumes"]).to_vec();
+    let tmpfs = items(&spec["tmpfs"]).iter().filter_map(|mount| string(mount).split(':').next());
+    if !volumes.iter().map(|volume| string(&volume["target"])).chain(tmpfs).any(|path| is_same_path(path, target)) {
+        // A fixed order keeps the pod template the same, whichever source the volumes come from.
+        let is_before = |it: &Value| it["x-adopted"] != true || string(&it["target"]) < target;
+        volumes
+            .insert(volumes.partition_point(is_before), json!({"type": "volume", "target": target, "x-adopted": true}));
+        spec["volumes"] = volumes.into();
+    }
+}
+
+/// Returns the image that a container ran. If the service's name for it has come to mean another image, on this Docker
+/// or in the cluster, the service gets a name that nothing else uses.
+pub async fn image(
+    client: &Client,
+    docker: &LocalDocker,
+    project: &mut Project,
+    container: &Container,
+) -> anyhow::Result<Image> {
+    let (service, id) = (container.service(), string(&container.0["Image"]));
+    let spec = &mut project.model["services"][service];
+    let name = image_name(&project.name, service, spec);
+    if let Some(current) = docker.image(&name).await?.filter(|image| image["Id"] == id)
+        && (spec["build"].is_object() || name.contains('@') || !is_taken(client, &name, &current).await?)
+    {
+        return Ok(Image { name, untagged: None });
+    }
+    let gone = || format!("Docker no longer has the image of {}: run `docker compose up -d` first", container.name());
+    docker.image(id).await?.with_context(gone)?;
+    let alias = alias(&name, id);
+    say(&format!("warning: {name} is not the image that {service} ran, so it runs {alias} until the next `up`"));
+    spec["image"] = alias.clone().into();
+    if let Some(spec) = spec.as_object_mut() {
+        spec.retain(|key, _| key != "build" && key != "pull_policy");
+    }
+    Ok(Image { name: alias, untagged: Some(id.to_owned()) })
+}
+
+/// Returns whether another image was pushed under the name. Layers are compared, since Docker's stores differ in their IDs.
+async fn is_taken(client: &Client, name: &str, image: &Value) -> anyhow::Result<bool> {
+    let pushed = client.send(Method::GET, &format!("/skein.dev/images?name={}", escape(name)), &Value::Null).await?;
+    Ok(items(&pushed["items"]).iter().any(|entry| {
+        let layers = items(&entry["image"]["layers"]).iter().map(|layer| &layer["digest"]);
+        string(&entry["platform"]).split('/').any(|part| image["Architecture"] == part)
+            && layers.ne(items(&image["RootFS"]["Layers"]))
+    }))
+}
+
+fn alias(name: &str, id: &str) -> String {
+    let name = name.split('@').next().unwrap_or(name);
+    let repository = name.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map_or(name, |(head, _)| head);
+    format!("{repository}:adopted-{:.12}", id.trim_start_matches("sha256:"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn container(service: &str, volumes: &[(String, &str)]) -> Container {
+        let mount = |(name, path): &(String, &str)| json!({"Type": "volume", "Name": name, "Destination": path});
+        let mounts: Value = volumes.iter().map(mount).collect();
+        Container(json!({"Config": {"Labels": {"com.docker.compose.service": service}}, "Mounts": mounts}))
+    }
+
+    #[test]
+    fn volumes_of_the_image_are_mounted_alike_at_every_up() {
+        let db = json!({"volumes": [{"type": "volume", "target": "/own/"}], "tmpfs": ["/run:size=1m"]});
+        let model = json!({"services": {"db": db, "backup": {"volumes_from": ["db"]}}});
+        let mut first = Project { model, ..Project::default() };
+        let mut second = first.clone();
+        let mut mounts =
+            [("a", "/z"), ("b", "/own"), ("c", "/run"), ("d", "/a")].map(|(n, at)| (n.repeat(64), at)).to_vec();
+        mounts.push(("named".into(), "/old"));
+        add_undeclared_volumes(&mut first, &["db", "backup", "orphan"].map(|service| container(service, &mounts)));
+        let targets: Vec<_> = items(&first.model["services"]["db"]["volumes"]).iter().map(|it| &it["target"]).collect();
+        assert_eq!(targets, ["/own/", "/a", "/z"]);
+        let claim = |path| json!({"metadata": {"annotations": {ANONYMOUS: json!(["db", path]).to_string()}}});
+        add_adopted_volumes(&mut second, &["/a", "/own", "/z"].map(claim));
+        assert_eq!(second.model, first.model);
+    }
+
+    #[test]
+    fn an_alias_replaces_the_tag_and_the_digest() {
+        for (name, repository) in [("db:16", "db"), ("nas:5000/db", "nas:5000/db"), ("db:1@sha256:ff", "db")] {
+            assert_eq!(alias(name, "sha256:0123456789abcdef"), format!("{repository}:adopted-0123456789ab"));
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! Builds a project's images on the caller's Docker, and pushes them to the cluster.
+
+mod arguments;
+pub mod order;
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::process::Stdio;
+
+use anyhow::{Context as _, bail};
+use serde_json::Value;
+use tokio::io::AsyncWriteExt as _;
+
+use skein_compose::Project;
+use skein_compose::convert::names::image_name;
+use skein_insight::text::{items, printable, string};
+use skein_runtime::docker::local::LocalDocker;
+
+use crate::cli::client::Client;
+use crate::cli::image;
+
+use super::import::say;
+
+/// The images to build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    /// Those that exist neither on the caller's Docker nor in the cluster.
+    Missing,
+    /// All: `--build`.
+    Always,
+    /// None: `--no-build`.
+    Never,
+}
+
+/// Builds and pushes the images of `services`, or of all services if it is empty. Returns their IDs by service.
+pub async fn images(
+    client: &Client,
+    docker: &LocalDocker,
+    project: &Project,
+    _namespace: &str,
+    services: &[String],
+    policy: Policy,
+) -> anyhow::Result<BTreeMap<String, String>> {
+    let builder = Builder { client, docker, project, policy };
+    let (all, mut ids) = (&project.model["services"], BTreeMap::new());
+    let mut wanted: Vec<&str> = order::stages(all).concat();
+    wanted.retain(|name| services.is_empty() || services.iter().any(|it| it == name));
+    // An image that one service builds may be that of another.
+    let (built, plain): (Vec<&str>, Vec<&str>) = wanted.iter().partition(|name| all[**name]["build"].is_object());
+    let mut done = BTreeSet::new();
+    for name in built.into_iter().chain(plain) {
+        let image = image_name(&project.name, name, &all[name]);
+        if let Entry::Vacant(unknown) = ids.entry(image.clone()) {
+            let place = || format!("{}: service {name:?}", project.position(&["services", name, "build"]));
+            unknown.insert(builder.provide(name, &image, &mut done).await.with_context(place)?);
+        }
+    }
+    let mut by_service = BTreeMap::new();
+    for (name, spec) in all.as_object().into_iter().flatten() {
+        by_service
+            .extend(ids.get(&image_name(&project.name, name, spec)).cloned().flatten().map(|id| (name.clone(), id)));
+    }
+    Ok(by_service)
+}
+
+/// Pushes an image of the caller's Docker under its name, and returns its ID.
+pub async fn push(client: &Client, docker: &LocalDocker, name: &str) -> anyhow::Result<String> {
+    let pushed = image::push(client, docker, name, name, &mut say).await;
+    pushed.with_context(|| format!("failed to push the image {}", printable(name)))
+}
+
+struct Builder<'a> {
+    client: &'a Client,
+    docker: &'a LocalDocker,
+    project: &'a Project,
+    policy: Policy,
+}
+
+impl<'a> Builder<'a> {
+    /// Makes sure that the cluster has a service's image. Returns `None` if the nodes are to pull it.
+    async fn provide(
+        &self,
+        name: &'a str,
+        image: &str,
+        done: &mut BTreeSet<&'a str>,
+    ) -> anyhow::Result<Option<String>> {
+        let spec = self.spec(name);
+        if !spec["build"].is_object() {
+            return Ok(self.push_if_private(spec, image).await);
+        }
+        if !self.is_forced(spec) && !self.has(image).await {
+            if let Some(id) = image::find(self.client, image).await? {
+                return Ok(Some(id));
+            }
+            match self.policy {
+                Policy::Never if spec["image"].is_string() => return Ok(None),
+                Policy::Never => bail!("the image {image:?} does not exist, and --no-build forbids building it"),
+                _ => {}
+            }
+        }
+        self.make(name, done).await?;
+        push(self.client, self.docker, image).await.map(Some)
+    }
+
+    /// Pushes an image that was built or loaded by hand on a machine that is no node, since no registry has it.
+    async fn push_if_private(&self, spec: &Value, image: &str) -> Option<String> {
+        if self.docker.is_nodes() || self.docker.socket().is_none() || spec["pull_policy"] == "always" {
+            return None;
+        }
+        self.docker.image(image).await.ok()?.filter(|found| items(&found["RepoDigests"]).is_empty())?;
+        push(self.client, self.docker, image).await.inspect_err(|error| say(&format!("warning: {error:#}"))).ok()
+    }
+
+    /// Makes sure that the caller's Docker has a service's image, after the images that it is built from.
+    async fn make(&self, name: &'a str, done: &mut BTreeSet<&'a str>) -> anyhow::Result<()> {
+        let (spec, is_new) = (self.spec(name), done.insert(name));
+        let image = image_name(&self.project.name, name, spec);
+        if !is_new || !spec["build"].is_object() {
+            return Ok(());
+        }
+        if !self.is_forced(spec) && (self.has(&image).await || self.pull(spec).await) {
+            return Ok(());
+        }
+        for base in order::base_services(spec) {
+            Box::pin(self.make(base, done)).await?;
+        }
+        say(&format!("building {image}"));
+        self.build(name, spec).await
+    }
+
+    /// Tries the registry, as Compose does for a service that has both `image` and `build`.
+    async fn pull(&self, spec: &Value) -> bool {
+        let Some(image) = spec["image"].as_str().filter(|_| spec["pull_policy"] != "never") else { return false };
+        let mut command = self.docker.command();
+        command.arg("pull").args(spec["platform"].as_str().map(|platform| format!("--platform={platform}")));
+        command.args(["--", image]).stdin(Stdio::null()).stdout(io::stderr()).stderr(Stdio::null());
+        command.kill_on_drop(true).status().await.is_ok_and(|status| status.success())
+    }
+
+    async fn build(&self, name: &str, spec: &Value) -> anyhow::Result<()> {
+        let mut command = self.docker.command();
+        command.args(arguments::of(self.project, name, spec)?).envs(arguments::secret_variables(self.project, spec));
+        command.current_dir(&self.project.dir).stdin(Stdio::piped()).stdout(io::stderr()).kill_on_drop(true);
+        let mut child = command.spawn().context("failed to run `docker`, which a build needs")?;
+        if let Some(mut input) = child.stdin.take() {
+            // If Docker stops reading, its exit status says why.
+            input.write_all(string(&spec["build"]["dockerfile_inline"]).as_bytes()).await.ok();
+        }
+        match child.wait().await? {
+            status if status.success() => Ok(()),
+            status => bail!("`docker build` failed ({status})"),
+        }
+    }
+
+    fn spec(&self, name: &str) -> &'a Value {
+        self.project.disabled.get(name).unwrap_or(&self.project.model["services"][name])
+    }
+
+    fn is_forced(&self, spec: &Value) -> bool {
+        self.policy == Policy::Always || self.policy == Policy::Missing && spec["pull_policy"] == "build"
+    }
+
+    async fn has(&self, image: &str) -> bool {
+        matches!(self.docker.image(image).await, Ok(Some(_)))
+    }
+}

@@ -112,7 +112,8 @@ fn hook_process(cx: &mut Context<'_>, service: &Service<'_>, hook: &Value, init:
     if is_set(&hook["command"]) {
         init["args"] = process::escape_all(items(&hook["command"]));
     }
-    if is_set(&hook["privileged"]) {
+    // Only a privileged container may have the service's shared mounts.
+    if is_set(&hook["privileged"]) || is_set(&service.spec["privileged"]) {
         init["securityContext"]["privileged"] = true.into();
     }
     let mut variables = service.spec["environment"].as_object().cloned().unwrap_or_default();

@@ -1,0 +1,92 @@
+"""A Compose project's files and data with real Docker: sent from a laptop, left on a node, and replicated."""
+
+import json
+import sys
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from commands import eventually  # noqa: E402
+from compose_lab import Project, web_image  # noqa: E402
+from testnet import boot, get, kubectl  # noqa: E402
+
+SLEEPER = "x-sleeper: &sleeper {image: 'web:1', entrypoint: sleep 1000, init: true, stop_signal: SIGKILL, restart: always}"
+LAPTOP = SLEEPER + """
+services:
+  app:
+    <<: *sleeper
+    environment: {A: a, PRICE: "$$$$5 $$(A)"}
+    volumes: ["./app.conf:/etc/app.conf", "./site:/site:ro", "./state.db:/state.db", "./data:/data"]
+    secrets: [password]
+    tmpfs: [/scratch]
+    shm_size: 100m
+    pre_start: [{command: [touch, /data/prepared]}]
+    healthcheck: {test: 'test "$$(A)" = "" -a "$$(echo $$A)" = a -a $$$$ -gt 0', interval: 1s}
+  reader:
+    <<: *sleeper
+    volumes: ["./data/inner:/inner:ro"]
+secrets: {password: {file: password.txt}}
+"""
+FILES = {"app.conf": "one", "site/css/a b.css": "style", "state.db": "", "data/inner/row": "row", "password.txt": "hush"}
+PAIR = SLEEPER + """
+services:
+  writer: {<<: *sleeper, volumes: ["./data:/data"]}
+  reader: {<<: *sleeper, volumes: ["./data:/data:ro"]}
+"""
+
+
+def setUpModule():
+    boot("--nodes", "2", "--bare")
+    web_image()
+
+
+def shell(project, service, script):
+    return project("exec", "-T", service, "sh", "-c", script).strip()
+
+
+def pods(project):
+    """Each service's running pod."""
+    found = [pod for pod in get("pods", "-n", project.name)["items"] if "deletionTimestamp" not in pod["metadata"]]
+    return {pod["metadata"]["labels"]["skein.dev/compose-service"]: pod for pod in found if pod["status"]["phase"] == "Running"}
+
+
+def nodes(project):
+    return [pod["spec"]["nodeName"] for pod in pods(project).values()]
+
+
+class Storage(unittest.TestCase):
+    def test_a_laptops_files_and_data_reach_the_containers(self):
+        project = Project("laptop", LAPTOP, node=None, files=FILES)
+        project("up", "--wait", "--wait-timeout", "60")
+        script = 'cat /etc/app.conf /site/css/* /run/secrets/password; echo " $PRICE"; echo x >/state.db; ls /data/prepared'
+        self.assertEqual(shell(project, "app", script), "onestylehush $$5 $(A)\n/data/prepared")
+        self.assertRegex(shell(project, "app", "cat /proc/mounts"), r"/dev/shm tmpfs \S*size=102400k")
+        self.assertEqual(shell(project, "app", "stat -f -c %T /scratch"), "tmpfs")
+        self.assertEqual(shell(project, "reader", "cat /inner/row"), "row")
+        reader = pods(project)["reader"]["metadata"]["uid"]
+        project.write("app.conf", "two")
+        project("up", "--wait", "--wait-timeout", "60")
+        self.assertEqual(shell(project, "app", "cat /etc/app.conf /state.db"), "twox")
+        self.assertEqual(pods(project)["reader"]["metadata"]["uid"], reader)
+
+    def test_one_setting_lets_a_host_path_leave_its_node(self):
+        project = Project("pair", PAIR, node="n2", files={"data/row": "old"})
+        project("up", "--wait", "--wait-timeout", "60")
+        self.assertEqual(nodes(project), ["n2", "n2"])
+        shell(project, "writer", "printf new >/data/row")
+        self.assertEqual((project.dir / "data/row").read_text(), "new")
+        project.write("compose.yaml", PAIR + "x-skein: " + json.dumps({"volumes": {"./data": {"copies": 1}}}))
+        project("up", "--wait", "--wait-timeout", "60")
+        shell(project, "writer", "printf er >>/data/row")
+        home = nodes(project)[0]
+        other = "n1" if home == "n2" else "n2"
+        kubectl("cordon", home)
+        self.addCleanup(kubectl, "uncordon", home)
+        kubectl("delete", "pods", "--all", "-n", "pair", "--wait=false")
+        eventually("both pods on the other node", lambda: nodes(project) == [other, other], 60)
+        self.assertEqual(shell(project, "reader", "cat /data/row"), "newer")
+        self.assertEqual((project.dir / "data/row").read_text(), "new")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

@@ -112,14 +112,11 @@ fn matcher(name: &str, value: &str) -> Alternative {
         "host" | "hostheader" => host(value),
         "pathprefix" if is_literal => path(PathKind::Prefix),
         "path" if is_literal => path(PathKind::Exact),
-        "pathregexp" if value.starts_with("^/") => {
-            // The path of an Ingress has to start with a slash, so the anchor becomes a look-behind.
-            Alternative {
-                path: Some((PathKind::Expression, format!("/(?<=^/){}", &value[2..]))),
-                ..Alternative::default()
-            }
-        }
         "pathregexp" if value.starts_with('/') => path(PathKind::Expression),
+        // The path of an Ingress has to start with a slash. This one matches no character.
+        "pathregexp" => {
+            Alternative { path: Some((PathKind::Expression, format!("/{{0}}{value}"))), ..Alternative::default() }
+        }
         _ => unsupported(&format!("{name}({value:?})")),
     }
 }

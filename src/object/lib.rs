@@ -27,6 +27,7 @@ pub mod adapter;
 pub mod admission;
 pub mod cel;
 pub mod classes;
+pub mod container_options;
 pub mod cron;
 pub mod custom;
 pub mod decode;

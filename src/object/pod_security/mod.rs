@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use super::Kind;
+use super::{Kind, container_options};
 
 pub use data_dir::{allows_data_dir, data_dir_error, writable_parent_error};
 pub use existing_pods::{ExistingPodsCheck, MAX_PODS};
@@ -102,6 +102,14 @@ impl Rules {
             verdict.refused = data_dir::check_volumes(&pod["spec"], &old["spec"], dir, self.may_write_root);
         }
         verdict
+    }
+
+    /// Returns the reason to refuse a pod for its container options alone. The kubelet asks again, because an older
+    /// node admits the annotation unread.
+    pub fn check_container_options(&self, annotation: &str) -> Option<String> {
+        let annotations = serde_json::json!({container_options::ANNOTATION: annotation});
+        let found = checks::violations(self.enforced(), &Pod { annotations: &annotations, spec: &Value::Null });
+        (!found.is_empty()).then(|| format!("violates PodSecurity \"{}\": {}", self.enforced(), details(&found)))
     }
 
     fn check_pod_standards(&self, pod: &Value, old: &Value) -> Verdict {

@@ -3,6 +3,7 @@
 //! (`hostUsers: false`) run like any other pod here, so they are not exempt from any check.
 
 mod host;
+mod options;
 mod privileges;
 mod profiles;
 mod volumes;
@@ -43,7 +44,7 @@ const fn check(id: &'static str, since: u64, find: fn(&Pod<'_>, u64) -> Option<V
     Check { id, since, overrides: "", find }
 }
 
-static BASELINE: [Check; 12] = [
+static BASELINE: [Check; 13] = [
     check("appArmorProfile", 0, profiles::app_armor),
     check("capabilities_baseline", 0, privileges::added_capabilities),
     check("hostNamespaces", 0, host::namespaces),
@@ -56,9 +57,10 @@ static BASELINE: [Check; 12] = [
     check("seccompProfile_baseline", 0, profiles::seccomp),
     check("sysctls", 0, profiles::sysctls),
     check("windowsHostProcess", 0, host::process),
+    check("containerOptions", 0, options::host_access),
 ];
 
-static RESTRICTED: [Check; 7] = [
+static RESTRICTED: [Check; 8] = [
     check("allowPrivilegeEscalation", 8, privileges::escalation),
     Check {
         overrides: "capabilities_baseline",
@@ -72,6 +74,7 @@ static RESTRICTED: [Check; 7] = [
         overrides: "seccompProfile_baseline",
         ..check("seccompProfile_restricted", 19, profiles::restricted_seccomp)
     },
+    check("containerOptions_restricted", 0, options::user),
 ];
 
 /// Returns the violations of `standard` by `pod`.

@@ -51,7 +51,8 @@ fn of_c(member: &str) -> String {
 #[test]
 fn the_tables_are_in_upstreams_order() {
     for table in [&BASELINE[..], &RESTRICTED[..]] {
-        assert!(table.is_sorted_by_key(|check| check.id));
+        let upstream = table.iter().take_while(|check| !check.id.starts_with("containerOptions"));
+        assert!(upstream.is_sorted_by_key(|check| check.id));
     }
     assert!(RESTRICTED.iter().all(|c| c.overrides.is_empty() || BASELINE.iter().any(|b| b.id == c.overrides)));
 }

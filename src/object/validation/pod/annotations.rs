@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
+use crate::container_options;
 use crate::validation::field::{Causes, Field, quoted};
 
-use super::{all_containers, is_windows, placement, volume};
+use super::{all_containers, is_windows, options, placement, volume};
 
 /// Prefix of the annotation with a container's AppArmor profile.
 pub(in crate::validation) const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
@@ -27,6 +28,8 @@ pub(super) fn check(annotations: &Field<'_>, spec: &Field<'_>, causes: &mut Caus
             causes.invalid(&value, "must set spec.nodeName if mirror pod annotation is set");
         } else if key == TOLERATIONS && !value.text().is_empty() {
             tolerations(annotations, causes);
+        } else if key == container_options::ANNOTATION {
+            options::check(&value, spec, causes);
         } else if key == DELETION_COST && !is_deletion_cost(value.text()) {
             causes.invalid(&value, "must be a 32bit integer");
         } else if key == POD_SECCOMP || key.starts_with(SECCOMP) {
@@ -98,11 +101,12 @@ fn same_profile(module: &str, annotation: &Value, profile: &Field<'_>, causes: &
     }
 }
 
-/// Checks that an update of a Pod keeps its AppArmor and mirror annotations.
+/// Checks that an update of a Pod keeps its container options and its AppArmor and mirror annotations.
 pub(super) fn immutable(new: &Field<'_>, old: &Field<'_>, causes: &mut Causes) {
     let [new, old] = [new, old].map(|pod| pod.child("metadata").child("annotations"));
     let subject = |key: &str| match key {
         MIRROR => Some("mirror pod annotation"),
+        container_options::ANNOTATION => Some("container options"),
         _ => key.starts_with(APP_ARMOR).then_some("AppArmor annotations"),
     };
     for (key, value) in old.entries() {

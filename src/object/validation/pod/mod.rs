@@ -9,6 +9,7 @@ mod ephemeral;
 mod equality;
 mod handler;
 mod kernel;
+mod options;
 mod os;
 mod placement;
 mod plugins;

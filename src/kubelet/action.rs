@@ -11,6 +11,7 @@ use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use skein_base::time::Wall;
+use skein_object::container_options::ContainerOptions;
 
 use super::gauges::{Gauges, PodUsage};
 use super::host_device::Device;
@@ -132,6 +133,8 @@ pub struct SandboxSpec {
     pub sysctls: Vec<(String, String)>,
     /// The handler of the pod's RuntimeClass, which runs its containers; `None` for the default runtime.
     pub runtime: Option<String>,
+    /// Size of `/dev/shm` in bytes; `None` for the runtime's default.
+    pub shm_size: Option<i64>,
 }
 
 /// Contents of a pod's resolv.conf.
@@ -248,6 +251,8 @@ pub struct ContainerSpec {
     pub may_mount_data_dir: bool,
     /// ID of the container whose PID namespace to join; `None` for a private one.
     pub pid_namespace_of: Option<String>,
+    /// Settings for which a pod has no field.
+    pub options: ContainerOptions,
 }
 
 /// A volume mount.
@@ -391,6 +396,25 @@ pub enum ProbeHandler {
         /// The command.
         command: Vec<String>,
     },
+    /// Look up the health check of the container's image. Response: [`PodEvent::ImageHealthcheck`].
+    ImageHealthcheck,
+}
+
+/// A health check in Docker's terms. A time of zero stands for Docker's default.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Healthcheck {
+    /// The command to run in the container.
+    pub command: Vec<String>,
+    /// Time before the first check, and between checks.
+    pub interval: Duration,
+    /// Time after which a check fails.
+    pub timeout: Duration,
+    /// Time from the container's start during which `start_interval` applies.
+    pub start_period: Duration,
+    /// The interval for a container that is starting and not yet healthy.
+    pub start_interval: Duration,
+    /// Number of consecutive failures that make the container unhealthy.
+    pub retries: Option<i32>,
 }
 
 /// A report from the runtime.
@@ -617,8 +641,22 @@ pub enum PodEvent {
         /// The probe's output. Reported on failure, or as a warning for a successful HTTP probe.
         message: String,
     },
+    /// The answer to [`ProbeHandler::ImageHealthcheck`].
+    ImageHealthcheck {
+        /// The probe's ID.
+        id: ProbeId,
+        /// The image's health check, if it has one.
+        check: Option<Healthcheck>,
+    },
     /// A fault that does not stop the current step, for an Event.
     Warning {
+        /// The Event's reason.
+        reason: &'static str,
+        /// The Event's message.
+        message: String,
+    },
+    /// Something that the pod's user may want to know. Reported as a normal Event.
+    Note {
         /// The Event's reason.
         reason: &'static str,
         /// The Event's message.

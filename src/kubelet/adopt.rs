@@ -58,7 +58,8 @@ fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
     match slot.run.as_mut() {
         Some(run) if run.id == id && run.end.is_none() => {
             let (started, ready) = (status.started.unwrap_or(false), status.ready);
-            run.probes = Probes::begin(&slot.container, mono_of(run.started, now), started, ready);
+            run.probes =
+                Probes::with_options(&slot.container, &slot.options, mono_of(run.started, now), started, ready);
             if status.resources.is_some() {
                 // The spec may have been changed since.
                 run.resources.clone_from(&status.resources);

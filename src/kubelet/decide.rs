@@ -7,17 +7,18 @@ use k8s_openapi::api::core::v1::{Pod, PodSpec};
 
 use skein_base::time::{Mono, Now, Wall};
 use skein_object::NoteType::{Normal, Warning};
+use skein_object::container_options::WAITING;
 
 use super::action::{ContainerSpec, PodStep, SandboxSpec, VolumeSource, VolumeSpec};
 use super::launch::container_spec;
-use super::persistent;
 use super::pod::{Context, PendingStep, Worker};
 use super::pull_secrets::credentials;
 use super::restart::Policy;
 use super::sandbox::{runtime_handler, sandbox_spec};
-use super::slot::{Kill, NextStart, RestartMode, Role};
+use super::slot::{Kill, NextStart, RestartMode, Role, Wait};
 use super::tokens::TokenMinter;
 use super::volumes::volumes;
+use super::{dependencies, options, persistent};
 
 const DEADLINE_EXCEEDED: &str = "Pod was active on the node longer than the specified deadline";
 
@@ -74,7 +75,7 @@ impl Worker {
             let policy = self.policy();
             self.slots.iter().filter(move |s| s.role == role).map(move |s| {
                 let code = s.ended().map(|end| end.state.exit_code);
-                code.filter(|_| s.next(policy, now.mono) == NextStart::Never)
+                code.filter(|_| s.next(policy, now.mono) == NextStart::Never && !s.stays_exited(policy))
             })
         };
         let main: Vec<_> = final_exit_codes(Role::Main).collect();
@@ -176,7 +177,10 @@ impl Worker {
         }
         self.volumes.written = Some(volumes.clone());
         let address = self.address.filter(|_| !self.host_network());
-        let sandbox = sandbox_spec(cx.config, pod, spec, address, [volumes, persistent].concat());
+        let mut sandbox = sandbox_spec(cx.config, pod, spec, address, [volumes, persistent].concat());
+        if let Err(why) = options::apply_to_sandbox(cx.view, pod, &mut sandbox) {
+            return self.refuse_sandbox(cx, &why);
+        }
         Some((
             PendingStep::Sandbox,
             PodStep::CreateSandbox(SandboxSpec { at_most_once: self.slot.is_some(), runtime, ..sandbox }),
@@ -311,6 +315,10 @@ impl Worker {
         if !slot.puller.is_ready() {
             return self.pull_image(cx, i, pod);
         }
+        if self.must_wait(cx, i) {
+            return None;
+        }
+        let slot = &self.slots[i];
         let (name, attempt) = (slot.name().to_owned(), slot.next_attempt());
         let user = slot.puller.user();
         let built = self.pid_namespace_target(pod, slot).and_then(|pid_namespace_of| {
@@ -370,6 +378,23 @@ impl Worker {
             self.note_on(cx, &name, Normal, "Pulling", format!("Pulling image {image:?}"));
         }
         Some((PendingStep::Image { container: name, image }, step))
+    }
+
+    /// Returns whether a dependency holds back a container's first start. Emits an Event for each new reason.
+    fn must_wait(&mut self, cx: &mut Context<'_>, i: usize) -> bool {
+        let (slot, namespace) = (&self.slots[i], &self.pod.namespace);
+        if slot.run.is_some() {
+            return false;
+        }
+        let unmet = dependencies::unmet(cx.view, namespace, &slot.options, (&self.slots, self.policy()));
+        let wait = unmet.map(|(reason, message)| {
+            if slot.wait.as_ref().is_none_or(|before| before.message != message) {
+                self.note_on(cx, slot.name(), if reason == WAITING { Normal } else { Warning }, reason, &message);
+            }
+            Wait { reason, message, fingerprint: dependencies::fingerprint(cx.view, namespace, &slot.options) }
+        });
+        self.slots[i].wait = wait;
+        self.slots[i].wait.is_some()
     }
 
     /// Emits the crash loop `BackOff` Event, once per run.

@@ -5,12 +5,14 @@ use std::path::{Path, PathBuf};
 use k8s_openapi::api::core::v1::{AppArmorProfile, Container, Pod, PodSpec, SecurityContext};
 use sha2::{Digest, Sha256};
 
+use skein_object::container_options::ContainerOptions;
 use skein_object::{Key, kinds, pod_security};
 use skein_state::store::Snapshot;
 
 use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
 use super::env::Env;
 use super::fields::DownwardApi;
+use super::options;
 use super::persistent::is_read_only;
 use super::resources::resources;
 use super::volumes::is_kubelet_written;
@@ -30,6 +32,7 @@ pub(super) fn container_spec(
     attempt: u32,
     image_user: Option<&str>,
 ) -> Result<ContainerSpec, String> {
+    let options = options::checked(view, downward.pod, &container.name)?;
     let env = Env::of(view, downward, container)?;
     let expand = |texts: &Option<Vec<String>>| texts.iter().flatten().map(|t| env.expand(t)).collect();
     Ok(ContainerSpec {
@@ -44,7 +47,7 @@ pub(super) fn container_spec(
         propagation: propagation(container),
         recursive_read_only: recursive_read_only(container),
         resources: resources(spec, container, downward.capacity),
-        security: security(downward.pod, spec, container, image_user)?,
+        security: security(downward.pod, spec, container, image_user, &options)?,
         stdin: container.stdin.unwrap_or(false),
         stdin_once: container.stdin_once.unwrap_or(false),
         tty: container.tty.unwrap_or(false),
@@ -59,6 +62,7 @@ pub(super) fn container_spec(
         at_most_once: false,
         may_mount_data_dir: may_mount_data_dir(view, downward.pod),
         pid_namespace_of: None,
+        options,
     })
 }
 
@@ -136,7 +140,13 @@ fn absolute(path: &str) -> String {
     Path::new("/").join(path).components().collect::<PathBuf>().display().to_string()
 }
 
-fn security(of: &Pod, spec: &PodSpec, container: &Container, image_user: Option<&str>) -> Result<SecuritySpec, String> {
+fn security(
+    of: &Pod,
+    spec: &PodSpec,
+    container: &Container,
+    image_user: Option<&str>,
+    options: &ContainerOptions,
+) -> Result<SecuritySpec, String> {
     let none = SecurityContext::default();
     let own = container.security_context.as_ref().unwrap_or(&none);
     let pod = spec.security_context.clone().unwrap_or_default();
@@ -145,7 +155,7 @@ fn security(of: &Pod, spec: &PodSpec, container: &Container, image_user: Option<
     // An image may name a group too.
     let image_user = image_user.and_then(|u| u.split(':').next()).filter(|u| !u.is_empty()).unwrap_or("0");
     if own.run_as_non_root.or(pod.run_as_non_root) == Some(true)
-        && let Some(problem) = verify_non_root(user, image_user)
+        && let Some(problem) = verify_non_root(user, image_user, options)
     {
         return Err(format!("{problem} (pod: {:?}, container: {})", full_name(of), container.name));
     }
@@ -155,6 +165,7 @@ fn security(of: &Pod, spec: &PodSpec, container: &Container, image_user: Option<
     let apparmor = to_profile(own.app_armor_profile.clone()).or_else(|| apparmor_from_annotation(of, container));
     Ok(SecuritySpec {
         user: match (user, group) {
+            _ if options.text("user").is_some() => options.text("user").map(str::to_owned),
             (Some(user), Some(group)) => Some(format!("{user}:{group}")),
             (None, Some(group)) => Some(format!("{image_user}:{group}")),
             (Some(user), None) => Some(user.to_string()),
@@ -191,7 +202,11 @@ fn apparmor_from_annotation(pod: &Pod, container: &Container) -> Option<Profile>
 }
 
 /// Returns the error for a `runAsNonRoot` container that may run as root (upstream's `verifyRunAsNonRoot`).
-fn verify_non_root(user: Option<i64>, image_user: &str) -> Option<String> {
+fn verify_non_root(user: Option<i64>, image_user: &str, options: &ContainerOptions) -> Option<String> {
+    if let Some(own) = options.text("user") {
+        let why = format!("container has runAsNonRoot and its options set the user {own:?}, which may be root");
+        return options.may_run_as_root().then_some(why);
+    }
     match (user, image_user.parse::<i64>()) {
         (Some(0), _) => Some("container's runAsUser breaks non-root policy".into()),
         (None, Ok(0)) => Some("container has runAsNonRoot and image will run as root".into()),

@@ -33,6 +33,7 @@ mod admission;
 mod adopt;
 mod conditions;
 mod decide;
+mod dependencies;
 pub mod devices;
 mod env;
 mod ephemeral;
@@ -47,6 +48,7 @@ mod image;
 mod launch;
 pub mod node_status;
 mod observe;
+mod options;
 pub mod persistent;
 mod persistent_source;
 mod pod;
@@ -202,6 +204,8 @@ pub struct Kubelet {
     buffered: Option<Vec<Observation>>,
     /// Run-lease expiry of each at-most-once pod; `None` while run-leases are not required.
     leases: Option<BTreeMap<Uid, Mono>>,
+    /// The namespaces in which a container waits for a dependency.
+    awaited: Vec<String>,
     /// The next timer deadline.
     due: Option<Mono>,
 }
@@ -221,6 +225,7 @@ impl Kubelet {
             outage: None,
             buffered: Some(Vec::new()),
             leases: None,
+            awaited: Vec::new(),
             due: None,
         }
     }
@@ -270,6 +275,11 @@ impl Kubelet {
         matches!(self.runtime, RuntimeState::Down(_)) || self.runtime == RuntimeState::Up && self.workers.is_empty()
     }
 
+    /// Returns whether a change of the object `key` may end a container's wait, although it is not of this node.
+    pub fn awaits(&self, key: &Key) -> bool {
+        self.awaited.contains(&key.namespace) && dependencies::is_relevant(key.kind)
+    }
+
     /// Handles one input and returns the resulting outputs in order. A tick before the next deadline returns
     /// immediately.
     pub fn handle(&mut self, now: Now, view: &Snapshot, input: Input) -> Vec<Output> {
@@ -308,6 +318,7 @@ impl Kubelet {
             });
             worker.sync(now, view, entry);
             worker.check_claims(view, &self.config.node);
+            worker.check_dependencies(view);
         }
         let is_bound_here = |worker: &Worker| {
             let entry = view.by_uid_of(&kinds::POD, worker.pod.uid);
@@ -442,6 +453,8 @@ impl Kubelet {
             let due = if worker.dirty { Some(now.mono) } else { worker.due };
             self.due = [self.due, due].into_iter().flatten().min();
         }
+        let waiting = self.workers.values().filter(|w| w.slots.iter().any(|slot| slot.wait.is_some()));
+        self.awaited = waiting.filter(|w| !w.is_inactive()).map(|w| w.pod.namespace.clone()).collect();
         self.fence_deleted_pods(now, out);
         if !up {
             return;

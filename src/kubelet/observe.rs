@@ -80,7 +80,14 @@ impl Worker {
                 }
             }
             PodEvent::Probed { id, ok, message } => self.on_probe_result(cx, &id, ok, &message),
+            PodEvent::ImageHealthcheck { id, check } => {
+                let Some(slot) = self.slot_mut(&id.container) else { return };
+                if let Some(run) = slot.run.as_mut().filter(|run| run.attempt == id.attempt) {
+                    run.probes.set_image_healthcheck(check, &slot.options);
+                }
+            }
             PodEvent::Warning { reason, message } => self.note(cx, Warning, reason, message),
+            PodEvent::Note { reason, message } => self.note(cx, Normal, reason, message),
             PodEvent::Killed => self.on_fenced(cx),
             PodEvent::PodRemoved => {
                 if self.complete_step(|d| matches!(d, PendingStep::RemovePod { .. })).is_some() {
@@ -175,7 +182,7 @@ impl Worker {
             started,
             end: None,
             in_sandbox: true,
-            probes: Probes::begin(&slot.container, since, false, false),
+            probes: Probes::with_options(&slot.container, &slot.options, since, false, false),
             post_start: Hook::Idle,
             pre_stop: Hook::Idle,
         };

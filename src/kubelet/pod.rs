@@ -32,7 +32,7 @@ use super::slot::{ContainerList, ContainerSlot};
 use super::teardown::Teardown;
 use super::tokens::Tokens;
 use super::volumes::references;
-use super::{Config, Output, ephemeral, persistent};
+use super::{Config, Output, dependencies, ephemeral, options, persistent};
 
 /// Reason and message of a rejection, in upstream's wording.
 pub(super) type Refusal = (&'static str, String);
@@ -226,6 +226,14 @@ impl Worker {
         }
     }
 
+    /// Wakes a pod whose dependencies have changed while one of its containers waits.
+    pub fn check_dependencies(&mut self, view: &Snapshot) {
+        self.dirty |= self.slots.iter().any(|slot| {
+            let now = || dependencies::fingerprint(view, &self.pod.namespace, &slot.options);
+            slot.wait.as_ref().is_some_and(|wait| wait.fingerprint != now())
+        });
+    }
+
     fn update_object(&mut self, now: Now, view: &Snapshot, pod: Pod) {
         let first = self.object.is_none();
         let status = pod.status.clone().unwrap_or_default();
@@ -242,7 +250,7 @@ impl Worker {
         if !same {
             self.dirty = true;
             self.volumes.stale = true;
-            self.sync_slots(pod.spec.as_ref());
+            self.sync_slots(&pod);
             self.references =
                 references(&pod).into_iter().map(|k| (k.clone(), view.get(&k).map(|e| e.revision))).collect();
         }
@@ -278,8 +286,9 @@ impl Worker {
     }
 
     /// Updates the container slots to match the manifest.
-    fn sync_slots(&mut self, spec: Option<&PodSpec>) {
-        let Some(spec) = spec else { return };
+    fn sync_slots(&mut self, pod: &Pod) {
+        let Some(spec) = &pod.spec else { return };
+        let options = options::of_pod(pod);
         let init = spec.init_containers.iter().flatten().map(|c| (c.clone(), ContainerList::Init));
         let main = spec.containers.iter().map(|c| (c.clone(), ContainerList::Main));
         let debug = spec.ephemeral_containers.iter().flatten().filter_map(ephemeral::as_container);
@@ -288,6 +297,7 @@ impl Worker {
         for (container, list) in all {
             let known = old.iter().position(|s| s.name() == container.name).map(|i| old.remove(i));
             let mut slot = known.unwrap_or_else(|| ContainerSlot::new(container.clone(), list));
+            slot.options = options::find(&options, &container.name);
             slot.update(container);
             self.slots.push(slot);
         }

@@ -7,11 +7,17 @@ use k8s_openapi::api::core::v1::{Container, ExecAction, HTTPGetAction, Probe, TC
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use skein_base::time::Mono;
+use skein_object::container_options::ContainerOptions;
 
-use super::action::{ProbeHandler, ProbeId, ProbeKind, ProbeSpec};
+use super::action::{Healthcheck, ProbeHandler, ProbeId, ProbeKind, ProbeSpec};
+use super::{expansion, options};
 
 /// Time beyond its timeout after which an unanswered probe counts as failed.
 const RESULT_GRACE: Duration = Duration::from_secs(10);
+/// Time that the runtime gets to look up an image's health check.
+const LOOKUP_TIMEOUT_SECS: i32 = 30;
+/// The shortest interval of a health check.
+const MIN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The probes of one container run.
 #[derive(Clone, Debug, Default)]
@@ -36,6 +42,10 @@ struct Prober {
     /// Number of consecutive equal results.
     streak: i32,
     last: Option<bool>,
+    /// Docker's schedule, which replaces the probe's period in a container that has options.
+    timing: Option<Box<Healthcheck>>,
+    /// Whether this stands in for the image's health check until the runtime has looked that up.
+    is_lookup: bool,
 }
 
 /// The effect of a probe result.
@@ -60,12 +70,60 @@ impl Probes {
         ] {
             if let Some(probe) = probe {
                 let next = since + secs(probe.initial_delay_seconds, 0);
-                probers.push(Prober { kind, probe: probe.clone(), next, deadline: None, streak: 0, last: None });
+                probers.push(Prober::new(kind, probe.clone(), next));
             }
         }
         let started = started || container.startup_probe.is_none();
         let ready = started && (ready || container.readiness_probe.is_none());
         Self { probers, running_since: since, started, ready, failed: false }
+    }
+
+    /// Like [`Probes::begin`], but in a container that has `options` readiness follows Docker's schedule for health
+    /// checks. Probing sooner would be wrong: many checks pass against the temporary server that initializes a database.
+    pub fn with_options(
+        container: &Container,
+        options: &ContainerOptions,
+        since: Mono,
+        started: bool,
+        ready: bool,
+    ) -> Self {
+        let mut probes = Self::begin(container, since, started, ready);
+        // Upstream expands every probe's command. Doing so without options would change the probes of running pods.
+        if options.is_set() {
+            probes.probers.iter_mut().for_each(|p| expand_command(&mut p.probe, container));
+        }
+        match probes.probers.iter_mut().find(|p| p.kind == ProbeKind::Readiness) {
+            Some(p) if options.is_set() => {
+                let own = Healthcheck { interval: secs(p.probe.period_seconds, 10), ..Healthcheck::default() };
+                p.schedule(options::timed(own, options), since);
+            }
+            None if options.get("imageHealthcheck").is_object() => {
+                let lookup = Probe { timeout_seconds: Some(LOOKUP_TIMEOUT_SECS), ..Probe::default() };
+                probes.probers.push(Prober { is_lookup: true, ..Prober::new(ProbeKind::Readiness, lookup, since) });
+                probes.ready &= ready;
+            }
+            _ => {}
+        }
+        probes
+    }
+
+    /// Makes the image's health check the readiness probe. A container whose image has none is ready.
+    pub fn set_image_healthcheck(&mut self, check: Option<Healthcheck>, options: &ContainerOptions) {
+        let Some(at) = self.probers.iter().position(|p| p.is_lookup) else { return };
+        self.probers.remove(at);
+        let Some(mut check) = check.map(|check| options::timed(check, options)) else {
+            self.ready = self.started;
+            return;
+        };
+        let probe = Probe {
+            exec: Some(ExecAction { command: Some(std::mem::take(&mut check.command)) }),
+            timeout_seconds: check.timeout.as_millis().div_ceil(1_000).try_into().ok(),
+            failure_threshold: check.retries,
+            ..Probe::default()
+        };
+        let mut prober = Prober::new(ProbeKind::Readiness, probe, self.running_since);
+        prober.schedule(check, self.running_since);
+        self.probers.push(prober);
     }
 
     /// Returns the time of the next probe or probe deadline. Exec probes count only if the runtime is `up`.
@@ -88,8 +146,9 @@ impl Probes {
                 continue;
             }
             let timeout = secs(p.probe.timeout_seconds, 1);
-            p.next = now + secs(p.probe.period_seconds, 10);
-            out.push(match handler(&p.probe, target.container, target.address) {
+            p.next = now + p.period(now.since(self.running_since), self.ready);
+            let lookup = p.is_lookup.then_some(ProbeHandler::ImageHealthcheck);
+            out.push(match lookup.map_or_else(|| handler(&p.probe, target.container, target.address), Ok) {
                 Ok(handler) => {
                     p.deadline = Some(now + timeout + RESULT_GRACE);
                     let id =
@@ -127,6 +186,10 @@ impl Probes {
         }
         p.streak = if p.last == Some(ok) { p.streak.saturating_add(1) } else { 1 };
         p.last = Some(ok);
+        if ok && p.timing.is_some() && !self.ready {
+            // The start interval ends with the first success.
+            p.next = now + p.period(Duration::ZERO, true);
+        }
         let threshold =
             if ok { p.probe.success_threshold.unwrap_or(1) } else { p.probe.failure_threshold.unwrap_or(3) };
         if p.streak < threshold {
@@ -172,9 +235,28 @@ impl Probes {
 }
 
 impl Prober {
+    fn new(kind: ProbeKind, probe: Probe, next: Mono) -> Self {
+        Self { kind, probe, next, deadline: None, streak: 0, last: None, timing: None, is_lookup: false }
+    }
+
+    /// Switches to Docker's schedule, in which the first check comes one interval after the start at `since`.
+    fn schedule(&mut self, timing: Healthcheck, since: Mono) {
+        self.timing = Some(Box::new(timing));
+        self.next = self.next.max(since + self.period(Duration::ZERO, false));
+    }
+
+    /// Returns the time to the next probe of a container that has run for `age`.
+    fn period(&self, age: Duration, ready: bool) -> Duration {
+        match &self.timing {
+            Some(timing) if !ready && age < timing.start_period => timing.start_interval.max(MIN_INTERVAL),
+            Some(timing) => timing.interval.max(MIN_INTERVAL),
+            None => secs(self.probe.period_seconds, 10),
+        }
+    }
+
     /// Returns whether this is an exec probe. Network probes work without the runtime.
     fn needs_runtime(&self) -> bool {
-        self.probe.exec.is_some()
+        self.probe.exec.is_some() || self.is_lookup
     }
 }
 
@@ -187,6 +269,14 @@ pub(super) struct ProbeTarget<'a> {
     pub address: Ipv4Addr,
     /// Whether the runtime is responding. Exec probes need it.
     pub up: bool,
+}
+
+/// Expands `$(NAME)` and `$$` in a probe's command, with the variables that the container sets literally.
+fn expand_command(probe: &mut Probe, container: &Container) {
+    let lookup = |name: &str| container.env.as_ref()?.iter().rfind(|var| var.name == name)?.value.as_deref();
+    for word in probe.exec.iter_mut().flat_map(|exec| exec.command.iter_mut().flatten()) {
+        *word = expansion::expand(word, lookup);
+    }
 }
 
 fn secs(value: Option<i32>, default: u64) -> Duration {

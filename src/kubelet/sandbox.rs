@@ -44,6 +44,7 @@ pub(super) fn sandbox_spec(
         at_most_once: false,
         sysctls,
         runtime: None,
+        shm_size: None,
     }
 }
 

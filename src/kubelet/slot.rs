@@ -4,15 +4,17 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ResourceRequirements};
 
+use skein_base::ids::Revision;
 use skein_base::time::{Mono, Now, Wall};
+use skein_object::container_options::ContainerOptions;
 use skein_object::time::KubeTime;
 
 use super::action::{ContainerState, Exit, ListedContainer};
 use super::host_device::Device;
 use super::image::Puller;
-use super::launch;
 use super::probes::Probes;
 use super::restart::{self, CrashLoop, Policy, Retry};
+use super::{launch, options};
 
 /// Prefix of container IDs in a pod status.
 const SCHEME: &str = "docker://";
@@ -41,6 +43,9 @@ pub(super) enum ContainerList {
 #[derive(Clone, Debug)]
 pub(super) struct ContainerSlot {
     pub container: Container,
+    pub options: ContainerOptions,
+    /// Set while a dependency holds back the first start.
+    pub wait: Option<Wait>,
     pub role: Role,
     pub hash: String,
     /// The latest known run.
@@ -65,6 +70,18 @@ pub(super) struct ContainerSlot {
     /// Containers to remove eventually.
     pub garbage: Vec<String>,
 }
+
+/// A container's wait for a dependency.
+#[derive(Clone, Debug)]
+pub(super) struct Wait {
+    pub reason: &'static str,
+    pub message: String,
+    /// The state of the dependencies when they were last judged.
+    pub fingerprint: Fingerprint,
+}
+
+/// The newest revision and the number of some objects. Any change to them changes it.
+pub(super) type Fingerprint = (Option<Revision>, usize);
 
 /// One run of a container.
 #[derive(Clone, Debug)]
@@ -151,6 +168,8 @@ impl ContainerSlot {
         Self {
             hash: launch::hash(&container),
             container,
+            options: ContainerOptions::default(),
+            wait: None,
             role,
             run: None,
             last: None,
@@ -242,6 +261,16 @@ impl ContainerSlot {
         self.started() && self.running().is_some_and(|run| run.probes.ready)
     }
 
+    /// Returns whether the option `restart` leaves the container exited, in a pod that goes on running. That ends with
+    /// the sandbox, so the container comes back after a reboot.
+    pub fn stays_exited(&self, pod: Policy) -> bool {
+        let Some(Run { end: Some(end), in_sandbox: true, attempt, id, .. }) = &self.run else { return false };
+        let by_itself = self.restart == RestartMode::ByPolicy && !id.is_empty();
+        by_itself
+            && self.policy(pod) == Policy::Always
+            && options::stays_exited(&self.options, end.state.exit_code, *attempt)
+    }
+
     /// Returns the attempt number of the next start.
     pub fn next_attempt(&self) -> u32 {
         self.run.as_ref().map_or(0, |run| run.attempt + 1)
@@ -252,7 +281,7 @@ impl ContainerSlot {
         let next = match &self.run {
             None => NextStart::Now,
             Some(Run { end: None, .. }) => NextStart::Never,
-            Some(_) if self.role == Role::Ephemeral => NextStart::Never,
+            Some(_) if self.role == Role::Ephemeral || self.stays_exited(pod) => NextStart::Never,
             Some(Run { end: Some(end), in_sandbox, .. }) => {
                 let again = self.role == Role::Init && !in_sandbox;
                 let at = self.crash.next(end.at);
@@ -283,6 +312,7 @@ impl ContainerSlot {
             }
         }
         self.run = Some(run);
+        self.wait = None;
         self.kill = None;
         self.restart = RestartMode::ByPolicy;
         self.start_error = None;
@@ -342,7 +372,8 @@ impl ContainerSlot {
             if alive {
                 self.devices.clone_from(&listed.devices);
             }
-            self.run = Some(run_of(listed, &self.container, in_sandbox, now));
+            self.run = Some(run_of(listed, self, in_sandbox, now));
+            self.wait = None;
             self.kill = None;
         }
         if let (ContainerState::Exited(exit), true) = (&listed.state, self.running().is_some()) {
@@ -355,7 +386,7 @@ fn ids<'a>(containers: impl Iterator<Item = &'a &'a ListedContainer>) -> Vec<Str
     containers.map(|c| c.id.clone()).collect()
 }
 
-fn run_of(listed: &ListedContainer, container: &Container, in_sandbox: bool, now: Now) -> Run {
+fn run_of(listed: &ListedContainer, slot: &ContainerSlot, in_sandbox: bool, now: Now) -> Run {
     let started = match &listed.state {
         ContainerState::Running { started } => *started,
         ContainerState::Exited(exit) => exit.started,
@@ -367,11 +398,11 @@ fn run_of(listed: &ListedContainer, container: &Container, in_sandbox: bool, now
         hash: listed.hash.clone(),
         image: listed.image.clone(),
         image_id: listed.image_id.clone(),
-        resources: container.resources.clone(),
+        resources: slot.container.resources.clone(),
         started,
         end: None,
         in_sandbox,
-        probes: Probes::begin(container, mono_of(started, now), false, false),
+        probes: Probes::with_options(&slot.container, &slot.options, mono_of(started, now), false, false),
         post_start: Hook::Done,
         pre_stop: Hook::Idle,
     }

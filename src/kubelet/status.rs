@@ -376,6 +376,9 @@ fn waiting(
     if let Some((reason, message)) = &slot.start_error {
         return Some((wait_state(reason, Some(message.clone())), None));
     }
+    if let Some(wait) = &slot.wait {
+        return Some((wait_state(wait.reason, Some(wait.message.clone())), None));
+    }
     slot.run.is_none().then(|| (initial_wait_state(has_init), None))
 }
 

@@ -107,11 +107,21 @@ pub struct Image {
     pub life: Life,
     /// Whether probes of its containers succeed.
     pub healthy: bool,
+    /// The image's own health check.
+    pub healthcheck: Option<crate::action::Healthcheck>,
 }
 
 impl Default for Image {
     fn default() -> Self {
-        Self { local: true, pull_error: None, size: 10_600_000, user: None, life: Life::Run, healthy: true }
+        Self {
+            local: true,
+            pull_error: None,
+            size: 10_600_000,
+            user: None,
+            life: Life::Run,
+            healthy: true,
+            healthcheck: None,
+        }
     }
 }
 

@@ -310,7 +310,7 @@ impl FakeRuntime {
 
     /// Answers a probe.
     pub(super) fn answer_probe(&mut self, pod: PodRef, probe: ProbeSpec) {
-        if !self.up && matches!(probe.handler, ProbeHandler::Exec { .. }) {
+        if !self.up && matches!(probe.handler, ProbeHandler::Exec { .. } | ProbeHandler::ImageHealthcheck) {
             return self.exec_while_down(pod, probe.id);
         }
         let container = self.daemon.container(&probe.container).map(|(_, c)| c.clone());
@@ -321,6 +321,11 @@ impl FakeRuntime {
                 Some(*port)
             }
             ProbeHandler::Exec { .. } => None,
+            ProbeHandler::ImageHealthcheck => {
+                let check = running.and_then(|c| self.images.get(&c.image)?.healthcheck.clone());
+                let event = PodEvent::ImageHealthcheck { id: probe.id, check };
+                return self.ready.push_back(Observation::Pod { pod, event });
+            }
         };
         let listens = running.as_ref().is_some_and(|c| match c.life {
             Life::Serve { port: own } => port.is_none_or(|p| p == own),

@@ -175,6 +175,14 @@ impl Harness {
             "spec": spec}));
     }
 
+    /// Adds a pod with `spec` and container `options`, bound to this node.
+    pub fn pod_with_options(&mut self, name: &str, mut spec: Value, options: &Value) {
+        spec["nodeName"] = json!("n1");
+        let annotations = json!({skein_object::container_options::ANNOTATION: options.to_string()});
+        let metadata = json!({"namespace": "default", "name": name, "annotations": annotations});
+        self.apply(json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}));
+    }
+
     /// Changes a pod.
     pub fn edit(&mut self, name: &str, change: impl FnOnce(&mut Value)) {
         let mut object = self.object(&key(name)).expect("the pod is there");

@@ -1,12 +1,14 @@
 //! The kubelet and a simulated runtime on virtual time.
 
 mod chaos;
+mod dependencies;
 mod devices;
 mod ephemeral;
 mod finished;
 mod harness;
 mod images;
 mod lifecycle;
+mod options;
 mod outages;
 mod pressure;
 mod probing;

@@ -57,6 +57,7 @@ pub fn sandbox(node: &str, pod: &PodRef, spec: &SandboxSpec, image: &str) -> Con
         network_mode: Some(if spec.address.is_some() { "none" } else { "host" }.into()),
         ipc_mode: Some("shareable".into()),
         sysctls: Some(spec.sysctls.iter().cloned().collect()),
+        shm_size: spec.shm_size,
         cpu_shares: Some(2),
         // OOM-kill the sandbox last, since its death takes down the whole pod.
         oom_score_adj: Some(-998),

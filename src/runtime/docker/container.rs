@@ -12,7 +12,7 @@ use super::client::{Client, label_of};
 use super::error::Error;
 use super::host_paths::Usage;
 use super::volumes::PodDir;
-use super::{Engine, blocking, body, equip, host_paths, images, lock, logs, mounts, now, wall, worker};
+use super::{Engine, blocking, body, equip, host_paths, images, lock, logs, mounts, now, options, wall, worker};
 
 /// A failed start: the error, and whether the container was created.
 struct StartFailure {
@@ -110,6 +110,7 @@ impl Engine {
         let of_sandbox = client.inspect(sandbox).await?;
         let hostname = of_sandbox.config.as_ref().and_then(|config| config.hostname.clone());
         let mut mounts = self.mounts(pod, &spec, hostname).await?;
+        self.seed(client, pod, &spec, &mounts).await?;
         self.limit_read_only(client, pod, &spec, &mut mounts)?;
         let (mounts, binds) = self.relabel(pod, &spec, mounts);
         let mut body = body::container(&self.config.node, pod, &spec, sandbox, mounts);
@@ -119,6 +120,7 @@ impl Engine {
         host.log_config = Some(body::log_config(lock(&self.host).log_driver));
         equip::complete(host, &of_sandbox);
         self.confine(&spec.security, host).await?;
+        options::apply(&spec.options, &mut body);
         Ok(self.with_cgroup_parent(pod, spec.at_most_once, body))
     }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use bollard::models::{ContainerInspectResponse, DeviceMapping, HostConfig, Mount, ResourcesUlimits};
 use walkdir::WalkDir;
@@ -58,15 +58,18 @@ fn open_files(sandbox: i64) -> Option<i64> {
 
 /// Maps each device at or below a path from its real file. Docker skips the symlinks in a directory, and for a
 /// privileged container it skips every path that is mapped to itself.
-fn resolve_device(mapping: DeviceMapping) -> Vec<DeviceMapping> {
+pub fn resolve_device(mapping: DeviceMapping) -> Vec<DeviceMapping> {
     let paths = mapping.path_on_host.iter().flat_map(WalkDir::new).flatten();
     let found = paths.filter_map(|entry| {
         let real = fs::canonicalize(entry.path()).ok()?;
         let kind = real.metadata().ok()?.file_type();
         let text = |path: &Path| Some(path.display().to_string());
+        let below = entry.path().strip_prefix(mapping.path_on_host.as_ref()?).ok()?;
+        let target: PathBuf =
+            Path::new(mapping.path_in_container.as_ref()?).components().chain(below.components()).collect();
         (kind.is_char_device() || kind.is_block_device()).then(|| DeviceMapping {
             path_on_host: text(&real),
-            path_in_container: text(entry.path()),
+            path_in_container: text(&target),
             ..mapping.clone()
         })
     });

@@ -10,13 +10,16 @@ use skein_kubelet::action::{Observation, PodEvent, PodRef, ProbeHandler, ProbeKi
 
 use super::error::Error;
 use super::probe_dial::{dial, join_host_port};
-use super::{Engine, lock, probe_grpc, probe_http};
+use super::{Engine, lock, options, probe_grpc, probe_http};
 
 /// Maximum output kept from an exec probe, as in the kubelet (pkg/probe/exec).
 const OUTPUT_LIMIT: usize = 10 * 1024;
 
 /// Tries a probe once and reports.
 pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
+    if spec.handler == ProbeHandler::ImageHealthcheck {
+        return look_up_healthcheck(&engine, pod, spec).await;
+    }
     let hook = matches!(spec.id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
     let may_freeze = || engine.dir(pod.uid).persistent().exists();
     if (hook || engine.freeze_lock.try_read().is_err()) && may_freeze() {
@@ -41,6 +44,16 @@ pub async fn run(engine: Arc<Engine>, pod: PodRef, spec: ProbeSpec) {
     lock(&engine.inventory).count_probe(pod.uid, &spec.id, ok, started.elapsed());
     // Bypass the report ordering: a listing cannot contradict a probe result.
     let event = PodEvent::Probed { id: spec.id, ok, message };
+    engine.reporter.send(Observation::Pod { pod, event }).await;
+}
+
+async fn look_up_healthcheck(engine: &Engine, pod: PodRef, spec: ProbeSpec) {
+    let found = async { options::image_healthcheck(&engine.client()?, &spec.container).await }.await;
+    let event = match found {
+        Ok(check) => PodEvent::ImageHealthcheck { id: spec.id, check },
+        Err(error) if error.is_outcome_unknown() => return engine.relist_if_unknown(&error),
+        Err(error) => PodEvent::Probed { id: spec.id, ok: false, message: error.to_string() },
+    };
     engine.reporter.send(Observation::Pod { pod, event }).await;
 }
 
@@ -69,6 +82,7 @@ async fn try_once(engine: &Engine, spec: &ProbeSpec) -> Result<String, Failure> 
         ProbeHandler::Tcp { host, port } => tcp(host, *port, spec.timeout).await,
         ProbeHandler::Grpc { host, port, service } => probe_grpc::check(host, *port, service, spec.timeout).await,
         ProbeHandler::Exec { command } => return exec(engine, &spec.container, command, spec.timeout).await,
+        ProbeHandler::ImageHealthcheck => Err("a lookup is not a probe".into()),
     };
     result.map_err(Failure::Container)
 }

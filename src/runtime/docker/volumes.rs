@@ -270,7 +270,8 @@ fn create_empty_dir(path: &Path, memory: bool, limit: Option<u64>, group: Option
         fs::create_dir_all(path).map_err(failed("create", path))?;
         mounts::mount_tmpfs(path, limit)?;
     }
-    create_dir(path, 0o777, group)
+    // As upstream, a tmpfs keeps its sticky bit. Some programs refuse a /tmp without it.
+    create_dir(path, if memory { 0o1777 } else { 0o777 }, group)
 }
 
 fn write_files(path: &Path, files: &[FileSpec], group: Option<u32>) -> Result<(), Error> {

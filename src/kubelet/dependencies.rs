@@ -1,0 +1,208 @@
+//! Start order: decides whether the workloads and containers in a container's `waitFor` have reached their state.
+//!
+//! The verdict comes from the pods' own statuses, not from their controller's, which would follow a round trip through
+//! the leader. Only pods of the workload's current template count, so an update waits for the new pods.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use skein_object::container_options::{self, ANNOTATION, ContainerOptions, DEPENDENCY_FAILED, Dependency, WAITING};
+use skein_object::decode::zeros::normalized_template;
+use skein_object::{Key, Kind, kinds};
+use skein_state::store::{Entry, Snapshot};
+
+use super::options;
+use super::restart::Policy;
+use super::slot::{ContainerSlot, Fingerprint};
+
+const DEPLOYMENT_REVISION: &str = "deployment.kubernetes.io/revision";
+
+/// The kinds that a container can wait for.
+static WORKLOADS: [&Kind; 4] = [&kinds::DEPLOYMENT, &kinds::DAEMON_SET, &kinds::STATEFUL_SET, &kinds::JOB];
+
+/// The state of a dependency.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Verdict {
+    Met,
+    Pending,
+    /// Nothing can meet it at present, for this reason.
+    Absent(&'static str),
+    /// It has ended without meeting the condition, in this way.
+    Failed(String),
+}
+
+/// Returns whether objects of `kind` can change a verdict.
+pub(super) fn is_relevant(kind: &Kind) -> bool {
+    WORKLOADS.contains(&kind) || [&kinds::POD, &kinds::REPLICA_SET, &kinds::CONTROLLER_REVISION].contains(&kind)
+}
+
+/// Returns the fingerprint of a container's dependencies, without parsing any object.
+pub(super) fn fingerprint(view: &Snapshot, namespace: &str, options: &ContainerOptions) -> Fingerprint {
+    let (mut newest, mut count) = (None, 0);
+    for workload in options.dependencies().filter_map(|on| workload(view, namespace, on.workload?)) {
+        let children = view.owned_by(workload.uid);
+        let family = children.flat_map(|child| view.controlled_by(child.uid, &kinds::POD).chain([child]));
+        for entry in family.chain([workload]) {
+            (newest, count) = (newest.max(Some(entry.revision)), count + 1);
+        }
+    }
+    (newest, count)
+}
+
+/// Returns the waiting reason and message for a dependency that is not met, preferring one that has failed. `slots` are
+/// the containers of the waiting pod, and `policy` is its restart policy.
+pub(super) fn unmet(
+    view: &Snapshot,
+    namespace: &str,
+    options: &ContainerOptions,
+    (slots, policy): (&[ContainerSlot], Policy),
+) -> Option<(&'static str, String)> {
+    let mut first = None;
+    for on in options.dependencies() {
+        let (verdict, (kind, name)) = match on.workload {
+            Some(named) => (of_workload(view, workload(view, namespace, named), &on), named),
+            None => (of_sibling(slots, policy, &on), ("container", on.container.unwrap_or_default())),
+        };
+        let waiting = format!("waiting for {kind} {name} to be {}", on.condition);
+        match verdict {
+            Verdict::Met => {}
+            Verdict::Absent(_) | Verdict::Failed(_) if on.optional => {}
+            Verdict::Failed(how) => return Some((DEPENDENCY_FAILED, format!("{waiting}, but it {how}"))),
+            Verdict::Absent(why) => first = first.or(Some((WAITING, format!("{waiting}, but it {why}")))),
+            Verdict::Pending => first = first.or(Some((WAITING, waiting))),
+        }
+    }
+    first
+}
+
+fn workload<'a>(view: &'a Snapshot, namespace: &str, (kind, name): (&str, &str)) -> Option<&'a Arc<Entry>> {
+    let kind = WORKLOADS.iter().find(|known| known.kind == kind)?;
+    view.get(&Key::new(kind, namespace, name)).filter(|entry| !entry.terminating)
+}
+
+fn of_sibling(slots: &[ContainerSlot], policy: Policy, on: &Dependency<'_>) -> Verdict {
+    let Some(slot) = slots.iter().find(|slot| Some(slot.name()) == on.container) else {
+        return Verdict::Absent("does not exist");
+    };
+    let code = slot.ended().map(|end| end.state.exit_code);
+    let is_final = |code: &i32| slot.stays_exited(policy) || !slot.policy(policy).restarts(*code);
+    match (on.condition, code.filter(is_final)) {
+        ("started", _) if slot.run.as_ref().is_some_and(|run| !run.id.is_empty()) => Verdict::Met,
+        ("ready", _) if slot.ready() => Verdict::Met,
+        ("completed", _) if code == Some(0) => Verdict::Met,
+        (_, Some(code)) => Verdict::Failed(format!("has exited with code {code}")),
+        (_, None) => Verdict::Pending,
+    }
+}
+
+fn of_workload(view: &Snapshot, entry: Option<&Arc<Entry>>, on: &Dependency<'_>) -> Verdict {
+    let Some(entry) = entry else { return Verdict::Absent("does not exist") };
+    let object = entry.value();
+    let count = if on.condition == "completed" { "completions" } else { "replicas" };
+    let mut missing = object["spec"][count].as_i64().unwrap_or(1);
+    if is_true(&object, "Complete") {
+        return Verdict::Met;
+    } else if is_true(&object, "Failed") {
+        return Verdict::Failed("has failed".into());
+    } else if missing == 0 {
+        return Verdict::Absent("has no replicas");
+    }
+    let mut verdict = Verdict::Pending;
+    for pod in current_pods(view, entry, &object).into_iter().filter(|pod| !pod.terminating) {
+        match of_pod(pod, on) {
+            Verdict::Met => missing -= 1,
+            Verdict::Pending => {}
+            other => verdict = other,
+        }
+    }
+    if missing <= 0 { Verdict::Met } else { verdict }
+}
+
+/// Lists the pods that were made from a workload's current template.
+fn current_pods<'a>(view: &'a Snapshot, workload: &Entry, object: &Value) -> Vec<&'a Arc<Entry>> {
+    let pods = |owner| view.controlled_by(owner, &kinds::POD);
+    if *workload.key.kind == kinds::JOB {
+        return pods(workload.uid).collect();
+    }
+    let template = comparable(&object["spec"]["template"]);
+    let mut found = Vec::new();
+    for set in view.controlled_by(workload.uid, &kinds::REPLICA_SET).filter(|set| pods(set.uid).next().is_some()) {
+        let value = set.value();
+        if comparable(&value["spec"]["template"]) == template || is_reported_current(object, &value) {
+            found.extend(pods(set.uid));
+        }
+    }
+    let revisions = view.controlled_by(workload.uid, &kinds::CONTROLLER_REVISION);
+    for revision in revisions.filter(|revision| comparable(&revision.value()["data"]["spec"]["template"]) == template) {
+        // The label holds the revision's name in a StatefulSet, and only the hash at its end in a DaemonSet.
+        let is_of_revision = |hash: &String| revision.key.name.ends_with(hash.as_str());
+        found.extend(
+            pods(workload.uid).filter(|pod| pod.labels.get("controller-revision-hash").is_some_and(is_of_revision)),
+        );
+    }
+    found
+}
+
+/// Returns a template without the keys that controllers add to their copies of it.
+fn comparable(template: &Value) -> Value {
+    let mut template = template.clone();
+    for (place, key) in [("", "$patch"), ("/metadata/labels", "pod-template-hash")] {
+        if let Some(Value::Object(members)) = template.pointer_mut(place) {
+            members.remove(key);
+        }
+    }
+    normalized_template(template)
+}
+
+/// Returns whether the controller calls a ReplicaSet current. A webhook may have changed its template.
+fn is_reported_current(deployment: &Value, set: &Value) -> bool {
+    let (meta, status) = (&deployment["metadata"], &deployment["status"]);
+    status["observedGeneration"] == meta["generation"]
+        && status["updatedReplicas"].as_i64() > Some(0)
+        && meta["annotations"][DEPLOYMENT_REVISION] == set["metadata"]["annotations"][DEPLOYMENT_REVISION]
+}
+
+fn of_pod(entry: &Entry, on: &Dependency<'_>) -> Verdict {
+    match entry.phase.as_deref() {
+        Some("Succeeded") => return Verdict::Met,
+        // Its controller replaces it, or fails the Job.
+        Some("Failed") => return Verdict::Pending,
+        _ => {}
+    }
+    let pod = entry.value();
+    let statuses = items(&pod["status"]["containerStatuses"]).iter();
+    let judged: Vec<_> = statuses.filter(|status| on.container.is_none_or(|name| status["name"] == name)).collect();
+    if judged.is_empty() {
+        let has_statuses = !items(&pod["status"]["containerStatuses"]).is_empty();
+        return if has_statuses { Verdict::Absent("has no such container") } else { Verdict::Pending };
+    }
+    // The leader clears only `Ready` for the pods of a lost node.
+    let is_stale = is_true(&pod, "ContainersReady") && !is_true(&pod, "Ready");
+    let is_met = |status: &&Value| match on.condition {
+        "started" => status["containerID"].is_string(),
+        "ready" => status["ready"] == true && !is_stale,
+        _ => status["state"]["terminated"]["exitCode"] == 0,
+    };
+    if judged.iter().all(is_met) {
+        return Verdict::Met;
+    }
+    let code = judged.iter().find_map(|status| final_exit_code(&pod, status));
+    code.map_or(Verdict::Pending, |code| Verdict::Failed(format!("has exited with code {code}")))
+}
+
+/// Returns the exit code of a container that its `restart` option leaves exited.
+fn final_exit_code(pod: &Value, status: &Value) -> Option<i32> {
+    let code = i32::try_from(status["state"]["terminated"]["exitCode"].as_i64()?).ok()?;
+    let all = container_options::parse(pod["metadata"]["annotations"][ANNOTATION].as_str()?).ok()?;
+    let restarts = u32::try_from(status["restartCount"].as_u64().unwrap_or_default()).ok()?;
+    options::stays_exited(&options::find(&all, status["name"].as_str()?), code, restarts).then_some(code)
+}
+
+fn is_true(object: &Value, condition: &str) -> bool {
+    items(&object["status"]["conditions"]).iter().any(|own| own["type"] == condition && own["status"] == "True")
+}
+
+fn items(list: &Value) -> &[Value] {
+    list.as_array().map(Vec::as_slice).unwrap_or_default()
+}

@@ -8,7 +8,8 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, sh  # noqa: E402
-from testnet import NODES, ROOT, RUN, all_ready, at, boot, create, docker, kubectl, on, on_said, settled, testnet  # noqa: E402
+from testnet import AGENT, NODES, ROOT, RUN, all_ready, at, boot, create, docker, is_ready, kubectl  # noqa: E402
+from testnet import on, on_said, pods, settled, testnet  # noqa: E402
 
 CONTEXT = RUN / "push"
 
@@ -30,7 +31,7 @@ def build(name, version):
 
 def image(*words, through="n1"):
     """Runs `agent image` on n1, against the API of a node."""
-    return on("n1", "agent", "image", f"--kubeconfig={RUN}/kubeconfig", *at(through), *words)
+    return on("n1", AGENT, "image", f"--kubeconfig={RUN}/kubeconfig", *at(through), *words)
 
 
 def push(name, version, **options):
@@ -95,11 +96,11 @@ class Push(unittest.TestCase):
         config = json.loads(kubectl("config", "view", "--raw", "--minify", "--flatten", "-o", "json"))
         config["users"][0]["user"] = {"token": kubectl("create", "token", "dev").strip()}
         (RUN / "dev.kubeconfig").write_text(json.dumps(config))
-        code, said = on_said("n1", "agent", "image", "push", "mine:1", f"--kubeconfig={RUN}/dev.kubeconfig")
+        code, said = on_said("n1", AGENT, "image", "push", "mine:1", f"--kubeconfig={RUN}/dev.kubeconfig")
         self.assertEqual(code, 1)
         self.assertIn("forbidden", said)
         self.assertEqual(listed("mine:1"), [])
-        self.assertIn('Docker has no image "absent:1"', on_said("n1", "agent", "image", "push", "absent:1")[1])
+        self.assertIn('Docker has no image "absent:1"', on_said("n1", AGENT, "image", "push", "absent:1")[1])
 
     def test_3_a_pod_fails_over_with_no_registry(self):
         push("shop:1", "shop")
@@ -115,11 +116,13 @@ class Push(unittest.TestCase):
             eventually(f"{node} to fetch the image ahead", lambda n=node: docker("images", "-q", "shop:1", node=n).strip())
 
         testnet("cut", "n1")
-        moved = eventually("another pod", lambda: set(settled(1, "app=shop", node="n2")) - {first}, seconds=60)
+        moved = eventually("another pod", lambda: [name for name, pod in pods("app=shop", node="n2").items()
+                                                   if name != first and is_ready(pod)], seconds=60)
         self.assertEqual(version_in(moved.pop(), node="n2"), "shop")
 
         def holders():
-            return json.loads(on("n2", "agent", "image", "ls", "-o", "json"))[0]["holders"]
+            entries = json.loads(on("n2", AGENT, "image", "ls", "-o", "json"))
+            return next(entry["holders"] for entry in entries if entry["name"] == "shop:1")
 
         eventually("two copies on the nodes that are left", lambda: {"n2", "n3"} <= set(holders()))
 

@@ -23,6 +23,8 @@ use super::retry::Backoff;
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// Space that a copy leaves free, because the cluster's state is on the same disk.
 const RESERVED_BYTES: u64 = 256 << 20;
+/// The smallest upload that is worth an export from a node's Docker.
+const MIN_EXPORT_BYTES: u64 = 1 << 20;
 
 /// The owner of a node's directory of pushed images.
 pub struct Keeper {
@@ -76,7 +78,7 @@ impl Keeper {
                 wanted.retain(|layer| !other.layers.contains(layer));
             }
         }
-        if may_export && self.missing_bytes(&image) > image.config.size {
+        if may_export && self.missing_bytes(&image) >= MIN_EXPORT_BYTES {
             self.images.gather(&image, &self.blobs).await;
         }
     }

@@ -26,8 +26,6 @@ const RESERVED_BYTES: u64 = 256 << 20;
 const COPY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The slowest copy between members that a push waits for, in bytes per second.
 const MIN_COPY_RATE: u64 = 4 << 20;
-/// The smallest upload that is worth an export from a node's Docker.
-const MIN_EXPORT_BYTES: u64 = 1 << 20;
 /// Maximum number of attempts to write an entry that others are writing too.
 const MAX_ATTEMPTS: usize = 8;
 
@@ -43,7 +41,7 @@ pub async fn enter(api: &Api, store: &ImageStore, call: Call) -> Result<Value, S
     if !lacking.is_empty() {
         check_space(api, store, &entry.name, &lacking)?;
         store.written.notify_one();
-        let may_export = !call.params.flag("local") && total_size(&lacking) >= MIN_EXPORT_BYTES;
+        let may_export = !call.params.flag("local");
         timeout(copy_timeout(&lacking), (store.gather)(image.clone(), may_export)).await.ok();
         let missing = with_offsets(&store.blobs, absent(&store.blobs, &image)).await?;
         if !missing.is_empty() {

@@ -141,13 +141,18 @@ pub fn have_nodes_changed(view: &Snapshot, revision: Revision) -> bool {
         let (before, after) = (old.value(), new.value());
         old.labels != new.labels
             || ["/spec", "/status/allocatable"].iter().any(|path| before.pointer(path) != after.pointer(path))
-            || is_short_of_disk(old) != is_short_of_disk(new)
+            || !conditions(&before).eq(conditions(&after))
     })
+}
+
+/// Lists the type and status of each condition of a Node.
+fn conditions(node: &Value) -> impl Iterator<Item = (&str, &str)> {
+    items(&node["status"]["conditions"]).map(|one| (text(&one["type"]), text(&one["status"])))
 }
 
 /// Returns whether a Node reports `DiskPressure`.
 pub(super) fn is_short_of_disk(node: &Entry) -> bool {
-    items(&node.value()["status"]["conditions"]).any(|one| one["type"] == "DiskPressure" && one["status"] == "True")
+    conditions(&node.value()).any(|condition| condition == ("DiskPressure", "True"))
 }
 
 fn labelled(view: &Snapshot, label: &str, value: &str) -> Vec<PushedImage> {

@@ -38,6 +38,9 @@ impl Cluster {
     fn node(&mut self, name: &str, mut object: Value) {
         object["metadata"]["labels"]["name"] = name.into();
         object["status"]["allocatable"] = json!({"pods": "110"});
+        if object["status"]["conditions"].is_null() {
+            object["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+        }
         self.put(&kinds::NODE, "", name, object);
     }
 
@@ -77,7 +80,7 @@ impl Cluster {
 }
 
 fn short_of_disk() -> Value {
-    json!({"status": {"conditions": [{"type": "DiskPressure", "status": "True"}]}})
+    json!({"status": {"conditions": [{"type": "Ready", "status": "True"}, {"type": "DiskPressure", "status": "True"}]}})
 }
 
 fn unreachable() -> Value {
@@ -149,6 +152,8 @@ fn an_update_reads_only_what_changed() {
     cluster.pod("pod-7", "absent", json!({}));
     assert!(standby.update(&cluster.0));
     assert_eq!(standby.images().count(), 199);
+    cluster.node(standby.node(), json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}));
+    assert!(standby.update(&cluster.0) && standby.images().count() == 0);
 }
 
 #[test]

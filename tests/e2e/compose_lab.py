@@ -126,7 +126,6 @@ def postgres_image(name="postgres:1"):
     (root / "bin/start").write_text(POSTGRES_START)
     # The image's files all belong to root, so the data is in a directory that the server's user creates.
     (root / "data").chmod(0o1777)
-    changes = ['CMD ["/bin/start"]', f"ENV PATH=/bin:/{home}/bin PGDATA=/data/pg PGUSER=postgres PGHOST=/tmp", "USER postgres",
-               "STOPSIGNAL SIGINT"]
+    changes = ['CMD ["/bin/start"]', f"ENV PATH=/bin:/{home}/bin PGDATA=/data/pg PGUSER=postgres PGHOST=/tmp", "USER postgres"]
     Path(f"{root}.changes").write_text("\n".join(changes) + "\n")
     testnet("image", name, root)

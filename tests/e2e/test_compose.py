@@ -5,6 +5,7 @@ import json
 import os
 import pty
 import select
+import shutil
 import signal
 import struct
 import subprocess
@@ -17,7 +18,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually  # noqa: E402
 from compose_lab import Project, postgres_image, web_image  # noqa: E402
-from testnet import boot, fetch, function, get, kubectl, testnet  # noqa: E402
+from testnet import RUN, boot, fetch, function, get, kubectl, started, testnet  # noqa: E402
 
 SHOP = """
 services:
@@ -31,7 +32,6 @@ services:
     image: postgres:1
     command: httpd -f -vv -p 3000 -h /app
     init: true
-    stop_signal: SIGTERM
     restart: unless-stopped
     environment: {GREETING: "${GREETING:-hello}", PGHOST: db}
     configs: [{source: page, target: /app/cgi-bin/page, mode: 0555}]
@@ -44,6 +44,7 @@ services:
   db:
     image: postgres:1
     volumes: [data:/data]
+    stop_signal: SIGINT
     healthcheck: {test: pg_isready -h 127.0.0.1, interval: 2s, retries: 20}
     x-skein: {node: n1}
   debug:
@@ -69,7 +70,7 @@ def setUpModule():
 
 def pods(namespace="shop"):
     """Each service's pod."""
-    found = get("pods", "-n", namespace)["items"]
+    found = [pod for pod in get("pods", "-n", namespace)["items"] if pod["status"].get("reason") != "NodeLost"]
     return {pod["metadata"]["labels"]["skein.dev/compose-service"]: pod for pod in found if "deletionTimestamp" not in pod["metadata"]}
 
 
@@ -166,6 +167,9 @@ class Shop(unittest.TestCase):
         eventually("the app on another node", lambda: pods()["app"]["spec"]["nodeName"] != "n3", 60)
         shows("welcome 1", seconds=30)
         self.assertEqual(uids()["web"], before["web"], "nginx still has the address that it resolved at its start")
+        self.assertEqual(self.shop("exec", "app", "sh", "-c", "echo $GREETING"), "welcome\n")
+        self.assertIn("Node lost", self.shop("ps", "app"))
+        self.assertIn("nothing to change", self.shop("up", "--wait"))
 
     def test_6_profiles_and_orphans_are_pruned_only_on_request(self):
         self.shop("--profile", "debug", "up", "-d")
@@ -235,6 +239,24 @@ class Laptop(unittest.TestCase):
         self.assertIn('"setup" exited with code 4', project.refused("up", "-d", "after"))
         project.edit("exit 4", "exit 0")
         self.assertIn("job/setup recreated", project("up", "-d", "after"))
+
+    def test_a_pull_restarts_a_service_only_if_its_image_has_changed(self):
+        root = RUN / "images/pulled"
+        (root / "bin").mkdir(parents=True)
+        shutil.copy(RUN / "images/web-1/bin/busybox", root / "bin")
+        project = Project("pulled", "services: {app: {image: '127.0.0.1:5055/app:1', command: busybox sleep 1000, init: true, x-skein: {node: n1}}}")
+        for version, outcome in [("1", "app created"), ("2", "app recreated"), ("2", "nothing to change")]:
+            # Touching the file again would change the image.
+            if not (root / "bin" / version).exists():
+                (root / "bin" / version).touch()
+            with started("n1", sys.executable, Path(__file__).with_name("registry.py"), root, "", "5055", stdout=subprocess.PIPE) as registry:
+                try:
+                    registry.stdout.readline()
+                    project("pull")
+                    self.assertIn(outcome, project("up", "-d"))
+                finally:
+                    registry.kill()
+            project("exec", "app", "busybox", "ls", f"/bin/{version}")
 
 
 if __name__ == "__main__":

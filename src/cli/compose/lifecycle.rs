@@ -222,12 +222,12 @@ pub async fn await_removal(
     }
 }
 
-/// Whether all of `pods` are deleted and on nodes that cannot confirm it. If so, it warns of each.
+/// Whether all of `pods` are on nodes that cannot confirm that they have stopped. If so, it warns of each.
 async fn are_stranded(namespace: &Namespace<'_>, pods: &[Value]) -> anyhow::Result<bool> {
     let mut lost = namespace.list_if_allowed("/api/v1/nodes").await?;
     lost.retain(|node| true_condition(node, "Ready").is_none());
     let is_lost = |pod: &Value| lost.iter().any(|node| pod["spec"]["nodeName"] == objects::name(node));
-    let stranded = pods.iter().all(|pod| objects::is_deleting(pod) && is_lost(pod));
+    let stranded = pods.iter().all(is_lost);
     for pod in pods.iter().filter(|_| stranded) {
         let node = string(&pod["spec"]["nodeName"]);
         report::warn(&format!(

@@ -95,8 +95,13 @@ pub async fn run(
         let is_over = || view.until.is_some_and(|until| until < Timestamp::now());
         return follow(namespace, &view, &mut |snapshot| is_over() || have_ended(snapshot, &view.services)).await;
     }
+    print(namespace, &view, &snapshot).await
+}
+
+/// Prints the logs as they are, one container after the other.
+async fn print(namespace: &Namespace<'_>, view: &View, snapshot: &Snapshot) -> anyhow::Result<()> {
     let mut failed = 0;
-    for source in view.sources(&snapshot) {
+    for source in view.sources(snapshot) {
         match view.copy(namespace, &source, false, &mut None).await {
             Err(error) if is_broken_pipe(&error) => return Ok(()),
             Err(error) => {

@@ -106,7 +106,12 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
     Ok(0)
 }
 
-fn run_convert(args: &Args, convert: &Convert, options: &Options, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+fn run_convert(
+    args: &Args,
+    convert: &Convert,
+    options: &Options,
+    settings_file: Option<PathBuf>,
+) -> anyhow::Result<()> {
     let selection = Selection::load(options, &convert.services, false)?;
     report::warnings(&selection.project.warnings);
     let data_dir = args.connection.data_dir(settings_file.clone())?;
@@ -120,7 +125,9 @@ fn run_convert(args: &Args, convert: &Convert, options: &Options, settings_file:
     } else if args.connection.is_explicit() {
         ask()?
     } else if data_dir.join("kubeconfig").exists() {
-        ask().inspect_err(|error| report::warn(&format!("converting without the cluster: {error:#}"))).unwrap_or_default()
+        ask()
+            .inspect_err(|error| report::warn(&format!("converting without the cluster: {error:#}")))
+            .unwrap_or_default()
     } else {
         Target::default()
     };

@@ -102,6 +102,11 @@ pub fn is_deleting(object: &Value) -> bool {
     object["metadata"]["deletionTimestamp"].is_string()
 }
 
+/// Whether a pod's node has stopped responding, so that the pod's status is stale.
+pub fn is_lost(pod: &Value) -> bool {
+    pod["status"]["reason"] == "NodeLost"
+}
+
 /// Whether a workload has been stopped.
 pub fn is_stopped(workload: &Value) -> bool {
     annotation(workload, STOPPED).is_some()

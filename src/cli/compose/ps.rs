@@ -84,7 +84,9 @@ fn row(namespace: &Namespace<'_>, container: &Container<'_>, services: &[Value])
 fn state(container: &Container<'_>) -> (&'static str, String) {
     let exit = container.last_exit();
     let exited = |verb: &str| format!("{verb} ({}) {} ago", exit["exitCode"], age(&exit["finishedAt"]));
-    if objects::is_deleting(container.pod) {
+    if objects::is_lost(container.pod) {
+        ("dead", "Node lost".into())
+    } else if objects::is_deleting(container.pod) {
         ("removing", "Stopping".into())
     } else if container.is_running() {
         let health = Some(health(container)).filter(|it| !it.is_empty()).map(|it| format!(" ({it})"));

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use skein_compose::Project;
 use skein_compose::convert::{Conversion, Target, names};
 use skein_insight::text::{count, items, printable, quote, string};
+use skein_object::container_options;
 
 use crate::cli::image;
 
@@ -72,10 +73,7 @@ pub async fn images(
         namespace.apply(object).await?;
     }
     let (pods, services): (Vec<_>, Vec<_>) = pullers(survey, selection, conversion, policy).into_iter().unzip();
-    let outcomes = tokio::select! {
-        outcomes = outcomes(namespace, &pods) => outcomes,
-        _ = tokio::signal::ctrl_c() => Err(anyhow::anyhow!("interrupted")),
-    };
+    let outcomes = outcomes(namespace, &pods).await;
     remove_pullers(namespace).await?;
     let mut ids = survey.namespace.as_ref().map(|it| objects::json_annotation(it, PULLED)).filter(Value::is_object);
     let (ids, mut failures) = (ids.get_or_insert(json!({})), Vec::new());
@@ -84,11 +82,12 @@ pub async fn images(
         match outcome {
             Ok(id) => ids[string(&pod["spec"]["containers"][0]["image"])] = id.into(),
             Err(reason) if is_optional => report::warn(&format!("service {service:?} {reason}")),
-            Err(reason) => failures.push(format!("service {service:?} {reason}")),
+            Err(reason) => failures.push((service, reason)),
         }
     }
     namespace.patch(object, &json!({"metadata": {"annotations": {PULLED: ids.to_string()}}})).await?;
-    failures.dedup();
+    failures.dedup_by_key(|(service, _)| *service);
+    let failures: Vec<_> = failures.iter().map(|(service, reason)| format!("service {service:?} {reason}")).collect();
     ensure!(failures.is_empty(), "{}", printable(&failures.join("; ")));
     Ok(())
 }
@@ -134,11 +133,14 @@ fn puller(namespace: &str, image: &str, node: Option<&str>, policy: &str) -> Val
         "metadata": {"name": name, "namespace": namespace, "labels": {PULLER: "true"}},
         "spec": {
             "restartPolicy": "Never", "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
-            "containers": [
-                {"name": "pull", "image": image, "imagePullPolicy": policy, "command": [NO_COMMAND], "securityContext": security},
-            ],
+            "containers": [{
+                "name": "pull", "image": image, "imagePullPolicy": policy, "command": [NO_COMMAND],
+                "securityContext": security,
+            }],
         },
     });
+    // Only a container that has started reports its image's ID. Docker's init starts, and then finds no command.
+    pod["metadata"]["annotations"][container_options::ANNOTATION] = r#"{"pull":{"init":true}}"#.into();
     if let Some(node) = node {
         pod["spec"]["nodeName"] = node.into();
     }
@@ -172,7 +174,8 @@ fn outcome_of(pod: &Value, poll: &Poll) -> Option<Result<String, String>> {
     let id = string(&status["imageID"]);
     if !id.is_empty() || status["state"]["terminated"].is_object() {
         report::progress(&format!("{} pulled on {}", string(&spec["image"]), string(&pod["spec"]["nodeName"])));
-        return Some(Ok(id.to_owned()));
+        // An image whose ID is not known counts as changed.
+        return Some(Ok(if id.is_empty() { string(&pod["metadata"]["uid"]) } else { id }.to_owned()));
     }
     match wait::judge_start(&Container { service: String::new(), index: 1, pod, spec, status })? {
         Verdict::Failing(reason, limit) if poll.elapsed() >= limit => Some(Err(reason)),
@@ -188,7 +191,7 @@ pub async fn remove_pullers(namespace: &Namespace<'_>) -> anyhow::Result<()> {
     try_join_all(pods.iter().map(|pod| namespace.delete(pod, None))).await.map(drop)
 }
 
-/// Changes the image IDs of the services that run another image than the one last pulled, so that their pods are replaced.
+/// Changes the image IDs of the services that do not run the image last pulled, so that their pods are replaced.
 pub fn mark_outdated(survey: &Survey, target: &mut Target) {
     let pulled = survey.namespace.as_ref().map(|it| objects::json_annotation(it, PULLED)).unwrap_or_default();
     for container in survey.snapshot.containers_of(&survey.snapshot.services()) {

@@ -1,7 +1,7 @@
 //! Narrows a conversion to the services that a command names.
 //!
-//! The whole project is converted, since a service's objects depend on the others: on who waits for it, and on who shares
-//! its volumes. So `up web` gives `web` the same objects as `up` does.
+//! The whole project is converted, since a service's objects depend on the others: on who waits for it, and on who
+//! shares its volumes. So `up web` gives `web` the same objects as `up` does.
 
 use serde_json::Value;
 

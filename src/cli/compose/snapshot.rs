@@ -123,10 +123,13 @@ impl Snapshot {
     /// Whether a pod has its workload's present template and is meant to stay.
     pub fn is_current(&self, pod: &Value, workload: &Value) -> bool {
         let uid = workload["metadata"]["uid"].as_str();
-        if objects::kind(workload) == "Job" {
-            return objects::owner(pod) == uid && !objects::is_deleting(pod);
+        if objects::is_deleting(pod) || objects::is_lost(pod) {
+            return false;
         }
-        if !is_observed(workload) || objects::is_deleting(pod) || pod["status"]["phase"] == "Failed" {
+        if objects::kind(workload) == "Job" {
+            return objects::owner(pod) == uid;
+        }
+        if !is_observed(workload) || pod["status"]["phase"] == "Failed" {
             return false;
         }
         let mut revisions = self.revisions.iter().filter(|revision| objects::owner(revision) == uid);
@@ -173,9 +176,9 @@ impl Container<'_> {
         format!("{}-{}", self.service, self.index)
     }
 
-    /// Whether the process runs.
+    /// Whether the process is known to run.
     pub fn is_running(&self) -> bool {
-        self.status["state"]["running"].is_object()
+        self.status["state"]["running"].is_object() && !objects::is_lost(self.pod)
     }
 
     /// Returns the exit code of a container that is not running or waiting.

@@ -154,8 +154,8 @@ impl<'a> Run<'a> {
         self.selection.convert(&self.target)
     }
 
-    /// Records the IDs of images from `agent image push`, so that a new push replaces their pods. A service that already
-    /// runs the pushed image without a recorded ID, as after an adoption, is left as it is.
+    /// Records the IDs of images from `agent image push`, so that a new push replaces their pods. A service that
+    /// already runs the pushed image without a recorded ID, as after an adoption, is left as it is.
     async fn follow_pushed_images(&mut self, conversion: &Conversion) -> anyhow::Result<()> {
         let selected = conversion.services.iter().filter(|(service, _)| self.selection.services.contains(service));
         let ids = try_join_all(selected.clone().map(|(_, it)| image::find(self.namespace.client, &it.image))).await?;
@@ -279,6 +279,10 @@ fn needs_rerun(snapshot: &Snapshot, step: &Step<'_>) -> bool {
         matches!(verdict, Verdict::Failing(_, limit) if limit <= wait::SETTLE_TIME)
     };
     let containers = snapshot.containers(workload);
+    // New pods would have to wait for the lost ones.
+    if containers.iter().any(|container| objects::is_lost(container.pod)) {
+        return false;
+    }
     let mut current = containers.iter().filter(|container| snapshot.is_current(container.pod, workload));
     // One replica that fits on no node is no reason to replace the others.
     let is_serving = current.clone().any(|container| container.is_running());

@@ -198,8 +198,7 @@ pub fn judge(snapshot: &Snapshot, workload: &Value, awaited: &Awaited) -> Verdic
     let mut containers = snapshot.containers(workload);
     containers.retain(|container| container.service == awaited.service);
     let is_job = objects::kind(workload) == "Job";
-    let leaving = containers.extract_if(.., |container| !snapshot.is_current(container.pod, workload));
-    let leaving = leaving.filter(Container::is_running).count();
+    let old: Vec<_> = containers.extract_if(.., |container| !snapshot.is_current(container.pod, workload)).collect();
     if is_job {
         return judge_job(workload, containers.last(), awaited);
     }
@@ -208,8 +207,7 @@ pub fn judge(snapshot: &Snapshot, workload: &Value, awaited: &Awaited) -> Verdic
     if let Some(refusal) = true_condition(workload, "ReplicaFailure") {
         verdicts.push(Verdict::Failing(format!("cannot get a pod: {}", string(&refusal["message"])), SETTLE_TIME));
     } else if (containers.len() as u64) < wanted.unwrap_or_default() || !is_observed(workload) {
-        let old = format!("waits for {} to stop", count(leaving, "old container"));
-        verdicts.push(Verdict::Pending(if leaving > 0 { old } else { "waits for its pods".into() }));
+        verdicts.push(judge_shortfall(&old));
     }
     let severity = |verdict: &Verdict| match verdict {
         Verdict::Done(_) => (0, Duration::ZERO),
@@ -217,6 +215,20 @@ pub fn judge(snapshot: &Snapshot, workload: &Value, awaited: &Awaited) -> Verdic
         Verdict::Failing(_, limit) => (2, Duration::MAX - *limit),
     };
     verdicts.into_iter().max_by_key(severity).unwrap_or(Verdict::Done("has no replicas"))
+}
+
+/// Explains why a workload has too few pods, given the containers of its other pods.
+fn judge_shortfall(old: &[Container<'_>]) -> Verdict {
+    if let Some(Container { pod, .. }) = old.iter().find(|container| objects::is_lost(container.pod)) {
+        let (node, namespace) = (string(&pod["spec"]["nodeName"]), string(&pod["metadata"]["namespace"]));
+        let remedy = format!("kubectl delete {} -n {namespace} --force", objects::title(pod));
+        let reason = format!("waits for its pod on the lost node {node} to stop; if that is off, run `{remedy}`");
+        return Verdict::Failing(reason, 2 * SETTLE_TIME);
+    }
+    Verdict::Pending(match old.iter().filter(|container| container.is_running()).count() {
+        0 => "waits for its pods".into(),
+        running => format!("waits for {} to stop", count(running, "old container")),
+    })
 }
 
 fn judge_job(job: &Value, latest: Option<&Container<'_>>, awaited: &Awaited) -> Verdict {

@@ -115,9 +115,11 @@ impl Puller<'_> {
             return self.take_pushed(&pushed, Vec::new()).await;
         }
         self.query.logins = store.logins(&self.query.reference).await;
+        self.query.is_patient = self.images.take_unanswered(&self.query.reference) && self.registry_digest.is_none();
         let (started, mut awaited) = (Instant::now(), Vec::new());
         loop {
             let answers = self.images.survey(&self.query).await;
+            self.query.is_patient = false;
             let pushed = trusted(&answers).map(|answer| answer.offer.pushed.clone()).find(|pushed| !pushed.is_empty());
             if let Some(pushed) = pushed {
                 return self.take_pushed(&pushed, answers).await;

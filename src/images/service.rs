@@ -32,6 +32,8 @@ pub struct Images {
     pub(crate) claims: Claims,
     /// The members that have failed to answer in time, and when.
     pub(crate) slow: Mutex<Vec<(String, Instant)>>,
+    /// The names whose last pull went on without some member's answer.
+    pub(crate) unanswered: Mutex<VecDeque<String>>,
     store: OnceLock<Arc<dyn Store>>,
     catalog: OnceLock<Arc<dyn Catalog>>,
     /// The images that were exported, with Docker's ID, or imported.
@@ -52,6 +54,7 @@ impl Images {
             cache: Blobs::new(dir),
             claims: Claims::default(),
             slow: Mutex::default(),
+            unanswered: Mutex::default(),
             store: OnceLock::new(),
             catalog: OnceLock::new(),
             descriptions: Mutex::default(),

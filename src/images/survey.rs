@@ -17,6 +17,10 @@ use crate::wire::{self, Offer, Op, Query, Reply, Request};
 
 /// Maximum wait for the members' answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Maximum wait when a pull is tried again, since a busy member may be the only source.
+const PATIENT_TIMEOUT: Duration = Duration::from_secs(6);
+/// Maximum number of names that are remembered for that.
+const MAX_UNANSWERED: usize = 64;
 /// Maximum further wait once a trusted member has offered the image, or only slow members have yet to answer.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(250);
 /// Time for which a member that did not answer counts as slow.
@@ -46,14 +50,17 @@ impl Images {
         for member in &members {
             asked.push(async move { (member, self.ask(member, query).await) });
         }
-        let (mut answers, mut deadline) = (Vec::new(), Instant::now() + ANSWER_TIMEOUT);
+        let limit = if query.is_patient { PATIENT_TIMEOUT } else { ANSWER_TIMEOUT };
+        let (mut answers, mut deadline) = (Vec::new(), Instant::now() + limit);
         loop {
             let is_offered = query.is_pulling && answers.iter().any(|answer| has_image(answer, query));
-            if is_offered || silent.iter().all(|name| self.is_slow(name)) {
+            if is_offered || !query.is_patient && silent.iter().all(|name| self.is_slow(name)) {
                 deadline = deadline.min(Instant::now() + STRAGGLER_TIMEOUT);
             }
             let Ok(next) = timeout_at(deadline.into(), asked.next()).await else {
-                self.mark_slow(if is_offered { &[] } else { &silent });
+                if !is_offered {
+                    self.mark_slow(&silent, query);
+                }
                 break;
             };
             let Some((member, reply)) = next else { break };
@@ -78,11 +85,19 @@ impl Images {
             let mut stream = self.calls.call(&member.name, Call::Image).await?;
             wire::write_frame(&mut stream, wire::JSON, &request).await.map(|()| stream)
         };
-        tokio::time::timeout(4 * ANSWER_TIMEOUT, opened).await.map_err(|_| io::Error::other("it stopped answering"))?
+        tokio::time::timeout(PATIENT_TIMEOUT, opened).await.map_err(|_| io::Error::other("it stopped answering"))?
     }
 
     async fn ask(&self, member: &Member, query: &Query) -> io::Result<Reply> {
-        wire::read_reply(&mut self.request(member, query, Op::Ask).await?, Instant::now() + ANSWER_TIMEOUT).await
+        wire::read_reply(&mut self.request(member, query, Op::Ask).await?, Instant::now() + PATIENT_TIMEOUT).await
+    }
+
+    /// Returns whether the last pull of `reference` went on without some member's answer, and forgets that.
+    pub(crate) fn take_unanswered(&self, reference: &str) -> bool {
+        let mut unanswered = lock(&self.unanswered);
+        let count = unanswered.len();
+        unanswered.retain(|name| name != reference);
+        unanswered.len() < count
     }
 
     fn is_slow(&self, member: &str) -> bool {
@@ -90,7 +105,13 @@ impl Images {
     }
 
     /// A member that is marked already keeps its time, so that it gets the full wait again now and then.
-    fn mark_slow(&self, members: &[&String]) {
+    fn mark_slow(&self, members: &[&String], query: &Query) {
+        if query.is_pulling {
+            self.take_unanswered(&query.reference);
+            let mut unanswered = lock(&self.unanswered);
+            unanswered.push_front(query.reference.clone());
+            unanswered.truncate(MAX_UNANSWERED);
+        }
         let mut slow = lock(&self.slow);
         slow.retain(|(_, since)| since.elapsed() < SLOW_PERIOD);
         for member in members {

@@ -19,7 +19,7 @@ use crate::image::{Digest, Image};
 use crate::traits::Held;
 
 /// Maximum time for one frame to arrive.
-const FRAME_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 2 } else { 6 });
+const FRAME_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 3 } else { 6 });
 /// Maximum size of a frame's payload.
 const MAX_FRAME_BYTES: usize = 2 * CHUNK_BYTES;
 /// Maximum length of a member's error message.
@@ -45,6 +45,9 @@ pub struct Query {
     pub is_pulling: bool,
     /// Asks, in place of a name, for the image that has the most of these layers. Only for trusted callers.
     pub layers: Vec<Digest>,
+    /// Whether the caller waits longer than usual for answers.
+    #[serde(skip)]
+    pub is_patient: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

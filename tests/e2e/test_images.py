@@ -126,7 +126,25 @@ class Images(unittest.TestCase):
         event("neighbour", "ErrImageNeverPull")
         kubectl("delete", "pod", "-A", "-l", "app in (stranger, unchecked, neighbour)", "--wait=false")
 
-    def test_3_three_nodes_pull_while_the_first_holder_is_cut_off(self):
+    def test_3_a_full_disk_and_wrong_bytes_are_named_and_leave_no_image(self):
+        build("bad:1", 3 * MB)
+        cache = RUN / "n2/data/image-cache"
+        cache.mkdir(exist_ok=True)
+        sh("mount", "-t", "tmpfs", "-o", "size=1m", "tmpfs", cache)
+        self.addCleanup(sh, "umount", "--lazy", cache)
+        run("full", "n2", "bad:1")
+        self.assertIn(f"the disk of {cache} is too full for the image", event("full", "NodePullFailed"))
+
+        layer = json.loads(docker("inspect", "bad:1"))[0]["RootFS"]["Layers"][-1]
+        with open(RUN / "n1/data/image-cache" / layer.removeprefix("sha256:"), "r+b") as file:
+            file.seek(MB)
+            file.write(b"damaged")
+        run("wrong", "n3", "bad:1")
+        self.assertIn(f'node "n1" sent wrong bytes for {layer}', event("wrong", "NodePullFailed"))
+        self.assertEqual([docker("images", "-q", "bad:1", node=node) for node in ("n2", "n3")], ["", ""])
+        kubectl("delete", "pod", "full", "wrong", "--wait=false")
+
+    def test_4_three_nodes_pull_while_the_first_holder_is_cut_off(self):
         pullers, size = ("n2", "n3", WORKER), 24 * MB
         expected = build("big:1", size)
         for node in pullers:

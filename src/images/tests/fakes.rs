@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -45,6 +46,8 @@ pub enum Fault {
     /// It closes every call, as an older agent does.
     Old,
     Silent,
+    /// It answers after 1.7 s.
+    Late,
     /// It falls silent at this byte, for good.
     CutAt(usize),
     FlipAt(usize),
@@ -181,6 +184,7 @@ impl Calls for Link {
                     let (fault, span) = (net.faults.lock().unwrap().get(&node).copied(), position..position + count);
                     match fault {
                         Some(Fault::Old) => break,
+                        Some(Fault::Late) if position == 0 => tokio::time::sleep(Duration::from_millis(1_700)).await,
                         Some(Fault::Silent) => std::future::pending().await,
                         Some(Fault::CutAt(at)) if span.contains(&at) => net.fail(&node, Fault::Silent),
                         Some(Fault::FlipAt(at)) if span.contains(&at) => buffer[at - position] ^= 1,

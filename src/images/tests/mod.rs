@@ -301,3 +301,12 @@ async fn old_absent_and_silent_members_cost_one_short_wait() {
     assert!(is_nowhere(&a.pull("other:1", "ns").await));
     assert!(started.elapsed() < Duration::from_millis(1_400), "{:?}", started.elapsed());
 }
+
+#[tokio::test]
+async fn a_retry_waits_for_a_busy_holder() {
+    let net = net();
+    let (_a, b) = (net.add("a").with(APP, &small()), net.add("b"));
+    net.fail("a", Fault::Late);
+    assert!(is_nowhere(&b.pull(APP, "ns").await));
+    imported(&b.pull(APP, "ns").await);
+}

@@ -156,13 +156,20 @@ pub async fn restore(docker: &LocalDocker, stages: &[Vec<Container>]) -> Vec<any
     failures
 }
 
-/// Returns the commands that undo [`stop`]. If none was running, as after an interrupted adoption, all are started.
-pub fn restore_commands(stages: &[Vec<Container>]) -> Vec<String> {
+/// Returns the commands that undo [`stop`]. If no container was running, as after an interrupted adoption, all are
+/// started, with the restart policies of `services`.
+pub fn restore_commands(stages: &[Vec<Container>], services: &Value) -> Vec<String> {
     let all = || stages.iter().flatten();
-    let update = |it: &Container| Some(format!("docker update --restart {} {}", it.boot_policy()?, quote(it.name())));
-    let mut commands: Vec<String> = all().filter_map(update).collect();
-    let started = all().filter(|it| it.is_running() || !all().any(Container::is_running));
-    let names: Vec<String> = started.map(|it| quote(it.name())).collect();
+    let was_stopped = !all().any(Container::is_running);
+    let mut commands = Vec::new();
+    for container in all() {
+        let declared = string(&services[container.service()]["restart"]);
+        let is_lost = was_stopped && (declared == "always" || declared.starts_with("on-failure"));
+        if let Some(policy) = container.boot_policy().or(is_lost.then(|| declared.to_owned())) {
+            commands.push(format!("docker update --restart {} {}", quote(&policy), quote(container.name())));
+        }
+    }
+    let names: Vec<String> = all().filter(|it| was_stopped || it.is_running()).map(|it| quote(it.name())).collect();
     commands.extend((!names.is_empty()).then(|| format!("docker start {}", names.join(" "))));
     commands
 }

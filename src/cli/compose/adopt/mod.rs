@@ -11,6 +11,7 @@ mod containers;
 mod plan;
 mod survey;
 mod volumes;
+mod writers;
 
 use std::time::Duration;
 
@@ -42,6 +43,8 @@ const DOWN_TIMEOUT: Duration = Duration::from_secs(120);
 pub struct Adoption {
     is_wanted: bool,
     project: String,
+    /// The model's services.
+    services: Value,
     /// The containers of the enabled services. Each group depends only on earlier ones.
     stages: Vec<Vec<Container>>,
     images: Vec<Image>,
@@ -70,7 +73,8 @@ pub async fn inspect(
     }
     let of_stage = |stage: &Vec<&str>| found.iter().filter(|it| stage.contains(&it.service())).cloned().collect();
     let stages = build::order::stages(&project.model["services"]).iter().map(of_stage).collect();
-    Ok(Adoption { is_wanted, project: project.name.clone(), stages, images })
+    let services = project.model["services"].clone();
+    Ok(Adoption { is_wanted, project: project.name.clone(), services, stages, images })
 }
 
 /// Returns the containers of the enabled services, after checking that they can be adopted.
@@ -201,15 +205,15 @@ impl Adoption {
         }
         let failures = containers::restore(docker, &self.stages).await;
         failures.iter().for_each(|failure| say(&format!("warning: {failure:#}")));
-        if failures.is_empty() {
+        if failures.is_empty() && self.stages.iter().flatten().any(Container::is_running) {
             say("the old containers are as they were before");
         } else {
-            self.print_way_back("not back on Docker yet");
+            self.print_way_back("not running");
         }
     }
 
     fn print_way_back(&self, state: &str) {
-        let mut commands = containers::restore_commands(&self.stages);
+        let mut commands = containers::restore_commands(&self.stages, &self.services);
         if commands.is_empty() {
             commands.push(format!("docker compose -p {} up -d", quote(&self.project)));
         }

@@ -14,6 +14,7 @@ use super::super::import::{self, Claims, has_volume, say};
 use super::containers::Container;
 use super::survey::{ADOPTED, ANONYMOUS};
 use super::volumes::{self, Reader};
+use super::writers;
 
 /// The data for one claim.
 pub struct Copy {
@@ -27,17 +28,28 @@ enum Source {
     Volume(Value, Value),
 }
 
-/// Lists the directories whose claims have no volume yet.
+/// Lists the directories whose claims are new, or still wait for an earlier copy.
 pub async fn directories(claims: &Claims<'_>) -> anyhow::Result<Vec<Copy>> {
     let mut copies = Vec::new();
-    for import in &claims.conversion.imports {
-        let source = &import.source;
-        if !claims.is_filled(&import.claim).await? && source.try_exists().with_context(|| format!("{source:?}"))? {
-            std::fs::File::open(source).with_context(|| format!("failed to read {source:?}"))?;
-            copies.push(Copy { claim: import.claim.clone(), source: Source::Directory(source.clone()) });
+    for (claim, source) in paths(claims) {
+        let is_due = match claims.client.find(&claims.path(claim)).await? {
+            Some(stored) => !has_volume(&stored) && stored["metadata"]["annotations"][IMPORT].is_string(),
+            None => claims.conversion.imports.iter().any(|import| import.claim == claim),
+        };
+        if is_due {
+            std::fs::File::open(source).with_context(|| format!("failed to read {source:?} for claim {claim}"))?;
+            copies.push(Copy { claim: claim.to_owned(), source: Source::Directory(source.clone()) });
         }
     }
     Ok(copies)
+}
+
+/// Lists the claims that stand for a path of this machine.
+fn paths<'a>(claims: &Claims<'a>) -> impl Iterator<Item = (&'a str, &'a PathBuf)> + use<'a> {
+    claims.conversion.claims.iter().filter_map(|claim| match &claim.origin {
+        Origin::Path(path) => Some((claim.name.as_str(), path)),
+        _ => None,
+    })
 }
 
 /// Lists the Docker volumes that have yet to be copied. Fails if one cannot be, or if its claim has other data.
@@ -74,9 +86,9 @@ pub async fn volumes(
 
 /// Fails if running containers may have changed a directory since it was copied.
 pub async fn check_directories(claims: &Claims<'_>) -> anyhow::Result<()> {
-    for import in &claims.conversion.imports {
-        if claims.is_filled(&import.claim).await? {
-            bail!(occupied(claims, &import.claim, &format!("{:?}", import.source)));
+    for (claim, source) in paths(claims) {
+        if claims.is_filled(claim).await? {
+            bail!(occupied(claims, claim, &format!("{source:?}")));
         }
     }
     Ok(())
@@ -120,7 +132,10 @@ pub async fn execute(
     }
     for Copy { claim, source } in copies {
         let (name, archive) = match source {
-            Source::Directory(dir) => (dir.display().to_string(), import::directory(dir.clone())),
+            Source::Directory(dir) => {
+                writers::stop(claims, dir).await?;
+                (dir.display().to_string(), import::directory(dir.clone()))
+            }
             Source::Volume(volume, _) => (format!("volume {}", string(&volume["Name"])), reader.open(volume).await?),
         };
         claims.fill(claim, &name, archive).await?;

@@ -7,6 +7,7 @@ pub mod bootstrap;
 pub mod doctor;
 pub mod driver;
 pub mod host;
+mod images;
 mod metrics;
 pub mod peer;
 pub mod pki;

@@ -22,6 +22,7 @@ use skein_auth::trust::{Issuer, JoinRequest, Role};
 use skein_certificates::{CertIssuer, publish_api_names};
 use skein_control::controllers::Unsigned;
 use skein_handle::{self as handle, Handle};
+use skein_images::Images;
 use skein_io::{Call, Calls, Containers};
 use skein_kubelet::action::Observation;
 use skein_net::datapath::DataPathClient;
@@ -29,6 +30,7 @@ use skein_net::firewall::firewalld;
 use skein_net::mesh::{self, Directory, Mesh};
 use skein_node::Node;
 use skein_runtime::{Docker, NoopRuntime, Runtime};
+use skein_volumes::import::LocalFirst;
 use skein_volumes::{Mounter, VolumeManager};
 
 use crate::config::Config;
@@ -53,6 +55,7 @@ use super::peer::address_book::{self, AddressBook};
 use super::peer::api_relay;
 use super::peer::call_server::{CallServer, LocalServices};
 use super::peer::cluster_containers::ClusterContainers;
+use super::peer::images::ImagePeers;
 use super::pki::admin_kubeconfig::KubeconfigWriter;
 use super::pki::cluster_ca::{self, CaProvider};
 use super::pki::node_certs::{NodeCertManager, extra_names, name_changes};
@@ -120,8 +123,9 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let mesh = startup.start_mesh(events_tx).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (data_path, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
+    let images = startup.start_images(&handle, Arc::clone(&calls));
     let (runtime, local, volume_manager) =
-        startup.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed));
+        startup.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed), Arc::clone(&images));
     let containers = ClusterContainers {
         node: startup.config.node_name.clone(),
         local: Arc::clone(&local),
@@ -130,6 +134,9 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let containers: Arc<dyn Containers> = Arc::new(containers);
     let api = startup.api(&handle, Arc::clone(&containers))?;
     let ui = startup.start_ui(&handle, &api, containers, Arc::clone(&calls), &watched)?;
+    api.enable_imports(Arc::new(LocalFirst { manager: volume_manager.clone(), calls: Arc::clone(&calls) }));
+    let name = startup.config.node_name.clone();
+    startup.until_shutdown(super::images::start(name, startup.dir.path(), &handle, Arc::clone(&images), &api));
     let relays = api::Relays::default();
     let (scrapes, stats) = LoopStats::new();
     let mut sources = metrics::Sources {
@@ -170,6 +177,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         api: at,
         ui,
         pages: Some(Arc::clone(&api)),
+        images: Some(Arc::clone(&images)),
         upgrader: Arc::clone(&upgrader),
     };
     let call_server = startup.call_server(local, ca_provider.clone(), joins_tx, &watched);
@@ -295,6 +303,15 @@ impl StartupContext<'_> {
         seen.iter().chain(join_seeds).copied().collect()
     }
 
+    /// Starts the service that moves images between nodes.
+    fn start_images(&self, handle: &Handle, calls: Arc<dyn Calls>) -> Arc<Images> {
+        let node = self.config.node_name.clone();
+        let peers = Arc::new(ImagePeers { node: node.clone(), handle: handle.clone() });
+        let images = Arc::new(Images::new(node, self.dir.path().join("image-cache"), peers, calls));
+        self.until_shutdown(Arc::clone(&images).run());
+        images
+    }
+
     /// Starts the container runtime and the volume manager.
     fn start_runtime(
         &self,
@@ -302,6 +319,7 @@ impl StartupContext<'_> {
         handle: &Handle,
         calls: Arc<dyn Calls>,
         feed: Arc<RouteFeed>,
+        images: Arc<Images>,
     ) -> Pods {
         if self.boot.identity.witness {
             tracing::info!("running as a witness: this node votes but runs no pods");
@@ -311,6 +329,7 @@ impl StartupContext<'_> {
         let config = component_config::docker_config(self.config, self.boot);
         let docker = Arc::new(Docker::new(config, observer, self.shutdown.clone()));
         docker.set_traffic(feed);
+        docker.share_images(images);
         docker.set_registry_files(component_config::registry_files(self.config));
         self.tasks.spawn(Arc::clone(&docker).run());
         self.tasks.spawn(Arc::clone(&docker).report_gauges());

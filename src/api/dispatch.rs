@@ -51,7 +51,8 @@ impl Api {
         }
         let timer = self.requests.start(&request);
         let (request, unread) = body::Unread::track(request);
-        let reply = tokio::time::timeout(REQUEST_TIMEOUT, self.route(request, client_cert, &mut pending.trace)).await;
+        let limit = if super::images::is_transfer(&method, &path) { std::time::Duration::MAX } else { REQUEST_TIMEOUT };
+        let reply = tokio::time::timeout(limit, self.route(request, client_cert, &mut pending.trace)).await;
         let late = || Status::timeout("request did not complete within the allotted timeout");
         let reply = reply.unwrap_or_else(|_| Err(late())).unwrap_or_else(|status| status.response());
         let (code, user) = (reply.status().as_u16(), pending.trace.user.as_ref().map_or("", |user| &user.name));
@@ -156,8 +157,11 @@ impl Api {
                 bind::bind(self, &namespace, None, call).await
             }
             Route::Review(..) | Route::Bindings(_) => Err(Status::method_not_allowed()),
+            Route::Images => super::images::serve(self, call).await,
+            Route::ImageBlob => super::images::serve_blob(self, call).await,
             Route::UiLogin => super::ui_login::issue(&call),
             Route::WhatIf if call.head.method == Method::POST => super::what_if::predict(self, call).await,
+            Route::Import(key) => super::volume_import::serve(self, &key, call).await,
             Route::WhatIf => Err(Status::method_not_allowed()),
             Route::Recover if call.head.method == Method::POST => self.recover(&call.params).await,
             Route::TestNotification if call.head.method == Method::POST => notifier::test(self).await,

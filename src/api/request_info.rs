@@ -59,6 +59,7 @@ impl RequestInfo {
                 subresource: subresource_name(*subresource).to_owned(),
                 ..Self::of_key(object_verb(method), key)
             },
+            Some(Route::Import(key)) => Self::of_key("patch", key),
             Some(Route::Bindings(namespace)) => Self {
                 verb: object_verb(method).to_owned(),
                 namespace: namespace.clone(),
@@ -81,6 +82,8 @@ impl RequestInfo {
                 | Route::Partitions
                 | Route::Why
                 | Route::WhatIf
+                | Route::Images
+                | Route::ImageBlob
                 | Route::UiLogin
                 | Route::OpenIdConfiguration
                 | Route::OpenIdKeys

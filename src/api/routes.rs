@@ -29,6 +29,12 @@ pub enum Route {
     Why,
     /// `/skein.dev/what-if`: predicts the effects of a scenario.
     WhatIf,
+    /// `/skein.dev/import/NAMESPACE/CLAIM`: fills a new claim with data.
+    Import(Key),
+    /// `/skein.dev/images`: the catalog of pushed images.
+    Images,
+    /// `/skein.dev/images/blobs`: receives a layer of a pushed image.
+    ImageBlob,
     /// `/skein.dev/ui-login`: a one-time code for the web UI.
     UiLogin,
     /// `/.well-known/openid-configuration`: OIDC discovery for service account tokens.
@@ -110,6 +116,11 @@ pub fn parse(path: &str) -> Option<Route> {
         ["stats", "summary"] => Some(Route::Kubelet(Page::Summary)),
         ["skein.dev", "notifications", "test"] => Some(Route::TestNotification),
         ["skein.dev", "recover"] => Some(Route::Recover),
+        ["skein.dev", "import", namespace, claim] => {
+            Some(Route::Import(Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, *namespace, *claim)))
+        }
+        ["skein.dev", "images"] => Some(Route::Images),
+        ["skein.dev", "images", "blobs"] => Some(Route::ImageBlob),
         ["skein.dev", "partitions"] => Some(Route::Partitions),
         ["skein.dev", "ui-login"] => Some(Route::UiLogin),
         ["skein.dev", "why"] => Some(Route::Why),

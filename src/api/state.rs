@@ -75,6 +75,10 @@ pub struct Api {
     pub(super) requests: Requests,
     /// The source of the other components' metrics.
     pub(super) collector: std::sync::OnceLock<Collector>,
+    /// The way to the nodes' volume managers, for imports.
+    pub(super) volume_calls: std::sync::OnceLock<Arc<dyn skein_io::Calls>>,
+    /// The directory for pushed images.
+    pub(super) images: std::sync::OnceLock<super::images_store::ImageStore>,
     /// This node's name.
     pub(super) node: String,
     /// Cache of the RBAC rules.
@@ -138,6 +142,8 @@ impl Api {
             data_dir: "/var/lib/skein".into(),
             requests: Requests::default(),
             collector: std::sync::OnceLock::new(),
+            volume_calls: std::sync::OnceLock::new(),
+            images: std::sync::OnceLock::new(),
             node: String::new(),
             rules: ArcSwapOption::empty(),
             skipped_webhooks: None,

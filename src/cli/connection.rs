@@ -33,6 +33,19 @@ impl ConnectionArgs {
         Client::new(ClientConfig::load(&self.files(settings_file)?, self.context.as_deref())?)
     }
 
+    /// Returns the data directory of this machine's agent, whether or not there is one.
+    ///
+    /// # Errors
+    /// Fails if `settings_file` is unreadable.
+    pub fn data_dir(&self, settings_file: Option<PathBuf>) -> anyhow::Result<PathBuf> {
+        self.data.clone().map_or_else(|| data_dir(settings_file), Ok)
+    }
+
+    /// Whether the command line names a cluster.
+    pub fn is_explicit(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some() || self.data.is_some()
+    }
+
     fn files(&self, settings_file: Option<PathBuf>) -> anyhow::Result<Vec<PathBuf>> {
         if let Some(file) = &self.kubeconfig {
             return Ok(vec![file.clone()]);

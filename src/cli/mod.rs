@@ -6,11 +6,13 @@ mod access;
 mod backup;
 mod client;
 mod client_config;
+mod compose;
 mod connection;
 mod doctor;
 mod findings;
 mod hints;
 mod history;
+mod image;
 mod install;
 mod kubeconfig;
 mod logs;
@@ -246,6 +248,15 @@ enum Command {
         #[command(flatten)]
         data_dir: DataDirArgs,
     },
+    /// Run a Docker Compose project on the cluster
+    ///
+    /// Takes the files and flags of `docker compose`. A project is a namespace of ordinary Kubernetes objects. Works on
+    /// a node, and on any machine with a kubeconfig.
+    Compose(Box<compose::Args>),
+    /// Push images to the cluster, so that no registry is needed; list and remove them
+    ///
+    /// Works on any machine with a kubeconfig whose user has cluster-wide rights.
+    Image(image::Args),
     /// Manage local volumes
     Volume {
         #[command(subcommand)]
@@ -364,6 +375,11 @@ pub fn main() -> ExitCode {
             resolve_data_dir(data_dir, cli.config).and_then(|path| status::run(&path, output))
         }
         Command::Ui(args) => ui::run(&args, cli.config),
+        Command::Compose(args) => match compose::run(&args, cli.config) {
+            Ok(code) => return code.into(),
+            Err(error) => Err(error),
+        },
+        Command::Image(args) => image::run(&args, cli.config),
         Command::Why(args) => why::run(&args, cli.config),
         Command::WhatIf(args) => match what_if::run(args, cli.config) {
             Ok(code) => return code,

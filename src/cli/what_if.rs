@@ -235,7 +235,7 @@ fn label(object: &ObjectRef) -> String {
 }
 
 /// Aligns `rows` under `headers`, leaving out the columns that are empty.
-fn table(headers: &[&str], mut rows: Vec<Vec<String>>) -> String {
+pub(super) fn table(headers: &[&str], mut rows: Vec<Vec<String>>) -> String {
     let columns: Vec<usize> = (0..headers.len()).filter(|&at| rows.iter().any(|row| !row[at].is_empty())).collect();
     rows.iter_mut().flatten().for_each(|cell| *cell = if cell.is_empty() { "-".into() } else { printable(cell) });
     rows.insert(0, headers.iter().map(|header| (*header).to_owned()).collect());

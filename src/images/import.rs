@@ -31,7 +31,7 @@ impl Images {
             Ok(()) => self.remember(None, image),
             // Docker may have refused a damaged blob of the cache.
             Err(error) if error.is_disk_full() || matches!(error, Error::Docker(_)) => {
-                blobs.iter().for_each(|blob| self.cache.remove(&blob.digest))
+                blobs.iter().for_each(|blob| self.cache.remove(&blob.digest));
             }
             Err(_) => {}
         }

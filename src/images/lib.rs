@@ -1,3 +1,26 @@
 //! Moves images between the nodes of a cluster, without a registry.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
+
+pub mod archive;
+mod blobs;
+mod claims;
+mod download;
+mod error;
+mod image;
+mod import;
+mod pull;
+mod serve;
+mod service;
+mod survey;
+#[cfg(test)]
+mod tests;
+mod traits;
+mod wire;
+
+pub use blobs::{Blobs, ByteStream, Writer};
+pub use error::Error;
+pub use image::{Blob, Digest, Image, MAX_CONFIG_BYTES, MAX_LAYERS, Platform, canonical};
+pub use pull::{Found, Imported, Pull, Want};
+pub use service::Images;
+pub use traits::{Access, Base, Catalog, Cluster, Held, Member, Store};

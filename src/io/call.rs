@@ -92,6 +92,8 @@ pub enum Call {
     Probe,
     /// A step of `agent upgrade`.
     Upgrade,
+    /// A request about container images. The crate `images` defines what the stream carries.
+    Image,
     /// An operation on a local volume.
     Volume {
         /// The volume's name.
@@ -118,4 +120,6 @@ pub enum VolumeOp {
     Send,
     /// Deletes the local replica, then sends one byte, 0x01.
     Discard,
+    /// Fills a new volume from an archive. `skein_volumes::import` defines what the stream carries.
+    Import,
 }

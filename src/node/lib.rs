@@ -26,6 +26,7 @@
 //!   [`Node::is_busy`] or [`Node::has_work`] holds, iterations follow each other without a pause.
 //! * *Durable before replicated*: a write is sent to peers only once it is on this node's disk.
 
+pub mod images;
 pub mod input_order;
 pub mod io;
 pub mod message;

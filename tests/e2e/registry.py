@@ -1,6 +1,8 @@
 """A registry on the loopback address with one image, for those who know the password. Prints its port.
 
-    python3 registry.py FOLDER USER:PASSWORD
+    python3 registry.py FOLDER USER:PASSWORD [PORT]
+
+With an empty USER:PASSWORD it is open to all.
 """
 
 import base64
@@ -38,7 +40,7 @@ class Registry(BaseHTTPRequestHandler):
             self.wfile.write(b"HTTP/1.0 400 Bad Request\r\n\r\n")
 
     def do_GET(self):
-        known = self.headers["Authorization"] == f"Basic {base64.b64encode(sys.argv[2].encode()).decode()}"
+        known = not sys.argv[2] or self.headers["Authorization"] == f"Basic {base64.b64encode(sys.argv[2].encode()).decode()}"
         body = blobs[self.path.rsplit("/", 1)[1]] if known else b'{"errors": [{"code": "UNAUTHORIZED", "message": "who?"}]}'
         self.send_response(200 if known else 401)
         self.send_header("WWW-Authenticate", 'Basic realm="tests"')
@@ -54,6 +56,6 @@ class Registry(BaseHTTPRequestHandler):
         pass
 
 
-server = ThreadingHTTPServer(("127.0.0.1", 0), Registry)
+server = ThreadingHTTPServer(("127.0.0.1", int(sys.argv[3]) if sys.argv[3:] else 0), Registry)
 print(server.server_port, flush=True)
 server.serve_forever()

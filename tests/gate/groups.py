@@ -21,11 +21,11 @@ END_TO_END = {
     "differential": ["differential/replay", "nginx/nginx"],
     "e2e": [
         "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access", "e2e/ui",
-        "e2e/certificates",
-        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/k3s",
+        "e2e/certificates", "e2e/images",
+        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/k3s", "e2e/compose_networks", "e2e/compose_routes",
         "e2e/backup", "e2e/recover", "e2e/damage", "e2e/aggregation",
         "e2e/monitoring", "e2e/node_metrics", "e2e/doctor", "e2e/notifications", "e2e/why", "e2e/what_if",
-        "e2e/host_access",
+        "e2e/image_push", "e2e/host_access", "e2e/container_options",
     ],
 }
 GATE = [*END_TO_END, *INTEGRATION, "unit", "lint"]
@@ -114,7 +114,8 @@ def machines(group: str) -> list[Job]:
         return [end_to_end(group, f"machines/{group}", SKEIN_PROFILE="release")]
     suite = group.removeprefix("docker-")
     contract = ("testnet/engine", suite, "cargo", "test", "--quiet", "--locked", "--test=contract")
-    return [Job(group, "contract", contract, Format.LIBTEST), end_to_end(group, "e2e/pods", SKEIN_ENGINE=suite)]
+    modules = [end_to_end(group, f"e2e/{name}", SKEIN_ENGINE=suite) for name in ("pods", "images")]
+    return [Job(group, "contract", contract, Format.LIBTEST), *modules]
 
 
 def long() -> list[Job]:
@@ -127,6 +128,9 @@ def long() -> list[Job]:
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "fencing", "certificates")),
         end_to_end("long", "differential/live"),
         end_to_end("long", "clients/tools"),
+        end_to_end("long", "e2e/compose_storage"),
+        end_to_end("long", "compose/compose_config"),
+        end_to_end("long", "e2e/compose"),
         end_to_end("long", "e2e/monitoring", SKEIN_LONG="1"),
         end_to_end("long", "e2e/damage", SKEIN_DAMAGE="20"),
         *(job for group in MACHINES for job in machines(group)),

@@ -121,6 +121,7 @@ impl Cluster {
         let call_server = CallServer::new(
             LocalServices {
                 pages: None,
+                images: None,
                 data_path,
                 containers: Arc::new(NoLogs),
                 volume_manager: None,

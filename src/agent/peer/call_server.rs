@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use skein_api::{Api, Relay};
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
+use skein_images::Images;
 use skein_io::{Call, Containers, Stream, VolumeOp};
 use skein_net::datapath::DataPathClient;
 use skein_state::storage::VolumeBinding;
@@ -28,7 +29,7 @@ use crate::agent::ui::Ui;
 
 use super::address_book::AddressBook;
 use super::api_relay::{MAX_RELAYED, RelayServer};
-use super::{logs, sessions, stats, usage};
+use super::{images, logs, sessions, stats, usage};
 
 /// Maximum number of container logs streamed to other nodes at once.
 const MAX_LOG_STREAMS: usize = 256;
@@ -36,6 +37,8 @@ const MAX_LOG_STREAMS: usize = 256;
 const MAX_SESSIONS: usize = 256;
 /// Maximum number of concurrent volume syncs from other nodes. Each uses a thread.
 const MAX_VOLUME_SYNCS: usize = 16;
+/// Maximum number of concurrent calls about images. Each holds about 1 MB while it sends a layer.
+const MAX_IMAGE_CALLS: usize = 64;
 /// Maximum number of concurrent probes for `agent doctor`. Each takes one of a peer's handshake slots.
 const MAX_PROBE_CALLS: usize = 4;
 /// Maximum number of concurrent calls of other kinds. Joins and scrapes each have a limit of the same size.
@@ -63,6 +66,8 @@ pub struct LocalServices {
     pub ui: Option<Arc<Ui>>,
     /// Builds this node's metrics and statistics.
     pub pages: Option<Arc<Api>>,
+    /// Serves this node's images.
+    pub images: Option<Arc<Images>>,
     /// Receives new builds.
     pub upgrader: Arc<Upgrader>,
 }
@@ -78,6 +83,8 @@ struct Inner {
     ui: Option<Arc<Ui>>,
     pages: Option<Arc<Api>>,
     scrape_permits: Arc<Semaphore>,
+    images: Option<Arc<Images>>,
+    image_permits: Arc<Semaphore>,
     upgrader: Arc<Upgrader>,
     relay_permits: Arc<Semaphore>,
     join_permits: Arc<Semaphore>,
@@ -95,7 +102,7 @@ impl CallServer {
     /// Creates a server that runs calls on `tasks` until `shutdown`. It signs certificates only if this node holds the
     /// CA key.
     pub fn new(
-        LocalServices { data_path, containers, volume_manager, handle, api, ui, pages, upgrader }: LocalServices,
+        LocalServices { data_path, containers, volume_manager, handle, api, ui, pages, images, upgrader }: LocalServices,
         ca_provider: CaProvider,
         join_server: JoinServer,
         address_book: watch::Receiver<AddressBook>,
@@ -116,6 +123,8 @@ impl CallServer {
             ui,
             pages,
             scrape_permits: permits(MAX_OTHER_CALLS),
+            images,
+            image_permits: permits(MAX_IMAGE_CALLS),
             upgrader,
             relay_permits: permits(MAX_RELAYED),
             join_permits: permits(MAX_OTHER_CALLS),
@@ -192,6 +201,10 @@ impl CallServer {
                 timeout(CALL_TIMEOUT, ui.web.auth().serve_code(&code, stream)).await?
             }),
             Call::Upgrade => self.spawn(&self.0.other_permits, async move { inner.upgrader.serve(stream).await }),
+            Call::Image => self.spawn(&self.0.image_permits, async move {
+                let from = images::member(&inner.handle.trust_state(), &from).ok_or(io::ErrorKind::NotFound)?;
+                inner.images.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(&from, stream).await
+            }),
             Call::Join => self.spawn(&self.0.join_permits, async move {
                 let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
                 let addresses = inner.address_book.borrow().all();
@@ -232,6 +245,8 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
         Call::Tcp(_) | Call::Udp(_) | Call::For { .. } | Call::Packets | Call::Fence | Call::Api | Call::Join => None,
         // A worker is told only about the path to itself.
         Call::Probe => None,
+        // Each request is authorized by the image that it names.
+        Call::Image => None,
         Call::Volume { op: VolumeOp::Send, .. } => Some("read volumes of other nodes"),
         Call::Volume { volume, primary, .. }
             if primary == worker

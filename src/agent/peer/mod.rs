@@ -4,6 +4,7 @@ pub mod address_book;
 pub mod api_relay;
 pub mod call_server;
 pub(crate) mod cluster_containers;
+pub(crate) mod images;
 pub mod json_codec;
 pub mod logs;
 pub(crate) mod sessions;

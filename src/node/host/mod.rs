@@ -108,6 +108,8 @@ impl Host {
         if events.iter().any(|e| local::concerns(e, &ledger.name, ledger.store.snapshot())) {
             self.run_leases.request_soon();
             self.wake(now, ledger, kubelet::Input::Changed);
+        } else if events.iter().any(|e| self.kubelet.awaits(e.key())) {
+            self.wake(now, ledger, kubelet::Input::Changed);
         }
     }
 

@@ -10,13 +10,15 @@ use bollard::models::{
     EventMessage, ImageInspect, ImageSummary, SystemInfo,
 };
 use bollard::query_parameters::{
-    CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, InspectContainerOptions,
-    ListContainersOptionsBuilder, ListImagesOptions, LogsOptions, RemoveContainerOptionsBuilder, RemoveImageOptions,
-    ResizeContainerTTYOptionsBuilder, StopContainerOptionsBuilder, TagImageOptionsBuilder,
+    CreateContainerOptionsBuilder, CreateImageOptionsBuilder, EventsOptionsBuilder, ImportImageOptions,
+    InspectContainerOptions, ListContainersOptionsBuilder, ListImagesOptions, LogsOptions,
+    RemoveContainerOptionsBuilder, RemoveImageOptions, ResizeContainerTTYOptionsBuilder, StopContainerOptionsBuilder,
+    TagImageOptionsBuilder,
 };
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt as _, StreamExt, TryStreamExt as _};
 
+use skein_images::ByteStream;
 use skein_io::Streams;
 use skein_kubelet::action::{RegistryAuth, labels};
 
@@ -28,6 +30,8 @@ use super::quirks::{DETACH_KEYS, fix_podman_states, url_safe_login, versioned};
 pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for calls that create, start or remove something. On a small machine, dozens of starts may be queued ahead.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Timeout for loading an image, including its transfer from another node.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
 
 /// A connection to the daemon. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -207,6 +211,30 @@ impl Client {
         let call = self.docker.inspect_registry_image(reference, login.map(credentials));
         let found = self.call("inspect an image in its registry", WRITE_TIMEOUT, call).await?;
         Ok(found.platforms.into_iter().filter_map(|platform| platform.architecture).collect())
+    }
+
+    /// Asks an image's registry for the digest of its manifest or index.
+    pub async fn registry_digest(
+        &self,
+        reference: &str,
+        login: Option<&RegistryAuth>,
+    ) -> Result<Option<String>, Error> {
+        let call = self.docker.inspect_registry_image(reference, login.map(credentials));
+        Ok(self.call("inspect an image in its registry", READ_TIMEOUT, call).await?.descriptor.digest)
+    }
+
+    /// Streams the archive of `docker save`. The stream has no timeout.
+    pub fn export(&self, id: &str) -> ByteStream {
+        let socket = self.socket.clone();
+        let failed = move |error| std::io::Error::other(Error::classify(&socket, error).to_string());
+        self.docker.export_image(id).map_err(failed).boxed()
+    }
+
+    /// Imports an archive, as `docker load` does.
+    pub async fn load(&self, archive: ByteStream) -> Result<(), Error> {
+        let options = ImportImageOptions { quiet: true, ..ImportImageOptions::default() };
+        let messages = self.docker.import_image(options, bollard::body_try_stream(archive), None);
+        self.call("load an image", LOAD_TIMEOUT, messages.try_for_each(|_| std::future::ready(Ok(())))).await
     }
 
     /// Imports a tar archive of a root file system as an image. Podman accepts the tag only as part of the reference.

@@ -7,6 +7,8 @@
 //!
 //! Reports are ordered: a listing never contradicts an earlier report, and a container's exit never precedes its start.
 
+pub mod local;
+
 mod atomic_writer;
 mod body;
 mod cgroup;
@@ -36,6 +38,7 @@ mod measure;
 mod mounts;
 mod netlink;
 mod network;
+mod options;
 mod parent_cgroup;
 mod paths;
 mod persistent;
@@ -49,8 +52,10 @@ mod pulled;
 mod quirks;
 mod sample;
 mod sandbox;
+mod seed;
 mod sessions;
 mod stats;
+mod store;
 mod usage;
 mod volumes;
 mod watch;
@@ -76,6 +81,7 @@ use tokio_util::task::TaskTracker;
 
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
+use skein_images::Images;
 use skein_io::stats::{Detail, NodeStats, RuntimeMetrics};
 use skein_io::{LogOptions, LogStream, Logs, Meters, PodFilter, Session, SessionChannel, Sessions, Usage};
 use skein_kubelet::action::{Action, Observation, PodEvent, PodRef};
@@ -155,6 +161,7 @@ impl Docker {
             pulls: pull::PullQueue::default(),
             pause_import: tokio::sync::Mutex::default(),
             registry_files: OnceLock::new(),
+            images: OnceLock::new(),
             images_changed: Notify::new(),
             mounter: OnceLock::new(),
             traffic: OnceLock::new(),
@@ -175,6 +182,12 @@ impl Docker {
         for problem in pull::Settings::load(self.engine.registry_files.get_or_init(|| files)).problems {
             tracing::warn!("{problem}");
         }
+    }
+
+    /// Makes pulls ask other members first, and lets `images` serve this node's. Only the first call has an effect.
+    pub fn share_images(&self, images: Arc<Images>) {
+        images.set_store(Arc::new(store::DockerStore(Arc::downgrade(&self.engine))));
+        self.engine.images.get_or_init(|| images);
     }
 
     /// Makes container starts and stops wait until `traffic` has settled.
@@ -276,6 +289,7 @@ struct Engine {
     /// Held while the pause image is imported.
     pause_import: tokio::sync::Mutex<()>,
     registry_files: OnceLock<RegistryFiles>,
+    images: OnceLock<Arc<Images>>,
     /// Triggers a new image listing.
     images_changed: Notify,
     mounter: OnceLock<Arc<dyn Mounts>>,

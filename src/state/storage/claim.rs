@@ -17,6 +17,10 @@ use super::{Volume, VolumeBinding, VolumeKind, bytes, items, snapshots, text};
 pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 /// The annotation that requests a failover to a replica. Its value is `true` or the name of the replica's node.
 pub const PROMOTE: &str = "skein.dev/promote";
+/// The annotation that keeps a claim from being provisioned until a client has sent its data. Its value describes them.
+pub const IMPORT: &str = "skein.dev/import";
+/// The annotation that, with the value `false`, lets a local volume grow beyond its claim's size.
+const ENFORCE_SIZE: &str = "skein.dev/enforce-size";
 
 /// A parsed PersistentVolumeClaim.
 #[derive(Clone, Debug)]
@@ -88,6 +92,21 @@ impl Claim {
     /// Returns the requested size in bytes.
     pub fn size(&self) -> i64 {
         bytes(&self.object["spec"]["resources"]["requests"]["storage"])
+    }
+
+    /// Returns whether the volume must stay within its size. A ResourceQuota on storage overrides the claim's wish.
+    pub fn is_size_enforced(&self, view: &Snapshot) -> bool {
+        let limits_storage = |quota: &Arc<Entry>| {
+            let quota = quota.value();
+            quota["spec"]["hard"].as_object().is_some_and(|hard| hard.keys().any(|it| it.ends_with("requests.storage")))
+        };
+        self.object["metadata"]["annotations"][ENFORCE_SIZE] != "false"
+            || view.list(&kinds::RESOURCE_QUOTA, Some(&self.entry.key.namespace)).any(limits_storage)
+    }
+
+    /// Returns whether the volume's first contents come from a client.
+    pub fn wants_import(&self) -> bool {
+        self.object["metadata"]["annotations"][IMPORT].is_string()
     }
 
     /// Returns the StorageClass name; empty if there is none.

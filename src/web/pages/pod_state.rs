@@ -11,7 +11,7 @@ use super::parts::{Badge, Tone};
 use super::usage::{Amounts, Load, Measurements};
 
 /// The reasons for which a container waits although nothing is wrong.
-const STARTING: [&str; 2] = ["ContainerCreating", "PodInitializing"];
+const STARTING: [&str; 3] = ["ContainerCreating", "PodInitializing", "WaitingForDependency"];
 
 /// A pod in a list.
 pub struct PodState {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use skein_object::Quantity;
+use skein_object::container_options::{self, ANNOTATION};
 use skein_object::kinds::CRON_JOB;
 
 use super::start::runtime_error;
@@ -30,6 +31,10 @@ pub fn restarting(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
     if exit["exitCode"] == 0 && has_ended && is_final {
         return None;
     }
+    if has_ended && stays_exited(pod, container, exit) {
+        let cause = explain(pod, container, exit, UNREADY).evidence("Its option restart leaves it exited.");
+        return Some(cause.severity(if exit["exitCode"] == 0 { Severity::Info } else { Severity::Problem }));
+    }
     let lifetime = lifetime(exit);
     let running = container.running_since().map(|since| pod.scope.now.since(since));
     if running.is_some_and(|running| running >= (lifetime * 2 + RECOVERY_MARGIN).min(MAX_LOOP_PERIOD)) {
@@ -47,6 +52,13 @@ pub fn restarting(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
         _ => Severity::Info,
     };
     Some(cause.severity(severity))
+}
+
+/// Returns whether the container's option `restart` keeps it from being restarted after `exit`.
+fn stays_exited(pod: &Pod<'_>, container: &Container<'_>, exit: &Value) -> bool {
+    let all = container_options::parse(string(&pod.object["metadata"]["annotations"][ANNOTATION])).unwrap_or_default();
+    let max = all.iter().find(|(name, _)| name == container.name).and_then(|(_, options)| options.max_restarts());
+    max.is_some_and(|max| exit["exitCode"] == 0 || container.status["restartCount"].as_u64() >= Some(max.into()))
 }
 
 /// Explains one exit of a container.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use skein_object::container_options::{DEPENDENCY_FAILED, WAITING};
 use skein_object::kinds::{CONFIG_MAP, SECRET};
 use skein_object::{Key, Kind};
 
@@ -31,6 +32,7 @@ pub fn refused(pod: &Pod<'_>, container: &Container<'_>) -> Option<Cause> {
         }
         "CreateContainerError" | "RunContainerError" => runtime_error(pod, container, message),
         "WaitingForRunLease" => return Some(unleased(pod)),
+        WAITING | DEPENDENCY_FAILED => return Some(dependency(pod, container)),
         _ => return None,
     };
     Some(cause.evidence(format!("The kubelet says of container {}: {message}", container.name)))
@@ -71,6 +73,14 @@ fn bad_config(pod: &Pod<'_>, container: &Container<'_>, message: &str) -> Cause 
         )
     };
     cause.command(pod.edit())
+}
+
+/// Explains a container that its option `waitFor` holds back.
+fn dependency(pod: &Pod<'_>, container: &Container<'_>) -> Cause {
+    let (reason, message) = container.waiting();
+    let cause = Cause::new(reason, BLOCKED, format!("{} is {message}", container.title()))
+        .command(format!("kubectl get pods -n {}", text::quote(&pod.entry.key.namespace)));
+    if reason == WAITING { cause.normal_for(WORK_GRACE, pod.changed("PodScheduled"), pod.scope.now) } else { cause }
 }
 
 fn unleased(pod: &Pod<'_>) -> Cause {

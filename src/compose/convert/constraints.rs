@@ -36,7 +36,7 @@ pub fn apply(cx: &mut Context<'_>, service: &Service<'_>, pod: &mut Pod<'_>, exp
                 json!([{ "topologyKey": HOSTNAME, "labelSelector": selector }]);
         }
         Some(_) => {
-            warn(cx, service, "deploy.placement.max_replicas_per_node", "max_replicas_per_node above 1 is ignored")
+            warn(cx, service, "deploy.placement.max_replicas_per_node", "max_replicas_per_node above 1 is ignored");
         }
     }
 }

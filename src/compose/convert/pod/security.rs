@@ -94,7 +94,7 @@ fn security_option(
         ("apparmor", "docker-default") => set("appArmorProfile", json!({ "type": "RuntimeDefault" })),
         ("apparmor", name) => set("appArmorProfile", json!({ "type": "Localhost", "localhostProfile": name })),
         ("label", _) | ("systempaths", "unconfined") => {
-            push(&mut options["securityOpt"], format!("{key}={value}").into())
+            push(&mut options["securityOpt"], format!("{key}={value}").into());
         }
         _ => {
             if key == "seccomp" {

@@ -119,7 +119,7 @@ impl Bundle {
             match text(file).filter(|_| !is_secret) {
                 Some(text) => object["data"][&key] = text.into(),
                 None => {
-                    object[if is_secret { "data" } else { "binaryData" }][&key] = STANDARD.encode(&file.bytes).into()
+                    object[if is_secret { "data" } else { "binaryData" }][&key] = STANDARD.encode(&file.bytes).into();
                 }
             }
             items.push((key, file.path.clone(), file.mode));

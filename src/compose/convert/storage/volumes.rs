@@ -116,7 +116,7 @@ fn propagation(cx: &mut Context<'_>, service: &Service<'_>, mount: &Mount<'_>, e
     let bind = &mount.spec["bind"];
     match text(&bind["propagation"]) {
         "shared" | "rshared" if is_set(&service.spec["privileged"]) => {
-            entry["mountPropagation"] = "Bidirectional".into()
+            entry["mountPropagation"] = "Bidirectional".into();
         }
         "shared" | "rshared" => {
             let message = format!("mounts below {:?} reach the host only from a privileged container", mount.target);
@@ -129,7 +129,7 @@ fn propagation(cx: &mut Context<'_>, service: &Service<'_>, mount: &Mount<'_>, e
     match text(&bind["recursive"]) {
         "" | "enabled" | "writable" => {}
         "readonly" if mount.read_only && entry.get("mountPropagation").is_none() => {
-            entry["recursiveReadOnly"] = "Enabled".into()
+            entry["recursiveReadOnly"] = "Enabled".into();
         }
         other => warn(cx, mount.service, &mount.key, &format!("bind.recursive {other:?} is ignored")),
     }

@@ -161,8 +161,14 @@ impl<'a> Run<'a> {
         let ids = try_join_all(selected.clone().map(|(_, it)| image::find(self.namespace.client, &it.image))).await?;
         for (service, id) in selected.zip(ids).filter_map(|((service, _), id)| Some((service, id?))) {
             let containers = self.survey.snapshot.containers_of(std::slice::from_ref(service));
-            let runs_it =
+            let mut runs_it =
                 containers.iter().any(|it| id.split(',').any(|id| string(&it.status["imageID"]).ends_with(id)));
+            // The containerd store reports another kind of ID.
+            if let Some(first) = containers.first().filter(|_| !runs_it && !self.target.image_ids.contains_key(service))
+            {
+                let image = &conversion.services[service].image;
+                runs_it = build::is_after_push(self.namespace.client, image, first.pod).await?;
+            }
             if !self.args.adopt && (!runs_it || self.target.image_ids.contains_key(service)) {
                 self.target.image_ids.insert(service.clone(), id);
             }

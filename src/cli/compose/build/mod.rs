@@ -9,13 +9,14 @@ use std::io;
 use std::process::Stdio;
 
 use anyhow::{Context as _, bail};
+use hyper::Method;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
-use skein_insight::text::{items, printable, string};
-use skein_runtime::docker::local::LocalDocker;
+use skein_insight::text::{items, printable, string, time};
+use skein_runtime::docker::local::{LocalDocker, escape};
 
 use crate::cli::client::Client;
 use crate::cli::image;
@@ -68,6 +69,15 @@ pub async fn images(
 pub async fn push(client: &Client, docker: &LocalDocker, name: &str) -> anyhow::Result<String> {
     let pushed = image::push(client, docker, name, name, &mut say).await;
     pushed.with_context(|| format!("failed to push the image {}", printable(name)))
+}
+
+/// Returns whether `pod` was created after the last push of `name`, and so runs that image. Its status does not tell,
+/// since the containerd store reports another ID.
+pub async fn is_after_push(client: &Client, name: &str, pod: &Value) -> anyhow::Result<bool> {
+    let pushed = client.send(Method::GET, &format!("/skein.dev/images?name={}", escape(name)), &Value::Null).await?;
+    let seconds = |field: &Value| time(field).map(|wall| wall.0 / 1_000_000);
+    let created = seconds(&pod["metadata"]["creationTimestamp"]);
+    Ok(items(&pushed["items"]).iter().all(|entry| seconds(&entry["time"]).is_some_and(|at| Some(at) <= created)))
 }
 
 struct Builder<'a> {

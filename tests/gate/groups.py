@@ -18,14 +18,18 @@ INTEGRATION = {
 END_TO_END = {
     "kubectl": ["kubectl/kubectl", "e2e/workloads"],
     "clients": ["clients/clients"],
+    "compose": [
+        "e2e/compose", "e2e/container_options", "e2e/compose_networks", "e2e/images", "e2e/image_push", "e2e/compose_adopt",
+        "e2e/compose_routes",
+    ],
     "differential": ["differential/replay", "nginx/nginx"],
     "e2e": [
         "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access", "e2e/ui",
-        "e2e/certificates", "e2e/images",
-        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/k3s", "e2e/compose_networks", "e2e/compose_routes",
+        "e2e/certificates",
+        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/k3s",
         "e2e/backup", "e2e/recover", "e2e/damage", "e2e/aggregation",
         "e2e/monitoring", "e2e/node_metrics", "e2e/doctor", "e2e/notifications", "e2e/why", "e2e/what_if",
-        "e2e/image_push", "e2e/host_access", "e2e/container_options",
+        "e2e/host_access",
     ],
 }
 GATE = [*END_TO_END, *INTEGRATION, "unit", "lint"]
@@ -130,7 +134,6 @@ def long() -> list[Job]:
         end_to_end("long", "clients/tools"),
         end_to_end("long", "e2e/compose_storage"),
         end_to_end("long", "compose/compose_config"),
-        end_to_end("long", "e2e/compose"),
         end_to_end("long", "e2e/monitoring", SKEIN_LONG="1"),
         end_to_end("long", "e2e/damage", SKEIN_DAMAGE="20"),
         *(job for group in MACHINES for job in machines(group)),

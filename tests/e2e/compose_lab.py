@@ -110,6 +110,8 @@ def web_image(name="web:1"):
 
 def postgres_image(name="postgres:1"):
     """Loads PostgreSQL with psql and busybox on all nodes. It runs as `postgres`, keeps its data in /data and trusts everybody."""
+    if not sh("apt-cache", "depends", "postgresql", check=False):
+        sh("flock", "/run/skein-apt.lock", "apt-get", "update", "-qq")
     server = re.search(r"Depends: (postgresql-(\d+))", sh("apt-cache", "depends", "postgresql"))
     tree, root = unpacked(server[1], f"postgresql-client-{server[2]}"), web_root("postgres")
     home = f"usr/lib/postgresql/{server[2]}"

@@ -18,6 +18,7 @@ use super::host_device::Device;
 use super::persistent_source::PersistentSource;
 
 pub use super::pod_ref::PodRef;
+pub use super::probe_spec::{Healthcheck, ProbeHandler, ProbeId, ProbeKind, ProbeSpec};
 
 /// A step to run for one pod.
 #[derive(Clone, Debug, PartialEq)]
@@ -318,103 +319,6 @@ pub enum Profile {
     Unconfined,
     /// A named profile on the host.
     Named(String),
-}
-
-/// A single probe attempt.
-#[derive(Clone, Debug, PartialEq)]
-pub struct ProbeSpec {
-    /// Correlates with [`PodEvent::Probed`].
-    pub id: ProbeId,
-    /// The container ID.
-    pub container: String,
-    /// The check to run.
-    pub handler: ProbeHandler,
-    /// Time after which the probe fails without a response.
-    pub timeout: Duration,
-}
-
-/// Identifies one probe of one container attempt.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ProbeId {
-    /// The container's name in the pod.
-    pub container: String,
-    /// The container's attempt.
-    pub attempt: u32,
-    /// The probe kind.
-    pub probe: ProbeKind,
-}
-
-/// The kind of a probe or lifecycle hook.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum ProbeKind {
-    /// Delays the other probes until it succeeds.
-    Startup,
-    /// Restarts the container when it fails.
-    Liveness,
-    /// Takes the pod out of Services while it fails.
-    Readiness,
-    /// The `postStart` hook, run once through the probe mechanism.
-    PostStart,
-    /// The `preStop` hook, run once through the probe mechanism.
-    PreStop,
-}
-
-/// The check that a probe or hook performs.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ProbeHandler {
-    /// An HTTP GET. Status 200 to 399 is success; for a hook, any response is.
-    Http {
-        /// Whether to use HTTPS. As in Kubernetes, certificates are not verified.
-        https: bool,
-        /// The host to connect to.
-        host: String,
-        /// The port.
-        port: u16,
-        /// The path.
-        path: String,
-        /// Extra headers.
-        headers: Vec<(String, String)>,
-    },
-    /// Open a connection.
-    Tcp {
-        /// The host to connect to.
-        host: String,
-        /// The port.
-        port: u16,
-    },
-    /// Call `grpc.health.v1.Health/Check`; `SERVING` is success.
-    Grpc {
-        /// The host to connect to.
-        host: String,
-        /// The port.
-        port: u16,
-        /// The service to check; empty for the server as a whole.
-        service: String,
-    },
-    /// Run a command in the container; exit code 0 is success.
-    Exec {
-        /// The command.
-        command: Vec<String>,
-    },
-    /// Look up the health check of the container's image. Response: [`PodEvent::ImageHealthcheck`].
-    ImageHealthcheck,
-}
-
-/// A health check in Docker's terms. A time of zero stands for Docker's default.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Healthcheck {
-    /// The command to run in the container.
-    pub command: Vec<String>,
-    /// Time before the first check, and between checks.
-    pub interval: Duration,
-    /// Time after which a check fails.
-    pub timeout: Duration,
-    /// Time from the container's start during which `start_interval` applies.
-    pub start_period: Duration,
-    /// The interval for a container that is starting and not yet healthy.
-    pub start_interval: Duration,
-    /// Number of consecutive failures that make the container unhealthy.
-    pub retries: Option<i32>,
 }
 
 /// A report from the runtime.

@@ -54,6 +54,7 @@ mod persistent_source;
 mod pod;
 mod pod_ref;
 mod pressure;
+mod probe_spec;
 mod probes;
 pub mod pull_secrets;
 mod resize;

@@ -86,10 +86,14 @@ impl<'a, 'b> Routes<'a, 'b> {
     fn extend_guards(&self, routers: &mut [Router<'a>]) {
         let hosts: Vec<_> = routers.iter().flat_map(|it| &it.alternatives).filter_map(|it| it.host.clone()).collect();
         let is_guard = |it: &Router<'_>| !it.middlewares.iter().all(|name| self.middlewares.is_https_redirect(name));
+        let is_catch_all = |it: &rule::Alternative| it.host.is_none() && it.unsupported.is_none();
+        let has_catch_all = routers.iter().any(|it| it.fault.is_none() && it.alternatives.iter().any(is_catch_all));
         for router in routers.iter_mut().filter(|it| it.lacks_host() && is_guard(it)) {
+            router.guards_any_host = has_catch_all;
             let mut hostless: Vec<_> = router.alternatives.iter().filter(|it| it.host.is_none()).cloned().collect();
             if router.alternatives.is_empty() {
                 hostless.push(rule::Alternative::default());
+                router.alternatives.push(rule::Alternative::default());
                 router.fault.get_or_insert(("rule", "its rule matches no request".to_owned()));
             }
             for (alternative, host) in hostless.iter().flat_map(|it| hosts.iter().map(move |host| (it, host))) {

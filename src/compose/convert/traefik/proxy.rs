@@ -13,8 +13,10 @@ pub struct Settings {
     pub needs_enable: bool,
     /// The middlewares of entry points, by the entry point's name.
     pub middlewares: Vec<(String, String)>,
-    /// The entry points that listen on port 80 or 443, each with the gateway's name for that port.
-    pub entry_points: Vec<(String, &'static str)>,
+    /// The entry points, each with the gateway's name for its port if it listens on port 80 or 443 of all addresses.
+    pub entry_points: Vec<(String, Option<&'static str>)>,
+    /// A restriction that the gateway cannot apply, and that therefore closes all routes.
+    pub restriction: Option<String>,
 }
 
 /// Returns the project with its Traefik containers disabled, or `None` if it has none. They would take the gateway's
@@ -54,20 +56,36 @@ pub fn is_proxy(spec: &Value) -> bool {
 /// Reads the command lines and variables of the project's Traefik containers.
 pub fn settings(project: &Project) -> Settings {
     let mut settings = Settings::default();
-    for (key, value) in project.disabled.values().filter(|spec| is_proxy(spec)).flat_map(static_options) {
+    let proxies = || project.disabled.values().filter(|spec| is_proxy(spec));
+    settings.restriction = proxies().find_map(private_address).map(|ip| format!("Traefik is published only on {ip:?}"));
+    for (key, value) in proxies().flat_map(static_options) {
         match key.split('.').collect::<Vec<_>>()[..] {
             ["providers", _, "exposedbydefault"] => settings.needs_enable = !is_true(&value),
             ["entrypoints", name, "http", "middlewares"] => {
                 settings.middlewares.extend(list(&value).map(|it| (name.to_owned(), it.to_owned())));
             }
-            ["entrypoints", name, "address"] if value == ":80" => settings.entry_points.push((name.into(), "web")),
-            ["entrypoints", name, "address"] if value == ":443" => {
-                settings.entry_points.push((name.into(), "websecure"));
+            ["entrypoints", name, "address"] => settings.entry_points.push((name.into(), gateway_port(&value))),
+            ["providers", _, "constraints"] | ["entrypoints", _, "http", "tls", "options"] if value != "default" => {
+                settings.restriction = Some(format!("Traefik's option {key:?} is not supported"));
             }
             _ => {}
         }
     }
     settings
+}
+
+fn gateway_port(address: &str) -> Option<&'static str> {
+    match address.trim_end_matches("/tcp").trim_start_matches("0.0.0.0") {
+        ":80" => Some("web"),
+        ":443" => Some("websecure"),
+        _ => None,
+    }
+}
+
+/// Returns the host address to which a service confines port 80 or 443.
+fn private_address(spec: &Value) -> Option<&str> {
+    let ports = spec["ports"].as_array()?.iter().filter(|port| port["target"] == 80 || port["target"] == 443);
+    ports.filter_map(|port| port["host_ip"].as_str()).find(|ip| !matches!(*ip, "" | "0.0.0.0" | "::"))
 }
 
 /// Returns the options of the command line and of `TRAEFIK_` variables, with their names in lower case.

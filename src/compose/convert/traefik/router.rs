@@ -37,6 +37,8 @@ pub struct Router<'a> {
     pub fault: Option<(&'a str, String)>,
     /// Whether requests on port 80 are redirected to this router, in place of another router that did so.
     pub takes_redirect: bool,
+    /// Whether it guards paths that another router serves for every host.
+    pub guards_any_host: bool,
 }
 
 impl<'a> Router<'a> {
@@ -53,7 +55,7 @@ impl<'a> Router<'a> {
             Ok(_) if !has("web") && !has("websecure") => {
                 Some(("entrypoints", "the gateway has only the entry points web and websecure".to_owned()))
             }
-            Ok(_) => unknown_option(&section),
+            Ok(_) => settings.restriction.clone().map(|why| ("rule", why)).or_else(|| unknown_option(&section)),
         };
         Self {
             name,
@@ -65,6 +67,7 @@ impl<'a> Router<'a> {
             priority: section.get("priority"),
             fault,
             takes_redirect: false,
+            guards_any_host: false,
             section,
         }
     }
@@ -86,8 +89,8 @@ impl<'a> Router<'a> {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for alternative in &self.alternatives {
             let is_closed = self.fault.is_some() || alternative.unsupported.is_some();
-            // A closed route without a host would take the hosts of nobody, and guard none.
-            if !is_closed || alternative.host.is_some() {
+            // A closed route without a host would also close the catch-all routes of other projects.
+            if !is_closed || alternative.host.is_some() || self.guards_any_host {
                 let is_expression = matches!(alternative.path, Some((PathKind::Expression, _)));
                 groups.entry((is_expression, is_closed)).or_default().push(alternative);
             }
@@ -98,7 +101,7 @@ impl<'a> Router<'a> {
 
 fn entry_point(settings: &Settings, name: &str) -> Option<&'static str> {
     let configured = settings.entry_points.iter().find(|(other, _)| other == name).map(|(_, port)| *port);
-    configured.or(match name {
+    configured.unwrap_or(match name {
         "web" | "http" => Some("web"),
         "websecure" | "web-secure" | "https" => Some("websecure"),
         _ => None,

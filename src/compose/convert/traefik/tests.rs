@@ -194,3 +194,30 @@ fn entry_point_middleware_of_the_replaced_proxy_applies() {
     assert!(address.contains("//login-route-") && address.contains(".shop.svc.cluster.local:9091/verify?rd=1"));
     assert_eq!(converted.ports, [[9091], [8080]]);
 }
+
+#[test]
+fn closed_router_without_a_host_closes_its_path_of_the_catch_all() {
+    let converted = convert_web(&[
+        "routers.all.rule=PathPrefix(`/`)",
+        "routers.write.rule=PathPrefix(`/api`) && Method(`POST`)",
+        "routers.write.middlewares=sso",
+    ]);
+    assert_eq!(converted.annotation("write", "middlewares"), "unsupported-traefik-label@skein");
+    assert_eq!(converted.ingress("write")["spec"]["rules"][0]["http"]["paths"][0]["path"], "/api");
+}
+
+#[test]
+fn restriction_of_the_replaced_proxy_closes_the_routes() {
+    for (flag, host_ip) in [
+        ("--api", "127.0.0.1"),
+        ("--entrypoints.https.http.tls.options=mtls@file", ""),
+        ("--providers.docker.constraints=Label(`zone`,`public`)", ""),
+        ("--entrypoints.https.address=127.0.0.1:8443", ""),
+    ] {
+        let ports = json!([{"target": 443, "published": "443", "host_ip": host_ip}]);
+        let proxy = json!({"image": "traefik", "command": ["--providers.docker", flag], "ports": ports});
+        let web = service(&["routers.web.rule=Host(`shop.example`)", "routers.web.entrypoints=https"]);
+        let converted = convert(&json!({"proxy": proxy, "web": web}));
+        assert_eq!(converted.annotation("web", "middlewares"), "unsupported-traefik-label@skein", "{flag}");
+    }
+}

@@ -37,7 +37,7 @@ pub fn resolve(cx: &mut Context<'_>, mounts: &mut [Mount<'_>], claims: &mut Clai
     for (mount, travels) in mounts.iter_mut().zip(travelling) {
         let Source::Host(path) = mount.source.clone() else { continue };
         let bundle = bundles.get(&path).filter(|_| travels);
-        // A small file in a data directory is still sent anew by every `up`.
+        // Every `up` sends a small file again, even one in a data directory.
         let is_config = bundle.is_some_and(|bundle: &Bundle| !bundle.is_directory) && !roots.contains_key(&path);
         let root = root_of(cx, &roots, &path).filter(|root| !is_config || is_set(&roots[*root]));
         if let Some(root) = root.filter(|root| travels || !roots[*root].is_null()) {

@@ -29,8 +29,10 @@ use super::status::Status;
 const PROTOCOL: &str = "skein-import";
 /// Timeout for the leader to assign the claim to a node.
 const BINDING_TIMEOUT: Duration = Duration::from_secs(30);
-/// Buffer size of each direction of the connection.
-const BUFFER_BYTES: usize = 64 << 10;
+/// Buffer size for the node's lines.
+const ANSWER_BUFFER_BYTES: usize = 1 << 10;
+/// Buffer size for the client's data.
+const ARCHIVE_BUFFER_BYTES: usize = 32 << 10;
 
 impl Api {
     /// Enables imports. `calls` must reach this node too.
@@ -88,7 +90,9 @@ async fn connect(api: &Api, key: &Key, mut call: Call) -> Result<Response<Body>,
     tokio::spawn(api.shutdown.clone().run_until_cancelled_owned(async move {
         if let Ok(client) = upgrade.await {
             let client = &mut TokioIo::new(client);
-            tokio::io::copy_bidirectional_with_sizes(client, &mut node, BUFFER_BYTES, BUFFER_BYTES).await.ok();
+            tokio::io::copy_bidirectional_with_sizes(client, &mut node, ARCHIVE_BUFFER_BYTES, ANSWER_BUFFER_BYTES)
+                .await
+                .ok();
         }
         drop(permit);
     }));

@@ -29,6 +29,8 @@ use super::{Config, Mounter, backup, run_detached};
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// Poll interval while the node has no volumes, when only the disk size can change.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(600);
+/// Maximum number of imports that run at once.
+const MAX_IMPORTS: usize = 4;
 /// Delay for batching changes, so that a busy cluster does not keep the manager busy.
 const DEBOUNCE: Duration = Duration::from_millis(10);
 
@@ -41,6 +43,10 @@ pub struct VolumeManager {
     pub(super) writers: Arc<dyn Writers>,
     pub(super) clock: fn() -> Wall,
     pub(super) locks: Locks,
+    /// Permits for imports, each of which takes a thread and some megabytes.
+    pub(super) import_permits: Semaphore,
+    /// A lock for each namespace with an import, so that one tenant cannot hold all permits.
+    pub(super) importers: Locks,
     /// Semaphores that limit concurrent syncs, by destination node.
     pub(super) sync_permits: Mutex<BTreeMap<String, Arc<Semaphore>>>,
     /// Rate limiter state: the time by which the bytes sent so far fit the bandwidth limit.
@@ -71,6 +77,8 @@ impl VolumeManager {
             writers,
             clock,
             locks: Locks::default(),
+            import_permits: Semaphore::new(MAX_IMPORTS),
+            importers: Locks::default(),
             sync_permits: Mutex::default(),
             throttled_until: Mutex::new(Instant::now()),
             changes: watch::Sender::new(()),

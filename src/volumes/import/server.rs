@@ -26,10 +26,12 @@ pub const DONE: &str = "done";
 
 /// An import is aborted if no data arrives for this long, since it holds the volume's lock.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The longest that an import waits for others to finish.
+const QUEUE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The most that is read after a failure. Closing a stream with unread data could discard the answer.
 const MAX_DRAINED_BYTES: u64 = 64 << 20;
-/// Buffer size of the stream to this node's own manager, and of the reading thread.
-const BUFFER_BYTES: usize = 256 << 10;
+/// Buffer size of the stream to this node's own manager, and of the reading thread. A waiting import may fill the first.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Opens volume calls to any node, this one included.
 pub struct LocalFirst {
@@ -59,6 +61,11 @@ impl VolumeManager {
         let mut changes = self.changes.subscribe();
         let known = async { while self.claim_of(volume).is_none() && changes.changed().await.is_ok() {} };
         timeout(2 * POLL_INTERVAL, known).await.ok();
+        let namespace = self.claim_of(volume).map(|(_, claim)| claim.entry.key.namespace.clone()).unwrap_or_default();
+        let turn = async { (self.importers.lock(&namespace).await, self.import_permits.acquire().await) };
+        let Ok(_turn) = timeout(QUEUE_TIMEOUT, turn).await else {
+            return answer(stream, &format!("node {} is busy with other imports: try again", self.config.node)).await;
+        };
         let (_lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
         let (binding, claim) = match self.check_import(volume, &volume_dir) {
             Ok(found) => found,

@@ -150,3 +150,21 @@ fn no_archive_reaches_outside_the_volume() {
     assert_eq!(import(&volume_dir, &crafted(&replaced), true, None), "done");
     assert_eq!(describe(&outside), before);
 }
+
+#[test]
+fn attributes_of_nested_directories_cannot_pile_up_in_memory() {
+    let top = tempfile::tempdir().unwrap();
+    let record = format!("900000 SCHILY.xattr.user.a={}\n", "x".repeat(900_000 - 28));
+    let entries =
+        ["a", "a/b", "a/b/c"].map(|dir| [(EntryType::XHeader, "x", &*record), (EntryType::Directory, dir, "")]);
+    let answer = import(&VolumeDir(top.path().join("pvc-1")), &crafted(entries.as_flattened()), true, None);
+    assert_eq!(answer, "\"./a/b/c\" and the directories above it have more than 2 MiB of attributes");
+}
+
+#[test]
+fn small_files_count_with_the_blocks_that_they_take() {
+    let top = tempfile::tempdir().unwrap();
+    let archive = crafted(&["a", "b", "c"].map(|name| (EntryType::Regular, name, "x")));
+    let answer = import(&VolumeDir(top.path().join("pvc-1")), &archive, true, Some(8 << 10));
+    assert_eq!(answer, "the data is larger than the claim's size, 8Ki");
+}

@@ -15,12 +15,18 @@ use super::pack::XATTR;
 
 /// Size limit of one entry's headers, which are read into memory.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
+/// Memory limit of the names and attributes of an entry and of the directories above it.
+const MAX_HELD_BYTES: usize = 2 << 20;
+/// The memory that is counted for each extended attribute, besides its name and value.
+const XATTR_OVERHEAD_BYTES: usize = 128;
 /// Length limit of a path: `PATH_MAX`.
 const MAX_PATH_BYTES: usize = 4096;
 /// The unit in which files are written. A block of zeros becomes a hole.
 const BLOCK_BYTES: u64 = 64 << 10;
 /// The disk usage that is counted for each entry, besides its data.
 const ENTRY_BYTES: u64 = 256;
+/// The unit in which a file system allocates data and directories.
+const DISK_BLOCK_BYTES: u64 = 4096;
 /// Number of bytes between free space checks.
 const SPACE_CHECK_BYTES: u64 = 256 << 10;
 /// The devices that an archive may hold: overlayfs's whiteout, and null, zero, full, random and urandom.
@@ -59,11 +65,18 @@ impl Read for Bounded<'_> {
     }
 }
 
+struct OpenDir {
+    path: Vec<u8>,
+    attributes: Attributes,
+    /// The memory of this directory and of those above it.
+    held: usize,
+}
+
 struct Unpacker<'a> {
     tree: Tree,
     dir: &'a Path,
     /// The directories above the current entry. They get their attributes last, since each entry changes their time.
-    open_dirs: Vec<(Vec<u8>, Attributes)>,
+    open_dirs: Vec<OpenDir>,
     used: u64,
     limit: Option<u64>,
 }
@@ -71,15 +84,18 @@ struct Unpacker<'a> {
 impl Unpacker<'_> {
     fn entry(&mut self, entry: &mut Entry<'_, Bounded<'_>>) -> io::Result<()> {
         let path = confined(&entry.path_bytes())?;
-        let (kind, attributes) = (kind(entry, &path)?, attributes(entry, &path)?);
         self.close_dirs(&path)?;
-        self.charge(ENTRY_BYTES)?;
+        let above = self.open_dirs.last().map_or(0, |dir| dir.held) + path.len();
+        let mut held = above;
+        let (kind, attributes) = (kind(entry, &path)?, attributes(entry, &path, &mut held)?);
+        let bytes = if matches!(kind, EntryKind::Dir | EntryKind::Symlink(_)) { DISK_BLOCK_BYTES } else { ENTRY_BYTES };
+        self.charge(bytes + (held - above) as u64)?;
         if path != b"." {
             self.tree.apply(&path, &FileOp::Create(kind.clone()))?;
         }
         match kind {
             EntryKind::Dir => {
-                self.open_dirs.push((path, attributes));
+                self.open_dirs.push(OpenDir { path, attributes, held });
                 return Ok(());
             }
             _ if path == b"." => return Err(refusal(&path, "is not a directory")),
@@ -96,7 +112,7 @@ impl Unpacker<'_> {
             let mut block = vec![0; BLOCK_BYTES.min(size - offset) as usize];
             entry.read_exact(&mut block)?;
             if block != ZEROS[..block.len()] {
-                self.charge(block.len() as u64)?;
+                self.charge((block.len() as u64).next_multiple_of(DISK_BLOCK_BYTES))?;
                 self.tree.apply(path, &FileOp::Write(offset, block.into()))?;
             }
         }
@@ -106,7 +122,7 @@ impl Unpacker<'_> {
     /// Sets the attributes of the open directories that do not contain `next`.
     fn close_dirs(&mut self, next: &[u8]) -> io::Result<()> {
         let contains = |dir: &[u8]| next.strip_prefix(dir).is_some_and(|rest| rest.starts_with(b"/"));
-        while let Some((path, attributes)) = self.open_dirs.pop_if(|(dir, _)| !contains(dir)) {
+        while let Some(OpenDir { path, attributes, .. }) = self.open_dirs.pop_if(|dir| !contains(&dir.path)) {
             let path = if path == b"." { b"./.".to_vec() } else { path };
             self.tree.apply(&path, &FileOp::SetAttributes(attributes))?;
         }
@@ -122,6 +138,13 @@ impl Unpacker<'_> {
         }
         let Some(disk) = is_check_due.then(|| rustix::fs::statvfs(self.dir)).transpose()? else { return Ok(()) };
         let reserve = reserve_bytes(disk.f_blocks * disk.f_frsize);
+        // Some file systems report no inodes at all.
+        if disk.f_favail < disk.f_files / 20 {
+            return Err(Error::new(
+                ErrorKind::StorageFull,
+                "the disk is too full: the last 5 % of its inodes are kept free",
+            ));
+        }
         if disk.f_bavail * disk.f_frsize < reserve {
             let why = format!("the disk is too full: the last {} MiB are kept free", reserve >> 20);
             return Err(Error::new(ErrorKind::StorageFull, why));
@@ -165,7 +188,8 @@ fn kind(entry: &Entry<'_, Bounded<'_>>, path: &[u8]) -> io::Result<EntryKind> {
     })
 }
 
-fn attributes(entry: &mut Entry<'_, Bounded<'_>>, path: &[u8]) -> io::Result<Attributes> {
+/// Reads an entry's attributes, and adds their memory to `held`.
+fn attributes(entry: &mut Entry<'_, Bounded<'_>>, path: &[u8], held: &mut usize) -> io::Result<Attributes> {
     let header = entry.header();
     let id = |id: u64| u32::try_from(id).map_err(|_| refusal(path, "has an invalid owner"));
     let mut attributes = Attributes {
@@ -181,6 +205,10 @@ fn attributes(entry: &mut Entry<'_, Bounded<'_>>, path: &[u8]) -> io::Result<Att
         if key == "mtime" {
             attributes.modified = record.value().ok().and_then(time).unwrap_or(attributes.modified);
         } else if let Some((name, value)) = xattr(key, value) {
+            *held += name.len() + value.len() + XATTR_OVERHEAD_BYTES;
+            if *held > MAX_HELD_BYTES {
+                return Err(refusal(path, "and the directories above it have more than 2 MiB of attributes"));
+            }
             attributes.extended.insert(name.into(), value.into());
         }
     }

@@ -12,6 +12,7 @@ use std::sync::Mutex;
 use bollard::models::{
     ContainerCreateBody, HostConfig, Mount, MountType, MountVolumeOptions, MountVolumeOptionsDriverConfig,
 };
+use nix::unistd::{getegid, geteuid};
 
 use skein_io::safe_fs::{create_and_open, fd_path};
 use skein_kubelet::action::{ContainerSpec, PodRef};
@@ -118,7 +119,7 @@ fn finish(seed: &Seed) -> Result<(), Error> {
     filled.map_err(failed("copy the image's files into the volume at", Path::new(&seed.mount_path)))
 }
 
-/// Moves the contents, owner and mode of `staging` to `volume` if that is still empty. A failure leaves it empty.
+/// Moves the contents of `staging` to `volume` if that is still empty. A failure leaves it empty.
 fn fill(staging: &Path, volume: &Path) -> io::Result<()> {
     let _filling = lock(&FILLING);
     let root = fs::metadata(staging)?;
@@ -136,7 +137,15 @@ fn fill(staging: &Path, volume: &Path) -> io::Result<()> {
             return Err(error);
         }
     }
-    set_attributes(&opened, &root)
+    // Compose creates all containers before it starts any, so a service's `chown` or `chmod` comes after every copy.
+    // A `chmod 777` leaves no trace, so it survives only a directory that has nothing to pass on.
+    let is_plain = names.is_empty() && is_ours(&root, 0o755);
+    if is_ours(&opened.metadata()?, 0o777) && !is_plain { set_attributes(&opened, &root) } else { Ok(()) }
+}
+
+/// Returns whether a directory has the agent's user and group, and these permissions.
+fn is_ours(dir: &Metadata, mode: u32) -> bool {
+    (dir.uid(), dir.gid(), dir.mode() & 0o777) == (geteuid().as_raw(), getegid().as_raw(), mode)
 }
 
 /// Copies a tree to another file system. Only the last component of `to` may be under a container's control, and it is
@@ -180,12 +189,26 @@ mod tests {
         let tmp = tempfile::tempdir().unwrap();
         let [staging, volume] = ["staging", "volume"].map(|name| tmp.path().join(name));
         fs::create_dir(&volume).unwrap();
+        fs::set_permissions(&volume, Permissions::from_mode(0o777)).unwrap();
         for (text, bits) in [("first", 0o750), ("second", 0o700)] {
             fs::create_dir_all(staging.join("dir")).unwrap();
             fs::write(staging.join("dir/file"), text).unwrap();
             fs::set_permissions(&staging, Permissions::from_mode(bits)).unwrap();
             fill(&staging, &volume).unwrap();
             assert_eq!((fs::read_to_string(volume.join("dir/file")).unwrap(), mode(&volume)), ("first".into(), 0o750));
+        }
+    }
+
+    #[test]
+    fn a_mode_that_a_container_has_set_stays() {
+        for (own, of_image, expected) in [(0o777, 0o750, 0o750), (0o770, 0o750, 0o770), (0o777, 0o755, 0o777)] {
+            let [volume, staging] = [own, of_image].map(|bits| {
+                let dir = tempfile::tempdir().unwrap();
+                fs::set_permissions(&dir, Permissions::from_mode(bits)).unwrap();
+                dir
+            });
+            fill(staging.path(), volume.path()).unwrap();
+            assert_eq!(mode(volume.path()), expected);
         }
     }
 

@@ -3,7 +3,10 @@
 //! The API, Pod Security and the kubelet all read the annotation through [`parse`], so they cannot disagree on its
 //! meaning.
 
+pub mod image_volumes;
 mod shape;
+
+use std::ops::RangeInclusive;
 
 use serde_json::Value;
 
@@ -18,8 +21,30 @@ pub const WAITING: &str = "WaitingForDependency";
 pub const DEPENDENCY_FAILED: &str = "DependencyFailed";
 
 /// Options that reach beyond the container, whatever their value.
-const HOST_OPTIONS: [&str; 8] =
-    ["devices", "deviceCgroupRules", "gpus", "oomKillDisable", "uts", "usernsMode", "runtime", "securityOpt"];
+const HOST_OPTIONS: [&str; 13] = [
+    "cpuset",
+    "devices",
+    "deviceCgroupRules",
+    "gpus",
+    "memoryReservation",
+    "memorySwap",
+    "memorySwappiness",
+    "oomKillDisable",
+    "runtime",
+    "seccomp",
+    "securityOpt",
+    "usernsMode",
+    "uts",
+];
+/// The values that give a container no more than a pod without requests has. Neither quotas nor the scheduler count
+/// options, so anything more would be taken from other tenants.
+const SAFE_RANGES: [(&str, RangeInclusive<i64>); 3] =
+    [("blkioWeight", 10..=100), ("cpuShares", 2..=2), ("oomScoreAdj", 1_000..=1_000)];
+/// The highest limit on open files that a container gets without options, which is that of k3s. Some programs allocate
+/// memory for each possible file.
+pub const MAX_OPEN_FILES: u64 = 1 << 20;
+/// The most `waitFor` entries in a pod. The node's event loop judges them all after each change.
+const MAX_DEPENDENCIES: usize = 256;
 /// Resource limits that affect only the container's own processes.
 const SAFE_ULIMITS: [&str; 4] = ["nofile", "nproc", "core", "stack"];
 
@@ -54,7 +79,15 @@ pub fn parse(text: &str) -> Result<Vec<(String, ContainerOptions)>, String> {
         checked.map_err(|why| format!("container {}: {why}", quoted(&name)))?;
         all.push((name, options));
     }
+    if all.iter().flat_map(|(_, options)| options.items("waitFor")).count() > MAX_DEPENDENCIES {
+        return Err(format!("must have at most {MAX_DEPENDENCIES} waitFor entries in all"));
+    }
     Ok(all)
+}
+
+/// Formats options as the annotation's value.
+pub fn format(all: Vec<(String, ContainerOptions)>) -> String {
+    Value::Object(all.into_iter().map(|(name, options)| (name, options.0)).collect()).to_string()
 }
 
 impl ContainerOptions {
@@ -83,6 +116,11 @@ impl ContainerOptions {
         self.0[key].as_object().into_iter().flatten()
     }
 
+    /// Adds a mount path to `seed`.
+    pub fn seed(&mut self, path: &str) {
+        self.0["seed"] = self.items("seed").cloned().chain([path.into()]).collect();
+    }
+
     /// Returns how often a failed container is restarted; `None` if the pod's restart policy decides.
     pub fn max_restarts(&self) -> Option<u32> {
         shape::max_restarts(self.text("restart")?)
@@ -104,7 +142,11 @@ impl ContainerOptions {
         let is_used = |key: &&str| !self.get(key).is_null() && *self.get(key) != false;
         let mut found: Vec<String> = HOST_OPTIONS.into_iter().filter(is_used).map(str::to_owned).collect();
         found.extend((self.text("cgroup") == Some("host")).then(|| "cgroup=host".into()));
-        found.extend(self.get("oomScoreAdj").as_i64().filter(|n| *n < 0).map(|n| format!("oomScoreAdj={n}")));
+        for (key, safe) in SAFE_RANGES {
+            found.extend(self.get(key).as_i64().filter(|n| !safe.contains(n)).map(|n| format!("{key}={n}")));
+        }
+        let open_files = self.get("ulimits")["nofile"]["hard"].as_i64();
+        found.extend(open_files.filter(|n| n.cast_unsigned() > MAX_OPEN_FILES).map(|n| format!("ulimits.nofile={n}")));
         let sysctls = self.entries("sysctls").filter(|(name, _)| !is_safe(name));
         found.extend(sysctls.map(|(name, _)| format!("sysctls.{name}")));
         let ulimits = self.entries("ulimits").filter(|(name, _)| !SAFE_ULIMITS.contains(&name.as_str()));

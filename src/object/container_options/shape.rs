@@ -2,14 +2,15 @@
 
 use serde_json::Value;
 
-use crate::sysctl;
 use crate::validation::quoted;
+use crate::{Quantity, sysctl};
 
 /// The most items in a list or map.
 const MAX_ITEMS: usize = 256;
 const MAX_TEXT_BYTES: usize = 4_096;
 
 const ULIMITS: &str = "core cpu data fsize locks memlock msgqueue nice nofile nproc rss rtprio rttime sigpending stack";
+const REPLICATION: &str = "copies copies-on copy-every when-lost";
 /// Mount flags such as `bind` or `shared` are left out: they would make the mount something other than a tmpfs.
 const TMPFS_OPTIONS: &str = "defaults ro rw exec noexec suid nosuid dev nodev sync async dirsync mand nomand atime \
     noatime diratime nodiratime relatime norelatime strictatime nostrictatime size mode uid gid nr_inodes nr_blocks mpol";
@@ -19,6 +20,8 @@ type Rule = (&'static str, fn(&str) -> bool);
 
 enum Shape {
     Flag,
+    /// Any object, which Docker checks.
+    Opaque,
     Number(i64, i64),
     Text(Rule),
     /// One of these space-separated words.
@@ -29,10 +32,10 @@ enum Shape {
     Record(usize, &'static [(&'static str, Shape)]),
 }
 
-use Shape::{Flag, List, Map, Number, Record, Text, Word};
+use Shape::{Flag, List, Map, Number, Opaque, Record, Text, Word};
 
 const NAME: Rule = ("a text that is not empty", |text| !text.is_empty());
-const PATH: Rule = ("an absolute path without \"..\"", is_path);
+pub(super) const PATH: Rule = ("an absolute path without \"..\"", is_path);
 const SIZE: Shape = Number(0, i64::MAX);
 const LIMIT: Shape = Number(-1, i64::MAX);
 const POSITIVE: Shape = Number(1, i32::MAX as i64);
@@ -68,6 +71,17 @@ const DEPENDENCY: Shape = Record(
     ],
 );
 
+const IMAGE_VOLUMES: Shape = Record(
+    0,
+    &[
+        ("claim", Text(("a DNS label", is_dns_label))),
+        ("version", Text(NAME)),
+        ("size", Text(("a size such as 1Gi", |text| text.parse::<Quantity>().is_ok_and(|size| size.value() > 0)))),
+        ("replication", Map(("a setting such as copies", |name| has_word(REPLICATION, name)), &Text(NAME))),
+        ("shareWith", List(&Text(NAME))),
+    ],
+);
+
 const HEALTHCHECK: Shape =
     Record(0, &[("periodSeconds", POSITIVE), ("timeoutSeconds", POSITIVE), ("failureThreshold", POSITIVE)]);
 const TIMING: Shape =
@@ -86,17 +100,21 @@ static CONTAINER: Shape = Record(
         ("gpus", List(&GPU)),
         ("groupAdd", List(&Text(NAME))),
         ("healthcheckTiming", TIMING),
+        ("hostname", Text(("1 to 64 printable ASCII characters without spaces", is_hostname))),
         ("imageHealthcheck", HEALTHCHECK),
+        ("imageVolumes", IMAGE_VOLUMES),
         ("init", Flag),
         ("memoryReservation", SIZE),
         ("memorySwap", LIMIT),
         ("memorySwappiness", Number(0, 100)),
+        ("noEntrypoint", Flag),
         ("oomKillDisable", Flag),
         ("oomScoreAdj", Number(-1_000, 1_000)),
         ("pidsLimit", LIMIT),
         ("restart", Text(("no, on-failure or on-failure:N", |text| max_restarts(text).is_some()))),
         ("runtime", Text(NAME)),
-        ("securityOpt", List(&Text(("label=... or systempaths=unconfined", is_security_option)))),
+        ("seccomp", Opaque),
+        ("securityOpt", List(&Text(("label=... or a flag such as systempaths=unconfined", is_security_option)))),
         ("seed", List(&Text(NAME))),
         ("shmSize", SIZE),
         ("stopSignal", Text(("a signal's name or number", is_signal))),
@@ -126,7 +144,7 @@ pub(super) fn max_restarts(text: &str) -> Option<u32> {
 
 fn check(shape: &Shape, value: &Value, path: &str) -> Result<(), String> {
     let expected = match (shape, value) {
-        (Flag, Value::Bool(_)) => return Ok(()),
+        (Flag, Value::Bool(_)) | (Opaque, Value::Object(_)) => return Ok(()),
         (Number(min, max), _) if value.as_i64().is_some_and(|n| (*min..=*max).contains(&n)) => return Ok(()),
         (Text(rule), Value::String(text)) if follows(rule, text) => return Ok(()),
         (Word(words), Value::String(text)) if has_word(words, text) => return Ok(()),
@@ -144,7 +162,7 @@ fn check(shape: &Shape, value: &Value, path: &str) -> Result<(), String> {
         (Word(words), _) => words.replace(' ', " or "),
         (List(_), _) => format!("a list of at most {MAX_ITEMS} items"),
         (Map(..), _) => format!("an object with at most {MAX_ITEMS} keys"),
-        (Record(..), _) => "an object".into(),
+        (Record(..) | Opaque, _) => "an object".into(),
     };
     let shown: String = value.to_string().chars().take(80).collect();
     Err(format!("{path} must be {expected}, not {shown}").trim_start().into())
@@ -168,7 +186,7 @@ fn check_record(required: usize, fields: &[(&str, Shape)], value: &Value, path: 
     missing.map_or(Ok(()), |(name, _)| Err(format!("{} is required", child(name))))
 }
 
-fn follows((_, test): &Rule, text: &str) -> bool {
+pub(super) fn follows((_, test): &Rule, text: &str) -> bool {
     text.len() <= MAX_TEXT_BYTES && !text.contains(char::is_control) && test(text)
 }
 
@@ -182,6 +200,14 @@ fn consists_of(text: &str, letters: &str) -> bool {
 
 fn is_path(text: &str) -> bool {
     text.starts_with('/') && text.split('/').all(|part| part != "..")
+}
+
+fn is_dns_label(text: &str) -> bool {
+    text.len() <= 63 && consists_of(text, "abcdefghijklmnopqrstuvwxyz0123456789-") && text.trim_matches('-') == text
+}
+
+fn is_hostname(text: &str) -> bool {
+    (1..=64).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
 fn is_device(text: &str) -> bool {
@@ -203,7 +229,7 @@ fn is_cgroup_rule(text: &str) -> bool {
 }
 
 fn is_security_option(text: &str) -> bool {
-    text.starts_with("label=") || text == "systempaths=unconfined"
+    text.starts_with("label=") || has_word("systempaths=unconfined no-new-privileges writable-cgroups=true", text)
 }
 
 fn is_signal(text: &str) -> bool {

@@ -8,6 +8,7 @@ use bollard::models::{ContainerInspectResponse, DeviceMapping, HostConfig, Mount
 use walkdir::WalkDir;
 
 use skein_kubelet::action::{ContainerSpec, PodRef, ResourceSpec, labels};
+use skein_object::container_options::MAX_OPEN_FILES;
 
 use crate::host;
 
@@ -15,8 +16,6 @@ use super::client::{Client, label_of};
 use super::error::Error;
 use super::{Engine, lock};
 
-/// The highest limit on open files, which is that of k3s. Some programs allocate memory for each possible file.
-const MAX_OPEN_FILES: u64 = 1 << 20;
 /// The handler that stood for Docker's default runtime in dockershim.
 const DEFAULT_HANDLER: &str = "docker";
 

@@ -23,6 +23,9 @@ pub fn apply(options: &ContainerOptions, body: &mut ContainerCreateBody) {
         return;
     }
     body.stop_signal = text(options.get("stopSignal"));
+    if *options.get("noEntrypoint") == true {
+        body.entrypoint.get_or_insert_default();
+    }
     let host = body.host_config.get_or_insert_default();
     host.init = Some(*options.get("init") == true);
     host.group_add.get_or_insert_default().extend(options.items("groupAdd").filter_map(text));
@@ -59,6 +62,9 @@ fn apply_isolation(options: &ContainerOptions, host: &mut HostConfig) {
     host.userns_mode = text(options.get("usernsMode"));
     // A RuntimeClass may be a sandbox that an administrator requires.
     host.runtime = host.runtime.take().or(text(options.get("runtime")));
+    if let profile @ Value::Object(_) = options.get("seccomp") {
+        host.security_opt.get_or_insert_default().push(format!("seccomp={profile}"));
+    }
     for option in options.items("securityOpt").filter_map(text) {
         if option == UNMASKED {
             (host.masked_paths, host.readonly_paths) = (Some(Vec::new()), Some(Vec::new()));

@@ -483,6 +483,8 @@ pub enum PodEvent {
         size: u64,
         /// The image's default user (`nginx`, `1000:1000`); `None` for root.
         user: Option<String>,
+        /// The paths of the image's `VOLUME`s.
+        volumes: Vec<String>,
     },
     /// The image is unavailable.
     ImageFailed {

@@ -6,6 +6,7 @@ use skein_base::time::{Now, Wall};
 use skein_object::time::KubeTime;
 
 use super::action::{ListedContainer, ListedPod};
+use super::dependencies;
 use super::pod::{Context, Worker};
 use super::probes::Probes;
 use super::slot::{self, ContainerSlot, PastRun, Run, RunEnd, failed_run, mono_of};
@@ -66,6 +67,10 @@ fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
                 slot.container.resources.clone_from(&status.resources);
             }
         }
+        // The listing does not say which sandbox an exited run had.
+        Some(run) if run.id == id && waiting_reason(status).is_some_and(dependencies::is_before_start) => {
+            run.in_sandbox = false;
+        }
         Some(run) if run.attempt >= attempt => {}
         _ if id.is_empty() && !has_ended(status) => {}
         // The status describes a run that the runtime no longer has.
@@ -87,6 +92,10 @@ fn restore_slot(slot: &mut ContainerSlot, status: &ContainerStatus, now: Now) {
         let id = state.container_id.as_deref().map(slot::raw_id).unwrap_or_default().to_owned();
         slot.last = Some(PastRun { id, state });
     }
+}
+
+fn waiting_reason(status: &ContainerStatus) -> Option<&str> {
+    status.state.as_ref()?.waiting.as_ref()?.reason.as_deref()
 }
 
 /// Returns whether a status records a termination, including that of a run that failed to start.

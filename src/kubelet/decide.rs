@@ -10,17 +10,21 @@ use skein_object::NoteType::{Normal, Warning};
 use skein_object::container_options::WAITING;
 
 use super::action::{ContainerSpec, PodStep, SandboxSpec, VolumeSource, VolumeSpec};
+use super::dependencies::{Leniency, Outcome};
 use super::launch::container_spec;
 use super::pod::{Context, PendingStep, Worker};
 use super::pull_secrets::credentials;
 use super::restart::Policy;
 use super::sandbox::{runtime_handler, sandbox_spec};
-use super::slot::{Kill, NextStart, RestartMode, Role, Wait};
+use super::slot::{ContainerSlot, Kill, NextStart, RestartMode, Role, Wait};
 use super::tokens::TokenMinter;
 use super::volumes::volumes;
 use super::{dependencies, options, persistent};
 
 const DEADLINE_EXCEEDED: &str = "Pod was active on the node longer than the specified deadline";
+
+/// Poll interval of a wait for dependencies. Their own changes end it at once, but the loss of a node does not.
+const DEPENDENCY_POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 pub(super) type NextStep = Option<(PendingStep, PodStep)>;
 
@@ -58,7 +62,7 @@ impl Worker {
         if self.sandbox.is_none() {
             // Any container that is still running is attached to a dead sandbox's network.
             self.schedule_kill_all(cx.now.mono + self.grace(), self.restart_mode());
-            return self.kill_next(cx).or_else(|| self.create_sandbox(cx, &pod, spec));
+            return self.kill_next(cx).or_else(|| self.prepare_sandbox(cx, &pod, spec));
         }
         self.schedule_kill_changed(cx);
         self.kill_next(cx)
@@ -85,7 +89,7 @@ impl Worker {
 
     /// Returns whether the init containers have completed in the current sandbox.
     pub fn initialized(&self) -> bool {
-        self.slots.iter().any(|s| s.role == Role::Main && s.run.as_ref().is_some_and(|run| run.in_sandbox))
+        self.slots.iter().any(|s| s.role == Role::Main && s.has_run_in_sandbox())
             || self.slots.iter().all(|s| match s.role {
                 Role::Init => s.completed(),
                 Role::Sidecar => s.started(),
@@ -158,6 +162,20 @@ impl Worker {
         (self.terminal && self.sandboxed && !runs).then_some((PendingStep::RemoveSandbox, PodStep::RemoveSandbox))
     }
 
+    /// Creates the sandbox, unless an image turns out to need claims. The pod is then replaced before anything has run.
+    fn prepare_sandbox(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> NextStep {
+        let is_new = self.slots.iter().all(|slot| slot.run.is_none());
+        let is_checked = |slot: &ContainerSlot| is_new && slot.gets_claims(pod);
+        if let Some(i) = self.slots.iter().position(|slot| is_checked(slot) && !slot.puller.is_ready()) {
+            return self.pull_image(cx, i, pod);
+        }
+        let mut lacks_claims = false;
+        for slot in &mut self.slots {
+            lacks_claims |= is_new && slot.ask_for_claims(pod);
+        }
+        if lacks_claims { None } else { self.create_sandbox(cx, pod, spec) }
+    }
+
     fn create_sandbox(&mut self, cx: &mut Context<'_>, pod: &Pod, spec: &PodSpec) -> NextStep {
         if let Some(at) = self.sandbox_retry.pending(cx.now.mono) {
             self.wake(at);
@@ -178,6 +196,7 @@ impl Worker {
         self.volumes.written = Some(volumes.clone());
         let address = self.address.filter(|_| !self.host_network());
         let mut sandbox = sandbox_spec(cx.config, pod, spec, address, [volumes, persistent].concat());
+        sandbox.volumes.extend(self.unclaimed_volume(pod));
         if let Err(why) = options::apply_to_sandbox(cx.view, pod, &mut sandbox) {
             return self.refuse_sandbox(cx, &why);
         }
@@ -315,7 +334,7 @@ impl Worker {
         if !slot.puller.is_ready() {
             return self.pull_image(cx, i, pod);
         }
-        if self.must_wait(cx, i) {
+        if self.slots[i].ask_for_claims(pod) || self.must_wait(cx, i) {
             return None;
         }
         let slot = &self.slots[i];
@@ -331,7 +350,8 @@ impl Worker {
             })
         });
         match built {
-            Ok(spec) => {
+            Ok(mut spec) => {
+                self.mount_unclaimed(cx, slot, &mut spec);
                 let pending = PendingStep::Start { container: name, attempt, hash: spec.hash.clone() };
                 Some((pending, PodStep::StartContainer(spec)))
             }
@@ -380,20 +400,32 @@ impl Worker {
         Some((PendingStep::Image { container: name, image }, step))
     }
 
-    /// Returns whether a dependency holds back a container's first start. Emits an Event for each new reason.
+    /// Returns whether a dependency holds back a container's first start in the sandbox. Emits an Event for each new
+    /// reason.
     fn must_wait(&mut self, cx: &mut Context<'_>, i: usize) -> bool {
+        let before = self.slots[i].wait.take();
         let (slot, namespace) = (&self.slots[i], &self.pod.namespace);
-        if slot.run.is_some() {
-            return false;
-        }
-        let unmet = dependencies::unmet(cx.view, namespace, &slot.options, (&self.slots, self.policy()));
-        let wait = unmet.map(|(reason, message)| {
-            if slot.wait.as_ref().is_none_or(|before| before.message != message) {
-                self.note_on(cx, slot.name(), if reason == WAITING { Normal } else { Warning }, reason, &message);
+        let leniency = match &slot.run {
+            Some(run) if run.in_sandbox => return false,
+            Some(run) if slot.early_attempt == Some(run.attempt) => Leniency::None,
+            Some(_) => Leniency::Hopeless,
+            None => Leniency::Lost,
+        };
+        match dependencies::judge(cx.view, namespace, &slot.options, (&self.slots, self.policy()), leniency) {
+            Outcome::Start => {}
+            Outcome::StartEarly(message) => {
+                self.note_on(cx, slot.name(), Warning, "DependencyLost", message);
+                self.slots[i].early_attempt = Some(slot.next_attempt());
             }
-            Wait { reason, message, fingerprint: dependencies::fingerprint(cx.view, namespace, &slot.options) }
-        });
-        self.slots[i].wait = wait;
+            Outcome::Wait(reason, message) => {
+                if before.is_none_or(|before| before.message != message) {
+                    self.note_on(cx, slot.name(), if reason == WAITING { Normal } else { Warning }, reason, &message);
+                }
+                let fingerprint = dependencies::fingerprint(cx.view, namespace, &slot.options);
+                self.slots[i].wait = Some(Wait { reason, message, fingerprint });
+                self.wake(cx.now.mono + DEPENDENCY_POLL_INTERVAL);
+            }
+        }
         self.slots[i].wait.is_some()
     }
 

@@ -5,11 +5,14 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 use skein_object::container_options::{self, ANNOTATION, ContainerOptions, DEPENDENCY_FAILED, Dependency, WAITING};
 use skein_object::decode::zeros::normalized_template;
-use skein_object::{Key, Kind, kinds};
+use skein_object::{Key, Kind, fit, kinds};
+use skein_state::storage::disk::StorageNode;
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind};
 use skein_state::store::{Entry, Snapshot};
 
 use super::options;
@@ -30,6 +33,32 @@ enum Verdict {
     Absent(&'static str),
     /// It has ended without meeting the condition, in this way.
     Failed(String),
+    /// It cannot run until this node is back.
+    Lost(String),
+}
+
+/// The unmet dependencies that a container does not wait for, besides optional ones.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Leniency {
+    None,
+    /// Those that are tied to a lost node.
+    Lost,
+    /// Also those that are missing, stopped or have failed. The container ran in spite of them until its sandbox died.
+    Hopeless,
+}
+
+/// The effect of all dependencies on a container.
+pub(super) enum Outcome {
+    Start,
+    /// It starts without a lost dependency, with this message.
+    StartEarly(String),
+    /// It waits, with this reason and message.
+    Wait(&'static str, String),
+}
+
+/// Returns whether a container with this waiting reason has yet to start in its sandbox.
+pub(super) fn is_before_start(reason: &str) -> bool {
+    ["ContainerCreating", "PodInitializing", WAITING, DEPENDENCY_FAILED].contains(&reason)
 }
 
 /// Returns whether objects of `kind` can change a verdict.
@@ -50,15 +79,16 @@ pub(super) fn fingerprint(view: &Snapshot, namespace: &str, options: &ContainerO
     (newest, count)
 }
 
-/// Returns the waiting reason and message for a dependency that is not met, preferring one that has failed. `slots` are
+/// Judges a container's dependencies. A wait names one that has failed, or else the first unmet one. `slots` are
 /// the containers of the waiting pod, and `policy` is its restart policy.
-pub(super) fn unmet(
+pub(super) fn judge(
     view: &Snapshot,
     namespace: &str,
     options: &ContainerOptions,
     (slots, policy): (&[ContainerSlot], Policy),
-) -> Option<(&'static str, String)> {
-    let mut first = None;
+    leniency: Leniency,
+) -> Outcome {
+    let (mut first, mut otherwise) = (None, Outcome::Start);
     for on in options.dependencies() {
         let (verdict, (kind, name)) = match on.workload {
             Some(named) => (of_workload(view, workload(view, namespace, named), &on), named),
@@ -67,13 +97,18 @@ pub(super) fn unmet(
         let waiting = format!("waiting for {kind} {name} to be {}", on.condition);
         match verdict {
             Verdict::Met => {}
-            Verdict::Absent(_) | Verdict::Failed(_) if on.optional => {}
-            Verdict::Failed(how) => return Some((DEPENDENCY_FAILED, format!("{waiting}, but it {how}"))),
-            Verdict::Absent(why) => first = first.or(Some((WAITING, format!("{waiting}, but it {why}")))),
-            Verdict::Pending => first = first.or(Some((WAITING, waiting))),
+            Verdict::Absent(_) | Verdict::Failed(_) if on.optional || leniency == Leniency::Hopeless => {}
+            Verdict::Lost(node) if on.optional || leniency != Leniency::None && on.condition != "completed" => {
+                otherwise =
+                    Outcome::StartEarly(format!("Starting without {kind} {name}, which needs the lost node {node}"));
+            }
+            Verdict::Lost(node) => first = first.or(Some(format!("{waiting}, but it needs the lost node {node}"))),
+            Verdict::Failed(how) => return Outcome::Wait(DEPENDENCY_FAILED, format!("{waiting}, but it {how}")),
+            Verdict::Absent(why) => first = first.or(Some(format!("{waiting}, but it {why}"))),
+            Verdict::Pending => first = first.or(Some(waiting)),
         }
     }
-    first
+    first.map_or(otherwise, |message| Outcome::Wait(WAITING, message))
 }
 
 fn workload<'a>(view: &'a Snapshot, namespace: &str, (kind, name): (&str, &str)) -> Option<&'a Arc<Entry>> {
@@ -88,6 +123,7 @@ fn of_sibling(slots: &[ContainerSlot], policy: Policy, on: &Dependency<'_>) -> V
     let code = slot.ended().map(|end| end.state.exit_code);
     let is_final = |code: &i32| slot.stays_exited(policy) || !slot.policy(policy).restarts(*code);
     match (on.condition, code.filter(is_final)) {
+        (_, None) if !slot.has_run_in_sandbox() => Verdict::Pending,
         ("started", _) if slot.run.as_ref().is_some_and(|run| !run.id.is_empty()) => Verdict::Met,
         ("ready", _) if slot.ready() => Verdict::Met,
         ("completed", _) if code == Some(0) => Verdict::Met,
@@ -108,15 +144,37 @@ fn of_workload(view: &Snapshot, entry: Option<&Arc<Entry>>, on: &Dependency<'_>)
     } else if missing == 0 {
         return Verdict::Absent("has no replicas");
     }
-    let mut verdict = Verdict::Pending;
+    let (mut verdict, mut pending) = (None, Vec::new());
     for pod in current_pods(view, entry, &object).into_iter().filter(|pod| !pod.terminating) {
         match of_pod(pod, on) {
             Verdict::Met => missing -= 1,
-            Verdict::Pending => {}
-            other => verdict = other,
+            Verdict::Pending if pod.phase.as_deref() == Some("Failed") => {}
+            Verdict::Pending => pending.push(&**pod),
+            other => verdict = Some(other),
         }
     }
-    if missing <= 0 { Verdict::Met } else { verdict }
+    if missing <= 0 {
+        return Verdict::Met;
+    }
+    verdict.or_else(|| needed_lost_node(view, &pending).map(Verdict::Lost)).unwrap_or(Verdict::Pending)
+}
+
+/// Returns the lost node without which none of a workload's `pods` can run: they are pinned to it, their data is on it,
+/// or no other node fits the replacement of a pod on it.
+fn needed_lost_node(view: &Snapshot, pods: &[&Entry]) -> Option<String> {
+    let is_lost = |node: &String| StorageNode::of(view, node).is_none_or(|node| node.lost_since().is_some());
+    let nodes = || pods.iter().filter_map(|pod| pod.node.as_ref());
+    if !nodes().all(is_lost) {
+        return None;
+    }
+    pods.iter().find_map(|pod| {
+        let spec = pod.typed::<Pod>()?.spec?;
+        let claims = pod.ties.iter().filter_map(|name| Claim::named(view, &pod.key.namespace, name));
+        let primaries = claims.filter_map(|claim| VolumeBinding::of_claim(view, claim.entry.uid));
+        let primaries = primaries.filter(|binding| binding.kind == VolumeKind::Local).map(|binding| binding.primary);
+        let replaced = nodes().next().filter(|_| has_condition(&pod.value(), "PodScheduled", "False"));
+        primaries.chain(fit::only_node(&spec).map(str::to_owned)).chain(replaced.cloned()).find(is_lost)
+    })
 }
 
 /// Lists the pods that were made from a workload's current template.
@@ -177,6 +235,10 @@ fn of_pod(entry: &Entry, on: &Dependency<'_>) -> Verdict {
         let has_statuses = !items(&pod["status"]["containerStatuses"]).is_empty();
         return if has_statuses { Verdict::Absent("has no such container") } else { Verdict::Pending };
     }
+    let is_new = |status: &&Value| status["state"]["waiting"]["reason"].as_str().is_some_and(is_before_start);
+    if judged.iter().any(is_new) || has_condition(&pod, "PodReadyToStartContainers", "False") {
+        return Verdict::Pending;
+    }
     // The leader clears only `Ready` for the pods of a lost node.
     let is_stale = is_true(&pod, "ContainersReady") && !is_true(&pod, "Ready");
     let is_met = |status: &&Value| match on.condition {
@@ -200,7 +262,11 @@ fn final_exit_code(pod: &Value, status: &Value) -> Option<i32> {
 }
 
 fn is_true(object: &Value, condition: &str) -> bool {
-    items(&object["status"]["conditions"]).iter().any(|own| own["type"] == condition && own["status"] == "True")
+    has_condition(object, condition, "True")
+}
+
+fn has_condition(object: &Value, condition: &str, status: &str) -> bool {
+    items(&object["status"]["conditions"]).iter().any(|own| own["type"] == condition && own["status"] == status)
 }
 
 fn items(list: &Value) -> &[Value] {

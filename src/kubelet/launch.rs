@@ -136,7 +136,7 @@ fn check_sub_path(path: String) -> Result<String, String> {
 }
 
 /// Makes a path absolute relative to `/`, as upstream's kubelet does, and removes redundant slashes.
-fn absolute(path: &str) -> String {
+pub(super) fn absolute(path: &str) -> String {
     Path::new("/").join(path).components().collect::<PathBuf>().display().to_string()
 }
 

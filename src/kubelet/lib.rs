@@ -45,6 +45,7 @@ pub mod gauges;
 mod hooks;
 mod host_device;
 mod image;
+mod image_volumes;
 mod launch;
 pub mod node_status;
 mod observe;

@@ -9,6 +9,7 @@ use skein_object::time::KubeTime;
 
 use super::action::{Exit, ImageError, ListedSandbox, PodEvent};
 use super::image::{go_duration, invalid_name, never_pull};
+use super::launch::absolute;
 use super::pod::{Context, PendingStep, Worker};
 use super::probes::Probes;
 use super::slot::{self, Hook, Run, failed_run, mono_of};
@@ -46,7 +47,7 @@ impl Worker {
                     (self.sandbox, self.sandboxed) = (None, false);
                 }
             }
-            PodEvent::ImageReady { image, pulled_in, size, user, .. } => {
+            PodEvent::ImageReady { image, pulled_in, size, user, volumes, .. } => {
                 let Some(name) = self.complete_pull(&image) else { return };
                 let message = match pulled_in.map(go_duration) {
                     Some(t) => {
@@ -59,6 +60,8 @@ impl Worker {
                 self.note_on(cx, &name, Normal, "Pulled", message);
                 if let Some(slot) = self.slot_mut(&name) {
                     slot.puller.ready(user);
+                    let paths = volumes.iter().filter(|path| path.starts_with('/'));
+                    slot.image_volumes = paths.map(|path| absolute(path)).collect();
                 }
             }
             PodEvent::ImageFailed { image, kind, message } => self.image_failed(cx, &image, kind, &message),

@@ -54,12 +54,24 @@ pub(super) fn apply_to_sandbox(view: &Snapshot, pod: &Pod, sandbox: &mut Sandbox
     let all = of_pod(pod);
     for (_, options) in &all {
         sandbox.shm_size = sandbox.shm_size.max(options.get("shmSize").as_i64());
+        if let Some(name) = options.text("hostname") {
+            set_hostname(sandbox, name);
+        }
         let sysctls = options.entries("sysctls");
         sandbox
             .sysctls
             .extend(sysctls.filter_map(|(name, value)| Some((sysctl::dotted(name), value.as_str()?.into()))));
     }
     refusal(view, pod).filter(|_| !all.is_empty()).map_or(Ok(()), Err)
+}
+
+/// Replaces the host name. A former name that adds a domain to it stays the full name, which `hostname -f` prints.
+fn set_hostname(sandbox: &mut SandboxSpec, name: &str) {
+    let former = std::mem::replace(&mut sandbox.hostname, name.to_owned());
+    let domain = former.strip_prefix(&name.to_ascii_lowercase()).filter(|rest| rest.starts_with('.'));
+    if let Some((address, domain)) = sandbox.address.zip(domain) {
+        sandbox.host_aliases.insert(0, (address.to_string(), vec![format!("{name}{domain}"), name.to_owned()]));
+    }
 }
 
 /// Returns whether a container that exited by itself with `code`, after `restarts` restarts, is left exited.

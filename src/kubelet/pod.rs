@@ -421,6 +421,8 @@ impl Worker {
             PodStep::PullImage { .. } => STEP_TIMEOUT * 36,
             _ => STEP_TIMEOUT,
         };
+        // A pull may come before the sandbox.
+        self.has_runtime_state |= matches!(step, PodStep::PullImage { .. });
         if matches!(step, PodStep::CreateSandbox(_)) {
             (self.has_runtime_state, self.sandboxed) = (true, true);
         }

@@ -1,5 +1,6 @@
 //! The kubelet's state for one container: its spec, its latest and previous run, and whatever delays the next start.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, ContainerStateTerminated, ResourceRequirements};
@@ -44,8 +45,12 @@ pub(super) enum ContainerList {
 pub(super) struct ContainerSlot {
     pub container: Container,
     pub options: ContainerOptions,
-    /// Set while a dependency holds back the first start.
+    /// Set while a dependency holds back the first start in a sandbox.
     pub wait: Option<Wait>,
+    /// The attempt that started without a dependency, because that is on a lost node.
+    pub early_attempt: Option<u32>,
+    /// The paths of the image's `VOLUME`s, once it is present.
+    pub image_volumes: BTreeSet<String>,
     pub role: Role,
     pub hash: String,
     /// The latest known run.
@@ -170,6 +175,8 @@ impl ContainerSlot {
             container,
             options: ContainerOptions::default(),
             wait: None,
+            early_attempt: None,
+            image_volumes: BTreeSet::new(),
             role,
             run: None,
             last: None,
@@ -248,7 +255,7 @@ impl ContainerSlot {
 
     /// Returns whether an init container has succeeded in the current sandbox.
     pub fn completed(&self) -> bool {
-        self.run.as_ref().is_some_and(|run| run.in_sandbox) && self.ended().is_some_and(|end| end.state.exit_code == 0)
+        self.has_run_in_sandbox() && self.ended().is_some_and(|end| end.state.exit_code == 0)
     }
 
     /// Returns whether the container has passed its startup probe and finished its `postStart` hook.
@@ -269,6 +276,11 @@ impl ContainerSlot {
         by_itself
             && self.policy(pod) == Policy::Always
             && options::stays_exited(&self.options, end.state.exit_code, *attempt)
+    }
+
+    /// Returns whether the container has run in the pod's current sandbox.
+    pub fn has_run_in_sandbox(&self) -> bool {
+        self.run.as_ref().is_some_and(|run| run.in_sandbox)
     }
 
     /// Returns the attempt number of the next start.
@@ -323,7 +335,10 @@ impl ContainerSlot {
     /// Records the exit of the latest run.
     pub fn end(&mut self, state: ContainerStateTerminated, at: Mono) {
         let restart = self.kill.take().map(|kill| kill.restart).unwrap_or_default();
+        let failed_early = self.early_attempt.filter(|_| state.exit_code != 0);
         if let Some(run) = self.running_mut() {
+            // It may have failed for want of the dependency, so it waits for that as if it had not run.
+            run.in_sandbox &= failed_early != Some(run.attempt);
             run.end = Some(RunEnd { state, at });
             self.restart = restart;
         }

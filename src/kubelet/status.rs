@@ -379,7 +379,9 @@ fn waiting(
     if let Some(wait) = &slot.wait {
         return Some((wait_state(wait.reason, Some(wait.message.clone())), None));
     }
-    slot.run.is_none().then(|| (initial_wait_state(has_init), None))
+    // Dependents must not take the exit before a reboot for the outcome of a run after it.
+    (slot.run.is_none() || slot.options.is_set() && !slot.has_run_in_sandbox())
+        .then(|| (initial_wait_state(has_init), None))
 }
 
 fn initial_wait_state(has_init: bool) -> ContainerState {

@@ -8,7 +8,7 @@ use skein_object::Key;
 use skein_state::store::{Entry, Snapshot};
 
 use super::registry::CaretakerPolicy;
-use super::{Controller, Plan};
+use super::{Controller, Plan, image_volume};
 
 /// Annotation on pods created by a caretaker.
 pub const MADE_BY_CARETAKER: &str = "skein.dev/made-by-caretaker";
@@ -21,11 +21,12 @@ pub fn is_made_by_caretaker(pod: &Entry) -> bool {
 /// Like [`super::reconcile`], but limited to what a caretaker may do.
 pub fn reconcile_as_caretaker(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
     let row = controller.row();
-    match row.caretaker {
+    let plan = match row.caretaker {
         CaretakerPolicy::All => (row.reconcile)(view, key, now),
         CaretakerPolicy::Filtered(allowed) => (row.reconcile)(view, key, now).restrict(|change| allowed(view, change)),
         CaretakerPolicy::Custom(custom_reconcile) => custom_reconcile(view, key, now),
         // The requeue delay still applies.
         CaretakerPolicy::Nothing => Plan { requeue: (row.reconcile)(view, key, now).requeue, ..Plan::default() },
-    }
+    };
+    image_volume::mount_claims(view, plan)
 }

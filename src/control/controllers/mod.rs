@@ -44,6 +44,7 @@ mod edit;
 mod ephemeral_volume;
 mod garbage;
 mod horizontal_pod_autoscaler;
+mod image_volume;
 mod job;
 mod names;
 mod namespace;
@@ -122,7 +123,7 @@ impl Plan {
 /// Reconciles the object at `key` against `view`. Returns an empty plan if the object is gone or does not deserialize
 /// as its kind.
 pub fn reconcile(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
-    (controller.row().reconcile)(view, key, now)
+    image_volume::mount_claims(view, (controller.row().reconcile)(view, key, now))
 }
 
 /// Returns the name of the ServiceAccount in `kube-system` that `controller` acts as, for admission of its changes.

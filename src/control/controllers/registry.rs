@@ -18,9 +18,9 @@ use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::{
     Plan, admission_policy, api_service, claim, cluster_role, cron_job, custom_resources, daemon_set, deployment,
-    disruption, ephemeral_volume, garbage, horizontal_pod_autoscaler, job, namespace, pod_garbage, priority_class,
-    replica_set, replication_controller, resource_quota, service_account, service_account_token, stateful_set,
-    storage_defaults, taint_eviction, volume, volume_snapshot, volumes,
+    disruption, ephemeral_volume, garbage, horizontal_pod_autoscaler, image_volume, job, namespace, pod_garbage,
+    priority_class, replica_set, replication_controller, resource_quota, service_account, service_account_token,
+    stateful_set, storage_defaults, taint_eviction, volume, volume_snapshot, volumes,
 };
 
 /// Identifies a controller. Keys that are due at the same time are processed in the order of these variants.
@@ -72,6 +72,8 @@ pub enum Controller {
     Volume,
     /// Creates the claims for ephemeral volumes. Keys are Pods.
     EphemeralVolume,
+    /// Creates the claims for the volumes that images declare. Keys are Pods.
+    ImageVolume,
     /// Creates the default storage objects. Keys are the built-in StorageClass and the snapshot CRDs.
     StorageDefaults,
     /// Reports why no node can take a snapshot. Keys are VolumeSnapshots.
@@ -438,6 +440,17 @@ pub const ROWS: &[Row] = &[
         watches: &[Watch { kind: None, mapper: ephemeral_volume::pods_needing_claim }],
         reconcile: ephemeral_volume::reconcile,
         refused: Some(ephemeral_volume::refused),
+        // The claims could not be bound without a leader.
+        caretaker: CaretakerPolicy::Nothing,
+    },
+    Row {
+        controller: Controller::ImageVolume,
+        account: "image-volume-controller",
+        keys: Keys::Any(image_volume::is_asking),
+        owns: None,
+        watches: &[Watch { kind: None, mapper: image_volume::asking_pods }],
+        reconcile: image_volume::reconcile,
+        refused: Some(image_volume::refused),
         // The claims could not be bound without a leader.
         caretaker: CaretakerPolicy::Nothing,
     },

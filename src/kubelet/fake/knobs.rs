@@ -103,6 +103,8 @@ pub struct Image {
     pub size: u64,
     /// The default user; `None` for root.
     pub user: Option<String>,
+    /// The paths of its `VOLUME`s.
+    pub volumes: Vec<String>,
     /// The behaviour of the image's containers.
     pub life: Life,
     /// Whether probes of its containers succeed.
@@ -118,6 +120,7 @@ impl Default for Image {
             pull_error: None,
             size: 10_600_000,
             user: None,
+            volumes: Vec::new(),
             life: Life::Run,
             healthy: true,
             healthcheck: None,

@@ -209,6 +209,7 @@ impl FakeRuntime {
             pulled_in: pulls.then_some(self.knobs.pull.1),
             size: found.size,
             user: found.user.clone(),
+            volumes: found.volumes.clone(),
             image,
         }
     }

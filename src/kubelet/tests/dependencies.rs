@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use skein_object::Key;
+use skein_state::store::UNREACHABLE;
 
 use crate::action::PodStep;
 use crate::fake::{Image, Life};
@@ -135,4 +136,53 @@ fn a_container_waits_for_another_of_its_pod() {
         assert_eq!(harness.starts(), starts);
         assert_eq!(waiting(&harness)["reason"] == "DependencyFailed", code != 0);
     }
+}
+
+/// Returns a node whose pod `web` is never restarted and waits for the Deployment `db`, and the ReplicaSet of that.
+fn waiting_for_db(condition: &str) -> (Harness, Value) {
+    let mut harness = Harness::new();
+    let db = object("Deployment", "db", None, json!({"spec": {"template": template("db:1")}}));
+    let set = replica_set("set", &db, "db:1");
+    harness.apply(db);
+    harness.apply(set.clone());
+    let wait = json!([{"kind": "Deployment", "name": "db", "condition": condition}]);
+    harness.pod_with_options("web", web(), &json!({"web": {"waitFor": wait, "restart": "no"}}));
+    (harness, set)
+}
+
+fn starts_after(harness: &mut Harness, object: Value) -> usize {
+    harness.apply(object);
+    harness.secs(30);
+    harness.starts().len()
+}
+
+#[test]
+fn a_reboot_waits_again_except_for_a_stopped_dependency() {
+    for condition in ["started", "ready"] {
+        let (mut harness, set) = waiting_for_db(condition);
+        assert_eq!(starts_after(&mut harness, pod("a", &set, true)), 1);
+        harness.reboot();
+        let mut booting = pod("a", &set, false);
+        booting["status"]["containerStatuses"][0]["state"] = json!({"waiting": {"reason": "ContainerCreating"}});
+        assert_eq!(starts_after(&mut harness, booting), 1, "{condition}");
+        harness.restart_agent(Duration::from_secs(1));
+        assert_eq!(starts_after(&mut harness, pod("a", &set, true)), 2);
+        harness.reboot();
+        assert_eq!(starts_after(&mut harness, object("Deployment", "db", None, json!({"spec": {"replicas": 0}}))), 3);
+    }
+}
+
+#[test]
+fn a_dependency_that_needs_a_lost_node_is_skipped_until_the_container_fails() {
+    let (mut harness, set) = waiting_for_db("ready");
+    let taint = json!({"key": UNREACHABLE, "effect": "NoExecute", "timeAdded": harness.now().wall.to_string()});
+    harness.apply(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n2"}, "spec": {"taints": [taint]}}));
+    assert_eq!(starts_after(&mut harness, pod("a", &set, false)), 0, "the dependency may fail over too");
+    let status = json!({"conditions": [{"type": "PodScheduled", "status": "False"}]});
+    let replacement = object("Pod", "b", Some(&set), json!({"spec": {"containers": []}, "status": status}));
+    assert_eq!((starts_after(&mut harness, replacement), harness.count("web", "DependencyLost")), (1, 1));
+    harness.fake.kill(harness.now(), &harness.id("web"));
+    harness.secs(30);
+    assert_eq!(waiting(&harness)["message"], "waiting for Deployment db to be ready, but it needs the lost node n2");
+    assert_eq!(starts_after(&mut harness, pod("a", &set, true)), 2);
 }

@@ -251,6 +251,14 @@ impl Harness {
         self.handle(Input::Changed);
     }
 
+    /// Restarts the agent and the runtime, which stops all containers.
+    pub fn reboot(&mut self) {
+        self.kill_agent();
+        self.fake.stop_daemon(self.now(), false);
+        self.fake.start_daemon(self.now());
+        self.restart_agent(Duration::from_secs(1));
+    }
+
     /// Kills the agent.
     pub fn kill_agent(&mut self) {
         if !self.dead {

@@ -36,10 +36,7 @@ fn a_container_stays_exited_in_a_running_pod() {
 fn a_reboot_starts_an_exited_container_again() {
     let mut harness = run(exiting(0), web(), &json!({"restart": "no"}));
     harness.secs(10);
-    harness.kill_agent();
-    harness.fake.stop_daemon(harness.now(), false);
-    harness.fake.start_daemon(harness.now());
-    harness.restart_agent(Duration::from_secs(1));
+    harness.reboot();
     harness.secs(100);
     assert_eq!(harness.starts().len(), 2);
 }
@@ -125,4 +122,17 @@ fn the_node_enforces_pod_security_on_options() {
     harness.secs(20);
     let PodStep::CreateSandbox(sandbox) = harness.steps()[0] else { panic!("no sandbox") };
     assert_eq!((&sandbox.sysctls[..], sandbox.shm_size), (&[("net.ipv4.ip_forward".into(), "1".into())][..], Some(9)));
+}
+
+#[test]
+fn an_images_volumes_last_as_long_as_a_pod_that_can_have_no_claims() {
+    let image = Image { volumes: vec!["/data/".into(), "/run".into()], ..Image::default() };
+    let kept = json!({"imageVolumes": {"claim": "web"}, "tmpfs": {"/run": ""}});
+    for (options, paths) in [(json!({}), vec![]), (kept, vec!["/data"])] {
+        let mut harness = run(image.clone(), web(), &options);
+        harness.secs(5);
+        let Some(PodStep::StartContainer(spec)) = harness.steps().pop() else { panic!("no start") };
+        assert_eq!(spec.mounts.iter().map(|mount| &mount.path).collect::<Vec<_>>(), paths);
+        assert_eq!(harness.count("web", "ImageVolumeNotKept"), paths.len());
+    }
 }

@@ -7,6 +7,7 @@ mod daemon_sets;
 mod deployments;
 mod disruption;
 mod garbage;
+mod image_volumes;
 mod jobs;
 mod lost_nodes;
 mod namespaces;

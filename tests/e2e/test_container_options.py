@@ -8,6 +8,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually  # noqa: E402
+from compose_lab import Project  # noqa: E402
 from testnet import RUN, boot, container_of, docker, get, is_ready, kubectl, kubectl_said, pods, restarts, testnet  # noqa: E402
 
 ANNOTATION = "skein.dev/containers"
@@ -26,6 +27,7 @@ def setUpModule():
     docker("run", "--name=base", "--network=none", "--entrypoint=/bin/sh", "--health-cmd=test -e /dev/shm/up",
            "--health-interval=200ms", "--health-retries=1", "web:1", "-ec", PREPARE)
     docker("commit", "base", IMAGE)
+    docker("commit", "-c", "VOLUME /data", "-c", 'ENTRYPOINT ["/absent"]', "-c", 'CMD ["sleep", "1000"]', "base", "volume:1")
     docker("rm", "base")
 
 
@@ -108,6 +110,37 @@ class Options(unittest.TestCase):
         apply(second)
         self.assertEqual(inside("second", "cat /data/sub/file"), "own")
         self.assertEqual(docker("ps", "-aq", "--filter=name=skein_seed").strip() + docker("volume", "ls", "-q").strip(), "")
+
+    def test_a_compose_service_keeps_the_volume_that_only_its_image_declares(self):
+        project = Project("kept", """
+            services:
+              db:
+                image: volume:1
+                entrypoint: []
+                hostname: My_DB
+                user: app
+                init: true
+                depends_on: {job: {condition: service_completed_successfully}}
+              job: {image: "volume:1", entrypoint: [cat, /data/link]}
+              plain: {image: "web:1"}
+        """)
+
+        def read():
+            return project.run("exec", "-T", "db", "cat", "/data/link", "/proc/sys/kernel/hostname").stdout.split()
+
+        project("up", "-d")
+        self.assertEqual(read(), ["image", "My_DB"])
+        project("exec", "-T", "db", "sh", "-c", "echo own >/data/link")
+        docker("kill", *docker("ps", "-q", "--filter=name=k8s_.*_db-.*_kept_").split())
+        eventually("the data after a reboot", lambda: read() == ["own", "My_DB"])
+        project("restart", "db")
+        self.assertEqual(read(), ["own", "My_DB"])
+        project.edit("hostname: My_DB", "hostname: listed\n    volumes: [/data]")
+        project("up", "-d")
+        self.assertEqual(read(), ["own", "listed"])
+        self.assertEqual(len(kubectl("get", "pvc", "-n", "kept", "-o", "name").split()), 2)
+        project("down", "-v")
+        self.assertEqual(kubectl("get", "pvc", "-n", "kept", "-o", "name").split(), [])
 
     def test_an_exited_container_stays_exited_until_its_sandbox_is_new(self):
         apply(pod("once", {"restart": "no"}, "exit 3"))

@@ -1,5 +1,6 @@
 //! Builds the pod of a service and of those that share its network.
 
+mod image_volumes;
 pub mod lifecycle;
 pub mod process;
 mod resources;
@@ -29,14 +30,15 @@ pub fn build<'a>(
     let mut pod = empty(cx, owner, kinds[owner]);
     let (mut volumes, mut all_options, mut image_ids) = (Volumes::default(), json!({}), Value::Null);
     for service in pod.members.clone() {
-        let mut options = json!({});
+        let mut options = json!({ "imageVolumes": image_volumes::option(cx, service, &pod, kinds[owner]) });
         let mut container = process::container(cx, service, &mut options)?;
-        security::apply(cx, service, &mut container, &mut options);
+        security::apply(cx, service, &mut container, &mut options)?;
         security::namespaces(cx, service, &mut pod.spec, &mut options);
         resources::apply(service.spec, &mut container, &mut options);
+        resources::keep_ranking(cx, &mut options);
         lifecycle::apply(cx, service, kinds, &mut options)?;
         volumes.mount_all(cx, storage, service, &mut container, &mut options);
-        pre_start(cx, service, (&container, &options), &mut pod, &mut all_options);
+        pre_start(cx, service, (&container, &mut options), &mut pod, &mut all_options);
         check_replicas(cx, service, &pod);
         push(&mut pod.spec["containers"], container);
         all_options[&service.label] = options;
@@ -81,7 +83,7 @@ fn check_replicas(cx: &mut Context<'_>, service: &Service<'_>, pod: &Pod<'_>) {
 fn pre_start(
     cx: &mut Context<'_>,
     service: &Service<'_>,
-    (container, options): (&Value, &Value),
+    (container, options): (&Value, &mut Value),
     pod: &mut Pod<'_>,
     all_options: &mut Value,
 ) {
@@ -93,6 +95,7 @@ fn pre_start(
         for entry in items(&options["waitFor"]).iter().filter(|entry| is_set(&entry["kind"])) {
             push(&mut init_options["waitFor"], entry.clone());
         }
+        push(&mut options["imageVolumes"]["shareWith"], name.as_str().into());
         init["name"] = name.as_str().into();
         hook_process(cx, service, hook, &mut init, &mut init_options);
         if pod.replicas != Some(1) && !is_set(&hook["per_replica"]) {

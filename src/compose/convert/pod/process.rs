@@ -25,7 +25,10 @@ pub fn container(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Valu
     {
         return Err(error(cx, service, "image", &format!("{image:?} is not the name of an image")));
     }
-    command(cx, service, &mut container);
+    command(service, &mut container, options);
+    if let Some(name) = exact_hostname(spec).filter(|_| cx.owner(service).name == service.name) {
+        options["hostname"] = name.into();
+    }
     environment(cx, service, &spec["environment"], &mut container);
     for (key, field) in [("working_dir", "workingDir"), ("stdin_open", "stdin"), ("tty", "tty")] {
         if is_set(&spec[key]) {
@@ -48,6 +51,13 @@ pub fn image(cx: &Context<'_>, service: &Service<'_>) -> String {
     given.unwrap_or_else(|| image_name(&cx.project.name, service.name, service.spec))
 }
 
+/// Returns a service's `hostname` if its container can have exactly that name.
+pub fn exact_hostname(spec: &Value) -> Option<&str> {
+    spec["hostname"]
+        .as_str()
+        .filter(|name| (1..=64).contains(&name.len()) && name.bytes().all(|c| c.is_ascii_graphic()))
+}
+
 fn pull_policy(cx: &mut Context<'_>, service: &Service<'_>) -> &'static str {
     // A built image is in no registry, and other nodes have to fetch it from their peers.
     if !service.spec["build"].is_null() || cx.target.images.contains_key(service.name) {
@@ -66,12 +76,11 @@ fn pull_policy(cx: &mut Context<'_>, service: &Service<'_>) -> &'static str {
 }
 
 /// As in Docker, a container's `command` replaces the image's ENTRYPOINT and drops its CMD.
-fn command(cx: &mut Context<'_>, service: &Service<'_>, container: &mut Value) {
+fn command(service: &Service<'_>, container: &mut Value, options: &mut Value) {
     let (entrypoint, command) = (&service.spec["entrypoint"], items(&service.spec["command"]));
     let is_cleared = entrypoint.as_array().is_some_and(|words| words.is_empty() || words[..] == [""]);
     if is_cleared && command.is_empty() {
-        let message = "an empty entrypoint without a command is ignored; set command to the image's CMD";
-        warn(cx, service, "entrypoint", message);
+        options["noEntrypoint"] = true.into();
     }
     let (program, arguments) = if is_cleared { (command, &[][..]) } else { (items(entrypoint), command) };
     for (field, words) in [("command", program), ("args", arguments)] {

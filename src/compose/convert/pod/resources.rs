@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use crate::convert::context::Context;
 use crate::convert::settings::quantity;
 use crate::convert::value::{entries, integer, number};
 
@@ -22,7 +23,6 @@ pub fn apply(spec: &Value, container: &mut Value, options: &mut Value) {
         (&spec["blkio_config"]["weight"], "blkioWeight"),
         (&spec["cpu_shares"], "cpuShares"),
         (&spec["mem_reservation"], "memoryReservation"),
-        (&reserved["memory"], "memoryReservation"),
         (&spec["mem_swappiness"], "memorySwappiness"),
         (&spec["memswap_limit"], "memorySwap"),
         (&spec["oom_score_adj"], "oomScoreAdj"),
@@ -36,6 +36,17 @@ pub fn apply(spec: &Value, container: &mut Value, options: &mut Value) {
     for (name, limit) in entries(&spec["ulimits"]) {
         let bound = |key: &str| integer(limit).or(integer(&limit[key])).unwrap_or_default();
         options["ulimits"][name] = json!({ "soft": bound("soft"), "hard": bound("hard") });
+    }
+}
+
+/// Gives a container Docker's default for each relative weight that another service sets. Against the defaults of a
+/// pod, a service with `cpu_shares: 512` would get more than the others instead of less.
+pub fn keep_ranking(cx: &Context<'_>, options: &mut Value) {
+    for (key, option, default) in [("cpu_shares", "cpuShares", 1024), ("oom_score_adj", "oomScoreAdj", 0)] {
+        let mut all = cx.services.iter().map(|service| service.spec).chain(cx.project.disabled.values());
+        if options.get(option).is_none() && all.any(|spec| positive(&spec[key]).is_some()) {
+            options[option] = default.into();
+        }
     }
 }
 

@@ -3,9 +3,13 @@
 use serde_json::{Value, json};
 
 use crate::convert::context::{Context, Service};
-use crate::convert::report::warn;
+use crate::convert::report::{error, warn};
 use crate::convert::services::referenced;
 use crate::convert::value::{entries, is_set, items, push, scalar, text};
+use crate::diagnostic::Error;
+
+/// Size limit of a seccomp profile's file. It travels in an annotation, and Docker's own has 14 KiB.
+const MAX_PROFILE_BYTES: usize = 128 << 10;
 
 /// The keys whose values are container options as they are.
 const OPTIONS: [(&str, &str); 8] = [
@@ -20,7 +24,12 @@ const OPTIONS: [(&str, &str); 8] = [
 ];
 
 /// Sets the container's security context, and the container options for what that has no field for.
-pub fn apply(cx: &mut Context<'_>, service: &Service<'_>, container: &mut Value, options: &mut Value) {
+pub fn apply(
+    cx: &mut Context<'_>,
+    service: &Service<'_>,
+    container: &mut Value,
+    options: &mut Value,
+) -> Result<(), Error> {
     let spec = service.spec;
     user(&scalar(&spec["user"]), container, options);
     for (key, field) in [("privileged", "privileged"), ("read_only", "readOnlyRootFilesystem")] {
@@ -35,7 +44,7 @@ pub fn apply(cx: &mut Context<'_>, service: &Service<'_>, container: &mut Value,
         }
     }
     for index in 0..items(&spec["security_opt"]).len() {
-        security_option(cx, service, index, container, options);
+        security_option(cx, service, index, container, options)?;
     }
     for (key, option) in OPTIONS.into_iter().filter(|(key, _)| is_set(&spec[key])) {
         options[option] = without_extensions(&spec[key]);
@@ -45,6 +54,7 @@ pub fn apply(cx: &mut Context<'_>, service: &Service<'_>, container: &mut Value,
     }
     sysctls(cx, service, options);
     gpus(spec, options);
+    Ok(())
 }
 
 fn without_extensions(value: &Value) -> Value {
@@ -77,33 +87,45 @@ fn security_option(
     index: usize,
     container: &mut Value,
     options: &mut Value,
-) {
+) -> Result<(), Error> {
     let option = text(&service.spec["security_opt"][index]);
     let (key, value) = option.split_once(['=', ':']).unwrap_or((option, "true"));
     let mut set = |field: &str, value: Value| container["securityContext"][field] = value;
+    let is_on = ["1", "t", "T", "true", "True", "TRUE"].contains(&value);
+    let is_off = ["0", "f", "F", "false", "False", "FALSE"].contains(&value);
+    let at = format!("security_opt.{index}");
     match (key, value) {
         // Kubernetes refuses this combination of fields.
-        ("no-new-privileges", "true" | "1") if is_set(&service.spec["privileged"]) => {
-            warn(cx, service, "security_opt", "no-new-privileges is ignored for a privileged container");
+        ("no-new-privileges", _) if is_on && is_set(&service.spec["privileged"]) => {
+            push(&mut options["securityOpt"], key.into());
         }
-        ("no-new-privileges", "true" | "1") => set("allowPrivilegeEscalation", false.into()),
-        ("no-new-privileges", "false" | "0") => {}
+        ("no-new-privileges", _) if is_on => set("allowPrivilegeEscalation", false.into()),
+        ("writable-cgroups", _) if is_on => push(&mut options["securityOpt"], "writable-cgroups=true".into()),
+        ("no-new-privileges" | "writable-cgroups", _) if is_off => {}
+        ("disable", "true") => push(&mut options["securityOpt"], "label=disable".into()),
         ("seccomp", "unconfined") => set("seccompProfile", json!({ "type": "Unconfined" })),
         ("seccomp", "builtin") => set("seccompProfile", json!({ "type": "RuntimeDefault" })),
+        ("seccomp", file) => {
+            let failed = |why| error(cx, service, &at, &format!("failed to read the seccomp profile {file:?}: {why}"));
+            options["seccomp"] = seccomp_profile(cx, file).map_err(failed)?;
+            // Kubernetes ignores the option, and would apply no profile at all.
+            set("seccompProfile", json!({ "type": "RuntimeDefault" }));
+        }
         ("apparmor", "unconfined") => set("appArmorProfile", json!({ "type": "Unconfined" })),
         ("apparmor", "docker-default") => set("appArmorProfile", json!({ "type": "RuntimeDefault" })),
         ("apparmor", name) => set("appArmorProfile", json!({ "type": "Localhost", "localhostProfile": name })),
         ("label", _) | ("systempaths", "unconfined") => {
             push(&mut options["securityOpt"], format!("{key}={value}").into());
         }
-        _ => {
-            if key == "seccomp" {
-                set("seccompProfile", json!({ "type": "RuntimeDefault" }));
-            }
-            let message = format!("security_opt {option:?} is ignored: Docker's default applies");
-            warn(cx, service, &format!("security_opt.{index}"), &message);
-        }
+        _ => warn(cx, service, &at, &format!("security_opt {option:?} is ignored: Docker's default applies")),
     }
+    Ok(())
+}
+
+fn seccomp_profile(cx: &Context<'_>, file: &str) -> Result<Value, String> {
+    let bytes = cx.files.read(&cx.project.dir.join(file), MAX_PROFILE_BYTES).map_err(|why| why.to_string())?;
+    let profile: Value = serde_json::from_slice(&bytes).map_err(|why| why.to_string())?;
+    Some(profile).filter(Value::is_object).ok_or_else(|| "it is no JSON object".into())
 }
 
 fn sysctls(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Value) {

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::fixture::converted;
+use super::fixture::{converted, laptop, try_convert};
 use crate::convert::conversion::Conversion;
 use crate::convert::names::OTHER_LABELS;
 
@@ -12,20 +12,20 @@ fn web(keys: &str) -> Conversion {
 
 #[test]
 fn entrypoint_and_command_follow_docker() {
-    for (keys, command, args, losses) in [
-        ("command: a b", Value::Null, json!(["a", "b"]), 0),
-        ("entrypoint: e", json!(["e"]), Value::Null, 0),
-        ("entrypoint: e, command: [a]", json!(["e"]), json!(["a"]), 0),
-        ("entrypoint: [], command: [a]", json!(["a"]), Value::Null, 0),
-        ("entrypoint: [''], command: [a]", json!(["a"]), Value::Null, 0),
-        ("command: []", Value::Null, Value::Null, 0),
-        ("entrypoint: ''", Value::Null, Value::Null, 1),
+    for (keys, command, args, is_cleared) in [
+        ("command: a b", Value::Null, json!(["a", "b"]), false),
+        ("entrypoint: e", json!(["e"]), Value::Null, false),
+        ("entrypoint: e, command: [a]", json!(["e"]), json!(["a"]), false),
+        ("entrypoint: [], command: [a]", json!(["a"]), Value::Null, false),
+        ("entrypoint: [''], command: [a]", json!(["a"]), Value::Null, false),
+        ("command: []", Value::Null, Value::Null, false),
+        ("entrypoint: ''", Value::Null, Value::Null, true),
     ] {
         let conversion = web(keys);
         let container = conversion.container("web");
         assert_eq!(
-            (&container["command"], &container["args"], conversion.losses().len()),
-            (&command, &args, losses),
+            (&container["command"], &container["args"], conversion.options("web")["noEntrypoint"] == true),
+            (&command, &args, is_cleared),
             "{keys}"
         );
     }
@@ -55,7 +55,7 @@ fn health_check_is_readiness_with_dockers_timing() {
     assert_eq!((&container["readinessProbe"], &container["livenessProbe"]), (&probe, &Value::Null));
     assert_eq!(conversion.options("web")["healthcheckTiming"], json!({ "intervalMs": 1500, "startPeriodMs": 60_000 }));
     assert_eq!(web("healthcheck: {interval: 5s}").options("web")["imageHealthcheck"], json!({ "periodSeconds": 5 }));
-    assert_eq!(web("restart: always, healthcheck: {disable: true}").options("web"), json!({}));
+    assert_eq!(web("restart: always, healthcheck: {disable: true}").options("web")["imageHealthcheck"], Value::Null);
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn standard_fields_come_before_options() {
             .options("web");
     let expected = json!({
         "user": "www:2", "init": true, "ulimits": { "nofile": { "soft": 9, "hard": 9 } }, "tmpfs": { "/run": "uid=3" },
-        "restart": "on-failure:2", "imageHealthcheck": {},
+        "restart": "on-failure:2", "imageHealthcheck": {}, "imageVolumes": options["imageVolumes"],
     });
     assert_eq!(options, expected);
 }
@@ -122,4 +122,21 @@ fn several_hooks_are_quoted_for_a_shell() {
     let conversion = web(r#"pre_stop: [{command: [echo, "it's"]}, {command: [b], working_dir: /w}]"#);
     let command = &conversion.container("web")["lifecycle"]["preStop"]["exec"]["command"];
     assert_eq!(command[2], r"('echo' 'it'\''s') && (cd '/w' && 'b')");
+}
+
+#[test]
+fn security_options_are_read_as_docker_reads_them() {
+    let conversion = web("privileged: true, security_opt: ['no-new-privileges=True', disable, 'label:type:a']");
+    assert_eq!(conversion.options("web")["securityOpt"], json!(["no-new-privileges", "label=disable", "label=type:a"]));
+    let yaml = "services:\n  web: {image: web, security_opt: ['seccomp:./p.json']}";
+    let conversion = try_convert(yaml, &[("p.json", b"{\"syscalls\": []}")], &laptop()).unwrap();
+    assert_eq!(conversion.options("web")["seccomp"], json!({ "syscalls": [] }));
+    let error = try_convert(yaml, &[], &laptop()).unwrap_err().to_string();
+    assert!(error.contains("compose.yaml:2: service \"web\": failed to read the seccomp profile"), "{error}");
+}
+
+#[test]
+fn a_low_cpu_weight_stays_below_that_of_the_other_services() {
+    let conversion = converted("services: {web: {image: web}, batch: {image: web, cpu_shares: 512}}");
+    assert_eq!(["web", "batch"].map(|service| conversion.options(service)["cpuShares"].take()), [1024, 512]);
 }

@@ -1,0 +1,29 @@
+//! The container option that keeps the data in the `VOLUME`s of a service's image, which only its node may know.
+
+use serde_json::{Value, json};
+
+use super::process;
+use crate::convert::context::{Context, Pod, Service};
+use crate::convert::conversion::WorkloadKind;
+use crate::convert::names::digest;
+use crate::convert::settings::{KEY, REPLICATION, quantity};
+use crate::convert::value::{is_set, scalar};
+
+/// Returns the option `imageVolumes` of a service in `pod`.
+pub fn option(cx: &Context<'_>, service: &Service<'_>, pod: &Pod<'_>, kind: WorkloadKind) -> Value {
+    // Such replicas have no number of their own, so two of them would write to one claim.
+    let is_unnumbered = kind == WorkloadKind::Job || is_set(&pod.owner.spec["deploy"]["update_config"]);
+    if is_unnumbered && pod.replicas > Some(1) {
+        return json!({});
+    }
+    let image = process::image(cx, service) + cx.target.image_ids.get(service.name).map_or("", String::as_str);
+    let mut option = json!({ "claim": service.label, "version": digest(image.as_bytes(), 8) });
+    let defaults = &cx.project.model[KEY];
+    for key in REPLICATION.into_iter().filter(|key| !scalar(&defaults[key]).is_empty()) {
+        option["replication"][key] = scalar(&defaults[key]).into();
+    }
+    if let Some(size) = quantity(&defaults["size"]) {
+        option["size"] = size.into();
+    }
+    option
+}

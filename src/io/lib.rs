@@ -17,7 +17,9 @@ mod usage;
 
 pub use call::{Call, Calls, Duplex, Stream, VolumeOp};
 pub use logs::{LogOptions, LogStream, Logs};
-pub use session::{Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Streams, session_pair};
+pub use session::{
+    Frame, MAX_CHUNK_BYTES, Session, SessionChannel, SessionEnd, Sessions, Streams, channel, session_pair,
+};
 pub use usage::{ContainerUsage, Meters, PodFilter, PodHistory, ResourceUsage, Usage, UsagePoint};
 
 /// Access to the logs, sessions and resource usage of containers on any node.

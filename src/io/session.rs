@@ -10,6 +10,22 @@ pub const QUEUE_LEN: usize = 16;
 /// Maximum number of bytes that are read at once for one frame.
 pub const MAX_CHUNK_BYTES: usize = 32 * 1024;
 
+/// The channel numbers of Kubernetes' WebSocket protocols. Each message starts with one.
+pub mod channel {
+    /// Standard input.
+    pub const STDIN: u8 = 0;
+    /// Standard output.
+    pub const STDOUT: u8 = 1;
+    /// Standard error.
+    pub const STDERR: u8 = 2;
+    /// The session's outcome.
+    pub const STATUS: u8 = 3;
+    /// The terminal's size.
+    pub const RESIZE: u8 = 4;
+    /// The end of the channel whose number follows.
+    pub const CLOSE: u8 = 255;
+}
+
 /// Opens sessions with containers on any node.
 pub trait Sessions: Send + Sync {
     /// Opens a session on a node. It lasts until either side drops its [`SessionChannel`].

@@ -6,6 +6,7 @@ use futures_util::stream::{SplitSink, SplitStream};
 use futures_util::{SinkExt as _, StreamExt as _};
 use tokio::sync::mpsc;
 
+use skein_io::channel::{CLOSE, RESIZE, STATUS, STDERR, STDIN, STDOUT};
 use skein_io::{Frame, SessionChannel, SessionEnd};
 
 use crate::websocket::{Encoding, close, receive};
@@ -15,13 +16,6 @@ use super::process::{Process, final_message, resize};
 /// Supported subprotocols. A client that names none gets `channel.k8s.io`. Only v5 lets the client close stdin.
 pub const PROTOCOLS: [&str; 5] =
     ["v5.channel.k8s.io", "v4.channel.k8s.io", "v4.base64.channel.k8s.io", "channel.k8s.io", "base64.channel.k8s.io"];
-
-const STDIN: u8 = 0;
-const STDOUT: u8 = 1;
-const STDERR: u8 = 2;
-const STATUS: u8 = 3;
-const RESIZE: u8 = 4;
-const CLOSE: u8 = 255;
 
 /// Starts the process and relays frames in both directions until either side closes.
 pub async fn serve(socket: WebSocket, protocol: &str, process: Process) {

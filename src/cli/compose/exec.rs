@@ -12,6 +12,8 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use skein_compose::Project;
 use skein_insight::text::{items, printable, string};
+use skein_io::MAX_CHUNK_BYTES;
+use skein_io::channel::{CLOSE, RESIZE, STATUS, STDERR, STDIN, STDOUT};
 
 use crate::cli::client::WebSocket;
 
@@ -21,16 +23,6 @@ use super::objects;
 use super::snapshot::Snapshot;
 
 const PROTOCOL: &str = "v5.channel.k8s.io";
-
-const STDIN: u8 = 0;
-const STDOUT: u8 = 1;
-const STDERR: u8 = 2;
-const STATUS: u8 = 3;
-const RESIZE: u8 = 4;
-const CLOSE: u8 = 255;
-
-/// The size of one read from standard input.
-const CHUNK_BYTES: usize = 32 << 10;
 
 /// The exec API has no user, directory or detached mode, so these scripts provide them. Each gets its parameter as `$0`
 /// and the command as `$@`.
@@ -138,7 +130,7 @@ async fn send_input(
 }
 
 fn read_stdin(frames: &mpsc::Sender<Vec<u8>>) {
-    let mut buffer = vec![STDIN; 1 + CHUNK_BYTES];
+    let mut buffer = vec![STDIN; 1 + MAX_CHUNK_BYTES];
     loop {
         match io::stdin().read(&mut buffer[1..]) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}

@@ -22,7 +22,7 @@ use skein_auth::trust::{Issuer, JoinRequest, Role};
 use skein_certificates::{CertIssuer, publish_api_names};
 use skein_control::controllers::Unsigned;
 use skein_handle::{self as handle, Handle};
-use skein_images::Images;
+use skein_images::{Blobs, Images};
 use skein_io::{Call, Calls, Containers};
 use skein_kubelet::action::Observation;
 use skein_net::datapath::DataPathClient;
@@ -55,7 +55,7 @@ use super::peer::address_book::{self, AddressBook};
 use super::peer::api_relay;
 use super::peer::call_server::{CallServer, LocalServices};
 use super::peer::cluster_containers::ClusterContainers;
-use super::peer::images::ImagePeers;
+use super::peer::images::{ImagePeers, RegistryClient};
 use super::pki::admin_kubeconfig::KubeconfigWriter;
 use super::pki::cluster_ca::{self, CaProvider};
 use super::pki::node_certs::{NodeCertManager, extra_names, name_changes};
@@ -307,7 +307,8 @@ impl StartupContext<'_> {
     fn start_images(&self, handle: &Handle, calls: Arc<dyn Calls>) -> Arc<Images> {
         let node = self.config.node_name.clone();
         let peers = Arc::new(ImagePeers { node: node.clone(), handle: handle.clone() });
-        let images = Arc::new(Images::new(node, self.dir.path().join("image-cache"), peers, calls));
+        let cache = Blobs::new(self.dir.path().join("image-cache")).with_threshold(self.config.kubelet.min_free_disk);
+        let images = Arc::new(Images::new(node, cache, peers, calls, Arc::new(RegistryClient::default())));
         self.until_shutdown(Arc::clone(&images).run());
         images
     }

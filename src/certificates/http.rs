@@ -21,14 +21,19 @@ const MAX_RESPONSE_BYTES: usize = 256 * 1024;
 pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A client that trusts the host's CAs, which it loads on its first HTTPS request.
-#[derive(Clone)]
-pub(super) struct Http(Arc<OnceLock<TlsConnector>>);
+#[derive(Clone, Default)]
+pub struct Http(Arc<OnceLock<TlsConnector>>);
 
 impl Http {
+    /// Creates a client.
     pub fn new() -> Self {
         Self(Arc::default())
     }
 
+    /// Sends a request.
+    ///
+    /// # Errors
+    /// Fails unless a whole response arrives within `limit`.
     pub async fn send(&self, request: Request<Bytes>, limit: Duration) -> Result<Response<Bytes>, Error> {
         let response = tokio::time::timeout(limit, Box::pin(self.exchange(request))).await;
         response.unwrap_or_else(|_| Err(format!("no answer within {} s", limit.as_secs()).into()))

@@ -10,7 +10,7 @@ mod api_names;
 mod ari;
 mod client;
 mod dns;
-mod http;
+pub mod http;
 mod issuer;
 mod jobs;
 mod pool;

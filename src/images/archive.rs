@@ -84,6 +84,8 @@ fn store(entry: &mut BufReader<impl Read>, blobs: &Blobs) -> Result<Unpacked, Er
     let mut unpacked = Unpacked { path, blob: Blob { digest: Digest::of(&[]), size: 0 }, may_be_config: false };
     let (mut hash, mut buffer) = (Context::new(&SHA256), vec![0; CHUNK_BYTES]);
     while let count @ 1.. = content.read(&mut buffer).map_err(unreadable)? {
+        // The containerd store knows only the compressed size beforehand.
+        blobs.check_room(count as u64)?;
         hash.update(&buffer[..count]);
         file.write_all(&buffer[..count]).map_err(|error| blobs.failed(error))?;
         unpacked.blob.size += count as u64;

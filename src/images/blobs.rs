@@ -15,6 +15,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::error::Error;
 use crate::image::{Blob, Digest};
+use crate::space::Reserve;
 
 /// Maximum size of the pieces in which blobs are read and sent.
 pub(crate) const CHUNK_BYTES: usize = 256 << 10;
@@ -27,6 +28,7 @@ pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;
 pub struct Blobs {
     dir: PathBuf,
     writers: Arc<Locks>,
+    pub(crate) reserve: Reserve,
 }
 
 /// Writes one blob. Dropping it keeps the bytes so far, and the next writer continues there.
@@ -51,7 +53,18 @@ pub(crate) struct Locks(Mutex<Vec<(String, Weak<tokio::sync::Mutex<()>>)>>);
 impl Blobs {
     /// Uses `dir`, which the first write creates for its owner alone.
     pub fn new(dir: impl Into<PathBuf>) -> Self {
-        Self { dir: dir.into(), writers: Arc::default() }
+        Self { dir: dir.into(), writers: Arc::default(), reserve: Reserve { threshold: Some(0), is_ahead: false } }
+    }
+
+    /// Keeps writes clear of the kubelet's eviction threshold, which is in bytes or `None` for the default.
+    pub fn with_threshold(mut self, threshold: Option<u64>) -> Self {
+        self.reserve.threshold = threshold;
+        self
+    }
+
+    /// Returns the same directory, with the larger reserve if it is written ahead of a pod's need.
+    pub(crate) fn ahead(&self, is_ahead: bool) -> Self {
+        Self { reserve: Reserve { is_ahead, ..self.reserve }, ..self.clone() }
     }
 
     /// Returns the directory.
@@ -108,10 +121,9 @@ impl Blobs {
         sync(&self.path(digest)).and_then(|()| sync(&self.dir)).map_err(|error| self.failed(error))
     }
 
-    /// Returns the free space on the directory's disk; `u64::MAX` if it is unknown.
-    pub fn free_bytes(&self) -> u64 {
-        let bytes = self.disk().map(|disk| u128::from(disk.blocks_available()) * u128::from(disk.fragment_size()));
-        bytes.and_then(|bytes| bytes.try_into().ok()).unwrap_or(u64::MAX)
+    /// Returns the free space beyond the reserve; `u64::MAX` if it is unknown.
+    pub fn spare_bytes(&self) -> u64 {
+        self.reserve.spare_bytes(&self.dir)
     }
 
     /// Opens a blob for writing, after the bytes that an earlier writer has left. Waits for another writer to end.
@@ -138,18 +150,9 @@ impl Blobs {
         Ok(Writer { blobs: self.clone(), blob, offset, open: Some(open) })
     }
 
-    /// Returns whether less than 15 % of the disk is free, where the kubelet starts to remove images.
-    pub(crate) fn is_disk_tight(&self) -> bool {
-        self.disk().is_some_and(|disk| u128::from(disk.blocks_available()) * 100 < u128::from(disk.blocks()) * 15)
-    }
-
     /// Fails unless `bytes` fit on the disk.
     pub(crate) fn check_room(&self, bytes: u64) -> Result<(), Error> {
-        if bytes > self.free_bytes() { Err(self.failed(io::ErrorKind::StorageFull.into())) } else { Ok(()) }
-    }
-
-    fn disk(&self) -> Option<nix::sys::statvfs::Statvfs> {
-        self.dir.ancestors().find_map(|dir| nix::sys::statvfs::statvfs(dir).ok())
+        if bytes > self.spare_bytes() { Err(self.failed(io::ErrorKind::StorageFull.into())) } else { Ok(()) }
     }
 
     pub(crate) fn create_dir(&self) -> io::Result<()> {
@@ -183,6 +186,7 @@ impl Writer {
     pub async fn write(&mut self, bytes: Bytes) -> Result<(), Error> {
         let end = self.offset + bytes.len() as u64;
         let Some(mut open) = self.open.take().filter(|_| end <= self.blob.size) else { return Err(self.mismatch()) };
+        self.blobs.check_room(bytes.len() as u64).inspect_err(|_| self.remove_partial())?;
         let written = blocking(move || {
             open.hash.update(&bytes);
             open.file.write_all(&bytes).map(|()| open)
@@ -240,7 +244,7 @@ fn digest_of(file: &fs::DirEntry) -> Option<Digest> {
     format!("sha256:{}", file.file_name().to_str()?).parse().ok()
 }
 
-fn read_file(path: &Path, offset: u64) -> ByteStream {
+pub(crate) fn read_file(path: &Path, offset: u64) -> ByteStream {
     // Opened at once, so that a sweep cannot take the file away from its reader.
     let file = match File::open(path) {
         Ok(file) => file,

@@ -1,7 +1,7 @@
 //! Tracks a node's pulls, so that nodes that want an image at the same time agree on one that asks the registry.
 //!
-//! A node announces its pull before it asks the others, so of any two at least one sees the other. The one with the
-//! smaller name goes first, unless the other has started already.
+//! A node announces its pull before it asks the others, so of any two at least one sees the other. A trusted node
+//! goes first, and then the one with the smaller name, unless the other has started already.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -40,15 +40,6 @@ impl Claims {
         let entry = entries.iter_mut().find(|entry| entry.reference == reference)?;
         entry.is_overtaken |= goes_first && entry.stage == Stage::Asking;
         Some(entry.stage)
-    }
-
-    /// Returns whether an image may be arriving under this name. Its privacy is recorded only afterwards.
-    pub fn is_arriving(&self, reference: &str) -> bool {
-        let repository = reference.split_once('@').map(|(repository, _)| format!("{repository}:"));
-        let names = |name: &str| name == reference || repository.as_ref().is_some_and(|start| name.starts_with(start));
-        self.lock()
-            .iter()
-            .any(|entry| matches!(entry.stage, Stage::Importing | Stage::Pulling) && names(&entry.reference))
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Entry>> {

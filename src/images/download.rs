@@ -32,7 +32,7 @@ pub type Tee<'a> = Option<&'a mpsc::Sender<Bytes>>;
 /// The transfer of one image.
 pub struct Download<'a> {
     images: &'a Images,
-    query: &'a Query,
+    pub query: &'a Query,
     pub image: &'a Image,
     /// The members that have not failed.
     answers: Vec<Answer>,
@@ -82,7 +82,7 @@ impl Images {
             && let Some(base) = store.base(&query.layers).await
             && query.layers.iter().take(base.layers).any(lacks)
         {
-            let _ = self.export_id(&base.id).await;
+            let _ = self.export(&base.id, base.size, false).await;
         }
         let mut answers = if query.layers.iter().any(lacks) { self.survey(&query).await } else { Vec::new() };
         answers.retain(|answer| answer.member.is_trusted);
@@ -101,7 +101,7 @@ impl Images {
             && let Ok(Some(held)) = store.find(&download.query.reference).await
             && download.image.has_layers(&held.layers)
         {
-            let _ = self.describe(&held, &|_| false).await;
+            let _ = self.describe(&held, false, &|_| false).await;
         }
         let Some(source) = self.locate(&blob.digest) else { return download.receive(blob, into, None).await };
         let mut writer = into.writer(*blob).await?;
@@ -125,7 +125,7 @@ impl<'a> Download<'a> {
     pub async fn receive(&mut self, blob: &Blob, into: &Blobs, tee: Tee<'_>) -> Result<(), Error> {
         let mut writer = into.writer(*blob).await?;
         // Another image's transfer may have brought it meanwhile.
-        if into.size(&blob.digest).is_some() {
+        if into.size(&blob.digest) == Some(blob.size) {
             writer.remove_partial();
             return copy(into.read(&blob.digest, 0), tee).await.map_err(|error| into.failed(error));
         }
@@ -156,7 +156,7 @@ impl<'a> Download<'a> {
         writer: &mut Writer,
         tee: Tee<'_>,
     ) -> Result<io::Result<()>, Error> {
-        let deadline = export_deadline(self.image.blobs().fold(0, |sum: u64, blob| sum.saturating_add(blob.size)));
+        let deadline = export_deadline(self.image.size());
         let mut stream = match self.images.request(member, self.query, Op::Read(blob.digest, writer.offset())).await {
             Ok(stream) => stream,
             Err(error) => return Ok(Err(error)),

@@ -26,6 +26,9 @@ pub enum Error {
     /// No member delivered the image. The message names those that were tried.
     #[error("{0}")]
     Members(String),
+    /// The registry has answered, and not in favour of the image that workers have.
+    #[error("only workers have the image, and its registry does not confirm it")]
+    Unconfirmed,
 }
 
 impl Error {
@@ -49,7 +52,7 @@ fn is_full(error: &io::Error) -> bool {
 
 fn describe_disk(dir: &Path, error: &io::Error) -> String {
     if is_full(error) {
-        format!("the disk of {} is too full for the image: no space left on device", dir.display())
+        format!("the disk of {} is too full for the image", dir.display())
     } else {
         format!("failed to keep image layers in {}: {error}", dir.display())
     }

@@ -4,7 +4,6 @@
 use std::fmt;
 use std::str::FromStr;
 
-use oci_spec::image::RootFs;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
@@ -126,14 +125,17 @@ impl Image {
             variant: Option<String>,
             rootfs: RootFs,
         }
+        #[derive(Deserialize)]
+        struct RootFs {
+            diff_ids: Vec<Digest>,
+        }
         let Config { os, architecture, variant, rootfs } = serde_json::from_slice(config)
             .map_err(|error| Error::Invalid(format!("invalid image configuration: {error}")))?;
-        if rootfs.diff_ids().len() > MAX_LAYERS {
+        if rootfs.diff_ids.len() > MAX_LAYERS {
             return Err(Error::Invalid(format!("the image has more than {MAX_LAYERS} layers")));
         }
         let mut layers = Vec::new();
-        for digest in rootfs.diff_ids() {
-            let digest = digest.parse()?;
+        for digest in rootfs.diff_ids {
             let size = size_of(&digest).ok_or_else(|| Error::Invalid(format!("the layer {digest} is missing")))?;
             layers.push(Blob { digest, size });
         }
@@ -145,6 +147,11 @@ impl Image {
     /// Lists the configuration and then the layers.
     pub fn blobs(&self) -> impl Iterator<Item = &Blob> {
         std::iter::once(&self.config).chain(&self.layers)
+    }
+
+    /// Returns the size of all blobs in bytes.
+    pub fn size(&self) -> u64 {
+        self.blobs().fold(0, |sum, blob| blob.size.saturating_add(sum))
     }
 
     /// Returns whether the image consists of exactly these layers.
@@ -163,4 +170,9 @@ pub fn canonical(reference: &str) -> String {
     // A colon after the last slash begins a tag; one before it, a port.
     let (name, tag) = named.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).unwrap_or((named, "latest"));
     digest.map_or_else(|| format!("{name}:{tag}"), |digest| format!("{name}@{digest}"))
+}
+
+/// Returns whether Docker takes a reference for an image's ID, or the start of one, and not for a name.
+pub(crate) fn is_id(reference: &str) -> bool {
+    canonical(reference).strip_prefix("sha256:").is_some_and(|rest| !rest.contains('/'))
 }

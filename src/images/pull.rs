@@ -1,7 +1,8 @@
 //! Decides which image a name stands for, and whether it comes from members or from its registry.
 //!
 //! The catalog of pushed images comes first. Then comes the Docker of a trusted member, where the policy `Always` takes
-//! only the image that the registry names. A worker's answer never decides; it only shows where bytes can be had.
+//! only the image that the registry names. A worker's answer never decides: its image is taken only if the registry's
+//! manifest names it.
 
 use std::time::{Duration, Instant};
 
@@ -11,14 +12,19 @@ use futures_util::future::{BoxFuture, Shared};
 use crate::claims::Claim;
 use crate::download::{Download, export_deadline};
 use crate::error::Error;
-use crate::image::{Digest, Image, canonical};
+use crate::image::{Digest, Image, MAX_CONFIG_BYTES, canonical};
+use crate::registry::Listing;
 use crate::service::Images;
 use crate::survey::Answer;
-use crate::traits::{Access, Held};
+use crate::traits::{Access, Held, Member};
 use crate::wire::{self, Op, Query, Reply, Stage};
 
 /// Maximum wait for another member's pull from the registry.
 const MAX_WAIT: Duration = Duration::from_secs(600);
+/// Maximum wait of a worker for another worker's pull, which may be a lie. Trusted nodes never wait for one.
+const MAX_WORKER_WAIT: Duration = Duration::from_secs(180);
+/// Maximum ratio of the size that a worker claims for an image to its compressed size.
+const MAX_EXPANSION: u64 = 20;
 /// Shortest and longest interval between questions while another member pulls.
 const POLL_INTERVAL: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
 /// Maximum number of members that are awaited in turn, so that a registry's failure is not awaited once for each node.
@@ -34,12 +40,26 @@ pub struct Want<'a> {
     pub namespace: &'a str,
     /// The image that the pod would use without a pull.
     pub present: Option<&'a Held>,
-    /// For the policy `Always`, the digest that the registry has for the tag. It is awaited only if that is of use.
-    pub registry_digest: Option<BoxFuture<'a, Option<String>>>,
+    /// The rule that picks the image.
+    pub policy: Policy,
+    /// The registry's answer about the name. It is awaited only if that is of use.
+    pub listing: BoxFuture<'a, Option<Listing>>,
 }
 
-/// The outcome of asking the members. Keep it until the image's privacy is recorded: the image is not offered to
-/// others before, and they wait for this node's pull from the registry.
+/// The rule that picks the image for a name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
+    /// The newest one of the trusted members, or else the registry's.
+    IfNotPresent,
+    /// The registry's.
+    Always,
+    /// The newest one of this node and the trusted members, because the registry cannot be reached.
+    Offline,
+    /// As `IfNotPresent`, before a pod needs it. No pull from the registry follows.
+    Ahead,
+}
+
+/// The outcome of asking the members. Keep it during the pull from the registry, for which they wait.
 pub struct Pull {
     /// The next step; after an error it is the registry, unless the image `is_pushed`.
     pub result: Result<Found, Error>,
@@ -78,12 +98,17 @@ pub struct Imported {
     pub bytes: u64,
 }
 
+/// Members' answers, each with its image.
+type Offers<'a> = Vec<(&'a Answer, &'a Held)>;
+
 /// The state of one pull.
 struct Puller<'a> {
     images: &'a Images,
     local_name: &'a str,
     present: Option<&'a Held>,
-    registry_digest: Option<Shared<BoxFuture<'a, Option<String>>>>,
+    policy: Policy,
+    listing: Shared<BoxFuture<'a, Option<Listing>>>,
+    has_tried_workers: bool,
     query: Query,
     pull: Pull,
 }
@@ -93,16 +118,26 @@ impl Images {
     pub async fn pull<'a>(&'a self, want: Want<'a>) -> Pull {
         let reference = canonical(want.reference);
         let claim = self.claims.add(&reference);
-        let query = Query { reference, namespace: want.namespace.into(), is_pulling: true, ..Query::default() };
+        let Want { local_name, present, policy, listing, namespace, .. } = want;
+        let (is_pulling, is_ahead) = (matches!(policy, Policy::IfNotPresent | Policy::Always), policy == Policy::Ahead);
+        if !is_pulling {
+            claim.set(Stage::Waiting);
+        }
+        let query = Query { reference, namespace: namespace.into(), is_pulling, is_ahead, ..Query::default() };
         let pull = Pull { result: Ok(Found::Nowhere), is_pushed: false, faults: Vec::new(), claim };
-        let Want { local_name, present, registry_digest, .. } = want;
-        let registry_digest = registry_digest.map(FutureExt::shared);
-        let mut puller = Puller { images: self, local_name, present, registry_digest, query, pull };
+        let listing = listing.shared();
+        let mut puller =
+            Puller { images: self, local_name, present, policy, listing, has_tried_workers: false, query, pull };
         puller.pull.result = puller.run().await;
-        if matches!(puller.pull.result, Ok(Found::Nowhere) | Err(_)) && !puller.pull.is_pushed {
+        if is_pulling && matches!(puller.pull.result, Ok(Found::Nowhere) | Err(_)) && !puller.pull.is_pushed {
             puller.pull.claim.set(Stage::Pulling);
         }
         puller.pull
+    }
+
+    /// Returns whether `member` asks the registry when it and this node want an image at the same time.
+    pub(crate) fn yields_to(&self, member: &Member) -> bool {
+        if member.is_trusted == self.cluster.is_trusted() { member.name < self.node } else { member.is_trusted }
     }
 }
 
@@ -115,7 +150,9 @@ impl Puller<'_> {
             return self.take_pushed(&pushed, Vec::new()).await;
         }
         self.query.logins = store.logins(&self.query.reference).await;
-        self.query.is_patient = self.images.take_unanswered(&self.query.reference) && self.registry_digest.is_none();
+        self.query.is_patient = self.policy != Policy::Always
+            && self.present.is_none()
+            && self.images.take_unanswered(&self.query.reference);
         let (started, mut awaited) = (Instant::now(), Vec::new());
         loop {
             let answers = self.images.survey(&self.query).await;
@@ -127,23 +164,28 @@ impl Puller<'_> {
             if let Some(found) = self.take_held(&answers).await? {
                 return Ok(found);
             }
-            if started.elapsed() < MAX_WAIT && self.should_wait(&answers, &mut awaited) {
+            if !self.query.is_pulling {
+                return Ok(Found::Nowhere);
+            }
+            if self.should_wait(&answers, started.elapsed(), &mut awaited) {
                 self.pull.claim.set(Stage::Waiting);
                 tokio::time::sleep((started.elapsed() / 8).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1)).await;
-            } else if self.pull.claim.try_pull() {
+            } else if started.elapsed() > MAX_WORKER_WAIT || self.pull.claim.try_pull() {
                 return Ok(Found::Nowhere);
             }
         }
     }
 
-    /// Returns whether a trusted member is ahead with the same pull, and adds it to `awaited`.
-    fn should_wait(&self, answers: &[Answer], awaited: &mut Vec<String>) -> bool {
+    /// Returns whether a member is ahead with the same pull, and adds it to `awaited`.
+    fn should_wait(&self, answers: &[Answer], waited: Duration, awaited: &mut Vec<String>) -> bool {
+        let for_worker = if self.images.cluster.is_trusted() { Duration::ZERO } else { MAX_WORKER_WAIT };
         let is_ahead = |answer: &&Answer| match answer.offer.stage {
+            _ if waited >= if answer.member.is_trusted { MAX_WAIT } else { for_worker } => false,
             Some(Stage::Pulling | Stage::Importing) => true,
-            Some(Stage::Asking) => answer.member.name < self.images.node,
+            Some(Stage::Asking) => self.images.yields_to(&answer.member),
             Some(Stage::Waiting) | None => false,
         };
-        let ahead = || trusted(answers).filter(is_ahead).map(|answer| &answer.member.name);
+        let ahead = || answers.iter().filter(is_ahead).map(|answer| &answer.member.name);
         if ahead().any(|name| awaited.contains(name)) {
             return true;
         }
@@ -176,58 +218,124 @@ impl Puller<'_> {
         // Only an export shows the configuration's digest of an image that was built in the containerd store.
         present.is(image)
             || present.config.is_none()
-                && self.images.describe(present, &|_| true).await.is_ok_and(|own| own.config == image.config)
+                && self
+                    .images
+                    .describe(present, self.query.is_ahead, &|_| true)
+                    .await
+                    .is_ok_and(|own| own.config == image.config)
     }
 
-    /// Imports the newest of the images that trusted members have under the name.
+    /// Picks among the images that members have under the name. `None` if a member's pull may yet bring the right one.
     async fn take_held(&mut self, answers: &[Answer]) -> Result<Option<Found>, Error> {
         let mut offers: Vec<_> =
-            trusted(answers).filter_map(|answer| Some((answer, answer.offer.held.as_ref()?))).collect();
+            answers.iter().filter_map(|answer| Some((answer, answer.offer.held.as_ref()?))).collect();
         offers.retain(|(_, held)| held.architecture == self.query.architecture);
-        if let Some(digest) = &self.registry_digest {
+        let present = self.present;
+        if self.policy == Policy::Always {
             // Docker's own check of an image that it has pulled is cheaper, and free of Docker Hub's rate limit.
-            let present = self.present;
             let is_news = |held: &Held| present.is_none_or(|present| present.digests != held.digests);
             if !offers.iter().any(|(_, held)| is_news(held)) && present.is_none_or(|present| present.config.is_none()) {
                 return Ok(None);
             }
-            let Some(digest) = digest.clone().await else { return Ok(Some(Found::Nowhere)) };
-            let has_digest = |held: &Held| held.digests.iter().any(|name| name.ends_with(&format!("@{digest}")));
-            if present.is_some_and(has_digest) {
+            let digest = match self.query.reference.split_once('@') {
+                Some((_, digest)) => Some(digest.to_owned()),
+                None => self.listing.clone().await.map(|listing| listing.digest),
+            };
+            let Some(digest) = digest else { return Ok(Some(Found::Nowhere)) };
+            if present.is_some_and(|present| has_digest(present, &digest)) {
                 return Ok(Some(Found::Present));
             }
-            offers.retain(|(_, held)| has_digest(held));
+            offers.retain(|(_, held)| has_digest(held, &digest));
         }
+        if self.policy == Policy::Offline {
+            offers.retain(|(_, held)| present.is_none_or(|present| present.created < held.created));
+        } else if offers.iter().all(|(answer, _)| !answer.member.is_trusted) {
+            return self.take_from_workers(offers, answers).await;
+        }
+        offers.retain(|(answer, _)| answer.member.is_trusted);
+        self.take_newest(offers, answers).await
+    }
+
+    /// Imports a worker's image if it is the one in the registry's manifest. Nothing else that the worker says is kept.
+    async fn take_from_workers(&mut self, mut offers: Offers<'_>, answers: &[Answer]) -> Result<Option<Found>, Error> {
+        if self.has_tried_workers || offers.iter().all(|(_, held)| held.digests.is_empty()) {
+            return Ok(None);
+        }
+        let Some(listing) = self.listing.clone().await else { return Ok(None) };
+        let unconfirmed = if self.query.is_ahead { Err(Error::Unconfirmed) } else { Ok(None) };
+        offers.retain(|(_, held)| has_digest(held, &listing.digest));
+        if offers.is_empty() {
+            return unconfirmed;
+        }
+        self.has_tried_workers = true;
+        let Some(manifest) = listing.manifest(&*self.images.http, &self.query.architecture).await else {
+            return unconfirmed;
+        };
+        let max_size = manifest.size.saturating_mul(MAX_EXPANSION).saturating_add(MAX_CONFIG_BYTES);
+        for (answer, held) in offers {
+            let Some(image) = self.describe(answer, &Held { size: held.size.min(max_size), ..held.clone() }).await?
+            else {
+                continue;
+            };
+            let wrong =
+                format!("node {:?} has another image than the registry's {}", answer.member.name, listing.digest);
+            if image.config.digest != manifest.config || image.config.size > MAX_CONFIG_BYTES {
+                self.pull.faults.push(wrong);
+            } else if image.size() <= max_size {
+                let architecture =
+                    if manifest.is_indexed { &self.query.architecture } else { &image.platform.architecture };
+                let name = self.query.reference.split('@').next().unwrap_or_default();
+                let digests = vec![canonical(&format!("{name}@{}", listing.digest))];
+                let held = Held {
+                    architecture: architecture.clone(),
+                    digests,
+                    access: listing.access.clone(),
+                    ..Held::default()
+                };
+                match self.import(&image, &held, led_by(answer, answers)).await {
+                    Err(Error::Invalid(_)) => self.pull.faults.push(wrong),
+                    other => return other.map(Some),
+                }
+            }
+        }
+        unconfirmed
+    }
+
+    /// Imports the most recently built of the images of trusted members.
+    async fn take_newest(&mut self, mut offers: Offers<'_>, answers: &[Answer]) -> Result<Option<Found>, Error> {
         let newest = offers.iter().map(|(_, held)| held.created).max();
         offers.retain(|(_, held)| Some(held.created) == newest);
         for (answer, held) in &offers {
-            if let Some(image) = self.describe(answer, held).await {
-                // The member has just exported the image, so it is the quickest source.
-                let answers = std::iter::once(*answer).chain(answers).cloned().collect();
-                return self.import(&image, held, answers).await.map(Some);
+            if let Some(image) = self.describe(answer, held).await? {
+                return self.import(&image, held, led_by(answer, answers)).await.map(Some);
             }
         }
         if offers.is_empty() { Ok(None) } else { Err(Error::Members(std::mem::take(&mut self.pull.faults).join("; "))) }
     }
 
-    async fn describe(&mut self, Answer { member, .. }: &Answer, held: &Held) -> Option<Image> {
+    async fn describe(&mut self, Answer { member, .. }: &Answer, held: &Held) -> Result<Option<Image>, Error> {
+        if self.query.is_ahead {
+            // Each retry would otherwise make the member export an image that does not fit here.
+            let reserve = self.images.cache.ahead(true).reserve;
+            self.images.bookings.add(&self.images.store()?.dir(), held.size.saturating_mul(3), reserve)?;
+        }
         let reply = async {
             let mut stream = self.images.request(member, &self.query, Op::Describe).await?;
             wire::read_reply(&mut stream, export_deadline(held.size)).await
         };
         let why = match reply.await {
-            Ok(Reply::Image(image)) if image.has_layers(&held.layers) => return Some(image),
+            Ok(Reply::Image(image)) if image.has_layers(&held.layers) => return Ok(Some(image)),
             Ok(_) => "the image has changed".into(),
             Err(error) => error.to_string(),
         };
         self.pull.faults.push(format!("node {:?} failed to send the image: {why}", member.name));
-        None
+        Ok(None)
     }
 
     async fn import(&mut self, image: &Image, held: &Held, answers: Vec<Answer>) -> Result<Found, Error> {
         self.pull.claim.set(Stage::Importing);
         let mut download = Download::new(self.images, &self.query, image, answers);
-        self.images.import(&mut download, self.local_name).await?;
+        self.images.import(&mut download, self.local_name, &held.access).await?;
         let Download { senders, bytes, faults, .. } = download;
         self.pull.faults.extend(faults);
         let Held { architecture, digests, access, .. } = held.clone();
@@ -237,4 +345,13 @@ impl Puller<'_> {
 
 fn trusted(answers: &[Answer]) -> impl Iterator<Item = &Answer> {
     answers.iter().filter(|answer| answer.member.is_trusted)
+}
+
+fn has_digest(held: &Held, digest: &str) -> bool {
+    held.digests.iter().any(|name| name.split_once('@').is_some_and(|(_, own)| own == digest))
+}
+
+/// Puts the member first that has described the image. It has exported it if need be, and so is the quickest source.
+fn led_by(first: &Answer, answers: &[Answer]) -> Vec<Answer> {
+    std::iter::once(first).chain(answers).cloned().collect()
 }

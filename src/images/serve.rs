@@ -12,7 +12,8 @@ use skein_io::Stream;
 
 use crate::blobs::ByteStream;
 use crate::error::Error;
-use crate::image::{Digest, Image};
+use crate::image::{Digest, Image, is_id};
+use crate::overlay;
 use crate::service::Images;
 use crate::traits::{Access, Catalog, Held, Member};
 use crate::wire::{self, Offer, Op, Query, Reply, Request};
@@ -56,10 +57,14 @@ impl Images {
         match *op {
             Op::Ask => Ok(Response::Reply(Reply::Offer(offer))),
             Op::Describe => {
-                let image = self.describe(offer.held.as_ref().ok_or_else(absent)?, &|_| true).await?;
+                let held = offer.held.as_ref().ok_or_else(absent)?;
+                let image = match self.describe_in_place(held).await {
+                    Some(image) => image,
+                    None => self.describe(held, query.is_ahead, &|_| true).await?,
+                };
                 Ok(Response::Reply(Reply::Image(image)))
             }
-            Op::Read(digest, offset) => self.open(&offer, &digest, offset).await.map(Response::Blob),
+            Op::Read(digest, offset) => self.open(&offer, &digest, offset, query.is_ahead).await.map(Response::Blob),
         }
     }
 
@@ -76,7 +81,7 @@ impl Images {
         };
         let kept = pushed.iter().filter(is_kept).map(|image| image.config.digest).collect();
         let is_rival = self.store().is_ok_and(|store| store.architecture() == query.architecture);
-        let goes_first = is_rival && query.is_pulling && from.is_trusted && from.name < self.node;
+        let goes_first = is_rival && query.is_pulling && self.yields_to(from);
         // Read before Docker is, so that a pull that ends in between shows as one or the other.
         let stage = self.claims.show(&query.reference, goes_first).filter(|_| is_rival);
         let held = self.held_for(query).await;
@@ -87,8 +92,8 @@ impl Images {
 
     /// Returns Docker's image if the caller's pod may have it.
     async fn held_for(&self, query: &Query) -> Option<Held> {
-        let is_settled = || !self.claims.is_arriving(&query.reference);
-        let store = self.store().ok().filter(|_| is_settled())?;
+        // By ID, a pod could get images whose names it does not know, and apart from their registry's logins.
+        let store = self.store().ok().filter(|_| !is_id(&query.reference))?;
         let name = if query.layers.is_empty() { query.reference.clone() } else { store.base(&query.layers).await?.id };
         let mut held = store.find(&name).await.ok()??;
         let is_allowed = match &mut held.access {
@@ -102,16 +107,20 @@ impl Images {
                 !own.is_empty() && own.iter().all(|login| query.logins.contains(login))
             }
         };
-        (is_allowed && is_settled()).then_some(held)
+        is_allowed.then_some(held)
     }
 
     /// Opens a blob, which must be part of an image on offer.
-    async fn open(&self, offer: &Offer, digest: &Digest, offset: u64) -> Result<ByteStream, Error> {
+    async fn open(&self, offer: &Offer, digest: &Digest, offset: u64, is_ahead: bool) -> Result<ByteStream, Error> {
         let has = |image: &Image| image.blobs().any(|blob| blob.digest == *digest);
         let is_offered = offer.pushed.iter().any(has) || offer.held.iter().any(|held| held.layers.contains(digest));
         if !is_offered || self.locate(digest).is_none() {
+            let held = offer.held.as_ref().ok_or_else(absent)?;
+            if let Some(image) = self.describe_in_place(held).await {
+                return overlay::read(&self.store()?.dir(), &image, digest, offset).map_err(|_| absent());
+            }
             let is_enough = |image: &Image| !has(image) || self.locate(digest).is_some();
-            if !has(&self.describe(offer.held.as_ref().ok_or_else(absent)?, &is_enough).await?) {
+            if !has(&self.describe(held, is_ahead, &is_enough).await?) {
                 return Err(absent());
             }
         }

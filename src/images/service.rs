@@ -1,7 +1,6 @@
 //! A node's part in moving images: its state, and the cache of blobs that it has exported or received.
 
 use std::collections::VecDeque;
-use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,9 @@ use crate::blobs::{Blobs, Locks, blocking};
 use crate::claims::Claims;
 use crate::error::Error;
 use crate::image::{Digest, Image, canonical};
-use crate::traits::{Catalog, Cluster, Held, Store};
+use crate::overlay;
+use crate::space::Bookings;
+use crate::traits::{Catalog, Cluster, Held, Http, Store};
 
 /// Time for which an unused blob stays in the cache.
 const CACHE_LIFETIME: Duration = Duration::from_secs(180);
@@ -28,7 +29,9 @@ pub struct Images {
     pub(crate) node: String,
     pub(crate) cluster: Arc<dyn Cluster>,
     pub(crate) calls: Arc<dyn Calls>,
+    pub(crate) http: Arc<dyn Http>,
     pub(crate) cache: Blobs,
+    pub(crate) bookings: Bookings,
     pub(crate) claims: Claims,
     /// The members that have failed to answer in time, and when.
     pub(crate) slow: Mutex<Vec<(String, Instant)>>,
@@ -38,6 +41,8 @@ pub struct Images {
     catalog: OnceLock<Arc<dyn Catalog>>,
     /// The images that were exported, with Docker's ID, or imported.
     descriptions: Mutex<VecDeque<(Option<String>, Image)>>,
+    /// The images that can be read without an export.
+    in_place: Mutex<VecDeque<Image>>,
     exports: Locks,
     /// Cloned by each export and import, during which the cache is not swept.
     users: Arc<()>,
@@ -45,19 +50,28 @@ pub struct Images {
 }
 
 impl Images {
-    /// Creates the service of the member `node`, with its cache in `dir`.
-    pub fn new(node: String, dir: PathBuf, cluster: Arc<dyn Cluster>, calls: Arc<dyn Calls>) -> Self {
+    /// Creates the service of the member `node`.
+    pub fn new(
+        node: String,
+        cache: Blobs,
+        cluster: Arc<dyn Cluster>,
+        calls: Arc<dyn Calls>,
+        http: Arc<dyn Http>,
+    ) -> Self {
         Self {
             node,
             cluster,
             calls,
-            cache: Blobs::new(dir),
+            http,
+            cache,
+            bookings: Bookings::default(),
             claims: Claims::default(),
             slow: Mutex::default(),
             unanswered: Mutex::default(),
             store: OnceLock::new(),
             catalog: OnceLock::new(),
             descriptions: Mutex::default(),
+            in_place: Mutex::default(),
             exports: Locks::default(),
             users: Arc::default(),
             cache_used: Notify::new(),
@@ -74,9 +88,9 @@ impl Images {
         self.catalog.get_or_init(|| catalog);
     }
 
-    /// Returns the cache, whose blobs are removed a few minutes after their last use.
-    pub fn cache(&self) -> &Blobs {
-        &self.cache
+    /// Returns the node's eviction threshold for disks in bytes; `None` for the default.
+    pub fn disk_threshold(&self) -> Option<u64> {
+        self.cache.reserve.threshold
     }
 
     /// Sweeps the cache whenever it holds something. Never returns.
@@ -88,9 +102,9 @@ impl Images {
             if Arc::strong_count(&self.users) > 1 {
                 continue;
             }
-            let cache = self.cache.clone();
+            let cache = self.cache.ahead(true);
             let left = blocking(move || {
-                Ok(cache.sweep(if cache.is_disk_tight() { SWEEP_INTERVAL } else { CACHE_LIFETIME }, &|_| false))
+                Ok(cache.sweep(if cache.spare_bytes() == 0 { SWEEP_INTERVAL } else { CACHE_LIFETIME }, &|_| false))
             });
             if matches!(left.await, Ok(0)) {
                 self.cache_used.notified().await;
@@ -98,22 +112,12 @@ impl Images {
         }
     }
 
-    /// Gets an image into this node's Docker before a pod of `namespace` needs it. No registry is asked.
+    /// Gets an image into this node's Docker before a pod of `namespace` needs it. No layer comes from a registry.
     ///
     /// # Errors
     /// Fails if no member delivers the image.
     pub async fn fetch_ahead(&self, namespace: &str, reference: &str) -> Result<(), Error> {
         self.store()?.ensure(namespace, reference).await
-    }
-
-    /// Copies an image from this node's Docker into the cache.
-    ///
-    /// # Errors
-    /// Fails if Docker has no such image or cannot export it.
-    pub async fn export(&self, reference: &str) -> Result<Vec<Image>, Error> {
-        let absent = || Error::Docker(format!("Docker on node {:?} has no image {reference:?}", self.node));
-        let held = self.store()?.find(reference).await?.ok_or_else(absent)?;
-        Ok(vec![self.describe(&held, &|image| image.blobs().all(|blob| self.cache.touch(&blob.digest))).await?])
     }
 
     /// Returns the images that the catalog has under a name.
@@ -142,18 +146,32 @@ impl Images {
         user
     }
 
+    /// Returns the description of an image in Docker, if it can be read without an export.
+    pub(crate) async fn describe_in_place(&self, held: &Held) -> Option<Image> {
+        let (root, config, layers) = (self.store().ok()?.dir(), held.id.parse().ok()?, held.layers.clone());
+        let _reading = self.exports.lock(&held.id).await;
+        if let Some(image) = lock(&self.in_place).iter().find(|image| image.config.digest == config) {
+            return Some(image.clone());
+        }
+        let image = blocking(move || Ok(overlay::describe(&root, &config, &layers))).await.ok()??;
+        let mut known = lock(&self.in_place);
+        known.push_front(image.clone());
+        known.truncate(MAX_DESCRIPTIONS);
+        Some(image)
+    }
+
     /// Returns the description of an image in Docker. Exports the image unless a remembered one `is_enough`.
     pub(crate) async fn describe(
         &self,
         held: &Held,
+        is_ahead: bool,
         is_enough: &(dyn Fn(&Image) -> bool + Sync),
     ) -> Result<Image, Error> {
         let _exporting = self.exports.lock(&held.id).await;
         if let Some(image) = self.remembered(held).filter(is_enough) {
             return Ok(image);
         }
-        self.cache.check_room(held.size.saturating_mul(2))?;
-        let mut images = self.export_id(&held.id).await?;
+        let mut images = self.export(&held.id, held.size, is_ahead).await?;
         images.retain(|image| image.has_layers(&held.layers));
         let image = images.iter().find(|image| image.platform.architecture == held.architecture).or(images.first());
         let image =
@@ -162,9 +180,13 @@ impl Images {
         Ok(image.clone())
     }
 
-    pub(crate) async fn export_id(&self, id: &str) -> Result<Vec<Image>, Error> {
-        let _user = self.use_cache();
-        archive::read(self.store()?.export(id), &self.cache).await
+    /// Copies an image of about `size` bytes from Docker into the cache.
+    pub(crate) async fn export(&self, id: &str, size: u64, is_ahead: bool) -> Result<Vec<Image>, Error> {
+        let (_user, store, cache) = (self.use_cache(), self.store()?, self.cache.ahead(is_ahead));
+        let _in_cache = self.bookings.add(cache.dir(), size, cache.reserve)?;
+        // The classic store writes the archive's files before it sends them.
+        let _in_docker = self.bookings.add(&store.dir(), size, cache.reserve)?;
+        archive::read(store.export(id), &cache).await
     }
 
     pub(crate) fn remembered(&self, held: &Held) -> Option<Image> {

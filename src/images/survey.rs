@@ -10,7 +10,6 @@ use tokio::time::timeout_at;
 
 use skein_io::{Call, Stream};
 
-use crate::image::{Digest, canonical};
 use crate::service::{Images, lock};
 use crate::traits::Member;
 use crate::wire::{self, Offer, Op, Query, Reply, Request};
@@ -34,13 +33,6 @@ pub(crate) struct Answer {
 }
 
 impl Images {
-    /// Lists the other members that answer, each with the configurations of the pushed images that it keeps under a
-    /// name, and with whether its Docker has that name.
-    pub async fn keepers(&self, reference: &str) -> Vec<(String, Vec<Digest>, bool)> {
-        let answers = self.survey(&Query { reference: canonical(reference), ..Query::default() }).await;
-        answers.into_iter().map(|Answer { member, offer }| (member.name, offer.kept, offer.held.is_some())).collect()
-    }
-
     /// Returns the answers in the order in which to read from the members: at random, but those first that need not
     /// export the image.
     pub(crate) async fn survey(&self, query: &Query) -> Vec<Answer> {

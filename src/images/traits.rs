@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use hyper::{Request, Response};
 use serde::{Deserialize, Serialize};
 
 use crate::blobs::{Blobs, ByteStream};
@@ -32,8 +34,15 @@ pub trait Store: Send + Sync {
     /// Streams the archive of `docker save` for an image ID.
     fn export(&self, id: &str) -> ByteStream;
 
-    /// Imports an archive, as `docker load` does. An error in the stream aborts the import.
-    fn load(&self, archive: ByteStream) -> BoxFuture<'_, Result<(), Error>>;
+    /// Imports the archive of `image`, which names it `name`. An error in the stream aborts the import. Docker may
+    /// finish after the future is dropped, and `access` holds then too.
+    fn load<'a>(
+        &'a self,
+        archive: ByteStream,
+        name: &'a str,
+        image: &'a Image,
+        access: &'a Access,
+    ) -> BoxFuture<'a, Result<(), Error>>;
 
     /// Gets an image from members for the pods of `namespace`, unless they have it here.
     fn ensure<'a>(&'a self, namespace: &'a str, reference: &'a str) -> BoxFuture<'a, Result<(), Error>>;
@@ -79,6 +88,8 @@ pub enum Access {
 pub struct Base {
     /// Docker's ID of the image.
     pub id: String,
+    /// Its size in bytes, as Docker counts it.
+    pub size: u64,
     /// The number of shared layers.
     pub layers: usize,
     /// Whether an import may leave those layers out, as in the classic store.
@@ -96,11 +107,20 @@ pub struct Member {
 
 /// A node's view of its cluster.
 pub trait Cluster: Send + Sync {
+    /// Returns false if this node is a worker.
+    fn is_trusted(&self) -> bool;
+
     /// Lists the other members.
     fn members(&self) -> Vec<Member>;
 
     /// Returns whether the cluster has given `node` a pod in `namespace` with this image.
     fn has_pod(&self, node: &str, namespace: &str, reference: &str) -> bool;
+}
+
+/// A client for registries.
+pub trait Http: Send + Sync {
+    /// Sends one request, with limits on time and size, and follows no redirect. `None` if there is no response.
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Option<Response<Bytes>>>;
 }
 
 /// The names of pushed images.

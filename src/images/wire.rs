@@ -43,6 +43,8 @@ pub struct Query {
     pub logins: Vec<Digest>,
     /// Whether the caller will pull from the registry unless a member has the image.
     pub is_pulling: bool,
+    /// Whether the caller fetches ahead, for which an export must leave more of the disk free.
+    pub is_ahead: bool,
     /// Asks, in place of a name, for the image that has the most of these layers. Only for trusted callers.
     pub layers: Vec<Digest>,
     /// Whether the caller waits longer than usual for answers.

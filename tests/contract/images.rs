@@ -42,11 +42,9 @@ fn images_are_pulled_as_the_policy_says(driver: &mut DockerDriver) {
     let unknown = pull(&image.replace(":1", ":2"), false, false);
     assert!(unknown.is_err_and(|(kind, said)| kind == ImageError::PullFailed && is_unknown(&said)));
     registry.set(Mode::Gone);
-    let gone = pull(&image, true, false);
-    assert!(
-        gone.is_err_and(|(kind, _)| kind == ImageError::PullFailed),
-        "policy Always does not fall back to the local image"
-    );
+    assert_eq!(pull(&image, true, false), Ok(false), "policy Always does without a registry that cannot be reached");
+    registry.set(Mode::Private("other:pw"));
+    assert!(pull(&image, true, false).is_err_and(|(kind, _)| kind == ImageError::PullFailed), "but heeds a refusal");
     assert_eq!(pull(&image, false, false), Ok(false));
     pod.remove();
 }

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 import unittest
@@ -113,18 +114,57 @@ class Images(unittest.TestCase):
 
         run("stranger", "n2", PRIVATE, namespace="other")
         run("pinned", WORKER, pinned, **login)
-        run("unchecked", "n2", PRIVATE, "Always", **login)
+        run("unchecked", "n2", PRIVATE, "Always", namespace="other")
         self.assertEqual(received("pinned")[0], ["n1"])
         for pod in ("stranger", "unchecked"):
             event(pod, "Failed")
         self.assertEqual(docker("images", "-q", PRIVATE, node="n2"), "")
+
+        # With no registry in reach, `Always` takes a member's image and then the node's own.
+        run("offline", "n2", PRIVATE, "Always", **login)
+        received("offline")
+        run("again", "n2", PRIVATE, "Always", **login)
+        self.assertIn("connection refused", event("again", "RegistryUnreachable"))
+        settled(1, "app=again")
+        run("outsider", "n2", PRIVATE, "Always", namespace="other")
+        event("outsider", "Failed")
 
         self.serve("n3")
         run("always", "n3", PRIVATE, "Always", **login)
         received("always")
         run("neighbour", "n3", PRIVATE, "Never", namespace="other")
         event("neighbour", "ErrImageNeverPull")
-        kubectl("delete", "pod", "-A", "-l", "app in (stranger, unchecked, neighbour)", "--wait=false")
+        run("refused", "n3", PRIVATE, "Always")
+        event("refused", "Failed")
+        kubectl("delete", "pod", "-A", "-l", "app in (stranger, unchecked, outsider, neighbour, refused)", "--wait=false")
+
+    def test_2b_the_registry_vouches_for_a_workers_image_which_stays_private_through_a_crash(self):
+        image, login = f"{REGISTRY}/of-worker:1", {"imagePullSecrets": [{"name": "login"}]}
+        # Docker takes a while to unpack many files.
+        for number in range(3_000):
+            (RUN / f"images/web-1/bin/{number}").write_text("x")
+        for node in (WORKER, "n1", "n3"):
+            self.serve(node)
+        run("holder", WORKER, image, **login)
+        settled(1, "app=holder")
+        run("taker", "n1", image, **login)
+        self.assertEqual(received("taker")[0], [WORKER])
+
+        # The agent stands still from the end of the archive on, and never learns the image's ID.
+        agent, store = int((RUN / "n3/agent.pid").read_text()), RUN / "n3/docker"
+        unpacked = ("overlay2/*/diff/bin", "containerd/daemon/*/snapshots/*/fs/bin")
+        before = {path for pattern in unpacked for path in store.glob(pattern)}
+        run("crash", "n3", image, **login)
+        eventually("Docker to unpack", lambda: {path for pattern in unpacked for path in store.glob(pattern)} - before, every=0.005)
+        os.kill(agent, signal.SIGSTOP)
+        eventually("the image", lambda: docker("images", "-q", image, node="n3"))
+        kubectl("delete", "pod", "crash", "--force")
+        testnet("kill", "n3")
+        testnet("start", "n3")
+        run("finder", "n3", image, "Never", namespace="other")
+        event("finder", "ErrImageNeverPull")
+        run("owner", "n3", image, "Never")
+        settled(1, "app=owner")
 
     def test_3_a_full_disk_and_wrong_bytes_are_named_and_leave_no_image(self):
         build("bad:1", 3 * MB)
@@ -135,8 +175,11 @@ class Images(unittest.TestCase):
         run("full", "n2", "bad:1")
         self.assertIn(f"the disk of {cache} is too full for the image", event("full", "NodePullFailed"))
 
-        layer = json.loads(docker("inspect", "bad:1"))[0]["RootFS"]["Layers"][-1]
-        with open(RUN / "n1/data/image-cache" / layer.removeprefix("sha256:"), "r+b") as file:
+        [image] = json.loads(docker("inspect", "bad:1"))
+        layer, exported = image["RootFS"]["Layers"][-1], RUN / "n1/data/image-cache"
+        # An image in overlay2 is read in place.
+        files = (image.get("GraphDriver", {}).get("Data") or {}).get("UpperDir")
+        with open(Path(files, "data") if files else exported / layer.removeprefix("sha256:"), "r+b") as file:
             file.seek(MB)
             file.write(b"damaged")
         run("wrong", "n3", "bad:1")

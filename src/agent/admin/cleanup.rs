@@ -20,7 +20,7 @@ use super::removal;
 /// The files in a data directory that do not belong to the cluster. Only known names are deleted, because the directory
 /// may hold unrelated files.
 const FILES: [&str; 5] = [removal::FILE, "joining", "audit.log", "audit.log.1", "lock"];
-const DIRS: [&str; 4] = ["pods", "pulled", "image-cache", "pushed-images"];
+const DIRS: [&str; 5] = ["pods", "pulled", "arriving", "image-cache", "pushed-images"];
 const REMOVAL_MESSAGE: &str = "this machine is being uninstalled";
 /// Maximum time for the data path to notice that its node is gone.
 const DATA_PATH_EXIT_TIMEOUT: Duration = Duration::from_secs(15);

@@ -21,8 +21,6 @@ use super::retry::Backoff;
 
 /// Time for which the blobs of an unfinished push stay, so that it can be resumed.
 const ORPHAN_TIMEOUT: Duration = Duration::from_secs(3_600);
-/// Space that a copy leaves free, because the cluster's state is on the same disk.
-const RESERVED_BYTES: u64 = 256 << 20;
 /// The smallest upload that is worth an export from a node's Docker.
 const MIN_EXPORT_BYTES: u64 = 1 << 20;
 
@@ -116,7 +114,7 @@ impl Keeper {
             return Ok(());
         }
         if missing > 0 {
-            let spare = self.blobs.free_bytes().saturating_sub(RESERVED_BYTES);
+            let spare = self.blobs.spare_bytes();
             ensure!(missing <= spare, "it needs {missing} bytes, and the disk has {spare} to spare");
             self.images.stock(&entry.name, "", &image, &self.blobs).await?;
         }

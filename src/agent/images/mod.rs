@@ -28,7 +28,7 @@ pub fn start(
     images: Arc<Images>,
     api: &Api,
 ) -> impl Future<Output = ()> + use<> {
-    let blobs = Blobs::new(data.join(DIRECTORY));
+    let blobs = Blobs::new(data.join(DIRECTORY)).with_threshold(images.disk_threshold());
     images.set_catalog(Arc::new(StoredCatalog::new(handle.clone(), blobs.clone())));
     let (handle, written) = (handle.clone(), Arc::default());
     let keeper = Arc::new(Keeper { node, handle, images, blobs: blobs.clone(), written: Arc::clone(&written) });

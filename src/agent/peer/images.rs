@@ -1,10 +1,29 @@
-//! Tells the crate `images` who the members are and which images their pods have.
+//! Tells the crate `images` who the members are and which images their pods have, and lends it an HTTP client.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use hyper::{Request, Response};
 
 use skein_auth::trust::TrustState;
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
-use skein_images::{Cluster, Member, canonical};
+use skein_images::{Cluster, Http, Member, canonical};
 use skein_state::store::Snapshot;
+
+/// Timeout for one request to a registry.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The client that reads manifests.
+#[derive(Default)]
+pub struct RegistryClient(skein_certificates::http::Http);
+
+impl Http for RegistryClient {
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Option<Response<Bytes>>> {
+        Box::pin(async move { self.0.send(request, REGISTRY_TIMEOUT).await.ok() })
+    }
+}
 
 /// The cluster as one node sees it.
 pub struct ImagePeers {
@@ -15,6 +34,11 @@ pub struct ImagePeers {
 }
 
 impl Cluster for ImagePeers {
+    fn is_trusted(&self) -> bool {
+        let state = self.handle.trust_state();
+        state.members.iter().any(|own| own.name == self.node && state.members.is_trusted(&own.id))
+    }
+
     fn members(&self) -> Vec<Member> {
         let state = self.handle.trust_state();
         let others = state.members.iter().filter(|other| other.name != self.node);

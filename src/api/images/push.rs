@@ -20,8 +20,6 @@ use crate::status::Status;
 
 /// Maximum length of a name with its tag, and of the other texts of a description.
 const MAX_TEXT_BYTES: usize = 384;
-/// Space that a push leaves free, because the cluster's state is on the same disk.
-const RESERVED_BYTES: u64 = 256 << 20;
 /// Time to wait for the second copy of an empty image.
 const COPY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The slowest copy between members that a push waits for, in bytes per second.
@@ -122,7 +120,7 @@ fn copy_timeout(blobs: &[Blob]) -> Duration {
 }
 
 fn check_space(api: &Api, store: &ImageStore, name: &str, blobs: &[Blob]) -> Result<(), Status> {
-    let (needed, free) = (total_size(blobs), store.blobs.free_bytes().saturating_sub(RESERVED_BYTES));
+    let (needed, free) = (total_size(blobs), store.blobs.spare_bytes());
     if needed <= free {
         return Ok(());
     }

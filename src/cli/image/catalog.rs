@@ -16,15 +16,6 @@ pub const PATH: &str = "/skein.dev/images";
 /// Timeout for the requests that move no layer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the ID of the image that was pushed under `name`; with several platforms, their IDs joined by commas.
-///
-/// # Errors
-/// Fails if the cluster is unreachable or too old, or the user may not list images.
-pub async fn find(client: &Client, name: &str) -> anyhow::Result<Option<String>> {
-    let entries = list(client, name).await?;
-    Ok((!entries.is_empty()).then(|| entries.iter().map(id).collect::<Vec<_>>().join(",")))
-}
-
 /// Lists the entries of a name, or all if it is empty.
 pub async fn list(client: &Client, name: &str) -> anyhow::Result<Vec<Value>> {
     Ok(items(&ask(client, Method::GET, name).await?["items"]).to_vec())

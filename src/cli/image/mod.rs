@@ -18,7 +18,6 @@ use super::connection::ConnectionArgs;
 use super::status::Format;
 use super::{findings, what_if};
 
-pub use catalog::find;
 pub use upload::push;
 
 /// The arguments of `agent image`.
@@ -87,7 +86,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
 async fn remove(client: &Client, names: &[String]) -> anyhow::Result<()> {
     // A misspelt name removes nothing.
     for name in names {
-        let is_known = !name.is_empty() && find(client, name).await?.is_some();
+        let is_known = !name.is_empty() && !catalog::list(client, name).await?.is_empty();
         anyhow::ensure!(is_known, "no image {name:?} was pushed to the cluster; `agent image ls` lists them");
     }
     for name in names {

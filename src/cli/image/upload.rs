@@ -59,10 +59,8 @@ pub async fn push(
     }
     let (spool, progress) = (Spool::new(), Progress::start(&format!("reading {local} from Docker")));
     let read = archive::read(docker.save(source).await?, &spool.0).await;
-    let mut images = read.with_context(|| format!("failed to read the image {local:?} from Docker"))?;
+    let images = read.with_context(|| format!("failed to read the image {local:?} from Docker"))?;
     drop(progress);
-    // A build's attestations look like images for an unknown platform.
-    images.retain(|image| image.platform.os != "unknown");
     for image in &images {
         let request = json!({"name": name, "source": source, "image": image});
         let sent = send(client, &spool.0, image, &request, report).await;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use hyper::{Request, Response};
 use rand::Rng as _;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -18,9 +19,10 @@ use skein_io::{Call, Calls, Stream};
 use crate::blobs::{Blobs, ByteStream};
 use crate::error::Error;
 use crate::image::{Digest, Image};
-use crate::pull::{Pull, Want};
+use crate::pull::{Policy, Pull, Want};
+use crate::registry::Listing;
 use crate::service::Images;
-use crate::traits::{Access, Base, Catalog, Cluster, Held, Member, Store};
+use crate::traits::{Access, Base, Catalog, Cluster, Held, Http, Member, Store};
 
 /// An image with its content.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -29,6 +31,7 @@ pub struct Content {
     pub layers: Vec<Vec<u8>>,
     pub access: Access,
     pub digests: Vec<String>,
+    pub created: i64,
 }
 
 #[derive(Default)]
@@ -59,6 +62,10 @@ pub struct Net {
     pub faults: Mutex<BTreeMap<String, Fault>>,
     /// Node, namespace and image of each pod.
     pub pods: Mutex<Vec<[&'static str; 3]>>,
+    /// The registry's manifests by digest.
+    pub manifests: Mutex<BTreeMap<String, String>>,
+    /// The eviction threshold of the nodes that are added next.
+    pub threshold: Mutex<u64>,
 }
 
 pub struct Node {
@@ -115,6 +122,7 @@ impl Content {
             architecture: self.image().platform.architecture,
             layers: self.layers.iter().map(|layer| Digest::of(layer)).collect(),
             digests: self.digests.clone(),
+            created: self.created,
             access: self.access.clone(),
             ..Held::default()
         }
@@ -127,12 +135,30 @@ impl Net {
         let (member, dir) =
             (Member { name: name.into(), is_trusted: !name.starts_with('w') }, tempfile::tempdir().unwrap());
         let link = Arc::new(Link(Arc::clone(self), member.clone()));
-        let images = Arc::new(Images::new(name.into(), dir.path().join("cache"), Arc::clone(&link) as _, link));
+        let cache = Blobs::new(dir.path().join("cache")).with_threshold(Some(*self.threshold.lock().unwrap()));
+        let images = Arc::new(Images::new(name.into(), cache, Arc::clone(&link) as _, link, Arc::clone(self) as _));
         let architecture = if name.starts_with("arm") { "arm64" } else { "amd64" }.into();
         let docker = Arc::new(Docker { architecture, ..Docker::default() });
         images.set_store(Arc::clone(&docker) as _);
         self.nodes.lock().unwrap().push((member, Arc::downgrade(&images)));
         Node { images, docker, dir }
+    }
+
+    /// Enters an image in the registry, and records the digest of its index as a pull would.
+    pub fn publish(&self, content: &mut Content) -> Listing {
+        let enter = |manifest: Value| {
+            let digest = Digest::of(manifest.to_string().as_bytes()).to_string();
+            self.manifests.lock().unwrap().insert(digest.clone(), manifest.to_string());
+            digest
+        };
+        let entry = |architecture, config: &[u8]| {
+            let digest = enter(json!({"config": {"digest": Digest::of(config)}, "layers": []}));
+            json!({"digest": digest, "platform": {"os": "linux", "architecture": architecture}})
+        };
+        let digest = enter(json!({"manifests": [entry("arm64", b""), entry("amd64", &content.config)]}));
+        content.digests = vec![format!("app@{digest}")];
+        let (login, access) = (Some("u:p".into()), Access::Namespaces(vec!["ns".into()]));
+        Listing { registry: "r.example".into(), repository: "app".into(), digest, login, access }
     }
 
     pub fn fail(&self, name: &str, fault: Fault) {
@@ -151,13 +177,44 @@ impl Node {
     }
 
     pub async fn pull(&self, reference: &str, namespace: &str) -> Pull {
-        self.images
-            .pull(Want { reference, local_name: reference, namespace, present: None, registry_digest: None })
-            .await
+        let (policy, listing) = (Policy::IfNotPresent, Box::pin(std::future::ready(None)));
+        self.images.pull(Want { reference, local_name: reference, namespace, present: None, policy, listing }).await
+    }
+
+    /// Pulls `app:1` for the namespace `ns`.
+    pub async fn pull_by(&self, policy: Policy, present: Option<&Held>, listing: Option<&Listing>) -> Pull {
+        let (reference, listing) = ("app:1", Box::pin(std::future::ready(listing.cloned())));
+        self.images.pull(Want { reference, local_name: reference, namespace: "ns", present, policy, listing }).await
+    }
+}
+
+/// A registry that wants a token and redirects to another host.
+impl Http for Net {
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Option<Response<Bytes>>> {
+        const CHALLENGE: &str = r#"Bearer realm="https://auth.example/token",service="r",scope="repository:app:pull""#;
+        let (url, answer) = (request.uri().to_string(), Response::builder());
+        let (place, last) = url.rsplit_once('/').unwrap();
+        let authorization = request.headers().get("authorization").map(|value| value.to_str().unwrap());
+        let (answer, body) = match (place, authorization) {
+            ("https://auth.example", Some("Basic dTpw")) if last == "token?service=r&scope=repository%3Aapp%3Apull" => {
+                (answer, json!({"token": "t"}).to_string())
+            }
+            ("https://r.example/v2/app/manifests", Some("Bearer t")) => {
+                (answer.status(307).header("location", format!("https://cdn.example/{last}")), String::new())
+            }
+            ("https://cdn.example", None) => (answer, self.manifests.lock().unwrap()[last].clone()),
+            (_, None) => (answer.status(401).header("www-authenticate", CHALLENGE), String::new()),
+            _ => panic!("credentials went to {url}"),
+        };
+        Box::pin(std::future::ready(answer.body(body.into()).ok()))
     }
 }
 
 impl Cluster for Link {
+    fn is_trusted(&self) -> bool {
+        self.1.is_trusted
+    }
+
     fn members(&self) -> Vec<Member> {
         self.0.nodes.lock().unwrap().iter().map(|(member, _)| member.clone()).filter(|m| *m != self.1).collect()
     }
@@ -262,14 +319,14 @@ impl Store for Docker {
         let shared = |held: Held| (held.layers.iter().zip(layers).take_while(|(a, b)| a == b).count(), held.id);
         let best = self.images.lock().unwrap().values().map(Content::held).map(shared).max().filter(|best| best.0 > 0);
         let is_reused = !*self.is_containerd.lock().unwrap();
-        Box::pin(std::future::ready(best.map(|(layers, id)| Base { id, layers, is_reused })))
+        Box::pin(std::future::ready(best.map(|(layers, id)| Base { id, size: 0, layers, is_reused })))
     }
 
     fn export(&self, id: &str) -> ByteStream {
         self.images.lock().unwrap().values().find(|image| image.held().id == id).unwrap().archive()
     }
 
-    fn load(&self, archive: ByteStream) -> BoxFuture<'_, Result<(), Error>> {
+    fn load<'a>(&'a self, archive: ByteStream, _: &str, _: &Image, _: &Access) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let pieces: Vec<_> = archive.try_collect().await.unwrap();
             if *self.is_full.lock().unwrap() {

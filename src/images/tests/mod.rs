@@ -7,14 +7,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 
 use crate::archive;
 use crate::blobs::Blobs;
 use crate::error::Error;
 use crate::image::{Blob, Digest, canonical};
-use crate::pull::{Found, Imported, Pull, Want};
+use crate::pull::{Found, Imported, Policy, Pull};
+use crate::registry::Listing;
 use crate::traits::{Access, Member};
 use crate::wire::{self, Op, Query};
 
@@ -43,8 +43,9 @@ fn is_nowhere(pull: &Pull) -> bool {
 }
 
 /// Makes a holder the first choice of others.
-async fn warm(node: &Node) {
-    node.images.export(APP).await.unwrap();
+async fn warm(node: &Node, name: &str) {
+    let held = node.docker.images.lock().unwrap()[name].held();
+    node.images.describe(&held, false, &|_| false).await.unwrap();
 }
 
 #[test]
@@ -139,7 +140,7 @@ async fn wrong_bytes_name_their_sender_and_are_not_imported() {
     assert!(c.layers(APP).is_none());
 
     let _b = net.add("b").with(APP, &app);
-    warm(&a).await;
+    warm(&a, APP).await;
     let pull = c.pull(APP, "ns").await;
     assert_eq!((&imported(&pull).senders, &pull.faults), (&vec!["b".into()], &vec![sentence]));
     assert!(c.layers(APP) == Some(app.layers));
@@ -152,7 +153,7 @@ async fn a_full_disk_is_named_and_the_cache_is_emptied() {
     *b.docker.is_full.lock().unwrap() = true;
     let error = b.pull(APP, "ns").await.result.unwrap_err();
     assert!(error.to_string().starts_with("the disk of /docker is too full"), "{error}");
-    assert_eq!((b.layers(APP), b.images.cache().list()), (None, vec![]));
+    assert_eq!((b.layers(APP), b.images.cache.list()), (None, vec![]));
 
     let mut huge = small().image();
     huge.layers[0].size = u64::MAX;
@@ -166,7 +167,7 @@ async fn a_worker_never_decides_what_a_name_means() {
     let (net, right, forged) = (net(), small(), small());
     let (w, b) = (net.add("w").with(APP, &forged), net.add("b"));
     w.images.set_catalog(Arc::new(Pushed(vec![forged.image()], None)));
-    warm(&w).await;
+    warm(&w, APP).await;
     assert!(is_nowhere(&b.pull(APP, "ns").await));
     let _a = net.add("a").with(APP, &right);
     b.pull(APP, "ns").await;
@@ -177,7 +178,7 @@ async fn a_worker_never_decides_what_a_name_means() {
 async fn a_worker_gets_only_the_images_of_its_pods() {
     let (net, app, secret) = (net(), small(), small());
     let (a, w, standby) = (net.add("a").with(APP, &app).with("secret:1", &secret), net.add("w"), net.add("w-standby"));
-    a.images.export("secret:1").await.unwrap();
+    warm(&a, "secret:1").await;
     net.pods.lock().unwrap().push(["w", "ns", APP]);
     assert!(is_nowhere(&w.pull("secret:1", "ns").await) && is_nowhere(&w.pull(APP, "other").await));
     imported(&w.pull(APP, "ns").await);
@@ -221,9 +222,8 @@ async fn always_takes_only_the_image_that_the_registry_names() {
         (Some("sha256:1"), Some(&from_member), "Ok(Present"),
         (Some("sha256:1"), None, "Ok(Imported"),
     ] {
-        let registry_digest = Some(std::future::ready(digest.map(String::from)).boxed());
-        let pull =
-            b.images.pull(Want { reference: APP, local_name: APP, namespace: "ns", present, registry_digest }).await;
+        let listing = digest.map(|digest| Listing { digest: digest.into(), ..Listing::default() });
+        let pull = b.pull_by(Policy::Always, present, listing.as_ref()).await;
         assert!(format!("{:?}", pull.result).starts_with(expected), "{digest:?}: {:?}", pull.result);
     }
 }
@@ -263,30 +263,87 @@ async fn base_layers_are_gathered_from_any_name() {
 
 #[tokio::test]
 async fn of_nodes_that_pull_at_once_one_asks_the_registry() {
-    let (net, app, outside) = (net(), small(), AtomicUsize::new(0));
-    let nodes = ["d", "b", "c", "a"].map(|name| net.add(name));
-    join_all(nodes.iter().map(|node| async {
-        let pull = node.pull(APP, "ns").await;
-        if is_nowhere(&pull) {
-            outside.fetch_add(1, Ordering::Relaxed);
-            tokio::time::sleep(Duration::from_millis(300)).await;
-            node.docker.images.lock().unwrap().insert(APP.into(), app.clone());
-        }
-    }))
-    .await;
-    assert_eq!(outside.into_inner(), 1);
-    assert!(nodes.iter().all(|node| node.layers(APP).is_some()));
+    for names in [["d", "b", "c", "a"], ["w4", "w2", "w3", "w1"], ["w1", "w2", "y", "x"]] {
+        let (net, mut app, outside) = (net(), small(), AtomicUsize::new(0));
+        let (nodes, listing) = (names.map(|name| net.add(name)), net.publish(&mut app));
+        net.pods.lock().unwrap().extend(names.map(|name| [name, "ns", APP]));
+        join_all(nodes.iter().map(|node| async {
+            let pull = node.pull_by(Policy::IfNotPresent, None, Some(&listing)).await;
+            if is_nowhere(&pull) {
+                outside.fetch_add(1, Ordering::Relaxed);
+                tokio::time::sleep(Duration::from_millis(300)).await;
+                node.docker.images.lock().unwrap().insert(APP.into(), app.clone());
+            }
+        }))
+        .await;
+        assert_eq!(outside.into_inner(), 1, "{names:?}");
+        assert!(nodes.iter().all(|node| node.layers(APP).is_some()));
+    }
 }
 
 #[tokio::test]
-async fn an_image_is_not_offered_until_its_pull_has_ended() {
+async fn a_workers_image_is_taken_only_if_the_registry_names_it() {
+    let (net, mut app) = (net(), small());
+    let (listing, b) = (net.publish(&mut app), net.add("b"));
+    let pull = || b.pull_by(Policy::IfNotPresent, None, Some(&listing));
+    let forged = Content { digests: app.digests.clone(), ..small() };
+    let w = net.add("w").with(APP, &forged);
+    let sentence = format!(r#"node "w" has another image than the registry's {}"#, listing.digest);
+    assert_eq!((pull().await.faults, b.layers(APP)), (vec![sentence.clone()], None));
+
+    // The right configuration, with other layers.
+    archive::read(app.archive(), &w.images.cache).await.unwrap();
+    w.images.remember(Some(&forged.held().id), &crate::Image { config: app.image().config, ..forged.image() });
+    assert_eq!((pull().await.faults, b.layers(APP)), (vec![sentence], None));
+
+    let _honest = net
+        .add("w2")
+        .with(APP, &Content { digests: vec![app.digests[0].clone(), "other@sha256:1".into()], ..app.clone() });
+    assert!(is_nowhere(&b.pull(APP, "ns").await) && is_nowhere(&b.pull_by(Policy::Offline, None, None).await));
+    let pull = pull().await;
+    assert_eq!((&imported(&pull).access, &imported(&pull).digests), (&listing.access, &app.digests));
+}
+
+#[tokio::test]
+async fn a_manifest_must_have_its_digest() {
     let net = net();
-    let (a, b) = (net.add("a"), net.add("b"));
-    let pull = a.pull(APP, "ns").await;
-    let _a = a.with(APP, &small());
-    assert_eq!(b.images.keepers(APP).await, [("a".into(), vec![], false)]);
-    drop(pull);
-    assert_eq!(b.images.keepers(APP).await, [("a".into(), vec![], true)]);
+    let listing = net.publish(&mut small());
+    assert!(listing.manifest(&*net, "amd64").await.is_some());
+    net.manifests.lock().unwrap().values_mut().for_each(|manifest| manifest.push(' '));
+    assert!(listing.manifest(&*net, "amd64").await.is_none());
+}
+
+#[tokio::test]
+async fn no_image_is_served_by_its_id() {
+    let (net, app) = (net(), small());
+    let (_a, b) = (net.add("a").with(APP, &app), net.add("b"));
+    assert!(is_nowhere(&b.pull(&app.held().id, "ns").await));
+}
+
+#[tokio::test]
+async fn without_the_registry_only_a_newer_image_replaces_the_nodes_own() {
+    let (net, built_at) = (net(), |created| Content { created, ..small() });
+    let (_a, b) = (net.add("a").with(APP, &built_at(2)), net.add("b"));
+    assert!(is_nowhere(&b.pull_by(Policy::Offline, Some(&built_at(2).held()), None).await));
+    imported(&b.pull_by(Policy::Offline, Some(&built_at(1).held()), None).await);
+}
+
+#[tokio::test]
+async fn both_ends_keep_a_reserve_that_is_larger_for_fetching_ahead() {
+    let free = Blobs::new(std::env::temp_dir()).spare_bytes();
+    for (thresholds, is_enough_for_pod) in
+        [([free / 2, 0], true), ([0, free / 2], true), ([free, 0], false), ([0, free], false)]
+    {
+        let net = net();
+        let [sender, receiver] = [0, 1].map(|n| {
+            *net.threshold.lock().unwrap() = thresholds[n];
+            net.add(&n.to_string())
+        });
+        let _sender = sender.with(APP, &small());
+        let error = receiver.pull_by(Policy::Ahead, None, None).await.result.unwrap_err().to_string();
+        assert!(error.contains("too full"), "{error}");
+        assert_eq!(receiver.pull(APP, "ns").await.result.is_ok(), is_enough_for_pod);
+    }
 }
 
 #[tokio::test]

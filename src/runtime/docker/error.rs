@@ -39,6 +39,9 @@ pub enum Error {
     /// A registry stopped answering.
     #[error("{0}")]
     Stalled(String),
+    /// An image's registry cannot be reached, and no mirror has the image.
+    #[error("{0}")]
+    Offline(String),
     /// The daemon's response was invalid.
     #[error("invalid response from Docker: {0}")]
     InvalidResponse(String),

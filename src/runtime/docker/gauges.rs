@@ -64,6 +64,7 @@ fn fs_stats(path: &Path) -> Option<FsStats> {
 
 async fn list_images(engine: &Engine) -> Result<Vec<Image>, Error> {
     let client = engine.client()?;
+    engine.arrivals().expire(&client).await;
     let used: BTreeSet<String> = client.list(&[]).await?.into_iter().filter_map(|c| c.image_id).collect();
     let images = client.images().await?.into_iter().map(|image| Image {
         unused_since: engine.pulled().last_used(&image.id).filter(|_| !used.contains(&image.id)),

@@ -4,18 +4,20 @@ use std::time::{Duration, Instant};
 
 use bollard::models::ImageInspect;
 
-use skein_images::{Access, Found, canonical};
+use skein_images::{Found, Policy, canonical};
 use skein_kubelet::action::{ImageError, PodEvent, PodRef, RegistryAuth};
 
 use super::client::Client;
 use super::error::Error;
-use super::pull::{Asker, Origin};
+use super::pull::{Asker, Origin, access_of};
 use super::{Engine, lock, platform};
 
 /// The program that holds a pod's namespaces, built by build.rs.
 const PAUSE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 const PAUSE_REPOSITORY: &str = "skein/pause";
 const PAUSE_TAG: &str = env!("CARGO_PKG_VERSION");
+/// The length of the IDs that `docker images` shows.
+const SHORT_ID_DIGITS: usize = 12;
 
 /// The reference of the pause image.
 pub fn pause() -> String {
@@ -25,7 +27,7 @@ pub fn pause() -> String {
 /// Imports the pause image into the daemon, unless another pod has just done so.
 pub async fn import_pause(engine: &Engine, client: &Client) -> Result<(), Error> {
     let _lock = engine.pause_import.lock().await;
-    match inspect(client, &pause()).await? {
+    match inspect(engine, client, &pause()).await? {
         Some(_) => Ok(()),
         None => client.import(&pause(), pause_archive()?).await,
     }
@@ -66,9 +68,9 @@ pub async fn ensure(engine: &Engine, pod: &PodRef, request: &Request) -> PodEven
         Ok(Some((found, _))) if !is_runnable(engine, &found).await => {
             no_build(format!("it is built for linux/{}", found.architecture))
         }
-        Ok(Some((ImageInfo { id, size, user, .. }, pulled_in))) => {
+        Ok(Some((ImageInfo { id, size, user, volumes, .. }, pulled_in))) => {
             engine.pulled().touch(&id);
-            PodEvent::ImageReady { image: image.clone(), id, pulled_in, size, user }
+            PodEvent::ImageReady { image: image.clone(), id, pulled_in, size, user, volumes }
         }
         Ok(None) => {
             let message = format!("Container image {image:?} is not present with pull policy of Never");
@@ -85,6 +87,7 @@ struct ImageInfo {
     id: String,
     size: u64,
     user: Option<String>,
+    volumes: Vec<String>,
     architecture: String,
 }
 
@@ -120,24 +123,32 @@ async fn find_or_pull(
     if !request.always && before.as_ref().is_some_and(is_open) && !engine.is_pushed(reference) {
         return Ok(before.map(|found| (found, None)));
     }
-    let is_pulled = pull(engine, &client, pod, reference, request, before).await?;
+    let policy = if request.always { Policy::Always } else { Policy::IfNotPresent };
+    let asker = Asker {
+        namespace: &pod.namespace,
+        logins: &request.logins,
+        policy,
+        before: before.as_ref().map(|image| &image.id[..]),
+    };
+    let is_pulled = match pull(engine, &client, pod, reference, request, &asker).await {
+        Err(Error::Offline(why)) if request.always => fall_back(engine, &client, pod, reference, asker, why).await?,
+        pulled => pulled? || request.always,
+    };
     let found = look().await?.ok_or_else(|| Error::InvalidResponse("the image is missing after its pull".into()))?;
-    Ok(Some((found, (is_pulled || request.always).then(|| started.elapsed()))))
+    Ok(Some((found, is_pulled.then(|| started.elapsed()))))
 }
 
-/// Gets an image from other members, or else from a registry. Returns false if `before` is the right image.
+/// Gets an image from other members, or else from a registry. Returns false if the node has the right one.
 async fn pull(
     engine: &Engine,
     client: &Client,
     pod: &PodRef,
     reference: &str,
     request: &Request,
-    before: Option<ImageInfo>,
+    asker: &Asker<'_>,
 ) -> Result<bool, Error> {
-    let always = request.always.then_some(&request.logins[..]);
-    let asker = Asker { namespace: &pod.namespace, always, before: before.as_ref().map(|image| &image.id[..]) };
     // Held to the end, since other members wait for this pull.
-    let of_members = engine.pull_from_members(client, reference, &asker).await?;
+    let of_members = engine.pull_from_members(client, reference, asker).await?;
     let mut failure = None;
     if let Some(pull) = &of_members {
         engine.report_members(pod, &request.image, pull).await;
@@ -149,11 +160,37 @@ async fn pull(
             Err(error) => failure = Some(error),
         }
     }
-    let pulled = pull_from_registry(engine, client, pod, reference, request, before).await;
-    pulled.map(|()| true).map_err(|error| match failure {
-        Some(failure) => refused(format!("{failure}; the registry: {error}")),
-        None => error,
+    let pulled = pull_from_registry(engine, client, pod, reference, asker).await;
+    pulled.map(|()| true).map_err(|error| match (failure, error) {
+        (Some(failure), Error::Offline(why)) => Error::Offline(format!("{failure}; the registry: {why}")),
+        (Some(failure), error) => refused(format!("{failure}; the registry: {error}")),
+        (None, error) => error,
     })
+}
+
+/// Gets the cluster's newest image for the policy `Always`, whose registry cannot be reached. Returns false if that is
+/// the node's own.
+async fn fall_back(
+    engine: &Engine,
+    client: &Client,
+    pod: &PodRef,
+    reference: &str,
+    asker: Asker<'_>,
+    why: String,
+) -> Result<bool, Error> {
+    let mut is_imported = false;
+    if let Some(pull) = engine.pull_from_members(client, reference, &Asker { policy: Policy::Offline, ..asker }).await?
+    {
+        engine.report_members(pod, reference, &pull).await;
+        is_imported = matches!(pull.result, Ok(Found::Imported(_)));
+    }
+    let found = find(engine, client, reference).await?;
+    if !found.is_some_and(|(_, found)| engine.pulled().is_open_to(&found.id, asker.namespace)) {
+        return Err(Error::Offline(why));
+    }
+    let message = format!("Using the cluster's copy of {reference:?}, which may be out of date: {why}");
+    engine.report(pod, PodEvent::Warning { reason: "RegistryUnreachable", message }).await;
+    Ok(is_imported)
 }
 
 async fn pull_from_registry(
@@ -161,18 +198,29 @@ async fn pull_from_registry(
     client: &Client,
     pod: &PodRef,
     reference: &str,
-    request: &Request,
-    before: Option<ImageInfo>,
+    asker: &Asker<'_>,
 ) -> Result<(), Error> {
-    let origin = engine.pull(pod, reference, &request.logins).await?;
-    let found = client.image(&origin.reference).await?;
-    record_access(engine, pod, request, &origin, &found);
-    let found = image_info(found)?;
-    record_names(engine, client, reference, &origin, &found, before).await?;
-    match &origin.login {
-        None => engine.pulled().mark_access(&found.id, &Access::Public),
-        Some(login) if !request.logins.contains(login) => engine.pulled().mark_access(&found.id, &Access::NodeLogin),
-        Some(_) => {}
+    let has_fallback = asker.before.is_some_and(|id| engine.pulled().is_open_to(id, asker.namespace));
+    let origin = engine.pull(pod, reference, asker.logins, has_fallback).await?;
+    let found = engine.image(client, &origin.reference).await?;
+    let (is_new, has_other_tags) =
+        (origin.previous != found.id, found.repo_tags.as_ref().is_some_and(|tags| tags.len() > 1));
+    let (found, pulled) = (image_info(found)?, engine.pulled());
+    if is_new || pulled.is_unconfirmed(&found.id) {
+        pulled.add(&found.id, &origin.reference);
+    }
+    pulled.grant(
+        &found.id,
+        &access_of(origin.login.as_ref(), asker.logins, asker.namespace),
+        is_new && !has_other_tags,
+    );
+    // Docker cannot give an image a name with a digest, so `find` looks for that under the mirror's name.
+    if origin.reference != reference && !reference.contains('@') {
+        client.tag(&found.id, reference).await?;
+    }
+    if asker.before != Some(&found.id) {
+        pulled.add(&found.id, reference);
+        engine.images_changed.notify_one();
     }
     trust_index(engine, client, &origin, &found).await;
     Ok(())
@@ -186,9 +234,11 @@ pub async fn fetch_ahead(engine: &Engine, client: &Client, namespace: &str, imag
     if before.as_ref().is_some_and(|id| engine.pulled().is_open_to(id, namespace)) && !engine.is_pushed(reference) {
         return Ok(());
     }
-    let asker = Asker { namespace, always: None, before: before.as_deref() };
+    let asker = Asker { namespace, logins: &[], policy: Policy::Ahead, before: before.as_deref() };
     match engine.pull_from_members(client, reference, &asker).await?.map(|pull| pull.result) {
         Some(Ok(Found::Present | Found::Imported(_))) => Ok(()),
+        // Retries would only use up the registry's rate limit.
+        Some(Err(skein_images::Error::Unconfirmed)) => Ok(()),
         Some(Err(error)) => Err(refused(error.to_string())),
         Some(Ok(Found::Nowhere)) | None => Err(refused(format!("no trusted node has {image:?} for this node"))),
     }
@@ -196,41 +246,6 @@ pub async fn fetch_ahead(engine: &Engine, client: &Client, namespace: &str, imag
 
 fn refused(message: String) -> Error {
     Error::Refused { status: 500, message }
-}
-
-/// Records which pods may use an image that has just been pulled.
-fn record_access(engine: &Engine, pod: &PodRef, request: &Request, origin: &Origin, image: &ImageInspect) {
-    let id = image.id.as_deref().unwrap_or_default();
-    if origin.login.as_ref().is_some_and(|login| request.logins.contains(login)) {
-        let has_other_tags = image.repo_tags.as_ref().is_some_and(|tags| tags.len() > 1);
-        engine.pulled().open_to(id, &pod.namespace, origin.previous != image.id && !has_other_tags);
-    } else {
-        engine.pulled().open_to_all(id);
-    }
-}
-
-/// Gives an image from a mirror the name `reference` too, and records the names that the pull has added. `before` is the
-/// image that had that name.
-async fn record_names(
-    engine: &Engine,
-    client: &Client,
-    reference: &str,
-    origin: &Origin,
-    image: &ImageInfo,
-    before: Option<ImageInfo>,
-) -> Result<(), Error> {
-    if origin.previous.as_ref() != Some(&image.id) {
-        engine.pulled().add(&image.id, &origin.reference);
-    }
-    // Docker cannot give an image a name with a digest, so `find` looks for that under the mirror's name.
-    if origin.reference != reference && !reference.contains('@') {
-        client.tag(&image.id, reference).await?;
-    }
-    if before.is_none_or(|before| before.id != image.id) {
-        engine.pulled().add(&image.id, reference);
-        engine.images_changed.notify_one();
-    }
-    Ok(())
 }
 
 /// Accepts an image that names a foreign architecture if its registry lists it for this node's. Cross-built images often
@@ -253,27 +268,27 @@ pub async fn local_name(engine: &Engine, client: &Client, image: &str) -> Result
 /// Looks for an image under its own name and, if that has a digest, under its names on the mirrors and among the
 /// images from members.
 async fn find(engine: &Engine, client: &Client, reference: &str) -> Result<Option<(String, ImageInfo)>, Error> {
-    let own = inspect(client, reference).await?;
+    let own = inspect(engine, client, reference).await?;
     if own.is_some() || !reference.contains('@') {
         return Ok(own.map(|found| (reference.into(), found)));
     }
     for source in engine.registry_settings().await.sources(reference, &[]) {
         // A faulty rewrite may yield an invalid name.
-        if let Ok(Some(found)) = inspect(client, &source.reference).await {
+        if let Ok(Some(found)) = inspect(engine, client, &source.reference).await {
             return Ok(Some((source.reference, found)));
         }
     }
     let (pulled, name) = (engine.pulled(), canonical(reference));
     for id in pulled.ids().into_iter().filter(|id| pulled.digests(id).contains(&name)) {
-        if let Some(found) = inspect(client, &id).await? {
+        if let Some(found) = inspect(engine, client, &id).await? {
             return Ok(Some((id, found)));
         }
     }
     Ok(None)
 }
 
-async fn inspect(client: &Client, reference: &str) -> Result<Option<ImageInfo>, Error> {
-    match client.image(reference).await {
+async fn inspect(engine: &Engine, client: &Client, reference: &str) -> Result<Option<ImageInfo>, Error> {
+    match engine.image(client, reference).await {
         Err(error) if error.is_missing() => Ok(None),
         found => image_info(found?).map(Some),
     }
@@ -282,8 +297,10 @@ async fn inspect(client: &Client, reference: &str) -> Result<Option<ImageInfo>, 
 fn image_info(image: ImageInspect) -> Result<ImageInfo, Error> {
     let id = image.id.ok_or_else(|| Error::InvalidResponse("an image without an id".into()))?;
     let size = image.size.and_then(|s| u64::try_from(s).ok()).unwrap_or_default();
-    let user = image.config.and_then(|c| c.user).filter(|u| !u.is_empty());
-    Ok(ImageInfo { id, size, user, architecture: image.architecture.unwrap_or_default() })
+    let config = image.config.unwrap_or_default();
+    let volumes = config.volumes.unwrap_or_default();
+    let user = config.user.filter(|u| !u.is_empty());
+    Ok(ImageInfo { id, size, user, volumes, architecture: image.architecture.unwrap_or_default() })
 }
 
 /// Validates an image reference and adds the tag `latest` if it has neither tag nor digest. Otherwise Docker would pull
@@ -298,7 +315,9 @@ pub fn normalize(image: &str) -> Option<String> {
         Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
         _ => (named, None),
     };
-    let fits = is_name(name) && tag.is_none_or(is_tag) && digest.is_none_or(is_digest);
+    // Docker would take a few digits for whichever image's ID starts with them.
+    let is_guess = canonical(named).strip_prefix("sha256:").is_some_and(|digits| digits.len() < SHORT_ID_DIGITS);
+    let fits = !is_guess && is_name(name) && tag.is_none_or(is_tag) && digest.is_none_or(is_digest);
     let suffix = if tag.is_none() && digest.is_none() { ":latest" } else { "" };
     fits.then(|| format!("{image}{suffix}"))
 }
@@ -359,6 +378,7 @@ mod tests {
             ("localhost:5000/a/b", Some("localhost:5000/a/b:latest")),
             ("127.0.0.1:5000/a__b-c.d:v1", Some("127.0.0.1:5000/a__b-c.d:v1")),
             ("Registry/x", Some("Registry/x:latest")),
+            ("sha256:a", None),
             ("UPPER", None),
             ("nginx:", None),
             ("nginx:bad tag", None),
@@ -391,6 +411,7 @@ mod tests {
                 id: "sha256:a".into(),
                 size: 7,
                 user: expected.map(str::to_owned),
+                volumes: Vec::new(),
                 architecture: String::new(),
             };
             assert_eq!(image_info(inspected).unwrap(), expected, "{config}");

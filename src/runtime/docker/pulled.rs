@@ -8,7 +8,7 @@
 //! of another must pull it too. The unit is a namespace because its pods can all name the same Secrets.
 
 use std::fs::{self, File};
-use std::io::Write as _;
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -22,11 +22,13 @@ use super::error::Error;
 /// The line in a marker for an image that its registry lists for this node's architecture, whatever it says itself.
 const NATIVE: &str = "#native";
 /// The start of a line in a marker that names a namespace that may use a private image.
-const NAMESPACE: &str = "#namespace ";
+pub const NAMESPACE: &str = "#namespace ";
+/// The start of the line with the name under which an image was awaited.
+pub const ARRIVING: &str = "#arriving ";
 /// The line for an image that came without any login.
 const PUBLIC: &str = "#public";
 /// The line for an image that came with a node's login.
-const NODE_LOGIN: &str = "#node-login";
+pub const NODE_LOGIN: &str = "#node-login";
 /// The start of the line with the configuration's digest of an image from a member.
 const CONFIG: &str = "#config ";
 /// The start of a line with a registry's `REPOSITORY@DIGEST` for an image from a member, which Docker cannot record.
@@ -59,6 +61,22 @@ impl PulledImages {
         }
     }
 
+    /// Makes a file the marker of an image that has none.
+    pub fn adopt(&self, id: &str, marker: &Path) -> io::Result<()> {
+        if self.file(id).exists() {
+            return Ok(());
+        }
+        fs::create_dir_all(&self.0)?;
+        // Another task may be doing the same.
+        fs::rename(marker, self.file(id)).or_else(|error| if self.file(id).exists() { Ok(()) } else { Err(error) })
+    }
+
+    /// Returns whether an image has appeared after a pull was abandoned. It may be the administrator's.
+    pub fn is_unconfirmed(&self, id: &str) -> bool {
+        self.lines(id)
+            .is_some_and(|lines| lines.starts_with(ARRIVING) && lines.lines().all(|line| line.starts_with('#')))
+    }
+
     /// Records that a pulled image runs on this node, although it names another architecture.
     pub fn mark_native(&self, id: &str) {
         self.add(id, NATIVE);
@@ -75,27 +93,24 @@ impl PulledImages {
         allowed.is_empty() || allowed.iter().any(|name| name == namespace)
     }
 
-    /// Records that a pod has pulled an image with its own login. Only an image that `is_new` becomes private.
-    pub fn open_to(&self, id: &str, namespace: &str, is_new: bool) {
-        if is_new || !self.namespaces(id).is_empty() {
-            self.add(id, &format!("{NAMESPACE}{namespace}"));
+    /// Records how an image has come. Only an image that `is_new` becomes private to a namespace.
+    pub fn grant(&self, id: &str, access: &Access, is_new: bool) {
+        match access {
+            Access::Public => self.open_to_all(id, PUBLIC),
+            Access::NodeLogin => self.open_to_all(id, NODE_LOGIN),
+            Access::Namespaces(names) if is_new || !self.namespaces(id).is_empty() => {
+                names.iter().for_each(|name| self.add(id, &format!("{NAMESPACE}{name}")));
+            }
+            Access::Namespaces(_) => {}
         }
     }
 
-    /// Records that an image can be pulled without a pod's login.
-    pub fn open_to_all(&self, id: &str) {
+    /// Opens an image to all pods of this node. `flag` says which other nodes get it.
+    fn open_to_all(&self, id: &str, flag: &str) {
+        self.annotate(id, flag);
         if let Some(lines) = self.lines(id).filter(|lines| lines.contains(NAMESPACE)) {
             let kept: String = lines.split_inclusive('\n').filter(|line| !line.starts_with(NAMESPACE)).collect();
             let _ = fs::write(self.file(id), kept);
-        }
-    }
-
-    /// Records that an image came without a login, or with a node's.
-    pub fn mark_access(&self, id: &str, access: &Access) {
-        match access {
-            Access::Public => self.annotate(id, PUBLIC),
-            Access::NodeLogin => self.annotate(id, NODE_LOGIN),
-            Access::Namespaces(_) => {}
         }
     }
 
@@ -154,14 +169,17 @@ impl PulledImages {
 
     /// Returns the last time a pod needed an image; `None` if it was not pulled for pods.
     pub fn last_used(&self, id: &str) -> Option<Wall> {
-        let time = fs::metadata(self.file(id)).ok()?.modified().ok()?;
+        let time = fs::metadata(self.file(id)).ok().filter(|_| !self.is_unconfirmed(id))?.modified().ok()?;
         Some(Wall::default() + time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default())
     }
 
     /// Lists the IDs of all pulled images.
     pub fn ids(&self) -> Vec<String> {
         let files = fs::read_dir(&self.0).into_iter().flatten().flatten();
-        files.map(|file| file.file_name().to_string_lossy().replacen('-', ":", 1)).collect()
+        files
+            .map(|file| file.file_name().to_string_lossy().replacen('-', ":", 1))
+            .filter(|id| !self.is_unconfirmed(id))
+            .collect()
     }
 
     /// Removes an image that no container uses, and its marker. An image that the administrator has tagged too only

@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 
-use skein_images::{Base, ByteStream, Digest, Error, Held, Store};
+use skein_images::{Access, Base, ByteStream, Digest, Error, Held, Image, Store};
 
 use super::client::Client;
 use super::{Engine, images, lock, platform};
@@ -70,9 +70,21 @@ impl Store for DockerStore {
         }
     }
 
-    fn load(&self, archive: ByteStream) -> BoxFuture<'_, Result<(), Error>> {
+    fn load<'a>(
+        &'a self,
+        archive: ByteStream,
+        name: &'a str,
+        image: &'a Image,
+        access: &'a Access,
+    ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            self.connect()?.1.load(archive).await.map_err(|error| {
+            let (engine, client) = self.connect()?;
+            let previous = engine.image(&client, name).await.ok().and_then(|image| image.id);
+            let arrival =
+                engine.arrivals().expect_load(name, previous.as_deref(), image, access).await.map_err(failed)?;
+            let loaded = client.load(archive).await;
+            engine.arrivals().finish(&client, arrival.filter(|_| loaded.is_ok())).await;
+            loaded.map_err(|error| {
                 if error.to_string().contains("no space left on device") {
                     Error::Disk { dir: self.dir(), source: io::ErrorKind::StorageFull.into() }
                 } else {
@@ -99,11 +111,11 @@ async fn base(client: &Client, layers: &[Digest]) -> Option<Base> {
         let shared = own.iter().zip(layers).take_while(|(own, layer)| **own == layer.to_string()).count();
         best = best.max((shared > 0).then_some((shared, std::cmp::Reverse(summary.size), summary.id)));
     }
-    let ((layers, _, id), info) = (best?, client.info().await.ok()?);
+    let ((layers, size, id), info) = (best?, client.info().await.ok()?);
     let driver = info.driver.as_deref().unwrap_or_default();
     let is_containerd = info.driver_status.iter().flatten().flatten().any(|word| word.starts_with("io.containerd."));
     let is_reused = !is_containerd && CLASSIC_DRIVERS.contains(&driver);
-    Some(Base { id, layers, is_reused })
+    Some(Base { id, size: size.0.try_into().unwrap_or_default(), layers, is_reused })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "it is an argument of `map_err`")]

@@ -2,7 +2,7 @@
 
 use futures_util::FutureExt as _;
 
-use skein_images::{Access, Digest, Found, Held, Imported, Pull, Want, canonical};
+use skein_images::{Access, Digest, Found, Held, Imported, Listing, Policy, Pull, Want, canonical};
 use skein_kubelet::action::{PodEvent, PodRef, RegistryAuth, architecture};
 use skein_kubelet::pull_secrets::split_image;
 
@@ -17,8 +17,8 @@ const PINNED_REGISTRY: &str = "skein.invalid";
 /// The pod for which members are asked.
 pub struct Asker<'a> {
     pub namespace: &'a str,
-    /// The pod's logins if its policy is `Always`.
-    pub always: Option<&'a [RegistryAuth]>,
+    pub logins: &'a [RegistryAuth],
+    pub policy: Policy,
     /// The ID of the image that has the name.
     pub before: Option<&'a str>,
 }
@@ -42,9 +42,9 @@ impl Engine {
             None => None,
         };
         let local_name = &local_name(reference);
-        let registry_digest = asker.always.map(|logins| self.registry_digest(client, reference, logins).boxed());
+        let (policy, listing) = (asker.policy, self.listing(client, reference, asker).boxed());
         let want =
-            Want { reference, local_name, namespace: asker.namespace, present: present.as_ref(), registry_digest };
+            Want { reference, local_name, namespace: asker.namespace, present: present.as_ref(), policy, listing };
         let pull = images.pull(want).await;
         if let Ok(Found::Imported(imported)) = &pull.result {
             self.record_import(client, reference, asker, imported).await?;
@@ -70,7 +70,7 @@ impl Engine {
 
     /// Describes the image that Docker knows as `name`, and pods as `reference`.
     pub(in crate::docker) async fn held(&self, client: &Client, name: &str, reference: &str) -> Result<Held, Error> {
-        let (image, pulled) = (client.image(name).await?, self.pulled());
+        let (image, pulled) = (self.image(client, name).await?, self.pulled());
         let id = image.id.unwrap_or_default();
         let own = image.architecture.as_deref().filter(|own| !own.is_empty() && !pulled.is_native(&id));
         let architecture = own.map_or_else(|| lock(&self.host).architecture.clone(), |own| architecture(own).into());
@@ -100,15 +100,20 @@ impl Engine {
         fingerprints
     }
 
-    /// Returns the digest that a pull of `reference` would get.
-    async fn registry_digest(&self, client: &Client, reference: &str, logins: &[RegistryAuth]) -> Option<String> {
-        if let Some((_, digest)) = reference.split_once('@') {
-            return Some(digest.into());
-        }
-        for source in self.registry_settings().await.sources(reference, logins) {
+    /// Returns the digest that a pull of `reference` would get, and from where.
+    async fn listing(&self, client: &Client, reference: &str, asker: &Asker<'_>) -> Option<Listing> {
+        for source in self.registry_settings().await.sources(reference, asker.logins) {
             for login in source.logins.iter().filter(|_| !self.pulls.is_silent(&source.registry)) {
                 match client.registry_digest(&source.reference, login.as_ref()).await {
-                    Ok(digest) => return digest,
+                    Ok(digest) => {
+                        return Some(Listing {
+                            repository: split_image(&source.reference).1.split([':', '@']).next()?.into(),
+                            registry: source.registry.clone(),
+                            digest: digest?,
+                            login: login.as_ref().map(|login| format!("{}:{}", login.user, login.password)),
+                            access: access_of(login.as_ref(), asker.logins, asker.namespace),
+                        });
+                    }
                     Err(Error::Timeout { .. }) => return None,
                     Err(_) => {}
                 }
@@ -125,19 +130,13 @@ impl Engine {
         imported: &Imported,
     ) -> Result<(), Error> {
         let (name, pulled) = (local_name(reference), self.pulled());
-        let image = client.image(&name).await?;
+        let image = self.image(client, &name).await?;
         let id = image.id.as_deref().unwrap_or_default();
         let is_new = asker.before != Some(id);
-        if matches!(imported.access, Access::Namespaces(_)) {
-            let has_other_tags = image.repo_tags.as_ref().is_some_and(|tags| tags.len() > 1);
-            pulled.open_to(id, asker.namespace, is_new && !has_other_tags);
-        } else {
-            pulled.open_to_all(id);
-        }
-        if is_new || name != reference {
+        if is_new || name != reference || pulled.is_unconfirmed(id) {
             pulled.add(id, &name);
         }
-        pulled.mark_access(id, &imported.access);
+        pulled.grant(id, &imported.access, is_new && image.repo_tags.as_ref().is_none_or(|tags| tags.len() <= 1));
         let pinned = reference.contains('@').then(|| canonical(reference));
         pulled.mark_imported(id, &imported.config, &mut imported.digests.iter().chain(&pinned));
         if image.architecture.as_deref().is_some_and(|own| architecture(own) != imported.architecture) {
@@ -145,6 +144,15 @@ impl Engine {
         }
         self.images_changed.notify_one();
         Ok(())
+    }
+}
+
+/// Returns the pods that may use an image which a pod of `namespace`, with the logins `of_pod`, got with `login`.
+pub fn access_of(login: Option<&RegistryAuth>, of_pod: &[RegistryAuth], namespace: &str) -> Access {
+    match login {
+        None => Access::Public,
+        Some(login) if of_pod.contains(login) => Access::Namespaces(vec![namespace.into()]),
+        Some(_) => Access::NodeLogin,
     }
 }
 

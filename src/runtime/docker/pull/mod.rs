@@ -1,6 +1,7 @@
 //! Pulls an image from the first of its mirrors that has it, or else from its own registry. [`members`] come
 //! before both.
 
+mod arrivals;
 mod files;
 mod members;
 mod mirrors;
@@ -8,7 +9,7 @@ mod progress;
 mod queue;
 
 pub use files::{RegistryFiles, Settings};
-pub use members::Asker;
+pub use members::{Asker, access_of};
 pub use queue::PullQueue;
 
 use skein_kubelet::action::{PodEvent, PodRef, RegistryAuth};
@@ -20,8 +21,22 @@ use super::{Engine, blocking, platform};
 use files::Source;
 
 /// Parts of the errors for a registry that does not answer.
-const NO_ANSWER: [&str; 6] =
-    [" timeout", "Client.Timeout", "deadline exceeded", "no route to host", "network is unreachable", queue::STALLED];
+const NO_ANSWER: [&str; 9] = [
+    "i/o timeout",
+    "handshake timeout",
+    "timeout awaiting",
+    "connection timed out",
+    "Client.Timeout exceeded",
+    "deadline exceeded",
+    "no route to host",
+    "network is unreachable",
+    queue::STALLED,
+];
+
+/// Parts of the errors for a registry that cannot be reached, besides [`NO_ANSWER`]. Each has a space, so that an
+/// image's name cannot match.
+const NO_CONNECTION: [&str; 7] =
+    ["dial tcp", "proxyconnect tcp", "connection reset", ": EOF", "502 Bad Gateway", "503 Service", "504 Gateway"];
 
 /// The place that an image came from.
 pub struct Origin {
@@ -41,7 +56,14 @@ impl Engine {
     }
 
     /// Pulls `reference`, which has a tag or a digest. `logins` are the pod's, and go only to the image's own registry.
-    pub(super) async fn pull(&self, pod: &PodRef, reference: &str, logins: &[RegistryAuth]) -> Result<Origin, Error> {
+    /// A pod that `has_fallback` does not wait for a registry that has just failed to answer.
+    pub(super) async fn pull(
+        &self,
+        pod: &PodRef,
+        reference: &str,
+        logins: &[RegistryAuth],
+        has_fallback: bool,
+    ) -> Result<Origin, Error> {
         let (client, settings) = (self.client()?, self.registry_settings().await);
         for problem in &settings.problems {
             tracing::warn!("{problem}");
@@ -49,8 +71,8 @@ impl Engine {
         }
         let (mut origin_error, mut mirror_errors) = (None, Vec::new());
         for source in settings.sources(reference, logins) {
-            let previous = client.image(&source.reference).await.ok().and_then(|image| image.id);
-            let error = match self.pull_from(&client, &source).await {
+            let previous = self.image(&client, &source.reference).await.ok().and_then(|image| image.id);
+            let error = match self.pull_from(&client, &source, previous.as_deref(), has_fallback).await {
                 Ok(login) => return Ok(Origin { reference: source.reference, previous, login }),
                 Err(error) => error,
             };
@@ -65,20 +87,34 @@ impl Engine {
             }
             mirror_errors.push(format!("; mirror {}: {error}", source.reference));
         }
+        let is_offline = origin_error.as_ref().is_some_and(is_unreachable);
         let message = origin_error.map(|error| error.to_string()).unwrap_or_default() + &mirror_errors.concat();
-        Err(Error::Refused { status: 500, message })
+        Err(if is_offline { Error::Offline(message) } else { Error::Refused { status: 500, message } })
     }
 
     /// Tries each set of credentials in order and returns the one that worked. On failure returns the first error,
     /// since the first credentials are the best match.
-    async fn pull_from(&self, client: &Client, source: &Source) -> Result<Option<RegistryAuth>, Error> {
+    async fn pull_from(
+        &self,
+        client: &Client,
+        source: &Source,
+        previous: Option<&str>,
+        has_fallback: bool,
+    ) -> Result<Option<RegistryAuth>, Error> {
         let mut turn = self.pulls.turn(&source.registry).await;
-        if source.is_mirror && self.pulls.is_silent(&source.registry) {
-            return Err(Error::Stalled("skipped, because it has just failed to answer".into()));
+        if (source.is_mirror || has_fallback) && self.pulls.is_silent(&source.registry) {
+            return Err(Error::Stalled(format!("skipped, because {} has just failed to answer", source.registry)));
         }
         let mut first = None;
         for login in &source.logins {
-            let Err(error) = turn.follow(client.pull(&source.reference, login.as_ref())).await else {
+            let arrival = match login {
+                Some(_) => Some(self.arrivals().expect_pull(&source.reference, previous).await?),
+                None => None,
+            };
+            let pulled = turn.follow(client.pull(&source.reference, login.as_ref())).await;
+            let has_ended = matches!(pulled, Ok(()) | Err(Error::Refused { .. }));
+            self.arrivals().finish(client, arrival.filter(|_| has_ended)).await;
+            let Err(error) = pulled else {
                 return Ok(login.clone());
             };
             let text = error.to_string();
@@ -96,6 +132,14 @@ impl Engine {
 
     async fn warn(&self, pod: &PodRef, reason: &'static str, message: String) {
         self.report(pod, PodEvent::Warning { reason, message }).await;
+    }
+}
+
+/// Returns whether a pull has failed without the registry's verdict. An unknown error counts as a refusal.
+fn is_unreachable(error: &Error) -> bool {
+    match error {
+        Error::Refused { message, .. } => NO_ANSWER.iter().chain(&NO_CONNECTION).any(|sign| message.contains(sign)),
+        other => matches!(other, Error::Stalled(_)),
     }
 }
 
@@ -121,6 +165,22 @@ fn explained(registry: &str, error: Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_is_no_outage() {
+        for (said, expected) in [
+            ("dial tcp: lookup r.example: no such host", true),
+            ("request canceled while waiting for connection (Client.Timeout exceeded while awaiting headers)", true),
+            ("net/http: TLS handshake timeout", true),
+            ("received unexpected HTTP status: 503 Service Unavailable", true),
+            ("manifest for r.example/a:Client.Timeout not found", false),
+            ("pull access denied for timeout, repository does not exist", false),
+            ("toomanyrequests: You have reached your pull rate limit", false),
+            ("x509: certificate signed by unknown authority", false),
+        ] {
+            assert_eq!(is_unreachable(&Error::Refused { status: 500, message: said.into() }), expected, "{said}");
+        }
+    }
 
     #[test]
     fn errors_name_their_remedy() {

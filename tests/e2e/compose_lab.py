@@ -28,6 +28,7 @@ class Project:
 
     def __init__(self, name, text, node="n1", files=None):
         self.name, self.node, self.dir = name, node, RUN / "projects" / name
+        self.kubeconfig = RUN / "kubeconfig"
         shutil.rmtree(self.dir, ignore_errors=True)
         for path, content in {"compose.yaml": text, **(files or {})}.items():
             self.write(path, content)
@@ -48,7 +49,7 @@ class Project:
             place = [f"DOCKER_HOST=unix://{folder}/docker.sock", f"SKEIN_DATA={folder}/data", f"KUBECONFIG={folder}/data/kubeconfig",
                      "nsenter", f"--net=/run/netns/{os.environ['SKEIN_TESTNET']}-{self.node}"]
         else:
-            place = [f"DOCKER_HOST=unix://{RUN}/none.sock", f"SKEIN_DATA={RUN}/none", f"KUBECONFIG={RUN}/kubeconfig"]
+            place = [f"DOCKER_HOST=unix://{RUN}/none.sock", f"SKEIN_DATA={RUN}/none", f"KUBECONFIG={self.kubeconfig}"]
         return ["env", "-C", str(self.dir), "SKEIN_CONFIG=/dev/null", *place, str(AGENT), "compose", *map(str, args)]
 
     def run(self, *args, stdin="", timeout=120):

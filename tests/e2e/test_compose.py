@@ -196,6 +196,7 @@ class Shop(unittest.TestCase):
         self.assertEqual(set(pods()), {"db"})
         self.assertEqual(self.shop("exec", "db", "psql", "-Atc", "select count(*) from visits"), "1\n")
         kubectl("create", "role", "mine", "-n", "shop", "--verb=get", "--resource=pods")
+        kubectl("delete", "configmap", "compose.skein.dev", "-n", "shop")
         elsewhere = Project("elsewhere", "", node=None)
         self.assertIn("roles/mine", elsewhere("-p", "shop", "down", "-v"))
         self.assertEqual(kubectl("get", "pvc,roles", "-n", "shop", "-o", "name"), "role.rbac.authorization.k8s.io/mine\n")
@@ -222,6 +223,41 @@ class Laptop(unittest.TestCase):
         project("restart")
         self.assertEqual(replaced(before, "attached"), {"talk"})
         self.assertIn("nothing to change", project("up", "-d"))
+
+    def test_host_paths_are_found_again_after_down(self):
+        text = "services: {db: {image: web:1, stop_signal: SIGKILL, volumes: ['./data:/data']}}"
+        on_node, laptop = Project("paths", text, node="n2", files={"data/row": "kept"}), Project("copy/paths", text, node=None)
+        on_node("up", "-d")
+        self.assertIn("db on n2", on_node("down", "-v"))
+        self.assertIn("on node n2", laptop("up", "-d"))
+        self.assertEqual(laptop("exec", "db", "cat", "/data/row"), "kept")
+
+    def test_edit_rights_in_one_namespace_are_enough(self):
+        project = Project("tenant", """
+            services:
+              web: {image: web:1, stop_signal: SIGKILL, container_name: site, ports: ["8082:80"], volumes: ["cache:/cache"]}
+              client: {image: web:1, stop_signal: SIGKILL, volumes: ["./data:/data"]}
+            volumes: {cache: }
+            """, node=None, files={"data/row": "sent"})
+        kubectl("create", "namespace", "tenant")
+        kubectl("create", "serviceaccount", "ann", "-n", "tenant")
+        kubectl("create", "rolebinding", "ann", "-n", "tenant", "--clusterrole=edit", "--serviceaccount=tenant:ann")
+        config = json.loads(kubectl("config", "view", "--raw", "-o", "json"))
+        config["users"][0]["user"] = {"token": kubectl("create", "token", "ann", "-n", "tenant").strip()}
+        project.kubeconfig = project.dir / "kubeconfig"
+        project.kubeconfig.write_text(json.dumps(config))
+        self.assertIn("no rights: name yours with -p", project.refused("-p", "other", "up", "-d"))
+        for more, reason in [("services: {web: {build: .}}", "needs cluster-wide rights"),
+                             ("services: {web: {volumes: ['/srv:/srv']}}", "name one with x-skein.node"),
+                             ("networks: {default: {name: proxy, external: true}}", "kubectl label namespace tenant")]:
+            self.assertIn(reason, project.refused("-f", "compose.yaml", "-f", "-", "up", "-d", stdin=more))
+        for command in ("up --wait", "ps", "logs", "pull --policy missing", "stop web", "start", "restart web"):
+            project(*command.split())
+        self.assertIn("nothing to change", project("up", "-d"))
+        self.assertEqual(project("exec", "client", "cat", "/data/row"), "sent")
+        self.assertIn("client", Project("administrator", "")("-p", "tenant", "ps"))
+        eventually("the other service", lambda: project.run("exec", "client", "curl", "-fsm2", "site").returncode == 0, 10)
+        self.assertIn("persistentvolumeclaim/cache removed", project("down", "-v"))
 
     def test_a_failure_is_reported_with_its_reason_and_runs_again(self):
         project = Project("failing", """

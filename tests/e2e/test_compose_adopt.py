@@ -168,6 +168,9 @@ class Story(unittest.TestCase):
             (HOME / "app/note").write_text(note)
             self.succeeds(compose("app", "up", "--wait", *flags))
             self.assertEqual(inside("app", "cat /note", "web"), f"{expected}built\n")
+        docker("tag", "old:1", "app-web")
+        self.assertIn("kept the cluster's app-web", self.succeeds(compose("app", "up", "--wait")))
+        self.assertEqual(inside("app", "cat /note", "web"), "3built\n")
         (HOME / "app/note").unlink()
         self.fails(compose("app", "up", "-d", "--build"), 'service "web": `docker build` failed')
 
@@ -176,7 +179,21 @@ class Story(unittest.TestCase):
         for settings in ({}, {"x-skein": {"volumes": {"./data": {"copies": 1}}}}):
             write("path", {"db": db}, **settings)
             self.succeeds(compose("path", "up", "--wait"))
-        self.assertEqual((inside("path", "cat /data/note"), len(get("pvc", "-n", "path")["items"])), ("last\n", 1))
+        self.assertEqual((inside("path", "cat /data/note"), len(get("pvc", "-n", "path", "-l", "!skein.dev/image-volume")["items"])), ("last\n", 1))
+
+    def test_9_another_home_or_a_lost_variable_is_refused(self):
+        write("home", {"db": {"image": "old:1", "volumes": ["~/data:/data"], "environment": {"WORD": "${WORD}"}}})
+        run_old("home", "-v", f"{HOME}/ann/data:/data", "-e", "WORD=hush")
+        docker("exec", "home-db-1", "touch", "/data/row")
+
+        def adopt(*variables):
+            return on_said("n1", "env", *variables, AGENT, *words("home", "up", "-d", "--adopt"), timeout=120)
+
+        self.fails(adopt(f"HOME={HOME}/root", "WORD=hush"), f'mounts "{HOME}/ann/data" at /data, where the files have "{HOME}/root/data"')
+        self.fails(adopt(f"HOME={HOME}/ann"), "another value of WORD")
+        self.assertEqual(old_state("home"), "true always")
+        self.succeeds(adopt(f"HOME={HOME}/ann", "WORD=hush"))
+        self.assertEqual(inside("home", "ls /data"), "row\n")
 
 
 if __name__ == "__main__":

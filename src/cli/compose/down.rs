@@ -4,15 +4,16 @@ use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use skein_compose::Project;
-use skein_compose::convert::names;
+use skein_compose::convert::{Target, names};
 use skein_insight::text::{count, items, string};
 
 use super::args::Down;
 use super::namespace::Namespace;
 use super::objects::{self, CLAIM};
+use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::Survey;
-use super::{lifecycle, plan, pull, report, source};
+use super::{lifecycle, plan, pull, record, report, source};
 
 /// The resources that only reflect other objects.
 const DERIVED_RESOURCES: [&str; 3] = ["events", "endpoints", "endpointslices"];
@@ -22,10 +23,10 @@ const BUILT_IN_OBJECTS: [(&str, &str); 2] = [("serviceaccounts", "default"), ("c
 
 /// Removes services. Without `project`, all services in the namespace count as the project's.
 pub async fn run(
+    session: &Session,
     namespace: &Namespace<'_>,
     project: Option<&Project>,
     args: &Down,
-    dry_run: bool,
 ) -> anyhow::Result<()> {
     if args.rmi.is_some() {
         report::warn(
@@ -40,22 +41,52 @@ pub async fn run(
     let kept = kept_workloads(&survey, project, args)?;
     let mut doomed = plan::obsolete(&survey.contents, &[], &kept);
     let claims = survey.contents.iter().filter(|it| objects::kind(it) == CLAIM.1 && objects::is_managed(it));
-    let (deleted, retained): (Vec<_>, Vec<_>) = claims.partition(|claim| is_deleted(claim, &survey, &kept, args));
+    let named = &args.stop.services;
+    // Naming a service activates its profile, and with it its volumes.
+    let is_inactive = |service: &&String| project.is_some_and(|project| project.disabled.contains_key(*service));
+    let mut wider: Vec<_> = named.iter().filter(is_inactive).cloned().collect();
+    wider.extend(project.filter(|_| !wider.is_empty()).into_iter().flat_map(source::service_names));
+    let wider =
+        (args.volumes && !wider.is_empty()).then(|| source::load(&session.options, &wider, true)).transpose()?;
+    let scope = VolumeScope { snapshot: &survey.snapshot, kept: &kept, project: wider.as_ref().or(project), named };
+    let (deleted, retained): (Vec<_>, Vec<_>) = claims.partition(|claim| args.volumes && scope.contains(claim));
     doomed.extend(deleted);
-    if dry_run {
+    if session.dry_run {
         doomed.iter().for_each(|object| report::progress(&format!("{} removed (dry run)", objects::title(object))));
         return Ok(());
     }
     pull::remove_pullers(namespace).await?;
     remove(namespace, doomed, args.stop.timeout).await?;
-    if !retained.is_empty() && kept.is_empty() {
-        let names: Vec<_> = retained.iter().map(|claim| objects::name(claim)).collect();
-        let remedy = if args.volumes { "kubectl can delete" } else { "`down -v` deletes" };
-        report::progress(&format!("kept {}, which {remedy}: {}", count(names.len(), "volume"), names.join(", ")));
-    } else if kept.is_empty() {
+    if !kept.is_empty() {
+        return Ok(());
+    }
+    let (deletable, lasting): (Vec<&Value>, Vec<_>) = retained.iter().partition(|claim| scope.contains(claim));
+    report_kept(&deletable, "`down -v`");
+    report_kept(&lasting, &format!("`kubectl delete pvc -n {}`", namespace.name));
+    let host_paths = record::read(&survey.contents, record::HOST_PATHS);
+    let pins: Vec<_> =
+        source::entries(&host_paths).map(|(service, it)| format!("{service} on {}", string(&it["node"]))).collect();
+    if !pins.is_empty() {
+        let (name, pins) = (&namespace.name, pins.join(", "));
+        report::progress(&format!("kept namespace {name}, which remembers where the host paths are: {pins}"));
+    } else if retained.is_empty() {
+        if let Some(record) = record::find(&survey.contents) {
+            namespace.delete(record, None).await?;
+        }
         remove_namespace(namespace, object).await?;
     }
     Ok(())
+}
+
+fn report_kept(claims: &[&Value], remedy: &str) {
+    let names: Vec<_> = claims.iter().map(|claim| objects::name(claim)).collect();
+    if !names.is_empty() {
+        report::progress(&format!(
+            "kept {}, which {remedy} deletes: {}",
+            count(names.len(), "volume"),
+            names.join(", ")
+        ));
+    }
 }
 
 /// Returns the workloads that stay: those of other services, of inactive profiles, and orphans.
@@ -75,13 +106,59 @@ fn kept_workloads<'a>(survey: &'a Survey, project: Option<&Project>, args: &Down
     Ok(survey.snapshot.workloads.iter().filter(|workload| !objects::runs_any(workload, &services)).collect())
 }
 
-fn is_deleted(claim: &Value, survey: &Survey, kept: &[&Value], args: &Down) -> bool {
-    let is_selected = args.stop.services.is_empty()
-        || survey.snapshot.workloads_of(&args.stop.services).iter().any(|workload| objects::uses(workload, claim));
-    args.volumes
-        && is_selected
-        && objects::annotation(claim, names::KEEP) != Some("true")
-        && !kept.iter().any(|workload| objects::uses(workload, claim))
+/// The claims that `down -v` deletes.
+pub struct VolumeScope<'a> {
+    /// The state before the command.
+    pub snapshot: &'a Snapshot,
+    /// The workloads that stay.
+    pub kept: &'a [&'a Value],
+    /// The project, unless it is chosen by name alone.
+    pub project: Option<&'a Project>,
+    /// The services on the command line.
+    pub named: &'a [String],
+}
+
+impl VolumeScope<'_> {
+    /// Whether a claim of the project is to be deleted.
+    pub fn contains(&self, claim: &Value) -> bool {
+        let mut foreign = self.snapshot.pods.iter().filter(|pod| objects::service_label(pod).is_none());
+        if objects::annotation(claim, names::KEEP) == Some("true")
+            || self.kept.iter().any(|workload| objects::uses(workload, claim))
+            || foreign.any(|pod| objects::volume_of(pod, claim).is_some())
+        {
+            return false;
+        }
+        let Some(project) = self.project else {
+            return self.named.is_empty() || self.named.iter().any(|service| self.mounts(service, claim));
+        };
+        let mut services = source::entries(&project.model["services"])
+            .filter(|(service, _)| self.named.is_empty() || self.named.contains(service));
+        let Some(name) = objects::annotation(claim, Target::VOLUME_NAME) else {
+            // Unlike in Docker, the next `up` would find an anonymous volume that an earlier `down` has left.
+            let is_left_by = |service: &String| {
+                let container = names::dns_label(service, names::MAX_SERVICE_BYTES);
+                let is_own = container == *service || !source::defines(project, &container);
+                (objects::annotation(claim, Target::VOLUME_OWNER) == Some(service)
+                    || is_own && objects::is_image_volume_of(claim, &container))
+                    && self.snapshot.workloads_of(std::slice::from_ref(service)).is_empty()
+            };
+            return services.any(|(service, _)| self.mounts(service, claim) || is_left_by(service));
+        };
+        let (volumes, mut mounts) = (&project.model["volumes"], services.flat_map(|(_, spec)| items(&spec["volumes"])));
+        mounts.any(|mount| volumes[string(&mount["source"])]["name"] == name)
+            && !source::entries(volumes).any(|(_, volume)| volume["name"] == name && volume["external"] == true)
+    }
+
+    /// Whether the container of a service mounts a claim. The others in its pod do not count.
+    fn mounts(&self, service: &str, claim: &Value) -> bool {
+        self.snapshot.workloads.iter().any(|workload| {
+            let volume = objects::volume_of(&workload["spec"]["template"], claim).map(|volume| &volume["name"]);
+            objects::members(workload).into_iter().filter(|member| member.1 == service).any(|(container, _)| {
+                objects::is_image_volume_of(claim, string(&container["name"]))
+                    || items(&container["volumeMounts"]).iter().any(|mount| Some(&mount["name"]) == volume)
+            })
+        })
+    }
 }
 
 /// Deletes objects, the workloads first, and waits until they and their pods are gone.
@@ -106,8 +183,11 @@ pub async fn remove(namespace: &Namespace<'_>, doomed: Vec<&Value>, grace: Optio
     Ok(())
 }
 
-/// Deletes the Namespace, unless somebody else has written to it or put anything in it.
+/// Deletes the Namespace, unless somebody else has created it, written to it or put anything in it.
 async fn remove_namespace(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<()> {
+    if !objects::is_managed(object) || !namespace.allows("delete").await? {
+        return Ok(());
+    }
     let mut managers = items(&object["metadata"]["managedFields"]).iter().filter(|it| it["subresource"].is_null());
     let reason = match managers.find(|entry| !string(&entry["manager"]).starts_with(names::MANAGER)) {
         Some(entry) => Some(format!("{} has changed it", entry["manager"])),

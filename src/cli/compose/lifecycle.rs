@@ -1,6 +1,6 @@
 //! Stops, starts and restarts workloads: `stop`, `start`, `restart`, and those steps of `up` and `down`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use futures_util::future::try_join_all;
@@ -10,10 +10,11 @@ use skein_compose::Project;
 use skein_insight::text::string;
 
 use super::args::{Restart, Start, Stop};
-use super::namespace::Namespace;
+use super::namespace::{Namespace, list_if_allowed};
 use super::objects::{self, POD, STOPPED};
 use super::snapshot::{Poll, Snapshot, is_finished, true_condition};
 use super::wait::{self, Goal};
+use super::watch::Watch;
 use super::{report, source};
 
 /// The annotation whose change replaces a workload's pods, as in `kubectl rollout restart`.
@@ -201,11 +202,11 @@ pub async fn await_removal(
     is_selected: &dyn Fn(&Value) -> bool,
     grace: Option<u32>,
 ) -> anyhow::Result<()> {
-    let poll = Poll::start();
+    let (start, mut watch) = (Instant::now(), Watch::new(namespace, &[POD]));
     loop {
-        let mut pods = namespace.list(&[POD]).await?;
+        let mut pods = watch.read().await?;
         pods.retain(is_selected);
-        if pods.is_empty() || (poll.elapsed() > NODE_CHECK_AFTER && are_stranded(namespace, &pods).await?) {
+        if pods.is_empty() || (start.elapsed() > NODE_CHECK_AFTER && are_stranded(namespace, &pods).await?) {
             return Ok(());
         }
         for pod in &pods {
@@ -213,20 +214,21 @@ pub async fn await_removal(
             if grace.is_some_and(|grace| granted > Some(grace.max(1).into())) {
                 namespace.delete(pod, grace).await?;
             }
-            if poll.elapsed().saturating_sub(REMOVAL_TIMEOUT).as_secs() > granted.unwrap_or_default() {
+            if start.elapsed().saturating_sub(REMOVAL_TIMEOUT).as_secs() > granted.unwrap_or_default() {
                 let title = objects::title(pod);
                 bail!("{title} does not stop; see `agent why {title} -n {}`", namespace.name);
             }
         }
-        poll.tick().await;
+        watch.changed().await;
     }
 }
 
 /// Whether all of `pods` are on nodes that cannot confirm that they have stopped. If so, it warns of each.
 async fn are_stranded(namespace: &Namespace<'_>, pods: &[Value]) -> anyhow::Result<bool> {
-    let mut lost = namespace.list_if_allowed("/api/v1/nodes").await?;
+    let mut lost = list_if_allowed(namespace.client, "/api/v1/nodes").await?;
     lost.retain(|node| true_condition(node, "Ready").is_none());
-    let is_lost = |pod: &Value| lost.iter().any(|node| pod["spec"]["nodeName"] == objects::name(node));
+    let is_lost =
+        |pod: &Value| objects::is_lost(pod) || lost.iter().any(|node| pod["spec"]["nodeName"] == objects::name(node));
     let stranded = pods.iter().all(is_lost);
     for pod in pods.iter().filter(|_| stranded) {
         let node = string(&pod["spec"]["nodeName"]);

@@ -20,7 +20,8 @@ use crate::cli::client::{self, JSON};
 
 use super::args::Logs;
 use super::namespace::Namespace;
-use super::snapshot::{Container, Poll, Snapshot, is_finished};
+use super::snapshot::{Container, Snapshot, is_finished};
+use super::watch::Watch;
 use super::{objects, report};
 
 /// The longest line that is buffered. A longer one is printed in pieces.
@@ -136,11 +137,12 @@ pub async fn follow(
     view: &View,
     is_done: &mut dyn FnMut(&Snapshot) -> bool,
 ) -> anyhow::Result<()> {
-    let (poll, cursors) = (Poll::start(), RefCell::new(BTreeMap::<String, Cursor>::new()));
+    let mut watch = Watch::new(namespace, &Snapshot::KINDS);
+    let cursors = RefCell::new(BTreeMap::<String, Cursor>::new());
     let mut streams = FuturesUnordered::new();
     loop {
         // The API may be away for a while, as when its node restarts.
-        let snapshot = Snapshot::read(namespace).await.ok();
+        let snapshot = watch.read().await.ok().map(Snapshot::of);
         for source in snapshot.iter().flat_map(|snapshot| view.sources(snapshot)) {
             if !std::mem::replace(&mut cursors.borrow_mut().entry(source.id.clone()).or_default().is_taken, true) {
                 streams.push(view.stream(namespace, source, &cursors));
@@ -158,7 +160,7 @@ pub async fn follow(
             return Ok(());
         }
         tokio::select! {
-            () = poll.tick() => {}
+            () = watch.changed() => {}
             () = pump.then(|()| std::future::pending()) => {}
         }
         if !is_open {

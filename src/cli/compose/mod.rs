@@ -11,10 +11,12 @@ mod import;
 mod lifecycle;
 mod logs;
 mod namespace;
+mod networks;
 mod objects;
 mod plan;
 mod ps;
 mod pull;
+mod record;
 mod report;
 mod selection;
 mod session;
@@ -25,6 +27,7 @@ mod target;
 mod tests;
 mod up;
 mod wait;
+mod watch;
 
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
@@ -95,7 +98,7 @@ async fn dispatch_by_name(session: &Session, command: &Command) -> anyhow::Resul
     namespace.object().await?;
     match command {
         Command::Exec(args) => return exec::run(namespace, project, args).await,
-        Command::Down(args) => down::run(namespace, project, args, session.dry_run).await?,
+        Command::Down(args) => down::run(session, namespace, project, args).await?,
         Command::Ps(args) => ps::run(namespace, project, args).await?,
         Command::Logs(args) => logs::run(namespace, project, args, session.colour).await?,
         Command::Restart(args) => lifecycle::run_restart(namespace, project, args).await?,
@@ -118,7 +121,8 @@ fn run_convert(
     let ask = || {
         let client = args.connection.client(settings_file)?;
         let survey = super::client::wait(Survey::read(&Namespace::new(&client, &selection.project.name)))?;
-        anyhow::Ok(survey.target(&data_dir))
+        let others = super::client::wait(target::others(&client, &selection.project))?;
+        anyhow::Ok(Target { others, ..survey.target(&selection.project, &data_dir) })
     };
     let target = if convert.offline || convert.node.is_some() {
         Target { local_node: convert.node.clone(), ..Target::default() }

@@ -6,11 +6,12 @@ use hyper::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use skein_compose::convert::names;
-use skein_insight::text::quote;
+use skein_insight::text::{quote, string};
 
 use crate::cli::client::{Client, JSON};
 
 use super::objects::{self, Kind, SUPPORTING, WORKLOADS};
+use super::record;
 
 /// The field manager of changes that the next `up` must not undo, such as a restart.
 const COMMAND_MANAGER: &str = "skein-compose-command";
@@ -34,15 +35,30 @@ impl<'a> Namespace<'a> {
     /// Reads the Namespace object.
     ///
     /// # Errors
-    /// Fails if it exists and is not this project's.
+    /// Fails if it exists and is not this project's, or the user has no rights in it.
     pub async fn object(&self) -> anyhow::Result<Option<Value>> {
         let Self { project, name, .. } = self;
-        let Some(object) = self.client.find(&format!("/api/v1/namespaces/{name}")).await? else { return Ok(None) };
-        match objects::annotation(&object, names::PROJECT) {
+        let path = format!("/api/v1/namespaces/{name}");
+        let object: Value = match self.client.raw(Method::GET, &path, JSON, bytes::Bytes::new()).await? {
+            (StatusCode::NOT_FOUND, _) => return Ok(None),
+            (StatusCode::FORBIDDEN, _) => bail!(
+                "project {project:?} runs in namespace {name}, in which you have no rights: name yours with -p {}",
+                self.client.namespace.as_deref().filter(|own| own != name).unwrap_or("NAMESPACE")
+            ),
+            (status, body) if status.is_success() => serde_json::from_slice(&body)?,
+            (status, body) => return Err(self.client.refusal(status, &body)),
+        };
+        let owner = match objects::annotation(&object, names::PROJECT) {
+            Some(owner) => owner.into(),
+            None => self.client.find(&record::path(self)).await?.unwrap_or_default()["data"][record::PROJECT].clone(),
+        };
+        match owner.as_str() {
             Some(owner) if owner == project => Ok(Some(object)),
             Some(owner) => {
                 bail!("namespace {name} belongs to project {owner:?}, not {project:?}: choose another name with -p")
             }
+            // The namespace was given to this user, who cannot annotate it.
+            None if !self.allows("patch").await? => Ok(Some(object)),
             None => bail!(
                 "namespace {name} is not a Compose project's: choose another name with -p, or give it to this project \
                  with `kubectl annotate namespace {name} {}={}`",
@@ -52,22 +68,36 @@ impl<'a> Namespace<'a> {
         }
     }
 
+    /// Whether the user may do `verb` to the Namespace object.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable.
+    pub async fn allows(&self, verb: &str) -> anyhow::Result<bool> {
+        let attributes = json!({"verb": verb, "resource": "namespaces", "name": self.name, "namespace": self.name});
+        is_allowed(self.client, json!({"resourceAttributes": attributes})).await
+    }
+
     /// Lists all objects of some kinds, whoever has created them. A kind that is not served has none.
     ///
     /// # Errors
     /// Fails if the server refuses.
     pub async fn list(&self, kinds: &[Kind]) -> anyhow::Result<Vec<Value>> {
         let lists = try_join_all(kinds.iter().map(|&kind| self.list_kind(kind))).await?;
-        Ok(lists.into_iter().flatten().collect())
+        Ok(lists.into_iter().flat_map(|list| list.0).collect())
     }
 
-    async fn list_kind(&self, (api_version, kind, resource): Kind) -> anyhow::Result<Vec<Value>> {
-        let list = self.client.find(&objects::collection(api_version, &self.name, resource)).await?;
-        let mut listed = take_items(list.unwrap_or_default());
+    /// Lists the objects of one kind, and returns them with the list's resourceVersion.
+    ///
+    /// # Errors
+    /// Fails if the server refuses.
+    pub async fn list_kind(&self, (api_version, kind, resource): Kind) -> anyhow::Result<(Vec<Value>, String)> {
+        let list = self.client.find(&objects::collection(api_version, &self.name, resource)).await?.unwrap_or_default();
+        let version = string(&list["metadata"]["resourceVersion"]).to_owned();
+        let mut listed = take_items(list);
         for object in &mut listed {
             (object["apiVersion"], object["kind"]) = (api_version.into(), kind.into());
         }
-        Ok(listed)
+        Ok((listed, version))
     }
 
     /// Lists the objects of all kinds that a project can have.
@@ -122,18 +152,38 @@ impl<'a> Namespace<'a> {
             }
         }
     }
+}
 
-    /// Lists a collection of the whole cluster. It is empty for a user who may not read it.
-    ///
-    /// # Errors
-    /// Fails if the server is unreachable.
-    pub async fn list_if_allowed(&self, path: &str) -> anyhow::Result<Vec<Value>> {
-        match self.client.raw(Method::GET, path, JSON, bytes::Bytes::new()).await? {
-            (StatusCode::FORBIDDEN, _) => Ok(Vec::new()),
-            (status, body) if status.is_success() => Ok(take_items(serde_json::from_slice(&body)?)),
-            (status, body) => Err(self.client.refusal(status, &body)),
-        }
+/// Lists a collection of the whole cluster. It is empty if the user may not read it, or the server lacks it.
+pub async fn list_if_allowed(client: &Client, path: &str) -> anyhow::Result<Vec<Value>> {
+    Ok(try_list(client, path).await?.unwrap_or_default())
+}
+
+/// Lists some kinds in all namespaces, each object with its `kind`. A kind is `None` if the user may not read it.
+pub async fn list_everywhere(client: &Client, kinds: &[Kind]) -> anyhow::Result<Vec<Option<Vec<Value>>>> {
+    let list = async |&(api_version, kind, resource): &Kind| {
+        let mut listed = try_list(client, &objects::collection(api_version, "", resource)).await?;
+        listed.iter_mut().flatten().for_each(|object| object["kind"] = kind.into());
+        Ok(listed)
+    };
+    try_join_all(kinds.iter().map(list)).await
+}
+
+async fn try_list(client: &Client, path: &str) -> anyhow::Result<Option<Vec<Value>>> {
+    match client.raw(Method::GET, path, JSON, bytes::Bytes::new()).await? {
+        (StatusCode::FORBIDDEN, _) => Ok(None),
+        (StatusCode::NOT_FOUND, _) => Ok(Some(Vec::new())),
+        (status, body) if status.is_success() => Ok(Some(take_items(serde_json::from_slice(&body)?))),
+        (status, body) => Err(client.refusal(status, &body)),
     }
+}
+
+/// Returns the answer to a SelfSubjectAccessReview.
+pub async fn is_allowed(client: &Client, spec: Value) -> anyhow::Result<bool> {
+    let mut review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview"});
+    review["spec"] = spec;
+    let answer = client.send(Method::POST, "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", &review).await?;
+    Ok(answer["status"]["allowed"] == true)
 }
 
 fn take_items(mut list: Value) -> Vec<Value> {

@@ -15,7 +15,7 @@ pub const WORKLOADS: [Kind; 3] =
 /// The other kinds in a project's namespace, in the order to delete them: a route goes before its middleware.
 pub const SUPPORTING: [Kind; 7] = [
     ("networking.k8s.io/v1", "Ingress", "ingresses"),
-    ("traefik.io/v1alpha1", "Middleware", "middlewares"),
+    MIDDLEWARE,
     SERVICE,
     ("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies"),
     ("v1", "ConfigMap", "configmaps"),
@@ -23,6 +23,10 @@ pub const SUPPORTING: [Kind; 7] = [
     CLAIM,
 ];
 
+/// Namespaces.
+pub const NAMESPACE: Kind = ("v1", "Namespace", "namespaces");
+/// The middlewares of routes.
+pub const MIDDLEWARE: Kind = ("traefik.io/v1alpha1", "Middleware", "middlewares");
 /// Services.
 pub const SERVICE: Kind = ("v1", "Service", "services");
 /// Claims.
@@ -150,7 +154,23 @@ pub fn is_mountable(object: &Value) -> bool {
 
 /// Whether a workload's pods refer to a ConfigMap, a Secret or a claim of this name.
 pub fn uses(workload: &Value, object: &Value) -> bool {
-    mentions(&workload["spec"]["template"]["spec"], name(object))
+    let pod = &workload["spec"]["template"];
+    if kind(object) == CLAIM.1 {
+        volume_of(pod, object).is_some()
+            || items(&pod["spec"]["containers"]).iter().any(|it| is_image_volume_of(object, string(&it["name"])))
+    } else {
+        mentions(&pod["spec"], name(object))
+    }
+}
+
+/// Whether a claim holds a volume that only the image of `container` declares. No template mounts such a claim.
+pub fn is_image_volume_of(claim: &Value, container: &str) -> bool {
+    claim["metadata"]["labels"]["skein.dev/image-volume"] == container
+}
+
+/// Returns the volume through which a pod or a template has a claim.
+pub fn volume_of<'a>(pod: &'a Value, claim: &Value) -> Option<&'a Value> {
+    items(&pod["spec"]["volumes"]).iter().find(|volume| volume["persistentVolumeClaim"]["claimName"] == name(claim))
 }
 
 fn mentions(value: &Value, text: &str) -> bool {

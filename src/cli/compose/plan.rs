@@ -16,7 +16,7 @@ use super::target::Survey;
 use super::{lifecycle, report};
 
 /// The number of requests in flight.
-const MAX_CONCURRENT_REQUESTS: usize = 8;
+const MAX_CONCURRENT_REQUESTS: usize = 16;
 
 /// The namespace in which objects are tried while their own does not exist.
 const TRIAL_NAMESPACE: &str = "default";
@@ -95,17 +95,12 @@ async fn compare(
         (Err((StatusCode::UNPROCESSABLE_ENTITY, _)), Some(_)) if !is_namespace && objects::kind(wanted) != CLAIM.1 => {
             try_stand_in(namespace, wanted, &namespace.name).await.map(|()| Action::Replace)
         }
-        // A user whose rights end at the namespace can run a project in one that has been prepared.
-        (Err((StatusCode::FORBIDDEN, _)), Some(existing)) if is_namespace && has_labels(existing, wanted) => {
+        // A user whose rights end at the namespace takes it as it is.
+        (Err((StatusCode::FORBIDDEN, _)), Some(_)) if is_namespace && !namespace.allows("patch").await? => {
             Ok(Action::Keep)
         }
         (Err((_, message)), _) => bail!("{message}"),
     }
-}
-
-fn has_labels(existing: &Value, wanted: &Value) -> bool {
-    let mut labels = wanted["metadata"]["labels"].as_object().into_iter().flatten();
-    labels.all(|(key, value)| existing["metadata"]["labels"][key] == *value)
 }
 
 /// Validates an object under a name that is free, in the namespace `within`.
@@ -227,9 +222,7 @@ impl Plan<'_> {
     pub async fn apply(&self, namespace: &Namespace<'_>, grace: Option<u32>) -> anyhow::Result<()> {
         let (workloads, others): (Vec<_>, Vec<_>) = self.obsolete.iter().partition(|it| objects::is_workload(it));
         lifecycle::remove(namespace, workloads, grace).await?;
-        // Only workloads depend on the order within their kind.
-        let same_batch = |a: &Step, b: &Step| a.wanted["kind"] == b.wanted["kind"] && !objects::is_workload(a.wanted);
-        for batch in self.steps.chunk_by(same_batch).skip(1) {
+        for batch in self.batches() {
             let applied = stream::iter(batch).map(|step| step.apply(namespace)).buffered(MAX_CONCURRENT_REQUESTS);
             applied.try_collect::<()>().await?;
         }
@@ -239,6 +232,24 @@ impl Plan<'_> {
         }
         self.summarize();
         Ok(())
+    }
+
+    /// Groups the steps after the Namespace's, so that those of one group can be applied at once. A pod must find its
+    /// policy, its files and the new versions of its dependencies, and a route its middlewares.
+    pub fn batches(&self) -> Vec<Vec<&Step<'_>>> {
+        let mut batches: Vec<Vec<&Step>> = vec![Vec::new(); self.steps.len() + 1];
+        for step in self.steps.iter().skip(1) {
+            let is_awaited = |batch: &Vec<&Step>| {
+                batch.iter().any(|it| objects::is_workload(it.wanted) && objects::waits_for(step.wanted, it.wanted))
+            };
+            let index = match objects::is_workload(step.wanted) {
+                true => batches.iter().rposition(is_awaited).unwrap_or_default() + 1,
+                false => usize::from(objects::kind(step.wanted) == "Ingress"),
+            };
+            batches[index].push(step);
+        }
+        batches.retain(|batch| !batch.is_empty());
+        batches
     }
 
     fn summarize(&self) {

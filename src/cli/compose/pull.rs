@@ -1,5 +1,7 @@
 //! `agent compose pull`: has nodes pull images again, through pods that run nothing.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use anyhow::{bail, ensure};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
@@ -9,20 +11,16 @@ use skein_compose::convert::{Conversion, Target, names};
 use skein_insight::text::{count, items, printable, quote, string};
 use skein_object::container_options;
 
-use crate::cli::image;
-
 use super::args::Pull;
+use super::build::pushed;
 use super::namespace::Namespace;
 use super::objects::{self, POD};
-use super::report;
 use super::selection::Selection;
 use super::session::Session;
 use super::snapshot::{Container, Poll};
 use super::target::{Survey, describe};
 use super::wait::{self, Verdict};
-
-/// The Namespace's annotation that maps the names of images to the IDs of their latest pulls, as a JSON object.
-const PULLED: &str = "skein.dev/compose-pulled";
+use super::{record, report};
 
 /// The label of the pods that pull.
 const PULLER: &str = "skein.dev/compose-pull";
@@ -39,9 +37,9 @@ pub async fn run(session: &Session, args: &Pull) -> anyhow::Result<()> {
     services.retain(|name| !args.ignore_buildable || project.model["services"][name]["build"].is_null());
     let namespace = Namespace::new(&session.client, &project.name);
     let survey = Survey::read(&namespace).await?;
-    let conversion = selection.convert(&survey.target(&session.data_dir))?;
+    let conversion = selection.convert(&survey.target(&selection.project, &session.data_dir))?;
     for image in selection.services.iter().filter_map(|it| conversion.services.get(it)).map(|it| &it.image) {
-        if image::find(&session.client, image).await?.is_some() {
+        if pushed::find(&session.client, image).await?.id().is_some() {
             let remedy = format!("agent image rm {}", quote(image));
             report::warn(&format!("{image} was pushed to the cluster; it follows its registry after `{remedy}`"));
         }
@@ -75,17 +73,21 @@ pub async fn images(
     let (pods, services): (Vec<_>, Vec<_>) = pullers(survey, selection, conversion, policy).into_iter().unzip();
     let outcomes = outcomes(namespace, &pods).await;
     remove_pullers(namespace).await?;
-    let mut ids = survey.namespace.as_ref().map(|it| objects::json_annotation(it, PULLED)).filter(Value::is_object);
-    let (ids, mut failures) = (ids.get_or_insert(json!({})), Vec::new());
+    let (mut ids, mut failures) = (record::read(&survey.contents, record::PULLED), Vec::new());
+    // Nodes differ in their architectures and image stores, so one image has several IDs.
+    let mut pulled = BTreeMap::<&str, BTreeSet<String>>::new();
     for ((pod, service), outcome) in pods.iter().zip(services).zip(outcomes?) {
         let is_optional = is_lenient || selection.project.model["services"][service]["build"].is_object();
         match outcome {
-            Ok(id) => ids[string(&pod["spec"]["containers"][0]["image"])] = id.into(),
+            Ok(id) => drop(pulled.entry(string(&pod["spec"]["containers"][0]["image"])).or_default().insert(id)),
             Err(reason) if is_optional => report::warn(&format!("service {service:?} {reason}")),
             Err(reason) => failures.push((service, reason)),
         }
     }
-    namespace.patch(object, &json!({"metadata": {"annotations": {PULLED: ids.to_string()}}})).await?;
+    for (image, found) in pulled {
+        ids[image] = Vec::from_iter(found).join(",").into();
+    }
+    record::write(namespace, record::PULLED, &ids).await?;
     failures.dedup_by_key(|(service, _)| *service);
     let failures: Vec<_> = failures.iter().map(|(service, reason)| format!("service {service:?} {reason}")).collect();
     ensure!(failures.is_empty(), "{}", printable(&failures.join("; ")));
@@ -111,6 +113,13 @@ fn pullers<'a>(
         };
         let nodes = survey.nodes.iter().filter(is_involved).filter(|node| describe(node).schedulable);
         let mut nodes: Vec<_> = nodes.map(|node| Some(objects::name(node))).collect();
+        if survey.nodes.is_empty() {
+            // The user may not list the nodes.
+            let running = containers.iter().filter(|it| it.is_running()).map(|it| it.pod["spec"]["nodeName"].as_str());
+            for node in running.chain([converted.node.as_deref()]).filter(Option::is_some) {
+                nodes.extend((!nodes.contains(&node)).then_some(node));
+            }
+        }
         nodes.resize(nodes.len().max(1), None);
         report::progress(&format!("pulling {} on {}", converted.image, count(nodes.len(), "node")));
         for pod in nodes.into_iter().map(|node| puller(&conversion.namespace, &converted.image, node, policy)) {
@@ -193,10 +202,10 @@ pub async fn remove_pullers(namespace: &Namespace<'_>) -> anyhow::Result<()> {
 
 /// Changes the image IDs of the services that do not run the image last pulled, so that their pods are replaced.
 pub fn mark_outdated(survey: &Survey, target: &mut Target) {
-    let pulled = survey.namespace.as_ref().map(|it| objects::json_annotation(it, PULLED)).unwrap_or_default();
+    let pulled = record::read(&survey.contents, record::PULLED);
     for container in survey.snapshot.containers_of(&survey.snapshot.services()) {
         let (id, running) = (string(&pulled[string(&container.spec["image"])]), string(&container.status["imageID"]));
-        if !id.is_empty() && !running.is_empty() && id != running {
+        if !id.is_empty() && !running.is_empty() && !id.split(',').any(|id| id == running) {
             target.image_ids.insert(container.service, id.to_owned());
         }
     }

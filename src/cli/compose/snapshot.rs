@@ -9,10 +9,10 @@ use skein_compose::Project;
 use skein_insight::text::{condition, items, string};
 
 use super::namespace::Namespace;
-use super::objects::{self, POD, REPLICA_SET, REVISION, WORKLOADS};
+use super::objects::{self, Kind, POD, REPLICA_SET, REVISION, WORKLOADS};
 use super::source;
 
-/// The bounds of the interval between two snapshots.
+/// The bounds of the interval between two polls.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -48,25 +48,30 @@ pub struct Container<'a> {
 }
 
 impl Snapshot {
+    /// The kinds that a snapshot is made of.
+    pub const KINDS: [Kind; 6] = [WORKLOADS[0], WORKLOADS[1], WORKLOADS[2], POD, REPLICA_SET, REVISION];
+
     /// Reads a namespace.
     ///
     /// # Errors
     /// Fails if the server refuses.
     pub async fn read(namespace: &Namespace<'_>) -> anyhow::Result<Self> {
+        namespace.list(&Self::KINDS).await.map(Self::of)
+    }
+
+    /// Sorts the objects of [`Self::KINDS`].
+    pub fn of(listed: Vec<Value>) -> Self {
         let mut snapshot = Self::default();
-        for object in namespace.list(&[&WORKLOADS[..], &[POD, REPLICA_SET]].concat()).await? {
+        for object in listed {
             match objects::kind(&object) {
                 "Pod" => snapshot.pods.push(object),
-                "ReplicaSet" => snapshot.revisions.push(object),
+                "ReplicaSet" | "ControllerRevision" => snapshot.revisions.push(object),
                 _ if objects::is_managed(&object) => snapshot.workloads.push(object),
                 _ => {}
             }
         }
-        if snapshot.workloads.iter().any(|workload| objects::kind(workload) == "DaemonSet") {
-            snapshot.revisions.extend(namespace.list(&[REVISION]).await?);
-        }
         snapshot.pods.sort_by(|a, b| created(a).cmp(created(b)));
-        Ok(snapshot)
+        snapshot
     }
 
     /// Returns the services that have a workload, sorted.

@@ -5,13 +5,16 @@ use std::path::Path;
 
 use serde_json::Value;
 
+use skein_compose::Project;
 use skein_compose::convert::{Node, Target};
 use skein_insight::text::{items, string};
 
 use crate::agent::admin::join_token;
+use crate::cli::client::Client;
 
-use super::namespace::Namespace;
+use super::namespace::{Namespace, list_everywhere, list_if_allowed};
 use super::objects::{self, CLAIM};
+use super::record;
 use super::snapshot::{Snapshot, true_condition};
 
 /// The kernel's identifier of this boot, which a node on this machine reports too.
@@ -35,7 +38,7 @@ impl Survey {
     /// # Errors
     /// Fails if the server refuses, or the namespace is not the project's.
     pub async fn read(namespace: &Namespace<'_>) -> anyhow::Result<Self> {
-        let (object, nodes) = tokio::try_join!(namespace.object(), namespace.list_if_allowed("/api/v1/nodes"))?;
+        let (object, nodes) = tokio::try_join!(namespace.object(), list_if_allowed(namespace.client, "/api/v1/nodes"))?;
         let (contents, snapshot) = match object {
             Some(_) => tokio::try_join!(namespace.contents(), Snapshot::read(namespace))?,
             None => Default::default(),
@@ -44,13 +47,23 @@ impl Survey {
     }
 
     /// Returns the target of a conversion. `data_dir` is that of this machine's agent, if it has one.
-    pub fn target(&self, data_dir: &Path) -> Target {
+    pub fn target(&self, project: &Project, data_dir: &Path) -> Target {
         let nodes = self.nodes.iter().map(describe).collect();
         let mut target = Target { local_node: local_node(&self.nodes, data_dir), nodes, ..Target::default() };
         let claims = self.contents.iter().filter(|object| objects::kind(object) == CLAIM.1);
         claims.chain(&self.snapshot.workloads).for_each(|object| target.observe(object));
+        target.recall(project, record::read(&self.contents, record::HOST_PATHS));
         target
     }
+}
+
+/// Returns [`Target::others`], if the project needs them and the user may list them.
+pub async fn others(client: &Client, project: &Project) -> anyhow::Result<Option<Vec<Value>>> {
+    if !project.model["services"].to_string().contains("traefik") {
+        return Ok(None);
+    }
+    let lists = list_everywhere(client, &[objects::NAMESPACE, objects::MIDDLEWARE, objects::SERVICE]).await?;
+    Ok(lists.iter().all(Option::is_some).then(|| lists.into_iter().flatten().flatten().collect()))
 }
 
 /// Describes a Node.

@@ -1,12 +1,17 @@
 //! Tests of the decisions that need no cluster: pruning, order, and the state of a service.
 
+use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use skein_compose::convert::names;
+use skein_compose::Project;
+use skein_compose::convert::{Target, convert, names};
+use skein_compose::load::{Options, load};
 use skein_object::container_options::ANNOTATION;
 
+use super::down::VolumeScope;
 use super::snapshot::Snapshot;
 use super::wait::{Awaited, Goal, Verdict, judge};
 use super::{objects, plan};
@@ -98,4 +103,62 @@ fn a_missing_image_fails_at_once_and_a_dependency_is_waited_for() {
         |reason: &str| snapshot(&json!({}), &json!({"state": {"waiting": {"reason": reason, "message": "m"}}}));
     assert!(matches!(verdict(&waiting("ErrImagePull"), Goal::Started), Verdict::Failing(_, Duration::ZERO)));
     assert!(matches!(verdict(&waiting("WaitingForDependency"), Goal::Started), Verdict::Pending(_)));
+}
+
+const VOLUMES: &str = "services:
+  app: {image: i, volumes: ['own:/own', 'both:/both', /tmp], depends_on: [db]}
+  db: {image: i, volumes: ['both:/both', 'named:/named']}
+  side: {image: i, network_mode: 'service:db'}
+  tool: {image: i, volumes: ['tool:/tool'], profiles: [tool]}
+volumes: {own: , both: , tool: , named: {name: shared}}";
+
+fn converted(yaml: &str, profile: &str) -> (Project, Vec<Value>) {
+    let disk = BTreeMap::from([(PathBuf::from("/shop/compose.yaml"), yaml.as_bytes().to_vec())]);
+    let options = Options { working_dir: "/shop".into(), profiles: vec![profile.into()], ..Options::default() };
+    let project = load(&options, &disk).unwrap();
+    let objects = convert(&project, &Target::default(), &disk).unwrap().objects;
+    (project, objects)
+}
+
+#[test]
+fn down_deletes_no_volume_that_compose_keeps() {
+    let contents = converted(VOLUMES, "tool").1;
+    let is_up = |object: &&Value| objects::is_workload(object) && objects::name(object) != "tool";
+    let up = Snapshot::of(contents.iter().filter(is_up).cloned().collect());
+    let deleted = |snapshot: &Snapshot, yaml: Option<&str>, named: &[String]| {
+        let project = yaml.map(|yaml| converted(yaml, "").0);
+        let kept: Vec<_> =
+            snapshot.workloads.iter().filter(|it| !named.is_empty() && !objects::runs_any(it, named)).collect();
+        let scope = VolumeScope { snapshot, kept: &kept, project: project.as_ref(), named };
+        let claims = contents.iter().filter(|it| objects::kind(it) == objects::CLAIM.1 && scope.contains(it));
+        claims.filter_map(|claim| objects::name(claim).split('-').next()).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(deleted(&up, None, &[]), "own both app named tool");
+    for (old, new, expected) in [
+        ("", "", "own both app named"),
+        ("'own:/own', ", "", "both app named"),
+        ("name: shared", "name: other", "own both app"),
+        ("name: shared", "name: shared, external: true", "own both app"),
+        ("  app:", "  renamed:", "own both named"),
+    ] {
+        for snapshot in [&up, &Snapshot::default()] {
+            assert_eq!(deleted(snapshot, Some(&VOLUMES.replace(old, new)), &[]), expected, "{old} to {new}");
+        }
+    }
+    for yaml in [Some(VOLUMES), None] {
+        assert_eq!(deleted(&up, yaml, &["app".into()]), "own app");
+        assert_eq!(deleted(&up, yaml, &["side".into()]), "");
+    }
+    let backup = json!({"kind": "Pod", "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "own"}}]}});
+    assert_eq!(deleted(&Snapshot::of(vec![backup]), Some(VOLUMES), &[]), "both app named");
+}
+
+#[test]
+fn workloads_are_applied_together_unless_one_waits_for_another() {
+    let wanted = converted(VOLUMES, "tool").1;
+    let steps = wanted.iter().map(|wanted| plan::Step { wanted, existing: None, action: plan::Action::Create });
+    let plan = plan::Plan { steps: steps.collect(), obsolete: Vec::new() };
+    let names =
+        |batch: &Vec<&plan::Step>| batch.iter().map(|it| objects::name(it.wanted)).collect::<Vec<_>>().join(" ");
+    assert_eq!(plan.batches()[1..].iter().map(names).collect::<Vec<_>>(), ["db tool", "app"]);
 }

@@ -6,23 +6,22 @@ use anyhow::{bail, ensure};
 use futures_util::future::try_join_all;
 use serde_json::Value;
 
-use skein_compose::convert::{self, Conversion, Target};
+use skein_compose::convert::{self, Conversion, Target, names};
 use skein_insight::text::string;
 
 use crate::agent::admin::join_token;
-use crate::cli::image;
 
 use super::args::{Build, Up};
 use super::attach::{self, Interrupts};
-use super::build::{self, Policy};
-use super::namespace::Namespace;
+use super::build::{self, Policy, pushed};
+use super::namespace::{Namespace, list_everywhere};
 use super::plan::{self, Action, Plan, Step};
 use super::selection::Selection;
 use super::session::Session;
 use super::snapshot::Snapshot;
-use super::target::Survey;
+use super::target::{self, Survey};
 use super::wait::{self, Awaited, Goal, Verdict};
-use super::{adopt, down, lifecycle, objects, pull, report, source};
+use super::{adopt, down, lifecycle, networks, objects, pull, record, report, source};
 
 /// The feature level from which all nodes heed what a conversion puts in annotations.
 const REQUIRED_LEVEL: u32 = 9;
@@ -44,20 +43,25 @@ struct Run<'a> {
 pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     let mut run = Run::start(session, args).await?;
     let (client, docker) = (&session.client, session.docker(&run.target));
-    let adoption = adopt::inspect(client, &docker, &mut run.selection.project, &run.namespace.name, args.adopt).await?;
+    let adoption =
+        adopt::inspect(client, &docker, &mut run.selection.project, &run.survey.contents, args.adopt).await?;
     let conversion = run.selection.convert(&run.target)?;
     report::warnings(&conversion.warnings);
+    let host_paths = run.target.remember(&run.selection.project, &conversion);
+    adoption.check_nodes(&run.selection.project, &host_paths, run.target.local_node.as_deref())?;
+    let missing = networks::missing_labels(&run.namespace, &run.survey, &run.selection.project, &conversion).await?;
     tokio::try_join!(run.check_ports(&conversion), run.check_version(&conversion))?;
     let conversion = if session.dry_run { conversion } else { run.provide_images(conversion).await? };
     let kept = run.kept_workloads(&conversion);
-    let wanted = run.wanted(&conversion, &kept);
+    let mut wanted = run.wanted(&conversion, &kept);
+    networks::confine(&mut wanted, &missing);
     let plan = run.plan(&wanted, &kept).await?;
     if session.dry_run {
         plan.show();
         return Ok(0);
     }
     plan.open(&run.namespace).await?;
-    let up = async |must_wait: bool| run.apply(&plan, must_wait).await;
+    let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;
     adoption.run(client, &docker, &conversion, up, async || run.undo().await).await?;
     run.finish().await
 }
@@ -83,7 +87,8 @@ impl<'a> Run<'a> {
                 selection.project.model["services"][service]["pull_policy"] = policy.into();
             }
         }
-        let mut target = survey.target(&session.data_dir);
+        let mut target = Target { must_pin: true, ..survey.target(&selection.project, &session.data_dir) };
+        target.others = target::others(&session.client, &selection.project).await?;
         target.scale.extend(args.scale.iter().cloned());
         pull::mark_outdated(&survey, &mut target);
         Ok(Self { session, args, namespace, selection, survey, target })
@@ -97,12 +102,8 @@ impl<'a> Run<'a> {
         }
         let mut existing = Vec::new();
         if source::entries(&project.model["services"]).any(|(_, service)| service["ports"][0].is_object()) {
-            for (kind, resource) in [("Service", "services"), ("Pod", "pods"), ("Namespace", "namespaces")] {
-                for mut object in self.namespace.list_if_allowed(&format!("/api/v1/{resource}")).await? {
-                    object["kind"] = kind.into();
-                    existing.push(object);
-                }
-            }
+            let kinds = [objects::SERVICE, objects::POD, objects::NAMESPACE];
+            existing.extend(list_everywhere(self.namespace.client, &kinds).await?.into_iter().flatten().flatten());
         }
         convert::check_ports(&project, &self.target, &existing).map_err(|error| source::failure(&error))
     }
@@ -147,8 +148,7 @@ impl<'a> Run<'a> {
             _ => Policy::Missing,
         };
         let docker = self.session.docker(&self.target);
-        let ids =
-            build::images(self.namespace.client, &docker, project, &self.namespace.name, services, policy).await?;
+        let ids = build::images(self.namespace.client, &docker, project, services, policy).await?;
         self.follow_pushed_images(&conversion).await?;
         self.target.image_ids.extend(ids);
         self.selection.convert(&self.target)
@@ -158,17 +158,13 @@ impl<'a> Run<'a> {
     /// already runs the pushed image without a recorded ID, as after an adoption, is left as it is.
     async fn follow_pushed_images(&mut self, conversion: &Conversion) -> anyhow::Result<()> {
         let selected = conversion.services.iter().filter(|(service, _)| self.selection.services.contains(service));
-        let ids = try_join_all(selected.clone().map(|(_, it)| image::find(self.namespace.client, &it.image))).await?;
-        for (service, id) in selected.zip(ids).filter_map(|((service, _), id)| Some((service, id?))) {
-            let containers = self.survey.snapshot.containers_of(std::slice::from_ref(service));
-            let mut runs_it =
-                containers.iter().any(|it| id.split(',').any(|id| string(&it.status["imageID"]).ends_with(id)));
-            // The containerd store reports another kind of ID.
-            if let Some(first) = containers.first().filter(|_| !runs_it && !self.target.image_ids.contains_key(service))
-            {
-                let image = &conversion.services[service].image;
-                runs_it = build::is_after_push(self.namespace.client, image, first.pod).await?;
-            }
+        let found =
+            try_join_all(selected.clone().map(|(_, it)| pushed::find(self.namespace.client, &it.image))).await?;
+        for ((service, _), pushed) in selected.zip(found) {
+            let Some(id) = pushed.id() else { continue };
+            let runs_it = self.survey.snapshot.containers_of(std::slice::from_ref(service)).first().is_some_and(|it| {
+                id.split(',').any(|id| string(&it.status["imageID"]).ends_with(id)) || pushed.precedes(it.pod)
+            });
             if !self.args.adopt && (!runs_it || self.target.image_ids.contains_key(service)) {
                 self.target.image_ids.insert(service.clone(), id);
             }
@@ -238,7 +234,12 @@ impl<'a> Run<'a> {
         Ok(Plan { steps, obsolete: plan::obsolete(&self.survey.contents, wanted, kept) })
     }
 
-    async fn apply(&self, plan: &Plan<'_>, must_wait: bool) -> anyhow::Result<()> {
+    async fn apply(&self, plan: &Plan<'_>, host_paths: &Value, must_wait: bool) -> anyhow::Result<()> {
+        let Survey { namespace, contents, .. } = &self.survey;
+        let is_unmarked = namespace.as_ref().is_some_and(|it| objects::annotation(it, names::PROJECT).is_none());
+        if is_unmarked || *host_paths != record::read(contents, record::HOST_PATHS) {
+            record::write(&self.namespace, record::HOST_PATHS, host_paths).await?;
+        }
         plan.apply(&self.namespace, self.args.timeout).await?;
         if !must_wait {
             return Ok(());
@@ -322,6 +323,6 @@ pub async fn build(session: &Session, args: &Build) -> anyhow::Result<()> {
         }
     }
     let namespace = Namespace::new(&session.client, &project.name);
-    let docker = session.docker(&Survey::read(&namespace).await?.target(&session.data_dir));
-    build::images(&session.client, &docker, &project, &namespace.name, &services, Policy::Always).await.map(drop)
+    let docker = session.docker(&Survey::read(&namespace).await?.target(&project, &session.data_dir));
+    build::images(&session.client, &docker, &project, &services, Policy::Always).await.map(drop)
 }

@@ -1,7 +1,7 @@
 //! Waits until services have started or are healthy, and fails as soon as one cannot.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, bail, ensure};
 use serde_json::Value;
@@ -9,11 +9,12 @@ use serde_json::Value;
 use skein_compose::Project;
 use skein_compose::load::units;
 use skein_insight::text::{condition, count, printable, quote, string};
-use skein_object::container_options::DEPENDENCY_FAILED;
+use skein_object::container_options::{DEPENDENCY_FAILED, image_volumes};
 
 use super::namespace::Namespace;
 use super::objects::SERVICE;
-use super::snapshot::{Container, Poll, Snapshot, is_observed, true_condition};
+use super::snapshot::{Container, Snapshot, is_observed, true_condition};
+use super::watch::Watch;
 use super::{objects, report, source};
 
 /// The time for which a fault must last if it can also be a race between controllers.
@@ -90,22 +91,23 @@ pub fn goals(project: Option<&Project>, services: &[String], goal: Goal) -> Vec<
 /// # Errors
 /// Fails with the reason if one cannot, or if `timeout` passes.
 pub async fn until(namespace: &Namespace<'_>, awaited: &[Awaited], timeout: Option<Duration>) -> anyhow::Result<()> {
-    let (poll, mut history, mut reached) = (Poll::start(), History::default(), Duration::ZERO);
+    let (start, mut history, mut reached) = (Instant::now(), History::default(), Duration::ZERO);
+    let mut watch = Watch::new(namespace, &Snapshot::KINDS);
     loop {
-        let open = match Snapshot::read(namespace).await {
+        let open = match watch.read().await.map(Snapshot::of) {
             Ok(snapshot) => {
-                reached = poll.elapsed();
+                reached = start.elapsed();
                 history.review(namespace, &snapshot, awaited, reached)?
             }
-            Err(error) if poll.elapsed() > reached + OUTAGE_TIMEOUT => return Err(error),
+            Err(error) if start.elapsed() > reached + OUTAGE_TIMEOUT => return Err(error),
             Err(error) => vec![format!("{error:#}")],
         };
         match timeout {
             _ if open.is_empty() => return Ok(()),
-            Some(timeout) if poll.elapsed() >= timeout => {
+            Some(timeout) if start.elapsed() >= timeout => {
                 bail!("timed out after {} s: {}", timeout.as_secs(), printable(&open.join("; ")))
             }
-            _ => poll.tick().await,
+            _ => watch.changed().await,
         }
     }
 }
@@ -116,15 +118,16 @@ pub async fn until(namespace: &Namespace<'_>, awaited: &[Awaited], timeout: Opti
 /// # Errors
 /// Fails with the cluster's reason, such as a port that a node's own program has.
 pub async fn for_ports(namespace: &Namespace<'_>, services: &[String], goal: Goal) -> anyhow::Result<()> {
-    let (poll, workloads) = (Poll::start(), namespace.list(&objects::WORKLOADS).await?);
+    let (start, workloads) = (Instant::now(), namespace.list(&objects::WORKLOADS).await?);
     let is_selected = |object: &Value| {
         workloads.iter().any(|workload| objects::belongs_to(object, workload) && objects::runs_any(workload, services))
     };
+    let mut watch = Watch::new(namespace, &[SERVICE]);
     loop {
-        let mut open = namespace.list(&[SERVICE]).await?;
+        let mut open = watch.read().await?;
         open.retain(|it| it["spec"]["type"] == "LoadBalancer" && it["status"]["loadBalancer"]["ingress"][0].is_null());
         let Some(service) = open.iter().find(|service| is_selected(service)) else { return Ok(()) };
-        if poll.elapsed() > 2 * SETTLE_TIME {
+        if start.elapsed() > 2 * SETTLE_TIME {
             let reason = condition(service, "skein.dev/LoadBalancer").map(|it| string(&it["message"]));
             let text =
                 format!("{} is not published: {}", objects::title(service), reason.unwrap_or("it has no address"));
@@ -132,7 +135,7 @@ pub async fn for_ports(namespace: &Namespace<'_>, services: &[String], goal: Goa
             report::warn(&text);
             return Ok(());
         }
-        poll.tick().await;
+        watch.changed().await;
     }
 }
 
@@ -284,6 +287,7 @@ pub fn judge_start(container: &Container<'_>) -> Option<Verdict> {
         "CreateContainerConfigError" | "CreateContainerError" | "RunContainerError" | DEPENDENCY_FAILED => {
             Verdict::Failing(format!("cannot start: {message}"), SETTLE_TIME)
         }
+        image_volumes::WAITING => Verdict::Failing(format!("cannot start: {message}"), CLAIM_TIMEOUT),
         _ if container.is_running() => return None,
         _ if exit["reason"] == "StartError" => {
             Verdict::Failing(format!("cannot start: {}", string(&exit["message"])), Duration::ZERO)

@@ -9,9 +9,9 @@ use super::constraints::{self, HOSTNAME};
 use super::context::{Context, Pod, Service};
 use super::names::{GROUP, is_subdomain};
 use super::pod::security::device_requests;
-use super::report::{note, warn};
+use super::report::{error, note, warn};
 use super::settings::{chosen_node, host_node};
-use super::storage::host::{is_on_every_host, is_system_path};
+use super::storage::host::{holds_data, is_on_every_host};
 use super::storage::{Source, Storage};
 use super::value::{is_set, items, text};
 use crate::diagnostic::Error;
@@ -82,7 +82,7 @@ fn groups(storage: &Storage<'_>, pods: &[Pod<'_>]) -> Vec<(String, Vec<usize>)> 
             match &mount.source {
                 // The name of a claim is a relative path, so it overlaps no host path.
                 Source::Claim { name, .. } => uses.push((index, Path::new(name))),
-                Source::Host(path) if !is_on_every_host(path) && !is_system_path(path) => uses.push((index, path)),
+                Source::Host(path) if holds_data(path) => uses.push((index, path)),
                 _ => {}
             }
         }
@@ -134,9 +134,15 @@ fn group_node<'a>(
     check_pins(cx, &pins)?;
     let node = pins.pop().map(|pin| pin.node).or_else(|| Some(chosen_node(cx, pods[group[0]].owner)?.0));
     let is_constrained = resources.iter().any(|used| is_set(&used.service.spec["deploy"]["placement"]["constraints"]));
+    let Some(used) = resources.first().filter(|_| node.is_none() && !is_constrained) else { return Ok(node) };
     // Every project picks the same node, since projects share host paths too.
     let first = cx.target.nodes.iter().filter(|node| node.schedulable).map(|node| &node.name).min();
-    Ok(node.or_else(|| first.filter(|_| !resources.is_empty() && !is_constrained).cloned()))
+    if first.is_none() && cx.target.must_pin {
+        let why = if cx.target.nodes.is_empty() { "you may not list the nodes" } else { "none takes pods" };
+        let message = format!("{} needs a node, and {why}: name one with x-skein.node", used.name);
+        return Err(error(cx, used.service, &used.key, &message));
+    }
+    Ok(first.cloned())
 }
 
 fn check_pins(cx: &Context<'_>, pins: &[Pin<'_>]) -> Result<(), Error> {

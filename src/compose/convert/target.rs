@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use serde_json::Value;
 
 use super::names::{IMAGE_IDS, PINNED, SERVICES};
-use super::value::{entries, items, text};
+use super::value::{entries, text};
 
 /// The place where a project is to run. The default is a laptop that knows nothing about the cluster.
 #[derive(Clone, Debug, Default)]
@@ -17,8 +17,13 @@ pub struct Target {
     pub nodes: Vec<Node>,
     /// The node that an earlier `up` chose for the host paths, by service: the workloads' [`PINNED`] annotations.
     pub pinned: BTreeMap<String, String>,
-    /// The host paths that the pinned services mount, by service and path in the container.
-    pub host_mounts: BTreeMap<String, BTreeMap<String, String>>,
+    /// The host paths of earlier runs, which outlast the workloads:
+    /// `{SERVICE: {"node": NODE, "mounts": {TARGET: {"written": PATH, "path": PATH}}}}`.
+    pub host_paths: Value,
+    /// Whether it is an error if no node can be chosen for a host path.
+    pub must_pin: bool,
+    /// The names that Docker would give to the named volumes, by the claim that the namespace has for each.
+    pub volumes: BTreeMap<String, String>,
     /// The names of the claims that the project's namespace has. A directory that became a claim stays one.
     pub claims: BTreeSet<String>,
     /// A value that changes with the image, such as its ID, by service. A change restarts the service's pods.
@@ -27,6 +32,8 @@ pub struct Target {
     ///
     /// [`image_name`]: super::names::image_name
     pub images: BTreeMap<String, String>,
+    /// The cluster's Namespaces, Middlewares and Services, each with its `kind`. `None` if they are not known.
+    pub others: Option<Vec<Value>>,
     /// The replica counts of `--scale`, by service.
     pub scale: BTreeMap<String, u32>,
     /// Whether the objects are only printed. A secret or config whose file or variable is missing is then left to the
@@ -35,11 +42,19 @@ pub struct Target {
 }
 
 impl Target {
+    /// The annotation of a named volume's claim: the name that Docker would give to the volume.
+    pub const VOLUME_NAME: &str = "skein.dev/compose-volume";
+    /// The annotation of an anonymous volume's claim: the name of its service.
+    pub const VOLUME_OWNER: &str = "skein.dev/compose-volume-of";
+
     /// Records what an earlier `up` decided, from one of the project's workloads or claims.
     pub fn observe(&mut self, object: &Value) {
         let (metadata, template) = (&object["metadata"], &object["spec"]["template"]);
         if object["spec"]["accessModes"].is_array() {
             self.claims.insert(text(&metadata["name"]).to_owned());
+        }
+        if let Some(volume) = metadata["annotations"][Self::VOLUME_NAME].as_str() {
+            self.volumes.insert(text(&metadata["name"]).to_owned(), volume.to_owned());
         }
         let parse = |json: &Value| serde_json::from_str::<Value>(text(json)).unwrap_or_default();
         let image_ids = parse(&template["metadata"]["annotations"][IMAGE_IDS]);
@@ -49,7 +64,6 @@ impl Target {
             }
             if let Some(node) = metadata["annotations"][PINNED].as_str() {
                 self.pinned.insert(text(service).to_owned(), node.to_owned());
-                self.host_mounts.insert(text(service).to_owned(), host_mounts(&template["spec"], container));
             }
         }
     }
@@ -58,18 +72,6 @@ impl Target {
     pub fn may_have_node(&self, name: &str) -> bool {
         self.nodes.is_empty() || self.nodes.iter().any(|node| node.name == name)
     }
-}
-
-fn host_mounts(pod: &Value, container: &str) -> BTreeMap<String, String> {
-    let mut paths = BTreeMap::new();
-    let container = items(&pod["containers"]).iter().find(|candidate| candidate["name"] == container);
-    for mount in container.map_or(&[][..], |container| items(&container["volumeMounts"])) {
-        let volume = items(&pod["volumes"]).iter().find(|volume| volume["name"] == mount["name"]);
-        if let Some(path) = volume.and_then(|volume| volume["hostPath"]["path"].as_str()) {
-            paths.insert(text(&mount["mountPath"]).to_owned(), path.to_owned());
-        }
-    }
-    paths
 }
 
 /// A node of the cluster.

@@ -8,6 +8,7 @@
 //! Docker's containers and volumes are only stopped and read, so they remain the way back.
 
 mod containers;
+mod drift;
 mod plan;
 mod survey;
 mod volumes;
@@ -15,7 +16,7 @@ mod writers;
 
 use std::time::Duration;
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
 use hyper::Method;
 use serde_json::Value;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -27,8 +28,8 @@ use skein_runtime::docker::local::{LocalDocker, escape};
 
 use crate::cli::client::Client;
 
-use super::build;
 use super::import::{Claims, say};
+use super::{build, objects, source};
 
 use containers::Container;
 use plan::Copy;
@@ -51,23 +52,31 @@ pub struct Adoption {
 }
 
 /// Looks at the project on the caller's Docker, and adds to `project` the volumes and images that it has to keep.
+/// `contents` are the objects in its namespace.
 pub async fn inspect(
     client: &Client,
     docker: &LocalDocker,
     project: &mut Project,
-    namespace: &str,
+    contents: &[Value],
     is_wanted: bool,
 ) -> anyhow::Result<Adoption> {
-    let claims = client.get(&format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims")).await?;
-    survey::add_adopted_volumes(project, items(&claims["items"]));
+    let claims: Vec<_> = contents.iter().filter(|it| objects::kind(it) == objects::CLAIM.1).cloned().collect();
+    survey::add_adopted_volumes(project, &claims);
     if !is_wanted {
-        return survey::check_unadopted(docker, project, items(&claims["items"])).await.map(|()| Adoption::default());
+        return survey::check_unadopted(docker, project, &claims).await.map(|()| Adoption::default());
     }
     let found = find_containers(docker, project).await?;
+    ensure!(
+        found.is_empty() || build::pushed::may_push(client).await?,
+        "--adopt pushes the containers' images, which needs cluster-wide rights: ask an administrator, or run \
+         `docker compose down` first to adopt only the named volumes"
+    );
+    drift::check_sources(docker, project, !found.is_empty()).await?;
     survey::add_undeclared_volumes(project, &found);
     let mut images = Vec::new();
     for (index, container) in found.iter().enumerate() {
         if !found[..index].iter().any(|earlier| earlier.service() == container.service()) {
+            drift::check(docker, project, container, &found).await?;
             images.push(survey::image(client, docker, project, container).await?);
         }
     }
@@ -95,6 +104,24 @@ async fn find_containers(docker: &LocalDocker, project: &Project) -> anyhow::Res
 }
 
 impl Adoption {
+    /// Fails if a service would look for its host paths on another machine, unless the files choose that node.
+    pub fn check_nodes(&self, project: &Project, host_paths: &Value, local_node: Option<&str>) -> anyhow::Result<()> {
+        for (service, spec) in source::entries(&self.services) {
+            let (entry, at) = (&host_paths[service], project.position(&["services", service, "volumes"]));
+            let node = string(&entry["node"]);
+            for (_, mount) in source::entries(&entry["mounts"]).filter(|_| local_node != Some(node)) {
+                let text =
+                    format!("{at}: service {service:?} gets {} of node {node}, not this machine's", mount["path"]);
+                ensure!(
+                    [spec, &project.model].iter().any(|it| it["x-skein"]["node"] == node),
+                    "{text}: copy it with x-skein.volumes, or name the node that has the data with x-skein.node"
+                );
+                say(&format!("warning: {text}"));
+            }
+        }
+        Ok(())
+    }
+
     /// Fills the new claims and calls `up`, whose argument says whether it has to wait until the project is ready. If an
     /// adoption fails, `down` has to remove the project's pods.
     pub async fn run(
@@ -145,9 +172,6 @@ impl Adoption {
         copies.extend(plan::volumes(claims, docker, &self.project, &containers).await?);
         for copy in copies {
             claims.place(&copy.claim).await?;
-        }
-        if !docker.is_nodes() {
-            warn_of_host_paths(claims.conversion);
         }
         self.push_images(claims.client, docker).await.map(|()| is_deployed)
     }
@@ -220,18 +244,6 @@ impl Adoption {
         say(&format!("project {} is {state}. To go back, without what the pods wrote to claims:", self.project));
         say(&format!("  agent compose -p {} down", quote(&self.project)));
         commands.iter().for_each(|command| say(&format!("  {command}")));
-    }
-}
-
-/// Names the host paths that the pods look for on a node, while their data is on the caller's machine.
-fn warn_of_host_paths(conversion: &Conversion) {
-    for (service, converted) in &conversion.services {
-        let Some(node) = &converted.node else { continue };
-        let workloads = conversion.objects.iter().filter(|object| object["metadata"]["name"] == converted.workload);
-        let volumes = workloads.flat_map(|workload| items(&workload["spec"]["template"]["spec"]["volumes"]));
-        for path in volumes.map(|volume| string(&volume["hostPath"]["path"])).filter(|path| !path.is_empty()) {
-            say(&format!("warning: {service} uses {path} of node {node}; this machine's is not copied"));
-        }
     }
 }
 

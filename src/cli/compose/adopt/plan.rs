@@ -75,6 +75,10 @@ pub async fn volumes(
     }
     for container in containers {
         for (name, path) in container.volumes().filter(|(name, _)| !found.iter().any(|it| it == name)) {
+            // The pods mount a volume's directory or export where it is.
+            if volumes::inspect(docker, name).await?.is_some_and(|volume| volume["Options"]["device"].is_string()) {
+                continue;
+            }
             say(&format!(
                 "warning: the volume {name}, at {path} in {}, is no claim and is not copied",
                 container.name()

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use hyper::Method;
 use serde_json::{Value, json};
 
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
 use skein_insight::text::{items, string};
-use skein_runtime::docker::local::{LocalDocker, escape};
+use skein_runtime::docker::local::LocalDocker;
 use skein_state::storage::IMPORT;
 
 use crate::cli::client::Client;
 
+use super::super::build::pushed;
 use super::super::import::{has_volume, say};
 use super::containers::{self, Container};
 use super::volumes::{self, is_same_path};
@@ -42,7 +42,7 @@ pub async fn check_unadopted(docker: &LocalDocker, project: &Project, claims: &[
     if claims.iter().any(|claim| is_adopted(claim) && !has_volume(claim)) {
         bail!("the adoption of project {name:?} was interrupted: finish it with {hint}, or give it up with `down -v`");
     }
-    let glance = async { (containers::find(docker, name).await, volumes::of_project(docker, name).await) };
+    let glance = async { tokio::join!(containers::find(docker, name), volumes::of_project(docker, name)) };
     let Ok((Ok(found), Ok(volumes))) = tokio::time::timeout(GLANCE_TIMEOUT, glance).await else { return Ok(()) };
     if let Some(running) =
         found.iter().find(|it| it.is_running() && project.model["services"][it.service()].is_object())
@@ -84,7 +84,8 @@ pub fn add_undeclared_volumes(project: &mut Project, containers: &[Container]) {
     }
 }
 
-fn is_anonymous(volume: &str) -> bool {
+/// Whether Docker has made up the name of a volume.
+pub fn is_anonymous(volume: &str) -> bool {
     volume.len() == 64 && volume.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
@@ -114,7 +115,7 @@ pub async fn image(
     let spec = &mut project.model["services"][service];
     let name = image_name(&project.name, service, spec);
     if let Some(current) = docker.image(&name).await?.filter(|image| image["Id"] == id)
-        && (spec["build"].is_object() || name.contains('@') || !is_taken(client, &name, &current).await?)
+        && (name.contains('@') || !pushed::find(client, &name).await?.differs_from(&current))
     {
         return Ok(Image { name, untagged: None });
     }
@@ -127,16 +128,6 @@ pub async fn image(
         spec.retain(|key, _| key != "build" && key != "pull_policy");
     }
     Ok(Image { name: alias, untagged: Some(id.to_owned()) })
-}
-
-/// Returns whether another image was pushed under the name. Layers are compared, since Docker's stores differ in their IDs.
-async fn is_taken(client: &Client, name: &str, image: &Value) -> anyhow::Result<bool> {
-    let pushed = client.send(Method::GET, &format!("/skein.dev/images?name={}", escape(name)), &Value::Null).await?;
-    Ok(items(&pushed["items"]).iter().any(|entry| {
-        let layers = items(&entry["image"]["layers"]).iter().map(|layer| &layer["digest"]);
-        string(&entry["platform"]).split('/').any(|part| image["Architecture"] == part)
-            && layers.ne(items(&image["RootFS"]["Layers"]))
-    }))
 }
 
 fn alias(name: &str, id: &str) -> String {

@@ -23,9 +23,8 @@ pub async fn find(
     containers: &[Container],
     origin: &Origin,
 ) -> anyhow::Result<Option<Value>> {
-    let inspect = async |name: &str| docker.get(&format!("/volumes/{}", escape(name))).await;
     match origin {
-        Origin::Volume { key, name, external } => match inspect(name).await? {
+        Origin::Volume { key, name, external } => match inspect(docker, name).await? {
             None if *external => bail!("the external volume {name:?} does not exist on this machine's Docker"),
             // The volume may have been made under another `name`.
             None => {
@@ -37,10 +36,15 @@ pub async fn find(
         Origin::Anonymous { service, target } => {
             let mut mounts = containers.iter().filter(|it| it.service() == service).flat_map(Container::volumes);
             let Some((name, _)) = mounts.find(|(_, path)| is_same_path(path, target)) else { return Ok(None) };
-            Ok(inspect(name).await?)
+            Ok(inspect(docker, name).await?)
         }
         Origin::Path(_) => Ok(None),
     }
+}
+
+/// Returns the volume `name`, if Docker has it.
+pub async fn inspect(docker: &LocalDocker, name: &str) -> std::io::Result<Option<Value>> {
+    docker.get(&format!("/volumes/{}", escape(name))).await
 }
 
 /// Lists the volumes that Compose made for a project.

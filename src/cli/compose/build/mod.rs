@@ -2,21 +2,21 @@
 
 mod arguments;
 pub mod order;
+pub mod pushed;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::process::Stdio;
 
-use anyhow::{Context as _, bail};
-use hyper::Method;
+use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 use tokio::io::AsyncWriteExt as _;
 
 use skein_compose::Project;
 use skein_compose::convert::names::image_name;
-use skein_insight::text::{items, printable, string, time};
-use skein_runtime::docker::local::{LocalDocker, escape};
+use skein_insight::text::{items, printable, quote, string};
+use skein_runtime::docker::local::LocalDocker;
 
 use crate::cli::client::Client;
 use crate::cli::image;
@@ -39,7 +39,6 @@ pub async fn images(
     client: &Client,
     docker: &LocalDocker,
     project: &Project,
-    _namespace: &str,
     services: &[String],
     policy: Policy,
 ) -> anyhow::Result<BTreeMap<String, String>> {
@@ -71,15 +70,6 @@ pub async fn push(client: &Client, docker: &LocalDocker, name: &str) -> anyhow::
     pushed.with_context(|| format!("failed to push the image {}", printable(name)))
 }
 
-/// Returns whether `pod` was created after the last push of `name`, and so runs that image. Its status does not tell,
-/// since the containerd store reports another ID.
-pub async fn is_after_push(client: &Client, name: &str, pod: &Value) -> anyhow::Result<bool> {
-    let pushed = client.send(Method::GET, &format!("/skein.dev/images?name={}", escape(name)), &Value::Null).await?;
-    let seconds = |field: &Value| time(field).map(|wall| wall.0 / 1_000_000);
-    let created = seconds(&pod["metadata"]["creationTimestamp"]);
-    Ok(items(&pushed["items"]).iter().all(|entry| seconds(&entry["time"]).is_some_and(|at| Some(at) <= created)))
-}
-
 struct Builder<'a> {
     client: &'a Client,
     docker: &'a LocalDocker,
@@ -99,18 +89,47 @@ impl<'a> Builder<'a> {
         if !spec["build"].is_object() {
             return Ok(self.push_if_private(spec, image).await);
         }
-        if !self.is_forced(spec) && !self.has(image).await {
-            if let Some(id) = image::find(self.client, image).await? {
-                return Ok(Some(id));
-            }
-            match self.policy {
-                Policy::Never if spec["image"].is_string() => return Ok(None),
-                Policy::Never => bail!("the image {image:?} does not exist, and --no-build forbids building it"),
+        let known = pushed::find(self.client, image).await?.id().filter(|_| !self.is_forced(spec));
+        if !pushed::may_push(self.client).await? {
+            ensure!(
+                known.is_some() || self.policy == Policy::Never,
+                "pushing the image {image:?} needs cluster-wide rights: have an administrator run `agent compose build`, \
+                 or put it in a registry, and use `up --no-build`"
+            );
+            return Ok(known);
+        }
+        if !self.is_forced(spec) {
+            match (self.docker.image(image).await, self.policy) {
+                (Ok(Some(local)), _) => return self.push_unless_stale(image, &local).await,
+                _ if known.is_some() => return Ok(known),
+                (_, Policy::Never) if spec["image"].is_string() => return Ok(None),
+                (_, Policy::Never) => bail!("the image {image:?} does not exist, and --no-build forbids building it"),
                 _ => {}
             }
         }
         self.make(name, done).await?;
-        push(self.client, self.docker, image).await.map(Some)
+        self.push(image).await
+    }
+
+    /// Pushes an image that this command has not built, unless that would undo a later push.
+    async fn push_unless_stale(&self, image: &str, local: &Value) -> anyhow::Result<Option<String>> {
+        let pushed = pushed::find(self.client, image).await?;
+        if !pushed.supersedes(local) {
+            return self.push(image).await;
+        }
+        if pushed.differs_from(local) {
+            let remedy = format!("`agent image push {}` replaces it", quote(image));
+            say(&format!(
+                "note: kept the cluster's {image}, which was pushed after this machine's was built; {remedy}"
+            ));
+        }
+        Ok(pushed.id())
+    }
+
+    /// Pushes an image, and returns the IDs of all architectures, which are the same for every caller.
+    async fn push(&self, image: &str) -> anyhow::Result<Option<String>> {
+        push(self.client, self.docker, image).await?;
+        Ok(pushed::find(self.client, image).await?.id())
     }
 
     /// Pushes an image that was built or loaded by hand on a machine that is no node, since no registry has it.
@@ -118,8 +137,8 @@ impl<'a> Builder<'a> {
         if self.docker.is_nodes() || self.docker.socket().is_none() || spec["pull_policy"] == "always" {
             return None;
         }
-        self.docker.image(image).await.ok()?.filter(|found| items(&found["RepoDigests"]).is_empty())?;
-        push(self.client, self.docker, image).await.inspect_err(|error| say(&format!("warning: {error:#}"))).ok()
+        let local = self.docker.image(image).await.ok()?.filter(|found| items(&found["RepoDigests"]).is_empty())?;
+        self.push_unless_stale(image, &local).await.inspect_err(|error| say(&format!("warning: {error:#}"))).ok()?
     }
 
     /// Makes sure that the caller's Docker has a service's image, after the images that it is built from.

@@ -8,15 +8,15 @@ use serde_json::{Value, json};
 
 use super::bundle::{Budget, Bundle, Stored, file_name};
 use super::claims::Claims;
-use super::host::{is_on_every_host, is_system_path};
+use super::host::{absolute, holds_data, is_relative, shown};
 use super::mount::{Mount, Source};
 use super::secrets::attach;
 use crate::convert::context::Context;
 use crate::convert::conversion::{Import, Origin};
 use crate::convert::names::{MAX_LABEL_BYTES, dns_label, with_digest};
 use crate::convert::report::{error, note, warn};
-use crate::convert::settings::{KEY, host_node};
-use crate::convert::value::{entries, is_set};
+use crate::convert::settings::{KEY, chosen_node, host_node};
+use crate::convert::value::{entries, is_set, text};
 use crate::diagnostic::Error;
 use crate::files::FileKind;
 
@@ -36,6 +36,7 @@ pub fn resolve(cx: &mut Context<'_>, mounts: &mut [Mount<'_>], claims: &mut Clai
     let (mut stored, mut imports) = (BTreeMap::<PathBuf, Stored>::new(), Vec::new());
     for (mount, travels) in mounts.iter_mut().zip(travelling) {
         let Source::Host(path) = mount.source.clone() else { continue };
+        check_node(cx, mount, &path)?;
         let bundle = bundles.get(&path).filter(|_| travels);
         // Every `up` sends a small file again, even one in a data directory.
         let is_config = bundle.is_some_and(|bundle: &Bundle| !bundle.is_directory) && !roots.contains_key(&path);
@@ -52,6 +53,7 @@ pub fn resolve(cx: &mut Context<'_>, mounts: &mut [Mount<'_>], claims: &mut Clai
         } else {
             stay(cx, mount, &path, &roots);
         }
+        warn_if_moved(cx, mount, &path);
     }
     Ok(imports)
 }
@@ -76,7 +78,7 @@ fn chosen_roots(cx: &Context<'_>, mounts: &[Mount<'_>]) -> Result<Roots, Error> 
     let of_services = cx.services.iter().map(|service| (vec!["services", service.name], service.spec));
     for (at, spec) in of_services.chain([(Vec::new(), &cx.project.model)]) {
         for (key, settings) in entries(&spec[KEY]["volumes"]) {
-            let root = absolute(cx, key);
+            let root = absolute(cx.project, key);
             let is_own = |mount: &Mount<'_>| at.get(1) == Some(&mount.service.name) && mount.target == key;
             if mounts.iter().any(is_own) {
                 continue;
@@ -100,21 +102,6 @@ fn replicated(cx: &Context<'_>, settings: &Value) -> Value {
     settings
 }
 
-/// Returns `path` from the root, without `.` and `..`.
-pub fn absolute(cx: &Context<'_>, path: &str) -> PathBuf {
-    let home = path.strip_prefix("~/").zip(cx.project.environment.get("HOME"));
-    let joined = home.map_or_else(|| cx.project.dir.join(path), |(rest, home)| Path::new(home).join(rest));
-    let mut clean = PathBuf::new();
-    for part in &joined {
-        if part != ".." {
-            clean.push(part);
-        } else {
-            clean.pop();
-        }
-    }
-    clean
-}
-
 /// Sorts the paths that have to leave the caller's machine into `bundles` and `roots`, where they have null settings.
 /// Returns whether each mount is one of those.
 fn classify(
@@ -125,7 +112,7 @@ fn classify(
 ) -> Result<Vec<bool>, Error> {
     let (mut travelling, mut budget) = (Vec::new(), Budget::default());
     for mount in mounts {
-        let path = host_path(mount).filter(|path| is_relative(cx, path) && !is_local(cx, mount));
+        let path = host_path(mount).filter(|path| is_relative(cx.project, path) && !is_local(cx, mount));
         let path = path.filter(|_| earlier_path(cx, mount).is_none());
         travelling.push(path.is_some());
         check_exists(cx, mount, path.is_some())?;
@@ -148,20 +135,41 @@ fn classify(
     Ok(travelling)
 }
 
-fn is_relative(cx: &Context<'_>, path: &Path) -> bool {
-    let is_inside = path.starts_with(&cx.project.dir) && cx.project.dir.parent().is_some();
-    is_inside || cx.project.relative_binds.contains(path)
-}
-
 fn is_local(cx: &Context<'_>, mount: &Mount<'_>) -> bool {
     cx.target.local_node.is_some() && host_node(cx, mount.service) == cx.target.local_node
 }
 
 /// Returns the path that the mount has on its node, if an `up` on that node made it a host path.
-fn earlier_path<'a>(cx: &Context<'a>, mount: &Mount<'_>) -> Option<&'a String> {
-    let name = mount.service.name;
-    let stays = !is_local(cx, mount) && cx.target.pinned.get(name) == host_node(cx, mount.service).as_ref();
-    cx.target.host_mounts.get(name)?.get(&mount.target).filter(|_| stays)
+fn earlier_path(cx: &Context<'_>, mount: &Mount<'_>) -> Option<PathBuf> {
+    let node = host_node(cx, mount.service).filter(|_| !is_local(cx, mount))?;
+    cx.target.path_on(&node, cx.project, mount.service.name, host_path(mount)?)
+}
+
+/// Fails if the node with a mount's data has left the cluster, and the file chooses no other.
+fn check_node(cx: &Context<'_>, mount: &Mount<'_>, path: &Path) -> Result<(), Error> {
+    let service = mount.service;
+    if let Some(node) = cx.target.pinned.get(service.name).filter(|node| !cx.target.may_have_node(node))
+        && chosen_node(cx, service).or_else(|| chosen_node(cx, cx.owner(service))).is_none()
+        && let Some(earlier) = cx.target.path_on(node, cx.project, service.name, path)
+    {
+        let message = format!("{earlier:?} is on node {node}, which has left the cluster; {KEY}.node chooses another");
+        return Err(error(cx, service, &mount.key, &message));
+    }
+    Ok(())
+}
+
+/// Warns if a mount of the caller's `path` no longer shows the data that it had, as when `sudo` has changed `~`.
+fn warn_if_moved(cx: &mut Context<'_>, mount: &Mount<'_>, path: &Path) {
+    let entry = &cx.target.host_paths[mount.service.name];
+    let Some(earlier) = entry["mounts"][&mount.target]["path"].as_str().map(Path::new) else { return };
+    let now = match &mount.source {
+        Source::Host(now) if now != earlier => format!("{now:?}"),
+        Source::Claim { name, .. } if path != earlier || !is_local(cx, mount) => format!("the claim {name}"),
+        _ => return,
+    };
+    let (target, node) = (&mount.target, text(&entry["node"]));
+    let message = format!("{target:?} is now {now}; its data so far stays in {earlier:?} on node {node}");
+    warn(cx, mount.service, &mount.key, &message);
 }
 
 fn check_exists(cx: &Context<'_>, mount: &Mount<'_>, travels: bool) -> Result<(), Error> {
@@ -209,18 +217,8 @@ fn root_of<'p>(cx: &Context<'_>, roots: &Roots, path: &'p Path) -> Option<&'p Pa
     existing.or_else(|| above().filter(|root| !roots[*root].is_null()).last()).or_else(|| above().last())
 }
 
-/// Returns `path` as the file would write it, so that it is the same wherever the project's directory is.
-fn shown(cx: &Context<'_>, path: &Path) -> String {
-    let mut bases = cx.project.dir.ancestors().enumerate().filter(|_| is_relative(cx, path));
-    match bases.find_map(|(depth, base)| Some((depth, path.strip_prefix(base).ok()?))) {
-        Some((0, rest)) => format!("./{}", rest.display()),
-        Some((depth, rest)) => format!("{}{}", "../".repeat(depth), rest.display()),
-        None => path.display().to_string(),
-    }
-}
-
 fn object_name(cx: &Context<'_>, path: &Path) -> String {
-    let shown = shown(cx, path);
+    let shown = shown(cx.project, path);
     with_digest(&dns_label(&shown, MAX_LABEL_BYTES), &shown, MAX_LABEL_BYTES)
 }
 
@@ -248,9 +246,11 @@ fn to_claim(
     settings: &Value,
     claims: &mut Claims,
 ) -> Result<Option<Import>, Error> {
-    let ((name, is_file), shown) = (claim_name(cx, root), shown(cx, root));
+    let ((name, is_file), shown) = (claim_name(cx, root), shown(cx.project, root));
     let is_new = !cx.target.claims.contains(&name);
-    if is_new && earlier_path(cx, mount).is_some() {
+    // A mount is remembered as a host path until its copy has succeeded.
+    let is_uncopied = is_new || cx.target.host_paths[mount.service.name]["mounts"][&mount.target].is_object();
+    if is_uncopied && earlier_path(cx, mount).is_some() {
         let node = host_node(cx, mount.service).unwrap_or_default();
         let message = format!("the data of {shown:?} is on node {node}; run `up` there to copy it into a claim");
         return Err(error(cx, mount.service, &mount.key, &message));
@@ -274,7 +274,7 @@ fn to_claim(
 
 fn to_files(cx: &mut Context<'_>, mount: &mut Mount<'_>, path: &Path, stored: &Stored) {
     if !mount.read_only {
-        let (shown, kind) = (shown(cx, path), if stored.is_secret { "Secret" } else { "ConfigMap" });
+        let (shown, kind) = (shown(cx.project, path), if stored.is_secret { "Secret" } else { "ConfigMap" });
         let message = format!("{shown:?} is a {kind}, which is read-only; {KEY}.volumes makes it a writable claim");
         note(cx, mount.service, &mount.key, &message);
     }
@@ -285,16 +285,15 @@ fn to_files(cx: &mut Context<'_>, mount: &mut Mount<'_>, path: &Path, stored: &S
 }
 
 fn stay(cx: &mut Context<'_>, mount: &mut Mount<'_>, path: &Path, roots: &Roots) {
-    let shown = shown(cx, path);
-    if let Some(earlier) = earlier_path(cx, mount).filter(|_| is_relative(cx, path)) {
+    let shown = shown(cx.project, path);
+    if let Some(earlier) = earlier_path(cx, mount).filter(|earlier| earlier != path || is_relative(cx.project, path)) {
         let node = host_node(cx, mount.service).unwrap_or_default();
         let message =
             format!("{shown:?} stays {earlier:?} on node {node}, where `up` first ran; changes here are not sent");
         note(cx, mount.service, &mount.key, &message);
-        mount.source = Source::Host(earlier.into());
+        mount.source = Source::Host(earlier);
     } else if let Some(root) = roots.keys().find(|root| root.starts_with(path) || path.starts_with(root))
-        && !is_system_path(path)
-        && !is_on_every_host(path)
+        && holds_data(path)
     {
         let message = format!("the host path {shown:?} does not show the data of {root:?}, which is in a claim");
         warn(cx, mount.service, &mount.key, &message);

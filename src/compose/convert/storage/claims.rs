@@ -5,12 +5,13 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
-use super::mount::Source;
+use super::mount::{Source, clean_target};
 use crate::convert::context::{Context, Service};
 use crate::convert::conversion::{Claim, Origin};
 use crate::convert::labels::{add_labels, finish};
 use crate::convert::names::{KEEP, MAX_LABEL_BYTES, dns_label, with_digest};
 use crate::convert::settings::{KEY, REPLICATION, quantity};
+use crate::convert::target::Target;
 use crate::convert::value::{entries, is_set, scalar, text};
 
 /// The request of a claim without a `size`. It is not enforced, and small since a node's claims must fit its disk.
@@ -38,6 +39,13 @@ impl Claims {
         for (key, value) in REPLICATION.into_iter().filter_map(|key| Some((key, setting(key)?))) {
             metadata["annotations"][format!("skein.dev/{key}")] = scalar(value).into();
         }
+        match &origin {
+            Origin::Volume { name, .. } => metadata["annotations"][Target::VOLUME_NAME] = name.as_str().into(),
+            Origin::Anonymous { service, .. } => {
+                metadata["annotations"][Target::VOLUME_OWNER] = service.as_str().into();
+            }
+            Origin::Path(_) => {}
+        }
         // Compose never deletes an external volume or a host path.
         if matches!(origin, Origin::Path(_) | Origin::Volume { external: true, .. }) {
             metadata["annotations"][KEEP] = "true".into();
@@ -61,13 +69,16 @@ impl Claims {
         if let Some(source) = driver_source(cx, key, volume) {
             return source;
         }
-        let (name, external) = (object_name(key), is_set(&volume["external"]));
+        let (name, external) = (claim_name(cx.target, key, text(&volume["name"])), is_set(&volume["external"]));
         if external && !cx.target.claims.contains(&name) {
             let message = format!(
                 "volume {key:?}: an external volume is the claim {name} of this project alone, and starts empty unless \
                  `up --adopt` copies its data"
             );
             cx.warn(&["volumes", key, "external"], message);
+        } else if !cx.target.claims.contains(&name) && !text(&volume["name"]).starts_with(&cx.project.name) {
+            let message = format!("volume {key:?} is the claim {name}, which other projects cannot share by its name");
+            cx.note(&["volumes", key, "name"], message);
         }
         let origin = Origin::Volume { key: key.to_owned(), name: text(&volume["name"]).to_owned(), external };
         self.add(cx, &name, origin, &[&volume[KEY], settings], &volume["labels"]);
@@ -82,12 +93,23 @@ impl Claims {
         mount: &Value,
         settings: &Value,
     ) -> String {
-        let target = text(&mount["target"]);
+        // The claim of a volume that only the image declares has the same name, so listing its path keeps the data.
+        let target = clean_target(text(&mount["target"]));
         let label = dns_label(&format!("{}{target}", service.label), MAX_LABEL_BYTES);
-        let name = with_digest(&label, &format!("{}:{target}", service.name), MAX_LABEL_BYTES);
-        let origin = Origin::Anonymous { service: service.name.to_owned(), target: target.to_owned() };
+        let name = with_digest(&label, &format!("{}:{target}", service.label), MAX_LABEL_BYTES);
+        let origin = Origin::Anonymous { service: service.name.to_owned(), target };
         self.add(cx, &name, origin, &[settings], &mount["volume"]["labels"]);
         name
+    }
+}
+
+/// Returns the claim of the entry `key`. As in Docker, the data goes with the name `volume` when either changes.
+fn claim_name(target: &Target, key: &str, volume: &str) -> String {
+    let name = object_name(key);
+    match target.volumes.iter().find(|(_, known)| *known == volume) {
+        Some((claim, _)) => claim.clone(),
+        None if target.volumes.contains_key(&name) => with_digest(&name, volume, MAX_LABEL_BYTES),
+        None => name,
     }
 }
 

@@ -3,6 +3,7 @@
 mod binds;
 mod bundle;
 mod claims;
+mod history;
 pub mod host;
 mod mount;
 mod plan;

@@ -55,15 +55,20 @@ pub enum Source {
 impl<'a> Mount<'a> {
     /// Creates a mount of all of `source`. A relative `target` starts at the root.
     pub fn new(service: &'a Service<'a>, key: String, spec: &'a Value, target: &str, source: Source) -> Self {
-        let mut parts = Vec::new();
-        for part in target.split('/') {
-            match part {
-                "" | "." => {}
-                ".." => parts.truncate(parts.len().saturating_sub(1)),
-                part => parts.push(part),
-            }
-        }
-        let (target, read_only) = (format!("/{}", parts.join("/")), spec["read_only"] == true);
+        let (target, read_only) = (clean_target(target), spec["read_only"] == true);
         Self { service, key, spec, target, read_only, sub_path: String::new(), source }
     }
+}
+
+/// Returns a path in a container from the root, without `.`, `..` and extra slashes.
+pub fn clean_target(target: &str) -> String {
+    let mut parts = Vec::new();
+    for part in target.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => parts.truncate(parts.len().saturating_sub(1)),
+            part => parts.push(part),
+        }
+    }
+    format!("/{}", parts.join("/"))
 }

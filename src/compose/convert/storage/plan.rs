@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use super::binds;
 use super::claims::Claims;
+use super::host::absolute;
 use super::mount::{Mount, Source};
 use super::secrets::Secrets;
 use crate::convert::context::{Context, Service};
@@ -131,7 +132,7 @@ fn declared<'a>(
         "bind" if source.is_empty() => {
             return Err(error(cx, service, &key, &format!("the mount at {target:?} has no source")));
         }
-        "bind" => Source::Host(binds::absolute(cx, source)),
+        "bind" => Source::Host(absolute(cx.project, source)),
         "volume" if !source.is_empty() => claims.named(cx, source, settings, is_seeded),
         "volume" if is_single => Source::Claim { name: claims.anonymous(cx, service, spec, settings), is_seeded },
         "volume" => Source::Inline(json!({ "emptyDir": {} })),

@@ -1,11 +1,16 @@
 //! Volumes, bind mounts, secrets and configs.
 
-use serde_json::json;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use serde_json::{Value, json};
 
 use super::fixture::{converted, laptop, node, try_convert};
-use crate::convert::conversion::{Conversion, Import};
+use crate::convert::conversion::Conversion;
 use crate::convert::names::KEEP;
 use crate::convert::target::Target;
+use crate::diagnostic::Error;
+use crate::load::{Options, load};
 
 const BINDS: &str = "services:
   web: {image: i, volumes: ['./web.conf:/etc/web.conf', './site:/site:ro', './acme.json:/acme.json']}
@@ -31,8 +36,58 @@ fn on_a_node_paths_stay_and_pin() {
     assert_eq!(conversion.mount("db", "/data").1["hostPath"], json!({ "path": "/shop/data" }));
     assert_eq!(conversion.services["web"].node.as_deref(), Some("b"));
     assert!(conversion.claims.is_empty() && conversion.warnings.is_empty());
-    let from_laptop = try_convert(BINDS, FILES, &after(&conversion, laptop())).unwrap();
-    assert_eq!(from_laptop.objects, conversion.objects);
+}
+
+/// Converts the project in `home`/shop while it has no workloads, and updates the remembered host paths.
+fn up(yaml: &str, home: &str, mut target: Target, known: &mut Value) -> Result<Conversion, Error> {
+    let working_dir = Path::new(home).join("shop");
+    let disk = BTreeMap::from([(working_dir.join("compose.yaml"), yaml.as_bytes().to_vec())]);
+    let environment = BTreeMap::from([("HOME".to_owned(), home.to_owned())]);
+    let project = load(&Options { working_dir, environment, ..Options::default() }, &disk).unwrap();
+    target.recall(&project, known.clone());
+    crate::convert::convert(&project, &target, &disk).inspect(|it| *known = target.remember(&project, it))
+}
+
+const PATHS: &str = "services: {db: {image: i, volumes: ['./var/db:/data', '~/media:/media', '/srv:/srv']}}";
+
+#[test]
+fn host_paths_are_found_from_elsewhere_and_under_other_names() {
+    let known = &mut Value::Null;
+    let first = up(PATHS, "/ann", node(), known).unwrap();
+    for elsewhere in [laptop(), Target { local_node: Some("a".into()), ..laptop() }] {
+        assert_eq!(up(PATHS, "/bob", elsewhere, known).unwrap().objects, first.objects);
+    }
+    for source in ["var/db", "var/db/dump", "var"] {
+        let yaml = format!("services: {{new: {{image: i, volumes: ['./{source}:/new']}}}}");
+        let renamed = up(&yaml, "/bob", laptop(), &mut known.clone()).unwrap();
+        assert_eq!(renamed.mount("new", "/new").1["hostPath"]["path"], format!("/ann/shop/{source}"));
+        assert_eq!(renamed.services["new"].node.as_deref(), Some("b"));
+    }
+}
+
+#[test]
+fn data_is_never_left_behind_silently() {
+    let mut known = Value::Null;
+    up(PATHS, "/ann", node(), &mut known).unwrap();
+    let losses = |yaml: &str, target| up(yaml, "/root", target, &mut known.clone()).unwrap().losses().join("\n");
+    assert!(losses(PATHS, node()).contains(r#"now "/root/media"; its data so far stays in "/ann/media" on node b"#));
+    let mut shrunk = laptop();
+    shrunk.nodes.retain(|node| node.name != "b");
+    assert!(losses(&format!("{PATHS}\nx-skein: {{node: a}}"), shrunk.clone()).contains(r#"in "/ann/shop/var/db""#));
+    assert!(up(PATHS, "/bob", shrunk, &mut known).unwrap_err().message.contains("node b, which has left"));
+    let tenant = Target { must_pin: true, ..Target::default() };
+    assert!(try_convert(PATHS, &[], &tenant).unwrap_err().message.contains("name one with x-skein.node"));
+}
+
+#[test]
+fn a_volumes_data_goes_with_its_docker_name() {
+    let file = |key: &str, name: &str| {
+        format!("services: {{db: {{image: i, volumes: ['{key}:/data']}}}}\nvolumes: {{{key}: {{name: {name}}}}}")
+    };
+    let target = after(&converted(&file("data", "shop_data")), laptop());
+    let claim = |key, name| try_convert(&file(key, name), &[], &target).unwrap().claims.remove(0).name;
+    assert_eq!(claim("renamed", "shop_data"), "data");
+    assert_ne!(claim("data", "scratch"), "data");
 }
 
 #[test]
@@ -67,7 +122,8 @@ fn one_setting_replicates_a_path_with_its_data() {
     assert_eq!(claim["metadata"]["annotations"], json!({ "skein.dev/copies": "1", KEEP: "true" }));
     assert_eq!(claim["spec"]["resources"]["requests"]["storage"], "2Gi");
     let name = conversion.claims[0].name.clone();
-    assert_eq!(conversion.imports, [Import { claim: name.clone(), source: "/shop/data".into(), node: None }]);
+    let [import] = &conversion.imports[..] else { panic!("{:?}", conversion.imports) };
+    assert_eq!((&import.claim, &*import.source), (&name, Path::new("/shop/data")));
     assert_eq!(conversion.services["db"].node, None);
     // The data has moved on in the claim, so removing the setting must not bring the old directory back.
     let without = try_convert(BINDS, FILES, &after(&conversion, node())).unwrap();
@@ -76,9 +132,15 @@ fn one_setting_replicates_a_path_with_its_data() {
 
 #[test]
 fn a_laptop_cannot_replicate_data_that_is_on_a_node() {
-    let target = after(&try_convert(BINDS, FILES, &node()).unwrap(), laptop());
-    let error = try_convert(&format!("{BINDS}\nx-skein: {{volumes: {{./data: }}}}"), FILES, &target).unwrap_err();
-    assert!(error.message.contains("is on node b; run `up` there"), "{error}");
+    let known = &mut Value::Null;
+    up(BINDS, "/ann", node(), known).unwrap();
+    let yaml = format!("{BINDS}\nx-skein: {{volumes: {{./data: }}}}");
+    let mut interrupted = laptop();
+    interrupted.claims.insert(up(&yaml, "/ann", node(), &mut known.clone()).unwrap().claims.remove(0).name);
+    for target in [laptop(), interrupted] {
+        let error = up(&yaml, "/bob", target, known).unwrap_err();
+        assert!(error.message.contains("is on node b; run `up` there"), "{error}");
+    }
 }
 
 #[test]

@@ -1,0 +1,197 @@
+//! Checks that the files mean to this command what they meant to Compose when it created the containers.
+//!
+//! `sudo` changes `~` and drops variables, and an `-f` is easily forgotten. The pods would then start on empty
+//! directories, without their passwords, or on every address.
+
+use std::path::Path;
+
+use anyhow::{anyhow, bail};
+use serde_json::Value;
+
+use skein_compose::Project;
+use skein_insight::text::{items, printable, string};
+use skein_runtime::docker::local::LocalDocker;
+
+use super::super::source::entries;
+use super::containers::Container;
+use super::survey::is_anonymous;
+use super::volumes::{self, is_same_path};
+
+const REMEDY: &str = "use the same directory, flags, variables and HOME as for Compose (`sudo -E` keeps the last two)";
+
+/// A service's key, and the way in which its container differs from it.
+type Difference = (&'static str, String);
+
+/// Fails if a container differs from its service. `all` are the project's containers.
+pub async fn check(
+    docker: &LocalDocker,
+    project: &Project,
+    container: &Container,
+    all: &[Container],
+) -> anyhow::Result<()> {
+    let image = docker.image(string(&container.0["Image"])).await?.unwrap_or_default();
+    let Some((key, what)) = difference(project, container, &image, all) else { return Ok(()) };
+    let (at, name) = (project.position(&["services", container.service(), key]), container.name());
+    Err(anyhow!(printable(&format!(
+        "{at}: the container {name} {what}: {REMEDY}, or run `docker compose up -d` if the files have changed"
+    ))))
+}
+
+/// Fails if the files name other data than Docker has, as far as that shows without looking at containers.
+pub async fn check_sources(docker: &LocalDocker, project: &Project, has_containers: bool) -> anyhow::Result<()> {
+    for (key, volume) in entries(&project.model["volumes"]) {
+        let Some(wanted) = volume["driver_opts"]["device"].as_str() else { continue };
+        let Some(found) = volumes::inspect(docker, string(&volume["name"])).await? else { continue };
+        let actual = string(found["Options"].get("device").unwrap_or(&found["Mountpoint"]));
+        if !is_same_source(actual, wanted) {
+            bail!(
+                "{}: the volume {key:?} is {actual:?}, not {wanted:?}: {REMEDY}",
+                project.position(&["volumes", key])
+            );
+        }
+    }
+    // Docker has created every path that a container ever mounted.
+    for (service, spec) in entries(&project.model["services"]).filter(|_| !has_containers && docker.is_nodes()) {
+        let is_missing = |it: &&Value| matches!(Path::new(string(&it["source"])).try_exists(), Ok(false));
+        if let Some(mount) = items(&spec["volumes"]).iter().filter(|it| it["type"] == "bind").find(is_missing) {
+            let at = project.position(&["services", service, "volumes"]);
+            bail!("{at}: {} does not exist: {REMEDY}, or create it", mount["source"]);
+        }
+    }
+    Ok(())
+}
+
+fn difference(project: &Project, container: &Container, image: &Value, all: &[Container]) -> Option<Difference> {
+    let (spec, config) = (&project.model["services"][container.service()], &container.0["Config"]);
+    let is_inherited = |mount: &Value| {
+        let others = all.iter().filter(|it| it.service() != container.service() && spec["volumes_from"][0].is_string());
+        others.flat_map(|other| items(&other.0["Mounts"])).any(|other| other["Source"] == mount["Source"])
+    };
+    let mut mounts = items(&container.0["Mounts"]).iter().filter(|mount| !is_inherited(mount));
+    mounts
+        .find_map(|mount| of_mount(project, spec, mount))
+        .or_else(|| of_environment(&spec["environment"], items(&config["Env"]), items(&image["Config"]["Env"])))
+        .or_else(|| of_ports(spec, &container.0["HostConfig"]["PortBindings"]))
+        .or_else(|| of_config(spec, config))
+}
+
+fn of_mount(project: &Project, spec: &Value, mount: &Value) -> Option<Difference> {
+    let target = string(&mount["Destination"]);
+    let wanted = declared_source(project, spec, target);
+    let actual = match (string(&mount["Type"]), string(&mount["Name"])) {
+        ("volume", name) if !is_anonymous(name) || wanted.is_some() => name,
+        ("bind", _) if spec["use_api_socket"] != true || !target.ends_with("docker.sock") => string(&mount["Source"]),
+        _ => return None,
+    };
+    let wanted = match wanted {
+        Some(wanted) if is_same_source(actual, wanted) => return None,
+        Some(wanted) => format!("{wanted:?}"),
+        None => "nothing".to_owned(),
+    };
+    Some(("volumes", format!("mounts {actual:?} at {target}, where the files have {wanted}")))
+}
+
+/// Returns the path or the Docker volume that a service has at `target`.
+fn declared_source<'a>(project: &'a Project, spec: &'a Value, target: &str) -> Option<&'a str> {
+    let sections = [("volumes", "/", "name"), ("secrets", "/run/secrets", "file"), ("configs", "/", "file")];
+    sections.into_iter().find_map(|(section, directory, field)| {
+        let place = |it: &Value| Path::new(directory).join(string(it.get("target").unwrap_or(&it["source"])));
+        let mount = items(&spec[section]).iter().find(|it| is_same_path(&place(it).to_string_lossy(), target))?;
+        let source = mount["source"].as_str()?;
+        if mount["type"] == "bind" { Some(source) } else { project.model[section][source][field].as_str() }
+    })
+}
+
+fn is_same_source(actual: &str, wanted: &str) -> bool {
+    let resolve = |path: &str| Path::new(path).canonicalize().ok().filter(|_| path.starts_with('/'));
+    // Docker Desktop has the host's files below this directory.
+    [actual, actual.trim_start_matches("/host_mnt")].iter().any(|actual| Path::new(actual) == Path::new(wanted))
+        || resolve(actual).is_some_and(|actual| Some(actual) == resolve(wanted))
+}
+
+/// Finds a variable that would change or go. Values are not shown, since they may be passwords.
+fn of_environment(wanted: &Value, actual: &[Value], of_image: &[Value]) -> Option<Difference> {
+    actual.iter().find_map(|entry| {
+        let (name, value) = string(entry).split_once('=')?;
+        let what = match wanted[name].as_str() {
+            Some(wanted) if wanted != value => format!("has another value of {name} than the files"),
+            // Docker adds a PATH, and its client the proxies.
+            None if !of_image.contains(entry) && name != "PATH" && !name.to_lowercase().ends_with("_proxy") => {
+                format!("has the variable {name}, which the files do not set")
+            }
+            _ => return None,
+        };
+        Some(("environment", what))
+    })
+}
+
+fn of_ports(spec: &Value, bindings: &Value) -> Option<Difference> {
+    items(&spec["ports"]).iter().find_map(|port| {
+        let name = format!("{}/{}", port["target"], string(&port["protocol"]));
+        let place = |address: &Value, number: &Value| {
+            format!("{}:{}", address.as_str().filter(|it| !it.is_empty()).unwrap_or("0.0.0.0"), string(number))
+        };
+        let actual: Vec<_> = items(&bindings[&name]).iter().map(|it| place(&it["HostIp"], &it["HostPort"])).collect();
+        let (first, wanted) = (actual.first()?, place(&port["host_ip"], &port["published"]));
+        (!actual.contains(&wanted)).then(|| ("ports", format!("publishes {name} on {first}, not on {wanted}")))
+    })
+}
+
+fn of_config(spec: &Value, config: &Value) -> Option<Difference> {
+    for (key, field) in [("user", "User"), ("command", "Cmd"), ("entrypoint", "Entrypoint")] {
+        let is_set = !string(&spec[key]).is_empty() || !string(&spec[key][0]).is_empty();
+        if is_set && spec[key] != config[field] {
+            return Some((key, format!("has another {key} than the files")));
+        }
+    }
+    let differs = |(name, value): &(&String, &Value)| config["Labels"].get(name).is_some_and(|it| it != *value);
+    let (name, _) = entries(&spec["labels"]).find(differs)?;
+    Some(("labels", format!("has another value of the label {name} than the files")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn whatever_sudo_can_change_is_found() {
+        let db = json!({
+            "volumes": [{"type": "bind", "source": "/ann/db/", "target": "/db"}, {"source": "logs", "target": "/logs"}],
+            "secrets": [{"source": "key"}], "environment": {"WORD": "hush"}, "user": "7:7", "labels": {"auth": "ann"},
+            "ports": [{"target": 80, "protocol": "tcp", "published": "81", "host_ip": "127.0.0.1"}],
+        });
+        let (volumes, secrets) = (json!({"logs": {"name": "shop_logs"}}), json!({"key": {"file": "/ann/key"}}));
+        let model = json!({"services": {"db": db}, "volumes": volumes, "secrets": secrets}).to_string();
+        let labels = json!({"com.docker.compose.service": "db", "auth": "ann"});
+        let container = Container(json!({
+            "Config": {"Labels": labels, "Env": ["WORD=hush", "LANG=C", "http_proxy=x"], "User": "7:7"},
+            "HostConfig": {"PortBindings": {"80/tcp": [{"HostIp": "127.0.0.1", "HostPort": "81"}]}},
+            "Mounts": [
+                {"Type": "bind", "Source": "/ann/db", "Destination": "/db"},
+                {"Type": "bind", "Source": "/ann/key", "Destination": "/run/secrets/key"},
+                {"Type": "volume", "Name": "shop_logs", "Destination": "/logs"},
+                {"Type": "volume", "Name": "a".repeat(64), "Destination": "/declared"},
+            ],
+        }));
+        let with = |old: &str, new: &str| {
+            let project = Project { model: model.replace(old, new).parse().unwrap(), ..Project::default() };
+            difference(&project, &container, &json!({"Config": {"Env": ["LANG=C"]}}), &[]).unwrap_or_default().1
+        };
+        assert_eq!(with("", ""), "");
+        for (old, new, expected) in [
+            ("/ann/db", "/root/db", r#""/ann/db" at /db, where the files have "/root/db/""#),
+            ("/ann/key", "/root/key", "at /run/secrets/key"),
+            ("shop_logs", "_logs", "at /logs"),
+            ("/logs", "/other", "the files have nothing"),
+            ("hush", "", "another value of WORD"),
+            (r#""hush""#, "null", "the variable WORD"),
+            ("7:7", ":", "another user"),
+            (r#""ann""#, r#""""#, "the label auth"),
+            ("127.0.0.1", "", "not on 0.0.0.0:81"),
+        ] {
+            assert!(with(old, new).contains(expected), "{old}: {}", with(old, new));
+        }
+    }
+}

@@ -97,6 +97,12 @@ pub fn refused(pod: &Entry, change: &Change, why: &str) -> Option<Note> {
     Some(note(pod, NoteType::Warning, COMPONENT, "FailedBinding", message))
 }
 
+/// Returns whether `pod` mounts a claim of this controller.
+pub fn has_claims(view: &Snapshot, pod: &Entry) -> bool {
+    let claim = |name| view.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, &pod.key.namespace, name));
+    pod.ties.iter().filter_map(claim).any(|claim| claim.labels.contains_key(LABEL))
+}
+
 /// Adds the claims of their images' volumes to the pods that `plan` creates.
 pub fn mount_claims(view: &Snapshot, mut plan: Plan) -> Plan {
     for change in &mut plan.changes {

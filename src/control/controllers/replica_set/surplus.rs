@@ -16,7 +16,7 @@ use skein_object::{NoteType, kinds};
 use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use crate::controllers::node::{NodeCertainty, Nodes};
-use crate::controllers::{is_made_by_caretaker, note};
+use crate::controllers::{image_volume, is_made_by_caretaker, note};
 
 use super::{Plan, Replica, component, create, pod};
 
@@ -53,8 +53,12 @@ pub fn choose<'a>(
     }
     let (per_node, duplicate_uids) = (pods_per_node(view, set), duplicates(replicas));
     let first = |r: &Replica| leaderless && is_made_by_caretaker(&r.entry);
+    // The next rollout starts from slot 0, and has to find the data of the pods that stay.
+    let data_slot = |r: &Replica| Reverse(create::slot(r).filter(|_| image_volume::has_claims(view, &r.entry)));
     let mut order: Vec<&Replica> = replicas.iter().collect();
-    order.sort_by_cached_key(|r| (!first(r), !duplicate_uids.contains(&r.entry.uid), deletion_rank(r, &per_node)));
+    order.sort_by_cached_key(|r| {
+        (!first(r), !duplicate_uids.contains(&r.entry.uid), data_slot(r), deletion_rank(r, &per_node))
+    });
     order.truncate(count);
     order
 }

@@ -53,6 +53,9 @@ fn each_replica_keeps_its_claim_while_its_image_has_the_volume() {
         assert!(mounted(&c).is_empty(), "the new image may have no volume");
         ask(&mut c, "/data");
         assert_eq!(mounted(&c), claims);
+        c.edit(&key, |db| db["spec"]["replicas"] = 1.into());
+        c.settle();
+        assert_eq!(mounted(&c), claims[1..], "the first replica stays");
     }
 }
 

@@ -11,6 +11,7 @@ mod options;
 mod proxy;
 mod router;
 mod rule;
+mod static_file;
 #[cfg(test)]
 mod tests;
 
@@ -27,7 +28,7 @@ use router::Router;
 
 /// Adds the routes of all services. Returns the ports that the gateway has to reach, indexed like the services.
 pub fn convert(cx: &mut Context<'_>) -> Vec<Vec<u16>> {
-    let settings = proxy::settings(cx.project);
+    let settings = proxy::settings(cx);
     let is_exposed = |labels: &Labels<'_>| labels.is_enabled.unwrap_or(!settings.needs_enable);
     let all = cx.services.iter().map(|service| (service, labels::read(service.name, service.spec)));
     let exposed: Vec<_> = all.filter(|(_, labels)| is_exposed(labels)).collect();

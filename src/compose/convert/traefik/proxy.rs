@@ -3,6 +3,8 @@
 use serde_json::Value;
 
 use super::labels::{is_true, list};
+use super::static_file;
+use crate::convert::context::Context;
 use crate::diagnostic::Warning;
 use crate::project::Project;
 
@@ -37,7 +39,7 @@ pub fn without_proxy(project: &Project) -> Option<(Project, Vec<Warning>)> {
         reduced.disabled.insert(name.clone(), spec.clone());
         let message = format!(
             "service {name:?} is not started: the built-in gateway serves Traefik's labels on ports 80 and 443. \
-             Traefik's configuration files, with any middlewares and certificates in them, are not read"
+             Traefik's configuration files, with any middlewares and certificates in them, are not applied"
         );
         warnings.push(Warning { at: project.position(&["services", name]), message, loses_meaning: true });
     }
@@ -54,9 +56,9 @@ pub fn is_proxy(spec: &Value) -> bool {
 }
 
 /// Reads the command lines and variables of the project's Traefik containers.
-pub fn settings(project: &Project) -> Settings {
+pub fn settings(cx: &Context<'_>) -> Settings {
     let mut settings = Settings::default();
-    let proxies = || project.disabled.values().filter(|spec| is_proxy(spec));
+    let proxies = || cx.project.disabled.values().filter(|spec| is_proxy(spec));
     settings.restriction = proxies().find_map(private_address).map(|ip| format!("Traefik is published only on {ip:?}"));
     for (key, value) in proxies().flat_map(static_options) {
         match key.split('.').collect::<Vec<_>>()[..] {
@@ -69,6 +71,12 @@ pub fn settings(project: &Project) -> Settings {
                 settings.restriction = Some(format!("Traefik's option {key:?} is not supported"));
             }
             _ => {}
+        }
+    }
+    for spec in proxies() {
+        match static_file::scan(cx, spec, &static_options(spec)) {
+            Ok(needs_enable) => settings.needs_enable |= needs_enable,
+            Err(why) => settings.restriction = Some(why),
         }
     }
     settings

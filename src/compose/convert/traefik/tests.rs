@@ -1,6 +1,7 @@
 //! Traefik's labels, from a model to objects and warnings.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
@@ -40,12 +41,17 @@ fn service(labels: &[&str]) -> Value {
 }
 
 fn convert(services: &Value) -> Converted {
+    convert_with_file(services, "")
+}
+
+fn convert_with_file(services: &Value, file: &str) -> Converted {
     let project = Project { model: json!({"services": services}), ..Project::default() };
     let project = super::without_proxy(&project).map_or(project, |(reduced, _)| reduced);
     let specs = project.model["services"].as_object().into_iter().flatten().enumerate();
     let services: Vec<_> =
         specs.map(|(owner, (name, spec))| Service { name, spec, label: name.clone(), owner }).collect();
-    let (target, files) = (Target::default(), BTreeMap::new());
+    let (target, files) =
+        (Target::default(), BTreeMap::from([(PathBuf::from("/shop/traefik.yml"), file.as_bytes().to_vec())]));
     let (objects, warnings) = (Vec::new(), Vec::new());
     let mut cx = Context {
         project: &project,
@@ -219,5 +225,23 @@ fn restriction_of_the_replaced_proxy_closes_the_routes() {
         let web = service(&["routers.web.rule=Host(`shop.example`)", "routers.web.entrypoints=https"]);
         let converted = convert(&json!({"proxy": proxy, "web": web}));
         assert_eq!(converted.annotation("web", "middlewares"), "unsupported-traefik-label@skein", "{flag}");
+    }
+}
+
+#[test]
+fn static_file_with_a_guard_or_out_of_reach_closes_the_routes() {
+    let with = |source: &str, target: &str, file: &str| {
+        let socket = json!({"type": "bind", "source": "/run/docker.sock", "target": "/run/docker.sock"});
+        let proxy =
+            json!({"image": "traefik", "volumes": [socket, {"type": "bind", "source": source, "target": target}]});
+        convert_with_file(&json!({"proxy": proxy, "web": service(&["routers.web.rule=Host(`shop.example`)"])}), file)
+    };
+    let guard = "entryPoints: {https: {http: {middlewares: [sso@file]}}}";
+    for (source, target) in [("/shop", "/etc/traefik"), ("/shop/traefik.yml", "/traefik.yaml")] {
+        assert!(with(source, target, "# middlewares: []").annotation("web", "middlewares").is_null());
+        assert!(with(source, target, "providers: {docker: {exposedByDefault: false}}").objects.is_empty());
+        for closed in [with(source, target, guard), with("/elsewhere", target, "")] {
+            assert_eq!(closed.annotation("web", "middlewares"), "unsupported-traefik-label@skein");
+        }
     }
 }

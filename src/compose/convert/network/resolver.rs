@@ -7,6 +7,7 @@ use serde_json::{Map, Value, json};
 use super::attachment::Attachment;
 use crate::convert::context::{Context, Pod, Service};
 use crate::convert::names::{MAX_LABEL_BYTES, dns_label, is_dns_label};
+use crate::convert::pod::process::exact_hostname;
 use crate::convert::value::{items, push, text};
 
 /// Pod annotation with its links, and whether the cluster's DNS server forwards its other queries.
@@ -154,9 +155,13 @@ fn set_hostname(cx: &mut Context<'_>, pod: &mut Pod<'_>) {
     let is_kept = is_dns_name(&given) && given.len() <= MAX_HOSTNAME_BYTES;
     if !is_kept {
         given = dns_label(wanted.split('.').next().unwrap_or_default(), MAX_LABEL_BYTES);
+    }
+    // The container option carries the exact name, so the pod's field matters only for the domain.
+    let is_exact = exact_hostname(spec).is_some();
+    if !is_kept && (!is_exact || key == "domainname") {
         let message = format!("service {name:?}: {key} gives {wanted:?}, which a pod cannot have; it gets {given:?}");
         cx.warn(&["services", name, key], message);
-    } else if given != text(&spec["hostname"]) {
+    } else if !is_exact {
         cx.note(&["services", name, key], format!("service {name:?}: {key} gives the pod the host name {given:?}"));
     }
     let field = if given.contains('.') { "hostnameOverride" } else { "hostname" };

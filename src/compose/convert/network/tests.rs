@@ -183,3 +183,12 @@ fn fixed_addresses_and_other_drivers_are_reported() {
         assert!(warnings.iter().any(|it| it.loses_meaning && it.message.contains(word)), "{warnings:?}");
     }
 }
+
+#[test]
+fn hostname_that_is_no_dns_name_warns_only_about_its_domain() {
+    for (domain, count) in [("", 0), ("lan", 1)] {
+        let project = project(json!({"web": {"hostname": "My_DB", "domainname": domain}}));
+        let warnings = convert(&project, &Target::default(), &BTreeMap::new()).unwrap().warnings;
+        assert_eq!(warnings.iter().filter(|it| it.loses_meaning).count(), count, "{warnings:?}");
+    }
+}

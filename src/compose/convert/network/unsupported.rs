@@ -67,7 +67,7 @@ fn report_mode(cx: &mut Context<'_>, service: &Service<'_>, attachment: &Attachm
     for key in OWNER_KEYS.into_iter().filter(|key| is_set(&spec[key])) {
         if !is_owner {
             cx.warn(&path(key), format!("service {name:?}: {key} has no effect on another service's network"));
-        } else if *attachment == Attachment::Host && key.ends_with("name") {
+        } else if *attachment == Attachment::Host && key == "domainname" {
             cx.warn(&path(key), format!("service {name:?}: {key} has no effect on the host's network"));
         }
     }

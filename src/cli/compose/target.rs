@@ -10,9 +10,8 @@ use skein_compose::convert::{Node, Target};
 use skein_insight::text::{items, string};
 
 use crate::agent::admin::join_token;
-use crate::cli::client::Client;
 
-use super::namespace::{Namespace, list_everywhere, list_if_allowed};
+use super::namespace::{Namespace, list_if_allowed};
 use super::objects::{self, CLAIM};
 use super::record;
 use super::snapshot::{Snapshot, true_condition};
@@ -55,15 +54,6 @@ impl Survey {
         target.recall(project, record::read(&self.contents, record::HOST_PATHS));
         target
     }
-}
-
-/// Returns [`Target::others`], if the project needs them and the user may list them.
-pub async fn others(client: &Client, project: &Project) -> anyhow::Result<Option<Vec<Value>>> {
-    if !project.model["services"].to_string().contains("traefik") {
-        return Ok(None);
-    }
-    let lists = list_everywhere(client, &[objects::NAMESPACE, objects::MIDDLEWARE, objects::SERVICE]).await?;
-    Ok(lists.iter().all(Option::is_some).then(|| lists.into_iter().flatten().flatten().collect()))
 }
 
 /// Describes a Node.

@@ -19,7 +19,7 @@ use super::plan::{self, Action, Plan, Step};
 use super::selection::Selection;
 use super::session::Session;
 use super::snapshot::Snapshot;
-use super::target::{self, Survey};
+use super::target::Survey;
 use super::wait::{self, Awaited, Goal, Verdict};
 use super::{adopt, down, lifecycle, networks, objects, pull, record, report, source};
 
@@ -88,7 +88,6 @@ impl<'a> Run<'a> {
             }
         }
         let mut target = Target { must_pin: true, ..survey.target(&selection.project, &session.data_dir) };
-        target.others = target::others(&session.client, &selection.project).await?;
         target.scale.extend(args.scale.iter().cloned());
         pull::mark_outdated(&survey, &mut target);
         Ok(Self { session, args, namespace, selection, survey, target })

@@ -32,8 +32,6 @@ pub struct Target {
     ///
     /// [`image_name`]: super::names::image_name
     pub images: BTreeMap<String, String>,
-    /// The cluster's Namespaces, Middlewares and Services, each with its `kind`. `None` if they are not known.
-    pub others: Option<Vec<Value>>,
     /// The replica counts of `--scale`, by service.
     pub scale: BTreeMap<String, u32>,
     /// Whether the objects are only printed. A secret or config whose file or variable is missing is then left to the

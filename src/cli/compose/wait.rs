@@ -20,6 +20,9 @@ use super::{objects, report, source};
 /// The time for which a fault must last if it can also be a race between controllers.
 pub const SETTLE_TIME: Duration = Duration::from_secs(5);
 
+/// The time for which a container without a health check must run. A watch also sees the start of one that exits at once.
+const MIN_RUNNING_TIME: Duration = Duration::from_millis(500);
+
 /// The time for which a pod may be unschedulable because of its claims.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -156,6 +159,11 @@ impl History {
         for awaited @ Awaited { service, .. } in awaited {
             let Some(&workload) = snapshot.workloads_of(std::slice::from_ref(service)).first() else { continue };
             match judge(snapshot, workload, awaited) {
+                Verdict::Done(state @ "running") => {
+                    if self.observe(service, state, now, MIN_RUNNING_TIME) < MIN_RUNNING_TIME {
+                        open.push(format!("service {service:?} has only just started"));
+                    }
+                }
                 Verdict::Done(state) => drop(self.observe(service, state, now, Duration::ZERO)),
                 Verdict::Pending(reason) => {
                     self.observe(service, &reason, now, EXPLAIN_AFTER);

@@ -8,8 +8,8 @@ use skein_auth::trust::User;
 use skein_object::admission::Operation;
 use skein_object::write::{self, ApplyOptions, FieldValidation, Part, Rules, WriteError, Written};
 use skein_object::{Key, view};
-use skein_routing::status::displacement_warning;
-use skein_state::store::Entry;
+use skein_routing::status::{displacement_warning, taken_port};
+use skein_state::store::{Entry, Rejected};
 
 use crate::admission::{Objects, ProposedWrite};
 use crate::audit::AuditAnnotations;
@@ -229,6 +229,16 @@ impl Request<'_> {
         let view = self.api.handle.snapshot();
         written.warnings.extend(crate::k3s::check(&view, proposed, &written.object)?);
         if *proposed.key.kind == skein_object::kinds::SERVICE && proposed.part == Part::Spec {
+            if let Some(index) = taken_port(&view, proposed.key, &written.object, current) {
+                let port = &written.object["spec"]["ports"][index];
+                let (number, protocol) = (&port["port"], port["protocol"].as_str().unwrap_or("TCP"));
+                return Err(Status::from(Rejected::Invalid {
+                    key: proposed.key.clone(),
+                    field: format!("spec.ports[{index}].port"),
+                    value: number.to_string(),
+                    message: format!("provided port {number}/{protocol} is already allocated"),
+                }));
+            }
             written.warnings.extend(displacement_warning(&view, proposed.key, &written.object, current));
         }
         drop(view);

@@ -6,6 +6,7 @@
 
 mod displacement;
 mod services;
+mod taken_ports;
 mod web;
 
 use std::net::Ipv4Addr;
@@ -24,6 +25,7 @@ use super::reader::{Object, Reader, items};
 use super::{certificates, settings, sleep};
 
 pub use displacement::displacement_warning;
+pub use taken_ports::taken_port;
 
 pub use super::events::warning;
 

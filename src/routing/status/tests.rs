@@ -246,3 +246,22 @@ fn an_ingress_loses_its_address_to_a_service_whose_author_is_warned() {
     upsert(&mut view, node(1, json!({LAN_ADDRESSES: "192.0.2.8-192.0.2.12"})));
     assert!(!warns(&view, &balancer("late", 80, ""), &Value::Null));
 }
+
+#[test]
+fn only_a_new_port_that_must_stay_on_the_nodes_counts_as_taken() {
+    let mut local = pod("local", "10.240.1.2");
+    local["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 82}]);
+    let mut view = view([node(1, json!({})), balancer("first", 81, ""), local]);
+    settle(&mut view, 0);
+    let pinned = |port| {
+        let mut service = balancer("second", port, "");
+        service["metadata"]["annotations"]["skein.dev/node-addresses"] = "true".into();
+        service
+    };
+    let foreign = skein_object::Key::new(&skein_object::kinds::SERVICE, "blog", "second");
+    let taken = |new: Value| taken_port(&view, &foreign, &new, &Value::Null);
+    assert_eq!([81, 82, 83].map(pinned).map(taken), [Some(0), Some(0), None]);
+    assert_eq!(taken(balancer("second", 81, "")), None);
+    assert_eq!(taken_port(&view, &foreign, &pinned(81), &pinned(81)), None);
+    assert_eq!(taken_port(&view, &service_key("second"), &pinned(81), &Value::Null), None);
+}

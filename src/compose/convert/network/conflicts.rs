@@ -18,7 +18,8 @@ use crate::project::Project;
 /// Checks that the ports which `project` publishes are free.
 ///
 /// `existing` holds the Services and pods of all namespaces, each with its `kind`. If it also has the Namespaces,
-/// another project is called by its exact name. The project's own objects do not count.
+/// another project is called by its exact name. The project's own objects do not count. An object without
+/// `metadata` stands for one that the caller may not read.
 ///
 /// # Errors
 /// Names the first port that is taken, its line, and the project or object that has it.
@@ -117,6 +118,9 @@ impl Owner<'_> {
             Self::Object(object) => object,
         };
         let (metadata, namespace) = (&object["metadata"], text(&object["metadata"]["namespace"]));
+        if metadata.is_null() {
+            return "a Service or pod outside this project".to_owned();
+        }
         let Some(service) = metadata["labels"][SERVICE].as_str() else {
             return format!("{} {namespace}/{}", text(&object["kind"]), text(&metadata["name"]));
         };

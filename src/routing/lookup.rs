@@ -87,7 +87,8 @@ impl Lookup<'_> {
         let networks = &self.client.networks;
         let mut found: Vec<_> = self.holders(name).filter(|holder| networks.contains(&holder.network)).collect();
         for network in networks {
-            if let Some(short) = name.strip_suffix(&format!(".{}", network.to_ascii_lowercase())) {
+            let unscoped = network.rsplit('/').next().unwrap_or(network);
+            if let Some(short) = name.strip_suffix(&format!(".{}", unscoped.to_ascii_lowercase())) {
                 found.extend(self.holders(short).filter(|holder| holder.network == *network));
             }
         }

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use crate::fixtures::{namespace, node, pod, service, terminating, unready, view};
-use crate::networks::{ALL_PORTS, DNS_OPTIONS, NAMES, NETWORK_PREFIX, Networks};
+use crate::machine::Machine;
+use crate::networks::{ADDRESSES, ALL_PORTS, DNS_OPTIONS, NAMES, NETWORK_PREFIX, Networks};
 use crate::reader::Reader;
 use crate::{Config, routes};
 
@@ -121,4 +122,44 @@ fn all_ports_lead_to_the_fittest_pods() {
     assert_eq!(forwarded(vec![old, starting.clone()]), [3]);
     assert_eq!(forwarded(vec![starting, pod("c", "10.240.1.4"), pod("d", "10.240.1.5")]), [4, 5]);
     assert_eq!(forwarded(vec![pod("host", "192.0.2.1"), pod("foreign", "10.240.2.2")]), [0; 0]);
+}
+
+#[test]
+fn network_ends_at_a_namespace_without_its_label() {
+    let mut denied = namespace("denied");
+    denied["metadata"]["labels"][format!("{NETWORK_PREFIX}proxy")] = "false".into();
+    let [_, mut foreign] = member("blog", 6, &[], &[]);
+    foreign["metadata"]["annotations"][NAMES] = json!({"alone/proxy": ["foreign"]}).to_string().into();
+    let members = [
+        member("alone", 2, &["proxy"], &[]),
+        member("alone", 3, &["proxy"], &["my_db"]),
+        member("denied", 4, &["proxy"], &[]),
+        member("shop", 5, &["proxy"], &["app"]),
+    ];
+    let routes = routed([denied, foreign].into_iter().chain(members.into_iter().flatten()));
+    assert_eq!(["my_db", "my_db.proxy"].map(|name| ask(&routes, 2, name)), ["10.96.1.3"; 2]);
+    for (last, name) in [(4, "my_db"), (5, "my_db"), (4, "app"), (2, "app"), (2, "foreign")] {
+        assert_eq!(ask(&routes, last, name), "Forward", "{last} {name}");
+    }
+}
+
+#[test]
+fn fixed_addresses_stay_on_their_network_and_off_the_lan() {
+    let members = [
+        ("shop", 2, "proxy", "172.20.0.2"),
+        ("blog", 3, "proxy", "172.20.0.2"),
+        ("blog", 4, "proxy", "172.20.0.4"),
+        ("alone", 5, "proxy", "198.51.100.1"),
+        ("shop", 6, "back", "192.168.1.1"),
+        ("shop", 7, "back", "192.168.2.240"),
+    ];
+    let routes = routed(members.into_iter().flat_map(|(namespace, last, network, address)| {
+        let [pod, mut service] = member(namespace, last, &[network], &[]);
+        service["metadata"]["annotations"][ADDRESSES] = json!({network: address}).to_string().into();
+        [pod, service]
+    }));
+    let (addresses, pool) = ([[192, 168, 1, 5].into()].into(), "192.168.2.240".parse().unwrap());
+    let all = routes.networks.fixed_addresses(&Machine { addresses, pool, ..Machine::default() });
+    let all: Vec<_> = all.iter().map(|((pod, fixed), to)| [pod, fixed, to].map(|it| it.octets()[3])).collect();
+    assert_eq!(all, [[2, 2, 2], [2, 4, 4], [3, 2, 3], [3, 4, 4], [4, 2, 3], [4, 4, 4]]);
 }

@@ -1,6 +1,8 @@
 """Names, networks and published ports of Compose projects, on two real nodes. This machine is the client on the LAN."""
 
+import contextlib
 import json
+import os
 import socket
 import sys
 import unittest
@@ -11,17 +13,25 @@ from commands import eventually  # noqa: E402
 from testnet import RUN, boot, container_of, docker, fetch, kubectl, kubectl_said, on, on_said, pods, testnet  # noqa: E402
 from traffic import lan, served, within  # noqa: E402
 
+N2 = f"/run/netns/{os.environ['SKEIN_TESTNET']}-n2"
+
 
 def web(node, **more):
     return {"image": "web:1", "stop_grace_period": "0s", "x-skein": {"node": node}, **more}
 
 
+def fixed(last):
+    return {"ipv4_address": f"172.29.7.{last}"}
+
+
 def shop(db_node):
     return {
         "services": {
-            "front": web("n1", ports=["8080:80", "5300:5300/udp"], networks=["default", "proxy"], extra_hosts=["host.docker.internal:host-gateway"]),
-            "app": web("n1", ports=["127.0.0.1:8081:80"], networks=["default", "back"], external_links=["pg:database"], hostname="app-host"),
-            "My_DB": web(db_node, networks={"back": {"aliases": ["sql.v1"]}}, container_name="pg",
+            "front": web("n1", ports=["8080:80", "5300:5300/udp"], networks={"default": fixed(2), "proxy": fixed(18)},
+                         extra_hosts=["host.docker.internal:host-gateway"]),
+            "app": web("n1", ports=["127.0.0.1:8081:80"], networks=["default", "back"], external_links=["pg:database"], hostname="app-host",
+                       dns=["172.29.7.34"]),
+            "My_DB": web(db_node, networks={"back": {"aliases": ["sql.v1"], **fixed(34)}}, container_name="pg",
                          healthcheck={"test": ["CMD", "test", "-e", "/never"], "interval": "1h"}),
             "off": web("n2", network_mode="none"),
         },
@@ -34,9 +44,9 @@ def blog(*ports):
             "networks": {"shared": {"external": True, "name": "proxy"}}}
 
 
-def up(name, model):
+def up(name, model, *environment):
     (RUN / f"{name}.json").write_text(json.dumps(model))
-    return on_said("n1", "agent", "compose", "-p", name, "-f", RUN / f"{name}.json", "up", "-d")
+    return on_said("n1", "env", *environment, "agent", "compose", "-p", name, "-f", RUN / f"{name}.json", "up", "-d")
 
 
 def running(service, project="shop", node=None):
@@ -85,6 +95,19 @@ def arrives(client, address, server):
         return server.recvfrom(9)[1][0]
 
     return eventually(f"a datagram to {address}", look, 15, despite=(OSError,))
+
+
+@contextlib.contextmanager
+def machine_at(address):
+    """Makes n2 a machine that really has the address, and yields its UDP port 7."""
+    on("n2", "ip", "address", "add", address, "dev", "lo")
+    on("n1", "ip", "route", "add", address, "via", lan(2))
+    try:
+        with datagrams(within(N2), (address, 7)) as server:
+            yield server
+    finally:
+        on("n1", "ip", "route", "del", address)
+        on("n2", "ip", "address", "del", f"{address}/32", "dev", "lo")
 
 
 def setUpModule():
@@ -146,14 +169,66 @@ class Networks(unittest.TestCase):
         self.assertIn('blog.json:1: service "wiki": port 8080/tcp is already published by service "front" of project "shop"', text)
         self.assertNotIn("published", kubectl("get", "services", "-n", "blog"))
 
-    def test_7_a_name_keeps_its_address_when_the_pod_moves(self):
+    def test_6_a_tenant_has_every_name_and_learns_of_a_taken_port_first(self):
+        kubectl("create", "namespace", "tenant")
+        kubectl("create", "rolebinding", "edit", "-n", "tenant", "--clusterrole=edit", "--serviceaccount=tenant:ann")
+        kubectl("create", "serviceaccount", "ann", "-n", "tenant")
+        config = json.loads(kubectl("config", "view", "--raw", "-o", "json"))
+        config["users"][0]["user"] = {"token": kubectl("create", "token", "ann", "-n", "tenant").strip()}
+        (RUN / "ann.json").write_text(json.dumps(config))
+        ann = f"KUBECONFIG={RUN}/ann.json", f"SKEIN_DATA={RUN}/none"
+        services = {"client": web("n1", ports=["8090:80", "8080:80"], networks=["default", "proxy"]),
+                    "my_db": web("n2", networks={"default": fixed(34)})}
+        model = {"services": services, "networks": {"proxy": {"name": "proxy"}}}
+        self.assertIn('tenant.json:1: service "client": port 8080/tcp is already published by a Service', up("tenant", model, *ann)[1])
+        self.assertEqual(kubectl("get", "services,deployments,networkpolicies", "-n", "tenant", "-o", "name"), "")
+        services["client"]["ports"].pop()
+        code, text = up("tenant", model, *ann)
+        self.assertEqual((code, text.count("warning: network")), (0, 1), text)
+        self.assertIn('network "proxy" reaches no other project', text)
+        for name in ("my_db", "my_db.tenant_default", "172.29.7.34"):
+            reached("client", f"http://{name}", running("my-db", "tenant")["metadata"]["name"], "tenant")
+        reached("app", "http://172.29.7.34", running("my-db")["metadata"]["name"])
+        self.assertEqual(curl("client", f"http://{running('wiki', 'blog')['status']['podIP']}", "tenant", 0.5)[0], 28)
+
+    def test_7_a_fixed_address_answers_on_its_network_only(self):
+        reached("app", "http://172.29.7.34", "my-db-")
+        reached("my-db", "http://172.29.7.34", "my-db-")
+        reached("app", "http://172.29.7.2", "front-")
+        reached("wiki", "http://172.29.7.18", "front-", "blog")
+        server = datagrams(network_of("my-db"), ("", 53))
+        curl("app", "http://outside.example", seconds=0.5)
+        self.assertIn(b"\x07outside\x07example\0", server.recv(512))
+        with machine_at("172.29.7.34") as machine:
+            arrives(datagrams(network_of("front")), ("172.29.7.34", 7), machine)
+
+    def test_7_a_fixed_address_takes_none_of_the_cluster_or_the_lan(self):
+        wiki, client = running("wiki", "blog")["status"]["podIP"], datagrams(network_of("front"))
+        for last, address, network in ((3, wiki, network_of("wiki", "blog")), (4, lan(253), within("/proc/self/ns/net"))):
+            addresses = json.dumps({"proxy": address, "shop_default": f"172.29.7.{last}"})
+            kubectl("annotate", "--overwrite", "-n", "shop", "service/app-names", f"skein.dev/addresses={addresses}")
+            reached("front", f"http://172.29.7.{last}", "app-host")
+            server = datagrams(network, (address, 0))
+            arrives(client, server.getsockname(), server)
+
+    def test_8_names_and_fixed_addresses_follow_a_pod_that_moves(self):
         address, client = reached("app", "http://pg", "my-db-"), datagrams(network_of("app"))
         self.assertEqual(arrives(client, (address, 7), datagrams(network_of("my-db"), ("", 7))), running("app")["status"]["podIP"])
+        arrives(client, ("172.29.7.34", 8), datagrams(network_of("my-db"), ("", 8)))
         code, text = up("shop", shop("n1"))
         self.assertEqual(code, 0, text)
         moved = running("my-db", node="n1")["metadata"]["name"]
         self.assertEqual(reached("app", "http://pg", moved), address)
         arrives(client, (address, 7), datagrams(network_of("my-db"), ("", 7)))
+        arrives(client, ("172.29.7.34", 8), datagrams(network_of("my-db"), ("", 8)))
+
+    def test_9_a_fixed_address_without_a_pod_is_refused(self):
+        kubectl("scale", "-n", "shop", "deploy/my-db", "--replicas=0")
+        eventually("the pod to go", lambda: not pods("skein.dev/compose-service=my-db", "shop"))
+        with machine_at("172.29.7.34"):
+            with within(N2):
+                self.addCleanup(socket.create_server(("172.29.7.34", 8099)).close)
+            eventually("a refusal", lambda: curl("app", "http://172.29.7.34:8099")[0] == 7)
 
 
 if __name__ == "__main__":

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddrV4, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
 
 use futures_util::StreamExt;
 use netlink_packet_netfilter::conntrack::{
@@ -18,15 +18,15 @@ use skein_base::transport::Protocol;
 
 use super::table::Rules;
 
-pub(super) async fn delete_stale(before: &Rules, now: &Rules) {
-    let (old_pods, new_pods, before, now) = (&before.all_ports, &now.all_ports, &before.dnat, &now.dnat);
+pub(super) async fn delete_stale(old: &Rules, new: &Rules) {
+    let (before, now) = (&old.dnat, &new.dnat);
     let all: BTreeSet<_> = before.keys().chain(now.keys()).collect();
     let changed =
         all.into_iter().filter(|listen| listen.parts().0 == Protocol::Udp && before.get(listen) != now.get(listen));
     let changed: Vec<_> = changed.map(|listen| (listen.parts().1, now.get(listen))).collect();
-    let is_stale = |destination: SocketAddrV4, reply_source: SocketAddrV4| {
-        let pods = new_pods.get(destination.ip());
-        if pods != old_pods.get(destination.ip()) {
+    let is_stale = |client: Ipv4Addr, destination: SocketAddrV4, reply_source: SocketAddrV4| {
+        let pods = pods_behind(new, client, *destination.ip());
+        if pods != pods_behind(old, client, *destination.ip()) {
             return pods.is_none_or(|pods| !pods.contains(reply_source.ip()));
         }
         changed.iter().any(|(at, target)| {
@@ -39,14 +39,19 @@ pub(super) async fn delete_stale(before: &Rules, now: &Rules) {
                 && (*at == destination || is_own())
         })
     };
-    if (!changed.is_empty() || old_pods != new_pods)
+    if (!changed.is_empty() || old.all_ports != new.all_ports || old.fixed != new.fixed)
         && let Err(error) = delete_matching(is_stale).await
     {
         tracing::warn!(%error, "failed to delete stale conntrack entries; UDP flows may still go to deleted pods");
     }
 }
 
-async fn delete_matching(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
+/// Returns the pods that `client` reaches on every port of `address`.
+fn pods_behind(rules: &Rules, client: Ipv4Addr, address: Ipv4Addr) -> Option<&Vec<Ipv4Addr>> {
+    rules.all_ports.get(&address).or_else(|| rules.all_ports.get(rules.fixed.get(&(client, address))?))
+}
+
+async fn delete_matching(is_stale: impl Fn(Ipv4Addr, SocketAddrV4, SocketAddrV4) -> bool) -> io::Result<()> {
     let (connection, kernel, _) = rtnetlink::proto::new_connection::<NetfilterMessage>(NETLINK_NETFILTER)?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
     let request_fn = |message: ConntrackMessage, flags| {
@@ -61,8 +66,9 @@ async fn delete_matching(is_stale: impl Fn(SocketAddrV4, SocketAddrV4) -> bool) 
     while let Some(NetlinkPayload::InnerMessage(message)) = all.next().await.map(|message| message.payload) {
         if let NetfilterMessageInner::Conntrack(ConntrackMessage::New(flow)) = message.inner
             && let [Attribute::CtaTupleOrig(original), Attribute::CtaTupleReply(reply), ..] = &*flow
-            && let (Some((_, destination)), Some((reply_source, _))) = (udp_addresses(original), udp_addresses(reply))
-            && is_stale(destination, reply_source)
+            && let (Some((client, destination)), Some((reply_source, _))) =
+                (udp_addresses(original), udp_addresses(reply))
+            && is_stale(*client.ip(), destination, reply_source)
         {
             stale.push(Attribute::CtaTupleOrig(original.clone()));
         }

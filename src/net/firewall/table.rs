@@ -43,6 +43,8 @@ pub struct Rules {
     pub dnat: BTreeMap<Listen, DnatTarget>,
     /// The pods behind each ClusterIP that forwards every port. These take precedence over listeners.
     pub all_ports: BTreeMap<Ipv4Addr, Vec<Ipv4Addr>>,
+    /// For a local pod and a fixed address on its networks, the key in `all_ports` that the address stands for.
+    pub fixed: BTreeMap<(Ipv4Addr, Ipv4Addr), Ipv4Addr>,
     /// Addresses of load balancers.
     pub lan: Vec<Ipv4Addr>,
     /// Addresses of all nodes.
@@ -92,6 +94,9 @@ pub(super) fn script(config: &Config, rules: &Rules) -> String {
             .map(|(n, (listen, target))| chain(&format!("place{n}"), dnat_rules(*listen, target))),
     );
     parts.extend(all_port_targets(config, rules).map(|(address, pods)| all_ports_chain(*address, pods)));
+    if !rules.fixed.is_empty() {
+        parts.push(chain("no-pods", [refusal(config), "drop".into()]));
+    }
     parts.extend(config.mesh_port.map(|port| chain("mesh", mesh(config, rules, port))));
     parts.extend(policy_chains(config, rules));
     parts.extend(fence(config, rules));
@@ -148,10 +153,28 @@ fn listener_dispatch_rules(config: &Config, rules: &Rules) -> impl Iterator<Item
         set(by_address.values()).map(|map| format!("ip daddr . meta l4proto . th dport vmap {map}")),
         set(any).map(|map| format!("meta nfproto ipv4 fib daddr type local meta l4proto . th dport vmap {map}")),
         set(&rules.lan).map(|lan| format!("ip daddr {lan} icmp type echo-request dnat ip to {}", config.proxy)),
-        // Nothing listens on that port, so connections to unused ports are refused.
-        set(&rules.lan).map(|lan| format!("ip daddr {lan} meta l4proto {{ tcp, udp }} dnat ip to {}:1", config.proxy)),
+        set(&rules.lan).map(|lan| format!("ip daddr {lan} {}", refusal(config))),
+        fixed_address_rule(config, rules),
     ];
     lines.into_iter().flatten()
+}
+
+/// Returns the statement that refuses connections, by sending them to a port on which nothing listens.
+fn refusal(config: &Config) -> String {
+    format!("meta l4proto {{ tcp, udp }} dnat ip to {}:1", config.proxy)
+}
+
+/// Forwards fixed addresses, except those of the cluster and the host. One without pods is refused, or its traffic
+/// would leave for whichever machine has that address.
+fn fixed_address_rule(config: &Config, rules: &Rules) -> Option<String> {
+    let Config { pods, services, .. } = config;
+    let served: BTreeSet<_> = all_port_targets(config, rules).map(|(address, _)| *address).collect();
+    let allowed = rules.fixed.iter().filter(|((_, fixed), _)| !pods.contains(fixed) && !services.contains(fixed));
+    let map = set(allowed.map(|((client, fixed), service)| match served.contains(service) {
+        true => format!("{client} . {fixed} : goto all-{service}"),
+        false => format!("{client} . {fixed} : goto no-pods"),
+    }))?;
+    Some(format!("fib daddr type != local ip saddr . ip daddr vmap {map}"))
 }
 
 /// Lists the ClusterIPs that forward every port. One without pods is left to the proxy's namespace, which refuses.

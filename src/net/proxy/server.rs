@@ -31,7 +31,7 @@ use super::exit::Exit;
 use super::namespace::Namespace;
 use super::shared::{Config, Shared, lock};
 use super::sockets::{SharedFd, Sockets, is_own};
-use super::{tcp, udp};
+use super::{links, tcp, udp};
 
 /// Interval at which the host's firewall is checked and repaired.
 const FIREWALL_CHECK_INTERVAL: Duration = Duration::from_secs(30);
@@ -242,7 +242,8 @@ impl Proxy {
         // Leave remote pods out, or the table would be rewritten whenever one starts.
         let (lan, policy) = (routes.lan().into_keys().collect(), Arc::new(routes.policy.local_only()));
         let (nodes, all_ports) = (routes.machine.addresses.clone(), routes.networks.forwards.clone());
-        let rules = Rules { dnat, all_ports, lan, nodes, policy, blocked_services, fenced: fenced.clone() };
+        let fixed = fixed_addresses(routes);
+        let rules = Rules { dnat, all_ports, fixed, lan, nodes, policy, blocked_services, fenced: fenced.clone() };
         let outcome = firewall.apply(rules).await;
         self.has_firewall.store(outcome.is_ok(), Ordering::Relaxed);
         if outcome.is_ok() && *self.blocked.borrow() != fenced {
@@ -358,6 +359,17 @@ impl Proxy {
             self.shared.tasks.wait().await;
         }
     }
+}
+
+/// Returns the fixed addresses to forward. The host knows the real size of the LANs that it shares with nodes.
+fn fixed_addresses(routes: &Routes) -> BTreeMap<(Ipv4Addr, Ipv4Addr), Ipv4Addr> {
+    let mut fixed = routes.networks.fixed_addresses(&routes.machine);
+    if !fixed.is_empty() {
+        let mut lans = links::all();
+        lans.retain(|lan| routes.machine.addresses.iter().any(|node| lan.network.contains(node)));
+        fixed.retain(|(_, address), _| !lans.iter().any(|lan| lan.network.contains(address)));
+    }
+    fixed
 }
 
 /// Returns whether `listen` is a `hostPort` on an address that this host does not have. Opening it would divert traffic

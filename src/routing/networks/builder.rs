@@ -18,19 +18,25 @@ use super::table::{Client, NameHolder, Networks};
 pub const ALL_PORTS: &str = "skein.dev/all-ports";
 /// Annotation of such a Service: a JSON object with a list of DNS names for each network.
 pub const NAMES: &str = "skein.dev/names";
+/// Annotation of such a Service: a JSON object with its fixed address on each network.
+pub const ADDRESSES: &str = "skein.dev/addresses";
 /// Pod annotation: a JSON object with `links`, from alias to name, and `forward`, a boolean.
 pub const DNS_OPTIONS: &str = "skein.dev/dns";
 /// Prefix of the pod and Namespace labels that name a network.
 pub const NETWORK_PREFIX: &str = "network.skein.dev/";
+/// Maximum number of fixed addresses that one pod reaches. Each is an entry in the firewall.
+const MAX_FIXED_ADDRESSES: usize = 256;
 
 impl Networks {
     /// Computes the networks for `node`.
     pub fn of(reader: &Reader, node: &str) -> Self {
         let services = reader.labelled(&kinds::SERVICE, ALL_PORTS);
-        let mut builder = Builder { reader, ranges: PodRanges::default(), networks: Self::default() };
+        let mut builder =
+            Builder { reader, ranges: PodRanges::default(), fixed: Vec::new(), networks: Self::default() };
         if !services.is_empty() {
             reader.pods_on(node).iter().for_each(|pod| builder.add_client(pod));
             services.iter().for_each(|service| builder.add_service(service));
+            builder.add_fixed_addresses();
         }
         builder.networks
     }
@@ -39,6 +45,8 @@ impl Networks {
 struct Builder<'a> {
     reader: &'a Reader<'a>,
     ranges: PodRanges,
+    /// The fixed addresses, oldest Service first.
+    fixed: Vec<(Ipv4Addr, NameHolder)>,
     networks: Networks,
 }
 
@@ -69,8 +77,12 @@ struct PartialStatus {
 impl Builder<'_> {
     fn add_client(&mut self, pod: &Entry) {
         let namespace = &pod.key.namespace;
-        let named = pod.labels.keys().filter_map(|label| label.strip_prefix(NETWORK_PREFIX));
-        let networks: Vec<_> = named.filter(|network| self.admits(namespace, network)).map(str::to_owned).collect();
+        let named = pod
+            .labels
+            .iter()
+            .filter(|(_, value)| *value == "true")
+            .filter_map(|(label, _)| label.strip_prefix(NETWORK_PREFIX));
+        let networks: Vec<_> = named.map(|network| self.scoped(namespace, network)).collect();
         let options = if mentions(pod, DNS_OPTIONS) { json_annotation(&pod.value(), DNS_OPTIONS) } else { Value::Null };
         if networks.is_empty() && options.is_null() {
             return;
@@ -81,6 +93,7 @@ impl Builder<'_> {
             namespace: namespace.clone(),
             networks,
             services: Vec::new(),
+            fixed: BTreeMap::new(),
             links: links.map(|(alias, name)| (normalized(alias), normalized(text(name)))).collect(),
             refuses_external: options["forward"] == false,
         };
@@ -103,12 +116,27 @@ impl Builder<'_> {
         let fittest = pods.iter().filter(|(rank, _)| Some(*rank) == best).map(|(_, pod)| *pod);
         self.networks.forwards.insert(address, fittest.collect());
         let namespace = service.namespace();
+        let holder_on = |network| NameHolder { namespace: namespace.to_owned(), network, address };
         for (network, names) in json_annotation(&service.value, NAMES).as_object().into_iter().flatten() {
-            if self.admits(namespace, network) {
-                let holder = NameHolder { namespace: namespace.to_owned(), network: network.clone(), address };
-                for name in items(names) {
-                    self.networks.names.entry(normalized(text(name))).or_default().push(holder.clone());
-                }
+            let holder = holder_on(self.scoped(namespace, network));
+            for name in items(names) {
+                self.networks.names.entry(normalized(text(name))).or_default().push(holder.clone());
+            }
+        }
+        for (network, fixed) in json_annotation(&service.value, ADDRESSES).as_object().into_iter().flatten() {
+            if let Some(fixed) = text(fixed).parse().ok().filter(Ipv4Addr::is_private) {
+                self.fixed.push((fixed, holder_on(self.scoped(namespace, network))));
+            }
+        }
+    }
+
+    /// Gives each client the fixed addresses on its networks. As with names, its own namespace comes first.
+    fn add_fixed_addresses(&mut self) {
+        for Client { namespace, networks, fixed, .. } in self.networks.clients.values_mut() {
+            let visible = self.fixed.iter().filter(|(_, holder)| networks.contains(&holder.network));
+            let (own, others): (Vec<_>, Vec<_>) = visible.partition(|(_, holder)| holder.namespace == *namespace);
+            for (address, holder) in own.into_iter().chain(others).take(MAX_FIXED_ADDRESSES) {
+                fixed.entry(*address).or_insert(holder.address);
             }
         }
     }
@@ -137,9 +165,13 @@ impl Builder<'_> {
         (!has_ended && host != Some(pod) && self.ranges.allow(Some(node), pod)).then_some((rank, pod))
     }
 
-    fn admits(&self, namespace: &str, network: &str) -> bool {
-        let namespace = self.reader.get(&kinds::NAMESPACE, "", namespace);
-        namespace.is_some_and(|namespace| namespace.labels.contains_key(&format!("{NETWORK_PREFIX}{network}")))
+    /// Returns `network` if the Namespace has its label, and otherwise `NAMESPACE/NETWORK`, which no label can name.
+    fn scoped(&self, namespace: &str, network: &str) -> String {
+        let entry = self.reader.get(&kinds::NAMESPACE, "", namespace);
+        match entry.and_then(|entry| entry.labels.get(&format!("{NETWORK_PREFIX}{network}"))) {
+            Some(value) if value == "true" => network.to_owned(),
+            _ => format!("{namespace}/{network}"),
+        }
     }
 }
 

@@ -1,10 +1,10 @@
 //! Named networks as in Docker: DNS names that depend on the asking pod, and ClusterIPs that forward every port.
 //!
-//! A pod is on a network if both it and its Namespace have the network's label. A Service likewise has names only on
-//! networks that its Namespace is on. Namespace labels take cluster-wide rights, so a tenant cannot join a network.
+//! A pod is on the networks whose labels it has. A network spans the Namespaces that have its label too, and in any
+//! other it ends at the namespace. Namespace labels take cluster-wide rights, so a tenant cannot join another's network.
 
 mod builder;
 mod table;
 
-pub use builder::{ALL_PORTS, DNS_OPTIONS, NAMES, NETWORK_PREFIX};
+pub use builder::{ADDRESSES, ALL_PORTS, DNS_OPTIONS, NAMES, NETWORK_PREFIX};
 pub use table::{Client, NameHolder, Networks};

@@ -27,6 +27,8 @@ pub(super) enum Attachment<'a> {
 /// One network of a service.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Network<'a> {
+    /// Its key in the project's `networks`, if it is there.
+    pub key: &'a str,
     /// The name that Docker would give it, made fit for a label.
     pub name: String,
     /// Whether it has no way out.
@@ -38,7 +40,8 @@ pub(super) struct Network<'a> {
 impl<'a> Attachment<'a> {
     /// Reads the service `spec`.
     pub fn of(project: &Project, spec: &'a Value) -> Self {
-        let plain = |name: &str| Network { name: label_name(name), is_internal: false, settings: &Value::Null };
+        let plain =
+            |name: &str| Network { key: "", name: label_name(name), is_internal: false, settings: &Value::Null };
         match text(&spec["network_mode"]) {
             "" => Self::of_networks(project, &spec["networks"]),
             "host" => Self::Host,
@@ -63,7 +66,7 @@ impl<'a> Attachment<'a> {
                 ("none", _) | (_, "none" | "null") => {}
                 _ => {
                     let is_internal = definition["internal"] == true || definition["internal"] == "true";
-                    networks.push(Network { name: label_name(&name), is_internal, settings });
+                    networks.push(Network { key, name: label_name(&name), is_internal, settings });
                 }
             }
         }
@@ -82,6 +85,11 @@ impl<'a> Attachment<'a> {
 }
 
 impl Network<'_> {
+    /// Returns the service's fixed address on this network, as it is written.
+    pub fn address(&self) -> Option<&str> {
+        self.settings["ipv4_address"].as_str().filter(|address| !address.is_empty())
+    }
+
     /// Returns the label of the pods and Namespaces on this network.
     pub fn label(&self) -> String {
         format!("{LABEL_PREFIX}{}", self.name)

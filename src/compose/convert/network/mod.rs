@@ -4,8 +4,10 @@
 //! |---|---|
 //! | a network | a label on the pods and on the Namespace, and a NetworkPolicy for each service |
 //! | a name | a headless Service, and an entry on a Service whose ClusterIP forwards every port |
+//! | a fixed address | another entry on that Service |
 //! | a published port | a LoadBalancer Service on the nodes' addresses, or with a host address a `hostPort` |
 
+mod addresses;
 mod attachment;
 mod conflicts;
 mod host_ports;
@@ -32,7 +34,7 @@ const MAX_ENTRIES: usize = 1_000;
 /// Puts the Namespace on the project's networks. Disabled services count, since they may still run.
 ///
 /// # Errors
-/// Fails if the project publishes a port twice, or a service has too many ports or names.
+/// Fails if the project has a port or an address twice, or a service has too many ports or names.
 pub fn namespace(cx: &mut Context<'_>, namespace: &mut Value) -> Result<(), Error> {
     cx.services.iter().try_for_each(|service| check_size(cx, service))?;
     for spec in cx.services.iter().map(|service| service.spec).chain(cx.project.disabled.values()) {
@@ -41,6 +43,7 @@ pub fn namespace(cx: &mut Context<'_>, namespace: &mut Value) -> Result<(), Erro
         }
     }
     unsupported::report(cx);
+    addresses::check(cx)?;
     check_ports(cx.project, cx.target, &[])
 }
 

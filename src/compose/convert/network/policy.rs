@@ -14,8 +14,7 @@ pub(super) fn add(
     ports: &[Port<'_>],
     gateway_ports: &[u16],
 ) {
-    let peer = |label: String| peer(json!({ &label: "true" }), json!({ &label: "true" }));
-    let peers: Vec<_> = attachment.networks().iter().map(|network| peer(network.label())).collect();
+    let peers: Vec<_> = attachment.networks().iter().flat_map(|network| members(&network.label())).collect();
     let (mut ingress, mut egress) = (Vec::new(), Vec::new());
     // A rule without peers or ports would allow everything.
     if !peers.is_empty() {
@@ -42,6 +41,12 @@ pub(super) fn add(
         policy["spec"]["egress"] = egress.into();
     }
     cx.objects.push(policy);
+}
+
+/// Returns the peers on a network. Those of the own namespace count even if a tenant could not label it.
+fn members(label: &str) -> [Value; 2] {
+    let labels = json!({ label: "true" });
+    [json!({ "podSelector": { "matchLabels": labels } }), peer(labels.clone(), labels)]
 }
 
 fn system_pod(app: &str) -> Value {

@@ -16,6 +16,8 @@ const PREFER_READY: &str = "skein.dev/prefer-ready";
 const ALL_PORTS: &str = "skein.dev/all-ports";
 /// Annotation of such a Service: its names by network.
 const NAMES: &str = "skein.dev/names";
+/// Annotation of such a Service: its fixed address by network.
+const ADDRESSES: &str = "skein.dev/addresses";
 /// Maximum number of replicas that get a name such as `shop-web-2`.
 const MAX_NUMBERED_NAMES: i64 = 16;
 
@@ -40,7 +42,7 @@ pub(super) fn add_headless(cx: &mut Context<'_>, members: &[&Service<'_>], taken
     }
 }
 
-/// Adds the Service whose address all names of a pod's `members` resolve to.
+/// Adds the Service whose address all names of a pod's `members` resolve to, and that has its fixed addresses.
 pub(super) fn add_names(
     cx: &mut Context<'_>,
     members: &[&Service<'_>],
@@ -63,6 +65,11 @@ pub(super) fn add_names(
     let mut service = further_service(cx, members[0], "names", taken);
     service["metadata"]["labels"][ALL_PORTS] = "true".into();
     service["metadata"]["annotations"][NAMES] = Value::Object(by_network).to_string().into();
+    let addresses: Map<_, _> =
+        attachment.networks().iter().filter_map(|it| Some((it.name.clone(), it.address()?.into()))).collect();
+    if !addresses.is_empty() {
+        service["metadata"]["annotations"][ADDRESSES] = Value::Object(addresses).to_string().into();
+    }
     // A Service with a ClusterIP must list a port.
     service["spec"]["ports"] = json!([{ "name": "discard", "port": 9, "protocol": "TCP" }]);
     cx.objects.push(service);

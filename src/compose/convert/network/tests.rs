@@ -174,6 +174,45 @@ fn resolver_settings_reach_the_pod() {
     assert_eq!(options, json!({"links": links, "forward": false}));
 }
 
+fn fixed(network: &str, address: &str) -> Value {
+    json!({"networks": {network: {"ipv4_address": address}}})
+}
+
+#[test]
+fn fixed_address_is_listed_by_network_and_unique() {
+    let (first, second) = (fixed("default", "172.20.0.2"), fixed("inner", "172.20.0.2"));
+    let all = try_convert(json!({"a": first, "b": second})).unwrap();
+    let listed = annotation(object(&all, "Service", "b-names"), "skein.dev/addresses");
+    assert_eq!(listed, json!({"shop_inner": "172.20.0.2"}));
+    for (address, words) in [("172.20.0.2", "already that of service \"a\""), ("172.20.0", "not an IPv4 address")] {
+        let error = try_convert(json!({"a": first, "b": fixed("default", address)})).err().unwrap();
+        assert!(error.ends_with(words), "{error}");
+    }
+}
+
+#[test]
+fn fixed_address_warns_only_where_meaning_is_lost() {
+    let (plain, mut target) = (|| fixed("default", "172.20.0.2"), cluster(None));
+    target.nodes[0].addresses.push([192, 168, 1, 5].into());
+    let with = |key: &str, value: &str| json!({"networks": plain()["networks"], key: [value]});
+    for (holder, other, words) in [
+        (plain(), json!({"environment": {"UPSTREAM": "172.20.0.2#53"}, "dns": ["172.20.0.2"]}), ""),
+        (with("command", "--peer=172.20.0.20"), json!({}), ""),
+        (with("dns", "172.20.0.2"), json!({}), ""),
+        (with("command", "--bind=172.20.0.2:80"), json!({}), "cannot be bound"),
+        (plain(), json!({"network_mode": "host", "command": ["172.20.0.2"]}), "the host's network"),
+        (plain(), json!({"environment": {"TRUSTED_PROXIES": "172.20.0.2"}}), "not the source"),
+        (fixed("outer", "172.20.0.2"), json!({}), "macvlan"),
+        (fixed("default", "198.51.100.2"), json!({}), "not a private address"),
+        (fixed("default", "10.96.0.10"), json!({}), "the cluster's own ranges"),
+        (fixed("default", "192.168.1.1"), json!({}), "a node's LAN"),
+    ] {
+        let all = convert(&project(json!({"a": holder, "b": other})), &target, &BTreeMap::new()).unwrap();
+        let lost: String = all.warnings.into_iter().filter(|it| it.loses_meaning).map(|it| it.message).collect();
+        assert!(lost.contains(words) && lost.is_empty() == words.is_empty(), "{words}: {lost}");
+    }
+}
+
 #[test]
 fn fixed_addresses_and_other_drivers_are_reported() {
     let mut project = project(json!({"web": {"networks": {"default": {"ipv4_address": "172.20.0.2"}}}}));

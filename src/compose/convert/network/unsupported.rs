@@ -8,8 +8,7 @@ use crate::convert::context::{Context, Service};
 use crate::convert::value::{entries, is_set, items, scalar, text};
 
 /// The keys of a service's network that have no effect, each with the reason.
-const ATTACHMENT_KEYS: [(&str, &str); 6] = [
-    ("ipv4_address", "a pod's address is not fixed; use the service's name"),
+const ATTACHMENT_KEYS: [(&str, &str); 5] = [
     ("ipv6_address", "the cluster has no IPv6"),
     ("link_local_ips", "a pod has one address"),
     ("mac_address", "a pod's MAC address is not fixed"),
@@ -36,10 +35,15 @@ pub(super) fn report(cx: &mut Context<'_>) {
     }
 }
 
+/// Returns whether a network with this driver has an equivalent.
+pub(super) fn is_supported_driver(driver: &str) -> bool {
+    matches!(driver, "" | "bridge" | "overlay" | "default" | "host" | "none" | "null")
+}
+
 fn report_network(cx: &mut Context<'_>, name: &str, definition: &Value) {
     let (path, subject) = (|key| ["networks", name, key], format!("network {name:?}:"));
     let driver = text(&definition["driver"]);
-    if !matches!(driver, "" | "bridge" | "overlay" | "default" | "host" | "none" | "null") {
+    if !is_supported_driver(driver) {
         let consequence = "its services get no address on the LAN; publish ports or use network_mode: host";
         cx.warn(&path("driver"), format!("{subject} driver {driver:?} has no equivalent, so {consequence}"));
     }
@@ -48,7 +52,7 @@ fn report_network(cx: &mut Context<'_>, name: &str, definition: &Value) {
         cx.warn(&path(key), format!("{subject} {key} has no effect: the cluster has only IPv4"));
     }
     if entries(&definition["ipam"]).iter().any(|(_, value)| is_set(value) && *value != "default") {
-        cx.note(&path("ipam"), format!("{subject} ipam has no effect: addresses come from the cluster's pod range"));
+        cx.note(&path("ipam"), format!("{subject} ipam has no effect: pods get addresses of the cluster's range"));
     }
     for (option, _) in entries(&definition["driver_opts"]) {
         let report = if HARMLESS_OPTIONS.contains(&option) { Context::note } else { Context::warn };

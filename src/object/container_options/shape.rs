@@ -86,6 +86,8 @@ const HEALTHCHECK: Shape =
     Record(0, &[("periodSeconds", POSITIVE), ("timeoutSeconds", POSITIVE), ("failureThreshold", POSITIVE)]);
 const TIMING: Shape =
     Record(0, &[("intervalMs", POSITIVE), ("startPeriodMs", POSITIVE), ("startIntervalMs", POSITIVE)]);
+const ID: Shape = Number(0, i32::MAX as i64);
+const FILE: Shape = Record(3, &[("uid", ID), ("gid", ID), ("mode", Number(0, 0o777))]);
 const ULIMIT: Shape = Record(2, &[("soft", LIMIT), ("hard", LIMIT)]);
 
 static CONTAINER: Shape = Record(
@@ -97,6 +99,7 @@ static CONTAINER: Shape = Record(
         ("cpuset", Text(("a list of CPUs such as 0-2,4", is_cpu_list))),
         ("deviceCgroupRules", List(&Text(("a rule such as \"c 189:* rwm\"", is_cgroup_rule)))),
         ("devices", List(&DEVICE)),
+        ("files", Map(PATH, &FILE)),
         ("gpus", List(&GPU)),
         ("groupAdd", List(&Text(NAME))),
         ("healthcheckTiming", TIMING),

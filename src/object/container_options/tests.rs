@@ -29,6 +29,7 @@ fn a_bad_option_is_named_with_its_value() {
         (json!({"waitFor": [{"container": "web", "condition": "ready"}]}), "waitFor[0] needs a workload or another"),
         (json!({"hostname": "a b"}), "hostname must be 1 to 64"),
         (json!({"imageVolumes": {"claim": "other/db"}}), "imageVolumes.claim must be a DNS label"),
+        (json!({"files": {"/a": {"uid": 0, "gid": 0, "mode": 0o4755}}}), r#"files["/a"].mode must be"#),
         (json!(null), "must be an object, not null"),
     ] {
         let error = of(&options).unwrap_err();

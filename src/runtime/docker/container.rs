@@ -107,6 +107,7 @@ impl Engine {
         sandbox: &str,
     ) -> Result<ContainerCreateBody, Error> {
         spec.resources = self.enforceable(&spec.resources);
+        spec.mounts.retain(|mount| !options::has_tmpfs_at(&spec.options, &mount.path));
         let of_sandbox = client.inspect(sandbox).await?;
         let hostname = of_sandbox.config.as_ref().and_then(|config| config.hostname.clone());
         let mut mounts = self.mounts(pod, &spec, hostname).await?;
@@ -356,6 +357,10 @@ fn volume_mount(dir: &PodDir, data_dir: &Path, spec: &ContainerSpec, index: usiz
     if !mount.sub_path.is_empty() {
         mounts::mount_sub_path(&source, &mount.sub_path, &place)?;
         source = place;
+    }
+    let wanted = ["uid", "gid", "mode"].map(|key| spec.options.get("files")[&mount.path][key].as_u64());
+    if let [Some(uid), Some(gid), Some(mode)] = wanted.map(|number| number?.try_into().ok()) {
+        source = dir.copy_file(&mount.volume, &source, &format!("{}.{index}", spec.name), (uid, gid), mode)?;
     }
     let mode = bidirectional.map(|both_ways| host_paths::propagation(&source, both_ways, data_dir)).transpose()?;
     let bind_options = mode.flatten().map(|mode| MountBindOptions { propagation: Some(mode), ..Default::default() });

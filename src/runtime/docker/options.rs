@@ -35,6 +35,11 @@ pub fn apply(options: &ContainerOptions, body: &mut ContainerCreateBody) {
     apply_devices(options, host);
 }
 
+/// Returns whether Docker mounts a tmpfs at `path`. A volume at the same path is only there for Kubernetes.
+pub fn has_tmpfs_at(options: &ContainerOptions, path: &str) -> bool {
+    options.get("tmpfs")[path].is_string() || path == "/dev/shm" && options.get("shmSize").is_number()
+}
+
 fn apply_limits(options: &ContainerOptions, host: &mut HostConfig) {
     let number = |key| options.get(key).as_i64();
     // The node's limit protects the node, so a pod can only lower it.

@@ -5,6 +5,7 @@
 //! DIR/pods/UID/lasting/NAME             a persistent volume, mounted here or symlinked
 //! DIR/pods/UID/secrets                  a tmpfs, mounted if the pod has Secret volumes
 //! DIR/pods/UID/secrets/NAME             a volume that holds secrets
+//! DIR/pods/UID/secrets/NAME.N           a container's copy of a mounted file, with another owner
 //! DIR/pods/UID/etc-hosts                the containers' /etc/hosts
 //! DIR/pods/UID/hostname                 the containers' /etc/hostname
 //! DIR/pods/UID/resolv.conf              the containers' /etc/resolv.conf
@@ -28,6 +29,9 @@ use super::{atomic_writer, host_paths, mounts};
 
 /// Maximum size of a termination message. As in Kubernetes, the end is kept.
 const MESSAGE_LIMIT: u64 = 4_096;
+
+/// The most bytes in a Secret or a ConfigMap.
+const MAX_FILE_BYTES: u64 = 1 << 20;
 
 /// The host directory of one pod.
 #[derive(Clone, Debug)]
@@ -102,10 +106,7 @@ impl PodDir {
                 VolumeSource::Empty { memory, limit } => create_empty_dir(&path, *memory, *limit, volume.group)?,
                 VolumeSource::Files { files, secret: false } => write_files(&path, files, volume.group)?,
                 VolumeSource::Files { files, secret: true } => {
-                    let memory = self.0.join("secrets");
-                    create_dir(&memory, 0o755, None)?;
-                    mounts::mount_tmpfs(&memory, None)?;
-                    write_files(&self.volume_path("secrets", &volume.name)?, files, volume.group)?;
+                    write_files(&self.path_in_memory(&volume.name)?, files, volume.group)?;
                     // A container started by an older agent still mounts the on-disk files.
                     if path.exists() {
                         write_files(&path, files, volume.group)?;
@@ -120,6 +121,40 @@ impl PodDir {
             }
         }
         Ok(())
+    }
+
+    /// Mounts the pod's tmpfs for secrets, and returns the path of `name` in it.
+    fn path_in_memory(&self, name: &str) -> Result<PathBuf, Error> {
+        let memory = self.0.join("secrets");
+        create_dir(&memory, 0o755, None)?;
+        mounts::mount_tmpfs(&memory, None)?;
+        self.volume_path("secrets", name)
+    }
+
+    /// Copies a `file` of `volume` to one with another owner and mode, and returns its path. The original may be mounted
+    /// in other containers. Files of the host and of claims are refused, since their modes may keep this pod out.
+    pub fn copy_file(
+        &self,
+        volume: &str,
+        file: &Path,
+        name: &str,
+        (uid, gid): (u32, u32),
+        mode: u32,
+    ) -> Result<PathBuf, Error> {
+        let is_own = !self.is_host_path(volume) && fs::symlink_metadata(self.volume_path("lasting", volume)?).is_err();
+        if !is_own || !file.metadata().is_ok_and(|found| found.is_file() && found.len() <= MAX_FILE_BYTES) {
+            return Err(Error::Files(format!(
+                "volume {volume:?}: the option files needs one file of a Secret or ConfigMap"
+            )));
+        }
+        let path = self.path_in_memory(name)?;
+        let copy = || {
+            safe_fs::ignore_not_found(fs::remove_file(&path))?;
+            io::copy(&mut fs::File::open(file)?.take(MAX_FILE_BYTES), &mut fs::File::create_new(&path)?)?;
+            chown(&path, Some(uid), Some(gid))
+        };
+        copy().map_err(failed("write", &path))?;
+        set_mode(&path, mode).map(|()| path)
     }
 
     /// Returns the agent's data directory.
@@ -478,6 +513,7 @@ mod tests {
 
         fs::write(at("dir").join("precious"), "x").unwrap();
         try_write(&at("dir"), "Directory").unwrap();
+        assert!(pod.copy_file("host", &at("dir/precious"), "web.0", (5, 5), 0o400).is_err());
         pod.delete().unwrap();
         assert!(at("dir").join("precious").exists(), "the host's files outlive the pod");
     }

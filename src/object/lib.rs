@@ -26,6 +26,7 @@ pub use selector::Selector;
 pub mod adapter;
 pub mod admission;
 pub mod cel;
+pub mod claims;
 pub mod classes;
 pub mod container_options;
 pub mod cron;

@@ -1,6 +1,8 @@
 //! The volume worker, which executes the actions of one volume sequentially.
 
+use std::fs::{self, Permissions};
 use std::io::{self, Error, ErrorKind};
+use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use skein_base::ids::Revision;
 use skein_kubelet::persistent::NfsShare;
 use skein_object::NoteType::{self, Normal, Warning};
 use skein_object::Quantity;
+use skein_object::claims::WORLD_WRITABLE;
 use skein_state::storage::actions::{self, VolumeAction};
 use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
@@ -189,6 +192,9 @@ impl VolumeWorker {
                     (self.manager.locks.lock(&source.name).await, self.manager.volume_dir(&source.name)?);
                 let dir = source.generation.map_or_else(|| from.replica().data(), |generation| from.data(generation));
                 self.manager.sync_local(dir, new.clone()).await?;
+            } else if claim.object["metadata"]["annotations"][WORLD_WRITABLE] == "false" {
+                let root = new.data();
+                self.with_dir(move |_| fs::set_permissions(root, Permissions::from_mode(0o755))).await?;
             }
             self.with_dir(move |volume_dir| volume_dir.promote(&new, 0)).await?;
         }

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use skein_base::time::Now;
+use skein_object::claims::{self, DEFAULT_SIZE, ENFORCE_SIZE, IMAGE_VOLUME, WORLD_WRITABLE};
 use skein_object::container_options::image_volumes::{self, OPTION};
 use skein_object::container_options::{self, ANNOTATION, ContainerOptions};
 use skein_object::hold::SLOT;
@@ -20,8 +21,6 @@ use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 use super::{Plan, edit, job, note, pod};
 
 const COMPONENT: &str = "image-volume-controller";
-/// The claim's label that holds the option's `claim`.
-const LABEL: &str = "skein.dev/image-volume";
 /// The claim's annotation that holds its mount path.
 const PATH: &str = "skein.dev/image-volume-path";
 /// The claim's annotation that holds a digest of the option. A new version of the image may have no volume at the path,
@@ -31,8 +30,6 @@ const VERSION: &str = "skein.dev/image-volume-version";
 const ASKED_BY: &str = "skein.dev/image-volume-node";
 /// The label that a claim takes from its pod.
 const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
-/// The request of a claim without a `size`. It is not enforced.
-const DEFAULT_SIZE: &str = "100Mi";
 /// Poll interval while an earlier claim of the same name is being deleted.
 const DELETION_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -82,7 +79,7 @@ pub fn is_asking(entry: &Entry) -> bool {
 pub fn asking_pods(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     match &event.new {
         Some(new) if is_asking(new) => vec![new.key.clone()],
-        Some(new) if *new.key.kind == kinds::PERSISTENT_VOLUME_CLAIM && new.labels.contains_key(LABEL) => {
+        Some(new) if *new.key.kind == kinds::PERSISTENT_VOLUME_CLAIM && new.labels.contains_key(IMAGE_VOLUME) => {
             let pods = view.list(&kinds::POD, Some(&new.key.namespace));
             pods.filter(|pod| is_asking(pod)).map(|pod| pod.key.clone()).collect()
         }
@@ -100,7 +97,7 @@ pub fn refused(pod: &Entry, change: &Change, why: &str) -> Option<Note> {
 /// Returns whether `pod` mounts a claim of this controller.
 pub fn has_claims(view: &Snapshot, pod: &Entry) -> bool {
     let claim = |name| view.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, &pod.key.namespace, name));
-    pod.ties.iter().filter_map(claim).any(|claim| claim.labels.contains_key(LABEL))
+    pod.ties.iter().filter_map(claim).any(|claim| claim.labels.contains_key(IMAGE_VOLUME))
 }
 
 /// Adds the claims of their images' volumes to the pods that `plan` creates.
@@ -119,7 +116,7 @@ fn mount_in_pod(view: &Snapshot, namespace: &str, pod: &mut Value) {
     let before = options_of(pod);
     let mut all = before.clone();
     for (container, options) in &before {
-        let selector = Selector::of_labels([(LABEL, text(&options.get(OPTION)["claim"]))]);
+        let selector = Selector::of_labels([(IMAGE_VOLUME, text(&options.get(OPTION)["claim"]))]);
         for entry in view.selected(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace), &selector) {
             let (claim, name) = (entry.value(), &entry.key.name);
             let path = edit::annotation(&claim, PATH).unwrap_or_default();
@@ -166,16 +163,13 @@ fn options_of(pod: &Value) -> Vec<(String, ContainerOptions)> {
     edit::annotation(pod, ANNOTATION).and_then(|text| container_options::parse(text).ok()).unwrap_or_default()
 }
 
-/// Returns the name of the claim at `path`, or `None` if the container needs none there. The first replica's is the name
-/// that the Compose converter gives to an anonymous volume, so the data stays when a file starts or stops listing it.
+/// Returns the name of the claim at `path`, or `None` if the container needs none there.
 fn claim_name(pod: &Value, container: &str, options: &ContainerOptions, path: &str) -> Option<String> {
     let (prefix, replica) = (options.get(OPTION)["claim"].as_str()?, replica(pod)?);
     let container = items(&pod["spec"]["containers"]).find(|found| found["name"] == container)?;
     let mounted: Vec<_> = items(&container["volumeMounts"]).map(|mount| text(&mount["mountPath"])).collect();
-    let likeness = format!("{prefix}{replica}{path}").replace(|c: char| !c.is_ascii_alphanumeric(), "-");
-    let head = format!("{likeness:.56}").trim_end_matches('-').to_ascii_lowercase();
-    let name = format!("{head}-{:.6}", digest(&format!("{prefix}{replica}:{path}")));
-    image_volumes::is_unmounted(path, &mounted, options).then_some(name)
+    image_volumes::is_unmounted(path, &mounted, options)
+        .then(|| claims::anonymous_name(&format!("{prefix}{replica}"), path))
 }
 
 /// Returns the suffix that tells a pod's claims from those of the workload's other pods.
@@ -197,8 +191,11 @@ fn new_claim(pod: &Entry, options: &ContainerOptions) -> Value {
     if let Some(manager) = pod.labels.get(MANAGED_BY) {
         claim["metadata"]["labels"][MANAGED_BY] = manager.as_str().into();
     }
+    if options.get(OPTION)["shareWith"].is_null() {
+        edit::annotate(&mut claim, WORLD_WRITABLE, "false");
+    }
     if size.is_none() {
-        edit::annotate(&mut claim, "skein.dev/enforce-size", "false");
+        edit::annotate(&mut claim, ENFORCE_SIZE, "false");
     }
     if let Some(node) = &pod.node {
         edit::annotate(&mut claim, ASKED_BY, node);
@@ -208,7 +205,7 @@ fn new_claim(pod: &Entry, options: &ContainerOptions) -> Value {
 
 /// Returns `claim` with what makes new pods mount it.
 fn marked(mut claim: Value, options: &ContainerOptions, path: &str) -> Value {
-    claim["metadata"]["labels"][LABEL] = options.get(OPTION)["claim"].clone();
+    claim["metadata"]["labels"][IMAGE_VOLUME] = options.get(OPTION)["claim"].clone();
     edit::annotate(&mut claim, PATH, path);
     edit::annotate(&mut claim, VERSION, &version(options));
     for (key, value) in options.get(OPTION)["replication"].as_object().into_iter().flatten() {
@@ -218,11 +215,7 @@ fn marked(mut claim: Value, options: &ContainerOptions, path: &str) -> Value {
 }
 
 fn version(options: &ContainerOptions) -> String {
-    digest(&options.get(OPTION).to_string())
-}
-
-fn digest(text: &str) -> String {
-    Sha256::digest(text)[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+    Sha256::digest(options.get(OPTION).to_string())[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn push(list: &mut Value, item: Value) {

@@ -140,7 +140,8 @@ fn fill(staging: &Path, volume: &Path) -> io::Result<()> {
     // Compose creates all containers before it starts any, so a service's `chown` or `chmod` comes after every copy.
     // A `chmod 777` leaves no trace, so it survives only a directory that has nothing to pass on.
     let is_plain = names.is_empty() && is_ours(&root, 0o755);
-    if is_ours(&opened.metadata()?, 0o777) && !is_plain { set_attributes(&opened, &root) } else { Ok(()) }
+    let own = opened.metadata()?;
+    if is_ours(&own, 0o755) || is_ours(&own, 0o777) && !is_plain { set_attributes(&opened, &root) } else { Ok(()) }
 }
 
 /// Returns whether a directory has the agent's user and group, and these permissions.
@@ -201,7 +202,9 @@ mod tests {
 
     #[test]
     fn a_mode_that_a_container_has_set_stays() {
-        for (own, of_image, expected) in [(0o777, 0o750, 0o750), (0o770, 0o750, 0o770), (0o777, 0o755, 0o777)] {
+        for (own, of_image, expected) in
+            [(0o777, 0o750, 0o750), (0o755, 0o750, 0o750), (0o770, 0o750, 0o770), (0o777, 0o755, 0o777)]
+        {
             let [volume, staging] = [own, of_image].map(|bits| {
                 let dir = tempfile::tempdir().unwrap();
                 fs::set_permissions(&dir, Permissions::from_mode(bits)).unwrap();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use skein_base::ids::Uid;
+use skein_object::claims::ENFORCE_SIZE;
 use skein_object::replication::ReplicaPolicy;
 use skein_object::{Key, Quantity, Selector, kinds};
 
@@ -19,8 +20,6 @@ pub const CLAIM_PROTECTION: &str = "kubernetes.io/pvc-protection";
 pub const PROMOTE: &str = "skein.dev/promote";
 /// The annotation that keeps a claim from being provisioned until a client has sent its data. Its value describes them.
 pub const IMPORT: &str = "skein.dev/import";
-/// The annotation that, with the value `false`, lets a local volume grow beyond its claim's size.
-const ENFORCE_SIZE: &str = "skein.dev/enforce-size";
 
 /// A parsed PersistentVolumeClaim.
 #[derive(Clone, Debug)]

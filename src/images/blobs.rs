@@ -17,8 +17,9 @@ use crate::error::Error;
 use crate::image::{Blob, Digest};
 use crate::space::Reserve;
 
-/// Maximum size of the pieces in which blobs are read and sent.
-pub(crate) const CHUNK_BYTES: usize = 256 << 10;
+/// Maximum size of the pieces in which blobs are read and sent. From 256 KiB on, the agent's allocator would map
+/// fresh pages for each buffer.
+pub(crate) const CHUNK_BYTES: usize = 128 << 10;
 
 /// A stream of bytes in pieces.
 pub type ByteStream = BoxStream<'static, io::Result<Bytes>>;

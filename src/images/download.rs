@@ -4,7 +4,8 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use futures_util::TryStreamExt as _;
+use futures_util::future::try_join;
+use futures_util::{FutureExt as _, TryStreamExt as _};
 use tokio::sync::mpsc;
 
 use crate::blobs::{Blobs, ByteStream, Writer};
@@ -161,8 +162,10 @@ impl<'a> Download<'a> {
             Ok(stream) => stream,
             Err(error) => return Ok(Err(error)),
         };
-        while writer.offset() < blob.size {
-            let piece = match wire::read_piece(&mut stream, blob.size - writer.offset(), deadline).await {
+        let mut remaining = blob.size - writer.offset();
+        let mut next = wire::read_piece(&mut stream, remaining, deadline).await;
+        loop {
+            let piece = match next {
                 Ok(piece) => piece,
                 Err(error) => return Ok(Err(error)),
             };
@@ -171,9 +174,13 @@ impl<'a> Download<'a> {
                 self.senders.push(member.name.clone());
             }
             send(tee, piece.clone()).await;
-            writer.write(piece).await?;
+            remaining -= piece.len() as u64;
+            if remaining == 0 {
+                return writer.write(piece).await.map(Ok);
+            }
+            // The write comes first, so that its thread hashes while this one decompresses.
+            next = try_join(writer.write(piece), wire::read_piece(&mut stream, remaining, deadline).map(Ok)).await?.1;
         }
-        Ok(Ok(()))
     }
 
     /// Returns a member that has the blob. If none is left, asks again: another node may have got the image by now.

@@ -5,6 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::TryStreamExt as _;
+use futures_util::future::join;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
@@ -133,13 +134,20 @@ fn absent() -> Error {
 }
 
 async fn send_blob(stream: &mut Stream, mut pieces: ByteStream) -> io::Result<()> {
-    let mut plain_run = 0_u32;
-    while let Some(piece) = pieces.try_next().await? {
-        let packed = (plain_run == 0).then(|| lz4_flex::block::compress(&piece));
-        let packed = packed.filter(|packed| packed.len() < piece.len() / 8 * 7);
-        plain_run = if packed.is_some() { 0 } else { plain_run.checked_sub(1).unwrap_or(UNCOMPRESSED_RUN) };
-        let (kind, payload) = packed.as_ref().map_or((wire::PLAIN, &piece[..]), |packed| (wire::LZ4, &packed[..]));
-        timeout(SEND_TIMEOUT, wire::write_frame(stream, kind, payload)).await??;
+    let (mut next, mut plain_run) = (pieces.try_next().await, 0);
+    while let Some(piece) = next? {
+        // The read comes first, so that its thread works while this one compresses.
+        let (read, sent) = join(pieces.try_next(), send_piece(stream, &piece, &mut plain_run)).await;
+        next = sent.and(read);
     }
     Ok(())
+}
+
+/// `plain_run` counts the pieces that are still to be sent without an attempt to compress them.
+async fn send_piece(stream: &mut Stream, piece: &[u8], plain_run: &mut u32) -> io::Result<()> {
+    let packed = (*plain_run == 0).then(|| lz4_flex::block::compress(piece));
+    let packed = packed.filter(|packed| packed.len() < piece.len() / 8 * 7);
+    *plain_run = if packed.is_some() { 0 } else { plain_run.checked_sub(1).unwrap_or(UNCOMPRESSED_RUN) };
+    let (kind, payload) = packed.as_ref().map_or((wire::PLAIN, piece), |packed| (wire::LZ4, &packed[..]));
+    timeout(SEND_TIMEOUT, wire::write_frame(stream, kind, payload)).await?
 }

@@ -21,7 +21,7 @@ use crate::traits::Held;
 /// Maximum time for one frame to arrive.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 3 } else { 6 });
 /// Maximum size of a frame's payload.
-const MAX_FRAME_BYTES: usize = 2 * CHUNK_BYTES;
+const MAX_FRAME_BYTES: usize = 512 << 10;
 /// Maximum length of a member's error message.
 const MAX_MESSAGE_CHARS: usize = 300;
 

@@ -23,6 +23,8 @@ use crate::wire::{self, Op, Query, Reply, Stage};
 const MAX_WAIT: Duration = Duration::from_secs(600);
 /// Maximum wait of a worker for another worker's pull, which may be a lie. Trusted nodes never wait for one.
 const MAX_WORKER_WAIT: Duration = Duration::from_secs(180);
+/// Wait for another member's pull after which a node that has the image checks that the registry answers at all.
+const REGISTRY_CHECK_DELAY: Duration = Duration::from_secs(2);
 /// Maximum ratio of the size that a worker claims for an image to its compressed size.
 const MAX_EXPANSION: u64 = 20;
 /// Shortest and longest interval between questions while another member pulls.
@@ -65,6 +67,8 @@ pub struct Pull {
     pub result: Result<Found, Error>,
     /// Whether the name is in the catalog, so that no registry may be asked for it.
     pub is_pushed: bool,
+    /// Whether a trusted member has an image under the name, which [`Policy::Offline`] could take.
+    pub is_offered: bool,
     /// The failures of members that did not keep the image from arriving.
     pub faults: Vec<String>,
     claim: Claim,
@@ -124,7 +128,7 @@ impl Images {
             claim.set(Stage::Waiting);
         }
         let query = Query { reference, namespace: namespace.into(), is_pulling, is_ahead, ..Query::default() };
-        let pull = Pull { result: Ok(Found::Nowhere), is_pushed: false, faults: Vec::new(), claim };
+        let pull = Pull { result: Ok(Found::Nowhere), is_pushed: false, is_offered: false, faults: Vec::new(), claim };
         let listing = listing.shared();
         let mut puller =
             Puller { images: self, local_name, present, policy, listing, has_tried_workers: false, query, pull };
@@ -169,6 +173,10 @@ impl Puller<'_> {
             }
             if self.should_wait(&answers, started.elapsed(), &mut awaited) {
                 self.pull.claim.set(Stage::Waiting);
+                let should_check = self.present.is_some() && started.elapsed() > REGISTRY_CHECK_DELAY;
+                if should_check && self.listing.clone().await.is_none() {
+                    return Ok(Found::Nowhere);
+                }
                 tokio::time::sleep((started.elapsed() / 8).clamp(POLL_INTERVAL.0, POLL_INTERVAL.1)).await;
             } else if started.elapsed() > MAX_WORKER_WAIT || self.pull.claim.try_pull() {
                 return Ok(Found::Nowhere);
@@ -230,6 +238,7 @@ impl Puller<'_> {
         let mut offers: Vec<_> =
             answers.iter().filter_map(|answer| Some((answer, answer.offer.held.as_ref()?))).collect();
         offers.retain(|(_, held)| held.architecture == self.query.architecture);
+        self.pull.is_offered = offers.iter().any(|(answer, _)| answer.member.is_trusted);
         let present = self.present;
         if self.policy == Policy::Always {
             // Docker's own check of an image that it has pulled is cheaper, and free of Docker Hub's rate limit.

@@ -92,7 +92,7 @@ impl Session<'_> {
         let mut url = self.base.join(&format!("./{digest}")).ok()?;
         for _ in 0..MAX_REQUESTS {
             let is_own = url.origin() == self.base.origin();
-            let response = self.get(&url, self.authorization.as_deref().filter(|_| is_own)).await?;
+            let response = self.get(&url, MANIFEST_TYPES, self.authorization.as_deref().filter(|_| is_own)).await?;
             let header = |name| response.headers().get(name)?.to_str().ok();
             match response.status() {
                 StatusCode::OK if Digest::of(response.body()) == digest => {
@@ -117,16 +117,17 @@ impl Session<'_> {
         for name in ["service", "scope"] {
             url.query_pairs_mut().extend_pairs(parameter(name).map(|value| (name, value)));
         }
-        let answer: Value = serde_json::from_slice(self.get(&url, basic.as_deref()).await?.body()).ok()?;
+        let response = self.get(&url, "application/json", basic.as_deref()).await?;
+        let answer: Value = serde_json::from_slice(response.body()).ok()?;
         Some(format!("Bearer {}", answer["token"].as_str().or(answer["access_token"].as_str())?))
     }
 
-    async fn get(&self, url: &Url, authorization: Option<&str>) -> Option<Response<Bytes>> {
+    async fn get(&self, url: &Url, accept: &str, authorization: Option<&str>) -> Option<Response<Bytes>> {
         // A pod chooses its registry, which must not point the agent at the node's unencrypted services.
         if url.scheme() != "https" && url.origin() != self.base.origin() {
             return None;
         }
-        let mut request = Request::get(url.as_str()).header(ACCEPT, MANIFEST_TYPES);
+        let mut request = Request::get(url.as_str()).header(ACCEPT, accept);
         if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);
         }

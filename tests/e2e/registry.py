@@ -1,14 +1,15 @@
 """A registry on the loopback address with one image, for those who know the password. Prints its port.
 
-    python3 registry.py FOLDER USER:PASSWORD [PORT]
+    python3 registry.py FOLDER USER:PASSWORD [PORT [CERTIFICATE KEY]]
 
-With an empty USER:PASSWORD it is open to all.
+With an empty USER:PASSWORD it is open to all. With a certificate it speaks only HTTPS.
 """
 
 import base64
 import hashlib
 import json
 import platform
+import ssl
 import subprocess
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
@@ -43,6 +44,7 @@ class Registry(BaseHTTPRequestHandler):
         known = not sys.argv[2] or self.headers["Authorization"] == f"Basic {base64.b64encode(sys.argv[2].encode()).decode()}"
         body = blobs[self.path.rsplit("/", 1)[1]] if known else b'{"errors": [{"code": "UNAUTHORIZED", "message": "who?"}]}'
         self.send_response(200 if known else 401)
+        self.send_header("Docker-Distribution-API-Version", "registry/2.0")
         self.send_header("WWW-Authenticate", 'Basic realm="tests"')
         self.send_header("Content-Type", MANIFEST if known else "application/json")
         self.send_header("Content-Length", len(body))
@@ -57,5 +59,9 @@ class Registry(BaseHTTPRequestHandler):
 
 
 server = ThreadingHTTPServer(("127.0.0.1", int(sys.argv[3]) if sys.argv[3:] else 0), Registry)
+if sys.argv[4:]:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(*sys.argv[4:])
+    server.socket = tls.wrap_socket(server.socket, server_side=True)
 print(server.server_port, flush=True)
 server.serve_forever()

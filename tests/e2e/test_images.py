@@ -5,8 +5,10 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 from commands import eventually, sh  # noqa: E402
@@ -19,7 +21,21 @@ PRIVATE = f"{REGISTRY}/private:1"
 MB = 1 << 20
 
 
+def create_certificates():
+    """Creates a CA that the agents trust, and next to it the registry's certificate."""
+    directory = Path(unittest.enterModuleContext(tempfile.TemporaryDirectory()))
+    ca, key = directory / "ca.crt", directory / "ca.key"
+    new = ("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes")
+    sh(*new, "-subj", "/CN=ca", "-keyout", key, "-out", ca)
+    sh(*new, "-subj", "/CN=registry", "-CA", ca, "-CAkey", key, "-addext", "basicConstraints=CA:FALSE",
+       "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", directory / "tls.key", "-out", directory / "tls.crt")
+    # The testnet may have to download something, for which it needs the host's own CAs.
+    ca.write_bytes(ca.read_bytes() + Path(os.environ.get("SSL_CERT_FILE", "/etc/ssl/certs/ca-certificates.crt")).read_bytes())
+    unittest.enterModuleContext(mock.patch.dict(os.environ, SSL_CERT_FILE=str(ca)))
+
+
 def setUpModule():
+    create_certificates()
     boot("--bare")
     function("make_host", WORKER)
     (RUN / WORKER / "token").write_text(on("n1", "agent", "token", "create", "--role", "worker", "--from", function("address", WORKER)))
@@ -73,9 +89,10 @@ def arrived(node):
 
 
 class Images(unittest.TestCase):
-    def serve(self, node):
+    def serve(self, node, https=False):
         script = Path(__file__).with_name("registry.py")
-        server = started(node, sys.executable, script, RUN / "images/web-1", "goose:secret", REGISTRY.split(":")[1], stdout=subprocess.PIPE)
+        tls = [Path(os.environ["SSL_CERT_FILE"]).with_name(name) for name in ("tls.crt", "tls.key") if https]
+        server = started(node, sys.executable, script, RUN / "images/web-1", "goose:secret", REGISTRY.split(":")[1], *tls, stdout=subprocess.PIPE)
         self.addCleanup(server.communicate)
         self.addCleanup(server.kill)
         server.stdout.readline()
@@ -88,6 +105,9 @@ class Images(unittest.TestCase):
         senders, size = received("first")
         self.assertEqual((senders, checksum("first")), (["n1"], first))
         self.assertGreater(size, MB / 2)
+
+        run("by-id", "n1", json.loads(docker("inspect", "app:1"))[0]["Id"][:len("sha256:") + 8], "Never")
+        settled(1, "app=by-id")
 
         second = build("app:2", 1_000)
         sh("rm", "-r", RUN / "n2/data/image-cache")
@@ -144,7 +164,7 @@ class Images(unittest.TestCase):
         for number in range(3_000):
             (RUN / f"images/web-1/bin/{number}").write_text("x")
         for node in (WORKER, "n1", "n3"):
-            self.serve(node)
+            self.serve(node, https=node == "n1")
         run("holder", WORKER, image, **login)
         settled(1, "app=holder")
         run("taker", "n1", image, **login)
@@ -165,6 +185,18 @@ class Images(unittest.TestCase):
         event("finder", "ErrImageNeverPull")
         run("owner", "n3", image, "Never")
         settled(1, "app=owner")
+
+    def test_2c_pods_wait_only_once_for_a_registry_that_drops_packets(self):
+        registry = f"{function('address', 'n1')}:5078"
+        on("n1", "iptables", "-I", "INPUT", "-p", "tcp", "--dport", "5078", "-j", "DROP")
+        # More than the pulls that run at once.
+        names = [f"silent-{number}" for number in range(3)]
+        for name in names:
+            build(f"{registry}/{name}:1", 1_000)
+            run(name, "n2", f"{registry}/{name}:1", "Always")
+        for name in names:
+            self.assertIn("has just failed to answer", event(name, "RegistryUnreachable"))
+            self.assertEqual(received(name)[0], ["n1"])
 
     def test_3_a_full_disk_and_wrong_bytes_are_named_and_leave_no_image(self):
         build("bad:1", 3 * MB)

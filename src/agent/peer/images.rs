@@ -21,7 +21,11 @@ pub struct RegistryClient(skein_certificates::http::Http);
 
 impl Http for RegistryClient {
     fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Option<Response<Bytes>>> {
-        Box::pin(async move { self.0.send(request, REGISTRY_TIMEOUT).await.ok() })
+        Box::pin(async move {
+            let host = request.uri().host().unwrap_or_default().to_owned();
+            let response = self.0.send(request, REGISTRY_TIMEOUT).await;
+            response.inspect_err(|error| tracing::info!(host, %error, "failed to ask a registry for a manifest")).ok()
+        })
     }
 }
 

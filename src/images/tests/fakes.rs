@@ -195,6 +195,7 @@ impl Http for Net {
         let (url, answer) = (request.uri().to_string(), Response::builder());
         let (place, last) = url.rsplit_once('/').unwrap();
         let authorization = request.headers().get("authorization").map(|value| value.to_str().unwrap());
+        assert_eq!(request.headers()["accept"] == "application/json", place == "https://auth.example");
         let (answer, body) = match (place, authorization) {
             ("https://auth.example", Some("Basic dTpw")) if last == "token?service=r&scope=repository%3Aapp%3Apull" => {
                 (answer, json!({"token": "t"}).to_string())
@@ -307,7 +308,7 @@ impl Store for Docker {
 
     fn find<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Held>, Error>> {
         let images = self.images.lock().unwrap();
-        let by_id = || images.values().find(|image| Digest::of(&image.config).to_string() == reference);
+        let by_id = || images.values().find(|image| Digest::of(&image.config).to_string().starts_with(reference));
         Box::pin(std::future::ready(Ok(images.get(reference).or_else(by_id).map(Content::held))))
     }
 

@@ -317,7 +317,18 @@ async fn a_manifest_must_have_its_digest() {
 async fn no_image_is_served_by_its_id() {
     let (net, app) = (net(), small());
     let (_a, b) = (net.add("a").with(APP, &app), net.add("b"));
-    assert!(is_nowhere(&b.pull(&app.held().id, "ns").await));
+    let id = app.held().id;
+    assert!(is_nowhere(&b.pull(&id, "ns").await) && is_nowhere(&b.pull(&id[..8], "ns").await));
+}
+
+#[tokio::test]
+async fn a_node_with_the_image_does_not_await_a_pull_from_a_silent_registry() {
+    let (net, app) = (net(), small());
+    let (a, b, held) = (net.add("a").with(APP, &app), net.add("b"), app.held());
+    let stuck = a.pull_by(Policy::Always, Some(&held), None).await;
+    let pull = tokio::time::timeout(Duration::from_secs(10), b.pull_by(Policy::Always, Some(&held), None));
+    let pull = pull.await.unwrap();
+    assert!(is_nowhere(&pull) && pull.is_offered && !stuck.is_offered);
 }
 
 #[tokio::test]

@@ -32,6 +32,8 @@ pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Timeout for loading an image, including its transfer from another node.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(6 * 3_600);
+/// Timeout for a question to a registry. It outlasts Docker's own, whose error tells a silent registry from a slow one.
+const REGISTRY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A connection to the daemon. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -220,7 +222,7 @@ impl Client {
         login: Option<&RegistryAuth>,
     ) -> Result<Option<String>, Error> {
         let call = self.docker.inspect_registry_image(reference, login.map(credentials));
-        Ok(self.call("inspect an image in its registry", READ_TIMEOUT, call).await?.descriptor.digest)
+        Ok(self.call("inspect an image in its registry", REGISTRY_TIMEOUT, call).await?.descriptor.digest)
     }
 
     /// Streams the archive of `docker save`. The stream has no timeout.

@@ -16,8 +16,6 @@ use super::{Engine, lock, platform};
 const PAUSE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 const PAUSE_REPOSITORY: &str = "skein/pause";
 const PAUSE_TAG: &str = env!("CARGO_PKG_VERSION");
-/// The length of the IDs that `docker images` shows.
-const SHORT_ID_DIGITS: usize = 12;
 
 /// The reference of the pause image.
 pub fn pause() -> String {
@@ -160,7 +158,9 @@ async fn pull(
             Err(error) => failure = Some(error),
         }
     }
-    let pulled = pull_from_registry(engine, client, pod, reference, asker).await;
+    let has_fallback = asker.before.is_some_and(|id| engine.pulled().is_open_to(id, asker.namespace))
+        || request.always && of_members.as_ref().is_some_and(|pull| pull.is_offered);
+    let pulled = pull_from_registry(engine, client, pod, reference, asker, has_fallback).await;
     pulled.map(|()| true).map_err(|error| match (failure, error) {
         (Some(failure), Error::Offline(why)) => Error::Offline(format!("{failure}; the registry: {why}")),
         (Some(failure), error) => refused(format!("{failure}; the registry: {error}")),
@@ -199,8 +199,8 @@ async fn pull_from_registry(
     pod: &PodRef,
     reference: &str,
     asker: &Asker<'_>,
+    has_fallback: bool,
 ) -> Result<(), Error> {
-    let has_fallback = asker.before.is_some_and(|id| engine.pulled().is_open_to(id, asker.namespace));
     let origin = engine.pull(pod, reference, asker.logins, has_fallback).await?;
     let found = engine.image(client, &origin.reference).await?;
     let (is_new, has_other_tags) =
@@ -315,9 +315,7 @@ pub fn normalize(image: &str) -> Option<String> {
         Some((name, tag)) if !tag.contains('/') => (name, Some(tag)),
         _ => (named, None),
     };
-    // Docker would take a few digits for whichever image's ID starts with them.
-    let is_guess = canonical(named).strip_prefix("sha256:").is_some_and(|digits| digits.len() < SHORT_ID_DIGITS);
-    let fits = !is_guess && is_name(name) && tag.is_none_or(is_tag) && digest.is_none_or(is_digest);
+    let fits = is_name(name) && tag.is_none_or(is_tag) && digest.is_none_or(is_digest);
     let suffix = if tag.is_none() && digest.is_none() { ":latest" } else { "" };
     fits.then(|| format!("{image}{suffix}"))
 }
@@ -378,7 +376,7 @@ mod tests {
             ("localhost:5000/a/b", Some("localhost:5000/a/b:latest")),
             ("127.0.0.1:5000/a__b-c.d:v1", Some("127.0.0.1:5000/a__b-c.d:v1")),
             ("Registry/x", Some("Registry/x:latest")),
-            ("sha256:a", None),
+            ("sha256:a", Some("sha256:a")),
             ("UPPER", None),
             ("nginx:", None),
             ("nginx:bad tag", None),

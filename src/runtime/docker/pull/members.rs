@@ -1,5 +1,7 @@
 //! Gets an image from other members of the cluster, and describes this node's images to them.
 
+use std::time::Instant;
+
 use futures_util::FutureExt as _;
 
 use skein_images::{Access, Digest, Found, Held, Imported, Listing, Policy, Pull, Want, canonical};
@@ -9,6 +11,8 @@ use skein_kubelet::pull_secrets::split_image;
 use crate::docker::client::Client;
 use crate::docker::error::Error;
 use crate::docker::{Engine, lock, wall};
+
+use super::is_silence;
 
 /// The registry in the local name of an image that is known by a digest. Docker gives a name with a digest only to an
 /// image that it has pulled.
@@ -104,6 +108,7 @@ impl Engine {
     async fn listing(&self, client: &Client, reference: &str, asker: &Asker<'_>) -> Option<Listing> {
         for source in self.registry_settings().await.sources(reference, asker.logins) {
             for login in source.logins.iter().filter(|_| !self.pulls.is_silent(&source.registry)) {
+                let started = Instant::now();
                 match client.registry_digest(&source.reference, login.as_ref()).await {
                     Ok(digest) => {
                         return Some(Listing {
@@ -114,7 +119,10 @@ impl Engine {
                             access: access_of(login.as_ref(), asker.logins, asker.namespace),
                         });
                     }
-                    Err(Error::Timeout { .. }) => return None,
+                    // The pull that follows would wait as long again.
+                    Err(error) if matches!(error, Error::Timeout { .. }) || is_silence(&error, started.elapsed()) => {
+                        self.pulls.mark_silent(&source.registry);
+                    }
                     Err(_) => {}
                 }
             }

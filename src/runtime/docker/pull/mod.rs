@@ -12,6 +12,8 @@ pub use files::{RegistryFiles, Settings};
 pub use members::{Asker, access_of};
 pub use queue::PullQueue;
 
+use std::time::{Duration, Instant};
+
 use skein_kubelet::action::{PodEvent, PodRef, RegistryAuth};
 
 use super::client::Client;
@@ -37,6 +39,9 @@ const NO_ANSWER: [&str; 9] = [
 /// image's name cannot match.
 const NO_CONNECTION: [&str; 7] =
     ["dial tcp", "proxyconnect tcp", "connection reset", ": EOF", "502 Bad Gateway", "503 Service", "504 Gateway"];
+
+/// Time after which a failure to connect counts as silence. A resolver without its upstream fails late, in many words.
+const SLOW_FAILURE: Duration = Duration::from_secs(5);
 
 /// The place that an image came from.
 pub struct Origin {
@@ -101,28 +106,28 @@ impl Engine {
         previous: Option<&str>,
         has_fallback: bool,
     ) -> Result<Option<RegistryAuth>, Error> {
-        let mut turn = self.pulls.turn(&source.registry).await;
-        if (source.is_mirror || has_fallback) && self.pulls.is_silent(&source.registry) {
+        let Some(mut turn) = self.pulls.turn_or_skip(&source.registry, source.is_mirror || has_fallback).await else {
             return Err(Error::Stalled(format!("skipped, because {} has just failed to answer", source.registry)));
-        }
+        };
         let mut first = None;
         for login in &source.logins {
             let arrival = match login {
                 Some(_) => Some(self.arrivals().expect_pull(&source.reference, previous).await?),
                 None => None,
             };
+            let started = Instant::now();
             let pulled = turn.follow(client.pull(&source.reference, login.as_ref())).await;
             let has_ended = matches!(pulled, Ok(()) | Err(Error::Refused { .. }));
             self.arrivals().finish(client, arrival.filter(|_| has_ended)).await;
             let Err(error) = pulled else {
                 return Ok(login.clone());
             };
-            let text = error.to_string();
-            if platform::is_mismatch(&text) {
+            if platform::is_mismatch(&error.to_string()) {
                 return Err(error);
             }
+            let is_silent = is_silence(&error, started.elapsed());
             first.get_or_insert(explained(&source.registry, error));
-            if NO_ANSWER.iter().any(|sign| text.contains(sign)) {
+            if is_silent {
                 self.pulls.mark_silent(&source.registry);
                 break;
             }
@@ -141,6 +146,12 @@ fn is_unreachable(error: &Error) -> bool {
         Error::Refused { message, .. } => NO_ANSWER.iter().chain(&NO_CONNECTION).any(|sign| message.contains(sign)),
         other => matches!(other, Error::Stalled(_)),
     }
+}
+
+/// Returns whether a request that failed after `waited` shows that its registry does not answer.
+fn is_silence(error: &Error, waited: Duration) -> bool {
+    let text = error.to_string();
+    NO_ANSWER.iter().any(|sign| text.contains(sign)) || waited >= SLOW_FAILURE && text.contains("dial tcp")
 }
 
 /// Adds the remedy to an error that the node's administrator can fix.
@@ -179,6 +190,15 @@ mod tests {
             ("x509: certificate signed by unknown authority", false),
         ] {
             assert_eq!(is_unreachable(&Error::Refused { status: 500, message: said.into() }), expected, "{said}");
+        }
+    }
+
+    #[test]
+    fn a_lookup_that_fails_late_is_silence() {
+        let lookup = "dial tcp: lookup r.example: Temporary failure in name resolution";
+        for (said, seconds, expected) in [(lookup, 10, true), (lookup, 0, false), ("manifest unknown", 10, false)] {
+            let error = Error::Refused { status: 500, message: said.into() };
+            assert_eq!(is_silence(&error, Duration::from_secs(seconds)), expected, "{said}");
         }
     }
 

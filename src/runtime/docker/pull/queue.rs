@@ -5,6 +5,7 @@
 //! keeps its place among the pulls of its own registry.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
@@ -77,8 +78,19 @@ impl PullQueue {
         acquire(self.limit(1, reference)).await
     }
 
-    /// Waits for a turn to pull from `registry`.
-    pub async fn turn<'a>(&'a self, registry: &'a str) -> Turn<'a> {
+    /// Waits for a turn to pull from `registry`. A pull that `may_skip` it leaves the queue once it is silent.
+    pub async fn turn_or_skip<'a>(&'a self, registry: &'a str, may_skip: bool) -> Option<Turn<'a>> {
+        let (mut next, mut turn) = (pin!(self.turn(registry)), None);
+        while !(may_skip && self.is_silent(registry)) {
+            if turn.is_some() {
+                return turn;
+            }
+            turn = timeout(POLL_INTERVAL, &mut next).await.ok();
+        }
+        None
+    }
+
+    async fn turn<'a>(&'a self, registry: &'a str) -> Turn<'a> {
         let _of_registry = acquire(self.limit(MAX_PULLS, registry)).await;
         let of_node = Some(acquire(Arc::clone(&self.turns)).await);
         let mut state = self.state();
@@ -177,8 +189,6 @@ impl Drop for Turn<'_> {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
     use bollard::models::ProgressDetail;
     use futures_util::FutureExt as _;
 
@@ -218,6 +228,18 @@ mod tests {
         first.check(at(10)).unwrap();
         assert!(same.now_or_never().is_none() && other.now_or_never().is_some());
         assert_eq!(first.check(at(60)).unwrap_err().to_string(), "nothing arrived from stuck for 60 s");
+    }
+
+    #[tokio::test]
+    async fn a_pull_with_a_fallback_does_not_queue_for_a_silent_registry() {
+        let queue = PullQueue::default();
+        let (stuck, _) = two(&queue, ["stuck"; 2]);
+        let mut queued = pin!(queue.turn_or_skip("stuck", true));
+        assert!(queued.as_mut().now_or_never().is_none());
+        queue.mark_silent("stuck");
+        assert!(timeout(POLL_INTERVAL * 5, queued).await.unwrap().is_none());
+        drop(stuck);
+        assert!(queue.turn_or_skip("stuck", false).await.is_some());
     }
 
     #[test]

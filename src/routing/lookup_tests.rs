@@ -149,7 +149,8 @@ fn fixed_addresses_stay_on_their_network_and_off_the_lan() {
         ("shop", 2, "proxy", "172.20.0.2"),
         ("blog", 3, "proxy", "172.20.0.2"),
         ("blog", 4, "proxy", "172.20.0.4"),
-        ("alone", 5, "proxy", "198.51.100.1"),
+        ("shop", 5, "proxy", "198.51.100.1"),
+        ("shop", 8, "back", "224.0.0.251"),
         ("shop", 6, "back", "192.168.1.1"),
         ("shop", 7, "back", "192.168.2.240"),
     ];
@@ -161,5 +162,7 @@ fn fixed_addresses_stay_on_their_network_and_off_the_lan() {
     let (addresses, pool) = ([[192, 168, 1, 5].into()].into(), "192.168.2.240".parse().unwrap());
     let all = routes.networks.fixed_addresses(&Machine { addresses, pool, ..Machine::default() });
     let all: Vec<_> = all.iter().map(|((pod, fixed), to)| [pod, fixed, to].map(|it| it.octets()[3])).collect();
-    assert_eq!(all, [[2, 2, 2], [2, 4, 4], [3, 2, 3], [3, 4, 4], [4, 2, 3], [4, 4, 4]]);
+    let (public, private): (Vec<_>, Vec<_>) = all.into_iter().partition(|[_, fixed, _]| *fixed == 1);
+    assert_eq!(private, [[2, 2, 2], [2, 4, 4], [3, 2, 3], [3, 4, 4], [4, 2, 3], [4, 4, 4], [5, 2, 2], [5, 4, 4]]);
+    assert_eq!(public, [[2, 1, 5], [5, 1, 5]], "a public address stays in its namespace");
 }

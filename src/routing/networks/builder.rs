@@ -124,7 +124,7 @@ impl Builder<'_> {
             }
         }
         for (network, fixed) in json_annotation(&service.value, ADDRESSES).as_object().into_iter().flatten() {
-            if let Some(fixed) = text(fixed).parse().ok().filter(Ipv4Addr::is_private) {
+            if let Some(fixed) = text(fixed).parse().ok().filter(is_unicast) {
                 self.fixed.push((fixed, holder_on(self.scoped(namespace, network))));
             }
         }
@@ -135,6 +135,8 @@ impl Builder<'_> {
         for Client { namespace, networks, fixed, .. } in self.networks.clients.values_mut() {
             let visible = self.fixed.iter().filter(|(_, holder)| networks.contains(&holder.network));
             let (own, others): (Vec<_>, Vec<_>) = visible.partition(|(_, holder)| holder.namespace == *namespace);
+            // A public address would capture what other projects send to the internet.
+            let others = others.into_iter().filter(|(address, _)| address.is_private());
             for (address, holder) in own.into_iter().chain(others).take(MAX_FIXED_ADDRESSES) {
                 fixed.entry(*address).or_insert(holder.address);
             }
@@ -181,4 +183,8 @@ fn json_annotation(object: &Value, name: &str) -> Value {
 
 fn normalized(name: &str) -> String {
     name.trim_end_matches('.').to_ascii_lowercase()
+}
+
+fn is_unicast(address: &Ipv4Addr) -> bool {
+    (1..224).contains(&address.octets()[0]) && !address.is_loopback() && !address.is_link_local()
 }

@@ -41,7 +41,11 @@ pub(super) fn check(cx: &mut Context<'_>) -> Result<(), Error> {
             } else if let Some(loss) = lost_on_lan(cx, network).or_else(|| lost_in_settings(cx, service, written)) {
                 cx.warn(&path, format!("{subject} {loss}"));
             } else {
-                cx.note(&path, format!("{subject} is forwarded to the service, which cannot bind it or send from it"));
+                let scope = if address.is_private() { "" } else { " within this project" };
+                cx.note(
+                    &path,
+                    format!("{subject} is forwarded{scope} to the service, which cannot bind it or send from it"),
+                );
             }
         }
     }
@@ -51,8 +55,8 @@ pub(super) fn check(cx: &mut Context<'_>) -> Result<(), Error> {
 /// Predicts why the nodes will not forward `address`.
 fn why_refused(cx: &Context<'_>, address: Ipv4Addr) -> Option<&'static str> {
     let is_near = |node: &IpAddr| matches!(node, IpAddr::V4(node) if node.octets()[..3] == address.octets()[..3]);
-    if !address.is_private() {
-        Some("it is not a private address")
+    if !(1..224).contains(&address.octets()[0]) || address.is_loopback() || address.is_link_local() {
+        Some("it is a reserved address")
     } else if CLUSTER_RANGES.iter().any(|range| range.contains(&address)) {
         Some("it is in the cluster's own ranges")
     } else {

@@ -203,7 +203,8 @@ fn fixed_address_warns_only_where_meaning_is_lost() {
         (plain(), json!({"network_mode": "host", "command": ["172.20.0.2"]}), "the host's network"),
         (plain(), json!({"environment": {"TRUSTED_PROXIES": "172.20.0.2"}}), "not the source"),
         (fixed("outer", "172.20.0.2"), json!({}), "macvlan"),
-        (fixed("default", "198.51.100.2"), json!({}), "not a private address"),
+        (fixed("default", "198.51.100.2"), json!({}), ""),
+        (fixed("default", "224.0.0.2"), json!({}), "a reserved address"),
         (fixed("default", "10.96.0.10"), json!({}), "the cluster's own ranges"),
         (fixed("default", "192.168.1.1"), json!({}), "a node's LAN"),
     ] {

@@ -404,7 +404,15 @@ fn an_auth_url_reaches_another_namespace_unless_a_network_policy_protects_it() {
         let spec = format!("podSelector: {{matchLabels: {{{app}}}}}, policyTypes: [Ingress]");
         within("bank", yaml_object("NetworkPolicy", "p", &spec))
     };
+    let on_network = |name: &str| {
+        let (mut policy, selector) = (policy(""), json!({"matchLabels": {"network.skein.dev/proxy": "true"}}));
+        policy["spec"]["ingress"] = json!([{"from": [{"namespaceSelector": selector, "podSelector": selector}]}]);
+        let metadata = json!({"name": "shop", "labels": {format!("network.skein.dev/{name}"): "true"}});
+        vec![policy, json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})]
+    };
     for (host, more, expected) in [
+        ("vault.bank", on_network("proxy"), "/"),
+        ("vault.bank", on_network("other"), "503"),
         ("vault.bank.svc.cluster.local", vec![], "/"),
         ("vault.bank.svc.cluster.local", vec![policy("app: other")], "/"),
         ("vault.bank.svc.cluster.local", vec![policy("app: vault")], "503"),

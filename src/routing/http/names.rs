@@ -6,10 +6,11 @@
 
 use std::net::Ipv4Addr;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use skein_object::{Key, Selector, kinds};
 
+use crate::networks::NETWORK_PREFIX;
 use crate::reader::{Object, items, text};
 
 use super::builder::Builder;
@@ -111,7 +112,7 @@ impl Builder<'_> {
         let obstacle = match purpose {
             Purpose::Backend => "is in another namespace".to_owned(),
             // Without a policy the tenant's own pods can send the same request.
-            Purpose::Auth => match self.isolating_policy(owner, spec) {
+            Purpose::Auth => match self.isolating_policy(owner, spec, namespace) {
                 Some(policy) => format!("is protected by {}", policy.title()),
                 None => return Ok(()),
             },
@@ -121,15 +122,29 @@ impl Builder<'_> {
         ))
     }
 
-    /// Finds a NetworkPolicy that restricts traffic to pods that the Service could select.
-    fn isolating_policy(&self, namespace: &str, service: &Value) -> Option<Object> {
+    /// Finds a NetworkPolicy that keeps the namespace `client` from pods that the Service could select.
+    fn isolating_policy(&self, namespace: &str, service: &Value, client: &str) -> Option<Object> {
         let policies = self.reader.any(&kinds::NETWORK_POLICY).list(&kinds::NETWORK_POLICY, Some(namespace));
         policies.map(|entry| Object { entry: entry.clone(), value: entry.value() }).find(|policy| {
             let contradicts =
                 |(label, value): (&str, &str)| service["selector"][label].as_str().is_some_and(|own| own != value);
             let selects_others = Selector::of_object(&policy.spec()["podSelector"])
                 .is_ok_and(|pods| pods.required_labels().any(contradicts));
-            !selects_others && items(&policy.spec()["policyTypes"]).any(|direction| direction == "Ingress")
+            !selects_others
+                && items(&policy.spec()["policyTypes"]).any(|direction| direction == "Ingress")
+                && !self.admits_network_of(policy, client)
+        })
+    }
+
+    /// Whether `policy` opens all ports to a named network that the namespace `client` may put its pods on.
+    fn admits_network_of(&self, policy: &Object, client: &str) -> bool {
+        let Some(namespace) = self.reader.get(&kinds::NAMESPACE, "", client).map(|it| it.value()) else { return false };
+        let rules = || items(&policy.spec()["ingress"]).filter(|rule| rule["ports"].is_null());
+        let labels = namespace["metadata"]["labels"].as_object().into_iter().flatten();
+        labels.filter(|(label, _)| label.starts_with(NETWORK_PREFIX)).any(|(label, value)| {
+            let selector = json!({"matchLabels": {label: value}});
+            let peer = json!({"namespaceSelector": selector, "podSelector": selector});
+            rules().any(|rule| items(&rule["from"]).any(|from| *from == peer))
         })
     }
 

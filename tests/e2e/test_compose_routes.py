@@ -54,6 +54,39 @@ FILE = """
 """.replace("@users@", USERS)
 MIDDLEWARE = """{"apiVersion": "traefik.io/v1alpha1", "kind": "Middleware", "metadata": {"name": "lan.file", "namespace": "routes"},
                  "spec": {"ipAllowList": {"sourceRange": ["10.0.0.0/8"]}}}"""
+NETWORK = "networks: {default: {name: proxy, external: true}}\n"
+EDGE = """
+services:
+  traefik:
+    image: traefik:v3
+    ports: ["80:80", "443:443"]
+    volumes: ["./conf:/etc/traefik"]
+"""
+EDGE_FILES = {
+    "conf/traefik.yml": """
+        entryPoints:
+          plain: {address: ":80", http: {redirections: {entryPoint: {to: secure}}}}
+          secure: {address: ":443", http: {tls: {}, middlewares: [users@file]}}
+        providers:
+          docker:
+          file: {filename: /etc/traefik/dynamic.toml}
+    """,
+    "conf/dynamic.toml": f"""
+        [http.middlewares]
+        users.basicAuth.users = ["{USERS}"]
+        sso.forwardAuth.address = "http://portal:3000/allow"
+    """,
+}
+APP = """
+services:
+  NAME:
+    image: web:1
+    entrypoint: []
+    command: [sh, -c, "mkdir /tmp/www && cd /tmp/www && touch allow index.html && exec httpd -f -p 3000"]
+    expose: [3000]
+    labels:
+      traefik.http.routers.NAME.rule: Host(`NAME.test`)
+"""
 
 
 def request(host, path="/", headers=None, tls=False):
@@ -113,6 +146,22 @@ class Routes(unittest.TestCase):
         expect(503, "lan.test")
         kubectl("apply", "-f", "-", stdin=MIDDLEWARE)
         expect(200, "lan.test")
+
+    def test_traefik_of_another_project_guards_the_routes(self):
+        portal, edge = Project("portal", NETWORK + APP.replace("NAME", "portal")), Project("edge", NETWORK + EDGE, files=EDGE_FILES)
+        wiki = Project("wiki", NETWORK + APP.replace("NAME", "wiki") + "      traefik.http.routers.wiki.middlewares: sso@file\n")
+        self.assertIn("routes get no guards from entry points", portal("up", "-d"))
+        self.assertIn("only after `up` in each: portal", edge("up", "--wait"))
+        self.assertNotIn("warning", wiki("up", "--wait"))
+        self.assertEqual(expect(301, "wiki.test", "/a").headers["Location"], "https://wiki.test/a")
+        expect(401, "wiki.test", tls=True)
+        expect(200, "wiki.test", "/", LOGIN, tls=True)
+
+        edge.edit("/allow", "/deny", "conf/dynamic.toml")
+        edge("up", "-d")
+        expect(404, "wiki.test", "/", LOGIN, tls=True)
+        edge("down")
+        expect(503, "wiki.test", "/", LOGIN, tls=True)
 
 
 if __name__ == "__main__":

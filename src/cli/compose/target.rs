@@ -10,8 +10,9 @@ use skein_compose::convert::{Node, Target};
 use skein_insight::text::{items, string};
 
 use crate::agent::admin::join_token;
+use crate::cli::client::Client;
 
-use super::namespace::{Namespace, list_if_allowed};
+use super::namespace::{Namespace, list_everywhere, list_if_allowed};
 use super::objects::{self, CLAIM};
 use super::record;
 use super::snapshot::{Snapshot, true_condition};
@@ -54,6 +55,16 @@ impl Survey {
         target.recall(project, record::read(&self.contents, record::HOST_PATHS));
         target
     }
+}
+
+/// Returns [`Target::others`], if the project needs them and the user may list Namespaces.
+pub async fn others(client: &Client, project: &Project) -> anyhow::Result<Option<Vec<Value>>> {
+    if !project.model["services"].to_string().to_lowercase().contains("traefik") {
+        return Ok(None);
+    }
+    let lists =
+        list_everywhere(client, &[objects::NAMESPACE, objects::INGRESS, objects::MIDDLEWARE, objects::SERVICE]).await?;
+    Ok(lists[0].is_some().then(|| lists.into_iter().flatten().flatten().collect()))
 }
 
 /// Describes a Node.

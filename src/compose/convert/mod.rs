@@ -26,7 +26,7 @@ mod workload;
 mod yaml;
 
 pub use assemble::convert;
-pub use conversion::{Claim, Condition, Conversion, Converted, Import, Origin, WorkloadKind};
+pub use conversion::{Claim, Conversion, Converted, Import, Origin, WorkloadKind};
 pub use network::check_ports;
 pub use target::{Node, Target};
 pub use yaml::to_yaml;

@@ -28,10 +28,8 @@ pub struct Target {
     pub claims: BTreeSet<String>,
     /// A value that changes with the image, such as its ID, by service. A change restarts the service's pods.
     pub image_ids: BTreeMap<String, String>,
-    /// The image to run instead of [`image_name`]'s, by service.
-    ///
-    /// [`image_name`]: super::names::image_name
-    pub images: BTreeMap<String, String>,
+    /// The cluster's Namespaces, Ingresses, Middlewares and Services, each with its `kind`. `None` if they are not known.
+    pub others: Option<Vec<Value>>,
     /// The replica counts of `--scale`, by service.
     pub scale: BTreeMap<String, u32>,
     /// Whether the objects are only printed. A secret or config whose file or variable is missing is then left to the

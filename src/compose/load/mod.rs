@@ -5,7 +5,8 @@
 
 mod assemble;
 mod check;
-mod json;
+pub(crate) mod flat;
+pub(crate) mod json;
 mod lookup;
 mod model;
 mod node;
@@ -31,7 +32,7 @@ pub use print::print;
 use session::{MAX_FILE_BYTES, Session, printable};
 
 use crate::diagnostic::{Error, Position};
-use crate::files::Files;
+use crate::files::{FileKind, Files};
 use crate::project::Project;
 
 /// The length of the paths in the model whose place is kept. A deeper value has the place of its ancestor.
@@ -44,10 +45,24 @@ const MAX_POSITION_DEPTH: usize = 8;
 pub fn load(options: &Options, files: &dyn Files) -> Result<Project, Error> {
     let mut session = Session::new(options, files);
     let loaded = read(&mut session).and_then(|project| complete(&mut session, project));
-    let mut project = loaded.map_err(|error| Error::new(error.at, printable(&error.message)))?;
+    let mut project = loaded.map_err(|error| explain(error, options, files))?;
     project.warnings = session.warnings;
     project.warnings.iter_mut().for_each(|warning| warning.message = printable(&warning.message));
     Ok(project)
+}
+
+/// Makes an error printable, and names a no-break space in its line. Text from a web page has them, and no editor shows one.
+fn explain(error: Error, options: &Options, files: &dyn Files) -> Error {
+    let path = options.working_dir.join(&*error.at.file);
+    // A pipe cannot be read again.
+    let is_file = files.metadata(&path).is_ok_and(|metadata| metadata.kind == FileKind::File);
+    let bytes = if is_file { files.read(&path, MAX_FILE_BYTES).unwrap_or_default() } else { Vec::new() };
+    let has_one = String::from_utf8_lossy(&bytes)
+        .lines()
+        .zip(1..)
+        .any(|(line, number)| number == error.at.line && line.contains('\u{a0}'));
+    let hint = if has_one { "; the line has a no-break space (U+00A0)" } else { "" };
+    Error::new(error.at, printable(&error.message) + hint)
 }
 
 /// Tells whether a Compose file is named or can be found. If not, a command can only go by the project's name.

@@ -3,7 +3,6 @@
 use serde_json::{Value, json};
 
 use super::backend::PREFIX;
-use super::middleware;
 use super::router::Router;
 use super::rule::{Alternative, PathKind};
 use crate::convert::context::{Context, Service};
@@ -23,7 +22,7 @@ pub fn add(cx: &mut Context<'_>, service: &Service<'_>, router: &Router<'_>, bac
         if !router.takes_redirect {
             ingress["spec"]["ingressClassName"] = "traefik".into();
         }
-        for (key, value) in annotations(cx.namespace, router, is_expression, is_closed) {
+        for (key, value) in annotations(router, is_expression, is_closed) {
             ingress["metadata"]["annotations"][format!("{PREFIX}router.{key}")] = value.into();
         }
         cx.objects.push(ingress);
@@ -44,26 +43,20 @@ fn rule(alternative: &Alternative, backend: &Value) -> Value {
     rule
 }
 
-fn annotations(
-    namespace: &str,
-    router: &Router<'_>,
-    is_expression: bool,
-    is_closed: bool,
-) -> Vec<(&'static str, String)> {
+fn annotations(router: &Router<'_>, is_expression: bool, is_closed: bool) -> Vec<(&'static str, String)> {
     let entry_points = match (router.has_http, router.has_https) {
         (true, false) => Some("web"),
         (false, true) => Some("websecure"),
         _ => None,
     };
-    let references: Vec<_> = router.middlewares.iter().map(|name| middleware::annotation(namespace, name)).collect();
-    let middlewares = if is_closed { CLOSED.to_owned() } else { references.join(",") };
+    let middlewares = if is_closed { CLOSED.to_owned() } else { router.middlewares.join(",") };
     // A closed route is wider than its rule, and has to outrank an open one that has the same host and path.
     let default_priority = is_closed.then(|| (router.section.get("rule").unwrap_or_default().len() + 32).to_string());
     let all = [
         ("entrypoints", entry_points.map(str::to_owned)),
         ("middlewares", Some(middlewares).filter(|it| !it.is_empty())),
         ("pathmatcher", is_expression.then(|| "PathRegexp".to_owned())),
-        ("priority", router.priority.map(str::to_owned).or(default_priority)),
+        ("priority", router.priority.map(|it| it.to_string()).or(default_priority)),
         ("tls.certresolver", (router.has_resolver && !is_closed).then(|| "default".to_owned())),
     ];
     all.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()

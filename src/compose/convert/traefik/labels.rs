@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
+use crate::convert::context::Context;
+use crate::load::flat::ITEM_END;
+
 /// One router, backend or middleware.
 #[derive(Clone, Debug, Default)]
 pub struct Section<'a> {
@@ -25,7 +28,19 @@ pub struct Labels<'a> {
     /// The value of `traefik.enable`.
     pub is_enabled: Option<bool>,
     /// The keys that have no counterpart.
-    pub unknown: Vec<&'a str>,
+    unknown: Vec<&'a str>,
+}
+
+impl Labels<'_> {
+    /// Warns of the labels of `service` that have no counterpart.
+    pub fn warn_unknown(&self, cx: &mut Context<'_>, service: &str) {
+        for key in &self.unknown {
+            cx.warn(
+                &["services", service, "labels", key],
+                format!("service {service:?}: the label {key:?} has no effect"),
+            );
+        }
+    }
 }
 
 impl<'a> Section<'a> {
@@ -78,7 +93,7 @@ pub fn is_true(value: &str) -> bool {
     matches!(value.trim(), "1" | "t" | "T" | "true" | "TRUE" | "True")
 }
 
-/// Splits a list that is written with commas.
+/// Splits a list that comes from a file, or is written with commas.
 pub fn list(value: &str) -> impl Iterator<Item = &str> {
-    value.split(',').map(str::trim).filter(|item| !item.is_empty())
+    value.split(if value.ends_with(ITEM_END) { ITEM_END } else { ',' }).map(str::trim).filter(|item| !item.is_empty())
 }

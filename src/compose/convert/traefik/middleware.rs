@@ -4,31 +4,58 @@
 //! whose Middleware is missing.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
 use super::backend::Backends;
-use super::labels::Section;
+use super::labels::{self, Labels, Section};
+use super::neighbours::Neighbours;
 use super::options;
+use super::proxy::Proxy;
 use crate::convert::context::Context;
 use crate::convert::names::{MAX_LABEL_BYTES, dns_label, with_digest};
+use crate::convert::value::{entries, items};
 
+/// The middleware that stands for the redirection of an entry point.
+pub const HTTPS_REDIRECT: &str = "https@internal";
 /// Maximum nesting of chains.
 const MAX_CHAIN_DEPTH: usize = 16;
 
 /// The middlewares of a project. As in Traefik, a router may use those of any service.
-#[derive(Default)]
 pub struct Middlewares<'a> {
+    proxies: &'a [Proxy<'a>],
+    neighbours: &'a Neighbours<'a>,
     sections: BTreeMap<&'a str, Result<Section<'a>, String>>,
     /// The outcome for each name that a router has used.
     created: BTreeMap<String, Result<(), String>>,
 }
 
 impl<'a> Middlewares<'a> {
-    /// Records the definition of a middleware.
-    pub fn define(&mut self, name: &'a str, section: Section<'a>) {
+    /// Collects the definitions in the labels of the `exposed` services, and in the labels and files of `proxies`.
+    pub fn new<'b>(
+        proxies: &'a [Proxy<'a>],
+        neighbours: &'a Neighbours<'a>,
+        exposed: impl Iterator<Item = &'b Labels<'a>>,
+    ) -> Self
+    where
+        'a: 'b,
+    {
+        let mut all = Self { proxies, neighbours, sections: BTreeMap::new(), created: BTreeMap::new() };
+        let options = vec![("redirectScheme.scheme", "https"), ("redirectScheme.permanent", "true")];
+        all.define(HTTPS_REDIRECT, Section { options, ..Section::default() });
+        exposed.flat_map(|labels| labels.middlewares.clone()).for_each(|(name, section)| all.define(name, section));
+        for proxy in proxies {
+            for spec in proxy.files.iter().map(|file| &file.as_service).chain([proxy.spec]) {
+                labels::read(proxy.name, spec).middlewares.into_iter().for_each(|(name, it)| all.define(name, it));
+            }
+        }
+        all
+    }
+
+    fn define(&mut self, name: &'a str, section: Section<'a>) {
         match self.sections.get(name) {
             None => self.sections.insert(name, Ok(section)),
             Some(Ok(first)) if first.options == section.options => None,
@@ -47,6 +74,25 @@ impl<'a> Middlewares<'a> {
     /// Creates the objects for `reference`, or returns the reason why its routes stay closed.
     pub fn create(&mut self, cx: &mut Context<'_>, backends: &mut Backends, reference: &str) -> Result<(), String> {
         self.create_nested(cx, backends, reference, 0)
+    }
+
+    /// Creates the middlewares that none of this project's routers uses, since those of other projects may.
+    pub fn create_unused(&mut self, cx: &mut Context<'_>, backends: &mut Backends) {
+        for (name, section) in self.sections.clone() {
+            let is_unused = name != HTTPS_REDIRECT && !self.created.contains_key(name);
+            if is_unused && let (Err(why), Ok(section)) = (self.create(cx, backends, name), section) {
+                cx.warn(&section.path("").each_ref().map(String::as_str), format!("{why}; its routes are closed"));
+            }
+        }
+    }
+
+    /// Returns `NAMESPACE-NAME@kubernetescrd` for a middleware of the project in `namespace`, or of a neighbour.
+    pub fn reference(&self, namespace: &str, name: &str) -> String {
+        let name = local_name(name);
+        match self.neighbours.definers(name)[..] {
+            [other] if !self.sections.contains_key(name) => annotation(other, name),
+            _ => annotation(namespace, name),
+        }
     }
 
     fn create_nested(
@@ -70,11 +116,16 @@ impl<'a> Middlewares<'a> {
             Some(section) => section
                 .and_then(|section| self.build(cx, backends, name, &section, depth))
                 .map_err(|why| format!("the middleware {name:?} cannot be applied: {why}")),
-            None => Err(format!(
-                "the middleware {name:?} is not defined in this project; create the Middleware {} in the namespace {}",
-                object_name(name),
-                cx.namespace
-            )),
+            None => match self.neighbours.definers(name)[..] {
+                [_] => Ok(()),
+                [one, other, ..] => Err(format!("the projects {one} and {other} both define the middleware {name:?}")),
+                [] => Err(format!(
+                    "the middleware {name:?} is not defined; run `up` in the project that defines it and then here \
+                     again, or create the Middleware {} in the namespace {}",
+                    object_name(name),
+                    cx.namespace
+                )),
+            },
         };
         self.created.insert(name.to_owned(), outcome.clone());
         outcome
@@ -89,16 +140,19 @@ impl<'a> Middlewares<'a> {
         depth: usize,
     ) -> Result<(), String> {
         let (kind, mut body) = options::spec(section)?;
-        let name = object_name(name);
+        let (is_from_file, name) = (name.ends_with("@file"), object_name(name));
         let mut outcome = Ok(());
         match kind {
-            "basicAuth" => move_users_to_secret(cx, &name, &mut body)?,
-            "forwardAuth" => resolve_address(cx, backends, &mut body),
+            "basicAuth" => move_users_to_secret(cx, self.proxies, &name, &mut body)?,
+            "forwardAuth" => resolve_address(cx, backends, self.neighbours, section, &mut body),
             "chain" => {
                 for member in body["middlewares"].as_array_mut().into_iter().flatten() {
-                    let reference = member.as_str().unwrap_or_default().to_owned();
+                    let mut reference = member.as_str().unwrap_or_default().to_owned();
+                    if is_from_file && !reference.contains('@') {
+                        reference.push_str("@file");
+                    }
                     outcome = outcome.and_then(|()| self.create_nested(cx, backends, &reference, depth + 1));
-                    *member = json!({"name": annotation(cx.namespace, &reference)});
+                    *member = json!({"name": self.reference(cx.namespace, &reference)});
                 }
             }
             _ => {}
@@ -126,7 +180,7 @@ pub fn local_name(reference: &str) -> &str {
 }
 
 /// Returns a name that no other middleware has. `auth@file` becomes `auth.file`, since a label's name has no dot.
-fn object_name(name: &str) -> String {
+pub fn object_name(name: &str) -> String {
     let part = |part: &str| match dns_label(part, MAX_LABEL_BYTES) {
         label if label == part => label,
         label => with_digest(&label, part, MAX_LABEL_BYTES),
@@ -134,9 +188,24 @@ fn object_name(name: &str) -> String {
     name.split_once('@').map_or_else(|| part(name), |(name, provider)| format!("{}.{}", part(name), part(provider)))
 }
 
-fn move_users_to_secret(cx: &mut Context<'_>, name: &str, body: &mut Value) -> Result<(), String> {
-    let users = body.as_object_mut().and_then(|body| body.remove("users")).ok_or("it has no users")?;
-    let lines: Vec<_> = users.as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+fn move_users_to_secret(
+    cx: &mut Context<'_>,
+    proxies: &[Proxy<'_>],
+    name: &str,
+    body: &mut Value,
+) -> Result<(), String> {
+    let [path, users] = ["usersFile", "users"].map(|key| body.as_object_mut()?.remove(key));
+    let mut file = String::new();
+    if let Some(path) = path.as_ref().and_then(Value::as_str) {
+        let proxy = proxies.first().ok_or("its usersFile is in another project's Traefik; define it there")?;
+        file = proxy.mounts.require(Path::new(path))?.1;
+    }
+    let listed = users.iter().filter_map(Value::as_array).flatten().filter_map(Value::as_str);
+    let lines: Vec<_> =
+        file.lines().map(str::trim).filter(|it| !it.is_empty() && !it.starts_with('#')).chain(listed).collect();
+    if lines.is_empty() {
+        return Err("it has no users".into());
+    }
     // The dot keeps the name apart from those of the project's own secrets.
     let name = format!("{name}.users");
     let mut secret = cx.object("v1", "Secret", &name, None);
@@ -146,15 +215,32 @@ fn move_users_to_secret(cx: &mut Context<'_>, name: &str, body: &mut Value) -> R
     Ok(())
 }
 
-/// Points an address that names a service of the project at a Service, since the gateway is on no Compose network.
-fn resolve_address(cx: &mut Context<'_>, backends: &mut Backends, body: &mut Value) {
+/// Points an address that names a Compose service at a Service, since the gateway is on no Compose network.
+fn resolve_address(
+    cx: &mut Context<'_>,
+    backends: &mut Backends,
+    neighbours: &Neighbours<'_>,
+    section: &Section<'_>,
+    body: &mut Value,
+) {
     let Some((scheme, rest)) = body["address"].as_str().and_then(|address| address.split_once("://")) else { return };
     let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
     let (host, port) = authority.split_once(':').unwrap_or((authority, if scheme == "https" { "443" } else { "80" }));
-    let services = cx.services;
-    let service = cx.service(host).or_else(|| services.iter().find(|service| service.spec["container_name"] == host));
-    if let (Some(service), Ok(port @ 1..)) = (service, port.parse()) {
-        let name = backends.add(cx, service, port, json!({}));
-        body["address"] = format!("{scheme}://{name}.{}.svc.cluster.local:{port}{path}", cx.namespace).into();
+    let Ok(port @ 1..) = port.parse() else { return };
+    let has_name = |spec: &Value| {
+        let aliases = entries(&spec["networks"]).into_iter().flat_map(|(_, network)| items(&network["aliases"]));
+        aliases.chain([&spec["container_name"], &spec["hostname"]]).any(|name| name == host)
+    };
+    let service = cx.service(host).or_else(|| cx.services.iter().find(|service| has_name(service.spec)));
+    let own = service.map(|service| format!("{}.{}", backends.add(cx, service, port, json!({})), cx.namespace));
+    if let Some(name) = own.or_else(|| neighbours.routed_service(host, port)) {
+        body["address"] = format!("{scheme}://{name}.svc.cluster.local:{port}{path}").into();
+    } else if !host.contains('.') {
+        let message = format!(
+            "service {:?}: forwardAuth looks up {host:?} outside the cluster, since no single project has such a \
+             service with a router to port {port}; run `up` in that project and then here again",
+            section.service
+        );
+        cx.warn(&section.path("forwardauth.address").each_ref().map(String::as_str), message);
     }
 }

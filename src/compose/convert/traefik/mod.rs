@@ -4,52 +4,89 @@
 //! paths that it guards.
 
 mod backend;
+mod file_provider;
 mod ingress;
 mod labels;
 mod middleware;
+mod mounts;
+mod neighbours;
 mod options;
+mod overlap;
 mod proxy;
 mod router;
 mod rule;
-mod static_file;
+mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use proxy::without_proxy;
+pub use proxy::{find_proxies, without_proxies};
 
 use serde_json::Value;
 
 use super::context::{Context, Service};
+use super::value::entries;
 
 use backend::Backends;
 use labels::{Labels, Section};
 use middleware::Middlewares;
+use neighbours::Neighbours;
+use proxy::Proxy;
 use router::Router;
+use settings::Settings;
 
-/// Adds the routes of all services. Returns the ports that the gateway has to reach, indexed like the services.
-pub fn convert(cx: &mut Context<'_>) -> Vec<Vec<u16>> {
-    let settings = proxy::settings(cx);
+/// Adds the routes of all services, and publishes the settings of `proxies` on the project's `namespace`. Returns the
+/// ports that the gateway has to reach, indexed like the services.
+pub fn convert(cx: &mut Context<'_>, proxies: &[Proxy<'_>], namespace: &mut Value) -> Vec<Vec<u16>> {
+    let own = proxies.iter().map(|proxy| Settings::read(cx, proxy)).reduce(Settings::merge);
+    own.iter().for_each(|settings| neighbours::publish(settings, namespace));
+    let neighbours = Neighbours::find(cx, namespace);
+    if let Some(proxy) = proxies.first() {
+        warn_outdated(cx, proxy, &neighbours.outdated(namespace));
+    }
+    let known = own.or_else(|| neighbours.settings());
+    let (has_proxy, settings) = (known.is_some(), known.unwrap_or_else(Settings::usual));
     let is_exposed = |labels: &Labels<'_>| labels.is_enabled.unwrap_or(!settings.needs_enable);
     let all = cx.services.iter().map(|service| (service, labels::read(service.name, service.spec)));
     let exposed: Vec<_> = all.filter(|(_, labels)| is_exposed(labels)).collect();
-    let mut routes = Routes { exposed: &exposed, middlewares: Middlewares::default(), backends: Backends::new(cx) };
-    let proxies = cx.project.disabled.iter().filter(|(_, spec)| proxy::is_proxy(spec));
-    let of_proxies = proxies.flat_map(|(name, spec)| labels::read(name, spec).middlewares);
-    for (name, section) in exposed.iter().flat_map(|(_, labels)| labels.middlewares.clone()).chain(of_proxies) {
-        routes.middlewares.define(name, section);
-    }
-    for (service, labels) in &exposed {
-        for key in &labels.unknown {
-            let message = format!("service {:?}: the label {key:?} has no effect", service.name);
-            cx.warn(&["services", service.name, "labels", key], message);
-        }
-        let routers = labels.routers.iter().map(|(name, section)| Router::read(name, section.clone(), &settings));
-        let mut routers: Vec<_> = routers.collect();
-        routes.merge_redirects(&mut routers);
-        routes.extend_guards(&mut routers);
+    let middlewares = Middlewares::new(proxies, &neighbours, exposed.iter().map(|(_, labels)| labels));
+    let mut routes = Routes { exposed: &exposed, middlewares, backends: Backends::new(cx) };
+    let mut routers: Vec<_> =
+        exposed.iter().map(|(service, labels)| routes.read(cx, service, labels, &settings)).collect();
+    overlap::resolve(&mut routers, &|router| !routes.only_redirects(router));
+    for ((service, labels), routers) in exposed.iter().zip(&mut routers) {
         routers.iter_mut().for_each(|router| routes.add(cx, service, labels, router));
     }
+    // Printed objects are for any cluster, and most lack the kind Middleware.
+    if !cx.target.is_preview {
+        routes.middlewares.create_unused(cx, &mut routes.backends);
+        if !has_proxy && exposed.iter().any(|(_, labels)| !labels.routers.is_empty()) {
+            warn_unknown_proxy(cx);
+        }
+    }
     routes.backends.ports
+}
+
+fn warn_outdated(cx: &mut Context<'_>, proxy: &Proxy<'_>, projects: &[&str]) {
+    if !projects.is_empty() {
+        let message = format!(
+            "service {:?}: its settings and guards apply to these projects only after `up` in each: {}",
+            proxy.name,
+            projects.join(", ")
+        );
+        cx.warn(&["services", proxy.name], message);
+    }
+}
+
+/// A network that others can join suggests a Traefik in another project, whose entry points may have guards.
+fn warn_unknown_proxy(cx: &mut Context<'_>) {
+    let networks = entries(&cx.project.model["networks"]);
+    let is_own = |key: &str, name: &Value| name.is_null() || *name == format!("{}_{key}", cx.project.name);
+    let Some((key, _)) = networks.iter().find(|(key, network)| !is_own(key, &network["name"])) else { return };
+    let reason = match cx.target.others {
+        Some(_) => "no project on it has a Traefik; if one should, run `up` there and then here again",
+        None => "you may not list the other projects on it",
+    };
+    cx.warn(&["networks", key], format!("network {key:?}: routes get no guards from entry points, since {reason}"));
 }
 
 struct Routes<'a, 'b> {
@@ -59,6 +96,42 @@ struct Routes<'a, 'b> {
 }
 
 impl<'a, 'b> Routes<'a, 'b> {
+    /// Returns the routers of one service.
+    fn read(
+        &self,
+        cx: &mut Context<'_>,
+        service: &Service<'_>,
+        labels: &Labels<'a>,
+        settings: &Settings,
+    ) -> Vec<Router<'a>> {
+        labels.warn_unknown(cx, service.name);
+        if settings.has_default_rule && labels.routers.is_empty() {
+            let message =
+                format!("service {:?}: Traefik's defaultRule has no effect; add a router's rule", service.name);
+            cx.warn(&["services", service.name, "labels"], message);
+        }
+        let routers = labels.routers.iter().map(|(name, section)| Router::read(name, section.clone(), settings));
+        let mut routers: Vec<_> = routers.collect();
+        if settings.redirects() {
+            let is_hidden = |it: &&Router<'_>| !it.has_https && (it.middlewares.is_empty() || !self.only_redirects(it));
+            for router in routers.iter().filter(is_hidden).filter(|it| it.fault.is_none()) {
+                let message = format!(
+                    "service {:?}: the router {:?} has no effect, since port 80 redirects to HTTPS",
+                    service.name, router.name
+                );
+                cx.warn(&router.section.path("entrypoints").each_ref().map(String::as_str), message);
+            }
+            routers = Router::redirect_all(routers);
+        }
+        self.merge_redirects(&mut routers);
+        routers
+    }
+
+    /// Whether a router's middlewares, if it has any, only redirect to HTTPS.
+    fn only_redirects(&self, router: &Router<'_>) -> bool {
+        router.middlewares.iter().all(|name| self.middlewares.is_https_redirect(name))
+    }
+
     /// Drops each router that only redirects another's hosts to HTTPS. The gateway does that without a Middleware, which
     /// is a kind that other clusters lack.
     fn merge_redirects(&self, routers: &mut Vec<Router<'a>>) {
@@ -82,27 +155,6 @@ impl<'a, 'b> Routes<'a, 'b> {
         routers.append(&mut others);
     }
 
-    /// Applies each router that has middlewares but no host to the hosts of the service's other routers too. The gateway
-    /// tries a route without a host last, but Traefik orders routers by priority alone.
-    fn extend_guards(&self, routers: &mut [Router<'a>]) {
-        let hosts: Vec<_> = routers.iter().flat_map(|it| &it.alternatives).filter_map(|it| it.host.clone()).collect();
-        let is_guard = |it: &Router<'_>| !it.middlewares.iter().all(|name| self.middlewares.is_https_redirect(name));
-        let is_catch_all = |it: &rule::Alternative| it.host.is_none() && it.unsupported.is_none();
-        let has_catch_all = routers.iter().any(|it| it.fault.is_none() && it.alternatives.iter().any(is_catch_all));
-        for router in routers.iter_mut().filter(|it| it.lacks_host() && is_guard(it)) {
-            router.guards_any_host = has_catch_all;
-            let mut hostless: Vec<_> = router.alternatives.iter().filter(|it| it.host.is_none()).cloned().collect();
-            if router.alternatives.is_empty() {
-                hostless.push(rule::Alternative::default());
-                router.alternatives.push(rule::Alternative::default());
-                router.fault.get_or_insert(("rule", "its rule matches no request".to_owned()));
-            }
-            for (alternative, host) in hostless.iter().flat_map(|it| hosts.iter().map(move |host| (it, host))) {
-                router.alternatives.push(rule::Alternative { host: Some(host.clone()), ..alternative.clone() });
-            }
-        }
-    }
-
     fn add(&mut self, cx: &mut Context<'_>, service: &'a Service<'a>, labels: &'b Labels<'a>, router: &mut Router<'a>) {
         let (target, section) = self.backend(service, labels, &router.section).unwrap_or_else(|why| {
             router.fault.get_or_insert(("service", why));
@@ -120,6 +172,7 @@ impl<'a, 'b> Routes<'a, 'b> {
         }
         if !router.groups().is_empty() {
             let backend: Value = self.backends.of_labels(cx, target, section);
+            router.middlewares.iter_mut().for_each(|name| *name = self.middlewares.reference(cx.namespace, name));
             ingress::add(cx, service, router, &backend);
         }
     }

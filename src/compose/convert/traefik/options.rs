@@ -8,7 +8,7 @@ use super::labels::{Section, is_true, list};
 /// for a number, `,` for a list and `.` for a map. Labels ignore case and have no types, but objects have both.
 const TYPES: [(&str, &str); 18] = [
     ("addPrefix", "prefix"),
-    ("basicAuth", "users, realm removeHeader? headerField"),
+    ("basicAuth", "users, usersFile realm removeHeader? headerField"),
     (
         "buffering",
         "maxRequestBodyBytes# memRequestBodyBytes# maxResponseBodyBytes# memResponseBodyBytes# retryExpression",

@@ -1,112 +1,176 @@
-//! The project's own Traefik container, which the gateway replaces.
+//! Finds the project's Traefik containers, which the gateway replaces, and reads their static configuration.
+
+use std::path::Path;
 
 use serde_json::Value;
 
-use super::labels::{is_true, list};
-use super::static_file;
-use crate::convert::context::Context;
-use crate::diagnostic::Warning;
+use super::file_provider::{self, DynamicFile};
+use super::labels::is_true;
+use super::mounts::Mounts;
+use crate::convert::value::{entries, integer, items, text};
+use crate::diagnostic::{Position, Warning};
+use crate::files::Files;
+use crate::load::flat::{self, Setting};
 use crate::project::Project;
 
-/// The settings of the replaced Traefik that decide who can reach a route.
-#[derive(Debug, Default)]
-pub struct Settings {
-    /// Whether a service needs `traefik.enable=true`.
-    pub needs_enable: bool,
-    /// The middlewares of entry points, by the entry point's name.
-    pub middlewares: Vec<(String, String)>,
-    /// The entry points, each with the gateway's name for its port if it listens on port 80 or 443 of all addresses.
-    pub entry_points: Vec<(String, Option<&'static str>)>,
-    /// A restriction that the gateway cannot apply, and that therefore closes all routes.
-    pub restriction: Option<String>,
+/// The places where Traefik looks for its static configuration, without the extension.
+const DEFAULT_PATHS: [&str; 3] = ["/etc/traefik/traefik", "/root/.config/traefik", "/traefik"];
+
+/// A service that runs Traefik with the Docker provider.
+pub struct Proxy<'a> {
+    pub(super) name: &'a str,
+    pub(super) spec: &'a Value,
+    pub(super) mounts: Mounts<'a>,
+    /// The static configuration, with its keys in lower case.
+    pub(super) options: Vec<Setting>,
+    /// The files of the file provider.
+    pub(super) files: Vec<DynamicFile>,
+    /// The reason why a part of the configuration is unknown.
+    pub(super) fault: Option<String>,
 }
 
-/// Returns the project with its Traefik containers disabled, or `None` if it has none. They would take the gateway's
-/// ports, and would find no labels on the cluster's containers.
-pub fn without_proxy(project: &Project) -> Option<(Project, Vec<Warning>)> {
-    let services = project.model["services"].as_object()?;
-    let proxies: Vec<_> = services.iter().filter(|(_, spec)| is_proxy(spec)).collect();
-    if proxies.is_empty() {
-        return None;
-    }
+/// Returns the proxies of `project`. Disabled ones count, so that `up SERVICE` keeps their guards.
+pub fn find_proxies<'a>(project: &'a Project, files: &'a dyn Files) -> Vec<Proxy<'a>> {
+    let disabled = project.disabled.iter().map(|(name, spec)| (name.as_str(), spec));
+    let all = entries(&project.model["services"]).into_iter().chain(disabled);
+    all.filter_map(|(name, spec)| Proxy::read(project, files, name, spec)).collect()
+}
+
+/// Returns the project with `proxies` disabled, or `None` if there are none. They would take the gateway's ports, and
+/// would find no labels on the cluster's containers.
+pub fn without_proxies(project: &Project, proxies: &[Proxy<'_>]) -> Option<(Project, Vec<Warning>)> {
+    proxies.first()?;
     let (mut reduced, mut warnings) = (project.clone(), Vec::new());
     let services = reduced.model["services"].as_object_mut()?;
-    for (name, spec) in proxies {
-        services.remove(name);
+    for &Proxy { name, .. } in proxies {
+        let Some(spec) = services.remove(name) else { continue };
         for dependencies in services.values_mut().filter_map(|other| other.get_mut("depends_on")?.as_object_mut()) {
             dependencies.remove(name);
         }
-        reduced.disabled.insert(name.clone(), spec.clone());
+        reduced.disabled.insert(name.to_owned(), spec);
         let message = format!(
-            "service {name:?} is not started: the built-in gateway serves Traefik's labels on ports 80 and 443. \
-             Traefik's configuration files, with any middlewares and certificates in them, are not applied"
+            "service {name:?} is not started: the built-in gateway serves Traefik's labels on ports 80 and 443"
         );
         warnings.push(Warning { at: project.position(&["services", name]), message, loses_meaning: true });
     }
     Some((reduced, warnings))
 }
 
-/// Whether a service runs Traefik with the Docker provider.
-pub fn is_proxy(spec: &Value) -> bool {
-    let image = spec["image"].as_str().unwrap_or_default().rsplit('/').next().unwrap_or_default();
-    let mut mounts = spec["volumes"].as_array().into_iter().flatten().filter_map(|mount| mount["source"].as_str());
-    image.split([':', '@']).next() == Some("traefik")
-        && (mounts.any(|source| source.ends_with("/docker.sock"))
-            || static_options(spec).iter().any(|(key, _)| key.starts_with("providers.docker")))
+impl<'a> Proxy<'a> {
+    fn read(project: &'a Project, files: &'a dyn Files, name: &'a str, spec: &'a Value) -> Option<Self> {
+        if !runs_traefik(spec) {
+            return None;
+        }
+        let mounts = Mounts::new(project, files, spec);
+        let mut proxy = Self { name, spec, mounts, options: Vec::new(), files: Vec::new(), fault: None };
+        if let Err(why) = proxy.read_options(project) {
+            let has_socket = items(&spec["volumes"]).iter().any(|it| text(&it["source"]).ends_with("/docker.sock"));
+            let services = project.model["services"].to_string();
+            let may_read_labels = has_socket || services.contains("\"traefik.") || services.contains("/docker.sock");
+            return may_read_labels.then_some(Self { fault: Some(why), ..proxy });
+        }
+        let reads_labels = |it: &Setting| match it.key.split('.').collect::<Vec<_>>()[..] {
+            ["providers", "docker" | "swarm"] => it.value.as_deref().is_none_or(is_true),
+            ["providers", "docker" | "swarm", ..] => true,
+            _ => false,
+        };
+        if !proxy.options.iter().any(reads_labels) {
+            return None;
+        }
+        match file_provider::read(&proxy) {
+            Ok(files) => proxy.files = files,
+            Err(why) => proxy.fault = Some(why),
+        }
+        Some(proxy)
+    }
+
+    /// Returns the value of a static option.
+    pub(super) fn option(&self, key: &str) -> Option<&str> {
+        self.options.iter().rfind(|it| it.key == key)?.value.as_deref()
+    }
+
+    /// Reads the file, or else the flags, or else the variables. Traefik uses only the first of them that exists.
+    fn read_options(&mut self, project: &Project) -> Result<(), String> {
+        self.options = self.flags(project);
+        if let Some(options) = self.static_file()? {
+            self.options = options;
+        } else if self.options.is_empty() {
+            self.options = self.variables(project);
+        }
+        self.options.iter_mut().for_each(|option| option.key.make_ascii_lowercase());
+        if !self.options.iter().any(|it| it.key.starts_with("providers.")) {
+            return Err("Traefik's configuration file is not on this machine, or names no provider".into());
+        }
+        Ok(())
+    }
+
+    fn static_file(&self) -> Result<Option<Vec<Setting>>, String> {
+        let named = self.option("configfile");
+        let defaults = DEFAULT_PATHS.iter().flat_map(|path| ["toml", "yaml", "yml"].map(|it| format!("{path}.{it}")));
+        for path in named.map(str::to_owned).into_iter().chain(defaults) {
+            let file = Path::new(&path);
+            let found = if named.is_some() { Some(self.mounts.require(file)?) } else { self.mounts.read(file)? };
+            if let Some((place, text)) = found {
+                return parse(&place, &text, file).map(Some);
+            }
+        }
+        Ok(None)
+    }
+
+    fn flags(&self, project: &Project) -> Vec<Setting> {
+        let mut flags = Vec::new();
+        for part in ["entrypoint", "command"] {
+            let arguments = words(&self.spec[part]);
+            for (at, (index, argument)) in arguments.iter().enumerate() {
+                let Some(flag) = argument.strip_prefix("--") else { continue };
+                let next = arguments.get(at + 1).map(|it| it.1).filter(|next| !next.starts_with('-'));
+                let (key, value) = flag.split_once('=').unwrap_or((flag, next.unwrap_or("true")));
+                let at = project.position(&["services", self.name, part, &index.to_string()]);
+                flags.push(Setting { key: key.to_lowercase(), value: Some(value.into()), at });
+            }
+        }
+        flags
+    }
+
+    fn variables(&self, project: &Project) -> Vec<Setting> {
+        let setting = |(name, value): (&str, &Value)| {
+            let at = project.position(&["services", self.name, "environment", name]);
+            Some(Setting {
+                key: name.strip_prefix("TRAEFIK_")?.replace('_', "."),
+                value: Some(value.as_str()?.into()),
+                at,
+            })
+        };
+        entries(&self.spec["environment"]).into_iter().filter_map(setting).collect()
+    }
 }
 
-/// Reads the command lines and variables of the project's Traefik containers.
-pub fn settings(cx: &Context<'_>) -> Settings {
-    let mut settings = Settings::default();
-    let proxies = || cx.project.disabled.values().filter(|spec| is_proxy(spec));
-    settings.restriction = proxies().find_map(private_address).map(|ip| format!("Traefik is published only on {ip:?}"));
-    for (key, value) in proxies().flat_map(static_options) {
-        match key.split('.').collect::<Vec<_>>()[..] {
-            ["providers", _, "exposedbydefault"] => settings.needs_enable = !is_true(&value),
-            ["entrypoints", name, "http", "middlewares"] => {
-                settings.middlewares.extend(list(&value).map(|it| (name.to_owned(), it.to_owned())));
-            }
-            ["entrypoints", name, "address"] => settings.entry_points.push((name.into(), gateway_port(&value))),
-            ["providers", _, "constraints"] | ["entrypoints", _, "http", "tls", "options"] if value != "default" => {
-                settings.restriction = Some(format!("Traefik's option {key:?} is not supported"));
-            }
-            _ => {}
+/// Recognises Traefik by its image, or in a custom one by its flags or by its ports and configuration file.
+fn runs_traefik(spec: &Value) -> bool {
+    let image = text(&spec["image"]).rsplit('/').next().and_then(|name| name.split([':', '@']).next());
+    let is_flag = |(_, word): &(usize, &str)| word.to_ascii_lowercase().starts_with("--providers.docker");
+    let is_file = |mount: &Value| ["/etc/traefik", "/traefik."].iter().any(|it| text(&mount["target"]).starts_with(it));
+    let has_port = items(&spec["ports"]).iter().any(|port| matches!(integer(&port["published"]), Some(80 | 443)));
+    image == Some("traefik")
+        || words(&spec["command"]).iter().any(is_flag)
+        || has_port && items(&spec["volumes"]).iter().any(is_file)
+}
+
+/// Returns the arguments of a command, each with its index. A shell's script is split into words.
+fn words(command: &Value) -> Vec<(usize, &str)> {
+    let mut words = Vec::new();
+    for (index, argument) in items(command).iter().map(text).enumerate() {
+        if argument.starts_with('-') || !argument.contains("--") {
+            words.push((index, argument));
+        } else {
+            words.extend(argument.split_whitespace().map(|word| (index, word.trim_matches(['"', '\'']))));
         }
     }
-    for spec in proxies() {
-        match static_file::scan(cx, spec, &static_options(spec)) {
-            Ok(needs_enable) => settings.needs_enable |= needs_enable,
-            Err(why) => settings.restriction = Some(why),
-        }
-    }
-    settings
+    words
 }
 
-fn gateway_port(address: &str) -> Option<&'static str> {
-    match address.trim_end_matches("/tcp").trim_start_matches("0.0.0.0") {
-        ":80" => Some("web"),
-        ":443" => Some("websecure"),
-        _ => None,
-    }
-}
-
-/// Returns the host address to which a service confines port 80 or 443.
-fn private_address(spec: &Value) -> Option<&str> {
-    let ports = spec["ports"].as_array()?.iter().filter(|port| port["target"] == 80 || port["target"] == 443);
-    ports.filter_map(|port| port["host_ip"].as_str()).find(|ip| !matches!(*ip, "" | "0.0.0.0" | "::"))
-}
-
-/// Returns the options of the command line and of `TRAEFIK_` variables, with their names in lower case.
-fn static_options(spec: &Value) -> Vec<(String, String)> {
-    let arguments: Vec<_> = spec["command"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-    let flags = arguments.iter().enumerate().filter_map(|(index, argument)| {
-        let flag = argument.strip_prefix("--")?;
-        let next = arguments.get(index + 1).filter(|next| !next.starts_with("--"));
-        let (key, value) = flag.split_once('=').unwrap_or((flag, next.unwrap_or(&"true")));
-        Some((key.to_ascii_lowercase(), value.to_owned()))
-    });
-    let variables = spec["environment"].as_object().into_iter().flatten().filter_map(|(key, value)| {
-        Some((key.strip_prefix("TRAEFIK_")?.to_ascii_lowercase().replace('_', "."), value.as_str()?.to_owned()))
-    });
-    flags.chain(variables).collect()
+/// Parses the container's file `path`, whose extension gives the format.
+pub(super) fn parse(place: &Position, text: &str, path: &Path) -> Result<Vec<Setting>, String> {
+    let is_toml = path.extension().is_some_and(|it| it.eq_ignore_ascii_case("toml"));
+    flat::parse(place, text, is_toml).map_err(|error| format!("Traefik's configuration is invalid: {error}"))
 }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::labels::{Section, is_true, list};
-use super::proxy::Settings;
+use super::middleware::HTTPS_REDIRECT;
 use super::rule::{self, Alternative, PathKind};
+use super::settings::Settings;
 
 /// The options that are read, or that have no bearing on who reaches a route. An entry that ends in a dot is a prefix.
 const KNOWN: [&str; 11] = [
@@ -22,7 +23,7 @@ const KNOWN: [&str; 11] = [
 ];
 
 /// A router in the gateway's terms.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Router<'a> {
     pub name: &'a str,
     pub section: Section<'a>,
@@ -32,7 +33,7 @@ pub struct Router<'a> {
     /// Whether Traefik would order a certificate for it.
     pub has_resolver: bool,
     pub middlewares: Vec<String>,
-    pub priority: Option<&'a str>,
+    pub priority: Option<i64>,
     /// The option that keeps the router closed, and the reason.
     pub fault: Option<(&'a str, String)>,
     /// Whether requests on port 80 are redirected to this router, in place of another router that did so.
@@ -46,30 +47,77 @@ impl<'a> Router<'a> {
     pub fn read(name: &'a str, section: Section<'a>, settings: &Settings) -> Self {
         let alternatives = section.get("rule").ok_or_else(|| "it is missing".to_owned()).and_then(rule::parse);
         let names: Vec<_> = list(section.get("entrypoints").unwrap_or_default()).map(str::to_ascii_lowercase).collect();
-        let has = |port: &str| names.is_empty() || names.iter().any(|name| entry_point(settings, name) == Some(port));
+        let entry_points = settings.entry_points_of(&names);
+        let has = |port| entry_points.iter().any(|it| it.port == Some(port));
         let is_tls = section.get("tls").map_or_else(|| has_option(&section, "tls."), is_true);
-        let of_entry_points = settings.middlewares.iter().filter(|(name, _)| names.is_empty() || names.contains(name));
-        let own = list(section.get("middlewares").unwrap_or_default()).map(str::to_owned);
-        let fault = match &alternatives {
-            Err(why) => Some(("rule", format!("its rule is invalid: {why}"))),
-            Ok(_) if !has("web") && !has("websecure") => {
-                Some(("entrypoints", "the gateway has only the entry points web and websecure".to_owned()))
+        let mut middlewares = Vec::new();
+        for name in entry_points.iter().flat_map(|it| &it.middlewares) {
+            if !middlewares.contains(name) {
+                middlewares.push(name.clone());
             }
-            Ok(_) => settings.restriction.clone().map(|why| ("rule", why)).or_else(|| unknown_option(&section)),
+        }
+        middlewares.extend(list(section.get("middlewares").unwrap_or_default()).map(str::to_owned));
+        let fault = match (&alternatives, &settings.restriction) {
+            (Err(why), _) => Some(("rule", format!("its rule is invalid: {why}"))),
+            (_, Some(why)) => Some(("rule", why.clone())),
+            _ if entry_points.is_empty() || is_tls && !has(443) => {
+                let port = if is_tls { "443" } else { "80 or 443" };
+                Some((
+                    "entrypoints",
+                    format!("Traefik's `ports` publish none of its entry points on port {port} of all addresses"),
+                ))
+            }
+            (Ok(all), _) => closed_host(all, settings).or_else(|| unknown_option(&section)),
         };
         Self {
             name,
             alternatives: alternatives.unwrap_or_default(),
-            has_http: has("web") && !is_tls,
-            has_https: has("websecure") || is_tls,
-            has_resolver: section.get("tls.certresolver").is_some(),
-            middlewares: of_entry_points.map(|(_, name)| name.clone()).chain(own).collect(),
-            priority: section.get("priority"),
+            has_http: has(80) && !is_tls,
+            has_https: has(443) || is_tls,
+            has_resolver: section.get("tls.certresolver").is_some()
+                || entry_points.iter().any(|it| it.has_resolver) && (is_tls || !has(80) || settings.redirects()),
+            middlewares,
+            priority: section.get("priority").and_then(|it| it.parse().ok()).filter(|it| *it != 0),
             fault,
             takes_redirect: false,
             guards_any_host: false,
             section,
         }
+    }
+
+    /// Returns `routers` for an entry point on port 80 that redirects everything: those for HTTPS, and one redirect.
+    pub fn redirect_all(mut routers: Vec<Self>) -> Vec<Self> {
+        routers.retain(|it| it.has_https || it.fault.is_some());
+        routers.iter_mut().filter(|it| it.has_https).for_each(|it| it.has_http = false);
+        let open = || routers.iter().filter(|it| it.fault.is_none());
+        let mut alternatives = Vec::new();
+        for alternative in open().flat_map(|it| &it.alternatives).filter(|it| it.unsupported.is_none()) {
+            if !alternatives.contains(alternative) {
+                alternatives.push(alternative.clone());
+            }
+        }
+        let redirect = open().next().map(|first| Self {
+            name: HTTPS_REDIRECT,
+            alternatives,
+            has_http: true,
+            has_https: false,
+            has_resolver: false,
+            middlewares: vec![HTTPS_REDIRECT.into()],
+            priority: None,
+            ..first.clone()
+        });
+        routers.extend(redirect);
+        routers
+    }
+
+    /// Returns the priority that Traefik gives it.
+    pub fn rank(&self) -> i64 {
+        self.priority.unwrap_or(self.section.get("rule").unwrap_or_default().len() as i64)
+    }
+
+    /// Returns the hosts of its rule.
+    pub fn hosts(&self) -> impl Iterator<Item = &String> {
+        self.alternatives.iter().filter_map(|it| it.host.as_ref())
     }
 
     /// Whether some requests for it cannot be told by their host, so that other routers would get them.
@@ -99,13 +147,9 @@ impl<'a> Router<'a> {
     }
 }
 
-fn entry_point(settings: &Settings, name: &str) -> Option<&'static str> {
-    let configured = settings.entry_points.iter().find(|(other, _)| other == name).map(|(_, port)| *port);
-    configured.unwrap_or(match name {
-        "web" | "http" => Some("web"),
-        "websecure" | "web-secure" | "https" => Some("websecure"),
-        _ => None,
-    })
+fn closed_host(alternatives: &[Alternative], settings: &Settings) -> Option<(&'static str, String)> {
+    let host = alternatives.iter().filter_map(|it| it.host.as_ref()).find(|it| settings.closed_hosts.contains(it))?;
+    Some(("rule", format!("a router in Traefik's own configuration guards {host:?}; move that one to labels")))
 }
 
 fn has_option(section: &Section<'_>, prefix: &str) -> bool {

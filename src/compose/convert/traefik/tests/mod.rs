@@ -10,7 +10,10 @@ use crate::convert::context::{Context, Service};
 use crate::convert::target::Target;
 use crate::project::Project;
 
+mod proxies;
+
 struct Converted {
+    namespace: Value,
     objects: Vec<Value>,
     warnings: Vec<String>,
     ports: Vec<Vec<u16>>,
@@ -41,29 +44,36 @@ fn service(labels: &[&str]) -> Value {
 }
 
 fn convert(services: &Value) -> Converted {
-    convert_with_file(services, "")
+    convert_in(services, &[], "shop", &[])
 }
 
-fn convert_with_file(services: &Value, file: &str) -> Converted {
-    let project = Project { model: json!({"services": services}), ..Project::default() };
-    let project = super::without_proxy(&project).map_or(project, |(reduced, _)| reduced);
+/// Converts the project `name` on the network `proxy`. `up` has run in the `others`, and `files` are in `/shop`. The
+/// project `shop` is only previewed.
+fn convert_in(services: &Value, files: &[(&str, &str)], name: &str, others: &[&Converted]) -> Converted {
+    let files: BTreeMap<_, _> =
+        files.iter().map(|(path, text)| (PathBuf::from("/shop").join(path), text.as_bytes().to_vec())).collect();
+    let whole = Project { model: json!({"services": services}), dir: "/shop".into(), ..Project::default() };
+    let proxies = super::find_proxies(&whole, &files);
+    let project = super::without_proxies(&whole, &proxies).map_or_else(|| whole.clone(), |(reduced, _)| reduced);
     let specs = project.model["services"].as_object().into_iter().flatten().enumerate();
     let services: Vec<_> =
         specs.map(|(owner, (name, spec))| Service { name, spec, label: name.clone(), owner }).collect();
-    let (target, files) =
-        (Target::default(), BTreeMap::from([(PathBuf::from("/shop/traefik.yml"), file.as_bytes().to_vec())]));
+    let others = Some(others.iter().flat_map(|it| it.objects.iter().chain([&it.namespace])).cloned().collect());
+    let target = Target { others, is_preview: name == "shop", ..Target::default() };
     let (objects, warnings) = (Vec::new(), Vec::new());
     let mut cx = Context {
         project: &project,
         target: &target,
         files: &files,
-        namespace: "shop",
+        namespace: name,
         services: &services,
         objects,
         warnings,
     };
-    let ports = super::convert(&mut cx);
-    Converted { objects: cx.objects, warnings: cx.warnings.into_iter().map(|it| it.message).collect(), ports }
+    let labels = json!({"network.skein.dev/proxy": "true"});
+    let mut namespace = json!({"kind": "Namespace", "metadata": {"name": name, "labels": labels}});
+    let ports = super::convert(&mut cx, &proxies, &mut namespace);
+    Converted { namespace, objects: cx.objects, warnings: cx.warnings.iter().map(ToString::to_string).collect(), ports }
 }
 
 fn convert_web(labels: &[&str]) -> Converted {
@@ -186,6 +196,7 @@ fn guarded_router_that_cannot_be_expressed_closes_its_paths() {
 fn entry_point_middleware_of_the_replaced_proxy_applies() {
     let mut proxy = service(&["middlewares.sso.forwardauth.address=http://login:9091/verify?rd=1"]);
     proxy["image"] = "traefik".into();
+    proxy["ports"] = json!([{"target": 443, "published": "443"}]);
     proxy["command"] = json!([
         "--providers.docker",
         "--entryPoints.public.address=:443",
@@ -229,19 +240,20 @@ fn restriction_of_the_replaced_proxy_closes_the_routes() {
 }
 
 #[test]
-fn static_file_with_a_guard_or_out_of_reach_closes_the_routes() {
-    let with = |source: &str, target: &str, file: &str| {
-        let socket = json!({"type": "bind", "source": "/run/docker.sock", "target": "/run/docker.sock"});
-        let proxy =
-            json!({"image": "traefik", "volumes": [socket, {"type": "bind", "source": source, "target": target}]});
-        convert_with_file(&json!({"proxy": proxy, "web": service(&["routers.web.rule=Host(`shop.example`)"])}), file)
-    };
-    let guard = "entryPoints: {https: {http: {middlewares: [sso@file]}}}";
-    for (source, target) in [("/shop", "/etc/traefik"), ("/shop/traefik.yml", "/traefik.yaml")] {
-        assert!(with(source, target, "# middlewares: []").annotation("web", "middlewares").is_null());
-        assert!(with(source, target, "providers: {docker: {exposedByDefault: false}}").objects.is_empty());
-        for closed in [with(source, target, guard), with("/elsewhere", target, "")] {
-            assert_eq!(closed.annotation("web", "middlewares"), "unsupported-traefik-label@skein");
-        }
+fn guard_without_a_host_covers_the_services_that_it_outranks() {
+    for (priority, rules) in [("routers.admin.priority=999", 2), ("routers.admin.priority=1", 1)] {
+        let admin = service(&["routers.admin.rule=PathPrefix(`/admin`)", "routers.admin.middlewares=sso", priority]);
+        let converted = convert(&json!({"admin": admin, "web": service(&["routers.web.rule=Host(`shop.example`)"])}));
+        assert_eq!(converted.ingress("admin")["spec"]["rules"].as_array().map(Vec::len), Some(rules));
     }
+}
+
+#[test]
+fn longer_rule_of_a_guard_outranks_a_longer_path() {
+    let converted = convert_web(&[
+        "routers.all.rule=Host(`a.example`) || Host(`www.long.a.example`)",
+        "routers.all.middlewares=sso",
+        "routers.part.rule=Host(`a.example`) && PathPrefix(`/x`)",
+    ]);
+    assert_eq!(["all", "part"].map(|router| converted.annotation(router, "priority")), ["47", "37"]);
 }

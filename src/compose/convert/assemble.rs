@@ -22,15 +22,17 @@ const FIRST_KINDS: [&str; 7] =
 /// # Errors
 /// Fails if the project cannot run on the target, or if a file that it needs cannot be read.
 pub fn convert(project: &Project, target: &Target, files: &dyn Files) -> Result<Conversion, Error> {
-    let replaced = traefik::without_proxy(project);
+    let proxies = traefik::find_proxies(project, files);
+    let replaced = traefik::without_proxies(project, &proxies);
     let (project, warnings) = replaced.as_ref().map_or((project, Vec::new()), |(left, notes)| (left, notes.clone()));
     let (namespace, services) = (names::namespace(&project.name), services::list(project)?);
     let mut cx =
         Context { project, target, files, namespace: &namespace, services: &services, objects: Vec::new(), warnings };
     settings::check(&cx)?;
     keys::check(&mut cx);
-    add_namespace(&mut cx)?;
-    let gateway_ports = traefik::convert(&mut cx);
+    let mut namespace_object = namespace_object(&mut cx)?;
+    let gateway_ports = traefik::convert(&mut cx, &proxies, &mut namespace_object);
+    cx.objects.push(namespace_object);
     let storage = Storage::plan(&mut cx)?;
     let mut conversion = Conversion { namespace: namespace.clone(), ..Conversion::default() };
     let workloads = workloads(&mut cx, storage, &mut conversion)?;
@@ -45,13 +47,12 @@ pub fn convert(project: &Project, target: &Target, files: &dyn Files) -> Result<
     Ok(conversion)
 }
 
-fn add_namespace(cx: &mut Context<'_>) -> Result<(), Error> {
+fn namespace_object(cx: &mut Context<'_>) -> Result<Value, Error> {
     let metadata =
         json!({ "name": cx.namespace, "labels": { MANAGED_BY: MANAGER }, "annotations": { PROJECT: cx.project.name } });
     let mut object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
     network::namespace(cx, &mut object)?;
-    cx.objects.push(object);
-    Ok(())
+    Ok(object)
 }
 
 /// Returns the workloads, dependencies first, and records the services, claims and imports in `conversion`.
@@ -78,24 +79,17 @@ fn workloads<'a>(cx: &mut Context<'a>, storage: Storage<'a>, conversion: &mut Co
         record(cx, &storage, pod, kind, conversion);
     }
     conversion.imports = storage.imports;
-    for import in &mut conversion.imports {
-        import.node = conversion.claims.iter().find(|claim| claim.name == import.claim).and_then(|c| c.node.clone());
-    }
     Ok(workloads)
 }
 
 fn record<'a>(cx: &Context<'a>, storage: &Storage<'a>, pod: &Pod<'a>, kind: WorkloadKind, conversion: &mut Conversion) {
     let node = pod.node.as_ref().map(|(node, _)| node.clone());
     for service in &pod.members {
-        let dependencies = services::dependencies(cx, service).into_iter();
         let converted = Converted {
             kind,
             workload: pod.owner.label.clone(),
             container: service.label.clone(),
             image: process::image(cx, service),
-            replicas: pod.replicas.unwrap_or(1),
-            depends_on: dependencies.map(|other| (other.service.name.to_owned(), other.condition)).collect(),
-            unhealthy_after: process::unhealthy_after(&service.spec["healthcheck"]),
             node: node.clone(),
         };
         conversion.services.insert(service.name.to_owned(), converted);

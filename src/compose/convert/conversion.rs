@@ -35,12 +35,6 @@ pub struct Converted {
     pub container: String,
     /// The container's image.
     pub image: String,
-    /// The number of pods. It is 1 for a Job and for a DaemonSet.
-    pub replicas: u32,
-    /// The enabled services that it waits for.
-    pub depends_on: Vec<(String, Condition)>,
-    /// The seconds after its start by which Docker calls a container unhealthy whose own `healthcheck` never passed.
-    pub unhealthy_after: Option<u64>,
     /// The node that it is pinned to.
     pub node: Option<String>,
 }
@@ -119,6 +113,4 @@ pub struct Import {
     pub claim: String,
     /// The absolute path.
     pub source: PathBuf,
-    /// The node that the data has to be on, because the claim's pods are pinned there.
-    pub node: Option<String>,
 }

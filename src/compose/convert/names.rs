@@ -15,6 +15,8 @@ pub const PART_OF: &str = "app.kubernetes.io/part-of";
 pub const SERVICE: &str = "skein.dev/compose-service";
 /// The Namespace's annotation that holds the project's exact name.
 pub const PROJECT: &str = "skein.dev/compose-project";
+/// The Namespace annotation with the settings of the project's Traefik, which guard other projects too.
+pub const TRAEFIK: &str = "skein.dev/compose-traefik";
 /// The workload's annotation that maps its containers' names to their services' exact names, as a JSON object.
 pub const SERVICES: &str = "skein.dev/compose-services";
 /// The workload's annotation that names the node with its host paths.
@@ -32,7 +34,7 @@ pub const OTHER_LABELS: &str = "skein.dev/compose-labels";
 /// The label of the pods that have to share a node.
 pub const GROUP: &str = "skein.dev/compose-group";
 /// The pod annotation for what a container has no field for.
-pub const CONTAINER_OPTIONS: &str = "skein.dev/containers";
+pub const CONTAINER_OPTIONS: &str = skein_object::container_options::ANNOTATION;
 
 /// The longest DNS label, and the longest label value.
 pub const MAX_LABEL_BYTES: usize = 63;

@@ -2,21 +2,12 @@
 
 use serde_json::Value;
 
-/// Returns the items of a list.
-pub fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
+pub use crate::load::json::{items, text};
+use crate::load::{json, units};
 
 /// Returns the entries of a mapping, sorted by key.
 pub fn entries(value: &Value) -> Vec<(&str, &Value)> {
-    let mut keys: Vec<&str> = value.as_object().into_iter().flatten().map(|(key, _)| key.as_str()).collect();
-    keys.sort_unstable();
-    keys.into_iter().map(|key| (key, &value[key])).collect()
-}
-
-/// Returns a string, or `""` for any other value.
-pub fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+    json::entries(value).map(|(key, entry)| (key.as_str(), entry)).collect()
 }
 
 /// Returns a scalar as text.
@@ -60,15 +51,5 @@ pub fn push(list: &mut Value, item: Value) {
 
 /// Returns a duration in Go's notation, such as `1m30s`, in seconds.
 pub fn seconds(value: &Value) -> Option<f64> {
-    const UNITS: [(&str, f64); 7] =
-        [("ns", 1e-9), ("us", 1e-6), ("µs", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3600.0)];
-    let mut rest = value.as_str()?;
-    let mut total = 0.0;
-    while !rest.is_empty() && rest != "0" {
-        let (digits, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit() && c != '.')?);
-        let (unit, factor) = UNITS.iter().find(|(unit, _)| tail.starts_with(unit))?;
-        total += digits.parse::<f64>().ok()? * factor;
-        rest = &tail[unit.len()..];
-    }
-    Some(total)
+    units::duration(text(value)).map(|duration| duration.as_secs_f64())
 }

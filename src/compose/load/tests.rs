@@ -50,6 +50,12 @@ fn the_nearest_file_above_is_found_with_its_override_and_env_file() {
 }
 
 #[test]
+fn a_no_break_space_in_a_faulty_line_is_named() {
+    assert!(error("name:\u{a0}shop").contains("no-break space"));
+    assert!(!error("#\u{a0}\nservices: 1").contains("no-break space"));
+}
+
+#[test]
 fn the_env_file_chooses_files_profiles_and_name() {
     let project = project(&[
         (".env", "COMPOSE_FILE=a.yml:b.yml\nCOMPOSE_PROFILES=x, y\nCOMPOSE_PROJECT_NAME=chosen"),

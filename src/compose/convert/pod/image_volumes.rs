@@ -6,14 +6,23 @@ use super::process;
 use crate::convert::context::{Context, Pod, Service};
 use crate::convert::conversion::WorkloadKind;
 use crate::convert::names::digest;
+use crate::convert::report::warn;
 use crate::convert::settings::{KEY, REPLICATION, quantity};
 use crate::convert::value::{is_set, scalar};
 
 /// Returns the option `imageVolumes` of a service in `pod`.
-pub fn option(cx: &Context<'_>, service: &Service<'_>, pod: &Pod<'_>, kind: WorkloadKind) -> Value {
+pub fn option(cx: &mut Context<'_>, service: &Service<'_>, pod: &Pod<'_>, kind: WorkloadKind) -> Value {
     // Such replicas have no number of their own, so two of them would write to one claim.
     let is_unnumbered = kind == WorkloadKind::Job || is_set(&pod.owner.spec["deploy"]["update_config"]);
     if is_unnumbered && pod.replicas > Some(1) {
+        let (key, cause) = match kind {
+            WorkloadKind::Job if is_set(&service.spec["scale"]) => ("scale", "as a Job"),
+            WorkloadKind::Job => ("deploy.replicas", "as a Job"),
+            _ => ("deploy.update_config", "under update_config"),
+        };
+        let message =
+            format!("with several replicas {cause}, any VOLUME of its image is new in each pod and goes with it");
+        warn(cx, service, key, &message);
         return json!({});
     }
     let image = process::image(cx, service) + cx.target.image_ids.get(service.name).map_or("", String::as_str);

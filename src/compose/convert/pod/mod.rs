@@ -90,7 +90,7 @@ fn pre_start(
     for (index, hook) in items(&service.spec["pre_start"]).iter().enumerate() {
         let name = format!("{}-pre-{index}", service.label);
         let mut init = pick(container, &["image", "imagePullPolicy", "volumeMounts", "workingDir"]);
-        let mut init_options = pick(options, &["seed"]);
+        let mut init_options = pick(options, &["seed", "files"]);
         // A container of the same pod cannot start before the init containers have finished.
         for entry in items(&options["waitFor"]).iter().filter(|entry| is_set(&entry["kind"])) {
             push(&mut init_options["waitFor"], entry.clone());

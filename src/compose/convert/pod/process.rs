@@ -10,8 +10,6 @@ use crate::diagnostic::Error;
 
 /// Docker's interval and timeout of a health check.
 const DEFAULT_HEALTH_SECONDS: f64 = 30.0;
-/// Docker's number of failed checks that make a container unhealthy.
-const DEFAULT_HEALTH_RETRIES: i64 = 3;
 
 /// Returns the service's container, with what describes its process. `options` are its container options.
 pub fn container(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Value) -> Result<Value, Error> {
@@ -47,8 +45,7 @@ pub fn container(cx: &mut Context<'_>, service: &Service<'_>, options: &mut Valu
 
 /// Returns the image that a service runs.
 pub fn image(cx: &Context<'_>, service: &Service<'_>) -> String {
-    let given = cx.target.images.get(service.name).cloned();
-    given.unwrap_or_else(|| image_name(&cx.project.name, service.name, service.spec))
+    image_name(&cx.project.name, service.name, service.spec)
 }
 
 /// Returns a service's `hostname` if its container can have exactly that name.
@@ -60,7 +57,7 @@ pub fn exact_hostname(spec: &Value) -> Option<&str> {
 
 fn pull_policy(cx: &mut Context<'_>, service: &Service<'_>) -> &'static str {
     // A built image is in no registry, and other nodes have to fetch it from their peers.
-    if !service.spec["build"].is_null() || cx.target.images.contains_key(service.name) {
+    if !service.spec["build"].is_null() {
         return "IfNotPresent";
     }
     match text(&service.spec["pull_policy"]) {
@@ -171,16 +168,6 @@ fn health_timing(check: &Value, options: &mut Value) {
 
 fn positive_seconds(duration: &Value) -> Option<f64> {
     seconds(duration).filter(|seconds| *seconds > 0.0)
-}
-
-/// Returns the seconds by which Docker calls a container unhealthy if every run of its `check` fails at once.
-pub fn unhealthy_after(check: &Value) -> Option<u64> {
-    if is_set(&check["disable"]) || items(&check["test"]).len() < 2 {
-        return None;
-    }
-    let retries = integer(&check["retries"]).filter(|retries| *retries > 0).unwrap_or(DEFAULT_HEALTH_RETRIES);
-    let interval = positive_seconds(&check["interval"]).unwrap_or(DEFAULT_HEALTH_SECONDS).ceil();
-    Some((seconds(&check["start_period"]).unwrap_or_default() + (retries as f64 + 1.0) * interval).ceil() as u64)
 }
 
 /// A container has one handler for each event, so several hooks, or one with its own surroundings, need a shell.

@@ -269,7 +269,7 @@ fn to_claim(
     let inner = path.strip_prefix(root).unwrap_or(path).to_string_lossy().into_owned();
     mount.sub_path = if is_file { file_name(root) } else { inner };
     mount.source = Source::Claim { name: name.clone(), is_seeded: false };
-    Ok((is_first && is_new && has_data).then(|| Import { claim: name, source: root.to_owned(), node: None }))
+    Ok((is_first && is_new && has_data).then(|| Import { claim: name, source: root.to_owned() }))
 }
 
 fn to_files(cx: &mut Context<'_>, mount: &mut Mount<'_>, path: &Path, stored: &Stored) {

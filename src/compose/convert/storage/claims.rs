@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use serde_json::{Value, json};
 
+use skein_object::claims::{DEFAULT_SIZE, ENFORCE_SIZE, anonymous_name};
+
 use super::mount::{Source, clean_target};
 use crate::convert::context::{Context, Service};
 use crate::convert::conversion::{Claim, Origin};
@@ -13,11 +15,6 @@ use crate::convert::names::{KEEP, MAX_LABEL_BYTES, dns_label, with_digest};
 use crate::convert::settings::{KEY, REPLICATION, quantity};
 use crate::convert::target::Target;
 use crate::convert::value::{entries, is_set, scalar, text};
-
-/// The request of a claim without a `size`. It is not enforced, and small since a node's claims must fit its disk.
-const DEFAULT_SIZE: &str = "100Mi";
-/// The claim annotation that turns off the quota.
-const ENFORCE_SIZE: &str = "skein.dev/enforce-size";
 
 /// The claims so far, by name.
 #[derive(Default)]
@@ -93,10 +90,8 @@ impl Claims {
         mount: &Value,
         settings: &Value,
     ) -> String {
-        // The claim of a volume that only the image declares has the same name, so listing its path keeps the data.
         let target = clean_target(text(&mount["target"]));
-        let label = dns_label(&format!("{}{target}", service.label), MAX_LABEL_BYTES);
-        let name = with_digest(&label, &format!("{}:{target}", service.label), MAX_LABEL_BYTES);
+        let name = anonymous_name(&service.label, &target);
         let origin = Origin::Anonymous { service: service.name.to_owned(), target };
         self.add(cx, &name, origin, &[settings], &mount["volume"]["labels"]);
         name

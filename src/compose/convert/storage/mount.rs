@@ -21,6 +21,8 @@ pub struct Mount<'a> {
     pub read_only: bool,
     /// The path within the source to mount, or nothing for all of it.
     pub sub_path: String,
+    /// The entry of the container option `files` for a file that root is not to own, or null.
+    pub ownership: Value,
     /// The data.
     pub source: Source,
 }
@@ -56,7 +58,7 @@ impl<'a> Mount<'a> {
     /// Creates a mount of all of `source`. A relative `target` starts at the root.
     pub fn new(service: &'a Service<'a>, key: String, spec: &'a Value, target: &str, source: Source) -> Self {
         let (target, read_only) = (clean_target(target), spec["read_only"] == true);
-        Self { service, key, spec, target, read_only, sub_path: String::new(), source }
+        Self { service, key, spec, target, read_only, sub_path: String::new(), ownership: Value::Null, source }
     }
 }
 

@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use skein_object::claims::WORLD_WRITABLE;
+
 use super::binds;
 use super::claims::Claims;
 use super::host::absolute;
 use super::mount::{Mount, Source};
 use super::secrets::Secrets;
 use crate::convert::context::{Context, Service};
-use crate::convert::conversion::{Claim, Import};
+use crate::convert::conversion::{Claim, Import, Origin};
 use crate::convert::report::{error, warn};
 use crate::convert::services::{MAX_MOUNTS, referenced, replicas};
 use crate::convert::settings::{KEY, is_global};
@@ -58,7 +60,27 @@ impl<'a> Storage<'a> {
         }
         let mut visited = BTreeMap::new();
         cx.services.iter().try_for_each(|service| storage.inherit(cx, service, &mut visited))?;
+        storage.restrict_roots(cx);
         Ok(storage)
+    }
+
+    /// Gives Docker's mode 755 to the root of each volume that one container mounts. A shared one keeps 777: it takes
+    /// its owner from an image only when that container starts, which may be after another has written to it.
+    fn restrict_roots(&self, cx: &mut Context<'_>) {
+        let mut users = BTreeMap::<&str, usize>::new();
+        for mount in self.mounts.values().flatten() {
+            if let Source::Claim { name, .. } = &mount.source {
+                *users.entry(name).or_default() += 1 + items(&mount.service.spec["pre_start"]).len();
+            }
+        }
+        for claim in self.claims.iter().filter(|claim| matches!(claim.origin, Origin::Path(_))) {
+            users.remove(claim.name.as_str());
+        }
+        for claim in cx.objects.iter_mut().filter(|object| object["kind"] == "PersistentVolumeClaim") {
+            if users.get(text(&claim["metadata"]["name"])) == Some(&1) {
+                claim["metadata"]["annotations"][WORLD_WRITABLE] = "false".into();
+            }
+        }
     }
 
     /// Returns the mounts of a service.
@@ -88,9 +110,14 @@ impl<'a> Storage<'a> {
                 continue;
             };
             self.inherit(cx, other, visited)?;
+            let message = format!(
+                "volumes_from shares no VOLUME that only the image of {0:?} declares; list any such path in the volumes of {0:?}",
+                other.name
+            );
+            warn(cx, service, "volumes_from", &message);
             let inherited = self.mounts(other).to_vec();
             let mounts = self.mounts.entry(service.name).or_default();
-            for mount in inherited.into_iter().filter(|mount| !matches!(mount.source, Source::Tmpfs(_))) {
+            for mount in inherited.into_iter().filter(|mount| is_inherited(cx, mount)) {
                 if !mounts.iter().any(|own| own.target == mount.target) {
                     mounts.push(Mount { read_only: mount.read_only || entry.ends_with(":ro"), ..mount });
                 }
@@ -100,6 +127,16 @@ impl<'a> Storage<'a> {
             }
         }
         Ok(())
+    }
+}
+
+/// Whether `volumes_from` passes a mount on. Compose writes a secret or config that has no file into its container.
+fn is_inherited(cx: &Context<'_>, mount: &Mount<'_>) -> bool {
+    match mount.key.split_once('.') {
+        Some((section @ ("secrets" | "configs"), _)) => {
+            is_set(&cx.project.model[section][text(&mount.spec["source"])]["file"])
+        }
+        _ => !matches!(mount.source, Source::Tmpfs(_)),
     }
 }
 
@@ -135,7 +172,12 @@ fn declared<'a>(
         "bind" => Source::Host(absolute(cx.project, source)),
         "volume" if !source.is_empty() => claims.named(cx, source, settings, is_seeded),
         "volume" if is_single => Source::Claim { name: claims.anonymous(cx, service, spec, settings), is_seeded },
-        "volume" => Source::Inline(json!({ "emptyDir": {} })),
+        "volume" => {
+            let message =
+                format!("with several replicas, the volume at {target:?} is new in each pod and goes with it");
+            warn(cx, service, &key, &message);
+            Source::Inline(json!({ "emptyDir": {} }))
+        }
         "tmpfs" => Source::Tmpfs(tmpfs_flags(spec)),
         kind => {
             warn(cx, service, &key, &format!("the mount of the type {kind:?} at {target:?} is left out"));

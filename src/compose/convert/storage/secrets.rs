@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::bundle::{self, Budget, Bundle, MAX_BUNDLE_BYTES, Stored};
 use super::claims::object_name;
@@ -11,8 +11,8 @@ use super::mount::{Mount, Source};
 use crate::convert::context::{Context, Service};
 use crate::convert::labels::{add_labels, finish};
 use crate::convert::names::is_subdomain;
-use crate::convert::report::warn;
-use crate::convert::value::{is_set, items, scalar, text};
+use crate::convert::report::{error, note, warn};
+use crate::convert::value::{integer, is_set, items, scalar, text};
 use crate::diagnostic::Error;
 
 /// The objects of the secrets and configs so far, by `SECTION/KEY`.
@@ -35,8 +35,9 @@ impl Secrets {
                 }
                 let target = spec["target"].as_str().filter(|target| !target.is_empty()).unwrap_or(key);
                 let target = if target.starts_with('/') { target.to_owned() } else { format!("{directory}/{target}") };
-                let mode = mode(cx, service, &at, spec, is_set(&cx.project.model[section][key]["file"]));
                 let mut mount = Mount::new(service, at, spec, &target, Source::Tmpfs(String::new()));
+                let mode =
+                    permissions(cx, &mut mount, &self.stored[&id], is_set(&cx.project.model[section][key]["file"]))?;
                 attach(&mut mount, &self.stored[&id], &|own| mode.unwrap_or(own & 0o555 | 0o444));
                 mounts.push(mount);
             }
@@ -55,18 +56,47 @@ pub fn attach(mount: &mut Mount<'_>, stored: &Stored, mode: &dyn Fn(u32) -> u32)
     }
 }
 
-/// Returns the mode that an entry asks for. Root owns the file, so one that is meant for another user stays readable.
-fn mode(cx: &mut Context<'_>, service: &Service<'_>, at: &str, spec: &Value, is_file: bool) -> Option<u32> {
-    let written = spec["mode"].as_u64().map(|mode| mode as u32);
-    let mode = written.or_else(|| u32::from_str_radix(text(&spec["mode"]), 8).ok())? & 0o777;
-    let is_other = |id: &Value| !["", "0", "0:0", "root"].contains(&scalar(id).as_str());
-    let has_owner = is_other(&spec["uid"]) || is_other(&spec["gid"]);
-    if mode & 0o004 != 0 || !(has_owner || is_file && is_other(&service.spec["user"])) {
-        return Some(mode);
+/// Sets the owner that an entry asks for, and returns the mode in the pod's volume. Root owns the files there, so one
+/// that is meant for another user stays readable.
+fn permissions(
+    cx: &mut Context<'_>,
+    mount: &mut Mount<'_>,
+    stored: &Stored,
+    is_file: bool,
+) -> Result<Option<u32>, Error> {
+    let (service, spec) = (mount.service, mount.spec);
+    // Compose mounts a file as it is, so a `mode` locks nobody out of one that all can read.
+    if is_file && stored.items.iter().all(|(.., own)| own & 0o004 != 0) {
+        if ["uid", "gid", "mode"].iter().any(|key| is_set(&spec[key])) {
+            note(
+                cx,
+                service,
+                &mount.key,
+                &format!("as in Compose, uid, gid and mode do not apply to the file of {}", spec["source"]),
+            );
+        }
+        return Ok(None);
     }
-    let message = format!("{} belongs to root and is readable by all users of the container", spec["source"]);
-    warn(cx, service, at, &message);
-    Some(mode | 0o444)
+    let written = spec["mode"].as_u64().map(|mode| mode as u32);
+    let mode = written.or_else(|| u32::from_str_radix(text(&spec["mode"]), 8).ok()).map(|mode| mode & 0o777);
+    let id = |key: &str| match integer(&spec[key]).filter(|id| (0..=i32::MAX.into()).contains(id)) {
+        None if is_set(&spec[key]) && !is_file => {
+            Err(error(cx, service, &mount.key, &format!("the {key} {} is not a numeric ID", spec[key])))
+        }
+        id => Ok(id.unwrap_or_default()),
+    };
+    let (uid, gid) = (id("uid")?, id("gid")?);
+    let has_owner = uid != 0 || gid != 0;
+    let has_user = !["", "0", "0:0", "root"].contains(&scalar(&service.spec["user"]).as_str());
+    if has_owner && !stored.is_directory {
+        mount.ownership = json!({ "uid": uid, "gid": gid, "mode": mode.unwrap_or(0o444) });
+    } else if has_owner || is_file && has_user && mode.is_some_and(|mode| mode & 0o004 == 0) {
+        let message = format!("{} belongs to root and is readable by all users of the container", spec["source"]);
+        warn(cx, service, &mount.key, &message);
+    } else {
+        return Ok(mode);
+    }
+    Ok(mode.map(|mode| mode | 0o444))
 }
 
 fn store(cx: &mut Context<'_>, section: &str, key: &str, budget: &mut Budget) -> Result<Stored, Error> {

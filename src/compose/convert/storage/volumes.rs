@@ -10,7 +10,7 @@ use crate::convert::context::{Context, Pod, Service};
 use crate::convert::names::{FILES_DIGEST, MAX_LABEL_BYTES, Names, digest};
 use crate::convert::report::warn;
 use crate::convert::settings::quantity;
-use crate::convert::value::{is_set, push, text};
+use crate::convert::value::{integer, is_set, push, text};
 
 /// The volumes of one pod.
 #[derive(Default)]
@@ -39,6 +39,9 @@ impl Volumes {
             }
             if !mount.sub_path.is_empty() {
                 entry["subPath"] = mount.sub_path.as_str().into();
+            }
+            if !mount.ownership.is_null() {
+                options["files"][&mount.target] = mount.ownership.clone();
             }
             if let Source::Host(path) = &mount.source {
                 propagation(cx, service, mount, &mut entry);
@@ -69,11 +72,13 @@ impl Volumes {
                 source.get("emptyDir").is_some() && !is_set(&mount.spec["volume"]["nocopy"]),
             ),
             Source::Tmpfs(flags) => {
-                let Some(source) = memory_volume(flags) else {
+                if mount.key == "shm_size" {
+                    options["shmSize"] = integer(&mount.service.spec["shm_size"]).into();
+                } else {
                     options["tmpfs"][&mount.target] = flags.as_str().into();
-                    return None;
-                };
-                (&*mount.target, &*own, source, false)
+                }
+                // Skein follows the option, which has Docker's mount flags. Kubernetes gets the volume.
+                (&*mount.target, &*own, memory_volume(flags)?, false)
             }
         };
         if is_seeded {

@@ -165,7 +165,35 @@ volumes:
     assert_eq!(conversion.mount("db", "/dev/shm").1["emptyDir"], json!({ "medium": "Memory", "sizeLimit": "1Gi" }));
     let (mount, volume) = conversion.mount("tool", "/anonymous");
     assert_eq!((&mount["readOnly"], volume), (&json!(true), conversion.mount("db", "/anonymous").1));
-    assert_eq!(conversion.losses(), [""; 0]);
+    let [loss] = &conversion.losses()[..] else { panic!("{:?}", conversion.losses()) };
+    assert!(loss.contains(r#"compose.yaml:3: service "tool": volumes_from shares no VOLUME"#), "{loss}");
+}
+
+#[test]
+fn volumes_that_go_with_their_pod_are_named() {
+    for keys in ["volumes: [/data]", "restart: 'no'", "deploy: {update_config: {parallelism: 1}}"] {
+        let losses =
+            |scale: u32| converted(&format!("services:\n  db: {{image: i, scale: {scale}, {keys}}}")).losses().concat();
+        assert!(losses(2).contains(r#"compose.yaml:2: service "db": with several replicas"#), "{keys}");
+        assert_eq!(losses(1), "");
+    }
+}
+
+#[test]
+fn a_secret_is_readable_by_whom_compose_lets_read_it() {
+    let yaml = "services:
+  db: {image: i, secrets: [{source: key, mode: 0400}, {source: token, uid: '5', mode: 0400}]}
+  tool: {image: i, volumes_from: [db]}
+secrets: {key: {file: key}, token: {environment: TOKEN}}";
+    let convert = |yaml: &str| try_convert(yaml, &[("key", b"k")], &node());
+    let conversion = convert(yaml).unwrap();
+    assert_eq!(
+        conversion.options("db")["files"],
+        json!({ "/run/secrets/token": { "uid": 5, "gid": 0, "mode": 0o400 } })
+    );
+    assert_eq!(conversion.mount("tool", "/run/secrets/key").1["secret"]["items"][0]["mode"], 0o444);
+    assert!(!conversion.template("tool").to_string().contains("token"));
+    assert!(convert(&yaml.replace("'5'", "www")).unwrap_err().message.contains(r#"uid "www""#));
 }
 
 #[test]

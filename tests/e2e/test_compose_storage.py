@@ -17,21 +17,27 @@ services:
     <<: *sleeper
     environment: {A: a, PRICE: "$$$$5 $$(A)"}
     volumes: ["./app.conf:/etc/app.conf", "./site:/site:ro", "./state.db:/state.db", "./data:/data"]
-    secrets: [password]
+    secrets: [password, {source: path, uid: "5", gid: "6", mode: 0440}]
     tmpfs: [/scratch]
     shm_size: 100m
     pre_start: [{command: [touch, /data/prepared]}]
     healthcheck: {test: 'test "$$(A)" = "" -a "$$(echo $$A)" = a -a $$$$ -gt 0', interval: 1s}
   reader:
     <<: *sleeper
-    volumes: ["./data/inner:/inner:ro"]
-secrets: {password: {file: password.txt}}
+    volumes: ["./data/inner:/inner:ro", /empty]
+secrets: {password: {file: password.txt}, path: {environment: PATH}}
 """
 FILES = {"app.conf": "one", "site/css/a b.css": "style", "state.db": "", "data/inner/row": "row", "password.txt": "hush"}
 PAIR = SLEEPER + """
 services:
   writer: {<<: *sleeper, volumes: ["./data:/data"]}
   reader: {<<: *sleeper, volumes: ["./data:/data:ro"]}
+"""
+SIDECAR = SLEEPER + """
+services:
+  vpn: {<<: *sleeper, volumes: [/data]}
+  side: {<<: *sleeper, network_mode: "service:vpn", volumes: [/data]}
+  web: {<<: *sleeper, depends_on: [side]}
 """
 
 
@@ -60,14 +66,28 @@ class Storage(unittest.TestCase):
         project("up", "--wait", "--wait-timeout", "60")
         script = 'cat /etc/app.conf /site/css/* /run/secrets/password; echo " $PRICE"; echo x >/state.db; ls /data/prepared'
         self.assertEqual(shell(project, "app", script), "onestylehush $$5 $(A)\n/data/prepared")
-        self.assertRegex(shell(project, "app", "cat /proc/mounts"), r"/dev/shm tmpfs \S*size=102400k")
-        self.assertEqual(shell(project, "app", "stat -f -c %T /scratch"), "tmpfs")
+        self.assertRegex(shell(project, "app", "cat /proc/mounts"), r"/dev/shm tmpfs \S*noexec\S*size=102400k")
+        self.assertRegex(shell(project, "app", "cat /proc/mounts"), r"/scratch tmpfs \S*noexec")
+        self.assertEqual(shell(project, "app", "cd /run/secrets; grep -q bin path && stat -c %u:%g:%a path"), "5:6:440")
+        self.assertEqual(shell(project, "reader", "stat -c %a /empty"), "755")
         self.assertEqual(shell(project, "reader", "cat /inner/row"), "row")
         reader = pods(project)["reader"]["metadata"]["uid"]
         project.write("app.conf", "two")
         project("up", "--wait", "--wait-timeout", "60")
         self.assertEqual(shell(project, "app", "cat /etc/app.conf /state.db"), "twox")
         self.assertEqual(pods(project)["reader"]["metadata"]["uid"], reader)
+
+    def test_a_sidecar_goes_alone(self):
+        project = Project("sidecar", SIDECAR)
+        project("up", "-d")
+        for service in ("vpn", "side"):
+            shell(project, service, "touch /data/row")
+        self.assertIn("would also stop vpn", project.refused("stop", "side"))
+        self.assertIn("deployment/web will wait", project("down", "-v", "side"))
+        self.assertIn("side, which is down", project.refused("restart", "web"))
+        eventually("the other services", lambda: project("ps", "--services").split() == ["vpn", "web"])
+        project("up", "-d")
+        self.assertEqual([shell(project, service, "ls /data") for service in ("vpn", "side")], ["row", ""])
 
     def test_one_setting_lets_a_host_path_leave_its_node(self):
         project = Project("pair", PAIR, node="n2", files={"data/row": "old"})

@@ -13,7 +13,7 @@ use super::objects::{self, CLAIM};
 use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::Survey;
-use super::{lifecycle, plan, pull, record, report, source};
+use super::{lifecycle, plan, pull, record, report, sidecars, source};
 
 /// The resources that only reflect other objects.
 const DERIVED_RESOURCES: [&str; 3] = ["events", "endpoints", "endpointslices"];
@@ -39,6 +39,7 @@ pub async fn run(
         return Ok(());
     };
     let kept = kept_workloads(&survey, project, args)?;
+    let kept: Vec<_> = kept.iter().collect();
     let mut doomed = plan::obsolete(&survey.contents, &[], &kept);
     let claims = survey.contents.iter().filter(|it| objects::kind(it) == CLAIM.1 && objects::is_managed(it));
     let named = &args.stop.services;
@@ -51,6 +52,13 @@ pub async fn run(
     let scope = VolumeScope { snapshot: &survey.snapshot, kept: &kept, project: wider.as_ref().or(project), named };
     let (deleted, retained): (Vec<_>, Vec<_>) = claims.partition(|claim| args.volumes && scope.contains(claim));
     doomed.extend(deleted);
+    for workload in kept.iter().filter(|workload| !survey.snapshot.workloads.contains(workload)) {
+        if !session.dry_run {
+            sidecars::shrink(namespace, &survey.snapshot, workload, args.stop.timeout).await?;
+        }
+        let suffix = if session.dry_run { " (dry run)" } else { "" };
+        report::progress(&format!("{} recreated with its other services{suffix}", objects::title(workload)));
+    }
     if session.dry_run {
         doomed.iter().for_each(|object| report::progress(&format!("{} removed (dry run)", objects::title(object))));
         return Ok(());
@@ -89,8 +97,8 @@ fn report_kept(claims: &[&Value], remedy: &str) {
     }
 }
 
-/// Returns the workloads that stay: those of other services, of inactive profiles, and orphans.
-fn kept_workloads<'a>(survey: &'a Survey, project: Option<&Project>, args: &Down) -> anyhow::Result<Vec<&'a Value>> {
+/// Returns the workloads as they stay: those of other services, of inactive profiles, and orphans.
+fn kept_workloads(survey: &Survey, project: Option<&Project>, args: &Down) -> anyhow::Result<Vec<Value>> {
     let mut services = survey.snapshot.select(&args.stop.services, project)?;
     let mut orphans = survey.snapshot.services();
     orphans.retain(|service| project.is_some_and(|project| !source::defines(project, service)));
@@ -103,7 +111,16 @@ fn kept_workloads<'a>(survey: &'a Survey, project: Option<&Project>, args: &Down
             orphans.join(", ")
         ));
     }
-    Ok(survey.snapshot.workloads.iter().filter(|workload| !objects::runs_any(workload, &services)).collect())
+    let (removed, kept): (Vec<_>, Vec<_>) =
+        survey.snapshot.workloads.iter().partition(|workload| sidecars::includes_owner(workload, &services));
+    removed.iter().for_each(|workload| sidecars::warn(workload, &services, "removes"));
+    let kept: Vec<_> = kept.iter().map(|workload| sidecars::without(workload, &services)).collect();
+    for workload in &kept {
+        if let Some(missing) = objects::missing_dependency(workload, &kept) {
+            report::warn(&format!("new pods of {} will wait until {missing} is up again", objects::title(workload)));
+        }
+    }
+    Ok(kept)
 }
 
 /// The claims that `down -v` deletes.
@@ -183,7 +200,7 @@ pub async fn remove(namespace: &Namespace<'_>, doomed: Vec<&Value>, grace: Optio
     Ok(())
 }
 
-/// Deletes the Namespace, unless somebody else has created it, written to it or put anything in it.
+/// Deletes the Namespace, unless somebody else has created it, written to it, put anything in it or may rely on it.
 async fn remove_namespace(namespace: &Namespace<'_>, object: &Value) -> anyhow::Result<()> {
     if !objects::is_managed(object) || !namespace.allows("delete").await? {
         return Ok(());
@@ -191,6 +208,9 @@ async fn remove_namespace(namespace: &Namespace<'_>, object: &Value) -> anyhow::
     let mut managers = items(&object["metadata"]["managedFields"]).iter().filter(|it| it["subresource"].is_null());
     let reason = match managers.find(|entry| !string(&entry["manager"]).starts_with(names::MANAGER)) {
         Some(entry) => Some(format!("{} has changed it", entry["manager"])),
+        None if objects::annotation(object, names::TRAEFIK).is_some() => {
+            Some("its Traefik settings guard other projects".into())
+        }
         None => foreign_content(namespace).await.unwrap_or_else(|error| Some(format!("{error:#}"))),
     };
     if let Some(reason) = reason {

@@ -15,7 +15,7 @@ use super::objects::{self, POD, STOPPED};
 use super::snapshot::{Poll, Snapshot, is_finished, true_condition};
 use super::wait::{self, Goal};
 use super::watch::Watch;
-use super::{report, source};
+use super::{report, sidecars, source};
 
 /// The annotation whose change replaces a workload's pods, as in `kubectl rollout restart`.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
@@ -33,7 +33,10 @@ const JOB_LABELS: [&str; 4] =
 /// Runs `stop`.
 pub async fn run_stop(namespace: &Namespace<'_>, project: Option<&Project>, args: &Stop) -> anyhow::Result<()> {
     let snapshot = Snapshot::read(namespace).await?;
-    stop(namespace, snapshot.workloads_of(&snapshot.select(&args.services, project)?), args.timeout).await
+    let services = snapshot.select(&args.services, project)?;
+    let workloads = snapshot.workloads_of(&services);
+    workloads.iter().try_for_each(|workload| sidecars::check_stop(workload, &services))?;
+    stop(namespace, workloads, args.timeout).await
 }
 
 /// Runs `start`.
@@ -58,6 +61,7 @@ pub async fn run_restart(namespace: &Namespace<'_>, project: Option<&Project>, a
         source::add_restarting_dependents(project, &mut services);
     }
     let workloads = start_order(namespace, &snapshot, &services)?;
+    snapshot.workloads_of(&services).iter().for_each(|workload| sidecars::warn(workload, &services, "restarts"));
     for workload in &workloads {
         restart(namespace, workload).await?;
         report::progress(&format!("{} restarted", objects::title(workload)));
@@ -85,6 +89,9 @@ fn start_order<'a>(
     ensure!(!workloads.is_empty(), "project {:?} has nothing to start: run `agent compose up`", namespace.project);
     let mut next = 0;
     while let Some(&workload) = workloads.get(next) {
+        if let Some(missing) = objects::missing_dependency(workload, &snapshot.workloads) {
+            bail!("{} would wait for {missing}, which is down: run `agent compose up`", objects::title(workload));
+        }
         for other in snapshot.workloads.iter().filter(|other| objects::is_stopped(other)) {
             if objects::waits_for(workload, other) && !workloads.contains(&other) {
                 workloads.push(other);

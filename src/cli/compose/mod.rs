@@ -20,6 +20,7 @@ mod record;
 mod report;
 mod selection;
 mod session;
+mod sidecars;
 mod snapshot;
 mod source;
 mod target;
@@ -121,7 +122,8 @@ fn run_convert(
     let ask = || {
         let client = args.connection.client(settings_file)?;
         let survey = super::client::wait(Survey::read(&Namespace::new(&client, &selection.project.name)))?;
-        anyhow::Ok(survey.target(&selection.project, &data_dir))
+        let others = super::client::wait(target::others(&client, &selection.project))?;
+        anyhow::Ok(Target { others, ..survey.target(&selection.project, &data_dir) })
     };
     let target = if convert.offline || convert.node.is_some() {
         Target { local_node: convert.node.clone(), ..Target::default() }

@@ -1,65 +1,73 @@
-//! Keeps networks working within a namespace whose labels the user may not change.
+//! Checks the networks and ports of a tenant: a user whose rights end at the namespace.
 
 use anyhow::bail;
-use serde_json::Value;
+use hyper::Method;
+use serde_json::{Value, json};
 
 use skein_compose::Project;
-use skein_compose::convert::Conversion;
+use skein_compose::convert::{self, Conversion, Target, names};
 use skein_insight::text::string;
 use skein_routing::networks::NETWORK_PREFIX;
 
+use crate::cli::client::APPLY_PATCH;
+
 use super::namespace::Namespace;
-use super::source::entries;
+use super::source::{self, entries};
 use super::target::Survey;
 use super::{objects, report};
 
-/// Returns the network labels that the Namespace lacks and cannot get, after a warning.
+/// Runs the checks if the user is a tenant.
 ///
 /// # Errors
-/// Fails if one is that of an external network.
-pub async fn missing_labels(
+/// Fails if the Namespace is not on an external network, or a published port is taken.
+pub async fn check_tenant(
     namespace: &Namespace<'_>,
     survey: &Survey,
     project: &Project,
     conversion: &Conversion,
-) -> anyhow::Result<Vec<String>> {
-    let (Some(existing), Some(wanted)) = (&survey.namespace, conversion.objects.first()) else { return Ok(Vec::new()) };
-    let mut missing: Vec<_> = entries(&wanted["metadata"]["labels"]).map(|(label, _)| label.clone()).collect();
-    missing.retain(|label| label.starts_with(NETWORK_PREFIX) && existing["metadata"]["labels"][label].is_null());
-    if missing.is_empty() || namespace.allows("patch").await? {
-        return Ok(Vec::new());
+) -> anyhow::Result<()> {
+    let (Some(existing), Some(wanted)) = (&survey.namespace, conversion.objects.first()) else { return Ok(()) };
+    if namespace.allows("patch").await? {
+        return Ok(());
     }
-    let remedy =
-        format!("an administrator runs `kubectl label namespace {} {}=true`", namespace.name, missing.join("=true "));
-    for (key, network) in entries(&project.model["networks"]).filter(|(_, network)| network["external"] == true) {
-        if missing.contains(&format!("{NETWORK_PREFIX}{}", string(&network["name"]))) {
-            bail!(
-                "{}: you cannot join the external network {key:?} until {remedy}",
-                project.position(&["networks", key])
-            );
+    check_shared_networks(project, existing, wanted)?;
+    for service in conversion.objects.iter().filter(|object| object["spec"]["type"] == "LoadBalancer") {
+        if let Some(port) = taken_port(namespace, service).await? {
+            let holder = json!({"spec": {"ports": [{"nodePort": port["port"], "protocol": port["protocol"]}]}});
+            convert::check_ports(project, &Target::default(), &[holder]).map_err(|error| source::failure(&error))?;
         }
     }
-    report::warn(&format!(
-        "networks end at the namespace, names with `_` or `.` do not resolve, and a new pod has a new address, until {remedy}"
-    ));
-    Ok(missing)
+    Ok(())
 }
 
-/// Has the policies admit the pods of their own namespace, and no others, on the networks with the `missing` labels.
-pub fn confine(wanted: &mut [Value], missing: &[String]) {
-    for policy in wanted.iter_mut().filter(|object| objects::kind(object) == "NetworkPolicy") {
-        for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
-            for peer in items_mut(&mut policy["spec"], rules).flat_map(|rule| items_mut(rule, peers)) {
-                if missing.iter().any(|label| peer["podSelector"]["matchLabels"][label].is_string())
-                    && let Value::Object(selectors) = peer
-                {
-                    selectors.remove("namespaceSelector");
-                }
+/// Reports the networks that may be meant for other projects too, and whose label the `existing` Namespace lacks.
+fn check_shared_networks(project: &Project, existing: &Value, wanted: &Value) -> anyhow::Result<()> {
+    let labels = entries(&wanted["metadata"]["labels"]).map(|(label, _)| label);
+    for label in labels.filter(|&label| existing["metadata"]["labels"][label] != "true") {
+        let Some(name) = label.strip_prefix(NETWORK_PREFIX) else { continue };
+        let remedy =
+            format!("an administrator runs `kubectl label namespace {} {label}=true`", objects::name(existing));
+        match entries(&project.model["networks"]).find(|(_, network)| network["name"] == name) {
+            Some((key, network)) if network["external"] == true => {
+                let at = project.position(&["networks", key]);
+                bail!("{at}: you cannot join the external network {key:?} until {remedy}");
             }
+            Some((key, _)) if name == format!("{}_{key}", project.name) => {}
+            _ => report::warn(&format!("network {name:?} reaches no other project until {remedy}")),
         }
     }
+    Ok(())
 }
 
-fn items_mut<'a>(object: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
-    object.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten()
+/// Returns the port of `service` that a dry run finds taken. The plan reports any other refusal.
+async fn taken_port<'a>(namespace: &Namespace<'_>, service: &'a Value) -> anyhow::Result<Option<&'a Value>> {
+    let path = format!("{}?fieldManager={}&force=true&dryRun=All", objects::path(service), names::MANAGER);
+    let (_, body) = namespace.client.raw(Method::PATCH, &path, APPLY_PATCH, service.to_string().into()).await?;
+    let status: Value = serde_json::from_slice(&body).unwrap_or_default();
+    // The server may order the ports differently, so the index in the cause's field is of no use.
+    let is_taken = |port: &&Value| {
+        let words = format!("provided port {}/{} is already allocated", port["port"], string(&port["protocol"]));
+        string(&status["message"]).ends_with(&words)
+    };
+    Ok(service["spec"]["ports"].as_array().into_iter().flatten().find(is_taken))
 }

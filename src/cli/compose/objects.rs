@@ -14,7 +14,7 @@ pub const WORKLOADS: [Kind; 3] =
 
 /// The other kinds in a project's namespace, in the order to delete them: a route goes before its middleware.
 pub const SUPPORTING: [Kind; 7] = [
-    ("networking.k8s.io/v1", "Ingress", "ingresses"),
+    INGRESS,
     MIDDLEWARE,
     SERVICE,
     ("networking.k8s.io/v1", "NetworkPolicy", "networkpolicies"),
@@ -25,6 +25,8 @@ pub const SUPPORTING: [Kind; 7] = [
 
 /// Namespaces.
 pub const NAMESPACE: Kind = ("v1", "Namespace", "namespaces");
+/// Routes.
+pub const INGRESS: Kind = ("networking.k8s.io/v1", "Ingress", "ingresses");
 /// The middlewares of routes.
 pub const MIDDLEWARE: Kind = ("traefik.io/v1alpha1", "Middleware", "middlewares");
 /// Services.
@@ -165,7 +167,7 @@ pub fn uses(workload: &Value, object: &Value) -> bool {
 
 /// Whether a claim holds a volume that only the image of `container` declares. No template mounts such a claim.
 pub fn is_image_volume_of(claim: &Value, container: &str) -> bool {
-    claim["metadata"]["labels"]["skein.dev/image-volume"] == container
+    claim["metadata"]["labels"][skein_object::claims::IMAGE_VOLUME] == container
 }
 
 /// Returns the volume through which a pod or a template has a claim.
@@ -183,9 +185,20 @@ fn mentions(value: &Value, text: &str) -> bool {
 
 /// Whether one workload's containers wait for another workload.
 pub fn waits_for(workload: &Value, other: &Value) -> bool {
+    dependencies(workload).iter().any(|awaited| awaited["name"] == name(other))
+}
+
+/// Returns a container that a workload has to wait for, and that none of `workloads` has.
+pub fn missing_dependency(workload: &Value, workloads: &[Value]) -> Option<String> {
+    let exists = |name: &Value| workloads.iter().flat_map(members).any(|(container, _)| container["name"] == *name);
+    let missing = dependencies(workload).into_iter().find(|it| it["optional"] != true && !exists(&it["container"]))?;
+    missing["container"].as_str().map(str::to_owned)
+}
+
+fn dependencies(workload: &Value) -> Vec<Value> {
     let options = json_annotation(&workload["spec"]["template"], skein_object::container_options::ANNOTATION);
     let containers = options.as_object().into_iter().flat_map(serde_json::Map::values);
-    containers.flat_map(|options| items(&options["waitFor"])).any(|awaited| awaited["name"] == name(other))
+    containers.flat_map(|options| items(&options["waitFor"])).cloned().collect()
 }
 
 /// Groups workloads in the order to stop them: each group waits only for workloads of later groups.

@@ -265,12 +265,16 @@ impl Plan<'_> {
 /// Returns the project's objects that nothing needs once only the `wanted` objects and the `kept` workloads remain.
 /// Claims are never among them.
 pub fn obsolete<'a>(contents: &'a [Value], wanted: &[Value], kept: &[&Value]) -> Vec<&'a Value> {
+    let is_for_routes = |secret: &Value| {
+        string(&secret["type"]) == "kubernetes.io/tls"
+            || contents.iter().any(|it| it["spec"]["basicAuth"]["secret"] == objects::name(secret))
+    };
     let is_needed = |object: &Value, workload: &Value| match objects::service_label(object) {
         _ if objects::is_workload(object) => objects::is_same(object, workload),
         _ if objects::is_mountable(object) && objects::uses(workload, object) => true,
         Some(_) => objects::belongs_to(object, workload),
         // A network's policy, for example, may protect any pod.
-        None => !objects::is_mountable(object) || string(&object["type"]) == "kubernetes.io/tls",
+        None => !objects::is_mountable(object) || is_for_routes(object),
     };
     let is_obsolete = |object: &&Value| {
         objects::is_managed(object)

@@ -14,7 +14,7 @@ use skein_object::container_options::ANNOTATION;
 use super::down::VolumeScope;
 use super::snapshot::Snapshot;
 use super::wait::{Awaited, Goal, Verdict, judge};
-use super::{objects, plan};
+use super::{objects, plan, sidecars};
 
 fn object(kind: &str, name: &str, service: Option<&str>) -> Value {
     let labels = json!({names::MANAGED_BY: names::MANAGER, names::SERVICE: service});
@@ -67,6 +67,29 @@ fn pruning_spares_claims_foreign_objects_and_what_kept_workloads_need() {
     };
     assert_eq!(obsolete(&[&contents[0]]), "deployment/gone service/gone secret/gone-key");
     assert!(obsolete(&[]).ends_with("secret/kept-key secret/gone-key networkpolicy/default"));
+}
+
+#[test]
+fn a_middleware_keeps_its_users() {
+    let mut contents = [object("Middleware", "auth", None), object("Secret", "auth.users", None)];
+    contents[0]["spec"]["basicAuth"]["secret"] = "auth.users".into();
+    assert!(plan::obsolete(&contents, &[], &[&deployment("web", &json!({}))]).is_empty());
+    assert_eq!(plan::obsolete(&contents, &[], &[]).len(), 2);
+}
+
+#[test]
+fn a_removed_sidecar_leaves_the_pod_as_if_it_had_never_been_in_it() {
+    let workload = |more: &str| {
+        let yaml = format!(
+            "services:\n  vpn: {{image: i, tmpfs: /a, pre_start: [{{command: x}}]}}
+  b: {{image: i, network_mode: 'service:vpn'{more}}}"
+        );
+        converted(&yaml, "").1.pop().unwrap()
+    };
+    let all = workload(
+        ", depends_on: [c]}\n  c: {image: i, network_mode: 'service:vpn', tmpfs: /c, pre_start: [{command: x}]",
+    );
+    assert_eq!(sidecars::without(&all, &["c".into()]), workload(""));
 }
 
 #[test]

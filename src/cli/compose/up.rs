@@ -19,9 +19,9 @@ use super::plan::{self, Action, Plan, Step};
 use super::selection::Selection;
 use super::session::Session;
 use super::snapshot::Snapshot;
-use super::target::Survey;
+use super::target::{self, Survey};
 use super::wait::{self, Awaited, Goal, Verdict};
-use super::{adopt, down, lifecycle, networks, objects, pull, record, report, source};
+use super::{adopt, down, lifecycle, networks, objects, pull, record, report, sidecars, source};
 
 /// The feature level from which all nodes heed what a conversion puts in annotations.
 const REQUIRED_LEVEL: u32 = 9;
@@ -49,12 +49,11 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
     report::warnings(&conversion.warnings);
     let host_paths = run.target.remember(&run.selection.project, &conversion);
     adoption.check_nodes(&run.selection.project, &host_paths, run.target.local_node.as_deref())?;
-    let missing = networks::missing_labels(&run.namespace, &run.survey, &run.selection.project, &conversion).await?;
+    networks::check_tenant(&run.namespace, &run.survey, &run.selection.project, &conversion).await?;
     tokio::try_join!(run.check_ports(&conversion), run.check_version(&conversion))?;
     let conversion = if session.dry_run { conversion } else { run.provide_images(conversion).await? };
     let kept = run.kept_workloads(&conversion);
-    let mut wanted = run.wanted(&conversion, &kept);
-    networks::confine(&mut wanted, &missing);
+    let wanted = run.wanted(&conversion, &kept);
     let plan = run.plan(&wanted, &kept).await?;
     if session.dry_run {
         plan.show();
@@ -88,6 +87,7 @@ impl<'a> Run<'a> {
             }
         }
         let mut target = Target { must_pin: true, ..survey.target(&selection.project, &session.data_dir) };
+        target.others = target::others(&session.client, &selection.project).await?;
         target.scale.extend(args.scale.iter().cloned());
         pull::mark_outdated(&survey, &mut target);
         Ok(Self { session, args, namespace, selection, survey, target })
@@ -183,6 +183,9 @@ impl<'a> Run<'a> {
             let is_orphan = !objects::members(workload).iter().any(|(_, service)| source::defines(project, service));
             let is_replaced = objects::runs_any(workload, &replaced)
                 || conversion.objects.iter().any(|object| objects::is_same(object, workload));
+            if objects::runs_any(workload, &replaced) && !self.args.no_recreate {
+                sidecars::warn(workload, &replaced, "removes");
+            }
             if !(is_replaced || is_orphan && (self.args.remove_orphans || is_set("COMPOSE_REMOVE_ORPHANS"))) {
                 kept.push(workload);
                 orphans.extend(objects::members(workload).into_iter().map(|member| member.1).filter(|_| is_orphan));

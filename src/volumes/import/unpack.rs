@@ -107,11 +107,11 @@ impl Unpacker<'_> {
     }
 
     fn contents(&mut self, entry: &mut dyn Read, path: &[u8], size: u64) -> io::Result<()> {
-        static ZEROS: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
-        for offset in (0..size).step_by(ZEROS.len()) {
+        let zeros = vec![0; BLOCK_BYTES.min(size) as usize];
+        for offset in (0..size).step_by(BLOCK_BYTES as usize) {
             let mut block = vec![0; BLOCK_BYTES.min(size - offset) as usize];
             entry.read_exact(&mut block)?;
-            if block != ZEROS[..block.len()] {
+            if block != zeros[..block.len()] {
                 self.charge((block.len() as u64).next_multiple_of(DISK_BLOCK_BYTES))?;
                 self.tree.apply(path, &FileOp::Write(offset, block.into()))?;
             }

@@ -45,17 +45,73 @@ node_exists() { [ -d "$(folder "$1")" ] || die "there is no node $1 (nodes: $(no
 nodes() { (cd "$run" 2>/dev/null && ls -d n[0-9]* 2>/dev/null | tr '\n' ' ') || true; }
 # All hosts, those too that tests add and that no command of the testnet starts an agent on (x1, x2 ...).
 hosts() { (cd "$run" 2>/dev/null && ls -d n[0-9]* x[0-9]* 2>/dev/null | tr '\n' ' ') || true; }
+has_docker() { [ ! -e "$run/no-docker" ] && [ ! -e "$(folder "$1")/no-docker" ]; }
+# Whether a host is behind a router (testnet/sites). Its `address` and `port` are then the router's.
+at_home() { [ -e "$(folder "$1")/router" ]; }
+router_ns() { ns "r${1#n}"; }
+on_router() { nsenter --net="/run/netns/$(router_ns "$1")" "${@:2}"; }
+home_address=192.168.1.20
 first() { [ "$1" = n1 ]; }
 
 # Removes the hosts of a testnet of this name that another checkout began and that was cut off before its `down`: their
 # cables are gone, so they cannot be used. One that still runs anything is another's: that is an error.
 remove_leftovers() {
   local space
-  for space in $(ip netns list | awk '{print $1}' | grep -E "^$net-(lab|[nx][0-9]+)$" || true); do
+  for space in $(ip netns list | awk '{print $1}' | grep -E "^$net-(lab|[nxr][0-9]+)$" || true); do
     [ -z "$(ip netns pids "$space")" ] || die "a testnet named $net runs already, of another checkout (namespace $space): set SKEIN_TESTNET to another name"
     ip netns del "$space"
   done
   ip link del "sw-${net:0:11}" 2>/dev/null || true
+}
+
+# Installs and builds what the hosts run, and makes the run folder: prepare DOCKER (empty for none)
+prepare() {
+  local docker=$1
+  install "ip nsenter iptables nft curl unzip pip3 setsid" \
+    iproute2 util-linux iptables nftables curl unzip python3-pip
+  [ -z "$docker" ] || install "dockerd docker" docker.io
+  install "gcc" gcc libc6-dev
+  [ -e "$run" ] || remove_leftovers
+  "$here/build"
+  "$here/tools"
+
+  mkdir -p "$run"
+  [ -n "$docker" ] || touch "$run/no-docker"
+  # Unpacked here, since the hosts reach no mirror, and remembered for ./testnet/start.
+  if [ -n "${SKEIN_ENGINE:-}" ]; then
+    "$here/engine" "$SKEIN_ENGINE" dockerd --version
+    echo "$SKEIN_ENGINE" >"$run/engine"
+  fi
+}
+
+# Makes the switch, with a /24 of its own for each testnet.
+make_switch() {
+  local lock n link
+  # Testnets that start at the same moment must not choose the same one.
+  exec {lock}>/run/skein-testnet.lock
+  flock "$lock"
+  if [ ! -s "$run/subnet" ]; then
+    for n in $(seq 0 99); do
+      ip -4 addr | grep "10\.200\.$n\.253/" >/dev/null || { echo "$n" >"$run/subnet"; break; }
+    done
+  fi
+
+  # The switch, and this machine's own place on it.
+  if [ ! -e "/run/netns/$lab" ]; then
+    ip netns add "$lab"
+    ip -n "$lab" link add sw0 type bridge
+    ip -n "$lab" addr add "10.200.$(subnet).254/24" dev sw0
+    ip -n "$lab" link set sw0 up
+    nsenter --net="/run/netns/$lab" sysctl -qw net.ipv4.ip_forward=0
+  fi
+  link=sw-${net:0:11}
+  if [ ! -e "/sys/class/net/$link" ]; then
+    ip link add "$link" type veth peer name machine netns "$lab"
+    ip -n "$lab" link set machine master sw0 up
+    ip addr add "10.200.$(subnet).253/24" dev "$link"
+    ip link set "$link" up
+  fi
+  exec {lock}>&-
 }
 
 # Makes a host, a namespace with a cable to the switch: make_host NAME [LAST NUMBER OF ITS ADDRESS]
@@ -116,7 +172,7 @@ end_process() {
 
 start_docker() {
   local dir engine=()
-  [ ! -e "$run/no-docker" ] || return 0
+  has_docker "$1" || return 0
   dir=$(folder "$1")
   [ ! -s "$run/engine" ] || engine=("$here/engine" "$(cat "$run/engine")")
   alive "$dir/docker.pid" && return

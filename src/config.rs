@@ -1,5 +1,6 @@
 //! The agent's settings, parsed and validated once. Flags override the environment, which overrides the config file.
 
+mod advertise;
 pub mod lenient;
 mod oidc;
 mod ui_port;
@@ -90,6 +91,10 @@ pub struct Settings {
     /// This host's address [default: the source address of the default route]
     #[arg(long, env = "SKEIN_ADDRESS", value_name = "IP")]
     pub address: Option<Ipv4Addr>,
+    /// Up to 4 further names or addresses at which members reach this node, such as a router's forwarded port
+    #[arg(long, env = "SKEIN_ADVERTISE", value_name = "HOST[:PORT]", value_delimiter = ',')]
+    #[serde(default, deserialize_with = "lenient::list")]
+    pub advertise: Option<Vec<String>>,
     /// Serve the API and the mesh only on this address, which also becomes the host's address [default: all addresses]
     #[arg(long, env = "SKEIN_LISTEN", value_name = "IP")]
     pub listen: Option<Ipv4Addr>,
@@ -233,6 +238,8 @@ pub struct Config {
     pub node_name: String,
     /// The host's address; `None` to detect it.
     pub address: Option<Ipv4Addr>,
+    /// Further addresses at which members reach this node, each `HOST:PORT`.
+    pub advertised: Vec<String>,
     /// The address on which the API and the mesh listen. The unspecified address means all.
     pub listen: Ipv4Addr,
     /// The store to move this machine's key to, if any.
@@ -358,6 +365,7 @@ impl Settings {
             data: self.data.or(fallback.data),
             node_name: self.node_name.or(fallback.node_name),
             address: self.address.or(fallback.address),
+            advertise: self.advertise.or(fallback.advertise),
             listen: self.listen.or(fallback.listen),
             key_in: self.key_in.or(fallback.key_in),
             accept_builds: self.accept_builds.or(fallback.accept_builds),
@@ -418,6 +426,7 @@ impl Settings {
             kubelet: self.kubelet()?,
             oidc: self.oidc()?,
             ui_port: self.ui_port()?,
+            advertised: self.advertised()?,
             oidc_ca_file: self.oidc_ca_file,
             volumes: self.volumes.unwrap_or_else(|| self.data.as_deref().unwrap_or(DATA.as_ref()).join("volumes")),
             copy_bandwidth: size("copy-bandwidth", self.copy_bandwidth.as_deref().unwrap_or(COPY_BANDWIDTH))?,

@@ -183,12 +183,11 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let call_server = startup.call_server(local, ca_provider.clone(), joins_tx, &watched);
     startup.until_shutdown(removal::poll(mesh.clone(), watched.directory.subscribe(), urgent_tx.clone()));
     startup.until_shutdown(cluster_ca::sync_identity(handle.clone(), startup.files()?, identity.clone(), ca_key));
-    let calls = Arc::new(mesh.clone());
     let admin_server = admin_socket::AdminServer {
         node: name,
         handle: handle.clone(),
         ca_provider: ca_provider.clone(),
-        calls,
+        mesh: mesh.clone(),
         upgrader,
         feed,
         setup: super::doctor::setup::Setup::of(startup.config),
@@ -356,7 +355,8 @@ impl StartupContext<'_> {
 
     async fn start_mesh(&self, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {
         let listen = SocketAddrV4::new(self.config.listen, self.config.mesh_port);
-        let config = mesh::Config { key: self.boot.key.clone(), listen, discover: true };
+        let config =
+            mesh::Config { key: self.boot.key.clone(), listen, discover: true, ipv6: self.config.listens_on_ipv6() };
         let mesh = Mesh::start(config, Directory::new(), events, self.shutdown.clone()).await;
         mesh.map_err(|error| anyhow!("{error}: stop the program that uses it, or choose another port with --mesh-port"))
     }
@@ -545,7 +545,7 @@ impl StartupContext<'_> {
         let known = address_book.subscribe();
         let dir = self.dir.path().to_owned();
         let (host_address, directory) = (address.subscribe(), directory.subscribe());
-        let own = (self.config.address, self.config.mesh_port);
+        let own = (self.config.address, self.config.mesh_port, self.config.advertised.clone());
         self.tasks.spawn(address_book::maintain(
             dir,
             own,

@@ -2,11 +2,15 @@
 
 use std::io::IsTerminal;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::bail;
 use serde::Serialize;
 use serde_json::Value;
 
+use skein_net::mesh::LinkStatus;
+
+use crate::agent::admin::admin_socket::{self, AdminCommand};
 use crate::agent::{CLOCK_SKEWED, DATA_LOST, Partition};
 
 use super::client::{self, Client};
@@ -20,6 +24,9 @@ const REFUSALS: &str = "/api/v1/events?fieldSelector=reason=RecordRefused";
 
 /// API path of the partition history. Older agents do not serve it.
 const PARTITIONS: &str = "/skein.dev/partitions";
+
+/// Timeout for the agent to measure its links.
+const LINKS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Maximum number of partitions in the text output.
 const MAX_PARTITIONS_SHOWN: usize = 3;
@@ -47,6 +54,8 @@ struct Report {
     /// The caretaker (acting leader without a quorum) on this side of a partition; empty if there is none.
     caretaker: String,
     nodes: Vec<NodeStatus>,
+    /// This agent's paths to the other members.
+    links: Vec<LinkStatus>,
     pods: PodCounts,
     /// Number of members' records refused in the last hour, according to Events.
     refused: u64,
@@ -84,7 +93,7 @@ pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
     let config = kubeconfig::read(dir)?;
     let cluster = crate::agent::admin::join_token::cluster(dir)?;
     let level = crate::agent::admin::join_token::level(dir)?;
-    let mut report = client::wait(report(&config, cluster, level))?;
+    let mut report = client::wait(report(dir, &config, cluster, level))?;
     report.displaced = displaced(dir);
     match format {
         Format::Json => println!("{}", serde_json::to_string_pretty(&report)?),
@@ -99,7 +108,7 @@ pub fn run(dir: &Path, format: Format) -> anyhow::Result<()> {
 /// Returns the report in its JSON form.
 pub async fn document(dir: &Path) -> anyhow::Result<Value> {
     use crate::agent::admin::join_token::{cluster, level};
-    let report = report(&kubeconfig::read(dir)?, cluster(dir)?, level(dir)?).await?;
+    let report = report(dir, &kubeconfig::read(dir)?, cluster(dir)?, level(dir)?).await?;
     Ok(serde_json::to_value(Report { displaced: displaced(dir), ..report })?)
 }
 
@@ -126,6 +135,9 @@ fn print(report: &Report) {
         if !node.clock.is_empty() {
             println!("Clock    {} {}", node.name, paint(&node.clock, 31));
         }
+    }
+    for link in &report.links {
+        println!("Link     {} {link}", link.node);
     }
     let PodCounts { total, running, ready, failed } = report.pods;
     let failed = if failed > 0 { paint(&format!(", {failed} failed"), 31) } else { String::new() };
@@ -165,7 +177,7 @@ fn displaced(dir: &Path) -> Vec<String> {
     names
 }
 
-async fn report(kubeconfig: &str, cluster: String, level: u32) -> anyhow::Result<Report> {
+async fn report(dir: &Path, kubeconfig: &str, cluster: String, level: u32) -> anyhow::Result<Report> {
     let client = Client::of(kubeconfig)?;
     let version = client.get("/version").await?;
     let nodes = client.get("/api/v1/nodes").await?;
@@ -185,11 +197,18 @@ async fn report(kubeconfig: &str, cluster: String, level: u32) -> anyhow::Result
         version: text(&version["gitVersion"]),
         level,
         nodes: items(&nodes).map(node_status).collect(),
+        links: links(dir).await.unwrap_or_default(),
         pods: count(items(&pods)),
         refused: items(&refusals).map(|event| event["count"].as_u64().unwrap_or(1)).sum(),
         displaced: Vec::new(),
         partitions: serde_json::from_value(partitions["partitions"].clone()).unwrap_or_default(),
     })
+}
+
+/// Returns `None` if the agent is an older build, or the caller is not root.
+async fn links(dir: &Path) -> Option<Vec<LinkStatus>> {
+    let answer = tokio::time::timeout(LINKS_TIMEOUT, admin_socket::send(dir, &AdminCommand::Links)).await;
+    serde_json::from_str(&answer.ok()?.ok()?.0).ok()
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

@@ -64,6 +64,9 @@ pub struct Identity {
     /// The member addresses known when this node joined.
     #[serde(default)]
     pub seeds: Vec<SocketAddrV4>,
+    /// The join token's names and IPv6 addresses, each `HOST:PORT`. Older builds could not read them in `seeds`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advertised_seeds: Vec<String>,
 }
 
 /// The contents of the vote file: the state that a voter must persist.

@@ -148,6 +148,17 @@ pub struct Review {
     pub change: Change,
 }
 
+/// A member's name and the addresses at which to dial it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct PeerAddresses {
+    /// The member's node name.
+    pub name: String,
+    /// The addresses of its host.
+    pub addresses: Vec<SocketAddrV4>,
+    /// The addresses that it advertises, each `HOST:PORT`.
+    pub advertised: Vec<String>,
+}
+
 /// An action for the I/O layer. Effects are executed in order.
 #[derive(Debug)]
 pub enum Effect {
@@ -219,7 +230,7 @@ pub enum Effect {
         registers: Option<Registers>,
     },
     /// Sets the other members, with the name and last known mesh addresses of each.
-    Peers(BTreeMap<NodeId, (String, Vec<SocketAddrV4>)>),
+    Peers(BTreeMap<NodeId, PeerAddresses>),
     /// Responds to an [`Input::Recover`].
     Recovered {
         /// The request ID.

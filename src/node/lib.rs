@@ -72,7 +72,7 @@ use slice::Slice;
 
 pub use cluster::{CARETAKER, LEADER, VOTERS, leads, leases, partition};
 pub use guard::{CaRotation, ForwardedWrite, Order, OrderResult, granted_report, keys_in};
-pub use io::{Effect, Input, Request, Review};
+pub use io::{Effect, Input, PeerAddresses, Request, Review};
 pub use leader::classify;
 pub use stats::Stats;
 
@@ -110,6 +110,10 @@ pub struct Config {
     pub leases: BTreeMap<skein_base::ids::Uid, skein_base::time::Mono>,
     /// Addresses to try for members whose own address is not known yet. They come from the join token.
     pub seeds: Vec<SocketAddrV4>,
+    /// Like `seeds`, but advertised addresses, each `HOST:PORT`.
+    pub advertised_seeds: Vec<String>,
+    /// The addresses that this node advertises, each `HOST:PORT`.
+    pub advertised: Vec<String>,
     /// The agent's feature level: [`skein_base::features::LEVEL`], except in tests of mixed-version clusters.
     pub level: u32,
     /// Whether this node is a witness, which votes but runs no pods.

@@ -58,6 +58,8 @@ pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 
         tombstone_threshold: 2_000,
         leases: [].into(),
         seeds: Vec::new(),
+        advertised_seeds: Vec::new(),
+        advertised: Vec::new(),
         level: skein_base::features::LEVEL,
         witness: false,
         pod_security: None,

@@ -42,9 +42,9 @@ fn id(n: u8) -> NodeId {
 async fn two_nodes() -> Mesh {
     let at = |n: u8| SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9_500 + u16::from(n));
     let start = |n: u8, other: u8| {
-        let peer = Peer { name: format!("n{other}"), addresses: vec![at(other)] };
+        let peer = Peer { name: format!("n{other}"), addresses: vec![at(other)], advertised: Vec::new() };
         let (events_tx, events) = mpsc::channel(1_024);
-        let config = mesh::Config { key: key(n), listen: at(n), discover: false };
+        let config = mesh::Config { key: key(n), listen: at(n), discover: false, ipv6: false };
         let directory: Directory = BTreeMap::from([(id(other), peer)]);
         async move {
             (Mesh::start(config, directory, events_tx, CancellationToken::new()).await.expect("start succeeds"), events)

@@ -19,6 +19,7 @@ use skein_base::time::Wall;
 use skein_handle::Handle;
 use skein_io::{Call, Calls};
 use skein_net::datapath;
+use skein_net::mesh::Mesh;
 use skein_node::Order;
 
 use crate::agent::doctor::setup::Setup;
@@ -70,6 +71,8 @@ pub enum AdminCommand {
     Level,
     /// Describes this node and the members' addresses, in JSON.
     Overview,
+    /// Describes the paths to the other members, in JSON.
+    Links,
     /// Has the other members probe their network paths, and returns their answers in JSON.
     Survey,
     /// Waits until a node has fenced its pods of a volume that was promoted elsewhere.
@@ -117,7 +120,7 @@ pub(crate) struct AdminServer {
     pub node: String,
     pub handle: Handle,
     pub ca_provider: CaProvider,
-    pub calls: Arc<dyn Calls>,
+    pub mesh: Mesh,
     pub upgrader: Arc<Upgrader>,
     pub feed: Arc<RouteFeed>,
     pub setup: Setup,
@@ -152,15 +155,16 @@ impl AdminServer {
                 self.feed.await_fence(&node, &volume).await.then(String::new).ok_or_else(unconfirmed)
             }
             AdminCommand::Level => Ok(trust_state.level.to_string()),
+            AdminCommand::Links => Ok(serde_json::to_string(&self.mesh.links().await)?),
             AdminCommand::Overview => {
                 let overview = survey::overview(&self.handle, AddressBook::read(dir).as_ref(), &self.node);
                 Ok(serde_json::to_string(&overview)?)
             }
             AdminCommand::Survey => {
-                let (handle, calls, node) = (self.handle.clone(), Arc::clone(&self.calls), self.node.clone());
+                let (handle, calls, node) = (self.handle.clone(), self.mesh.clone(), self.node.clone());
                 // A separate task, because a survey would hold one of the few command slots for seconds.
                 tokio::spawn(async move {
-                    let answers = serde_json::to_string(&survey::ask_all(&handle, &*calls, &node).await);
+                    let answers = serde_json::to_string(&survey::ask_all(&handle, &calls, &node).await);
                     json_codec::write(&mut stream, &answers.map_err(|error| error.to_string())).await
                 });
                 return Ok(());
@@ -194,8 +198,7 @@ impl AdminServer {
     }
 
     async fn forward_upgrade(&self, member: &str, mut stream: UnixStream) -> io::Result<()> {
-        let remote =
-            if member == self.node { Ok(None) } else { self.calls.call(member, Call::Upgrade).await.map(Some) };
+        let remote = if member == self.node { Ok(None) } else { self.mesh.call(member, Call::Upgrade).await.map(Some) };
         json_codec::write(&mut stream, &remote.as_ref().map(|_| "").map_err(ToString::to_string)).await?;
         match remote? {
             Some(remote) => {

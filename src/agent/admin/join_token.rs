@@ -1,11 +1,12 @@
 //! `agent token create`: issues a join token from the data directory, without involving the agent.
 
+use std::net::SocketAddrV4;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 
-use skein_auth::trust::{Invitation, Members, Role, Token, TokenId, admission, member};
+use skein_auth::trust::{Invitation, Members, Role, Token, TokenId, admission, advertised, member};
 use skein_base::features::Feature;
 use skein_base::ids::NodeId;
 use skein_consensus::election::Registers;
@@ -15,6 +16,9 @@ use crate::agent::host::clock;
 use crate::agent::peer::address_book::AddressBook;
 use crate::disk::identity::{IDENTITY, REGISTERS};
 use crate::disk::{DirFiles, Identity, checksummed, registry};
+
+/// Maximum number of advertised IPv4 addresses in a token. The remaining room is for machines on the issuer's network.
+const MAX_ADVERTISED_IPV4: usize = 6;
 
 /// Creates a token that is valid for `ttl`, optionally restricted to machines in the range `from` and to the node name
 /// `name`.
@@ -31,10 +35,10 @@ pub fn create(
     let (identity, address_book) = (identity(dir)?, AddressBook::read(dir));
     ensure_not_worker(&identity)?;
     let Some(address_book) = address_book else { bail!(no_agent_message(dir)) };
-    let (members, mut addresses) = (members(dir)?, address_book.all());
-    // A token holds only a few addresses, so put workers, which cannot admit nodes, last.
-    addresses.sort_by_key(|address| address_book.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
-    if addresses.is_empty() {
+    let (members, has_proofs) = (members(dir)?, Feature::JoinProofs.is_enabled(level(dir)?));
+    let (addresses, hints) = addresses_and_hints(&address_book, &members);
+    // Bearer tokens cannot hold hints.
+    if addresses.is_empty() && (hints.is_empty() || !has_proofs) {
         bail!("this host has no address yet at which another machine could reach it: connect it to the network first");
     }
     if !clock::is_set() {
@@ -53,7 +57,7 @@ pub fn create(
         role,
         from: from.filter(|from| from.prefix_len() > 0).map(|from| from.trunc()),
     };
-    if !Feature::JoinProofs.is_enabled(level(dir)?) {
+    if !has_proofs {
         let needed = Feature::JoinProofs.level();
         anyhow::ensure!(name.is_none(), "--name needs feature level {needed}: upgrade all members first");
         return Ok(token.text(&key));
@@ -64,8 +68,28 @@ pub fn create(
     // Only the first few members are pinned, so prefer those at the token's addresses.
     let mut pinned: Vec<NodeId> = members.trusted().map(|member| member.id).collect();
     let rank = |id: &NodeId| token.addresses.iter().position(|address| address_book.owners.get(address) == Some(id));
-    pinned.sort_by_cached_key(|id| rank(id).unwrap_or(usize::MAX));
-    Ok(Invitation::issue(&token, name, &pinned, &key))
+    let advertised_rank = |id: &NodeId| address_book.advertised.iter().position(|(_, owner)| owner == id);
+    pinned.sort_by_cached_key(|id| [advertised_rank(id), rank(id)].map(|rank| rank.unwrap_or(usize::MAX)));
+    Ok(Invitation::issue_with_hints(&token, name, &pinned, &hints, &key))
+}
+
+/// Returns a token's IPv4 addresses and its other ones, best first. Those that trusted members advertise lead.
+fn addresses_and_hints(book: &AddressBook, members: &Members) -> (Vec<SocketAddrV4>, Vec<String>) {
+    let trusted = book.advertised.iter().filter(|(_, owner)| members.is_trusted(owner)).map(|(address, _)| address);
+    let (mut addresses, mut hints) = (Vec::new(), Vec::new());
+    for text in advertised::distinct(book.own_advertised.iter().chain(trusted).cloned().collect()) {
+        match text.parse() {
+            Ok(address) => addresses.push(address),
+            Err(_) => hints.push(text),
+        }
+    }
+    addresses.truncate(MAX_ADVERTISED_IPV4);
+    let mut hosts = book.all();
+    hosts.retain(|address| !addresses.contains(address));
+    // A token holds only a few addresses, so put workers, which cannot admit nodes, last.
+    hosts.sort_by_key(|address| book.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
+    addresses.extend(hosts);
+    (addresses, hints)
 }
 
 /// Reads the cluster's members from a data directory.

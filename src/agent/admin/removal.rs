@@ -1,18 +1,21 @@
 //! Removal of this machine from its cluster: detects it, then deletes all cluster data except volumes.
 
+use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use skein_auth::trust::TrustState;
 use skein_base::ids::NodeId;
-use skein_io::Call;
 use skein_io::safe_fs::ignore_not_found;
-use skein_net::mesh::{Directory, Mesh};
+use skein_io::{Call, Stream};
+use skein_net::mesh::{Directory, Mesh, Peer, resolve};
 use skein_node::Input;
 use skein_node::message::Message;
 
@@ -46,13 +49,26 @@ pub(crate) async fn poll(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>,
         let members = Arc::clone(&directory.borrow());
         let disconnected: Vec<_> = members.iter().filter(|(id, _)| !mesh.is_up(id)).collect();
         let Some(&(&from, peer)) = disconnected.get(attempt % disconnected.len().max(1)) else { continue };
-        let Ok((_, stream)) = mesh.call_address(&peer.addresses, Some(from), Call::Join, QUERY_INTERVAL).await else {
-            continue;
-        };
+        let Some(stream) = call(&mesh, from, peer).await else { continue };
         if let Ok(Ok(records)) = timeout(QUERY_INTERVAL, join_handshake::read_removal(stream)).await
             && !records.is_empty()
         {
             node.send(Input::Received { from, messages: vec![Message::Members(records)] }).await.ok();
+        }
+    }
+}
+
+/// Calls a member at all of its addresses at once, since an unreachable one would use up the time for the others.
+async fn call(mesh: &Mesh, id: NodeId, peer: &Peer) -> Option<Stream> {
+    let (mut addresses, _) = timeout(QUERY_INTERVAL, resolve(&peer.advertised)).await.unwrap_or_default();
+    addresses.extend(peer.addresses.iter().copied().map(SocketAddr::V4));
+    let mut calls = FuturesUnordered::new();
+    for address in addresses.chunks(1) {
+        calls.push(mesh.call_address(address, Some(id), Call::Join, QUERY_INTERVAL));
+    }
+    loop {
+        if let Ok((_, stream)) = calls.next().await? {
+            return Some(stream);
         }
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
 use skein_api as api;
-use skein_auth::trust::Issuer;
+use skein_auth::trust::{Issuer, advertised};
 use skein_kubelet as kubelet;
 use skein_net::{datapath, firewall, proxy};
 use skein_node as node;
@@ -17,6 +17,7 @@ use skein_volumes as volumes;
 use crate::agent::host::open_files::FileBudgets;
 use crate::agent::host::pod_fencer::{self, DeadlineFile};
 use crate::agent::host::{address, host_info, links};
+use crate::agent::peer::address_book::AddressBook;
 use crate::config::{Config, DOMAIN, NODE_PORTS};
 
 use super::node_identity::BootState;
@@ -76,6 +77,8 @@ pub fn node_config(config: &Config, boot: &BootState, address: Ipv4Addr, seeds: 
         tombstone_threshold: EARLY_GC_TOMBSTONES,
         leases: DeadlineFile::new(&config.data).read(),
         seeds,
+        advertised_seeds: advertised_seeds(config, boot),
+        advertised: config.advertised.clone(),
         level: crate::agent::admin::upgrade::trial::level(),
         witness: boot.identity.witness,
         pod_security: config.pod_security,
@@ -89,6 +92,15 @@ pub fn node_config(config: &Config, boot: &BootState, address: Ipv4Addr, seeds: 
             service_range: config.services,
         },
     }
+}
+
+/// Returns the advertised addresses to try for members without a Node: the one that this node joined through, those last
+/// seen, then the rest of the join token's.
+fn advertised_seeds(config: &Config, boot: &BootState) -> Vec<String> {
+    let seen = AddressBook::read(&config.data).map(|book| book.advertised).unwrap_or_default();
+    let joined = &boot.identity.advertised_seeds;
+    let all = joined.iter().take(1).chain(seen.iter().map(|(address, _)| address)).chain(joined);
+    advertised::distinct(all.cloned().collect())
 }
 
 /// Returns a short id for naming this node's host resources. Several agents may share a host.

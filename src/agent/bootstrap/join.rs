@@ -1,23 +1,27 @@
 //! `agent join`: obtains a membership for this machine, after which it starts as with `agent up`.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::time::{Duration, Instant};
 
-use anyhow::{anyhow, bail};
-use tokio::sync::mpsc;
+use anyhow::bail;
+use futures_util::StreamExt as _;
+use futures_util::future::select_ok;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::{Mutex, mpsc};
+use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use skein_auth::trust::{ClusterSettings, Invitation, Role};
 use skein_base::ids::{ClusterId, NodeId};
-use skein_io::Call;
+use skein_io::{Call, Stream};
 use skein_net::mesh::{self, Directory, Mesh};
 
 use crate::agent::host::{address, routes};
 use crate::config::{Config, KeyStorage};
 use crate::disk::DataDir;
 
-use super::join_handshake::{Admitted, JoinClient, JoinError, format_failures};
+use super::join_handshake::{Admitted, Hello, JoinClient, JoinError, format_failures};
 use super::node_identity::{self, Joined};
 use super::preflight;
 
@@ -27,7 +31,9 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Timeout for one member to answer the join request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Mean delay between passes over the members.
+/// Head start of each address over the next, as in Happy Eyeballs (RFC 8305).
+const DIAL_STAGGER: Duration = Duration::from_millis(100);
+/// Mean delay between attempts at one address.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The arguments for joining a cluster.
@@ -61,7 +67,9 @@ pub async fn join(config: &Config, dir: &DataDir, options: &JoinOptions) -> anyh
         bail!("the join token is for node {assigned}, not {given}: leave --node-name out");
     }
     preflight::role(config, token.role)?;
-    address::wait_for_route(&token.addresses).await;
+    let mut targets = invitation.hints.clone();
+    targets.extend(token.addresses.iter().map(ToString::to_string));
+    address::wait_for_route(&targets).await;
     let key_in = config.key_in.unwrap_or(KeyStorage::File);
     let key = node_identity::joining_key(&mut files, token.cluster, key_in)?;
     let name = invitation.name.as_ref().unwrap_or(&config.node_name);
@@ -71,12 +79,18 @@ pub async fn join(config: &Config, dir: &DataDir, options: &JoinOptions) -> anyh
     // A temporary mesh endpoint on an unadvertised port, used only for the join.
     let listen = SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0);
     let (events, _events_rx) = mpsc::channel(1);
-    let mesh_config = mesh::Config { key: key.clone(), listen, discover: false };
+    let mesh_config = mesh::Config { key: key.clone(), listen, discover: false, ipv6: false };
     let mesh = Mesh::start(mesh_config, Directory::new(), events, stop).await?;
-    let Admitted { admission, ca_cert, ca_key, addresses } = try_members(&mesh, &client, config).await?;
+    let (admitted, reached) = try_members(&mesh, &client, &targets, config).await?;
+    let Admitted { admission, ca_cert, ca_key, addresses } = admitted;
+    let mut advertised_seeds = invitation.hints.clone();
+    // The mesh looks up only the first few, so the one that worked leads.
+    if reached < advertised_seeds.len() {
+        advertised_seeds.swap(0, reached);
+    }
     let mut seeds = token.addresses.clone();
     seeds.extend(addresses.into_iter().filter(|a| !token.addresses.contains(a)));
-    let joined = Joined { key, key_in, admission, ca_cert, ca_key, witness: options.witness, seeds };
+    let joined = Joined { key, key_in, admission, ca_cert, ca_key, witness: options.witness, seeds, advertised_seeds };
     let member = node_identity::save_membership(&mut files, token.cluster, joined)?;
     tracing::info!(cluster = short(token.cluster), node = member.name, "joined");
     if member.name != *name {
@@ -103,8 +117,14 @@ fn short(cluster: ClusterId) -> String {
     cluster.to_string()[..16].to_owned()
 }
 
-/// Tries each member in turn until one admits this machine or the cluster refuses it.
-async fn try_members(mesh: &Mesh, client: &JoinClient<'_>, config: &Config) -> anyhow::Result<Admitted> {
+/// Tries all `targets` concurrently until a member admits this machine or the cluster refuses it. Also returns the index of
+/// the target that admitted it.
+async fn try_members(
+    mesh: &Mesh,
+    client: &JoinClient<'_>,
+    targets: &[String],
+    config: &Config,
+) -> anyhow::Result<(Admitted, usize)> {
     let routes = routes::all().await;
     let check_settings = |settings: &ClusterSettings| {
         node_identity::check_ranges(config, settings)?;
@@ -112,47 +132,81 @@ async fn try_members(mesh: &Mesh, client: &JoinClient<'_>, config: &Config) -> a
         preflight::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
     };
     let (deadline, mut failures) = (Instant::now() + JOIN_TIMEOUT, BTreeMap::new());
-    let addresses = &client.invitation.token.addresses;
-    if addresses.is_empty() {
+    if targets.is_empty() {
         bail!("the join token contains no address to dial: create another with `agent token create`");
     }
-    loop {
-        for address in addresses {
-            match try_member(mesh, client, *address, check_settings).await {
-                Ok(admitted) => return Ok(admitted),
-                Err(JoinError::Permanent(reason)) => return Err(anyhow!(reason)),
-                Err(JoinError::Transient(reason)) => {
-                    if failures.insert(*address, reason.clone()).as_ref() != Some(&reason) {
-                        tracing::info!(%address, reason, "not admitted yet");
-                    }
+    let applying = &Mutex::new(());
+    let attempt = |index: usize, delay| async move {
+        sleep(delay).await;
+        (index, try_member(mesh, client, &targets[index], applying, check_settings).await)
+    };
+    let (mut attempts, mut refusal) = (FuturesUnordered::new(), None);
+    for (index, rank) in (0..targets.len()).zip(0_u32..) {
+        attempts.push(attempt(index, DIAL_STAGGER * rank));
+    }
+    while let Some((index, result)) = attempts.next().await {
+        match result {
+            Ok(admitted) => return Ok((admitted, index)),
+            // The source address depends on the path, so another path may still satisfy the token's range.
+            Err(JoinError::Permanent(reason)) if client.invitation.token.from.is_some() => refusal = Some(reason),
+            Err(JoinError::Permanent(reason)) => bail!(reason),
+            Err(JoinError::Transient(reason)) => {
+                if failures.insert(targets[index].clone(), reason.clone()).as_ref() != Some(&reason) {
+                    tracing::info!(address = %targets[index], reason, "not admitted yet");
                 }
             }
         }
-        if Instant::now() >= deadline {
-            bail!(
-                "no member admitted this machine within {} s: {}",
-                JOIN_TIMEOUT.as_secs(),
-                format_failures(&failures)
-            );
+        if refusal.is_none() && Instant::now() < deadline {
+            // Machines behind one address share two connections to a member, so jitter lets each get a chance.
+            attempts.push(attempt(index, RETRY_INTERVAL.mul_f64(rand::random_range(0.5..1.5))));
         }
-        // Machines behind one address share two connections to a member, so jitter lets each get a chance.
-        tokio::time::sleep(RETRY_INTERVAL.mul_f64(rand::random_range(0.5..1.5))).await;
     }
+    if let Some(reason) = refusal {
+        bail!(reason);
+    }
+    bail!("no member admitted this machine within {} s: {}", JOIN_TIMEOUT.as_secs(), format_failures(&failures))
 }
 
+/// Tries to join at `target`. `applying` allows one application at a time, and only a verified member gets to hold it.
 async fn try_member(
     mesh: &Mesh,
     client: &JoinClient<'_>,
-    address: SocketAddrV4,
+    target: &str,
+    applying: &Mutex<()>,
     check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
 ) -> Result<Admitted, JoinError> {
+    // Members accept few unknown peers, so dial no more of them while one is deciding.
+    drop(applying.lock().await);
+    let greeted = async {
+        let (mut addresses, failures) = mesh::resolve(&[target.to_owned()]).await;
+        // A token's range is IPv4, and a name's IPv4 address comes first.
+        if client.invitation.token.from.is_some() {
+            addresses.truncate(1);
+        }
+        if addresses.is_empty() {
+            return Err(failed_at(target, &failures.concat()));
+        }
+        Ok(select_ok(addresses.into_iter().map(|address| Box::pin(greet(mesh, client, address)))).await?.0)
+    };
+    let timed_out = |_| JoinError::Transient("timed out waiting for an answer".into());
+    let (member, hello, stream) = timeout(RESPONSE_TIMEOUT, greeted).await.map_err(timed_out)??;
+    let _applying = applying.lock().await;
+    timeout(RESPONSE_TIMEOUT, client.apply(member, hello, stream, check_settings)).await.map_err(timed_out)?
+}
+
+async fn greet(
+    mesh: &Mesh,
+    client: &JoinClient<'_>,
+    address: SocketAddr,
+) -> Result<(NodeId, Hello, Stream), JoinError> {
     let called = mesh.call_address(&[address], None, Call::Join, DIAL_TIMEOUT).await;
-    let (member, stream) = called.map_err(|reason| {
-        // Strip the address, which the caller adds again.
-        JoinError::Transient(reason.strip_prefix(&format!("{address}: ")).unwrap_or(&reason).to_owned())
-    })?;
-    let applied = tokio::time::timeout(RESPONSE_TIMEOUT, client.apply(member, stream, check_settings)).await;
-    applied.unwrap_or_else(|_| Err(JoinError::Transient("timed out waiting for an answer".into())))
+    let (member, mut stream) = called.map_err(|reason| failed_at(&address.to_string(), &reason))?;
+    Ok((member, client.greet(member, &mut stream).await?, stream))
+}
+
+/// Strips the address from the mesh's `reason`, because [`format_failures`] adds it again.
+fn failed_at(address: &str, reason: &str) -> JoinError {
+    JoinError::Transient(reason.strip_prefix(&format!("{address}: ")).unwrap_or(reason).to_owned())
 }
 
 #[cfg(test)]

@@ -200,22 +200,31 @@ pub struct JoinClient<'a> {
 }
 
 impl JoinClient<'_> {
-    /// Performs the handshake with `member`, whose id the connection has authenticated. `check_settings` may reject the
-    /// cluster's ranges before the token is presented.
+    /// Reads the [`Hello`] of `member`, whose id the connection has authenticated, and checks that it may admit this
+    /// machine.
+    ///
+    /// # Errors
+    /// Returns a [`JoinError`] that says whether to retry. Only a member that the token accepts can end the join.
+    pub async fn greet(&self, member: NodeId, stream: &mut Stream) -> Result<Hello, JoinError> {
+        match read_hello(json_codec::read(stream).await?, self.invitation.token.cluster, member) {
+            hello if self.invitation.accepts(&member) => hello,
+            Ok(_) => Err(JoinError::Transient("it is not one of the members that the token names".into())),
+            Err(JoinError::Transient(reason) | JoinError::Permanent(reason)) => Err(JoinError::Transient(reason)),
+        }
+    }
+
+    /// Completes the handshake after [`Self::greet`]. `check_settings` may reject the cluster's ranges before the token
+    /// is presented.
     ///
     /// # Errors
     /// Returns a [`JoinError`] that says whether to retry.
     pub async fn apply(
         &self,
         member: NodeId,
+        hello: Hello,
         mut stream: Stream,
         check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
     ) -> Result<Admitted, JoinError> {
-        let hello: serde_json::Value = json_codec::read(&mut stream).await?;
-        let hello = read_hello(hello, self.invitation.token.cluster, member)?;
-        if !self.invitation.accepts(&member) {
-            return Err(JoinError::Transient("it is not one of the members that the token names".into()));
-        }
         hello.time.into_iter().for_each(clock::on_peer_time);
         check_settings(&hello.settings).map_err(JoinError::Permanent)?;
         let (token, name) = (self.invitation.present(&self.id, &member), self.name.to_owned());
@@ -272,7 +281,7 @@ fn other_version(member: u32, joiner: u32) -> String {
 }
 
 /// Joins the failures of all addresses into one message.
-pub fn format_failures(failures: &BTreeMap<SocketAddrV4, String>) -> String {
+pub fn format_failures(failures: &BTreeMap<String, String>) -> String {
     let each: Vec<String> = failures.iter().map(|(address, reason)| format!("{address}: {reason}")).collect();
     each.join("; ")
 }

@@ -7,6 +7,18 @@ use skein_base::time::Wall;
 
 use super::*;
 
+impl JoinClient<'_> {
+    async fn handshake(
+        &self,
+        member: NodeId,
+        mut stream: Stream,
+        check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
+    ) -> Result<Admitted, JoinError> {
+        let hello = self.greet(member, &mut stream).await?;
+        self.apply(member, hello, stream, check_settings).await
+    }
+}
+
 const NOW: Wall = Wall(1_800_000_000_000_000);
 
 fn key(n: u8) -> SigningKey {
@@ -77,7 +89,7 @@ async fn apply(
     });
     let invitation = Invitation::parse(&token().text(&key(1))).unwrap();
     let client = JoinClient { invitation: &invitation, id: id(9), name: "n2" };
-    let result = client.apply(id(n), Box::new(client_stream), check_settings).await;
+    let result = client.handshake(id(n), Box::new(client_stream), check_settings).await;
     let _ = served.await;
     (result, node.await.unwrap())
 }

@@ -98,7 +98,7 @@ impl Cluster {
         std::fs::write(dir.path().join("addresses"), serde_json::to_vec(&address_book).unwrap()).unwrap();
         let stop = CancellationToken::new();
         let (events_tx, events) = mpsc::channel(16);
-        let mesh_config = mesh::Config { key: boot.key.clone(), listen: address, discover: false };
+        let mesh_config = mesh::Config { key: boot.key.clone(), listen: address, discover: false, ipv6: false };
         let mesh = Mesh::start(mesh_config, Directory::new(), events_tx, stop.clone()).await.unwrap();
         let (joins, mut join_requests) = mpsc::channel::<(JoinRequest, oneshot::Sender<JoinResult>)>(1);
         let handle = skein_handle::channel(Default::default()).0;
@@ -239,6 +239,40 @@ async fn skips_unreachable_addresses() {
     let unreachable_address = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
     cluster.advertise(unreachable_address, &[cluster.address]);
     assert_eq!(join_as(dir.path(), "n2", &cluster.token()).await.unwrap().name, "n2");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn silent_addresses_and_another_cluster_do_not_delay_the_join() {
+    let (cluster, other, dir) = (Cluster::start().await, Cluster::start().await, tempfile::tempdir().unwrap());
+    let silent = [(); 6].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let at = silent.iter().map(|socket| SocketAddrV4::new(Ipv4Addr::LOCALHOST, socket.local_addr().unwrap().port()));
+    cluster.advertise(other.address, &at.chain([cluster.address]).collect::<Vec<_>>());
+    let started = Instant::now();
+    join_as(dir.path(), "n2", &cluster.token()).await.unwrap();
+    assert!(started.elapsed() < 3 * mesh::limits::DIAL_TIMEOUT, "{:?}", started.elapsed());
+    assert!(other.requests.borrow().is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn joins_through_a_name_and_keeps_it_as_the_first_seed() {
+    let (cluster, other, dir) = (Cluster::start().await, Cluster::start().await, tempfile::tempdir().unwrap());
+    let [wrong, right] = [&other, &cluster].map(|it| format!("localhost:{}", it.address.port()));
+    let book = serde_json::json!({"own": "127.0.0.1:0", "others": [], "own_advertised": [wrong, right]});
+    std::fs::write(cluster.dir.path().join("addresses"), book.to_string()).unwrap();
+    join_as(dir.path(), "n2", &cluster.token()).await.unwrap();
+    assert_eq!(load(dir.path()).identity.advertised_seeds, [right, wrong]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_lead_with_what_trusted_members_advertise() {
+    let cluster = Cluster::start().await;
+    let voter = Member::read(&cluster.second_voter().await.1).unwrap().id;
+    let mut book = AddressBook::of(cluster.address, &Directory::new());
+    book.advertised = vec![("untrusted.example:1".into(), NodeId([9; 32])), ("192.0.2.2:1".into(), voter)];
+    std::fs::write(cluster.dir.path().join("addresses"), serde_json::to_vec(&book).unwrap()).unwrap();
+    let text = cluster.token();
+    assert!(text.starts_with("SK3"));
+    assert_eq!(Invitation::parse(&text).unwrap().token.addresses, ["192.0.2.2:1".parse().unwrap(), cluster.address]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -270,6 +270,7 @@ fn create_cluster(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<
         witness: false,
         key_envelope: None,
         seeds: Vec::new(),
+        advertised_seeds: Vec::new(),
     };
     protect_keys(&mut identity, &key, config.key_in)?;
     // An existing vote is left over from an interrupted attempt to create a cluster.
@@ -351,6 +352,8 @@ pub struct Joined {
     pub witness: bool,
     /// Addresses of known members.
     pub seeds: Vec<SocketAddrV4>,
+    /// Names and IPv6 addresses of known members, each `HOST:PORT`.
+    pub advertised_seeds: Vec<String>,
 }
 
 /// Durably stores this machine's membership in `cluster`.
@@ -359,7 +362,7 @@ pub struct Joined {
 /// Returns [`BootstrapError::NoMembership`] if the admission is for another machine or has no signature chain to the
 /// cluster's first node.
 pub fn save_membership(files: &mut dyn Files, cluster: ClusterId, joined: Joined) -> Result<Member, BootstrapError> {
-    let Joined { key, key_in, admission, ca_cert: ca, ca_key, witness, seeds } = joined;
+    let Joined { key, key_in, admission, ca_cert: ca, ca_key, witness, seeds, advertised_seeds } = joined;
     if let Some(key) = &ca_key {
         Ca::of_pem(&ca, key)?;
     }
@@ -379,6 +382,7 @@ pub fn save_membership(files: &mut dyn Files, cluster: ClusterId, joined: Joined
         witness: witness || member.role == Role::Witness,
         key_envelope: None,
         seeds,
+        advertised_seeds,
     };
     protect_keys(&mut identity, &key, Some(key_in))?;
     let registry = Registry { voters: Voters::default(), registers: registers_of(admission.members) };

@@ -45,7 +45,16 @@ fn join(first: &BootState, name: &str) -> MemoryFiles {
     let admission = Admission { members: vec![founder, member.clone()], member, settings: first.settings.clone() };
     let ca = first.identity.ca_cert.clone();
     let seeds = vec!["192.0.2.1:7443".parse().unwrap()];
-    let joined = Joined { key, key_in: KeyStorage::File, admission, ca_cert: ca, ca_key: None, witness: false, seeds };
+    let joined = Joined {
+        key,
+        key_in: KeyStorage::File,
+        admission,
+        ca_cert: ca,
+        ca_key: None,
+        witness: false,
+        seeds,
+        advertised_seeds: Vec::new(),
+    };
     assert_eq!(save_membership(&mut files, first.cluster, joined).unwrap().tag, 2);
     files
 }
@@ -254,6 +263,7 @@ fn rejects_admission_for_another_machine() {
         ca_key: None,
         witness: false,
         seeds: Vec::new(),
+        advertised_seeds: Vec::new(),
     };
     assert!(matches!(save_membership(&mut files, first.cluster, joined), Err(BootstrapError::NoMembership)));
     assert!(files.read(IDENTITY).is_err());

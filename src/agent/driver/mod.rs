@@ -240,7 +240,11 @@ impl Driver {
                 Effect::Act(action) => self.runtime.act(*action),
                 Effect::HostAction(action) => self.runtime.act_on_host(action),
                 Effect::Peers(peers) => {
-                    let peer = |(name, addresses)| Peer { name, addresses };
+                    let peer = |skein_node::PeerAddresses { name, addresses, advertised }| Peer {
+                        name,
+                        addresses,
+                        advertised,
+                    };
                     let directory = Arc::new(peers.into_iter().map(|(id, p)| (id, peer(p))).collect::<Directory>());
                     self.mesh.set_directory(Arc::clone(&directory));
                     self.directory.send_replace(directory);

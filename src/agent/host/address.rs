@@ -4,7 +4,7 @@
 //! unplugged for days. While the host has no address, the API is served at [`NO_ADDRESS`] and the Node reports the
 //! host's address on the pod bridge ([`of_node`]), which both the host and its pods can always reach.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddrV4, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
 use ipnet::Ipv4Net;
@@ -58,11 +58,26 @@ pub fn of_node(address: Ipv4Addr, pods: Ipv4Net) -> Ipv4Addr {
     if address == NO_ADDRESS { pods.hosts().next().unwrap_or(pods.addr()) } else { address }
 }
 
-/// Waits until there is a route to at least one of `members`.
-pub async fn wait_for_route(members: &[SocketAddrV4]) {
-    let Some(first) = members.first() else { return };
-    let what = format!("the network: this host has no route to the cluster's members ({})", first.ip());
-    startup_wait::until(&what, || members.iter().any(|member| route(*member).is_some())).await;
+/// Waits until there is a route to at least one of `members`, each `HOST:PORT`.
+pub async fn wait_for_route(members: &[String]) {
+    let Some((first, _)) = members.first().and_then(|first| first.rsplit_once(':')) else { return };
+    let what = format!("the network: this host has no route to the cluster's members ({first})");
+    // Names come last, because a lookup blocks. With a default route none is needed, and the join reports a bad name.
+    let is_name_routed = |name: &String| {
+        route(DEFAULT_ROUTE_PROBE).is_some() || name.to_socket_addrs().is_ok_and(|mut found| found.any(has_route))
+    };
+    let is_ready = || {
+        members.iter().any(|member| member.parse().is_ok_and(has_route))
+            || members.iter().any(|member| member.parse::<SocketAddr>().is_err() && is_name_routed(member))
+    };
+    startup_wait::until(&what, is_ready).await;
+}
+
+fn has_route(to: SocketAddr) -> bool {
+    match to {
+        SocketAddr::V4(to) => route(to).is_some(),
+        SocketAddr::V6(to) => UdpSocket::bind("[::]:0").and_then(|socket| socket.connect(to)).is_ok(),
+    }
 }
 
 /// Logs a warning that the host has no usable address.

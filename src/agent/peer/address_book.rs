@@ -29,6 +29,12 @@ pub struct AddressBook {
     /// The member at each address. Empty in files written by older builds.
     #[serde(default)]
     pub owners: BTreeMap<SocketAddrV4, NodeId>,
+    /// The addresses that this node advertises, each `HOST:PORT`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub own_advertised: Vec<String>,
+    /// The addresses that the other members advertise, each with its member.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advertised: Vec<(String, NodeId)>,
 }
 
 impl AddressBook {
@@ -39,7 +45,8 @@ impl AddressBook {
         others.dedup();
         others.retain(|address| *address != own);
         let owners = directory.iter().flat_map(|(id, peer)| peer.addresses.iter().map(move |address| (*address, *id)));
-        Self { own, others, owners: owners.collect() }
+        let advertised = directory.iter().flat_map(|(id, peer)| peer.advertised.iter().map(|at| (at.clone(), *id)));
+        Self { own, others, owners: owners.collect(), own_advertised: Vec::new(), advertised: advertised.collect() }
     }
 
     /// Returns all addresses, starting with this node's if it is reachable.
@@ -64,7 +71,7 @@ impl AddressBook {
 /// Updates `address_book` and the file whenever this host's address or the mesh directory changes.
 pub async fn maintain(
     dir: PathBuf,
-    (given, mesh_port): (Option<Ipv4Addr>, u16),
+    (given, mesh_port, advertised): (Option<Ipv4Addr>, u16, Vec<String>),
     mut host_address: watch::Receiver<Ipv4Addr>,
     mut directory: watch::Receiver<Arc<Directory>>,
     address_book: watch::Sender<AddressBook>,
@@ -73,7 +80,8 @@ pub async fn maintain(
     let work = async {
         loop {
             let own = dialable::to_dial(*host_address.borrow_and_update(), mesh_port, given);
-            let now = AddressBook::of(own, &directory.borrow_and_update());
+            let mut now = AddressBook::of(own, &directory.borrow_and_update());
+            now.own_advertised.clone_from(&advertised);
             now.write(&dir);
             address_book.send_replace(now);
             let changed = tokio::select! {
@@ -97,7 +105,11 @@ mod tests {
     #[test]
     fn own_address_is_first_and_duplicates_are_dropped() {
         let at = |text: &str| text.parse::<SocketAddrV4>().unwrap();
-        let peer = |list: &[&str]| Peer { name: "n".into(), addresses: list.iter().map(|a| at(a)).collect() };
+        let peer = |list: &[&str]| Peer {
+            name: "n".into(),
+            addresses: list.iter().map(|a| at(a)).collect(),
+            advertised: vec!["home.example:7443".into()],
+        };
         let directory = Directory::from([
             (NodeId([1; 32]), peer(&["192.0.2.3:7443", "192.0.2.1:7443"])),
             (NodeId([2; 32]), peer(&["192.0.2.3:7443", "192.0.2.2:7443"])),

@@ -183,18 +183,18 @@ impl CallServer {
                 timeout(CALL_TIMEOUT, node_certs::serve(inner.ca_provider.signer().as_deref(), &from, stream)).await?
             }),
             Call::Api => self.spawn(&self.0.relay_permits, async move {
-                let worker = inner.handle.trust_state().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
-                inner.api.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(Relay { worker, address }, stream).await
+                let relay = worker_relay(&inner.handle, from, address)?;
+                inner.api.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(relay, stream).await
             }),
             Call::Probe => self.spawn(&self.0.probe_permits, async move {
                 let address_book = inner.address_book.borrow().clone();
                 timeout(CALL_TIMEOUT, survey::serve(&inner.handle, address_book, from, stream)).await?
             }),
             Call::Ui => self.spawn(&self.0.relay_permits, async move {
-                let worker = inner.handle.trust_state().members.get(&from).ok_or(io::ErrorKind::NotFound)?.name.clone();
+                let relay = worker_relay(&inner.handle, from, address)?;
                 let port = inner.ui.as_ref().and_then(|ui| ui.open_port());
                 let (api, port) = inner.api.as_ref().zip(port).ok_or(io::ErrorKind::Unsupported)?;
-                api.serve_port(port, Relay { worker, address }, stream).await
+                api.serve_port(port, relay, stream).await
             }),
             Call::UiLogin(code) => self.spawn(&self.0.other_permits, async move {
                 let ui = inner.ui.as_ref().ok_or(io::ErrorKind::Unsupported)?;
@@ -263,6 +263,14 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
         Call::Upgrade => Some("upgrade other nodes"),
         Call::Sign => Some("have certificates signed"),
     }
+}
+
+/// Describes the worker that forwards a client. Over a circuit its address is unknown, so that of its pod range stands
+/// in: otherwise its clients would count as local ones, in quotas and in the audit log.
+fn worker_relay(handle: &Handle, from: NodeId, address: Option<IpAddr>) -> io::Result<Relay> {
+    let trust_state = handle.trust_state();
+    let worker = trust_state.members.get(&from).ok_or(io::ErrorKind::NotFound)?;
+    Ok(Relay { worker: worker.name.clone(), address: address.or(Some(worker.pod_range.network().into())) })
 }
 
 #[cfg(test)]

@@ -15,6 +15,13 @@
 //! ```
 //!
 //! The issuer signs a grant under its own context, so a grant cannot be turned into a bearer token.
+//!
+//! Version 4 adds *hints*: DNS names and IPv6 addresses to dial, which a grant cannot hold. They are not signed, because
+//! the pins authenticate whoever answers. The proof is the same, so members need not know this version.
+//!
+//! ```text
+//! token = "SK4" base64url(hints separated by commas, 0 (1), the bytes of an SK3 token, checksum (4))
+//! ```
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -22,15 +29,19 @@ use ed25519_dalek::SigningKey;
 
 use skein_base::ids::NodeId;
 
-use super::signed;
 use super::token::{BadToken, Token, TokenId, checksum};
+use super::{advertised, signed};
 
 /// Maximum number of members that a token pins besides its issuer.
 pub const MAX_PINS: usize = 7;
+/// Maximum number of hints in a token.
+pub const MAX_HINTS: usize = 8;
 
 const TOKEN_PREFIX: &str = "SK3";
+const HINTED_PREFIX: &str = "SK4";
 const PROOF_PREFIX: &str = "SP3";
 const MAX_TEXT_CHARS: usize = 1_024;
+const MAX_HINTED_TEXT_CHARS: usize = 4_096;
 const GRANT_CONTEXT: &[u8] = b"skein token 3\0";
 const PROOF_CONTEXT: &[u8] = b"skein token proof 3\0";
 
@@ -43,6 +54,8 @@ pub struct Invitation {
     pub token: Token,
     /// The node name that the token assigns.
     pub name: Option<String>,
+    /// Further addresses to dial, each `HOST:PORT`.
+    pub hints: Vec<String>,
     secret: Secret,
 }
 
@@ -58,6 +71,20 @@ impl Invitation {
     /// # Panics
     /// If `name` is longer than 255 bytes; node names are not.
     pub fn issue(token: &Token, name: Option<&str>, members: &[NodeId], issuer: &SigningKey) -> String {
+        Self::issue_with_hints(token, name, members, &[], issuer)
+    }
+
+    /// Like [`Self::issue`], but creates a version 4 token with the first [`MAX_HINTS`] of `hints`, if there are any.
+    ///
+    /// # Panics
+    /// See [`Self::issue`].
+    pub fn issue_with_hints(
+        token: &Token,
+        name: Option<&str>,
+        members: &[NodeId],
+        hints: &[String],
+        issuer: &SigningKey,
+    ) -> String {
         let pins: Vec<Pin> = members.iter().filter(|id| **id != token.issuer).take(MAX_PINS).map(pin).collect();
         let name = name.unwrap_or_default();
         let public = Token { id: id_of(&public_key(&key_of(&token.id.0))), ..token.clone() };
@@ -69,7 +96,12 @@ impl Invitation {
         let mut bytes = signed::sign(GRANT_CONTEXT, body, issuer);
         bytes.extend(token.id.0);
         bytes.extend(checksum(&bytes));
-        format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
+        if hints.is_empty() {
+            return format!("{TOKEN_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes));
+        }
+        let mut bytes = [hints[..hints.len().min(MAX_HINTS)].join(",").as_bytes(), &[0], &bytes].concat();
+        bytes.extend(checksum(&bytes));
+        format!("{HINTED_PREFIX}{}", URL_SAFE_NO_PAD.encode(bytes))
     }
 
     /// Parses a token of any version and verifies its issuer's signature. Whitespace is ignored.
@@ -77,17 +109,30 @@ impl Invitation {
     /// # Errors
     /// Returns a [`BadToken`], which never includes the token's text.
     pub fn parse(text: &str) -> Result<Self, BadToken> {
-        let word: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_TEXT_CHARS + 1).collect();
+        let word: String = text.chars().filter(|c| !c.is_whitespace()).take(MAX_HINTED_TEXT_CHARS).collect();
+        if let Some(encoded) = word.strip_prefix(HINTED_PREFIX) {
+            let bytes = URL_SAFE_NO_PAD.decode(encoded).map_err(|_| BadToken::Damaged)?;
+            let bytes = strip_checksum(&bytes)?;
+            let end = bytes.iter().position(|byte| *byte == 0).ok_or(BadToken::Damaged)?;
+            let hints = advertised::read_list(&String::from_utf8_lossy(&bytes[..end]), MAX_HINTS);
+            return Self::of_bytes(&bytes[end + 1..], hints);
+        }
         let Some(encoded) = word.strip_prefix(TOKEN_PREFIX) else {
-            return Ok(Self { token: Token::parse(&word)?, name: None, secret: Secret::Bearer(word) });
+            return Ok(Self {
+                token: Token::parse(&word)?,
+                name: None,
+                hints: Vec::new(),
+                secret: Secret::Bearer(word),
+            });
         };
-        let bytes = decode(encoded)?;
-        let (bytes, _) =
-            bytes.split_last_chunk().filter(|(bytes, sum)| checksum(bytes) == **sum).ok_or(BadToken::Damaged)?;
-        let (grant, secret) = bytes.split_last_chunk().ok_or(BadToken::Damaged)?;
+        Self::of_bytes(&decode(encoded)?, Vec::new())
+    }
+
+    fn of_bytes(bytes: &[u8], hints: Vec<String>) -> Result<Self, BadToken> {
+        let (grant, secret) = strip_checksum(bytes)?.split_last_chunk().ok_or(BadToken::Damaged)?;
         let key = Box::new(key_of(secret));
         let Grant { token, name, pins } = Grant::verify(grant, &public_key(&key))?;
-        Ok(Self { token, name, secret: Secret::Key { key, grant: grant.to_vec(), pins } })
+        Ok(Self { token, name, hints, secret: Secret::Key { key, grant: grant.to_vec(), pins } })
     }
 
     /// Returns whether the machine may join through `member`. Bearer tokens pin no members and accept any.
@@ -172,6 +217,11 @@ fn decode(encoded: &str) -> Result<Vec<u8>, BadToken> {
     URL_SAFE_NO_PAD.decode(encoded).ok().filter(|_| encoded.len() <= MAX_TEXT_CHARS).ok_or(BadToken::Damaged)
 }
 
+fn strip_checksum(bytes: &[u8]) -> Result<&[u8], BadToken> {
+    let (bytes, sum) = bytes.split_last_chunk().ok_or(BadToken::Damaged)?;
+    (checksum(bytes) == *sum).then_some(bytes).ok_or(BadToken::Damaged)
+}
+
 fn split_key(bytes: &[u8]) -> Result<(&[u8], NodeId), BadToken> {
     bytes.split_last_chunk().map(|(rest, key)| (rest, NodeId(*key))).ok_or(BadToken::Damaged)
 }
@@ -219,6 +269,21 @@ mod tests {
 
     fn proof() -> String {
         Invitation::parse(&text()).unwrap().present(&id(50), &id(2))
+    }
+
+    #[test]
+    fn hints_round_trip_and_leave_the_proof_unchanged() {
+        let hints = vec![format!("{}:65535", "a.".repeat(127)); MAX_HINTS + 1];
+        let members: Vec<_> = (1..20).map(id).collect();
+        let text = Invitation::issue_with_hints(&token(), Some(&"n".repeat(63)), &members, &hints, &key(1));
+        let invitation = Invitation::parse(&text).unwrap();
+        assert_eq!((&text[..3], &invitation.hints[..]), ("SK4", &hints[..MAX_HINTS]));
+        assert_eq!(invitation.present(&id(50), &id(2)), proof());
+        assert!(!invitation.accepts(&id(19)));
+        assert_eq!(Presented::verify(&text, &id(50)), Err(BadToken::Unproved));
+        for damaged in [&text[..text.len() - 4], &text.replacen('Y', "Z", 1), "SK4"] {
+            assert_eq!(Invitation::parse(damaged).err(), Some(BadToken::Damaged));
+        }
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! keys, opens no files and verifies no X.509 chains, which rustls does in the `api` module.
 
 pub mod admission;
+pub mod advertised;
 mod base64_text;
 pub mod ca;
 pub mod credential;

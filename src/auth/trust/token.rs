@@ -76,7 +76,7 @@ pub enum BadToken {
     Foreign,
     /// The token has an unsupported version.
     #[error(
-        "the join token has version {0}, but this agent reads versions 1 to 3: run the same version on all machines"
+        "the join token has version {0}, but this agent reads versions 1 to 4: run the same version on all machines"
     )]
     Version(u8),
     /// The token is truncated or mistyped.
@@ -85,7 +85,7 @@ pub enum BadToken {
     /// The token is intact but not signed by its named issuer.
     #[error("the join token is not signed by the member that it names: it is forged")]
     Forged,
-    /// A version 3 token came without a proof for the joining machine's key.
+    /// A token of version 3 or 4 came without a proof for the joining machine's key.
     #[error("the join token has no valid proof for this machine's key")]
     Unproved,
 }
@@ -121,7 +121,7 @@ impl Token {
         let Some(rest) = rest.strip_prefix(VERSION).or_else(|| rest.strip_prefix(RESTRICTED_VERSION)) else {
             let digit = rest.chars().next().and_then(|c| c.to_digit(10)).ok_or(BadToken::Foreign)?;
             let version = u8::try_from(digit).map_err(|_| BadToken::Foreign)?;
-            return Err(if version == 3 { BadToken::Unproved } else { BadToken::Version(version) });
+            return Err(if matches!(version, 3 | 4) { BadToken::Unproved } else { BadToken::Version(version) });
         };
         let bytes = URL_SAFE_NO_PAD.decode(rest).map_err(|_| BadToken::Damaged)?;
         let (bytes, sum) = split_end(&bytes, CHECKSUM_BYTES)?;
@@ -248,7 +248,7 @@ mod tests {
         let text = token().text(&key());
         assert_eq!(Token::parse(""), Err(BadToken::Foreign));
         assert_eq!(Token::parse("hello"), Err(BadToken::Foreign));
-        assert_eq!(Token::parse(&text.replacen('1', "4", 1)), Err(BadToken::Version(4)));
+        assert_eq!(Token::parse(&text.replacen('1', "5", 1)), Err(BadToken::Version(5)));
         for end in 3..text.len() {
             assert_eq!(Token::parse(&text[..end]), Err(BadToken::Damaged), "cut at {end}");
         }

@@ -42,7 +42,7 @@ fn encode_header(call: &Call) -> io::Result<Vec<u8>> {
 
 /// Accepts an incoming call if it is well-formed and the caller may make it.
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
-    let (from, address) = (link.node, link.address);
+    let (from, address) = (link.node, link.address.map(|address| address.ip()));
     let mut stream = CallStream { stream: stream.compat(), link, _slot: slot, broken: None };
     let header = tokio::time::timeout(limits::CALL_HEADER_TIMEOUT, read_header(&mut stream)).await;
     match header.unwrap_or_else(|elapsed| Err(elapsed.into())) {

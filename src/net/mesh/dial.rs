@@ -1,29 +1,75 @@
-//! The sans-IO dial scheduler: decides which members to dial, at which addresses, and when.
+//! The sans-IO dial scheduler: decides which members to dial, over which path, and when.
+//!
+//! A member without a connection is dialed directly every second, and after a short head start also through relays. A
+//! member with a relayed connection is dialed directly with exponential backoff.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use libp2p::swarm::{ConnectionId, DialError};
 
 use skein_base::ids::NodeId;
 
-use super::{Directory, identity, limits};
+use super::{Directory, Peer, dial_error, limits};
 
-/// Redials members that have no connection.
+/// The kind of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Path {
+    Direct,
+    Relayed,
+}
+
+/// A step towards a member.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Attempt {
+    /// Dial these addresses at once.
+    Direct(Vec<SocketAddr>),
+    /// Dial through these relays, one after the other.
+    Relayed(Vec<NodeId>),
+    /// Look up these advertised addresses, and report to [`Dialer::resolved`].
+    Resolve(Vec<String>),
+}
+
+/// Dials the members that have no direct connection.
 #[derive(Default)]
 pub(super) struct Dialer {
     directory: Arc<Directory>,
     states: BTreeMap<NodeId, DialState>,
+    relays: Vec<NodeId>,
 }
 
 #[derive(Default)]
 struct DialState {
-    last: Option<Instant>,
-    dialling: Option<ConnectionId>,
+    path: Option<Path>,
+    /// The time at which `path` last changed.
+    since: Option<Instant>,
+    was_direct: bool,
+    was_relayed: bool,
+    direct: Retry,
+    relayed: Retry,
+    /// The index of the relay to try first. It moves on with each dial.
+    next_relay: usize,
+    /// The relay of the last connection. It is tried last, since it may have caused that connection's end.
+    last_relay: Option<NodeId>,
+    /// Relays that have just connected, to be tried one at a time regardless of the backoff.
+    new_relays: VecDeque<NodeId>,
+    last_lookup: Option<Instant>,
+    is_resolving: bool,
+    resolved: Vec<SocketAddr>,
     discovered: VecDeque<SocketAddrV4>,
+    /// The addresses at which another node answered. Two homes often use the same private range, and the nearer
+    /// machine would win every race against the member's other addresses.
+    wrong: Vec<SocketAddr>,
+}
+
+/// The dials over one path. There is at most one at a time.
+#[derive(Default)]
+struct Retry {
+    last: Option<Instant>,
+    attempts: u32,
+    dialling: Option<ConnectionId>,
 }
 
 impl Dialer {
@@ -31,10 +77,12 @@ impl Dialer {
     pub(super) fn set_directory(&mut self, directory: Arc<Directory>) {
         self.states.retain(|id, _| directory.contains_key(id));
         for (id, peer) in directory.iter() {
-            let known = self.directory.get(id).is_some_and(|p| p.addresses == peer.addresses);
-            let entry = self.states.entry(*id).or_default();
-            if !known {
-                entry.last = None;
+            let state = self.states.entry(*id).or_default();
+            if self.directory.get(id) != Some(peer) {
+                (state.last_lookup, state.was_direct) = (None, false);
+                state.direct.reset();
+                state.wrong.clear();
+                state.resolved.retain(|_| !peer.advertised.is_empty());
             }
         }
         self.directory = directory;
@@ -49,139 +97,187 @@ impl Dialer {
         }
     }
 
-    /// Returns the members that are due for a dial, with their addresses, and records the attempt.
-    pub(super) fn due(&mut self, now: Instant, connected: impl Fn(NodeId) -> bool) -> Vec<(NodeId, Vec<SocketAddrV4>)> {
+    /// Records the result of [`Attempt::Resolve`]. While DNS fails, the last addresses stay.
+    pub(super) fn resolved(&mut self, node: NodeId, addresses: Vec<SocketAddr>) {
+        let Some(state) = self.states.get_mut(&node) else { return };
+        state.is_resolving = false;
+        if addresses.iter().any(|address| !state.resolved.contains(address)) {
+            state.resolved = addresses;
+            state.direct.reset();
+        }
+    }
+
+    /// Returns the attempts that are due, and records them. `relays` are the members with a direct connection.
+    pub(super) fn due(
+        &mut self,
+        now: Instant,
+        relays: Vec<NodeId>,
+        path_to: impl Fn(NodeId) -> Option<Path>,
+    ) -> Vec<(NodeId, Attempt)> {
+        let mut new_relays = if relays == self.relays { Vec::new() } else { relays.clone() };
+        new_relays.retain(|relay| !self.relays.contains(relay));
+        let mut circuits = self.states.values().filter(|state| state.relayed.dialling.is_some()).count();
+        self.relays = relays;
         let mut due = Vec::new();
-        for (id, entry) in &mut self.states {
-            let backing_off = entry.last.is_some_and(|last| now.duration_since(last) < limits::REDIAL_INTERVAL);
-            if backing_off || entry.dialling.is_some() || connected(*id) {
-                continue;
+        for ((id, state), peer) in self.states.iter_mut().zip(self.directory.values()) {
+            let lasted = state.observe(now, path_to(*id));
+            if state.path.is_none() && state.relayed.attempts > 0 {
+                state.new_relays.extend(new_relays.repeat(limits::NEW_RELAY_ATTEMPTS));
+                state.new_relays.truncate(limits::MAX_RELAYS_PER_DIAL * limits::NEW_RELAY_ATTEMPTS);
             }
-            let listed = self.directory.get(id).map_or(&[][..], |p| &p.addresses);
-            let mut addresses: Vec<_> = entry.discovered.iter().copied().collect();
-            for address in listed {
-                if addresses.len() < limits::MAX_ADDRESSES && !addresses.contains(address) {
-                    addresses.push(*address);
-                }
-            }
-            if !addresses.is_empty() {
-                entry.last = Some(now);
-                due.push((*id, addresses));
+            if state.path != Some(Path::Direct) {
+                let has_room = circuits < limits::MAX_RELAYED_DIALS;
+                let relayed = has_room.then(|| state.relay(now, lasted, &self.relays)).flatten();
+                circuits += usize::from(relayed.is_some());
+                let attempts = [state.lookup(now, peer), state.dial(now, peer), relayed];
+                due.extend(attempts.into_iter().flatten().map(|attempt| (*id, attempt)));
             }
         }
         due
     }
 
-    /// Records a dial in progress. Each member has at most one at a time.
-    pub(super) fn dialling(&mut self, node: NodeId, dial: ConnectionId) {
-        if let Some(entry) = self.states.get_mut(&node) {
-            entry.dialling = Some(dial);
+    /// Returns whether some member has lacked a direct connection for longer than a dial on a LAN takes.
+    pub(super) fn needs_relays(&self, now: Instant) -> bool {
+        let has_lasted = |since| now.duration_since(since) >= limits::DIRECT_HEAD_START / 2;
+        self.states.values().any(|state| state.path != Some(Path::Direct) && state.since.is_some_and(has_lasted))
+    }
+
+    /// Records the relay of the connection to `node`.
+    pub(super) fn relayed_by(&mut self, node: NodeId, relay: NodeId) {
+        if let Some(state) = self.states.get_mut(&node) {
+            state.last_relay = Some(relay);
         }
     }
 
-    /// Records that a dial has succeeded or failed. Returns its target, if that was a member.
-    pub(super) fn ended(&mut self, dial: ConnectionId) -> Option<NodeId> {
-        let mut ended = None;
-        for (id, entry) in &mut self.states {
-            if entry.dialling.take_if(|d| *d == dial).is_some() {
-                ended = Some(*id);
+    /// Records a dial in progress.
+    pub(super) fn dialling(&mut self, node: NodeId, path: Path, dial: ConnectionId) {
+        if let Some(state) = self.states.get_mut(&node) {
+            state.retry(path).dialling = Some(dial);
+        }
+    }
+
+    /// Records that a dial has ended, with the address at which a wrong node answered. Returns its target and path, if
+    /// it was for a member.
+    pub(super) fn ended(&mut self, dial: ConnectionId, wrong: Option<SocketAddr>) -> Option<(NodeId, Path)> {
+        self.states.iter_mut().find_map(|(id, state)| {
+            let is_ended = |path: &Path| state.retry(*path).dialling.take_if(|own| *own == dial).is_some();
+            let path = [Path::Direct, Path::Relayed].into_iter().find(is_ended)?;
+            match (path, wrong) {
+                (Path::Direct, Some(address)) => state.wrong.push(address),
+                (Path::Direct, None) => state.wrong.clear(),
+                (Path::Relayed, _) => {}
+            }
+            Some((*id, path))
+        })
+    }
+
+    /// Returns whether a member's own host has refused a dial, at all of its listed addresses.
+    ///
+    /// Discovered addresses prove nothing, because a bridge address exists on many hosts. Nor do advertised ones, or
+    /// those of a member that was only ever relayed: a router or an unrelated machine answers there.
+    pub(super) fn is_refused(&self, node: NodeId, error: &DialError) -> bool {
+        let (Some(peer), Some(state)) = (self.directory.get(&node), self.states.get(&node)) else { return false };
+        let is_own_host = state.path != Some(Path::Relayed) && (state.was_direct || !state.was_relayed);
+        let is_refused = |address: &SocketAddrV4| dial_error::is_refused_at(error, (*address).into());
+        is_own_host && !peer.addresses.is_empty() && peer.addresses.iter().all(is_refused)
+    }
+}
+
+impl DialState {
+    /// Records the path in use, and returns how long it has lasted.
+    fn observe(&mut self, now: Instant, path: Option<Path>) -> Duration {
+        if path != self.path {
+            (self.path, self.since) = (path, None);
+        }
+        let lasted = now.duration_since(*self.since.get_or_insert(now));
+        self.was_direct |= path == Some(Path::Direct);
+        self.was_relayed |= path == Some(Path::Relayed);
+        // A path that connects and then stalls keeps its backoff, or it would keep displacing the relayed one.
+        if path == Some(Path::Direct) && lasted >= limits::MAX_BACKOFF {
+            self.direct.reset();
+        }
+        if path.is_some() {
+            self.relayed.reset();
+            self.new_relays.clear();
+        }
+        lasted
+    }
+
+    fn lookup(&mut self, now: Instant, peer: &Peer) -> Option<Attempt> {
+        let interval = if self.path.is_some() { limits::MAX_BACKOFF } else { limits::LOOKUP_INTERVAL };
+        let is_recent = self.last_lookup.is_some_and(|last| now.duration_since(last) < interval);
+        if peer.advertised.is_empty() || self.is_resolving || is_recent {
+            return None;
+        }
+        (self.last_lookup, self.is_resolving) = (Some(now), true);
+        Some(Attempt::Resolve(peer.advertised.clone()))
+    }
+
+    fn dial(&mut self, now: Instant, peer: &Peer) -> Option<Attempt> {
+        let interval =
+            if self.path.is_some() { self.direct.backoff(limits::REDIAL_INTERVAL) } else { limits::REDIAL_INTERVAL };
+        if !self.direct.is_due(now, if self.wrong.is_empty() { interval } else { Duration::ZERO }) {
+            return None;
+        }
+        // The first lookup is usually quick, and a dial without its result would block the next for seconds.
+        let is_awaited = |started| now.duration_since(started) < limits::DIRECT_HEAD_START / 2;
+        if self.is_resolving && self.resolved.is_empty() && self.last_lookup.is_some_and(is_awaited) {
+            return None;
+        }
+        let (mut addresses, v4) = (Vec::new(), |address: &SocketAddrV4| SocketAddr::from(*address));
+        for address in self.discovered.iter().map(v4).chain(self.resolved.clone()).chain(peer.addresses.iter().map(v4))
+        {
+            if addresses.len() < limits::MAX_ADDRESSES && !addresses.contains(&address) {
+                addresses.push(address);
             }
         }
-        ended
-    }
-
-    /// Returns whether a dial was refused at all of a member's listed addresses. Discovered addresses prove nothing,
-    /// because a bridge address exists on many hosts, including this one.
-    pub(super) fn is_refused(&self, node: NodeId, error: &DialError) -> bool {
-        let (Some(peer), DialError::Transport(tries)) = (self.directory.get(&node), error) else { return false };
-        let refused = |at: &SocketAddrV4| {
-            tries.iter().any(|(tried, error)| identity::socket_address(tried) == Some(*at) && is_refusal(error))
-        };
-        !peer.addresses.is_empty() && peer.addresses.iter().all(refused)
-    }
-}
-
-/// Formats a dial error concisely.
-pub(super) fn reason(error: &DialError) -> String {
-    match error {
-        DialError::LocalPeerId { .. } => "it is this node itself".into(),
-        DialError::WrongPeerId { obtained, .. } => match identity::node_of(obtained) {
-            Some(node) => format!("another node answers there, {node}"),
-            None => "another kind of node answers there".into(),
-        },
-        DialError::Transport(tries) => {
-            let reasons: Vec<_> = tries.iter().map(|(_, error)| root_cause(error)).collect();
-            reasons.join(", ")
+        addresses.retain(|address| !self.wrong.contains(address));
+        if addresses.is_empty() {
+            self.wrong.clear();
+            return None;
         }
-        other => other.to_string(),
+        self.direct.last = Some(now);
+        self.direct.attempts += u32::from(self.path.is_some());
+        Some(Attempt::Direct(addresses))
     }
-}
 
-/// Returns whether an error is caused by a refused connection.
-fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        let io = error.downcast_ref::<io::Error>();
-        if io.is_some_and(|io| io.kind() == io::ErrorKind::ConnectionRefused) {
-            return true;
+    fn relay(&mut self, now: Instant, lasted: Duration, relays: &[NodeId]) -> Option<Attempt> {
+        let has_waited = lasted >= limits::DIRECT_HEAD_START || self.was_relayed && !self.was_direct;
+        let is_due = self.relayed.is_due(now, self.relayed.backoff(limits::RELAY_RETRY_INTERVAL));
+        if self.path.is_some() || relays.is_empty() || !has_waited || self.relayed.dialling.is_some() {
+            return None;
         }
-        // `io::Error::source` skips the error that it wraps.
-        let wrapped = io.and_then(|io| io.get_ref()).map(|inner| inner as &(dyn std::error::Error + 'static));
-        next = wrapped.or_else(|| error.source());
+        if !is_due {
+            return Some(Attempt::Relayed(vec![self.new_relays.pop_front().filter(|relay| relays.contains(relay))?]));
+        }
+        let count = relays.len().min(limits::MAX_RELAYS_PER_DIAL);
+        let mut chosen: Vec<_> = relays.iter().cycle().skip(self.next_relay).take(count).copied().collect();
+        if let Some(index) = chosen.iter().position(|relay| Some(*relay) == self.last_relay) {
+            chosen[index..].rotate_left(1);
+        }
+        self.next_relay = (self.next_relay + if count < relays.len() { count } else { 1 }) % relays.len();
+        (self.relayed.last, self.relayed.attempts) = (Some(now), self.relayed.attempts + 1);
+        Some(Attempt::Relayed(chosen))
     }
-    false
+
+    fn retry(&mut self, path: Path) -> &mut Retry {
+        match path {
+            Path::Direct => &mut self.direct,
+            Path::Relayed => &mut self.relayed,
+        }
+    }
 }
 
-/// Returns the message of the innermost error, which is the most specific.
-fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut error = error;
-    while let Some(source) = error.source() {
-        error = source;
-    }
-    error.to_string()
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use crate::mesh::Peer;
-
-    use super::*;
-
-    fn address(port: u16) -> SocketAddrV4 {
-        SocketAddrV4::new([127, 0, 0, 1].into(), port)
+impl Retry {
+    fn is_due(&self, now: Instant, interval: Duration) -> bool {
+        self.dialling.is_none() && self.last.is_none_or(|last| now.duration_since(last) >= interval)
     }
 
-    fn directory(port: u16) -> Arc<Directory> {
-        let peer = Peer { name: "n2".into(), addresses: vec![address(port)] };
-        Arc::new(Directory::from([(NodeId([2; 32]), peer)]))
+    fn backoff(&self, first: Duration) -> Duration {
+        first.saturating_mul(2_u32.saturating_pow(self.attempts.saturating_sub(1))).min(limits::MAX_BACKOFF)
     }
 
-    #[test]
-    fn redials_every_second_one_at_a_time_unless_connected() {
-        let (id, start) = (NodeId([2; 32]), Instant::now());
-        let mut dialer = Dialer::default();
-        dialer.set_directory(directory(1));
-        assert_eq!(dialer.due(start, |_| true), []);
-        assert_eq!(dialer.due(start, |_| false), [(id, vec![address(1)])]);
-        assert_eq!(dialer.due(start + Duration::from_millis(900), |_| false), []);
-        let dial = ConnectionId::new_unchecked(1);
-        dialer.dialling(id, dial);
-        assert_eq!(dialer.due(start + limits::REDIAL_INTERVAL, |_| false), []);
-        dialer.ended(dial);
-        assert_eq!(dialer.due(start + limits::REDIAL_INTERVAL, |_| false).len(), 1);
-    }
-
-    #[test]
-    fn dials_new_address_immediately_and_discovered_first() {
-        let (id, start) = (NodeId([2; 32]), Instant::now());
-        let mut dialer = Dialer::default();
-        dialer.set_directory(directory(1));
-        assert_eq!(dialer.due(start, |_| false).len(), 1);
-        dialer.set_directory(directory(2));
-        dialer.add_discovered(id, address(3));
-        dialer.add_discovered(NodeId([9; 32]), address(4));
-        assert_eq!(dialer.due(start, |_| false), [(id, vec![address(3), address(2)])]);
+    fn reset(&mut self) {
+        (self.last, self.attempts) = (None, 0);
     }
 }

@@ -3,14 +3,13 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use libp2p::core::Endpoint;
 use libp2p::core::transport::PortUse;
-use libp2p::multiaddr::Protocol;
 use libp2p::swarm::behaviour::ConnectionEstablished;
 use libp2p::swarm::{
     CloseConnection, ConnectionClosed, ConnectionDenied, ConnectionError, ConnectionId, DialFailure, FromSwarm,
@@ -25,9 +24,9 @@ use tracing::{debug, info};
 use skein_base::ids::NodeId;
 
 use super::handler::Handler;
-use super::link::Link;
+use super::link::{Link, Origin};
 use super::member::Member;
-use super::{Event, dial, identity, limits, transport};
+use super::{Event, dial_error, identity, limits, relay, transport};
 
 /// The other members.
 pub(super) type Members = BTreeMap<NodeId, Arc<Member>>;
@@ -42,8 +41,8 @@ pub(super) struct Gate {
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
-    /// Inbound connections that are still in their handshake.
-    pending: BTreeMap<ConnectionId, Option<IpAddr>>,
+    /// Inbound connections that are still in their handshake, each with its host or its relay.
+    pending: BTreeMap<ConnectionId, (Option<IpAddr>, Option<NodeId>)>,
     links: BTreeMap<ConnectionId, Arc<Link>>,
     direct_dials: BTreeMap<ConnectionId, DialReply>,
     closing: VecDeque<(PeerId, ConnectionId)>,
@@ -101,6 +100,14 @@ impl Gate {
             let member = link.member.load().is_some();
             if stalled {
                 link.record_activity();
+            } else if let Some(direct) = replacement(&link) {
+                // Only calls use it now, so it may well be silent.
+                let grace = if link.has_calls() { limits::RELAY_DRAIN_TIMEOUT } else { limits::DUPLICATE_GRACE };
+                if now.duration_since(direct.since) >= grace {
+                    self.close(&link, "replaced by a direct connection");
+                }
+            } else if !member && !link.has_calls() && link.silent_for() >= limits::UNKNOWN_PEER_IDLE_TIMEOUT {
+                self.close(&link, "unknown peer is idle");
             } else if member && link.silent_for() >= silence {
                 self.close(&link, "silent for too long");
             } else if !member && !link.dialled && now.duration_since(link.since) >= limits::UNKNOWN_PEER_LIFETIME {
@@ -112,21 +119,34 @@ impl Gate {
         }
     }
 
-    fn admit_inbound(&self, node: NodeId, address: Option<IpAddr>) -> Result<(), &'static str> {
+    fn admit_inbound(&self, node: NodeId, Origin { address, relay, .. }: Origin) -> Result<(), &'static str> {
         let live = || self.links.values().filter(|l| !l.ended.is_cancelled());
         if self.members.contains_key(&node) {
-            let same = live().filter(|l| l.node == node).count();
+            let same = live().filter(|l| l.node == node && l.relay.is_some() == relay.is_some()).count();
             return if same < limits::MAX_CONNECTIONS_PER_MEMBER {
                 Ok(())
             } else {
                 Err("the member has too many connections")
             };
         }
+        if relay.is_some() {
+            return Err("only members may connect through a relay");
+        }
         let others = || live().filter(|l| is_unauthenticated(l) && l.node != node);
-        if others().filter(|l| l.address == address).count() >= limits::MAX_UNKNOWN_PEERS_PER_ADDRESS {
+        if others().filter(|l| l.address.map(host) == address.map(host)).count()
+            >= limits::MAX_UNKNOWN_PEERS_PER_ADDRESS
+        {
             return Err("its address has too many unauthenticated connections");
         }
         if others().count() < limits::MAX_UNKNOWN_PEERS { Ok(()) } else { Err("too many unauthenticated connections") }
+    }
+
+    /// Returns the relay of a circuit's address, or `None` for any other address.
+    fn relay_at(&self, address: &Multiaddr) -> Result<Option<NodeId>, ConnectionDenied> {
+        // If the relay dialed this node, libp2p gives only the socket address of that connection.
+        let by_socket = || self.links.values().find(|link| link.address == identity::socket_address(address));
+        let find = || identity::first_node(address).or_else(|| Some(by_socket()?.node));
+        relay::is_circuit(address).then(|| find().ok_or_else(|| denied("its relay is gone"))).transpose()
     }
 
     /// Closes a non-member's earlier connections, so that its retries do not use up its address's quota.
@@ -138,8 +158,8 @@ impl Gate {
         }
     }
 
-    fn link(&mut self, id: ConnectionId, peer: PeerId, node: NodeId, dialled: (bool, Option<IpAddr>)) -> Handler {
-        let (link, opens) = Link::new(id, peer, node, dialled, self.shutdown.child_token());
+    fn link(&mut self, id: ConnectionId, peer: PeerId, node: NodeId, origin: Origin) -> Handler {
+        let (link, opens) = Link::new(id, peer, node, origin, self.shutdown.child_token());
         self.links.insert(id, link.clone());
         Handler::new(link, opens, self.events.clone(), self.tasks.clone())
     }
@@ -156,7 +176,7 @@ impl Gate {
     }
 
     fn attach(&mut self, link: &Arc<Link>, member: &Arc<Member>) {
-        info!(peer = ?member.id, connection = %link.id, dialled = link.dialled, "connected to a member");
+        info!(peer = ?member.id, connection = %link.id, dialled = link.dialled, relay = link.relay.map(tracing::field::debug), "connected to a member");
         link.record_activity();
         link.member.store(Some(member.clone()));
         member.attach(link, link.dialled == (self.me < member.id));
@@ -167,7 +187,8 @@ impl Gate {
     /// Only the node with the lower id does this, so the two never close each other's choice. It waits until the peer
     /// has had time to finish the handshake of the surviving connection, or the peer would briefly have none.
     fn close_duplicates(&mut self, member: &Member, now: Instant) {
-        let links = member.links();
+        let (mut links, path) = (member.links(), member.link().map(|link| link.path()));
+        links.retain(|link| Some(link.path()) == path);
         let (true, [others @ .., kept]) = (self.me < member.id, links.as_slice()) else { return };
         if others.iter().chain([kept]).all(|link| now.duration_since(link.since) >= limits::DUPLICATE_GRACE) {
             others.iter().for_each(|link| self.close(link, "duplicate connection"));
@@ -193,7 +214,9 @@ impl Gate {
 
     fn closed(&mut self, id: ConnectionId, cause: Option<&ConnectionError>) {
         let Some(link) = self.links.remove(&id) else { return };
-        let reset = matches!(cause, Some(ConnectionError::IO(error)) if transport::ended_by_peer(error));
+        // A circuit also ends when its relay does, which says nothing about the peer.
+        let reset = link.relay.is_none()
+            && matches!(cause, Some(ConnectionError::IO(error)) if transport::ended_by_peer(error));
         if link.member.load().is_some() {
             info!(peer = ?link.node, connection = %id, reset, "a connection to a member closed");
         }
@@ -208,6 +231,12 @@ impl Gate {
     }
 }
 
+/// Returns the direct connection that is used instead of the relayed `link`.
+fn replacement(link: &Link) -> Option<Arc<Link>> {
+    link.relay?;
+    link.member.load().as_ref()?.link().filter(|used| used.relay.is_none())
+}
+
 fn is_unauthenticated(link: &Link) -> bool {
     !link.dialled && link.member.load().is_none()
 }
@@ -216,11 +245,11 @@ fn denied(why: &'static str) -> ConnectionDenied {
     ConnectionDenied::new(why)
 }
 
-fn host_of(address: &Multiaddr) -> Option<IpAddr> {
-    match address.iter().next()? {
-        Protocol::Ip4(ip) => Some(ip.into()),
-        Protocol::Ip6(ip) => Some(ip.into()),
-        _ => None,
+/// Returns the host that quotas apply to. An IPv6 host can use any address of its /64.
+fn host(address: SocketAddr) -> IpAddr {
+    match address.ip() {
+        IpAddr::V6(ip) => Ipv6Addr::from_bits(ip.to_bits() >> 64 << 64).into(),
+        ip @ IpAddr::V4(_) => ip,
     }
 }
 
@@ -231,10 +260,10 @@ impl NetworkBehaviour for Gate {
     fn handle_pending_inbound_connection(
         &mut self,
         id: ConnectionId,
-        _: &Multiaddr,
+        local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<(), ConnectionDenied> {
-        let host = host_of(remote);
+        let host = (identity::socket_address(remote).map(host), self.relay_at(local)?);
         let same = self.pending.values().filter(|h| **h == host).count();
         if self.pending.len() >= limits::MAX_HANDSHAKES || same >= limits::MAX_HANDSHAKES_PER_ADDRESS {
             return Err(denied("too many connections are in their handshake"));
@@ -247,15 +276,16 @@ impl NetworkBehaviour for Gate {
         &mut self,
         id: ConnectionId,
         peer: PeerId,
-        _: &Multiaddr,
+        local: &Multiaddr,
         remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
         let node = identity::node_of(&peer).ok_or_else(|| denied("its key is not an Ed25519 key"))?;
-        self.admit_inbound(node, host_of(remote)).map_err(denied)?;
+        let origin = Origin { dialled: false, address: identity::socket_address(remote), relay: self.relay_at(local)? };
+        self.admit_inbound(node, origin).map_err(denied)?;
         if !self.members.contains_key(&node) {
             self.close_earlier(node);
         }
-        Ok(self.link(id, peer, node, (false, host_of(remote))))
+        Ok(self.link(id, peer, node, origin))
     }
 
     fn handle_established_outbound_connection(
@@ -270,7 +300,8 @@ impl NetworkBehaviour for Gate {
         if !self.members.contains_key(&node) && !self.direct_dials.contains_key(&id) {
             return Err(denied("no longer a member"));
         }
-        Ok(self.link(id, peer, node, (true, host_of(remote))))
+        let origin = Origin { dialled: true, address: identity::socket_address(remote), relay: self.relay_at(remote)? };
+        Ok(self.link(id, peer, node, origin))
     }
 
     fn on_swarm_event(&mut self, event: FromSwarm<'_>) {
@@ -288,7 +319,7 @@ impl NetworkBehaviour for Gate {
             FromSwarm::DialFailure(DialFailure { connection_id, error, .. }) => {
                 self.links.remove(&connection_id);
                 if let Some(reply) = self.direct_dials.remove(&connection_id) {
-                    let _ = reply.send(Err(dial::reason(error)));
+                    let _ = reply.send(Err(dial_error::reason(error)));
                 }
             }
             _ => {}

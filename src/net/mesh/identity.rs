@@ -1,6 +1,6 @@
 //! Conversions between node keys and addresses and their libp2p forms.
 
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 
 use libp2p::identity::{Keypair, PublicKey, ed25519};
 use libp2p::multiaddr::Protocol;
@@ -27,17 +27,24 @@ pub(super) fn peer_of(node: NodeId) -> Option<PeerId> {
 }
 
 /// Converts a socket address to a multiaddr.
-pub(super) fn multiaddr(address: SocketAddrV4) -> Multiaddr {
-    Multiaddr::empty().with(Protocol::Ip4(*address.ip())).with(Protocol::Tcp(address.port()))
+pub(super) fn multiaddr(address: impl Into<SocketAddr>) -> Multiaddr {
+    let address = address.into();
+    Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port()))
 }
 
-/// Converts a multiaddr to a socket address. Returns `None` unless it is IPv4 and TCP.
-pub(super) fn socket_address(address: &Multiaddr) -> Option<SocketAddrV4> {
+/// Converts a multiaddr to a socket address. Returns `None` unless it is IP and TCP.
+pub(super) fn socket_address(address: &Multiaddr) -> Option<SocketAddr> {
     let mut parts = address.iter();
     match (parts.next(), parts.next()) {
-        (Some(Protocol::Ip4(ip)), Some(Protocol::Tcp(port))) => Some(SocketAddrV4::new(ip, port)),
+        (Some(Protocol::Ip4(ip)), Some(Protocol::Tcp(port))) => Some((ip, port).into()),
+        (Some(Protocol::Ip6(ip)), Some(Protocol::Tcp(port))) => Some((ip, port).into()),
         _ => None,
     }
+}
+
+/// Returns the first node that a multiaddr names. In that of a circuit, it is the relay.
+pub(super) fn first_node(address: &Multiaddr) -> Option<NodeId> {
+    address.iter().find_map(|part| if let Protocol::P2p(peer) = part { node_of(&peer) } else { None })
 }
 
 #[cfg(test)]
@@ -55,8 +62,9 @@ mod tests {
 
     #[test]
     fn addresses_read_back() {
-        let address: SocketAddrV4 = "10.1.2.3:7443".parse().unwrap();
-        assert_eq!(socket_address(&multiaddr(address)), Some(address));
-        assert_eq!(socket_address(&"/ip6/::1/tcp/1".parse().unwrap()), None);
+        for address in ["10.1.2.3:7443", "[2001:db8::1]:7443"].map(|text| text.parse::<SocketAddr>().unwrap()) {
+            assert_eq!(socket_address(&multiaddr(address)), Some(address));
+        }
+        assert_eq!(socket_address(&"/ip4/10.1.2.3/udp/1".parse().unwrap()), None);
     }
 }

@@ -42,7 +42,8 @@ pub const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 pub const MAX_HANDSHAKES: usize = 32;
 /// Maximum number of inbound handshakes from one address, so that one host cannot take all slots.
 pub const MAX_HANDSHAKES_PER_ADDRESS: usize = 8;
-/// Maximum number of connections per member: two when both sides dial at once, plus one while a dead one is undetected.
+/// Maximum number of connections per member and path: two when both sides dial at once, plus one while a dead one is
+/// undetected.
 pub const MAX_CONNECTIONS_PER_MEMBER: usize = 3;
 /// Maximum number of connected unknown peers.
 pub const MAX_UNKNOWN_PEERS: usize = 4;
@@ -50,7 +51,7 @@ pub const MAX_UNKNOWN_PEERS: usize = 4;
 pub const MAX_UNKNOWN_PEERS_PER_ADDRESS: usize = 2;
 /// Maximum lifetime of an inbound connection from an unknown peer.
 pub const UNKNOWN_PEER_LIFETIME: Duration = Duration::from_secs(15);
-/// Time after which an unknown peer's connection is closed if it has no stream.
+/// Time after which an unknown peer's connection is closed if it has no call.
 pub const UNKNOWN_PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Timeout for a dial, including its handshake.
@@ -61,8 +62,35 @@ pub const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 pub const MAX_ADDRESSES: usize = 16;
 /// Maximum number of those addresses that come from discovery on the local network.
 pub const MAX_DISCOVERED_ADDRESSES: usize = 4;
+/// Maximum number of a member's advertised addresses that are looked up.
+pub const MAX_ADVERTISED: usize = 4;
+/// Interval between lookups of a disconnected member's advertised names.
+pub const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum interval between dials through relays, and between direct dials of a relayed member.
+pub const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Capacity of the swarm task's queue of dials by address.
 pub const DIAL_QUEUE_CAPACITY: usize = 16;
+
+/// Time for which a disconnected member is dialed only directly, so that a working LAN never uses a relay.
+pub const DIRECT_HEAD_START: Duration = Duration::from_millis(400);
+/// First interval between dials through relays.
+pub const RELAY_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of relays that one dial tries.
+pub const MAX_RELAYS_PER_DIAL: usize = 8;
+/// Maximum number of concurrent dials through relays. libp2p takes ten requests at a time on one connection.
+pub const MAX_RELAYED_DIALS: usize = 4;
+/// Number of extra dials through a relay that has just connected. The other end may not have its reservation yet.
+pub const NEW_RELAY_ATTEMPTS: usize = 3;
+/// Interval between requests to a member that does not relay.
+pub const RESERVATION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Maximum number of circuits that this node relays.
+pub const MAX_CIRCUITS: usize = 4_096;
+/// Maximum number of a member's circuits at which it may open another. They count towards [`MAX_STREAMS`].
+pub const MAX_CIRCUITS_PER_MEMBER: usize = 128;
+/// Time that calls on a relayed connection get to finish, once there is a direct one.
+pub const RELAY_DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for measuring a round trip.
+pub const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time without a byte from a member after which its connection is closed. Nothing else detects a partition for tens of
 /// seconds.

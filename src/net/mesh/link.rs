@@ -1,7 +1,7 @@
 //! The shared handle to one connection, which opens streams and tracks activity.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use skein_base::ids::NodeId;
 use skein_base::transport::Lane;
 
+use super::dial::Path;
 use super::limits;
 use super::member::Member;
 
@@ -50,6 +51,14 @@ pub(super) struct OpenRequest {
     pub(super) reply: oneshot::Sender<io::Result<Stream>>,
 }
 
+/// The way in which a connection came about; see [`Link`] for the fields.
+#[derive(Clone, Copy)]
+pub(super) struct Origin {
+    pub(super) dialled: bool,
+    pub(super) address: Option<SocketAddr>,
+    pub(super) relay: Option<NodeId>,
+}
+
 /// A connection.
 pub(super) struct Link {
     pub(super) id: ConnectionId,
@@ -58,7 +67,9 @@ pub(super) struct Link {
     /// Whether this side dialed.
     pub(super) dialled: bool,
     /// The peer's address.
-    pub(super) address: Option<IpAddr>,
+    pub(super) address: Option<SocketAddr>,
+    /// The member that relays this connection. The peer's address is unknown then.
+    pub(super) relay: Option<NodeId>,
     pub(super) since: Instant,
     /// The member that this connection belongs to; `None` for an unknown peer.
     pub(super) member: ArcSwapOption<Member>,
@@ -79,7 +90,7 @@ impl Link {
         id: ConnectionId,
         peer: PeerId,
         node: NodeId,
-        (dialled, address): (bool, Option<IpAddr>),
+        Origin { dialled, address, relay }: Origin,
         ended: CancellationToken,
     ) -> (Arc<Self>, mpsc::Receiver<OpenRequest>) {
         let (opens, requests) = mpsc::channel(limits::OPEN_QUEUE_CAPACITY);
@@ -89,6 +100,7 @@ impl Link {
             node,
             dialled,
             address,
+            relay,
             since: Instant::now(),
             member: ArcSwapOption::empty(),
             ended,
@@ -113,6 +125,14 @@ impl Link {
             opened = tokio::time::timeout(limits::OPEN_TIMEOUT, opened) => opened.map_err(io::Error::from)?,
             () = self.ended.cancelled() => Err(gone()),
         }
+    }
+
+    pub(super) fn path(&self) -> Path {
+        if self.relay.is_some() { Path::Relayed } else { Path::Direct }
+    }
+
+    pub(super) fn has_calls(&self) -> bool {
+        self.calls_in.load(Ordering::Relaxed) + self.calls_out.load(Ordering::Relaxed) > 0
     }
 
     /// Records that data was received.

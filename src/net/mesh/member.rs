@@ -3,7 +3,7 @@
 //! Only the member's session task emits [`Event::Connected`] and [`Event::Gone`], and readers deliver frames only
 //! between the two. They all share one lock, so a member's events arrive in order.
 
-use std::sync::Arc;
+use std::sync::{Arc, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use libp2p::swarm::ConnectionId;
@@ -15,6 +15,7 @@ use skein_base::transport::Lane;
 
 use super::link::Link;
 use super::queue::Outbox;
+use super::status::Failures;
 use super::{Event, lanes, limits};
 
 /// A member.
@@ -23,6 +24,7 @@ pub(super) struct Member {
     pub(super) outbox: Outbox,
     /// Cancelled when the node stops being a member.
     pub(super) removed: CancellationToken,
+    failures: std::sync::Mutex<Failures>,
     links: watch::Sender<Links>,
     connected: watch::Sender<bool>,
     event_order: Mutex<()>,
@@ -33,7 +35,7 @@ pub(super) struct Member {
 #[derive(Default)]
 struct Links {
     /// The connections, with the one to use last. That is the newest, since an older one may be dead, or the preferred
-    /// one of two that were dialed simultaneously.
+    /// one of two that were dialed simultaneously. Direct connections come after relayed ones.
     live: Vec<Arc<Link>>,
     /// Number of times that the last connection has closed.
     outages: u64,
@@ -47,6 +49,7 @@ impl Member {
             id,
             outbox: Outbox::default(),
             removed,
+            failures: std::sync::Mutex::default(),
             links: watch::Sender::default(),
             connected: watch::Sender::default(),
             event_order: Mutex::default(),
@@ -54,7 +57,7 @@ impl Member {
         })
     }
 
-    /// Adds a connection and starts using it, unless a preferred one was opened simultaneously.
+    /// Adds a connection and starts using it, unless a preferred one was opened simultaneously or a better path exists.
     ///
     /// A connection is `preferred` if the node with the lower id dialed it. Both sides therefore pick the same one, and
     /// its streams survive when the other is closed.
@@ -62,10 +65,10 @@ impl Member {
         self.links.send_modify(|links| {
             let is_simultaneous =
                 |other: &&Arc<Link>| link.since.duration_since(other.since) < limits::SIMULTANEOUS_DIAL_WINDOW;
-            let keeps_current = !preferred
-                && links.live.last().filter(is_simultaneous).is_some_and(|last| last.dialled != link.dialled);
-            let index = links.live.len() - usize::from(keeps_current);
-            links.live.insert(index, link.clone());
+            let end = links.live.partition_point(|other| other.relay.is_some() || link.relay.is_none());
+            let rival = links.live[..end].last().filter(|other| other.path() == link.path()).filter(is_simultaneous);
+            let keeps_current = !preferred && rival.is_some_and(|rival| rival.dialled != link.dialled);
+            links.live.insert(end - usize::from(keeps_current), link.clone());
         });
     }
 
@@ -88,6 +91,10 @@ impl Member {
     /// Returns the live connections, with the one to use last.
     pub(super) fn links(&self) -> Vec<Arc<Link>> {
         self.links.borrow().live.clone()
+    }
+
+    pub(super) fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.failures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the connection to use.

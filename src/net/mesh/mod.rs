@@ -5,7 +5,8 @@
 //! buffers and queues are bounded; see [`limits`].
 //!
 //! A connection that receives nothing for 2 s is closed, and disconnected members are redialed every second. TCP alone
-//! takes tens of seconds to notice that a link is back.
+//! takes tens of seconds to notice that a link is back. Members that cannot dial each other connect through a
+//! [`relay`].
 //!
 //! ```text
 //!   send ──> Outbox ──> lane ──┐                                 ┌──> lane ──> deliver ──> Event::Frame
@@ -30,6 +31,7 @@ mod calls;
 mod coalesce;
 pub mod counters;
 mod dial;
+mod dial_error;
 mod gate;
 mod handler;
 mod identity;
@@ -38,7 +40,10 @@ pub mod limits;
 mod link;
 mod member;
 mod queue;
+mod relay;
+mod resolve;
 mod secure;
+mod status;
 mod swarm;
 mod tls;
 mod transport;
@@ -49,7 +54,7 @@ mod tests;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddrV4;
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -71,6 +76,9 @@ use self::gate::Members;
 use self::link::Link;
 use self::swarm::{DialRequest, SwarmTask};
 
+pub use self::resolve::resolve;
+pub use self::status::{LinkPath, LinkStatus};
+
 /// The configuration of a mesh.
 pub struct Config {
     /// This node's key.
@@ -79,6 +87,8 @@ pub struct Config {
     pub listen: SocketAddrV4,
     /// Whether to discover members on the local network with mDNS.
     pub discover: bool,
+    /// Whether to listen on the same port of all IPv6 addresses too.
+    pub ipv6: bool,
 }
 
 /// The other members, with their names and last known addresses.
@@ -89,8 +99,11 @@ pub type Directory = BTreeMap<NodeId, Peer>;
 pub struct Peer {
     /// The member's node name.
     pub name: String,
-    /// The addresses to dial.
+    /// The addresses of its host.
     pub addresses: Vec<SocketAddrV4>,
+    /// Further addresses that lead to it, each `HOST:PORT`. The host is a DNS name or an IP address.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub advertised: Vec<String>,
 }
 
 /// An event on the mesh.
@@ -171,6 +184,12 @@ struct Roster {
     names: BTreeMap<String, NodeId>,
 }
 
+impl Roster {
+    fn name_of(&self, node: NodeId) -> String {
+        self.names.iter().find(|(_, id)| **id == node).map_or_else(|| node.to_string(), |(name, _)| name.clone())
+    }
+}
+
 impl Mesh {
     /// Starts a mesh that runs until `shutdown`. Events are ordered per peer.
     ///
@@ -218,7 +237,7 @@ impl Mesh {
     /// Returns a message with the failure of each address.
     pub async fn call_address(
         &self,
-        addresses: &[SocketAddrV4],
+        addresses: &[impl Into<SocketAddr> + Copy],
         expected: Option<NodeId>,
         call: Call,
         time_limit: Duration,
@@ -230,8 +249,9 @@ impl Mesh {
             return Ok((node, stream));
         }
         let mut failures = Vec::new();
-        for address in addresses {
-            let reached = timeout_at(deadline, self.dial_and_call(*address, expected, &call)).await;
+        for &address in addresses {
+            let address: SocketAddr = address.into();
+            let reached = timeout_at(deadline, self.dial_and_call(address, expected, &call)).await;
             match reached.unwrap_or_else(|_| Err("timed out waiting for an answer".into())) {
                 Ok(reached) => return Ok(reached),
                 Err(reason) => failures.push(format!("{address}: {reason}")),
@@ -242,7 +262,7 @@ impl Mesh {
 
     async fn dial_and_call(
         &self,
-        address: SocketAddrV4,
+        address: SocketAddr,
         expected: Option<NodeId>,
         call: &Call,
     ) -> Result<(NodeId, Stream), String> {

@@ -1,14 +1,17 @@
 //! The task that owns the libp2p swarm. It dials, listens, and applies requests from the rest of the agent.
 
-use std::net::SocketAddrV4;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Instant;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
 use libp2p::core::upgrade::Version;
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
-use libp2p::swarm::{NetworkBehaviour, SwarmEvent};
+use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
 use libp2p::{PeerId, Swarm, mdns};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
@@ -18,14 +21,15 @@ use tracing::{debug, warn};
 
 use skein_base::ids::NodeId;
 
-use super::dial::{self, Dialer};
+use super::dial::{Attempt, Dialer, Path};
 use super::gate::{DialReply, Gate, Members};
 use super::member::Member;
-use super::{Config, Directory, Event, MeshError, Roster, Shared, identity, limits, transport};
+use super::relay::{self, Reservations};
+use super::{Config, Directory, Event, MeshError, Roster, Shared, dial_error, identity, limits, resolve, transport};
 
 /// A request to dial a peer by address, whether or not it is a member.
 pub(super) struct DialRequest {
-    pub(super) address: SocketAddrV4,
+    pub(super) address: SocketAddr,
     pub(super) expected: Option<NodeId>,
     pub(super) reply: DialReply,
 }
@@ -34,6 +38,8 @@ pub(super) struct DialRequest {
 #[derive(NetworkBehaviour)]
 pub(super) struct Behaviour {
     gate: Gate,
+    relay: libp2p::relay::Behaviour,
+    circuits: libp2p::relay::client::Behaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
 }
 
@@ -42,6 +48,8 @@ pub(super) struct SwarmTask {
     swarm: Swarm<Behaviour>,
     shared: Arc<Shared>,
     dialer: Dialer,
+    reservations: Reservations,
+    lookups: FuturesUnordered<BoxFuture<'static, (NodeId, Vec<SocketAddr>)>>,
     members: Members,
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
@@ -64,17 +72,25 @@ impl SwarmTask {
         // bind first.
         drop(std::net::TcpListener::bind(config.listen).map_err(|e| failed(e.to_string()))?);
         let key = identity::keypair(&config.key);
-        let transport = transport::build(&key, events.clone()).map_err(|e| failed(e.to_string()))?;
+        let (transport, circuits) = transport::build(&key, events.clone()).map_err(|e| failed(e.to_string()))?;
         let (tasks, me) = (TaskTracker::new(), PeerId::from(key.public()));
         let gate = Gate::new(shared.me, events.clone(), tasks.clone(), shutdown.clone());
-        let behaviour = Behaviour { gate, mdns: Toggle::from(discovery(config, me)) };
+        let behaviour =
+            Behaviour { gate, relay: relay::server(me, &shared), circuits, mdns: Toggle::from(discovery(config, me)) };
         let settings = libp2p::swarm::Config::with_tokio_executor()
             .with_substream_upgrade_protocol_override(Version::V1Lazy)
             .with_max_negotiating_inbound_streams(limits::MAX_NEGOTIATING_STREAMS)
             .with_idle_connection_timeout(limits::UNKNOWN_PEER_IDLE_TIMEOUT);
         let mut swarm = Swarm::new(transport, behaviour, me, settings);
         swarm.listen_on(identity::multiaddr(config.listen)).map_err(|e| failed(e.to_string()))?;
-        Ok(Self { swarm, shared, dialer: Dialer::default(), members: Members::new(), events, tasks, shutdown })
+        if config.ipv6
+            && let Err(error) = swarm.listen_on(identity::multiaddr((Ipv6Addr::UNSPECIFIED, config.listen.port())))
+        {
+            warn!(?error, "failed to listen on IPv6; members can reach this node only over IPv4");
+        }
+        swarm.add_external_address(relay::placeholder());
+        let (dialer, reservations, lookups, members) = Default::default();
+        Ok(Self { swarm, shared, dialer, reservations, lookups, members, events, tasks, shutdown })
     }
 
     /// Runs until shutdown.
@@ -94,6 +110,10 @@ impl SwarmTask {
                     self.set_directory(&directory);
                 }
                 Some(request) = dial_requests.recv() => self.dial_address(request),
+                Some((node, addresses)) = self.lookups.next() => {
+                    self.dialer.resolved(node, addresses);
+                    self.redial();
+                }
                 event = self.swarm.select_next_some() => self.handle_event(event),
                 _ = tick.tick() => {
                     let is_slow = self.shared.slow.load(std::sync::atomic::Ordering::Relaxed);
@@ -131,20 +151,69 @@ impl SwarmTask {
     }
 
     fn redial(&mut self) {
-        let members = &self.members;
-        let connected = |id| members.get(&id).is_none_or(|m| m.link().is_some());
-        for (node, addresses) in self.dialer.due(Instant::now(), connected) {
-            let Some(peer) = identity::peer_of(node) else { continue };
-            let options = DialOpts::peer_id(peer)
-                .condition(PeerCondition::Always)
-                .addresses(addresses.into_iter().map(identity::multiaddr).collect())
-                .allocate_new_port()
-                .build();
-            let dial = options.connection_id();
-            match self.swarm.dial(options) {
-                Ok(()) => self.dialer.dialling(node, dial),
-                Err(error) => debug!(?node, %error, "failed to dial a member"),
+        let (now, members) = (Instant::now(), &self.members);
+        let up = members.values().filter(|member| member.is_up()).filter_map(|member| member.link());
+        let mut relays = Vec::new();
+        for link in up {
+            match link.relay {
+                Some(relay) => self.dialer.relayed_by(link.node, relay),
+                None => relays.push(link),
             }
+        }
+        let path_to = |id| Some(members.get(&id)?.link()?.path());
+        let due = self.dialer.due(now, relays.iter().map(|link| link.node).collect(), path_to);
+        if self.dialer.needs_relays(now) {
+            for link in relays {
+                if self.reservations.is_due(now, link.node, link.id)
+                    && let Ok(listener) = self.swarm.listen_on(relay::circuit(link.peer))
+                {
+                    self.reservations.requested(now, link.node, link.id, listener);
+                }
+            }
+        }
+        due.into_iter().for_each(|(node, attempt)| self.start(node, attempt));
+    }
+
+    fn start(&mut self, node: NodeId, attempt: Attempt) {
+        let (Some(peer), Some(member)) = (identity::peer_of(node), self.members.get(&node).cloned()) else { return };
+        let options = DialOpts::peer_id(peer).condition(PeerCondition::Always);
+        let (path, options) = match attempt {
+            Attempt::Direct(all) => {
+                (Path::Direct, options.addresses(all.into_iter().map(identity::multiaddr).collect()))
+            }
+            Attempt::Relayed(relays) => {
+                let circuits = relays.into_iter().filter_map(identity::peer_of).map(relay::circuit).collect();
+                (Path::Relayed, options.addresses(circuits).override_dial_concurrency_factor(NonZeroU8::MIN))
+            }
+            Attempt::Resolve(names) => {
+                return self.lookups.push(Box::pin(async move {
+                    let (addresses, failures) = resolve(&names).await;
+                    member.failures().lookup = failures.join("; ");
+                    (node, addresses)
+                }));
+            }
+        };
+        let options = options.allocate_new_port().build();
+        let dial = options.connection_id();
+        match self.swarm.dial(options) {
+            Ok(()) => self.dialer.dialling(node, path, dial),
+            Err(error) => debug!(?node, %error, "failed to dial a member"),
+        }
+    }
+
+    fn dial_failed(&mut self, dial: ConnectionId, error: &DialError) {
+        let roster = self.shared.roster.load();
+        let reason = dial_error::with_hops(error, &|relay| roster.name_of(relay));
+        debug!(reason, "a dial failed");
+        let Some((peer, path)) = self.dialer.ended(dial, dial_error::wrong_address(error)) else { return };
+        let Some(member) = self.members.get(&peer) else { return };
+        match path {
+            Path::Direct => member.failures().direct = reason,
+            Path::Relayed => member.failures().relayed = reason,
+        }
+        if self.dialer.is_refused(peer, error) {
+            // Best effort: if the channel is full, the next refusal is reported instead.
+            let _ = self.events.try_send(Event::Refused { peer });
         }
     }
 
@@ -165,27 +234,30 @@ impl SwarmTask {
         // A dial that fails immediately is reported to the gate like any other.
         self.swarm.behaviour_mut().gate.expect(options.connection_id(), request.reply);
         if let Err(error) = self.swarm.dial(options) {
-            debug!(address = %request.address, reason = dial::reason(&error), "failed to dial a peer by address");
+            debug!(address = %request.address, reason = dial_error::reason(&error), "failed to dial a peer by address");
         }
     }
 
     fn handle_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
-            SwarmEvent::ConnectionEstablished { connection_id, .. } => drop(self.dialer.ended(connection_id)),
-            SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => {
-                debug!(reason = dial::reason(&error), "a dial failed");
-                let member = self.dialer.ended(connection_id);
-                if let Some(peer) = member.filter(|node| self.dialer.is_refused(*node, &error)) {
-                    // Best effort: if the channel is full, the next refusal is reported instead.
-                    let _ = self.events.try_send(Event::Refused { peer });
-                }
+            SwarmEvent::ConnectionEstablished { connection_id, .. } => drop(self.dialer.ended(connection_id, None)),
+            SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => self.dial_failed(connection_id, &error),
+            SwarmEvent::NewListenAddr { listener_id, .. } => self.reservations.accepted(listener_id),
+            // The relay server would hand out this node's own circuits, and drop its placeholder for them.
+            SwarmEvent::ExternalAddrConfirmed { address } if relay::is_circuit(&address) => {
+                self.swarm.remove_external_address(&address);
+            }
+            SwarmEvent::ListenerClosed { listener_id, reason, .. } if self.reservations.ended(listener_id) => {
+                debug!(?reason, "a reservation with a relay ended");
             }
             SwarmEvent::IncomingConnectionError { error, .. } => debug!(%error, "refused an incoming connection"),
             SwarmEvent::ListenerClosed { reason, .. } => warn!(?reason, "the mesh listener closed"),
             SwarmEvent::ListenerError { error, .. } => debug!(%error, "failed to accept a connection"),
             SwarmEvent::Behaviour(BehaviourEvent::Mdns(mdns::Event::Discovered(found))) => {
                 for (peer, address) in found {
-                    if let (Some(node), Some(at)) = (identity::node_of(&peer), identity::socket_address(&address)) {
+                    if let (Some(node), Some(SocketAddr::V4(at))) =
+                        (identity::node_of(&peer), identity::socket_address(&address))
+                    {
                         self.dialer.add_discovered(node, at);
                     }
                 }

@@ -1,8 +1,10 @@
 //! Mesh tests over loopback: members, unknown peers, restarts and dead links.
 
 mod calls;
+mod dialer;
 mod faults;
 mod fixtures;
 mod frames;
 mod older;
+mod relays;
 mod unknown_peers;

@@ -1,31 +1,38 @@
-//! The libp2p transport stack: TCP, TLS and yamux.
+//! The libp2p transport stack: TCP or a relay's circuit, then TLS and yamux.
 
 use std::io;
 
 use libp2p::core::muxing::StreamMuxerBox;
 use libp2p::core::transport::Boxed;
 use libp2p::core::upgrade::Version;
-use libp2p::futures::io::{BufReader, BufWriter};
+use libp2p::futures::io::{AsyncRead, BufReader, BufWriter};
 use libp2p::identity::Keypair;
-use libp2p::{PeerId, Transport, tcp, yamux};
+use libp2p::{PeerId, Transport, relay, tcp, yamux};
 use tokio::sync::mpsc;
 
 use super::coalesce::CoalescingUpgrade;
 use super::secure::Secure;
 use super::{Event, limits, tunnel};
 
-/// Builds the transport.
+/// Builds the transport, and the behaviour that opens its circuits.
 ///
 /// # Errors
 /// Fails if the key cannot sign.
-pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Boxed<(PeerId, StreamMuxerBox)>> {
+pub(super) fn build(
+    key: &Keypair,
+    events: mpsc::Sender<Event>,
+) -> io::Result<(Boxed<(PeerId, StreamMuxerBox)>, relay::client::Behaviour)> {
     raise_mmap_threshold();
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(limits::MAX_STREAMS);
-    let transport = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
+    let (circuits, client) = relay::client::new(key.public().to_peer_id());
+    let tcp = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
         .and_then(move |stream, end| divert_tunnel(stream, end.is_listener(), events))
         // Outer layers expose only an error's source, so wrap it.
         .map_err(|error| ConnectError(error.into_inner()))
+        .map(|stream, _| tuned(stream));
+    let transport = circuits
+        .or_transport(tcp)
         // The codecs read 4 KiB and write 16 KiB at a time, and unbuffered each would be a system call. Writes wait for
         // a flush; see `coalesce`.
         .map(|stream, _| BufWriter::with_capacity(limits::WRITE_BUFFER_BYTES, reader(stream)))
@@ -35,7 +42,7 @@ pub(super) fn build(key: &Keypair, events: mpsc::Sender<Event>) -> io::Result<Bo
         .timeout(limits::DIAL_TIMEOUT)
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
         .boxed();
-    Ok(transport)
+    Ok((transport, client))
 }
 
 /// Diverts incoming tunnel connections, identified by their first byte, so that members need only one open port.
@@ -65,8 +72,8 @@ fn raise_mmap_threshold() {
     drop(std::hint::black_box(Vec::<u8>::with_capacity(limits::RETAINED_BLOCK_BYTES)));
 }
 
-fn reader(stream: tcp::tokio::TcpStream) -> BufReader<tcp::tokio::TcpStream> {
-    BufReader::with_capacity(limits::READ_BUFFER_BYTES, tuned(stream))
+fn reader<S: AsyncRead>(stream: S) -> BufReader<S> {
+    BufReader::with_capacity(limits::READ_BUFFER_BYTES, stream)
 }
 
 /// Sets the socket options that libp2p does not. Errors are ignored, since they only cost speed.

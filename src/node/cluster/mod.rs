@@ -90,7 +90,7 @@ impl Cluster {
         let (me, run) = (config.store.node, config.store.incarnation);
         Self {
             leadership: Leadership::new(me, seed, config.ballot.clone(), config.registers.clone()),
-            peers: Peers::new(me, seed, config.cluster, config.seeds.clone()),
+            peers: Peers::new(me, seed, config.cluster, config.seeds.clone(), config.advertised_seeds.clone()),
             watermarks: Watermarks::new(),
             caretaker: CaretakerState::new(now),
             partitions: PartitionHistory::default(),

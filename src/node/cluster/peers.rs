@@ -4,17 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddrV4;
 
 use skein_auth::trust::member::MAX_MEMBER_BYTES;
-use skein_auth::trust::{Member, Members, SignedMember};
+use skein_auth::trust::{Member, Members, SignedMember, advertised};
 use skein_base::ids::{ClusterId, NodeId, PersistId};
 use skein_base::time::{Mono, Now, ScaledClock};
 use skein_consensus::membership::{self, Membership, Output, State};
-use skein_object::kinds;
+use skein_object::{Key, kinds};
 use skein_state::gossip;
 use skein_state::store::{Reach, Store};
 
-use crate::Effect;
 use crate::ledger::Ledger;
 use crate::message::Message;
+use crate::{Effect, PeerAddresses};
 
 use super::Cluster;
 use super::pace::Pace;
@@ -33,6 +33,7 @@ const EXCHANGE_RETRY_INTERVAL: std::time::Duration = std::time::Duration::from_s
 pub(crate) struct Peers {
     pub cluster: ClusterId,
     seeds: Vec<SocketAddrV4>,
+    advertised_seeds: Vec<String>,
     pub members: Members,
     /// Membership records received from peers that the local registers do not hold yet.
     gossiped: BTreeSet<SignedMember>,
@@ -42,7 +43,7 @@ pub(crate) struct Peers {
     pub(super) limiter: WorkerLimiter,
     contacts: BTreeMap<NodeId, Contact>,
     /// The addresses last sent to the mesh.
-    directory: BTreeMap<NodeId, (String, Vec<SocketAddrV4>)>,
+    directory: BTreeMap<NodeId, PeerAddresses>,
 }
 
 /// Reachability and anti-entropy progress of one member.
@@ -66,10 +67,17 @@ struct Contact {
 }
 
 impl Peers {
-    pub fn new(me: NodeId, seed: u64, cluster: ClusterId, seeds: Vec<SocketAddrV4>) -> Self {
+    pub fn new(
+        me: NodeId,
+        seed: u64,
+        cluster: ClusterId,
+        seeds: Vec<SocketAddrV4>,
+        advertised_seeds: Vec<String>,
+    ) -> Self {
         Self {
             cluster,
             seeds,
+            advertised_seeds,
             members: Members::default(),
             gossiped: BTreeSet::new(),
             membership: Membership::new(me, membership::Config::default(), seed),
@@ -196,16 +204,17 @@ impl Peers {
 
     /// Sends the peers' addresses to the mesh if they have changed. Returns whether they have.
     pub fn refresh_directory(&mut self, ledger: &mut Ledger) -> bool {
-        let mut addresses: BTreeMap<String, SocketAddrV4> = BTreeMap::new();
-        for node in ledger.store.snapshot().list(&kinds::NODE, None) {
-            let value = node.value();
-            let address = value["metadata"]["annotations"][MESH_ADDRESS].as_str().and_then(|a| a.parse().ok());
-            addresses.extend(address.map(|address| (node.key.name.clone(), address)));
-        }
-        let me = ledger.store.node_id();
+        let (me, view) = (ledger.store.node_id(), ledger.store.snapshot());
         let peer = |member: &Member| {
-            let known = addresses.get(&member.name).map(|address| vec![*address]);
-            (member.id, (member.name.clone(), known.unwrap_or_else(|| self.seeds.clone())))
+            let node = view.get(&Key::cluster(&kinds::NODE, &member.name)).map(|node| node.value()).unwrap_or_default();
+            let annotation = |name: &str| node["metadata"]["annotations"][name].as_str().unwrap_or_default();
+            let listed = advertised::read_list(annotation(advertised::ANNOTATION), advertised::MAX_PER_MEMBER);
+            let (addresses, advertised) = match annotation(MESH_ADDRESS).parse() {
+                Ok(address) => (vec![address], listed),
+                Err(_) if listed.is_empty() => (self.seeds.clone(), self.advertised_seeds.clone()),
+                Err(_) => (Vec::new(), listed),
+            };
+            (member.id, PeerAddresses { name: member.name.clone(), addresses, advertised })
         };
         let directory: BTreeMap<_, _> =
             self.members.iter().filter(|m| m.id != me && !self.limiter.is_banned(&m.id)).map(peer).collect();

@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use skein_auth::trust::ring::digest;
-use skein_auth::trust::{Declined, Member};
+use skein_auth::trust::{Declined, Member, advertised};
 use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds, write};
 use skein_routing::reader::Reader;
@@ -21,7 +21,8 @@ use super::ForwardedWrite;
 
 /// The annotations that a worker may set on its Node. It may only remove those in [`CLUSTER_ANNOTATIONS`], which
 /// configure the whole cluster.
-const WORKER_ANNOTATIONS: [&str; 4] = [MESH_ADDRESS, members::DATA_PATH, members::CLOSED_PORTS, disk::CAPACITY];
+const WORKER_ANNOTATIONS: [&str; 5] =
+    [MESH_ADDRESS, advertised::ANNOTATION, members::DATA_PATH, members::CLOSED_PORTS, disk::CAPACITY];
 const CLUSTER_ANNOTATIONS: [&str; 3] = [members::LAN_ADDRESSES, members::ACME, members::CLOUD_PROVIDER];
 /// Maximum size of a forwarded write, in bytes.
 const MAX_WRITE_BYTES: usize = 32 << 10;

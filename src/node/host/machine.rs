@@ -6,6 +6,7 @@ use std::net::{Ipv4Addr, SocketAddrV4};
 use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 
+use skein_auth::trust::advertised;
 use skein_base::ids::{NodeId, Uid};
 use skein_kubelet::action::architecture;
 use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE, is_worker};
@@ -41,6 +42,8 @@ pub(crate) struct Machine {
     external_cloud: bool,
     /// The ID of the key that signs this member's ES256 tokens. A worker publishes none.
     pub token_key: Option<String>,
+    /// The addresses that this member advertises.
+    pub advertised: Vec<String>,
 }
 
 impl Machine {
@@ -55,6 +58,7 @@ impl Machine {
             witness,
             external_cloud: config.kubelet.options.external_cloud,
             token_key: config.kubelet.issuer.as_ref().map(|issuer| issuer.token_key().to_string()),
+            advertised: config.advertised.clone(),
         }
     }
 
@@ -88,6 +92,9 @@ impl Machine {
         if let Some(mesh_address) = self.mesh_address() {
             object["metadata"]["annotations"][MESH_ADDRESS] = mesh_address.into();
         }
+        if !self.advertised.is_empty() {
+            object["metadata"]["annotations"][advertised::ANNOTATION] = self.advertised.join(",").into();
+        }
         if self.witness {
             object["metadata"]["labels"][WITNESS_ROLE] = "".into();
             object["spec"]["taints"] = json!([{"key": WITNESS, "effect": "NoSchedule"}]);
@@ -103,6 +110,7 @@ impl Machine {
         let mesh_address =
             meta["annotations"][MESH_ADDRESS].as_str().and_then(|mesh_address| mesh_address.parse().ok());
         let mesh_address: SocketAddrV4 = mesh_address.unwrap_or(SocketAddrV4::new(worker.pod_range.network(), 0));
+        let listed = meta["annotations"][advertised::ANNOTATION].as_str().unwrap_or_default();
         let machine = Self {
             address: *mesh_address.ip(),
             api_port: 0,
@@ -112,6 +120,7 @@ impl Machine {
             witness: false,
             external_cloud: requested["spec"]["taints"][0]["key"] == UNINITIALIZED,
             token_key: None,
+            advertised: advertised::read_list(listed, advertised::MAX_PER_MEMBER),
         };
         let mut object = machine.node_object(worker.id, &worker.name);
         let labels = &mut object["metadata"]["labels"];

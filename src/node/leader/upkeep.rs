@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use skein_auth::trust::token_key;
+use skein_auth::trust::{advertised, token_key};
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
 use skein_object::time::KubeTime;
@@ -95,16 +95,20 @@ fn may_bootstrap(store: &Store, cluster: &Cluster) -> bool {
 }
 
 /// Returns the annotations through which others find this node and verify its tokens. While the host has no address of
-/// its own, the last one published is the best guess.
+/// its own, the last one published is the best guess. An empty value stands for no annotation.
 fn own_annotations(machine: &Machine, is_trusted: bool) -> Vec<(&'static str, String)> {
     let address = machine.mesh_address().map(|address| (MESH_ADDRESS, address));
     let key = machine.token_key.clone().filter(|_| is_trusted).map(|key| (token_key::ANNOTATION, key));
-    address.into_iter().chain(key).collect()
+    address.into_iter().chain(key).chain([(advertised::ANNOTATION, machine.advertised.join(","))]).collect()
 }
 
 fn annotate(node: &mut Value, annotations: &[(&str, String)]) {
     for (name, value) in annotations {
-        node["metadata"]["annotations"][name] = value.as_str().into();
+        if !value.is_empty() {
+            node["metadata"]["annotations"][name] = value.as_str().into();
+        } else if let Some(all) = node["metadata"]["annotations"].as_object_mut() {
+            all.remove(*name);
+        }
     }
 }
 
@@ -113,10 +117,10 @@ fn publish_annotations(now: Now, ledger: &mut Ledger, annotations: &[(&str, Stri
     let key = Key::cluster(&kinds::NODE, &ledger.name);
     let Some(entry) = ledger.store.snapshot().get(&key) else { return true };
     let mut object = entry.value();
-    if annotations.iter().all(|(name, value)| object["metadata"]["annotations"][name] == value.as_str()) {
-        return true;
-    }
-    annotate(&mut object, annotations);
+    let published = |name: &str| object["metadata"]["annotations"][name].as_str().unwrap_or_default();
+    let Some(stale) = annotations.iter().position(|(name, value)| published(name) != value) else { return true };
+    // A worker sends one at a time, because an older leader refuses the whole write for an annotation it does not know.
+    annotate(&mut object, if ledger.forwarded_writes.is_some() { &annotations[stale..=stale] } else { annotations });
     let change = Change::Update { key: key.clone(), object, when: Precondition::same(entry) };
     let result = ledger.write(now, Author::Client, change);
     if let Err(rejected) = &result {

@@ -57,7 +57,11 @@ pub fn free() -> SocketAddrV4 {
 
 /// Returns a directory of these nodes.
 pub fn directory(peers: &[(u8, Option<SocketAddrV4>)]) -> Directory {
-    let peer = |n: u8, at: Option<SocketAddrV4>| Peer { name: format!("n{n}"), addresses: at.into_iter().collect() };
+    let peer = |n: u8, at: Option<SocketAddrV4>| Peer {
+        name: format!("n{n}"),
+        addresses: at.into_iter().collect(),
+        advertised: Vec::new(),
+    };
     peers.iter().map(|(n, at)| (id(*n), peer(*n, *at))).collect()
 }
 
@@ -66,7 +70,7 @@ impl Node {
     pub async fn start(n: u8, address: SocketAddrV4, directory: Directory) -> Self {
         let (events_tx, events) = mpsc::channel(1_024);
         let stop = CancellationToken::new();
-        let config = Config { key: key(n), listen: address, discover: false };
+        let config = Config { key: key(n), listen: address, discover: false, ipv6: false };
         let mesh = Mesh::start(config, directory, events_tx, stop.clone()).await.unwrap();
         Self { id: id(n), mesh, events, address, stop, heartbeats: Vec::new() }
     }

@@ -13,7 +13,7 @@ mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::Ipv4Addr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -173,10 +173,12 @@ impl TunnelConns {
     }
 
     /// Returns a member's id and at least one address.
-    fn find(&self, node: &str) -> Option<(NodeId, Vec<SocketAddrV4>)> {
+    fn find(&self, node: &str) -> Option<(NodeId, Vec<String>)> {
         let directory = self.directory.borrow();
-        let (id, peer) = directory.iter().find(|(_, peer)| peer.name == node && !peer.addresses.is_empty())?;
-        Some((*id, peer.addresses.iter().take(limits::MAX_ADDRESSES).copied().collect()))
+        let (id, peer) = directory.iter().find(|(_, peer)| peer.name == node)?;
+        let own = peer.addresses.iter().take(limits::MAX_ADDRESSES).map(ToString::to_string);
+        let all: Vec<_> = own.chain(peer.advertised.iter().take(limits::MAX_ADVERTISED).cloned()).collect();
+        (!all.is_empty()).then_some((*id, all))
     }
 
     /// Serves a tunnel connection dialed by a member. After `leaving` is cancelled, it stays open until its calls
@@ -275,7 +277,7 @@ impl TunnelConns {
     }
 }
 
-async fn dial(tls: TlsConnector, address: SocketAddrV4, expected: NodeId) -> io::Result<DialledStream> {
+async fn dial(tls: TlsConnector, address: String, expected: NodeId) -> io::Result<DialledStream> {
     let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), tuned(TcpStream::connect(address).await?)?).await?;
     finish_handshake(stream.get_mut().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
     Ok(stream)

@@ -1,0 +1,121 @@
+//! The dial scheduler, on virtual time.
+
+use std::net::{SocketAddr, SocketAddrV4};
+use std::time::{Duration, Instant};
+
+use libp2p::swarm::ConnectionId;
+
+use crate::mesh::dial::{Attempt, Dialer, Path};
+use crate::mesh::limits;
+
+use super::fixtures::{directory, id};
+
+fn address(port: u16) -> SocketAddrV4 {
+    SocketAddrV4::new([127, 0, 0, 1].into(), port)
+}
+
+fn direct(ports: &[u16]) -> Attempt {
+    Attempt::Direct(ports.iter().map(|port| SocketAddr::from(address(*port))).collect())
+}
+
+/// A dialer that knows node 2 at port 1, and its start time.
+struct Fixture(Dialer, Instant);
+
+impl Fixture {
+    fn new() -> Self {
+        let mut dialer = Dialer::default();
+        dialer.set_directory(directory(&[(2, Some(address(1)))]).into());
+        Self(dialer, Instant::now())
+    }
+
+    fn due(&mut self, millis: u64, relays: &[u8], path: Option<Path>) -> Vec<Attempt> {
+        let due =
+            self.0.due(self.1 + Duration::from_millis(millis), relays.iter().copied().map(id).collect(), |_| path);
+        due.into_iter().map(|(_, attempt)| attempt).collect()
+    }
+
+    fn answer_wrongly(&mut self, port: u16) {
+        self.0.dialling(id(2), Path::Direct, ConnectionId::new_unchecked(1));
+        self.0.ended(ConnectionId::new_unchecked(1), Some(address(port).into()));
+    }
+}
+
+#[test]
+fn redials_every_second_one_at_a_time_unless_connected() {
+    let (mut it, dial) = (Fixture::new(), ConnectionId::new_unchecked(1));
+    assert_eq!(it.due(0, &[], Some(Path::Direct)), []);
+    assert_eq!(it.due(0, &[], None), [direct(&[1])]);
+    assert_eq!(it.due(900, &[], None), []);
+    it.0.dialling(id(2), Path::Direct, dial);
+    assert_eq!(it.due(1_000, &[], None), []);
+    it.0.ended(dial, None);
+    assert_eq!(it.due(1_000, &[], None), [direct(&[1])]);
+}
+
+#[test]
+fn dials_new_address_immediately_and_discovered_first() {
+    let mut it = Fixture::new();
+    assert_eq!(it.due(0, &[], None).len(), 1);
+    it.0.set_directory(directory(&[(2, Some(address(2)))]).into());
+    it.0.add_discovered(id(2), address(3));
+    it.0.add_discovered(id(9), address(4));
+    assert_eq!(it.due(0, &[], None), [direct(&[3, 2])]);
+}
+
+#[test]
+fn address_of_another_node_is_skipped_for_one_round() {
+    let mut it = Fixture::new();
+    it.0.add_discovered(id(2), address(3));
+    assert_eq!(it.due(0, &[], None), [direct(&[3, 1])]);
+    it.answer_wrongly(3);
+    assert_eq!(it.due(250, &[], None), [direct(&[1])]);
+    it.answer_wrongly(1);
+    assert_eq!([it.due(500, &[], None), it.due(750, &[], None)], [[], []]);
+    assert_eq!(it.due(1_250, &[], None), [direct(&[3, 1])]);
+}
+
+#[test]
+fn relays_take_turns_after_the_head_start() {
+    let mut it = Fixture::new();
+    assert_eq!(it.due(0, &[3, 4], None), [direct(&[1])]);
+    assert_eq!(it.due(500, &[3, 4], None), [Attempt::Relayed(vec![id(3), id(4)])]);
+    assert_eq!(it.due(600, &[3, 4], Some(Path::Relayed)), []);
+    assert_eq!(it.due(700, &[3, 4], None), [Attempt::Relayed(vec![id(4), id(3)])]);
+}
+
+#[test]
+fn relayed_member_is_dialed_directly_with_backoff() {
+    let mut it = Fixture::new();
+    let seconds: Vec<_> = (0..100).filter(|at| !it.due(at * 1_000, &[3], Some(Path::Relayed)).is_empty()).collect();
+    assert_eq!(seconds, [0, 1, 3, 7, 15, 31, 61, 91]);
+}
+
+#[test]
+fn name_is_looked_up_again_and_outlasts_a_dns_failure() {
+    let (mut it, mut members) = (Fixture::new(), directory(&[(2, None)]));
+    members.values_mut().for_each(|peer| peer.advertised.push("home.example:1".into()));
+    it.0.set_directory(members.into());
+    let lookup = || Attempt::Resolve(vec!["home.example:1".into()]);
+    assert_eq!(it.due(0, &[], None), [lookup()]);
+    for (round, (found, port)) in (1..).zip([(Some(5), 5), (None, 5), (Some(6), 6)]) {
+        it.0.resolved(id(2), found.map(|port| address(port).into()).into_iter().collect());
+        assert_eq!(it.due(round * limits::LOOKUP_INTERVAL.as_millis() as u64, &[], None), [lookup(), direct(&[port])]);
+    }
+}
+
+#[test]
+fn relay_of_the_lost_connection_is_tried_last() {
+    let mut it = Fixture::new();
+    it.due(0, &[3, 4], Some(Path::Relayed));
+    it.0.relayed_by(id(2), id(3));
+    assert_eq!(it.due(100, &[3, 4], None), [Attempt::Relayed(vec![id(4), id(3)])]);
+}
+
+#[test]
+fn new_relay_is_tried_at_once_without_resetting_the_backoff() {
+    let mut it = Fixture::new();
+    (0..60).for_each(|second| drop(it.due(second * 1_000, &[3], None)));
+    let later = (60..70).flat_map(|second| it.due(second * 1_000, &[3, 4], None));
+    let relayed: Vec<_> = later.filter(|attempt| matches!(attempt, Attempt::Relayed(_))).collect();
+    assert_eq!(relayed, [(); limits::NEW_RELAY_ATTEMPTS].map(|()| Attempt::Relayed(vec![id(4)])));
+}

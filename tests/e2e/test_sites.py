@@ -154,8 +154,9 @@ class Sites(unittest.TestCase):
         # No IPv4 address in the token may work.
         on("n4", "nft", "add table ip only6; add chain ip only6 input { type filter hook input priority 0; iifname eth0 drop; }")
         advertise("n1", "[2001:db8::1]")
-        token = eventually("a token", lambda: on("n1", AGENT, "token", "create", "--role", "witness"))
-        (RUN / "n4/token").write_text(token)
+        # A token takes its addresses from a file that the agent rewrites as it starts.
+        wait_for_link("n1", "n2", "direct")
+        (RUN / "n4/token").write_text(on("n1", AGENT, "token", "create", "--role", "witness"))
         testnet("start", "n4")
         function("wait_for_agent", "n4", "kubeconfig")
         wait_for_link("n4", "n1", "direct")

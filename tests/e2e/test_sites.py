@@ -84,6 +84,7 @@ class Sites(unittest.TestCase):
             wait_for_link(here, "n1", "direct")
             wait_for_link(here, there, "relayed", "n1")
         self.assertRegex(on("n2", AGENT, "status", check=False), r"Link +n3 relayed by n1, [\d.]+ ms")
+        eventually("the reason", lambda: "(it has the same address as this host)" in on("n2", AGENT, "status", check=False))
 
     def test_2_services_and_pods_are_reachable(self):
         for here, there in BOTH_WAYS:

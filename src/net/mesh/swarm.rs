@@ -197,6 +197,8 @@ impl SwarmTask {
         let dial = options.connection_id();
         match self.swarm.dial(options) {
             Ok(()) => self.dialer.dialling(node, path, dial),
+            // libp2p leaves out the addresses that this node listens on.
+            Err(DialError::NoAddresses) => member.failures().direct = "it has the same address as this host".into(),
             Err(error) => debug!(?node, %error, "failed to dial a member"),
         }
     }

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::bail;
 use futures_util::StreamExt as _;
-use futures_util::future::select_ok;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{sleep, timeout};
@@ -183,10 +182,15 @@ async fn try_member(
         if client.invitation.token.from.is_some() {
             addresses.truncate(1);
         }
-        if addresses.is_empty() {
-            return Err(failed_at(target, &failures.concat()));
+        // One at a time, because a member closes an unknown peer's connection when a second one arrives.
+        let mut failure = None;
+        for address in addresses {
+            match greet(mesh, client, address).await {
+                Ok(greeted) => return Ok(greeted),
+                Err(error) => failure = failure.or(Some(error)),
+            }
         }
-        Ok(select_ok(addresses.into_iter().map(|address| Box::pin(greet(mesh, client, address)))).await?.0)
+        Err(failure.unwrap_or_else(|| failed_at(target, &failures.concat())))
     };
     let timed_out = |_| JoinError::Transient("timed out waiting for an answer".into());
     let (member, hello, stream) = timeout(RESPONSE_TIMEOUT, greeted).await.map_err(timed_out)??;

@@ -52,6 +52,7 @@ pub mod reader;
 pub mod router;
 pub mod routes;
 pub mod settings;
+pub mod site;
 pub mod sleep;
 mod slice_names;
 pub mod slices;

@@ -42,7 +42,7 @@ fn id(n: u8) -> NodeId {
 async fn two_nodes() -> Mesh {
     let at = |n: u8| SocketAddrV4::new(Ipv4Addr::LOCALHOST, 9_500 + u16::from(n));
     let start = |n: u8, other: u8| {
-        let peer = Peer { name: format!("n{other}"), addresses: vec![at(other)], advertised: Vec::new() };
+        let peer = Peer { name: format!("n{other}"), addresses: vec![at(other)], ..Peer::default() };
         let (events_tx, events) = mpsc::channel(1_024);
         let config = mesh::Config { key: key(n), listen: at(n), discover: false, ipv6: false };
         let directory: Directory = BTreeMap::from([(id(other), peer)]);

@@ -25,7 +25,7 @@ fn tunnel_conns(own: u8, other: u8) -> Arc<TunnelConns> {
     let tunnel_conns = TunnelConns::new(&SigningKey::from([own; 32])).expect("a key");
     let other = NodeId(SigningKey::from([other; 32]).verifying_key().to_bytes());
     tunnel_conns.set_directory(Arc::new(
-        [(other, Peer { name: "far".into(), addresses: vec![LISTEN_ADDRESS], advertised: Vec::new() })].into(),
+        [(other, Peer { name: "far".into(), addresses: vec![LISTEN_ADDRESS], ..Peer::default() })].into(),
     ));
     Arc::new(tunnel_conns)
 }

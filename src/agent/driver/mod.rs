@@ -244,6 +244,7 @@ impl Driver {
                         name,
                         addresses,
                         advertised,
+                        ..Peer::default()
                     };
                     let directory = Arc::new(peers.into_iter().map(|(id, p)| (id, peer(p))).collect::<Directory>());
                     self.mesh.set_directory(Arc::clone(&directory));

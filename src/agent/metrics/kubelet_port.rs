@@ -119,7 +119,7 @@ mod tests {
     #[test]
     fn a_public_address_is_served_only_if_it_is_a_pod_or_a_member() {
         let member =
-            Peer { name: "n2".into(), addresses: vec!["203.0.113.2:7443".parse().unwrap()], advertised: Vec::new() };
+            Peer { name: "n2".into(), addresses: vec!["203.0.113.2:7443".parse().unwrap()], ..Peer::default() };
         let (members, pods) = (Directory::from([(NodeId([2; 32]), member)]), "198.18.0.0/15".parse().unwrap());
         for (client, is_served) in [
             ("192.168.1.9", true),

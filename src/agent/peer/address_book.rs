@@ -109,6 +109,7 @@ mod tests {
             name: "n".into(),
             addresses: list.iter().map(|a| at(a)).collect(),
             advertised: vec!["home.example:7443".into()],
+            ..Peer::default()
         };
         let directory = Directory::from([
             (NodeId([1; 32]), peer(&["192.0.2.3:7443", "192.0.2.1:7443"])),

@@ -454,7 +454,7 @@ mod tests {
         remote_ca: Option<Arc<Ca>>,
         files: &MemoryFiles,
     ) -> NodeCertManager {
-        let peer = Peer { name: "n1".into(), addresses: Vec::new(), advertised: Vec::new() };
+        let peer = Peer { name: "n1".into(), addresses: Vec::new(), ..Peer::default() };
         let directory = watch::Sender::new(Arc::new(Directory::from([(id(1), peer)])));
         let trust_state =
             TrustState { members: Members::of(cluster(), [&signed_member(1, 1)[..]]), ..TrustState::default() };

@@ -44,6 +44,7 @@ mod relay;
 mod resolve;
 mod secure;
 mod status;
+mod surroundings;
 mod swarm;
 mod tls;
 mod transport;
@@ -78,6 +79,7 @@ use self::swarm::{DialRequest, SwarmTask};
 
 pub use self::resolve::resolve;
 pub use self::status::{LinkPath, LinkStatus};
+pub use self::surroundings::Surroundings;
 
 /// The configuration of a mesh.
 pub struct Config {
@@ -95,7 +97,7 @@ pub struct Config {
 pub type Directory = BTreeMap<NodeId, Peer>;
 
 /// Another member of the cluster.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Peer {
     /// The member's node name.
     pub name: String,
@@ -104,6 +106,12 @@ pub struct Peer {
     /// Further addresses that lead to it, each `HOST:PORT`. The host is a DNS name or an IP address.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub advertised: Vec<String>,
+    /// The outside addresses of its router. They lead to it only if the owner has forwarded the port.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub observed: Vec<SocketAddr>,
+    /// The address that its router has mapped to it on request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mapped: Option<SocketAddr>,
 }
 
 /// An event on the mesh.
@@ -175,6 +183,7 @@ struct Shared {
     directory: watch::Sender<Arc<Directory>>,
     dial_requests: mpsc::Sender<DialRequest>,
     slow: AtomicBool,
+    surroundings: watch::Sender<Surroundings>,
 }
 
 /// The members, as seen by the handles.
@@ -205,8 +214,8 @@ impl Mesh {
         let (changes, directories) = watch::channel(directory.clone());
         let (dial_requests, requests) = mpsc::channel(limits::DIAL_QUEUE_CAPACITY);
         let me = NodeId(config.key.verifying_key().to_bytes());
-        let shared =
-            Arc::new(Shared { me, roster: ArcSwap::default(), directory: changes, dial_requests, slow: false.into() });
+        let (roster, slow, surroundings) = Default::default();
+        let shared = Arc::new(Shared { me, roster, directory: changes, dial_requests, slow, surroundings });
         let mut task = SwarmTask::new(&config, shared.clone(), events, shutdown)?;
         task.set_directory(&directory);
         tokio::spawn(task.run(directories, requests));
@@ -279,6 +288,11 @@ impl Mesh {
     /// Sets whether the slow probe rate is on, which lengthens the silence timeout.
     pub fn set_slow(&self, slow: bool) {
         self.shared.slow.store(slow, Ordering::Relaxed);
+    }
+
+    /// Returns a watch of this node's place in the network.
+    pub fn surroundings(&self) -> watch::Receiver<Surroundings> {
+        self.shared.surroundings.subscribe()
     }
 
     /// Returns whether a member is connected and accepts this node as a member.

@@ -31,8 +31,14 @@ pub struct LinkStatus {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum LinkPath {
-    /// A TCP connection between the two, whichever dialed it.
+    /// A TCP connection to the member's own or advertised address.
     Direct,
+    /// A TCP connection that the member dialed from behind NAT.
+    Reversed,
+    /// A TCP connection through a port that the member's router has mapped.
+    Mapped,
+    /// A TCP connection made by hole punching.
+    Punched,
     /// A circuit through a third member.
     Relayed,
     /// No connection.
@@ -67,7 +73,7 @@ async fn status(roster: &Roster, name: &str, member: &Member) -> LinkStatus {
     };
     let failures = member.failures();
     let mut reasons = match path {
-        LinkPath::Direct => Vec::new(),
+        LinkPath::Direct | LinkPath::Reversed | LinkPath::Mapped | LinkPath::Punched => Vec::new(),
         LinkPath::Relayed => vec![&*failures.lookup, &failures.direct],
         LinkPath::Down => vec![&*failures.lookup, &failures.direct, &failures.relayed],
     };
@@ -94,6 +100,9 @@ impl fmt::Display for LinkStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.path {
             LinkPath::Direct => f.write_str("direct")?,
+            LinkPath::Reversed => f.write_str("direct, dialed from the other side")?,
+            LinkPath::Mapped => f.write_str("port-mapped")?,
+            LinkPath::Punched => f.write_str("hole-punched")?,
             LinkPath::Relayed => write!(f, "relayed by {}", self.relay)?,
             LinkPath::Down => f.write_str("down")?,
         }

@@ -61,6 +61,7 @@ pub fn directory(peers: &[(u8, Option<SocketAddrV4>)]) -> Directory {
         name: format!("n{n}"),
         addresses: at.into_iter().collect(),
         advertised: Vec::new(),
+        ..Peer::default()
     };
     peers.iter().map(|(n, at)| (id(*n), peer(*n, *at))).collect()
 }

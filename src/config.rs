@@ -298,6 +298,8 @@ pub struct Config {
     pub oidc_ca_file: Option<PathBuf>,
     /// Whether logs are written as JSON.
     pub log_json: bool,
+    /// Whether this machine creates its cluster as a witness. An existing member must already be one.
+    pub witness: bool,
     /// Options for the pods on this machine.
     pub kubelet: kubelet::Options,
     /// The cluster-related settings that were set explicitly. A member takes the others from its cluster.
@@ -457,6 +459,7 @@ impl Settings {
             always_copy_logs: self.pod_log_dir.is_some(),
             pod_log_dir: Some(self.pod_log_dir.unwrap_or_else(|| "/var/log".into())).filter(|dir| dir != "off"),
             log_json: false,
+            witness: false,
         };
         config.check()?;
         Ok(config)

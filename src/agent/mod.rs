@@ -63,16 +63,7 @@ pub async fn run(mut config: Config, join_options: Option<JoinOptions>) -> anyho
         tracing::warn!("rolled back the new build: {why}");
     }
     let listener = listen(config.listen, config.api_port).await?;
-    node_identity::adopt(&dir.files()?, &mut config)?;
-    match preflight::ranges(&config, &routes::all().await) {
-        // Only warn: a member cannot change its ranges, and a VPN that is up at boot must not keep it from starting.
-        Err(overlap) if dir.path().join(IDENTITY).exists() => tracing::warn!("{}", overlap.for_joiner()),
-        checked => checked?,
-    }
-    let now = clock::now().wall;
-    let boot = node_identity::load_with_recovery(&mut dir.files()?, &config, now, &|me| {
-        damage::sole_author_evidence(&dir, me)
-    })?;
+    let boot = load_identity(&mut config, &dir).await?;
     check_feature_level(&boot)?;
     preflight::role(&config, node_identity::role_of(&boot.identity))?;
     routes::set_main_table_rules(&config, &boot, true).await;
@@ -107,6 +98,26 @@ pub async fn run(mut config: Config, join_options: Option<JoinOptions>) -> anyho
         bail!("failed to start the trial of the new build: {}", upgrade::trial::begin(dir.path()));
     }
     Ok(())
+}
+
+/// Creates a cluster without starting the agent, unless the machine is already a member.
+///
+/// # Errors
+/// See [`run`].
+pub async fn create(mut config: Config) -> anyhow::Result<()> {
+    let dir = prepare(&config, None).await?;
+    load_identity(&mut config, &dir).await.map(drop)
+}
+
+async fn load_identity(config: &mut Config, dir: &DataDir) -> anyhow::Result<BootState> {
+    node_identity::adopt(&dir.files()?, config)?;
+    match preflight::ranges(config, &routes::all().await) {
+        // Only warn: a member cannot change its ranges, and a VPN that is up at boot must not keep it from starting.
+        Err(overlap) if dir.path().join(IDENTITY).exists() => tracing::warn!("{}", overlap.for_joiner()),
+        checked => checked?,
+    }
+    let now = clock::now().wall;
+    Ok(node_identity::load_with_recovery(&mut dir.files()?, config, now, &|me| damage::sole_author_evidence(dir, me))?)
 }
 
 /// The error returned when this machine has been removed from its cluster. Restarting the agent does not help.

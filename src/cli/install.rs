@@ -43,6 +43,9 @@ pub fn install(config: &Config, flags: &[(String, String)], join_options: Option
             .enable_all()
             .build()?
             .block_on(agent::prepare(config, join_options))?;
+    } else if config.witness && !agent::admin::join_token::identity(&config.data).is_ok_and(|known| known.witness) {
+        // The service runs a plain `agent up`, so the role must be in the identity first.
+        tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(agent::create(config.clone()))?;
     }
     if !flags.is_empty() {
         write(config::FILE, settings.as_bytes(), 0o644)?;

@@ -60,6 +60,9 @@ enum Command {
     /// (systemd's Type=notify), it reports when it is ready. Logs go to standard error, and RUST_LOG sets the level
     /// (default: info).
     Up {
+        /// Create the cluster as a witness, which votes and relays but never runs pods. Needs no Docker
+        #[arg(long)]
+        witness: bool,
         #[command(flatten)]
         settings: Settings,
         /// Write logs as JSON, one object per line
@@ -93,6 +96,9 @@ enum Command {
         /// A join token, to join an existing cluster
         #[arg(env = "SKEIN_TOKEN", hide_env_values = true)]
         token: Option<String>,
+        /// Create or join the cluster as a witness, which votes and relays but never runs pods. Needs no Docker
+        #[arg(long)]
+        witness: bool,
         #[command(flatten)]
         settings: Settings,
     },
@@ -335,9 +341,9 @@ pub fn main() -> ExitCode {
     agent::host::nss::use_builtin_resolvers();
     let cli = Cli::try_parse().unwrap_or_else(|error| hints::exit_with_error(error, &Cli::command()));
     let result = match cli.command {
-        Command::Up { settings, log_json } => up(settings, None, log_json, cli.config),
+        Command::Up { witness, settings, log_json } => up(settings, None, witness, log_json, cli.config),
         Command::Join { token, witness, settings, log_json } => {
-            up(settings, Some(agent::JoinOptions { token, witness }), log_json, cli.config)
+            up(settings, Some(agent::JoinOptions { token, witness }), false, log_json, cli.config)
         }
         Command::Install { .. } if cli.config.as_ref().is_some_and(|file| file != crate::config::FILE) => {
             Err(anyhow::anyhow!(
@@ -345,12 +351,12 @@ pub fn main() -> ExitCode {
                 crate::config::FILE
             ))
         }
-        Command::Install { token, settings } => complete(settings, None).and_then(|config| {
+        Command::Install { token, witness, settings } => complete(settings, None).and_then(|config| {
             log_to(std::io::stderr, false);
             install::install(
-                &config,
+                &Config { witness, ..config },
                 &install_flags(),
-                token.map(|token| agent::JoinOptions { token, witness: false }).as_ref(),
+                token.map(|token| agent::JoinOptions { token, witness }).as_ref(),
             )
         }),
         Command::Uninstall { delete_volumes, force, settings } => {
@@ -444,6 +450,7 @@ pub fn main() -> ExitCode {
 fn up(
     settings: Settings,
     join_options: Option<agent::JoinOptions>,
+    witness: bool,
     log_json: bool,
     file: Option<PathBuf>,
 ) -> anyhow::Result<()> {
@@ -453,7 +460,7 @@ fn up(
     if agent::admin::upgrade::trial::run_role()? {
         return Ok(());
     }
-    let config = Config { log_json, ..complete(settings, file)? };
+    let config = Config { log_json, witness, ..complete(settings, file)? };
     agent::host::open_files::raise();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build()?;
     runtime.block_on(agent::run(config, join_options))

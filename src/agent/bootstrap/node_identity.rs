@@ -111,6 +111,11 @@ pub enum BootstrapError {
     /// The cluster's response has no membership record for this node.
     #[error("the cluster's response has no membership record for this machine")]
     NoMembership,
+    /// `--witness` was given to a member that runs pods.
+    #[error(
+        "node {0} is not a witness, and a role is permanent: leave --witness out, or remove the node and join again"
+    )]
+    NotAWitness(String),
     /// A setting differs from the one recorded in the data directory.
     #[error(
         "the data directory belongs to a node with {what} {stored}, not {configured}: restore its {what} setting, or use \
@@ -141,6 +146,9 @@ pub fn cluster_in(files: &dyn Files) -> Result<Option<ClusterId>, BootstrapError
 /// read.
 pub fn adopt(files: &dyn Files, config: &mut Config) -> Result<(), BootstrapError> {
     let Some(identity) = checksummed::read::<Identity>(files, IDENTITY)? else { return Ok(()) };
+    if config.witness && !identity.witness {
+        return Err(BootstrapError::NotAWitness(identity.name));
+    }
     let differ =
         |what, stored: String, configured: String| Err(BootstrapError::SettingMismatch { what, stored, configured });
     if let Some(given) = &config.given.node_name
@@ -267,7 +275,7 @@ fn create_cluster(files: &mut dyn Files, config: &Config, wall: Wall) -> Result<
         ca_key: Some(ca.key_pem()),
         ca_cert: ca.pem().to_owned(),
         chain: Vec::new(),
-        witness: false,
+        witness: config.witness,
         key_envelope: None,
         seeds: Vec::new(),
         advertised_seeds: Vec::new(),

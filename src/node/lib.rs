@@ -31,6 +31,7 @@ pub mod input_order;
 pub mod io;
 pub mod message;
 
+mod addresses;
 mod cluster;
 mod guard;
 mod host;
@@ -70,6 +71,7 @@ use leader::LeaderTasks;
 use ledger::Ledger;
 use slice::Slice;
 
+pub use addresses::DiscoveredAddresses;
 pub use cluster::{CARETAKER, LEADER, VOTERS, leads, leases, partition};
 pub use guard::{CaRotation, ForwardedWrite, Order, OrderResult, granted_report, keys_in};
 pub use io::{Effect, Input, PeerAddresses, Request, Review};
@@ -114,6 +116,8 @@ pub struct Config {
     pub advertised_seeds: Vec<String>,
     /// The addresses that this node advertises, each `HOST:PORT`.
     pub advertised: Vec<String>,
+    /// The addresses that this node has discovered so far.
+    pub discovered: DiscoveredAddresses,
     /// The agent's feature level: [`skein_base::features::LEVEL`], except in tests of mixed-version clusters.
     pub level: u32,
     /// Whether this node is a witness, which votes but runs no pods.
@@ -222,13 +226,17 @@ impl Node {
                 self.finish_exchanges(now);
             }
             Input::Received { from, messages } => self.received(now, from, messages),
-            Input::Connected(peer) => self.cluster.connected(now, &mut self.ledger, peer),
+            Input::Connected(peer) => self.connected(now, peer),
             Input::Gone { peer, reset } => self.gone(now, peer, reset),
             Input::Refused(peer) => self.drive_membership(now, membership::Input::Refused(peer)),
             Input::Saved(id) => self.elect(now, election::Input::Saved(id)),
             Input::GrantSaved { is_durable } => self.grant_saved(now, is_durable),
             Input::Join { id, request } => self.on_join_request(now, JoinRequester::Local(id), request),
             Input::Address(address) => self.on_address_changed(now, address),
+            Input::Discovered(addresses) => {
+                self.host.machine.discovered = addresses;
+                self.leader_tasks.upkeep.request_soon();
+            }
             Input::Resolver(dns) => self.host.set_resolver(dns),
             Input::Observed(observation) => self.host.observed(now, &mut self.ledger, observation),
             Input::Tick => self.tick(now),

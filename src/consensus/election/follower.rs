@@ -1,5 +1,7 @@
 //! The follower role: handles heartbeats and register writes, and detects a missing leader.
 
+use std::time::Duration;
+
 use skein_base::ids::{NodeId, Term};
 
 use super::machine::{Election, Follower, RoleState};
@@ -42,9 +44,10 @@ impl Election {
         {
             self.timeout.record_silence(self.now, self.now.since(heard));
         }
-        let deadline = Some(self.now + self.follower_timeout(Some(&leader)));
+        let heard = self.now + self.expected_silence(&leader);
+        let deadline = Some(heard + self.follower_timeout(Some(&leader)));
         self.state =
-            RoleState::Follower(Follower { leader: Some(leader), last_heard: Some(self.now), gone: false, deadline });
+            RoleState::Follower(Follower { leader: Some(leader), last_heard: Some(heard), gone: false, deadline });
         true
     }
 
@@ -61,6 +64,17 @@ impl Election {
             self.saver.ballot_changed();
         }
         self.ack(from);
+    }
+
+    pub(super) fn on_keep_alive(&mut self, from: NodeId, term: Term, commit: u64, interval_ms: u16) {
+        if self.is_led_by_another(from) {
+            return;
+        }
+        self.pacing.announced = (term, Duration::from_millis(interval_ms.into()));
+        if self.accept_leader(from, term) {
+            self.apply_commit_index(commit);
+            self.ack(from);
+        }
     }
 
     /// Accepts register writes that follow without a gap. The first write of a term replaces the whole state.

@@ -7,6 +7,7 @@ use skein_base::time::Mono;
 
 use super::machine::{Election, RoleState};
 use super::message::Message;
+use super::pacing::Schedule;
 use super::register::{MAX_VALUE, REGISTER_OVERHEAD_BYTES, Register, Registers, Stamp, is_valid_key, newest, payload};
 use super::rule::Rule;
 use super::transfer::{MAX_TRANSFERS, Transfer};
@@ -23,7 +24,7 @@ pub(super) struct Leader {
     /// Sequence number of the last write.
     pub seq: u64,
     /// The commit index: all writes up to this one are committed.
-    commit: u64,
+    pub commit: u64,
     /// Uncommitted writes, by sequence number.
     writes: BTreeMap<u64, Write>,
     /// Replication progress of the other members.
@@ -58,6 +59,7 @@ pub(super) struct Peer {
     sent: u64,
     /// The last write message sent to the member, if it was large.
     pub transfer: Option<Transfer>,
+    pub schedule: Schedule,
 }
 
 impl Peer {
@@ -71,6 +73,7 @@ impl Peer {
             held: None,
             sent: 0,
             transfer: None,
+            schedule: Schedule::default(),
         }
     }
 
@@ -219,8 +222,10 @@ impl Election {
             *peer = Peer { seat: Some(seat), transfer: peer.transfer, ..Peer::new(self.now) };
         }
         if !std::mem::take(&mut peer.gone) {
-            self.timeout.record_silence(self.now, self.now.since(peer.last_heard));
+            let expected = peer.schedule.expected_silence + self.pacing.stall(&from, 3);
+            self.timeout.record_silence(self.now, self.now.since(peer.last_heard + expected));
         }
+        self.pacing.on_ack(&mut peer.schedule, voters);
         peer.last_heard = self.now;
         peer.voters = peer.voters.max(voters);
         peer.held = peer.held.max(Some(held));
@@ -251,6 +256,11 @@ impl Election {
         };
         let Some(peer) = leader.peers.get_mut(&node) else { return };
         peer.sent = upto;
+        let stall = self.pacing.stall(&node, 2);
+        // Only the oldest write in flight starts the timer, or a stream of writes would keep a lost one from being resent.
+        if !stall.is_zero() && after == acked {
+            peer.schedule.resend_at = now + stall;
+        }
         peer.transfer = Transfer::start(now, payload(&registers), upto, acked, peer.transfer);
         self.send(node, Message::Write { term, after, upto, registers });
     }
@@ -325,17 +335,6 @@ impl Election {
         self.send_heartbeats();
     }
 
-    /// Sends a heartbeat to every member.
-    pub(super) fn send_heartbeats(&mut self) {
-        let RoleState::Leader(leader) = &self.state else { return };
-        let heartbeat =
-            Message::Heartbeat { term: self.ballot.term, voters: self.ballot.voters.clone(), commit: leader.commit };
-        let peers: Vec<NodeId> = leader.peers.keys().copied().collect();
-        for node in peers {
-            self.send(node, heartbeat.clone());
-        }
-    }
-
     /// Sends heartbeats when they are due, and steps down if no majority has responded in time. That limit is longer
     /// than the followers' election timeout: they detect a dead leader first anyway, and a busy machine should not cost
     /// the leadership.
@@ -343,8 +342,9 @@ impl Election {
         let timeout = self.election_timeout() + self.timing.election_timeout;
         let RoleState::Leader(leader) = &self.state else { return };
         let has_responded = |voter: &NodeId| {
-            *voter == self.me
-                || self.voter(leader, voter).is_some_and(|peer| self.now.since(peer.last_heard) <= timeout)
+            let timeout = timeout + self.pacing.stall(voter, 3);
+            let is_recent = |peer: &Peer| self.now.since(peer.last_heard) <= timeout + peer.schedule.expected_silence;
+            *voter == self.me || self.voter(leader, voter).is_some_and(is_recent)
         };
         if !self.ballot.voters.has_majority(has_responded) {
             return self.step_down();
@@ -354,11 +354,11 @@ impl Election {
         }
         let RoleState::Leader(leader) = &mut self.state else { return };
         leader.next_heartbeat = self.now + self.timing.heartbeat;
-        for peer in leader.peers.values_mut() {
+        for peer in leader.peers.values_mut().filter(|peer| self.now >= peer.schedule.resend_at) {
             // Unacknowledged writes may be lost. The response to this heartbeat will show it.
             peer.sent = 0;
         }
-        self.send_heartbeats();
+        self.send_due_heartbeats();
         self.take_over();
         self.transfer_if_retiring();
         self.change_voters();

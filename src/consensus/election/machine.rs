@@ -11,6 +11,7 @@ use skein_base::time::Mono;
 
 use super::leader::Leader;
 use super::message::{AckedState, Message};
+use super::pacing::Pacing;
 use super::recall::Recall;
 use super::register::{MAX_ALL, MAX_STATE, RegisterSet, Registers, Stamp, size};
 use super::rule::Rule;
@@ -41,6 +42,7 @@ pub struct Election {
     pub(super) eligible: bool,
     pub(super) now: Mono,
     pub(super) timeout: AdaptiveTimeout,
+    pub(super) pacing: Pacing,
     pub(super) ballot: Ballot,
     pub(super) registers: RegisterSet,
     /// Maximum total size of the registers, in bytes.
@@ -89,7 +91,7 @@ pub(super) enum RoleState {
 #[derive(Clone, Debug, Default)]
 pub(super) struct Follower {
     pub leader: Option<NodeId>,
-    /// The time of the leader's last message.
+    /// The time of the leader's last message, plus the silence that was expected after it.
     pub last_heard: Option<Mono>,
     /// Whether the leader's agent is known to be dead.
     pub gone: bool,
@@ -118,6 +120,7 @@ impl Election {
             eligible: true,
             now: Mono::default(),
             timeout: AdaptiveTimeout::default(),
+            pacing: Pacing::default(),
             reported_role: Role::Follower { term: ballot.term, leader: None },
             ballot,
             registers: register_set,
@@ -235,7 +238,7 @@ impl Election {
     }
 
     /// Returns whether this node knows a leader other than `node`.
-    fn is_led_by_another(&self, node: NodeId) -> bool {
+    pub(super) fn is_led_by_another(&self, node: NodeId) -> bool {
         match &self.state {
             RoleState::Leader(_) => true,
             RoleState::Follower(follower) => follower.leader.is_some_and(|leader| leader != node),
@@ -270,6 +273,7 @@ impl Election {
             Message::Vote { term, voters } => self.on_vote(from, term, &voters, mine),
             Message::Voted { term, held, seat } => self.on_voted(from, term, held, seat),
             Message::Heartbeat { term, voters, commit } => self.on_heartbeat(from, term, voters, commit),
+            Message::KeepAlive { term, commit, interval_ms } => self.on_keep_alive(from, term, commit, interval_ms),
             Message::Ack { term, voters, held, seat } => self.on_ack(from, term, voters, held, seat),
             Message::Read { term } => self.on_read(from, term),
             Message::Held { term, registers } => self.on_held(from, term, registers),
@@ -396,7 +400,10 @@ impl Election {
         if self.is_sole() {
             return Duration::ZERO;
         }
-        self.election_timeout() + self.ineligible_delay() + RANK_DELAY * self.rank(leader) + self.jitter()
+        // Without a leader, the wait is for votes or for the winner's first heartbeat.
+        let rto = leader.map_or_else(|| self.voters_rto(), |leader| self.pacing.rto(leader));
+        let rank_delay = (RANK_DELAY + rto) * self.rank(leader);
+        self.election_timeout() + rto + self.ineligible_delay() + rank_delay + self.jitter()
     }
 
     /// Returns the current adaptive election timeout.
@@ -411,13 +418,14 @@ impl Election {
 
     /// Returns the delay before campaigning when `leader` is known to be dead.
     pub(super) fn leader_gone_timeout(&self, leader: &NodeId) -> Duration {
-        self.ineligible_delay() + RANK_DELAY_LEADER_GONE * self.rank(Some(leader))
+        self.ineligible_delay() + (RANK_DELAY_LEADER_GONE + self.pacing.rto(leader)) * self.rank(Some(leader))
     }
 
     /// Returns the time to wait for votes when there is a rival candidate. It is long enough for slow disks to respond,
     /// and differs enough between candidates that one tick does not end two waits.
     pub(super) fn split_vote_timeout(&self) -> Duration {
-        self.election_timeout() / 2 + RANK_DELAY * self.rank(None)
+        let rto = self.voters_rto();
+        self.election_timeout() / 2 + rto + (RANK_DELAY + rto) * self.rank(None)
     }
 
     pub(super) fn jitter(&mut self) -> Duration {

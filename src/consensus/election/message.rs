@@ -163,6 +163,19 @@ pub enum Message {
         #[n(2)]
         registers: Registers,
     },
+    /// A [`Message::Heartbeat`] for a member that has the leader's configuration. Answered by [`Message::Ack`].
+    #[n(13)]
+    KeepAlive {
+        /// The leader's term.
+        #[cbor(n(0), with = "wire::term")]
+        term: Term,
+        /// The leader's commit index.
+        #[n(1)]
+        commit: u64,
+        /// The time in milliseconds that the receiver adds to its election timeout from now on.
+        #[n(2)]
+        interval_ms: u16,
+    },
 }
 
 /// An error in decoding an election message.
@@ -206,6 +219,7 @@ impl Message {
             | Self::Vote { term, .. }
             | Self::Voted { term, .. }
             | Self::Heartbeat { term, .. }
+            | Self::KeepAlive { term, .. }
             | Self::Ack { term, .. }
             | Self::Read { term }
             | Self::Held { term, .. }
@@ -242,6 +256,7 @@ impl Message {
         match self {
             Self::PreVote { voters, .. } | Self::Vote { voters, .. } => check_voters(voters),
             Self::Heartbeat { voters, commit, .. } => within("commit", *commit).and_then(|()| check_voters(voters)),
+            Self::KeepAlive { commit, .. } => within("commit", *commit),
             Self::Voted { held, .. } => check_stamp(*held),
             Self::Ack { voters, held, .. } => {
                 within("voters", voters.term.0.max(voters.version)).and_then(|()| check_stamp(*held))

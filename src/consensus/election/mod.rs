@@ -29,8 +29,8 @@
 //!                                   Role::Leader            reads a majority, restamps, writes to a majority
 //! ```
 //!
-//! A member that is not a voter (a *learner*) is a follower that never campaigns. It receives heartbeats and registers
-//! like a voter.
+//! A member that is not a voter (a *learner*) is a follower that never campaigns. It receives the registers like a
+//! voter, and fewer heartbeats (see `pacing`).
 //!
 //! # Invariants
 //! The rules behind them are named in `rule::Rule`. The tests disable each rule and check that a violation is detected.
@@ -50,6 +50,7 @@ mod follower;
 mod leader;
 mod machine;
 mod message;
+mod pacing;
 mod recall;
 mod reconfig;
 mod recover;
@@ -71,6 +72,7 @@ use skein_base::ids::{NodeId, Term};
 
 pub use machine::Election;
 pub use message::{AckedState, BadMessage, MAX_MESSAGE_BYTES, Message};
+pub use pacing::{IdleIntervals, SlowLink};
 pub use recover::{Generation, RECOVERY};
 pub use register::{
     LARGE_PAYLOAD, MAX_ALL, MAX_KEY, MAX_STATE, MAX_VALUE, REGISTER_OVERHEAD_BYTES, Register, Registers, Stamp,

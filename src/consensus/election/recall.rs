@@ -3,8 +3,8 @@
 //!
 //! A node that has acknowledged more than its disk holds is treated like one that has lost its hard state: it takes a
 //! new voter incarnation, and a leader must add it again. A rollback that only unreachable peers know of cannot be
-//! detected. A voter waits for them for one election timeout and no longer, or else a second dead node would keep a
-//! third from voting.
+//! detected. A voter waits for them for one election timeout, plus the stalls of a slow link, and no longer, or else a
+//! second dead node would keep a third from voting.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -39,7 +39,7 @@ impl Election {
         let has_responded = |node: &NodeId| *node == self.me || self.recall.responded.contains(node);
         let targets = if self.is_sole() { &self.members } else { &self.ballot.voters.members };
         !self.obeys(Rule::RecallFirst)
-            || self.recall.deadline.is_some_and(|until| self.now >= until)
+            || self.recall.deadline.is_some_and(|until| self.now >= until + self.voters_rto() * 7)
             || targets.iter().all(has_responded)
     }
 
@@ -84,6 +84,7 @@ impl Election {
     }
 
     pub(super) fn on_recall(&mut self, from: NodeId, held: Stamp) {
+        self.reset_schedule(&from);
         let acked = self.peer_acks.get(&from).copied();
         let is_behind = self.ballot.voters.only(&from) && held < self.registers.stamp();
         if is_behind && !self.may_send_state(from) {

@@ -150,7 +150,7 @@ impl Saver {
         if gate <= durable {
             return Some(Output::Send { to, message });
         }
-        if matches!(message, Message::Ack { .. } | Message::Heartbeat { .. }) {
+        if matches!(message, Message::Ack { .. } | Message::Heartbeat { .. } | Message::KeepAlive { .. }) {
             // A later message of the same kind supersedes the earlier one, so a slow disk builds no backlog.
             let kind = std::mem::discriminant(&message);
             self.waiting.retain(|w| w.gate != gate || w.to != to || std::mem::discriminant(&w.message) != kind);

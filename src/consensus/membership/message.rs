@@ -48,6 +48,22 @@ pub enum Message {
         #[cbor(with = "rumours")]
         Vec<Rumour>,
     ),
+    /// A request to probe a member that is silent, and those that may have failed with it.
+    #[n(5)]
+    Alert {
+        /// The member.
+        #[n(0)]
+        #[cbor(with = "node")]
+        about: NodeId,
+    },
+    /// A report that a member's host has reset a connection: the host is up but its agent is not.
+    #[n(6)]
+    Stopped {
+        /// The member.
+        #[n(0)]
+        #[cbor(with = "node")]
+        about: NodeId,
+    },
 }
 
 /// A claim that a member is alive or suspected. A higher incarnation overrides a lower one, and within one incarnation

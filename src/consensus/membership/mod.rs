@@ -1,4 +1,4 @@
-//! Failure detection: SWIM with the Lifeguard extensions, and all-to-all probing in small clusters.
+//! Failure detection: SWIM with the Lifeguard extensions, and direct probing in small clusters and between sites.
 //!
 //! In SWIM (Das, Gupta, Motivala), each node periodically *probes* one member and expects an ack. If none comes, it
 //! asks a few helpers to probe the member for it (an *indirect probe*), which tells a dead member from a bad link. If
@@ -24,6 +24,11 @@
 //! after 2.0 to 2.5 s regardless of when the last ack came. A silent member is probed indirectly: while any two helpers
 //! reach it, it is unreachable from here but not lost, so one bad link moves no pod. If the link fails repeatedly, the
 //! member stays unreachable until the link has been stable for a while.
+//!
+//! # Rings and sites
+//! Once all members support it, a node probes only a few members at the full rate, and the others rarely or when it is
+//! alerted (see `ring`). A cluster of any size works this way if it has several sites. The timers of a link that is no
+//! LAN are extended by multiples of its retransmission timeout (RTO), because over TCP a lost packet shows as a stall.
 //!
 //! # Large clusters
 //! A node probes ten members a second, in a new random order each round. After 0.3 s without an ack it asks three
@@ -53,11 +58,14 @@
 //!
 //! # Modules
 //! `peer` tracks a member of a small cluster and `suspicion` one of a large cluster. `swim` is the state machine for
-//! large clusters, `relays` runs indirect probes for other nodes, and `message` defines the wire format.
+//! large clusters, `relays` runs indirect probes for other nodes, `round_trip` measures links, and `message`
+//! defines the wire format.
 
 mod message;
 mod peer;
 mod relays;
+mod ring;
+mod round_trip;
 mod suspicion;
 mod swim;
 
@@ -104,6 +112,15 @@ pub enum Input {
     },
     /// A member's host refused a connection: the host is up but its agent is not.
     Refused(NodeId),
+    /// A connection to a member was opened.
+    Connected(NodeId),
+    /// The connection to a member was closed.
+    Disconnected {
+        /// The member.
+        peer: NodeId,
+        /// Whether its host closed it.
+        reset: bool,
+    },
     /// Sets the other members. A new one counts as having just responded.
     Members(BTreeSet<NodeId>),
     /// A timer tick, sent about every 100 ms.
@@ -181,6 +198,13 @@ pub struct Membership {
     /// The peers of a large cluster.
     swim: Swim,
     relays: Relays,
+    uses_rings: bool,
+    /// The known sites of the members, including this node's.
+    sites: BTreeMap<NodeId, String>,
+    /// The earliest time of the next alert.
+    next_alert: Mono,
+    /// The factor by which the caller's clock runs slower than real time.
+    slowdown: u32,
     /// Sequence number of the last probe. Numbers are not reused, even across restarts, while the machine stays up.
     last_probe_number: u64,
     /// The time of the last input.
@@ -198,6 +222,10 @@ impl Membership {
             peers: BTreeMap::new(),
             swim: Swim::new(me, seed.rotate_left(1), config.local_health),
             relays: Relays::default(),
+            uses_rings: false,
+            sites: BTreeMap::new(),
+            next_alert: Mono::default(),
+            slowdown: 1,
             last_probe_number: 0,
             last: None,
         }
@@ -209,6 +237,8 @@ impl Membership {
         match input {
             Input::Received { from, message } => self.received(now, from, message),
             Input::Refused(peer) => self.refused(now, peer),
+            Input::Connected(peer) => self.on_connected(now, peer),
+            Input::Disconnected { peer, reset } => self.on_disconnected(now, peer, reset),
             Input::Members(members) => self.set_members(now, &members),
             Input::Tick => self.tick(now),
         }
@@ -217,6 +247,18 @@ impl Membership {
     /// Sets which members are workers, possibly including this node. Their rumors are verified by probing.
     pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
         self.swim.set_workers(workers);
+    }
+
+    /// Sets the factor by which the clock that is passed in runs slower than real time.
+    pub fn set_slowdown(&mut self, slowdown: u32) {
+        self.slowdown = slowdown;
+    }
+
+    /// Lists the members whose link is no LAN, with its retransmission timeout in real time, and whether they are at
+    /// another site.
+    pub fn slow_links(&self) -> impl Iterator<Item = (NodeId, Duration, bool)> {
+        let slow = self.peers.iter().filter(|(_, peer)| !peer.rto.is_zero());
+        slow.map(|(id, peer)| (*id, peer.rto * self.slowdown, peer.is_remote))
     }
 
     /// Returns a member's state. An unknown node is lost.
@@ -252,11 +294,40 @@ impl Membership {
             Message::Ack(number) => self.on_ack(now, from, number),
             Message::IndirectProbe { number, about } if self.is_member(&from) && self.is_member(&about) => {
                 let probe = next_number(&mut self.last_probe_number, now);
-                self.relays.start(now, from, number, about, probe).into_iter().collect()
+                let rto = self.peers.get(&about).map_or(Duration::ZERO, |peer| peer.rto);
+                self.relays.start(now + rto * 3, from, number, about, probe).into_iter().collect()
             }
             Message::IndirectProbe { .. } => Vec::new(),
             Message::IndirectAck { number, answers } => self.on_indirect_ack(now, from, number, answers),
             Message::News(rumours) => self.swim.on_rumours(now, from, rumours, &self.config),
+            Message::Alert { about } => {
+                self.on_alert(from, about);
+                Vec::new()
+            }
+            Message::Stopped { about } => {
+                if let Some(peer) = self.peers.get_mut(&about).filter(|_| !self.swim.is_worker(&from)) {
+                    peer.stopped(now);
+                }
+                Vec::new()
+            }
+        }
+    }
+
+    /// Measures a new connection, which may take another path than the last.
+    fn on_connected(&mut self, now: Mono, to: NodeId) -> Vec<Output> {
+        let Some(peer) = self.peers.get_mut(&to) else { return Vec::new() };
+        let number = next_number(&mut self.last_probe_number, now);
+        peer.request_probes(round_trip::SAMPLES);
+        peer.probed(now, number);
+        vec![Output::Send { to, message: Message::Probe(number) }]
+    }
+
+    /// Updates the links' retransmission timeouts. An unknown link is taken to be as slow as the slowest.
+    fn update_timers(&mut self) {
+        let slowest = self.peers.values().filter_map(|peer| peer.round_trip.rto(peer.is_remote)).max();
+        // A longer timeout must not bring back a member that has timed out.
+        for peer in self.peers.values_mut().filter(|peer| peer.state == State::Alive) {
+            peer.rto = peer.round_trip.rto(peer.is_remote).or(slowest).unwrap_or_default() / self.slowdown;
         }
     }
 
@@ -272,7 +343,7 @@ impl Membership {
             self.swim.on_ack(from, number);
             return Vec::new();
         };
-        peer.on_ack(number);
+        peer.on_ack(now, number, self.slowdown);
         update_state(from, peer, now, &self.config).into_iter().collect()
     }
 
@@ -298,7 +369,7 @@ impl Membership {
     }
 
     fn set_members(&mut self, now: Mono, members: &BTreeSet<NodeId>) -> Vec<Output> {
-        if members.len() > self.config.direct {
+        if members.len() > self.config.direct && !self.has_several_sites() {
             self.use_swim(members);
         } else {
             self.use_direct_probing(now, members);
@@ -307,14 +378,15 @@ impl Membership {
     }
 
     fn use_direct_probing(&mut self, now: Mono, members: &BTreeSet<NodeId>) {
-        self.swim.set_members(BTreeMap::new());
         self.peers.retain(|id, _| members.contains(id));
         let count = u32::try_from(members.len()).unwrap_or(u32::MAX);
         for (index, id) in (1..).zip(members) {
             // Spread the first probes, and thus all later ones, over one period.
             let wait = self.config.probe_interval * index / count;
-            self.peers.entry(*id).or_insert_with(|| Peer::new(now + wait));
+            let state = self.swim.state(id).unwrap_or(State::Alive);
+            self.peers.entry(*id).or_insert_with(|| Peer::new(now + wait).with_state(state, now, &self.config));
         }
+        self.swim.set_members(BTreeMap::new());
     }
 
     /// Switches to SWIM, carrying over the state known from direct probing.
@@ -331,6 +403,11 @@ impl Membership {
 
     fn tick(&mut self, now: Mono) -> Vec<Output> {
         let mut outputs = self.relays.tick(now);
+        if self.uses_rings {
+            self.assign_watches();
+            self.send_alerts(now, &mut outputs);
+        }
+        self.update_timers();
         for (id, peer) in &mut self.peers {
             if peer.is_due(now, self.config.probe_interval) {
                 let number = next_number(&mut self.last_probe_number, now);
@@ -348,10 +425,11 @@ impl Membership {
 
     /// Probes silent members indirectly: they may be alive behind a broken link.
     fn probe_indirectly(&mut self, now: Mono, outputs: &mut Vec<Output>) {
+        let has_several_sites = self.has_several_sites();
         let alive: Vec<NodeId> =
             self.peers.iter().filter(|(_, peer)| peer.state == State::Alive).map(|(id, _)| *id).collect();
         for (id, peer) in &mut self.peers {
-            if !peer.needs_indirect_probe(now) {
+            if !peer.needs_indirect_probe(now, has_several_sites) {
                 continue;
             }
             let number = next_number(&mut self.last_probe_number, now);
@@ -371,10 +449,10 @@ fn next_number(last: &mut u64, now: Mono) -> u64 {
 
 /// Recomputes the state of a directly probed peer, and returns the change if there is one.
 fn update_state(id: NodeId, peer: &mut Peer, now: Mono, config: &Config) -> Option<Output> {
-    let silence = peer.silence(now);
-    let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSAL_TTL);
+    let silence = peer.silence(now).saturating_sub(peer.slack());
+    let refuses = peer.refusal().is_some_and(|at| now.since(at) < REFUSAL_TTL + peer.slack());
     // A refused connection does not bring back a member that is already lost.
-    let lost_timeout = if refuses && peer.state != State::Lost {
+    let lost_timeout = if (refuses || peer.is_stopped()) && peer.state != State::Lost {
         config.refused_grace
     } else {
         config.unreachable_after + config.lost_after

@@ -1,4 +1,4 @@
-//! The state of one directly probed member in a small cluster.
+//! The state of one directly probed member.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -6,13 +6,18 @@ use std::time::Duration;
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
-use super::State;
+use super::round_trip::RoundTrip;
+use super::{Config, State};
 
 /// Silence after which a member is probed indirectly. That repeats every [`INDIRECT_PROBE_INTERVAL`], and a helper's
 /// confirmation is valid for [`VOUCH_TTL`].
 const INDIRECT_PROBE_DELAY: Duration = Duration::from_millis(1_500);
 const INDIRECT_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const VOUCH_TTL: Duration = Duration::from_millis(3_500);
+/// Interval between indirect probes of a lost member where they cross uplinks. It may be away for days.
+const LOST_INDIRECT_PROBE_INTERVAL: Duration = Duration::from_secs(120);
+/// Silence that is assumed to precede a probe upon an alert, so that all nodes detect a failure as soon as its watcher.
+const ALERT_HEAD_START: Duration = Duration::from_millis(600);
 /// Number of helpers that must reach a member to keep it from being lost.
 const MIN_VOUCHERS: usize = 2;
 /// A link is flapping once it has failed this often while helpers reached the member, each time within
@@ -28,8 +33,26 @@ const MAX_OUTSTANDING_PROBES: usize = 32;
 pub(super) struct Peer {
     /// The last reported state.
     pub state: State,
-    /// The time of the next probe.
+    /// Whether the member is at another site.
+    pub is_remote: bool,
+    /// Whether this node is the one to alert the others when the member falls silent.
+    pub is_watched: bool,
+    /// Interval between probes while the member answers, if that is not [`Config::probe_interval`].
+    pub idle_interval: Option<Duration>,
+    pub round_trip: RoundTrip,
+    /// The link's retransmission timeout, by multiples of which its timers are extended. Zero on a LAN.
+    pub rto: Duration,
+    /// The earliest time of the next probe, and the time of the last.
     next: Mono,
+    last_probe: Mono,
+    /// The time of the last ack.
+    last_acked: Mono,
+    /// Number of probes to send regardless of `idle_interval`.
+    requested: usize,
+    /// Whether an alert has concerned the member since its last ack.
+    alerted: bool,
+    /// The time at which the agent of a remote member was known to have stopped, until it answers again.
+    stopped: Option<Mono>,
     /// Number and send time of each unanswered probe, oldest first.
     waiting: VecDeque<(u64, Mono)>,
     /// The send time of the first probe since the last ack.
@@ -52,7 +75,17 @@ impl Peer {
         let (silent_since, refused) = (None, None);
         Self {
             state: State::Alive,
+            is_remote: false,
+            is_watched: false,
+            idle_interval: None,
+            round_trip: RoundTrip::default(),
+            rto: Duration::ZERO,
             next,
+            last_probe: Mono::default(),
+            last_acked: Mono::default(),
+            requested: 1,
+            alerted: false,
+            stopped: None,
             waiting,
             silent_since,
             refused,
@@ -63,9 +96,58 @@ impl Peer {
         }
     }
 
+    /// Carries over the `state` that SWIM has reported.
+    pub fn with_state(self, state: State, now: Mono, config: &Config) -> Self {
+        let silence = match state {
+            State::Alive => return self,
+            State::Unreachable => config.unreachable_after,
+            State::Lost => config.unreachable_after + config.lost_after,
+        };
+        Self { state, silent_since: Some(now - silence), ..self }
+    }
+
+    /// Returns the time for which the link stalls when one segment is lost three times. TCP doubles its timeout each time.
+    pub fn slack(&self) -> Duration {
+        self.rto * 7
+    }
+
+    /// Has the next `count` probes sent at the full rate.
+    pub fn request_probes(&mut self, count: usize) {
+        self.requested = self.requested.max(count);
+    }
+
+    /// Has the member probed because another node misses it, or one near it.
+    pub fn alert(&mut self) {
+        self.alerted = true;
+        self.request_probes(1);
+    }
+
+    /// Returns whether an alert has concerned the member since its last ack.
+    pub fn was_alerted(&self) -> bool {
+        self.alerted
+    }
+
+    /// Records that the member's agent has stopped. At the same site, refused connections are the better evidence.
+    pub fn stopped(&mut self, now: Mono) {
+        if self.is_remote {
+            self.stopped = Some(now);
+            self.alert();
+        }
+    }
+
+    /// Returns whether the agent of a remote member is known to have stopped.
+    pub fn is_stopped(&self) -> bool {
+        self.stopped.is_some()
+    }
+
     /// Returns whether a probe is due, and if so schedules the next one.
     pub fn is_due(&mut self, now: Mono, period: Duration) -> bool {
-        if now < self.next {
+        let pause = match self.idle_interval {
+            Some(interval) if self.requested == 0 && self.silent_since.is_none() => interval,
+            Some(_) if self.requested == 0 => self.rto * 3,
+            _ => Duration::ZERO,
+        };
+        if now < self.next.max(self.last_probe + pause) {
             return false;
         }
         // If less than a period late, keep the original schedule so that probes stay spread out.
@@ -80,12 +162,19 @@ impl Peer {
             self.waiting.pop_front();
         }
         self.waiting.push_back((number, now));
-        self.silent_since.get_or_insert(now);
+        let is_late = self.alerted && self.idle_interval.is_some();
+        let since = if is_late { now - (ALERT_HEAD_START + self.rto * 2).min(now.since(self.last_acked)) } else { now };
+        self.silent_since = Some(self.silent_since.map_or(since, |known| known.min(since)));
+        self.last_probe = now;
+        self.requested = self.requested.saturating_sub(1);
     }
 
     /// Records an ack. An ack that matches no outstanding probe is ignored.
-    pub fn on_ack(&mut self, number: u64) {
-        if self.waiting.iter().any(|(waiting, _)| *waiting == number) {
+    pub fn on_ack(&mut self, now: Mono, number: u64, slowdown: u32) {
+        if let Some(&(_, sent)) = self.waiting.iter().find(|(waiting, _)| *waiting == number) {
+            self.round_trip.record(sent, now, slowdown);
+            self.stopped.take_if(|stopped| *stopped <= sent);
+            (self.alerted, self.last_acked) = (false, now);
             self.waiting.retain(|(waiting, _)| *waiting > number);
             self.silent_since = self.waiting.front().map(|(_, sent)| *sent);
             self.refused = None;
@@ -113,16 +202,19 @@ impl Peer {
     }
 
     /// Returns whether an indirect probe is due.
-    pub fn needs_indirect_probe(&self, now: Mono) -> bool {
-        self.silence(now) >= INDIRECT_PROBE_DELAY
-            && self.last_indirect.is_none_or(|sent_at| now.since(sent_at) >= INDIRECT_PROBE_INTERVAL)
+    pub fn needs_indirect_probe(&self, now: Mono, has_several_sites: bool) -> bool {
+        let is_rare = has_several_sites && self.state == State::Lost;
+        let interval = if is_rare { LOST_INDIRECT_PROBE_INTERVAL } else { INDIRECT_PROBE_INTERVAL };
+        self.silence(now) >= INDIRECT_PROBE_DELAY + self.slack()
+            && self.last_indirect.is_none_or(|sent_at| now.since(sent_at) >= interval)
     }
 
     /// Records a sent indirect probe.
     pub fn probed_indirectly(&mut self, now: Mono, number: u64) {
         self.last_indirect = Some(now);
         self.indirect_numbers = [number, self.indirect_numbers[0]];
-        self.vouchers.retain(|_, at| now.since(*at) < VOUCH_TTL);
+        let ttl = VOUCH_TTL + self.slack();
+        self.vouchers.retain(|_, at| now.since(*at) < ttl);
     }
 
     /// Returns whether `number` belongs to one of the last two indirect probes.
@@ -137,7 +229,7 @@ impl Peer {
 
     /// Returns whether enough helpers reach the member.
     pub fn is_vouched_for(&self, now: Mono) -> bool {
-        self.vouchers.values().filter(|at| now.since(**at) < VOUCH_TTL).count() >= MIN_VOUCHERS
+        self.vouchers.values().filter(|at| now.since(**at) < VOUCH_TTL + self.slack()).count() >= MIN_VOUCHERS
     }
 
     /// Records whether the member is `silent`, and returns whether the link is flapping and should not be used.

@@ -31,11 +31,12 @@ struct Relay {
 
 impl Relays {
     /// Probes `about` for `requester`, using the probe number `probe`. Ignores the request if too many are in flight.
-    pub fn start(&mut self, now: Mono, requester: NodeId, number: u64, about: NodeId, probe: u64) -> Option<Output> {
+    /// The timeout runs from `since`, which lies ahead for a slow link.
+    pub fn start(&mut self, since: Mono, requester: NodeId, number: u64, about: NodeId, probe: u64) -> Option<Output> {
         if self.waiting.len() >= MAX_RELAYS {
             return None;
         }
-        self.waiting.insert(probe, Relay { about, requester, number, since: now });
+        self.waiting.insert(probe, Relay { about, requester, number, since });
         Some(Output::Send { to: about, message: Message::Probe(probe) })
     }
 

@@ -103,6 +103,16 @@ impl Swim {
         self.workers = workers;
     }
 
+    /// Returns whether `member` is a worker.
+    pub fn is_worker(&self, member: &NodeId) -> bool {
+        self.workers.contains(member)
+    }
+
+    /// Lists the other members.
+    pub fn members(&self) -> impl Iterator<Item = &NodeId> {
+        self.records.keys()
+    }
+
     /// Returns the state of `peer`, if it is a member.
     pub fn state(&self, peer: &NodeId) -> Option<State> {
         self.records.get(peer).map(|record| record.state)

@@ -77,6 +77,8 @@ impl ActingAs {
 #[derive(Debug)]
 pub(super) struct CaretakerState {
     pub(super) pace: super::pace::Pace,
+    /// The additional time between heartbeats in a cluster with several sites.
+    pub(super) heartbeat_delay: Duration,
     newest: Heartbeat,
     /// Arrival time of the newest heartbeat, moved forward by the time this node was stalled since.
     last_heartbeat: Mono,
@@ -94,6 +96,7 @@ impl CaretakerState {
     pub fn new(now: Mono) -> Self {
         Self {
             pace: Default::default(),
+            heartbeat_delay: Duration::ZERO,
             newest: Heartbeat::default(),
             last_heartbeat: now,
             last_check: now,
@@ -136,7 +139,10 @@ impl CaretakerState {
             || pod.typed::<Pod>().and_then(|pod| pod.spec).is_some_and(|spec| fit::only_node(&spec).is_some());
         is_made_by_caretaker(pod)
             || is_pinned()
-            || self.unbound.get(&pod.uid).is_some_and(|at| *at > self.last_heartbeat + BIND_MARGIN)
+            || self
+                .unbound
+                .get(&pod.uid)
+                .is_some_and(|at| *at > self.last_heartbeat + self.heartbeat_delay + BIND_MARGIN)
     }
 
     /// Excludes the time in which this node was stalled from the leader timeout.
@@ -148,7 +154,7 @@ impl CaretakerState {
     }
 
     fn has_leader(&self, now: Mono) -> bool {
-        now.since(self.last_heartbeat) < self.pace.scale(LEADER_TIMEOUT)
+        now.since(self.last_heartbeat) < self.pace.scale(LEADER_TIMEOUT) + self.heartbeat_delay
     }
 
     fn record_heartbeat(&mut self, heartbeat: Heartbeat, now: Mono) {

@@ -26,6 +26,10 @@ const MIN_STEP_MICROS: i64 = 1_000_000;
 /// Samples kept per member, at most one per [`SAMPLE_INTERVAL`]. The least delayed one is used, because a stalled node
 /// reads many late samples at once.
 const MAX_SAMPLES: usize = 16;
+/// Age at which a sample is dropped if [`MIN_SAMPLES`] newer ones remain. Most members are heard only now and then, and
+/// a corrected clock must not be remembered for long.
+const MAX_SAMPLE_AGE: Duration = Duration::from_secs(40);
+const MIN_SAMPLES: usize = 2;
 /// Samples closer together than this are merged. Also the minimum interval between checks triggered by samples.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum number of peers with samples.
@@ -78,7 +82,9 @@ impl Clock {
             }
             _ => samples.offsets.push_back((now.mono, offset)),
         }
-        if samples.offsets.len() > MAX_SAMPLES {
+        while samples.offsets.len() > MAX_SAMPLES
+            || samples.offsets.len() > MIN_SAMPLES && now.mono.since(samples.offsets[0].0) > MAX_SAMPLE_AGE
+        {
             samples.offsets.pop_front();
         }
         samples.last = now.mono;

@@ -27,6 +27,7 @@ mod recovery;
 mod rejoin_barrier;
 mod removals;
 mod shadow;
+mod sites;
 mod watermark;
 mod worker_limits;
 
@@ -258,9 +259,16 @@ impl Node {
         }
     }
 
+    /// Handles a new connection.
+    pub(super) fn connected(&mut self, now: Now, peer: NodeId) {
+        self.cluster.connected(now, &mut self.ledger, peer);
+        self.drive_membership(now, membership::Input::Connected(peer));
+    }
+
     /// Handles a closed connection.
     pub(super) fn gone(&mut self, now: Now, peer: NodeId, reset: bool) {
         self.cluster.disconnected(now, &mut self.ledger, peer);
+        self.drive_membership(now, membership::Input::Disconnected { peer, reset });
         if reset {
             self.elect(now, election::Input::Gone(peer));
         }
@@ -316,6 +324,7 @@ impl Node {
 
     /// Passes the member list and the members' reachability to the election.
     pub(super) fn update_electorate(&mut self, now: Now) {
+        self.cluster.refresh_sites(now, &self.ledger.store);
         let electorate = self.cluster.electorate(&self.ledger.store);
         self.elect(now, electorate);
     }
@@ -325,7 +334,13 @@ impl Node {
         let voters = self.cluster.leadership.voters().id();
         for output in self.cluster.leadership.handle(now.mono, input) {
             match output {
-                Output::Send { to, message } => self.cluster.leadership.send(&mut self.ledger.out, to, message),
+                Output::Send { to, message } => {
+                    if matches!(message, election::Message::KeepAlive { .. }) {
+                        // The member may exchange probes only with workers, whose word does not count.
+                        self.ledger.out.send(to, Message::Heartbeat(self.cluster.caretaker.newest_heartbeat()));
+                    }
+                    self.cluster.leadership.send(&mut self.ledger.out, to, message);
+                }
                 Output::Save { id, ballot, registers } => {
                     self.ledger.out.push(Effect::Save { id, ballot, registers });
                 }

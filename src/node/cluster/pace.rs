@@ -41,5 +41,7 @@ impl Cluster {
             Pace::default()
         };
         (self.leadership.pace, self.peers.pace, self.watermarks.pace, self.caretaker.pace) = (pace, pace, pace, pace);
+        self.peers.membership.set_slowdown(pace.membership);
+        self.dissemination.set_slow(slow);
     }
 }

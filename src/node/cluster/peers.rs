@@ -14,7 +14,7 @@ use skein_state::store::{Reach, Store};
 
 use crate::ledger::Ledger;
 use crate::message::Message;
-use crate::{Effect, PeerAddresses};
+use crate::{DiscoveredAddresses, Effect, PeerAddresses};
 
 use super::Cluster;
 use super::pace::Pace;
@@ -37,9 +37,11 @@ pub(crate) struct Peers {
     pub members: Members,
     /// Membership records received from peers that the local registers do not hold yet.
     gossiped: BTreeSet<SignedMember>,
-    membership: Membership,
+    pub(super) membership: Membership,
+    /// The known sites of the members, including this node's.
+    pub(super) sites: BTreeMap<NodeId, String>,
     pub(super) pace: Pace,
-    clock: ScaledClock,
+    pub(super) clock: ScaledClock,
     pub(super) limiter: WorkerLimiter,
     contacts: BTreeMap<NodeId, Contact>,
     /// The addresses last sent to the mesh.
@@ -81,6 +83,7 @@ impl Peers {
             members: Members::default(),
             gossiped: BTreeSet::new(),
             membership: Membership::new(me, membership::Config::default(), seed),
+            sites: BTreeMap::new(),
             pace: Pace::default(),
             clock: ScaledClock::default(),
             limiter: WorkerLimiter::default(),
@@ -209,12 +212,15 @@ impl Peers {
             let node = view.get(&Key::cluster(&kinds::NODE, &member.name)).map(|node| node.value()).unwrap_or_default();
             let annotation = |name: &str| node["metadata"]["annotations"][name].as_str().unwrap_or_default();
             let listed = advertised::read_list(annotation(advertised::ANNOTATION), advertised::MAX_PER_MEMBER);
+            let discovered = DiscoveredAddresses::of(&node);
             let (addresses, advertised) = match annotation(MESH_ADDRESS).parse() {
                 Ok(address) => (vec![address], listed),
-                Err(_) if listed.is_empty() => (self.seeds.clone(), self.advertised_seeds.clone()),
+                Err(_) if listed.is_empty() && discovered.ipv6.is_none() => {
+                    (self.seeds.clone(), self.advertised_seeds.clone())
+                }
                 Err(_) => (Vec::new(), listed),
             };
-            (member.id, PeerAddresses { name: member.name.clone(), addresses, advertised })
+            (member.id, PeerAddresses { name: member.name.clone(), addresses, advertised, discovered })
         };
         let directory: BTreeMap<_, _> =
             self.members.iter().filter(|m| m.id != me && !self.limiter.is_banned(&m.id)).map(peer).collect();
@@ -282,7 +288,7 @@ impl Cluster {
     /// Passes an input to the failure detector and executes its outputs. Returns whether any member's state has
     /// changed.
     pub(super) fn drive_membership(&mut self, now: Now, ledger: &mut Ledger, input: membership::Input) -> bool {
-        let mut changed = false;
+        let (mut changed, is_tick) = (false, input == membership::Input::Tick);
         let slowed = self.peers.clock.at(now.mono, self.peers.pace.membership);
         for output in self.peers.membership.handle(slowed, input) {
             match output {
@@ -298,6 +304,9 @@ impl Cluster {
                     self.peer_changed(now, ledger, peer, state);
                 }
             }
+        }
+        if is_tick {
+            self.refresh_links();
         }
         changed
     }

@@ -28,8 +28,9 @@ use super::{Cluster, removals};
 
 /// The quorum register's name.
 pub(crate) const REGISTER: &str = "horizon";
-/// Interval at which progress is sent again, in case it was lost.
+/// Interval at which progress is sent again, in case it was lost. It doubles up to [`MAX_RESEND_DOUBLINGS`] times.
 const RESEND_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_RESEND_DOUBLINGS: u32 = 6;
 /// Minimum interval between progress queries to a peer whose records were ignored.
 const QUERY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -41,6 +42,7 @@ pub(crate) struct Watermarks {
     reported: BTreeMap<NodeId, PeerProgress>,
     /// The progress last broadcast by this node, and when.
     sent: (ProgressReport, Mono),
+    resend_doublings: u32,
     queried: BTreeMap<NodeId, Mono>,
     /// The records that will replace the store's, while this node does a full resync.
     pub(super) shadow: Option<Shadow>,
@@ -114,11 +116,12 @@ impl Watermarks {
     pub fn broadcast_progress(&mut self, now: Now, ledger: &mut Ledger, force: bool) {
         let report = self.own_report(&ledger.store);
         let (before, at) = self.sent;
-        let due =
-            report.progress != WatermarkProgress::default() && now.mono.since(at) >= self.pace.scale(RESEND_INTERVAL);
+        let interval = self.pace.scale(RESEND_INTERVAL) * (1 << self.resend_doublings);
+        let due = report.progress != WatermarkProgress::default() && now.mono.since(at) >= interval;
         if !force && report == before && !due {
             return;
         }
+        self.resend_doublings = if report == before { MAX_RESEND_DOUBLINGS.min(self.resend_doublings + 1) } else { 0 };
         self.sent = (report, now.mono);
         for peer in &self.connected {
             ledger.out.send(*peer, Message::Progress { report, ask: false });

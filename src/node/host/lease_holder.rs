@@ -24,8 +24,10 @@ pub(crate) const RUN_LEASE: Duration = Duration::from_secs(15);
 const USED_FRACTION: (u32, u32) = (2, 3);
 /// Interval between lease renewals.
 const RENEW_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between requests while a lease is missing.
+/// Interval between requests while a lease is missing, or has less than [`URGENT_REMAINDER`] left. A new leader
+/// grants only the second request, and between sites its election takes seconds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(300);
+const URGENT_REMAINDER: Duration = Duration::from_secs(6);
 /// Number of requests remembered. A response to an older one is too late to be useful.
 const MAX_REQUESTS: usize = 16;
 
@@ -149,7 +151,8 @@ impl Host {
         if self.run_leases.leases.len() != before {
             self.leases_changed(now, ledger);
         }
-        let pause = if self.run_leases.is_missing_lease(now.mono) { RETRY_INTERVAL } else { RENEW_INTERVAL };
+        let pause =
+            if self.run_leases.is_missing_lease(now.mono + URGENT_REMAINDER) { RETRY_INTERVAL } else { RENEW_INTERVAL };
         self.run_leases.next = now.mono + pause;
         (!idle || is_holder()).then_some((self.run_leases.run, report))
     }

@@ -4,6 +4,7 @@ mod check;
 mod deletion;
 mod large;
 mod links;
+mod pacing;
 mod recover;
 mod scenarios;
 mod sim;

@@ -17,6 +17,9 @@ fn run(seed: u64, broken: Option<Rule>) -> World {
     let mut world = World::new(seed, if broken == Some(Rule::VoteOnce) { LONG_DELAYS } else { FAULTY });
     world.broken = broken;
     world.max_voters = if seed.is_multiple_of(3) { 5 } else { 3 };
+    if broken.is_none() && seed % 4 < 2 {
+        world.sites = vec![0; 5];
+    }
     world.start(1);
     let forgets = match broken {
         Some(Rule::OwnSeat | Rule::RecallFirst) => true,

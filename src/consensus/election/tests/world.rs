@@ -12,8 +12,8 @@ use skein_base::time::Mono;
 
 use crate::election::rule::Rule;
 use crate::election::{
-    Ballot, Election, Generation, Input, Message, Output, ProposalError, ProposalId, Register, Registers, Role, Stamp,
-    Timing, Voters,
+    Ballot, Election, Generation, IdleIntervals, Input, Message, Output, ProposalError, ProposalId, Register,
+    Registers, Role, SlowLink, Stamp, Timing, Voters,
 };
 
 /// Fault rates of the network and the disks.
@@ -83,6 +83,10 @@ pub struct World {
     pub saves: u64,
     /// Extra delay of a large message, in milliseconds. Other messages overtake it.
     pub large_delay: u64,
+    /// The site of each node from node 1 on. If there are any, leaders send keep-alives.
+    pub sites: Vec<u8>,
+    /// The arrival time of the last message on each link between sites.
+    last_arrivals: BTreeMap<(NodeId, NodeId), u64>,
 }
 
 pub fn node(n: u8) -> NodeId {
@@ -117,6 +121,8 @@ impl World {
             count: BTreeMap::new(),
             saves: 0,
             large_delay: 0,
+            sites: Vec::new(),
+            last_arrivals: BTreeMap::new(),
         };
         let value = Register { stamp: Stamp { term: Term(1), seq: 1 }, value: b"founder".to_vec() };
         let voters = Voters { term: Term(1), version: 1, members: nodes([1]), ..Voters::default() };
@@ -170,8 +176,38 @@ impl World {
         self.nodes.get_mut(&node(n)).unwrap().machine = None;
     }
 
+    /// Counts the lines between two nodes. Site 0 relays for the others.
+    fn lines(&self, ends: [NodeId; 2]) -> u64 {
+        let [from, to] = ends.map(|end| self.sites.get(usize::from(end.0[0]) - 1).copied().unwrap_or(0));
+        if from == to { 0 } else { u64::from(from != 0) + u64::from(to != 0) }
+    }
+
+    /// Returns the delay over TCP on lines with a round trip of 150 ms and 2 % loss.
+    fn delay_between_sites(&mut self, from: NodeId, to: NodeId) -> u64 {
+        let mut arrives = self.now;
+        for _ in 0..self.lines([from, to]) {
+            arrives += 75 + [0, 400, 1_100, 2_500][(0..3).take_while(|_| self.rng.random_ratio(2, 100)).count()];
+        }
+        let last = self.last_arrivals.entry((from, to)).or_default();
+        *last = arrives.max(*last);
+        *last - self.now
+    }
+
+    fn update_links(&mut self, me: NodeId) {
+        let lines = self.members.iter().map(|peer| (*peer, self.lines([me, *peer]))).filter(|(_, lines)| *lines > 0);
+        let link = |lines| SlowLink { rto: Duration::from_millis(200 + 150 * lines), is_remote: true };
+        let links = lines.map(|(peer, lines)| (peer, link(lines))).collect();
+        let [learner, remote_voter, remote_learner] = [1, 2, 4].map(Duration::from_secs);
+        if let Some(machine) = &mut self.nodes.get_mut(&me).unwrap().machine {
+            machine.set_links(links, Some(IdleIntervals { learner, remote_voter, remote_learner }));
+        }
+    }
+
     /// Passes the member list to a node.
     pub fn update_members(&mut self, n: u8) {
+        if !self.sites.is_empty() {
+            self.update_links(node(n));
+        }
         let reachable = self.members.iter().filter(|peer| self.reaches(&node(n), peer)).copied().collect();
         self.input(
             node(n),
@@ -312,7 +348,7 @@ impl World {
         let generation = self.nodes[&from].machine.as_ref().unwrap().generation();
         *self.count.entry(["lost", "sent", "doubled"][times]).or_default() += 1;
         for _ in 0..times {
-            let delay = self.rng.random_range(1..=self.faults.delay.max(1));
+            let delay = self.rng.random_range(1..=self.faults.delay.max(1)) + self.delay_between_sites(from, to);
             self.schedule(to.0[0], delay + slowness, Event::Message { from, generation, bytes: message.to_bytes() });
         }
     }

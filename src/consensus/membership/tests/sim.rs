@@ -52,6 +52,11 @@ pub struct SimCluster {
     /// State changes, as (time, observer, member, state).
     pub changes: Vec<(Duration, usize, usize, State)>,
     pub sent: usize,
+    /// The site of each member, if there are several, and the number of messages sent between sites.
+    sites: Vec<usize>,
+    pub sent_between_sites: usize,
+    /// The arrival time of the last message on each link between sites.
+    last_arrivals: BTreeMap<(usize, usize), Mono>,
 }
 
 impl SimCluster {
@@ -74,6 +79,9 @@ impl SimCluster {
             cut_links: BTreeSet::new(),
             changes: Vec::new(),
             sent: 0,
+            sites: Vec::new(),
+            sent_between_sites: 0,
+            last_arrivals: BTreeMap::new(),
         };
         for at in 0..count {
             let others = ids.iter().filter(|id| **id != ids[at]).copied().collect();
@@ -104,6 +112,31 @@ impl SimCluster {
         let accusers = accusers.iter().map(|at| self.members[*at].id).collect();
         let message = Message::News(vec![Rumour { about: self.members[about].id, incarnation, accusers }]);
         (0..self.members.len()).filter(|to| *to != from).for_each(|to| self.send(from, to, &message));
+    }
+
+    /// Turns on ring monitoring, with the members at `sites`. They know the sites if these are `labelled`.
+    pub fn use_rings(&mut self, sites: &[usize], labelled: bool) {
+        self.sites = sites.to_vec();
+        let labels = self.members.iter().zip(sites).map(|(member, site)| (member.id, site.to_string()));
+        let labels: BTreeMap<_, _> = labels.filter(|_| labelled).collect();
+        self.members.iter_mut().for_each(|member| member.machine.use_rings(self.now, labels.clone()));
+    }
+
+    pub fn id(&self, at: usize) -> NodeId {
+        self.members[at].id
+    }
+
+    /// Returns the arrival time over TCP on lines with a round trip of 150 ms and 2 % loss. Site 0 relays for the others.
+    fn arrival_between_sites(&mut self, from: usize, to: usize) -> Mono {
+        self.sent_between_sites += 1;
+        let mut arrives = self.now;
+        for _ in [from, to].iter().filter(|end| self.sites[**end] != 0) {
+            let losses = (0..3).take_while(|_| self.random.random_ratio(2, 100)).count();
+            arrives = arrives + ms(75 + [0, 400, 1_100, 2_500][losses]);
+        }
+        let last = self.last_arrivals.entry((from, to)).or_default();
+        *last = arrives.max(*last);
+        *last
     }
 
     pub fn kill(&mut self, at: usize) {
@@ -170,7 +203,7 @@ impl SimCluster {
         self.input(at, Input::Received { from, message });
     }
 
-    fn input(&mut self, at: usize, input: Input) {
+    pub fn input(&mut self, at: usize, input: Input) {
         for output in self.members[at].machine.handle(self.now, input) {
             match output {
                 Output::Send { to, message } => self.send(at, self.indexes[&to], &message),
@@ -188,7 +221,11 @@ impl SimCluster {
         }
         let message = Message::of_bytes(&message.to_bytes()).expect("the message round-trips");
         let hash = (from.min(to) * 7_919 + from.max(to) * 104_729) as u64 % 19_000;
-        let arrives = self.now + Duration::from_micros(1_000 + hash);
+        let arrives = if self.sites.get(from) == self.sites.get(to) {
+            self.now + Duration::from_micros(1_000 + hash)
+        } else {
+            self.arrival_between_sites(from, to)
+        };
         self.schedule(arrives, to, Event::Arrives { from, message });
     }
 }

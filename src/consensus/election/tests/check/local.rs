@@ -102,6 +102,7 @@ impl Local {
         let from = &self.machine;
         let machine = Election {
             workers: Default::default(),
+            pacing: Default::default(),
             retiring: false,
             me: from.me,
             timing: from.timing,

@@ -38,26 +38,34 @@ install() {
 subnet() { cat "$run/subnet"; }
 ns() { echo "$net-$1"; }
 port() { echo "v${1#n}"; }
-# A host's address. Its last number is the host's, until testnet/move gives it another.
-address() { echo "10.200.$(subnet).$(cat "$(folder "$1")/number" 2>/dev/null || echo "${1#n}")"; }
+# The address at which others see a host. On the switch its last number is the host's, until testnet/move gives it another.
+address() {
+  if ipv6_only "$1"; then
+    ipv6_address "$1"
+  elif has_sites; then
+    public_address "$1" 2
+  else
+    echo "10.200.$(subnet).$(cat "$(folder "$1")/number" 2>/dev/null || echo "${1#n}")"
+  fi
+}
 folder() { echo "$run/$1"; }
 node_exists() { [ -d "$(folder "$1")" ] || die "there is no node $1 (nodes: $(nodes))"; }
 nodes() { (cd "$run" 2>/dev/null && ls -d n[0-9]* 2>/dev/null | tr '\n' ' ') || true; }
 # All hosts, those too that tests add and that no command of the testnet starts an agent on (x1, x2 ...).
 hosts() { (cd "$run" 2>/dev/null && ls -d n[0-9]* x[0-9]* 2>/dev/null | tr '\n' ' ') || true; }
 has_docker() { [ ! -e "$run/no-docker" ] && [ ! -e "$(folder "$1")/no-docker" ]; }
-# Whether a host is behind a router (testnet/sites). Its `address` and `port` are then the router's.
-at_home() { [ -e "$(folder "$1")/router" ]; }
-router_ns() { ns "r${1#n}"; }
-on_router() { nsenter --net="/run/netns/$(router_ns "$1")" "${@:2}"; }
-home_address=192.168.1.20
-first() { [ "$1" = n1 ]; }
+# The host that creates the cluster.
+founder() { cat "$run/founder" 2>/dev/null || echo n1; }
+first() { [ "$1" = "$(founder)" ]; }
+
+# shellcheck source=internet.sh
+. "$here/internet.sh"
 
 # Removes the hosts of a testnet of this name that another checkout began and that was cut off before its `down`: their
 # cables are gone, so they cannot be used. One that still runs anything is another's: that is an error.
 remove_leftovers() {
   local space
-  for space in $(ip netns list | awk '{print $1}' | grep -E "^$net-(lab|[nxr][0-9]+)$" || true); do
+  for space in $(ip netns list | awk '{print $1}' | grep -E "^$net-(lab|[nxrcl]x?[0-9]+)$" || true); do
     [ -z "$(ip netns pids "$space")" ] || die "a testnet named $net runs already, of another checkout (namespace $space): set SKEIN_TESTNET to another name"
     ip netns del "$space"
   done
@@ -117,6 +125,7 @@ make_switch() {
 # Makes a host, a namespace with a cable to the switch: make_host NAME [LAST NUMBER OF ITS ADDRESS]
 make_host() {
   local node=$1 space card
+  if has_sites; then make_public_host "$node"; return; fi
   space=$(ns "$node")
   mkdir -p "$(folder "$node")"
   [ $# = 1 ] || echo "$2" >"$(folder "$node")/number"
@@ -195,6 +204,9 @@ start_agent() {
   if ! first "$1" && ! joined "$1"; then
     [ -s "$dir/token" ] || die "$1 is not in the cluster yet: ./testnet/up joins it"
     command=(join "$(cat "$dir/token")")
+  elif ! joined "$1" && grep -qsx witness "$dir/role"; then
+    # An older agent cannot create a cluster as a witness.
+    [[ $("$agent" up --help) != *--witness* ]] || command+=(--witness)
   fi
   [ ! -e "$dir/config.yaml" ] || command+=(--config "$dir/config.yaml")
   # The shell becomes the agent, so its id is the agent's. The agent finds its address itself.
@@ -220,6 +232,20 @@ wait_for_agent() {
   done
 }
 
+# Starts the founder and then these nodes at once, each in the role that its file `role` names, if any: join_nodes NODE...
+join_nodes() {
+  local node role
+  start_agent "$(founder)"
+  wait_for_agent "$(founder)" kubeconfig
+  for node; do
+    role=$(cat "$(folder "$node")/role" 2>/dev/null || true)
+    joined "$node" || on "$(founder)" "$agent" token create ${role:+--role "$role"} >"$(folder "$node")/token"
+  done
+  for node; do start_agent "$node"; done
+  for node; do wait_for_agent "$node" kubeconfig; done
+  "$here/kubeconfig"
+}
+
 # Nodes that are Ready as one node sees it, asked at its own API: ready_at NODE
 ready_at() {
   kubectl --context "$1" get nodes --no-headers --request-timeout=5s 2>/dev/null | awk '$2 == "Ready" {n++} END {print n + 0}'
@@ -236,10 +262,13 @@ all_answering_at() {
 switch() { nsenter --net="/run/netns/$lab" nft "$@"; }
 
 # The pairs of hosts whose frames the switch drops, one direction a line: "n1 n2" is from n1 to n2.
+# With the argument `inet`, the pairs of sites.
 cut_pairs() {
-  switch -j list set bridge cut pairs 2>/dev/null | grep -oE '\["v[0-9]+", "v[0-9]+"\]|\["v[0-9]+","v[0-9]+"\]' |
+  switch -j list set "${1:-bridge}" cut pairs 2>/dev/null | grep -oE '\["[uv][0-9]+", ?"[uv][0-9]+"\]' |
     sed -E 's/[^0-9]+([0-9]+)[^0-9]+([0-9]+)[^0-9]+/n\1 n\2/' | sort -V || true
 }
+# The sites whose uplink is down.
+failed_uplinks() { for other in $(hosts); do [ ! -e "$(folder "$other")/uplink/down" ] || echo "$other"; done; }
 # The hosts whose cable is pulled.
 unplugged() {
   local node

@@ -1,104 +1,46 @@
-"""Two homes with the same private address behind NAT routers, and a public member without Docker that relays for them."""
+"""Two homes with the same private address behind NAT routers, and a public witness that relays for them. SKEIN_LONG: also an upgrade."""
 
 import hashlib
-import json
 import os
+import shutil
 import sys
 import time
 import unittest
+import unittest.mock
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from agents import pid_of
 from commands import eventually, sh
-from testnet import AGENT, ROOT, RUN, boot, create, docker, fetch, function, get, kubectl, on, ready_nodes, settled, testnet
+from site_checks import BOTH_WAYS, DIALED, IMAGE, Layout, pod_spec, server, servers, wait_for_service
+from sites import outside, restart, wait_for_link, wait_for_ready
+from testnet import AGENT, NODES, RUN, create, docker, fetch, function, get, kubectl, on, ready_nodes, testnet
 from volumes import claim, copied, of, ready, shelf
 
-HOMES = {"n2", "n3"}
-BOTH_WAYS = (("n2", "n3"), ("n3", "n2"))
-IMAGE = RUN / "images/web-1"
 
+class Relayed(Layout):
+    FLAGS = "--routers random,reject"
 
-def setUpModule():
-    boot("--sites", "--routers", "random,reject", "--bare")
-    sh(ROOT / "testnet/sample/build", "1", IMAGE)
-    testnet("image", "web:1", IMAGE)
-    for node in HOMES:
-        name = f"at-{node}"
-        script = f"mkdir /site; echo {name} | tee /site/index.html; exec busybox httpd -f -h /site"
-        # A Deployment, since the loss of the relay may evict the pod.
-        template = {"metadata": {"labels": {"app": name}}, "spec": pod_spec(node, script)}
-        create(apiVersion="apps/v1", kind="Deployment", metadata={"name": name},
-               spec={"selector": {"matchLabels": {"app": name}}, "template": template})
-        kubectl("expose", "deployment", name, "--port=80")
-
-
-def pod_spec(node, script, image="web:1", **container):
-    return {"nodeSelector": {"kubernetes.io/hostname": node}, "terminationGracePeriodSeconds": 0,
-            "containers": [{"name": "c", "image": image, "command": ["sh", "-c", script], **container}]}
-
-
-def server(node):
-    """Returns the name and address of a home's web server."""
-    [(name, pod)] = settled(1, f"app=at-{node}").items()
-    return name, pod["status"]["podIP"]
-
-
-def wait_for_link(node, peer, path, relay=""):
-    def look():
-        links = json.loads(on(node, AGENT, "status", "-o", "json", check=False))["links"]
-        assert (peer, path, relay) in [(link["node"], link["path"], link["relay"]) for link in links], links
-        return True
-
-    eventually(f"the link from {node} to {peer} to be {path}", look, despite=[json.JSONDecodeError])
-
-
-def wait_for_homes():
-    for node in ("n1", *HOMES):
-        eventually(f"both homes to be Ready at {node}", lambda n=node: ready_nodes(n, own=True) >= HOMES)
-
-
-def wait_for_service(node, home):
-    address = on(node, "kubectl", "get", "service", f"at-{home}", "-o", "jsonpath={.spec.clusterIP}")
-
-    def look():
-        answer = fetch(node, f"http://{address}/", timeout=1)
-        assert answer == (0, f"at-{home}\n"), answer
-        return True
-
-    eventually(f"the Service at {home} to answer {node}", look, 20)
-
-
-def advertise(node, address):
-    (RUN / node / "config.yaml").write_text(f'advertise: ["{address}"]\n')
-    testnet("kill", node)
-    testnet("start", node)
-
-
-class Sites(unittest.TestCase):
     def test_1_homes_are_ready_and_relayed(self):
-        wait_for_homes()
+        wait_for_ready(NODES)
         # curl exits with 28 after a timeout, and with 7 after a refusal.
         for home, code in (("n2", 28), ("n3", 7)):
-            self.assertEqual(fetch("n1", f"http://{function('address', home)}:7443/", timeout=0.5)[0], code)
+            self.assertEqual(fetch("n1", f"http://{outside(home)}:7443/", timeout=0.5)[0], code)
         for here, there in BOTH_WAYS:
             wait_for_link(here, "n1", "direct")
+            wait_for_link("n1", here, "reversed")
             wait_for_link(here, there, "relayed", "n1")
         self.assertRegex(on("n2", AGENT, "status", check=False), r"Link +n3 relayed by n1, [\d.]+ ms")
-        eventually("the reason", lambda: "(it has the same address as this host)" in on("n2", AGENT, "status", check=False))
+        eventually("the reason", lambda: "same address as this host" in on("n2", AGENT, "status", check=False))
 
     def test_2_services_and_pods_are_reachable(self):
-        for here, there in BOTH_WAYS:
-            (client, _), (_, address) = server(here), server(there)
-            wait_for_service(here, there)
-            wait_for_service("n1", there)
-            for target in (address, f"at-{there}"):
-                page = kubectl("exec", client, "--", "busybox", "wget", "-qO-", f"http://{target}/", timeout=15)
-                self.assertEqual(page, f"at-{there}\n")
+        self.assert_pods_reach_each_other()
+        for home in self.SERVERS:
+            wait_for_service("n1", home)
 
-    def test_3_logs_and_exec(self):
+    def test_3_exec_carries_a_long_stream(self):
         for here, there in BOTH_WAYS:
             pod, _ = server(there)
-            self.assertEqual(on(here, "kubectl", "logs", pod, timeout=15), f"at-{there}\n")
             # More than the 128 KiB at which libp2p's relay closes a circuit by default.
             text = os.urandom(200_000).hex()
             echoed = on(here, "kubectl", "exec", "-i", pod, "--", "cat", stdin=text, timeout=15)
@@ -136,34 +78,54 @@ class Sites(unittest.TestCase):
             wait_for_link(here, there, "relayed", "n1")
             wait_for_service(here, there)
         print(f"traffic was back {time.monotonic() - began:.1f} s after the relay started")
-        wait_for_homes()
+        wait_for_ready(NODES)
 
-    def test_7_a_forwarded_port_makes_the_link_direct(self):
-        advertise("n3", testnet("forward", "n3", 17443, 7443).strip())
+    @unittest.skipUnless(os.environ.get("SKEIN_LONG"), "long")
+    def test_7_one_home_upgrades_the_other_and_their_relay(self):
+        sh("strip", "-o", RUN / "old", AGENT)
+        new = (RUN / "old").read_bytes() + b"a later build"
+        (RUN / "new").write_bytes(new)
+        # An upgrade replaces the binary, so each host needs its own.
+        for node in NODES:
+            (RUN / node / "bin").mkdir()
+            with unittest.mock.patch.dict(os.environ, SKEIN_AGENT=str(shutil.copy(RUN / "old", RUN / node / "bin/agent"))):
+                restart(node)
+            wait_for_ready(NODES)
+        wait_for_link("n2", "n3", "relayed", "n1")
+        before = servers(2)
+        report = on("n2", AGENT, "upgrade", RUN / "new", timeout=300)
+        wait_for_ready(NODES)
+        for node in NODES:
+            self.assertTrue(Path(f"/proc/{pid_of(node)}/exe").read_bytes() == new, f"{node} runs the old build: {report}")
+        self.wait_for_services()
+        self.assertEqual(servers(2), before)
+
+    def test_8_a_forwarded_port_makes_the_link_direct(self):
+        restart("n3", advertise=[testnet("forward", "n3", 17443, 7443).strip()])
         for here, there in BOTH_WAYS:
-            wait_for_link(here, there, "direct")
+            wait_for_link(here, there, DIALED)
         testnet("kill", "n1")
         self.addCleanup(testnet, "start", "n1")
         for here, there in BOTH_WAYS:
             wait_for_service(here, there)
 
-    def test_8_a_witness_joins_by_an_advertised_ipv6_address(self):
-        function("make_host", "n4")
-        (RUN / "n4/no-docker").touch()
-        for node in ("n1", "n4"):
-            on(node, "ip", "addr", "add", f"2001:db8::{node[1:]}/64", "dev", "eth0", "nodad")
+    def test_9_a_witness_joins_by_an_advertised_ipv6_address(self):
+        function("make_host", "n8")
+        (RUN / "n8/no-docker").touch()
+        for node in ("n1", "n8"):
+            function("add_ipv6", node)
         # No IPv4 address in the token may work.
-        on("n4", "nft", "add table ip only6; add chain ip only6 input { type filter hook input priority 0; iifname eth0 drop; }")
-        advertise("n1", "[2001:db8::1]")
+        on("n8", "nft", "add table ip only6; add chain ip only6 input { type filter hook input priority 0; iifname eth0 drop; }")
+        restart("n1", advertise=[f"[{function('ipv6_address', 'n1')}]"])
         # A token takes its addresses from a file that the agent rewrites as it starts.
-        wait_for_link("n1", "n2", "direct")
-        (RUN / "n4/token").write_text(on("n1", AGENT, "token", "create", "--role", "witness"))
-        testnet("start", "n4")
-        function("wait_for_agent", "n4", "kubeconfig")
-        wait_for_link("n4", "n1", "direct")
-        wait_for_link("n2", "n4", "relayed", "n1")
-        eventually("n4 to be Ready at n2", lambda: "n4" in ready_nodes("n2", own=True))
-        self.assertIn("node-role.kubernetes.io/witness", get("node", "n4")["metadata"]["labels"])
+        wait_for_link("n1", "n2", DIALED)
+        (RUN / "n8/token").write_text(on("n1", AGENT, "token", "create", "--role", "witness"))
+        testnet("start", "n8")
+        function("wait_for_agent", "n8", "kubeconfig")
+        wait_for_link("n8", "n1", "direct")
+        wait_for_link("n2", "n8", "relayed", "n1")
+        eventually("n8 to be Ready at n2", lambda: "n8" in ready_nodes("n2", own=True))
+        self.assertIn("node-role.kubernetes.io/witness", get("node", "n8")["metadata"]["labels"])
 
 
 if __name__ == "__main__":

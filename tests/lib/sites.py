@@ -5,7 +5,7 @@ import re
 from collections.abc import Iterable
 
 from commands import eventually, sh
-from testnet import AGENT, RUN, function, on, ready_nodes, testnet
+from testnet import AGENT, RUN, function, leader, on, ready_nodes, testnet
 
 
 def outside(node: str) -> str:
@@ -63,6 +63,16 @@ def wait_for_link(node: str, peer: str, path: str, relay: str | None = None, sec
         return link
 
     return eventually(f"the link from {node} to {peer} to be {path}", look, seconds)
+
+
+def elect_a_home() -> str:
+    """Restarts the server if it leads, and returns the leader."""
+    for _ in range(5):
+        if (found := eventually("a leader", lambda: leader("n1"))) != "n1":
+            return found
+        testnet("kill", "n1")
+        testnet("start", "n1")
+    raise AssertionError("the witness n1 won five elections in a row")
 
 
 def wait_for_ready(nodes: Iterable[str], seconds: float = 30) -> None:

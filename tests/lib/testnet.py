@@ -150,7 +150,7 @@ def all_ready(nodes=NODES, seconds=30):
 
 def status(node):
     """What `agent status` of a node says. It fails if a node is not ready, and says the same all the same."""
-    done = subprocess.run([str(ROOT / "testnet/on"), node, "agent", "status", "-o", "json"], capture_output=True, text=True,
+    done = subprocess.run([str(ROOT / "testnet/on"), node, AGENT, "status", "-o", "json"], capture_output=True, text=True,
                           timeout=15)
     return json.loads(done.stdout) if done.stdout.strip() else {}
 

@@ -20,6 +20,8 @@ use skein_object::{Quantity, sysctl};
 use skein_routing::addresses::Pool;
 use skein_routing::certificates::LETS_ENCRYPT;
 
+pub use advertise::PortMapping;
+
 /// The default port of the Kubernetes API.
 pub const API_PORT: u16 = 6443;
 /// The default port at which other members reach this node.
@@ -95,7 +97,11 @@ pub struct Settings {
     #[arg(long, env = "SKEIN_ADVERTISE", value_name = "HOST[:PORT]", value_delimiter = ',')]
     #[serde(default, deserialize_with = "lenient::list")]
     pub advertise: Option<Vec<String>>,
-    /// Serve the API and the mesh only on this address, which also becomes the host's address [default: all addresses]
+    /// Ask the router to forward a port to this node's mesh port [default: off]
+    #[arg(long, env = "SKEIN_PORT_MAPPING", value_name = "PROTOCOL")]
+    pub port_mapping: Option<PortMapping>,
+    /// Serve the API and the mesh only on this address, which also becomes the host's address; 0.0.0.0 turns IPv6
+    /// off [default: all addresses]
     #[arg(long, env = "SKEIN_LISTEN", value_name = "IP")]
     pub listen: Option<Ipv4Addr>,
     /// Store for this machine's key; an existing key is moved [default: unchanged, or file for a new key]
@@ -242,6 +248,10 @@ pub struct Config {
     pub advertised: Vec<String>,
     /// The address on which the API and the mesh listen. The unspecified address means all.
     pub listen: Ipv4Addr,
+    /// Whether `listen` was left unset, so that IPv6 may be used.
+    pub allows_ipv6: bool,
+    /// The protocols by which the router is asked to forward a port.
+    pub port_mapping: PortMapping,
     /// The store to move this machine's key to, if any.
     pub key_in: Option<KeyStorage>,
     /// The builds that this node accepts.
@@ -368,6 +378,7 @@ impl Settings {
             node_name: self.node_name.or(fallback.node_name),
             address: self.address.or(fallback.address),
             advertise: self.advertise.or(fallback.advertise),
+            port_mapping: self.port_mapping.or(fallback.port_mapping),
             listen: self.listen.or(fallback.listen),
             key_in: self.key_in.or(fallback.key_in),
             accept_builds: self.accept_builds.or(fallback.accept_builds),
@@ -438,6 +449,8 @@ impl Settings {
             node_name: self.node_name.unwrap_or_else(|| host_name.to_ascii_lowercase()),
             address: self.address.or(self.listen.filter(|listen| !listen.is_unspecified())),
             listen: self.listen.unwrap_or(Ipv4Addr::UNSPECIFIED),
+            allows_ipv6: self.listen.is_none(),
+            port_mapping: self.port_mapping.unwrap_or_default(),
             key_in: self.key_in,
             accept_builds: self.accept_builds.unwrap_or_default(),
             release_keys: self.release_key.unwrap_or_default(),

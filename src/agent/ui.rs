@@ -22,6 +22,7 @@ use crate::config::Config;
 
 use super::admin::history;
 use super::host::open_files::FileBudgets;
+use super::peer::address_book::AddressBook;
 
 /// Interval between attempts to bind a port that is taken.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -127,7 +128,7 @@ pub struct Ui {
     /// The port.
     pub port: UiPort,
     /// The host's address.
-    pub address: watch::Receiver<Ipv4Addr>,
+    pub address: watch::Receiver<AddressBook>,
 }
 
 impl Ui {
@@ -150,7 +151,8 @@ impl Ui {
 impl LoginCodes for Ui {
     fn issue(&self, user: &User, proof: Proof) -> Result<Value, String> {
         let mut document = self.web.issue_code(user, proof, self.port.state.borrow().clone()?);
-        document["address"] = self.address.borrow().to_string().into();
+        let host = self.address.borrow().api_host();
+        document["address"] = if host.is_ipv6() { format!("[{host}]") } else { host.to_string() }.into();
         Ok(document)
     }
 }

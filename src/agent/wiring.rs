@@ -28,12 +28,13 @@ use skein_kubelet::action::Observation;
 use skein_net::datapath::DataPathClient;
 use skein_net::firewall::firewalld;
 use skein_net::mesh::{self, Directory, Mesh};
-use skein_node::Node;
+use skein_node::{DiscoveredAddresses, Node};
 use skein_runtime::{Docker, NoopRuntime, Runtime};
+use skein_state::store::Snapshot;
 use skein_volumes::import::LocalFirst;
 use skein_volumes::{Mounter, VolumeManager};
 
-use crate::config::Config;
+use crate::config::{Config, PortMapping};
 use crate::disk::{DataDir, DirFiles, VoteWriter, Wal, WalWriter};
 
 use super::admin::upgrade::{self, Upgrader};
@@ -47,11 +48,13 @@ use super::driver::frame_reader::{self, PeerInputs};
 use super::driver::stats::LoopStats;
 use super::driver::watchdog::Watchdog;
 use super::driver::{Driver, JoinResult, ShutdownSignals};
+use super::host::ipv6_api::Ipv6Port;
 use super::host::open_files::FileBudgets;
 use super::host::pod_fencer::DeadlineFile;
-use super::host::{address, clock, dialable, host_info, static_pods};
+use super::host::port_mapping::PortMapper;
+use super::host::{address, clock, dialable, host_info, ipv6, observed, static_pods};
 use super::metrics::{self, kubelet_port};
-use super::peer::address_book::{self, AddressBook};
+use super::peer::address_book::{self, AddressBook, AddressSources};
 use super::peer::api_relay;
 use super::peer::call_server::{CallServer, LocalServices};
 use super::peer::cluster_containers::ClusterContainers;
@@ -91,6 +94,7 @@ pub struct StartupContext<'a> {
 /// Watch channels shared by several components.
 struct Watched {
     address: watch::Sender<Ipv4Addr>,
+    discovered: watch::Sender<DiscoveredAddresses>,
     directory: watch::Sender<Arc<Directory>>,
     address_book: watch::Sender<AddressBook>,
 }
@@ -103,9 +107,9 @@ type Joins = mpsc::Sender<(JoinRequest, oneshot::Sender<JoinResult>)>;
 /// # Errors
 /// Fails if a component cannot start.
 pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyhow::Result<Handle> {
-    let (address, seeds) = startup.find_addresses();
+    let (address, discovered, seeds) = startup.find_addresses();
     log_startup(startup.config, startup.boot, address);
-    let (node, log, damage) = startup.open_node(address, seeds)?;
+    let (node, log, damage) = startup.open_node(address, discovered.clone(), seeds)?;
     let (handle, inbox) = handle::channel(node.snapshot().clone());
     inbox.trust_state.send_replace(node.trust_state());
     let (identity, ca_key) = (&startup.boot.identity, startup.boot.ca_key());
@@ -117,12 +121,15 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let watched = Watched {
         address: watch::Sender::new(address),
         directory: watch::Sender::default(),
-        address_book: watch::Sender::new(AddressBook::of(own, &Directory::default())),
+        discovered: watch::Sender::new(discovered.clone()),
+        address_book: watch::Sender::new(AddressBook { discovered, ..AddressBook::of(own, &Directory::default()) }),
     };
     let (events_tx, events) = mpsc::channel(frame_reader::EVENT_QUEUE_CAPACITY);
     let mesh = startup.start_mesh(events_tx).await?;
     let calls: Arc<dyn Calls> = Arc::new(mesh.clone());
     let (data_path, feed) = startup.start_traffic(&handle, Arc::clone(&calls), ca_provider.clone(), &watched).await?;
+    let node_name = startup.config.node_name.clone();
+    startup.until_shutdown(super::traffic::sites::run(handle.clone(), node_name, mesh.surroundings()));
     let images = startup.start_images(&handle, Arc::clone(&calls));
     let (runtime, local, volume_manager) =
         startup.start_runtime(observer, &handle, Arc::clone(&calls), Arc::clone(&feed), Arc::clone(&images));
@@ -214,7 +221,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         drop(vote_reporter.blocking_send(report));
     });
     let (address, directory) = (watched.address.subscribe(), watched.directory.clone());
-    startup.watch(watched);
+    let discovered = watched.discovered.subscribe();
+    startup.watch(watched, &mesh);
     let (resolver_tx, resolver) = watch::channel(host_info::resolv_conf(startup.config.dns_address()));
     startup.tasks.spawn(host_info::follow_resolver(
         startup.config.dns_address(),
@@ -239,6 +247,7 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
         bulk,
         joins,
         address,
+        discovered,
         pods: startup.boot.identity.pod_range,
         resolver,
         directory,
@@ -264,26 +273,33 @@ impl StartupContext<'_> {
         Ok(self.dir.files()?)
     }
 
-    /// Returns this host's address and the seed addresses of members.
-    fn find_addresses(&self) -> (Ipv4Addr, Vec<SocketAddrV4>) {
-        let address_book = AddressBook::read(self.dir.path());
-        let (last, seen) =
-            address_book.map_or((None, Vec::new()), |address_book| (Some(*address_book.own.ip()), address_book.others));
+    /// Returns this host's addresses and the seed addresses of members. Outside addresses start as they last were, so
+    /// that a restart changes no annotation.
+    fn find_addresses(&self) -> (Ipv4Addr, DiscoveredAddresses, Vec<SocketAddrV4>) {
+        let stored =
+            AddressBook::read(self.dir.path()).map(|book| (Some(*book.own.ip()), book.discovered, book.others));
+        let (last, mut discovered, seen) = stored.unwrap_or_default();
         let seeds = self.seeds(&seen);
         let found = address::find(self.config.address, &seeds, last);
-        if found.is_none() {
+        let address = found.unwrap_or(dialable::NO_ADDRESS);
+        discovered.ipv6 =
+            ipv6::find(address, self.config.mesh_port, discovered.ipv6).filter(|_| self.config.publishes_ipv6());
+        discovered.mapped.take_if(|_| self.config.port_mapping == PortMapping::Off);
+        if found.is_none() && discovered.ipv6.is_none() {
             address::warn_no_address(self.config.api_port);
         }
-        (found.unwrap_or(dialable::NO_ADDRESS), seeds)
+        (address, discovered, seeds)
     }
 
     fn open_node(
         &self,
         address: Ipv4Addr,
+        discovered: DiscoveredAddresses,
         seeds: Vec<SocketAddrV4>,
     ) -> anyhow::Result<(Node, Wal<DirFiles>, DamageReport)> {
         let (log, mut recovered) = Wal::open(self.dir.log_files()?).context("failed to read the write-ahead log")?;
         let config = component_config::node_config(self.config, self.boot, address, seeds);
+        let config = skein_node::Config { discovered, ..config };
         let (mut node, report) = Node::new(config, std::mem::take(&mut recovered.records), clock::now());
         if let Some(envelope) = super::driver::grant_file::load(&self.files()?) {
             node.load_grant(clock::now(), &envelope);
@@ -355,8 +371,12 @@ impl StartupContext<'_> {
 
     async fn start_mesh(&self, events: mpsc::Sender<mesh::Event>) -> anyhow::Result<Mesh> {
         let listen = SocketAddrV4::new(self.config.listen, self.config.mesh_port);
-        let config =
-            mesh::Config { key: self.boot.key.clone(), listen, discover: true, ipv6: self.config.listens_on_ipv6() };
+        let config = mesh::Config {
+            key: self.boot.key.clone(),
+            listen,
+            discover: true,
+            ipv6: self.config.listens_on_ipv6() && ipv6::is_supported(),
+        };
         let mesh = Mesh::start(config, Directory::new(), events, self.shutdown.clone()).await;
         mesh.map_err(|error| anyhow!("{error}: stop the program that uses it, or choose another port with --mesh-port"))
     }
@@ -383,14 +403,21 @@ impl StartupContext<'_> {
         self.until_shutdown(status_writer.run());
         let (handle, node) = (handle.clone(), self.config.node_name.clone());
         if self.is_trusted() {
-            let (given, name) = (self.config.api_names.clone(), node.clone());
-            self.until_shutdown(publish_api_names(handle.clone(), node.clone(), move |view| {
-                extra_names(&given, view, &name)
-            }));
+            self.until_shutdown(publish_api_names(handle.clone(), node.clone(), self.api_names(watched)));
         }
         let ca = Box::new(move || ca_provider.public_signer());
         self.until_shutdown(CertIssuer { handle, node, ca, clock: || clock::now().wall }.run());
         Ok((data_path, feed))
+    }
+
+    /// Returns a function that lists the extra names of the API certificate.
+    fn api_names(&self, watched: &Watched) -> impl Fn(&Snapshot) -> Vec<String> + Send + Sync + use<> {
+        let (given, node) = (self.config.certificate_names(), self.config.node_name.clone());
+        let (address, discovered) = (watched.address.subscribe(), watched.discovered.subscribe());
+        move |view| {
+            let ipv6 = discovered.borrow().ipv6.filter(|_| *address.borrow() == dialable::NO_ADDRESS);
+            ipv6.map(|own| own.ip().to_string()).into_iter().chain(extra_names(&given, view, &node)).collect()
+        }
     }
 
     fn until_shutdown(&self, work: impl Future<Output: Send> + Send + 'static) {
@@ -453,7 +480,7 @@ impl StartupContext<'_> {
         let histories = Arc::new(DiskHistories(self.dir.path().to_owned()));
         let backend = skein_web::Backend::new(Arc::clone(api), handle, containers, histories);
         let web = Arc::new(skein_web::Web::new(backend, auth, self.shutdown.clone()));
-        Ok(Some(Arc::new(Ui { web, port, address: watched.address.subscribe() })))
+        Ok(Some(Arc::new(Ui { web, port, address: watched.address_book.subscribe() })))
     }
 
     /// Starts the API server and the tasks that maintain its certificate and the kubeconfig.
@@ -467,8 +494,9 @@ impl StartupContext<'_> {
         watched: &Watched,
     ) -> anyhow::Result<()> {
         let ca = &self.boot.identity.ca_cert;
-        let (given, name, seen) = (self.config.api_names.clone(), self.config.node_name.clone(), handle.clone());
-        certificates.extra_names = Box::new(move || extra_names(&given, &seen.snapshot(), &name));
+        let (names, seen) = (self.api_names(watched), handle.clone());
+        certificates.extra_names = Box::new(move || names(&seen.snapshot()));
+        self.serve_on_ipv6(Arc::clone(&ui), &relays, watched);
         self.tasks.spawn(csr_signer::run(handle.clone(), certificates.ca_provider.clone(), self.shutdown.clone()));
         let (node, ca_provider) = (self.config.node_name.clone(), certificates.ca_provider.clone());
         self.until_shutdown(Arc::clone(&api).send_notifications(node.clone()));
@@ -476,7 +504,7 @@ impl StartupContext<'_> {
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
         self.tasks.spawn(server.with_relays(relays).with_login_codes(ui).run(listener, self.shutdown.clone()));
 
-        let address = *watched.address.borrow();
+        let (address, host) = (*watched.address.borrow(), watched.address_book.borrow().api_host());
         // Subscribed before the first certificate is issued, so that no change is missed.
         let name_changes = name_changes(handle, &self.config.node_name);
         // A node that has no CA key and no stored certificate asks its peers once they connect.
@@ -495,7 +523,7 @@ impl StartupContext<'_> {
             (Err(reason), None) if certificates.ca_provider.signer().is_some() => return Err(anyhow!(reason)),
             (_, Some(admin)) => {
                 if let Err(error) =
-                    kubeconfig_writer.write(&admin, &kubeconfig_writer.contexts(&handle.snapshot(), address))
+                    kubeconfig_writer.write(&admin, &kubeconfig_writer.contexts(&handle.snapshot(), host))
                 {
                     // The write is retried on the next change.
                     tracing::warn!("{error:#}");
@@ -504,10 +532,21 @@ impl StartupContext<'_> {
             (_, None) => tracing::info!("waiting for a member to sign the API certificate"),
         }
         let admin = certificates.admin.subscribe();
-        let watch = || watched.address.subscribe();
-        self.tasks.spawn(kubeconfig_writer.run(admin, watch(), handle.snapshots(), self.shutdown.clone()));
-        self.tasks.spawn(certificates.run(watch(), handle.trust_states(), name_changes, self.shutdown.clone()));
+        let (book, address) = (watched.address_book.subscribe(), watched.address.subscribe());
+        self.tasks.spawn(kubeconfig_writer.run(admin, book, handle.snapshots(), self.shutdown.clone()));
+        self.tasks.spawn(certificates.run(address, handle.trust_states(), name_changes, self.shutdown.clone()));
         Ok(())
+    }
+
+    fn serve_on_ipv6(&self, ui: Arc<Ui>, relays: &api::Relays, watched: &Watched) {
+        let serve = |port, is_open: Box<dyn Fn() -> bool + Send + Sync>| {
+            let port = Ipv6Port { node: self.config.node_name.clone(), port, is_open, relays: relays.clone() };
+            self.until_shutdown(port.run(watched.address_book.subscribe()));
+        };
+        serve(self.config.api_port, Box::new(|| true));
+        if let Some(port) = self.config.ui_port {
+            serve(port, Box::new(move || ui.open_port().is_some()));
+        }
     }
 
     /// Starts the task that fills service account token Secrets, and returns its request queue.
@@ -539,21 +578,30 @@ impl StartupContext<'_> {
         CallServer::new(local, ca_provider, join_server, address_book, self.tasks.clone(), self.shutdown.clone())
     }
 
-    /// Starts the tasks that poll this host's address and store the address book.
-    fn watch(&self, watched: Watched) {
-        let Watched { address, directory, address_book } = watched;
+    /// Starts the tasks that follow this host's addresses and store the address book.
+    fn watch(&self, watched: Watched, mesh: &Mesh) {
+        let Watched { address, discovered, directory, address_book } = watched;
         let known = address_book.subscribe();
         let dir = self.dir.path().to_owned();
-        let (host_address, directory) = (address.subscribe(), directory.subscribe());
+        let (status, port_mapping) = watch::channel(String::new());
+        let sources = AddressSources {
+            host: address.subscribe(),
+            discovered: discovered.subscribe(),
+            port_mapping,
+            directory: directory.subscribe(),
+        };
+        self.until_shutdown(observed::follow(mesh.surroundings(), discovered.clone()));
+        if self.config.publishes_ipv6() && ipv6::is_supported() {
+            self.until_shutdown(ipv6::follow(self.config.mesh_port, address.subscribe(), discovered.clone()));
+        }
+        if self.config.port_mapping != PortMapping::Off {
+            let (protocol, key) = (self.config.port_mapping, self.boot.key.clone());
+            let listen = SocketAddrV4::new(self.config.listen, self.config.mesh_port);
+            let mapper = PortMapper { protocol, listen, key, surroundings: mesh.surroundings(), discovered, status };
+            self.tasks.spawn(mapper.run(self.shutdown.clone()));
+        }
         let own = (self.config.address, self.config.mesh_port, self.config.advertised.clone());
-        self.tasks.spawn(address_book::maintain(
-            dir,
-            own,
-            host_address,
-            directory,
-            address_book,
-            self.shutdown.clone(),
-        ));
+        self.tasks.spawn(address_book::maintain(dir, own, sources, address_book, self.shutdown.clone()));
         let (given, api) = (self.config.address, self.config.api_port);
         self.tasks.spawn(address::follow(given, api, known, address, self.shutdown.clone()));
     }

@@ -11,6 +11,7 @@ use serde_json::Value;
 use skein_net::mesh::LinkStatus;
 
 use crate::agent::admin::admin_socket::{self, AdminCommand};
+use crate::agent::peer::address_book::AddressBook;
 use crate::agent::{CLOCK_SKEWED, DATA_LOST, Partition};
 
 use super::client::{self, Client};
@@ -56,6 +57,8 @@ struct Report {
     nodes: Vec<NodeStatus>,
     /// This agent's paths to the other members.
     links: Vec<LinkStatus>,
+    /// A sentence about the state of port mapping; empty if it is off.
+    mapping: String,
     pods: PodCounts,
     /// Number of members' records refused in the last hour, according to Events.
     refused: u64,
@@ -139,6 +142,9 @@ fn print(report: &Report) {
     for link in &report.links {
         println!("Link     {} {link}", link.node);
     }
+    if !report.mapping.is_empty() {
+        println!("Mapping  {}", report.mapping);
+    }
     let PodCounts { total, running, ready, failed } = report.pods;
     let failed = if failed > 0 { paint(&format!(", {failed} failed"), 31) } else { String::new() };
     println!("Pods     {total}: {running} running, {ready} ready{failed}");
@@ -198,6 +204,7 @@ async fn report(dir: &Path, kubeconfig: &str, cluster: String, level: u32) -> an
         level,
         nodes: items(&nodes).map(node_status).collect(),
         links: links(dir).await.unwrap_or_default(),
+        mapping: AddressBook::read(dir).map(|book| book.port_mapping).unwrap_or_default(),
         pods: count(items(&pods)),
         refused: items(&refusals).map(|event| event["count"].as_u64().unwrap_or(1)).sum(),
         displaced: Vec::new(),

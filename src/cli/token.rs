@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Subcommand;
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 
 use skein_auth::trust;
 
@@ -31,7 +31,7 @@ pub enum Command {
         role: Role,
         /// Accept only a machine that connects from this address or range
         #[arg(long, value_name = "IP|CIDR", value_parser = range)]
-        from: Option<Ipv4Net>,
+        from: Option<IpNet>,
         /// The node's name. A worker needs this to take over a removed node's name, volumes and pods
         #[arg(long)]
         name: Option<String>,
@@ -53,7 +53,7 @@ pub enum Role {
 }
 
 /// Prints only the token on standard output, for scripts, and a usage hint on standard error.
-pub fn create(dir: &Path, ttl: Duration, role: Role, from: Option<Ipv4Net>, name: Option<&str>) -> anyhow::Result<()> {
+pub fn create(dir: &Path, ttl: Duration, role: Role, from: Option<IpNet>, name: Option<&str>) -> anyhow::Result<()> {
     let role = match role {
         Role::Voter => trust::Role::Voter,
         Role::Witness => trust::Role::Witness,
@@ -67,10 +67,10 @@ pub fn create(dir: &Path, ttl: Duration, role: Role, from: Option<Ipv4Net>, name
     Ok(())
 }
 
-fn range(text: &str) -> Result<Ipv4Net, String> {
-    let one = text.parse::<std::net::Ipv4Addr>().map(Ipv4Net::from);
+fn range(text: &str) -> Result<IpNet, String> {
+    let one = text.parse::<std::net::IpAddr>().map(IpNet::from);
     one.or_else(|_| text.parse())
-        .map_err(|_| format!("{text:?} is neither an IPv4 address nor a range such as 192.0.2.0/24"))
+        .map_err(|_| format!("{text:?} is neither an IP address nor a range such as 192.0.2.0/24"))
 }
 
 fn ttl(text: &str) -> Result<Duration, String> {

@@ -1,10 +1,39 @@
-//! The `advertise` setting.
+//! The settings by which other sites reach this node: `advertise` and `port-mapping`.
 
 use std::net::SocketAddrV4;
 
 use skein_auth::trust::advertised;
 
 use super::{Config, ConfigError, MESH_PORT, Settings};
+
+/// The protocols by which a router is asked to forward a port.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum PortMapping {
+    /// Do not ask
+    #[default]
+    Off,
+    /// PCP, then NAT-PMP, then UPnP
+    Auto,
+    /// Only the Port Control Protocol
+    Pcp,
+    /// Only NAT-PMP
+    NatPmp,
+    /// Only UPnP
+    Upnp,
+}
+
+impl std::fmt::Display for PortMapping {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Off => "off",
+            Self::Auto => "auto",
+            Self::Pcp => "PCP",
+            Self::NatPmp => "NAT-PMP",
+            Self::Upnp => "UPnP",
+        })
+    }
+}
 
 impl Settings {
     /// Returns the advertised addresses, each as `HOST:PORT`.
@@ -23,10 +52,21 @@ impl Settings {
 }
 
 impl Config {
-    /// Returns whether the mesh listens on IPv6 too. It does so only if an advertised address may need it, because a
-    /// host that is behind NAT for IPv4 is often public for IPv6.
+    /// Returns whether the host's IPv6 address is published. An owner who sets an address wants no other used.
+    pub fn publishes_ipv6(&self) -> bool {
+        self.allows_ipv6 && self.address.is_none()
+    }
+
+    /// Returns whether the mesh listens on IPv6 too.
     pub fn listens_on_ipv6(&self) -> bool {
-        self.listen.is_unspecified() && self.advertised.iter().any(|address| address.parse::<SocketAddrV4>().is_err())
+        let may_need_it = |address: &String| address.parse::<SocketAddrV4>().is_err();
+        self.publishes_ipv6() || self.allows_ipv6 && self.advertised.iter().any(may_need_it)
+    }
+
+    /// Returns the configured names for the API certificate: the `api-name` setting and the advertised hosts.
+    pub fn certificate_names(&self) -> Vec<String> {
+        let hosts = self.advertised.iter().map(|address| advertised::host(address).to_owned());
+        self.api_names.iter().cloned().chain(hosts).collect()
     }
 }
 
@@ -46,11 +86,11 @@ mod tests {
     }
 
     #[test]
-    fn ipv6_stays_closed_unless_it_is_needed() {
-        for yaml in ["{}", "advertise: 192.0.2.1", "advertise: a\nlisten: 192.0.2.1"] {
+    fn a_fixed_address_keeps_ipv6_closed_unless_it_is_advertised() {
+        for yaml in ["listen: 0.0.0.0", "address: 192.0.2.1\nadvertise: 192.0.2.2", "advertise: a\nlisten: 192.0.2.1"] {
             assert!(!config(yaml).unwrap().listens_on_ipv6(), "{yaml}");
         }
-        for yaml in ["advertise: a", "advertise: '[2001:db8::1]'"] {
+        for yaml in ["{}", "address: 192.0.2.1\nadvertise: a", "advertise: '[2001:db8::1]'"] {
             assert!(config(yaml).unwrap().listens_on_ipv6(), "{yaml}");
         }
     }

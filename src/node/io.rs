@@ -17,6 +17,7 @@ use skein_object::Note;
 use skein_routing::Routes;
 use skein_state::store::{Change, Committed, Rejected, Snapshot};
 
+use super::addresses::DiscoveredAddresses;
 use super::cluster::partition::Partition;
 use super::guard::{Order, OrderResult};
 use super::message::Message;
@@ -76,6 +77,8 @@ pub enum Input {
     DamagedVolumes(std::collections::BTreeSet<String>),
     /// The host's address changed.
     Address(Ipv4Addr),
+    /// The host's other addresses changed.
+    Discovered(DiscoveredAddresses),
     /// The host's resolv.conf changed.
     Resolver(DnsSpec),
     /// An operator's request to make this node the first voter of a new cluster generation, after most voters were
@@ -157,6 +160,8 @@ pub struct PeerAddresses {
     pub addresses: Vec<SocketAddrV4>,
     /// The addresses that it advertises, each `HOST:PORT`.
     pub advertised: Vec<String>,
+    /// The addresses that it has discovered.
+    pub discovered: DiscoveredAddresses,
 }
 
 /// An action for the I/O layer. Effects are executed in order.

@@ -60,6 +60,7 @@ pub fn config_of(member: &Member, key: SigningKey, incarnation: u64, seed: [u8; 
         seeds: Vec::new(),
         advertised_seeds: Vec::new(),
         advertised: Vec::new(),
+        discovered: Default::default(),
         level: skein_base::features::LEVEL,
         witness: false,
         pod_security: None,

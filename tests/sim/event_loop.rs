@@ -76,7 +76,7 @@ fn source_of(input: &Input) -> Source {
         Input::Shutdown(_) | Input::Leave => Source::Control,
         Input::Observed(_) => Source::Runtime,
         Input::Tick => Source::Timer,
-        Input::Address(_) | Input::Resolver(_) => Source::Host,
+        Input::Address(_) | Input::Discovered(_) | Input::Resolver(_) => Source::Host,
         Input::GrantSaved { .. } | Input::Reviewed { .. } | Input::Measured(_) | Input::Continue => Source::Tasks,
         Input::Join { .. }
         | Input::Recover { .. }

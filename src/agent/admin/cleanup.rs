@@ -30,7 +30,8 @@ const DATA_PATH_EXIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// # Errors
 /// Fails if it does.
 pub fn ensure_no_peers(config: &Config) -> anyhow::Result<()> {
-    let has_others = AddressBook::read(&config.data).is_some_and(|address_book| !address_book.others.is_empty());
+    let has_others =
+        AddressBook::read(&config.data).is_some_and(|book| !book.others.is_empty() || !book.peers.is_empty());
     ensure!(
         !has_others,
         "this machine is a member of a cluster: drain it and run `agent leave` first, or pass --force"

@@ -1,13 +1,12 @@
 //! `agent token create`: issues a join token from the data directory, without involving the agent.
 
-use std::net::SocketAddrV4;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
 
-use skein_auth::trust::{Invitation, Members, Role, Token, TokenId, admission, advertised, member};
-use skein_base::features::Feature;
+use skein_auth::trust::{Invitation, Members, Role, Token, TokenId, admission, member};
+use skein_base::features::{FIRST_LEVEL, Feature};
 use skein_base::ids::NodeId;
 use skein_consensus::election::Registers;
 
@@ -17,8 +16,10 @@ use crate::agent::peer::address_book::AddressBook;
 use crate::disk::identity::{IDENTITY, REGISTERS};
 use crate::disk::{DirFiles, Identity, checksummed, registry};
 
-/// Maximum number of advertised IPv4 addresses in a token. The remaining room is for machines on the issuer's network.
-const MAX_ADVERTISED_IPV4: usize = 6;
+use super::token_addresses::TokenAddresses;
+
+/// Maximum wait for a new cluster to store its feature level.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Creates a token that is valid for `ttl`, optionally restricted to machines in the range `from` and to the node name
 /// `name`.
@@ -29,16 +30,18 @@ pub fn create(
     dir: &Path,
     ttl: Duration,
     role: Role,
-    from: Option<ipnet::Ipv4Net>,
+    from: Option<ipnet::IpNet>,
     name: Option<&str>,
 ) -> anyhow::Result<String> {
     let (identity, address_book) = (identity(dir)?, AddressBook::read(dir));
     ensure_not_worker(&identity)?;
     let Some(address_book) = address_book else { bail!(no_agent_message(dir)) };
-    let (members, has_proofs) = (members(dir)?, Feature::JoinProofs.is_enabled(level(dir)?));
-    let (addresses, hints) = addresses_and_hints(&address_book, &members);
-    // Bearer tokens cannot hold hints.
-    if addresses.is_empty() && (hints.is_empty() || !has_proofs) {
+    let members = members(dir)?;
+    let key = node_identity::key_of(&identity.key)?;
+    let issuer = NodeId(key.verifying_key().to_bytes());
+    let TokenAddresses { ipv4: addresses, hints, owners } =
+        TokenAddresses::of(&address_book, issuer, &|id| members.is_trusted(id));
+    if addresses.is_empty() && hints.is_empty() {
         bail!("this host has no address yet at which another machine could reach it: connect it to the network first");
     }
     if !clock::is_set() {
@@ -47,19 +50,29 @@ pub fn create(
             clock::now().wall
         );
     }
-    let key = node_identity::key_of(&identity.key)?;
     let token = Token {
         cluster: node_identity::cluster_of(&identity)?,
-        issuer: NodeId(key.verifying_key().to_bytes()),
+        issuer,
         id: TokenId(rand::random()),
         expires: clock::now().wall + ttl,
         addresses,
         role,
         from: from.filter(|from| from.prefix_len() > 0).map(|from| from.trunc()),
     };
-    if !has_proofs {
+    // A cluster that was just created stores its level a moment later, and only then can a token hold hints.
+    let (may_be_new, started) = (!hints.is_empty() && members.iter().count() == 1, Instant::now());
+    while may_be_new && level(dir)? == FIRST_LEVEL && started.elapsed() < LEVEL_TIMEOUT {
+        std::thread::sleep(LEVEL_TIMEOUT / 40);
+    }
+    if !Feature::JoinProofs.is_enabled(level(dir)?) {
         let needed = Feature::JoinProofs.level();
         anyhow::ensure!(name.is_none(), "--name needs feature level {needed}: upgrade all members first");
+        let needs_ipv6 = token.addresses.is_empty() || token.from.is_some_and(|from| from.addr().is_ipv6());
+        anyhow::ensure!(!needs_ipv6, "a token for IPv6 needs feature level {needed}: upgrade all members first");
+        // Most hosts have an IPv6 address that nobody would miss.
+        for hint in hints.iter().filter(|hint| !hint.starts_with('[') || address_book.own_advertised.contains(hint)) {
+            eprintln!("warning: the token omits {hint}, which needs feature level {needed}: upgrade all members first");
+        }
         return Ok(token.text(&key));
     }
     if let Some(name) = name {
@@ -67,29 +80,8 @@ pub fn create(
     }
     // Only the first few members are pinned, so prefer those at the token's addresses.
     let mut pinned: Vec<NodeId> = members.trusted().map(|member| member.id).collect();
-    let rank = |id: &NodeId| token.addresses.iter().position(|address| address_book.owners.get(address) == Some(id));
-    let advertised_rank = |id: &NodeId| address_book.advertised.iter().position(|(_, owner)| owner == id);
-    pinned.sort_by_cached_key(|id| [advertised_rank(id), rank(id)].map(|rank| rank.unwrap_or(usize::MAX)));
+    pinned.sort_by_cached_key(|id| owners.iter().position(|owner| owner == id).unwrap_or(usize::MAX));
     Ok(Invitation::issue_with_hints(&token, name, &pinned, &hints, &key))
-}
-
-/// Returns a token's IPv4 addresses and its other ones, best first. Those that trusted members advertise lead.
-fn addresses_and_hints(book: &AddressBook, members: &Members) -> (Vec<SocketAddrV4>, Vec<String>) {
-    let trusted = book.advertised.iter().filter(|(_, owner)| members.is_trusted(owner)).map(|(address, _)| address);
-    let (mut addresses, mut hints) = (Vec::new(), Vec::new());
-    for text in advertised::distinct(book.own_advertised.iter().chain(trusted).cloned().collect()) {
-        match text.parse() {
-            Ok(address) => addresses.push(address),
-            Err(_) => hints.push(text),
-        }
-    }
-    addresses.truncate(MAX_ADVERTISED_IPV4);
-    let mut hosts = book.all();
-    hosts.retain(|address| !addresses.contains(address));
-    // A token holds only a few addresses, so put workers, which cannot admit nodes, last.
-    hosts.sort_by_key(|address| book.owners.get(address).is_some_and(|owner| !members.is_trusted(owner)));
-    addresses.extend(hosts);
-    (addresses, hints)
 }
 
 /// Reads the cluster's members from a data directory.

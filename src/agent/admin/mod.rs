@@ -6,4 +6,5 @@ pub mod cleanup;
 pub mod history;
 pub mod join_token;
 pub mod removal;
+mod token_addresses;
 pub mod upgrade;

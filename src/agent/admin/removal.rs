@@ -62,6 +62,7 @@ pub(crate) async fn poll(mesh: Mesh, directory: watch::Receiver<Arc<Directory>>,
 async fn call(mesh: &Mesh, id: NodeId, peer: &Peer) -> Option<Stream> {
     let (mut addresses, _) = timeout(QUERY_INTERVAL, resolve(&peer.advertised)).await.unwrap_or_default();
     addresses.extend(peer.addresses.iter().copied().map(SocketAddr::V4));
+    addresses.extend(peer.mapped.iter().chain(&peer.observed));
     let mut calls = FuturesUnordered::new();
     for address in addresses.chunks(1) {
         calls.push(mesh.call_address(address, Some(id), Call::Join, QUERY_INTERVAL));

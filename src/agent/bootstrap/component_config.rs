@@ -79,6 +79,7 @@ pub fn node_config(config: &Config, boot: &BootState, address: Ipv4Addr, seeds: 
         seeds,
         advertised_seeds: advertised_seeds(config, boot),
         advertised: config.advertised.clone(),
+        discovered: Default::default(),
         level: crate::agent::admin::upgrade::trial::level(),
         witness: boot.identity.witness,
         pod_security: config.pod_security,
@@ -97,9 +98,9 @@ pub fn node_config(config: &Config, boot: &BootState, address: Ipv4Addr, seeds: 
 /// Returns the advertised addresses to try for members without a Node: the one that this node joined through, those last
 /// seen, then the rest of the join token's.
 fn advertised_seeds(config: &Config, boot: &BootState) -> Vec<String> {
-    let seen = AddressBook::read(&config.data).map(|book| book.advertised).unwrap_or_default();
+    let seen = AddressBook::read(&config.data).map(|book| book.peers).unwrap_or_default();
     let joined = &boot.identity.advertised_seeds;
-    let all = joined.iter().take(1).chain(seen.iter().map(|(address, _)| address)).chain(joined);
+    let all = joined.iter().take(1).chain(seen.iter().flat_map(|(_, peer)| &peer.advertised)).chain(joined);
     advertised::distinct(all.cloned().collect())
 }
 

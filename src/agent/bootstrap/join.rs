@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::bail;
@@ -27,12 +28,12 @@ use super::preflight;
 /// Total time to keep retrying members before giving up.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for dialing one member.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for one member to answer the join request.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Head start of each address over the next, as in Happy Eyeballs (RFC 8305).
 const DIAL_STAGGER: Duration = Duration::from_millis(100);
-/// Mean delay between attempts at one address.
+/// Mean delay between the first attempts at one address. Later it is an eighth of the time spent.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The arguments for joining a cluster.
@@ -69,6 +70,7 @@ pub async fn join(config: &Config, dir: &DataDir, options: &JoinOptions) -> anyh
     let mut targets = invitation.hints.clone();
     targets.extend(token.addresses.iter().map(ToString::to_string));
     address::wait_for_route(&targets).await;
+    targets.sort_by_cached_key(|target| dial_rank(target));
     let key_in = config.key_in.unwrap_or(KeyStorage::File);
     let key = node_identity::joining_key(&mut files, token.cluster, key_in)?;
     let name = invitation.name.as_ref().unwrap_or(&config.node_name);
@@ -84,8 +86,8 @@ pub async fn join(config: &Config, dir: &DataDir, options: &JoinOptions) -> anyh
     let Admitted { admission, ca_cert, ca_key, addresses } = admitted;
     let mut advertised_seeds = invitation.hints.clone();
     // The mesh looks up only the first few, so the one that worked leads.
-    if reached < advertised_seeds.len() {
-        advertised_seeds.swap(0, reached);
+    if let Some(index) = advertised_seeds.iter().position(|hint| *hint == targets[reached]) {
+        advertised_seeds.swap(0, index);
     }
     let mut seeds = token.addresses.clone();
     seeds.extend(addresses.into_iter().filter(|a| !token.addresses.contains(a)));
@@ -96,6 +98,11 @@ pub async fn join(config: &Config, dir: &DataDir, options: &JoinOptions) -> anyh
         tracing::warn!("the cluster already has a node {name}; this one is named {}", member.name);
     }
     Ok(())
+}
+
+/// Ranks a target: IPv6 comes after names and IPv4, since home routers block it, and an address without a route is last.
+fn dial_rank(target: &str) -> usize {
+    target.parse().map_or(0, |at: SocketAddr| if address::has_route(at) { at.is_ipv6().into() } else { 2 })
 }
 
 fn resume(existing: ClusterId, wanted: ClusterId, config: &Config) -> anyhow::Result<()> {
@@ -130,14 +137,15 @@ async fn try_members(
         let theirs = Config { pods: settings.pods, services: settings.services, ..config.clone() };
         preflight::ranges(&theirs, &routes).map_err(|e| e.for_joiner())
     };
-    let (deadline, mut failures) = (Instant::now() + JOIN_TIMEOUT, BTreeMap::new());
+    let (started, mut failures) = (Instant::now(), BTreeMap::new());
     if targets.is_empty() {
         bail!("the join token contains no address to dial: create another with `agent token create`");
     }
     let applying = &Mutex::new(());
+    let is_member = &targets.iter().map(|_| AtomicBool::new(false)).collect::<Vec<_>>();
     let attempt = |index: usize, delay| async move {
         sleep(delay).await;
-        (index, try_member(mesh, client, &targets[index], applying, check_settings).await)
+        (index, try_member(mesh, client, &targets[index], &is_member[index], applying, check_settings).await)
     };
     let (mut attempts, mut refusal) = (FuturesUnordered::new(), None);
     for (index, rank) in (0..targets.len()).zip(0_u32..) {
@@ -155,32 +163,50 @@ async fn try_members(
                 }
             }
         }
-        if refusal.is_none() && Instant::now() < deadline {
+        if refusal.is_none() && started.elapsed() < JOIN_TIMEOUT {
             // Machines behind one address share two connections to a member, so jitter lets each get a chance.
-            attempts.push(attempt(index, RETRY_INTERVAL.mul_f64(rand::random_range(0.5..1.5))));
+            let delay = RETRY_INTERVAL.max(started.elapsed() / 8).mul_f64(rand::random_range(0.5..1.5));
+            attempts.push(attempt(index, delay.min(JOIN_TIMEOUT.saturating_sub(started.elapsed()))));
         }
     }
     if let Some(reason) = refusal {
         bail!(reason);
     }
-    bail!("no member admitted this machine within {} s: {}", JOIN_TIMEOUT.as_secs(), format_failures(&failures))
+    let remedy = if is_member.iter().any(|it| it.load(Ordering::Relaxed)) {
+        // The leader may have committed the membership, which only the stored key can claim.
+        "Run the same command again to finish joining"
+    } else {
+        "If these addresses are out of date, create another token"
+    };
+    let (seconds, failures) = (JOIN_TIMEOUT.as_secs(), format_failures(&failures));
+    bail!("no member admitted this machine within {seconds} s: {failures}. {remedy}")
 }
 
 /// Tries to join at `target`. `applying` allows one application at a time, and only a verified member gets to hold it.
+/// `is_member` records that one has answered there.
 async fn try_member(
     mesh: &Mesh,
     client: &JoinClient<'_>,
     target: &str,
+    is_member: &AtomicBool,
     applying: &Mutex<()>,
     check_settings: impl Fn(&ClusterSettings) -> Result<(), String>,
 ) -> Result<Admitted, JoinError> {
     // Members accept few unknown peers, so dial no more of them while one is deciding.
-    drop(applying.lock().await);
+    // Two targets may also be one member, which keeps only the newer connection. On a slow line their retries would keep
+    // cutting each other off, so those take turns from the dial on.
+    let turn = Some(applying.lock().await).filter(|_| is_member.load(Ordering::Relaxed));
     let greeted = async {
         let (mut addresses, failures) = mesh::resolve(&[target.to_owned()]).await;
-        // A token's range is IPv4, and a name's IPv4 address comes first.
-        if client.invitation.token.from.is_some() {
-            addresses.truncate(1);
+        if let Some(range) = client.invitation.token.from.filter(|_| !addresses.is_empty()) {
+            addresses.retain(|address| address.is_ipv4() == range.addr().is_ipv4());
+            if addresses.is_empty() {
+                return Err(JoinError::Transient(format!("it cannot be reached from the token's range {range}")));
+            }
+        }
+        addresses.retain(|address| address::has_route(*address));
+        if addresses.is_empty() && failures.is_empty() {
+            return Err(JoinError::Transient("this host has no route to it".into()));
         }
         // One at a time, because a member closes an unknown peer's connection when a second one arrives.
         let mut failure = None;
@@ -194,7 +220,11 @@ async fn try_member(
     };
     let timed_out = |_| JoinError::Transient("timed out waiting for an answer".into());
     let (member, hello, stream) = timeout(RESPONSE_TIMEOUT, greeted).await.map_err(timed_out)??;
-    let _applying = applying.lock().await;
+    is_member.store(true, Ordering::Relaxed);
+    let _turn = match turn {
+        Some(turn) => turn,
+        None => applying.lock().await,
+    };
     timeout(RESPONSE_TIMEOUT, client.apply(member, hello, stream, check_settings)).await.map_err(timed_out)?
 }
 

@@ -14,7 +14,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -118,7 +118,7 @@ impl JoinServer {
     /// Returns any I/O error on the stream.
     pub async fn serve(
         &self,
-        from: (NodeId, Option<Ipv4Addr>),
+        from: (NodeId, Option<IpAddr>),
         addresses: Vec<SocketAddrV4>,
         mut stream: Stream,
     ) -> io::Result<()> {
@@ -144,7 +144,7 @@ impl JoinServer {
 
     async fn decide(
         &self,
-        (id, address): (NodeId, Option<Ipv4Addr>),
+        (id, address): (NodeId, Option<IpAddr>),
         application: Application,
         addresses: Vec<SocketAddrV4>,
     ) -> JoinResponse {

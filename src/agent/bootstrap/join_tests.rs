@@ -267,8 +267,9 @@ async fn joins_through_a_name_and_keeps_it_as_the_first_seed() {
 async fn tokens_lead_with_what_trusted_members_advertise() {
     let cluster = Cluster::start().await;
     let voter = Member::read(&cluster.second_voter().await.1).unwrap().id;
-    let mut book = AddressBook::of(cluster.address, &Directory::new());
-    book.advertised = vec![("untrusted.example:1".into(), NodeId([9; 32])), ("192.0.2.2:1".into(), voter)];
+    let peer = |address: &str| mesh::Peer { advertised: vec![address.into()], ..Default::default() };
+    let directory = [(NodeId([9; 32]), peer("untrusted.example:1")), (voter, peer("192.0.2.2:1"))];
+    let book = AddressBook::of(cluster.address, &directory.into());
     std::fs::write(cluster.dir.path().join("addresses"), serde_json::to_vec(&book).unwrap()).unwrap();
     let text = cluster.token();
     assert!(text.starts_with("SK3"));

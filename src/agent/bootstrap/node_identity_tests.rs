@@ -69,6 +69,16 @@ fn first_node_is_member_and_sole_voter() {
 }
 
 #[test]
+fn a_first_member_is_a_witness_from_the_start_or_never() {
+    let (mut files, mut witness) = (MemoryFiles::default(), Config { witness: true, ..config("n1") });
+    load(&mut files, &witness, WALL).unwrap();
+    assert!(start(&mut files, "n1").identity.witness && adopt(&files, &mut witness).is_ok());
+    let mut files = MemoryFiles::default();
+    start(&mut files, "n1");
+    assert!(matches!(adopt(&files, &mut witness), Err(BootstrapError::NotAWitness(_))));
+}
+
+#[test]
 fn start_on_full_disk_leaves_vote_unsaved() {
     let mut files = MemoryFiles::default();
     let first = start(&mut files, "n1");

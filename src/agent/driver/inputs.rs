@@ -31,6 +31,7 @@ impl Inputs {
         tick.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let pods = driver.pods;
         let addresses = updates(driver.address.clone()).map(move |new| Input::Address(address::of_node(new, pods)));
+        let addresses = stream::select(addresses, updates(driver.discovered.clone()).map(Input::Discovered));
         let resolvers = updates(driver.resolver.clone()).map(Input::Resolver);
         Self { order: InputOrder::default(), tick, host: stream::select(addresses, resolvers).boxed() }
     }

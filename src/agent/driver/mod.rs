@@ -31,11 +31,12 @@ use skein_base::time::Now;
 use skein_control::controllers::Unsigned;
 use skein_handle::Inbox;
 use skein_kubelet::action::{DnsSpec, Observation};
-use skein_net::mesh::{Directory, Mesh, Peer};
+use skein_net::mesh::{Directory, Mesh};
 use skein_node::message::frames;
 use skein_node::{Effect, Input, Node};
 use skein_runtime::Runtime;
 
+use crate::agent::peer::address_book::mesh_peer;
 use crate::disk::{DiskReport, VoteWriter, WalJob, WalWriter, WriterKind};
 
 use super::host::clock;
@@ -92,6 +93,8 @@ pub struct Driver {
     pub joins: mpsc::Receiver<(JoinRequest, oneshot::Sender<JoinResult>)>,
     /// This host's address.
     pub address: watch::Receiver<Ipv4Addr>,
+    /// This host's other addresses.
+    pub discovered: watch::Receiver<skein_node::DiscoveredAddresses>,
     /// This node's pod CIDR.
     pub pods: Ipv4Net,
     /// This host's DNS configuration.
@@ -240,13 +243,8 @@ impl Driver {
                 Effect::Act(action) => self.runtime.act(*action),
                 Effect::HostAction(action) => self.runtime.act_on_host(action),
                 Effect::Peers(peers) => {
-                    let peer = |skein_node::PeerAddresses { name, addresses, advertised }| Peer {
-                        name,
-                        addresses,
-                        advertised,
-                        ..Peer::default()
-                    };
-                    let directory = Arc::new(peers.into_iter().map(|(id, p)| (id, peer(p))).collect::<Directory>());
+                    let directory =
+                        Arc::new(peers.into_iter().map(|(id, p)| (id, mesh_peer(p))).collect::<Directory>());
                     self.mesh.set_directory(Arc::clone(&directory));
                     self.directory.send_replace(directory);
                 }

@@ -2,7 +2,8 @@
 //!
 //! The node must work without a network: after a power cut a board boots before its router, and a cable may be
 //! unplugged for days. While the host has no address, the API is served at [`NO_ADDRESS`] and the Node reports the
-//! host's address on the pod bridge ([`of_node`]), which both the host and its pods can always reach.
+//! host's address on the pod bridge ([`of_node`]), which both the host and its pods can always reach. So does
+//! the Node of a host that has only IPv6.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
@@ -34,7 +35,7 @@ pub fn find(given: Option<Ipv4Addr>, members: &[SocketAddrV4], last: Option<Ipv4
 }
 
 /// Returns the source address for reaching `to`, unless it is a loopback address.
-fn source(to: SocketAddrV4) -> Option<Ipv4Addr> {
+pub(super) fn source(to: SocketAddrV4) -> Option<Ipv4Addr> {
     route(to).filter(|found| !found.is_loopback())
 }
 
@@ -64,7 +65,9 @@ pub async fn wait_for_route(members: &[String]) {
     let what = format!("the network: this host has no route to the cluster's members ({first})");
     // Names come last, because a lookup blocks. With a default route none is needed, and the join reports a bad name.
     let is_name_routed = |name: &String| {
-        route(DEFAULT_ROUTE_PROBE).is_some() || name.to_socket_addrs().is_ok_and(|mut found| found.any(has_route))
+        route(DEFAULT_ROUTE_PROBE).is_some()
+            || super::ipv6::default_source().is_some()
+            || name.to_socket_addrs().is_ok_and(|mut found| found.any(has_route))
     };
     let is_ready = || {
         members.iter().any(|member| member.parse().is_ok_and(has_route))
@@ -73,7 +76,8 @@ pub async fn wait_for_route(members: &[String]) {
     startup_wait::until(&what, is_ready).await;
 }
 
-fn has_route(to: SocketAddr) -> bool {
+/// Returns whether the host has a route to an address.
+pub fn has_route(to: SocketAddr) -> bool {
     match to {
         SocketAddr::V4(to) => route(to).is_some(),
         SocketAddr::V6(to) => UdpSocket::bind("[::]:0").and_then(|socket| socket.connect(to)).is_ok(),
@@ -110,7 +114,7 @@ pub async fn follow(
         misses = if found.is_some() { 0 } else { misses + 1 };
         let now = found.unwrap_or(if misses < MAX_MISSES { last } else { NO_ADDRESS });
         if now != last {
-            if now == NO_ADDRESS {
+            if now == NO_ADDRESS && address_book.borrow().discovered.ipv6.is_none() {
                 warn_no_address(port);
             }
             address.send_replace(now);

@@ -27,8 +27,17 @@ pub fn all() -> Changes {
     stream::select_all(working.chain([clock::corrections()])).boxed()
 }
 
+/// Subscribes to changes of IPv6 addresses and routes.
+pub(super) fn ipv6() -> io::Result<Changes> {
+    netlink(&[MulticastGroup::Ipv6Ifaddr, MulticastGroup::Ipv6Route])
+}
+
 fn addresses() -> io::Result<Changes> {
-    let (connection, _, messages) = rtnetlink::new_multicast_connection(&[MulticastGroup::Ipv4Ifaddr])?;
+    netlink(&[MulticastGroup::Ipv4Ifaddr])
+}
+
+fn netlink(groups: &[MulticastGroup]) -> io::Result<Changes> {
+    let (connection, _, messages) = rtnetlink::new_multicast_connection(groups)?;
     // Messages arrive only while the connection is polled.
     Ok(stream::select(messages.map(drop), connection.into_stream()).boxed())
 }

@@ -7,10 +7,14 @@ pub(crate) mod dialable;
 #[cfg(target_env = "gnu")]
 pub mod heap;
 pub mod host_info;
+pub(crate) mod ipv6;
+pub(crate) mod ipv6_api;
 pub(crate) mod links;
 #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
 pub mod nss;
+pub(crate) mod observed;
 pub mod open_files;
 pub mod pod_fencer;
+pub(crate) mod port_mapping;
 pub(crate) mod routes;
 pub(crate) mod static_pods;

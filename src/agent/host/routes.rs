@@ -27,10 +27,24 @@ pub type Route = (String, Ipv4Net);
 
 /// Lists all routes except default routes and the agent's own.
 pub async fn all() -> Vec<Route> {
+    list().await.iter().filter_map(read).collect()
+}
+
+/// Returns the gateway of the main table's default route. The kernel lists the one with the lowest metric first.
+pub async fn default_gateway() -> Option<Ipv4Addr> {
+    let is_default =
+        |it: &RouteMessage| it.header.destination_prefix_length == 0 && u32::from(it.header.table) == MAIN_TABLE;
+    list().await.into_iter().find(is_default)?.attributes.into_iter().find_map(|attribute| match attribute {
+        RouteAttribute::Gateway(RouteAddress::Inet(gateway)) => Some(gateway),
+        _ => None,
+    })
+}
+
+async fn list() -> Vec<RouteMessage> {
     let listed = with_netlink(async |netlink| {
         netlink.route().get(RouteMessageBuilder::<Ipv4Addr>::new().build()).execute().try_collect::<Vec<_>>().await.ok()
     });
-    listed.await.iter().flatten().filter_map(read).collect()
+    listed.await.unwrap_or_default()
 }
 
 fn read(route: &RouteMessage) -> Option<Route> {
@@ -73,10 +87,13 @@ pub async fn set_main_table_rules(config: &Config, boot: &BootState, wanted: boo
 
 /// Lists this host's addresses, excluding those of the agent's and Docker's interfaces.
 pub fn addresses() -> Vec<IpAddr> {
-    let is_inner =
-        |link: &str| [OWN_LINK_PREFIX, "docker", "br-", "veth"].iter().any(|prefix| link.starts_with(prefix));
     let found = nix::ifaddrs::getifaddrs().into_iter().flatten().filter(|found| !is_inner(&found.interface_name));
     found.filter_map(|found| Some(found.address?.as_sockaddr_in()?.ip().into())).collect()
+}
+
+/// Returns whether `link` is one of the agent's or Docker's interfaces.
+pub fn is_inner(link: &str) -> bool {
+    [OWN_LINK_PREFIX, "docker", "br-", "veth"].iter().any(|prefix| link.starts_with(prefix))
 }
 
 async fn with_netlink<T>(query: impl AsyncFnOnce(rtnetlink::Handle) -> Option<T>) -> Option<T> {

@@ -93,7 +93,7 @@ fn is_nearby(client: Ipv4Addr, pods: Ipv4Net, members: &Directory) -> bool {
 }
 
 /// Connects `client` to the API, which learns its address from `relays`.
-async fn forward(mut client: TcpStream, api: SocketAddrV4, relays: Relays, relay: Relay) -> io::Result<()> {
+pub(crate) async fn forward(mut client: TcpStream, api: SocketAddrV4, relays: Relays, relay: Relay) -> io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((*api.ip(), 0).into())?;
     let _registered = relays.register(socket.local_addr()?, relay);

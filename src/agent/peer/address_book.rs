@@ -2,7 +2,7 @@
 //! `agent token create`.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -11,7 +11,8 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::NodeId;
-use skein_net::mesh::Directory;
+use skein_net::mesh::{Directory, Peer};
+use skein_node::{DiscoveredAddresses, PeerAddresses};
 
 use crate::agent::host::dialable;
 use crate::agent::replace_file;
@@ -32,9 +33,34 @@ pub struct AddressBook {
     /// The addresses that this node advertises, each `HOST:PORT`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub own_advertised: Vec<String>,
-    /// The addresses that the other members advertise, each with its member.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub advertised: Vec<(String, NodeId)>,
+    /// The addresses that this node has discovered.
+    #[serde(default)]
+    pub discovered: DiscoveredAddresses,
+    /// A sentence about the state of port mapping; empty if it is off.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub port_mapping: String,
+    /// The other members, with all of their addresses. Empty in files written by older builds.
+    #[serde(default)]
+    pub peers: Vec<(NodeId, Peer)>,
+}
+
+/// The inputs of the address book.
+pub struct AddressSources {
+    /// The host's IPv4 address.
+    pub host: watch::Receiver<Ipv4Addr>,
+    /// Its other addresses.
+    pub discovered: watch::Receiver<DiscoveredAddresses>,
+    /// The state of port mapping.
+    pub port_mapping: watch::Receiver<String>,
+    /// The other members.
+    pub directory: watch::Receiver<Arc<Directory>>,
+}
+
+/// Converts a member's addresses for the mesh, which dials its IPv6 address like an advertised one.
+pub fn mesh_peer(PeerAddresses { name, addresses, mut advertised, discovered }: PeerAddresses) -> Peer {
+    let DiscoveredAddresses { ipv6, observed, mapped } = discovered;
+    advertised.extend(ipv6.map(|ipv6| ipv6.to_string()).filter(|ipv6| !advertised.contains(ipv6)));
+    Peer { name, addresses, advertised, observed, mapped }
 }
 
 impl AddressBook {
@@ -45,8 +71,26 @@ impl AddressBook {
         others.dedup();
         others.retain(|address| *address != own);
         let owners = directory.iter().flat_map(|(id, peer)| peer.addresses.iter().map(move |address| (*address, *id)));
-        let advertised = directory.iter().flat_map(|(id, peer)| peer.advertised.iter().map(|at| (at.clone(), *id)));
-        Self { own, others, owners: owners.collect(), own_advertised: Vec::new(), advertised: advertised.collect() }
+        let peers = directory.clone().into_iter().collect();
+        let (own_advertised, discovered, port_mapping) = Default::default();
+        Self { own, others, owners: owners.collect(), own_advertised, discovered, port_mapping, peers }
+    }
+
+    /// Returns this node's addresses as other members have them, without its name.
+    pub fn own_peer(&self) -> Peer {
+        let addresses = [self.own].into_iter().filter(|own| own.port() != 0).collect();
+        let (advertised, discovered) = (self.own_advertised.clone(), self.discovered.clone());
+        mesh_peer(PeerAddresses { name: String::new(), addresses, advertised, discovered })
+    }
+
+    /// Returns the host's IPv6 address if it has no IPv4 address.
+    pub fn only_ipv6(&self) -> Option<IpAddr> {
+        self.discovered.ipv6.filter(|_| self.own.port() == 0).map(|own| own.ip())
+    }
+
+    /// Returns the address at which this host serves the API.
+    pub fn api_host(&self) -> IpAddr {
+        self.only_ipv6().unwrap_or((*self.own.ip()).into())
     }
 
     /// Returns all addresses, starting with this node's if it is reachable.
@@ -68,25 +112,28 @@ impl AddressBook {
     }
 }
 
-/// Updates `address_book` and the file whenever this host's address or the mesh directory changes.
+/// Updates `address_book` and the file whenever one of `sources` changes.
 pub async fn maintain(
     dir: PathBuf,
     (given, mesh_port, advertised): (Option<Ipv4Addr>, u16, Vec<String>),
-    mut host_address: watch::Receiver<Ipv4Addr>,
-    mut directory: watch::Receiver<Arc<Directory>>,
+    mut sources: AddressSources,
     address_book: watch::Sender<AddressBook>,
     shutdown: CancellationToken,
 ) {
     let work = async {
         loop {
-            let own = dialable::to_dial(*host_address.borrow_and_update(), mesh_port, given);
-            let mut now = AddressBook::of(own, &directory.borrow_and_update());
+            let own = dialable::to_dial(*sources.host.borrow_and_update(), mesh_port, given);
+            let mut now = AddressBook::of(own, &sources.directory.borrow_and_update());
             now.own_advertised.clone_from(&advertised);
+            now.discovered.clone_from(&sources.discovered.borrow_and_update());
+            now.port_mapping.clone_from(&sources.port_mapping.borrow_and_update());
             now.write(&dir);
             address_book.send_replace(now);
             let changed = tokio::select! {
-                changed = host_address.changed() => changed,
-                changed = directory.changed() => changed,
+                changed = sources.host.changed() => changed,
+                changed = sources.directory.changed() => changed,
+                Ok(()) = sources.discovered.changed() => Ok(()),
+                Ok(()) = sources.port_mapping.changed() => Ok(()),
             };
             if changed.is_err() {
                 return;
@@ -98,8 +145,6 @@ pub async fn maintain(
 
 #[cfg(test)]
 mod tests {
-    use skein_net::mesh::Peer;
-
     use super::*;
 
     #[test]

@@ -206,9 +206,8 @@ impl CallServer {
                 inner.images.as_ref().ok_or(io::ErrorKind::Unsupported)?.serve(&from, stream).await
             }),
             Call::Join => self.spawn(&self.0.join_permits, async move {
-                let from = (from, if let Some(IpAddr::V4(address)) = address { Some(address) } else { None });
                 let addresses = inner.address_book.borrow().all();
-                timeout(CALL_TIMEOUT, inner.join_server.serve(from, addresses, stream)).await?
+                timeout(CALL_TIMEOUT, inner.join_server.serve((from, address), addresses, stream)).await?
             }),
         }
     }

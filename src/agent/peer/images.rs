@@ -10,6 +10,8 @@ use skein_auth::trust::TrustState;
 use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_images::{Cluster, Http, Member, canonical};
+use skein_object::{Key, kinds};
+use skein_routing::site;
 use skein_state::store::Snapshot;
 
 /// Timeout for one request to a registry.
@@ -41,6 +43,12 @@ impl Cluster for ImagePeers {
     fn is_trusted(&self) -> bool {
         let state = self.handle.trust_state();
         state.members.iter().any(|own| own.name == self.node && state.members.is_trusted(&own.id))
+    }
+
+    fn is_remote(&self, node: &str) -> bool {
+        let view = self.handle.snapshot();
+        let site_of = |node: &str| view.get(&Key::cluster(&kinds::NODE, node))?.labels.get(site::LABEL);
+        site_of(&self.node).zip(site_of(node)).is_some_and(|(own, theirs)| own != theirs)
     }
 
     fn members(&self) -> Vec<Member> {

@@ -1,6 +1,6 @@
 //! The admin kubeconfig, with one context per known node and the local node as the current context.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::os::unix::fs::{DirBuilderExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,13 +12,15 @@ use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use skein_auth::trust::ca::ADMIN;
-use skein_auth::trust::{Context, Kubeconfig};
+use skein_auth::trust::{Context, Kubeconfig, advertised};
 use skein_handle::Handle;
 use skein_io::safe_fs::ignore_not_found;
+use skein_node::DiscoveredAddresses;
 use skein_object::kinds;
 use skein_state::store::Snapshot;
 
 use crate::agent::host::pod_fencer;
+use crate::agent::peer::address_book::AddressBook;
 use crate::agent::replace_file;
 
 use super::node_certs::CertKeyPair;
@@ -75,22 +77,24 @@ impl KubeconfigWriter {
     }
 
     /// Returns the kubeconfig contexts: this node at `address` first, then the other non-worker nodes in `view`.
-    pub fn contexts(&self, view: &Snapshot, address: Ipv4Addr) -> Vec<Context> {
-        let own = context(&self.node.0, SocketAddr::from((address, self.node.1)));
-        let nodes = view.list(&kinds::NODE, None).map(|node| (node.key.name.clone(), node.value()));
+    pub fn contexts(&self, view: &Snapshot, address: IpAddr) -> Vec<Context> {
+        let mut contexts = vec![context(&self.node.0, SocketAddr::from((address, self.node.1)))];
         let trust_state = self.handle.trust_state();
-        let others = nodes.filter(|(name, _)| {
-            *name != self.node.0 && trust_state.members.workers().all(|worker| worker.name != *name)
-        });
-        let others = others.filter_map(|(name, node)| Some(context(&name, server(&node)?)));
-        [own].into_iter().chain(others).collect()
+        for node in view.list(&kinds::NODE, None) {
+            let (name, node) = (&node.key.name, node.value());
+            let is_worker = trust_state.members.workers().any(|worker| worker.name == *name);
+            let Some(server) = server(&node).filter(|_| !is_worker) else { continue };
+            contexts.extend((*name != self.node.0).then(|| context(name, server)));
+            contexts.extend(advertised_context(name, &node, server.port()));
+        }
+        contexts
     }
 
     /// Rewrites the file whenever the certificate, the address or the nodes change, until `shutdown`.
     pub async fn run(
         self,
         mut admin: watch::Receiver<Option<(CertKeyPair, String)>>,
-        mut address: watch::Receiver<Ipv4Addr>,
+        mut address: watch::Receiver<AddressBook>,
         mut snapshots: watch::Receiver<Snapshot>,
         shutdown: CancellationToken,
     ) {
@@ -98,7 +102,7 @@ impl KubeconfigWriter {
         let work = async {
             loop {
                 let pair = admin.borrow_and_update().clone();
-                let host_address = *address.borrow_and_update();
+                let host_address = address.borrow_and_update().api_host();
                 let contexts = self.contexts(&snapshots.borrow_and_update().clone(), host_address);
                 if let Some(pair) = pair
                     && written.as_ref() != Some(&(pair.clone(), contexts.clone()))
@@ -132,12 +136,23 @@ fn context(name: &str, server: SocketAddr) -> Context {
     Context { name: name.to_owned(), server: format!("https://{server}") }
 }
 
-/// Returns the API address from a Node's status.
+/// Returns the context `NAME@HOST` for the first name or IPv4 address that a Node advertises. It does not replace the
+/// node's own context, because the router may forward only the mesh port.
+fn advertised_context(name: &str, node: &Value, port: u16) -> Option<Context> {
+    let listed = node["metadata"]["annotations"][advertised::ANNOTATION].as_str()?;
+    let listed = advertised::read_list(listed, advertised::MAX_PER_MEMBER);
+    let host = advertised::host(listed.iter().find(|address| !address.starts_with('['))?);
+    Some(Context { name: format!("{name}@{host}"), server: format!("https://{host}:{port}") })
+}
+
+/// Returns the API address of a Node. An InternalIP in its pod range means that the host has no IPv4 address.
 fn server(node: &Value) -> Option<SocketAddr> {
     let addresses = node["status"]["addresses"].as_array()?;
-    let address = addresses.iter().find(|a| a["type"] == "InternalIP")?["address"].as_str()?.parse().ok()?;
+    let address: IpAddr = addresses.iter().find(|a| a["type"] == "InternalIP")?["address"].as_str()?.parse().ok()?;
     let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64().filter(|port| *port != 0)?;
-    Some(SocketAddr::new(address, u16::try_from(port).ok()?))
+    let pods = node["spec"]["podCIDR"].as_str().and_then(|range| range.parse::<ipnet::IpNet>().ok());
+    let ipv6 = DiscoveredAddresses::of(node).ipv6.filter(|_| pods.is_some_and(|pods| pods.contains(&address)));
+    Some(SocketAddr::new(ipv6.map_or(address, |ipv6| ipv6.ip()), u16::try_from(port).ok()?))
 }
 
 #[cfg(test)]

@@ -44,6 +44,8 @@ pub const FILE: &str = "certificates";
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before retrying a failed renewal.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for which failures are not logged. A new member has neither the CA key nor a connection at first.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 /// Interval between checks for certificates that need renewal.
 const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// Maximum number of names and addresses in a certificate.
@@ -342,17 +344,18 @@ impl NodeCertManager {
         mut changes: Changes,
         shutdown: CancellationToken,
     ) {
-        let mut has_warned = false;
+        let (mut has_warned, mut failing_since) = (false, None);
         let work = async {
             loop {
                 let host_address = *address.borrow_and_update();
                 let pause = match self.refresh(host_address).await {
                     Ok(()) => {
-                        has_warned = false;
+                        (has_warned, failing_since) = (false, None);
                         RENEWAL_CHECK_INTERVAL
                     }
                     Err(reason) => {
-                        if !std::mem::replace(&mut has_warned, true) {
+                        let lasted = failing_since.get_or_insert_with(std::time::Instant::now).elapsed();
+                        if lasted >= WARN_AFTER && !std::mem::replace(&mut has_warned, true) {
                             tracing::warn!(reason, "failed to obtain a new API certificate; will retry");
                         }
                         RETRY_INTERVAL

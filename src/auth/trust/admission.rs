@@ -1,9 +1,9 @@
 //! Node admission: the join request, and the leader's decision on it.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::IpAddr;
 
-use ipnet::Ipv4Net;
+use ipnet::{IpNet, Ipv4Net};
 use serde::{Deserialize, Serialize};
 
 use skein_base::ids::{ClusterId, NodeId};
@@ -46,7 +46,7 @@ pub enum JoinRefusal {
     Worker(String),
     /// The machine's address is outside the token's range.
     #[error("the join token is for a machine in {0}, and this one comes from {1}")]
-    Address(Ipv4Net, String),
+    Address(IpNet, String),
     /// The machine's key belongs to a removed member.
     #[error("this machine's key belongs to node {0}, which was removed: join with an empty data directory")]
     Removed(String),
@@ -119,9 +119,9 @@ pub struct JoinRequest {
     /// The feature level of the joiner's agent. Builds of the first level do not send it.
     #[serde(default = "first_level")]
     pub level: u32,
-    /// The source address of the joiner's connection. Older builds do not send it.
+    /// The source address of the joiner's connection. Older builds do not send it, or read only IPv4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub address: Option<Ipv4Addr>,
+    pub address: Option<IpAddr>,
 }
 
 fn first_level() -> u32 {

@@ -146,6 +146,17 @@ fn json_round_trips_and_debug_hides_token() {
 }
 
 #[test]
+fn an_ipv6_range_admits_no_other_address() {
+    let narrow = Token { from: "2001:db8:1::/48".parse().ok(), ..token(2) };
+    let members = Members::of(cluster(), [&founder().sign(&key(1))[..]]);
+    let is_admitted = |address: &str| {
+        let request = JoinRequest { token: narrow.text(&key(1)), address: address.parse().ok(), ..request(2, "n2") };
+        members.admit(&settings(), &request, id(1), NOW).is_ok()
+    };
+    assert_eq!(["2001:db8:1::7", "2001:db8:2::7", "192.0.2.7", ""].map(is_admitted), [true, false, false, false]);
+}
+
+#[test]
 fn a_token_gives_its_role_to_a_machine_in_its_range_only() {
     let narrow = Token { role: Role::Worker, from: "192.0.2.0/24".parse().ok(), ..token(2) };
     assert_eq!(Token::parse(&narrow.text(&key(1))), Ok(narrow.clone()));

@@ -38,6 +38,11 @@ pub fn read_list(text: &str, limit: usize) -> Vec<String> {
     text.split(',').take(limit).filter_map(|entry| parse(entry, 0).ok()).collect()
 }
 
+/// Returns the host of a canonical `HOST:PORT` as a certificate names it: without brackets or a final dot.
+pub fn host(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']', '.'])
+}
+
 /// Removes repeated addresses, and keeps the order.
 pub fn distinct(mut addresses: Vec<String>) -> Vec<String> {
     let mut seen = std::collections::BTreeSet::new();

@@ -7,15 +7,16 @@
 //!
 //! The text is `SK1` followed by, in base64url: cluster (32 bytes), issuer (32), id (16), expiry in seconds (5),
 //! address count (1), addresses (6 each), the issuer's signature over all of that (64), and a checksum (4). A
-//! restricted token starts with `SK2` and has the role (1) and the allowed address range (5) after the addresses. Both
-//! are bearer tokens. From feature level 8 on, [`super::invitation`] wraps the same body in a token that is not.
+//! restricted token starts with `SK2` and has the role (1) and the allowed address range (5, or 17 for IPv6) after the
+//! addresses. Both are bearer tokens. From feature level 8 on, [`super::invitation`] wraps the same body in a token
+//! that is not.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
-use ipnet::Ipv4Net;
+use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -65,7 +66,7 @@ pub struct Token {
     /// The role that the token grants.
     pub role: Role,
     /// The address range that the joining machine must connect from.
-    pub from: Option<Ipv4Net>,
+    pub from: Option<IpNet>,
 }
 
 /// An error parsing or verifying a join token.
@@ -153,7 +154,11 @@ impl Token {
         if self.is_restricted() {
             let from = self.from.unwrap_or_default();
             body.push(self.role.number());
-            body.extend(from.network().octets().into_iter().chain([from.prefix_len()]));
+            match from.network() {
+                IpAddr::V4(network) => body.extend(network.octets()),
+                IpAddr::V6(network) => body.extend(network.octets()),
+            }
+            body.push(from.prefix_len());
         }
         body
     }
@@ -168,7 +173,10 @@ impl Token {
             rest.split_at_checked(usize::from(*count) * 6).filter(|_| usize::from(*count) <= MAX_ADDRESSES)?;
         let (role, from) = match *more {
             [] => (Role::Voter, None),
-            [role, a, b, c, d, prefix] => (Role::of(role), Some(Ipv4Net::new([a, b, c, d].into(), prefix).ok()?)),
+            [role, a, b, c, d, prefix] => (Role::of(role), Some(IpNet::new([a, b, c, d].into(), prefix).ok()?)),
+            [role, ref network @ .., prefix] => {
+                (Role::of(role), Some(IpNet::new(<[u8; 16]>::try_from(network).ok()?.into(), prefix).ok()?))
+            }
             _ => return None,
         };
         let seconds = seconds.iter().fold(0, |sum, byte| (sum << 8) | i64::from(*byte));

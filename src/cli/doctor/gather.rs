@@ -64,7 +64,9 @@ pub async fn facts(request: &Request) -> anyhow::Result<(Facts, Config)> {
     let known: Vec<_> = targets.iter().flat_map(|target| target.addresses.iter().copied()).collect();
     facts.address = address::find(config.address, &known, None);
     if let (Some(token), Some(invitation)) = (&mut facts.token, &request.invitation) {
-        let range = invitation.token.from.filter(|range| facts.address.is_some_and(|own| !range.contains(&own)));
+        let range = invitation.token.from.filter(|range| {
+            facts.address.is_some_and(|own| matches!(range, ipnet::IpNet::V4(range) if !range.contains(&own)))
+        });
         token.excluding_range = range.map(|range| range.to_string());
     }
     let answers = ask_members(&request.data, matches!(facts.agent, Agent::Running(_)));

@@ -99,7 +99,7 @@ impl Cluster {
         now: Now,
         ledger: &mut Ledger,
         requester: JoinRequester,
-        request: JoinRequest,
+        mut request: JoinRequest,
     ) -> bool {
         let me = ledger.store.node_id();
         match (requester, self.leadership.leader(me)) {
@@ -120,6 +120,8 @@ impl Cluster {
                 return true;
             }
             (JoinRequester::Local(id), Some(leader)) => {
+                // An older leader cannot decode an IPv6 address.
+                request.address.take_if(|from| from.is_ipv6() && !self.leadership.may_use(Feature::JoinProofs));
                 self.joins.last_id += 1;
                 let request_id = self.joins.last_id;
                 self.joins.forwarded.insert(request_id, (id, now.mono + JOIN_TIMEOUT));

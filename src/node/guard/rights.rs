@@ -10,10 +10,11 @@ use skein_auth::trust::{Declined, Member, advertised};
 use skein_base::time::Wall;
 use skein_object::{Key, Kind, kinds, write};
 use skein_routing::reader::Reader;
-use skein_routing::{members, sleep};
+use skein_routing::{members, site, sleep};
 use skein_state::storage::{self, Claim, PRIMARY, Volume, VolumeBinding, actions, disk, replicas, snapshots, text};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
 
+use crate::addresses;
 use crate::cluster::{MESH_ADDRESS, check_types};
 use crate::host::Machine;
 
@@ -21,8 +22,17 @@ use super::ForwardedWrite;
 
 /// The annotations that a worker may set on its Node. It may only remove those in [`CLUSTER_ANNOTATIONS`], which
 /// configure the whole cluster.
-const WORKER_ANNOTATIONS: [&str; 5] =
-    [MESH_ADDRESS, advertised::ANNOTATION, members::DATA_PATH, members::CLOSED_PORTS, disk::CAPACITY];
+const WORKER_ANNOTATIONS: [&str; 9] = [
+    MESH_ADDRESS,
+    advertised::ANNOTATION,
+    addresses::IPV6,
+    addresses::OBSERVED,
+    addresses::MAPPED,
+    members::DATA_PATH,
+    members::CLOSED_PORTS,
+    disk::CAPACITY,
+    site::REPORT,
+];
 const CLUSTER_ANNOTATIONS: [&str; 3] = [members::LAN_ADDRESSES, members::ACME, members::CLOUD_PROVIDER];
 /// Maximum size of a forwarded write, in bytes.
 const MAX_WRITE_BYTES: usize = 32 << 10;

@@ -7,7 +7,7 @@ use ipnet::Ipv4Net;
 use serde_json::{Value, json};
 
 use skein_auth::trust::advertised;
-use skein_base::ids::{NodeId, Uid};
+use skein_base::ids::{ClusterId, NodeId, Uid};
 use skein_kubelet::action::architecture;
 use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE, is_worker};
 use skein_object::{Key, kinds};
@@ -16,8 +16,8 @@ use skein_routing::slices::SERVICE_NAME;
 use skein_state::store::Snapshot;
 use skein_state::store::class::{COMPUTED_BY, MANAGER};
 
-use crate::Config;
 use crate::cluster::MESH_ADDRESS;
+use crate::{Config, DiscoveredAddresses};
 
 /// The taint of a node that waits for a cloud controller manager.
 const UNINITIALIZED: &str = "node.cloudprovider.kubernetes.io/uninitialized";
@@ -39,11 +39,14 @@ pub(crate) struct Machine {
     pod_range: Ipv4Net,
     mesh_port: u16,
     witness: bool,
+    is_founder: bool,
     external_cloud: bool,
     /// The ID of the key that signs this member's ES256 tokens. A worker publishes none.
     pub token_key: Option<String>,
     /// The addresses that this member advertises.
     pub advertised: Vec<String>,
+    /// The addresses that this member has discovered.
+    pub discovered: DiscoveredAddresses,
 }
 
 impl Machine {
@@ -59,6 +62,8 @@ impl Machine {
             external_cloud: config.kubelet.options.external_cloud,
             token_key: config.kubelet.issuer.as_ref().map(|issuer| issuer.token_key().to_string()),
             advertised: config.advertised.clone(),
+            discovered: config.discovered.clone(),
+            is_founder: config.cluster == ClusterId::created_by(config.store.node),
         }
     }
 
@@ -95,6 +100,13 @@ impl Machine {
         if !self.advertised.is_empty() {
             object["metadata"]["annotations"][advertised::ANNOTATION] = self.advertised.join(",").into();
         }
+        for (name, value) in self.discovered.annotations().into_iter().filter(|(_, value)| !value.is_empty()) {
+            object["metadata"]["annotations"][name] = value.into();
+        }
+        if self.witness && self.is_founder {
+            // Such a machine is usually a public server, which must expose nothing unasked.
+            object["metadata"]["labels"]["skein.dev/public"] = "true".into();
+        }
         if self.witness {
             object["metadata"]["labels"][WITNESS_ROLE] = "".into();
             object["spec"]["taints"] = json!([{"key": WITNESS, "effect": "NoSchedule"}]);
@@ -121,6 +133,8 @@ impl Machine {
             external_cloud: requested["spec"]["taints"][0]["key"] == UNINITIALIZED,
             token_key: None,
             advertised: advertised::read_list(listed, advertised::MAX_PER_MEMBER),
+            discovered: DiscoveredAddresses::of(requested),
+            is_founder: false,
         };
         let mut object = machine.node_object(worker.id, &worker.name);
         let labels = &mut object["metadata"]["labels"];

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use skein_auth::trust::{advertised, token_key};
+use skein_base::features::Feature;
 use skein_base::ids::Uid;
 use skein_base::time::{Mono, Now};
 use skein_object::time::KubeTime;
@@ -27,6 +28,9 @@ const UPKEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Retry interval while a change is in flight.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Interval at which a worker checks that the leader has written its annotations.
+const FORWARD_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The timer for reconciling the built-in objects.
 #[derive(Default)]
@@ -69,13 +73,24 @@ impl Upkeep {
         for name in NAMESPACES.into_iter().filter(|_| is_trusted) {
             ensure(now, ledger, &Key::cluster(&kinds::NAMESPACE, name), pod_security.initial_namespace(name));
         }
-        let annotations = own_annotations(machine, is_trusted);
+        let mut annotations = own_annotations(machine, is_trusted);
+        // An older leader would refuse these from a worker.
+        let is_understood = cluster.leadership.may_use(Feature::JoinProofs);
+        if is_trusted || is_understood {
+            annotations.extend(machine.discovered.annotations());
+        }
         let mut node = machine.node_object(ledger.store.node_id(), &ledger.name);
         annotate(&mut node, &annotations);
         let key = Key::cluster(&kinds::NODE, &ledger.name);
         ensure(now, ledger, &key, node);
         if is_trusted {
             ensure(now, ledger, &Key::new(&kinds::SERVICE, "default", "kubernetes"), machine.api_service());
+        }
+        if !is_trusted && is_understood && cluster.leadership.leader(me).is_some() {
+            let node = ledger.store.snapshot().get(&key).map(|node| node.value()).unwrap_or_default();
+            if first_stale(&node, &annotations).is_some() {
+                self.next = now.mono + FORWARD_RETRY_INTERVAL;
+            }
         }
         let result = publish_annotations(now, ledger, &annotations);
         let is_synced = cluster.leadership.leader(ledger.store.node_id()).is_some() && !cluster.is_anyone_returning();
@@ -97,7 +112,10 @@ fn may_bootstrap(store: &Store, cluster: &Cluster) -> bool {
 /// Returns the annotations through which others find this node and verify its tokens. While the host has no address of
 /// its own, the last one published is the best guess. An empty value stands for no annotation.
 fn own_annotations(machine: &Machine, is_trusted: bool) -> Vec<(&'static str, String)> {
-    let address = machine.mesh_address().map(|address| (MESH_ADDRESS, address));
+    let address = machine
+        .mesh_address()
+        .or(machine.discovered.ipv6.map(|_| String::new()))
+        .map(|address| (MESH_ADDRESS, address));
     let key = machine.token_key.clone().filter(|_| is_trusted).map(|key| (token_key::ANNOTATION, key));
     address.into_iter().chain(key).chain([(advertised::ANNOTATION, machine.advertised.join(","))]).collect()
 }
@@ -117,8 +135,7 @@ fn publish_annotations(now: Now, ledger: &mut Ledger, annotations: &[(&str, Stri
     let key = Key::cluster(&kinds::NODE, &ledger.name);
     let Some(entry) = ledger.store.snapshot().get(&key) else { return true };
     let mut object = entry.value();
-    let published = |name: &str| object["metadata"]["annotations"][name].as_str().unwrap_or_default();
-    let Some(stale) = annotations.iter().position(|(name, value)| published(name) != value) else { return true };
+    let Some(stale) = first_stale(&object, annotations) else { return true };
     // A worker sends one at a time, because an older leader refuses the whole write for an annotation it does not know.
     annotate(&mut object, if ledger.forwarded_writes.is_some() { &annotations[stale..=stale] } else { annotations });
     let change = Change::Update { key: key.clone(), object, when: Precondition::same(entry) };
@@ -128,6 +145,11 @@ fn publish_annotations(now: Now, ledger: &mut Ledger, annotations: &[(&str, Stri
         tracing::debug!(%key, %rejected, "failed to publish the node's annotations; will retry");
     }
     result.is_ok()
+}
+
+fn first_stale(node: &Value, annotations: &[(&str, String)]) -> Option<usize> {
+    let published = |name: &str| node["metadata"]["annotations"][name].as_str().unwrap_or_default();
+    annotations.iter().position(|(name, value)| published(name) != value)
 }
 
 fn ensure(now: Now, ledger: &mut Ledger, key: &Key, mut object: Value) {

@@ -69,11 +69,9 @@ impl Replicator {
         drop(view);
         if wanted.len() < policy.replicas && self.warned.is_none_or(|at| at.elapsed() > REPORT_INTERVAL) {
             self.warned = Some(Instant::now());
-            let message = format!(
-                "{} of {} replicas can be kept: no other node is reachable, schedulable and has enough capacity",
-                wanted.len(),
-                policy.replicas
-            );
+            let cause = replicas::site_shortage(&manager.handle.snapshot(), claim, &binding.primary);
+            let cause = cause.as_deref().unwrap_or("no other node is reachable, schedulable and has enough capacity");
+            let message = format!("{} of {} replicas can be kept: {cause}", wanted.len(), policy.replicas);
             manager.emit_event(&claim.entry, Warning, "TooFewCopies", message);
         }
         for (host, node) in surplus {

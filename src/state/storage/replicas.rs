@@ -3,6 +3,7 @@
 //! A volume's primary node reports each replica in a claim condition. `CopyOn-n2` is true once the replica on `n2` is
 //! complete, and its `lastProbeTime` is the point in time that the replica reflects.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -10,6 +11,7 @@ use serde_json::{Value, json};
 use skein_base::ids::Uid;
 use skein_base::time::Wall;
 use skein_object::time::KubeTime;
+use skein_object::{Key, kinds};
 
 use crate::store::{Change, Entry, Snapshot, WatchEvent};
 
@@ -20,6 +22,10 @@ use super::{Claim, VolumeBinding, items, text, update_status};
 pub const FREEZE_FAILED: &str = "failed to freeze the pod";
 /// The condition reason of a replica whose syncs fail.
 pub const BEHIND: &str = "Behind";
+/// The Node label that names its site.
+pub const SITE: &str = "skein.dev/site";
+/// A label that only `copies-on` sees. A node has it if it is known to be at another site than the volume's primary.
+const OTHER_SITE: &str = "skein.dev/other-site";
 const REPLICA_CONDITION_PREFIX: &str = "CopyOn-";
 const MISSING: &str = "Missing";
 /// Time to wait for a lost node before its replica is recreated elsewhere.
@@ -63,7 +69,11 @@ pub fn from_json(claim: &Value) -> Vec<ReplicaStatus> {
 /// and primary prefer the same nodes, so that a pod with several finds them together.
 pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall) -> Vec<String> {
     let (policy, primary) = (claim.replica_policy(view), binding.primary.as_str());
-    let is_eligible = |host: &StorageNode| host.name() != primary && policy.node_selector.matches(&host.entry.labels);
+    let home = site_of(view, primary);
+    let is_eligible = |host: &StorageNode| {
+        let is_away = home.zip(site_of(view, host.name())).is_some_and(|(home, site)| home != site);
+        host.name() != primary && policy.node_selector.matches(&selectable_labels(&host.entry, is_away))
+    };
     let mut holders = Vec::from_iter(known(claim).into_iter().map(|replica| replica.node));
     // The previous primary has a replica too, even if it has not reported it yet.
     holders.extend(binding.handed_over_by.clone().filter(|former| !holders.contains(former)));
@@ -84,6 +94,28 @@ pub fn wanted(view: &Snapshot, claim: &Claim, binding: &VolumeBinding, now: Wall
         );
     }
     holders.iter().take(policy.replicas).map(|host| host.name().to_owned()).collect()
+}
+
+/// Explains a shortage of replicas if the claim asks for them at another site than that of `primary`.
+pub fn site_shortage(view: &Snapshot, claim: &Claim, primary: &str) -> Option<String> {
+    let selector = claim.replica_policy(view).node_selector;
+    let selects = |node: &Entry, is_away| selector.matches(&selectable_labels(node, is_away));
+    view.list(&kinds::NODE, None).find(|node| selects(node, true) && !selects(node, false))?;
+    let cause = match site_of(view, primary) {
+        Some(home) => format!("too few nodes outside {home:?} are reachable, schedulable and have enough capacity"),
+        None => "the cluster has only one".to_owned(),
+    };
+    Some(format!("copies-on asks for another site, but {cause}"))
+}
+
+fn site_of<'a>(view: &'a Snapshot, node: &str) -> Option<&'a String> {
+    view.get(&Key::cluster(&kinds::NODE, node))?.labels.get(SITE).filter(|site| !site.is_empty())
+}
+
+fn selectable_labels(node: &Entry, is_away: bool) -> BTreeMap<String, String> {
+    let mut labels = BTreeMap::clone(&node.labels);
+    labels.extend(is_away.then(|| (OTHER_SITE.to_owned(), "true".to_owned())));
+    labels
 }
 
 /// Returns the nodes whose replicas can be deleted. None is deleted until the desired number of other replicas is

@@ -353,6 +353,20 @@ fn replicas_outlive_their_storage_class() {
 }
 
 #[test]
+fn a_replica_at_another_site_needs_two_known_sites() {
+    let mut c = with_disks();
+    class(&mut c, "far", "local.skein.dev", json!({"copies": "1", "copies-on": "skein.dev/other-site"}));
+    let (mut c, _, name) = with_provisioned(c, "far");
+    assert!(replicas::site_shortage(&c.view, &data(&c), "n1").unwrap().ends_with("the cluster has only one"));
+    for (node, site, count) in [("n1", "home", 0), ("n2", "home", 0), ("n2", "shop", 1)] {
+        c.edit(&Key::cluster(&kinds::NODE, node), |node| node["metadata"]["labels"][replicas::SITE] = site.into());
+        c.settle();
+        let binding = VolumeBinding::of(&c.view, &name).unwrap();
+        assert_eq!(replicas::wanted(&c.view, &data(&c), &binding, c.now.wall).len(), count);
+    }
+}
+
+#[test]
 fn missing_replica_falls_back_to_older_one() {
     let (mut c, key, name) = with_local();
     c.create(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n3"}}));

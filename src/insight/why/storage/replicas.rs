@@ -30,9 +30,13 @@ pub fn problems(scope: &Scope<'_>, claim: &Claim, binding: &VolumeBinding) -> Ve
     let is_enough = known.iter().filter(|replica| !is_stale(replica)).count() >= policy.replicas;
     let stale = known.iter().filter(|replica| !is_enough && is_stale(replica));
     let mut findings = support::merged(stale.map(|replica| stale_replica(scope, claim, replica)));
-    if known.len() < policy.replicas && support::may_read_events(scope, &claim.entry.key) {
+    // A replica at the primary's own site is kept until there is a better one, but is not what the claim asks for.
+    let off_site = replicas::site_shortage(scope.snapshot, claim, &binding.primary);
+    if (known.len() < policy.replicas || off_site.is_some()) && support::may_read_events(scope, &claim.entry.key) {
         let possible = replicas::wanted(scope.snapshot, claim, binding, scope.now).len();
-        findings.extend((possible < policy.replicas).then(|| too_few(claim, possible, policy.replicas)));
+        findings.extend(
+            (possible < policy.replicas).then(|| too_few(claim, possible, policy.replicas, off_site.as_deref())),
+        );
     }
     findings
 }
@@ -64,13 +68,11 @@ fn stale_replica(scope: &Scope<'_>, claim: &Claim, replica: &ReplicaStatus) -> F
     support::with_evidence(finding, lines(scope, claim))
 }
 
-fn too_few(claim: &Claim, possible: usize, wanted: usize) -> Finding {
+fn too_few(claim: &Claim, possible: usize, wanted: usize, cause: Option<&str>) -> Finding {
     let key = &claim.entry.key;
     let wanted = text::count(wanted, "replica");
-    let summary = format!(
-        "{} should have {wanted} but can have {possible}, because too few other nodes can hold one.",
-        text::name(key)
-    );
+    let cause = cause.unwrap_or("too few other nodes can hold one");
+    let summary = format!("{} should have {wanted} but can have {possible}, because {cause}.", text::name(key));
     Finding::warning("ReplicaMissing", key, summary)
         .evidence(
             "A replica needs another node that is reachable, not cordoned or tainted, matches copies-on and has room.",

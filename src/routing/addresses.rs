@@ -3,65 +3,16 @@
 //! Object statuses are the only state. An object keeps the address in its status. If two objects have the same address
 //! after a partition, the older one keeps it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::str::FromStr;
-
-use ipnet::Ipv4Net;
-use serde::{Deserialize, Serialize};
 
 use super::listen::Listen;
-use super::members::{LAN_ADDRESSES, Member};
+use super::members::Member;
+
+pub use super::pool::Pool;
 
 /// Condition reason of a load balancer whose ports are opened on all nodes.
 pub const ON_NODES: &str = "NodeAddresses";
-
-/// Maximum number of addresses in one range. Each address in use costs three broadcasts per second.
-const MAX_RANGE_SIZE: u32 = 1_024;
-
-/// A set of inclusive IPv4 address ranges.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pool(BTreeSet<(Ipv4Addr, Ipv4Addr)>);
-
-impl FromStr for Pool {
-    type Err = &'static str;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let range = |text: &str| {
-            let (first, last) = text.split_once('-').unwrap_or((text, text));
-            let net = text.parse().ok().and_then(|net: Ipv4Net| net.hosts().next().zip(net.hosts().next_back()));
-            let ends = net.or_else(|| first.trim().parse().ok().zip(last.trim().parse().ok()));
-            let (first, last) = ends.ok_or("expected a range such as 192.0.2.240-192.0.2.250 or 192.0.2.240/28")?;
-            match last.to_bits().checked_sub(first.to_bits()) {
-                None => Err("the range ends before it starts"),
-                Some(MAX_RANGE_SIZE..) => Err("a range may have at most 1024 addresses"),
-                _ if first.is_loopback() || first.is_unspecified() || last.is_multicast() => {
-                    Err("loopback, unspecified and multicast addresses are not allowed")
-                }
-                _ => Ok((first, last)),
-            }
-        };
-        text.split(',').map(str::trim).map(range).collect::<Result<_, _>>().map(Self)
-    }
-}
-
-impl Pool {
-    /// Returns the union of all nodes' `--lan-addresses` ranges.
-    pub(super) fn of(members: &[Member]) -> Self {
-        let given = members.iter().filter_map(|member| member.annotation(LAN_ADDRESSES)?.parse::<Self>().ok());
-        Self(given.flat_map(|pool| pool.0).collect())
-    }
-
-    /// Returns whether `address` is in the pool.
-    pub fn contains(&self, address: Ipv4Addr) -> bool {
-        self.0.iter().any(|(first, last)| (*first..=*last).contains(&address))
-    }
-
-    /// Iterates over all addresses in the pool.
-    pub fn iter(&self) -> impl Iterator<Item = Ipv4Addr> {
-        self.0.iter().flat_map(|(first, last)| *first..=*last)
-    }
-}
 
 /// A request for a load balancer address.
 #[derive(Debug, Default)]
@@ -71,6 +22,8 @@ pub(super) struct AddressRequest {
     pub ports: Vec<Listen>,
     /// The specific address requested, if any.
     pub requested: Option<String>,
+    /// The site at which the address must be, if any.
+    pub site: Option<String>,
     /// Whether the request stays on the nodes' own addresses although there is a pool.
     pub stays_on_nodes: bool,
     /// The allocation currently in the object's status.
@@ -154,8 +107,10 @@ impl<'a> Allocator<'a> {
             .assigned
             .iter()
             .filter(|(_, all)| request.sharing.is_some() && all.iter().any(|o| o.sharing == request.sharing));
-        let free = self
-            .pool
+        let at_site = request.site.as_deref().map(|site| Pool::at(self.members, Some(site)));
+        let free = at_site
+            .as_ref()
+            .unwrap_or(&self.pool)
             .iter()
             .filter(|a| self.is_usable(*a))
             .map(Allocation::Lan)
@@ -164,11 +119,14 @@ impl<'a> Allocator<'a> {
             .map(|(allocation, _)| *allocation)
             .chain(free)
             .find_map(|allocation| self.fits(request, allocation).ok());
-        found.ok_or_else(|| "all addresses in --lan-addresses are taken".to_owned())
+        found.ok_or_else(|| match &request.site {
+            Some(site) => format!("the site {site:?} has no free address in --lan-addresses"),
+            None => "all addresses in --lan-addresses are taken".to_owned(),
+        })
     }
 
     fn is_for_nodes(&self, request: &AddressRequest) -> bool {
-        self.pool.0.is_empty() || request.stays_on_nodes
+        self.pool == Pool::default() || request.stays_on_nodes
     }
 
     fn is_node(&self, address: Ipv4Addr) -> bool {
@@ -180,6 +138,15 @@ impl<'a> Allocator<'a> {
     }
 
     fn fits(&self, request: &AddressRequest, allocation: Allocation) -> Result<Allocation, String> {
+        match (request.site.as_deref(), allocation) {
+            (Some(site), Allocation::Lan(address)) if !Pool::at(self.members, Some(site)).contains(address) => {
+                return Err(format!("the address {address} does not belong to the site {site:?}"));
+            }
+            (Some(site), Allocation::Nodes) if !self.members.iter().any(|member| member.is_at(site)) => {
+                return Err(format!("no node is at the site {site:?}"));
+            }
+            _ => {}
+        }
         for other in self.assigned.get(&allocation).into_iter().flatten() {
             let at = match allocation {
                 Allocation::Nodes if request.is_web || other.is_web => continue,
@@ -188,6 +155,9 @@ impl<'a> Allocator<'a> {
             };
             if let Some(port) = request.ports.iter().find(|port| other.ports.contains(port)) {
                 return Err(format!("{port} of {at} is taken by {}", other.owner));
+            }
+            if allocation != Allocation::Nodes && request.site != other.site {
+                return Err(format!("{at} is taken by {}, which does not choose the same site", other.owner));
             }
             if allocation != Allocation::Nodes && request.needs_pods != other.needs_pods {
                 return Err(format!(

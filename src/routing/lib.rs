@@ -18,7 +18,7 @@
 //! - [`standby`]: pods whose agent is unreachable. [`writers`] and [`fence`]: fencing of pods whose volume has failed
 //!   over.
 //! - [`certificates`]: certificates to issue. [`lan`]: the node that announces each address. [`settings`]: cluster-wide
-//!   settings.
+//!   settings. [`site`]: the nodes that share a LAN.
 //!
 //! Invariants:
 //!
@@ -47,6 +47,7 @@ mod mirror;
 pub mod networks;
 mod pod_address;
 pub mod policy;
+mod pool;
 mod project;
 pub mod reader;
 pub mod router;

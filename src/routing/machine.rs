@@ -19,6 +19,7 @@ use super::listen::Listen;
 use super::members::{self, DATA_PATH, FENCING};
 use super::reader::Reader;
 use super::routes::{Backends, Endpoint, Routes};
+use super::site;
 use super::slices::address;
 
 /// This node's view of itself and its peers.
@@ -30,8 +31,14 @@ pub struct Machine {
     pub addresses: BTreeSet<Ipv4Addr>,
     /// The `hostPort`s of this node's pods.
     pub ports: Vec<(Listen, Arc<Backends>)>,
-    /// The LAN addresses that this node may hold.
+    /// The LAN addresses of all sites. Empty if this node is excluded from load balancers.
     pub pool: Pool,
+    /// The part of the pool that belongs to this node's site, unless that is all of it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_pool: Option<Pool>,
+    /// The addresses of Services that have chosen another site. The ranges of two sites may overlap.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub elsewhere: BTreeSet<Ipv4Addr>,
     /// Number of reachable nodes, including this one.
     #[serde(rename = "company")]
     pub visible_nodes: usize,
@@ -50,11 +57,14 @@ impl Machine {
         let members = members::all(reader);
         let me = members.iter().find(|member| member.name == node);
         let peers = members.iter().filter(|member| member.name != node);
+        let (pool, site) = (Pool::of(&members), me.and_then(|me| me.site.as_deref()));
         Self {
+            site_pool: Some(Pool::at(&members, site)).filter(|own| *own != pool),
+            elsewhere: site.map(|site| addresses_elsewhere(reader, site)).unwrap_or_default(),
             address: me.map(|me| me.address),
             addresses: members.iter().map(|member| member.address).collect(),
             ports: reader.pods_on(node).iter().filter_map(|pod| host_ports(pod)).flatten().collect(),
-            pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { Pool::of(&members) },
+            pool: if me.is_some_and(|me| me.excluded) { Pool::default() } else { pool },
             visible_nodes: members.iter().filter(|member| member.is_reachable).count(),
             is_log_unwritable: reader
                 .get(&kinds::NODE, "", node)
@@ -71,6 +81,18 @@ impl Machine {
                 .collect(),
         }
     }
+
+    fn may_hold(&self, address: Ipv4Addr) -> bool {
+        self.pool.contains(address)
+            && self.site_pool.as_ref().is_none_or(|pool| pool.contains(address))
+            && !self.elsewhere.contains(&address)
+    }
+}
+
+fn addresses_elsewhere(reader: &Reader, own: &str) -> BTreeSet<Ipv4Addr> {
+    let services = reader.tied(&kinds::SERVICE, "LoadBalancer");
+    let away = services.iter().filter(|service| service.annotation(site::LABEL).is_some_and(|site| site != own));
+    away.filter_map(|it| it.value["status"]["loadBalancer"]["ingress"][0]["ip"].as_str()?.parse().ok()).collect()
 }
 
 fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
@@ -99,7 +121,7 @@ impl Routes {
         let mut all = BTreeMap::new();
         for (listen, served) in services.chain(self.web.ports.iter().map(|(listen, _)| (listen, true))) {
             if let Listen::Outer { address, .. } = listen
-                && self.machine.pool.contains(*address.ip())
+                && self.machine.may_hold(*address.ip())
             {
                 *all.entry(*address.ip()).or_insert(true) &= served;
             }
@@ -110,7 +132,7 @@ impl Routes {
     /// Returns, for each pool address in use, the listeners that hold the cluster-wide endpoints of its Services.
     pub fn lan_services(&self) -> BTreeMap<Ipv4Addr, BTreeSet<Listen>> {
         let in_pool = |listen: &Listen| match listen {
-            Listen::Outer { address, .. } => Some(*address.ip()).filter(|address| self.machine.pool.contains(*address)),
+            Listen::Outer { address, .. } => Some(*address.ip()).filter(|address| self.machine.may_hold(*address)),
             _ => None,
         };
         let mut all: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();

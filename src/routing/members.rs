@@ -12,7 +12,7 @@ use skein_state::store::{Change, Entry, Precondition};
 
 use super::listen::Listen;
 use super::reader::{Reader, items, number, text};
-use super::settings;
+use super::{settings, site};
 
 /// Node annotation: comma-separated data path capabilities (`trunks`, `packets`, [`FENCING`]). Older agents have none.
 pub const DATA_PATH: &str = "skein.dev/data-path";
@@ -26,6 +26,9 @@ pub const ACME: &str = "skein.dev/acme";
 pub const CLOUD_PROVIDER: &str = "skein.dev/cloud-provider";
 /// Node annotation: comma-separated ports that the node failed to open.
 pub const CLOSED_PORTS: &str = "skein.dev/closed-ports";
+
+/// The label of a public Node, and of the objects that it serves.
+pub const PUBLIC: &str = "skein.dev/public";
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
@@ -42,6 +45,12 @@ pub struct Member {
     pub api_port: Option<u16>,
     pub(super) pods: Option<Ipv4Net>,
     pub(super) excluded: bool,
+    pub(super) is_public: bool,
+    pub(super) site: Option<String>,
+    /// The Node's creation time, in RFC 3339.
+    pub(super) created: String,
+    /// The node's own `--lan-addresses`, whatever the stored setting is.
+    pub(super) own_ranges: String,
     annotations: BTreeMap<String, String>,
 }
 
@@ -55,8 +64,9 @@ struct PartialNode {
 }
 
 #[derive(Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct PartialMeta {
+    creation_timestamp: Option<String>,
     annotations: BTreeMap<String, String>,
 }
 
@@ -79,7 +89,11 @@ impl Member {
             is_reachable: items(&status.conditions).any(|c| c["type"] == "Ready" && c["status"] != "Unknown"),
             api_port: number(&status.daemon_endpoints["kubeletEndpoint"]["Port"]),
             pods: text(&spec["podCIDR"]).parse().ok(),
-            excluded: node.labels.contains_key(EXCLUDED),
+            excluded: node.labels.contains_key(EXCLUDED) || is_public(node),
+            is_public: is_public(node),
+            site: node.labels.get(site::LABEL).filter(|site| !site.is_empty()).cloned(),
+            created: metadata.creation_timestamp.unwrap_or_default(),
+            own_ranges: metadata.annotations.get(LAN_ADDRESSES).cloned().unwrap_or_default(),
             annotations: metadata.annotations,
         })
     }
@@ -93,6 +107,10 @@ impl Member {
         self.annotations.extend(value.map(|value| (annotation.to_owned(), value)));
     }
 
+    pub(super) fn is_at(&self, site: &str) -> bool {
+        self.site.as_deref() == Some(site)
+    }
+
     /// Returns whether clients may be sent to this node.
     pub(super) fn serves(&self) -> bool {
         self.is_reachable && !self.excluded && self.annotation(DATA_PATH).is_some()
@@ -101,6 +119,11 @@ impl Member {
     pub(super) fn cannot_open(&self, listen: Listen) -> bool {
         self.annotation(CLOSED_PORTS).is_some_and(|all| all.split(',').any(|closed| closed == listen.to_string()))
     }
+}
+
+/// Returns whether a Node serves only what is published. A value that is not understood restricts it too.
+pub(super) fn is_public(node: &Entry) -> bool {
+    node.labels.get(PUBLIC).is_some_and(|value| value != "false")
 }
 
 /// Lists the members, with the [stored settings](settings) in place of their flags.

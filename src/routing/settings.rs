@@ -18,6 +18,7 @@ use super::addresses::Pool;
 use super::certificates::LETS_ENCRYPT;
 use super::events::warning;
 use super::members::{self, ACME, CLOUD_PROVIDER, DATA_PATH, LAN_ADDRESSES, Member};
+use super::pool::unknown_sites;
 use super::reader::{Reader, text};
 
 /// The namespace whose annotations hold the settings.
@@ -179,13 +180,16 @@ pub(super) fn apply(reader: &Reader, members: &mut [Member]) {
     }
 }
 
-/// Returns warnings about stored values that are invalid.
-pub(super) fn warnings(reader: &Reader) -> Vec<Note> {
+/// Returns warnings about stored values that are invalid, or name an unknown site.
+pub(super) fn warnings(reader: &Reader, members: &[Member]) -> Vec<Note> {
     let Some(entry) = reader.get(&kinds::NAMESPACE, "", NAMESPACE) else { return Vec::new() };
     let namespace = entry.value();
     let error = |setting: Setting| setting.parse(setting.stored(&namespace).filter(|value| !value.is_empty())?).err();
     let errors = Setting::ALL.into_iter().filter_map(error);
-    errors.map(|error| warning(entry, "InvalidSetting", format!("{error}; treating it as unset"))).collect()
+    let sites =
+        unknown_sites(members).into_iter().map(|site| format!("lan-addresses: no node is at the site {site:?}"));
+    let messages = errors.map(|error| format!("{error}; treating it as unset")).chain(sites);
+    messages.map(|message| warning(entry, "InvalidSetting", message)).collect()
 }
 
 /// Leader only: returns the change that stores new or changed flags.

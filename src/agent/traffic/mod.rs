@@ -2,6 +2,7 @@
 
 pub mod cluster_settings;
 mod feed;
+pub(super) mod sites;
 mod status_writer;
 
 use std::io::Read;

@@ -49,7 +49,7 @@ pub fn plan(reader: &Reader, now: Wall) -> StatusPlan {
     let mut plan = StatusPlan { changes: Vec::new(), notes: Vec::new(), requeue_at: None, now };
     let (members, (_, mut report)) = (members::all(reader), http::compile(reader));
     plan.notes = certificates::plan(reader, std::mem::take(&mut report.cert_requests)).1;
-    plan.notes.extend(settings::warnings(reader));
+    plan.notes.extend(settings::warnings(reader, &members));
     let balanced = services::managed(reader, &members);
     let requests: Vec<_> =
         balanced.iter().map(services::address_request).chain(web::address_requests(&report)).collect();

@@ -13,6 +13,7 @@ use crate::http::Condition;
 use crate::listen::Listen;
 use crate::members::{CLOUD_PROVIDER, Member};
 use crate::reader::{Object, Reader, items, number, text};
+use crate::site;
 use crate::slice_names::SERVICE_NAME;
 
 use super::{StatusPlan, reachable_addresses};
@@ -67,6 +68,7 @@ pub fn request_of(owner: String, namespace: &str, service: &Value) -> AddressReq
             .map(str::trim)
             .filter(|a| !a.is_empty())
             .map(str::to_owned),
+        site: annotations[site::LABEL].as_str().map(str::to_owned),
         stays_on_nodes: annotations[NODE_ADDRESSES] == "true",
         current: match reason(service) {
             Some(ON_NODES) => Some(Allocation::Nodes),
@@ -91,7 +93,9 @@ pub fn write_status(
         Ok(Allocation::Nodes) => {
             let with_pods = request.needs_pods.as_ref().map(|_| nodes_with_pods(reader, service));
             let has_pods = |member: &Member| with_pods.as_ref().is_none_or(|nodes| nodes.contains(&member.name));
-            let members = members.iter().filter(|member| request.accepts(member) && has_pods(member));
+            let is_at_site = |member: &Member| request.site.as_ref().is_none_or(|site| member.is_at(site));
+            let members =
+                members.iter().filter(|member| request.accepts(member) && is_at_site(member) && has_pods(member));
             (ON_NODES, reachable_addresses(Allocation::Nodes, &request.ports, members))
         }
     };

@@ -14,7 +14,7 @@ use skein_state::store::class::LOAD_BALANCER_CONDITION;
 use super::config::Config;
 use super::listen::Listen;
 use super::routes::{Backends, Endpoint, Name};
-use super::slices::TOPOLOGY_MODE;
+use super::slices::TOPOLOGY_MODES;
 use super::{addresses, sleep};
 
 /// Kubernetes' default for `sessionAffinityConfig.clientIP.timeoutSeconds`: three hours.
@@ -81,7 +81,12 @@ impl View<'_> {
     fn listeners(&self, cluster_ip: Ipv4Addr) -> Vec<(Listen, Arc<Backends>)> {
         let local_only = is_local(self.spec.internal_traffic_policy.as_ref());
         let has_hints = self.spec.traffic_distribution.is_some()
-            || self.service.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(TOPOLOGY_MODE));
+            || self
+                .service
+                .metadata
+                .annotations
+                .as_ref()
+                .is_some_and(|all| TOPOLOGY_MODES.iter().any(|name| all.contains_key(*name)));
         let mut listeners = if local_only || has_hints { self.for_gateway() } else { Vec::new() };
         // Every node serves the API itself, even during a partition.
         let local_only = local_only || (self.key.namespace == "default" && self.key.name == "kubernetes");

@@ -142,6 +142,19 @@ fn traffic_stays_in_its_zone_while_there_is_a_pod() {
 }
 
 #[test]
+fn topology_annotations_override_the_traffic_distribution() {
+    for annotation in TOPOLOGY_MODES {
+        let (mut web, mut node) = (web(), fixtures::node(1, json!({})));
+        web["spec"]["trafficDistribution"] = "PreferSameNode".into();
+        web["metadata"]["annotations"] = json!({annotation: "Auto"});
+        node["metadata"]["labels"] = json!({"topology.kubernetes.io/zone": "a"});
+        let view = fixtures::view([web, node, pod("a", "10.240.1.2")]);
+        let slices = crate::endpoint_slices(&view, &fixtures::service_key("web"));
+        assert_eq!(slices[0]["endpoints"][0]["hints"], json!({"forZones": [{"name": "a"}]}));
+    }
+}
+
+#[test]
 fn affinity_is_read_with_its_default() {
     for (config, want) in [
         (json!({}), None),

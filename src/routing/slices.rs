@@ -18,6 +18,7 @@ use skein_state::store::class::{COMPUTED_BY, MANAGED_BY, MANAGER, SLICE_MANAGER}
 use skein_state::store::{Entry, Snapshot, WatchEvent};
 
 use super::pod_address::{PodRanges, range_of};
+use super::site::ZONE;
 use super::slice_names::suffix;
 use super::{endpoints, mirror};
 
@@ -26,8 +27,9 @@ pub use super::slice_names::SERVICE_NAME;
 /// Maximum number of endpoints in one slice, matching upstream's default.
 pub const MAX_ENDPOINTS: usize = 100;
 
-const ZONE: &str = "topology.kubernetes.io/zone";
-pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+/// The annotations that ask for topology hints. The first is deprecated, but takes precedence.
+pub(super) const TOPOLOGY_MODES: [&str; 2] =
+    ["service.kubernetes.io/topology-aware-hints", "service.kubernetes.io/topology-mode"];
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 /// Computes the EndpointSlices of a Service. A deleted Service has none, and one without a selector mirrors its
@@ -198,11 +200,17 @@ impl<'a> SelectorService<'a> {
     /// Returns the topology hints for an endpoint on `node` in `zone`.
     fn hints(&self, node: Option<&String>, zone: Option<&String>) -> Option<EndpointHints> {
         let distribution = self.service.spec.as_ref()?.traffic_distribution.as_deref();
-        let mode = self.service.metadata.annotations.as_ref().and_then(|all| all.get(TOPOLOGY_MODE));
-        let by_zone = distribution.is_some() || mode.is_some_and(|mode| mode.eq_ignore_ascii_case("auto"));
+        let mode = self
+            .service
+            .metadata
+            .annotations
+            .as_ref()
+            .and_then(|all| TOPOLOGY_MODES.iter().find_map(|name| all.get(*name)));
+        let is_auto = mode.is_some_and(|mode| mode.eq_ignore_ascii_case("auto"));
+        let by_zone = is_auto || distribution.is_some();
         let hints = EndpointHints {
             for_nodes: node
-                .filter(|_| distribution == Some("PreferSameNode"))
+                .filter(|_| !is_auto && distribution == Some("PreferSameNode"))
                 .map(|name| vec![ForNode { name: name.clone() }]),
             for_zones: zone.filter(|_| by_zone).map(|name| vec![ForZone { name: name.clone() }]),
         };

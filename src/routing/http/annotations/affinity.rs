@@ -8,7 +8,7 @@ use crate::http::rule::{BackendAddress, Rule};
 use crate::http::upstream::options::{Affinity, Balance};
 use crate::listen::Listen;
 use crate::reader::{Object, text};
-use crate::slices::TOPOLOGY_MODE;
+use crate::slices::TOPOLOGY_MODES;
 
 use super::parser::{Location, Parser};
 
@@ -93,7 +93,8 @@ fn ignore_topology(builder: &mut Builder, ingress: &Object, location: &Location,
         return;
     };
     let service = entry.value();
-    let hints = [&service["spec"]["trafficDistribution"], &service["metadata"]["annotations"][TOPOLOGY_MODE]];
+    let [deprecated, mode] = TOPOLOGY_MODES.map(|name| &service["metadata"]["annotations"][name]);
+    let hints = [&service["spec"]["trafficDistribution"], deprecated, mode];
     for to in rule.backends.iter_mut().flat_map(|backend| &mut backend.to) {
         if let BackendAddress::Service(Listen::Virtual { protocol, address }) = to.destination
             && hints.iter().any(|hint| hint.is_string())

@@ -157,13 +157,13 @@ impl<'a> Download<'a> {
         writer: &mut Writer,
         tee: Tee<'_>,
     ) -> Result<io::Result<()>, Error> {
-        let deadline = export_deadline(self.image.size());
+        let (deadline, is_remote) = (export_deadline(self.image.size()), self.images.cluster.is_remote(&member.name));
         let mut stream = match self.images.request(member, self.query, Op::Read(blob.digest, writer.offset())).await {
             Ok(stream) => stream,
             Err(error) => return Ok(Err(error)),
         };
         let mut remaining = blob.size - writer.offset();
-        let mut next = wire::read_piece(&mut stream, remaining, deadline).await;
+        let mut next = wire::read_piece(&mut stream, remaining, deadline, is_remote).await;
         loop {
             let piece = match next {
                 Ok(piece) => piece,
@@ -179,7 +179,9 @@ impl<'a> Download<'a> {
                 return writer.write(piece).await.map(Ok);
             }
             // The write comes first, so that its thread hashes while this one decompresses.
-            next = try_join(writer.write(piece), wire::read_piece(&mut stream, remaining, deadline).map(Ok)).await?.1;
+            next = try_join(writer.write(piece), wire::read_piece(&mut stream, remaining, deadline, is_remote).map(Ok))
+                .await?
+                .1;
         }
     }
 

@@ -16,7 +16,7 @@ use crate::wire::{self, Offer, Op, Query, Reply, Request};
 
 /// Maximum wait for the members' answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Maximum wait when a pull is tried again, since a busy member may be the only source.
+/// Maximum wait when a pull is tried again or a member is at another site, since it may be the only source.
 const PATIENT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Maximum number of names that are remembered for that.
 const MAX_UNANSWERED: usize = 64;
@@ -33,8 +33,8 @@ pub(crate) struct Answer {
 }
 
 impl Images {
-    /// Returns the answers in the order in which to read from the members: at random, but those first that need not
-    /// export the image.
+    /// Returns the answers in the order in which to read from the members: at random, but those at this site first,
+    /// and among them those that need not export the image.
     pub(crate) async fn survey(&self, query: &Query) -> Vec<Answer> {
         let members = self.cluster.members();
         let mut silent: Vec<_> = members.iter().map(|member| &member.name).collect();
@@ -42,7 +42,8 @@ impl Images {
         for member in &members {
             asked.push(async move { (member, self.ask(member, query).await) });
         }
-        let limit = if query.is_patient { PATIENT_TIMEOUT } else { ANSWER_TIMEOUT };
+        let has_remote = members.iter().any(|member| self.cluster.is_remote(&member.name));
+        let limit = if query.is_patient || has_remote { PATIENT_TIMEOUT } else { ANSWER_TIMEOUT };
         let (mut answers, mut deadline) = (Vec::new(), Instant::now() + limit);
         loop {
             let is_offered = query.is_pulling && answers.iter().any(|answer| has_image(answer, query));
@@ -65,7 +66,10 @@ impl Images {
         let (mut ready, others): (Vec<_>, Vec<_>) =
             answers.into_iter().partition(|answer| answer.offer.is_cached || !answer.offer.kept.is_empty());
         ready.extend(others);
-        ready
+        let (remote, mut near): (Vec<_>, Vec<_>) =
+            ready.into_iter().partition(|answer| self.cluster.is_remote(&answer.member.name));
+        near.extend(remote);
+        near
     }
 
     /// Opens a call and sends a request.

@@ -110,6 +110,11 @@ pub trait Cluster: Send + Sync {
     /// Returns false if this node is a worker.
     fn is_trusted(&self) -> bool;
 
+    /// Returns whether the member `node` is known to be at another site.
+    fn is_remote(&self, _node: &str) -> bool {
+        false
+    }
+
     /// Lists the other members.
     fn members(&self) -> Vec<Member>;
 

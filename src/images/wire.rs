@@ -20,6 +20,8 @@ use crate::traits::Held;
 
 /// Maximum time for one frame to arrive.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(if cfg!(test) { 3 } else { 6 });
+/// Maximum time for a piece from another site, whose uplink many transfers may share. This is about 17 kbit/s.
+const REMOTE_PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum size of a frame's payload.
 const MAX_FRAME_BYTES: usize = 512 << 10;
 /// Maximum length of a member's error message.
@@ -114,6 +116,10 @@ pub async fn write_frame(stream: &mut Stream, kind: u8, payload: &[u8]) -> io::R
 }
 
 pub async fn read_frame(stream: &mut Stream) -> io::Result<(u8, Vec<u8>)> {
+    read_frame_within(stream, FRAME_TIMEOUT).await
+}
+
+async fn read_frame_within(stream: &mut Stream, limit: Duration) -> io::Result<(u8, Vec<u8>)> {
     let read = async {
         let (kind, length) = (stream.read_u8().await?, stream.read_u32().await? as usize);
         if length > MAX_FRAME_BYTES {
@@ -123,7 +129,7 @@ pub async fn read_frame(stream: &mut Stream) -> io::Result<(u8, Vec<u8>)> {
         stream.read_exact(&mut payload).await?;
         Ok((kind, payload))
     };
-    match timeout(FRAME_TIMEOUT, read).await {
+    match timeout(limit, read).await {
         Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => Err(io::Error::other("the connection broke")),
         Ok(frame) => frame,
         Err(_) => Err(io::Error::other("it stopped answering")),
@@ -132,13 +138,14 @@ pub async fn read_frame(stream: &mut Stream) -> io::Result<(u8, Vec<u8>)> {
 
 /// Reads a reply, and lets the callee be busy until `deadline`.
 pub async fn read_reply(stream: &mut Stream, deadline: Instant) -> io::Result<Reply> {
-    parse_reply(&read_when_ready(stream, deadline).await?.1)
+    parse_reply(&read_when_ready(stream, deadline, FRAME_TIMEOUT).await?.1)
 }
 
 /// Reads the next piece of a blob of which `remaining` bytes are still to come.
-pub async fn read_piece(stream: &mut Stream, remaining: u64, deadline: Instant) -> io::Result<Bytes> {
+pub async fn read_piece(stream: &mut Stream, remaining: u64, deadline: Instant, is_remote: bool) -> io::Result<Bytes> {
+    let limit = if is_remote { REMOTE_PIECE_TIMEOUT } else { FRAME_TIMEOUT };
     let expected = remaining.min(CHUNK_BYTES as u64) as usize;
-    let piece = match read_when_ready(stream, deadline).await? {
+    let piece = match read_when_ready(stream, deadline, limit).await? {
         (PLAIN, piece) => piece,
         (LZ4, packed) => lz4_flex::block::decompress(&packed, expected).unwrap_or_default(),
         (_, other) => parse_reply(&other).map(|_| Vec::new())?,
@@ -147,9 +154,9 @@ pub async fn read_piece(stream: &mut Stream, remaining: u64, deadline: Instant) 
     if piece.len() == expected { Ok(piece.into()) } else { Err(io::Error::other("it sent a blob of the wrong size")) }
 }
 
-async fn read_when_ready(stream: &mut Stream, deadline: Instant) -> io::Result<(u8, Vec<u8>)> {
+async fn read_when_ready(stream: &mut Stream, deadline: Instant, limit: Duration) -> io::Result<(u8, Vec<u8>)> {
     loop {
-        match read_frame(stream).await? {
+        match read_frame_within(stream, limit).await? {
             (BUSY, _) if Instant::now() < deadline => {}
             (BUSY, _) => return Err(io::Error::other("its Docker is too slow to export the image")),
             frame => return Ok(frame),
@@ -165,5 +172,24 @@ fn parse_reply(json: &[u8]) -> io::Result<Reply> {
         }
         Ok(reply) => Ok(reply),
         Err(_) => Err(io::Error::other("it sent an invalid reply")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_another_site_may_be_slow() {
+        let arrives = async |is_remote| {
+            let (near, far) = tokio::io::duplex(64);
+            let (mut near, mut far): (Stream, Stream) = (Box::new(near), Box::new(far));
+            let send = async {
+                tokio::time::sleep(FRAME_TIMEOUT + Duration::from_secs(1)).await;
+                write_frame(&mut far, PLAIN, b"x").await.unwrap();
+            };
+            tokio::join!(biased; read_piece(&mut near, 1, Instant::now(), is_remote), send).0.is_ok()
+        };
+        assert_eq!(tokio::join!(arrives(false), arrives(true)), (false, true));
     }
 }

@@ -187,7 +187,8 @@ async fn a_worker_gets_only_the_images_of_its_pods() {
     for layers in [vec![], vec![digest]] {
         let query = Query { reference: APP.into(), namespace: "ns".into(), layers, ..Query::default() };
         let mut stream = w.images.request(&holder, &query, Op::Read(digest, 0)).await.unwrap();
-        let refused = wire::read_piece(&mut stream, 1_000, Instant::now() + Duration::from_secs(9)).await.unwrap_err();
+        let refused =
+            wire::read_piece(&mut stream, 1_000, Instant::now() + Duration::from_secs(9), false).await.unwrap_err();
         assert_eq!(refused.to_string(), "it has no such image for this pod");
     }
     a.images.set_catalog(Arc::new(Pushed(Vec::new(), None)));

@@ -301,7 +301,7 @@ impl Membership {
             Message::IndirectAck { number, answers } => self.on_indirect_ack(now, from, number, answers),
             Message::News(rumours) => self.swim.on_rumours(now, from, rumours, &self.config),
             Message::Alert { about } => {
-                self.on_alert(from, about);
+                self.on_alert(now, from, about);
                 Vec::new()
             }
             Message::Stopped { about } => {

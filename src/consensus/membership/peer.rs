@@ -16,8 +16,10 @@ const INDIRECT_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const VOUCH_TTL: Duration = Duration::from_millis(3_500);
 /// Interval between indirect probes of a lost member where they cross uplinks. It may be away for days.
 const LOST_INDIRECT_PROBE_INTERVAL: Duration = Duration::from_secs(120);
-/// Silence that is assumed to precede a probe upon an alert, so that all nodes detect a failure as soon as its watcher.
+/// Silence that is assumed to precede an alert, so that all nodes detect a failure as soon as its watcher.
 const ALERT_HEAD_START: Duration = Duration::from_millis(600);
+/// An alert waits this long for its probe at most, unless this node was stalled.
+const MAX_ALERT_AGE: Duration = Duration::from_millis(400);
 /// Number of helpers that must reach a member to keep it from being lost.
 const MIN_VOUCHERS: usize = 2;
 /// A link is flapping once it has failed this often while helpers reached the member, each time within
@@ -49,8 +51,8 @@ pub(super) struct Peer {
     last_acked: Mono,
     /// Number of probes to send regardless of `idle_interval`.
     requested: usize,
-    /// Whether an alert has concerned the member since its last ack.
-    alerted: bool,
+    /// The time of the first alert that has concerned the member since its last ack.
+    alerted: Option<Mono>,
     /// The time at which the agent of a remote member was known to have stopped, until it answers again.
     stopped: Option<Mono>,
     /// Number and send time of each unanswered probe, oldest first.
@@ -84,7 +86,7 @@ impl Peer {
             last_probe: Mono::default(),
             last_acked: Mono::default(),
             requested: 1,
-            alerted: false,
+            alerted: None,
             stopped: None,
             waiting,
             silent_since,
@@ -117,21 +119,21 @@ impl Peer {
     }
 
     /// Has the member probed because another node misses it, or one near it.
-    pub fn alert(&mut self) {
-        self.alerted = true;
+    pub fn alert(&mut self, now: Mono) {
+        self.alerted.get_or_insert(now);
         self.request_probes(1);
     }
 
     /// Returns whether an alert has concerned the member since its last ack.
     pub fn was_alerted(&self) -> bool {
-        self.alerted
+        self.alerted.is_some()
     }
 
     /// Records that the member's agent has stopped. At the same site, refused connections are the better evidence.
     pub fn stopped(&mut self, now: Mono) {
         if self.is_remote {
             self.stopped = Some(now);
-            self.alert();
+            self.alert(now);
         }
     }
 
@@ -162,8 +164,10 @@ impl Peer {
             self.waiting.pop_front();
         }
         self.waiting.push_back((number, now));
-        let is_late = self.alerted && self.idle_interval.is_some();
-        let since = if is_late { now - (ALERT_HEAD_START + self.rto * 2).min(now.since(self.last_acked)) } else { now };
+        let since = match self.alerted.filter(|_| self.idle_interval.is_some()) {
+            Some(at) => (at.max(now - MAX_ALERT_AGE) - ALERT_HEAD_START - self.rto * 2).max(self.last_acked),
+            None => now,
+        };
         self.silent_since = Some(self.silent_since.map_or(since, |known| known.min(since)));
         self.last_probe = now;
         self.requested = self.requested.saturating_sub(1);
@@ -173,8 +177,9 @@ impl Peer {
     pub fn on_ack(&mut self, now: Mono, number: u64, slowdown: u32) {
         if let Some(&(_, sent)) = self.waiting.iter().find(|(waiting, _)| *waiting == number) {
             self.round_trip.record(sent, now, slowdown);
+            self.request_probes(usize::from(self.round_trip.needs_samples()));
             self.stopped.take_if(|stopped| *stopped <= sent);
-            (self.alerted, self.last_acked) = (false, now);
+            (self.alerted, self.last_acked) = (None, now);
             self.waiting.retain(|(waiting, _)| *waiting > number);
             self.silent_since = self.waiting.front().map(|(_, sent)| *sent);
             self.refused = None;

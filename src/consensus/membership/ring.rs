@@ -89,17 +89,17 @@ impl Membership {
             let recipients = self.peers.iter().filter(|(id, peer)| **id != about && !(is_brief && peer.is_remote));
             outputs.extend(recipients.map(|(to, _)| Output::Send { to: *to, message: Message::Alert { about } }));
             self.next_alert = now + ALERT_INTERVAL;
-            self.on_alert(self.me, about);
+            self.on_alert(now, self.me, about);
         }
     }
 
     /// Probes every member that may have failed together with `about`, whose own watches have ended with it: its site,
     /// or all other sites if `from` misses it across an uplink.
-    pub(super) fn on_alert(&mut self, from: NodeId, about: NodeId) {
+    pub(super) fn on_alert(&mut self, now: Mono, from: NodeId, about: NodeId) {
         let is_between_sites = self.are_apart(&from, &about);
         for (id, peer) in &mut self.peers {
             if self.sites.get(id) == self.sites.get(&about) || is_between_sites && peer.is_remote {
-                peer.alert();
+                peer.alert(now);
             }
         }
     }

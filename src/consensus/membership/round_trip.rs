@@ -35,6 +35,11 @@ impl RoundTrip {
         self.samples.push_front((now.since(sent) * slowdown).min(MAX_ROUND_TRIP));
     }
 
+    /// Returns whether there are so few samples that stalls may have spoiled them all.
+    pub fn needs_samples(&self) -> bool {
+        self.samples.len() < SAMPLES
+    }
+
     /// Estimates TCP's retransmission timeout: zero on a LAN, and `None` if nothing is known about the link.
     pub fn rto(&self, is_remote: bool) -> Option<Duration> {
         let round_trip = self.samples.iter().min().copied().or(is_remote.then_some(INITIAL_ROUND_TRIP))?;

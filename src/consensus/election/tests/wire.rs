@@ -21,6 +21,7 @@ fn samples() -> Vec<Message> {
         Message::Voted { term, held, seat: 5 },
         Message::Heartbeat { term, voters, commit: 8 },
         Message::Ack { term, voters: VotersId { term, version: 1 }, held, seat: 5 },
+        Message::KeepAlive { term, commit: 8, interval_ms: 2_000 },
         Message::Read { term },
         Message::Held { term, registers: registers.clone() },
         Message::Write { term, after: 0, upto: 8, registers: registers.clone() },

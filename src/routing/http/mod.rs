@@ -29,6 +29,7 @@ mod names;
 mod pairs;
 mod path;
 mod proxies;
+pub mod publish;
 mod rewrite;
 mod routes;
 mod rule;

@@ -132,7 +132,8 @@ fn write_ingress_statuses(
     let (plain, secured) = (reach(&INGRESS_PORTS[..1]), reach(&INGRESS_PORTS));
     for ingress in ingresses {
         let (balancer, problem) = if ingress.spec()["tls"][0].is_null() { &plain } else { &secured };
-        plan.set_status(ingress, [("loadBalancer", balancer.clone())]);
+        let balancer = http::publish::ingress_status(ingress, balancer, allocation, members);
+        plan.set_status(ingress, [("loadBalancer", balancer)]);
         problem.iter().for_each(|why| plan.warn(&ingress.entry, "PortUnavailable", why.clone()));
     }
 }

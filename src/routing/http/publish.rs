@@ -1,0 +1,99 @@
+//! Publishing: a public node serves only the Ingresses, routes and Services that are labelled for it.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use serde_json::{Value, json};
+
+use skein_object::{Key, gateway, kinds};
+
+use crate::addresses::Allocation;
+use crate::listen::Listen;
+use crate::members::{Member, PUBLIC, is_public};
+use crate::reader::{Object, Reader, items};
+use crate::routes::{Backends, Routes};
+
+use super::matching::Paths;
+use super::rule::{Filter, Rule};
+use super::web::{GatewayConfig, GatewayPort};
+
+/// The Node annotation that lists its advertised addresses, each `HOST:PORT`.
+const ADVERTISED: &str = "skein.dev/advertise";
+const ROUTE_KINDS: [&str; 5] = ["HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "UDPRoute"];
+
+fn is_published(object: &Object) -> bool {
+    object.entry.labels.get(PUBLIC).is_some_and(|value| value == "true")
+}
+
+/// Reads only labelled Nodes, so that the status updates of others cause no recomputation.
+fn is_restricted(reader: &Reader, node: &str) -> bool {
+    reader.labelled(&kinds::NODE, PUBLIC).iter().any(|it| it.entry.key.name == node && is_public(&it.entry))
+}
+
+/// Compiles the gateway's configuration for `node`.
+pub fn gateway_config(reader: &Reader, node: &str) -> GatewayConfig {
+    let mut web = GatewayConfig::of(reader);
+    if !is_restricted(reader, node) {
+        return web;
+    }
+    let mut published = BTreeSet::new();
+    for kind in ROUTE_KINDS.map(gateway::kind).into_iter().chain([&kinds::INGRESS]) {
+        published.extend(reader.labelled(kind, PUBLIC).iter().filter(|it| is_published(it)).map(Object::title));
+    }
+    // Private matches stay, or a published `/` would serve the `/admin` that a private Ingress guards.
+    for rule in web.rules.iter_mut().filter(|rule| !published.contains(&rule.source)) {
+        *rule = Rule { source: std::mem::take(&mut rule.source), filters: vec![Filter::Fail(404)], ..Rule::default() };
+    }
+    let is_used = |port: &GatewayPort| {
+        let mut matches = port.sites.0.values().flat_map(|site| site.hosts.0.values()).flat_map(Paths::all_matches);
+        matches.any(|it| published.contains(&web.rules[it.rule].source))
+    };
+    // HTTP-01 challenges need port 80, even if all that is published uses TLS.
+    let has_tls = web.ports.iter().any(|(_, port)| port.tls && is_used(port));
+    web.ports.retain(|(listen, port)| is_used(port) || has_tls && listen.parts().1.port() == 80);
+    web
+}
+
+/// The Services whose ports a node opens outside the cluster. `None` stands for all.
+#[derive(Debug, PartialEq, Eq)]
+pub struct OpenServices(Option<BTreeSet<Key>>);
+
+impl OpenServices {
+    /// Computes the Services for `node`.
+    pub fn of(reader: &Reader, node: &str) -> Self {
+        let published = || reader.labelled(&kinds::SERVICE, PUBLIC).into_iter().filter(is_published);
+        Self(is_restricted(reader, node).then(|| published().map(|it| it.entry.key.clone()).collect()))
+    }
+
+    /// Removes the NodePorts, load balancer ports and external IPs of all other Services.
+    pub fn restrict(&self, routes: &mut Routes) {
+        let Some(published) = &self.0 else { return };
+        let is_open = |it: &Backends| published.contains(&Key::new(&kinds::SERVICE, it.owner().0, it.owner().1));
+        for (listen, backends) in &routes.listeners.clone() {
+            if matches!(listen, Listen::Node { .. } | Listen::Outer { .. }) && !is_open(backends) {
+                routes.listeners.remove(listen);
+            }
+        }
+    }
+}
+
+/// Returns an Ingress's `status.loadBalancer`, given the one for the private nodes. A published Ingress shows the public
+/// nodes instead, after any LAN address, whose allocation is stored nowhere else.
+pub(crate) fn ingress_status(ingress: &Object, private: &Value, allocation: Allocation, members: &[Member]) -> Value {
+    let public = || members.iter().filter(|member| member.is_public);
+    if !is_published(ingress) || public().next().is_none() {
+        return private.clone();
+    }
+    let lan = items(&private["ingress"]).filter(|_| allocation != Allocation::Nodes).cloned();
+    json!({"ingress": lan.chain(public().map(outside_address)).collect::<Vec<_>>()})
+}
+
+/// Returns the first advertised host that may lead to the gateway, which listens on IPv4, or else the node's address.
+fn outside_address(member: &Member) -> Value {
+    let advertised = member.annotation(ADVERTISED).unwrap_or_default().split(',');
+    match advertised.filter_map(|it| Some(it.rsplit_once(':')?.0)).find(|host| !host.starts_with('[')) {
+        Some(host) if host.parse::<IpAddr>().is_ok() => json!({"ip": host}),
+        Some(host) => json!({"hostname": host}),
+        None => json!({"ip": member.address}),
+    }
+}

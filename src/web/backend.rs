@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use http_body_util::BodyExt as _;
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, StatusCode, header};
@@ -14,6 +15,7 @@ use tokio::time::Instant;
 
 use skein_api::{Api, Body, Caller};
 use skein_handle::Handle;
+use skein_insight::doctor::facts::Link;
 use skein_io::{Containers, PodFilter, Usage};
 use skein_object::Key;
 use skein_state::store::Entry;
@@ -22,6 +24,8 @@ use skein_state::store::Entry;
 const USAGE_MAX_AGE: Duration = Duration::from_secs(25);
 /// Age at which a node's usage is no longer shown.
 const USAGE_EXPIRY: Duration = Duration::from_secs(120);
+/// Age at which the links are measured again, if a page asks for them.
+const LINKS_MAX_AGE: Duration = Duration::from_secs(5);
 /// Maximum number of histories kept in memory.
 const MAX_CACHED_HISTORIES: usize = 4;
 /// An object's history is read again only after this many times as long as the last read took.
@@ -82,6 +86,17 @@ struct Measured {
     usage: Option<(Instant, Arc<Usage>)>,
 }
 
+/// Measures the mesh links of this node.
+pub type MeasureLinks = Box<dyn Fn() -> BoxFuture<'static, Vec<Link>> + Send>;
+
+/// This node's links, as last measured.
+struct Links {
+    node: String,
+    measure: MeasureLinks,
+    is_fresh: bool,
+    last: Vec<Link>,
+}
+
 /// A history, and the version of the object for which it was read.
 #[derive(Clone)]
 struct ReadHistory {
@@ -98,6 +113,7 @@ pub struct Backend {
     containers: Arc<dyn Containers>,
     histories: Arc<dyn Histories>,
     usage: Mutex<BTreeMap<Meter, Measured>>,
+    links: Mutex<Option<Links>>,
     /// Counts the measurements that have arrived.
     pub(crate) measurements: watch::Sender<u64>,
     recent_histories: Mutex<VecDeque<ReadHistory>>,
@@ -114,6 +130,7 @@ impl Backend {
             containers,
             histories,
             usage: Mutex::default(),
+            links: Mutex::default(),
             measurements: watch::Sender::new(0),
             recent_histories: Mutex::default(),
             history_permit: Arc::new(Semaphore::new(1)),
@@ -163,6 +180,30 @@ impl Backend {
         if let Some(last) = lock(&self.usage).get_mut(&meter) {
             last.usage = usage.map(|usage| (Instant::now(), Arc::new(usage)));
         }
+        self.measurements.send_modify(|count| *count += 1);
+    }
+
+    pub(crate) fn show_links(&self, node: String, measure: MeasureLinks) {
+        *lock(&self.links) = Some(Links { node, measure, is_fresh: false, last: Vec::new() });
+    }
+
+    /// Returns this node's name and last links, and measures them in the background if they are old.
+    pub(crate) fn links(self: &Arc<Self>) -> Option<(String, Vec<Link>)> {
+        let mut links = lock(&self.links);
+        let links = links.as_mut()?;
+        if !std::mem::replace(&mut links.is_fresh, true) {
+            tokio::spawn(Arc::clone(self).measure_links((links.measure)()));
+        }
+        Some((links.node.clone(), links.last.clone()))
+    }
+
+    /// Wakes the open pages for the result, and again when it is old, so that links are measured only while shown.
+    async fn measure_links(self: Arc<Self>, measurement: BoxFuture<'static, Vec<Link>>) {
+        let measured = measurement.await;
+        lock(&self.links).iter_mut().for_each(|links| links.last.clone_from(&measured));
+        self.measurements.send_modify(|count| *count += 1);
+        tokio::time::sleep(LINKS_MAX_AGE).await;
+        lock(&self.links).iter_mut().for_each(|links| links.is_fresh = false);
         self.measurements.send_modify(|count| *count += 1);
     }
 

@@ -34,5 +34,5 @@ mod viewer;
 mod widgets;
 
 pub use auth::Auth;
-pub use backend::{Backend, Failure, Histories};
+pub use backend::{Backend, Failure, Histories, MeasureLinks};
 pub use server::Web;

@@ -13,7 +13,7 @@ use skein_api::{Body, Caller, ConnPermit, Proof, Site};
 use skein_auth::trust::User;
 
 use super::auth::Auth;
-use super::backend::{Backend, Failure, field};
+use super::backend::{Backend, Failure, MeasureLinks, field};
 use super::live::LivePage;
 use super::logins::{CODE_LIFETIME, Login};
 use super::logs::LogView;
@@ -53,6 +53,11 @@ impl Web {
     pub fn new(backend: Backend, auth: Auth, shutdown: CancellationToken) -> Self {
         let (streams, terminals) = (Streams::default(), Terminals::default());
         Self { backend: Arc::new(backend), auth: Arc::new(auth), streams, terminals, shutdown }
+    }
+
+    /// Shows the links of this node, which is named `node`.
+    pub fn show_links(&self, node: String, measure: MeasureLinks) {
+        self.backend.show_links(node, measure);
     }
 
     /// Returns the codes and sessions.

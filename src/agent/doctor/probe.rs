@@ -4,7 +4,7 @@
 //! fills a TCP segment therefore tests the path's MTU. The API's `Date` header gives the machine's time.
 
 use std::io::{self, ErrorKind};
-use std::net::SocketAddrV4;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -14,11 +14,14 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use skein_insight::doctor::facts::{Hop, Outcome, Target};
+use skein_net::mesh::resolve;
 
 use crate::agent::host::clock;
 
 /// Timeout for all steps at one port.
 const PORT_TIMEOUT: Duration = Duration::from_millis(6_500);
+/// Timeout for looking up a member's advertised names.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(600);
 /// Timeout for connecting. Allows for two lost SYNs, and for ARP to give up.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(3_500);
 /// Timeout for a server's first response.
@@ -40,19 +43,41 @@ const NOT_AVAILABLE: &[u8] = b"\x03na\n";
 /// Probes all targets that have an address, concurrently. `default_api_port` stands in for unknown API ports.
 pub async fn all(targets: &[Target], default_api_port: u16) -> Vec<Hop> {
     let best = async |target: &Target| {
-        let addresses = target.addresses.iter().take(MAX_ADDRESSES);
-        let hops = join_all(addresses.map(|address| hop(target, *address, default_api_port))).await;
+        let own = target.addresses.iter().take(MAX_ADDRESSES);
+        let own = join_all(own.map(|address| hop(target, (*address).into(), default_api_port)));
+        let advertised = async {
+            let (found, _) = timeout(LOOKUP_TIMEOUT, resolve(&target.advertised)).await.unwrap_or_default();
+            join_all(found.into_iter().take(MAX_ADDRESSES).map(|address| advertised_hop(target, address))).await
+        };
+        let (mut hops, advertised) = tokio::join!(own, advertised);
+        hops.extend(advertised);
         hops.into_iter().min_by_key(|hop| (hop.mesh != Outcome::Open, hop.api != Outcome::Open))
     };
     join_all(targets.iter().map(best)).await.into_iter().flatten().collect()
 }
 
-async fn hop(target: &Target, address: SocketAddrV4, default_api_port: u16) -> Hop {
-    let api_port = target.api_port.unwrap_or(default_api_port);
-    let (mesh, api) = tokio::join!(mesh(address), api(SocketAddrV4::new(*address.ip(), api_port), target.is_worker));
+/// Probes only the mesh port, since the router's other ports may lead to other machines.
+async fn advertised_hop(target: &Target, address: SocketAddr) -> Hop {
     Hop {
         to: target.name.clone(),
         address,
+        is_advertised: true,
+        mesh: mesh(address).await.err().unwrap_or(Outcome::Open),
+        // Older builds ignore a refusal at an assumed port.
+        api_port: 0,
+        is_api_port_assumed: true,
+        api: Outcome::Refused,
+        clock_ahead: None,
+    }
+}
+
+async fn hop(target: &Target, address: SocketAddr, default_api_port: u16) -> Hop {
+    let api_port = target.api_port.unwrap_or(default_api_port);
+    let (mesh, api) = tokio::join!(mesh(address), api(SocketAddr::new(address.ip(), api_port), target.is_worker));
+    Hop {
+        to: target.name.clone(),
+        address,
+        is_advertised: false,
         mesh: mesh.err().unwrap_or(Outcome::Open),
         api_port,
         is_api_port_assumed: target.api_port.is_none(),
@@ -61,7 +86,7 @@ async fn hop(target: &Target, address: SocketAddrV4, default_api_port: u16) -> H
     }
 }
 
-async fn connect(address: SocketAddrV4) -> Result<TcpStream, Outcome> {
+async fn connect(address: SocketAddr) -> Result<TcpStream, Outcome> {
     match timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
         Ok(Ok(stream)) => Ok(stream),
         Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Err(Outcome::Refused),
@@ -70,7 +95,7 @@ async fn connect(address: SocketAddrV4) -> Result<TcpStream, Outcome> {
     }
 }
 
-async fn mesh(address: SocketAddrV4) -> Result<(), Outcome> {
+async fn mesh(address: SocketAddr) -> Result<(), Outcome> {
     let mut passes = 0;
     let steps = async {
         let mut stream = greet(address).await?;
@@ -92,7 +117,7 @@ async fn mesh(address: SocketAddrV4) -> Result<(), Outcome> {
     if is_open { Ok(()) } else { Err(Outcome::BlackHole { passes }) }
 }
 
-async fn greet(address: SocketAddrV4) -> Result<TcpStream, Outcome> {
+async fn greet(address: SocketAddr) -> Result<TcpStream, Outcome> {
     let mut stream = connect(address).await?;
     stream.set_nodelay(true).ok();
     match timeout(RESPONSE_TIMEOUT, exchange(&mut stream, GREETING, GREETING)).await {
@@ -128,7 +153,7 @@ async fn exchange(stream: &mut TcpStream, message: &[u8], expected: &[u8]) -> io
 
 /// Returns the seconds by which the server's clock is ahead. A worker's port is answered by another member, so it is
 /// only connected to.
-async fn api(address: SocketAddrV4, is_worker: bool) -> Result<Option<i64>, Outcome> {
+async fn api(address: SocketAddr, is_worker: bool) -> Result<Option<i64>, Outcome> {
     let stream = connect(address).await?;
     if is_worker {
         return Ok(None);
@@ -139,9 +164,9 @@ async fn api(address: SocketAddrV4, is_worker: bool) -> Result<Option<i64>, Outc
 }
 
 /// Sends a request without credentials, which is why the server's certificate need not be verified.
-async fn request_head(stream: TcpStream, address: SocketAddrV4) -> io::Result<String> {
+async fn request_head(stream: TcpStream, address: SocketAddr) -> io::Result<String> {
     let connector = tokio_rustls::TlsConnector::from(skein_io::tls::insecure_client_config());
-    let mut stream = connector.connect(std::net::IpAddr::V4(*address.ip()).into(), stream).await?;
+    let mut stream = connector.connect(address.ip().into(), stream).await?;
     stream.write_all(format!("GET /livez HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n").as_bytes()).await?;
     stream.flush().await?;
     let mut head = vec![0; 2_048];

@@ -20,6 +20,8 @@ use skein_insight::doctor::facts::{Answer, Hop, Overview, Target};
 use skein_insight::text::{condition, items, string};
 use skein_io::{Call, Calls, Stream};
 use skein_object::{Key, kinds};
+use skein_routing::members::PUBLIC;
+use skein_routing::site;
 use skein_state::store::Snapshot;
 
 use crate::agent::host::clock;
@@ -48,9 +50,17 @@ pub fn targets(members: &Members, book: Option<&AddressBook>, own: &str) -> Vec<
     for (address, owner) in book.iter().flat_map(|book| book.owners.iter().filter(|(at, _)| **at != book.own)) {
         addresses.entry(*owner).or_default().push(*address);
     }
+    let mut advertised = BTreeMap::<NodeId, Vec<String>>::new();
+    // `owners` has only one of the members that share a private address, but older files have nothing else.
+    for (id, peer) in book.iter().flat_map(|book| &book.peers) {
+        let is_foreign = |at: &SocketAddrV4| book.is_some_and(|book| book.own != *at);
+        addresses.insert(*id, peer.addresses.iter().copied().filter(is_foreign).collect());
+        advertised.insert(*id, peer.advertised.iter().cloned().chain(peer.mapped.map(|at| at.to_string())).collect());
+    }
     let others = members.iter().filter(|member| member.name != own).map(|member| Target {
         name: member.name.clone(),
         addresses: addresses.remove(&member.id).unwrap_or_default(),
+        advertised: advertised.remove(&member.id).unwrap_or_default(),
         is_worker: member.role == Role::Worker,
         ..Target::default()
     });
@@ -66,6 +76,7 @@ fn live_targets(handle: &Handle, book: Option<&AddressBook>, own: &str) -> Vec<T
         let node = object(&view, &Key::cluster(&kinds::NODE, target.name.as_str()));
         let port = node["status"]["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64();
         target.api_port = port.and_then(|port| port.try_into().ok()).filter(|port| *port != 0);
+        target.site = site::of(&node).map(str::to_owned);
         target.is_unreachable = condition(&node, "Ready").is_some_and(|ready| ready["status"] == "Unknown");
     }
     targets
@@ -91,6 +102,9 @@ pub(crate) fn overview(handle: &Handle, book: Option<&AddressBook>, own: &str) -
         },
         conditions: abnormal.map(|it| format!("{}: {}", string(&it["type"]), string(&it["message"]))).collect(),
         members: live_targets(handle, book, own),
+        site: site::of(&node).map(str::to_owned),
+        port_mapping: book.map(|book| book.port_mapping.clone()).unwrap_or_default(),
+        has_public_label: !node["metadata"]["labels"][PUBLIC].is_null(),
     }
 }
 

@@ -10,14 +10,16 @@ use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
 use skein_auth::trust::{Invitation, Role};
-use skein_insight::doctor::facts::{Agent, Answer, Facts, Observed, Target, TokenFacts};
+use skein_insight::doctor::facts::{Agent, Answer, Facts, Link, LinkKind, Observed, Target, TokenFacts, is_private};
+use skein_net::mesh::LinkStatus;
 
 use crate::agent::admin::admin_socket::{self, AdminCommand, Unanswered};
 use crate::agent::admin::{join_token, removal};
 use crate::agent::bootstrap::preflight;
 use crate::agent::doctor::setup::Setup;
 use crate::agent::doctor::{probe, survey};
-use crate::agent::host::address;
+use crate::agent::host::{address, ipv6};
+use crate::agent::links;
 use crate::agent::peer::address_book::AddressBook;
 use crate::config::{API_PORT, Config, MESH_PORT, Settings};
 use crate::disk::Identity;
@@ -57,17 +59,25 @@ struct Stored {
 /// Returns the facts, and the settings that they were gathered with.
 pub async fn facts(request: &Request) -> anyhow::Result<(Facts, Config)> {
     let peers = try_join_all(request.peers.iter().map(|peer| resolve(peer)));
-    let (stored, running, peers) = tokio::join!(stored(&request.data), ask_agent(&request.data), peers);
+    let (stored, running, links, peers) =
+        tokio::join!(stored(&request.data), ask_agent(&request.data), ask_links(&request.data), peers);
     let config = config(request, stored.as_ref().ok(), running.is_some())?;
-    let mut facts = membership(request, &config, &stored, running);
-    let targets = targets(request, &facts.agent, stored.ok(), peers?);
+    let mut facts = Facts { links, ..membership(request, &config, &stored, running) };
+    let mut targets = targets(request, &facts.agent, stored.ok(), peers?);
     let known: Vec<_> = targets.iter().flat_map(|target| target.addresses.iter().copied()).collect();
     facts.address = address::find(config.address, &known, None);
+    facts.ipv6 = ipv6::default_source();
     if let (Some(token), Some(invitation)) = (&mut facts.token, &request.invitation) {
         let range = invitation.token.from.filter(|range| {
             facts.address.is_some_and(|own| matches!(range, ipnet::IpNet::V4(range) if !range.contains(&own)))
         });
         token.excluding_range = range.map(|range| range.to_string());
+    }
+    // The private address of a member at another site may belong to some other machine here.
+    for target in targets.iter_mut().filter(|target| facts.are_apart(&facts.node, &target.name)) {
+        let is_dialable = facts.links.iter().any(|link| link.to == target.name && link.kind == LinkKind::Dialable);
+        let is_routed = is_dialable && target.advertised.is_empty();
+        target.addresses.retain(|address| is_routed || !is_private((*address.ip()).into()));
     }
     let answers = ask_members(&request.data, matches!(facts.agent, Agent::Running(_)));
     let ((), hops, answers) =
@@ -107,6 +117,12 @@ async fn ask_agent(data: &Path) -> Option<Agent> {
         Ok(Err(error)) => error.downcast_ref().is_some_and(is_busy).then_some(Agent::Hung),
         Err(_) => Some(Agent::Hung),
     }
+}
+
+async fn ask_links(data: &Path) -> Vec<Link> {
+    let response = timeout(LOOKUP_TIMEOUT, admin_socket::send(data, &AdminCommand::Links)).await;
+    let all: Option<Vec<LinkStatus>> = response.ok().and_then(|response| serde_json::from_str(&response.ok()?.0).ok());
+    all.iter().flatten().map(links::describe).collect()
 }
 
 async fn ask_members(data: &Path, is_running: bool) -> Vec<(String, Answer)> {
@@ -165,7 +181,11 @@ fn targets(request: &Request, agent: &Agent, stored: Option<Stored>, peers: Vec<
     let mut targets = match (agent, stored) {
         (Agent::Running(overview), _) => overview.members.clone(),
         (_, Some(stored)) => stored.members,
-        _ => request.invitation.iter().flat_map(|it| &it.token.addresses).map(unnamed).collect(),
+        _ => {
+            let hints = request.invitation.iter().flat_map(|it| &it.hints);
+            let hints = hints.map(|at| Target { name: at.clone(), advertised: vec![at.clone()], ..Target::default() });
+            request.invitation.iter().flat_map(|it| &it.token.addresses).map(unnamed).chain(hints).collect()
+        }
     };
     for peer in peers {
         if !targets.iter().any(|target| peer.addresses.iter().any(|address| target.addresses.contains(address))) {

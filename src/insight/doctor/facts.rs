@@ -1,6 +1,6 @@
 //! The observations that `agent doctor` judges. Those that implement `Deserialize` also travel between agents.
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV4};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -46,12 +46,68 @@ pub struct Facts {
     pub is_clock_set: bool,
     /// This host's address; `None` if it has no route.
     pub address: Option<Ipv4Addr>,
+    /// This host's IPv6 address, if other machines can dial one.
+    pub ipv6: Option<Ipv6Addr>,
     /// A description of the first route that overlaps the pod or Service range.
     pub overlap: Option<String>,
     /// The probes from this machine.
     pub hops: Vec<Hop>,
     /// The other members' probes, by member name.
     pub answers: Vec<(String, Answer)>,
+    /// The running agent's links.
+    pub links: Vec<Link>,
+}
+
+impl Facts {
+    /// Returns whether two members are known to be at different sites.
+    pub fn are_apart(&self, one: &str, other: &str) -> bool {
+        let Agent::Running(overview) = &self.agent else { return false };
+        let site = |name: &str| match overview.members.iter().find(|member| member.name == name) {
+            Some(member) => member.site.as_ref(),
+            None => overview.site.as_ref().filter(|_| name == self.node),
+        };
+        site(one).zip(site(other)).is_some_and(|(one, other)| one != other)
+    }
+}
+
+/// Returns whether `address` is not routed on the internet. That includes carrier-grade NAT (RFC 6598).
+pub fn is_private(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(it) => {
+            it.is_private() || it.is_loopback() || it.is_link_local() || matches!(it.octets(), [100, 64..128, ..])
+        }
+        IpAddr::V6(it) => it.is_unique_local() || it.is_loopback(),
+    }
+}
+
+/// A mesh link to another member.
+#[derive(Clone, Debug)]
+pub struct Link {
+    /// The member's name.
+    pub to: String,
+    /// The kind of path.
+    pub kind: LinkKind,
+    /// The path in words.
+    pub path: String,
+    /// The round-trip time with its unit, if the member answered.
+    pub round_trip: Option<String>,
+    /// The reason why there is no better path; may be empty.
+    pub reason: String,
+}
+
+/// The kind of a [`Link`]'s path.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LinkKind {
+    /// The member accepts connections.
+    Dialable,
+    /// The member has dialed from behind NAT.
+    Reversed,
+    /// The connection was made by hole punching.
+    Punched,
+    /// The named member relays.
+    Relayed(String),
+    /// There is no connection.
+    Down,
 }
 
 /// The result of an observation that can fail.
@@ -115,6 +171,12 @@ pub struct Overview {
     pub conditions: Vec<String>,
     /// The other members.
     pub members: Vec<Target>,
+    /// The node's site, if the cluster has several.
+    pub site: Option<String>,
+    /// A sentence about the state of port mapping; empty if it is off.
+    pub port_mapping: String,
+    /// Whether the Node says if it is public.
+    pub has_public_label: bool,
 }
 
 /// A machine to probe.
@@ -125,6 +187,10 @@ pub struct Target {
     pub name: String,
     /// Its mesh addresses.
     pub addresses: Vec<SocketAddrV4>,
+    /// Its advertised, mapped and IPv6 addresses, each `HOST:PORT`.
+    pub advertised: Vec<String>,
+    /// Its site, if the cluster has several.
+    pub site: Option<String>,
     /// Its API port, if known.
     pub api_port: Option<u16>,
     /// Whether it is a worker, whose API port is answered by another member.
@@ -139,7 +205,10 @@ pub struct Hop {
     /// The [`Target`]'s name.
     pub to: String,
     /// The mesh address that was probed.
-    pub address: SocketAddrV4,
+    pub address: SocketAddr,
+    /// Whether that address is an advertised one, at which the API port is not probed.
+    #[serde(default)]
+    pub is_advertised: bool,
     /// The result at the mesh port.
     pub mesh: Outcome,
     /// The API port that was probed.

@@ -151,8 +151,8 @@ fn clock(facts: &Facts) -> Check {
 }
 
 fn address(facts: &Facts) -> Check {
-    match facts.address {
-        Some(address) => Ok.of("address", address.to_string()),
+    match facts.address.map(|it| it.to_string()).or(facts.ipv6.map(|it| format!("{it}, IPv6 only"))) {
+        Some(address) => Ok.of("address", address),
         None => Warning
             .of(
                 "address",

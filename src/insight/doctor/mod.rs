@@ -4,6 +4,7 @@ mod check;
 pub mod facts;
 mod firewall;
 mod host;
+mod links;
 mod membership;
 mod paths;
 pub mod redact;
@@ -16,6 +17,12 @@ pub use facts::Facts;
 
 /// Judges all facts. The machine comes first, then the paths.
 pub fn judge(facts: &Facts) -> Vec<Check> {
-    let groups = [membership::judge(facts), host::judge(facts), firewall::judge(facts), paths::judge(facts)];
+    let groups = [
+        membership::judge(facts),
+        host::judge(facts),
+        firewall::judge(facts),
+        links::judge(facts),
+        paths::judge(facts),
+    ];
     groups.into_iter().flatten().collect()
 }

@@ -6,7 +6,7 @@ use crate::text::{count, duration, printable};
 
 use super::check::Check;
 use super::check::Status::{Ok, Problem, Skipped, Warning};
-use super::facts::{Agent, Answer, Facts, Hop, Outcome};
+use super::facts::{Agent, Answer, Facts, Hop, Outcome, is_private};
 
 /// Clock difference in seconds that is reported. An HTTP date is exact to only a second.
 const WARN_OFFSET_SECS: u64 = 4;
@@ -17,19 +17,39 @@ const MAX_OFFSET_SECS: u64 = 10;
 type Path<'a> = (&'a str, &'a Hop);
 
 pub(super) fn judge(facts: &Facts) -> Vec<Check> {
-    let mut paths: Vec<Path<'_>> = facts.hops.iter().map(|hop| (facts.node.as_str(), hop)).collect();
+    let (hidden, own): (Vec<_>, Vec<_>) = facts.hops.iter().partition(|hop| may_be_behind_nat(facts, hop));
+    let mut paths: Vec<Path<'_>> = own.iter().map(|hop| (facts.node.as_str(), *hop)).collect();
     for (from, answer) in &facts.answers {
         if let Answer::Probed { hops, .. } = answer {
-            paths.extend(hops.iter().map(|hop| (from.as_str(), hop)));
+            paths.extend(hops.iter().filter(|hop| !is_nat(facts, from, hop)).map(|hop| (from.as_str(), hop)));
         }
     }
     let mut checks: Vec<_> = facts.hops.iter().filter_map(|hop| open(&facts.node, hop)).collect();
-    checks.extend(open_remote(&paths[facts.hops.len()..]));
-    checks.extend(failures(&paths));
+    checks.extend(open_remote(&paths[own.len()..]));
+    checks.extend(failures(facts, &paths));
+    checks.extend(hidden.iter().map(|hop| {
+        Skipped.of("path", format!("{} does not answer at its private address; it may be at another site", hop.to))
+    }));
     checks.extend(facts.answers.iter().filter_map(|(name, answer)| unanswered(facts, name, answer)));
     checks.extend(unprobed(facts));
     checks.extend(clocks(facts));
     checks
+}
+
+/// Returns whether a probe failed in the way that is normal between sites. The link's check covers such a pair.
+fn is_nat(facts: &Facts, from: &str, hop: &Hop) -> bool {
+    // An IPv6 address is published unasked, and a home router usually filters it.
+    let is_promised = hop.is_advertised && hop.address.is_ipv4();
+    facts.are_apart(from, &hop.to) && !is_promised && !matches!(hop.mesh, Outcome::Open | Outcome::BlackHole { .. })
+}
+
+/// Without a running agent the sites are unknown. A member that is reachable from outside can relay to the others.
+fn may_be_behind_nat(facts: &Facts, hop: &Hop) -> bool {
+    let is_outside = |hop: &Hop| hop.is_advertised || !is_private(hop.address.ip());
+    !matches!(facts.agent, Agent::Running(_))
+        && !is_outside(hop)
+        && matches!(hop.mesh, Outcome::NoAnswer | Outcome::NoRoute)
+        && facts.hops.iter().any(|other| other.mesh == Outcome::Open && is_outside(other))
 }
 
 fn open(from: &str, hop: &Hop) -> Option<Check> {
@@ -44,10 +64,10 @@ fn open_remote(paths: &[Path<'_>]) -> Option<Check> {
 }
 
 /// Reports each failing port once, however many members see it fail in the same way.
-fn failures(paths: &[Path<'_>]) -> Vec<Check> {
+fn failures(facts: &Facts, paths: &[Path<'_>]) -> Vec<Check> {
     let mut found: Vec<(&Hop, Check)> = Vec::new();
     for &(from, hop) in paths {
-        let Some(check) = failure(from, hop) else { continue };
+        let Some(check) = failure(facts, from, hop) else { continue };
         match found.iter_mut().find(|(seen, _)| (&seen.to, seen.mesh, seen.api) == (&hop.to, hop.mesh, hop.api)) {
             Some((_, first)) => first.evidence.extend(check.hop.map(|hop| format!("the same for {hop}"))),
             None => found.push((hop, check.evidence(contrast(paths, from, hop)))),
@@ -64,9 +84,18 @@ fn contrast(paths: &[Path<'_>], from: &str, failed: &Hop) -> Vec<String> {
     reverse.into_iter().chain(other).map(|(source, hop)| format!("{source} -> {} works", hop.to)).collect()
 }
 
-fn failure(from: &str, hop: &Hop) -> Option<Check> {
+fn failure(facts: &Facts, from: &str, hop: &Hop) -> Option<Check> {
+    let is_across = facts.are_apart(from, &hop.to);
     let (status, port, (finding, command)) = match (hop.mesh, hop.api) {
         (Outcome::Open, Outcome::Open) => return None,
+        (Outcome::Open, _) if is_across || hop.is_advertised => return None,
+        _ if is_nat(facts, from, hop) => return None,
+        (Outcome::Refused | Outcome::NoAnswer | Outcome::NoRoute, _) if hop.is_advertised => {
+            let finding = "its advertised address does not lead to it; check the name and the router's forwarding";
+            let has_other_way = is_across || facts.hops.iter().any(|other| other.mesh == Outcome::Open);
+            let status = if has_other_way { Warning } else { Problem };
+            (status, hop.address.port(), (finding.into(), format!("agent doctor    # on {}", hop.to)))
+        }
         (Outcome::Open, Outcome::Refused | Outcome::Foreign) if hop.is_api_port_assumed => return None,
         (Outcome::Open, _) => (Warning, hop.api_port, api_failure(hop)),
         _ => (Problem, hop.address.port(), mesh_failure(from, hop)),
@@ -170,7 +199,9 @@ fn unprobed(facts: &Facts) -> Vec<Check> {
             return vec![Ok.of("path", "this node is the only member")];
         }
         Agent::Running(overview) => {
-            let unknown = overview.members.iter().filter(|member| member.addresses.is_empty());
+            let unknown = overview.members.iter().filter(|it| {
+                it.addresses.is_empty() && it.advertised.is_empty() && !facts.are_apart(&facts.node, &it.name)
+            });
             return unknown.map(|it| Warning.of("path", format!("no address of {} is known", it.name))).collect();
         }
         _ if has_hops => "paths to this machine: the members probe them only when a running agent asks as root",
@@ -187,7 +218,9 @@ fn clocks(facts: &Facts) -> Vec<Check> {
             _ => None,
         })
     };
-    let offsets = facts.hops.iter().filter_map(|hop| Some((&hop.to, reported(&hop.to).or(hop.clock_ahead)?)));
+    let probed = facts.hops.iter().filter_map(|hop| Some((&hop.to, reported(&hop.to).or(hop.clock_ahead)?)));
+    let others = facts.answers.iter().filter(|(name, _)| facts.hops.iter().all(|hop| hop.to != *name));
+    let offsets = probed.chain(others.filter_map(|(name, _)| Some((name, reported(name)?))));
     let (wrong, right): (Vec<_>, Vec<_>) = offsets.partition(|(_, ahead)| ahead.unsigned_abs() >= WARN_OFFSET_SECS);
     if wrong.is_empty() && !right.is_empty() {
         return vec![Ok.of("clock", format!("agrees with {}", count(right.len(), "other machine")))];

@@ -10,7 +10,16 @@ use super::{Check, Status, judge};
 fn hop(to: &str) -> Hop {
     let address = format!("192.0.2.{}:7443", &to[1..]).parse().unwrap();
     let (mesh, api) = (Outcome::Open, Outcome::Open);
-    Hop { to: to.into(), address, mesh, api_port: 6443, is_api_port_assumed: false, api, clock_ahead: Some(0) }
+    Hop {
+        to: to.into(),
+        address,
+        is_advertised: false,
+        mesh,
+        api_port: 6443,
+        is_api_port_assumed: false,
+        api,
+        clock_ahead: Some(0),
+    }
 }
 
 fn probed(from: &str, hops: Vec<Hop>) -> (String, Answer) {
@@ -195,4 +204,32 @@ fn rules_are_suspected_only_while_no_probe_refutes_them() {
         text("Status: active\nDefault: deny (incoming)\n22,6443/tcp  ALLOW IN  Anywhere\n7443/udp  ALLOW IN  Anywhere");
     only(Status::Warning, "ufw does not allow tcp/7443", unproven(Firewall { ufw, ..base() }));
     only(Status::Warning, "does not open tcp/6443", unproven(Firewall { firewalld: text("7443/tcp"), ..base() }));
+}
+
+/// Puts each node at its own site. n3 is behind NAT, and its link is of this kind.
+fn at_three_sites(facts: &mut Facts, kind: LinkKind) {
+    let member = |name: &str| Target { name: name.into(), site: Some(name.into()), ..Target::default() };
+    let (members, site) = (vec![member("n2"), member("n3")], Some("n1".into()));
+    facts.agent = Agent::Running(Overview { leader: "n2".into(), members, site, ..Overview::default() });
+    facts.address = Some([192, 168, 1, 20].into());
+    (facts.hops[1].mesh, facts.hops[0].api) = (Outcome::NoAnswer, Outcome::NoAnswer);
+    facts.answers[0] = probed("n2", vec![facts.hops[1].clone()]);
+    let link =
+        |to: &str, kind| Link { to: to.into(), kind, path: "PATH".into(), round_trip: None, reason: String::new() };
+    facts.links = vec![link("n2", LinkKind::Dialable), link("n3", kind)];
+}
+
+#[test]
+fn between_sites_the_link_is_judged_and_nat_is_no_fault() {
+    assert_eq!(alarms(|facts| at_three_sites(facts, LinkKind::Reversed)), []);
+    only(Status::Problem, "n1 to n3: PATH", |facts| at_three_sites(facts, LinkKind::Down));
+    only(Status::Warning, "n2 is the only relay", |facts| at_three_sites(facts, LinkKind::Relayed("n2".into())));
+    only(Status::Warning, "its advertised address does not lead to it", |facts| {
+        at_three_sites(facts, LinkKind::Reversed);
+        facts.hops[1].is_advertised = true;
+    });
+    only(Status::Warning, "serves every Ingress", |facts| {
+        at_three_sites(facts, LinkKind::Reversed);
+        facts.address = Some([192, 0, 2, 1].into());
+    });
 }

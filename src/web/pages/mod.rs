@@ -8,6 +8,7 @@ mod drain;
 mod events;
 mod findings;
 mod layout;
+mod links;
 mod nodes;
 mod object;
 mod objects;

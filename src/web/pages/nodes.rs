@@ -17,7 +17,7 @@ use super::parts::{Badge, Tone, action, empty, heading, link, scalar, section};
 use super::pod_state::PodState;
 use super::table::paginate;
 use super::usage::{Amounts, Load, Measurements, Resource};
-use super::{partitions, pods};
+use super::{links, partitions, pods};
 use crate::backend::Failure;
 
 /// Number of cards on a page.
@@ -150,6 +150,7 @@ pub fn page(context: &Context<'_>) -> Result<Content, Failure> {
             (cards(context, shown, &measurements, &leaders))
             (pager)
         }
+        (links::to_nodes(context, &shown.iter().map(NodeState::name).collect::<Vec<_>>()))
         (partitions::healed(context, None))
     };
     Ok(Content::new("Nodes", body))

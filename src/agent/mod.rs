@@ -8,6 +8,7 @@ pub mod doctor;
 pub mod driver;
 pub mod host;
 mod images;
+pub mod links;
 mod metrics;
 pub mod peer;
 pub mod pki;

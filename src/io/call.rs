@@ -1,6 +1,7 @@
 //! Calls: streams that one agent opens to another over the mesh.
 
 use std::net::{Ipv4Addr, SocketAddrV4};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
@@ -27,6 +28,11 @@ pub trait Calls: Send + Sync {
     /// # Errors
     /// Fails if the node is not a member or is not currently connected.
     fn call(&self, node: &str, call: Call) -> BoxFuture<'static, std::io::Result<Stream>>;
+
+    /// Returns the round-trip time to `node`, for timeouts. It is zero on a LAN, and if it is unknown.
+    fn round_trip(&self, _node: &str) -> Duration {
+        Duration::ZERO
+    }
 }
 
 /// The purpose of a stream between two agents. Sent as JSON in the first frame of every stream.

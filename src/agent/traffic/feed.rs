@@ -12,12 +12,15 @@ use tokio::net::unix::{ReadHalf, WriteHalf};
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
+use skein_base::ids::NodeId;
 use skein_handle::Handle;
 use skein_net::datapath::{AgentCommand, DataPathClient, HEARTBEAT_INTERVAL, Report, receive, send};
 use skein_net::mesh::Directory;
+use skein_net::mesh::tunnel::Lines;
 use skein_object::kinds;
 use skein_routing::delta::Delta;
 use skein_routing::http::GatewayConfig;
+use skein_routing::http::publish::{self, OpenServices};
 use skein_routing::machine::Machine;
 use skein_routing::networks::Networks;
 use skein_routing::policy::Policy;
@@ -47,7 +50,10 @@ pub struct RouteFeed {
     writers: Derived<Writers>,
     generations: Derived<Generations>,
     networks: Derived<Networks>,
+    open_services: Derived<OpenServices>,
     routing: routing::Config,
+    /// The connected members off the LAN, and those on it.
+    lines: watch::Sender<(Lines, BTreeSet<NodeId>)>,
     /// The nodes to which the data path has a tunnel connection.
     connected: watch::Sender<BTreeSet<String>>,
     /// For each node, the volumes whose pods it has fenced.
@@ -61,16 +67,19 @@ impl RouteFeed {
     pub fn new(handle: Handle, members: watch::Receiver<Arc<Directory>>, config: &Config, own_pods: Ipv4Net) -> Self {
         let (node, dns) = (config.node_name.clone(), config.dns_address());
         let (machine_node, networks_node, own) = (node.clone(), node.clone(), node.clone());
+        let (web_node, services_node) = (node.clone(), node.clone());
         let routing =
             routing::Config { node: node.clone(), cluster_domain: DOMAIN.into(), service_range: config.services };
         Self {
-            web: derive_value(&handle, GatewayConfig::of),
+            web: derive_value(&handle, move |reader| publish::gateway_config(reader, &web_node)),
+            open_services: derive_value(&handle, move |reader| OpenServices::of(reader, &services_node)),
             policy: derive_value(&handle, move |reader| Policy::of(reader, &node, own_pods, dns)),
             machine: derive_value(&handle, move |reader| Machine::of(reader, &machine_node)),
             writers: derive_value(&handle, move |reader| Writers::of(reader, &own)),
             generations: derive_value(&handle, writers::generations),
             networks: derive_value(&handle, move |reader| Networks::of(reader, &networks_node)),
             routing,
+            lines: watch::Sender::default(),
             connected: watch::Sender::default(),
             fenced: watch::Sender::default(),
             handle,
@@ -80,6 +89,16 @@ impl RouteFeed {
         }
     }
 
+    /// Returns the other members.
+    pub fn members(&self) -> Arc<Directory> {
+        Arc::clone(&self.members.borrow())
+    }
+
+    /// Sets the connected members off the LAN, and those on it.
+    pub fn set_lines(&self, remote: Lines, neighbours: BTreeSet<NodeId>) {
+        self.lines.send_replace((remote, neighbours));
+    }
+
     /// Waits until `node` has fenced its pods of a volume that has moved away. Returns whether it confirmed that in
     /// time.
     pub async fn await_fence(&self, node: &str, volume: &str) -> bool {
@@ -87,7 +106,9 @@ impl RouteFeed {
         let Some(generation) = binding.map(|binding| binding.generation) else { return false };
         let mut fenced = self.fenced.subscribe();
         let confirmed = fenced.wait_for(|all| all.get(node).and_then(|own| own.get(volume)) >= Some(&generation));
-        timeout(FENCE_TIMEOUT, confirmed).await.is_ok()
+        // The news travels there, perhaps over a new connection, and the confirmation back.
+        let round_trip = self.lines.borrow().0.values().map(|line| line.round_trip).max().unwrap_or_default();
+        timeout(FENCE_TIMEOUT + round_trip * 4, confirmed).await.is_ok()
     }
 
     /// Feeds the attached data path, and starts a new one whenever it exits.
@@ -124,7 +145,9 @@ impl RouteFeed {
         let (mut web, mut policy, mut machine) =
             (self.web.value.clone(), self.policy.value.clone(), self.machine.value.clone());
         let (mut writers, mut generations) = (self.writers.value.clone(), self.generations.value.clone());
-        let mut networks = self.networks.value.clone();
+        let (mut networks, mut open_services) = (self.networks.value.clone(), self.open_services.value.clone());
+        let mut lines = self.lines.subscribe();
+        lines.mark_changed();
         let (mut trust_states, mut connected) = (self.handle.trust_states(), self.connected.subscribe());
         let (mut sent, mut known, mut trusted) = (None, Arc::default(), BTreeSet::new());
         let mut standby = Standby::new(self.routing.clone());
@@ -143,18 +166,28 @@ impl RouteFeed {
             }
             let (of_services, view) = (Arc::unwrap_or_clone(latest(&mut services)), self.handle.snapshot());
             let slices = view.last_change(&kinds::ENDPOINT_SLICE);
-            if let (Some(web), Some(policy), Some(machine), Some(writers), Some(generations), Some(networks)) = (
+            if let (
+                Some(web),
+                Some(policy),
+                Some(machine),
+                Some(writers),
+                Some(generations),
+                Some(networks),
+                Some(open),
+            ) = (
                 latest(&mut web),
                 latest(&mut policy),
                 latest(&mut machine),
                 latest(&mut writers),
                 latest(&mut generations),
                 latest(&mut networks),
+                latest(&mut open_services),
             ) {
                 // A data path that cannot be fenced must not receive traffic without its agent.
                 let usable = latest(&mut connected).intersection(&machine.fencing_peers).cloned().collect();
                 let mut routes = Routes { web, policy, machine, writers, generations, networks, ..of_services };
                 standby.apply(&mut routes, &view, &usable);
+                open.restrict(&mut routes);
                 let delta = Delta::between(sent.as_ref().unwrap_or(&Routes::default()), &routes);
                 if sent.replace(routes).is_none() || delta != Delta::default() {
                     send(&mut writer, &AgentCommand::Routes(Box::new(delta))).await?;
@@ -176,6 +209,11 @@ impl RouteFeed {
                     Ok(()) = writers.changed() => break,
                     Ok(()) = generations.changed() => break,
                     Ok(()) = networks.changed() => break,
+                    Ok(()) = open_services.changed() => break,
+                    Ok(()) = lines.changed() => {
+                        let (remote, neighbours) = latest(&mut lines);
+                        send(&mut writer, &AgentCommand::Lines(remote, neighbours)).await?;
+                    }
                     Ok(()) = connected.changed() => break,
                     Some(_) = new_slices, if standby.is_active() => break,
                     _ = flush_requested.changed() => break,

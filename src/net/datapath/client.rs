@@ -16,7 +16,7 @@ use skein_io::metrics::Metrics;
 use skein_io::{Call, Calls, Stream};
 
 use super::wire::{Hello, Setup, receive, send, send_file};
-use super::{dialer, handover};
+use super::{copy, dialer, handover};
 
 /// The hidden subcommand that runs the data path.
 pub const COMMAND: &str = "traffic";
@@ -84,13 +84,9 @@ impl DataPathClient {
     }
 
     /// Relays an incoming traffic call to the data path.
-    pub fn call(&self, from: NodeId, call: Call, mut stream: Stream) {
+    pub fn call(&self, from: NodeId, call: Call, stream: Stream) {
         let client = self.clone();
-        self.spawn(async move {
-            tokio::io::copy_bidirectional(&mut client.open(&Hello::Call(from, call)).await?, &mut stream)
-                .await
-                .map(drop)
-        });
+        self.spawn(async move { copy::both_ways(client.open(&Hello::Call(from, call)).await?, stream).await });
     }
 
     /// Returns a future that makes calls through `mesh` for the data path when it has no tunnel connection.

@@ -21,7 +21,7 @@ use nix::unistd::Pid;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -39,6 +39,8 @@ use super::wire::Report;
 
 /// Delay before retrying a member that could not be queried, and the interval between state checks.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay before retrying a member off the LAN while the agent cannot reach it either.
+const MAX_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Delay after each query, which bounds the work that one member can cause.
 const QUERY_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_FRAME_BYTES: usize = 1 << 20;
@@ -161,6 +163,12 @@ impl Fencer {
                 tracing::debug!(%member, %error, "failed to ask a member which volumes have moved");
             }
             sleep(RETRY_INTERVAL).await;
+            // The agent is already dialing such a member, and a second dialer would only load the uplink.
+            let (conns, deadline) = (&dialer.tunnel_conns, Instant::now() + MAX_RETRY_INTERVAL);
+            let is_lost = || conns.line(&member).is_some_and(|line| !line.is_up()) && !conns.is_open(&member, false);
+            while has_agent && is_lost() && Instant::now() < deadline {
+                sleep(RETRY_INTERVAL).await;
+            }
         }
     }
 

@@ -5,8 +5,9 @@
 //!         <─ status, log, calls without a tunnel ────────
 //! ```
 //!
-//! While its agent is away, the data path dials reverse tunnel connections so that other nodes can still reach its
-//! pods. With or without an agent, it asks the trusted members whether a volume of its pods has failed over (`fencer`).
+//! Behind NAT, or while its agent is away, the data path dials reverse tunnel connections so that other nodes can reach
+//! its pods (`offers`). With or without an agent, it asks the trusted members whether a volume of its pods has failed
+//! over (`fencer`).
 //!
 //! A starting agent reuses a running data path with the same build and settings. Otherwise it starts a new one, which
 //! takes over all sockets (`handover`); the old one stops accepting and exits after its last connection. If the node's
@@ -15,9 +16,12 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod client;
+mod copy;
+mod detour;
 mod dialer;
 mod fencer;
 mod handover;
+mod offers;
 mod process;
 mod session;
 mod wire;

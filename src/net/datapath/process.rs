@@ -1,6 +1,6 @@
 //! The data path's lifecycle: waits for routes, serves, and retires.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::net::SocketAddrV4;
 use std::sync::{Arc, Weak};
@@ -21,11 +21,12 @@ use skein_routing::routes::Listen;
 
 use crate::dns;
 use crate::firewall::Firewall;
-use crate::mesh::tunnel::TunnelConns;
+use crate::mesh::tunnel::{Lines, TunnelConns};
 use crate::proxy::{Exit, GatewayStats, Proxy};
 
 use super::dialer::NodeDialer;
 use super::handover::{HandoverReply, HostResources};
+use super::offers::{Need, Offers};
 use super::session::{Reporter, Session};
 use super::wire::{Hello, Report, Setup, receive, receive_file, send};
 
@@ -42,6 +43,8 @@ struct Process {
     dialer: Arc<NodeDialer>,
     exit: Exit,
     gateway_stats: Arc<GatewayStats>,
+    /// The members that have called through the agents since reverse tunnels were last considered.
+    bypassed_by: watch::Sender<BTreeSet<String>>,
     /// Cancelled once the first routes have arrived.
     serving: CancellationToken,
     retired: CancellationToken,
@@ -93,12 +96,12 @@ async fn start(setup: Setup, reporter: Reporter) -> io::Result<(Arc<Process>, Ar
         fencer: Arc::clone(&host_resources.fencer),
         trusted: watch::Sender::new(BTreeSet::new()),
         last_command: watch::Sender::new(tokio::time::Instant::now()),
-        detached: Notify::new(),
+        offers_due: Notify::new(),
     });
-    let (serving, retired, tasks) = Default::default();
+    let (bypassed_by, serving, retired, tasks) = Default::default();
     let (exit, gateway_stats) = (proxy.exit(), proxy.gateway_stats());
     let both = (
-        Arc::new(Process { setup, session, dialer, exit, gateway_stats, serving, retired, tasks }),
+        Arc::new(Process { setup, session, dialer, exit, gateway_stats, bypassed_by, serving, retired, tasks }),
         Arc::new(host_resources),
     );
     let (process, host_resources) = both.clone();
@@ -149,22 +152,23 @@ impl Process {
         self.serving.cancel();
     }
 
-    /// Keeps a reverse tunnel connection open to every other node while the agent, and so the mesh port, is down.
+    /// Keeps a reverse tunnel connection open to every node that needs one.
     async fn offer_tunnel_conns(self: Arc<Self>, host_resources: Weak<HostResources>) {
-        let mut offered: BTreeMap<String, CancellationToken> = BTreeMap::new();
+        let (mut offers, tunnel_conns) = (Offers::default(), &self.dialer.tunnel_conns);
         loop {
-            timeout(REDIAL_INTERVAL, self.session.detached.notified()).await.ok();
-            offered.retain(|_, released| !released.is_cancelled());
-            if self.session.agent_away().is_none() {
-                continue;
+            timeout(REDIAL_INTERVAL, self.session.offers_due.notified()).await.ok();
+            let is_agent_away = self.session.agent_away().is_some();
+            if is_agent_away {
+                tunnel_conns.set_lines(&Lines::new(), &BTreeSet::new());
             }
+            let bypassed_by = self.bypassed_by.send_replace(BTreeSet::new());
             let machine = Arc::clone(&self.session.routes.borrow().machine);
             for node in &machine.fencing_peers {
-                offered.entry(node.clone()).or_insert_with(|| {
-                    let released = CancellationToken::new();
-                    self.tasks.spawn(Arc::clone(&self).offer(node.clone(), released.clone(), host_resources.clone()));
-                    released
-                });
+                let need =
+                    Need { line: tunnel_conns.line(node), is_agent_away, has_bypassed: bypassed_by.contains(node) };
+                if let Some(released) = offers.start(tokio::time::Instant::now(), node, need) {
+                    self.tasks.spawn(Arc::clone(&self).offer(node.clone(), released, host_resources.clone()));
+                }
             }
         }
     }
@@ -206,6 +210,8 @@ impl Process {
                 }
                 Hello::Call(from, call) => drop(tokio::spawn(async move {
                     process.serving.cancelled().await;
+                    process.dialer.tunnel_conns.bypassed_by(from);
+                    process.bypassed_by.send_modify(|all| all.extend(process.dialer.tunnel_conns.name_of(from)));
                     process.dispatch_call(&weak, from, &call, Box::new(stream));
                 })),
                 Hello::TakeOver(_) if self.session.reporter.is_attached() => {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use skein_base::ids::NodeId;
 use skein_routing::Routes;
 
-use crate::mesh::tunnel::TunnelConns;
+use crate::mesh::tunnel::{Lines, TunnelConns};
 use crate::proxy::ApplyErrors;
 
 use super::fencer::Fencer;
@@ -71,8 +71,8 @@ pub(super) struct Session {
     pub fencer: Arc<Fencer>,
     pub trusted: watch::Sender<BTreeSet<NodeId>>,
     pub last_command: watch::Sender<Instant>,
-    /// Notified when the agent disconnects.
-    pub detached: Notify,
+    /// Notified when reverse tunnels may be needed.
+    pub offers_due: Notify,
 }
 
 impl Session {
@@ -91,7 +91,7 @@ impl Session {
     pub async fn run(&self, agent: UnixStream) {
         // Any error means that the agent is gone.
         self.serve(agent).await.ok();
-        self.detached.notify_one();
+        self.offers_due.notify_one();
     }
 
     async fn serve(&self, mut agent: UnixStream) -> io::Result<()> {
@@ -101,11 +101,18 @@ impl Session {
         let (mut reader, mut writer) = agent.split();
         let read_commands = async {
             let mut routes = Routes::default();
+            let (mut lines, mut neighbours) = (Lines::new(), BTreeSet::new());
             loop {
                 let command: AgentCommand = receive(&mut reader).await?;
                 self.last_command.send_replace(Instant::now());
                 match command {
-                    AgentCommand::Heartbeat => {}
+                    // Restores the lines, which count as down while the agent stalls.
+                    AgentCommand::Heartbeat => self.tunnel_conns.set_lines(&lines, &neighbours),
+                    AgentCommand::Lines(remote, local) => {
+                        (lines, neighbours) = (remote, local);
+                        self.tunnel_conns.set_lines(&lines, &neighbours);
+                        self.offers_due.notify_one();
+                    }
                     AgentCommand::Trusted(members) => drop(self.trusted.send_replace(members)),
                     AgentCommand::Members(directory) => self.tunnel_conns.set_directory(directory),
                     AgentCommand::Routes(delta) => {

@@ -26,6 +26,7 @@ use skein_routing::writers::Generations;
 
 use crate::firewall;
 use crate::mesh::Directory;
+use crate::mesh::tunnel::Lines;
 use crate::proxy::{self, ApplyErrors, NamespaceConfig};
 
 /// Messages of at least this many bytes are parsed on a blocking thread.
@@ -92,6 +93,8 @@ pub enum AgentCommand {
     Routes(Box<Delta>),
     /// The directory of the other members.
     Members(Arc<Directory>),
+    /// The connected members off the LAN, and those on it.
+    Lines(Lines, BTreeSet<NodeId>),
     /// The members that are not workers.
     Trusted(BTreeSet<NodeId>),
     /// Shows that the agent is not stalled.

@@ -143,8 +143,9 @@ async fn race(
         let mut until = deadline;
         if let Some(pick) = next {
             tried.push(pick.address);
+            let delay = (hedge_delay + shared.latency_allowance(&pick)).min(hedge_delay.max(timeout / 2));
+            until = until.min(Instant::now() + delay);
             attempts.push(attempt(pick, client.identity, shared));
-            until = until.min(Instant::now() + hedge_delay);
         }
         tokio::select! {
             biased;

@@ -92,7 +92,8 @@ impl RemoteFlow {
         let pick = &self.reply_path.pick;
         let node = pick.node.as_deref().unwrap_or_default();
         let dialled = call(&self.shared, node, Protocol::Udp, self.reply_path.client.identity, pick.address);
-        let dialled = timeout(self.shared.config.hedge_delay, dialled).await.unwrap_or_else(|late| Err(late.into()));
+        let limit = self.shared.config.hedge_delay + self.shared.latency_allowance(pick);
+        let dialled = timeout(limit, dialled).await.unwrap_or_else(|late| Err(late.into()));
         let Ok(stream) = dialled.inspect_err(|error| record_failure(pick, error)) else {
             return self.undelivered();
         };

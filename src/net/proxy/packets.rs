@@ -136,7 +136,7 @@ fn addresses(packet: &[u8]) -> Option<(Ipv4Addr, Ipv4Addr)> {
 
 async fn forward_to_node(calls: Arc<dyn Calls>, node: String, mut packets: mpsc::Receiver<Vec<u8>>) {
     let mut next = packets.recv().await;
-    // A stream ends when the remote process is replaced. Reconnect and resend the pending packet.
+    // A stream ends when the remote process is replaced or the path changes. Reconnect and resend the pending packet.
     while let Ok(mut stream) = calls.call(&node, Call::Packets).await {
         let mut has_worked = false;
         while let Some(packet) = &mut next {

@@ -187,6 +187,12 @@ impl Shared {
         (node != self.config.node && self.config.pods.contains(pick.address.ip())).then_some(node)
     }
 
+    /// Returns the time by which an endpoint off the LAN may take longer to accept. That covers a new tunnel
+    /// connection, or a retransmission.
+    pub(super) fn latency_allowance(&self, pick: &Pick) -> Duration {
+        self.remote_node(pick).map_or(Duration::ZERO, |node| self.calls.round_trip(node) * 6)
+    }
+
     /// Returns whether a client has reached its connection limit. One eighth of the total is always left for others.
     pub(super) fn is_at_limit(&self, from: IpAddr) -> bool {
         let spare = self.config.connections / 8;

@@ -4,11 +4,13 @@
 //! dialer's calls. A call is a request with its JSON in the `call` header, and the request and response bodies form the
 //! stream.
 //!
-//! The agent owns the mesh port, so a node without an agent cannot be dialed. Its data path dials *reverse tunnels*
-//! instead: the dialer is the HTTP/2 server, and the other end uses the connection as if it had dialed. A request
-//! without a `call` header means that the other end is being replaced, and that its successor needs a reverse tunnel
-//! too.
+//! A node cannot be dialed behind NAT, or without its agent, which owns the mesh port. Its data path dials *reverse
+//! tunnels* instead: the dialer is the HTTP/2 server, and the other end uses the connection as if it had dialed. A
+//! request without a `call` header means that the other end is being replaced, and that its successor needs a reverse
+//! tunnel too.
 
+mod line;
+mod monitor;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,10 +22,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, FutureExt, Shared, select_ok};
 use h2::client::SendRequest;
-use socket2::{SockRef, TcpKeepalive};
+use socket2::{SockRef, Socket};
 use tokio::io::{AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use tokio_util::sync::CancellationToken;
@@ -33,9 +35,13 @@ use skein_base::ids::NodeId;
 use skein_io::{Call, Stream};
 
 use super::tls::{Tls, peer_of};
-use super::{Directory, identity, limits};
+use super::{Directory, LinkPath, identity, limits};
 
+use line::MAX_FRAME_BYTES;
+use monitor::Monitor;
 use stream::H2Stream;
+
+pub use line::{Line, Lines};
 
 /// The first byte of a TLS handshake record. libp2p's negotiation never starts with it.
 pub(super) const FIRST_BYTE: u8 = 0x16;
@@ -45,12 +51,11 @@ const REVERSE_PROTOCOL: &[u8] = b"skein-trunk-reverse/1";
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The connection's flow control window: the HTTP/2 maximum, so that stalled clients do not block others.
 const CONNECTION_WINDOW_BYTES: u32 = (1 << 31) - 1;
-const MAX_FRAME_BYTES: u32 = 128 << 10;
 const MAX_STREAMS: u32 = 32_768;
-/// Time without a TCP acknowledgement after which a tunnel connection is closed.
-const ACK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum time that calls wait for a tunnel connection that is being dialed.
-const DIAL_WAIT: Duration = Duration::from_millis(200);
+/// Maximum interval between dials of a member off the LAN that is connected through the agents.
+const MAX_BACKOFF: Duration = Duration::from_secs(60);
+/// The same while there is no other way to it.
+const MAX_URGENT_BACKOFF: Duration = Duration::from_secs(4);
 
 type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
 type DialledStream = tokio_rustls::client::TlsStream<BufReader<TcpStream>>;
@@ -64,6 +69,8 @@ pub struct TunnelConns {
     server: TlsAcceptor,
     open: OpenTunnelConns,
     directory: watch::Sender<Arc<Directory>>,
+    lines: watch::Sender<Lines>,
+    bypassed_by: watch::Sender<Option<NodeId>>,
     dialled: Mutex<BTreeMap<String, TunnelConn>>,
     handshakes: Semaphore,
 }
@@ -73,6 +80,8 @@ struct TunnelConn {
     since: Instant,
     /// Maximum time for calls to wait. Zero if the last dial of this node failed.
     wait: Duration,
+    /// Time after which the node is dialed again, if this dial fails.
+    backoff: Duration,
     sender: Dialled,
     /// For a reverse tunnel, the task that releases it when this process retires.
     _release: Option<Arc<AbortOnDropHandle<Option<()>>>>,
@@ -89,13 +98,15 @@ impl TunnelConns {
         let mut reverse_client = Arc::clone(&client);
         Arc::make_mut(&mut reverse_client).alpn_protocols = vec![REVERSE_PROTOCOL.to_vec()];
         Arc::make_mut(&mut server).alpn_protocols = vec![PROTOCOL.to_vec(), REVERSE_PROTOCOL.to_vec()];
-        let (directory, dialled) = Default::default();
+        let (directory, lines, bypassed_by, dialled) = Default::default();
         Ok(Self {
             client: client.into(),
             reverse_client: reverse_client.into(),
             server: server.into(),
             open: OpenTunnelConns::default(),
             directory,
+            lines,
+            bypassed_by,
             dialled,
             handshakes: Semaphore::new(limits::MAX_HANDSHAKES),
         })
@@ -104,6 +115,46 @@ impl TunnelConns {
     /// Sets the other members.
     pub fn set_directory(&self, directory: Arc<Directory>) {
         self.directory.send_replace(directory);
+        self.reset_backoff();
+    }
+
+    /// Sets the connected members off the LAN, and those on it. Any other keeps its last line, which is now down.
+    pub fn set_lines(&self, remote: &Lines, neighbours: &BTreeSet<NodeId>) {
+        let members = Arc::clone(&self.directory.borrow());
+        let has_changed = self.lines.send_if_modified(|lines| {
+            let before = lines.clone();
+            lines.retain(|node, _| members.contains_key(node) && !neighbours.contains(node));
+            lines.values_mut().for_each(|line| line.path = LinkPath::Down);
+            lines.extend(remote);
+            *lines != before
+        });
+        if has_changed {
+            self.reset_backoff();
+        }
+    }
+
+    fn reset_backoff(&self) {
+        let mut all = self.dialled.lock().unwrap_or_else(PoisonError::into_inner);
+        all.values_mut().for_each(|tunnel_conn| tunnel_conn.backoff = limits::REDIAL_INTERVAL);
+    }
+
+    /// Returns the line to a member, or `None` if it is on the LAN.
+    pub fn line(&self, node: &str) -> Option<Line> {
+        let members = self.directory.borrow();
+        let is_named = |id: &NodeId| members.get(id).is_some_and(|peer| peer.name == node);
+        self.lines.borrow().iter().find(|(id, _)| is_named(id)).map(|(_, line)| *line)
+    }
+
+    /// Checks the connections of a member that has called through the agents, since its end of them may be gone.
+    pub fn bypassed_by(&self, node: NodeId) {
+        self.bypassed_by.send_replace(Some(node));
+    }
+
+    /// Returns whether a member can be called over a tunnel connection. With `dial`, dials it if that is due.
+    pub fn is_open(&self, node: &str, dial: bool) -> bool {
+        let known = || self.dialled.lock().unwrap_or_else(PoisonError::into_inner).get(node).cloned();
+        let tunnel_conn = if dial { self.tunnel_conn(node) } else { known() };
+        tunnel_conn.and_then(|it| it.sender.now_or_never()?).is_some_and(|sender| !is_closed(&sender))
     }
 
     /// Returns a member's name.
@@ -146,38 +197,51 @@ impl TunnelConns {
         None
     }
 
-    /// Resolves when `node` stops being a member. Its tunnel connections and all their streams are then closed.
-    fn removed(&self, node: NodeId) -> impl Future<Output = ()> + Send + use<> {
-        let mut directory = self.directory.subscribe();
-        async move { drop(directory.wait_for(|members| !members.contains_key(&node)).await) }
+    /// Returns a function that creates the monitor of a connection to `node` from its socket.
+    fn monitor(&self, node: NodeId, is_dialer: bool) -> impl FnOnce(Socket) -> Monitor + use<> {
+        let (directory, lines) = (self.directory.subscribe(), self.lines.subscribe());
+        let bypassed_by = self.bypassed_by.subscribe();
+        move |socket| Monitor { node, socket, is_dialer, directory, lines, bypassed_by }
     }
 
     fn tunnel_conn(&self, node: &str) -> Option<TunnelConn> {
         let mut all = self.dialled.lock().unwrap_or_else(PoisonError::into_inner);
-        let wait = match all.get(node).map(|tunnel_conn| (tunnel_conn, tunnel_conn.sender.peek())) {
-            Some((_, Some(Some(sender)))) if matches!(sender.clone().ready().now_or_never(), Some(Err(_))) => DIAL_WAIT,
-            Some((tunnel_conn, Some(None))) if tunnel_conn.since.elapsed() > limits::REDIAL_INTERVAL => Duration::ZERO,
+        let last_backoff = match all.get(node).map(|tunnel_conn| (tunnel_conn, tunnel_conn.sender.peek())) {
+            Some((_, Some(Some(sender)))) if is_closed(sender) => None,
+            Some((failed, Some(None))) if failed.since.elapsed() > failed.backoff => Some(failed.backoff),
             Some((tunnel_conn, _)) => return Some(tunnel_conn.clone()),
-            None => DIAL_WAIT,
+            None => None,
         };
-        let (id, addresses) = self.find(node)?;
-        let dials = addresses.into_iter().map(|address| {
-            let (tls, removed, open) = (self.client.clone(), self.removed(id), self.open.clone());
-            async move { start_client(dial(tls, address, id).await?, id, removed, open).await }.boxed()
+        let ((id, addresses), line) = (self.find(node)?, self.line(node));
+        let wait = if last_backoff.is_some() { Duration::ZERO } else { line::dial_wait(line) };
+        let backoff = last_backoff.zip(line).map_or(limits::REDIAL_INTERVAL, |(last, line)| {
+            (last * 2).min(if line.is_up() { MAX_BACKOFF } else { MAX_URGENT_BACKOFF })
         });
-        let sender =
-            timeout(limits::DIAL_TIMEOUT, select_ok(dials)).map(|dialled| Some(dialled.ok()?.ok()?.0)).boxed().shared();
+        let dials = addresses.into_iter().map(|address| {
+            let (tls, monitor, open) = (self.client.clone(), self.monitor(id, true), self.open.clone());
+            async move {
+                let (stream, socket) = dial(tls, address, id, line).await?;
+                start_client(stream, monitor(socket), open).await
+            }
+            .boxed()
+        });
+        let dialled = timeout(line::dial_timeout(line), select_ok(dials));
+        let sender = dialled.map(|dialled| Some(dialled.ok()?.ok()?.0)).boxed().shared();
         tokio::spawn(sender.clone());
-        all.insert(node.to_owned(), TunnelConn { since: Instant::now(), wait, sender, _release: None });
+        all.insert(node.to_owned(), TunnelConn { since: Instant::now(), wait, backoff, sender, _release: None });
         all.get(node).cloned()
     }
 
     /// Returns a member's id and at least one address.
-    fn find(&self, node: &str) -> Option<(NodeId, Vec<String>)> {
+    fn find(&self, node: &str) -> Option<(NodeId, BTreeSet<String>)> {
         let directory = self.directory.borrow();
         let (id, peer) = directory.iter().find(|(_, peer)| peer.name == node)?;
         let own = peer.addresses.iter().take(limits::MAX_ADDRESSES).map(ToString::to_string);
-        let all: Vec<_> = own.chain(peer.advertised.iter().take(limits::MAX_ADVERTISED).cloned()).collect();
+        let mut all: BTreeSet<_> = own.chain(peer.advertised.iter().take(limits::MAX_ADVERTISED).cloned()).collect();
+        // Traffic to a neighbour must not take a detour through the router.
+        if self.lines.borrow().contains_key(id) {
+            all.extend(peer.mapped.iter().chain(&peer.observed).take(limits::MAX_ADVERTISED).map(ToString::to_string));
+        }
         (!all.is_empty()).then_some((*id, all))
     }
 
@@ -195,16 +259,23 @@ impl TunnelConns {
         let is_member = |node: &NodeId| self.directory.borrow().contains_key(node);
         let handshake = async {
             let _permit = self.handshakes.try_acquire().map_err(io::Error::other)?;
-            let mut stream = self.server.accept(tuned(socket)?).await?;
-            let from = finish_handshake(stream.get_mut().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
+            let (reader, socket) = prepare(socket)?;
+            let mut stream = self.server.accept(reader).await?;
+            let from = peer(stream.get_ref().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
+            let monitor = self.monitor(from, false)(socket);
+            limit_buffer(stream.get_mut().1, monitor.line());
             if stream.get_ref().1.alpn_protocol() == Some(REVERSE_PROTOCOL) {
-                self.adopt(from, start_client(stream, from, self.removed(from), self.open.clone()).await?, leaving);
+                self.adopt(from, start_client(stream, monitor, self.open.clone()).await?, leaving);
                 return Ok(None);
             }
-            io::Result::Ok(Some((from, start_server(stream).await?)))
+            io::Result::Ok(Some((start_server(stream, monitor.line()).await?, monitor)))
         };
-        let Some((from, connection)) = timeout(limits::DIAL_TIMEOUT, handshake).await?? else { return Ok(()) };
-        self.accept(from, connection, leaving, &CancellationToken::new(), on_call).await
+        // The dialer is not known before the handshake.
+        let slowest = self.lines.borrow().values().copied().max_by_key(|line| line.round_trip);
+        let Some((connection, monitor)) = timeout(line::dial_timeout(slowest), handshake).await?? else {
+            return Ok(());
+        };
+        Self::accept(monitor, connection, leaving, &CancellationToken::new(), on_call).await
     }
 
     /// Dials a reverse tunnel to a member and serves it like [`Self::serve`]. Cancels `released` when the member needs
@@ -220,13 +291,14 @@ impl TunnelConns {
         on_call: impl Fn(NodeId, Call, Stream),
     ) -> io::Result<()> {
         let (id, addresses) = self.find(node).ok_or(io::ErrorKind::NotFound)?;
-        let dials = addresses.into_iter().map(|address| dial(self.reverse_client.clone(), address, id).boxed());
+        let line = self.line(node);
+        let dials = addresses.into_iter().map(|address| dial(self.reverse_client.clone(), address, id, line).boxed());
         let handshake = async {
-            let (stream, _) = select_ok(dials).await?;
-            start_server(stream).await
+            let ((stream, socket), _) = select_ok(dials).await?;
+            io::Result::Ok((start_server(stream, line).await?, socket))
         };
-        let connection = timeout(limits::DIAL_TIMEOUT, handshake).await??;
-        self.accept(id, connection, leaving, released, on_call).await
+        let (connection, socket) = timeout(line::dial_timeout(line), handshake).await??;
+        Self::accept(self.monitor(id, true)(socket), connection, leaving, released, on_call).await
     }
 
     /// Uses a reverse tunnel for all further calls to a member.
@@ -241,20 +313,21 @@ impl TunnelConns {
             response.await.ok().map(drop)
         };
         let release = Some(Arc::new(AbortOnDropHandle::new(tokio::spawn(release))));
-        let tunnel_conn = TunnelConn { since: Instant::now(), wait: DIAL_WAIT, sender, _release: release };
+        let (wait, backoff) = (line::dial_wait(None), limits::REDIAL_INTERVAL);
+        let tunnel_conn = TunnelConn { since: Instant::now(), wait, backoff, sender, _release: release };
         self.dialled.lock().unwrap_or_else(PoisonError::into_inner).insert(name, tunnel_conn);
     }
 
     async fn accept(
-        &self,
-        from: NodeId,
+        monitor: Monitor,
         mut connection: h2::server::Connection<impl AsyncRead + AsyncWrite + Unpin, Bytes>,
         leaving: &CancellationToken,
         released: &CancellationToken,
         on_call: impl Fn(NodeId, Call, Stream),
     ) -> io::Result<()> {
         let (mut left, mut has_left) = (std::pin::pin!(leaving.cancelled()), false);
-        let mut removed = std::pin::pin!(self.removed(from));
+        let (from, pings) = (monitor.node, std::future::ready(connection.ping_pong()));
+        let mut removed = monitor.run(pings.boxed()).boxed();
         loop {
             tokio::select! {
                 biased;
@@ -277,18 +350,32 @@ impl TunnelConns {
     }
 }
 
-async fn dial(tls: TlsConnector, address: String, expected: NodeId) -> io::Result<DialledStream> {
-    let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), tuned(TcpStream::connect(address).await?)?).await?;
-    finish_handshake(stream.get_mut().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
-    Ok(stream)
+fn is_closed(sender: &SendRequest<Bytes>) -> bool {
+    matches!(sender.clone().ready().now_or_never(), Some(Err(_)))
 }
 
-async fn start_server<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> io::Result<h2::server::Connection<S, Bytes>> {
+async fn dial(
+    tls: TlsConnector,
+    address: String,
+    expected: NodeId,
+    line: Option<Line>,
+) -> io::Result<(DialledStream, Socket)> {
+    let (reader, socket) = prepare(TcpStream::connect(address).await?)?;
+    let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), reader).await?;
+    peer(stream.get_ref().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
+    limit_buffer(stream.get_mut().1, line);
+    Ok((stream, socket))
+}
+
+async fn start_server<S: AsyncRead + AsyncWrite + Unpin>(
+    stream: S,
+    line: Option<Line>,
+) -> io::Result<h2::server::Connection<S, Bytes>> {
     let mut settings = h2::server::Builder::new();
     settings
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(MAX_FRAME_BYTES);
+        .max_frame_size(line::frame_bytes(line));
     settings.max_concurrent_streams(MAX_STREAMS).max_header_list_size(limits::MAX_CALL_HEADER_BYTES as u32);
     // Clients that reset connections by the thousand must not close the shared tunnel connection.
     settings.max_pending_accept_reset_streams(MAX_STREAMS as usize).max_local_error_reset_streams(None);
@@ -297,18 +384,19 @@ async fn start_server<S: AsyncRead + AsyncWrite + Unpin>(stream: S) -> io::Resul
 
 async fn start_client(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    node: NodeId,
-    removed: impl Future<Output = ()> + Send + 'static,
+    monitor: Monitor,
     open: OpenTunnelConns,
 ) -> io::Result<SendRequest<Bytes>> {
     let mut settings = h2::client::Builder::new();
     settings
         .initial_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(MAX_FRAME_BYTES);
+        .max_frame_size(line::frame_bytes(monitor.line()));
     let (sender, mut connection) =
         settings.max_local_error_reset_streams(None).handshake(stream).await.map_err(io::Error::other)?;
     let mut pings = connection.ping_pong().ok_or(io::ErrorKind::Other)?;
+    let (node, (accepted, later_pings)) = (monitor.node, oneshot::channel());
+    let removed = monitor.run(later_pings.map(Result::ok).boxed());
     open.send_modify(|open| *open.entry(node).or_default() += 1);
     tokio::spawn(futures_util::future::select(connection, Box::pin(removed)).map(move |_| {
         open.send_modify(|open| {
@@ -318,21 +406,24 @@ async fn start_client(
     }));
     // Only a response proves that the peer accepts this node as a member.
     pings.ping(h2::Ping::opaque()).await.map_err(io::Error::other)?;
+    accepted.send(pings).ok();
     Ok(sender)
 }
 
-/// Returns the authenticated peer, and raises the TLS buffer limit so that a whole frame can be written at once.
-fn finish_handshake<Side>(connection: &mut rustls::ConnectionCommon<Side>) -> Option<NodeId> {
-    connection.set_buffer_limit(Some(2 * MAX_FRAME_BYTES as usize));
+/// Returns the authenticated peer.
+fn peer(connection: &rustls::CommonState) -> Option<NodeId> {
     identity::node_of(&peer_of(connection.peer_certificates()?.first()?).ok()?)
 }
 
-fn tuned(socket: TcpStream) -> io::Result<BufReader<TcpStream>> {
-    let raw = SockRef::from(&socket);
-    raw.set_tcp_nodelay(true)?;
-    raw.set_tcp_notsent_lowat(limits::MAX_UNSENT_BYTES)?;
-    raw.set_tcp_user_timeout(Some(ACK_TIMEOUT))?;
-    raw.set_tcp_keepalive(&TcpKeepalive::new().with_time(ACK_TIMEOUT / 3).with_interval(ACK_TIMEOUT / 3))?;
+/// Sets the TLS buffer limit so that a whole frame can be written at once.
+fn limit_buffer<Side>(connection: &mut rustls::ConnectionCommon<Side>, line: Option<Line>) {
+    connection.set_buffer_limit(Some(2 * line::frame_bytes(line) as usize));
+}
+
+/// Returns the buffered socket, and a duplicate for its monitor.
+fn prepare(socket: TcpStream) -> io::Result<(BufReader<TcpStream>, Socket)> {
+    socket.set_nodelay(true)?;
+    let duplicate = SockRef::from(&socket).try_clone()?;
     // rustls reads 4 KiB at a time.
-    Ok(BufReader::with_capacity(MAX_FRAME_BYTES as usize, socket))
+    Ok((BufReader::with_capacity(MAX_FRAME_BYTES as usize, socket), duplicate))
 }

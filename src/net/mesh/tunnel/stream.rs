@@ -69,7 +69,7 @@ impl AsyncWrite for H2Stream {
             ready!(out.poll_capacity(cx)).ok_or(io::ErrorKind::BrokenPipe)?.map_err(broken)?;
         }
         // h2 buffers data beyond the capacity, and grants no more until it has been sent.
-        let length = bytes.len().min(super::MAX_FRAME_BYTES as usize);
+        let length = bytes.len().min(super::line::MAX_FRAME_BYTES as usize);
         Poll::Ready(out.send_data(Bytes::copy_from_slice(&bytes[..length]), false).map(|()| length).map_err(broken))
     }
 

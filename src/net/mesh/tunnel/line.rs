@@ -17,6 +17,8 @@ pub(super) const MAX_FRAME_BYTES: u32 = 128 << 10;
 const WAN_BUFFER_BYTES: u32 = 16 << 10;
 /// A shorter round trip means a routed network in one building, where small buffers would only cost throughput.
 const MIN_WAN_ROUND_TRIP: Duration = Duration::from_millis(3);
+/// Time that pod traffic may spend in queues. A long line gets up to twice that, so that its window still grows.
+const QUEUE_DELAY: Duration = Duration::from_millis(200);
 /// Time without a TCP acknowledgement after which a tunnel connection on a LAN is closed.
 const ACK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time that calls on a LAN wait for a tunnel connection that is being dialed.
@@ -64,6 +66,11 @@ pub(super) fn dial_timeout(line: Option<Line>) -> Duration {
 
 pub(super) fn frame_bytes(line: Option<Line>) -> u32 {
     if is_wan(line) { WAN_BUFFER_BYTES } else { MAX_FRAME_BYTES }
+}
+
+/// Returns the time within which sent data should be acknowledged, or `None` if TCP alone decides.
+pub(super) fn max_delay(line: Option<Line>) -> Option<Duration> {
+    line.filter(|_| is_wan(line)).map(|line| line.round_trip + line.round_trip.clamp(QUEUE_DELAY, QUEUE_DELAY * 2))
 }
 
 fn is_wan(line: Option<Line>) -> bool {

@@ -11,6 +11,7 @@
 
 mod line;
 mod monitor;
+mod paced;
 mod stream;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,6 +40,7 @@ use super::{Directory, LinkPath, identity, limits};
 
 use line::MAX_FRAME_BYTES;
 use monitor::Monitor;
+use paced::PacedSocket;
 use stream::H2Stream;
 
 pub use line::{Line, Lines};
@@ -58,7 +60,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_URGENT_BACKOFF: Duration = Duration::from_secs(4);
 
 type Dialled = Shared<BoxFuture<'static, Option<SendRequest<Bytes>>>>;
-type DialledStream = tokio_rustls::client::TlsStream<BufReader<TcpStream>>;
+type DialledStream = tokio_rustls::client::TlsStream<BufReader<PacedSocket>>;
 /// The number of open tunnel connections over which each member can be called.
 type OpenTunnelConns = watch::Sender<BTreeMap<NodeId, usize>>;
 
@@ -219,8 +221,9 @@ impl TunnelConns {
         });
         let dials = addresses.into_iter().map(|address| {
             let (tls, monitor, open) = (self.client.clone(), self.monitor(id, true), self.open.clone());
+            let lines = self.lines.subscribe();
             async move {
-                let (stream, socket) = dial(tls, address, id, line).await?;
+                let (stream, socket) = dial(tls, address, id, lines).await?;
                 start_client(stream, monitor(socket), open).await
             }
             .boxed()
@@ -264,6 +267,7 @@ impl TunnelConns {
             let from = peer(stream.get_ref().1).filter(is_member).ok_or(io::ErrorKind::PermissionDenied)?;
             let monitor = self.monitor(from, false)(socket);
             limit_buffer(stream.get_mut().1, monitor.line());
+            stream.get_mut().0.get_mut().follow(from, self.lines.subscribe());
             if stream.get_ref().1.alpn_protocol() == Some(REVERSE_PROTOCOL) {
                 self.adopt(from, start_client(stream, monitor, self.open.clone()).await?, leaving);
                 return Ok(None);
@@ -292,7 +296,9 @@ impl TunnelConns {
     ) -> io::Result<()> {
         let (id, addresses) = self.find(node).ok_or(io::ErrorKind::NotFound)?;
         let line = self.line(node);
-        let dials = addresses.into_iter().map(|address| dial(self.reverse_client.clone(), address, id, line).boxed());
+        let dials = addresses
+            .into_iter()
+            .map(|address| dial(self.reverse_client.clone(), address, id, self.lines.subscribe()).boxed());
         let handshake = async {
             let ((stream, socket), _) = select_ok(dials).await?;
             io::Result::Ok((start_server(stream, line).await?, socket))
@@ -358,12 +364,13 @@ async fn dial(
     tls: TlsConnector,
     address: String,
     expected: NodeId,
-    line: Option<Line>,
+    lines: watch::Receiver<Lines>,
 ) -> io::Result<(DialledStream, Socket)> {
     let (reader, socket) = prepare(TcpStream::connect(address).await?)?;
     let mut stream = tls.connect(Ipv4Addr::UNSPECIFIED.into(), reader).await?;
     peer(stream.get_ref().1).filter(|node| *node == expected).ok_or(io::ErrorKind::PermissionDenied)?;
-    limit_buffer(stream.get_mut().1, line);
+    limit_buffer(stream.get_mut().1, lines.borrow().get(&expected).copied());
+    stream.get_mut().0.get_mut().follow(expected, lines);
     Ok((stream, socket))
 }
 
@@ -421,9 +428,9 @@ fn limit_buffer<Side>(connection: &mut rustls::ConnectionCommon<Side>, line: Opt
 }
 
 /// Returns the buffered socket, and a duplicate for its monitor.
-fn prepare(socket: TcpStream) -> io::Result<(BufReader<TcpStream>, Socket)> {
+fn prepare(socket: TcpStream) -> io::Result<(BufReader<PacedSocket>, Socket)> {
     socket.set_nodelay(true)?;
     let duplicate = SockRef::from(&socket).try_clone()?;
     // rustls reads 4 KiB at a time.
-    Ok((BufReader::with_capacity(MAX_FRAME_BYTES as usize, socket), duplicate))
+    Ok((BufReader::with_capacity(MAX_FRAME_BYTES as usize, PacedSocket::new(socket)), duplicate))
 }

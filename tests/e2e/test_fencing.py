@@ -14,6 +14,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
 import agents  # noqa: E402
 from commands import eventually, sh  # noqa: E402
+from sites import wait_for_link  # noqa: E402
 from testnet import NODES, ROOT, RUN, all_ready, boot, get, kubectl, on, on_said, testnet  # noqa: E402
 from traffic import apply, ask, connect, host, ingress, lan, served, service, thing, within  # noqa: E402
 from volumes import copied, ready  # noqa: E402
@@ -132,6 +133,9 @@ class Story(unittest.TestCase):
         testnet("cut", "n2", "n3")
         self.assertEqual(answers_during(5, [(way,) for way in ways]), {"n2"})
         self.assertEqual([holder(way[0]) for way in ways], ["n2", "n2"])
+        # n1 bridges the agents, but not the LAN's broadcasts or the tunnels. The next test needs those tunnels gone.
+        wait_for_link("n3", "n2", "relayed", "n1")
+        eventually("the tunnels to close", lambda: "skein-traffic" not in on("n3", "ss", "-tnp", "state", "established", "dst", lan(2)), 10)
 
     def test_2_the_only_pod_answers_while_its_agent_is_dead_and_restarts(self):
         spec = get("service", "db")["spec"]

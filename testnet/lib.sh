@@ -242,7 +242,10 @@ join_nodes() {
     joined "$node" || on "$(founder)" "$agent" token create ${role:+--role "$role"} >"$(folder "$node")/token"
   done
   for node; do start_agent "$node"; done
-  for node; do wait_for_agent "$node" kubeconfig; done
+  for node; do
+    # A worker has no kubeconfig.
+    if grep -qsx worker "$(folder "$node")/role"; then wait_for_agent "$node" identity; else wait_for_agent "$node" kubeconfig; fi
+  done
   "$here/kubeconfig"
 }
 

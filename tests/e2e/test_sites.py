@@ -31,7 +31,8 @@ class Relayed(Layout):
             wait_for_link("n1", here, "reversed")
             wait_for_link(here, there, "relayed", "n1")
         self.assertRegex(on("n2", AGENT, "status", check=False), r"Link +n3 relayed by n1, [\d.]+ ms")
-        eventually("the reason", lambda: "same address as this host" in on("n2", AGENT, "status", check=False))
+        for reason in (f"{outside('n3')}:7443: Connection refused", f"hole punching failed at {outside('n3')}"):
+            eventually(reason, lambda r=reason: r in on("n2", AGENT, "status", check=False))
 
     def test_2_services_and_pods_are_reachable(self):
         self.assert_pods_reach_each_other()

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use skein_auth::trust::Members;
 use skein_base::ids::{NodeId, PersistId};
 use skein_base::time::{Mono, Now};
-use skein_state::gossip::{Gossip, Input, Origin, Output, RecordSet, VersionVector};
+use skein_state::gossip::{Gossip, Input, Origin, Output, RecordSet, Sites, VersionVector};
 use skein_state::store::{Index, PARTS, Range, RecordId, Store, Sum, Verified};
 
 use crate::ledger::Ledger;
@@ -18,7 +19,7 @@ use super::shadow::Shadow;
 /// Time after a change in which the batch numbers go with every probe and ack, since some may be lost. After that they
 /// are sent once per [`RESEND_INTERVAL`].
 const EAGER_PERIOD: Duration = Duration::from_secs(2);
-const RESEND_INTERVAL: Duration = Duration::from_secs(10);
+const RESEND_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The gossip state, and the local records that wait for the disk.
 pub(super) struct Dissemination {
@@ -31,6 +32,8 @@ pub(super) struct Dissemination {
     versions: (VersionVector, Mono),
     /// The time at which the numbers were last sent to each peer.
     sent: BTreeMap<NodeId, Mono>,
+    /// The time at which each origin's number last changed.
+    changed: BTreeMap<NodeId, Mono>,
 }
 
 /// The record set used for anti-entropy: the store's, or the staged one during a full resync.
@@ -78,14 +81,25 @@ impl Dissemination {
             held_back: VecDeque::new(),
             versions: Default::default(),
             sent: BTreeMap::new(),
+            changed: BTreeMap::new(),
         }
     }
 
     /// Restarts gossip as a later incarnation. Retained batches and held-back records are never sent.
     pub fn restart(&mut self, incarnation: u64) {
         self.me.incarnation = incarnation.max(self.me.incarnation);
-        self.gossip = Gossip::new(self.me, self.seed);
+        self.gossip.restart(self.me, self.seed);
         self.held_back.clear();
+    }
+
+    /// Sets the site of each member that has one.
+    pub fn set_sites(&mut self, sites: &BTreeMap<NodeId, String>, members: &Members) {
+        self.gossip.set_sites(Sites::new(self.me.node, sites, &|id| members.is_trusted(id)));
+    }
+
+    /// Sets whether the cluster runs at the slow pace.
+    pub fn set_slow(&mut self, is_slow: bool) {
+        self.gossip.set_slow(is_slow);
     }
 
     /// Drops the batches retained for pulls, and the anti-entropy sessions in progress.
@@ -94,10 +108,19 @@ impl Dissemination {
     }
 
     /// Returns this node's batch numbers for all origins, or none if `peer` has received them often enough. Otherwise
-    /// they would make up most of an idle cluster's traffic.
+    /// they would make up most of an idle cluster's traffic. A peer at another site gets only those that have changed.
     pub fn numbers_for(&mut self, now: Mono, peer: NodeId) -> VersionVector {
         if *self.gossip.numbers() != self.versions.0 {
-            self.versions = (self.gossip.numbers().clone(), now);
+            let (former, _) = std::mem::replace(&mut self.versions, (self.gossip.numbers().clone(), now));
+            self.changed.retain(|node, _| former.get(node) == self.versions.0.get(node));
+            for node in self.versions.0.keys() {
+                self.changed.entry(*node).or_insert(now);
+            }
+        }
+        if self.gossip.sites().is_remote(&peer) {
+            let (sent, mut numbers) = (self.sent.insert(peer, now), self.versions.0.clone());
+            numbers.retain(|node, _| self.changed.get(node) >= sent.as_ref());
+            return numbers;
         }
         if self
             .sent

@@ -11,7 +11,7 @@ use skein_base::time::{Backoff, Mono};
 
 use super::message::{Message, SessionId, SessionStep};
 use super::session::{Context, Outcome, Session};
-use super::{Origin, Output, first_bytes};
+use super::{Origin, Output, Sites, first_bytes};
 
 /// Maximum number of concurrent sessions.
 const MAX_SESSIONS: usize = 4;
@@ -20,6 +20,10 @@ const MAX_PEERS: usize = 64;
 /// The interval between periodic sessions, and its maximum random jitter.
 const SYNC_INTERVAL: Duration = Duration::from_secs(15);
 const SYNC_JITTER: Duration = Duration::from_secs(15);
+/// The number of periodic sessions within the site for each one with another site: about three minutes, and an hour at
+/// the slow pace.
+const ROUNDS_PER_REMOTE_SYNC: u32 = 8;
+const SLOW_ROUNDS_PER_REMOTE_SYNC: u32 = 160;
 /// Minimum interval between sessions that this node initiates with one peer.
 const MIN_INITIATE_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum interval between sessions accepted from one peer: `MIN_INITIATE_INTERVAL` less an allowance for network
@@ -40,6 +44,10 @@ pub(super) struct AntiEntropy {
     next: Option<Mono>,
     /// The peer of the last periodic session.
     last: Option<NodeId>,
+    /// The number of periodic rounds since the last session with another site.
+    local_rounds: u32,
+    /// Whether the cluster runs at the slow pace.
+    pub is_slow: bool,
 }
 
 /// The anti-entropy state for one peer.
@@ -54,6 +62,9 @@ struct Peer {
     last_accepted: Option<Mono>,
     last_initiated: Option<Mono>,
     failures: Backoff,
+    /// The last session that timed out during its transfer, and whether a part has arrived after such a timeout.
+    timed_out: Option<SessionId>,
+    is_line_slow: bool,
     /// The earliest time at which a gap may trigger a session, and the backoff for repeated gaps.
     next_gap_sync: Mono,
     gap_backoff: Backoff,
@@ -79,6 +90,8 @@ impl Default for Peer {
             last_accepted: None,
             last_initiated: None,
             failures: Backoff::new(ms(200), s(10), s(60)),
+            timed_out: None,
+            is_line_slow: false,
             next_gap_sync: Mono::default(),
             gap_backoff: Backoff::new(s(1), s(30), s(60)),
         }
@@ -105,7 +118,16 @@ impl AntiEntropy {
     /// Creates the scheduler for the run `me`.
     pub fn new(me: Origin, seed: u64) -> Self {
         let random = StdRng::seed_from_u64(seed ^ first_bytes(me.node));
-        Self { me, random, initiated: 0, peers: BTreeMap::new(), next: None, last: None }
+        Self {
+            me,
+            random,
+            initiated: 0,
+            peers: BTreeMap::new(),
+            next: None,
+            last: None,
+            local_rounds: 0,
+            is_slow: false,
+        }
     }
 
     /// Handles a new connection. The node with the smaller id initiates a session.
@@ -164,26 +186,42 @@ impl AntiEntropy {
     /// Aborts stuck sessions and starts those that are due.
     pub fn tick(&mut self, cx: &mut Context<'_>) {
         for state in self.peers.values_mut() {
-            if state.session.take_if(|session| session.is_timed_out(cx.now)).is_some_and(|s| s.outcome().is_none()) {
+            let Some(session) = state.session.take_if(|session| session.is_timed_out(cx.now, state.is_line_slow))
+            else {
+                continue;
+            };
+            if !session.is_fresh() {
+                state.timed_out = Some(session.id);
+            }
+            if session.outcome().is_none() {
                 let wait = state.failures.fail(cx.now) + jitter(&mut self.random, BUSY_RETRY_DELAY);
                 state.retry(cx.now, cx.now + wait);
             }
         }
-        self.periodic(cx.now);
+        self.periodic(cx.now, cx.sites);
         self.start_due(cx);
     }
 
-    fn periodic(&mut self, now: Mono) {
+    fn periodic(&mut self, now: Mono, sites: &Sites) {
         let next = *self.next.get_or_insert_with(|| now + SYNC_INTERVAL + jitter(&mut self.random, SYNC_JITTER));
         if now < next {
             return;
         }
         self.next = Some(now + SYNC_INTERVAL + jitter(&mut self.random, SYNC_JITTER));
         let connected = || self.peers.iter().filter(|(_, state)| state.connected).map(|(peer, _)| *peer);
-        let after = connected().find(|peer| self.last.is_none_or(|last| *peer > last));
-        self.last = after.or_else(|| connected().next());
-        if let Some(state) = self.last.and_then(|peer| self.peers.get_mut(&peer)) {
-            state.request_session(now, now);
+        let local = || connected().filter(|peer| !sites.is_remote(peer));
+        let after = local().find(|peer| self.last.is_none_or(|last| *peer > last));
+        self.last = after.or_else(|| local().next());
+        self.local_rounds += 1;
+        let mut remote = None;
+        if self.local_rounds >= if self.is_slow { SLOW_ROUNDS_PER_REMOTE_SYNC } else { ROUNDS_PER_REMOTE_SYNC } {
+            self.local_rounds = 0;
+            // A worker may omit records, so the choice falls on a trusted member if there is one.
+            let rank = |peer: &NodeId| (sites.is_trusted(peer), self.random.random::<u32>());
+            remote = connected().filter(|peer| sites.is_remote(peer)).max_by_key(rank);
+        }
+        for peer in self.last.into_iter().chain(remote) {
+            self.peers.entry(peer).or_default().request_session(now, now);
         }
     }
 
@@ -221,6 +259,8 @@ impl AntiEntropy {
         }
         let Some(state) = self.peers.get_mut(&from) else { return };
         let Some(session) = state.session.as_mut().filter(|session| session.id == id) else {
+            // The timeout was spurious, and the next transfer would meet it again.
+            state.is_line_slow |= state.timed_out == Some(id);
             if matches!(step, SessionStep::Reply { .. }) {
                 // This node abandoned the session for one that the peer initiated, which has finished. Without an
                 // answer the peer would keep waiting and start no other session.
@@ -255,7 +295,9 @@ impl AntiEntropy {
                 Outcome::Partial => state.retry(cx.now, cx.now),
             }
         }
-        state.session.take_if(|session| session.is_over());
+        if state.session.take_if(|session| session.is_over()).is_some() {
+            state.is_line_slow = false;
+        }
     }
 
     /// Returns whether a peer may start a session now. If not, sends the appropriate reply, if any.

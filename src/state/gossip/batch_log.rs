@@ -7,6 +7,7 @@ use std::time::Duration;
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
+use super::Sites;
 use super::message::MAX_PULL_BATCHES;
 
 /// Maximum number of batches retained for pulls.
@@ -17,6 +18,10 @@ const MAX_BATCHES_AHEAD: u64 = 1_024;
 const PULL_DELAY: Duration = Duration::from_millis(200);
 /// The time to wait for the answer to a pull before sending the next one.
 const PULL_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Replaces both for a peer at another site. The batch may be on its way through a forwarder, and every pull that is
+/// repeated too early puts another copy on the uplink.
+const REMOTE_PULL_DELAY: Duration = Duration::from_secs(2);
 
 /// The encoded records of a batch.
 pub(super) type RawRecords = Arc<[Arc<[u8]>]>;
@@ -40,6 +45,9 @@ pub(super) struct BatchLog {
     missing_since: Option<Mono>,
     /// The time of the last pull, and the highest number requested.
     pulled: Option<(Mono, u64)>,
+    /// The time of the last pull from another site, and `upto` at the last check with the time since which it stands.
+    pulled_remote: Mono,
+    stuck: (u64, Mono),
     /// The number of pulls so far, used to rotate through the peers.
     pull_count: usize,
 }
@@ -66,6 +74,8 @@ impl BatchLog {
             peer_upto: BTreeMap::new(),
             missing_since: None,
             pulled: None,
+            pulled_remote: Mono::default(),
+            stuck: (0, now),
             pull_count: 0,
         }
     }
@@ -163,7 +173,13 @@ impl BatchLog {
 
     /// Returns the action for the missing batches, if one is due. `first` is the peer to ask first. `busy` returns
     /// whether a session with a peer is running.
-    pub fn repair(&mut self, now: Mono, first: Option<NodeId>, busy: impl Fn(NodeId) -> bool) -> Option<GapRepair> {
+    pub fn repair(
+        &mut self,
+        now: Mono,
+        first: Option<NodeId>,
+        sites: &Sites,
+        busy: impl Fn(NodeId) -> bool,
+    ) -> Option<GapRepair> {
         let ahead = self.held.last().copied().unwrap_or(0);
         let mut holders: BTreeMap<NodeId, u64> = self.peer_upto.clone();
         // The origin has its own batches, whatever it has reported.
@@ -176,15 +192,24 @@ impl BatchLog {
             return None;
         }
         let since = *self.missing_since.get_or_insert(now);
+        if self.stuck.0 != self.upto {
+            self.stuck = (self.upto, now);
+        }
         let pull_pending = self.pulled.is_some_and(|(at, _)| now.since(at) < PULL_TIMEOUT);
         // If nothing has arrived yet, the running session will bring most of it.
         let sync_pending = self.upto == 0 && holders.keys().any(|peer| busy(*peer));
         if now.since(since) < PULL_DELAY || pull_pending || sync_pending {
             return None;
         }
+        if now.since(since.max(self.stuck.1).max(self.pulled_remote)) < REMOTE_PULL_DELAY {
+            holders.retain(|peer, _| !sites.is_remote(peer));
+        }
         let mut order: Vec<_> = holders.into_iter().collect();
         order.sort_by_key(|(peer, _)| (Some(*peer) != first, *peer));
-        let (peer, number) = order[self.pull_count % order.len()];
+        let (peer, number) = order[self.pull_count.checked_rem(order.len())?];
+        if sites.is_remote(&peer) {
+            self.pulled_remote = now;
+        }
         self.pull_count = self.pull_count.wrapping_add(1);
         if number - self.upto > MAX_BATCHES_AHEAD {
             self.pulled = Some((now, 0));
@@ -239,14 +264,14 @@ mod tests {
         log.take(3);
         log.peer_has(B, 4);
         let idle = |_| false;
-        assert_eq!(log.repair(at(0), Some(A), idle), None);
-        assert_eq!(log.repair(at(100), Some(A), idle), None);
-        assert_eq!(log.repair(at(200), Some(A), idle), Some(GapRepair::Pull(A, vec![2])));
-        assert_eq!(log.repair(at(300), Some(A), idle), None, "the answer may be on its way");
-        assert_eq!(log.repair(at(500), Some(A), idle), Some(GapRepair::Pull(B, vec![2, 4])));
+        assert_eq!(log.repair(at(0), Some(A), &Sites::default(), idle), None);
+        assert_eq!(log.repair(at(100), Some(A), &Sites::default(), idle), None);
+        assert_eq!(log.repair(at(200), Some(A), &Sites::default(), idle), Some(GapRepair::Pull(A, vec![2])));
+        assert_eq!(log.repair(at(300), Some(A), &Sites::default(), idle), None, "the answer may be on its way");
+        assert_eq!(log.repair(at(500), Some(A), &Sites::default(), idle), Some(GapRepair::Pull(B, vec![2, 4])));
         log.take(2);
         log.take(4);
-        assert_eq!(log.repair(at(900), Some(A), idle), None);
+        assert_eq!(log.repair(at(900), Some(A), &Sites::default(), idle), None);
         assert_eq!(log.missing_since, None);
     }
 
@@ -254,9 +279,9 @@ mod tests {
     fn wide_gap_triggers_anti_entropy() {
         let mut log = BatchLog::new(1, at(0));
         log.peer_has(B, u64::MAX);
-        assert_eq!(log.repair(at(0), None, |_| false), None);
-        assert_eq!(log.repair(at(300), None, |_| true), None, "an anti-entropy session is running");
-        assert_eq!(log.repair(at(300), None, |_| false), Some(GapRepair::Exchange(B)));
+        assert_eq!(log.repair(at(0), None, &Sites::default(), |_| false), None);
+        assert_eq!(log.repair(at(300), None, &Sites::default(), |_| true), None, "an anti-entropy session is running");
+        assert_eq!(log.repair(at(300), None, &Sites::default(), |_| false), Some(GapRepair::Exchange(B)));
     }
 
     #[test]

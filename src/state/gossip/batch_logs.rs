@@ -10,7 +10,7 @@ use crate::store::Verified;
 
 use super::batch_log::{self, BatchLog, GapRepair, MAX_RETAINED_BATCHES, RawRecords};
 use super::message::{Batch, MAX_FRAME_BYTES, MAX_FRAME_RECORDS, MAX_PULL_BATCHES, Message, Records};
-use super::{Origin, VersionVector};
+use super::{Origin, Sites, VersionVector};
 
 /// Bounds on the number of other origins that are tracked, which is otherwise twice the number of connected peers.
 /// Records from untracked origins are still delivered.
@@ -53,10 +53,12 @@ pub(super) struct BatchLogs {
 }
 
 /// The result of receiving a batch.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct ReceivedBatch {
-    /// The records to deliver. Empty for a duplicate that did not come from its origin.
+    /// The batch's valid records.
     pub records: Vec<Verified>,
+    /// Whether a batch with this number has arrived before.
+    pub is_duplicate: bool,
     /// The encoded records for forwarding, if the batch is new and no record was dropped.
     pub forwardable: Option<RawRecords>,
 }
@@ -112,14 +114,11 @@ impl BatchLogs {
         let number = batch.number;
         let (records, forwardable) = batch.records.into_verified();
         // A batch from an untracked origin may be new. Delivering it twice is better than never.
-        let Some(log) = self.log(now, origin, connected) else { return ReceivedBatch { records, forwardable: None } };
+        let Some(log) = self.log(now, origin, connected) else {
+            return ReceivedBatch { records, is_duplicate: false, forwardable: None };
+        };
         if !log.take(number) {
-            // Batch numbers are not signed, so another member may have used this one for other records.
-            return if from == origin.node {
-                ReceivedBatch { records, forwardable: None }
-            } else {
-                ReceivedBatch::default()
-            };
+            return ReceivedBatch { records, is_duplicate: true, forwardable: None };
         }
         // Forward a batch only if it is complete.
         let forwardable =
@@ -128,7 +127,7 @@ impl BatchLogs {
             log.peer_has(from, number.max(log.upto()));
         }
         self.advertise(origin.node);
-        ReceivedBatch { records, forwardable }
+        ReceivedBatch { records, is_duplicate: false, forwardable }
     }
 
     /// Retains a batch whose records were all accepted. Returns whether it may be forwarded, which requires that a
@@ -208,13 +207,14 @@ impl BatchLogs {
         &mut self,
         now: Mono,
         connected: &BTreeSet<NodeId>,
+        sites: &Sites,
         busy: impl Fn(NodeId) -> bool,
     ) -> Vec<RepairRequest> {
         let me = self.me.node;
         let others = self.logs.iter_mut().filter(|(node, _)| **node != me);
         let requests = others.filter_map(|(node, log)| {
             let origin = Origin { node: *node, incarnation: log.incarnation };
-            Some(match log.repair(now, connected.get(node).copied(), &busy)? {
+            Some(match log.repair(now, connected.get(node).copied(), sites, &busy)? {
                 GapRepair::Pull(from, numbers) => RepairRequest::Pull { from, origin, numbers },
                 GapRepair::Exchange(peer) => RepairRequest::Exchange(peer),
             })

@@ -65,6 +65,26 @@ pub enum Message {
         #[n(1)]
         step: SessionStep,
     },
+    /// A batch of the sender, for the recipient and the other members of its site. Sent from feature level 8.
+    #[n(4)]
+    Forward {
+        /// The origin of the batch.
+        #[cbor(n(0), with = "wire::origin")]
+        origin: Origin,
+        /// The batch.
+        #[n(1)]
+        batch: Batch,
+    },
+    /// Confirms a [`Message::Forward`].
+    #[n(5)]
+    Forwarded {
+        /// The batch's number.
+        #[n(0)]
+        number: u64,
+        /// The number of other members of its site to which the sender is connected.
+        #[n(1)]
+        reached: u32,
+    },
 }
 
 /// A numbered batch of records.
@@ -233,7 +253,8 @@ impl Message {
         match self {
             Self::Batches { batches, .. } => batches.iter().any(|batch| batch.records.count() > 0),
             Self::Exchange { step: SessionStep::Records { records, .. }, .. } => records.count() > 0,
-            Self::Exchange { .. } | Self::Pull { .. } | Self::Lacking { .. } => false,
+            Self::Forward { batch, .. } => batch.records.count() > 0,
+            Self::Exchange { .. } | Self::Forwarded { .. } | Self::Pull { .. } | Self::Lacking { .. } => false,
         }
     }
 
@@ -264,6 +285,7 @@ impl Message {
         let (batches, one) = match self {
             Self::Batches { batches, .. } => (batches.as_mut_slice(), None),
             Self::Exchange { step: SessionStep::Records { records, .. }, .. } => (Default::default(), Some(records)),
+            Self::Forward { batch, .. } => (std::slice::from_mut(batch), None),
             _ => (Default::default(), None),
         };
         batches.iter_mut().map(|batch| &mut batch.records).chain(one)

@@ -14,6 +14,8 @@
 //! origin, and piggyback a version vector ([`VersionVector`]) on every probe. A member that sees a gap pulls the
 //! missing batches from a peer that has them.
 //!
+//! In a cluster of several [`Sites`], that applies within each site, and a batch travels to each other site once.
+//!
 //! # Anti-entropy
 //!
 //! An anti-entropy session (an *exchange* in this module) runs when a peer connects or reconnects, when a gap cannot be
@@ -37,7 +39,7 @@
 //! `message` defines the protocol and `wire` its encoding. `batch_log` tracks one origin's batches, and `batch_logs`
 //! tracks all origins and decides what to pull. `anti_entropy` schedules sessions, and `session` runs one.
 //! `fingerprint` summarizes records, `reconcile` finds the differing ranges, `transfer` sends data in parts, and
-//! `refused` remembers rejected records.
+//! `refused` remembers rejected records. `sites` groups the members, and `forwarders` gets batches to other sites.
 //!
 //! # Invariants
 //!
@@ -52,10 +54,12 @@ mod anti_entropy;
 mod batch_log;
 mod batch_logs;
 mod fingerprint;
+mod forwarders;
 mod message;
 mod reconcile;
 mod refused;
 mod session;
+mod sites;
 mod transfer;
 mod wire;
 
@@ -77,10 +81,12 @@ use crate::store::{PARTS, Range, RecordId, Sum, Verified};
 
 use anti_entropy::AntiEntropy;
 use batch_logs::{BatchLogs, ReceivedBatch};
+use forwarders::Forwarders;
 use refused::{KnownRecords, RefusedIds};
 use session::Context;
 
 pub use message::{Batch, Message, Part, Records, SessionId, SessionStep};
+pub use sites::Sites;
 pub use wire::{Malformed, decode_version_vector, encode_version_vector};
 
 /// One run of a node: the source of a numbered sequence of batches.
@@ -174,6 +180,8 @@ pub struct Relay {
     origin: Origin,
     number: u64,
     records: batch_log::RawRecords,
+    /// Whether the origin has asked this node to forward the batch within its site.
+    is_for_site: bool,
 }
 
 /// The set of local records that anti-entropy compares. No method may scan the whole set.
@@ -201,7 +209,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_BATCH_BYTES: usize = 32 << 10;
 const MAX_BATCH_RECORDS: usize = 64;
 /// With up to `MAX_DIRECT_PEERS` connected members, the origin sends a batch to each of them. With more, each member
-/// forwards a new batch to `FANOUT` random peers, and members that were missed pull it.
+/// forwards a new batch to `FANOUT` random peers, and members that were missed pull it. Other sites do not count.
 const MAX_DIRECT_PEERS: usize = 16;
 const FANOUT: usize = 8;
 
@@ -210,6 +218,8 @@ const FANOUT: usize = 8;
 pub struct Gossip {
     connected: BTreeSet<NodeId>,
     random: StdRng,
+    sites: Sites,
+    forwarders: Forwarders,
     logs: BatchLogs,
     exchanges: AntiEntropy,
     refused: RefusedIds,
@@ -224,6 +234,8 @@ impl Gossip {
         Self {
             connected: BTreeSet::new(),
             random: StdRng::seed_from_u64(seed.rotate_left(1) ^ first_bytes(me.node)),
+            sites: Sites::default(),
+            forwarders: Forwarders::new(me),
             logs: BatchLogs::new(me),
             exchanges: AntiEntropy::new(me, seed),
             refused: RefusedIds::default(),
@@ -250,7 +262,7 @@ impl Gossip {
                 self.logs.on_version_vector(now, from, &numbers, &self.connected);
             }
             Input::PeerVersions { .. } => {}
-            Input::Publish(records) => self.publish(&records, &mut out),
+            Input::Publish(records) => self.publish(now, &records, &mut out),
             Input::Accepted(relay) => self.relay(&relay, &mut out),
             Input::Refused(id) => self.refused.add(id),
             Input::Exchange(peer) => {
@@ -265,6 +277,7 @@ impl Gossip {
     /// by now. Peers fall back to a new anti-entropy session.
     pub fn forget_batches(&mut self) {
         self.logs.clear_retained();
+        self.forwarders.clear();
         self.exchanges.interrupt();
     }
 
@@ -273,40 +286,102 @@ impl Gossip {
         self.logs.numbers()
     }
 
-    fn publish(&mut self, records: &[Verified], out: &mut Vec<Output>) {
+    /// Sets the members' sites. With more than one, all members must understand [`Message::Forward`].
+    pub fn set_sites(&mut self, sites: Sites) {
+        self.sites = sites;
+    }
+
+    /// Returns the members' sites.
+    pub fn sites(&self) -> &Sites {
+        &self.sites
+    }
+
+    /// Sets whether the cluster runs at the slow pace, at which periodic sessions with other sites are rarer.
+    pub fn set_slow(&mut self, is_slow: bool) {
+        self.exchanges.is_slow = is_slow;
+    }
+
+    /// Starts over as the run `me`, with the same sites and pace.
+    pub fn restart(&mut self, me: Origin, seed: u64) {
+        let former = std::mem::replace(self, Self::new(me, seed));
+        self.set_slow(former.exchanges.is_slow);
+        self.set_sites(former.sites);
+    }
+
+    fn publish(&mut self, now: Mono, records: &[Verified], out: &mut Vec<Output>) {
         let raws: Vec<Arc<[u8]>> = records.iter().map(|record| Arc::clone(&record.record().raw)).collect();
         for records in batches(&raws) {
             let (origin, number) = self.logs.publish(&records);
-            let everybody = self.connected.len() <= MAX_DIRECT_PEERS;
-            let to = if everybody { self.connected.iter().copied().collect() } else { self.random_peers(&[]) };
+            let to = if self.has_many_local_peers() { self.random_peers(&[]) } else { self.local_peers().collect() };
             send_batch(origin, number, &records, &to, out);
+            self.forwarders.send(now, number, &records, &self.sites, &self.connected, out);
         }
     }
 
     fn relay(&mut self, relay: &Relay, out: &mut Vec<Output>) {
-        let Relay { from, origin, number, records } = relay;
-        if self.logs.accept(*origin, *number, records) && self.connected.len() > MAX_DIRECT_PEERS {
-            send_batch(*origin, *number, records, &self.random_peers(&[*from, origin.node]), out);
+        let Relay { from, origin, number, records, is_for_site } = relay;
+        if !self.logs.accept(*origin, *number, records) {
+            return;
         }
+        let mut to = Vec::new();
+        if *is_for_site {
+            to.extend(self.sites.neighbours().intersection(&self.connected).filter(|peer| *peer != from));
+            let reached = u32::try_from(to.len()).unwrap_or(u32::MAX);
+            out.push(Output::Send { to: *from, message: Message::Forwarded { number: *number, reached } });
+        }
+        if self.has_many_local_peers() {
+            to = self.random_peers(&[*from, origin.node]);
+        }
+        send_batch(*origin, *number, records, &to, out);
     }
 
-    /// Picks random peers to forward a batch to, other than those in `exclude`.
+    /// Lists the connected members that are not known to be at another site.
+    fn local_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.connected.iter().filter(|peer| !self.sites.is_remote(peer)).copied()
+    }
+
+    fn has_many_local_peers(&self) -> bool {
+        self.local_peers().nth(MAX_DIRECT_PEERS).is_some()
+    }
+
+    /// Picks random local peers to forward a batch to, other than those in `exclude`.
     fn random_peers(&mut self, exclude: &[NodeId]) -> Vec<NodeId> {
-        let others = self.connected.iter().filter(|peer| !exclude.contains(peer)).copied();
-        others.sample(&mut self.random, FANOUT)
+        let others = self.connected.iter().filter(|peer| !exclude.contains(peer) && !self.sites.is_remote(peer));
+        others.copied().sample(&mut self.random, FANOUT)
+    }
+
+    /// Returns the delivery of a received batch, if it needs one.
+    fn take_batch(
+        &mut self,
+        now: Mono,
+        from: NodeId,
+        origin: Origin,
+        batch: Batch,
+        is_for_site: bool,
+    ) -> Option<Output> {
+        let number = batch.number;
+        let ReceivedBatch { records, is_duplicate, forwardable } =
+            self.logs.take(now, from, origin, batch, &self.connected);
+        // Batch numbers are not signed, so another member may have used this one for other records. The only copy that
+        // this node is due is therefore always delivered.
+        let is_from_forwarder =
+            self.sites.is_remote(&origin.node) && self.sites.is_trusted(&from) && !self.has_many_local_peers();
+        if records.is_empty() || is_duplicate && from != origin.node && !is_from_forwarder {
+            return None;
+        }
+        let source = Source::Batch(forwardable.map(|records| Relay { from, origin, number, records, is_for_site }));
+        Some(Output::Deliver { from, records, source })
     }
 
     fn received(&mut self, now: Mono, from: NodeId, message: Message, holdings: &dyn RecordSet, out: &mut Vec<Output>) {
         match message {
             Message::Batches { origin, batches } => {
-                for batch in batches {
-                    let number = batch.number;
-                    let ReceivedBatch { records, forwardable } =
-                        self.logs.take(now, from, origin, batch, &self.connected);
-                    let source = Source::Batch(forwardable.map(|records| Relay { from, origin, number, records }));
-                    out.extend((!records.is_empty()).then_some(Output::Deliver { from, records, source }));
-                }
+                out.extend(batches.into_iter().filter_map(|batch| self.take_batch(now, from, origin, batch, false)));
             }
+            Message::Forward { origin, batch } => {
+                out.extend(self.take_batch(now, from, origin, batch, from == origin.node));
+            }
+            Message::Forwarded { number, reached } => self.forwarders.confirmed(from, number, reached as usize, out),
             // The message overtook the connection event. Start a session from this side once that arrives.
             Message::Exchange { step: SessionStep::Begin { .. }, .. } if !self.connected.contains(&from) => {
                 self.exchange(now, holdings, out, |exchanges, cx| exchanges.request(from, cx));
@@ -329,8 +404,9 @@ impl Gossip {
 
     fn tick(&mut self, now: Mono, holdings: &dyn RecordSet, out: &mut Vec<Output>) {
         self.settle(now);
+        self.forwarders.tick(now, &self.connected, out);
         self.exchange(now, holdings, out, AntiEntropy::tick);
-        for repair in self.logs.repairs(now, &self.connected, |peer| self.exchanges.is_busy(peer)) {
+        for repair in self.logs.repairs(now, &self.connected, &self.sites, |peer| self.exchanges.is_busy(peer)) {
             match repair {
                 batch_logs::RepairRequest::Pull { from, origin, numbers } => {
                     out.push(Output::Send { to: from, message: Message::Pull { origin, numbers } });
@@ -350,7 +426,8 @@ impl Gossip {
     ) {
         let holdings = &KnownRecords { holdings, refused: &self.refused };
         let (learned, stale_refusals) = (Vec::new(), BTreeSet::new());
-        let mut cx = Context { now, holdings, numbers: &self.settled, out, learned, stale_refusals };
+        let mut cx =
+            Context { now, holdings, sites: &self.sites, numbers: &self.settled, out, learned, stale_refusals };
         action(&mut self.exchanges, &mut cx);
         let Context { learned, stale_refusals, .. } = cx;
         for numbers in learned {

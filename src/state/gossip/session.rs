@@ -19,11 +19,15 @@ use super::{Output, RecordSet, Source, VersionVector};
 const MAX_PARTS: u32 = 1 << 16;
 /// A session is aborted if the peer sends nothing for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Replaces [`IDLE_TIMEOUT`] for a transfer on a line that has proved too slow for it.
+const SLOW_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum duration of a session. The next session transfers whatever remains.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The inputs and outputs of a session step.
 pub(super) struct Context<'a> {
+    /// The members' sites.
+    pub sites: &'a super::Sites,
     pub now: Mono,
     pub holdings: &'a KnownRecords<'a>,
     /// The version vector that this node vouches for.
@@ -147,8 +151,9 @@ impl Session {
     }
 
     /// Returns whether the session has timed out.
-    pub fn is_timed_out(&self, now: Mono) -> bool {
-        now.since(self.last_received) > IDLE_TIMEOUT || now.since(self.started_at) > SESSION_TIMEOUT
+    pub fn is_timed_out(&self, now: Mono, is_line_slow: bool) -> bool {
+        let idle_timeout = if is_line_slow && !self.is_fresh() { SLOW_IDLE_TIMEOUT } else { IDLE_TIMEOUT };
+        now.since(self.last_received) > idle_timeout || now.since(self.started_at) > SESSION_TIMEOUT
     }
 
     /// Handles a step from the peer. A step that does not fit the current stage is ignored.

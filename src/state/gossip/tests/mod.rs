@@ -4,5 +4,6 @@ mod chaos;
 mod difference;
 mod hostile;
 mod scenarios;
+mod sites;
 mod spread;
 pub mod world;

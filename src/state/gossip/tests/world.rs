@@ -108,6 +108,9 @@ pub struct World {
     pub now: Mono,
     pub nodes: Vec<Node>,
     pub faults: LinkFaults,
+    /// The speed of a line that all messages share, and the time until which it is in use.
+    pub time_per_byte: Duration,
+    busy_until: Mono,
     pub random: StdRng,
     /// The connected pairs, smaller index first, with their connection number.
     links: BTreeMap<(usize, usize), u64>,
@@ -144,6 +147,8 @@ impl World {
             now,
             nodes: keys.into_iter().map(node).collect(),
             faults: NO_FAULTS,
+            time_per_byte: Duration::ZERO,
+            busy_until: now,
             random: StdRng::seed_from_u64(seed),
             links: BTreeMap::new(),
             queue: BTreeMap::new(),
@@ -240,6 +245,7 @@ impl World {
                 *self.sent.entry(kind(&message)).or_default() += 1;
                 let bytes = message.to_bytes();
                 self.bytes += bytes.len();
+                self.busy_until = self.busy_until.max(self.now) + self.time_per_byte * bytes.len() as u32;
                 if !(self.drop_if)(at, to, &message) {
                     self.post(at, to, || Event::Message(at, to, bytes.clone()));
                 }
@@ -277,7 +283,7 @@ impl World {
                 continue;
             }
             self.serial += 1;
-            let at = self.now + delay + jitter.mul_f64(self.random.random_range(0.0..1.0));
+            let at = self.busy_until.max(self.now) + delay + jitter.mul_f64(self.random.random_range(0.0..1.0));
             self.queue.insert((at, self.serial), (link, event()));
         }
     }
@@ -362,6 +368,8 @@ impl World {
 pub fn kind(message: &Message) -> &'static str {
     match message {
         Message::Batches { .. } => "batches",
+        Message::Forward { .. } => "forward",
+        Message::Forwarded { .. } => "forwarded",
         Message::Pull { .. } => "pull",
         Message::Lacking { .. } => "lacking",
         Message::Exchange { step, .. } => match step {

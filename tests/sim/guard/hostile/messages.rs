@@ -29,9 +29,9 @@ type GossipMessage = gossip::Message;
 kinds_of!(Message as MessageKind: Membership, Election, ElectionOf, Recovery, Gossip, Progress, Request, Response, LeaseRequest, LeaseResponse,
     Order, Done, Grant, Level, Heartbeat, Clock, Members, Held, Leased, Vouch, Vouched);
 kinds_of!(ElectionMessage as ElectionKind: PreVote, PreVoted, Vote, Voted, Heartbeat, Ack, Read, Held, Write, Newer, HandOver, Recall,
-    Recalled);
-kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, IndirectProbe, IndirectAck, News);
-kinds_of!(GossipMessage as GossipKind: Batches, Pull, Lacking, Exchange);
+    Recalled, KeepAlive);
+kinds_of!(MembershipMessage as MembershipKind: Probe, Ack, IndirectProbe, IndirectAck, News, Alert, Stopped);
+kinds_of!(GossipMessage as GossipKind: Batches, Pull, Lacking, Exchange, Forward, Forwarded);
 kinds_of!(Order as OrderKind: Remove, Revoke, RevokeUser, Seen, ImportCa, RotateCa, RotateKey, Pace, ForwardedWrite);
 kinds_of!(ForwardedWrite as ForwardedWriteKind: Create, Edit, Report, Delete);
 
@@ -136,6 +136,8 @@ impl Attacker {
             MembershipKind::Ack => membership::Message::Ack(number),
             MembershipKind::IndirectProbe => membership::Message::IndirectProbe { number, about: self.member(world) },
             MembershipKind::IndirectAck => membership::Message::IndirectAck { number, answers: self.chance(0.5) },
+            MembershipKind::Alert => membership::Message::Alert { about: self.member(world) },
+            MembershipKind::Stopped => membership::Message::Stopped { about: self.member(world) },
             MembershipKind::News => {
                 let accusers = (0..self.random.random_range(0..=3)).map(|_| self.member(world)).collect();
                 membership::Message::News(vec![Rumour {
@@ -163,6 +165,7 @@ impl Attacker {
             ElectionKind::Vote => election::Message::Vote { term, voters },
             ElectionKind::Voted => election::Message::Voted { term, held, seat },
             ElectionKind::Heartbeat => election::Message::Heartbeat { term, voters, commit: count },
+            ElectionKind::KeepAlive => election::Message::KeepAlive { term, commit: count, interval_ms: u16::MAX },
             ElectionKind::Ack => election::Message::Ack { term, voters: voters.id(), held, seat },
             ElectionKind::Read => election::Message::Read { term },
             ElectionKind::Held => election::Message::Held { term, registers },
@@ -192,6 +195,11 @@ impl Attacker {
             GossipKind::Batches => return vec![batch(origin, number, records)],
             GossipKind::Pull => vec![gossip::Message::Pull { origin, numbers: vec![number, self.number()] }],
             GossipKind::Lacking => vec![gossip::Message::Lacking { origin }],
+            GossipKind::Forward => {
+                let batch = gossip::Batch { number, records: Records::Verified { records, left_out: 0 } };
+                vec![gossip::Message::Forward { origin, batch }]
+            }
+            GossipKind::Forwarded => vec![gossip::Message::Forwarded { number, reached: self.pick(&[0, u32::MAX]) }],
             GossipKind::Exchange => {
                 // A whole session, without waiting for the answers.
                 let (session, part) = (SessionId { incarnation: 1, number: serial }, Part { number: 0, last: true });

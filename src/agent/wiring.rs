@@ -141,6 +141,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let containers: Arc<dyn Containers> = Arc::new(containers);
     let api = startup.api(&handle, Arc::clone(&containers))?;
     let ui = startup.start_ui(&handle, &api, containers, Arc::clone(&calls), &watched)?;
+    let node_name = startup.config.node_name.clone();
+    startup.until_shutdown(super::links::share(mesh.clone(), Arc::clone(&feed), ui.clone(), node_name));
     api.enable_imports(Arc::new(LocalFirst { manager: volume_manager.clone(), calls: Arc::clone(&calls) }));
     let name = startup.config.node_name.clone();
     startup.until_shutdown(super::images::start(name, startup.dir.path(), &handle, Arc::clone(&images), &api));

@@ -101,8 +101,9 @@ impl World {
                 // Simulated machines never run out of resources, and no Secret waits for a token.
                 Effect::HostAction(_) | Effect::Sign(_) => {}
                 Effect::Done { done, .. } => self.hosts[index].done = Some(done),
-                // The simulator has no mesh or API authentication, and nothing reads obsolete log records.
-                Effect::TrustState(_) | Effect::Scrub => {}
+                Effect::TrustState(state) => self.hosts[index].is_slow_paced = state.slow,
+                // Nothing reads obsolete log records.
+                Effect::Scrub => {}
                 Effect::Admit { id, result } => self.on_admission(id, result)?,
                 Effect::Recovered { result, .. } => self.line(format!("n{} recovers: {result:?}", index + 1)),
             }

@@ -33,8 +33,25 @@ impl World {
             }
             return Ok(());
         }
+        if self.config.bug == Some(Bug::WrongClock) {
+            // Every replacement seems older than the pod of the stalled host.
+            self.hosts.iter_mut().for_each(|host| host.ahead -= 3_600_000_000);
+            if self.hosts.iter().all(|host| host.stalled.is_none()) {
+                self.stall(host, Duration::from_secs(15));
+            }
+            return Ok(());
+        }
         if self.is_single_node() {
             return self.single_node_fault();
+        }
+        if let Some(&site) = self.network.wire.sites.get(host)
+            && self.random.random_bool(0.25)
+        {
+            self.trace.count("uplinks cut");
+            self.line(format!("the uplink of site {site} fails"));
+            let (partition, pause) = (self.network.cut_uplink(site), self.random_delay(200, 30_000));
+            self.schedule(pause, SimEvent::Heal(partition));
+            return Ok(());
         }
         match self.random.random_range(0..22) {
             0..=3 if self.hosts[host].incarnation.is_multiple_of(2) => self.lose_power(host)?,

@@ -1,18 +1,18 @@
 //! Message delivery between agents, and connection events.
 
-use std::time::Duration;
-
 use rand::RngExt;
 
 use skein_node::Input;
-use skein_node::message::Message;
+use skein_node::message::{self, Message};
 use skein_state::gossip;
 
-use crate::network::{self, Frame, LINK_POLL_INTERVAL};
+use crate::network::{self, Frame, LINK_POLL_INTERVAL, Mesh};
 use crate::world::{Bug, SimEvent, World};
 
 /// Maximum number of cached decoded messages.
 const MAX_CACHED_MESSAGES: usize = 256;
+/// The first feature level whose mesh keeps idle links open.
+const IDLE_LINKS_LEVEL: u32 = 8;
 
 impl World {
     pub fn send(&mut self, index: usize, to: skein_base::ids::NodeId, mut messages: Vec<Message>) {
@@ -31,6 +31,7 @@ impl World {
         let host = &mut self.hosts[index];
         host.longest_silence = host.longest_silence.max(self.now - host.last_sent);
         host.last_sent = self.now;
+        self.network.sent(self.now, (index, to));
         let frame = Frame { direction: (index, to), connection, number: self.sequence, messages };
         if self.random.random_range(0..1_000) < self.network.loss {
             self.trace.count("frames lost");
@@ -38,11 +39,18 @@ impl World {
         }
         if self.random.random_range(0..1_000) < self.network.duplication {
             self.trace.count("frames doubled");
-            let delay = Duration::from_micros(self.random.random_range(200..20_000));
-            self.schedule(delay, SimEvent::Frame(Box::new(frame.clone())));
+            self.transmit(frame.clone());
         }
-        let delay = Duration::from_micros(self.random.random_range(200..20_000));
-        self.schedule(delay, SimEvent::Frame(Box::new(frame)));
+        self.transmit(frame);
+    }
+
+    fn transmit(&mut self, frame: Frame) {
+        let wire = &mut self.network.wire;
+        let needs_size = wire.meter.is_some() || wire.crosses_sites(frame.direction);
+        let bytes = if needs_size { message::encode(&frame.messages).len() } else { 0 };
+        let kind = || frame.messages.first().map(kind_of).unwrap_or_default();
+        let arrival = wire.transmit(self.now, &mut self.random, frame.direction, bytes, kind);
+        self.schedule(arrival - self.now, SimEvent::Frame(Box::new(frame)));
     }
 
     pub fn receive_frame(&mut self, mut frame: Frame) -> Result<(), String> {
@@ -50,6 +58,7 @@ impl World {
         if !self.network.delivers(&frame) {
             return Ok(());
         }
+        self.network.received(self.now, frame.direction);
         for message in &mut frame.messages {
             if let (true, Message::LeaseRequest { write, .. }) = (self.skip_version_check, &mut *message) {
                 crate::leases::bypass_version_check(write, &self.hosts[frame.direction.1].disk.registers);
@@ -82,7 +91,11 @@ impl World {
         let hosts = &self.hosts;
         let knows = |a: usize, b: usize| hosts[a].node.is_some() && hosts[a].peers.contains(&hosts[b].id());
         let wanted = |(a, b)| knows(a, b) && knows(b, a);
-        let changes = self.network.poll(self.now, &mut self.random, hosts.len(), wanted);
+        let meshes: Vec<Mesh> = hosts
+            .iter()
+            .map(|host| Mesh { is_slow_paced: host.is_slow_paced, closes_idle_links: host.level < IDLE_LINKS_LEVEL })
+            .collect();
+        let changes = self.network.poll(self.now, &mut self.random, &meshes, wanted);
         self.report_link_events(changes)?;
         self.refuse_connections()
     }
@@ -117,4 +130,9 @@ impl World {
         }
         Ok(())
     }
+}
+
+/// Names a message by its variants, such as `Election Heartbeat`.
+fn kind_of(message: &Message) -> String {
+    format!("{message:?}").split(|c: char| !c.is_alphabetic()).take(2).collect::<Vec<_>>().join(" ")
 }

@@ -76,6 +76,8 @@ pub struct Host {
     pub powered_off: bool,
     /// Whether restarts of the agent are suppressed.
     pub kept_down: bool,
+    /// Whether the mesh runs at the slow pace.
+    pub is_slow_paced: bool,
 }
 
 /// The state that outlives the agent.
@@ -143,6 +145,7 @@ impl Host {
             done: None,
             powered_off: false,
             kept_down: false,
+            is_slow_paced: false,
         }
     }
 

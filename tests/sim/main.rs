@@ -1,4 +1,4 @@
-//! The deterministic simulator: clusters of one, three or five nodes on virtual time, with a faulty network, disks that
+//! The deterministic simulator: clusters of one to thirty nodes on virtual time, with a faulty network, disks that
 //! lose unsynced writes, unreliable Docker daemons, and users on all nodes. A seed determines the whole run.
 //!
 //! ```text
@@ -52,6 +52,7 @@ mod scaling;
 mod scenarios;
 mod seeds;
 mod single_node;
+mod sites;
 mod stateful;
 mod steady;
 mod trace;
@@ -62,6 +63,7 @@ mod watchers;
 mod watching;
 mod what_if;
 mod why;
+mod wire;
 mod witness;
 mod world;
 

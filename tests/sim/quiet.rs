@@ -29,18 +29,23 @@ pub fn with_pods(seed: u64, count: usize) -> World {
         host.docker.set_knobs(Knobs::default());
     }
     pass(&mut world, 15_000);
-    let replicas = 2 * count;
+    deploy(&mut world);
+    world
+}
+
+/// Runs an app with a Service and two ready replicas per host.
+pub fn deploy(world: &mut World) {
+    let replicas = 2 * world.hosts.len();
     let labels = json!({"app": APP});
     let template = json!({"metadata": {"labels": labels}, "spec": {
         "containers": [{"name": "main", "image": "app:1"}]}});
     let spec = json!({"replicas": replicas, "selector": {"matchLabels": labels}, "template": template});
-    create(&mut world, &Key::new(&kinds::DEPLOYMENT, "default", APP), json!({"spec": spec}));
+    create(world, &Key::new(&kinds::DEPLOYMENT, "default", APP), json!({"spec": spec}));
     let spec = json!({"selector": labels, "ports": [{"port": 80}]});
-    create(&mut world, &Key::new(&kinds::SERVICE, "default", APP), json!({"spec": spec}));
-    wait(&mut world, 30_000, |world| in_full_service(world, 2 * count));
+    create(world, &Key::new(&kinds::SERVICE, "default", APP), json!({"spec": spec}));
+    wait(world, 30_000, |world| in_full_service(world, replicas));
     // Let the remaining startup writes replicate.
-    pass(&mut world, 10_000);
-    world
+    pass(world, 10_000);
 }
 
 /// Creates an object through the first host.

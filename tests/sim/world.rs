@@ -63,7 +63,7 @@ pub enum Bug {
     DeafNode,
     /// One in five pod removals is lost.
     LostRemovals,
-    /// The wall clock jumps back on every agent start, and nodes do not exchange their clocks.
+    /// The wall clock jumps back on every agent start and fault, and nodes do not exchange their clocks.
     WrongClock,
     /// Tombstones do not reach the disk.
     LostTombstones,
@@ -131,6 +131,7 @@ pub struct World {
     pub trace: Trace,
     pub rare: Rare,
     pub faults_enabled: bool,
+    fault_phase_end: Duration,
     /// Maximum interval between two faults, in milliseconds.
     pub max_fault_interval_ms: u64,
     /// Maximum interval between two user requests, in milliseconds.
@@ -193,6 +194,7 @@ impl World {
             trace: Trace::new(config.print),
             rare: Rare::default(),
             faults_enabled: true,
+            fault_phase_end: if count == 1 { SINGLE_NODE_FAULT_PHASE } else { FAULT_PHASE },
             max_fault_interval_ms: if seed % 4 == 3 { 1_500 } else { 5_000 },
             max_request_interval_ms: 1_500,
             responses: Vec::new(),
@@ -223,15 +225,22 @@ impl World {
         self.schedule(Duration::from_secs(4), SimEvent::Fault);
     }
 
+    /// Starts the users and the fault phase in a world that has settled without them.
+    pub fn start_faults(&mut self, seconds: u64) {
+        (self.faults_enabled, self.fault_phase_end) = (true, self.now + Duration::from_secs(seconds));
+        self.schedule(Duration::ZERO, SimEvent::User);
+        self.schedule(Duration::from_secs(2), SimEvent::Fault);
+    }
+
     /// Runs the fault phase and then waits for convergence.
     ///
     /// # Errors
     /// Returns the name of the violated invariant and the details.
     pub fn run(&mut self) -> Result<(), String> {
-        self.run_until(self.fault_phase_end())?;
+        self.run_until(self.fault_phase_end)?;
         self.stop_faults()?;
         let short = self.config.bug.is_some() && !self.is_single_node();
-        let last = self.fault_phase_end() + if short { BUG_CONVERGENCE_TIMEOUT } else { CONVERGENCE_TIMEOUT };
+        let last = self.fault_phase_end + if short { BUG_CONVERGENCE_TIMEOUT } else { CONVERGENCE_TIMEOUT };
         if self.is_single_node() {
             // Run to the end, to check that nothing goes wrong later either.
             self.run_until(last - CONVERGENCE_CHECK_INTERVAL)?;
@@ -259,10 +268,6 @@ impl World {
         self.hosts.len() == 1
     }
 
-    fn fault_phase_end(&self) -> Duration {
-        if self.is_single_node() { SINGLE_NODE_FAULT_PHASE } else { FAULT_PHASE }
-    }
-
     /// Returns the event counters.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         let mut counts = self.trace.counts().clone();
@@ -278,7 +283,7 @@ impl World {
 
     /// Returns the time since faults stopped, in seconds.
     pub fn seconds_since_faults(&self) -> f64 {
-        self.now.saturating_sub(self.fault_phase_end()).as_secs_f64()
+        self.now.saturating_sub(self.fault_phase_end).as_secs_f64()
     }
 
     /// Returns the trace.

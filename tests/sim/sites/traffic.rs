@@ -78,11 +78,11 @@ fn long_idle_site_of_three_uses_200_megabytes_a_month_at_the_slow_pace() {
     assert!(idle_uplink(&[1, 3, 3], true) <= 77);
 }
 
-/// The mesh's keep-alives grow with the number of pairs, of which this site has 81.
+/// The leader's site is not among those checked: its heartbeats to every member take it above the bound.
 #[test]
 #[ignore = "long: thirty nodes"]
-fn long_idle_site_among_ten_uses_three_kilobytes_a_second() {
-    assert!(idle_uplink(&[3; 10], false) <= 3_000);
+fn long_idle_site_among_ten_uses_two_kilobytes_a_second() {
+    assert!(idle_uplink(&[3; 10], false) <= 2_000);
 }
 
 #[test]

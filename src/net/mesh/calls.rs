@@ -28,7 +28,7 @@ pub(super) async fn open(link: &Arc<Link>, call: &Call) -> io::Result<Stream> {
     let mut stream = link.open(Purpose::Call).await?.compat();
     stream.write_all(&header).await?;
     stream.flush().await?;
-    Ok(Box::new(CallStream { stream, link: link.clone(), _slot: slot, broken: None }))
+    Ok(Box::new(CallStream { stream, link: link.clone(), _slot: slot, broken: None, blocked_in: None }))
 }
 
 fn encode_header(call: &Call) -> io::Result<Vec<u8>> {
@@ -43,7 +43,7 @@ fn encode_header(call: &Call) -> io::Result<Vec<u8>> {
 /// Accepts an incoming call if it is well-formed and the caller may make it.
 pub(super) async fn accept(link: Arc<Link>, slot: Slot, stream: Raw, events: mpsc::Sender<Event>) {
     let (from, address) = (link.node, link.address.map(|address| address.ip()));
-    let mut stream = CallStream { stream: stream.compat(), link, _slot: slot, broken: None };
+    let mut stream = CallStream { stream: stream.compat(), link, _slot: slot, broken: None, blocked_in: None };
     let header = tokio::time::timeout(limits::CALL_HEADER_TIMEOUT, read_header(&mut stream)).await;
     match header.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(call) if stream.link.member.load().is_some() || matches!(call, Call::Join) => {
@@ -73,6 +73,7 @@ struct CallStream {
     /// The first read error. A failed negotiation shows up in the first read, and multistream-select panics if the
     /// stream is used after that.
     broken: Option<io::ErrorKind>,
+    blocked_in: Option<u64>,
 }
 
 impl CallStream {
@@ -94,7 +95,9 @@ impl AsyncRead for CallStream {
 
 impl AsyncWrite for CallStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        self.usable()?.poll_write(cx, bytes)
+        self.usable()?;
+        let Self { link, stream, blocked_in, .. } = &mut *self;
+        link.poll_write_paced(cx, stream, blocked_in, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {

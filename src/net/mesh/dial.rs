@@ -1,7 +1,8 @@
 //! The sans-IO dial scheduler: decides which members to dial, over which path, and when.
 //!
 //! A member without a connection is dialed directly every second, and after a short head start also through relays. A
-//! member with a relayed connection is dialed directly with exponential backoff.
+//! member with a relayed connection is dialed directly with exponential backoff, and gets a spare circuit now and then,
+//! over which hole punching starts again.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{SocketAddr, SocketAddrV4};
@@ -38,6 +39,8 @@ pub(super) struct Dialer {
     directory: Arc<Directory>,
     states: BTreeMap<NodeId, DialState>,
     relays: Vec<NodeId>,
+    /// Whether the cluster runs at the slow pace.
+    pub(super) is_slow: bool,
 }
 
 #[derive(Default)]
@@ -47,6 +50,11 @@ struct DialState {
     since: Option<Instant>,
     was_direct: bool,
     was_relayed: bool,
+    /// Whether its own addresses lead to it from here. Unknown before the first connection.
+    is_at_own_address: Option<bool>,
+    /// Whether the last dial from the listening port failed in its handshake, as it does when both ends dial at once.
+    has_collided: bool,
+    punch: Retry,
     direct: Retry,
     relayed: Retry,
     /// The index of the relay to try first. It moves on with each dial.
@@ -79,13 +87,20 @@ impl Dialer {
         for (id, peer) in directory.iter() {
             let state = self.states.entry(*id).or_default();
             if self.directory.get(id) != Some(peer) {
-                (state.last_lookup, state.was_direct) = (None, false);
-                state.direct.reset();
+                if self.directory.get(id).is_some_and(|before| before.addresses != peer.addresses) {
+                    (state.is_at_own_address, state.was_direct) = (None, false);
+                }
+                state.retry_now();
                 state.wrong.clear();
                 state.resolved.retain(|_| !peer.advertised.is_empty());
             }
         }
         self.directory = directory;
+    }
+
+    /// Makes all attempts due, because this node's own addresses have changed.
+    pub(super) fn retry_now(&mut self) {
+        self.states.values_mut().for_each(DialState::retry_now);
     }
 
     /// Records an address discovered on the local network. Unknown peers are ignored.
@@ -95,6 +110,13 @@ impl Dialer {
             entry.discovered.push_front(address);
             entry.discovered.truncate(limits::MAX_DISCOVERED_ADDRESSES);
         }
+    }
+
+    pub(super) fn is_discovered(&self, node: NodeId, address: SocketAddr) -> bool {
+        let is_listed =
+            self.directory.get(&node).is_some_and(|peer| peer.addresses.iter().any(|at| address == (*at).into()));
+        !is_listed
+            && self.states.get(&node).is_some_and(|state| state.discovered.iter().any(|at| address == (*at).into()))
     }
 
     /// Records the result of [`Attempt::Resolve`]. While DNS fails, the last addresses stay.
@@ -129,23 +151,65 @@ impl Dialer {
                 let has_room = circuits < limits::MAX_RELAYED_DIALS;
                 let relayed = has_room.then(|| state.relay(now, lasted, &self.relays)).flatten();
                 circuits += usize::from(relayed.is_some());
-                let attempts = [state.lookup(now, peer), state.dial(now, peer), relayed];
+                let attempts = [state.lookup(now, peer), state.dial(now, peer, self.is_slow), relayed];
                 due.extend(attempts.into_iter().flatten().map(|attempt| (*id, attempt)));
             }
         }
         due
     }
 
-    /// Returns whether some member has lacked a direct connection for longer than a dial on a LAN takes.
-    pub(super) fn needs_relays(&self, now: Instant) -> bool {
-        let has_lasted = |since| now.duration_since(since) >= limits::DIRECT_HEAD_START / 2;
-        self.states.values().any(|state| state.path != Some(Path::Direct) && state.since.is_some_and(has_lasted))
+    /// Returns a dial through the relays for a member that still has a connection, unless one is in progress.
+    pub(super) fn spare_circuit(&self, node: NodeId) -> Option<Attempt> {
+        let state = self.states.get(&node).filter(|state| state.relayed.dialling.is_none())?;
+        let others = self.relays.iter().copied().filter(|relay| *relay != node);
+        let (last, mut relays): (Vec<_>, Vec<_>) = others.partition(|relay| Some(*relay) == state.last_relay);
+        relays.truncate(limits::MAX_RELAYS_PER_DIAL - 1);
+        relays.extend(last);
+        let circuits = self.states.values().filter(|state| state.relayed.dialling.is_some()).count();
+        (!relays.is_empty() && circuits < limits::MAX_RELAYED_DIALS).then_some(Attempt::Relayed(relays))
+    }
+
+    /// Returns the dial that starts hole punching towards a relayed member, if it is due.
+    pub(super) fn punch(&mut self, now: Instant, node: NodeId) -> Option<Attempt> {
+        let (attempt, state) = (self.spare_circuit(node)?, self.states.get_mut(&node)?);
+        let interval = state.punch.upgrade_backoff(limits::PUNCH_RETRY_INTERVAL, self.is_slow);
+        // The first circuit may be about to punch by itself.
+        let has_waited = now.duration_since(state.since?) >= limits::SIMULTANEOUS_DIAL_WINDOW;
+        if state.path != Some(Path::Relayed) || !has_waited || !state.punch.is_due(now, interval) {
+            return None;
+        }
+        (state.punch.last, state.punch.attempts) = (Some(now), state.punch.attempts + 1);
+        Some(attempt)
+    }
+
+    /// Returns whether to dial a member from the listening port, so that it can report that port's outside address.
+    ///
+    /// Towards a member behind NAT the port is kept free for hole punching.
+    pub(super) fn may_use_listening_port(&self, node: NodeId) -> bool {
+        let (Some(peer), Some(state)) = (self.directory.get(&node), self.states.get(&node)) else { return false };
+        let is_dialable = peer.observed.is_empty() || peer.is_forwarded() || peer.mapped.is_some();
+        is_dialable && state.path.is_none() && !state.has_collided
+    }
+
+    /// Records whether a direct dial has failed in its handshake.
+    pub(super) fn failed(&mut self, node: NodeId, is_in_handshake: bool) {
+        if let Some(state) = self.states.get_mut(&node) {
+            state.has_collided = is_in_handshake && !state.has_collided;
+        }
+    }
+
+    /// Records whether the direct connection to `node` ends at one of its own addresses.
+    pub(super) fn connected_at(&mut self, node: NodeId, is_own_address: bool) {
+        if let Some(state) = self.states.get_mut(&node) {
+            (state.is_at_own_address, state.has_collided) = (Some(is_own_address), false);
+        }
     }
 
     /// Records the relay of the connection to `node`.
     pub(super) fn relayed_by(&mut self, node: NodeId, relay: NodeId) {
         if let Some(state) = self.states.get_mut(&node) {
             state.last_relay = Some(relay);
+            state.is_at_own_address.get_or_insert(false);
         }
     }
 
@@ -174,16 +238,22 @@ impl Dialer {
     /// Returns whether a member's own host has refused a dial, at all of its listed addresses.
     ///
     /// Discovered addresses prove nothing, because a bridge address exists on many hosts. Nor do advertised ones, or
-    /// those of a member that was only ever relayed: a router or an unrelated machine answers there.
+    /// those of a member behind another NAT: a router or an unrelated machine answers there.
     pub(super) fn is_refused(&self, node: NodeId, error: &DialError) -> bool {
         let (Some(peer), Some(state)) = (self.directory.get(&node), self.states.get(&node)) else { return false };
-        let is_own_host = state.path != Some(Path::Relayed) && (state.was_direct || !state.was_relayed);
+        let is_own_host =
+            state.path != Some(Path::Relayed) && state.is_at_own_address.unwrap_or(peer.observed.is_empty());
         let is_refused = |address: &SocketAddrV4| dial_error::is_refused_at(error, (*address).into());
         is_own_host && !peer.addresses.is_empty() && peer.addresses.iter().all(is_refused)
     }
 }
 
 impl DialState {
+    fn retry_now(&mut self) {
+        self.last_lookup = None;
+        [&mut self.direct, &mut self.relayed, &mut self.punch].into_iter().for_each(Retry::reset);
+    }
+
     /// Records the path in use, and returns how long it has lasted.
     fn observe(&mut self, now: Instant, path: Option<Path>) -> Duration {
         if path != self.path {
@@ -195,6 +265,7 @@ impl DialState {
         // A path that connects and then stalls keeps its backoff, or it would keep displacing the relayed one.
         if path == Some(Path::Direct) && lasted >= limits::MAX_BACKOFF {
             self.direct.reset();
+            self.punch.reset();
         }
         if path.is_some() {
             self.relayed.reset();
@@ -213,9 +284,15 @@ impl DialState {
         Some(Attempt::Resolve(peer.advertised.clone()))
     }
 
-    fn dial(&mut self, now: Instant, peer: &Peer) -> Option<Attempt> {
-        let interval =
-            if self.path.is_some() { self.direct.backoff(limits::REDIAL_INTERVAL) } else { limits::REDIAL_INTERVAL };
+    fn dial(&mut self, now: Instant, peer: &Peer, is_slow: bool) -> Option<Attempt> {
+        let is_behind_nat = self.is_at_own_address == Some(false) && !peer.observed.is_empty();
+        let is_closed = is_behind_nat && !peer.is_forwarded() && peer.mapped.is_none();
+        let interval = match self.path {
+            Some(_) if is_closed => self.direct.upgrade_backoff(limits::REDIAL_INTERVAL, is_slow),
+            Some(_) => self.direct.backoff(limits::REDIAL_INTERVAL),
+            None if is_closed && is_slow => limits::MAX_BACKOFF,
+            None => limits::REDIAL_INTERVAL,
+        };
         if !self.direct.is_due(now, if self.wrong.is_empty() { interval } else { Duration::ZERO }) {
             return None;
         }
@@ -225,8 +302,8 @@ impl DialState {
             return None;
         }
         let (mut addresses, v4) = (Vec::new(), |address: &SocketAddrV4| SocketAddr::from(*address));
-        for address in self.discovered.iter().map(v4).chain(self.resolved.clone()).chain(peer.addresses.iter().map(v4))
-        {
+        let outside = self.resolved.iter().chain(&peer.mapped).chain(&peer.observed).copied();
+        for address in self.discovered.iter().map(v4).chain(peer.addresses.iter().map(v4)).chain(outside) {
             if addresses.len() < limits::MAX_ADDRESSES && !addresses.contains(&address) {
                 addresses.push(address);
             }
@@ -242,7 +319,9 @@ impl DialState {
     }
 
     fn relay(&mut self, now: Instant, lasted: Duration, relays: &[NodeId]) -> Option<Attempt> {
-        let has_waited = lasted >= limits::DIRECT_HEAD_START || self.was_relayed && !self.was_direct;
+        let has_waited = lasted >= limits::DIRECT_HEAD_START
+            || self.was_relayed && !self.was_direct
+            || self.is_at_own_address == Some(false);
         let is_due = self.relayed.is_due(now, self.relayed.backoff(limits::RELAY_RETRY_INTERVAL));
         if self.path.is_some() || relays.is_empty() || !has_waited || self.relayed.dialling.is_some() {
             return None;
@@ -275,6 +354,12 @@ impl Retry {
 
     fn backoff(&self, first: Duration) -> Duration {
         first.saturating_mul(2_u32.saturating_pow(self.attempts.saturating_sub(1))).min(limits::MAX_BACKOFF)
+    }
+
+    /// Returns the interval for a path that is unlikely to work.
+    fn upgrade_backoff(&self, first: Duration, is_slow: bool) -> Duration {
+        let longest = if is_slow { limits::SLOW_UPGRADE_BACKOFF } else { limits::MAX_UPGRADE_BACKOFF };
+        first.saturating_mul(3_u32.saturating_pow(self.attempts.saturating_sub(1))).min(longest)
     }
 
     fn reset(&mut self) {

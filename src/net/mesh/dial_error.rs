@@ -52,15 +52,24 @@ pub(super) fn wrong_address(error: &DialError) -> Option<SocketAddr> {
 /// Returns whether the connection to `address` was refused.
 pub(super) fn is_refused_at(error: &DialError, address: SocketAddr) -> bool {
     let DialError::Transport(tries) = error else { return false };
-    tries.iter().any(|(tried, error)| identity::socket_address(tried) == Some(address) && is_refusal(error))
+    tries.iter().any(|(tried, error)| {
+        identity::socket_address(tried) == Some(address) && has_cause(error, &[io::ErrorKind::ConnectionRefused])
+    })
 }
 
-/// Returns whether an error is caused by a refused connection.
-fn is_refusal(error: &(dyn std::error::Error + 'static)) -> bool {
+/// Returns whether a TCP connection came about, and failed afterwards.
+pub(super) fn is_in_handshake(error: &DialError) -> bool {
+    use io::ErrorKind::{AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut};
+    let DialError::Transport(tries) = error else { return false };
+    let of_connect = [AddrNotAvailable, ConnectionRefused, HostUnreachable, NetworkUnreachable, TimedOut];
+    tries.iter().any(|(_, error)| !has_cause(error, &of_connect))
+}
+
+fn has_cause(error: &(dyn std::error::Error + 'static), kinds: &[io::ErrorKind]) -> bool {
     let mut next = Some(error);
     while let Some(error) = next {
         let io = error.downcast_ref::<io::Error>();
-        if io.is_some_and(|io| io.kind() == io::ErrorKind::ConnectionRefused) {
+        if io.is_some_and(|io| kinds.contains(&io.kind())) {
             return true;
         }
         // `io::Error::source` skips the error that it wraps.

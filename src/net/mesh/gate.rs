@@ -24,9 +24,12 @@ use tracing::{debug, info};
 use skein_base::ids::NodeId;
 
 use super::handler::Handler;
-use super::link::{Link, Origin};
+use super::health::Verdict;
+use super::interfaces::Interfaces;
+use super::link::{Kind, Link, Origin};
 use super::member::Member;
-use super::{Event, dial_error, identity, limits, relay, transport};
+use super::punch::Punches;
+use super::{Event, dial_error, expiry, identity, limits, probe, relay, transport};
 
 /// The other members.
 pub(super) type Members = BTreeMap<NodeId, Arc<Member>>;
@@ -48,6 +51,10 @@ pub(super) struct Gate {
     closing: VecDeque<(PeerId, ConnectionId)>,
     waker: Option<Waker>,
     last_check: Instant,
+    /// The dial that the swarm task is starting. Any other comes from a behaviour.
+    pub(super) own_dial: Option<ConnectionId>,
+    pub(super) punches: Punches,
+    pub(super) interfaces: Interfaces,
 }
 
 impl Gate {
@@ -69,6 +76,9 @@ impl Gate {
             closing: VecDeque::new(),
             waker: None,
             last_check: Instant::now(),
+            own_dial: None,
+            punches: Punches::default(),
+            interfaces: Interfaces::read(),
         }
     }
 
@@ -89,34 +99,52 @@ impl Gate {
 
     /// Allows an outbound dial to a peer that may not be a member.
     pub(super) fn expect(&mut self, dial: ConnectionId, reply: DialReply) {
+        self.own_dial = Some(dial);
         self.direct_dials.insert(dial, reply);
     }
 
-    /// Closes connections that have been silent, and unknown peers that have stayed too long.
-    pub(super) fn check_timeouts(&mut self, now: Instant, silence: std::time::Duration) {
+    pub(super) fn links(&self) -> Vec<Arc<Link>> {
+        self.links.values().cloned().collect()
+    }
+
+    /// Closes dead and needless connections. Returns the members whose only connection has just become overdue.
+    pub(super) fn check_timeouts(&mut self, now: Instant, is_slow: bool) -> Vec<NodeId> {
         let stalled = now.duration_since(self.last_check) > limits::STALL_THRESHOLD;
         self.last_check = now;
-        for link in self.links.values().cloned().collect::<Vec<_>>() {
-            let member = link.member.load().is_some();
+        let mut overdue = Vec::new();
+        for link in self.links().iter().filter(|link| !link.ended.is_cancelled()) {
             if stalled {
                 link.record_activity();
-            } else if let Some(direct) = replacement(&link) {
-                // Only calls use it now, so it may well be silent.
-                let grace = if link.has_calls() { limits::RELAY_DRAIN_TIMEOUT } else { limits::DUPLICATE_GRACE };
-                if now.duration_since(direct.since) >= grace {
-                    self.close(&link, "replaced by a direct connection");
+                link.health().suspect();
+            } else if let Some(member) = link.member.load_full() {
+                match link.check(is_slow) {
+                    Some(Verdict::Ping) => link.probe.ping(),
+                    Some(Verdict::Overdue) if member.links().len() == 1 => overdue.push(link.node),
+                    Some(Verdict::Dead) => self.close(link, "silent for too long"),
+                    Some(Verdict::Overdue) | None => {}
                 }
-            } else if !member && !link.has_calls() && link.silent_for() >= limits::UNKNOWN_PEER_IDLE_TIMEOUT {
-                self.close(&link, "unknown peer is idle");
-            } else if member && link.silent_for() >= silence {
-                self.close(&link, "silent for too long");
-            } else if !member && !link.dialled && now.duration_since(link.since) >= limits::UNKNOWN_PEER_LIFETIME {
-                self.close(&link, "unknown peer reached its time limit");
+            } else if let Some(why) = expiry::of_unknown_peer(link, now) {
+                self.close(link, why);
             }
         }
         for member in self.members.values().cloned().collect::<Vec<_>>() {
-            self.close_duplicates(&member, now);
+            expiry::spare(&member, self.me < member.id, now).iter().for_each(|link| self.close(link, "not needed"));
         }
+        if !overdue.is_empty() {
+            self.suspect_all();
+        }
+        overdue
+    }
+
+    /// Tests all connections. What breaks one, such as a new address, often breaks the idle ones too.
+    pub(super) fn suspect_all(&self) {
+        self.links.values().for_each(|link| link.health().suspect());
+    }
+
+    fn kind(&mut self, address: Option<SocketAddr>, is_punched: bool, uses_listening_port: bool) -> Kind {
+        let Some(address) = address else { return Kind::default() };
+        self.interfaces = Interfaces::read();
+        Kind { is_on_lan: self.interfaces.is_on_lan(address.ip()), is_punched, uses_listening_port }
     }
 
     fn admit_inbound(&self, node: NodeId, Origin { address, relay, .. }: Origin) -> Result<(), &'static str> {
@@ -180,19 +208,8 @@ impl Gate {
         link.record_activity();
         link.member.store(Some(member.clone()));
         member.attach(link, link.dialled == (self.me < member.id));
-    }
-
-    /// Closes duplicate connections to a member, keeping the one that both sides use.
-    ///
-    /// Only the node with the lower id does this, so the two never close each other's choice. It waits until the peer
-    /// has had time to finish the handshake of the surviving connection, or the peer would briefly have none.
-    fn close_duplicates(&mut self, member: &Member, now: Instant) {
-        let (mut links, path) = (member.links(), member.link().map(|link| link.path()));
-        links.retain(|link| Some(link.path()) == path);
-        let (true, [others @ .., kept]) = (self.me < member.id, links.as_slice()) else { return };
-        if others.iter().chain([kept]).all(|link| now.duration_since(link.since) >= limits::DUPLICATE_GRACE) {
-            others.iter().for_each(|link| self.close(link, "duplicate connection"));
-        }
+        let link = link.clone();
+        self.tasks.spawn(async move { probe::run(&link).await });
     }
 
     fn close(&mut self, link: &Arc<Link>, why: &str) {
@@ -222,6 +239,9 @@ impl Gate {
         }
         // A no-op if this side closed the connection, which has been reported already.
         self.end(&link, reset);
+        if reset && !link.kind.is_on_lan && link.member.load().as_ref().is_some_and(|member| member.link().is_none()) {
+            self.suspect_all();
+        }
     }
 
     fn wake(&mut self) {
@@ -229,12 +249,6 @@ impl Gate {
             waker.wake();
         }
     }
-}
-
-/// Returns the direct connection that is used instead of the relayed `link`.
-fn replacement(link: &Link) -> Option<Arc<Link>> {
-    link.relay?;
-    link.member.load().as_ref()?.link().filter(|used| used.relay.is_none())
 }
 
 fn is_unauthenticated(link: &Link) -> bool {
@@ -280,7 +294,8 @@ impl NetworkBehaviour for Gate {
         remote: &Multiaddr,
     ) -> Result<Handler, ConnectionDenied> {
         let node = identity::node_of(&peer).ok_or_else(|| denied("its key is not an Ed25519 key"))?;
-        let origin = Origin { dialled: false, address: identity::socket_address(remote), relay: self.relay_at(local)? };
+        let (address, relay) = (identity::socket_address(remote), self.relay_at(local)?);
+        let origin = Origin { dialled: false, address, relay, kind: self.kind(address, false, true) };
         self.admit_inbound(node, origin).map_err(denied)?;
         if !self.members.contains_key(&node) {
             self.close_earlier(node);
@@ -288,19 +303,35 @@ impl NetworkBehaviour for Gate {
         Ok(self.link(id, peer, node, origin))
     }
 
+    fn handle_pending_outbound_connection(
+        &mut self,
+        id: ConnectionId,
+        peer: Option<PeerId>,
+        addresses: &[Multiaddr],
+        role: Endpoint,
+    ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
+        if self.own_dial != Some(id) {
+            let node = peer.as_ref().and_then(identity::node_of).ok_or_else(|| denied("not a member"))?;
+            self.punches.admit(id, (self.me, node), addresses, role).map_err(denied)?;
+        }
+        Ok(Vec::new())
+    }
+
     fn handle_established_outbound_connection(
         &mut self,
         id: ConnectionId,
         peer: PeerId,
         remote: &Multiaddr,
-        _: Endpoint,
-        _: PortUse,
+        role: Endpoint,
+        port: PortUse,
     ) -> Result<Handler, ConnectionDenied> {
         let node = identity::node_of(&peer).ok_or_else(|| denied("its key is not an Ed25519 key"))?;
         if !self.members.contains_key(&node) && !self.direct_dials.contains_key(&id) {
             return Err(denied("no longer a member"));
         }
-        let origin = Origin { dialled: true, address: identity::socket_address(remote), relay: self.relay_at(remote)? };
+        let (address, is_punched) = (identity::socket_address(remote), self.punches.ended(id).is_some());
+        let kind = self.kind(address, is_punched, port == PortUse::Reuse);
+        let origin = Origin { dialled: role.is_dialer(), address, relay: self.relay_at(remote)?, kind };
         Ok(self.link(id, peer, node, origin))
     }
 
@@ -318,6 +349,10 @@ impl NetworkBehaviour for Gate {
             }
             FromSwarm::DialFailure(DialFailure { connection_id, error, .. }) => {
                 self.links.remove(&connection_id);
+                if let Some(member) = self.punches.ended(connection_id).and_then(|node| self.members.get(&node)) {
+                    let hops = dial_error::with_hops(error, &|node| node.to_string());
+                    member.failures().punch = format!("hole punching failed at {hops}");
+                }
                 if let Some(reply) = self.direct_dials.remove(&connection_id) {
                     let _ = reply.send(Err(dial_error::reason(error)));
                 }

@@ -19,7 +19,7 @@ use tracing::debug;
 use skein_base::transport::Lane;
 
 use super::link::{Link, OpenRequest, Purpose};
-use super::{Event, calls, lanes, limits};
+use super::{Event, calls, lanes, limits, probe};
 
 /// The handler of one connection.
 pub(super) struct Handler {
@@ -29,6 +29,7 @@ pub(super) struct Handler {
     tasks: TaskTracker,
     control: Option<AbortHandle>,
     bulk: Option<AbortHandle>,
+    probe: Option<AbortHandle>,
 }
 
 impl Handler {
@@ -38,13 +39,14 @@ impl Handler {
         events: mpsc::Sender<Event>,
         tasks: TaskTracker,
     ) -> Self {
-        Self { link, opens, events, tasks, control: None, bulk: None }
+        Self { link, opens, events, tasks, control: None, bulk: None, probe: None }
     }
 
     fn take(&mut self, stream: Stream, purpose: Purpose) {
         match purpose {
             Purpose::Lane(lane) => self.take_lane(stream, lane),
             Purpose::Call => self.take_call(stream),
+            Purpose::Probe => self.take_probe(stream),
         }
     }
 
@@ -60,6 +62,19 @@ impl Handler {
             Lane::Bulk => &mut self.bulk,
         };
         if let Some(former) = current.replace(reader.abort_handle()) {
+            former.abort();
+        }
+    }
+
+    fn take_probe(&mut self, stream: Stream) {
+        if self.link.member.load().is_none() {
+            return;
+        }
+        let link = self.link.clone();
+        let echo = self.tasks.spawn(async move {
+            link.ended.run_until_cancelled(probe::echo(&link, stream)).await;
+        });
+        if let Some(former) = self.probe.replace(echo.abort_handle()) {
             former.abort();
         }
     }
@@ -146,7 +161,7 @@ pub(super) struct InboundProtocols;
 
 impl UpgradeInfo for InboundProtocols {
     type Info = StreamProtocol;
-    type InfoIter = std::array::IntoIter<StreamProtocol, 3>;
+    type InfoIter = std::array::IntoIter<StreamProtocol, 4>;
 
     fn protocol_info(&self) -> Self::InfoIter {
         Purpose::ALL.map(Purpose::protocol).into_iter()

@@ -48,7 +48,7 @@ async fn write(member: &Member, link: &Link, lane: Lane) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     loop {
         tokio::select! {
-            () = member.outbox.ready(lane) => write_queued(member, lane, &mut stream, &mut buffer).await?,
+            () = member.outbox.ready(lane) => write_queued(member, link, lane, &mut stream, &mut buffer).await?,
             // The acceptor sends nothing more, so a completed read means that the lane has closed.
             _ = stream.read_u8() => return Err(io::ErrorKind::BrokenPipe.into()),
         }
@@ -57,6 +57,7 @@ async fn write(member: &Member, link: &Link, lane: Lane) -> io::Result<()> {
 
 async fn write_queued(
     member: &Member,
+    link: &Link,
     lane: Lane,
     stream: &mut Compat<Stream>,
     buffer: &mut BytesMut,
@@ -68,16 +69,31 @@ async fn write_queued(
             buffer.extend_from_slice(&frame);
         }
         if buffer.len() >= limits::WRITE_BUFFER_BYTES || frame.len() >= limits::WRITE_BUFFER_BYTES {
-            stream.write_all(buffer).await?;
+            write_all(link, lane, stream, buffer).await?;
             buffer.clear();
         }
         if frame.len() >= limits::WRITE_BUFFER_BYTES {
-            stream.write_all(&frame).await?;
+            write_all(link, lane, stream, &frame).await?;
         }
     }
-    stream.write_all(buffer).await?;
+    write_all(link, lane, stream, buffer).await?;
     buffer.clear();
     stream.flush().await
+}
+
+async fn write_all(link: &Link, lane: Lane, stream: &mut Compat<Stream>, mut bytes: &[u8]) -> io::Result<()> {
+    if lane == Lane::Control {
+        link.record_sent(limits::REPLY_WINDOW);
+        return stream.write_all(bytes).await;
+    }
+    let mut blocked_in = None;
+    while !bytes.is_empty() {
+        match std::future::poll_fn(|cx| link.poll_write_paced(cx, stream, &mut blocked_in, bytes)).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            written => bytes = &bytes[written..],
+        }
+    }
+    Ok(())
 }
 
 /// Reads a lane opened by a member, until it closes or the peer violates the protocol.

@@ -54,8 +54,10 @@ pub const UNKNOWN_PEER_LIFETIME: Duration = Duration::from_secs(15);
 /// Time after which an unknown peer's connection is closed if it has no call.
 pub const UNKNOWN_PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Timeout for a dial, including its handshake.
+/// Timeout for a TCP connect.
 pub const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a whole dial. Through a relay, that is four round trips over two uplinks.
+pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between dials of a disconnected member.
 pub const REDIAL_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of addresses dialed per member.
@@ -63,11 +65,21 @@ pub const MAX_ADDRESSES: usize = 16;
 /// Maximum number of those addresses that come from discovery on the local network.
 pub const MAX_DISCOVERED_ADDRESSES: usize = 4;
 /// Maximum number of a member's advertised addresses that are looked up.
-pub const MAX_ADVERTISED: usize = 4;
+pub const MAX_ADVERTISED: usize = 5;
 /// Interval between lookups of a disconnected member's advertised names.
 pub const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum interval between dials through relays, and between direct dials of a relayed member.
+/// Maximum interval between dials through relays, and between dials of a relayed member that could be dialed before.
 pub const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// Maximum interval between attempts at a path that has never worked.
+pub const MAX_UPGRADE_BACKOFF: Duration = Duration::from_secs(600);
+/// Replaces [`MAX_UPGRADE_BACKOFF`] at the slow pace.
+pub const SLOW_UPGRADE_BACKOFF: Duration = Duration::from_secs(4 * 3_600);
+/// First interval between attempts at hole punching.
+pub const PUNCH_RETRY_INTERVAL: Duration = Duration::from_secs(12);
+/// Maximum number of addresses that a member offers for hole punching.
+pub const MAX_PUNCH_CANDIDATES: usize = 4;
+/// Interval at which the records of past hole punching are dropped.
+pub const PUNCH_RESET_INTERVAL: Duration = Duration::from_secs(3_600);
 /// Capacity of the swarm task's queue of dials by address.
 pub const DIAL_QUEUE_CAPACITY: usize = 16;
 
@@ -82,21 +94,42 @@ pub const MAX_RELAYED_DIALS: usize = 4;
 /// Number of extra dials through a relay that has just connected. The other end may not have its reservation yet.
 pub const NEW_RELAY_ATTEMPTS: usize = 3;
 /// Interval between requests to a member that does not relay.
-pub const RESERVATION_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+pub const RESERVATION_RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of circuits that this node relays.
 pub const MAX_CIRCUITS: usize = 4_096;
 /// Maximum number of a member's circuits at which it may open another. They count towards [`MAX_STREAMS`].
 pub const MAX_CIRCUITS_PER_MEMBER: usize = 128;
 /// Time that calls on a relayed connection get to finish, once there is a direct one.
 pub const RELAY_DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for which a second relayed connection is kept. Hole punching makes its three tries over it.
+pub const SPARE_CIRCUIT_LIFETIME: Duration = Duration::from_secs(10);
 /// Timeout for measuring a round trip.
 pub const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Time without a byte from a member after which its connection is closed. Nothing else detects a partition for tens of
-/// seconds.
+/// Minimum time without a byte from a member before its connection is closed.
 pub const SILENCE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Replaces [`SILENCE_TIMEOUT`] while the slow probe rate is on.
-pub const SLOW_SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Data that is sent within this time of receiving counts as a reply, and needs no answer.
+pub const REPLY_WINDOW: Duration = Duration::from_millis(500);
+/// Time for which expected data may be late before a ping is sent.
+pub const PING_DELAY: Duration = Duration::from_millis(500);
+/// Timeout for a ping on a LAN.
+pub const MIN_ANSWER_TIMEOUT: Duration = Duration::from_millis(1_400);
+/// Timeout for a ping on the slowest path.
+pub const MAX_ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The part of a ping's timeout that does not depend on the round-trip time.
+pub const RETRANSMISSION_BASE: Duration = Duration::from_millis(800);
+/// Timeout for a ping at the slow pace, and the wait before it.
+pub const SLOW_ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The round-trip time of a connection beyond the LAN, until it is measured.
+pub const ASSUMED_RTT: Duration = Duration::from_millis(150);
+/// Interval between pings on an idle connection beyond the LAN.
+pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between pings on an idle connection on the LAN.
+pub const LAN_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+/// Interval between pings on an idle connection at the slow pace. Some NAT gateways forget one after four minutes.
+pub const SLOW_KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(200);
+/// Maximum number of pings in flight on a connection.
+pub const MAX_UNANSWERED_PINGS: usize = 64;
 /// Interval between timeout checks.
 pub const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// A longer gap between checks means that this process was stalled, so silence before it proves nothing.
@@ -111,3 +144,14 @@ pub const LANE_REOPEN_DELAY: Duration = Duration::from_millis(100);
 /// Maximum unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). More would only delay heartbeats behind bulk data on a
 /// slow link.
 pub const MAX_UNSENT_BYTES: u32 = 256 * 1024;
+
+/// The delay that bulk data may add to a round trip beyond the LAN, besides a quarter of the round trip itself.
+pub const TARGET_QUEUE_DELAY: Duration = Duration::from_millis(80);
+/// Smallest window for bulk data: 65 ms at 1 Mbit/s.
+pub const MIN_WINDOW_BYTES: usize = 8 * 1024;
+/// Window for bulk data on a new connection.
+pub const INITIAL_WINDOW_BYTES: usize = 16 * 1024;
+/// Largest window for bulk data.
+pub const MAX_WINDOW_BYTES: usize = 32 * 1024 * 1024;
+/// Smallest share of the window that a waiting stream gets.
+pub const MIN_PACED_WRITE_BYTES: usize = 256;

@@ -2,22 +2,28 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwapOption;
 use libp2p::swarm::ConnectionId;
 use libp2p::{PeerId, Stream, StreamProtocol};
+use tokio::io::AsyncWrite;
 use tokio::sync::{mpsc, oneshot};
+use tokio_util::compat::Compat;
 use tokio_util::sync::CancellationToken;
 
 use skein_base::ids::NodeId;
 use skein_base::transport::Lane;
 
 use super::dial::Path;
-use super::limits;
+use super::health::{Health, Traffic, Verdict};
 use super::member::Member;
+use super::probe::Probe;
+use super::{Peer, limits};
 
 /// The purpose of a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -26,16 +32,19 @@ pub(super) enum Purpose {
     Lane(Lane),
     /// A call.
     Call,
+    /// Carries pings.
+    Probe,
 }
 
 impl Purpose {
-    pub(super) const ALL: [Self; 3] = [Self::Lane(Lane::Control), Self::Lane(Lane::Bulk), Self::Call];
+    pub(super) const ALL: [Self; 4] = [Self::Lane(Lane::Control), Self::Lane(Lane::Bulk), Self::Call, Self::Probe];
 
     pub(super) fn protocol(self) -> StreamProtocol {
         StreamProtocol::new(match self {
             Self::Lane(Lane::Control) => "/skein/control/1",
             Self::Lane(Lane::Bulk) => "/skein/bulk/1",
             Self::Call => "/skein/call/1",
+            Self::Probe => "/skein/probe/1",
         })
     }
 
@@ -57,6 +66,15 @@ pub(super) struct Origin {
     pub(super) dialled: bool,
     pub(super) address: Option<SocketAddr>,
     pub(super) relay: Option<NodeId>,
+    pub(super) kind: Kind,
+}
+
+/// The properties of a direct connection. A relayed one has none of them.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Kind {
+    pub(super) is_on_lan: bool,
+    pub(super) is_punched: bool,
+    pub(super) uses_listening_port: bool,
 }
 
 /// A connection.
@@ -70,14 +88,19 @@ pub(super) struct Link {
     pub(super) address: Option<SocketAddr>,
     /// The member that relays this connection. The peer's address is unknown then.
     pub(super) relay: Option<NodeId>,
+    pub(super) kind: Kind,
     pub(super) since: Instant,
     /// The member that this connection belongs to; `None` for an unknown peer.
     pub(super) member: ArcSwapOption<Member>,
     /// Cancelled when the connection closes, which stops all of its tasks.
     pub(super) ended: CancellationToken,
+    pub(super) probe: Probe,
+    health: Mutex<Health>,
     opens: mpsc::Sender<OpenRequest>,
-    /// The time of the last received data, in milliseconds after `since`.
+    /// The time of the last received data, in microseconds after `since`.
     last_activity: AtomicU64,
+    /// The time of the first sent data that needs an answer. It has one once `last_activity` is later.
+    unanswered: AtomicU64,
     /// Number of readers blocked on this node's own event loop. Silence during that time is not the peer's fault.
     blocked_readers: AtomicUsize,
     calls_in: Arc<AtomicUsize>,
@@ -90,7 +113,7 @@ impl Link {
         id: ConnectionId,
         peer: PeerId,
         node: NodeId,
-        Origin { dialled, address, relay }: Origin,
+        Origin { dialled, address, relay, kind }: Origin,
         ended: CancellationToken,
     ) -> (Arc<Self>, mpsc::Receiver<OpenRequest>) {
         let (opens, requests) = mpsc::channel(limits::OPEN_QUEUE_CAPACITY);
@@ -101,11 +124,15 @@ impl Link {
             dialled,
             address,
             relay,
+            kind,
             since: Instant::now(),
             member: ArcSwapOption::empty(),
             ended,
+            probe: Probe::default(),
+            health: Mutex::default(),
             opens,
             last_activity: AtomicU64::new(0),
+            unanswered: AtomicU64::new(0),
             blocked_readers: AtomicUsize::new(0),
             calls_in: Arc::default(),
             calls_out: Arc::default(),
@@ -115,6 +142,7 @@ impl Link {
 
     /// Opens a stream. Its first bytes are sent with the negotiation, without waiting for a round trip.
     pub(super) async fn open(&self, purpose: Purpose) -> io::Result<Stream> {
+        self.record_sent(Duration::ZERO);
         let (reply, stream) = oneshot::channel();
         let gone = || io::Error::from(io::ErrorKind::NotConnected);
         let opened = async {
@@ -137,8 +165,65 @@ impl Link {
 
     /// Records that data was received.
     pub(super) fn record_activity(&self) {
-        let now = u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.last_activity.store(now, Ordering::Relaxed);
+        self.last_activity.store(self.age_micros(), Ordering::Relaxed);
+    }
+
+    /// Records that data was sent. It needs an answer, unless something was received within `reply_window`.
+    pub(super) fn record_sent(&self, reply_window: Duration) {
+        let (now, received) = (self.age_micros(), self.last_activity.load(Ordering::Relaxed));
+        let is_reply = Duration::from_micros(now.saturating_sub(received)) < reply_window;
+        if !is_reply && self.unanswered.load(Ordering::Relaxed) <= received {
+            self.unanswered.store(now, Ordering::Relaxed);
+        }
+    }
+
+    fn age_micros(&self) -> u64 {
+        u64::try_from(self.since.elapsed().as_micros()).unwrap_or(u64::MAX)
+    }
+
+    /// Writes bulk data to one of this connection's streams; see [`Probe::poll_room`].
+    pub(super) fn poll_write_paced(
+        &self,
+        cx: &mut Context<'_>,
+        stream: &mut Compat<Stream>,
+        blocked_in: &mut Option<u64>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.record_sent(limits::REPLY_WINDOW);
+        if self.kind.is_on_lan {
+            return Pin::new(stream).poll_write(cx, bytes);
+        }
+        let room = ready!(self.probe.poll_room(cx, blocked_in));
+        let written = ready!(Pin::new(stream).poll_write(cx, &bytes[..bytes.len().min(room)]))?;
+        self.probe.sent(written);
+        Poll::Ready(Ok(written))
+    }
+
+    pub(super) fn health(&self) -> MutexGuard<'_, Health> {
+        self.health.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs the connection's timers.
+    pub(super) fn check(&self, is_slow: bool) -> Option<Verdict> {
+        if self.blocked_readers.load(Ordering::Relaxed) > 0 {
+            self.record_activity();
+        }
+        let [last_received, sent] =
+            [&self.last_activity, &self.unanswered].map(|at| Duration::from_micros(at.load(Ordering::Relaxed)));
+        let unanswered = (sent > last_received).then_some(sent);
+        let (now, rtt, is_on_lan) = (self.since.elapsed(), self.probe.rtt(), self.kind.is_on_lan);
+        self.health().check(&Traffic { now, last_received, unanswered, rtt, is_on_lan, is_slow })
+    }
+
+    /// Returns this node's address as the peer sees it.
+    pub(super) fn observed(&self) -> Option<SocketAddr> {
+        self.probe.hello.get()?.observed
+    }
+
+    /// Returns whether the other end has one of `peer`'s own addresses, and so is not behind NAT from here.
+    pub(super) fn is_at_own_address(&self, peer: &Peer) -> bool {
+        let ip = self.address.filter(|_| self.relay.is_none()).map(|at| at.ip());
+        peer.addresses.iter().any(|own| Some((*own.ip()).into()) == ip)
     }
 
     /// Returns the time since the last received data, or zero while a reader is blocked on this node.
@@ -146,7 +231,7 @@ impl Link {
         if self.blocked_readers.load(Ordering::Relaxed) > 0 {
             return Duration::ZERO;
         }
-        self.since.elapsed().saturating_sub(Duration::from_millis(self.last_activity.load(Ordering::Relaxed)))
+        self.since.elapsed().saturating_sub(Duration::from_micros(self.last_activity.load(Ordering::Relaxed)))
     }
 
     /// Marks a reader as blocked on this node until the guard is dropped.

@@ -35,9 +35,10 @@ pub(super) struct Member {
 #[derive(Default)]
 struct Links {
     /// The connections, with the one to use last. That is the newest, since an older one may be dead, or the preferred
-    /// one of two that were dialed simultaneously. Direct connections come after relayed ones.
+    /// one of two that were dialed simultaneously. Direct connections come after relayed ones, and a later relayed
+    /// one only stands by.
     live: Vec<Arc<Link>>,
-    /// Number of times that the last connection has closed.
+    /// Number of times that the last connection has closed, or the one in use has died.
     outages: u64,
     /// Whether the peer closed it the last time.
     reset: bool,
@@ -68,21 +69,26 @@ impl Member {
             let end = links.live.partition_point(|other| other.relay.is_some() || link.relay.is_none());
             let rival = links.live[..end].last().filter(|other| other.path() == link.path()).filter(is_simultaneous);
             let keeps_current = !preferred && rival.is_some_and(|rival| rival.dialled != link.dialled);
-            links.live.insert(end - usize::from(keeps_current), link.clone());
+            let stands_by = link.relay.is_some() && end > 0 && rival.is_none();
+            // The member may have dialed because the others are dead.
+            links.live.iter().for_each(|other| other.health().suspect());
+            links.live.insert(end - usize::from(keeps_current || stands_by), link.clone());
         });
     }
 
     /// Removes a connection. `reset` means that the peer closed it.
     pub(super) fn detach(&self, id: ConnectionId, reset: bool) {
         self.links.send_if_modified(|links| {
-            let before = links.live.len();
-            links.live.retain(|l| l.id != id);
-            if links.live.len() == before {
-                return false;
-            }
-            if links.live.is_empty() {
+            let Some(index) = links.live.iter().position(|link| link.id == id) else { return false };
+            let link = links.live.remove(index);
+            let was_redialed = links.live.last().is_some_and(|next| {
+                next.since > link.since + limits::SIMULTANEOUS_DIAL_WINDOW && link.silent_for() > next.since.elapsed()
+            });
+            // Frames were lost with it, and the node repairs that when a member reconnects.
+            let has_died = was_redialed || index == links.live.len() && link.health().is_overdue();
+            if links.live.is_empty() || has_died {
                 links.outages += 1;
-                links.reset = reset;
+                links.reset = reset && links.live.is_empty();
             }
             true
         });

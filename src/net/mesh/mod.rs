@@ -4,9 +4,9 @@
 //! bulk), and opens streams for calls. An unknown peer may connect only to ask to join. All connections, streams,
 //! buffers and queues are bounded; see [`limits`].
 //!
-//! A connection that receives nothing for 2 s is closed, and disconnected members are redialed every second. TCP alone
-//! takes tens of seconds to notice that a link is back. Members that cannot dial each other connect through a
-//! [`relay`].
+//! A connection that does not answer is closed ([`health`]), and disconnected members are redialed every second. TCP
+//! alone takes tens of seconds to notice that a link is back. Members that cannot dial each other connect through a
+//! [`relay`], and then try to [`punch`] a hole. Beyond the LAN, a [`window`] paces everything but the control lane.
 //!
 //! ```text
 //!   send ──> Outbox ──> lane ──┐                                 ┌──> lane ──> deliver ──> Event::Frame
@@ -32,13 +32,18 @@ mod coalesce;
 pub mod counters;
 mod dial;
 mod dial_error;
+mod expiry;
 mod gate;
 mod handler;
+mod health;
 mod identity;
+mod interfaces;
 mod lanes;
 pub mod limits;
 mod link;
 mod member;
+mod probe;
+mod punch;
 mod queue;
 mod relay;
 mod resolve;
@@ -49,6 +54,7 @@ mod swarm;
 mod tls;
 mod transport;
 pub mod tunnel;
+mod window;
 
 #[cfg(test)]
 mod tests;
@@ -112,6 +118,13 @@ pub struct Peer {
     /// The address that its router has mapped to it on request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mapped: Option<SocketAddr>,
+}
+
+impl Peer {
+    /// Returns whether its owner has named a way through its NAT. Any member with IPv6 advertises that address.
+    fn is_forwarded(&self) -> bool {
+        self.advertised.iter().any(|address| !address.starts_with('['))
+    }
 }
 
 /// An event on the mesh.
@@ -285,12 +298,12 @@ impl Mesh {
         Ok((link.node, stream))
     }
 
-    /// Sets whether the slow probe rate is on, which lengthens the silence timeout.
+    /// Sets whether the slow probe rate is on, which lengthens timeouts and retry intervals.
     pub fn set_slow(&self, slow: bool) {
         self.shared.slow.store(slow, Ordering::Relaxed);
     }
 
-    /// Returns a watch of this node's place in the network.
+    /// Returns a watch of this node's place in the network. It also wakes when a connection beyond the LAN is replaced.
     pub fn surroundings(&self) -> watch::Receiver<Surroundings> {
         self.shared.surroundings.subscribe()
     }

@@ -1,8 +1,7 @@
 //! Circuit Relay v2 among members. A circuit carries a whole mesh connection, so the relay sees only ciphertext.
 //!
-//! Any member relays. A node that lacks a direct connection to some member reserves a slot with every member that it
-//! does reach, which costs one round trip each and nothing afterwards. Both ends of a broken link do so, and therefore
-//! find any third member that reaches both.
+//! Any member relays. A node reserves a slot with every member that it reaches directly, which costs one round trip
+//! each and nothing afterwards. Either end of a broken link therefore finds any third member that reaches both.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::link::{Link, Purpose};
 use super::member::Member;
-use super::{Mesh, Roster, limits};
+use super::{Mesh, Peer, Roster, limits};
 
 /// This node's link to one member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -50,36 +50,55 @@ pub enum LinkPath {
 pub(super) struct Failures {
     pub(super) lookup: String,
     pub(super) direct: String,
+    pub(super) punch: String,
     pub(super) relayed: String,
 }
 
 impl Mesh {
     /// Returns the links to the other members, sorted by name. Takes up to [`limits::PING_TIMEOUT`].
     pub async fn links(&self) -> Vec<LinkStatus> {
+        let directory = self.shared.directory.borrow().clone();
         let (roster, mut all) = (self.shared.roster.load_full(), Vec::new());
         for (name, id) in &roster.names {
-            all.extend(roster.members.get(id).map(|member| status(&roster, name, member)));
+            all.extend(roster.members.get(id).map(|member| status(&roster, name, member, directory.get(id))));
         }
         join_all(all).await
     }
 }
 
-async fn status(roster: &Roster, name: &str, member: &Member) -> LinkStatus {
+async fn status(roster: &Roster, name: &str, member: &Member, peer: Option<&Peer>) -> LinkStatus {
     let link = member.link();
     let (path, rtt_ms) = match &link {
-        Some(link) if link.relay.is_some() => (LinkPath::Relayed, ping(link).await),
-        Some(link) => (LinkPath::Direct, ping(link).await),
+        Some(link) => (path_of(link, peer.unwrap_or(&Peer::default())), ping(link).await),
         None => (LinkPath::Down, None),
     };
     let failures = member.failures();
     let mut reasons = match path {
-        LinkPath::Direct | LinkPath::Reversed | LinkPath::Mapped | LinkPath::Punched => Vec::new(),
-        LinkPath::Relayed => vec![&*failures.lookup, &failures.direct],
+        LinkPath::Direct | LinkPath::Mapped => Vec::new(),
+        LinkPath::Reversed => vec!["it is behind NAT"],
+        LinkPath::Punched => vec!["neither end accepts connections from outside"],
+        LinkPath::Relayed => vec![&*failures.lookup, &failures.direct, &failures.punch],
         LinkPath::Down => vec![&*failures.lookup, &failures.direct, &failures.relayed],
     };
     reasons.retain(|reason| !reason.is_empty());
     let relay = link.and_then(|link| link.relay).map(|relay| roster.name_of(relay)).unwrap_or_default();
     LinkStatus { node: name.to_owned(), path, relay, rtt_ms, reason: reasons.join("; ") }
+}
+
+fn path_of(link: &Link, peer: &Peer) -> LinkPath {
+    let is_ipv4 = link.address.is_some_and(|at| at.is_ipv4());
+    let is_behind_nat = is_ipv4 && !link.kind.is_on_lan && !link.is_at_own_address(peer);
+    if link.relay.is_some() {
+        LinkPath::Relayed
+    } else if link.dialled && link.address == peer.mapped {
+        LinkPath::Mapped
+    } else if link.kind.is_punched || link.probe.hello.get().is_some_and(|hello| hello.punched) {
+        LinkPath::Punched
+    } else if !link.dialled && is_behind_nat && !peer.is_forwarded() {
+        LinkPath::Reversed
+    } else {
+        LinkPath::Direct
+    }
 }
 
 /// Times a call with an empty header, which every build closes at once.

@@ -1,6 +1,6 @@
 //! The task that owns the libp2p swarm. It dials, listens, and applies requests from the rest of the agent.
 
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU8;
 use std::sync::Arc;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use libp2p::core::upgrade::Version;
 use libp2p::swarm::behaviour::toggle::Toggle;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionId, DialError, NetworkBehaviour, SwarmEvent};
-use libp2p::{PeerId, Swarm, mdns};
+use libp2p::{PeerId, Swarm, dcutr, mdns};
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
@@ -23,9 +23,14 @@ use skein_base::ids::NodeId;
 
 use super::dial::{Attempt, Dialer, Path};
 use super::gate::{DialReply, Gate, Members};
+use super::interfaces::{self, Interfaces};
+use super::link::Link;
 use super::member::Member;
 use super::relay::{self, Reservations};
-use super::{Config, Directory, Event, MeshError, Roster, Shared, dial_error, identity, limits, resolve, transport};
+use super::surroundings::{self, Surroundings};
+use super::{
+    Config, Directory, Event, MeshError, Roster, Shared, dial_error, identity, limits, punch, resolve, transport,
+};
 
 /// A request to dial a peer by address, whether or not it is a member.
 pub(super) struct DialRequest {
@@ -40,6 +45,7 @@ pub(super) struct Behaviour {
     gate: Gate,
     relay: libp2p::relay::Behaviour,
     circuits: libp2p::relay::client::Behaviour,
+    punch: dcutr::Behaviour,
     mdns: Toggle<mdns::tokio::Behaviour>,
 }
 
@@ -51,6 +57,14 @@ pub(super) struct SwarmTask {
     reservations: Reservations,
     lookups: FuturesUnordered<BoxFuture<'static, (NodeId, Vec<SocketAddr>)>>,
     members: Members,
+    directory: Arc<Directory>,
+    port: u16,
+    /// The connections in use beyond the LAN.
+    remote_links: Vec<ConnectionId>,
+    /// libp2p dials from the listening port only once it has listed the interfaces. Dials wait for that until this time.
+    starting_until: Option<Instant>,
+    /// The addresses that are offered for hole punching, and the time at which they were set.
+    candidates: (Vec<SocketAddr>, Instant),
     events: mpsc::Sender<Event>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -75,8 +89,13 @@ impl SwarmTask {
         let (transport, circuits) = transport::build(&key, events.clone()).map_err(|e| failed(e.to_string()))?;
         let (tasks, me) = (TaskTracker::new(), PeerId::from(key.public()));
         let gate = Gate::new(shared.me, events.clone(), tasks.clone(), shutdown.clone());
-        let behaviour =
-            Behaviour { gate, relay: relay::server(me, &shared), circuits, mdns: Toggle::from(discovery(config, me)) };
+        let behaviour = Behaviour {
+            gate,
+            relay: relay::server(me, &shared),
+            circuits,
+            punch: punch::behaviour(me, &[], &[]),
+            mdns: Toggle::from(discovery(config, me)),
+        };
         let settings = libp2p::swarm::Config::with_tokio_executor()
             .with_substream_upgrade_protocol_override(Version::V1Lazy)
             .with_max_negotiating_inbound_streams(limits::MAX_NEGOTIATING_STREAMS)
@@ -89,8 +108,25 @@ impl SwarmTask {
             warn!(?error, "failed to listen on IPv6; members can reach this node only over IPv4");
         }
         swarm.add_external_address(relay::placeholder());
-        let (dialer, reservations, lookups, members) = Default::default();
-        Ok(Self { swarm, shared, dialer, reservations, lookups, members, events, tasks, shutdown })
+        let (dialer, reservations, lookups, members, directory, remote_links) = Default::default();
+        let (port, candidates) = (config.listen.port(), (Vec::new(), Instant::now()));
+        let starting_until = config.listen.ip().is_unspecified().then(|| Instant::now() + limits::TICK_INTERVAL / 2);
+        Ok(Self {
+            swarm,
+            shared,
+            dialer,
+            reservations,
+            lookups,
+            members,
+            directory,
+            port,
+            remote_links,
+            starting_until,
+            candidates,
+            events,
+            tasks,
+            shutdown,
+        })
     }
 
     /// Runs until shutdown.
@@ -104,24 +140,19 @@ impl SwarmTask {
         let shutdown = self.shutdown.clone();
         loop {
             tokio::select! {
-                () = shutdown.cancelled() => break,
-                Ok(()) = directory.changed() => {
-                    let directory = directory.borrow_and_update().clone();
-                    self.set_directory(&directory);
-                }
-                Some(request) = dial_requests.recv() => self.dial_address(request),
-                Some((node, addresses)) = self.lookups.next() => {
-                    self.dialer.resolved(node, addresses);
-                    self.redial();
-                }
-                event = self.swarm.select_next_some() => self.handle_event(event),
-                _ = tick.tick() => {
-                    let is_slow = self.shared.slow.load(std::sync::atomic::Ordering::Relaxed);
-                    let silence = if is_slow { limits::SLOW_SILENCE_TIMEOUT } else { limits::SILENCE_TIMEOUT };
-                    self.swarm.behaviour_mut().gate.check_timeouts(Instant::now(), silence);
-                    self.redial();
-                }
-            }
+                            () = shutdown.cancelled() => break,
+                            Ok(()) = directory.changed() => {
+                                let directory = directory.borrow_and_update().clone();
+                                self.set_directory(&directory);
+                            }
+                            Some(request) = dial_requests.recv() => self.dial_address(request),
+                            Some((node, addresses)) = self.lookups.next() => {
+                                self.dialer.resolved(node, addresses);
+                                self.redial();
+                            }
+                            event = self.swarm.select_next_some() => self.handle_event(event),
+            _ = tick.tick() => self.tick(),
+                        }
         }
         // Do not wait for the tasks: any that are blocked on a full event channel stop when its receiver is dropped.
         self.tasks.close();
@@ -146,40 +177,110 @@ impl SwarmTask {
         let names = others.iter().map(|(id, peer)| (peer.name.clone(), *id)).collect();
         self.shared.roster.store(Arc::new(Roster { members: self.members.clone(), names }));
         self.swarm.behaviour_mut().gate.set_members(self.members.clone());
-        self.dialer.set_directory(Arc::new(others));
+        self.directory = Arc::new(others);
+        self.dialer.set_directory(self.directory.clone());
         self.redial();
     }
 
+    fn tick(&mut self) {
+        let (now, is_slow) = (Instant::now(), self.shared.slow.load(std::sync::atomic::Ordering::Relaxed));
+        self.dialer.is_slow = is_slow;
+        let overdue = self.swarm.behaviour_mut().gate.check_timeouts(now, is_slow);
+        self.redial();
+        for node in overdue {
+            self.dialer.spare_circuit(node).into_iter().for_each(|attempt| self.start(node, attempt));
+        }
+    }
+
+    /// Returns the connection in use to each connected member.
+    fn links(&self) -> Vec<Arc<Link>> {
+        self.members.values().filter(|member| member.is_up()).filter_map(|member| member.link()).collect()
+    }
+
+    fn update_surroundings(&mut self, now: Instant, links: &[Arc<Link>]) {
+        let (me, behaviour) = (*self.swarm.local_peer_id(), self.swarm.behaviour_mut());
+        let mut found = Surroundings::of(links, &self.directory, &behaviour.gate.interfaces, self.port);
+        let candidates = surroundings::punch_candidates(links, self.port);
+        let remote_links = links.iter().filter(|link| !link.kind.is_on_lan).map(|link| link.id).collect();
+        let has_new_path = std::mem::replace(&mut self.remote_links, remote_links) != self.remote_links;
+        self.shared.surroundings.send_if_modified(|known| {
+            // With nobody outside to ask, the last address is the best guess.
+            if candidates.is_empty() {
+                found.observed.clone_from(&known.observed);
+            }
+            if found.observed != known.observed {
+                behaviour.gate.suspect_all();
+                self.dialer.retry_now();
+            }
+            std::mem::replace(known, found) != *known || has_new_path
+        });
+        if candidates != self.candidates.0 || now.duration_since(self.candidates.1) >= limits::PUNCH_RESET_INTERVAL {
+            behaviour.punch = punch::behaviour(me, &candidates, &behaviour.gate.links());
+            self.candidates = (candidates, now);
+        }
+    }
+
     fn redial(&mut self) {
-        let (now, members) = (Instant::now(), &self.members);
-        let up = members.values().filter(|member| member.is_up()).filter_map(|member| member.link());
+        let (now, links) = (Instant::now(), self.links());
+        if self.starting_until.is_some_and(|until| now < until) {
+            return;
+        }
+        self.update_surroundings(now, &links);
         let mut relays = Vec::new();
-        for link in up {
-            match link.relay {
-                Some(relay) => self.dialer.relayed_by(link.node, relay),
-                None => relays.push(link),
+        for link in &links {
+            if let Some(relay) = link.relay {
+                self.dialer.relayed_by(link.node, relay);
+                continue;
+            }
+            let is_listed = self.directory.get(&link.node).is_some_and(|peer| link.is_at_own_address(peer));
+            let is_neighbour = self.shared.surroundings.borrow().neighbours.contains(&link.node);
+            self.dialer.connected_at(link.node, is_listed || is_neighbour);
+            relays.extend((!link.health().is_overdue()).then_some(link.node));
+            if self.members.len() > 1
+                && self.reservations.is_due(now, link.node, link.id)
+                && let Ok(listener) = self.swarm.listen_on(relay::circuit(link.peer))
+            {
+                self.reservations.requested(now, link.node, link.id, listener);
             }
         }
-        let path_to = |id| Some(members.get(&id)?.link()?.path());
-        let due = self.dialer.due(now, relays.iter().map(|link| link.node).collect(), path_to);
-        if self.dialer.needs_relays(now) {
-            for link in relays {
-                if self.reservations.is_due(now, link.node, link.id)
-                    && let Ok(listener) = self.swarm.listen_on(relay::circuit(link.peer))
-                {
-                    self.reservations.requested(now, link.node, link.id, listener);
-                }
-            }
-        }
+        let due = self.dialer.due(now, relays, |id| Some(self.members.get(&id)?.link()?.path()));
         due.into_iter().for_each(|(node, attempt)| self.start(node, attempt));
+        for node in links.iter().filter(|link| link.relay.is_some()).map(|link| link.node) {
+            let may_punch = self.shared.me < node && !self.candidates.0.is_empty();
+            if may_punch && !self.swarm.behaviour().gate.punches.is_running(node) {
+                self.dialer.punch(now, node).into_iter().for_each(|attempt| self.start(node, attempt));
+            }
+        }
+    }
+
+    /// Removes the addresses that are known to lead elsewhere: to another member, or to this node's own router.
+    fn remove_taken(&self, node: NodeId, addresses: &mut Vec<SocketAddr>) {
+        for link in self.links().iter().filter(|link| link.node != node && link.relay.is_none()) {
+            let (Some(at), Some(peer)) = (link.address, self.directory.get(&link.node)) else { continue };
+            // Other ports at a router's address may belong to other members, whatever this one claims.
+            let listener = peer.addresses.iter().map(|own| SocketAddr::from(*own)).find(|own| own.ip() == at.ip());
+            let taken = if link.dialled { Some(at) } else { listener.filter(|_| link.kind.is_on_lan) };
+            addresses.retain(|address| Some(*address) != taken || link.kind.is_punched);
+        }
+        if let Some(peer) = self.directory.get(&node).filter(|peer| !peer.is_forwarded()) {
+            let own = self.shared.surroundings.borrow();
+            addresses.retain(|at| !(peer.observed.contains(at) && own.observed.contains(at)));
+        }
     }
 
     fn start(&mut self, node: NodeId, attempt: Attempt) {
         let (Some(peer), Some(member)) = (identity::peer_of(node), self.members.get(&node).cloned()) else { return };
         let options = DialOpts::peer_id(peer).condition(PeerCondition::Always);
         let (path, options) = match attempt {
-            Attempt::Direct(all) => {
-                (Path::Direct, options.addresses(all.into_iter().map(identity::multiaddr).collect()))
+            Attempt::Direct(mut all) => {
+                self.remove_taken(node, &mut all);
+                let interfaces = &self.swarm.behaviour().gate.interfaces;
+                let is_outside = |at: &SocketAddr| !interfaces.is_on_lan(at.ip());
+                let is_announced = |at: &&SocketAddr| !self.dialer.is_discovered(node, **at);
+                let reuses =
+                    self.dialer.may_use_listening_port(node) && all.iter().filter(is_announced).any(is_outside);
+                let options = options.addresses(all.into_iter().map(identity::multiaddr).collect());
+                (Path::Direct, if reuses { options } else { options.allocate_new_port() })
             }
             Attempt::Relayed(relays) => {
                 let circuits = relays.into_iter().filter_map(identity::peer_of).map(relay::circuit).collect();
@@ -193,12 +294,15 @@ impl SwarmTask {
                 }));
             }
         };
-        let options = options.allocate_new_port().build();
+        let options = options.build();
         let dial = options.connection_id();
+        self.swarm.behaviour_mut().gate.own_dial = Some(dial);
         match self.swarm.dial(options) {
             Ok(()) => self.dialer.dialling(node, path, dial),
             // libp2p leaves out the addresses that this node listens on.
-            Err(DialError::NoAddresses) => member.failures().direct = "it has the same address as this host".into(),
+            Err(DialError::NoAddresses) => {
+                member.failures().direct = "it has the same address as this host or another member".into();
+            }
             Err(error) => debug!(?node, %error, "failed to dial a member"),
         }
     }
@@ -210,7 +314,10 @@ impl SwarmTask {
         let Some((peer, path)) = self.dialer.ended(dial, dial_error::wrong_address(error)) else { return };
         let Some(member) = self.members.get(&peer) else { return };
         match path {
-            Path::Direct => member.failures().direct = reason,
+            Path::Direct => {
+                member.failures().direct = reason;
+                self.dialer.failed(peer, dial_error::is_in_handshake(error));
+            }
             Path::Relayed => member.failures().relayed = reason,
         }
         if self.dialer.is_refused(peer, error) {
@@ -240,10 +347,29 @@ impl SwarmTask {
         }
     }
 
+    /// Reacts to an address that this host has gained or lost. Each pod's interface brings a link-local one.
+    fn address_changed(&mut self, ip: IpAddr) {
+        if !interfaces::is_routable(ip) {
+            return;
+        }
+        let gate = &mut self.swarm.behaviour_mut().gate;
+        gate.interfaces = Interfaces::read();
+        gate.suspect_all();
+        self.dialer.retry_now();
+        if ip.is_ipv4() && self.starting_until.take().is_some() {
+            self.redial();
+        }
+    }
+
     fn handle_event(&mut self, event: SwarmEvent<BehaviourEvent>) {
         match event {
             SwarmEvent::ConnectionEstablished { connection_id, .. } => drop(self.dialer.ended(connection_id, None)),
             SwarmEvent::OutgoingConnectionError { connection_id, error, .. } => self.dial_failed(connection_id, &error),
+            SwarmEvent::NewListenAddr { address, .. } | SwarmEvent::ExpiredListenAddr { address, .. }
+                if !relay::is_circuit(&address) =>
+            {
+                identity::socket_address(&address).into_iter().for_each(|at| self.address_changed(at.ip()));
+            }
             SwarmEvent::NewListenAddr { listener_id, .. } => self.reservations.accepted(listener_id),
             // The relay server would hand out this node's own circuits, and drop its placeholder for them.
             SwarmEvent::ExternalAddrConfirmed { address } if relay::is_circuit(&address) => {

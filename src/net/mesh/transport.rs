@@ -2,8 +2,10 @@
 
 use std::io;
 
+use libp2p::core::ConnectedPoint;
 use libp2p::core::muxing::StreamMuxerBox;
-use libp2p::core::transport::Boxed;
+use libp2p::core::transport::timeout::{TransportTimeout, TransportTimeoutError};
+use libp2p::core::transport::{Boxed, PortUse};
 use libp2p::core::upgrade::Version;
 use libp2p::futures::io::{AsyncRead, BufReader, BufWriter};
 use libp2p::identity::Keypair;
@@ -26,11 +28,16 @@ pub(super) fn build(
     let mut streams = yamux::Config::default();
     streams.set_max_num_streams(limits::MAX_STREAMS);
     let (circuits, client) = relay::client::new(key.public().to_peer_id());
-    let tcp = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true))
+    let tcp = tcp::tokio::Transport::new(tcp::Config::new().nodelay(true));
+    let tcp = TransportTimeout::with_outgoing_timeout(tcp, limits::DIAL_TIMEOUT)
+        .map_err(|error| match error {
+            TransportTimeoutError::Other(error) | TransportTimeoutError::TimerError(error) => error,
+            TransportTimeoutError::Timeout => io::ErrorKind::TimedOut.into(),
+        })
         .and_then(move |stream, end| divert_tunnel(stream, end.is_listener(), events))
         // Outer layers expose only an error's source, so wrap it.
         .map_err(|error| ConnectError(error.into_inner()))
-        .map(|stream, _| tuned(stream));
+        .map(|stream, end| tuned(stream, &end));
     let transport = circuits
         .or_transport(tcp)
         // The codecs read 4 KiB and write 16 KiB at a time, and unbuffered each would be a system call. Writes wait for
@@ -39,7 +46,7 @@ pub(super) fn build(
         .upgrade(Version::V1Lazy)
         .authenticate(Secure::new(key)?)
         .multiplex(CoalescingUpgrade(streams))
-        .timeout(limits::DIAL_TIMEOUT)
+        .timeout(limits::HANDSHAKE_TIMEOUT)
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
         .boxed();
     Ok((transport, client))
@@ -77,9 +84,13 @@ fn reader<S: AsyncRead>(stream: S) -> BufReader<S> {
 }
 
 /// Sets the socket options that libp2p does not. Errors are ignored, since they only cost speed.
-fn tuned(stream: tcp::tokio::TcpStream) -> tcp::tokio::TcpStream {
+fn tuned(stream: tcp::tokio::TcpStream, end: &ConnectedPoint) -> tcp::tokio::TcpStream {
     let _ = stream.0.set_nodelay(true);
     let _ = socket2::SockRef::from(&stream.0).set_tcp_notsent_lowat(limits::MAX_UNSENT_BYTES);
+    // A dead connection would otherwise keep its pair of ports from the next one for minutes.
+    if matches!(end, ConnectedPoint::Dialer { port_use: PortUse::Reuse, .. }) {
+        let _ = socket2::SockRef::from(&stream.0).set_linger(Some(std::time::Duration::ZERO));
+    }
     stream
 }
 

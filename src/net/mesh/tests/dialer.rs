@@ -119,3 +119,25 @@ fn new_relay_is_tried_at_once_without_resetting_the_backoff() {
     let relayed: Vec<_> = later.filter(|attempt| matches!(attempt, Attempt::Relayed(_))).collect();
     assert_eq!(relayed, [(); limits::NEW_RELAY_ATTEMPTS].map(|()| Attempt::Relayed(vec![id(4)])));
 }
+
+#[test]
+fn hole_punching_is_retried_with_backoff_and_after_a_new_address() {
+    let mut it = Fixture::new();
+    it.due(0, &[3], Some(Path::Relayed));
+    let punch = |it: &mut Fixture, second| it.0.punch(it.1 + Duration::from_secs(second), id(2)).is_some();
+    let seconds: Vec<_> = (0..2_000).filter(|second| punch(&mut it, *second)).collect();
+    assert_eq!(seconds, [1, 13, 49, 157, 481, 1_081, 1_681]);
+    it.0.retry_now();
+    assert!(punch(&mut it, 2_000));
+}
+
+#[test]
+fn refusal_counts_only_where_the_members_own_address_led_to_it() {
+    let refusal = libp2p::TransportError::Other(std::io::ErrorKind::ConnectionRefused.into());
+    let error = libp2p::swarm::DialError::Transport(vec![(crate::mesh::identity::multiaddr(address(1)), refusal)]);
+    for is_own_address in [true, false] {
+        let mut it = Fixture::new();
+        it.0.connected_at(id(2), is_own_address);
+        assert_eq!(it.0.is_refused(id(2), &error), is_own_address);
+    }
+}

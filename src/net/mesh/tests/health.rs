@@ -1,0 +1,84 @@
+//! The timers of a connection, on virtual time.
+
+use std::time::Duration;
+
+use crate::mesh::health::{Health, Rtt, Traffic, Verdict};
+use crate::mesh::limits;
+
+use super::fixtures::{Node, directory, free};
+
+struct Connection(Health, Traffic);
+
+impl Connection {
+    fn new(rtt_ms: u64) -> Self {
+        let rtt = Some(Rtt::with_sample(None, Duration::from_millis(rtt_ms)));
+        Self(Health::default(), Traffic { rtt, ..Traffic::default() })
+    }
+
+    fn tick(&mut self) -> Option<Verdict> {
+        self.1.now += limits::TICK_INTERVAL;
+        self.0.check(&self.1)
+    }
+
+    /// Answers pings for ten minutes and counts them. Other data arrives every `ticks`.
+    fn run(&mut self, ticks: u32) -> usize {
+        let mut pings = 0;
+        for tick in 1..=2_400 {
+            let is_pinged = self.tick().inspect(|verdict| assert_eq!(*verdict, Verdict::Ping)).is_some();
+            pings += usize::from(is_pinged);
+            if is_pinged || tick % ticks == 0 {
+                self.1.last_received = self.1.now;
+            }
+        }
+        pings
+    }
+
+    fn millis_until_dead(&mut self) -> u128 {
+        let start = self.1.now;
+        let verdicts: Vec<_> = (0..1_000).filter_map(|_| self.tick()).take(3).collect();
+        assert_eq!(verdicts, [Verdict::Ping, Verdict::Overdue, Verdict::Dead]);
+        (self.1.now - start).as_millis()
+    }
+}
+
+#[test]
+fn timeout_of_a_busy_connection_follows_its_round_trip() {
+    for (rtt, timeout) in [(1, 2_000), (30, 2_000), (150, 3_750), (300, 6_250), (5_000, 10_500)] {
+        let mut it = Connection::new(rtt);
+        assert_eq!((it.run(1), it.millis_until_dead()), (0, timeout), "at {rtt} ms");
+    }
+}
+
+#[test]
+fn idle_connection_is_rarely_pinged_and_fails_soon_after_use() {
+    let mut it = Connection::new(0);
+    assert!((20..25).contains(&it.run(2_400)));
+    it.1.unanswered = Some(it.1.now);
+    assert_eq!(it.millis_until_dead(), 2_000);
+}
+
+#[test]
+fn regular_traffic_replaces_pings() {
+    for ticks in [2, 4, 8, 40] {
+        assert!(Connection::new(20).run(ticks) <= 4, "every {ticks} ticks");
+    }
+}
+
+#[test]
+fn slow_pace_pings_only_for_the_router() {
+    let mut it = Connection::new(20);
+    it.1.is_slow = true;
+    assert_eq!(it.run(2_400), 3);
+    it.1.unanswered = Some(it.1.now);
+    assert_eq!(it.millis_until_dead(), 60_000);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn idle_neighbours_stay_connected() {
+    let two = Node::start(2, free(), directory(&[(1, None)])).await;
+    let mut one = Node::start(1, free(), directory(&[(2, Some(two.address))])).await;
+    one.connected(two.id).await;
+    assert!(tokio::time::timeout(2 * limits::SILENCE_TIMEOUT, one.events.recv()).await.is_err());
+    let seen = two.mesh.surroundings().borrow().clone();
+    assert_eq!((seen.neighbours, seen.remote.len(), seen.observed.len()), ([one.id].into(), 0, 0));
+}

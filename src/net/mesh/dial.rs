@@ -52,8 +52,8 @@ struct DialState {
     was_relayed: bool,
     /// Whether its own addresses lead to it from here. Unknown before the first connection.
     is_at_own_address: Option<bool>,
-    /// Whether the last dial from the listening port failed in its handshake, as it does when both ends dial at once.
-    has_collided: bool,
+    /// The dials in a row that failed in their handshake, as they do when both ends dial from their listening ports.
+    collisions: u8,
     punch: Retry,
     direct: Retry,
     relayed: Retry,
@@ -129,7 +129,8 @@ impl Dialer {
         }
     }
 
-    /// Returns the attempts that are due, and records them. `relays` are the members with a direct connection.
+    /// Returns the attempts that are due, and records them. `relays` are the members with a direct connection:
+    /// first those that can be dialed from outside, and last those on this LAN.
     pub(super) fn due(
         &mut self,
         now: Instant,
@@ -161,7 +162,7 @@ impl Dialer {
     /// Returns a dial through the relays for a member that still has a connection, unless one is in progress.
     pub(super) fn spare_circuit(&self, node: NodeId) -> Option<Attempt> {
         let state = self.states.get(&node).filter(|state| state.relayed.dialling.is_none())?;
-        let others = self.relays.iter().copied().filter(|relay| *relay != node);
+        let others = state.by_preference(&self.relays).into_iter().filter(|relay| *relay != node);
         let (last, mut relays): (Vec<_>, Vec<_>) = others.partition(|relay| Some(*relay) == state.last_relay);
         relays.truncate(limits::MAX_RELAYS_PER_DIAL - 1);
         relays.extend(last);
@@ -171,7 +172,7 @@ impl Dialer {
 
     /// Returns the dial that starts hole punching towards a relayed member, if it is due.
     pub(super) fn punch(&mut self, now: Instant, node: NodeId) -> Option<Attempt> {
-        let (attempt, state) = (self.spare_circuit(node)?, self.states.get_mut(&node)?);
+        let (any, state) = (self.spare_circuit(node)?, self.states.get_mut(&node)?);
         let interval = state.punch.upgrade_backoff(limits::PUNCH_RETRY_INTERVAL, self.is_slow);
         // The first circuit may be about to punch by itself.
         let has_waited = now.duration_since(state.since?) >= limits::SIMULTANEOUS_DIAL_WINDOW;
@@ -179,7 +180,7 @@ impl Dialer {
             return None;
         }
         (state.punch.last, state.punch.attempts) = (Some(now), state.punch.attempts + 1);
-        Some(attempt)
+        Some(state.last_relay.map_or(any, |relay| Attempt::Relayed(vec![relay])))
     }
 
     /// Returns whether to dial a member from the listening port, so that it can report that port's outside address.
@@ -188,20 +189,20 @@ impl Dialer {
     pub(super) fn may_use_listening_port(&self, node: NodeId) -> bool {
         let (Some(peer), Some(state)) = (self.directory.get(&node), self.states.get(&node)) else { return false };
         let is_dialable = peer.observed.is_empty() || peer.is_forwarded() || peer.mapped.is_some();
-        is_dialable && state.path.is_none() && !state.has_collided
+        is_dialable && state.collisions < 2
     }
 
     /// Records whether a direct dial has failed in its handshake.
     pub(super) fn failed(&mut self, node: NodeId, is_in_handshake: bool) {
         if let Some(state) = self.states.get_mut(&node) {
-            state.has_collided = is_in_handshake && !state.has_collided;
+            state.collisions = if is_in_handshake { (state.collisions + 1) % 3 } else { 0 };
         }
     }
 
     /// Records whether the direct connection to `node` ends at one of its own addresses.
     pub(super) fn connected_at(&mut self, node: NodeId, is_own_address: bool) {
         if let Some(state) = self.states.get_mut(&node) {
-            (state.is_at_own_address, state.has_collided) = (Some(is_own_address), false);
+            (state.is_at_own_address, state.collisions) = (Some(is_own_address), 0);
         }
     }
 
@@ -218,6 +219,11 @@ impl Dialer {
         if let Some(state) = self.states.get_mut(&node) {
             state.retry(path).dialling = Some(dial);
         }
+    }
+
+    /// Returns whether `dial` repeats one that reached another node, without that node's address.
+    pub(super) fn is_follow_up(&self, dial: ConnectionId) -> bool {
+        self.states.values().any(|state| state.direct.dialling == Some(dial) && !state.wrong.is_empty())
     }
 
     /// Records that a dial has ended, with the address at which a wrong node answered. Returns its target and path, if
@@ -270,6 +276,7 @@ impl DialState {
         if path.is_some() {
             self.relayed.reset();
             self.new_relays.clear();
+            self.next_relay = 0;
         }
         lasted
     }
@@ -330,13 +337,19 @@ impl DialState {
             return Some(Attempt::Relayed(vec![self.new_relays.pop_front().filter(|relay| relays.contains(relay))?]));
         }
         let count = relays.len().min(limits::MAX_RELAYS_PER_DIAL);
-        let mut chosen: Vec<_> = relays.iter().cycle().skip(self.next_relay).take(count).copied().collect();
+        let mut chosen: Vec<_> =
+            self.by_preference(relays).iter().cycle().skip(self.next_relay).take(count).copied().collect();
         if let Some(index) = chosen.iter().position(|relay| Some(*relay) == self.last_relay) {
             chosen[index..].rotate_left(1);
         }
         self.next_relay = (self.next_relay + if count < relays.len() { count } else { 1 }) % relays.len();
         (self.relayed.last, self.relayed.attempts) = (Some(now), self.relayed.attempts + 1);
         Some(Attempt::Relayed(chosen))
+    }
+
+    /// Orders the relays. A broken link to a neighbour is best bridged on the LAN.
+    fn by_preference(&self, relays: &[NodeId]) -> Vec<NodeId> {
+        if self.is_at_own_address == Some(true) { relays.iter().rev().copied().collect() } else { relays.to_vec() }
     }
 
     fn retry(&mut self, path: Path) -> &mut Retry {
@@ -358,8 +371,9 @@ impl Retry {
 
     /// Returns the interval for a path that is unlikely to work.
     fn upgrade_backoff(&self, first: Duration, is_slow: bool) -> Duration {
-        let longest = if is_slow { limits::SLOW_UPGRADE_BACKOFF } else { limits::MAX_UPGRADE_BACKOFF };
-        first.saturating_mul(3_u32.saturating_pow(self.attempts.saturating_sub(1))).min(longest)
+        let (factor, longest) =
+            if is_slow { (100_u32, limits::SLOW_UPGRADE_BACKOFF) } else { (3, limits::MAX_UPGRADE_BACKOFF) };
+        first.saturating_mul(factor.saturating_pow(self.attempts.saturating_sub(1))).min(longest)
     }
 
     fn reset(&mut self) {

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use futures_util::{AsyncReadExt, AsyncWriteExt};
 use serde::{Deserialize, Serialize};
 
+use super::interfaces::Interfaces;
 use super::link::{Link, Purpose};
 use super::member::Member;
 use super::{Mesh, Peer, Roster, limits};
@@ -88,13 +89,16 @@ async fn status(roster: &Roster, name: &str, member: &Member, peer: Option<&Peer
 fn path_of(link: &Link, peer: &Peer) -> LinkPath {
     let is_ipv4 = link.address.is_some_and(|at| at.is_ipv4());
     let is_behind_nat = is_ipv4 && !link.kind.is_on_lan && !link.is_at_own_address(peer);
+    let is_punched = link.kind.is_punched || link.probe.hello.get().is_some_and(|hello| hello.punched);
+    // Hole punching can win the race against a plain dial that would have worked too.
+    let is_public = || link.observed().is_some_and(|at| Interfaces::read().is_own(at.ip()));
     if link.relay.is_some() {
         LinkPath::Relayed
-    } else if link.dialled && link.address == peer.mapped {
+    } else if (link.dialled || is_punched) && link.address == peer.mapped {
         LinkPath::Mapped
-    } else if link.kind.is_punched || link.probe.hello.get().is_some_and(|hello| hello.punched) {
+    } else if is_punched && (!is_ipv4 || is_behind_nat && !is_public()) {
         LinkPath::Punched
-    } else if !link.dialled && is_behind_nat && !peer.is_forwarded() {
+    } else if (!link.dialled || is_punched) && is_behind_nat && !peer.is_forwarded() {
         LinkPath::Reversed
     } else {
         LinkPath::Direct

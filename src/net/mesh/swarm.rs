@@ -110,7 +110,10 @@ impl SwarmTask {
         swarm.add_external_address(relay::placeholder());
         let (dialer, reservations, lookups, members, directory, remote_links) = Default::default();
         let (port, candidates) = (config.listen.port(), (Vec::new(), Instant::now()));
-        let starting_until = config.listen.ip().is_unspecified().then(|| Instant::now() + limits::TICK_INTERVAL / 2);
+        let is_usable = |ip: IpAddr| ip.is_ipv4() && interfaces::is_routable(ip);
+        let has_ipv4 = swarm.behaviour().gate.interfaces.0.iter().any(|net| is_usable(net.addr()));
+        let starting_until =
+            (has_ipv4 && config.listen.ip().is_unspecified()).then(|| Instant::now() + limits::DIAL_TIMEOUT);
         Ok(Self {
             swarm,
             shared,
@@ -226,7 +229,7 @@ impl SwarmTask {
             return;
         }
         self.update_surroundings(now, &links);
-        let mut relays = Vec::new();
+        let mut relays: [Vec<NodeId>; 3] = Default::default();
         for link in &links {
             if let Some(relay) = link.relay {
                 self.dialer.relayed_by(link.node, relay);
@@ -235,7 +238,9 @@ impl SwarmTask {
             let is_listed = self.directory.get(&link.node).is_some_and(|peer| link.is_at_own_address(peer));
             let is_neighbour = self.shared.surroundings.borrow().neighbours.contains(&link.node);
             self.dialer.connected_at(link.node, is_listed || is_neighbour);
-            relays.extend((!link.health().is_overdue()).then_some(link.node));
+            let is_behind_nat = !is_listed && (link.kind.is_punched || !link.dialled);
+            let rank = if is_neighbour { 2 } else { usize::from(is_behind_nat) };
+            relays[rank].extend((!link.health().is_overdue()).then_some(link.node));
             if self.members.len() > 1
                 && self.reservations.is_due(now, link.node, link.id)
                 && let Ok(listener) = self.swarm.listen_on(relay::circuit(link.peer))
@@ -243,7 +248,7 @@ impl SwarmTask {
                 self.reservations.requested(now, link.node, link.id, listener);
             }
         }
-        let due = self.dialer.due(now, relays, |id| Some(self.members.get(&id)?.link()?.path()));
+        let due = self.dialer.due(now, relays.concat(), |id| Some(self.members.get(&id)?.link()?.path()));
         due.into_iter().for_each(|(node, attempt)| self.start(node, attempt));
         for node in links.iter().filter(|link| link.relay.is_some()).map(|link| link.node) {
             let may_punch = self.shared.me < node && !self.candidates.0.is_empty();
@@ -311,11 +316,13 @@ impl SwarmTask {
         let roster = self.shared.roster.load();
         let reason = dial_error::with_hops(error, &|relay| roster.name_of(relay));
         debug!(reason, "a dial failed");
+        let is_follow_up = self.dialer.is_follow_up(dial);
         let Some((peer, path)) = self.dialer.ended(dial, dial_error::wrong_address(error)) else { return };
         let Some(member) = self.members.get(&peer) else { return };
         match path {
             Path::Direct => {
-                member.failures().direct = reason;
+                let earlier = std::mem::take(&mut member.failures().direct);
+                member.failures().direct = if is_follow_up { format!("{earlier}; {reason}") } else { reason };
                 self.dialer.failed(peer, dial_error::is_in_handshake(error));
             }
             Path::Relayed => member.failures().relayed = reason,

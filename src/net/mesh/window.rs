@@ -9,12 +9,19 @@ use std::time::Duration;
 use super::limits;
 
 const PINGS_PER_WINDOW: usize = 4;
+/// Number of late echoes at the smallest window after which the delay is put down to a longer route or other traffic.
+const ECHOES_UNTIL_FOREIGN: u32 = 16;
+/// Without this limit, two connections on one uplink would raise each other's target without end.
+const MAX_FOREIGN_DELAY: Duration = Duration::from_millis(150);
 
 pub(super) struct Window {
     size: usize,
     in_flight: usize,
     /// The part of `in_flight` that no ping follows yet.
     unmarked: usize,
+    /// The delay above the shortest round trip that this window does not cause.
+    foreign_delay: Duration,
+    late_echoes: u32,
 }
 
 /// The window at the time of a ping.
@@ -27,7 +34,13 @@ pub(super) struct Mark {
 
 impl Default for Window {
     fn default() -> Self {
-        Self { size: limits::INITIAL_WINDOW_BYTES, in_flight: 0, unmarked: 0 }
+        Self {
+            size: limits::INITIAL_WINDOW_BYTES,
+            in_flight: 0,
+            unmarked: 0,
+            foreign_delay: Duration::ZERO,
+            late_echoes: 0,
+        }
     }
 }
 
@@ -52,7 +65,10 @@ impl Window {
 
     pub(super) fn acknowledge(&mut self, mark: Mark, rtt: Duration, min_rtt: Duration) {
         self.in_flight -= mark.acknowledges;
-        let factor = (min_rtt * 5 / 4 + limits::TARGET_QUEUE_DELAY).div_duration_f64(rtt).min(2.0);
+        self.late_echoes = if self.size == limits::MIN_WINDOW_BYTES { self.late_echoes.saturating_add(1) } else { 0 };
+        let foreign = if self.late_echoes >= ECHOES_UNTIL_FOREIGN { MAX_FOREIGN_DELAY } else { self.foreign_delay };
+        self.foreign_delay = foreign.min(rtt.saturating_sub(min_rtt));
+        let factor = (min_rtt * 5 / 4 + self.foreign_delay + limits::TARGET_QUEUE_DELAY).div_duration_f64(rtt).min(2.0);
         let scaled = |bytes: usize| (bytes as f64 * factor) as usize;
         // It grows only from what was really sent, so a trickle earns no large burst.
         let size = if factor < 1.0 {

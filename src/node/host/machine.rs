@@ -11,7 +11,7 @@ use skein_base::ids::{ClusterId, NodeId, Uid};
 use skein_kubelet::action::architecture;
 use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE, is_worker};
 use skein_object::{Key, kinds};
-use skein_routing::members::Member;
+use skein_routing::members::{Member, PUBLIC};
 use skein_routing::slices::SERVICE_NAME;
 use skein_state::store::Snapshot;
 use skein_state::store::class::{COMPUTED_BY, MANAGER};
@@ -105,7 +105,7 @@ impl Machine {
         }
         if self.witness && self.is_founder {
             // Such a machine is usually a public server, which must expose nothing unasked.
-            object["metadata"]["labels"]["skein.dev/public"] = "true".into();
+            object["metadata"]["labels"][PUBLIC] = "true".into();
         }
         if self.witness {
             object["metadata"]["labels"][WITNESS_ROLE] = "".into();

@@ -79,7 +79,7 @@ fn relays_take_turns_after_the_head_start() {
     let mut it = Fixture::new();
     assert_eq!(it.due(0, &[3, 4], None), [direct(&[1])]);
     assert_eq!(it.due(500, &[3, 4], None), [Attempt::Relayed(vec![id(3), id(4)])]);
-    assert_eq!(it.due(600, &[3, 4], Some(Path::Relayed)), []);
+    assert_eq!(it.due(600, &[3, 4], None), []);
     assert_eq!(it.due(700, &[3, 4], None), [Attempt::Relayed(vec![id(4), id(3)])]);
 }
 

@@ -103,6 +103,13 @@ impl Dialer {
         self.states.values_mut().for_each(DialState::retry_now);
     }
 
+    /// Makes a disconnected member due, because it has answered a dial for another.
+    pub(super) fn has_answered(&mut self, node: NodeId) {
+        if let Some(state) = self.states.get_mut(&node).filter(|state| state.path.is_none()) {
+            state.direct.reset();
+        }
+    }
+
     /// Records an address discovered on the local network. Unknown peers are ignored.
     pub(super) fn add_discovered(&mut self, node: NodeId, address: SocketAddrV4) {
         let Some(entry) = self.states.get_mut(&node) else { return };

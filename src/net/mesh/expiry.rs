@@ -29,6 +29,10 @@ pub(super) fn spare(member: &Member, has_lower_id: bool, now: Instant) -> Vec<Ar
             (Some(_), Some(_)) => limits::SPARE_CIRCUIT_LIFETIME,
             _ => limits::DUPLICATE_GRACE,
         };
+        // Its answer shows whether frames were lost on it.
+        if link.relay.is_some() && link.health().awaits_answer() {
+            return false;
+        }
         let overlap = now.duration_since(both_since);
         (has_lower_id || link.path() != used.path()) && overlap >= grace && used.silent_for() < overlap
     });

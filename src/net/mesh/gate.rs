@@ -107,6 +107,11 @@ impl Gate {
         self.links.values().cloned().collect()
     }
 
+    /// Returns whether a closed connection to `node` still occupies the ports that the next dial needs.
+    pub(super) fn is_closing(&self, node: NodeId) -> bool {
+        self.links.values().any(|l| l.node == node && l.dialled && l.kind.uses_listening_port && l.ended.is_cancelled())
+    }
+
     /// Closes dead and needless connections. Returns the members whose only connection has just become overdue.
     pub(super) fn check_timeouts(&mut self, now: Instant, is_slow: bool) -> Vec<NodeId> {
         let stalled = now.duration_since(self.last_check) > limits::STALL_THRESHOLD;
@@ -231,8 +236,10 @@ impl Gate {
 
     fn closed(&mut self, id: ConnectionId, cause: Option<&ConnectionError>) {
         let Some(link) = self.links.remove(&id) else { return };
-        // A circuit also ends when its relay does, which says nothing about the peer.
+        // A circuit also ends when its relay does, which says nothing about the peer. Nor does a reset after a
+        // silence, which may come from a router that has restarted.
         let reset = link.relay.is_none()
+            && (link.kind.is_on_lan || !link.health().is_overdue())
             && matches!(cause, Some(ConnectionError::IO(error)) if transport::ended_by_peer(error));
         if link.member.load().is_some() {
             info!(peer = ?link.node, connection = %id, reset, "a connection to a member closed");
@@ -312,6 +319,9 @@ impl NetworkBehaviour for Gate {
     ) -> Result<Vec<Multiaddr>, ConnectionDenied> {
         if self.own_dial != Some(id) {
             let node = peer.as_ref().and_then(identity::node_of).ok_or_else(|| denied("not a member"))?;
+            if self.members.get(&node).and_then(|member| member.link()).is_none_or(|link| link.relay.is_none()) {
+                return Err(denied("the member is not relayed"));
+            }
             self.punches.admit(id, (self.me, node), addresses, role).map_err(denied)?;
         }
         Ok(Vec::new())

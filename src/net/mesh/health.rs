@@ -65,6 +65,10 @@ impl Health {
         self.is_suspect = true;
     }
 
+    pub(super) fn awaits_answer(&self) -> bool {
+        self.pinged.is_some()
+    }
+
     pub(super) fn is_overdue(&self) -> bool {
         self.is_overdue
     }

@@ -72,7 +72,8 @@ impl Member {
             let stands_by = link.relay.is_some() && end > 0 && rival.is_none();
             // The member may have dialed because the others are dead.
             links.live.iter().for_each(|other| other.health().suspect());
-            links.live.insert(end - usize::from(keeps_current || stands_by), link.clone());
+            let index = if stands_by && !preferred { 0 } else { end - usize::from(keeps_current || stands_by) };
+            links.live.insert(index, link.clone());
         });
     }
 

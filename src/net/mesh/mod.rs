@@ -28,6 +28,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod calls;
+mod claims;
 mod coalesce;
 pub mod counters;
 mod dial;

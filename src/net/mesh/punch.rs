@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use libp2p::core::Endpoint;
+use libp2p::multiaddr::Protocol;
 use libp2p::swarm::{ConnectionId, FromSwarm, NetworkBehaviour, NewExternalAddrCandidate};
 use libp2p::{Multiaddr, PeerId, dcutr};
 
@@ -47,7 +48,11 @@ impl Punches {
         if role.is_dialer() != (me < node) {
             return Err("only the member with the lower id starts hole punching");
         }
-        let is_valid = |at| identity::socket_address(at).is_some_and(|at| interfaces::is_routable(at.ip()));
+        // libp2p dials the last IP address of a multiaddr, so there must be only one.
+        let is_valid = |at: &Multiaddr| {
+            at.iter().skip(2).all(|part| matches!(part, Protocol::P2p(_)))
+                && identity::socket_address(at).is_some_and(|at| interfaces::is_routable(at.ip()))
+        };
         if addresses.len() > limits::MAX_PUNCH_CANDIDATES || !addresses.iter().all(is_valid) {
             return Err("the member named invalid addresses");
         }

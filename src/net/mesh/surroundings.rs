@@ -1,5 +1,6 @@
 //! What the connections reveal about this node's place in the network: who shares its LAN, and its address outside.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,12 +36,13 @@ impl Surroundings {
                 found.remote.insert(link.node);
             }
         }
-        let outside = || observations(links).filter(|(_, at)| !interfaces.is_own(at.ip()));
         for is_v4 in [true, false] {
             let votes = |at: &SocketAddr| observations(links).filter(|(_, other)| other.ip() == at.ip()).count();
-            let best =
-                outside().filter(|(_, at)| at.is_ipv4() == is_v4).max_by_key(|(link, at)| (votes(at), link.since));
-            found.observed.extend(best.map(|(_, at)| SocketAddr::new(at.ip(), port)));
+            let best = observations(links)
+                .filter(|(_, at)| at.is_ipv4() == is_v4)
+                .max_by_key(|(link, at)| (votes(at), interfaces.is_own(at.ip()), Reverse(link.since)));
+            let outside = best.map(|(_, at)| at.ip()).filter(|ip| !interfaces.is_own(*ip));
+            found.observed.extend(outside.map(|ip| SocketAddr::new(ip, port)));
         }
         found
     }

@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 
 use skein_base::ids::NodeId;
 
+use super::claims::Claims;
 use super::dial::{Attempt, Dialer, Path};
 use super::gate::{DialReply, Gate, Members};
 use super::interfaces::{self, Interfaces};
@@ -54,6 +55,7 @@ pub(super) struct SwarmTask {
     swarm: Swarm<Behaviour>,
     shared: Arc<Shared>,
     dialer: Dialer,
+    claims: Claims,
     reservations: Reservations,
     lookups: FuturesUnordered<BoxFuture<'static, (NodeId, Vec<SocketAddr>)>>,
     members: Members,
@@ -86,7 +88,8 @@ impl SwarmTask {
         // bind first.
         drop(std::net::TcpListener::bind(config.listen).map_err(|e| failed(e.to_string()))?);
         let key = identity::keypair(&config.key);
-        let (transport, circuits) = transport::build(&key, events.clone()).map_err(|e| failed(e.to_string()))?;
+        let (transport, circuits) =
+            transport::build(&key, config.listen.port(), events.clone()).map_err(|e| failed(e.to_string()))?;
         let (tasks, me) = (TaskTracker::new(), PeerId::from(key.public()));
         let gate = Gate::new(shared.me, events.clone(), tasks.clone(), shutdown.clone());
         let behaviour = Behaviour {
@@ -118,6 +121,7 @@ impl SwarmTask {
             swarm,
             shared,
             dialer,
+            claims: Claims::default(),
             reservations,
             lookups,
             members,
@@ -248,7 +252,9 @@ impl SwarmTask {
                 self.reservations.requested(now, link.node, link.id, listener);
             }
         }
-        let due = self.dialer.due(now, relays.concat(), |id| Some(self.members.get(&id)?.link()?.path()));
+        let gate = &self.swarm.behaviour().gate;
+        let path_to = |id| Some(if gate.is_closing(id) { Path::Direct } else { self.members.get(&id)?.link()?.path() });
+        let due = self.dialer.due(now, relays.concat(), path_to);
         due.into_iter().for_each(|(node, attempt)| self.start(node, attempt));
         for node in links.iter().filter(|link| link.relay.is_some()).map(|link| link.node) {
             let may_punch = self.shared.me < node && !self.candidates.0.is_empty();
@@ -284,6 +290,7 @@ impl SwarmTask {
                 let is_announced = |at: &&SocketAddr| !self.dialer.is_discovered(node, **at);
                 let reuses =
                     self.dialer.may_use_listening_port(node) && all.iter().filter(is_announced).any(is_outside);
+                all.retain(|at| !reuses || !is_outside(at) || self.claims.take(Instant::now(), *at, node));
                 let options = options.addresses(all.into_iter().map(identity::multiaddr).collect());
                 (Path::Direct, if reuses { options } else { options.allocate_new_port() })
             }
@@ -316,6 +323,12 @@ impl SwarmTask {
         let roster = self.shared.roster.load();
         let reason = dial_error::with_hops(error, &|relay| roster.name_of(relay));
         debug!(reason, "a dial failed");
+        if let DialError::WrongPeerId { obtained, .. } = error
+            && let (Some(address), Some(owner)) = (dial_error::wrong_address(error), identity::node_of(obtained))
+        {
+            self.claims.assign(Instant::now(), address, owner);
+            self.dialer.has_answered(owner);
+        }
         let is_follow_up = self.dialer.is_follow_up(dial);
         let Some((peer, path)) = self.dialer.ended(dial, dial_error::wrong_address(error)) else { return };
         let Some(member) = self.members.get(&peer) else { return };

@@ -16,12 +16,13 @@ use super::coalesce::CoalescingUpgrade;
 use super::secure::Secure;
 use super::{Event, limits, tunnel};
 
-/// Builds the transport, and the behaviour that opens its circuits.
+/// Builds the transport, and the behaviour that opens its circuits. `port` is the listening port, or 0 for any.
 ///
 /// # Errors
 /// Fails if the key cannot sign.
 pub(super) fn build(
     key: &Keypair,
+    port: u16,
     events: mpsc::Sender<Event>,
 ) -> io::Result<(Boxed<(PeerId, StreamMuxerBox)>, relay::client::Behaviour)> {
     raise_mmap_threshold();
@@ -34,7 +35,10 @@ pub(super) fn build(
             TransportTimeoutError::Other(error) | TransportTimeoutError::TimerError(error) => error,
             TransportTimeoutError::Timeout => io::ErrorKind::TimedOut.into(),
         })
-        .and_then(move |stream, end| divert_tunnel(stream, end.is_listener(), events))
+        .and_then(move |stream, end| async move {
+            check_port(&stream, &end, port)?;
+            divert_tunnel(stream, end.is_listener(), events).await
+        })
         // Outer layers expose only an error's source, so wrap it.
         .map_err(|error| ConnectError(error.into_inner()))
         .map(|stream, end| tuned(stream, &end));
@@ -50,6 +54,16 @@ pub(super) fn build(
         .map(|(peer, muxer), _| (peer, StreamMuxerBox::new(muxer)))
         .boxed();
     Ok((transport, client))
+}
+
+/// Fails a dial that was to leave from the listening port and did not. libp2p silently takes another if the pair of ports
+/// is busy, and the peer would report that one for hole punching.
+fn check_port(stream: &tcp::tokio::TcpStream, end: &ConnectedPoint, port: u16) -> io::Result<()> {
+    let is_required = port != 0 && matches!(end, ConnectedPoint::Dialer { port_use: PortUse::Reuse, .. });
+    if is_required && stream.0.local_addr().is_ok_and(|local| local.is_ipv4() && local.port() != port) {
+        return Err(io::ErrorKind::AddrInUse.into());
+    }
+    Ok(())
 }
 
 /// Diverts incoming tunnel connections, identified by their first byte, so that members need only one open port.

@@ -42,7 +42,7 @@ fn majority_decides_the_outside_address() {
     let found = Surroundings::of(&links, &directory(&[]), &Interfaces::default(), 7443);
     assert_eq!((found.observed, found.remote.len()), (vec![at("203.0.113.1:7443")], 3));
     let public = Interfaces(vec!["203.0.113.1/24".parse().unwrap()]);
-    assert_eq!(Surroundings::of(&links[..2], &directory(&[]), &public, 7443).observed, []);
+    assert_eq!(Surroundings::of(&links, &directory(&[]), &public, 7443).observed, []);
 }
 
 #[test]
@@ -50,12 +50,13 @@ fn member_cannot_name_local_addresses_or_start_many_dials() {
     let (mut punches, (low, high), mut dials) = (Punches::default(), ordered(), 0);
     let mut admit = |address: &str, role| {
         dials += 1;
-        let addresses = [identity::multiaddr(at(address))];
+        let addresses = [address.parse().unwrap_or_else(|_| identity::multiaddr(at(address)))];
         punches.admit(ConnectionId::new_unchecked(dials), (id(low), id(high)), &addresses, role).is_ok()
     };
     for local in ["127.0.0.1:1", "169.254.0.1:1", "[::ffff:127.0.0.1]:1", "0.0.0.0:1"] {
         assert!(!admit(local, Endpoint::Dialer), "{local}");
     }
+    assert!(!admit("/ip4/203.0.113.1/tcp/1/ip4/127.0.0.1/tcp/1", Endpoint::Dialer));
     assert!(!admit("203.0.113.1:1", Endpoint::Listener));
     assert_eq!([(); 4].map(|()| admit("203.0.113.1:1", Endpoint::Dialer)), [true, true, true, false]);
 }

@@ -322,9 +322,11 @@ impl Membership {
         vec![Output::Send { to, message: Message::Probe(number) }]
     }
 
-    /// Updates the links' retransmission timeouts. An unknown link is taken to be as slow as the slowest.
+    /// Updates the links' retransmission timeouts. An unknown link is taken to be as slow as the slowest to a
+    /// trusted member, since a worker could answer late on purpose.
     fn update_timers(&mut self) {
-        let slowest = self.peers.values().filter_map(|peer| peer.round_trip.rto(peer.is_remote)).max();
+        let trusted = self.peers.iter().filter(|(id, _)| !self.swim.is_worker(id));
+        let slowest = trusted.filter_map(|(_, peer)| peer.round_trip.rto(peer.is_remote)).max();
         // A longer timeout must not bring back a member that has timed out.
         for peer in self.peers.values_mut().filter(|peer| peer.state == State::Alive) {
             peer.rto = peer.round_trip.rto(peer.is_remote).or(slowest).unwrap_or_default() / self.slowdown;

@@ -55,6 +55,8 @@ pub(super) struct Clock {
     ahead: i64,
     /// The value of `ahead` that was last reported.
     reported: i64,
+    /// Whether the local clock has been set since the members last heard of it.
+    was_set: bool,
 }
 
 /// Clock samples from one member.
@@ -76,6 +78,10 @@ impl Clock {
     pub fn record_sample(&mut self, from: NodeId, wall: Wall, now: Now) {
         let samples = self.peers.entry(from).or_default();
         let offset = offset_of(now, wall);
+        // A member at another site is heard so rarely that its former clock would be remembered for minutes.
+        samples.offsets.retain(|(at, old)| {
+            now.mono.since(*at) <= MAX_SAMPLE_AGE || old.saturating_sub(offset).saturating_abs() < SKEW_THRESHOLD_MICROS
+        });
         match samples.offsets.back_mut() {
             Some((at, least_delayed)) if now.mono.since(*at) < SAMPLE_INTERVAL => {
                 *least_delayed = offset.max(*least_delayed);
@@ -95,6 +101,7 @@ impl Clock {
     pub fn agreed(&mut self, now: Now) -> Now {
         let own = offset_of(now, now.wall);
         if now.mono >= self.next_check || own.saturating_sub(self.own_offset).saturating_abs() >= MIN_STEP_MICROS {
+            self.was_set |= own.saturating_sub(self.own_offset).saturating_abs() >= SKEW_CLEAR_MICROS;
             self.own_offset = own;
             self.last_check = now.mono;
             self.next_check = Mono(now.mono.0.saturating_add(CHECK_INTERVAL));
@@ -130,6 +137,13 @@ impl Clock {
         Some((self.ahead != 0).then(|| skew_warning(self.ahead)))
     }
 
+    /// Tells the members whose clocks are known if the local clock has been set.
+    pub fn announce_step(&mut self, now: Now, out: &mut Outbox) {
+        if std::mem::take(&mut self.was_set) {
+            self.peers.keys().for_each(|to| self.send_time(now, out, *to));
+        }
+    }
+
     /// Sends the uncorrected local wall time to a member.
     pub fn send_time(&self, now: Now, out: &mut Outbox, to: NodeId) {
         out.send(to, Message::Clock(Wall(now.wall.0.saturating_add(self.ahead))));
@@ -163,6 +177,14 @@ mod tests {
     fn at(seconds: u64, ahead: i64) -> Now {
         let mono = Mono(Duration::from_secs(seconds));
         Now { mono, wall: Wall(1_800_000_000_000_000 + i64::try_from(seconds).unwrap() * 1_000_000 + ahead) }
+    }
+
+    #[test]
+    fn one_sample_replaces_an_old_wrong_clock() {
+        let mut clock = with_peers(&[HOUR, HOUR]);
+        assert_eq!(clock.agreed(at(11, 0)).wall, at(11, HOUR).wall);
+        clock.record_sample(NodeId([2; 32]), at(100, 0).wall, at(100, 0));
+        assert_eq!(clock.agreed(at(101, 0)).wall, at(101, 0).wall);
     }
 
     fn with_peers(others: &[i64]) -> Clock {

@@ -290,6 +290,9 @@ impl Cluster {
     pub(super) fn drive_membership(&mut self, now: Now, ledger: &mut Ledger, input: membership::Input) -> bool {
         let (mut changed, is_tick) = (false, input == membership::Input::Tick);
         let slowed = self.peers.clock.at(now.mono, self.peers.pace.membership);
+        if is_tick {
+            self.clock.announce_step(now, &mut ledger.out);
+        }
         for output in self.peers.membership.handle(slowed, input) {
             match output {
                 Output::Send { to, message } => {

@@ -118,11 +118,17 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     let (observer, observations) = mpsc::channel(OBSERVATION_QUEUE_CAPACITY);
 
     let own = dialable::to_dial(address, startup.config.mesh_port, startup.config.address);
+    let had_ipv4 = own.port() != 0
+        || AddressBook::read(&startup.config.data).is_some_and(|last| last.had_ipv4 || last.own.port() != 0);
     let watched = Watched {
         address: watch::Sender::new(address),
         directory: watch::Sender::default(),
         discovered: watch::Sender::new(discovered.clone()),
-        address_book: watch::Sender::new(AddressBook { discovered, ..AddressBook::of(own, &Directory::default()) }),
+        address_book: watch::Sender::new(AddressBook {
+            discovered,
+            had_ipv4,
+            ..AddressBook::of(own, &Directory::default())
+        }),
     };
     let (events_tx, events) = mpsc::channel(frame_reader::EVENT_QUEUE_CAPACITY);
     let mesh = startup.start_mesh(events_tx).await?;

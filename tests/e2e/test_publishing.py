@@ -74,6 +74,7 @@ def doctor(node):
 
 class Publishing(unittest.TestCase):
     def test_1_nothing_is_public_unasked(self):
+        self.assertIn("remove the label first", on("n1", "sh", "-c", "! kubectl delete node n1 2>&1"))
         with within(host("n2")):
             served("127.0.0.1", 80, "private.example")
         address = get("service", "photos")["spec"]["clusterIP"]

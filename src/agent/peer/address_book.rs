@@ -42,6 +42,9 @@ pub struct AddressBook {
     /// The other members, with all of their addresses. Empty in files written by older builds.
     #[serde(default)]
     pub peers: Vec<(NodeId, Peer)>,
+    /// Whether this node has ever had an IPv4 address.
+    #[serde(default)]
+    pub had_ipv4: bool,
 }
 
 /// The inputs of the address book.
@@ -73,7 +76,16 @@ impl AddressBook {
         let owners = directory.iter().flat_map(|(id, peer)| peer.addresses.iter().map(move |address| (*address, *id)));
         let peers = directory.clone().into_iter().collect();
         let (own_advertised, discovered, port_mapping) = Default::default();
-        Self { own, others, owners: owners.collect(), own_advertised, discovered, port_mapping, peers }
+        Self {
+            own,
+            others,
+            owners: owners.collect(),
+            own_advertised,
+            discovered,
+            port_mapping,
+            peers,
+            had_ipv4: own.port() != 0,
+        }
     }
 
     /// Returns this node's addresses as other members have them, without its name.
@@ -83,9 +95,11 @@ impl AddressBook {
         mesh_peer(PeerAddresses { name: String::new(), addresses, advertised, discovered })
     }
 
-    /// Returns the host's IPv6 address if it has no IPv4 address.
+    /// Returns the host's IPv6 address if it has no IPv4 address. A DHCP outage does not count, since it must not open
+    /// the API on a public address.
     pub fn only_ipv6(&self) -> Option<IpAddr> {
-        self.discovered.ipv6.filter(|_| self.own.port() == 0).map(|own| own.ip())
+        let is_intended = !self.had_ipv4 || self.own_advertised.iter().any(|at| at.starts_with('['));
+        self.discovered.ipv6.filter(|_| self.own.port() == 0 && is_intended).map(|own| own.ip())
     }
 
     /// Returns the address at which this host serves the API.
@@ -127,6 +141,7 @@ pub async fn maintain(
             now.own_advertised.clone_from(&advertised);
             now.discovered.clone_from(&sources.discovered.borrow_and_update());
             now.port_mapping.clone_from(&sources.port_mapping.borrow_and_update());
+            now.had_ipv4 |= address_book.borrow().had_ipv4;
             now.write(&dir);
             address_book.send_replace(now);
             let changed = tokio::select! {
@@ -146,6 +161,15 @@ pub async fn maintain(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn losing_ipv4_does_not_make_a_host_ipv6_only() {
+        let mut book = AddressBook::of("127.0.0.1:0".parse().unwrap(), &Directory::new());
+        book.discovered.ipv6 = "[2001:db8::1]:7443".parse().ok();
+        assert!(book.only_ipv6().is_some());
+        book.had_ipv4 = true;
+        assert_eq!(book.only_ipv6(), None);
+    }
 
     #[test]
     fn own_address_is_first_and_duplicates_are_dropped() {

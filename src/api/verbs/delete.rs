@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 use skein_auth::trust::User;
 use skein_base::ids::{Revision, Uid};
 use skein_object::decode::{self, Target};
-use skein_object::kinds::{JOB, NAMESPACE, POD, PRIORITY_CLASS, REPLICATION_CONTROLLER};
+use skein_object::kinds::{JOB, NAMESPACE, NODE, POD, PRIORITY_CLASS, REPLICATION_CONTROLLER};
 use skein_object::{Key, Kind, classes, schema};
+use skein_routing::members::PUBLIC;
 use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
 
 use crate::body;
@@ -291,6 +292,13 @@ pub(super) async fn commit(
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
+        if key.kind == &NODE && entry.labels.get(PUBLIC).is_some_and(|value| value != "false") {
+            let reason = format!(
+                "its agent would register again without the label {PUBLIC}, and expose every Ingress and NodePort. Use \
+                 `agent remove`, or remove the label first"
+            );
+            return Err(Status::forbidden(key, &reason));
+        }
         let mut deletion = options.check_preconditions(entry)?;
         let reviewed = admit_delete(api, key, user, options.dry_run, &options.for_admission(), entry).await?;
         if reviewed.is_some() {

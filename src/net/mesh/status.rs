@@ -50,6 +50,8 @@ pub enum LinkPath {
 #[derive(Default)]
 pub(super) struct Failures {
     pub(super) lookup: String,
+    /// The addresses that were not dialed, since other members are connected there.
+    pub(super) taken: String,
     pub(super) direct: String,
     pub(super) punch: String,
     pub(super) relayed: String,
@@ -78,8 +80,8 @@ async fn status(roster: &Roster, name: &str, member: &Member, peer: Option<&Peer
         LinkPath::Direct | LinkPath::Mapped => Vec::new(),
         LinkPath::Reversed => vec!["it is behind NAT"],
         LinkPath::Punched => vec!["neither end accepts connections from outside"],
-        LinkPath::Relayed => vec![&*failures.lookup, &failures.direct, &failures.punch],
-        LinkPath::Down => vec![&*failures.lookup, &failures.direct, &failures.relayed],
+        LinkPath::Relayed => vec![&*failures.lookup, &failures.taken, &failures.direct, &failures.punch],
+        LinkPath::Down => vec![&*failures.lookup, &failures.taken, &failures.direct, &failures.relayed],
     };
     reasons.retain(|reason| !reason.is_empty());
     let relay = link.and_then(|link| link.relay).map(|relay| roster.name_of(relay)).unwrap_or_default();

@@ -264,19 +264,25 @@ impl SwarmTask {
         }
     }
 
-    /// Removes the addresses that are known to lead elsewhere: to another member, or to this node's own router.
-    fn remove_taken(&self, node: NodeId, addresses: &mut Vec<SocketAddr>) {
+    /// Removes the addresses that are known to lead elsewhere: to another member, or to this node's own router. Returns
+    /// a message that names those members.
+    fn remove_taken(&self, node: NodeId, addresses: &mut Vec<SocketAddr>) -> String {
+        let mut reasons = Vec::new();
         for link in self.links().iter().filter(|link| link.node != node && link.relay.is_none()) {
             let (Some(at), Some(peer)) = (link.address, self.directory.get(&link.node)) else { continue };
             // Other ports at a router's address may belong to other members, whatever this one claims.
             let listener = peer.addresses.iter().map(|own| SocketAddr::from(*own)).find(|own| own.ip() == at.ip());
             let taken = if link.dialled { Some(at) } else { listener.filter(|_| link.kind.is_on_lan) };
-            addresses.retain(|address| Some(*address) != taken || link.kind.is_punched);
+            if let Some(taken) = taken.filter(|taken| addresses.contains(taken) && !link.kind.is_punched) {
+                addresses.retain(|address| *address != taken);
+                reasons.push(format!("{taken}: another node answers there, {}", peer.name));
+            }
         }
         if let Some(peer) = self.directory.get(&node).filter(|peer| !peer.is_forwarded()) {
             let own = self.shared.surroundings.borrow();
             addresses.retain(|at| !(peer.observed.contains(at) && own.observed.contains(at)));
         }
+        reasons.join("; ")
     }
 
     fn start(&mut self, node: NodeId, attempt: Attempt) {
@@ -284,7 +290,7 @@ impl SwarmTask {
         let options = DialOpts::peer_id(peer).condition(PeerCondition::Always);
         let (path, options) = match attempt {
             Attempt::Direct(mut all) => {
-                self.remove_taken(node, &mut all);
+                member.failures().taken = self.remove_taken(node, &mut all);
                 let interfaces = &self.swarm.behaviour().gate.interfaces;
                 let is_outside = |at: &SocketAddr| !interfaces.is_on_lan(at.ip());
                 let is_announced = |at: &&SocketAddr| !self.dialer.is_discovered(node, **at);

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use skein_base::transport::Lane;
 use skein_io::{Call, Stream};
 
-use crate::mesh::{Directory, Event};
+use crate::mesh::{Directory, Event, limits};
 
 use super::fixtures::{Node, TEST_TIMEOUT, directory, free, id, name, pair};
 
@@ -22,7 +22,7 @@ async fn raw_connection_is_closed_without_leaking_data() {
     let mut raw = TcpStream::connect(one.address).await.unwrap();
     raw.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     let mut received = Vec::new();
-    let _ = timeout(TEST_TIMEOUT, raw.read_to_end(&mut received)).await.expect("it is closed");
+    let _ = timeout(2 * limits::HANDSHAKE_TIMEOUT, raw.read_to_end(&mut received)).await.expect("it is closed");
     assert!(received.len() < 64, "{received:?}");
     assert!(one.events.try_recv().is_err());
 }

@@ -199,7 +199,8 @@ class Addresses(unittest.TestCase):
         admit("n4")
         self.assertNotEqual(mapped("n4", "UPnP"), mapped("n2", "PCP"))
         router.set_address(OUTSIDE[1])
-        for node, protocol in (("n2", "PCP"), ("n4", "UPnP")):
+        # `auto` falls back if the router refuses PCP while its address changes.
+        for node, protocol in (("n2", "(?:PCP|NAT-PMP|UPnP)"), ("n4", "UPnP")):
             wait_for_annotation(node, "mapped-address", mapped(node, protocol, OUTSIDE[1]))
         # With the server out of reach, only a mapped address in the token works.
         on("x1", "ip", "route", "add", "unreachable", sites.outside("n1"))

@@ -122,7 +122,7 @@ impl Member {
 }
 
 /// Returns whether a Node serves only what is published. A value that is not understood restricts it too.
-pub(super) fn is_public(node: &Entry) -> bool {
+pub fn is_public(node: &Entry) -> bool {
     node.labels.get(PUBLIC).is_some_and(|value| value != "false")
 }
 

@@ -12,7 +12,7 @@ use skein_base::ids::{Revision, Uid};
 use skein_object::decode::{self, Target};
 use skein_object::kinds::{JOB, NAMESPACE, NODE, POD, PRIORITY_CLASS, REPLICATION_CONTROLLER};
 use skein_object::{Key, Kind, classes, schema};
-use skein_routing::members::PUBLIC;
+use skein_routing::members::{PUBLIC, is_public};
 use skein_state::store::{Change, Committed, DeleteOptions, Entry, Precondition, Propagation, Rejected};
 
 use crate::body;
@@ -292,7 +292,7 @@ pub(super) async fn commit(
     for _ in 0..MAX_ATTEMPTS {
         let snapshot = snapshots.borrow_and_update().clone();
         let entry = snapshot.get(&key.stored()).ok_or_else(|| Status::not_found(key))?;
-        if key.kind == &NODE && entry.labels.get(PUBLIC).is_some_and(|value| value != "false") {
+        if key.kind == &NODE && is_public(entry) {
             let reason = format!(
                 "its agent would register again without the label {PUBLIC}, and expose every Ingress and NodePort. Use \
                  `agent remove`, or remove the label first"

@@ -1,4 +1,4 @@
-//! What the connections reveal about this node's place in the network: who shares its LAN, and its address outside.
+//! Derives this node's LAN neighbours and external addresses from its connections.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

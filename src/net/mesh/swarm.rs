@@ -147,19 +147,19 @@ impl SwarmTask {
         let shutdown = self.shutdown.clone();
         loop {
             tokio::select! {
-                            () = shutdown.cancelled() => break,
-                            Ok(()) = directory.changed() => {
-                                let directory = directory.borrow_and_update().clone();
-                                self.set_directory(&directory);
-                            }
-                            Some(request) = dial_requests.recv() => self.dial_address(request),
-                            Some((node, addresses)) = self.lookups.next() => {
-                                self.dialer.resolved(node, addresses);
-                                self.redial();
-                            }
-                            event = self.swarm.select_next_some() => self.handle_event(event),
-            _ = tick.tick() => self.tick(),
-                        }
+                () = shutdown.cancelled() => break,
+                Ok(()) = directory.changed() => {
+                    let directory = directory.borrow_and_update().clone();
+                    self.set_directory(&directory);
+                }
+                Some(request) = dial_requests.recv() => self.dial_address(request),
+                Some((node, addresses)) = self.lookups.next() => {
+                    self.dialer.resolved(node, addresses);
+                    self.redial();
+                }
+                event = self.swarm.select_next_some() => self.handle_event(event),
+                _ = tick.tick() => self.tick(),
+            }
         }
         // Do not wait for the tasks: any that are blocked on a full event channel stop when its receiver is dropped.
         self.tasks.close();

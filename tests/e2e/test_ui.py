@@ -120,6 +120,7 @@ class Ui(unittest.TestCase):
     def test_04_a_page_is_live_and_keeps_what_is_typed(self):
         browser = self.log_in()
         browser.click("nav a", "Pods")
+        browser.wait("Pods", "h1:focus")
         browser.wait("vault", "main")
         browser.press("/late")
         eventually("the filter", lambda: "vault" not in browser.text("main"))

@@ -95,7 +95,8 @@ def rust(group: str, target: str, binaries: Binaries, real_time: bool) -> Job:
 
 def end_to_end(group: str, module: str, **env: str) -> Job:
     directory, name = module.split("/")
-    command = (sys.executable, "-u", "-W", "ignore", f"tests/{directory}/test_{name}.py")
+    # The gate counts the results that unittest lists with `-v`.
+    command = (sys.executable, "-u", "-W", "ignore", f"tests/{directory}/test_{name}.py", "-v")
     # Each module has a testnet of its own. Link names keep only the first 11 characters of its name.
     number = [*(other for modules in END_TO_END.values() for other in modules), module].index(module)
     return Job(group, name, command, Format.UNITTEST, True, env={"SKEIN_TESTNET": f"e{number}-{os.getpid()}"} | env)

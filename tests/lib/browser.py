@@ -26,6 +26,10 @@ class Browser:
     def __init__(self, namespace: str = "") -> None:
         """Chromium drops its connections whenever an interface changes, so tests give it a quiet network `namespace`."""
         self.prefix = ["nsenter", f"--net=/run/netns/{namespace}"] if namespace else []
+        if namespace:
+            # A new interface gains its IPv6 link-local address seconds later, which counts as a change.
+            disable_ipv6 = ["sysctl", "-qew", "net.ipv6.conf.all.disable_ipv6=1", "net.ipv6.conf.lo.disable_ipv6=0"]
+            subprocess.run([*self.prefix, *disable_ipv6], check=True)
         self.driver = subprocess.Popen([*self.prefix, "chromedriver", "--port=0"], stdout=subprocess.PIPE,
                                        stderr=subprocess.DEVNULL, text=True, start_new_session=True)
         assert self.driver.stdout

@@ -90,6 +90,10 @@ pub async fn join(config: &Config, dir: &DataDir, options: &JoinOptions) -> anyh
         advertised_seeds.swap(0, index);
     }
     let mut seeds = token.addresses.clone();
+    // The mesh dials only the first seed from its listening port.
+    if let Some(index) = seeds.iter().position(|seed| seed.to_string() == targets[reached]) {
+        seeds.swap(0, index);
+    }
     seeds.extend(addresses.into_iter().filter(|a| !token.addresses.contains(a)));
     let joined = Joined { key, key_in, admission, ca_cert, ca_key, witness: options.witness, seeds, advertised_seeds };
     let member = node_identity::save_membership(&mut files, token.cluster, joined)?;

@@ -192,11 +192,20 @@ impl Dialer {
 
     /// Returns whether to dial a member from the listening port, so that it can report that port's outside address.
     ///
-    /// Towards a member behind NAT the port is kept free for hole punching.
-    pub(super) fn may_use_listening_port(&self, node: NodeId) -> bool {
+    /// Towards a member behind NAT the port is kept free for hole punching. A failed dial leaves an entry with its
+    /// sequence number in this node's router, which then drops handshakes on that pair of ports for two minutes.
+    pub(super) fn may_use_listening_port(&self, now: Instant, node: NodeId) -> bool {
         let (Some(peer), Some(state)) = (self.directory.get(&node), self.states.get(&node)) else { return false };
         let is_dialable = peer.observed.is_empty() || peer.is_forwarded() || peer.mapped.is_some();
-        is_dialable && state.collisions < 2
+        let has_waited = state.since.is_some_and(|since| now.duration_since(since) >= limits::DIAL_TIMEOUT);
+        is_dialable && state.collisions < 2 && (!has_waited || self.guesses(node).is_empty())
+    }
+
+    /// Returns the addresses that may be those of a closed router, and must not be dialed from the listening port.
+    ///
+    /// A member whose address is unknown is listed at all of this node's seeds. Only the first of them has answered.
+    pub(super) fn guesses(&self, node: NodeId) -> &[SocketAddrV4] {
+        self.directory.get(&node).and_then(|peer| peer.addresses.get(1..)).unwrap_or_default()
     }
 
     /// Records whether a direct dial has failed in its handshake.

@@ -294,9 +294,11 @@ impl SwarmTask {
                 let interfaces = &self.swarm.behaviour().gate.interfaces;
                 let is_outside = |at: &SocketAddr| !interfaces.is_on_lan(at.ip());
                 let is_announced = |at: &&SocketAddr| !self.dialer.is_discovered(node, **at);
-                let reuses =
-                    self.dialer.may_use_listening_port(node) && all.iter().filter(is_announced).any(is_outside);
-                all.retain(|at| !reuses || !is_outside(at) || self.claims.take(Instant::now(), *at, node));
+                let (now, guesses) = (Instant::now(), self.dialer.guesses(node));
+                let is_guess = |at: &SocketAddr| guesses.iter().any(|guess| *at == (*guess).into());
+                let reuses = self.dialer.may_use_listening_port(now, node)
+                    && all.iter().filter(is_announced).any(|at| is_outside(at) && !is_guess(at));
+                all.retain(|at| !reuses || !is_outside(at) || !is_guess(at) && self.claims.take(now, *at, node));
                 let options = options.addresses(all.into_iter().map(identity::multiaddr).collect());
                 (Path::Direct, if reuses { options } else { options.allocate_new_port() })
             }

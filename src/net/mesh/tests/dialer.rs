@@ -141,3 +141,15 @@ fn refusal_counts_only_where_the_members_own_address_led_to_it() {
         assert_eq!(it.0.is_refused(id(2), &error), is_own_address);
     }
 }
+
+#[test]
+fn seeds_that_never_answered_are_dialed_only_from_a_new_port() {
+    let (mut it, mut seeded) = (Fixture::new(), directory(&[(2, Some(address(1)))]));
+    let later = it.1 + limits::DIAL_TIMEOUT;
+    it.due(0, &[], None);
+    assert!(it.0.guesses(id(2)).is_empty() && it.0.may_use_listening_port(later, id(2)));
+    seeded.get_mut(&id(2)).unwrap().addresses.push(address(2));
+    it.0.set_directory(seeded.into());
+    assert_eq!(it.0.guesses(id(2)), [address(2)]);
+    assert!(it.0.may_use_listening_port(it.1, id(2)) && !it.0.may_use_listening_port(later, id(2)));
+}

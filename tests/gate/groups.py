@@ -129,7 +129,7 @@ def long() -> list[Job]:
         Job("long", "long_ tests", (*cargo, "--release", "--lib", "--tests", "--", "--ignored", "long_"), Format.LIBTEST),
         Job("long", "3000 seeds", (*cargo, "--test", "sim"), Format.LIBTEST, env={"SKEIN_SEEDS": "3000"}),
         Job("long", "quotas and NFS", ("tests/kernel/run",), env={"SKEIN_PROFILE": "release"}),
-        *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "slow_disk", "machine")),
+        *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "mixed_builds", "slow_disk", "machine")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "fencing", "certificates")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("sites", "sites_paths", "sites_faults")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("zones", "addresses", "publishing")),

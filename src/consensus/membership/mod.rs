@@ -49,7 +49,8 @@
 //! Workers are not trusted. A worker's rumor only makes the receiver probe the member that it is about, unless it says
 //! that the worker itself is alive. So workers send their suspicions to trusted members, and those send theirs to many
 //! workers. A suspicion at the highest incarnation, which cannot be refuted, counts no more than a worker's. An ack to
-//! a node's own probe clears all suspicions of that member on that node.
+//! a node's own probe clears all suspicions of that member on that node. A worker's alerts cause probes between sites
+//! only at a limited rate (see `alert_budget`).
 //!
 //! # Local health
 //! A node that was itself stalled (suspended or starved of CPU) does not count the missed time against any member. A
@@ -61,6 +62,7 @@
 //! large clusters, `relays` runs indirect probes for other nodes, `round_trip` measures links, and `message`
 //! defines the wire format.
 
+mod alert_budget;
 mod message;
 mod peer;
 mod relays;
@@ -371,6 +373,7 @@ impl Membership {
     }
 
     fn set_members(&mut self, now: Mono, members: &BTreeSet<NodeId>) -> Vec<Output> {
+        // SWIM has the timers of a LAN, and its random probes would cross the uplinks all the time.
         if members.len() > self.config.direct && !self.has_several_sites() {
             self.use_swim(members);
         } else {
@@ -407,6 +410,7 @@ impl Membership {
         let mut outputs = self.relays.tick(now);
         if self.uses_rings {
             self.assign_watches();
+            self.release_alerts(now);
             self.send_alerts(now, &mut outputs);
         }
         self.update_timers();

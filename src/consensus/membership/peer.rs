@@ -6,6 +6,7 @@ use std::time::Duration;
 use skein_base::ids::NodeId;
 use skein_base::time::Mono;
 
+use super::alert_budget::AlertBudget;
 use super::round_trip::RoundTrip;
 use super::{Config, State};
 
@@ -42,6 +43,8 @@ pub(super) struct Peer {
     /// Interval between probes while the member answers, if that is not [`Config::probe_interval`].
     pub idle_interval: Option<Duration>,
     pub round_trip: RoundTrip,
+    /// Limits the alerts from the member, if it is a worker.
+    pub alert_budget: AlertBudget,
     /// The link's retransmission timeout, by multiples of which its timers are extended. Zero on a LAN.
     pub rto: Duration,
     /// The earliest time of the next probe, and the time of the last.
@@ -81,6 +84,7 @@ impl Peer {
             is_watched: false,
             idle_interval: None,
             round_trip: RoundTrip::default(),
+            alert_budget: AlertBudget::default(),
             rto: Duration::ZERO,
             next,
             last_probe: Mono::default(),

@@ -97,10 +97,19 @@ impl Membership {
     /// or all other sites if `from` misses it across an uplink.
     pub(super) fn on_alert(&mut self, now: Mono, from: NodeId, about: NodeId) {
         let is_between_sites = self.are_apart(&from, &about);
-        for (id, peer) in &mut self.peers {
+        let is_limited = self.swim.is_worker(&from) && (is_between_sites || self.are_apart(&self.me, &about));
+        let is_deferred = is_limited && self.peers.get_mut(&from).is_some_and(|peer| !peer.alert_budget.admit(now));
+        for (id, peer) in self.peers.iter_mut().filter(|(_, peer)| !(is_deferred && peer.is_remote)) {
             if self.sites.get(id) == self.sites.get(&about) || is_between_sites && peer.is_remote {
                 peer.alert(now);
             }
+        }
+    }
+
+    /// Probes all other sites once a worker's deferred alerts are due.
+    pub(super) fn release_alerts(&mut self, now: Mono) {
+        if self.peers.values_mut().any(|peer| peer.alert_budget.release(now)) {
+            self.peers.values_mut().filter(|peer| peer.is_remote).for_each(|peer| peer.alert(now));
         }
     }
 

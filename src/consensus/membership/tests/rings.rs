@@ -95,3 +95,40 @@ fn stopped_agent_gets_its_grace_at_other_sites_on_a_trusted_report() {
         assert_eq!(sim.state(1, 4), State::Lost);
     }
 }
+
+/// Has member 6 alert all others ten times a second for a minute. Returns the number of messages between sites.
+fn flood(sim: &mut SimCluster) -> usize {
+    let before = sim.sent_between_sites;
+    for _ in 0..600 {
+        for to in 0..6 {
+            sim.input(to, Input::Received { from: sim.id(6), message: Message::Alert { about: sim.id(0) } });
+        }
+        sim.run(ms(100));
+    }
+    sim.sent_between_sites - before
+}
+
+#[test]
+fn a_workers_alerts_neither_fill_the_uplinks_nor_delay_those_of_others() {
+    let mut sim = settled(&HOMES, 1);
+    sim.set_workers(1);
+    flood(&mut sim);
+    let sent = flood(&mut sim);
+    assert!(sent < 700, "{sent}");
+    assert_detected(sim, HOMES.len(), 2..3, ms(10_000));
+}
+
+#[test]
+fn an_alert_over_the_budget_is_late_but_not_lost() {
+    let mut sim = settled(&[0, 1, 1, 1, 1, 2, 2], 1);
+    sim.set_workers(5);
+    // Of the last site's two members, only the delegate is watched from outside.
+    let (watcher, failed) = if sim.id(5) < sim.id(6) { (5, 6) } else { (6, 5) };
+    for _ in 0..60 {
+        sim.input(1, Input::Received { from: sim.id(watcher), message: Message::Alert { about: sim.id(failed) } });
+    }
+    sim.run(ms(2_000));
+    sim.kill(failed);
+    sim.run(ms(18_000));
+    assert_ne!(sim.state(1, failed), State::Alive);
+}

@@ -7,6 +7,7 @@ use ipnet::Ipv4Net;
 use serde::Deserialize;
 use serde_json::Value;
 
+use skein_object::fit::{MEMBER_ROLE, WORKER_ROLE};
 use skein_object::kinds;
 use skein_state::store::{Change, Entry, Precondition};
 
@@ -46,6 +47,7 @@ pub struct Member {
     pub(super) pods: Option<Ipv4Net>,
     pub(super) excluded: bool,
     pub(super) is_public: bool,
+    pub(super) is_worker: bool,
     pub(super) site: Option<String>,
     /// The Node's creation time, in RFC 3339.
     pub(super) created: String,
@@ -91,6 +93,7 @@ impl Member {
             pods: text(&spec["podCIDR"]).parse().ok(),
             excluded: node.labels.contains_key(EXCLUDED) || is_public(node),
             is_public: is_public(node),
+            is_worker: node.labels.contains_key(WORKER_ROLE) && !node.labels.contains_key(MEMBER_ROLE),
             site: node.labels.get(site::LABEL).filter(|site| !site.is_empty()).cloned(),
             created: metadata.creation_timestamp.unwrap_or_default(),
             own_ranges: metadata.annotations.get(LAN_ADDRESSES).cloned().unwrap_or_default(),

@@ -90,6 +90,14 @@ impl Host {
         other.member.is_reachable && self.lists(other) && other.lists(self)
     }
 
+    /// Returns whether this node may take the site of `other`. A worker can carry a name to any LAN, so a trusted node
+    /// takes from it only a name of its own, or one that an administrator chose for this network.
+    fn may_follow(&self, other: &Self, theirs: &Assignment) -> bool {
+        let is_own = self.assignment.as_ref().is_some_and(|own| theirs.site == own.site || theirs.site == own.former);
+        let is_chosen = theirs.pinned && theirs.network == self.report.network;
+        self.is_beside(other) && (other.is_trusted || !self.is_trusted || is_own || is_chosen)
+    }
+
     fn is_at(&self, site: &str) -> bool {
         self.assignment.as_ref().is_some_and(|assignment| assignment.site == site)
     }
@@ -131,7 +139,7 @@ fn prevailing<'a>(hosts: &'a [Host], filter: &dyn Fn(&Host, &Assignment) -> bool
 }
 
 fn place_new(host: &Host, hosts: &[Host]) -> (Assignment, bool) {
-    if let Some(theirs) = prevailing(hosts, &|other, _| host.is_beside(other)) {
+    if let Some(theirs) = prevailing(hosts, &|other, theirs| host.may_follow(other, theirs)) {
         return (host.assigned(&theirs.site, &theirs.since), false);
     }
     (host.assigned(&new_name(host, hosts), &host.member.created), expects_neighbour(host, hosts))
@@ -165,7 +173,9 @@ fn place_moved(host: &Host, current: &Assignment, hosts: &[Host], now: Wall) -> 
         other.is_at(&current.site) && other.settled().is_some() && (other.member.is_reachable || !has_company)
     });
     // A neighbour that noticed the new router first may have given up the name, which this node then brings back.
-    match prevailing(hosts, &|other, theirs| host.is_beside(other) && (has_left || theirs.former != current.site)) {
+    match prevailing(hosts, &|other, theirs| {
+        host.may_follow(other, theirs) && (has_left || theirs.former != current.site)
+    }) {
         Some(theirs) => (host.assigned(&theirs.site, &theirs.since), false),
         None if has_left => {
             let alone = host.assigned(&new_name(host, hosts), &now.to_string());

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_object::fit::WORKER_ROLE;
 use skein_object::{Key, kinds};
 use skein_state::store::Snapshot;
 
@@ -207,4 +208,37 @@ fn only_the_site_of_a_range_announces_it() {
     assert_eq!(cluster.balance(None), "192.0.2.240 n1 n2", "neither an outage nor a new name moves it");
     cluster.patch("n4", &json!({"metadata": {"annotations": {LAN_ADDRESSES: "192.0.2.240"}}}));
     assert_eq!(cluster.balance(None), "192.0.2.240 n3 n4", "a flag's range is at its node's site");
+}
+
+#[test]
+fn a_workers_address_takes_no_range() {
+    let mut cluster = Cluster::on("abb");
+    cluster.label("n1", WORKER_ROLE, Some(""));
+    cluster.set_ranges("192.0.2.240");
+    assert_eq!(cluster.balance(None), "192.0.2.240 n2 n3");
+    cluster.label("n2", WORKER_ROLE, Some(""));
+    cluster.label("n3", WORKER_ROLE, Some(""));
+    assert_eq!(cluster.balance(None), "192.0.2.240 n1 n2 n3");
+}
+
+#[test]
+fn a_trusted_node_takes_a_workers_site_only_if_an_administrator_named_it() {
+    for before in ["sa-", "sab", "sas"] {
+        for (chosen, sites) in [(None, "n1 n3 n3"), (Some("shop"), "n1 shop shop")] {
+            let mut cluster = Cluster::on(before);
+            cluster.trusted.remove("n2");
+            cluster.label("n2", LABEL, chosen);
+            cluster.run(before);
+            assert_eq!(cluster.sites("saa"), sites, "{before}");
+        }
+    }
+}
+
+#[test]
+fn a_site_with_a_worker_keeps_its_name_over_a_new_router_and_a_trip() {
+    let mut cluster = Cluster::on("saa");
+    cluster.trusted.remove("n2");
+    assert_eq!(cluster.sites("sbb"), "n1 n2 n2");
+    assert_eq!(cluster.sites("sbc"), "n1 n2 n3");
+    assert_eq!(cluster.sites("sbb"), "n1 n2 n2");
 }

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde_json::Value;
 
+use skein_base::features::Feature;
 use skein_object::{Note, kinds};
 use skein_state::store::{Change, Precondition};
 
@@ -170,6 +171,13 @@ fn ranges(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|range| !range.is_empty())
 }
 
+/// Returns the part of `--lan-addresses` that a node may publish in a cluster at `level`. An older build ignores all of
+/// a node's ranges if one names a site, and as the leader would take their addresses away.
+pub fn ranges_at_level(flag: &str, level: u32) -> String {
+    let is_understood = |range: &&str| Feature::ClusterSettings.is_enabled(level) || !range.contains('=');
+    flag.split(',').filter(is_understood).collect::<Vec<_>>().join(",")
+}
+
 /// Replaces the members' flags with the stored settings. An invalid value counts as unset.
 pub(super) fn apply(reader: &Reader, members: &mut [Member]) {
     let Some(namespace) = reader.get(&kinds::NAMESPACE, "", NAMESPACE).map(|entry| entry.value()) else { return };
@@ -290,6 +298,12 @@ mod tests {
             store(&mut view);
             assert_eq!(in_force(&view, Setting::Acme), expected);
         }
+    }
+
+    #[test]
+    fn ranges_of_sites_wait_for_level_8() {
+        let flag = "home=192.0.2.1,192.0.2.2,*=192.0.2.3";
+        assert_eq!([7, 8].map(|level| ranges_at_level(flag, level)), ["192.0.2.2", flag]);
     }
 
     #[test]

@@ -37,13 +37,13 @@ pub struct StatusWriter {
     pub(super) demand: watch::Sender<BTreeSet<(String, String)>>,
     handle: Handle,
     node: String,
-    settings: [(&'static str, String); 3],
+    lan_addresses: String,
+    settings: [(&'static str, String); 2],
 }
 
 impl StatusWriter {
     pub fn new(handle: Handle, config: &Config, is_trusted: bool) -> Self {
         let settings = [
-            (members::LAN_ADDRESSES, config.lan_addresses.clone()),
             (members::ACME, config.acme.clone().unwrap_or_default()),
             (
                 members::CLOUD_PROVIDER,
@@ -55,6 +55,7 @@ impl StatusWriter {
             demand: watch::Sender::default(),
             handle,
             node: config.node_name.clone(),
+            lan_addresses: config.lan_addresses.clone(),
             settings,
         }
     }
@@ -72,7 +73,9 @@ impl StatusWriter {
     async fn update_node(&self) -> Option<()> {
         let (mut state, mut events) = (self.state.subscribe(), RecentEvents::default());
         let key = Key::cluster(&kinds::NODE, &self.node);
+        let mut trust_states = self.handle.trust_states();
         loop {
+            let level = trust_states.borrow().level;
             let ((tunnel, errors), node) =
                 (state.borrow_and_update().clone(), self.handle.snapshot().get(&key).cloned());
             let mut wait = EVENT_REPEAT_INTERVAL;
@@ -81,11 +84,20 @@ impl StatusWriter {
                     errors.closed.iter().take(MAX_CLOSED_PORTS).map(|(listen, _)| listen.to_string()).collect();
                 let transports = if tunnel { "trunks,packets" } else { "trunks" };
                 let capabilities = (members::DATA_PATH, format!("{transports},{}", members::FENCING));
-                let all = [&self.settings[..], &[capabilities, (members::CLOSED_PORTS, closed.join(","))]].concat();
-                events.sync(
-                    &self.handle,
-                    [error_events(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat(),
-                );
+                let ranges = routing::settings::ranges_at_level(&self.lan_addresses, level);
+                let mut notes = [error_events(node, &errors), refusals(&self.handle.snapshot(), &errors)].concat();
+                if ranges != self.lan_addresses {
+                    let why = "a range that names a site is used once all nodes are upgraded";
+                    notes.push(warning(
+                        node,
+                        "SettingDeferred",
+                        format!("lan-addresses {:?}: {why}", self.lan_addresses),
+                    ));
+                }
+                events.sync(&self.handle, notes);
+                let current =
+                    [capabilities, (members::LAN_ADDRESSES, ranges), (members::CLOSED_PORTS, closed.join(","))];
+                let all = [&self.settings[..], &current].concat();
                 if !self.commit(members::annotate(node, &all).into_iter().collect()).await {
                     wait = RETRY_INTERVAL;
                 }
@@ -95,6 +107,7 @@ impl StatusWriter {
             tokio::select! {
                 changed = self.handle.wait_until(differs) => drop(changed?),
                 _ = state.changed() => {}
+                Ok(_) = trust_states.wait_for(|now| now.level != level) => {}
                 () = sleep(wait) => {}
             }
         }

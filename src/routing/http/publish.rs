@@ -80,20 +80,43 @@ impl OpenServices {
 /// Returns an Ingress's `status.loadBalancer`, given the one for the private nodes. A published Ingress shows the public
 /// nodes instead, after any LAN address, whose allocation is stored nowhere else.
 pub(crate) fn ingress_status(ingress: &Object, private: &Value, allocation: Allocation, members: &[Member]) -> Value {
-    let public = || members.iter().filter(|member| member.is_public);
+    let public = || members.iter().filter(|member| member.is_public).filter_map(outside_address);
     if !is_published(ingress) || public().next().is_none() {
         return private.clone();
     }
     let lan = items(&private["ingress"]).filter(|_| allocation != Allocation::Nodes).cloned();
-    json!({"ingress": lan.chain(public().map(outside_address)).collect::<Vec<_>>()})
+    json!({"ingress": lan.chain(public()).collect::<Vec<_>>()})
 }
 
 /// Returns the first advertised host that may lead to the gateway, which listens on IPv4, or else the node's address.
-fn outside_address(member: &Member) -> Value {
+fn outside_address(member: &Member) -> Option<Value> {
     let advertised = member.annotation(ADVERTISED).unwrap_or_default().split(',');
     match advertised.filter_map(|it| Some(it.rsplit_once(':')?.0)).find(|host| !host.starts_with('[')) {
-        Some(host) if host.parse::<IpAddr>().is_ok() => json!({"ip": host}),
-        Some(host) => json!({"hostname": host}),
-        None => json!({"ip": member.address}),
+        Some(host) if host.parse::<IpAddr>().is_ok() => Some(json!({"ip": host})),
+        Some(host) => Some(json!({"hostname": host})),
+        // A host without IPv4 reports the address of its pod bridge.
+        None if member.pods.is_some_and(|pods| pods.contains(&member.address)) => None,
+        None => Some(json!({"ip": member.address})),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::fixtures::{named, node, settle, view, yaml_object};
+
+    use super::*;
+
+    #[test]
+    fn a_public_node_without_ipv4_is_not_listed() {
+        for (address, listed) in [("203.0.113.1", "203.0.113.1"), ("10.240.1.1", "192.0.2.2")] {
+            let spec = "ingressClassName: skein, defaultBackend: {service: {name: app, port: {number: 80}}}";
+            let (mut server, mut ingress) = (node(1, json!({})), yaml_object("Ingress", "web", spec));
+            server["status"]["addresses"][0]["address"] = address.into();
+            server["metadata"]["labels"][PUBLIC] = "true".into();
+            ingress["metadata"]["labels"][PUBLIC] = "true".into();
+            let mut view = view([server, node(2, json!({})), ingress]);
+            settle(&mut view, 0);
+            assert_eq!(named(&view, "web")["status"]["loadBalancer"]["ingress"], json!([{"ip": listed}]));
+        }
     }
 }

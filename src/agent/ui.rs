@@ -137,10 +137,15 @@ impl Ui {
         self.port.state.borrow().as_ref().ok().copied()
     }
 
+    /// Returns the number of connections that the UI accepts.
+    pub fn max_connections() -> usize {
+        (FileBudgets::now().api / 4).min(MAX_CONNECTIONS)
+    }
+
     /// Serves the UI until `shutdown`.
     pub async fn run(self: Arc<Self>, certificate: Certificate, relays: Relays, shutdown: CancellationToken) {
         let Some(listener) = shutdown.run_until_cancelled(self.port.bind()).await.flatten() else { return };
-        let connections = (FileBudgets::now().api / 4).min(MAX_CONNECTIONS);
+        let connections = Self::max_connections();
         match Server::for_site(Arc::clone(&self.web) as _, certificate) {
             Ok(server) => server.with_max_connections(connections).with_relays(relays).run(listener, shutdown).await,
             Err(error) => drop(self.port.state.send_replace(Err(error.to_string()))),

@@ -547,13 +547,15 @@ impl StartupContext<'_> {
     }
 
     fn serve_on_ipv6(&self, ui: Arc<Ui>, relays: &api::Relays, watched: &Watched) {
-        let serve = |port, is_open: Box<dyn Fn() -> bool + Send + Sync>| {
-            let port = Ipv6Port { node: self.config.node_name.clone(), port, is_open, relays: relays.clone() };
+        let serve = |port, max_clients, is_open: Box<dyn Fn() -> bool + Send + Sync>| {
+            let port =
+                Ipv6Port { node: self.config.node_name.clone(), port, max_clients, is_open, relays: relays.clone() };
             self.until_shutdown(port.run(watched.address_book.subscribe()));
         };
-        serve(self.config.api_port, Box::new(|| true));
+        // A forwarded connection takes three file descriptors.
+        serve(self.config.api_port, (FileBudgets::now().api / 3).min(api::MAX_CONNECTIONS), Box::new(|| true));
         if let Some(port) = self.config.ui_port {
-            serve(port, Box::new(move || ui.open_port().is_some()));
+            serve(port, Ui::max_connections(), Box::new(move || ui.open_port().is_some()));
         }
     }
 

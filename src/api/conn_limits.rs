@@ -57,7 +57,7 @@ impl LimiterState {
 
 impl ConnLimiter {
     /// Creates a limiter for `connections` connections. Half of them form the shared pool, up to
-    /// [`MAX_UNAUTHENTICATED`].
+    /// `MAX_UNAUTHENTICATED`.
     pub fn new(connections: usize) -> Arc<Self> {
         let shared = (connections / 2).clamp(1, MAX_UNAUTHENTICATED);
         let max_authenticated = connections.saturating_sub(shared);

@@ -126,7 +126,7 @@ pub use authenticate::{ClientCert, Tokens};
 pub use axum::body::Body;
 pub use body::MAX_BODY;
 pub use clock::now;
-pub use conn_limits::ConnPermit;
+pub use conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
 pub use embedded::{Access, Caller};
 pub use images_store::{Gather, ImageStore};
 pub use oidc::Oidc;

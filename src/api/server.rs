@@ -170,9 +170,9 @@ impl Server {
             };
             match accepted {
                 Ok((stream, from)) => {
-                    let relay = server.relays.get(&from);
+                    let (relay, permit) = (server.relays.get(&from), server.relays.permit(&from));
                     let from = relay.as_ref().and_then(|relay| relay.address).map_or(from, |ip| SocketAddr::new(ip, 0));
-                    let permit = server.limiter.admit(from.ip());
+                    let permit = permit.unwrap_or_else(|| server.limiter.admit(from.ip()));
                     tasks.spawn(Arc::clone(&server).connection(stream, from, relay, permit, shutdown.clone()));
                     // Evicted connections still hold file descriptors, so let them close before accepting many more.
                     let _ = tokio::time::timeout(ACCEPT_BACKOFF, server.limiter.wait_for_evicted()).await;

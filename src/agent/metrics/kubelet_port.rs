@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
-use skein_api::{Relay, Relays};
+use skein_api::{ConnPermit, Relay, Relays};
 use skein_net::mesh::Directory;
 
 use crate::config::Config;
@@ -52,7 +52,7 @@ pub fn serve(
                     open.remove(index).1.abort();
                 }
                 let relay = Relay { worker: node.clone(), address: Some(IpAddr::V4(*from.ip())) };
-                open.push((*from.ip(), clients.spawn(forward(client, api, relays.clone(), relay))));
+                open.push((*from.ip(), clients.spawn(forward(client, api, relays.clone(), relay, None))));
             }
         }
     }
@@ -92,11 +92,17 @@ fn is_nearby(client: Ipv4Addr, pods: Ipv4Net, members: &Directory) -> bool {
         || members.values().flat_map(|member| &member.addresses).any(|address| *address.ip() == client)
 }
 
-/// Connects `client` to the API, which learns its address from `relays`.
-pub(crate) async fn forward(mut client: TcpStream, api: SocketAddrV4, relays: Relays, relay: Relay) -> io::Result<()> {
+/// Connects `client` to the API, which learns its address and any `permit` from `relays`.
+pub(crate) async fn forward(
+    mut client: TcpStream,
+    api: SocketAddrV4,
+    relays: Relays,
+    relay: Relay,
+    permit: Option<Arc<ConnPermit>>,
+) -> io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.bind((*api.ip(), 0).into())?;
-    let _registered = relays.register(socket.local_addr()?, relay);
+    let _registered = relays.register_admitted(socket.local_addr()?, relay, permit);
     let mut server = socket.connect(api.into()).await?;
     server.set_nodelay(true)?;
     client.set_nodelay(true)?;

@@ -1,8 +1,8 @@
 //! Derives this node's LAN neighbours and external addresses from its connections.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use skein_base::ids::NodeId;
@@ -36,11 +36,12 @@ impl Surroundings {
                 found.remote.insert(link.node);
             }
         }
+        let mut votes = BTreeMap::<IpAddr, usize>::new();
+        observations(links).for_each(|(_, at)| *votes.entry(at.ip()).or_default() += 1);
         for is_v4 in [true, false] {
-            let votes = |at: &SocketAddr| observations(links).filter(|(_, other)| other.ip() == at.ip()).count();
             let best = observations(links)
                 .filter(|(_, at)| at.is_ipv4() == is_v4)
-                .max_by_key(|(link, at)| (votes(at), interfaces.is_own(at.ip()), Reverse(link.since)));
+                .max_by_key(|(link, at)| (votes.get(&at.ip()), interfaces.is_own(at.ip()), Reverse(link.since)));
             let outside = best.map(|(_, at)| at.ip()).filter(|ip| !interfaces.is_own(*ip));
             found.observed.extend(outside.map(|ip| SocketAddr::new(ip, port)));
         }
@@ -51,19 +52,49 @@ impl Surroundings {
 /// Returns the outside addresses of this node's listening port. If no connection uses that port, the router is assumed
 /// to preserve it.
 pub(super) fn punch_candidates(links: &[Arc<Link>], port: u16) -> Vec<SocketAddr> {
-    let mut candidates = Vec::new();
+    let (mut candidates, mut known) = (Vec::new(), BTreeSet::new());
+    known.extend(observations(links).filter(|(link, _)| link.kind.uses_listening_port).map(|(_, at)| at.ip()));
     for (link, at) in observations(links) {
-        let is_known = observations(links).any(|(other, seen)| other.kind.uses_listening_port && seen.ip() == at.ip());
+        if candidates.len() == limits::MAX_PUNCH_CANDIDATES {
+            break;
+        }
+        let is_known = known.contains(&at.ip());
         let candidate = if is_known { at } else { SocketAddr::new(at.ip(), port) };
         if link.kind.uses_listening_port == is_known && !candidates.contains(&candidate) {
             candidates.push(candidate);
         }
     }
-    candidates.truncate(limits::MAX_PUNCH_CANDIDATES);
     candidates
 }
 
 fn observations(links: &[Arc<Link>]) -> impl Iterator<Item = (&Arc<Link>, SocketAddr)> {
     let beyond_lan = links.iter().filter(|link| !link.kind.is_on_lan && link.relay.is_none());
     beyond_lan.filter_map(|link| Some((link, link.observed().filter(|at| interfaces::is_routable(at.ip()))?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use libp2p::PeerId;
+    use libp2p::swarm::ConnectionId;
+    use tokio_util::sync::CancellationToken;
+
+    use crate::mesh::link::{Kind, Origin};
+    use crate::mesh::probe::Hello;
+
+    use super::*;
+
+    #[test]
+    fn many_links_take_no_quadratic_time() {
+        let outside: SocketAddr = "203.0.113.1:7443".parse().unwrap();
+        let origin = Origin { dialled: true, address: None, relay: None, kind: Kind::default() };
+        let (connection, peer) = (ConnectionId::new_unchecked(1), PeerId::from_bytes(&[0, 1, 1]).unwrap());
+        let (link, _) = Link::new(connection, peer, NodeId([1; 32]), origin, CancellationToken::new());
+        link.probe.hello.set(Hello { observed: Some(outside), punched: false }).ok();
+        let (links, started) = (vec![link; 100_000], Instant::now());
+        assert_eq!(Surroundings::of(&links, &Directory::new(), &Interfaces::default(), 7443).observed, [outside]);
+        assert_eq!(punch_candidates(&links, 7443), [outside]);
+        assert!(started.elapsed() < Duration::from_secs(10));
+    }
 }

@@ -5,12 +5,12 @@
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use nix::sys::socket::getsockopt;
-use nix::{getsockopt_impl, libc, sockopt_impl};
+use nix::libc;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -27,8 +27,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The start of Linux's `struct tcp_info`.
 #[repr(C)]
-#[derive(Clone, Copy)]
-pub struct TcpInfo {
+#[derive(Default)]
+struct TcpInfo {
     _before_mss: [u32; 4],
     snd_mss: u32,
     _before_sacked: [u32; 2],
@@ -37,14 +37,20 @@ pub struct TcpInfo {
     bytes_acked: u64,
 }
 
-sockopt_impl!(
-    /// Reads a connection's statistics.
-    GetTcpInfo,
-    GetOnly,
-    libc::IPPROTO_TCP,
-    libc::TCP_INFO,
-    TcpInfo
-);
+impl TcpInfo {
+    /// Reads a TCP `option`, or returns `None` if the answer is short. qemu-user answers `TCP_INFO` with four bytes, on
+    /// which nix's `getsockopt` panics.
+    #[allow(unsafe_code)]
+    fn read(socket: &impl AsRawFd, option: libc::c_int) -> Option<Self> {
+        let size = libc::socklen_t::try_from(size_of::<Self>()).ok()?;
+        let (mut info, mut length) = (Self::default(), size);
+        // SAFETY: the kernel writes at most `length` bytes to `info`, for which any bytes are valid.
+        let result = unsafe {
+            libc::getsockopt(socket.as_raw_fd(), libc::IPPROTO_TCP, option, (&raw mut info).cast(), &raw mut length)
+        };
+        (result == 0 && length == size).then_some(info)
+    }
+}
 
 /// A socket whose writes wait for the window. On a LAN they never do.
 pub(super) struct PacedSocket {
@@ -73,7 +79,7 @@ impl PacedSocket {
         let now = Instant::now();
         if self.samples.back().is_none_or(|(at, _)| now - *at >= SAMPLE_INTERVAL) {
             // Some sandboxes leave the counter at zero, which it cannot be after a handshake.
-            let info = getsockopt(&self.socket, GetTcpInfo).ok().filter(|info| info.bytes_acked > 0)?;
+            let info = TcpInfo::read(&self.socket, libc::TCP_INFO).filter(|info| info.bytes_acked > 0)?;
             self.samples.retain(|(at, _)| now - *at <= max_delay);
             self.samples.push_back((now, info.bytes_acked + u64::from(info.sacked) * u64::from(info.snd_mss)));
         }
@@ -127,5 +133,16 @@ impl AsyncWrite for PacedSocket {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.socket).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_short_answer_gives_no_statistics() {
+        let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(TcpInfo::read(&socket, libc::TCP_NODELAY).is_none());
     }
 }

@@ -99,9 +99,12 @@ fn is_site_name(site: &str) -> bool {
 /// Returns whether a range that names no site belongs to `site`. Among the sites on its subnet, it belongs to those
 /// whose nodes have it as a flag, or else to the oldest. A Node does not list its prefix, which is taken to be /24.
 fn is_implied(members: &[Member], entry: &str, first: Ipv4Addr, site: &str) -> bool {
-    // A worker can report any address.
-    let trusted = members.iter().filter(|it| !it.is_worker);
-    let near = trusted.filter(|it| it.site.is_some() && it.address.octets()[..3] == first.octets()[..3]);
+    let near = members.iter().filter(|it| it.site.is_some() && it.address.octets()[..3] == first.octets()[..3]);
+    // A worker can report any address, so it never takes a range from another node on that subnet.
+    if near.clone().all(|it| it.is_worker) {
+        return near.clone().next().is_none() || near.clone().any(|worker| worker.is_at(site));
+    }
+    let near = near.filter(|it| !it.is_worker);
     let mut flagged = near.clone().filter(|it| it.own_ranges.split(',').any(|own| own.trim() == entry)).peekable();
     if flagged.peek().is_some() {
         return flagged.any(|member| member.is_at(site));

@@ -92,10 +92,11 @@ impl Host {
 
     /// Returns whether this node may take the site of `other`. A worker can carry a name to any LAN, so a trusted node
     /// takes from it only a name of its own, or one that an administrator chose for this network.
-    fn may_follow(&self, other: &Self, theirs: &Assignment) -> bool {
+    fn may_follow(&self, other: &Self, theirs: &Assignment, hosts: &[Self]) -> bool {
         let is_own = self.assignment.as_ref().is_some_and(|own| theirs.site == own.site || theirs.site == own.former);
-        let is_chosen = theirs.pinned && theirs.network == self.report.network;
-        self.is_beside(other) && (other.is_trusted || !self.is_trusted || is_own || is_chosen)
+        let mut pinned = hosts.iter().filter_map(|host| host.assignment.as_ref()).filter(|it| it.pinned);
+        let mut is_chosen = || pinned.any(|it| it.site == theirs.site && it.network == self.report.network);
+        self.is_beside(other) && (other.is_trusted || !self.is_trusted || is_own || is_chosen())
     }
 
     fn is_at(&self, site: &str) -> bool {
@@ -139,7 +140,7 @@ fn prevailing<'a>(hosts: &'a [Host], filter: &dyn Fn(&Host, &Assignment) -> bool
 }
 
 fn place_new(host: &Host, hosts: &[Host]) -> (Assignment, bool) {
-    if let Some(theirs) = prevailing(hosts, &|other, theirs| host.may_follow(other, theirs)) {
+    if let Some(theirs) = prevailing(hosts, &|other, theirs| host.may_follow(other, theirs, hosts)) {
         return (host.assigned(&theirs.site, &theirs.since), false);
     }
     (host.assigned(&new_name(host, hosts), &host.member.created), expects_neighbour(host, hosts))
@@ -174,7 +175,7 @@ fn place_moved(host: &Host, current: &Assignment, hosts: &[Host], now: Wall) -> 
     });
     // A neighbour that noticed the new router first may have given up the name, which this node then brings back.
     match prevailing(hosts, &|other, theirs| {
-        host.may_follow(other, theirs) && (has_left || theirs.former != current.site)
+        host.may_follow(other, theirs, hosts) && (has_left || theirs.former != current.site)
     }) {
         Some(theirs) => (host.assigned(&theirs.site, &theirs.since), false),
         None if has_left => {

@@ -320,10 +320,11 @@ impl StartupContext<'_> {
         Ok((node, log, damage))
     }
 
-    /// Returns the seed addresses: where members were last seen, then those used for joining.
+    /// Returns the seed addresses: the one that admitted this node, where members were last seen, and the rest of its
+    /// token's.
     fn seeds(&self, seen: &[SocketAddrV4]) -> Vec<SocketAddrV4> {
-        let join_seeds = self.boot.identity.seeds.iter().filter(|seed| !seen.contains(seed));
-        seen.iter().chain(join_seeds).copied().collect()
+        let (joined, mut listed) = (&self.boot.identity.seeds, std::collections::BTreeSet::new());
+        joined.iter().take(1).chain(seen).chain(joined).copied().filter(|seed| listed.insert(*seed)).collect()
     }
 
     /// Starts the service that moves images between nodes.

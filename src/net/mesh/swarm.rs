@@ -299,6 +299,9 @@ impl SwarmTask {
                 let reuses = self.dialer.may_use_listening_port(now, node)
                     && all.iter().filter(is_announced).any(|at| is_outside(at) && !is_guess(at));
                 all.retain(|at| !reuses || !is_outside(at) || !is_guess(at) && self.claims.take(now, *at, node));
+                if reuses && all.is_empty() {
+                    return;
+                }
                 let options = options.addresses(all.into_iter().map(identity::multiaddr).collect());
                 (Path::Direct, if reuses { options } else { options.allocate_new_port() })
             }

@@ -15,7 +15,7 @@
 //! | 6 | the `APIService` kind |
 //! | 7 | [`Feature::Guard`] |
 //! | 8 | [`Feature::RemovalDigests`] to [`Feature::JoinProofs`] |
-//! | 9 | [`Feature::Kubernetes137`] |
+//! | 9 | [`Feature::Kubernetes137`], [`Feature::Updates`] |
 
 /// This build's level.
 pub const LEVEL: u32 = 9;
@@ -59,6 +59,8 @@ pub enum Feature {
     JoinProofs,
     /// The kinds and fields of Kubernetes 1.37, and the API features that need every member to know them.
     Kubernetes137,
+    /// Rollbacks, image updates, the volume trash and scheduled backups.
+    Updates,
 }
 
 impl Feature {
@@ -75,7 +77,7 @@ impl Feature {
             | Self::VolumeBindings
             | Self::ClusterSettings
             | Self::JoinProofs => 8,
-            Self::Kubernetes137 => 9,
+            Self::Kubernetes137 | Self::Updates => 9,
         }
     }
 

@@ -12,8 +12,20 @@ use std::fs;
 use sources::{identifier, paths_used, root, shipped_sources};
 
 /// The crates that make decisions and do no I/O.
-const SANS_IO: &[&str] =
-    &["base", "object", "consensus", "state", "auth", "control", "kubelet", "routing", "node", "insight", "compose"];
+const SANS_IO: &[&str] = &[
+    "base",
+    "object",
+    "consensus",
+    "state",
+    "updates",
+    "auth",
+    "control",
+    "kubelet",
+    "routing",
+    "node",
+    "insight",
+    "compose",
+];
 
 /// What sans-IO code must not name: clocks, sockets, files, threads, locks and processes.
 const IMPURE_STD: &[&str] = &[
@@ -29,7 +41,8 @@ const IMPURE_STD: &[&str] = &[
 ];
 
 /// Dependencies that take long to build or define a protocol, each with the only crate that ships it.
-const CONFINED: &[(&str, &str)] = &[("automerge", "state"), ("libp2p", "net"), ("bollard", "runtime"), ("axum", "api")];
+const CONFINED: &[(&str, &str)] =
+    &[("automerge", "state"), ("libp2p", "net"), ("bollard", "runtime"), ("axum", "api"), ("rustic_core", "backup")];
 
 /// The modules of crates that have several layers, each with the sibling modules that it may import.
 const MODULES: &[(&str, &[&str])] = &[

@@ -1,0 +1,1 @@
+//! Backup repositories in the format of restic, in a directory or an S3 bucket.

@@ -1,0 +1,1 @@
+//! The sans-IO policies and records of updates, rollbacks, the volume trash and scheduled backups.

@@ -128,4 +128,8 @@ pub enum VolumeOp {
     Discard,
     /// Fills a new volume from an archive. `skein_volumes::import` defines what the stream carries.
     Import,
+    /// Lets the caller read the volume, for a backup. `skein_volumes::capture` defines what the stream carries.
+    Capture,
+    /// Lists, restores or purges the node's volume data. `skein_volumes::trash` defines what the stream carries.
+    Trash,
 }

@@ -135,7 +135,7 @@ impl VolumeManager {
                 )
                 .await
             }
-            (Ok(_), VolumeOp::Import) => Err(ErrorKind::Unsupported.into()),
+            (Ok(_), VolumeOp::Import | VolumeOp::Capture | VolumeOp::Trash) => Err(ErrorKind::Unsupported.into()),
             (Ok(_), VolumeOp::Discard) => {
                 run_detached(move || volume_dir.discard_replica()).await?;
                 stream.write_u8(1).await?;

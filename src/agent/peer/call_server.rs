@@ -246,7 +246,8 @@ fn forbidden(view: &skein_state::store::Snapshot, worker: &str, call: &Call) -> 
         Call::Probe => None,
         // Each request is authorized by the image that it names.
         Call::Image => None,
-        Call::Volume { op: VolumeOp::Send, .. } => Some("read volumes of other nodes"),
+        Call::Volume { op: VolumeOp::Send | VolumeOp::Capture, .. } => Some("read volumes of other nodes"),
+        Call::Volume { op: VolumeOp::Trash, .. } => Some("manage the deleted volumes of other nodes"),
         Call::Volume { volume, primary, .. }
             if primary == worker
                 && VolumeBinding::of(view, volume).is_some_and(|binding| binding.primary == worker) =>
@@ -291,6 +292,8 @@ mod tests {
             volume(VolumeOp::Send),
             volume(VolumeOp::Receive),
             volume(VolumeOp::Discard),
+            volume(VolumeOp::Capture),
+            volume(VolumeOp::Trash),
         ] {
             assert!(forbidden(&view, "w", &call).is_some(), "{call:?}");
         }

@@ -1,1 +1,5 @@
 //! The sans-IO policies and records of updates, rollbacks, the volume trash and scheduled backups.
+
+pub mod annotation;
+
+pub use annotation::{Invalid, mentions, parse_duration};

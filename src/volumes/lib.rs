@@ -14,6 +14,7 @@
 pub mod backup;
 pub mod import;
 
+mod checkpoint;
 mod csi;
 mod locks;
 mod manager;

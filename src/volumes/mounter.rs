@@ -12,6 +12,7 @@ use skein_io::safe_fs::ignore_not_found;
 use skein_kubelet::persistent::PersistentSource;
 use skein_runtime::Mounts;
 
+use super::checkpoint::CheckpointDir;
 use super::csi::Drivers;
 use super::volume_dir::VolumeDir;
 use super::{Config, nfs, run_detached};
@@ -54,12 +55,17 @@ impl Mounter {
 /// Returns the data directory of a local volume. A missing one is never recreated: a database would start empty in it,
 /// and the replicas would follow.
 async fn local(volume_dir: &VolumeDir, generation: u32) -> io::Result<PathBuf> {
-    // Wait for a promotion: the manager learns of the failover at the same moment as the kubelet.
+    // Wait for a promotion: the manager learns of the failover at the same moment as the kubelet. The same goes for
+    // the end of a checkpoint.
+    let checkpoints = CheckpointDir(volume_dir.clone());
     for _ in 0..100 {
-        if volume_dir.data(generation).exists() || !volume_dir.replica().0.exists() {
+        if !checkpoints.is_busy() && (volume_dir.data(generation).exists() || !volume_dir.replica().0.exists()) {
             break;
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    if checkpoints.is_busy() {
+        return Err(io::Error::other("a checkpoint of the volume is being taken or restored"));
     }
     volume_dir.fault(generation).map_or_else(|| Ok(volume_dir.data(generation)), |why| Err(io::Error::other(why)))
 }
@@ -82,6 +88,17 @@ impl Mounts for Mounter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn volume_is_not_mounted_during_a_checkpoint() {
+        let top = tempfile::tempdir().unwrap();
+        let dir = CheckpointDir(VolumeDir::of(top.path(), "pvc-1").unwrap());
+        dir.0.promote(&dir.0.prepare_new().unwrap(), 0).unwrap();
+        for is_busy in [true, false] {
+            dir.set_busy(is_busy).unwrap();
+            assert_eq!(local(&dir.0, 0).await.is_err(), is_busy);
+        }
+    }
 
     #[tokio::test]
     async fn manually_deleted_dir_is_not_recreated() {

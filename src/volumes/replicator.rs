@@ -12,6 +12,7 @@ use skein_object::NoteType::Warning;
 use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::{Claim, VolumeBinding, replicas};
 use skein_state::store::Change;
+use skein_updates::checkpoint;
 
 use crate::replication::{Index, SyncReport};
 
@@ -108,7 +109,8 @@ impl Replicator {
         let started = Instant::now();
         let sent = async {
             report(manager, binding, |claim| first(claim).filter(|_| known(claim).is_none())).await?;
-            send(manager, volume_dir, binding, node, &mut state.index).await
+            let done = send(manager, volume_dir, binding, node, &mut state.index).await?;
+            report_resynced(manager, binding, node).await.map(|()| done)
         };
         let (sent, now) = (sent.await, (manager.clock)());
         let cost = match &sent {
@@ -160,6 +162,18 @@ async fn send(
     let done = manager.sync_to(binding, node, Some(Arc::clone(&index))).await?;
     *cached_index = Some(index);
     Ok(done)
+}
+
+/// Records the first sync to `node` after a checkpoint was restored, which makes that replica fit for a failover again.
+async fn report_resynced(manager: &VolumeManager, binding: &VolumeBinding, node: &str) -> io::Result<()> {
+    if !checkpoint::replicas::is_outdated(binding, node) {
+        return Ok(());
+    }
+    let written = manager.write(|view| {
+        let now = VolumeBinding::of(view, &binding.volume).filter(|now| now.generation == binding.generation)?;
+        checkpoint::replicas::synced(&now, node)
+    });
+    written.await
 }
 
 async fn report(

@@ -16,6 +16,7 @@ use skein_io::{Call, Stream, VolumeOp};
 use skein_object::NoteType::Warning;
 use skein_state::storage::replicas::FREEZE_FAILED;
 use skein_state::storage::{self, Claim, Volume, VolumeBinding, actions};
+use skein_updates::checkpoint::is_urgent;
 
 use crate::replication::{self, Index, Replica, SyncJob, SyncReport, Thaw};
 
@@ -311,9 +312,10 @@ async fn write_with_timeout(chunk: &[u8], to: &mut (impl AsyncWrite + Unpin), li
     timeout(limit, to.flush()).await?
 }
 
-/// Returns whether a volume still has the same generation and claim, and no failover is pending.
+/// Returns whether a volume still has the same generation and claim, no failover is pending, and no workload has
+/// stopped since to wait for a checkpoint.
 fn is_unchanged(was: &VolumeBinding, now: &VolumeBinding) -> bool {
-    (now.generation, now.claim) == (was.generation, was.claim) && !now.forced
+    (now.generation, now.claim) == (was.generation, was.claim) && !now.forced && (!is_urgent(now) || is_urgent(was))
 }
 
 /// Sends the peer the reason for refusing a sync, and returns it as an error.

@@ -9,6 +9,7 @@
 //! VOLUME/new/           a volume that is being populated
 //! VOLUME/kept-N/        a former primary's data after a failover; never deleted automatically
 //! VOLUME/kept-copy/     the same for a replica left by another cluster
+//! VOLUME/checkpoint-*   on the primary: copies from before updates; see `checkpoint::dir`
 //! snapcontent-UID/copy/ a snapshot
 //! ```
 

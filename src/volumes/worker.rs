@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use skein_base::ids::Revision;
 use skein_kubelet::persistent::NfsShare;
@@ -18,7 +18,9 @@ use skein_state::storage::damage::{self, Cause};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, replicas, snapshots};
 use skein_state::store::{Change, Entry};
+use skein_updates::checkpoint;
 
+use super::checkpoint::{Checkpointer, Progress};
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::nfs::TempMount;
 use super::replicator::Replicator;
@@ -38,6 +40,7 @@ pub struct VolumeWorker {
     name: String,
     volume_dir: VolumeDir,
     replicator: Replicator,
+    checkpointer: Checkpointer,
     /// The generation and size for which the quota was set.
     limited: Option<(u32, i64)>,
     /// The earliest time to retry snapshots after a failure.
@@ -51,6 +54,7 @@ pub struct VolumeWorker {
 impl VolumeWorker {
     pub fn new(manager: Arc<VolumeManager>, name: String, volume_dir: VolumeDir) -> Self {
         Self {
+            checkpointer: Checkpointer::new(Arc::clone(&manager), name.clone(), volume_dir.clone()),
             manager,
             name,
             volume_dir,
@@ -80,11 +84,20 @@ impl VolumeWorker {
                     if backoff > SHORT_POLL_INTERVAL {
                         self.emit_event(Warning, reason, format!("On node {}: {error}", self.manager.config.node));
                     }
-                    sleep(backoff).await;
+                    timeout(backoff, self.checkpoint_request()).await.ok();
                     backoff = MAX_BACKOFF.min(backoff * 2);
                 }
             }
         }
+    }
+
+    /// Waits until a workload newly stops for a checkpoint.
+    async fn checkpoint_request(&self) {
+        let is_urgent = || {
+            VolumeBinding::of(&self.manager.handle.snapshot(), &self.name).is_some_and(|it| checkpoint::is_urgent(&it))
+        };
+        let (mut changes, was_urgent) = (self.manager.changes.subscribe(), is_urgent());
+        while changes.changed().await.is_ok() && (was_urgent || !is_urgent()) {}
     }
 
     fn input_revisions(&self) -> Vec<Revision> {
@@ -105,6 +118,25 @@ impl VolumeWorker {
             Err(_) => (actions::LocalState::default(), true),
         };
         let action = actions::next(&self.manager.handle.snapshot(), &self.manager.config.node, &self.name, &local);
+        let served = match &action {
+            Some(VolumeAction::Maintain(binding, _) | VolumeAction::HandOver(binding, _)) => Some(binding),
+            _ => None,
+        };
+        let max_wait = match (self.checkpointer.step(served).await, &action) {
+            (Progress::Again(wait), _) => return Ok(Some(wait)),
+            (Progress::Restored, _) => {
+                // Sync at once. The indexes describe the replicas, so they stay valid.
+                (self.replicator, self.limited) = (Replicator::default(), None);
+                return Ok(Some(Duration::ZERO));
+            }
+            // A move would leave the checkpoint behind.
+            (Progress::Blocked, Some(VolumeAction::HandOver(binding, _))) if checkpoint::is_urgent(binding) => {
+                self.check_health(binding).await.ok();
+                return Ok(Some(SHORT_POLL_INTERVAL));
+            }
+            (Progress::Blocked, _) if served.is_some_and(checkpoint::is_urgent) => SHORT_POLL_INTERVAL,
+            (Progress::Blocked | Progress::Idle, _) => Duration::MAX,
+        };
         if !matches!(
             action,
             Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..) | VolumeAction::ReportMissing(_))
@@ -125,7 +157,7 @@ impl VolumeWorker {
             VolumeAction::Maintain(..) | VolumeAction::ReportMissing(_) => "VolumeFailed",
             _ => "MoveFailed",
         };
-        self.execute(action).await.map(Some).map_err(|error| (reason, error))
+        self.execute(action).await.map(|wait| Some(wait.min(max_wait))).map_err(|error| (reason, error))
     }
 
     async fn execute(&mut self, action: VolumeAction) -> io::Result<Duration> {

@@ -13,6 +13,7 @@ use skein_routing::reader::Reader;
 use skein_routing::{members, site, sleep};
 use skein_state::storage::{self, Claim, PRIMARY, Volume, VolumeBinding, actions, disk, replicas, snapshots, text};
 use skein_state::store::{Author, Change, DeleteOptions, Entry, Precondition, Snapshot};
+use skein_updates::checkpoint;
 
 use crate::addresses;
 use crate::cluster::{MESH_ADDRESS, check_types};
@@ -212,7 +213,8 @@ fn wake_services(view: &Snapshot, entry: &Entry) -> impl Iterator<Item = String>
     names.into_iter()
 }
 
-/// Returns whether a worker may make a Lease write: handing over a volume as requested, or accepting or declining one.
+/// Returns whether a worker may make a Lease write: handing over a volume as requested, accepting or declining one, or
+/// answering for the checkpoints of its own.
 pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: &Value) -> bool {
     let new = VolumeBinding::read(&std::sync::Arc::new(Entry::of(key.clone(), Default::default(), object)));
     let (Some(old), Some(new)) = (view.get(key).and_then(VolumeBinding::read), new) else { return false };
@@ -221,6 +223,11 @@ pub(super) fn may_write_lease(view: &Snapshot, worker: &str, key: &Key, object: 
     let links = ["ownerReferences", "finalizers", "deletionTimestamp"];
     if links.iter().any(|field| object["metadata"][field] != before["metadata"][field]) {
         return false;
+    }
+    if object["metadata"]["annotations"][checkpoint::ANNOTATION]
+        != before["metadata"]["annotations"][checkpoint::ANNOTATION]
+    {
+        return old.primary == worker && checkpoint::is_answer(&old, object) && has_types(&kinds::LEASE, object);
     }
     let is_promoted = old.forced && old.to.as_deref() == Some(worker);
     let moves = old.to.as_ref() == Some(&new.primary)

@@ -91,7 +91,7 @@ impl Tree {
         Ok((dir, dest))
     }
 
-    fn file(&mut self, path: &[u8]) -> io::Result<&File> {
+    pub(super) fn file(&mut self, path: &[u8]) -> io::Result<&File> {
         let open = match self.open.take().filter(|(known, _)| known == path) {
             Some(open) => open,
             None => {

@@ -42,7 +42,11 @@ impl EntryKind {
         Ok(match found.file_type() {
             kind if kind.is_dir() => Self::Dir,
             kind if kind.is_file() => Self::File(found.len()),
-            kind if kind.is_symlink() => Self::Symlink(fs::read_link(path)?.into_os_string().into_vec().into()),
+            kind if kind.is_symlink() => match fs::read_link(path) {
+                // Something else has replaced the symlink since it was listed.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => return Err(io::ErrorKind::NotFound.into()),
+                target => Self::Symlink(target?.into_os_string().into_vec().into()),
+            },
             _ => Self::Special(found.mode() & !0o7777, found.rdev()),
         })
     }

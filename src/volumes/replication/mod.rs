@@ -29,6 +29,7 @@ mod blocks;
 mod digests;
 mod index;
 mod metadata;
+mod mirror;
 mod parallel;
 mod replica;
 mod scan;
@@ -40,6 +41,7 @@ mod tests;
 
 pub(crate) use apply::Tree;
 pub(crate) use metadata::{Attributes, EntryKind};
+pub(crate) use mirror::Mirror;
 pub(crate) use replica::reserve_bytes;
 pub(crate) use wire::FileOp;
 

@@ -30,8 +30,31 @@ pub enum ScanMode<'a> {
     Live,
     /// Writers are frozen. Where the file system supports it, large files are only cloned, into the given directory.
     Frozen(&'a Path),
+    /// There are no writers, but one is waiting to start.
+    Idle,
     /// The directory is a replica, and only the index is built.
     Describe,
+}
+
+/// The receiver of a pass's operations.
+pub trait Sink {
+    fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()>;
+
+    /// Returns whether [`Self::reflink`] is worth trying.
+    fn can_reflink(&self) -> bool {
+        false
+    }
+
+    /// Makes the empty file at `path` share the blocks of `source`. Returns whether that worked.
+    fn reflink(&mut self, _path: &[u8], _source: &File) -> io::Result<bool> {
+        Ok(false)
+    }
+}
+
+impl<W: Write> Sink for W {
+    fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()> {
+        self.write_all(&Message::Op(path.to_vec().into(), op).frame())
+    }
 }
 
 /// The result of a pass.
@@ -50,7 +73,7 @@ pub struct ScanResult {
 /// One pass over a directory tree.
 pub struct Scan<'a, 'r> {
     rows: &'a mut Rows<'r>,
-    out: &'a mut dyn Write,
+    out: &'a mut dyn Sink,
     mode: ScanMode<'a>,
     result: ScanResult,
     /// The first path of each hard-linked file, by device and inode number.
@@ -61,8 +84,8 @@ pub struct Scan<'a, 'r> {
 }
 
 impl<'a, 'r> Scan<'a, 'r> {
-    pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Write, mode: ScanMode<'a>) -> Self {
-        let threads = if matches!(mode, ScanMode::Frozen(_)) { parallel::count() } else { 1 };
+    pub fn new(rows: &'a mut Rows<'r>, out: &'a mut dyn Sink, mode: ScanMode<'a>) -> Self {
+        let threads = if matches!(mode, ScanMode::Frozen(_) | ScanMode::Idle) { parallel::count() } else { 1 };
         Self {
             rows,
             out,
@@ -234,8 +257,18 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 
     fn content(&mut self, path: &[u8], file: &File, size: u64) -> io::Result<()> {
+        // A reflinked file has no hashes in the index. One that has some was refused before, and is compared.
+        if self.out.can_reflink() && self.rows.children(path, &[])?.next().is_none() {
+            self.send(path, FileOp::Resize(0))?;
+            if self.out.reflink(path, file)? {
+                return self.send(path, FileOp::Resize(size));
+            }
+            // A failed reflink may have left some blocks.
+            self.send(path, FileOp::Resize(0))?;
+            self.send(path, FileOp::Resize(size))?;
+        }
         let Self { rows, out, mode, result, threads, .. } = self;
-        blocks::compare(rows, path, (file, size), *threads, |op| send(out, *mode, result, path, op))
+        blocks::compare(rows, path, (file, size), *threads, |op| send(*out, *mode, result, path, op))
     }
 
     fn remove(&mut self, parent: &[u8], name: &[u8]) -> io::Result<()> {
@@ -259,9 +292,9 @@ impl<'a, 'r> Scan<'a, 'r> {
     }
 }
 
-fn send(out: &mut dyn Write, mode: ScanMode<'_>, found: &mut ScanResult, path: &[u8], op: FileOp) -> io::Result<()> {
+fn send(out: &mut dyn Sink, mode: ScanMode<'_>, found: &mut ScanResult, path: &[u8], op: FileOp) -> io::Result<()> {
     (found.touched, found.ops) = (true, found.ops + 1);
-    if mode == ScanMode::Describe { Ok(()) } else { out.write_all(&Message::Op(path.to_vec().into(), op).frame()) }
+    if mode == ScanMode::Describe { Ok(()) } else { out.send(path, op) }
 }
 
 /// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.

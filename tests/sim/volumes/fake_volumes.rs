@@ -6,8 +6,10 @@ use skein_base::time::Wall;
 use skein_object::kinds;
 use skein_state::storage::actions::{self, LocalReplica, LocalState, VolumeAction};
 use skein_state::storage::damage::{self, Cause};
-use skein_state::storage::{Claim, Volume, replicas};
+use skein_state::storage::{Claim, Volume, VolumeBinding, replicas};
 use skein_state::store::{Change, Snapshot};
+use skein_updates::checkpoint;
+use skein_updates::checkpoint::primary::{self, Answer, CheckpointAction, CheckpointKey, Stage};
 
 pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 
@@ -17,6 +19,13 @@ pub const NODES: [&str; 3] = ["n1", "n2", "n3"];
 struct Content {
     writes: usize,
     last: usize,
+    /// One bit for each version of the application that has written.
+    versions: u64,
+}
+
+fn versions<'a>(contents: impl Iterator<Item = &'a Content>) -> Vec<u8> {
+    let bits = contents.fold(0, |bits, content| bits | content.versions);
+    (0..64).filter(|version| bits >> version & 1 == 1).collect()
 }
 
 /// The state of a disk for volumes.
@@ -109,6 +118,11 @@ pub fn accepts(view: &Snapshot, held: &LocalState, from: usize, generation: u32)
 pub struct FakeVolumes {
     volumes: [BTreeMap<u32, Content>; 3],
     replicas: [Option<Content>; 3],
+    checkpoints: [BTreeMap<CheckpointKey, (Stage, Content)>; 3],
+    /// The contents that restores have replaced.
+    kept: Vec<Content>,
+    /// The receiver of the last sync.
+    synced_to: Option<usize>,
     writes: usize,
     /// The initial contents of each generation, and the final contents of those that were handed over.
     begun: BTreeMap<u32, Content>,
@@ -121,12 +135,27 @@ pub struct FakeVolumes {
 
 impl FakeVolumes {
     pub fn write(&mut self, host: usize) {
+        self.write_as(host, 0);
+    }
+
+    /// Writes as the given version of the application, which is below 64.
+    pub fn write_as(&mut self, host: usize, version: u8) {
         if self.disks[host] != DiskState::Healthy {
             return;
         }
         self.writes += 1;
         let content = self.volumes[host].values_mut().next().expect("the writer has the volume");
-        *content = Content { writes: content.writes + 1, last: self.writes };
+        *content = Content { writes: content.writes + 1, last: self.writes, versions: content.versions | 1 << version };
+    }
+
+    /// Lists the versions whose writes are in a host's volume.
+    pub fn versions(&self, host: usize) -> Vec<u8> {
+        versions(self.volumes[host].values())
+    }
+
+    /// Lists the versions whose writes are in the data that restores have set aside.
+    pub fn kept_versions(&self) -> Vec<u8> {
+        versions(self.kept.iter())
     }
 
     pub fn has_all(&self, host: usize) -> bool {
@@ -168,8 +197,58 @@ impl FakeVolumes {
         runs: bool,
         fault: (Option<Cause>, Wall),
     ) -> Result<Option<Change>, String> {
+        let view = &views[host];
+        let binding = claim(view).and_then(|claim| VolumeBinding::of_claim(view, claim.entry.uid));
+        if let Some(binding) = binding.as_ref().filter(|_| self.disks[host] != DiskState::Failed) {
+            let action = actions::next(view, NODES[host], &binding.volume, &self.held(host));
+            let is_primary = matches!(action, Some(VolumeAction::Maintain(..) | VolumeAction::HandOver(..)));
+            let local = self.checkpoints[host].iter().map(|(key, (stage, _))| (*key, *stage)).collect();
+            if let Some((key, action)) = primary::next(view, binding, is_primary, &local, fault.1) {
+                let answer = self.checkpoint(host, key, action, runs || primary::user(view, binding).is_some());
+                return Ok(answer.and_then(|answer| primary::answer(binding, key, &answer, fault.1)));
+            }
+        }
         let task = Task::of(&views[host], host, &self.held(host), fault, |change| change);
-        self.execute(task, host, other, runs, |to, held, generation| accepts(&views[to], held, host, generation))
+        let change =
+            self.execute(task, host, other, runs, |to, held, generation| accepts(&views[to], held, host, generation))?;
+        Ok(self.synced_to.take().and_then(|to| checkpoint::replicas::synced(&binding?, NODES[to])).or(change))
+    }
+
+    /// Executes a checkpoint action. As on a real disk, a crash can fall between a change and its answer.
+    fn checkpoint(
+        &mut self,
+        host: usize,
+        key: CheckpointKey,
+        action: CheckpointAction,
+        is_used: bool,
+    ) -> Option<Answer> {
+        let (checkpoints, volumes) = (&mut self.checkpoints[host], &mut self.volumes[host]);
+        match action {
+            CheckpointAction::Take | CheckpointAction::Restore if is_used => {}
+            CheckpointAction::Prepare | CheckpointAction::Take if self.disks[host] == DiskState::Full => {
+                return Some(Answer::Failed("no room".into()));
+            }
+            CheckpointAction::Prepare => {
+                checkpoints.insert(key, (Stage::Draft, Content::default()));
+                return Some(Answer::Prepared);
+            }
+            CheckpointAction::Take => drop(checkpoints.insert(key, (Stage::Taken, volumes[&key.generation]))),
+            CheckpointAction::Restore => {
+                checkpoints.get_mut(&key).expect("it was taken").0 = Stage::Restoring;
+                self.kept.extend(volumes.remove(&key.generation));
+            }
+            CheckpointAction::FinishRestore => {
+                let (_, content) =
+                    checkpoints.insert(key, (Stage::Restored, Content::default())).expect("it was taken");
+                volumes.insert(key.generation, content);
+            }
+            CheckpointAction::ReportRestored => {
+                return Some(Answer::Restored(format!("kept-update-{} on node {}", key.serial, NODES[host])));
+            }
+            CheckpointAction::Report(answer) => return Some(answer),
+            CheckpointAction::SetAside | CheckpointAction::Delete => drop(checkpoints.remove(&key)),
+        }
+        None
     }
 
     /// Executes `task`, with the decisions supplied by the caller.
@@ -185,6 +264,7 @@ impl FakeVolumes {
             let is_taken = accepts(to, &this.held(to), generation);
             if is_taken {
                 this.replicas[to] = Some(this.volumes[host][&generation]);
+                this.synced_to = Some(to);
             }
             is_taken
         };

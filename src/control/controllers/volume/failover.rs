@@ -13,6 +13,7 @@ use skein_state::storage::disk::{self, StorageNode};
 use skein_state::storage::replicas::{self, ReplicaStatus};
 use skein_state::storage::{Claim, PROMOTE, VolumeBinding};
 use skein_state::store::Snapshot;
+use skein_updates::checkpoint::replicas::is_outdated;
 
 use super::super::volumes::{plan_changes, plan_event};
 use super::super::{Plan, edit};
@@ -91,6 +92,11 @@ pub fn warn(view: &Snapshot, binding: &VolumeBinding, claim: &Claim, outage: &Ou
                 key.namespace, key.name
             ),
             (None, Some(node)) => format!("Node {node:?} is unreachable or has no copy"),
+            (None, None) if replicas::known(claim).iter().any(|it| it.as_of.is_some() && is_outdated(binding, &it.node)) => format!(
+                "No reachable copy was synced since the last rollback, so each may hold the failed version's data. To \
+                 promote one anyway: kubectl annotate --overwrite -n {} pvc {} {PROMOTE}=NODE",
+                key.namespace, key.name
+            ),
             (None, None) => "No reachable node has a copy".into(),
         };
         let drain = if outage.can_hand_over { ". Draining the node loses no data" } else { "" };
@@ -112,7 +118,10 @@ fn request(claim: &Claim) -> Option<&str> {
 fn best_replica(view: &Snapshot, binding: &VolumeBinding, claim: &Claim) -> Option<(String, Wall)> {
     let request = request(claim);
     let is_candidate = |replica: &ReplicaStatus| {
-        replica.node != binding.primary && request.is_none_or(|it| it == "true" || it == replica.node)
+        // A replica with the data of a rolled back update must be asked for by name.
+        let named = request.filter(|it| *it != "true");
+        replica.node != binding.primary
+            && named.map_or_else(|| !is_outdated(binding, &replica.node), |it| it == replica.node)
     };
     let ranked = replicas::known(claim).into_iter().filter(is_candidate).filter_map(|replica| {
         let lacks_runtime =

@@ -3,6 +3,7 @@
 mod changes;
 mod disks;
 mod format;
+mod mirror;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,0 +1,37 @@
+//! Authorization of an untrusted primary's writes to its volume's checkpoints.
+
+use serde_json::Value;
+
+use skein_state::storage::VolumeBinding;
+
+use super::primary::{Answer, CheckpointKey, answered};
+use super::record::{ANNOTATION, Phase, Record};
+use super::replicas::with_synced;
+
+/// Returns whether `lease` differs from the binding by exactly one report that its primary may make.
+pub fn is_answer(binding: &VolumeBinding, lease: &Value) -> bool {
+    let (Some(entry), Some(record)) = (&binding.entry, replay(binding, lease)) else { return false };
+    let mut expected = entry.value();
+    expected["metadata"]["annotations"][ANNOTATION] = record.encode().into();
+    expected["spec"] == lease["spec"]
+        && ["labels", "annotations"].iter().all(|part| expected["metadata"][part] == lease["metadata"][part])
+}
+
+/// Infers the report that `lease` makes, and returns the record that follows from it.
+fn replay(binding: &VolumeBinding, lease: &Value) -> Option<Record> {
+    let (old, new) = (Record::of(binding)?, Record::of_lease(lease)?);
+    let Some(changed) = old.checkpoints.iter().find(|it| !new.checkpoints.contains(it)) else {
+        return with_synced(binding, new.resynced?.last()?);
+    };
+    let key = CheckpointKey { generation: binding.generation, serial: changed.serial };
+    let Some(claimed) = new.numbered(key.serial) else { return answered(binding, key, &Answer::Expired, 0) };
+    let answer = match claimed.phase {
+        Phase::Prepared => Answer::Prepared,
+        Phase::Taken => Answer::Taken,
+        Phase::Restored => Answer::Restored(claimed.detail.clone()),
+        Phase::Failed => Answer::Failed(claimed.detail.clone()),
+        Phase::Missing => Answer::Missing,
+        Phase::Preparing | Phase::Taking | Phase::Released | Phase::Restoring => return None,
+    };
+    answered(binding, key, &answer, u32::try_from(claimed.taken.map_or(0, |taken| taken.at)).ok()?.into())
+}

@@ -1,0 +1,118 @@
+//! Tests of the checkpoint protocol.
+
+use serde_json::{Value, json};
+
+use skein_base::ids::{Revision, Uid};
+use skein_state::storage::VolumeKind;
+use skein_state::store::{Entry, Snapshot};
+
+use super::primary::{Answer, CheckpointAction, CheckpointKey, Stage};
+use super::*;
+
+const NOW: Wall = Wall(1_000_000);
+const FIRST: CheckpointKey = CheckpointKey { generation: 0, serial: 1 };
+const SECOND: CheckpointKey = CheckpointKey { generation: 0, serial: 2 };
+
+fn lease(change: Option<Change>) -> Value {
+    let Some(Change::Create { object, .. } | Change::Update { object, .. }) = change else {
+        panic!("expected a write")
+    };
+    object
+}
+
+fn stored(mut lease: Value) -> VolumeBinding {
+    lease["metadata"]["uid"] = json!(Uid([1; 16]));
+    VolumeBinding::read(&Entry::of(VolumeBinding::key("data"), Revision(1), &lease).into()).unwrap()
+}
+
+fn new() -> VolumeBinding {
+    stored(lease(Some(VolumeBinding::new("data", VolumeKind::Local, None, "n1").write())))
+}
+
+/// Makes a request, which no worker may.
+fn ask(binding: &VolumeBinding, id: &str, step: Step) -> VolumeBinding {
+    let lease = lease(request(binding, id, step, NOW));
+    assert!(!is_answer(binding, &lease));
+    stored(lease)
+}
+
+/// Gives an answer, which a worker may.
+fn reply(binding: &VolumeBinding, key: CheckpointKey, answer: &Answer) -> VolumeBinding {
+    let lease = lease(primary::answer(binding, key, answer, NOW));
+    assert!(is_answer(binding, &lease));
+    stored(lease)
+}
+
+fn taken() -> VolumeBinding {
+    reply(&ask(&new(), "a", Step::Take), FIRST, &Answer::Taken)
+}
+
+fn action(binding: &VolumeBinding, stage: Stage, now: Wall) -> Option<CheckpointAction> {
+    primary::next(&Snapshot::default(), binding, true, &[(FIRST, stage)].into(), now).map(|(_, action)| action)
+}
+
+#[test]
+fn no_stale_binding_repeats_a_step_or_deletes_a_checkpoint() {
+    let mut history = vec![new()];
+    let restored = Answer::Restored("there".into());
+    for (step, answer) in [(Step::Prepare, Answer::Prepared), (Step::Take, Answer::Taken), (Step::Restore, restored)] {
+        let asked = ask(history.last().unwrap(), "a", step);
+        let done = reply(&asked, FIRST, &answer);
+        assert_eq!([&asked, &done].map(|it| outcome(it, "a", step)), [Outcome::Pending, Outcome::Done]);
+        assert!([&asked, &done].iter().all(|it| request(it, "a", step, NOW).is_none()));
+        history.extend([asked, done]);
+    }
+    for (stage, known) in [(Stage::Taken, &history[..5]), (Stage::Restored, &history[..])] {
+        for next in known.iter().filter_map(|binding| action(binding, stage, NOW)) {
+            assert!(matches!(next, CheckpointAction::Report(_) | CheckpointAction::ReportRestored), "{next:?}");
+        }
+    }
+    assert!(discard(&history[5], "a").is_none());
+    assert_eq!(kept(&history[6], "a").as_deref(), Some("there"));
+}
+
+#[test]
+fn last_checkpoint_stays_until_the_next_update_succeeds_or_it_expires() {
+    let asked = ask(&taken(), "b", Step::Take);
+    let failed = reply(&asked, SECOND, &Answer::Failed("ü".repeat(999)));
+    assert_eq!(outcome(&failed, "b", Step::Take), Outcome::Failed("ü".repeat(200)));
+    assert_eq!(taken_at(&ask(&failed, "c", Step::Prepare), "a"), Some(NOW));
+    assert_eq!(action(&failed, Stage::Taken, NOW), None);
+    assert_eq!(action(&failed, Stage::Taken, NOW + RETENTION), Some(CheckpointAction::Report(Answer::Expired)));
+    let succeeded = stored(lease(release(&reply(&asked, SECOND, &Answer::Taken), "b", NOW)));
+    for binding in [succeeded, reply(&failed, FIRST, &Answer::Expired)] {
+        assert_eq!(action(&binding, Stage::Taken, NOW), Some(CheckpointAction::Delete));
+        assert!(matches!(outcome(&binding, "a", Step::Restore), Outcome::Lost(_)));
+    }
+}
+
+#[test]
+fn failover_loses_a_pending_restore_and_keeps_the_checkpoint_aside() {
+    let forced = VolumeBinding { to: Some("n2".into()), forced: true, ..ask(&taken(), "a", Step::Restore) };
+    assert!(primary::answer(&forced, FIRST, &Answer::Restored(String::new()), NOW).is_none());
+    let moved = stored(lease(Some(forced.take_over("n2"))));
+    assert!(matches!(outcome(&moved, "a", Step::Restore), Outcome::Lost(_)));
+    assert_eq!(action(&moved, Stage::Taken, NOW), Some(CheckpointAction::SetAside));
+    ask(&moved, "b", Step::Prepare);
+}
+
+#[test]
+fn replica_is_outdated_from_a_restore_until_its_next_sync() {
+    assert!(!replicas::is_outdated(&taken(), "n2") && replicas::synced(&taken(), "n2").is_none());
+    let restored = reply(&ask(&taken(), "a", Step::Restore), FIRST, &Answer::Restored(String::new()));
+    let mut synced = lease(replicas::synced(&restored, "n2"));
+    let later = ask(&stored(synced.clone()), "b", Step::Prepare);
+    assert_eq!(["n2", "n3"].map(|node| replicas::is_outdated(&later, node)), [false, true]);
+    assert!(is_answer(&restored, &synced));
+    synced["metadata"]["labels"]["to"] = "n3".into();
+    assert!(!is_answer(&restored, &synced));
+}
+
+#[test]
+fn invalid_record_fails_closed() {
+    let mut lease = lease(Some(taken().write()));
+    lease["metadata"]["annotations"][ANNOTATION] = "{".into();
+    let binding = stored(lease);
+    assert!(matches!(outcome(&binding, "a", Step::Take), Outcome::Failed(_)));
+    assert_eq!((action(&binding, Stage::Taken, NOW), replicas::is_outdated(&binding, "n2")), (None, true));
+}

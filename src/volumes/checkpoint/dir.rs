@@ -1,0 +1,143 @@
+//! The on-disk layout of a volume's checkpoints. A rename moves one from each [`Stage`] to the next.
+//!
+//! ```text
+//! VOLUME/checkpoint-GENERATION-SERIAL.STAGE/data/   the copy
+//! VOLUME/checkpoint-busy                            present while no pod may mount the volume
+//! VOLUME/kept-update-SERIAL/                        the data that a restore replaced
+//! VOLUME/kept-checkpoint-SERIAL/                    a checkpoint whose volume moved away during the update
+//! ```
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+
+use skein_io::safe_fs::{self, ignore_not_found};
+use skein_updates::checkpoint::primary::{CheckpointKey, LocalCheckpoints, Stage};
+
+use crate::quota;
+use crate::replication::Mirror;
+use crate::volume_dir::VolumeDir;
+
+const STAGES: [Stage; 4] = [Stage::Draft, Stage::Taken, Stage::Restoring, Stage::Restored];
+
+/// The checkpoints in a volume's directory.
+#[derive(Clone)]
+pub struct CheckpointDir(pub VolumeDir);
+
+impl CheckpointDir {
+    pub fn list(&self) -> io::Result<LocalCheckpoints> {
+        let mut found = LocalCheckpoints::new();
+        for entry in ignore_not_found(fs::read_dir(&self.0.0))?.into_iter().flatten() {
+            if let Some((key, stage)) = entry?.file_name().to_str().and_then(parse_name)
+                && (stage != Stage::Taken || self.data(key, stage).try_exists()?)
+            {
+                found.insert(key, stage);
+            }
+        }
+        Ok(found)
+    }
+
+    pub fn path(&self, CheckpointKey { generation, serial }: CheckpointKey, stage: Stage) -> PathBuf {
+        self.0.0.join(format!("checkpoint-{generation}-{serial}.{}", suffix(stage)))
+    }
+
+    pub fn data(&self, key: CheckpointKey, stage: Stage) -> PathBuf {
+        self.path(key, stage).join("data")
+    }
+
+    /// Returns the directory of the data that a restore replaces.
+    pub fn kept(&self, key: CheckpointKey) -> PathBuf {
+        self.0.0.join(format!("kept-update-{}", key.serial))
+    }
+
+    /// Starts an empty draft, in place of one that a crash may have left.
+    pub fn begin(&self, key: CheckpointKey) -> io::Result<Mirror> {
+        let data = self.data(key, Stage::Draft);
+        self.delete(key, Stage::Draft)?;
+        fs::DirBuilder::new().recursive(true).mode(0o700).create(&data)?;
+        // In a project of its own the copy does not count against the volume, and can take over its limit.
+        quota::create_project(&data).ok();
+        File::open(self.path(key, Stage::Draft))?.sync_all()?;
+        Mirror::new(self.0.data(key.generation), data)
+    }
+
+    pub fn advance(&self, key: CheckpointKey, from: Stage, to: Stage) -> io::Result<()> {
+        safe_fs::rename(&self.path(key, from), &self.path(key, to))
+    }
+
+    /// Replaces the volume with a checkpoint, limited to `quota_bytes` where the file system has quotas.
+    pub fn restore(&self, key: CheckpointKey, quota_bytes: u64) -> io::Result<()> {
+        quota::set_limit(&self.data(key, Stage::Taken), quota_bytes).ok();
+        self.advance(key, Stage::Taken, Stage::Restoring)?;
+        self.finish_restore(key)
+    }
+
+    /// Completes a restore from wherever it was interrupted.
+    pub fn finish_restore(&self, key: CheckpointKey) -> io::Result<()> {
+        let (copy, live) = (self.data(key, Stage::Restoring), self.0.data(key.generation));
+        if copy.try_exists()? {
+            ignore_not_found(safe_fs::rename(&live, &self.kept(key)))?;
+            safe_fs::rename(&copy, &live)?;
+        }
+        self.advance(key, Stage::Restoring, Stage::Restored)
+    }
+
+    /// Makes the last rename durable, in case the agent was killed before it could.
+    pub fn flush(&self) -> io::Result<()> {
+        File::open(&self.0.0)?.sync_all()
+    }
+
+    /// Keeps a checkpoint for the administrator, and returns its new path.
+    pub fn set_aside(&self, key: CheckpointKey) -> io::Result<PathBuf> {
+        let kept = self.0.0.join(format!("kept-checkpoint-{}", key.serial));
+        safe_fs::rename(&self.data(key, Stage::Taken), &kept)?;
+        self.delete(key, Stage::Taken).map(|()| kept)
+    }
+
+    /// Deletes a checkpoint. It becomes a draft first, so that after a crash its remains are found but never restored.
+    pub fn delete(&self, key: CheckpointKey, stage: Stage) -> io::Result<()> {
+        let path = self.path(key, if self.advance(key, stage, Stage::Draft).is_ok() { Stage::Draft } else { stage });
+        if path.try_exists()? {
+            safe_fs::delete(&path.join("data"), &path.join("heap"))?;
+            safe_fs::delete(&path, &self.0.0.join("heap"))?;
+        }
+        Ok(())
+    }
+
+    pub fn is_busy(&self) -> bool {
+        self.busy_marker().exists()
+    }
+
+    /// Blocks or allows new mounts. A disk without room for the marker must not prevent a restore: the failed version
+    /// may be what filled it.
+    pub fn set_busy(&self, is_busy: bool) -> io::Result<()> {
+        if !is_busy {
+            return ignore_not_found(fs::remove_file(self.busy_marker())).map(drop);
+        }
+        match File::create(self.busy_marker()) {
+            Err(error) if error.kind() == ErrorKind::StorageFull => Ok(()),
+            other => other.map(drop),
+        }
+    }
+
+    fn busy_marker(&self) -> PathBuf {
+        self.0.0.join("checkpoint-busy")
+    }
+}
+
+fn suffix(stage: Stage) -> &'static str {
+    match stage {
+        Stage::Draft => "draft",
+        Stage::Taken => "taken",
+        Stage::Restoring => "restoring",
+        Stage::Restored => "restored",
+    }
+}
+
+fn parse_name(name: &str) -> Option<(CheckpointKey, Stage)> {
+    let (numbers, ending) = name.strip_prefix("checkpoint-")?.split_once('.')?;
+    let (generation, serial) = numbers.split_once('-')?;
+    let key = CheckpointKey { generation: generation.parse().ok()?, serial: serial.parse().ok()? };
+    Some((key, STAGES.into_iter().find(|stage| suffix(*stage) == ending)?))
+}

@@ -1,0 +1,76 @@
+//! Checkpoints in real directories, interrupted at each rename.
+
+use std::fs;
+use std::path::Path;
+
+use super::*;
+
+const KEY: CheckpointKey = CheckpointKey { generation: 0, serial: 7 };
+
+/// Creates a volume whose checkpoint says `old` and whose data says `new`.
+fn updated(top: &Path) -> CheckpointDir {
+    let dir = CheckpointDir(VolumeDir::of(top, "pvc-checkpoint").unwrap());
+    dir.0.promote(&dir.0.prepare_new().unwrap(), 0).unwrap();
+    fs::write(dir.0.data(0).join("note"), "old").unwrap();
+    dir.begin(KEY).unwrap();
+    fs::write(dir.data(KEY, Stage::Draft).join("left by a crash"), "").unwrap();
+    dir.begin(KEY).unwrap().finish(&AtomicBool::new(false)).unwrap();
+    dir.advance(KEY, Stage::Draft, Stage::Taken).unwrap();
+    fs::write(dir.0.data(0).join("note"), "new").unwrap();
+    dir
+}
+
+fn note(dir: &Path) -> String {
+    assert_eq!(fs::read_dir(dir).unwrap().count(), 1);
+    fs::read_to_string(dir.join("note")).unwrap()
+}
+
+#[test]
+fn interrupted_restore_finishes_and_cannot_be_repeated() {
+    for done in 0..=2 {
+        let top = tempfile::tempdir().unwrap();
+        let dir = updated(top.path());
+        let live = dir.0.data(0);
+        dir.advance(KEY, Stage::Taken, Stage::Restoring).unwrap();
+        for (from, to) in &[(&live, &dir.kept(KEY)), (&dir.data(KEY, Stage::Restoring), &live)][..done] {
+            fs::rename(from, to).unwrap();
+        }
+        assert_eq!(dir.list().unwrap(), [(KEY, Stage::Restoring)].into());
+        dir.finish_restore(KEY).unwrap();
+        assert_eq!([note(&live), note(&dir.kept(KEY))], ["old", "new"]);
+        fs::write(live.join("note"), "later").unwrap();
+        dir.restore(KEY, 0).unwrap_err();
+        dir.delete(KEY, Stage::Restored).unwrap();
+        assert_eq!((note(&live), dir.list().unwrap().len()), ("later".into(), 0));
+        dir.0.erase().unwrap();
+        assert_eq!(note(&dir.kept(KEY)), "new");
+    }
+}
+
+#[test]
+fn checkpoint_goes_with_its_volume_unless_set_aside() {
+    let top = tempfile::tempdir().unwrap();
+    updated(top.path()).0.erase().unwrap();
+    assert_eq!(fs::read_dir(top.path()).unwrap().count(), 0);
+    let dir = updated(top.path());
+    let kept = dir.set_aside(KEY).unwrap();
+    dir.0.erase().unwrap();
+    assert_eq!(note(&kept), "old");
+}
+
+#[test]
+#[ignore = "for tests/kernel/run"]
+fn kernel_holds_a_restored_volume_to_its_size() {
+    use std::os::unix::process::CommandExt as _;
+    for disk in ["/mnt/xfs", "/mnt/ext4"] {
+        let dir = updated(Path::new(disk));
+        let takes = |size: &str| {
+            let (file, mut head) = (fs::File::create(dir.0.data(0).join("note")), std::process::Command::new("head"));
+            head.args(["-c", size, "/dev/zero"]).uid(1).stdout(file.unwrap()).output().unwrap().status.success()
+        };
+        assert!(takes("3M"));
+        dir.restore(KEY, 2 << 20).unwrap();
+        assert_eq!([takes("1M"), takes("3M")], [true, false], "{disk}");
+        fs::remove_dir_all(&dir.0.0).unwrap();
+    }
+}

@@ -1,0 +1,126 @@
+//! An incremental copy of a directory on the same file system, by reflink where that is supported.
+//!
+//! Unlike a [`Replica`](super::Replica) it has no journal, so each change is written once. It is consistent only after
+//! [`Mirror::finish`], and must be deleted after an error or a crash.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use skein_io::safe_fs;
+
+use super::apply::Tree;
+use super::index::{Index, temp_file};
+use super::replica::reserve_bytes;
+use super::scan::{Scan, ScanMode, Sink};
+use super::wire::FileOp;
+
+/// Maximum number of passes while the source is in use.
+const MAX_LIVE_PASSES: usize = 4;
+/// After a pass shorter than this, another would not shorten the final one.
+const SHORT_PASS: Duration = Duration::from_millis(300);
+/// Number of bytes between free space checks.
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
+/// The assumed cost of a change that writes no file data.
+const METADATA_BYTES: u64 = 1 << 10;
+
+/// A copy in progress.
+pub struct Mirror {
+    from: PathBuf,
+    to: PathBuf,
+    index: Index,
+    can_reflink: bool,
+}
+
+impl Mirror {
+    /// Starts a copy into the empty directory `to`. Temporary files go beside it.
+    ///
+    /// # Errors
+    /// [`ErrorKind::StorageFull`] if the copy would not fit.
+    pub fn new(from: PathBuf, to: PathBuf) -> io::Result<Self> {
+        let spool = to.parent().unwrap_or(&to);
+        let can_reflink = rustix::fs::ioctl_ficlone(temp_file(spool)?, temp_file(spool)?).is_ok();
+        let (needed, (free, reserve)) = (needed_bytes(&from, can_reflink), free_and_reserve(&to)?);
+        if free < needed + reserve {
+            let [needed, free, reserve] = [needed, free, reserve].map(|bytes| bytes.div_ceil(1 << 20));
+            let why = format!("no room: it needs {needed} MiB, and {free} are left, of which {reserve} are kept free");
+            return Err(io::Error::new(ErrorKind::StorageFull, why));
+        }
+        Ok(Self { index: Index::temporary(spool)?, from, to, can_reflink })
+    }
+
+    /// Copies the source while it is being written to, until little is left for [`Self::finish`].
+    pub fn catch_up(&self, cancelled: &AtomicBool) -> io::Result<()> {
+        for _ in 0..MAX_LIVE_PASSES {
+            let started = Instant::now();
+            self.pass(ScanMode::Live, cancelled)?;
+            if started.elapsed() < SHORT_PASS {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes the copy equal to the source, which must have no writers, and durable.
+    pub fn finish(&self, cancelled: &AtomicBool) -> io::Result<()> {
+        self.pass(ScanMode::Idle, cancelled)
+    }
+
+    fn pass(&self, mode: ScanMode<'_>, cancelled: &AtomicBool) -> io::Result<()> {
+        let root = safe_fs::open_root(&self.from)?;
+        let mut sink = MirrorSink { mirror: self, tree: Tree::open(&self.to)?, cancelled, unchecked_bytes: 0 };
+        self.index.with(|rows| Scan::new(rows, &mut sink, mode).run(&root))?;
+        sink.tree.sync()
+    }
+}
+
+struct MirrorSink<'a> {
+    mirror: &'a Mirror,
+    tree: Tree,
+    cancelled: &'a AtomicBool,
+    unchecked_bytes: u64,
+}
+
+impl Sink for MirrorSink<'_> {
+    fn send(&mut self, path: &[u8], op: FileOp) -> io::Result<()> {
+        if self.cancelled.load(Ordering::Relaxed) {
+            return Err(ErrorKind::Interrupted.into());
+        }
+        self.unchecked_bytes += if let FileOp::Write(_, bytes) = &op { bytes.len() as u64 } else { METADATA_BYTES };
+        if self.unchecked_bytes >= SPACE_CHECK_BYTES {
+            self.unchecked_bytes = 0;
+            let (free, reserve) = free_and_reserve(&self.mirror.to)?;
+            if free < reserve {
+                return Err(io::Error::new(ErrorKind::StorageFull, "no room: the disk filled up during the copy"));
+            }
+        }
+        // The scan would take `NotFound` to mean that the source file is gone, and go on without it.
+        self.tree.apply(path, &op).map_err(io::Error::other)
+    }
+
+    fn can_reflink(&self) -> bool {
+        self.mirror.can_reflink
+    }
+
+    fn reflink(&mut self, path: &[u8], source: &File) -> io::Result<bool> {
+        Ok(rustix::fs::ioctl_ficlone(self.tree.file(path).map_err(io::Error::other)?, source).is_ok())
+    }
+}
+
+/// Estimates the disk usage of a copy. Files may vanish meanwhile, so errors are left to the copy itself.
+fn needed_bytes(dir: &Path, can_reflink: bool) -> u64 {
+    let mut linked = BTreeSet::new();
+    let all = walkdir::WalkDir::new(dir).into_iter().filter_map(|entry| entry.ok()?.path().symlink_metadata().ok());
+    all.filter(|found| !found.is_file() || found.nlink() == 1 || linked.insert(found.ino()))
+        .map(|found| METADATA_BYTES + if can_reflink && found.is_file() { 0 } else { found.blocks() * 512 })
+        .sum()
+}
+
+fn free_and_reserve(dir: &Path) -> io::Result<(u64, u64)> {
+    let disk = rustix::fs::statvfs(dir)?;
+    Ok((disk.f_bavail * disk.f_frsize, reserve_bytes(disk.f_blocks * disk.f_frsize)))
+}

@@ -1,1 +1,43 @@
 //! Backup repositories in the format of restic, in a directory or an S3 bucket.
+//!
+//! `rustic_core` chunks, encrypts, indexes and prunes. This crate adds storage, restic's locks, and *generations*: one
+//! snapshot of `/volumes/NAMESPACE/CLAIM` for each claim, and one of `/state`.
+//!
+//! Invariants:
+//! * *Atomicity*: the state's snapshot is written last and removed first. A generation exists only while it does.
+//! * *Completeness*: a commit and a prune first check that the index has everything that the snapshots refer to.
+//! * *Exclusion*: indexed data is removed only under an exclusive lock, which restic respects too.
+//! * *No inherited damage*: a pack that is known to be damaged leaves the index before the next backup starts.
+//!
+//! All functions block, so they must run on dedicated threads.
+
+#![allow(clippy::disallowed_methods)]
+
+mod backend;
+mod backup;
+mod check;
+mod entry;
+mod error;
+mod generation;
+mod key;
+mod lock;
+mod prune;
+mod reader;
+mod repair;
+mod repository;
+mod retention;
+mod source;
+mod storage;
+mod verify;
+
+pub use backup::Backup;
+pub use entry::{Entry, EntryKind};
+pub use error::{Error, Result};
+pub use generation::{Claim, Generation, Owner, Volume};
+pub use prune::Pruned;
+pub use reader::{Content, Reader, Walk};
+pub use repository::Repository;
+pub use retention::Retention;
+pub use source::Source;
+pub use storage::{S3Target, Target, validate_s3_url};
+pub use verify::{Damage, Verified};

@@ -26,7 +26,7 @@ END_TO_END = {
     "e2e": [
         "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access", "e2e/ui",
         "e2e/certificates", "e2e/sites", "e2e/sites_paths", "e2e/zones", "e2e/publishing",
-        "e2e/fencing", "e2e/volume_faults", "e2e/examples", "e2e/k3s",
+        "e2e/fencing", "e2e/volume_faults", "e2e/trash", "e2e/examples", "e2e/k3s",
         "e2e/backup", "e2e/recover", "e2e/damage", "e2e/aggregation",
         "e2e/monitoring", "e2e/node_metrics", "e2e/doctor", "e2e/notifications", "e2e/why", "e2e/what_if",
         "e2e/host_access",
@@ -41,7 +41,7 @@ LONG = ["long", *MACHINES]
 KNOWN = [*GATE, "seeds", *LONG]
 
 # Crates whose unit tests use sockets, files or timers.
-IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api certificates handle images io net runtime volumes web".split()}
+IO_CRATES = {"skein"} | {f"skein_{name}" for name in "api backup certificates handle images io net runtime volumes web".split()}
 
 # Test binaries by target name, each with the directory of its package.
 Binaries = dict[str, tuple[str, Path]]
@@ -130,12 +130,13 @@ def long() -> list[Job]:
         Job("long", "3000 seeds", (*cargo, "--test", "sim"), Format.LIBTEST, env={"SKEIN_SEEDS": "3000"}),
         Job("long", "quotas and NFS", ("tests/kernel/run",), env={"SKEIN_PROFILE": "release"}),
         *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "mixed_builds", "slow_disk", "machine")),
-        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "fencing", "certificates")),
+        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "trash", "fencing", "certificates")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("sites", "sites_paths", "sites_faults")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("zones", "addresses", "publishing")),
         end_to_end("long", "differential/live"),
         end_to_end("long", "clients/tools"),
         end_to_end("long", "e2e/compose_storage"),
+        end_to_end("long", "e2e/checkpoints"),
         end_to_end("long", "compose/compose_config"),
         end_to_end("long", "e2e/monitoring", SKEIN_LONG="1"),
         end_to_end("long", "e2e/damage", SKEIN_DAMAGE="20"),

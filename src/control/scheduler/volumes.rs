@@ -14,6 +14,7 @@ use skein_state::store::Snapshot;
 
 use super::view::{NodeView, View};
 
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 const NODE_CONFLICT: &str = "node(s) had volume node affinity conflict";
 const NO_VOLUME: &str = "node(s) didn't find available persistent volumes to bind";
 const NOT_ENOUGH_SPACE: &str = "node(s) did not have enough free storage";
@@ -83,6 +84,9 @@ impl VolumeFilter {
                     self.required_nodes.extend(source.map(|source| source.primary));
                 }
                 self.required_nodes.extend(unbound.claim.users(cluster).next().map(|(_, node)| node.to_owned()));
+                // The data that the claim waits for is on that node, or on its way there.
+                let selected = unbound.claim.object["metadata"]["annotations"][SELECTED_NODE].as_str();
+                self.required_nodes.extend(selected.filter(|_| unbound.claim.wants_import()).map(str::to_owned));
                 self.unbound.push(unbound);
             }
         }

@@ -4,25 +4,17 @@
 //! volume's primary, and the CLI acts as the receiver of a sync.
 
 use std::fs;
-use std::io::{self, Error, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
-use std::os::unix::net::UnixStream;
+use std::io::{self, Error};
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use futures_util::StreamExt as _;
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
-use tokio::net::UnixListener;
-
-use skein_io::VolumeOp;
 use skein_io::safe_fs::ignore_not_found;
 use skein_kubelet::persistent::NfsShare;
-use skein_state::storage::VolumeBinding;
 
 use crate::replication::{Index, Replica, SyncJob, no_freeze};
 
-use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::nfs::TempMount;
-use super::transfer::refuse;
+use super::socket;
 use super::volume_dir::VolumeDir;
 
 /// The lock file in a backup directory.
@@ -96,74 +88,40 @@ impl BackupDir {
     /// Updates the backup of a volume through the agent at `socket`.
     pub fn fetch(&self, socket: &Path, volume: &str) -> io::Result<()> {
         let replica = self.replica(volume)?;
-        let mut stream = UnixStream::connect(socket)
-            .map_err(|why| Error::other(format!("failed to connect to a local agent that runs pods: {why}")))?;
-        writeln!(stream, "{volume}")?;
-        replica.receive(&stream)
+        replica.receive(&socket::connect(socket, volume)?)
+    }
+
+    /// Returns the directory with a volume's files, if the backup has all of them.
+    pub fn data(&self, volume: &str) -> io::Result<Option<PathBuf>> {
+        let replica = self.replica(volume)?;
+        // The state of a first backup appears only when its committed journal has been applied.
+        if replica.state().is_none() && !replica.0.join("committed").exists() {
+            return Ok(None);
+        }
+        replica.recover()?;
+        Ok(replica.state().map(|_| replica.data()))
     }
 
     /// Copies a volume into a node's volume directory, where the node will take it over. Returns whether the backup
     /// contains it.
     pub fn restore(&self, volume: &str, volumes: &Path) -> io::Result<bool> {
-        let (from, volume_dir) = (self.replica(volume)?, VolumeDir::of(volumes, volume)?);
-        // The state of a first backup appears only when its committed journal has been applied.
-        if from.state().is_none() && !from.0.join("committed").exists() {
-            return Ok(false);
-        }
-        let local = volume_dir.local_state()?;
-        // A replica that the lost cluster left here is probably newer than the backup.
-        if !local.generations.is_empty() || local.replica.is_some_and(|copy| copy.is_complete && !copy.is_restored) {
-            return Err(Error::other(format!("{} already exists; move it away", volume_dir.0.display())));
-        }
-        from.recover()?;
-        if from.state().is_none() {
-            return Ok(false);
-        }
+        let Some(data) = self.data(volume)? else { return Ok(false) };
+        let volume_dir = VolumeDir::of(volumes, volume)?;
+        check_vacant(&volume_dir)?;
         let (to, index) = (volume_dir.prepare_replica(None)?, Index::temporary(&volume_dir.0)?);
-        SyncJob { dir: &from.data(), spool: &volume_dir.0, index: &index, freeze: &no_freeze }.copy(&to)?;
+        SyncJob { dir: &data, spool: &volume_dir.0, index: &index, freeze: &no_freeze }.copy(&to)?;
         volume_dir.mark_restored().map(|()| true)
     }
 }
 
-/// Serves backup requests forever.
-pub(super) async fn serve(manager: &VolumeManager) {
-    let listener = match listen(&manager.config.socket) {
-        Ok(listener) => listener,
-        Err(error) => {
-            return tracing::warn!(%error, socket = ?manager.config.socket, "failed to listen on the backup socket; volumes cannot be backed up from this node");
-        }
-    };
-    let commands = futures_util::stream::poll_fn(|context| listener.poll_accept(context).map(Some));
-    let serve = async |accepted: io::Result<(tokio::net::UnixStream, _)>| match accepted {
-        // The error has already been sent to the client.
-        Ok((stream, _)) => drop(connect(manager, BufReader::new(stream)).await),
-        Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-    };
-    commands.for_each_concurrent(4, serve).await;
-}
-
-fn listen(socket: &Path) -> io::Result<UnixListener> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(socket.parent().unwrap_or(socket))?;
-    ignore_not_found(fs::remove_file(socket))?;
-    let listener = UnixListener::bind(socket)?;
-    fs::set_permissions(socket, fs::Permissions::from_mode(0o600)).map(|()| listener)
-}
-
-async fn connect(manager: &VolumeManager, mut stream: BufReader<tokio::net::UnixStream>) -> io::Result<()> {
-    let mut line = String::new();
-    (&mut stream).take(256).read_line(&mut line).await?;
-    let Some(binding) = VolumeBinding::of(&manager.handle.snapshot(), line.trim_end()) else {
-        return refuse(stream, "no leader has assigned the volume to a node yet").await;
-    };
-    if binding.primary == manager.config.node {
-        return manager
-            .serve(&binding.volume, (&binding.primary, binding.generation), VolumeOp::Send, Box::new(stream))
-            .await;
+/// Checks that restoring a volume into its directory would overwrite nothing.
+pub(crate) fn check_vacant(volume_dir: &VolumeDir) -> io::Result<()> {
+    let local = volume_dir.local_state()?;
+    // A replica that the lost cluster left here is probably newer than the backup.
+    if !local.generations.is_empty() || local.replica.is_some_and(|copy| copy.is_complete && !copy.is_restored) {
+        return Err(Error::other(format!("{} already exists; move it away", volume_dir.0.display())));
     }
-    match manager.call(&binding, &binding.primary, VolumeOp::Send).await {
-        Ok(mut primary) => tokio::io::copy_bidirectional(&mut stream, &mut primary).await.map(drop),
-        Err(why) => refuse(stream, &format!("node {} does not answer: {why}", binding.primary)).await,
-    }
+    Ok(())
 }
 
 #[cfg(test)]

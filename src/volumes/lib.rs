@@ -12,7 +12,9 @@
 #![allow(clippy::disallowed_methods)]
 
 pub mod backup;
+pub mod capture;
 pub mod import;
+pub mod trash;
 
 mod checkpoint;
 mod csi;
@@ -24,6 +26,7 @@ mod nfs;
 mod quota;
 pub mod replication;
 mod replicator;
+mod socket;
 mod transfer;
 mod volume_dir;
 mod worker;
@@ -36,6 +39,7 @@ use std::path::PathBuf;
 
 pub use manager::VolumeManager;
 pub use mounter::Mounter;
+pub use nfs::TempMount;
 
 /// Volume settings of a node.
 #[derive(Clone, Debug)]
@@ -46,9 +50,11 @@ pub struct Config {
     pub dir: PathBuf,
     /// Bandwidth limit for all syncs together, in bytes per second; 0 for no limit.
     pub bandwidth: u64,
+    /// The free space below which pods are evicted, if it is configured.
+    pub min_free_disk: Option<u64>,
     /// The kubelet root directory that CSI drivers expect.
     pub kubelet: PathBuf,
-    /// The socket on which `agent backup` requests volumes.
+    /// The socket on which `agent backup` and `agent volume` make their requests.
     pub socket: PathBuf,
 }
 

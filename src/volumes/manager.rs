@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, Semaphore, watch};
+use tokio::sync::{Mutex, Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -23,7 +23,7 @@ use skein_state::store::{Change, Entry, Rejected, Snapshot};
 use super::locks::Locks;
 use super::volume_dir::{self, VolumeDir};
 use super::worker::VolumeWorker;
-use super::{Config, Mounter, backup, run_detached};
+use super::{Config, Mounter, run_detached, socket};
 
 /// Interval between periodic checks, since directories vanish and disks fail without notice.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -55,6 +55,8 @@ pub struct VolumeManager {
     pub(super) changes: watch::Sender<()>,
     /// The moment that the last sync of each replica reflects, by volume and node.
     pub(super) synced: Mutex<BTreeMap<(String, String), Wall>>,
+    /// Notified when a volume enters or leaves the trash.
+    pub(super) trash_changed: Notify,
     /// The volumes that cannot be used here, as last reported to the node.
     damaged: Mutex<BTreeSet<String>>,
 }
@@ -83,6 +85,7 @@ impl VolumeManager {
             throttled_until: Mutex::new(Instant::now()),
             changes: watch::Sender::new(()),
             synced: Mutex::default(),
+            trash_changed: Notify::new(),
             damaged: Mutex::default(),
         }
     }
@@ -94,7 +97,8 @@ impl VolumeManager {
                 self.watch(),
                 self.supervise_workers(),
                 mounter.drivers.watch_registry(&self),
-                backup::serve(&self)
+                socket::serve(&self),
+                self.sweep_trash()
             )
         };
         shutdown.run_until_cancelled(all).await;

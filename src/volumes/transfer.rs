@@ -28,7 +28,7 @@ use super::volume_dir::VolumeDir;
 pub(super) const FAILED_AFTER_FREEZE: ErrorKind = ErrorKind::ResourceBusy;
 /// Niceness of sync threads, which also gives them the lowest best-effort I/O priority. The idle class would be lower
 /// still, but a pod that needs a page under sync I/O would then wait as long as the sync.
-const SYNC_NICENESS: i32 = 19;
+pub(super) const SYNC_NICENESS: i32 = 19;
 /// Maximum concurrent syncs per destination node. The limit is per node, so that one slow disk does not delay other
 /// replicas.
 const MAX_SYNCS_PER_NODE: usize = 2;
@@ -95,8 +95,11 @@ impl VolumeManager {
         volume_op: VolumeOp,
         mut stream: Stream,
     ) -> io::Result<()> {
-        if volume_op == VolumeOp::Import {
-            return self.import(volume, stream).await;
+        match volume_op {
+            VolumeOp::Import => return self.import(volume, stream).await,
+            VolumeOp::Capture => return self.serve_capture(volume, stream).await,
+            VolumeOp::Trash => return self.serve_trash(stream).await,
+            VolumeOp::Receive | VolumeOp::Send | VolumeOp::Discard => {}
         }
         let (_lock, volume_dir) = (self.locks.lock(volume).await, self.volume_dir(volume)?);
         let checked = {
@@ -220,25 +223,30 @@ impl VolumeManager {
         index: Option<Arc<Index>>,
         run: F,
     ) -> impl FnOnce() -> io::Result<SyncReport> + use<F> {
-        let (writers, executor) = (Arc::clone(&self.writers), tokio::runtime::Handle::current());
+        let freeze = self.freezer(dir.clone());
         move || {
-            let freeze = || -> io::Result<Thaw> {
-                // Raise the priority, since a frozen pod now waits for this thread.
-                set_niceness(0);
-                let frozen = executor.block_on(async { writers.freeze(dir.clone()).await });
-                let frozen = frozen.map_err(|why| Error::other(format!("{FREEZE_FAILED}: {why}")))?;
-                let executor = executor.clone();
-                Ok(Box::new(move || {
-                    executor
-                        .block_on(frozen)
-                        .inspect(|_| set_niceness(SYNC_NICENESS))
-                        .map_err(|why| Error::new(FAILED_AFTER_FREEZE, format!("{FREEZE_FAILED}: {why}")))
-                }))
-            };
             set_niceness(SYNC_NICENESS);
             let spool = spool.as_deref().or(dir.parent()).unwrap_or(&dir);
             let index = index.map_or_else(|| Index::temporary(spool).map(Arc::new), Ok)?;
             run(&SyncJob { dir: &dir, spool, index: &index, freeze: &freeze })
+        }
+    }
+
+    /// Returns a closure with which a thread freezes the pods that use a directory.
+    pub(super) fn freezer(&self, dir: PathBuf) -> impl Fn() -> io::Result<Thaw> + use<> {
+        let (writers, executor) = (Arc::clone(&self.writers), tokio::runtime::Handle::current());
+        move || -> io::Result<Thaw> {
+            // Raise the priority, since a frozen pod now waits for this thread.
+            set_niceness(0);
+            let frozen = executor.block_on(async { writers.freeze(dir.clone()).await });
+            let frozen = frozen.map_err(|why| Error::other(format!("{FREEZE_FAILED}: {why}")))?;
+            let executor = executor.clone();
+            Ok(Box::new(move || {
+                executor
+                    .block_on(frozen)
+                    .inspect(|_| set_niceness(SYNC_NICENESS))
+                    .map_err(|why| Error::new(FAILED_AFTER_FREEZE, format!("{FREEZE_FAILED}: {why}")))
+            }))
         }
     }
 
@@ -319,15 +327,21 @@ fn is_unchanged(was: &VolumeBinding, now: &VolumeBinding) -> bool {
 }
 
 /// Sends the peer the reason for refusing a sync, and returns it as an error.
-pub(super) async fn refuse(mut stream: impl AsyncRead + AsyncWrite + Unpin, why: &str) -> io::Result<()> {
-    stream.write_all(&replication::refusal(why)).await?;
-    stream.shutdown().await?;
-    timeout(POLL_INTERVAL, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.ok();
+async fn refuse(stream: Stream, why: &str) -> io::Result<()> {
+    answer(stream, &replication::refusal(why)).await?;
     Err(Error::other(why.to_owned()))
 }
 
+/// Sends the last bytes of a stream, and waits for the peer to close it. Closing first could lose them in transit.
+pub(super) async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, bytes: &[u8]) -> io::Result<()> {
+    write_with_timeout(bytes, &mut stream, WRITE_TIMEOUT).await?;
+    stream.shutdown().await?;
+    timeout(POLL_INTERVAL, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.ok();
+    Ok(())
+}
+
 /// Sets the niceness of the current thread. On Linux it is per thread.
-fn set_niceness(niceness: i32) {
+pub(super) fn set_niceness(niceness: i32) {
     rustix::process::setpriority_process(None, niceness).ok();
 }
 

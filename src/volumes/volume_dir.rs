@@ -3,6 +3,7 @@
 //! ```text
 //! VOLUME/data-N/        the volume in generation N, on its primary
 //! VOLUME/claim          on the primary: the claim's name, for administrators
+//! VOLUME/claim.json     the claim's settings, for the trash
 //! VOLUME/cluster        the ID of the cluster that these directories belong to
 //! VOLUME/index-NODE     on the primary: the index of that node's replica
 //! VOLUME/copy/          a replica, with the volume's UID in `of`, and `restored` if it came from a backup
@@ -28,6 +29,7 @@ use skein_state::storage::actions::{LocalReplica, LocalState};
 use crate::replication::Replica;
 
 use super::quota;
+use super::trash::CLAIM_FILE;
 
 /// Free space below which a disk may not fit the index of a sync.
 const MIN_SYNC_BYTES: u64 = 32 << 20;
@@ -167,7 +169,11 @@ impl VolumeDir {
 
     pub fn discard_replica(&self) -> io::Result<()> {
         let has_volume = !self.local_state()?.generations.is_empty();
-        self.delete(|name| name == "copy" || name == "new" || !has_volume && (name == "claim" || name == "cluster"))
+        self.delete(|name| {
+            name == "copy"
+                || name == "new"
+                || !has_volume && (name == "claim" || name == "cluster" || name.starts_with(CLAIM_FILE))
+        })
     }
 
     /// Deletes the partly filled directory of a new volume.

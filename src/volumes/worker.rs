@@ -24,6 +24,7 @@ use super::checkpoint::{Checkpointer, Progress};
 use super::manager::{POLL_INTERVAL, VolumeManager};
 use super::nfs::TempMount;
 use super::replicator::Replicator;
+use super::trash::ClaimRecorder;
 use super::volume_dir::VolumeDir;
 use super::{quota, run_detached};
 
@@ -40,6 +41,7 @@ pub struct VolumeWorker {
     name: String,
     volume_dir: VolumeDir,
     replicator: Replicator,
+    recorder: ClaimRecorder,
     checkpointer: Checkpointer,
     /// The generation and size for which the quota was set.
     limited: Option<(u32, i64)>,
@@ -59,6 +61,7 @@ impl VolumeWorker {
             name,
             volume_dir,
             replicator: Replicator::default(),
+            recorder: ClaimRecorder::default(),
             limited: None,
             snapshots_at: Instant::now(),
             runtime_down_since: None,
@@ -117,6 +120,7 @@ impl VolumeWorker {
             // Treat an unreadable disk as holding no usable data.
             Err(_) => (actions::LocalState::default(), true),
         };
+        self.recorder.update(&self.manager, &self.name, &local).await;
         let action = actions::next(&self.manager.handle.snapshot(), &self.manager.config.node, &self.name, &local);
         let served = match &action {
             Some(VolumeAction::Maintain(binding, _) | VolumeAction::HandOver(binding, _)) => Some(binding),
@@ -195,7 +199,10 @@ impl VolumeWorker {
             VolumeAction::Demote(generation) => self.demote(generation).await?,
             VolumeAction::SetAside(generation) => self.set_aside(generation).await?,
             VolumeAction::Erase(binding, volume) => self.erase(&binding, &volume).await?,
-            VolumeAction::Discard => self.with_dir(VolumeDir::discard_replica).await?,
+            VolumeAction::Discard => {
+                self.manager.move_to_trash(&self.name, None).await?;
+                self.with_dir(VolumeDir::discard_replica).await?;
+            }
         }
         Ok(SHORT_POLL_INTERVAL)
     }
@@ -203,7 +210,7 @@ impl VolumeWorker {
     /// Says once why the volume is not provisioned.
     fn await_import(&mut self) -> Duration {
         if !std::mem::replace(&mut self.awaits_import, true) {
-            let message = "The volume is created once `agent compose up` has copied its data";
+            let message = "The volume is created once `agent compose up` or `agent restore` has copied its data";
             self.emit_event(Normal, "WaitingForImport", message.into());
         }
         POLL_INTERVAL
@@ -388,6 +395,7 @@ impl VolumeWorker {
             let share = NfsShare { path: parent.to_owned(), ..share };
             run_detached(move || TempMount::new(&share)?.erase(&name)).await?;
         } else {
+            self.manager.move_to_trash(&self.name, Some(binding.generation)).await?;
             self.with_dir(VolumeDir::erase).await?;
         }
         self.manager.write(|view| actions::erased(&Volume::named(view, &self.name)?)).await

@@ -133,6 +133,7 @@ pub(crate) fn volumes_config(config: &Config) -> volumes::Config {
         node: config.node_name.clone(),
         dir: absolute(&config.volumes),
         bandwidth: config.copy_bandwidth,
+        min_free_disk: config.kubelet.min_free_disk,
         kubelet: absolute(&config.kubelet_dir),
         socket: crate::agent::admin::backup::socket(&config.data),
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
 use skein_io::{Call, Calls, Stream, VolumeOp};
@@ -57,10 +56,7 @@ impl Calls for LocalFirst {
 impl VolumeManager {
     /// Fills a new volume from the archive on `stream`, and tells the client the outcome.
     pub async fn import(&self, volume: &str, stream: Stream) -> io::Result<()> {
-        // The caller may have seen the binding before this node.
-        let mut changes = self.changes.subscribe();
-        let known = async { while self.claim_of(volume).is_none() && changes.changed().await.is_ok() {} };
-        timeout(2 * POLL_INTERVAL, known).await.ok();
+        self.await_claim(volume).await;
         let namespace = self.claim_of(volume).map(|(_, claim)| claim.entry.key.namespace.clone()).unwrap_or_default();
         let turn = async { (self.importers.lock(&namespace).await, self.import_permits.acquire().await) };
         let Ok(_turn) = timeout(QUEUE_TIMEOUT, turn).await else {
@@ -77,10 +73,21 @@ impl VolumeManager {
         let is_wanted = |_: &VolumeBinding| self.claim_of(volume).is_some_and(|(_, claim)| !claim.entry.terminating);
         self.relay(self.wait_while(&binding, is_wanted), local_end, stream, work).await?;
         self.emit_event(&claim.entry, Normal, "Imported", "The volume has been filled with its data".into());
-        // The worker would do this too, but only at its next poll.
+        self.finish_import(&binding, &claim).await
+    }
+
+    /// Waits briefly for the claim of a volume, because the caller may have seen it before this node.
+    pub(crate) async fn await_claim(&self, volume: &str) {
+        let mut changes = self.changes.subscribe();
+        let known = async { while self.claim_of(volume).is_none() && changes.changed().await.is_ok() {} };
+        timeout(2 * POLL_INTERVAL, known).await.ok();
+    }
+
+    /// Creates the PersistentVolume. The worker would do this too, but only at its next poll.
+    pub(crate) async fn finish_import(&self, binding: &VolumeBinding, claim: &Claim) -> io::Result<()> {
         self.write(|view| {
-            let class = claim.class(view).filter(|_| Volume::named(view, volume).is_none())?;
-            Some(Volume::provisioned(&binding, &claim, &class))
+            let class = claim.class(view).filter(|_| Volume::named(view, &binding.volume).is_none())?;
+            Some(Volume::provisioned(binding, claim, &class))
         })
         .await
     }
@@ -93,7 +100,7 @@ impl VolumeManager {
     }
 
     /// Returns the binding and the claim of a volume that waits for its data here, or else the line to answer with.
-    fn check_import(&self, volume: &str, volume_dir: &VolumeDir) -> Result<(VolumeBinding, Claim), String> {
+    pub(crate) fn check_import(&self, volume: &str, volume_dir: &VolumeDir) -> Result<(VolumeBinding, Claim), String> {
         let refusal = |why: &str| format!("node {} refuses: {why}", self.config.node);
         let (binding, claim) = self.claim_of(volume).ok_or_else(|| refusal("it does not know the claim"))?;
         if binding.primary != self.config.node || binding.kind != VolumeKind::Local {
@@ -110,11 +117,8 @@ impl VolumeManager {
     }
 }
 
-async fn answer(mut stream: Stream, line: &str) -> io::Result<()> {
-    stream.write_all(format!("{line}\n").as_bytes()).await?;
-    stream.shutdown().await?;
-    timeout(POLL_INTERVAL, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await.ok();
-    Ok(())
+async fn answer(stream: Stream, line: &str) -> io::Result<()> {
+    crate::transfer::answer(stream, format!("{line}\n").as_bytes()).await
 }
 
 /// Runs the protocol on `socket`. A failure leaves nothing on disk.

@@ -50,6 +50,11 @@ pub fn unpack(archive: &mut dyn Read, dir: &Path, limit: Option<u64>) -> io::Res
     unpacker.tree.sync_all()
 }
 
+/// Returns whether an archive may hold the character device with this number.
+pub fn is_harmless_device(device: u64) -> bool {
+    HARMLESS_DEVICES.contains(&(rustix::fs::major(device), rustix::fs::minor(device)))
+}
+
 /// A reader that fails once its allowance is spent.
 struct Bounded<'a> {
     inner: &'a mut dyn Read,
@@ -135,6 +140,10 @@ impl Unpacker<'_> {
         if let Some(limit) = self.limit.filter(|limit| self.used > *limit) {
             let size = Quantity::binary(limit.cast_signed());
             return Err(Error::other(format!("the data is larger than the claim's size, {size}")));
+        }
+        // The directory is `VOLUME/new/data`.
+        if let Some(volumes) = self.dir.ancestors().nth(3).filter(|_| is_check_due) {
+            crate::trash::make_room(volumes, 0);
         }
         let Some(disk) = is_check_due.then(|| rustix::fs::statvfs(self.dir)).transpose()? else { return Ok(()) };
         let reserve = reserve_bytes(disk.f_blocks * disk.f_frsize);

@@ -52,7 +52,7 @@ impl Index {
 }
 
 /// Creates an unlinked temporary file.
-pub(super) fn temp_file(dir: &Path) -> io::Result<File> {
+pub fn temp_file(dir: &Path) -> io::Result<File> {
     let path = dir.join(format!("spool-{:x}", rand::random::<u64>()));
     let file = File::create_new(&path)?;
     fs::remove_file(path).map(|()| file)

@@ -22,11 +22,13 @@ const CTIME_GRANULARITY_NANOS: i128 = 1_100_000_000;
 /// The type of a directory entry.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum EntryKind {
+    /// A directory.
     #[n(0)]
     Dir,
     /// A regular file of the given size.
     #[n(1)]
     File(#[n(0)] u64),
+    /// A symbolic link with the given target.
     #[n(2)]
     Symlink(#[n(0)] ByteVec),
     /// A hard link to the file at the given path.
@@ -38,7 +40,7 @@ pub enum EntryKind {
 }
 
 impl EntryKind {
-    pub fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
+    pub(crate) fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
         Ok(match found.file_type() {
             kind if kind.is_dir() => Self::Dir,
             kind if kind.is_file() => Self::File(found.len()),
@@ -55,18 +57,22 @@ impl EntryKind {
 /// Owner, permissions, mtime and extended attributes, including ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Attributes {
+    /// The user and group IDs.
     #[n(0)]
     pub owner: (u32, u32),
+    /// The permission bits.
     #[n(1)]
     pub mode: u32,
+    /// The mtime, in seconds and nanoseconds.
     #[n(2)]
     pub modified: (i64, i64),
+    /// The extended attributes, by name.
     #[n(3)]
     pub extended: BTreeMap<ByteVec, ByteVec>,
 }
 
 impl Attributes {
-    pub fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
+    pub(crate) fn read(path: &Path, found: &Metadata) -> io::Result<Self> {
         let (mut extended, mut remaining) = (BTreeMap::new(), MAX_XATTR_BYTES);
         for name in names(path)? {
             let mut value = vec![0; remaining.max(1)];

@@ -36,6 +36,6 @@ pub fn map<Item: Sync, Scratch: Send, Output: Send>(
         all.extend(spawned.into_iter().flat_map(|thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic))));
         all
     });
-    all.sort_by_key(|(at, _)| *at);
+    all.sort_unstable_by_key(|(at, _)| *at);
     all.into_iter().map(|(_, done)| done).collect()
 }

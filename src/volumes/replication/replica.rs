@@ -217,6 +217,9 @@ impl Replica {
             return Ok(());
         }
         incoming.checked_at = incoming.bytes;
+        if let Some(volumes) = self.0.ancestors().nth(2) {
+            crate::trash::make_room(volumes, if is_deferred { incoming.bytes } else { 0 });
+        }
         let disk = rustix::fs::statvfs(&self.0)?;
         let (left, reserve) = (disk.f_bavail * disk.f_frsize, reserve_bytes(disk.f_blocks * disk.f_frsize));
         if left < reserve + if is_deferred { incoming.bytes } else { 0 } {

@@ -19,9 +19,9 @@ use super::wire::{FileOp, Message, with_path};
 use super::{blocks, parallel};
 
 /// File size from which a reflink clone is faster than reading.
-const MIN_CLONE_BYTES: u64 = 4 << 20;
+pub const MIN_CLONE_BYTES: u64 = 4 << 20;
 /// Maximum number of clones kept open.
-const MAX_CLONES: usize = 64;
+pub const MAX_CLONES: usize = 64;
 
 /// The conditions under which a directory is scanned.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -298,7 +298,7 @@ fn send(out: &mut dyn Sink, mode: ScanMode<'_>, found: &mut ScanResult, path: &[
 }
 
 /// Opens a regular file for reading. Its type is checked first, since a pod may have replaced it with a device.
-fn open(dir: &Dir, name: &Path) -> io::Result<File> {
+pub fn open(dir: &Dir, name: &Path) -> io::Result<File> {
     let found = safe_fs::open_path_nofollow(dir, name)?;
     if found.metadata()?.is_file() { File::open(safe_fs::fd_path(&found)) } else { Err(ErrorKind::NotFound.into()) }
 }
@@ -306,7 +306,7 @@ fn open(dir: &Dir, name: &Path) -> io::Result<File> {
 /// Starts writeback of a file's dirty pages. Unlike `fdatasync`, it waits neither for them nor for the disk cache,
 /// which would take minutes for many small files.
 #[allow(unsafe_code)]
-fn write_back(file: &File) -> io::Result<()> {
+pub fn write_back(file: &File) -> io::Result<()> {
     use nix::libc::{SYNC_FILE_RANGE_WAIT_BEFORE, SYNC_FILE_RANGE_WRITE, sync_file_range};
     let descriptor = std::os::fd::AsRawFd::as_raw_fd(file);
     // SAFETY: the call takes only integers, and the file is open.

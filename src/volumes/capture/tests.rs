@@ -1,0 +1,144 @@
+//! Captures over a socket pair, into a map that stands for a repository.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{Cursor, Read as _};
+use std::os::unix::fs::{FileExt as _, symlink};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use crate::replication::Thaw;
+
+use super::wire::Message;
+use super::*;
+
+type Stored = BTreeMap<PathBuf, (Entry, Vec<u8>)>;
+
+/// Creates a volume whose ctimes have settled.
+fn volume(files: &[(&str, &[u8])]) -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    for (path, bytes) in files {
+        fs::create_dir_all(dir.path().join(path).parent().unwrap()).unwrap();
+        fs::write(dir.path().join(path), bytes).unwrap();
+    }
+    std::thread::sleep(Duration::from_millis(1_200));
+    dir
+}
+
+/// Starts a capture. `after_thaw` plays the pod that goes on writing.
+fn start(dir: &Path, after_thaw: fn(&Path)) -> Capture {
+    let ((near, far), dir) = (UnixStream::pair().unwrap(), dir.to_owned());
+    std::thread::spawn(move || {
+        let freeze = || -> io::Result<Thaw> {
+            let dir = dir.clone();
+            Ok(Box::new(move || {
+                after_thaw(&dir);
+                Ok(Duration::ZERO)
+            }))
+        };
+        server::serve(&far, &dir, &std::env::temp_dir(), &freeze)
+    });
+    Capture::over(near, Instant::now() + Duration::from_secs(120)).unwrap()
+}
+
+fn store(capture: &Capture, parent: &Stored) -> Stored {
+    let (pass, mut stored) = (capture.pass(), Stored::new());
+    for (position, entry) in pass.entries().iter().enumerate() {
+        let known = parent.get(entry.path());
+        let mut bytes = known.map(|(_, bytes)| bytes.clone()).unwrap_or_default();
+        if known.is_none_or(|(known, _)| known.changed != entry.changed) {
+            pass.open(position, Box::new(Cursor::new(std::mem::take(&mut bytes)))).read_to_end(&mut bytes).unwrap();
+        }
+        stored.insert(entry.path().to_owned(), (Entry::clone(entry), bytes));
+    }
+    stored
+}
+
+fn finish(mut capture: Capture, mut stored: Stored) -> Stored {
+    while let Some(next) = capture.next_pass().unwrap() {
+        stored = store(&next, &stored);
+        capture = next;
+    }
+    stored
+}
+
+fn overwrite(path: &Path, offset: u64) {
+    fs::File::options().write(true).open(path).unwrap().write_all_at(b"new", offset).unwrap();
+}
+
+#[test]
+fn an_idle_volume_takes_one_pass_and_no_freeze() {
+    let names = Vec::from_iter((0..600).map(|n| format!("{}/{n}", ["a", "a.b", "a/b"][n % 3])));
+    let dir = volume(&Vec::from_iter(names.iter().map(|name| (name.as_str(), name.as_bytes()))));
+    let capture = start(dir.path(), |_| panic!("frozen"));
+    let stored = store(&capture, &Stored::new());
+    assert!(capture.next_pass().unwrap().is_none());
+    assert!(names.iter().all(|name| stored[Path::new(name)].1 == name.as_bytes()));
+}
+
+#[test]
+fn the_result_is_the_volume_at_the_freeze() {
+    let table = Vec::from_iter((0..3_000_001_u32).map(|n| (n % 251) as u8));
+    let dir = volume(&[("table", &table), ("gone", b"x"), ("log", b"one"), ("same", b"same")]);
+    let capture = start(dir.path(), |dir| {
+        [5, 100_000, 2_000_000, 3_000_000].into_iter().for_each(|offset| overwrite(&dir.join("table"), offset + 1));
+        ["log", "same"].iter().for_each(|name| fs::remove_file(dir.join(name)).unwrap());
+    });
+    let first = store(&capture, &Stored::new());
+    overwrite(&dir.path().join("table"), 100_000);
+    overwrite(&dir.path().join("log"), 3);
+    fs::remove_file(dir.path().join("gone")).unwrap();
+    let expected = fs::read(dir.path().join("table")).unwrap();
+    let capture = capture.next_pass().unwrap().unwrap();
+    let pass = capture.pass();
+    let mut alone = pass.open(pass.position(Path::new("table")).unwrap(), Box::new(io::repeat(1)));
+    assert!(io::copy(&mut alone, &mut io::sink()).is_err(), "unchanged blocks are not spooled");
+    let stored = Vec::from_iter(store(&capture, &first).into_values().map(|(_, bytes)| bytes));
+    assert!(stored == [&b""[..], b"onenew", b"same", &expected]);
+    assert!(capture.next_pass().unwrap().is_none());
+}
+
+#[test]
+fn a_large_new_file_is_read_before_the_freeze() {
+    let dir = volume(&[]);
+    let capture = start(dir.path(), |_| panic!("frozen"));
+    fs::File::create(dir.path().join("film")).unwrap().set_len(40 << 20).unwrap();
+    assert_eq!(capture.next_pass().unwrap().unwrap().pass().entries()[1].size(), 40 << 20);
+}
+
+#[test]
+fn a_directory_swapped_for_a_symlink_and_back_leaks_and_loses_nothing() {
+    let (host, dir) = (volume(&[("note", b"host")]), volume(&[("sub/note", b"mine")]));
+    let (capture, [sub, away]) = (start(dir.path(), |_| ()), ["sub", "away"].map(|name| dir.path().join(name)));
+    fs::rename(&sub, &away).and_then(|()| symlink(host.path(), &sub)).unwrap();
+    let first = store(&capture, &Stored::new());
+    assert_eq!(first[Path::new("sub/note")].1, [0; 4]);
+    fs::remove_file(&sub).and_then(|()| fs::rename(&away, &sub)).unwrap();
+    assert_eq!(finish(capture, first)[Path::new("sub/note")].1, b"mine");
+}
+
+#[test]
+fn a_forged_listing_is_refused() {
+    let accepts = |paths: &[&str]| {
+        let (near, mut far) = UnixStream::pair().unwrap();
+        for path in paths {
+            let kind = if *path == "link" { EntryKind::Symlink(b"/".to_vec().into()) } else { EntryKind::Dir };
+            let (path, attributes) = (path.as_bytes().to_vec().into(), Attributes::default());
+            let entry = Entry { path, kind, attributes, changed: (0, 0), inode: 0, links: 1 };
+            Message::Entry(entry).write(&mut far).unwrap();
+        }
+        Message::End(false).write(&mut far).unwrap();
+        Capture::over(near, Instant::now() + Duration::from_secs(60)).is_ok()
+    };
+    assert!(accepts(&["", "a", "a/b", "link"]));
+    for paths in [&[][..], &["a"], &["", ".."], &["", "/a"], &["", "a/b"], &["", "a", "a"], &["", "link", "link/a"]] {
+        assert!(!accepts(paths), "{paths:?}");
+    }
+}
+
+#[test]
+fn a_silent_primary_times_out() {
+    let (near, _far) = UnixStream::pair().unwrap();
+    let opened = Capture::over(near, Instant::now() + Duration::from_millis(50));
+    assert_eq!(opened.err().unwrap().kind(), io::ErrorKind::TimedOut);
+}

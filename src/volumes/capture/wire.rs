@@ -1,0 +1,150 @@
+//! The wire format of a capture. A frame is a length, four bytes big-endian, followed by a message in CBOR.
+
+use std::ffi::OsStr;
+use std::io::{self, Error, ErrorKind, Read, Write};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::Path;
+
+use minicbor::bytes::{ByteArray, ByteVec};
+use minicbor::{Decode, Encode};
+
+use crate::replication::{Attributes, EntryKind};
+
+/// The unit in which contents are sent, compared and spooled.
+pub const BLOCK_BYTES: usize = 32 << 10;
+/// The most that one request reads.
+pub const PIECE_BYTES: usize = 16 * BLOCK_BYTES;
+/// Files up to this size may be read ahead and then dropped, so the primary cannot count on the client having them.
+pub const SMALL_FILE_BYTES: u64 = 128 << 10;
+/// Length limit of a path: `PATH_MAX`.
+pub const MAX_PATH_BYTES: usize = 4096;
+/// Maximum number of passes before the frozen one.
+pub const MAX_LIVE_PASSES: usize = 3;
+/// Buffer size of either end's stream.
+pub const BUFFER_BYTES: usize = 256 << 10;
+/// Maximum message size: an entry with all its extended attributes.
+const MAX_MESSAGE_BYTES: usize = 256 << 10;
+/// Length limit of the peer's error text.
+const MAX_ERROR_CHARS: usize = 1_000;
+
+/// Half of a BLAKE3 hash.
+pub type Hash = ByteArray<16>;
+
+/// A file, directory or other entry of a volume.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub struct Entry {
+    #[n(0)]
+    pub(super) path: ByteVec,
+    /// The type. Each name of a hard-linked file is listed as a file.
+    #[n(1)]
+    pub kind: EntryKind,
+    /// Owner, mode, mtime and extended attributes.
+    #[n(2)]
+    pub attributes: Attributes,
+    /// The ctime, or the time of the listing if the ctime does not vouch for the contents.
+    #[n(3)]
+    pub changed: (i64, i64),
+    /// The inode number.
+    #[n(4)]
+    pub inode: u64,
+    /// The number of hard links.
+    #[n(5)]
+    pub links: u64,
+}
+
+impl Entry {
+    /// Returns the path within the volume; empty for the root.
+    pub fn path(&self) -> &Path {
+        Path::new(OsStr::from_bytes(&self.path))
+    }
+
+    /// Returns the size of a regular file, and otherwise 0.
+    pub fn size(&self) -> u64 {
+        if let EntryKind::File(size) = self.kind { size } else { 0 }
+    }
+}
+
+/// A message of the capture protocol. The primary starts with a listing, and then answers requests in order.
+#[derive(Clone, Debug, PartialEq, Encode, Decode)]
+pub enum Message {
+    /// Aborts the capture.
+    #[n(0)]
+    Failed(#[n(0)] String),
+    /// In a listing: a new or changed entry.
+    #[n(1)]
+    Entry(#[n(0)] Entry),
+    /// In a listing: a range of the previous listing, as start and end.
+    #[n(2)]
+    Same(#[n(0)] usize, #[n(1)] usize),
+    /// Ends a listing, and says whether it was made during a freeze.
+    #[n(3)]
+    End(#[n(0)] bool),
+    /// Asks for another listing, or `Unchanged`.
+    #[n(4)]
+    NextPass,
+    #[n(5)]
+    Unchanged,
+    /// Asks for a piece of a file: its path, its listed size and an offset. Each block is answered with one message.
+    #[n(6)]
+    Read(#[n(0)] ByteVec, #[n(1)] u64, #[n(2)] u64),
+    #[n(7)]
+    Data(#[n(0)] ByteVec),
+    #[n(8)]
+    Zeros,
+    /// A block that was overwritten after the freeze, and until then was as the client has it from an earlier pass.
+    #[n(9)]
+    Previous(#[n(0)] Hash),
+}
+
+impl Message {
+    /// Returns the message that carries a block.
+    pub fn block(bytes: Vec<u8>) -> Self {
+        if is_zeros(&bytes) { Self::Zeros } else { Self::Data(bytes.into()) }
+    }
+
+    pub fn frame(&self) -> Vec<u8> {
+        let mut frame = vec![0; 4];
+        minicbor::encode(self, &mut frame).expect("encoding to a Vec cannot fail");
+        let length = u32::try_from(frame.len() - 4).expect("a message holds a block or an entry at most");
+        frame[..4].copy_from_slice(&length.to_be_bytes());
+        frame
+    }
+
+    pub fn write(&self, to: &mut dyn Write) -> io::Result<()> {
+        to.write_all(&self.frame())
+    }
+
+    /// Reads the next message. `Failed` becomes an error.
+    pub fn read(from: &mut dyn Read) -> io::Result<Self> {
+        let mut prefix = [0; 4];
+        from.read_exact(&mut prefix)?;
+        let length = Some(u32::from_be_bytes(prefix) as usize).filter(|length| *length <= MAX_MESSAGE_BYTES);
+        let mut body = vec![0; length.ok_or_else(invalid_message)?];
+        from.read_exact(&mut body)?;
+        match minicbor::decode(&body).map_err(|_| invalid_message())? {
+            Self::Failed(why) => {
+                Err(Error::other(String::from_iter(why.chars().filter(|c| !c.is_control()).take(MAX_ERROR_CHARS))))
+            }
+            message => Ok(message),
+        }
+    }
+}
+
+/// Returns the offset and length of each block in the piece at `offset` of a file of `size` bytes.
+pub fn blocks(size: u64, offset: u64) -> impl Iterator<Item = (u64, usize)> {
+    let end = size.min(offset.saturating_add(PIECE_BYTES as u64));
+    (offset..end).step_by(BLOCK_BYTES).map(move |at| (at, BLOCK_BYTES.min((end - at) as usize)))
+}
+
+pub fn hash(block: &[u8]) -> Hash {
+    Hash::from(*blake3::hash(block).as_bytes().first_chunk().expect("a BLAKE3 hash has 32 bytes"))
+}
+
+pub fn is_zeros(block: &[u8]) -> bool {
+    static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
+    ZEROS.starts_with(block)
+}
+
+pub fn invalid_message() -> Error {
+    Error::new(ErrorKind::InvalidData, "the volume's node sent a corrupt or unexpected message")
+}

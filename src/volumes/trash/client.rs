@@ -1,0 +1,31 @@
+//! The command's end of a request to a node's trash.
+
+use std::io::{self, Error, Read as _};
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use super::{COMMAND, Item, Request, Response};
+
+/// Timeout for a listing.
+const LIST_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout for other requests, which may have to delete millions of files, or wait for that.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// Size limit of an answer.
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
+
+/// Sends a request to `node` through the agent at `socket`. A worker's items and error texts are untrusted.
+pub fn request(socket: &Path, node: &str, request: &Request) -> io::Result<Vec<Item>> {
+    let mut stream = crate::socket::connect(socket, &format!("{COMMAND}{node}\n{}", serde_json::to_string(request)?))?;
+    let limit = if matches!(request, Request::List | Request::Measure) { LIST_TIMEOUT } else { CHANGE_TIMEOUT };
+    let (started, mut line, mut chunk) = (Instant::now(), Vec::new(), vec![0; 64 << 10]);
+    while !line.ends_with(b"\n") && line.len() < MAX_RESPONSE_BYTES {
+        // A timeout of zero is an error too.
+        let timed = stream.set_read_timeout(Some(limit.saturating_sub(started.elapsed())));
+        match timed.and_then(|()| stream.read(&mut chunk)) {
+            Ok(0) | Err(_) => return Err(Error::other(format!("node {node} does not answer"))),
+            Ok(length) => line.extend(&chunk[..length]),
+        }
+    }
+    let invalid = |_| Error::other(format!("node {node} sent an invalid answer"));
+    serde_json::from_slice::<Response>(&line).map_err(invalid)?.map_err(Error::other)
+}

@@ -1,0 +1,65 @@
+//! Lists the volume data on a node.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Instant;
+
+use skein_state::storage::{Volume, VolumeBinding};
+use skein_state::store::Snapshot;
+
+use crate::replication::Replica;
+use crate::volume_dir::{self, VolumeDir};
+
+use super::lifecycle::claim_of;
+use super::store::{Trash, disk_usage};
+use super::{Item, State};
+
+/// Lists everything in `volumes`, with the sizes that can be measured by `deadline`.
+pub fn list(view: &Snapshot, volumes: &Path, deadline: Instant) -> Vec<Item> {
+    // The trash is read last, so that a volume on its way there is not missed, and measured first.
+    let names = volume_dir::volumes(volumes);
+    let others = Vec::from_iter(names.iter().flat_map(|name| of_volume(view, name, &VolumeDir(volumes.join(name)))));
+    let deleted = Trash::of(volumes).entries().into_iter().filter(|entry| !entry.is_remains());
+    let mut all = Vec::from_iter(deleted.map(|entry| Item { bytes: entry.bytes(deadline), ..entry.item() }));
+    all.extend(others.into_iter().map(|(item, dir)| Item { bytes: disk_usage(&dir, deadline), ..item }));
+    all
+}
+
+/// Lists the data in one volume's directory, each item with its path.
+pub fn of_volume(view: &Snapshot, volume: &str, volume_dir: &VolumeDir) -> Vec<(Item, PathBuf)> {
+    let (object, replica) = (Volume::named(view, volume), volume_dir.replica());
+    let is_bound = VolumeBinding::of(view, volume).is_some_and(|binding| binding.claim.is_some());
+    let is_deleted = object.is_some_and(|object| object.should_delete(view));
+    let state = |deleted| {
+        if is_deleted {
+            deleted
+        } else if is_bound {
+            State::Live
+        } else {
+            State::Retained
+        }
+    };
+    let whole = Item { name: volume.to_owned(), claim: claim_of(view, volume, volume_dir), ..Item::default() };
+    let describe = |found: fs::DirEntry| {
+        let (name, metadata) = (found.file_name().into_string().ok()?, found.metadata().ok().filter(|it| it.is_dir())?);
+        let part =
+            |state| Item { name: format!("{volume}/{name}"), state, since: Some(metadata.ctime()), ..whole.clone() };
+        let item = match name.split('-').next()? {
+            "data" => Item { state: state(State::Deleting), ..whole.clone() },
+            "copy" if replica.state().is_some() => {
+                Item { state: state(State::Deleted), synced: synced(&replica), ..whole.clone() }
+            }
+            "checkpoint" => part(State::Checkpoint),
+            "kept" => part(State::Kept),
+            _ => return None,
+        };
+        Some((item, found.path()))
+    };
+    fs::read_dir(&volume_dir.0).into_iter().flatten().flatten().filter_map(describe).collect()
+}
+
+/// Returns the Unix time of the last sync that changed a replica.
+pub fn synced(replica: &Replica) -> Option<i64> {
+    Some(fs::metadata(replica.0.join("state")).ok()?.mtime())
+}

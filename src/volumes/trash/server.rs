@@ -1,0 +1,123 @@
+//! A node's end of a request to its trash.
+
+use std::fs;
+use std::io::{self, Error};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
+use tokio::sync::OwnedMutexGuard;
+use tokio::time::timeout;
+
+use skein_io::{Stream, safe_fs};
+use skein_object::NoteType::Normal;
+
+use crate::import::DONE;
+use crate::manager::{POLL_INTERVAL, VolumeManager};
+use crate::run_detached;
+use crate::transfer::answer;
+use crate::volume_dir::VolumeDir;
+
+use super::store::{Trash, TrashEntry, sync_parents};
+use super::{Item, Request, State, encode, inventory};
+
+/// Size limit of a request.
+const MAX_REQUEST_BYTES: u64 = 4 << 10;
+/// Time limit for measuring sizes.
+const MEASURE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The longest that a request waits for other work on a volume.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Data that no claim uses.
+enum Unused {
+    Trashed(TrashEntry),
+    /// The replica of a deleted volume whose primary is lost.
+    Replica(VolumeDir),
+    Kept(VolumeDir, PathBuf),
+}
+
+impl VolumeManager {
+    /// Answers one request.
+    pub(crate) async fn serve_trash(&self, mut stream: Stream) -> io::Result<()> {
+        let mut line = Vec::new();
+        timeout(POLL_INTERVAL, BufReader::new((&mut stream).take(MAX_REQUEST_BYTES)).read_until(b'\n', &mut line))
+            .await??;
+        let done = match serde_json::from_slice(&line) {
+            Ok(Request::List) => self.list(Duration::ZERO).await,
+            Ok(Request::Measure) => self.list(MEASURE_TIMEOUT).await,
+            Ok(Request::Undelete(name, volume)) => self.undelete(&name, &volume).await.map(|()| Vec::new()),
+            Ok(Request::Purge(name)) => self.purge(&name).await.map(|()| Vec::new()),
+            Err(_) => Err(Error::other(format!("node {} does not know this request", self.config.node))),
+        };
+        self.trash_changed.notify_one();
+        answer(stream, &encode(&done.map_err(|error| error.to_string()))).await
+    }
+
+    async fn list(&self, limit: Duration) -> io::Result<Vec<Item>> {
+        let (view, volumes) = (self.handle.snapshot(), self.config.dir.clone());
+        run_detached(move || Ok(inventory::list(&view, &volumes, Instant::now() + limit))).await
+    }
+
+    async fn undelete(&self, name: &str, volume: &str) -> io::Result<()> {
+        self.await_claim(volume).await;
+        let (_lock, volume_dir) = (self.lock_in_time(volume).await?, self.volume_dir(volume)?);
+        let (binding, claim) = match self.check_import(volume, &volume_dir) {
+            Ok(found) => found,
+            Err(why) if why == DONE => return Err(Error::other("the claim has data already")),
+            Err(why) => return Err(Error::other(why)),
+        };
+        let ((unused, _source_lock), trash) = (self.find_unused(name).await?, Trash::of(&self.config.dir));
+        run_detached(move || {
+            fs::DirBuilder::new().recursive(true).mode(0o700).create(&volume_dir.0)?;
+            sync_parents(&volume_dir.0)?;
+            match unused {
+                Unused::Trashed(entry) => trash.take(&entry, &volume_dir.data(0)),
+                Unused::Replica(old) => volume_dir.promote(&old.replica(), 0).and_then(|()| old.discard_replica()),
+                Unused::Kept(old, dir) => {
+                    safe_fs::rename(&dir, &volume_dir.data(0)).map(|()| drop(fs::remove_dir(old.0)))
+                }
+            }
+        })
+        .await?;
+        self.emit_event(&claim.entry, Normal, "Undeleted", format!("The volume has the data of {name}"));
+        self.finish_import(&binding, &claim).await
+    }
+
+    async fn purge(&self, name: &str) -> io::Result<()> {
+        let ((unused, _lock), trash) = (self.find_unused(name).await?, Trash::of(&self.config.dir));
+        run_detached(move || match unused {
+            Unused::Trashed(entry) => trash.purge(&entry, "an administrator asked", &|| entry.exists()),
+            Unused::Replica(volume_dir) => volume_dir.discard_replica(),
+            Unused::Kept(volume_dir, dir) => {
+                safe_fs::delete(&dir, &volume_dir.0.join("heap")).map(|()| drop(fs::remove_dir(volume_dir.0)))
+            }
+        })
+        .await
+    }
+
+    /// Looks up unused data by name, and locks its volume.
+    async fn find_unused(&self, name: &str) -> io::Result<(Unused, OwnedMutexGuard<()>)> {
+        let missing = Error::other(format!("node {} has no deleted or kept data named {name:?}", self.config.node));
+        let wanted = Item { name: name.to_owned(), ..Item::default() };
+        let (volume_dir, lock) = (self.volume_dir(wanted.volume())?, self.lock_in_time(wanted.volume()).await?);
+        let (view, trash) = (self.handle.snapshot(), Trash::of(&self.config.dir));
+        let found = run_detached(move || {
+            if let Some(entry) = trash.entries().into_iter().find(|entry| entry.name == wanted.name) {
+                return Ok(Unused::Trashed(entry));
+            }
+            let mut all = inventory::of_volume(&view, wanted.volume(), &volume_dir).into_iter();
+            match all.find(|(item, _)| item.name == wanted.name).map(|(item, dir)| (item.state, dir)) {
+                Some((State::Deleted, _)) => Ok(Unused::Replica(volume_dir)),
+                Some((State::Kept, dir)) => Ok(Unused::Kept(volume_dir, dir)),
+                _ => Err(missing),
+            }
+        });
+        Ok((found.await?, lock))
+    }
+
+    async fn lock_in_time(&self, volume: &str) -> io::Result<OwnedMutexGuard<()>> {
+        let busy = |_| Error::other(format!("volume {volume} is busy on node {}: try again", self.config.node));
+        timeout(LOCK_TIMEOUT, self.locks.lock(volume)).await.map_err(busy)
+    }
+}

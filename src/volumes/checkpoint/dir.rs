@@ -17,6 +17,7 @@ use skein_updates::checkpoint::primary::{CheckpointKey, LocalCheckpoints, Stage}
 
 use crate::quota;
 use crate::replication::Mirror;
+use crate::trash::make_room;
 use crate::volume_dir::VolumeDir;
 
 const STAGES: [Stage; 4] = [Stage::Draft, Stage::Taken, Stage::Restoring, Stage::Restored];
@@ -59,7 +60,8 @@ impl CheckpointDir {
         // In a project of its own the copy does not count against the volume, and can take over its limit.
         quota::create_project(&data).ok();
         File::open(self.path(key, Stage::Draft))?.sync_all()?;
-        Mirror::new(self.0.data(key.generation), data)
+        let volumes = self.0.0.with_file_name("");
+        Mirror::new(self.0.data(key.generation), data, Box::new(move |bytes| make_room(&volumes, bytes)))
     }
 
     pub fn advance(&self, key: CheckpointKey, from: Stage, to: Stage) -> io::Result<()> {

@@ -28,12 +28,16 @@ const SPACE_CHECK_BYTES: u64 = 1 << 20;
 /// The assumed cost of a change that writes no file data.
 const METADATA_BYTES: u64 = 1 << 10;
 
+/// A callback that tries to free the given number of bytes beyond the disk's reserve.
+type MakeRoom = Box<dyn Fn(u64) -> bool + Send + Sync>;
+
 /// A copy in progress.
 pub struct Mirror {
     from: PathBuf,
     to: PathBuf,
     index: Index,
     can_reflink: bool,
+    make_room: MakeRoom,
 }
 
 impl Mirror {
@@ -41,16 +45,18 @@ impl Mirror {
     ///
     /// # Errors
     /// [`ErrorKind::StorageFull`] if the copy would not fit.
-    pub fn new(from: PathBuf, to: PathBuf) -> io::Result<Self> {
+    pub fn new(from: PathBuf, to: PathBuf, make_room: MakeRoom) -> io::Result<Self> {
         let spool = to.parent().unwrap_or(&to);
         let can_reflink = rustix::fs::ioctl_ficlone(temp_file(spool)?, temp_file(spool)?).is_ok();
-        let (needed, (free, reserve)) = (needed_bytes(&from, can_reflink), free_and_reserve(&to)?);
+        let needed = needed_bytes(&from, can_reflink);
+        make_room(needed);
+        let (free, reserve) = free_and_reserve(&to)?;
         if free < needed + reserve {
             let [needed, free, reserve] = [needed, free, reserve].map(|bytes| bytes.div_ceil(1 << 20));
             let why = format!("no room: it needs {needed} MiB, and {free} are left, of which {reserve} are kept free");
             return Err(io::Error::new(ErrorKind::StorageFull, why));
         }
-        Ok(Self { index: Index::temporary(spool)?, from, to, can_reflink })
+        Ok(Self { index: Index::temporary(spool)?, from, to, can_reflink, make_room })
     }
 
     /// Copies the source while it is being written to, until little is left for [`Self::finish`].
@@ -94,7 +100,7 @@ impl Sink for MirrorSink<'_> {
         if self.unchecked_bytes >= SPACE_CHECK_BYTES {
             self.unchecked_bytes = 0;
             let (free, reserve) = free_and_reserve(&self.mirror.to)?;
-            if free < reserve {
+            if free < reserve && !(self.mirror.make_room)(0) {
                 return Err(io::Error::new(ErrorKind::StorageFull, "no room: the disk filled up during the copy"));
             }
         }

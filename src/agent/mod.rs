@@ -3,10 +3,12 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod admin;
+pub mod backups;
 pub mod bootstrap;
 pub mod doctor;
 pub mod driver;
 pub mod host;
+mod image_updates;
 mod images;
 pub mod links;
 mod metrics;

@@ -152,6 +152,8 @@ pub async fn start(startup: &StartupContext<'_>, listener: TcpListener) -> anyho
     api.enable_imports(Arc::new(LocalFirst { manager: volume_manager.clone(), calls: Arc::clone(&calls) }));
     let name = startup.config.node_name.clone();
     startup.until_shutdown(super::images::start(name, startup.dir.path(), &handle, Arc::clone(&images), &api));
+    let (name, files) = (startup.config.node_name.clone(), component_config::registry_files(startup.config));
+    startup.until_shutdown(super::image_updates::run(name, handle.clone(), Arc::clone(&images), files));
     let relays = api::Relays::default();
     let (scrapes, stats) = LoopStats::new();
     let mut sources = metrics::Sources {
@@ -509,6 +511,8 @@ impl StartupContext<'_> {
         self.tasks.spawn(csr_signer::run(handle.clone(), certificates.ca_provider.clone(), self.shutdown.clone()));
         let (node, ca_provider) = (self.config.node_name.clone(), certificates.ca_provider.clone());
         self.until_shutdown(Arc::clone(&api).send_notifications(node.clone()));
+        let backups = super::backups::Scheduler::new(handle.clone(), node.clone(), self.dir.path().to_owned());
+        self.until_shutdown(backups.run());
         self.until_shutdown(front_proxy::run(Arc::clone(&api), node, handle.clone(), ca_provider));
         let server = api::Server::with(api, certificates.api.clone(), ca)?.with_max_connections(FileBudgets::now().api);
         self.tasks.spawn(server.with_relays(relays).with_login_codes(ui).run(listener, self.shutdown.clone()));

@@ -1,5 +1,12 @@
 //! `agent backup` and `agent restore`.
 
+pub mod command;
+pub mod runner;
+
+mod generations;
+mod hooks;
+mod schedule;
+
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -51,6 +58,12 @@ pub fn create_with_volumes(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow:
 pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<()> {
     let data = config.data.clone();
     let done = progress::during(&format!("Restoring {}", from.display()), || backup::restore(config, from, key))?;
+    print_restored(&done, &data);
+    Ok(())
+}
+
+/// Prints the summary of a restore into the data directory `data`.
+pub fn print_restored(done: &backup::RestoreReport, data: &Path) {
     for refused in &done.refused {
         eprintln!("agent: skipped an invalid record in the backup: {refused}");
     }
@@ -72,7 +85,6 @@ pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Resul
         println!("Left out {count} {kind}: {why}");
     }
     println!("Start the agent on this machine now: agent up");
-    Ok(())
 }
 
 fn short(cluster: &str) -> &str {

@@ -20,10 +20,15 @@ mod notify;
 mod progress;
 mod recover;
 mod releases;
+mod repository;
+mod restore;
+mod rollback;
 mod settings;
 mod status;
 mod token;
+mod trash;
 mod ui;
+mod updates;
 mod upgrade;
 mod version;
 mod volume;
@@ -160,6 +165,10 @@ enum Command {
     /// Each answer is one sentence, then the evidence, then the command that helps. Works on any machine with a
     /// kubeconfig, within the rights of its user.
     Why(why::Args),
+    /// Return a workload to its previous version, and optionally its volumes too
+    ///
+    /// Says which writes that gives up, asks, and waits for the result. Works on any machine with a kubeconfig.
+    Rollback(rollback::Args),
     /// Predict the effects of losing or draining nodes, applying manifests, or scaling
     ///
     /// Runs the cluster's own admission, controllers and scheduler on a copy of its state, and changes nothing. Exits
@@ -171,6 +180,11 @@ enum Command {
     Ui(ui::Args),
     /// Send a message to a webhook when a problem lasts, and when it ends
     Notify(notify::Args),
+    /// List the workloads whose images are outdated, and update them
+    ///
+    /// Covers the workloads with the annotation skein.dev/update. Works on any machine with a kubeconfig, within the
+    /// rights of its user.
+    Updates(updates::Args),
     /// Check this machine and its network paths to the other members
     ///
     /// Changes nothing, takes at most ten seconds, and contacts only members and the addresses that you give. Works
@@ -189,38 +203,26 @@ enum Command {
         #[command(flatten)]
         data_dir: DataDirArgs,
     },
-    /// Write this node's copy of the cluster state to a file
+    /// Write this node's copy of the cluster state to a file, or manage scheduled backups
     ///
     /// Works while the agent is running. The file contains all objects and, unless you pass --key, the key to their
     /// Secrets. Only its owner can read it; keep it that way. It contains no member keys and no CA key, and no data
     /// written by pods unless you pass --volumes.
-    Backup {
-        /// The backup file; an existing file is replaced
-        #[arg(required_unless_present = "volumes")]
-        file: Option<PathBuf>,
-        /// Write the state and all nodes' local volumes to this directory or to nfs://SERVER/PATH; later runs copy only
-        /// changes
-        #[arg(long, value_name = "DIR|URL")]
-        volumes: Option<PathBuf>,
-        /// Encrypt the backup's Secrets with this key file, which is created if missing. Store it apart from the backup
-        #[arg(long, value_name = "FILE")]
-        key: Option<PathBuf>,
-        #[command(flatten)]
-        data_dir: DataDirArgs,
+    Backup(backup::command::Args),
+    #[command(hide = true, name = agent::backups::child::COMMAND)]
+    BackupRunner {
+        /// The agent's data directory
+        dir: PathBuf,
     },
-    /// Create a new cluster on this machine from a backup
+    /// Restore a namespace, workload or claim from a backup, or create a new cluster from one
     ///
-    /// Requires an empty data directory. Afterwards, start the agent with `agent up` and join other machines with a
-    /// token. The old cluster's kubeconfigs, tokens and members are not valid in the new one.
-    Restore {
-        /// The backup file, or the destination of `agent backup --volumes`
-        file: PathBuf,
-        /// The key file that was passed to `agent backup --key`
-        #[arg(long, value_name = "FILE")]
-        key: Option<PathBuf>,
-        #[command(flatten)]
-        settings: Settings,
-    },
+    /// With KIND/NAME, restores that object and what belongs to it into the running cluster, from its scheduled backups
+    /// unless you name another backup. Prints its plan, asks before it changes what exists, and keeps replaced data.
+    ///
+    /// Otherwise creates a new cluster on this machine, which requires an empty data directory. Afterwards, start the
+    /// agent with `agent up` and join other machines with a token. The old cluster's kubeconfigs, tokens and members
+    /// are not valid in the new one.
+    Restore(Box<restore::Args>),
     /// Show who changed which fields of an object, and when
     History {
         /// The object as KIND/NAME, such as deployment/web
@@ -339,7 +341,8 @@ struct DataDirArgs {
 pub fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     agent::host::nss::use_builtin_resolvers();
-    let cli = Cli::try_parse().unwrap_or_else(|error| hints::exit_with_error(error, &Cli::command()));
+    let cli = Cli::try_parse_from(backup::command::arguments());
+    let cli = cli.unwrap_or_else(|error| hints::exit_with_error(error, &Cli::command()));
     let result = match cli.command {
         Command::Up { witness, settings, log_json } => up(settings, None, witness, log_json, cli.config),
         Command::Join { token, witness, settings, log_json } => {
@@ -386,11 +389,13 @@ pub fn main() -> ExitCode {
             Err(error) => Err(error),
         },
         Command::Image(args) => image::run(&args, cli.config),
+        Command::Rollback(args) => rollback::run(&args, cli.config),
         Command::Why(args) => why::run(&args, cli.config),
         Command::WhatIf(args) => match what_if::run(args, cli.config) {
             Ok(code) => return code,
             Err(error) => Err(error),
         },
+        Command::Updates(args) => updates::run(&args, cli.config),
         Command::Notify(args) => notify::run(&args, cli.config),
         Command::Doctor(args) => doctor::run(args, from_file(cli.config)),
         Command::Logs(args) => logs::run(args, from_file(cli.config)),
@@ -398,17 +403,10 @@ pub fn main() -> ExitCode {
         Command::Kubeconfig { data_dir } => {
             resolve_data_dir(data_dir, cli.config).and_then(|path| kubeconfig::run(&path))
         }
-        Command::Backup { file, volumes, key, data_dir } => resolve_data_dir(data_dir, cli.config).and_then(|path| {
-            file.map_or(Ok(()), |file| backup::create(&path, &file, key.as_deref()))?;
-            volumes.map_or(Ok(()), |to| backup::create_with_volumes(&path, &to, key.as_deref()))
-        }),
-        Command::Volume { command: volume::Command::Promote { claim, namespace, to, data_dir } } => {
-            resolve_data_dir(data_dir, cli.config)
-                .and_then(|path| volume::promote(&path, &namespace, &claim, to.as_deref()))
-        }
-        Command::Restore { file, key, settings } => {
-            complete(settings, cli.config).and_then(|c| backup::restore(c, &file, key.as_deref()))
-        }
+        Command::Backup(args) => backup::command::run(args, cli.config),
+        Command::BackupRunner { dir } => backup::runner::run(&dir),
+        Command::Volume { command } => volume::run(command, &|args| resolve_data_dir(args, cli.config.clone())),
+        Command::Restore(args) => restore::run(*args, cli.config),
         Command::Remove { node, lost, data_dir } => resolve_data_dir(data_dir, cli.config)
             .and_then(|path| access::run(&path, &AdminCommand::Remove { node: Some(node), lost })),
         Command::Leave { data_dir } => resolve_data_dir(data_dir, cli.config).and_then(|path| access::leave(&path)),

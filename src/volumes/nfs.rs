@@ -85,7 +85,7 @@ impl TempMount {
         dir.set_permissions(fs::Permissions::from_mode(0o777))
     }
 
-    pub fn erase(&self, volume: &str) -> io::Result<()> {
+    pub(crate) fn erase(&self, volume: &str) -> io::Result<()> {
         safe_fs::delete(&self.0.join(volume), &self.0.join(format!("{volume}.old")))
     }
 }

@@ -99,6 +99,9 @@ impl Collector {
         metrics.extend(volumes);
         skein_net::mesh::counters::collect(&mut metrics);
         self.certificates(&mut metrics);
+        if self.sources.certificate.is_some() {
+            super::backups::collect(&self.sources.handle.snapshot(), &mut metrics);
+        }
         // Several jobs scrape a node, each with its own target labels. Queries tell nodes apart by this label.
         let own = metrics.families.iter_mut().filter(|family| family.name.starts_with("skein_"));
         for series in own.flat_map(|family| &mut family.series) {

@@ -108,7 +108,12 @@ fn write_to(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()>
         return Err(error);
     }
     let file = OpenOptions::new().create_new(true).write(true).mode(0o600).open(path)?;
-    let mut out = BufWriter::new(&file);
+    encode(&mut BufWriter::new(&file), header, records)?;
+    file.sync_all()
+}
+
+/// Writes the content of a backup file to `out`.
+pub(super) fn encode(out: &mut dyn Write, header: &Header, records: &[Vec<u8>]) -> io::Result<()> {
     let mut sum = Sha256::new();
     let mut put = |bytes: &[u8]| {
         sum.update(bytes);
@@ -122,9 +127,7 @@ fn write_to(path: &Path, header: &Header, records: &[Vec<u8>]) -> io::Result<()>
         put(chunk)?;
     }
     out.write_all(&sum.finalize())?;
-    out.flush()?;
-    drop(out);
-    file.sync_all()
+    out.flush()
 }
 
 /// Reads and fully verifies a backup file.

@@ -7,8 +7,11 @@
 //! twice. A restore therefore creates a *new* cluster with its own keys and CA: two clusters with the same identity
 //! must never meet.
 
+pub mod capture;
 mod file;
+pub mod generation;
 mod keys;
+pub mod objects;
 
 #[cfg(test)]
 mod tests;
@@ -61,6 +64,22 @@ pub struct BackupReport {
 /// # Errors
 /// Fails if no agent has ever run in the directory, the directory is unreadable, or the file cannot be written.
 pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<BackupReport> {
+    let (report, records) = export(dir, key)?;
+    file::write(to, &report.header, &records).with_context(|| format!("failed to write {}", to.display()))?;
+    Ok(report)
+}
+
+/// Returns the content of a backup file, so that its keys are never on a disk unencrypted.
+///
+/// # Errors
+/// See [`create`].
+pub fn in_memory(dir: &Path) -> anyhow::Result<(Vec<u8>, BackupReport)> {
+    let ((report, records), mut bytes) = (export(dir, None)?, Vec::new());
+    file::encode(&mut bytes, &report.header, &records)?;
+    Ok((bytes, report))
+}
+
+fn export(dir: &Path, key: Option<&Path>) -> anyhow::Result<(BackupReport, Vec<Vec<u8>>)> {
     let identity = join_token::identity(dir)?;
     join_token::ensure_not_worker(&identity)?;
     let former = keys(dir)?.0.unwrap_or_default().secret_keys;
@@ -99,8 +118,7 @@ pub fn create(dir: &Path, to: &Path, key: Option<&Path>) -> anyhow::Result<Backu
         objects,
         records: records.len(),
     };
-    file::write(to, &header, &records).with_context(|| format!("failed to write {}", to.display()))?;
-    Ok(BackupReport { header, damage: log.damage.into_iter().map(|damage| damage.message).collect() })
+    Ok((BackupReport { header, damage: log.damage.into_iter().map(|damage| damage.message).collect() }, records))
 }
 
 /// Returns the path of the socket on which a data directory's agent serves volume backups.
@@ -173,11 +191,23 @@ pub struct RestoreReport {
 /// # Errors
 /// Fails without writing anything if the backup is damaged or too new, the settings conflict with it, or the data
 /// directory is not empty. Also fails if the directory cannot be written.
-pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<RestoreReport> {
+pub fn restore(config: Config, from: &Path, key: Option<&Path>) -> anyhow::Result<RestoreReport> {
     let context = || format!("failed to load the backup {}", from.display());
     let backup_dir = BackupDir::is_location(from).then(|| BackupDir::open(from)).transpose().with_context(context)?;
     let state = backup_dir.as_ref().map_or(from.to_owned(), |backup_dir| backup_dir.dir.join(STATE));
-    let (header, records) = file::read(&state).with_context(context)?;
+    restore_state(config, file::read(&state).with_context(context)?, key, &context, &|volume, dir| {
+        Ok(backup_dir.as_ref().map_or(Ok(false), |backup_dir| backup_dir.restore(volume, dir))?)
+    })
+}
+
+/// Does the work of [`restore`]. `restore_volume` copies a volume into a directory, and returns whether it has the data.
+fn restore_state(
+    mut config: Config,
+    (header, records): (Header, Vec<Vec<u8>>),
+    key: Option<&Path>,
+    context: &dyn Fn() -> String,
+    restore_volume: &dyn Fn(&str, &Path) -> anyhow::Result<bool>,
+) -> anyhow::Result<RestoreReport> {
     if header.level > features::LEVEL {
         let message = features::too_old_message(features::LEVEL, header.level);
         bail!("{}: {message}", context());
@@ -210,7 +240,7 @@ pub fn restore(mut config: Config, from: &Path, key: Option<&Path>) -> anyhow::R
     }
     let mut volumes = Vec::new();
     for Key { name, .. } in restored.objects.iter().filter(|key| *key.kind == kinds::PERSISTENT_VOLUME) {
-        let has_data = backup_dir.as_ref().map_or(Ok(false), |backup_dir| backup_dir.restore(name, &config.volumes));
+        let has_data = restore_volume(name, &config.volumes);
         volumes.push((name.clone(), has_data.with_context(|| format!("failed to restore volume {name}"))?));
     }
     files.remove(RESTORING)?;

@@ -1,5 +1,6 @@
 //! Nodes, namespaces and the cluster as a whole.
 
+mod backups;
 mod drain;
 mod extensions;
 mod limits;
@@ -32,6 +33,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Option<Vec<Finding>> {
         kind if *kind == RESOURCE_QUOTA => vec![limits::quota(entry)],
         kind if *kind == API_SERVICE => vec![extensions::api_service(entry)],
         kind if WEBHOOKS.contains(&kind) => vec![extensions::webhooks(scope, entry)],
+        _ if skein_updates::backups::is_schedule(entry) => backups::explain(scope, entry),
         _ => return None,
     };
     Some(findings)
@@ -39,7 +41,7 @@ pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Option<Vec<Finding>> {
 
 /// Lists this area's problems.
 pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = backups::problems(scope, namespace);
     if namespace.is_none() {
         findings.extend(members::problems(scope));
         findings.extend(scope.list(&NODE, None).into_iter().flat_map(|entry| node::problems(scope, entry)));

@@ -1,0 +1,114 @@
+//! The arguments of `agent backup`, which takes either a file or a subcommand.
+
+use std::ffi::OsString;
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+
+use clap::{Parser as _, Subcommand as _};
+
+use crate::cli::repository::RepositoryArgs;
+use crate::cli::status::Format;
+use crate::cli::{self, Cli, DataDirArgs, hints};
+
+use super::{generations, schedule};
+
+/// The arguments of `agent backup`.
+#[derive(clap::Args)]
+#[command(subcommand_negates_reqs = true, disable_help_subcommand = true)]
+pub struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// The backup file; an existing file is replaced. Write ./ls for a file that is named like a command
+    #[arg(required_unless_present = "volumes")]
+    file: Option<PathBuf>,
+    /// Write the state and all nodes' local volumes to this directory or to nfs://SERVER/PATH; later runs copy only
+    /// changes
+    #[arg(long, value_name = "DIR|URL")]
+    volumes: Option<PathBuf>,
+    /// Encrypt the backup's Secrets with this key file, which is created if missing. Store it apart from the backup
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// The agent's data directory [default: /var/lib/skein]
+    #[arg(long, global = true, env = "SKEIN_DATA", value_name = "DIR")]
+    data: Option<PathBuf>,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Back up the state and all local volumes regularly, to an encrypted restic repository
+    ///
+    /// Tests the target and creates the repository at once. Without a password, generates one and prints it once. For an
+    /// existing schedule, changes only the settings that you pass.
+    Schedule(Box<schedule::Args>),
+    /// Remove a schedule and the cluster's copy of its password; its repository stays
+    Unschedule {
+        /// The schedule
+        name: String,
+    },
+    /// Run a scheduled backup now, and wait for its result
+    Run {
+        /// The schedule [default: the only one]
+        name: Option<String>,
+    },
+    /// List the schedules and their generations
+    Ls {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Read a whole repository and check it against its checksums
+    Verify {
+        #[command(flatten)]
+        repository: RepositoryArgs,
+        /// Check the structure only, without reading the content of files
+        #[arg(long)]
+        quick: bool,
+    },
+}
+
+/// Runs the command.
+pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let Args { command, file, volumes, key, data } = args;
+    let dir = cli::resolve_data_dir(DataDirArgs { data }, settings_file)?;
+    match command {
+        None => {
+            file.map_or(Ok(()), |file| super::create(&dir, &file, key.as_deref()))?;
+            volumes.map_or(Ok(()), |to| super::create_with_volumes(&dir, &to, key.as_deref()))
+        }
+        Some(_) if file.or(volumes).or(key).is_some() => hints::exit("FILE, --volumes and --key take no subcommand"),
+        Some(Command::Schedule(args)) => schedule::set(&dir, &args),
+        Some(Command::Unschedule { name }) => schedule::remove(&dir, &name),
+        Some(Command::Run { name }) => schedule::run_now(&dir, name.as_deref()),
+        Some(Command::Ls { repository, output }) => generations::list(&dir, &repository, output),
+        Some(Command::Verify { repository, quick }) => generations::verify(&dir, &repository, quick),
+    }
+}
+
+/// Returns this program's arguments, with `./` before a backup file that is named like a subcommand.
+///
+/// Releases had no subcommands, and a cron job that writes the file `ls` must not silently stop doing so. The word is a
+/// file if it comes with `--key` or `--volumes`, or if a backup of that name exists.
+pub fn arguments() -> Vec<OsString> {
+    let given: Vec<_> = std::env::args_os().collect();
+    let after_backup = given.iter().enumerate().skip_while(|(_, word)| *word != "backup");
+    for (index, word) in after_backup.filter(|(_, word)| word.to_str().is_some_and(Command::has_subcommand)) {
+        let (mut changed, file) = (given.clone(), Path::new(".").join(word));
+        changed[index] = file.clone().into();
+        if let Ok(Cli { command: cli::Command::Backup(args), .. }) = Cli::try_parse_from(&changed)
+            && (args.command.is_none() && args.file.as_ref() == Some(&file))
+            && (args.key.is_some() || args.volumes.is_some() || is_backup(&file))
+        {
+            return changed;
+        }
+    }
+    given
+}
+
+fn is_backup(path: &Path) -> bool {
+    let mut magic = [0; 7];
+    path.is_file()
+        && std::fs::File::open(path).and_then(|mut it| it.read_exact(&mut magic)).is_ok()
+        && magic == *b"SKEINBK"
+}

@@ -1,0 +1,134 @@
+//! `agent backup ls` and `verify`.
+
+use std::io::Write as _;
+use std::path::Path;
+
+use anyhow::ensure;
+use indicatif::HumanBytes;
+use serde_json::{Value, json};
+
+use skein_backup::Generation;
+use skein_insight::text::{count, printable};
+use skein_updates::backups::{self, Schedule};
+
+use crate::agent::host::clock;
+use crate::cli::progress;
+use crate::cli::repository::{self, Opened, RepositoryArgs};
+use crate::cli::status::Format;
+
+/// One schedule or repository, in both output formats.
+#[derive(Default)]
+struct Listing {
+    lines: Vec<String>,
+    json: Value,
+}
+
+/// Lists one repository, or all schedules. One that cannot be read does not hide the others.
+pub fn list(dir: &Path, args: &RepositoryArgs, format: Format) -> anyhow::Result<()> {
+    args.check_unused_credentials()?;
+    let listings = if !args.is_given() {
+        repository::schedules(dir)?.iter().map(|secret| Listing::of_schedule(dir, secret)).collect()
+    } else if let Some(name) = &args.schedule {
+        vec![Listing::of_schedule(dir, &repository::schedule(dir, Some(name))?)]
+    } else {
+        let mut listing = Listing::default();
+        listing.add_generations(&args.open(dir)?)?;
+        vec![listing]
+    };
+    let text = match format {
+        Format::Json => format!("{:#}", listings.iter().map(|listing| listing.json.clone()).collect::<Value>()),
+        _ if listings.is_empty() => "There is no backup schedule. Create one with `agent backup schedule`.".into(),
+        _ => listings.iter().map(|listing| listing.lines.join("\n")).collect::<Vec<_>>().join("\n\n"),
+    };
+    writeln!(std::io::stdout(), "{text}")?;
+    let failed = listings.iter().filter(|listing| !listing.json["error"].is_null()).count();
+    ensure!(failed == 0, "failed to list {}", count(failed, "schedule"));
+    Ok(())
+}
+
+impl Listing {
+    fn of_schedule(dir: &Path, secret: &Value) -> Self {
+        let name = backups::name_of(secret).unwrap_or_default();
+        let mut listing = Self { lines: vec![format!("Schedule  {name}")], json: json!({"schedule": name}) };
+        if let Err(error) = listing.add_schedule(dir, secret) {
+            listing.field("Error", &format!("{error:#}"));
+            listing.json["error"] = format!("{error:#}").into();
+        }
+        listing
+    }
+
+    fn add_schedule(&mut self, dir: &Path, secret: &Value) -> anyhow::Result<()> {
+        let (schedule, now) = (Schedule::of(secret)?, clock::now().wall);
+        self.json["to"] = schedule.settings.access.location.to_string().into();
+        self.json["status"] = json!(schedule.status);
+        self.json["overdue"] = schedule.overdue(now).is_some().into();
+        self.field("Backs up", &schedule.settings.to_string());
+        if let Some(last) = &schedule.status.last {
+            self.field(
+                "Last run",
+                &format!("{} on node {}: {}", last.run.started, last.run.node, last.outcome.summary().1),
+            );
+            last.outcome.problems.iter().for_each(|problem| self.field("", problem));
+        }
+        if let Some(due) = schedule.overdue(now) {
+            self.field("Overdue", &format!("since {due}"));
+        }
+        match &schedule.status.running {
+            Some(run) => self.field("Running", &format!("since {} on node {}", run.started, run.node)),
+            None => self.field("Next run", &schedule.due(now).max(now).to_string()),
+        }
+        match repository::other_node(secret, dir)? {
+            Some(node) => self.lines.push(format!("Run this command on node {node} to list the generations.")),
+            None => self.add_generations(&Opened::of_schedule(secret, dir)?)?,
+        }
+        Ok(())
+    }
+
+    fn add_generations(&mut self, opened: &Opened) -> anyhow::Result<()> {
+        let generations = opened.repository.generations()?;
+        self.lines.push(row(["GENERATION", "TIME", "CLUSTER", "VOLUMES", "SIZE", "ADDED", "STATE"]));
+        for it in &generations {
+            let [size, added] = [it.bytes, it.added_bytes].map(|bytes| HumanBytes(bytes).to_string());
+            let (time, volumes) = (format!("{:.0}", it.time), it.volumes.len().to_string());
+            self.lines.push(row([&it.id, &time, &it.owner.cluster, &volumes, &size, &added, &state(it)]));
+        }
+        self.json["generations"] = json!(generations);
+        Ok(())
+    }
+
+    fn field(&mut self, name: &str, value: &str) {
+        self.lines.push(format!("{name:10}{}", printable(value)));
+    }
+}
+
+fn row(cells: [&str; 7]) -> String {
+    let [id, time, cluster, volumes, size, added, state] = cells.map(printable);
+    format!("{id:20}  {time:20}  {cluster:8.8}  {volumes:>7}  {size:>11}  {added:>11}  {state}")
+}
+
+fn state(generation: &Generation) -> String {
+    let missing: Vec<_> = generation.failed.iter().map(ToString::to_string).collect();
+    match (missing.is_empty(), generation.partial) {
+        (false, _) => format!("partial, without {}", missing.join(", ")),
+        (true, true) => "partial".into(),
+        (true, false) => "complete".into(),
+    }
+}
+
+/// Checks a repository, and fails if it is damaged.
+pub fn verify(dir: &Path, args: &RepositoryArgs, quick: bool) -> anyhow::Result<()> {
+    let opened = args.open(dir)?;
+    let verified = progress::during("Verifying the repository", || opened.repository.verify(!quick))?;
+    for damage in &verified.damage {
+        println!("{}", printable(&damage.to_string()));
+    }
+    ensure!(verified.damage.is_empty(), "the repository is damaged: make a new generation with `agent backup run`");
+    let read =
+        if quick { "file contents were not read".into() } else { format!("read {}", HumanBytes(verified.read_bytes)) };
+    println!(
+        "no damage in {} and {}; {read}",
+        count(verified.generations, "generation"),
+        count(verified.packs, "pack")
+    );
+    Ok(())
+}

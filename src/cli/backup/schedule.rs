@@ -1,0 +1,211 @@
+//! `agent backup schedule`, `unschedule` and `run`: manage the Secret of a schedule.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use hyper::Method;
+use serde_json::{Value, json};
+
+use skein_auth::trust::Role;
+use skein_backup::Owner;
+use skein_base::features::Feature;
+use skein_insight::text::printable;
+use skein_updates::backups::{self, LABEL, PREFIX, REQUEST, Schedule, Settings, set_setting, setting};
+
+use crate::agent::admin::join_token;
+use crate::agent::backups::{WITNESS_ROLE, is_reachable};
+use crate::agent::host::clock;
+use crate::cli::repository::{self, CredentialArgs, Opened, SECRETS, local_client};
+use crate::cli::{client, progress};
+
+/// Poll interval while waiting for a run.
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
+const MAX_NAME_CHARS: usize = 40;
+
+/// The arguments of `agent backup schedule`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// A name for the schedule, such as nightly
+    name: String,
+    /// The repository: a directory of this node, `nfs://SERVER/PATH` or `s3:https://HOST/BUCKET/PREFIX`
+    #[arg(long, value_name = "LOCATION")]
+    to: Option<String>,
+    /// The only node that runs the backups [default: this one for a directory, else any trusted node]
+    #[arg(long)]
+    node: Option<String>,
+    /// The times, as in a CronJob [default: "0 3 * * *"]
+    #[arg(long)]
+    cron: Option<String>,
+    /// The zone of those times, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
+    /// The generations to keep, or "all"; also takes hourly and yearly [default: last=3,daily=7,weekly=4,monthly=6]
+    #[arg(long, value_name = "RULES")]
+    keep: Option<String>,
+    /// Stop a run after this time [default: 24h]
+    #[arg(long, value_name = "DURATION")]
+    timeout: Option<String>,
+    /// Report a backup that has not succeeded this long after its scheduled time [default: 2h]
+    #[arg(long, value_name = "DURATION")]
+    overdue_after: Option<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+}
+
+/// Creates or changes a schedule. Nothing is stored unless its target works.
+pub fn set(dir: &Path, args: &Args) -> anyhow::Result<()> {
+    let name = &args.name;
+    check_name(name)?;
+    let stored = client::wait(local_client(dir)?.find(&path(name)))?;
+    let is_foreign = stored.as_ref().is_some_and(|secret| secret["metadata"]["labels"][LABEL].is_null());
+    ensure!(!is_foreign, "the Secret kube-system/{PREFIX}{name} exists and is not a schedule: choose another name");
+    ensure!(stored.is_some() || args.to.is_some(), "there is no backup schedule {name:?} yet: pass --to");
+    check_level(dir)?;
+    let metadata = json!({"name": format!("{PREFIX}{name}"), "labels": {LABEL: "true"}});
+    let mut secret = json!({"metadata": metadata, "data": stored.as_ref().map(|secret| &secret["data"])});
+    args.apply(&mut secret, &join_token::identity(dir)?.name)?;
+    let generated = setting(&secret, "password")?.is_none().then(|| hex::encode(rand::random::<[u8; 20]>()));
+    if let Some(password) = &generated {
+        set_setting(&mut secret, "password", password.as_bytes());
+    }
+    let settings = Settings::of(&secret)?;
+    let location = &settings.access.location;
+    if let Some(node) = &settings.node {
+        runner_node(dir, node)?;
+    }
+    if let Some(node) = repository::other_node(&secret, dir)? {
+        bail!("only node {node} can test its directory {location}: run this command there");
+    }
+    let known = stored.as_ref().and_then(|secret| backups::known_repository(secret, location));
+    let required = known.filter(|_| args.to.is_none());
+    let opened = match progress::during(&format!("Testing {location}"), || {
+        Opened::for_backup(&settings.access, required)
+    }) {
+        Err(error)
+            if generated.is_some() && matches!(error.downcast_ref(), Some(skein_backup::Error::WrongPassword(_))) =>
+        {
+            bail!("{location} already holds a repository: pass its password with --password-file")
+        }
+        opened => opened?,
+    };
+    if known.is_some_and(|id| id != opened.repository.id()) {
+        eprintln!(
+            "warning: {location} is now another repository, without the earlier generations. Is its disk mounted?"
+        );
+    }
+    // From here on the repository needs this password, even if a later step fails.
+    if let Some(password) = generated {
+        println!("Password: {password}\nKeep it outside the cluster: without it the backups cannot be read.");
+    }
+    // Taking the lock proves that the target is writable. If another holds it, that was proven too.
+    let owner = Owner { cluster: join_token::cluster(dir)?, schedule: name.clone() };
+    match opened.repository.begin(&owner, clock::now().wall.whole_seconds()) {
+        Ok(_) | Err(skein_backup::Error::Locked(_)) => {}
+        Err(error) => return Err(error.into()),
+    }
+    backups::set_known_repository(&mut secret, location, &opened.repository.id());
+    match stored {
+        Some(_) => patch(dir, name, &secret)?,
+        None => drop(client::wait(local_client(dir)?.send(Method::POST, SECRETS, &secret))?),
+    }
+    println!("Schedule {name} backs up {settings}.");
+    println!("Its next time is {}. To back up now: agent backup run {name}", settings.next(clock::now().wall));
+    Ok(())
+}
+
+impl Args {
+    /// Writes the given settings into a Secret, on the node `me`.
+    fn apply(&self, secret: &mut Value, me: &str) -> anyhow::Result<()> {
+        if let Some(to) = &self.to {
+            let former = setting(secret, "to").ok().flatten();
+            repository::set_location(secret, to)?;
+            if let Some(new) = setting(secret, "to")?.filter(|new| Some(new) != former.as_ref()) {
+                set_setting(secret, "node", if new.starts_with('/') { me.as_bytes() } else { b"" });
+            }
+        }
+        for (key, value) in [
+            ("node", &self.node),
+            ("cron", &self.cron),
+            ("time-zone", &self.time_zone),
+            ("keep", &self.keep),
+            ("timeout", &self.timeout),
+            ("overdue-after", &self.overdue_after),
+        ] {
+            let Some(value) = value else { continue };
+            ensure!(key == "node" || !value.trim().is_empty(), "--{key} is empty");
+            set_setting(secret, key, value.as_bytes());
+        }
+        self.credentials.apply(secret)
+    }
+}
+
+/// Removes a schedule.
+pub fn remove(dir: &Path, name: &str) -> anyhow::Result<()> {
+    repository::schedule(dir, Some(name))?;
+    client::wait(local_client(dir)?.send(Method::DELETE, &path(name), &Value::Null))?;
+    println!("Schedule {name} is removed. Its generations stay: read them with --repo and your copy of the password.");
+    Ok(())
+}
+
+/// Requests a run and waits for it. The run goes on if this command is interrupted.
+pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
+    let name = Schedule::of(&repository::schedule(dir, name)?)?.name;
+    check_level(dir)?;
+    patch(dir, &name, &json!({"metadata": {"annotations": {REQUEST: hex::encode(rand::random::<[u8; 8]>())}}}))?;
+    let progress = progress::Progress::start(&format!("Waiting for backup {name}"));
+    let last = loop {
+        let schedule = Schedule::of(&repository::schedule(dir, Some(&name))?)?;
+        if !schedule.is_requested() {
+            break schedule.status.last.filter(|_| schedule.request.is_some()).context("the request was withdrawn")?;
+        }
+        if let Some(node) = &schedule.settings.node {
+            ensure!(
+                is_reachable(&runner_node(dir, node)?),
+                "node {node} is unreachable: the backup runs when it is back"
+            );
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    };
+    drop(progress);
+    let summary = format!("backup {name} on node {} {}", last.run.node, last.outcome.summary().1);
+    let problems: Vec<_> = last.outcome.problems.iter().map(|problem| printable(problem)).collect();
+    ensure!(last.outcome.is_success(), "{summary}:\n  {}", problems.join("\n  "));
+    println!("{summary}");
+    Ok(())
+}
+
+fn check_name(name: &str) -> anyhow::Result<()> {
+    let is_word = |word: &str| !word.is_empty() && word.bytes().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
+    ensure!(
+        name.len() <= MAX_NAME_CHARS && name.split('-').all(is_word),
+        "invalid schedule name {name:?}: use up to {MAX_NAME_CHARS} lower-case letters and digits, with hyphens between"
+    );
+    Ok(())
+}
+
+fn check_level(dir: &Path) -> anyhow::Result<()> {
+    ensure!(Feature::Updates.is_enabled(join_token::level(dir)?), "scheduled backups need all nodes upgraded first");
+    Ok(())
+}
+
+/// Returns a Node, if it may run backups.
+fn runner_node(dir: &Path, name: &str) -> anyhow::Result<Value> {
+    let role = join_token::members(dir)?.iter().find(|member| member.name == name).map(|member| member.role);
+    let role = role.with_context(|| format!("there is no node {name:?}"))?;
+    ensure!(role != Role::Worker, "node {name} is a worker, which must not hold the cluster's Secrets");
+    let node = client::wait(local_client(dir)?.get(&format!("/api/v1/nodes/{name}")))?;
+    ensure!(node["metadata"]["labels"][WITNESS_ROLE].is_null(), "node {name} is a witness, which cannot read volumes");
+    Ok(node)
+}
+
+/// Patches a schedule's Secret, which leaves its status to the runner.
+fn patch(dir: &Path, name: &str, patch: &Value) -> anyhow::Result<()> {
+    let (client, body) = (local_client(dir)?, patch.to_string().into());
+    let (status, body) = client::wait(client.raw(Method::PATCH, &path(name), "application/merge-patch+json", body))?;
+    if status.is_success() { Ok(()) } else { Err(client.refusal(status, &body)) }
+}
+
+fn path(name: &str) -> String {
+    format!("{SECRETS}/{PREFIX}{name}")
+}

@@ -1,6 +1,6 @@
-//! `agent volume`: promotes a replica to replace a volume whose node is lost.
+//! `agent volume`: its commands, and the promotion of a replica to replace a volume whose node is lost.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -11,10 +11,50 @@ use skein_state::storage::{PRIMARY, PROMOTE, items, replicas, text};
 use crate::agent::admin::admin_socket::{self, AdminCommand};
 
 use super::client::{self, Client};
+use super::trash::{Nodes, Scope};
 use super::{DataDirArgs, kubeconfig};
 
 #[derive(clap::Subcommand)]
 pub enum Command {
+    /// List the volumes, replicas, checkpoints, kept data and deleted volumes on all nodes
+    #[command(alias = "list")]
+    Ls {
+        #[command(flatten)]
+        scope: Scope,
+        /// The output format [default: a table]
+        #[arg(short, long, value_parser = ["json"])]
+        output: Option<String>,
+        #[command(flatten)]
+        data_dir: DataDirArgs,
+    },
+    /// Bring a deleted volume back, with its claim and namespace
+    Undelete {
+        /// The deleted claim, or a NAME from `agent volume ls`
+        name: String,
+        #[command(flatten)]
+        scope: Scope,
+        /// Give the new claim this name
+        #[arg(long = "as", value_name = "CLAIM")]
+        new_name: Option<String>,
+        /// Create the claim in this namespace
+        #[arg(long, value_name = "NAMESPACE")]
+        to_namespace: Option<String>,
+        #[command(flatten)]
+        data_dir: DataDirArgs,
+    },
+    /// Erase deleted volumes or kept data permanently
+    Purge {
+        /// Deleted claims, or NAMEs from `agent volume ls`
+        #[arg(required_unless_present = "all")]
+        names: Vec<String>,
+        /// Erase all deleted volumes, but no kept data
+        #[arg(long, conflicts_with = "names")]
+        all: bool,
+        #[command(flatten)]
+        scope: Scope,
+        #[command(flatten)]
+        data_dir: DataDirArgs,
+    },
     /// Promote a replica of a volume whose node is lost
     ///
     /// Data written since the replica's last sync is lost. If the node comes back, its data is set aside on that node.
@@ -30,6 +70,20 @@ pub enum Command {
         #[command(flatten)]
         data_dir: DataDirArgs,
     },
+}
+
+/// Runs a command, given a function that finds the data directory.
+pub(super) fn run(command: Command, dir: &dyn Fn(DataDirArgs) -> anyhow::Result<PathBuf>) -> anyhow::Result<()> {
+    match command {
+        Command::Ls { scope, output, data_dir } => Nodes::open(&dir(data_dir)?, scope)?.list(output.is_some()),
+        Command::Undelete { name, scope, new_name, to_namespace, data_dir } => {
+            Nodes::open(&dir(data_dir)?, scope)?.undelete(&name, new_name.as_deref(), to_namespace.as_deref())
+        }
+        Command::Purge { names, scope, data_dir, .. } => Nodes::open(&dir(data_dir)?, scope)?.purge(&names),
+        Command::Promote { claim, namespace, to, data_dir } => {
+            promote(&dir(data_dir)?, &namespace, &claim, to.as_deref())
+        }
+    }
 }
 
 /// A local volume.
@@ -52,7 +106,7 @@ pub async fn local(client: &Client) -> anyhow::Result<Vec<LocalVolume>> {
 }
 
 /// Requests the promotion by annotating the claim, and waits for the outcome.
-pub fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
+fn promote(dir: &Path, namespace: &str, name: &str, to: Option<&str>) -> anyhow::Result<()> {
     let client = Client::of(&kubeconfig::read(dir)?)?;
     let [encoded_namespace, encoded_name] = [namespace, name].map(|part| utf8_percent_encode(part, NON_ALPHANUMERIC));
     let path = format!("/api/v1/namespaces/{encoded_namespace}/persistentvolumeclaims/{encoded_name}");

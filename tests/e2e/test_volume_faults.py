@@ -37,6 +37,8 @@ def setUpModule():
 
 def fill(disk, leave=0):
     """Fills a disk until `leave` bytes are free; without those, until not even a directory can be created."""
+    # The trash would give its room back.
+    on("n1", "agent", "volume", "purge", "--all")
     filler = disk / "filler"
     filler.mkdir()
     sh("fallocate", "-l", str(shutil.disk_usage(disk).free - max(leave, 1 << 20)), filler / "large")
@@ -49,6 +51,10 @@ def fill(disk, leave=0):
 
 def empty(disk):
     shutil.rmtree(disk / "filler", ignore_errors=True)
+
+
+def is_erased(directory):
+    return not directory.exists() and not any(directory.parent.glob(f"deleted-volumes/{directory.name}.*"))
 
 
 def condition(claim, name):
@@ -115,7 +121,7 @@ class Story(unittest.TestCase):
             empty(VOLUME_DISK)
             fill(VOLUME_DISK)
             kubectl("delete", name)
-            eventually(f"{name} to free its space", lambda directory=directory: not directory.exists())
+            eventually(f"{name} to free its space", lambda directory=directory: is_erased(directory))
 
     @slow
     def test_3_deleting_a_claim_frees_a_full_data_disk(self):
@@ -129,7 +135,7 @@ class Story(unittest.TestCase):
             kubectl("create", "configmap", f"note-{number}", f"--from-literal=text={'x' * 100_000}")
         eventually("the log to be refused", lambda: "DataDiskUnwritable" in on("n2", "kubectl", "get", "node", "n2", "-oyaml"))
         kubectl("delete", "statefulset/recorder", f"pvc/{claim}", "--timeout=40s")
-        eventually("the space to be freed", lambda: not directory.exists())
+        eventually("the space to be freed", lambda: is_erased(directory))
         eventually("the volume to go", lambda: directory.name not in kubectl("get", "pv"))
 
     @slow

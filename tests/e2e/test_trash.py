@@ -1,0 +1,193 @@
+"""The volume trash, and the capture of a volume that is being written to. The volume directory of n3 is a small ext4."""
+
+import json
+import os
+import shutil
+import sys
+import time
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+import agents  # noqa: E402
+from commands import eventually, sh  # noqa: E402
+from testnet import ROOT, RUN, all_ready, boot, create, get, kubectl, kubectl_said, on, on_said, testnet  # noqa: E402
+from volumes import copied, inside, pod, ready, shelf  # noqa: E402
+
+DISK = RUN / "n3/data/volumes"
+COPY_ON_N1 = {"copies": "1", "copy-every": "1s", "copies-on": "kubernetes.io/hostname=n1"}
+slow = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "slow: set SKEIN_LONG")
+
+
+def setUpModule():
+    boot("--bare")
+    sh(ROOT / "testnet/manifests/databases", timeout=600)
+    DISK.mkdir(exist_ok=True)
+    sh("mkfs.ext4", "-q", "-m0", "-b4096", RUN / "n3.img", "128M")
+    sh("mount", RUN / "n3.img", DISK)
+
+
+def volume(*args):
+    return on("n1", "agent", "volume", *args)
+
+
+def listed(claim, state="deleted"):
+    return [item for item in json.loads(volume("ls", "-ojson")) if (item["claim"], item["state"]) == (claim, state)]
+
+
+def provision(name, node, note="note", namespace="default", storage_class="local", **settings):
+    """Creates a claim on a node, with a note in it. Returns the directory of its data."""
+    annotations = {"volume.kubernetes.io/selected-node": node, **{f"skein.dev/{key}": value for key, value in settings.items()}}
+    create(apiVersion="v1", kind="PersistentVolumeClaim",
+           metadata={"name": name, "namespace": namespace, "labels": {"app": name}, "annotations": annotations},
+           spec={"accessModes": ["ReadWriteOnce"], "storageClassName": storage_class, "resources": {"requests": {"storage": "30Mi"}}})
+    directory = RUN / node / "data/volumes" / eventually("a volume", lambda: get("pvc", name, "-n", namespace)["spec"].get("volumeName"))
+    eventually("its record", (directory / "claim.json").exists)
+    (directory / "data-0/note").write_text(note)
+    return directory / "data-0"
+
+
+def delete(name, data):
+    kubectl("delete", "pvc", name)
+    eventually(f"the data of {name} to go", lambda: not data.exists())
+
+
+def note_of(name, node):
+    return (shelf(name, node) / "data-0/note").read_text()
+
+
+class Trash(unittest.TestCase):
+    def refused(self, words, *args):
+        code, text = on_said("n1", "agent", "volume", *args)
+        self.assertTrue(code and words in text, text)
+
+    def test_1_a_deleted_namespace_comes_back_with_its_data(self):
+        kubectl("create", "namespace", "shop")
+        data = provision("orders", "n2", "42 orders", "shop", **COPY_ON_N1)
+        inode = (data / "note").stat().st_ino
+        eventually("a replica", lambda: len(listed("orders", "live")) == 2)
+        kubectl("delete", "namespace", "shop")
+        eventually("both to be in the trash", lambda: [item["secondsLeft"] for item in listed("orders")] == [86_400] * 2)
+        self.assertRegex(on("n3", "agent", "volume", "ls"), r"shop +orders +deleted +n2 .* 24 h")
+        self.refused("no deleted volume", "undelete", "orders")
+        on("n3", "agent", "volume", "undelete", "orders", "-n", "shop")
+        claim = get("pvc", "orders", "-n", "shop")
+        self.assertEqual((claim["metadata"]["labels"], claim["spec"]["resources"]["requests"]["storage"]), ({"app": "orders"}, "30Mi"))
+        note = data.parents[1] / claim["spec"]["volumeName"] / "data-0/note"
+        self.assertEqual((note.read_text(), note.stat().st_ino), ("42 orders", inode))
+        eventually("a new replica", lambda: len(listed("orders", "live")) == 2)
+        volume("purge", "orders", "-n", "shop")
+        self.assertEqual((listed("orders"), note.exists()), ([], True))
+
+    def test_2_undelete_neither_overwrites_nor_guesses(self):
+        first = provision("twice", "n2", "first")
+        delete("twice", first)
+        second = provision("twice", "n1", "second")
+        self.refused("exists: delete it first", "undelete", "twice")
+        self.refused("Not/Valid", "undelete", "twice", "--as", "Not/Valid")
+        for name in (second.parent.name, f"{second.parent.name}/data-0", "..", ""):
+            self.refused("no deleted volume", "purge", name)
+        delete("twice", second)
+        self.refused("several volumes match", "undelete", "twice")
+        # A pod that already waits for the claim must not pull it to another node.
+        elsewhere = {"weight": 100, "preference": {"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": ["n1"]}]}}
+        create(**pod("older", affinity={"nodeAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [elsewhere]}}))
+        volume("undelete", first.parent.name, "--as", "older")
+        self.assertEqual(inside("older", "cat /data/note"), "first")
+
+    def test_3_retention_comes_from_the_claim_or_its_class(self):
+        create(apiVersion="storage.k8s.io/v1", kind="StorageClass", provisioner="local.skein.dev",
+               metadata={"name": "week", "annotations": {"skein.dev/trash": "7d"}})
+        data = {name: provision(name, "n2", storage_class="week", **settings)
+                for name, settings in (("brief", {"trash": "3s"}), ("never", {"trash": "0"}), ("long", {}))}
+        self.assertIn("must be a duration", kubectl_said("annotate", "pvc", "long", "skein.dev/trash=soon")[1])
+        kubectl("delete", "storageclass", "week")
+        for name, seconds in (("brief", [3]), ("never", []), ("long", [7 * 86_400])):
+            delete(name, data[name])
+            self.assertEqual([item["secondsLeft"] for item in listed(name)], seconds)
+        eventually("the expiry", lambda: not any(RUN.glob(f"n2/data/volumes/deleted-volumes/{data['brief'].parent.name}*")), 10)
+        volume("undelete", "long")
+        self.assertEqual(note_of("long", "n2"), "note")
+
+    def test_4_a_disk_that_needs_room_purges_the_oldest(self):
+        names = ("monday", "tuesday", "friday")
+        for name in names:
+            data = provision(name, "n3")
+            sh("fallocate", "-l", "25M", data / "film")
+            delete(name, data)
+        self.addCleanup((DISK / "filler").unlink)
+        sh("fallocate", "-l", shutil.disk_usage(DISK).free - (1 << 20), DISK / "filler")
+        eventually("room", lambda: shutil.disk_usage(DISK).free > 20 << 20, 10)
+        self.assertEqual([len(listed(name)) for name in names], [0, 1, 1])
+        (provision("large", "n1") / "film").write_bytes(os.urandom(25 << 20))
+        kubectl("annotate", "pvc", "large", "skein.dev/copies=1", "skein.dev/copies-on=kubernetes.io/hostname=n3")
+        copied("large", 0)
+        self.assertEqual([len(listed(name)) for name in names], [0, 0, 1])
+
+    @slow
+    def test_5_a_backup_of_a_busy_volume_is_of_one_moment(self):
+        # Writes a counter to the start and the end of a large file, and then to another file, in this order.
+        script = ('i=0; while :; do i=$((i+1)); for at in "a seek=0" "a seek=4000000" "z seek=0"; do '
+                  "printf %010d $i | dd bs=10 conv=notrunc of=/data/$at 2>/dev/null; done; done")
+        for node in ("n1", "n2"):
+            data = provision(f"busy-{node}", node)
+            (data / "a").write_bytes(os.urandom(48 << 20))
+            create(**pod(f"busy-{node}", command=("sh", "-c", script)))
+            ready(f"busy-{node}")
+            eventually("the first write", (data / "z").exists)
+        (RUN / "password").write_text("correct horse battery staple")
+        on("n1", "agent", "backup", "schedule", "nightly", "--to", RUN / "vault", "--password-file", RUN / "password")
+        for _ in range(2):
+            on("n1", "agent", "backup", "run")
+            for node in ("n1", "n2"):
+                path, restored = f"/volumes/default/busy-{node}", RUN / "restored"
+                sh("restic", "--no-cache", "-r", RUN / "vault", "-p", RUN / "password", "restore", "latest", "--path", path, "--target", restored)
+                large, small = (Path(f"{restored}{path}", name).read_bytes() for name in "az")
+                start, end, other = int(large[:10]), int(large[40_000_000:40_000_010]), int(small)
+                self.assertTrue(start >= end >= other >= start - 1, (start, end, other))
+                self.assertTrue(large[10:40_000_000] == (shelf(f"busy-{node}", node) / "data-0/a").read_bytes()[10:40_000_000])
+                shutil.rmtree(restored)
+        kubectl("delete", "pod", "busy-n1", "busy-n2")
+
+    @slow
+    def test_6_the_replica_is_the_last_copy_when_the_primary_is_dead(self):
+        delete("before", provision("before", "n2"))
+        for name in ("lost", "promoted"):
+            provision(name, "n2", name, **COPY_ON_N1)
+            eventually("the note's replica", (shelf(name, "n1") / "copy/data/note").exists)
+            copied(name, 0)
+        time.sleep(2)
+        agents.gone(agents.kill("n2"))
+        eventually("n2 to be missed", lambda: "NotReady" in kubectl("get", "node", "n2"), 60)
+        kubectl("delete", "pvc", "lost")
+        code, text = on_said("n3", "agent", "volume", "undelete", "lost")
+        self.assertTrue(code == 0 and "n2 does not answer" in text and "that of a replica" in text, text)
+        self.assertEqual(note_of("lost", "n1"), "lost")
+        volume("promote", "promoted")
+        testnet("start", "n2")
+        all_ready()
+        eventually("the old primary's data", lambda: [item["node"] for item in listed("lost")] == ["n2"])
+        volume("undelete", "before")
+        self.assertEqual(note_of("before", "n2"), "note")
+        kept = eventually("kept data", lambda: listed("promoted", "kept"))[0]["name"]
+        volume("purge", "--all")
+        self.assertEqual((list(RUN.glob("n?/data/volumes/deleted-volumes/*")), len(listed("promoted", "kept"))), ([], 1))
+        volume("purge", kept)
+        self.assertFalse((RUN / "n2/data/volumes" / kept).exists())
+
+    @slow
+    def test_7_an_interrupted_undelete_can_be_repeated(self):
+        data = provision("halfway", "n2")
+        delete("halfway", data)
+        # This is the claim as the command leaves it if it is killed before it has asked the node.
+        annotations = {"volume.kubernetes.io/selected-node": "n2", "skein.dev/import": f"agent volume undelete {listed('halfway')[0]['name']}"}
+        for name in ("halfway", "other"):
+            create(apiVersion="v1", kind="PersistentVolumeClaim", metadata={"name": name, "annotations": annotations},
+                   spec={"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "30Mi"}}})
+        self.refused("waits for other data", "undelete", "other")
+        volume("undelete", "halfway")
+        self.assertEqual(note_of("halfway", "n2"), "note")
+
+
+if __name__ == "__main__":
+    unittest.main(verbosity=2)

@@ -22,12 +22,20 @@ pub(super) type Error = Box<dyn std::error::Error + Send + Sync>;
 
 /// A client that trusts the host's CAs, which it loads on its first HTTPS request.
 #[derive(Clone, Default)]
-pub struct Http(Arc<OnceLock<TlsConnector>>);
+pub struct Http {
+    tls: Arc<OnceLock<TlsConnector>>,
+    max_bytes: Option<usize>,
+}
 
 impl Http {
     /// Creates a client.
     pub fn new() -> Self {
-        Self(Arc::default())
+        Self::default()
+    }
+
+    /// Creates a client with its own TLS settings and limit for the size of a response.
+    pub fn with(tls: Arc<ClientConfig>, max_bytes: usize) -> Self {
+        Self { tls: Arc::new(TlsConnector::from(tls).into()), max_bytes: Some(max_bytes) }
     }
 
     /// Sends a request.
@@ -52,12 +60,13 @@ impl Http {
         let stream = if is_plain {
             Either::Left(socket)
         } else {
-            Either::Right(self.0.get_or_init(connector).connect(host.to_owned().try_into()?, socket).await?)
+            Either::Right(self.tls.get_or_init(connector).connect(host.to_owned().try_into()?, socket).await?)
         };
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
         let (head, body) = sender.send_request(Request::from_parts(head, Full::new(body))).await?.into_parts();
-        Ok(Response::from_parts(head, Limited::new(body, MAX_RESPONSE_BYTES).collect().await?.to_bytes()))
+        let body = Limited::new(body, self.max_bytes.unwrap_or(MAX_RESPONSE_BYTES));
+        Ok(Response::from_parts(head, body.collect().await?.to_bytes()))
     }
 }
 

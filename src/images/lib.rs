@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+mod ahead;
 pub mod archive;
 mod blobs;
 mod claims;
@@ -12,6 +13,7 @@ mod import;
 mod overlay;
 mod pull;
 mod registry;
+mod repository;
 mod serve;
 mod service;
 mod space;
@@ -21,10 +23,12 @@ mod tests;
 mod traits;
 mod wire;
 
+pub use ahead::UpdateStep;
 pub use blobs::{Blobs, ByteStream, Writer};
 pub use error::Error;
 pub use image::{Blob, Digest, Image, MAX_CONFIG_BYTES, MAX_LAYERS, Platform, canonical};
 pub use pull::{Found, Imported, Policy, Pull, Want};
 pub use registry::Listing;
+pub use repository::{RegistryError, Repository};
 pub use service::Images;
-pub use traits::{Access, Base, Catalog, Cluster, Held, Http, Member, Store};
+pub use traits::{Access, Base, Catalog, Cluster, Held, Http, Login, Member, Store};

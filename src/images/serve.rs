@@ -54,9 +54,17 @@ impl Images {
     }
 
     async fn respond(&self, from: &Member, Request { query, op }: &Request) -> Result<Response, Error> {
-        let offer = if self.may_ask(from, query) { self.offer(from, query).await } else { Offer::default() };
+        let offer = if query.step.is_none() && self.may_ask(from, query) {
+            self.offer(from, query).await
+        } else {
+            Offer::default()
+        };
         match *op {
             Op::Ask => Ok(Response::Reply(Reply::Offer(offer))),
+            Op::Update => {
+                let step = query.step.as_ref().filter(|_| from.is_trusted).ok_or_else(absent)?;
+                Ok(Response::Reply(Reply::Names(self.step(step).await?)))
+            }
             Op::Describe => {
                 let held = offer.held.as_ref().ok_or_else(absent)?;
                 let image = match self.describe_in_place(held).await {

@@ -11,6 +11,9 @@ use crate::blobs::{Blobs, ByteStream};
 use crate::error::Error;
 use crate::image::{Digest, Image};
 
+/// A user name and a password for a registry.
+pub type Login = (String, String);
+
 /// A node's Docker.
 pub trait Store: Send + Sync {
     /// Returns the node's architecture, as Go names it.
@@ -43,6 +46,17 @@ pub trait Store: Send + Sync {
         image: &'a Image,
         access: &'a Access,
     ) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Gets an image as a pod of `namespace` with these logins would, and checks that it can run here.
+    fn pull<'a>(
+        &'a self,
+        namespace: &'a str,
+        reference: &'a str,
+        logins: Vec<Login>,
+    ) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Lists the hosts and networks that Docker may reach without verified TLS.
+    fn insecure_registries(&self) -> BoxFuture<'_, Result<Vec<String>, Error>>;
 
     /// Gets an image from members for the pods of `namespace`, unless they have it here.
     fn ensure<'a>(&'a self, namespace: &'a str, reference: &'a str) -> BoxFuture<'a, Result<(), Error>>;
@@ -124,8 +138,8 @@ pub trait Cluster: Send + Sync {
 
 /// A client for registries.
 pub trait Http: Send + Sync {
-    /// Sends one request, with limits on time and size, and follows no redirect. `None` if there is no response.
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Option<Response<Bytes>>>;
+    /// Sends one request, with limits on time and size, and follows no redirect. Fails if there is no response.
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>>;
 }
 
 /// The names of pushed images.
@@ -135,6 +149,11 @@ pub trait Catalog: Send + Sync {
 
     /// Returns the directory in which this node keeps pushed blobs, if it has one.
     fn blobs(&self) -> Option<Blobs>;
+
+    /// Returns the logins for an image in a pod's pull secrets.
+    fn pod_logins(&self, _namespace: &str, _pod: &str, _reference: &str) -> Vec<Login> {
+        Vec::new()
+    }
 
     /// Returns whether `node` would take over a pod in `namespace` with this image.
     fn is_planned(&self, node: &str, namespace: &str, reference: &str) -> bool;

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use skein_io::Stream;
 
+use crate::ahead::UpdateStep;
 use crate::blobs::CHUNK_BYTES;
 use crate::image::{Digest, Image};
 use crate::traits::Held;
@@ -49,6 +50,9 @@ pub struct Query {
     pub is_ahead: bool,
     /// Asks, in place of a name, for the image that has the most of these layers. Only for trusted callers.
     pub layers: Vec<Digest>,
+    /// The argument of [`Op::Update`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub step: Option<UpdateStep>,
     /// Whether the caller waits longer than usual for answers.
     #[serde(skip)]
     pub is_patient: bool,
@@ -69,6 +73,8 @@ pub enum Op {
     Describe,
     /// Asks for a blob from an offset on.
     Read(Digest, u64),
+    /// Asks for a step of an image update. The reply is [`Reply::Names`].
+    Update,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -76,6 +82,7 @@ pub enum Op {
 pub enum Reply {
     Offer(Offer),
     Image(Image),
+    Names(Vec<String>),
     Error(String),
 }
 

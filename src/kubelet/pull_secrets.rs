@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use k8s_openapi::api::core::v1::{Pod, Secret};
 use serde_json::Value;
 
-use skein_state::store::Snapshot;
+use skein_state::store::{Entry, Snapshot};
 
 use super::action::RegistryAuth;
 use super::env::secret;
@@ -30,6 +30,11 @@ pub(super) fn credentials<'a>(view: &Snapshot, pod: &'a Pod, image: &str) -> (Ve
         }
     }
     (select(found, image), missing)
+}
+
+/// Returns the credentials for an image in a stored pod's pull secrets.
+pub fn of_pod(view: &Snapshot, pod: &Entry, image: &str) -> Vec<RegistryAuth> {
+    pod.typed().map(|pod| credentials(view, &pod, image).0).unwrap_or_default()
 }
 
 /// Returns the credentials whose scope matches an image, longest path first.

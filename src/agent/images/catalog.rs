@@ -3,9 +3,11 @@
 use std::sync::{Mutex, PoisonError};
 
 use skein_handle::Handle;
-use skein_images::{Blobs, Catalog, Image, canonical};
+use skein_images::{Blobs, Catalog, Image, Login, canonical};
+use skein_kubelet::pull_secrets;
 use skein_node::images::catalog::{self, PushedImage};
 use skein_node::images::standby::Standby;
+use skein_object::{Key, kinds};
 
 /// The catalog in the cluster's state.
 pub struct StoredCatalog {
@@ -29,6 +31,12 @@ impl Catalog for StoredCatalog {
 
     fn blobs(&self) -> Option<Blobs> {
         Some(self.blobs.clone())
+    }
+
+    fn pod_logins(&self, namespace: &str, pod: &str, reference: &str) -> Vec<Login> {
+        let view = self.handle.snapshot();
+        let Some(pod) = view.get(&Key::new(&kinds::POD, namespace, pod)) else { return Vec::new() };
+        pull_secrets::of_pod(&view, pod, reference).into_iter().map(|login| (login.user, login.password)).collect()
     }
 
     fn is_planned(&self, node: &str, namespace: &str, reference: &str) -> bool {

@@ -22,11 +22,12 @@ const REGISTRY_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct RegistryClient(skein_certificates::http::Http);
 
 impl Http for RegistryClient {
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Option<Response<Bytes>>> {
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>> {
         Box::pin(async move {
             let host = request.uri().host().unwrap_or_default().to_owned();
             let response = self.0.send(request, REGISTRY_TIMEOUT).await;
-            response.inspect_err(|error| tracing::info!(host, %error, "failed to ask a registry for a manifest")).ok()
+            let response = response.map_err(|error| error.to_string());
+            response.inspect_err(|error| tracing::info!(host, %error, "failed to ask a registry for a manifest"))
         })
     }
 }

@@ -8,7 +8,7 @@ use skein_object::Key;
 use skein_state::store::{Entry, Snapshot};
 
 use super::registry::CaretakerPolicy;
-use super::{Controller, Plan, image_volume};
+use super::{Controller, Plan, image_pins, image_volume, rollback};
 
 /// Annotation on pods created by a caretaker.
 pub const MADE_BY_CARETAKER: &str = "skein.dev/made-by-caretaker";
@@ -28,5 +28,7 @@ pub fn reconcile_as_caretaker(controller: Controller, view: &Snapshot, key: &Key
         // The requeue delay still applies.
         CaretakerPolicy::Nothing => Plan { requeue: (row.reconcile)(view, key, now).requeue, ..Plan::default() },
     };
-    image_volume::mount_claims(view, plan)
+    let plan = image_volume::mount_claims(view, plan);
+    let plan = image_pins::pin_images(view, plan);
+    rollback::gate::restrict(view, key, plan)
 }

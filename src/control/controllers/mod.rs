@@ -44,6 +44,7 @@ mod edit;
 mod ephemeral_volume;
 mod garbage;
 mod horizontal_pod_autoscaler;
+mod image_pins;
 mod image_volume;
 mod job;
 mod names;
@@ -54,10 +55,12 @@ mod pod;
 mod pod_garbage;
 mod priority_class;
 mod registry;
+mod reload;
 mod replica_set;
 mod replication_controller;
 mod resource_quota;
 mod revisions;
+mod rollback;
 mod service_account;
 mod service_account_token;
 mod stateful_set;
@@ -123,7 +126,9 @@ impl Plan {
 /// Reconciles the object at `key` against `view`. Returns an empty plan if the object is gone or does not deserialize
 /// as its kind.
 pub fn reconcile(controller: Controller, view: &Snapshot, key: &Key, now: Now) -> Plan {
-    image_volume::mount_claims(view, (controller.row().reconcile)(view, key, now))
+    let plan = image_volume::mount_claims(view, (controller.row().reconcile)(view, key, now));
+    let plan = image_pins::pin_images(view, plan);
+    rollback::gate::restrict(view, key, plan)
 }
 
 /// Returns the name of the ServiceAccount in `kube-system` that `controller` acts as, for admission of its changes.

@@ -190,7 +190,7 @@ impl Node {
 
 /// A registry that wants a token and redirects to another host.
 impl Http for Net {
-    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Option<Response<Bytes>>> {
+    fn send(&self, request: Request<Bytes>) -> BoxFuture<'_, Result<Response<Bytes>, String>> {
         const CHALLENGE: &str = r#"Bearer realm="https://auth.example/token",service="r",scope="repository:app:pull""#;
         let (url, answer) = (request.uri().to_string(), Response::builder());
         let (place, last) = url.rsplit_once('/').unwrap();
@@ -207,7 +207,7 @@ impl Http for Net {
             (_, None) => (answer.status(401).header("www-authenticate", CHALLENGE), String::new()),
             _ => panic!("credentials went to {url}"),
         };
-        Box::pin(std::future::ready(answer.body(body.into()).ok()))
+        Box::pin(std::future::ready(Ok(answer.body(body.into()).unwrap())))
     }
 }
 
@@ -335,6 +335,19 @@ impl Store for Docker {
             }
             self.import(&pieces.concat()).ok_or_else(|| Error::Docker("incomplete archive".into()))
         })
+    }
+
+    fn pull<'a>(
+        &'a self,
+        namespace: &'a str,
+        reference: &'a str,
+        _: Vec<crate::Login>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        self.ensure(namespace, reference)
+    }
+
+    fn insecure_registries(&self) -> BoxFuture<'_, Result<Vec<String>, Error>> {
+        Box::pin(std::future::ready(Ok(Vec::new())))
     }
 
     fn ensure<'a>(&'a self, _: &'a str, _: &'a str) -> BoxFuture<'a, Result<(), Error>> {

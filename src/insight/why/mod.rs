@@ -4,6 +4,7 @@
 //! `storage`, `workloads`, `traffic`, `cluster`.
 
 mod cluster;
+mod image_updates;
 mod other;
 mod storage;
 mod support;
@@ -23,7 +24,7 @@ const MAX_EVIDENCE_LINES: usize = 20;
 
 /// Explains an object's state, or its absence. Returns `None` if the user may not read it.
 pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
-    let findings = match scope.get(key) {
+    let mut findings = match scope.get(key) {
         Lookup::Hidden => return None,
         Lookup::Absent => traffic::absent(scope, key).unwrap_or_else(|| other::absent(scope, key)),
         Lookup::Found(entry) => storage::explain(scope, entry)
@@ -34,6 +35,7 @@ pub fn explain(scope: &Scope<'_>, key: &Key) -> Option<Report> {
             })
             .unwrap_or_else(|| other::explain(scope, entry)),
     };
+    findings.extend(scope.get(key).found().into_iter().flat_map(|entry| image_updates::explain(scope, entry)));
     Some(report(findings))
 }
 
@@ -53,9 +55,23 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Report {
 
 /// Like [`problems`], but without a limit on their number or length.
 pub fn all_problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
-    let areas = [cluster::problems, storage::problems, workloads::problems, traffic::problems, other::problems];
+    let areas = [
+        cluster::problems,
+        storage::problems,
+        workloads::problems,
+        traffic::problems,
+        image_updates::problems,
+        other::problems,
+    ];
     let findings = areas.iter().flat_map(|problems| problems(scope, namespace));
     findings.filter(|finding| finding.severity != Severity::Info).collect()
+}
+
+/// Lists what notifications are about: all problems, and recent rollbacks that another update has followed.
+pub fn to_announce(scope: &Scope<'_>) -> Vec<Finding> {
+    let mut findings = all_problems(scope, None);
+    findings.extend(workloads::superseded_rollbacks(scope));
+    findings
 }
 
 fn report(mut findings: Vec<Finding>) -> Report {

@@ -62,9 +62,10 @@ mod watch;
 mod worker;
 
 pub use cleanup::{remove_all, remove_leftovers};
+pub use images::normalize as normalize_image;
 pub use log_links::remove_all as remove_log_links;
 pub use network::remove_bridge;
-pub use pull::RegistryFiles;
+pub use pull::{RegistryFiles, Settings as RegistrySettings, Source};
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -7,7 +7,9 @@ use std::sync::{Arc, Weak};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt as _, stream};
 
-use skein_images::{Access, Base, ByteStream, Digest, Error, Held, Image, Store};
+use skein_base::ids::Uid;
+use skein_images::{Access, Base, ByteStream, Digest, Error, Held, Image, Login, Store};
+use skein_kubelet::action::{PodEvent, PodRef, RegistryAuth};
 
 use super::client::Client;
 use super::{Engine, images, lock, platform};
@@ -91,6 +93,32 @@ impl Store for DockerStore {
                     Error::Docker(format!("Docker failed to import the image: {error}"))
                 }
             })
+        })
+    }
+
+    fn pull<'a>(
+        &'a self,
+        namespace: &'a str,
+        reference: &'a str,
+        logins: Vec<Login>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            // The kubelet ignores the reports about a pod that it does not know.
+            let pod = PodRef { namespace: namespace.into(), name: String::new(), uid: Uid([0; 16]) };
+            let logins = logins.into_iter().map(|(user, password)| RegistryAuth { user, password }).collect();
+            let request = images::Request { image: reference.into(), always: false, never: false, logins };
+            match images::ensure(&self.connect()?.0, &pod, &request).await {
+                PodEvent::ImageFailed { message, .. } => Err(Error::Docker(message)),
+                _ => Ok(()),
+            }
+        })
+    }
+
+    fn insecure_registries(&self) -> BoxFuture<'_, Result<Vec<String>, Error>> {
+        Box::pin(async move {
+            let config = self.connect()?.1.info().await.map_err(failed)?.registry_config.unwrap_or_default();
+            let hosts = config.index_configs.into_iter().flatten().filter(|(_, index)| index.secure == Some(false));
+            Ok(hosts.map(|(host, _)| host).chain(config.insecure_registry_cidrs.unwrap_or_default()).collect())
         })
     }
 

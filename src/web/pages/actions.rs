@@ -8,7 +8,7 @@ use skein_object::Key;
 use skein_object::kinds::{NODE, Subresource};
 
 use super::context::Fields;
-use super::{drain, workloads};
+use super::{drain, rollbacks, updates, workloads};
 use crate::backend::{Failure, object_path};
 use crate::viewer::Viewer;
 
@@ -23,6 +23,13 @@ pub async fn act(viewer: &Viewer, path: &str, form: &str) -> Result<String, Fail
     match path.strip_prefix("/act/").unwrap_or_default() {
         "scale" if key.kind.has(Subresource::Scale) => scale(viewer, &key, form.get("replicas")).await,
         "restart" if workloads::RESTARTABLE.contains(&key.kind) => restart(viewer, &key).await,
+        "update" if workloads::RESTARTABLE.contains(&key.kind) => {
+            updates::apply(viewer, &key, form.get("digests")).await
+        }
+        "check-updates" if workloads::RESTARTABLE.contains(&key.kind) => updates::check(viewer, &key).await,
+        action if action.starts_with("rollback-") && workloads::RESTARTABLE.contains(&key.kind) => {
+            rollbacks::start(viewer, &key, action.trim_start_matches("rollback-"), form.get("seen")).await
+        }
         "cordon" if *key.kind == NODE => {
             drain::cordon(viewer, &key, true).await.map(|()| format!("{name} is cordoned."))
         }

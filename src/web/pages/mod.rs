@@ -17,11 +17,13 @@ mod partitions;
 mod parts;
 mod pod_state;
 mod pods;
+mod rollbacks;
 mod routes;
 mod source;
 mod table;
 #[cfg(test)]
 mod tests;
+mod updates;
 mod usage;
 mod volumes;
 mod workloads;
@@ -70,6 +72,7 @@ fn list_page(context: &Context<'_>, segments: &[&str]) -> Result<Content, Failur
         ["pods"] => pods::page(context),
         ["routes"] => routes::page(context),
         ["volumes"] => volumes::page(context),
+        ["updates"] => updates::page(context),
         ["events"] => events::page(context),
         ["objects"] => Ok(objects::kinds(context)),
         ["objects", resource] => objects::of_kind(context, resource),

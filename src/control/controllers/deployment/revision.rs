@@ -19,13 +19,16 @@ const HISTORY_LIMIT: usize = 2_000;
 /// Label that distinguishes the pods of a Deployment's ReplicaSets.
 pub const HASH: &str = "pod-template-hash";
 /// Deployment annotations that are not copied to its ReplicaSets.
-const NOT_COPIED: [&str; 6] = [
+const NOT_COPIED: [&str; 8] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
     HISTORY,
     DESIRED,
     MAX,
     "deprecated.deployment.rollback.to",
+    // `kubectl rollout undo` would make these requests again.
+    skein_updates::images::APPLY,
+    skein_updates::images::CHECK,
 ];
 /// Maximum length of a ReplicaSet name.
 const MAX_NAME_LEN: usize = 253;

@@ -40,14 +40,18 @@ pub struct Settings {
 /// A place to pull an image from.
 #[derive(Debug)]
 pub struct Source {
+    /// The host, with its port.
     pub registry: String,
+    /// The image's name there.
     pub reference: String,
     /// The credentials to try in order; `None` for an anonymous pull.
     pub logins: Vec<Option<RegistryAuth>>,
+    /// False for the image's own registry.
     pub is_mirror: bool,
 }
 
 impl Settings {
+    /// Reads the files.
     pub fn load(files: &RegistryFiles) -> Self {
         let unreadable = |why| Registries { problems: vec![why], ..Registries::default() };
         let registries = read(&files.registries).map_or_else(unreadable, |text| mirrors::parse(&text));

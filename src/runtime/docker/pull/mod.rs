@@ -8,7 +8,7 @@ mod mirrors;
 mod progress;
 mod queue;
 
-pub use files::{RegistryFiles, Settings};
+pub use files::{RegistryFiles, Settings, Source};
 pub use members::{Asker, access_of};
 pub use queue::PullQueue;
 
@@ -19,8 +19,6 @@ use skein_kubelet::action::{PodEvent, PodRef, RegistryAuth};
 use super::client::Client;
 use super::error::Error;
 use super::{Engine, blocking, platform};
-
-use files::Source;
 
 /// Parts of the errors for a registry that does not answer.
 const NO_ANSWER: [&str; 9] = [

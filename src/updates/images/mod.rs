@@ -1,0 +1,27 @@
+//! Image updates: follows a tag's digest or a range of versions.
+//!
+//! A workload's [`Policy`] and [`Status`] are annotations of it, so one write records a switch and makes it. The switch
+//! never edits `image`, which Helm or server-side apply owns. It sets an annotation of the pod template, which
+//! [`pin_pod`] applies to new pods.
+
+mod pins;
+mod policy;
+mod report;
+mod status;
+#[cfg(test)]
+mod tests;
+mod version;
+mod window;
+mod workload;
+
+use skein_object::{Kind, kinds};
+
+pub use pins::{PINS, pin_pod};
+pub use policy::{Container, Policy, Track, UPDATE, is_followed, may_be_followed, validate};
+pub use report::{Row, State, apply_request, available_digests, check_request, rows};
+pub use status::{Answer, History, STATUS, Status};
+pub use version::{Reference, Release};
+pub use workload::{APPLY, CHECK, MAX_TURN, Switch, Workload};
+
+/// The kinds whose images can be followed.
+pub static KINDS: [&Kind; 3] = [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET, &kinds::DAEMON_SET];

@@ -1,0 +1,65 @@
+//! Gives new pods the chosen release of each image that their template declares.
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use skein_state::storage::{items, text};
+use skein_state::store::Snapshot;
+
+use super::status::{STATUS, Status};
+use super::version::Release;
+use crate::{Invalid, annotation, mentions};
+
+/// The pod template's annotation that lists the chosen releases.
+pub const PINS: &str = "skein.dev/images";
+
+/// The release that a container runs for as long as its `image` is `declared`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Pin {
+    pub container: String,
+    pub declared: String,
+    pub release: Release,
+}
+
+/// Reads the pins of a pod or a pod template.
+pub(super) fn of(template: &Value) -> Result<Vec<Pin>, Invalid> {
+    let Some(json) = annotation::get(template, PINS) else { return Ok(Vec::new()) };
+    serde_json::from_slice(json.as_bytes())
+        .map_err(|error| Invalid::new(PINS, json, format!("must be left as an image update wrote it: {error}")))
+}
+
+pub(super) fn find<'a>(pins: &'a [Pin], container: &str, declared: &str) -> Option<&'a Release> {
+    pins.iter().find(|pin| pin.container == container && pin.declared == declared).map(|pin| &pin.release)
+}
+
+/// Replaces the images of a pod that a controller is about to create.
+///
+/// Without a pin a container gets its workload's baseline. That is kept outside the template, so recording it restarts
+/// nothing, and a rollback to the first template gets the old digest although the tag has moved.
+pub fn pin_pod(view: &Snapshot, namespace: &str, pod: &mut Value) {
+    let (pins, status) = (of(pod).unwrap_or_default(), status_of_owner(view, namespace, pod).unwrap_or_default());
+    if pins.is_empty() && status.containers.is_empty() {
+        return;
+    }
+    for list in ["/spec/initContainers", "/spec/containers"] {
+        for container in pod.pointer_mut(list).and_then(Value::as_array_mut).into_iter().flatten() {
+            let (name, declared) = (text(&container["name"]), text(&container["image"]));
+            let baseline = || status.history(name, declared)?.baseline.as_ref();
+            let Some(release) = find(&pins, name, declared).or_else(baseline) else { continue };
+            container["image"] = release.image(declared).into();
+            // A digest cannot move, and the registry may have deleted one that has lost its tag.
+            if container["imagePullPolicy"] == "Always" {
+                container["imagePullPolicy"] = "IfNotPresent".into();
+            }
+        }
+    }
+}
+
+fn status_of_owner(view: &Snapshot, namespace: &str, pod: &Value) -> Option<Status> {
+    let reference = items(&pod["metadata"]["ownerReferences"]).find(|owner| owner["controller"] == true)?;
+    let mut owner = view.by_uid(text(&reference["uid"]).parse().ok()?)?;
+    if reference["kind"] == "ReplicaSet" {
+        owner = view.by_uid(owner.controller?)?;
+    }
+    (owner.key.namespace == namespace && mentions(owner, STATUS)).then(|| Status::of(&owner.value()))
+}

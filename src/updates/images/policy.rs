@@ -1,0 +1,139 @@
+//! Reads the annotations by which a workload asks for image updates.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use skein_object::Kind;
+use skein_state::storage::{items, text};
+use skein_state::store::Entry;
+
+use super::version::{Range, Reference};
+use super::window::Window;
+use super::{KINDS, pins};
+use crate::{Invalid, annotation, mentions};
+
+/// The annotation that says what to follow: `digest`, a range of versions, or `off`.
+pub const UPDATE: &str = "skein.dev/update";
+/// The prefix of the annotations that say so for one container.
+const PER_CONTAINER: &str = "update.skein.dev/";
+const MIN_AGE: &str = "skein.dev/update-min-age";
+pub(super) const WINDOW: &str = "skein.dev/update-window";
+const MODE: &str = "skein.dev/update-mode";
+const INTERVAL: &str = "skein.dev/update-interval";
+const OFF: &str = "off";
+
+const DEFAULT_INTERVAL: Duration = Duration::from_hours(6);
+const MIN_INTERVAL: Duration = Duration::from_mins(1);
+
+/// A workload's settings.
+#[derive(Clone, Debug)]
+pub struct Policy {
+    /// The containers whose images are followed.
+    pub containers: Vec<Container>,
+    pub(super) min_age: Duration,
+    pub(super) window: Option<Window>,
+    pub(super) is_automatic: bool,
+    pub(super) interval: Duration,
+}
+
+/// A container whose image is followed.
+#[derive(Clone, Debug)]
+pub struct Container {
+    /// Its name.
+    pub name: String,
+    /// The image in the pod template.
+    pub declared: String,
+    /// The annotation's value.
+    pub rule: String,
+    /// The meaning of that value.
+    pub track: Track,
+    /// Whether its pull policy is `Never`.
+    pub is_never_pulled: bool,
+}
+
+/// The releases that a container follows.
+#[derive(Clone, Debug)]
+pub enum Track {
+    /// Those of the declared tag.
+    Digest,
+    /// Those of the highest tag in a range.
+    Range(Range),
+}
+
+/// Checks the annotations of image updates.
+pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
+    if KINDS.contains(&kind) {
+        Policy::of(object)?;
+        pins::of(&object["spec"]["template"])?;
+    }
+    Ok(())
+}
+
+/// Returns whether a workload asks for image updates.
+pub fn is_followed(object: &Value) -> bool {
+    annotations(object).any(|(name, value)| (name == UPDATE || name.starts_with(PER_CONTAINER)) && value != OFF)
+}
+
+/// Returns false if a workload has neither a policy nor a status, without parsing it.
+pub fn may_be_followed(entry: &Entry) -> bool {
+    mentions(entry, UPDATE) || mentions(entry, PER_CONTAINER)
+}
+
+impl Policy {
+    pub(super) fn of(object: &Value) -> Result<Self, Invalid> {
+        let invalid = |name, reason| Invalid::new(name, annotation::get(object, name).unwrap_or_default(), reason);
+        let bad_window = "must be [DAYS] HH:MM-HH:MM [TIME ZONE], such as \"Sat,Sun 02:00-05:00 Europe/Berlin\"";
+        let window = annotation::get(object, WINDOW).map(Window::parse);
+        let window = window.map(|window| window.ok_or_else(|| invalid(WINDOW, bad_window))).transpose()?;
+        let is_automatic = match annotation::get(object, MODE) {
+            None | Some("auto") => true,
+            Some("notify") => false,
+            Some(_) => return Err(invalid(MODE, "must be \"auto\" or \"notify\"")),
+        };
+        let interval = annotation::duration(object, INTERVAL)?.unwrap_or(DEFAULT_INTERVAL);
+        if interval < MIN_INTERVAL {
+            return Err(invalid(INTERVAL, "must be at least 1m"));
+        }
+        let min_age = annotation::duration(object, MIN_AGE)?.unwrap_or_default();
+        Ok(Self { containers: containers(object)?, min_age, window, is_automatic, interval })
+    }
+}
+
+fn containers(object: &Value) -> Result<Vec<Container>, Invalid> {
+    let spec = &object["spec"]["template"]["spec"];
+    let all = || items(&spec["containers"]).chain(items(&spec["initContainers"]));
+    for (name, value) in annotations(object) {
+        if name.strip_prefix(PER_CONTAINER).is_some_and(|name| all().all(|container| container["name"] != name)) {
+            return Err(Invalid::new(name, value, "must be named after a container of the pod template"));
+        }
+    }
+    let (shared, main) = (rule(object, UPDATE)?, Reference::parse(text(&spec["containers"][0]["image"])).repository);
+    let mut followed = Vec::new();
+    for container in all() {
+        let (name, declared) = (text(&container["name"]), text(&container["image"]));
+        let own = format!("{PER_CONTAINER}{name}");
+        // The versions of the main image say nothing about those of a sidecar.
+        let applies = |track: &Track| matches!(track, Track::Digest) || Reference::parse(declared).repository == main;
+        let found = match annotation::get(object, &own) {
+            Some(_) => rule(object, &own)?,
+            None => shared.clone().filter(|(_, track)| applies(track)),
+        };
+        if let Some((rule, track)) = found {
+            let is_never_pulled = container["imagePullPolicy"] == "Never";
+            followed.push(Container { name: name.into(), declared: declared.into(), rule, track, is_never_pulled });
+        }
+    }
+    Ok(followed)
+}
+
+fn rule(object: &Value, name: &str) -> Result<Option<(String, Track)>, Invalid> {
+    let Some(value) = annotation::get(object, name).filter(|value| *value != OFF) else { return Ok(None) };
+    let track = if value == "digest" { Some(Track::Digest) } else { Range::parse(value).map(Track::Range) };
+    let reason = "must be \"digest\", \"off\" or a range of versions, such as \"1.x\", \"~1.27\" or \">=2.1 <3\"";
+    Ok(Some((value.into(), track.ok_or_else(|| Invalid::new(name, value, reason))?)))
+}
+
+fn annotations(object: &Value) -> impl Iterator<Item = (&str, &str)> {
+    object["metadata"]["annotations"].as_object().into_iter().flatten().map(|(name, value)| (&name[..], text(value)))
+}

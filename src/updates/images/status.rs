@@ -1,0 +1,134 @@
+//! The record of what registries have said about a workload's images. A new leader continues from it.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use skein_base::time::Wall;
+
+use super::version::{Release, Tag};
+use crate::annotation;
+
+/// The workload's annotation that holds its [`Status`].
+pub const STATUS: &str = "skein.dev/update-status";
+
+/// Maximum length of each list in a [`History`].
+const MAX_RELEASES: usize = 8;
+/// Reproducible builds claim a date in 1970 or 1980. No image is really older than 2013.
+const EARLIEST_BUILD: Wall = Wall(1_356_998_400_000_000);
+
+/// The state of a workload's image updates.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Status {
+    /// The time of the last check.
+    pub checked: Option<Wall>,
+    /// The end of a registry's `Retry-After`.
+    pub not_before: Option<Wall>,
+    /// The time of the last switch.
+    pub switched: Option<Wall>,
+    /// The reason why a node could not pull the update. The next check clears it.
+    pub pull_error: Option<String>,
+    pub(super) containers: Vec<History>,
+}
+
+/// The releases of one declared image of one container.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct History {
+    pub(super) container: String,
+    pub(super) declared: String,
+    /// The rule at the last check.
+    pub(super) rule: String,
+    /// The release that ran before the first update.
+    pub baseline: Option<Release>,
+    /// The releases that checks have found, oldest first, each with the time of its discovery.
+    pub(super) found: Vec<(Release, Wall)>,
+    /// The digests that are known to be older than one that has run.
+    pub(super) superseded: Vec<String>,
+    /// The digests that were switched to. One that is on offer again was rolled back.
+    pub(super) tried: Vec<String>,
+    /// The reason why the last check failed.
+    pub error: Option<String>,
+    /// The older release that the registry has gone back to.
+    pub(super) backwards: Option<Release>,
+}
+
+/// A registry's answer about a container's image.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    /// The newest release that the rule admits.
+    pub newest: Release,
+    /// All tags that the rule admits.
+    pub tags: Vec<String>,
+    /// The build dates of the release that runs and of `newest`, if they are [needed](History::needs_dates).
+    pub built: Option<(Wall, Wall)>,
+}
+
+impl Status {
+    /// Reads a workload's status. A damaged one counts as absent, so that every release is new again.
+    pub fn of(object: &Value) -> Self {
+        let json = annotation::get(object, STATUS).unwrap_or_default();
+        serde_json::from_slice(json.as_bytes()).unwrap_or_default()
+    }
+
+    pub(super) fn history(&self, container: &str, declared: &str) -> Option<&History> {
+        self.containers.iter().find(|history| history.container == container && history.declared == declared)
+    }
+}
+
+impl History {
+    /// Returns whether a tag has moved to `newest`, and only the build dates can show in which direction.
+    pub fn needs_dates(&self, current: &Release, newest: &Release) -> bool {
+        let is_known = newest == current || self.position(newest).is_some() || self.superseded.contains(&newest.digest);
+        !is_known && current.tag == newest.tag
+    }
+
+    /// Records an answer. `current` is the release that runs.
+    pub fn observe(&mut self, current: &Release, answer: Answer, min_age: Duration, now: Wall) {
+        let Answer { newest, tags, built } = answer;
+        if built.is_some_and(|(before, after)| EARLIEST_BUILD < after && after < before && before <= now) {
+            remember(&mut self.superseded, &newest.digest);
+        }
+        let is_lower = Tag::parse(&newest.tag) < Tag::parse(&current.tag);
+        let is_old = newest.tag == current.tag && newest != *current && self.superseded.contains(&newest.digest);
+        self.backwards = (is_lower || is_old).then(|| newest.clone());
+        // A release that its publisher has withdrawn must not come of age.
+        self.found.retain(|(release, _)| tags.contains(&release.tag));
+        if self.backwards.is_some() || newest == *current {
+            self.found.retain(|(release, _)| release == current);
+        } else if let Some(at) = self.position(&newest) {
+            self.found.truncate(at + 1);
+        } else {
+            // The oldest stay, or frequent releases would push each other out before any is old enough.
+            let ripe = self.found.iter().rposition(|(_, seen)| now.since(*seen) >= min_age);
+            self.found.drain(..ripe.unwrap_or_default());
+            self.found.truncate(MAX_RELEASES - 1);
+            self.found.push((newest, now));
+        }
+    }
+
+    /// Returns the releases that are newer than `current`, oldest first.
+    pub(super) fn after(&self, current: &Release) -> &[(Release, Wall)] {
+        &self.found[self.position(current).map_or(0, |at| at + 1)..]
+    }
+
+    pub(super) fn record_switch(&mut self, from: &Release, to: &Release) {
+        self.found.drain(..self.position(to).unwrap_or_default());
+        remember(&mut self.superseded, &from.digest);
+        remember(&mut self.tried, &to.digest);
+    }
+
+    pub(super) fn position(&self, release: &Release) -> Option<usize> {
+        self.found.iter().position(|(found, _)| found == release)
+    }
+}
+
+/// Adds a digest to a list, which forgets its oldest when it is full.
+pub(super) fn remember(digests: &mut Vec<String>, digest: &str) {
+    if !digests.iter().any(|known| known == digest) {
+        digests.drain(..digests.len().saturating_sub(MAX_RELEASES - 1));
+        digests.push(digest.into());
+    }
+}

@@ -1,0 +1,167 @@
+//! Tests of the policy, with scripted answers of a registry.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use skein_base::time::Wall;
+use skein_state::store::Snapshot;
+
+use super::version::Range;
+use super::window::Window;
+use super::*;
+
+/// Returns the time so many hours after Monday, 5 January 2026, 00:00 UTC.
+fn hour(hours: i64) -> Wall {
+    Wall::from_secs(1_767_571_200 + hours * 3_600)
+}
+
+fn release(tag: &str, number: i64) -> Release {
+    Release::new(tag, &format!("sha256:{number:064x}")).unwrap()
+}
+
+fn object(tag: &str, annotations: &Value) -> Value {
+    let container = json!({"name": "app", "image": format!("r.example:5000/app:{tag}"), "imagePullPolicy": "Always"});
+    json!({"metadata": {"annotations": annotations},
+        "spec": {"replicas": 1, "template": {"spec": {"containers": [container]}}},
+        "status": {"replicas": 1, "updatedReplicas": 1, "availableReplicas": 1}})
+}
+
+fn running(tag: &str, annotations: &Value) -> Workload {
+    let mut workload = Workload::of(object(tag, annotations)).unwrap();
+    workload.history_mut(&workload.policy.containers[0].clone()).baseline = Some(release(tag, 0));
+    workload
+}
+
+/// Records an answer, makes the switch that is due, and returns the current release and the state.
+fn offer(workload: &mut Workload, newest: Release, built: Option<(Wall, Wall)>, now: Wall) -> (Release, State) {
+    let (container, min_age) = (workload.policy.containers[0].clone(), workload.min_age());
+    let (current, tags) = (workload.current(&container).unwrap(), vec![newest.tag.clone()]);
+    workload.history_mut(&container).observe(&current, Answer { newest, tags, built }, min_age, now);
+    workload.switch(&workload.switches(now), now);
+    *workload = Workload::of(workload.clone().into_object()).unwrap();
+    (workload.current(&container).unwrap(), rows(&workload.object, now)[0].state)
+}
+
+#[test]
+fn a_range_keeps_the_shape_of_the_tag() {
+    let tags = "latest 1 1.27 1.28 1.27.3 1.27.10 1.28.0 2.0.0-rc9 2.0.0-rc10 v1.2.3 v1.10.0 v2.0.0 16.4-alpine 16.10-alpine \
+        16.11 16.12-alpine3.20 17.0-alpine 18beta1 17 20240101 2021.12.16 4.6.0-ls9 4.6.0-ls10 24.04 1.2.3.4 7e3f1a2";
+    let tags: Vec<String> = tags.split_whitespace().map(String::from).collect();
+    for (range, like, expected) in [
+        ("1.x", "1.27", Some("1.28")),
+        ("1.27", "1.27.0", Some("1.27.10")),
+        ("~1.27", "1.27.0", Some("1.27.10")),
+        ("*", "1.27.0", Some("1.28.0")),
+        (">=2.0.0-rc1", "1.27.0", Some("2.0.0-rc10")),
+        (">= v1.2 <2", "v1.2.3", Some("v1.10.0")),
+        ("^1 || ^2", "v1.2.3", Some("v2.0.0")),
+        ("16", "16.4-alpine", Some("16.10-alpine")),
+        ("*", "16", Some("17")),
+        ("^4", "4.5.0-ls1", Some("4.6.0-ls10")),
+        (">=22", "22.04", Some("24.04")),
+        ("*", "latest", None),
+    ] {
+        assert_eq!(Range::parse(range).unwrap().highest(like, &tags), expected, "{range} {like}");
+    }
+}
+
+#[test]
+fn a_window_follows_local_time_past_midnight() {
+    let window = Window::parse("Sat-Mon 23:00-02:00 Europe/Berlin").unwrap();
+    let open = |week: i64| (0..168).filter(|at| window.is_open(hour(week * 168 + at))).collect::<Vec<_>>();
+    assert_eq!(open(0), [0, 22, 23, 24, 142, 143, 144, 166, 167]);
+    assert_eq!(open(26), [21, 22, 23, 141, 142, 143, 165, 166, 167]);
+    assert!(Window::parse("0:00-24:00").unwrap().is_open(hour(23)));
+}
+
+#[test]
+fn invalid_values_are_named() {
+    for (name, values) in [
+        (UPDATE, &["", "true", "latest", ">=", "1 ||", "1 <", "é"][..]),
+        ("update.skein.dev/absent", &["digest"]),
+        ("skein.dev/update-window", &["", "2-5", "02:00-02:00", "02:00-25:00", "Sam 2:00-3:00", "2:00-3:00 Mars"]),
+        ("skein.dev/update-mode", &["Notify"]),
+        ("skein.dev/update-min-age", &["3", "-1d"]),
+        ("skein.dev/update-interval", &["0", "59s"]),
+    ] {
+        for value in values {
+            let invalid = validate(KINDS[0], &object("1", &json!({name: value}))).expect_err(value);
+            assert_eq!((&invalid.annotation[..], &invalid.value[..]), (name, *value));
+        }
+    }
+}
+
+#[test]
+fn hourly_releases_do_not_starve_a_minimum_age_of_days() {
+    let mut workload = running("latest", &json!({UPDATE: "digest", "skein.dev/update-min-age": "3d"}));
+    for now in 1..500 {
+        let (current, _) = offer(&mut workload, release("latest", now), None, hour(now));
+        let published = i64::from_str_radix(&current.digest[7..], 16).unwrap();
+        assert!(if now <= 72 { published == 0 } else { (72..=144).contains(&(now - published)) }, "{now} {published}");
+    }
+}
+
+#[test]
+fn a_withdrawn_release_never_comes_of_age() {
+    let mut workload = running("1.0", &json!({UPDATE: "1.x", "skein.dev/update-min-age": "3d"}));
+    assert_eq!(offer(&mut workload, release("1.1", 1), None, hour(0)).1, State::Waiting);
+    assert_eq!(offer(&mut workload, release("1.2", 2), None, hour(99)), (release("1.0", 0), State::Waiting));
+    assert_eq!(offer(&mut workload, release("1.0", 0), None, hour(999)), (release("1.0", 0), State::UpToDate));
+}
+
+#[test]
+fn a_move_backwards_changes_nothing() {
+    let (mut workload, now) = (running("1.1", &json!({UPDATE: "1.x"})), hour(9));
+    let reproducible = Some((hour(1), Wall(0)));
+    assert_eq!(offer(&mut workload, release("1.1", 1), reproducible, now), (release("1.1", 1), State::UpToDate));
+    for (tag, number, built) in [("1.1", 0, None), ("1.0", 2, None), ("1.1", 3, Some((hour(2), hour(1))))] {
+        assert_eq!(offer(&mut workload, release(tag, number), built, now), (release("1.1", 1), State::Backwards));
+    }
+}
+
+#[test]
+fn a_release_that_was_rolled_back_is_tried_again_only_on_request() {
+    let (mut workload, bad, now) = (running("1", &json!({UPDATE: "digest"})), release("1", 1), hour(0));
+    let spec = workload.object["spec"].clone();
+    offer(&mut workload, bad.clone(), None, now);
+    workload.object["spec"] = spec;
+    let mut workload = Workload::of(workload.object).unwrap();
+    assert_eq!(offer(&mut workload, bad.clone(), None, now), (release("1", 0), State::RolledBack));
+    assert!(apply_request(&workload.object, &release("1", 7).digest, now).is_err());
+    workload.object["metadata"]["annotations"][APPLY] = bad.digest.clone().into();
+    assert_eq!(offer(&mut workload, bad.clone(), None, now).0, bad);
+}
+
+#[test]
+fn a_pin_lasts_until_the_user_declares_another_image() {
+    let mut workload = running("1.0", &json!({UPDATE: "1.x"}));
+    offer(&mut workload, release("1.1", 1), None, hour(0));
+    for (declared, expected) in [("1.0", String::from(release("1.1", 1))), ("2.0", "2.0".into())] {
+        let mut pod = workload.object["spec"]["template"].clone();
+        pod["spec"]["containers"][0]["image"] = format!("r.example:5000/app:{declared}").into();
+        pin_pod(&Snapshot::default(), "shop", &mut pod);
+        assert_eq!(pod["spec"]["containers"][0]["image"], format!("r.example:5000/app:{expected}"));
+    }
+}
+
+#[test]
+fn a_stuck_update_gives_up_its_turn() {
+    let mut workload = running("1", &json!({UPDATE: "digest"}));
+    offer(&mut workload, release("1", 1), None, hour(0));
+    assert!(workload.has_turn(hour(0), &|| true) && !workload.has_turn(hour(0), &|| false));
+    workload.object["status"]["availableReplicas"] = 0.into();
+    assert!(workload.has_turn(hour(0), &|| false) && !workload.has_turn(hour(1), &|| true));
+}
+
+#[test]
+fn checks_fall_on_shared_times_and_wait_for_retry_after() {
+    let mut workload = running("1", &json!({UPDATE: "digest"}));
+    let first_due = |workload: &Workload| (0..99).find(|at| workload.is_check_due(hour(*at), Duration::ZERO));
+    for checked in [1, 5] {
+        workload.status.checked = Some(hour(checked));
+        assert_eq!(first_due(&workload), Some(6));
+    }
+    workload.status.not_before = Some(hour(20));
+    assert_eq!(first_due(&workload), Some(20));
+}

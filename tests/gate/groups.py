@@ -26,7 +26,7 @@ END_TO_END = {
     "e2e": [
         "e2e/three_nodes", "e2e/one_node", "e2e/traffic", "e2e/volumes", "e2e/pods", "e2e/hosts", "e2e/access", "e2e/ui",
         "e2e/certificates", "e2e/sites", "e2e/sites_paths", "e2e/zones", "e2e/publishing",
-        "e2e/fencing", "e2e/volume_faults", "e2e/trash", "e2e/examples", "e2e/k3s",
+        "e2e/rollback", "e2e/fencing", "e2e/volume_faults", "e2e/trash", "e2e/examples", "e2e/k3s",
         "e2e/backup", "e2e/scheduled_backups", "e2e/restore", "e2e/recover", "e2e/damage", "e2e/aggregation",
         "e2e/monitoring", "e2e/node_metrics", "e2e/doctor", "e2e/notifications", "e2e/why", "e2e/what_if",
         "e2e/host_access", "e2e/image_updates", "e2e/updates",
@@ -132,7 +132,7 @@ def long() -> list[Job]:
         *(end_to_end("long", f"e2e/{name}") for name in ("upgrade", "upgrade_level", "mixed_builds", "slow_disk", "machine")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("hosts", "volume_faults", "trash", "fencing", "certificates")),
         *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("sites", "sites_paths", "sites_faults")),
-        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("zones", "addresses", "publishing")),
+        *(end_to_end("long", f"e2e/{name}", SKEIN_LONG="1") for name in ("zones", "addresses", "publishing", "rollback")),
         end_to_end("long", "e2e/image_updates", SKEIN_LONG="1"),
         end_to_end("long", "differential/live"),
         end_to_end("long", "clients/tools"),

@@ -246,6 +246,8 @@ pub struct ContainerSpec {
     pub termination_message_path: String,
     /// Whether to use the log tail as termination message if the container fails without writing one.
     pub message_from_log: bool,
+    /// Whether that also applies after exit code 0.
+    pub log_on_success: bool,
     /// See [`SandboxSpec::at_most_once`].
     pub at_most_once: bool,
     /// Whether the container may mount the agent's data directory.

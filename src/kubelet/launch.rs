@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 use skein_object::container_options::ContainerOptions;
 use skein_object::{Key, kinds, pod_security};
 use skein_state::store::Snapshot;
+use skein_updates::rollback::REPORT_LOG;
 
 use super::action::{ContainerSpec, MountSpec, Profile, SecuritySpec};
 use super::env::Env;
@@ -35,6 +36,7 @@ pub(super) fn container_spec(
     let options = options::checked(view, downward.pod, &container.name)?;
     let env = Env::of(view, downward, container)?;
     let expand = |texts: &Option<Vec<String>>| texts.iter().flatten().map(|t| env.expand(t)).collect();
+    let reports_log = downward.pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(REPORT_LOG));
     Ok(ContainerSpec {
         name: container.name.clone(),
         attempt,
@@ -56,7 +58,9 @@ pub(super) fn container_spec(
             Some("") => String::new(),
             Some(path) => absolute(path),
         },
-        message_from_log: container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"),
+        log_on_success: reports_log && spec.containers.iter().any(|main| main.name == container.name),
+        message_from_log: reports_log
+            || container.termination_message_policy.as_deref() == Some("FallbackToLogsOnError"),
         env: env.variables(),
         devices: Vec::new(),
         at_most_once: false,

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use skein_state::storage::disk::StorageNode;
 use skein_state::storage::{Claim, Volume, VolumeBinding, VolumeKind, drivers, items, text};
 use skein_state::store::Snapshot;
+use skein_updates::rollback;
 
 use super::action::{VolumeSource, VolumeSpec};
 use super::env::secret;
@@ -67,6 +68,10 @@ impl VolumeResolver<'_> {
     fn local(&self, name: &str) -> Result<VolumeSpec, String> {
         let binding = VolumeBinding::of(self.view, name)
             .ok_or_else(|| format!("no leader has assigned volume {name} to a node yet"))?;
+        let pod = self.pod.metadata.uid.as_ref().and_then(|uid| self.view.by_uid(uid.parse().ok()?));
+        if pod.is_some_and(|pod| !rollback::may_mount(self.view, pod)) {
+            return Err(format!("the data in volume {name} belongs to another version of the pod's workload"));
+        }
         match binding.to {
             Some(to) => Err(format!("volume {name} is moving from node {} to node {to}", binding.primary)),
             None if binding.primary != self.node => {

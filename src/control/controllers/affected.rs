@@ -10,7 +10,7 @@ use skein_object::{Key, Kind, kinds};
 use skein_state::store::{Entry, Snapshot, WatchEvent};
 
 use super::registry::{Keys, ROWS};
-use super::{Controller, node, pod};
+use super::{Controller, node, pod, rollback};
 
 /// Returns the keys to reconcile after `event`, sorted and deduplicated. `view` must already reflect the event.
 pub fn affected(event: &WatchEvent, view: &Snapshot) -> Vec<(Controller, Key)> {
@@ -79,6 +79,10 @@ impl Triggers<'_> {
             self.pod(event);
         } else if key.kind == &kinds::NODE {
             self.node(event);
+        } else if let Some(workload) = rollback::gate::workload(self.view, key) {
+            // The record decides which template may have pods.
+            self.own(&workload.key);
+            self.view.controlled_by(workload.uid, &kinds::REPLICA_SET).for_each(|set| self.own(&set.key));
         }
         for row in ROWS {
             for watch in row.watches.iter().filter(|watch| watch.kind.is_none_or(|kind| kind == key.kind)) {

@@ -19,13 +19,15 @@ use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 use super::{
     Plan, admission_policy, api_service, claim, cluster_role, cron_job, custom_resources, daemon_set, deployment,
     disruption, ephemeral_volume, garbage, horizontal_pod_autoscaler, image_volume, job, namespace, pod_garbage,
-    priority_class, replica_set, replication_controller, resource_quota, service_account, service_account_token,
-    stateful_set, storage_defaults, taint_eviction, volume, volume_snapshot, volumes,
+    priority_class, reload, replica_set, replication_controller, resource_quota, rollback, service_account,
+    service_account_token, stateful_set, storage_defaults, taint_eviction, volume, volume_snapshot, volumes,
 };
 
 /// Identifies a controller. Keys that are due at the same time are processed in the order of these variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Controller {
+    /// Watches updates and rolls failed ones back. Keys are the workloads that opted in, and their records.
+    Rollback,
     /// Rolls out pod templates by scaling ReplicaSets. Keys are Deployments.
     Deployment,
     /// Maintains the desired number of pods. Keys are ReplicaSets.
@@ -80,6 +82,8 @@ pub enum Controller {
     VolumeSnapshot,
     /// Reports the observed generation and type errors. Keys are ValidatingAdmissionPolicies.
     AdmissionPolicy,
+    /// Restarts pods when their configuration changes. Keys are the workloads that opt in.
+    Reload,
 }
 
 impl Controller {
@@ -175,6 +179,17 @@ pub struct Row {
 
 /// All controllers.
 pub const ROWS: &[Row] = &[
+    Row {
+        controller: Controller::Rollback,
+        account: "rollback-controller",
+        keys: Keys::Any(rollback::concerns),
+        owns: None,
+        watches: &[Watch { kind: None, mapper: rollback::affected_keys }],
+        reconcile: rollback::reconcile,
+        refused: Some(rollback::refused),
+        // Every step requires a quorum.
+        caretaker: CaretakerPolicy::Nothing,
+    },
     Row {
         controller: Controller::Deployment,
         account: "deployment-controller",
@@ -484,6 +499,17 @@ pub const ROWS: &[Row] = &[
         watches: &[],
         reconcile: admission_policy::reconcile,
         refused: None,
+        caretaker: CaretakerPolicy::Nothing,
+    },
+    Row {
+        controller: Controller::Reload,
+        account: "reload-controller",
+        keys: Keys::Any(skein_updates::reload::may_opt_in),
+        owns: None,
+        watches: &[Watch { kind: None, mapper: reload::affected_workloads }],
+        reconcile: reload::reconcile,
+        refused: Some(reload::refused),
+        // Each side of a partition would start a rollout of its own.
         caretaker: CaretakerPolicy::Nothing,
     },
 ];

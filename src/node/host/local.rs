@@ -8,6 +8,7 @@ use skein_kubelet::{Input, Output};
 use skein_object::{Key, kinds};
 use skein_state::storage;
 use skein_state::store::{Author, Change, DeleteOptions, Precondition, Rejected, Snapshot, WatchEvent};
+use skein_updates::rollback::Record;
 
 use crate::Effect;
 use crate::ledger::Ledger;
@@ -27,7 +28,7 @@ pub(super) fn concerns(event: &WatchEvent, name: &str, view: &Snapshot) -> bool 
         };
         return here(&event.old) || here(&event.new);
     }
-    if storage::is_storage_event(event) {
+    if storage::is_storage_event(event) || Record::workload(event.key()).is_some() {
         return view.on_node(name).any(|pod| !pod.ties.is_empty() && pod.phase.as_deref() == Some("Pending"));
     }
     // Namespaced objects matter only to the pods in that namespace.

@@ -94,7 +94,8 @@ pub fn container(
     labels.insert(labels::IMAGE.into(), spec.image.clone());
     labels.insert(labels::HASH.into(), spec.hash.clone());
     labels.insert(labels::TERMINATION_MESSAGE_PATH.into(), spec.termination_message_path.clone());
-    labels.extend(spec.message_from_log.then(|| (labels::MESSAGE_FROM_LOG.into(), "true".into())));
+    let when = if spec.log_on_success { "always" } else { "true" };
+    labels.extend(spec.message_from_log.then(|| (labels::MESSAGE_FROM_LOG.into(), when.into())));
     if !spec.devices.is_empty() {
         labels.insert(labels::DEVICES.into(), spec.devices.iter().map(Device::to_string).collect::<Vec<_>>().join(","));
     }

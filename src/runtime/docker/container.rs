@@ -323,7 +323,8 @@ impl Engine {
         let name = label_of(found, labels::CONTAINER_NAME).unwrap_or_default().to_owned();
         let mut message = blocking(move || Ok(dir.read_message(&name, attempt))).await.unwrap_or_default();
         let state = state_of(found);
-        if message.is_empty() && state.exit_code != Some(0) && label_of(found, labels::MESSAGE_FROM_LOG).is_some() {
+        let from_log = label_of(found, labels::MESSAGE_FROM_LOG);
+        if message.is_empty() && from_log.is_some_and(|when| when == "always" || state.exit_code != Some(0)) {
             message = logs::tail(self, found.id.as_deref().unwrap_or_default()).await.unwrap_or_default();
         }
         let started = wall(state.started_at.as_deref());

@@ -34,6 +34,7 @@ use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
 use super::revisions::{POD_LABEL, Revisions};
+use super::rollback::gate;
 use super::{MAX_DEPENDENTS_PER_PLAN, Plan, edit, is_namespace_active, note, owner, pod};
 
 use eligibility::{NodeEligibility, NodeRequirements};
@@ -84,7 +85,8 @@ pub fn refused(set: &Entry, change: &Change, why: &str) -> Option<Note> {
 }
 
 fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Plan {
-    let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
+    let Some(pinned) = gate::pinned(view, key).filter(|it| !it.entry.terminating) else { return Plan::default() };
+    let entry = &pinned.entry;
     let Some(set) = entry.typed::<DaemonSet>() else { return Plan::default() };
     let spec = &set.spec;
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };

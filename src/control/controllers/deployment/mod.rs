@@ -33,6 +33,7 @@ use skein_object::{Key, Note, NoteType, Selector, hold, kinds};
 use skein_state::store::{Change, Entry, Precondition, Snapshot};
 
 use super::node::Nodes;
+use super::rollback::gate;
 use super::{Plan, edit, is_namespace_active, note, owner};
 
 use conditions::{PROGRESSING, condition, set_condition};
@@ -57,7 +58,8 @@ pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
 }
 
 fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Plan {
-    let Some(entry) = view.get(key) else { return Plan::default() };
+    let Some(pinned) = gate::pinned(view, key) else { return Plan::default() };
+    let entry = &pinned.entry;
     let Some(deployment) = entry.typed::<Deployment>() else { return Plan::default() };
     let spec = &deployment.spec;
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };
@@ -75,7 +77,15 @@ fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Pla
     }
     let mut step = DeploymentSync::new(view, now, entry, params, sets, deployment.status.unwrap_or_default());
     step.waits_for_leader = leaderless && step.rollout_needs_leader();
-    step.run()
+    if pinned.is_exclusive {
+        step.params.rolling = false;
+        // The older sets may have no pods, so a pause must not keep the newest from getting its own.
+        step.params.paused &= step.newest.is_some() && step.active_older().is_empty();
+    }
+    let mut plan = step.run();
+    plan.changes
+        .retain(|change| !(pinned.is_altered && matches!(change, Change::Update { .. }) && change.key() == key));
+    plan
 }
 
 /// Returns the selector by which a Deployment adopts ReplicaSets.

@@ -25,6 +25,7 @@ use skein_state::store::{Change, Entry, Snapshot, WatchEvent};
 
 use super::node::Nodes;
 use super::revisions::Revisions;
+use super::rollback::gate;
 use super::{Plan, note, owner};
 
 use claims::Claims;
@@ -51,7 +52,8 @@ pub fn reconcile_as_caretaker(view: &Snapshot, key: &Key, now: Now) -> Plan {
 }
 
 fn reconcile_with(view: &Snapshot, key: &Key, now: Now, leaderless: bool) -> Plan {
-    let Some(entry) = view.get(key) else { return Plan::default() };
+    let Some(pinned) = gate::pinned(view, key) else { return Plan::default() };
+    let entry = &pinned.entry;
     let Some(set) = entry.typed::<StatefulSet>() else { return Plan::default() };
     let spec = &set.spec;
     let Some(selector) = owner::selector(&spec.selector) else { return Plan::default() };

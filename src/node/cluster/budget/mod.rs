@@ -18,6 +18,7 @@ use skein_consensus::election::{self, Registers};
 use skein_object::{Key, Note, NoteType, kinds};
 use skein_state::storage::VolumeBinding;
 use skein_state::store::{Entry, Snapshot};
+use skein_updates::rollback;
 
 use crate::Node;
 use crate::leader::holders;
@@ -140,13 +141,19 @@ fn lease_demand(view: &Snapshot, register: &str, value: &[u8]) -> (Demand, Optio
         register: register.to_owned(),
         value_bytes: value.len(),
     };
-    if !VolumeBinding::is_key(&key) {
+    let is_rollback = rollback::Record::workload(&key).is_some();
+    if !VolumeBinding::is_key(&key) && !is_rollback {
         return (demand(Pool::Leases, namespace), None);
     }
     // Using the snapshot saves a new leader from parsing thousands of records.
     let parsed =
         || Record::read(value).map(|(_, object)| Arc::new(Entry::of(key.clone(), Default::default(), &object)));
-    let claim = view.get(&key).cloned().or_else(parsed).and_then(|lease| VolumeBinding::claim_key(view, &lease));
+    let lease = view.get(&key).cloned().or_else(parsed);
+    if is_rollback {
+        let owner = lease.as_deref().and_then(rollback::Record::namespace);
+        return (demand(Pool::Bindings, owner.unwrap_or(SYSTEM_NAMESPACE)), None);
+    }
+    let claim = lease.and_then(|lease| VolumeBinding::claim_key(view, &lease));
     (demand(Pool::Bindings, claim.as_ref().map_or(SYSTEM_NAMESPACE, |claim| claim.namespace.as_str())), claim)
 }
 

@@ -1,0 +1,124 @@
+//! Makes the other controllers obey a workload's record, on leaders and caretakers alike.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use skein_object::{Key, kinds};
+use skein_state::storage::items;
+use skein_state::store::{Change, Entry, Snapshot};
+use skein_updates::rollback::{self, History, Phase, Policy, REPORT_LOG, Record, Revision};
+
+use super::super::{Plan, edit};
+
+/// Retry interval for a pod that may not be created yet.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A workload as its own controller should see it.
+pub struct Pinned {
+    /// The workload, with the template that may run.
+    pub entry: Arc<Entry>,
+    /// Whether `entry` differs from the stored object, and so must not be written back.
+    pub is_altered: bool,
+    /// Whether pods of two versions must never overlap.
+    pub is_exclusive: bool,
+}
+
+/// Looks up the workload at `key`. Returns `None` if it is gone, or the template that may run is unknown.
+pub fn pinned(view: &Snapshot, key: &Key) -> Option<Pinned> {
+    let entry = view.get(key)?;
+    let mut pinned = Pinned { entry: Arc::clone(entry), is_altered: false, is_exclusive: false };
+    let lease = view.get(&Record::key(entry.uid));
+    if lease.is_none() && (!rollback::may_opt_in(entry) || matches!(Policy::of(&entry.value()), Ok(None))) {
+        return Some(pinned);
+    }
+    let record = match lease {
+        Some(lease) => Record::read(lease)?,
+        None => match History::of(view, entry).latest(&[]) {
+            Some(latest) => Record { good: latest.version.clone(), ..Record::default() },
+            None => return Some(pinned),
+        },
+    };
+    let stored = entry.value();
+    let mut object = stored.clone();
+    if rollback::version(&stored["spec"]["template"]) != record.running() {
+        object["spec"]["template"] = History::of(view, entry).find(record.running())?.template.clone();
+        // `kubectl rollout status` and Helm must not take the old pods for a finished rollout.
+        object["metadata"]["generation"] = stored["status"]["observedGeneration"].clone();
+    }
+    // A new ordinal's claim would have no checkpoint.
+    let covered = record.checkpoints.as_ref().and_then(|it| it.replicas).filter(|_| record.phase != Phase::Idle);
+    if covered.is_some() && covered < stored["spec"]["replicas"].as_u64() {
+        object["spec"]["replicas"] = covered.into();
+    }
+    if record.is_exclusive
+        && let Some(partition) = object.pointer_mut("/spec/updateStrategy/rollingUpdate/partition")
+    {
+        *partition = 0.into();
+    }
+    (pinned.is_altered, pinned.is_exclusive) = (object != stored, record.is_exclusive);
+    if pinned.is_altered {
+        pinned.entry = Arc::new(Entry::of(key.clone(), entry.revision, &object));
+    }
+    Some(pinned)
+}
+
+/// Returns the workload whose record is at `key`.
+pub fn workload<'a>(view: &'a Snapshot, key: &Key) -> Option<&'a Arc<Entry>> {
+    view.by_uid(Record::workload(key)?).filter(|it| rollback::is_workload(it.key.kind))
+}
+
+/// Removes from the plan for `key` the pods that may not start, and the deletions of revisions that are still needed.
+pub fn restrict(view: &Snapshot, key: &Key, mut plan: Plan) -> Plan {
+    let Some(owner) = view.get(key).filter(|_| !plan.changes.is_empty()) else { return plan };
+    let record = rollback::workload_of(view, owner.uid).and_then(|workload| Record::of(view, workload.uid));
+    if let Some(record) = record.as_ref().filter(|_| rollback::is_workload(key.kind) && !owner.terminating) {
+        plan.changes.retain(|change| !deletes_needed_revision(view, record, change));
+    }
+    if !plan.changes.iter().any(|change| new_pod(change).is_some()) {
+        return plan;
+    }
+    if record.as_ref().is_some_and(|it| it.phase == Phase::Watching) {
+        for change in plan.changes.iter_mut().filter(|change| new_pod(change).is_some()) {
+            if let Change::Create { object, .. } = change {
+                edit::annotate(object, REPORT_LOG, "");
+            }
+        }
+    }
+    let may_create = record.is_none_or(|record| may_create(&record, owner));
+    let active = Record::active(view, &key.namespace).into_iter().filter_map(|lease| Record::read(lease));
+    let stopped: Vec<Record> = active.filter(Record::is_stopped).collect();
+    let is_stopped = |volume: &Value| {
+        stopped.iter().flat_map(Record::claims).any(|it| volume["persistentVolumeClaim"]["claimName"] == it.name)
+    };
+    let is_allowed = |change: &Change| {
+        new_pod(change).is_none_or(|pod| may_create && !items(&pod["spec"]["volumes"]).any(is_stopped))
+    };
+    if !plan.changes.iter().all(is_allowed) {
+        plan.requeue_after(RETRY_INTERVAL);
+    }
+    plan.restrict(is_allowed)
+}
+
+fn new_pod(change: &Change) -> Option<&Value> {
+    match change {
+        Change::Create { key, object } if *key.kind == kinds::POD => Some(object),
+        _ => None,
+    }
+}
+
+/// Returns whether `owner` may create pods. Only a ReplicaSet has a template that [`pinned`] did not choose.
+fn may_create(record: &Record, owner: &Arc<Entry>) -> bool {
+    let other = Revision::read(owner).map(|it| it.version).filter(|version| version != record.running());
+    let is_barred = |version| record.is_exclusive || record.failure.as_ref().is_some_and(|it| it.version == version);
+    !record.is_stopped() && record.awaited.is_empty() && !other.is_some_and(is_barred)
+}
+
+fn deletes_needed_revision(view: &Snapshot, record: &Record, change: &Change) -> bool {
+    let Change::Delete { key, .. } = change else { return false };
+    let Some(Revision { version, .. }) = view.get(key).and_then(Revision::read) else { return false };
+    version == record.good
+        || version == record.candidate && record.phase != Phase::Idle
+        || record.previous.as_ref().is_some_and(|it| it.version == version && it.checkpoints.is_some())
+}

@@ -1,0 +1,65 @@
+//! Keeps a version from being tried again until something changes.
+
+use std::time::Duration;
+
+use sha2::{Digest, Sha256};
+
+use skein_updates::reload;
+use skein_updates::rollback::{Hold, RETRY};
+
+use super::super::{edit, names};
+use super::Update;
+
+const HASH_LEN: usize = 10;
+
+/// The event that ends a hold, besides a new value of [`RETRY`].
+#[derive(Clone, Copy, PartialEq)]
+pub enum Until {
+    Retry,
+    ConfigChange,
+    Time(i64),
+}
+
+impl Update<'_> {
+    pub(super) fn hold(&mut self, version: String, reason: String, until: Until) {
+        let config = (until == Until::ConfigChange).then(|| self.config_hash(&version));
+        let until = if let Until::Time(at) = until { Some(at) } else { None };
+        self.record.hold = Some(Hold { version, reason, retry: self.retry_hash(), config, until });
+    }
+
+    /// Returns the message for the user if the wanted version is held.
+    pub(super) fn held(&mut self) -> Option<String> {
+        let hold = self.record.hold.as_ref().filter(|it| it.version == self.wanted && it.retry == self.retry_hash())?;
+        if hold.config.as_ref().is_some_and(|config| *config != self.config_hash(&hold.version)) {
+            return None;
+        }
+        if let Some(until) = hold.until {
+            let left = u64::try_from(until - self.now).ok().filter(|left| *left > 0)?;
+            self.plan.requeue_after(Duration::from_secs(left));
+        }
+        Some(message(hold))
+    }
+
+    /// Returns the message of a hold that ran out, so that the condition does not flap with each attempt.
+    pub(super) fn retried(&self) -> Option<String> {
+        self.record.hold.as_ref().filter(|it| it.version == self.wanted && it.until.is_some()).map(message)
+    }
+
+    fn retry_hash(&self) -> String {
+        names::letters(&Sha256::digest(edit::annotation(&self.object, RETRY).unwrap_or_default()), HASH_LEN)
+    }
+
+    fn config_hash(&self, version: &str) -> String {
+        let template = self.history.find(version).map_or(&self.object["spec"]["template"], |it| &it.template);
+        reload::fingerprint(self.view, &self.entry.key.namespace, template)
+    }
+}
+
+fn message(hold: &Hold) -> String {
+    let remedy = match hold {
+        Hold { until: Some(_), .. } => "It is tried again every minute".to_owned(),
+        Hold { config: Some(_), .. } => format!("Change it or its ConfigMaps or Secrets, or give {RETRY} a new value"),
+        _ => format!("To try it anyway, give {RETRY} a new value"),
+    };
+    format!("The template is not rolled out because {}. {remedy}", hold.reason)
+}

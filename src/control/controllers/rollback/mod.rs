@@ -1,0 +1,269 @@
+//! Rollback controller: a state machine that tries a new pod template and, if it fails, restores the last good one with
+//! its data.
+//!
+//! ```text
+//!          .------- without data ------.
+//!          |                           v
+//!        Idle -> Preparing -> Stopping -> Watching -> Reverting
+//!          ^         |           |           | good       |
+//!          '---------+-----------+-----------+------------'
+//! ```
+//!
+//! The state is a [`Record`]. A reconcile either changes the record or acts on the stored one, so pods and volumes only
+//! see decisions that a quorum has committed, and any leader can continue. [`gate`] makes the other controllers obey.
+
+pub mod gate;
+mod health;
+mod hold;
+mod report;
+mod revert;
+mod start;
+mod watch;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+
+use skein_base::time::{Now, Wall};
+use skein_object::{Key, Note, NoteType, kinds};
+use skein_state::storage::{self, VolumeBinding, disk};
+use skein_state::store::{Change, DeleteOptions, Entry, Precondition, Snapshot, WatchEvent};
+use skein_updates::Invalid;
+use skein_updates::checkpoint::{self, Outcome, Step};
+use skein_updates::rollback::{self, History, Phase, Policy, Record, UPDATE_BLOCKED, claims};
+
+use super::{MAX_DEPENDENTS_PER_PLAN, Plan, note};
+
+const COMPONENT: &str = "rollback-controller";
+/// Poll interval during an update, for timers, nodes and Events.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Poll interval while an update cannot start.
+const BLOCKED_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Grace period of a failed version's pods, in seconds. The good version cannot start until they are gone.
+const FAILED_GRACE: i64 = 3;
+
+/// Advances the update of the workload at `key`, or cleans up the record at `key` if its workload is deleted.
+pub fn reconcile(view: &Snapshot, key: &Key, now: Now) -> Plan {
+    let Some(entry) = view.get(key).filter(|entry| !entry.terminating) else { return Plan::default() };
+    if let Some(uid) = Record::workload(key) {
+        let is_gone = view.by_uid(uid).is_none() && (view.is_gone(uid) || view.is_complete());
+        return Plan { changes: if is_gone { clean_up(view, entry, now.wall) } else { Vec::new() }, ..Plan::default() };
+    }
+    let (object, stored) = (entry.value(), Record::of(view, entry.uid));
+    let mut update = Update {
+        view,
+        entry,
+        policy: Policy::of(&object),
+        wanted: rollback::version(&object["spec"]["template"]),
+        object,
+        history: History::of(view, entry),
+        record: stored.clone().unwrap_or_default(),
+        wall: now.wall,
+        now: now.wall.whole_seconds().as_second(),
+        blocked: None,
+        plan: Plan::default(),
+    };
+    let lease = Record::key(entry.uid);
+    match &stored {
+        Some(_) => update.step(),
+        None if view.get(&lease).is_some() => update.blocked = Some(format!("{lease} is unreadable; delete it")),
+        None if update.has_opted_out() => {}
+        None => update.enroll(),
+    }
+    if update.record == stored.unwrap_or_default() {
+        update.report();
+    } else {
+        update.record.generation = update.record.generation.max(update.generation());
+        update.plan.changes.push(update.record.write(view, entry));
+    }
+    update.plan
+}
+
+/// Returns whether `entry` is a record, or a workload that may have opted in or have a condition of this controller.
+pub fn concerns(entry: &Entry) -> bool {
+    rollback::may_opt_in(entry) || Record::workload(&entry.key).is_some() || report::may_have_condition(entry)
+}
+
+/// Returns the workloads and records that `event` affects.
+pub fn affected_keys(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
+    let Some(entry) = event.new.as_ref().or(event.old.as_ref()) else { return Vec::new() };
+    let kind = entry.key.kind;
+    let mut keys = Vec::from_iter(concerns(entry).then(|| entry.key.clone()));
+    let owner = entry.controller.and_then(|owner| rollback::workload_of(view, owner));
+    let workload = if rollback::is_workload(kind) { Some(entry) } else { owner };
+    let mut leases = Vec::from_iter(workload.and_then(|it| view.get(&Record::key(it.uid))));
+    if [&kinds::CONFIG_MAP, &kinds::SECRET].contains(&kind) || *kind == kinds::POD && !entry.ties.is_empty() {
+        leases.extend(Record::active(view, &entry.key.namespace));
+    } else if VolumeBinding::is_key(&entry.key) {
+        leases.extend(VolumeBinding::claim_key(view, entry).iter().flat_map(|it| Record::active(view, &it.namespace)));
+    } else if Record::workload(&entry.key).is_some() {
+        leases.push(entry);
+    }
+    keys.extend(leases.into_iter().map(|lease| gate::workload(view, &lease.key).unwrap_or(lease).key.clone()));
+    keys
+}
+
+/// Builds the Event for a step that was rejected.
+pub fn refused(workload: &Entry, change: &Change, why: &str) -> Option<Note> {
+    let message = format!("failed to write {}: {why}", change.key());
+    let is_reported = rollback::is_workload(workload.key.kind);
+    is_reported.then(|| note(workload, NoteType::Warning, COMPONENT, UPDATE_BLOCKED, message))
+}
+
+/// Settles the checkpoints of a deleted workload, and then deletes its record. Its claims may outlive it, so a restore
+/// that was decided is carried out on all of them.
+fn clean_up(view: &Snapshot, lease: &Entry, now: Wall) -> Vec<Change> {
+    let record = Record::read(lease).unwrap_or_default();
+    let saved = record.checkpoints.unwrap_or_default();
+    let settle = |binding: &VolumeBinding| match record.phase {
+        Phase::Reverting => checkpoint::request(binding, &saved.id, Step::Restore, now),
+        Phase::Watching => checkpoint::release(binding, &saved.id, now),
+        Phase::Idle | Phase::Preparing | Phase::Stopping => checkpoint::discard(binding, &saved.id),
+    };
+    let changes: Vec<Change> = saved.bindings(view).iter().filter_map(settle).collect();
+    if changes.is_empty() { vec![storage::delete(lease)] } else { changes }
+}
+
+/// State of one reconcile.
+struct Update<'a> {
+    view: &'a Snapshot,
+    entry: &'a Arc<Entry>,
+    object: Value,
+    policy: Result<Option<Policy>, Invalid>,
+    /// The version that the user asks for.
+    wanted: String,
+    history: History,
+    /// The record, with the decisions of this reconcile.
+    record: Record,
+    wall: Wall,
+    /// `wall` in Unix seconds.
+    now: i64,
+    /// The reason why the update cannot proceed.
+    blocked: Option<String>,
+    plan: Plan,
+}
+
+impl Update<'_> {
+    fn step(&mut self) {
+        if self.is_spec_stale() {
+            let is_updating = !matches!(self.record.phase, Phase::Idle | Phase::Reverting);
+            self.wanted.clone_from(if is_updating { &self.record.candidate } else { &self.record.good });
+        }
+        if self.record.phase != Phase::Idle {
+            self.plan.requeue_after(POLL_INTERVAL);
+        }
+        if !self.record.is_stopped() {
+            self.delete_strays();
+            self.await_other_users();
+        }
+        match self.record.phase {
+            Phase::Idle => self.idle(),
+            Phase::Preparing | Phase::Stopping => self.take_checkpoints(),
+            Phase::Watching => self.watch(),
+            Phase::Reverting => self.revert(),
+        }
+    }
+
+    /// Returns whether this leader has the record but not yet the spec behind it, which would look like an undo.
+    fn is_spec_stale(&self) -> bool {
+        self.generation() < self.record.generation && self.history.find(&self.wanted).is_some()
+    }
+
+    fn generation(&self) -> i64 {
+        self.object["metadata"]["generation"].as_i64().unwrap_or(0)
+    }
+
+    fn has_opted_out(&self) -> bool {
+        matches!(self.policy, Ok(None)) && self.generation() >= self.record.generation
+    }
+
+    fn is_paused(&self) -> bool {
+        self.object["spec"]["paused"] == true
+    }
+
+    fn bindings(&self) -> Vec<VolumeBinding> {
+        self.record.checkpoints.as_ref().map_or_else(Vec::new, |it| it.bindings(self.view))
+    }
+
+    fn outcomes(&self, step: Step) -> Vec<Outcome> {
+        let Some(saved) = &self.record.checkpoints else { return Vec::new() };
+        self.bindings().iter().map(|binding| checkpoint::outcome(binding, &saved.id, step)).collect()
+    }
+
+    /// Returns the reason why `step` is impossible on some volume.
+    fn failure_of(&self, step: Step) -> Option<String> {
+        self.outcomes(step).into_iter().find_map(|outcome| match outcome {
+            Outcome::Failed(why) | Outcome::Lost(why) => Some(why),
+            Outcome::Unrequested | Outcome::Pending | Outcome::Done => None,
+        })
+    }
+
+    /// Requests `step` on all volumes. Returns whether it is done on all.
+    fn request(&mut self, step: Step) -> bool {
+        let Some(saved) = &self.record.checkpoints else { return true };
+        let bindings = self.bindings();
+        self.plan.changes.extend(bindings.iter().filter_map(|it| checkpoint::request(it, &saved.id, step, self.wall)));
+        self.outcomes(step).iter().all(|outcome| *outcome == Outcome::Done)
+    }
+
+    /// Describes an unreachable node that has one of the volumes or of the workload's pods.
+    fn missing_node(&self, bindings: &[VolumeBinding]) -> Option<String> {
+        let of_pods = rollback::pods(self.view, self.entry).into_iter().filter_map(|pod| pod.node.as_ref());
+        let mut nodes = bindings.iter().map(|binding| &binding.primary).chain(of_pods);
+        let node = nodes.find(|node| !disk::is_reachable(self.view, node))?;
+        Some(format!("node {node} has one of the pods or volumes, and is unreachable"))
+    }
+
+    /// Stops the workload's pods, and then the other users of its shared claims, which may serve them to the end.
+    /// Returns whether all are gone.
+    fn stop_pods(&mut self, grace: Option<i64>) -> bool {
+        let own = rollback::pods(self.view, self.entry);
+        own.iter().for_each(|pod| self.delete(pod, grace));
+        if !own.is_empty() {
+            return false;
+        }
+        let claims = self.record.claims().to_vec();
+        let others: Vec<_> =
+            claims.iter().flat_map(|it| claims::other_users(self.view, self.entry, &it.name)).collect();
+        others.iter().for_each(|pod| self.delete(pod, None));
+        others.is_empty()
+    }
+
+    /// Deletes pods that must not touch the data, and unready pods of a failed version, for which a rollout might wait.
+    fn delete_strays(&mut self) {
+        for pod in rollback::pods(self.view, self.entry) {
+            let Some(version) = self.history.version_of(pod).filter(|it| *it != self.record.running()) else {
+                continue;
+            };
+            let failure = self.record.failure.as_ref().filter(|it| it.version == version && !it.is_manual);
+            // A pod that is terminating is unready too, but may be finishing its requests.
+            let is_broken = |name: &Option<String>| {
+                name.as_ref() == Some(&pod.key.name) || !pod.terminating && !health::is_ready(&pod.value())
+            };
+            if failure.is_some_and(|it| is_broken(&it.pod)) {
+                self.delete(pod, Some(FAILED_GRACE));
+            } else if self.record.is_exclusive {
+                self.delete(pod, None);
+            }
+        }
+    }
+
+    /// Deletes a pod, with a grace period of at most `max_grace` seconds.
+    fn delete(&mut self, pod: &Entry, max_grace: Option<i64>) {
+        let object = pod.value();
+        let own = object["metadata"]["deletionGracePeriodSeconds"].as_i64();
+        let own = own.or(object["spec"]["terminationGracePeriodSeconds"].as_i64());
+        let grace_seconds = max_grace.filter(|max| own.map_or(!pod.terminating, |own| own > *max));
+        let changes = &mut self.plan.changes;
+        let is_new = changes.len() < MAX_DEPENDENTS_PER_PLAN && changes.iter().all(|it| *it.key() != pod.key);
+        if is_new && (!pod.terminating || grace_seconds.is_some()) {
+            let options = DeleteOptions { when: Precondition::same(pod), grace_seconds, ..DeleteOptions::default() };
+            changes.push(Change::Delete { key: pod.key.clone(), options });
+        }
+    }
+
+    fn record_event(&mut self, kind: NoteType, reason: &'static str, message: String) {
+        self.plan.notes.push(note(self.entry, kind, COMPONENT, reason, message));
+    }
+}

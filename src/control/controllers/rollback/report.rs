@@ -1,0 +1,49 @@
+//! Derives a workload's conditions and Warning Events from its committed record.
+
+use serde_json::{Value, json};
+
+use skein_object::NoteType;
+use skein_state::storage::{self, items};
+use skein_state::store::Entry;
+use skein_updates::mentions;
+use skein_updates::rollback::{self, Phase, ROLLBACK_FAILED, ROLLED_BACK, UPDATE_BLOCKED};
+
+use super::Update;
+
+/// Tests without parsing whether `entry` may be a workload with one of this controller's conditions.
+pub fn may_have_condition(entry: &Entry) -> bool {
+    rollback::is_workload(entry.key.kind) && (mentions(entry, ROLLED_BACK) || mentions(entry, UPDATE_BLOCKED))
+}
+
+impl Update<'_> {
+    pub(super) fn report(&mut self) {
+        // Two writes of one object cannot both pass the `unchanged` precondition.
+        if self.plan.changes.iter().any(|change| *change.key() == self.entry.key) {
+            return;
+        }
+        let failure = self.record.failure.as_ref().filter(|_| self.record.phase != Phase::Reverting);
+        let outcome = failure.map(|it| match it.not_reverted {
+            None => ("True", ROLLED_BACK, it.message()),
+            Some(_) => ("False", ROLLBACK_FAILED, it.message()),
+        });
+        let blocked = self.blocked.take().map(|message| ("True", UPDATE_BLOCKED, message));
+        let mut status = self.object["status"].take();
+        let mut conditions: Vec<Value> = items(&status["conditions"]).cloned().collect();
+        for (name, wanted) in [(ROLLED_BACK, outcome), (UPDATE_BLOCKED, blocked)] {
+            let known = conditions.iter().find(|it| it["type"] == name).and_then(|it| it["message"].as_str());
+            if known == wanted.as_ref().map(|(_, _, message)| message.as_str()) {
+                continue;
+            }
+            conditions.retain(|it| it["type"] != name);
+            if let Some((value, reason, message)) = wanted {
+                conditions.push(json!({"type": name, "status": value, "reason": reason, "message": message,
+                    "lastTransitionTime": self.wall.whole_seconds().to_string()}));
+                self.record_event(NoteType::Warning, reason, message);
+            }
+        }
+        if !items(&status["conditions"]).eq(&conditions) {
+            status["conditions"] = conditions.into();
+            self.plan.changes.push(storage::update_status(self.entry, status));
+        }
+    }
+}

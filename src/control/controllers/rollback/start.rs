@@ -1,0 +1,184 @@
+//! The steps before a new version runs. Any of them can be abandoned, because the data is still untouched.
+
+use skein_object::NoteType;
+use skein_state::storage;
+use skein_updates::checkpoint::{self, Step};
+use skein_updates::rollback::{self, Checkpoints, Phase, Policy, ROLLBACK, Record, SavedClaim, Watch, claims};
+
+use super::hold::Until;
+use super::{BLOCKED_POLL_INTERVAL, POLL_INTERVAL, Update, health};
+
+/// Seconds after which a copy that failed is tried again.
+const PREPARE_RETRY: i64 = 60;
+/// Maximum seconds that the workload's pods wait for the other users of its claims, which may in turn need them.
+const OTHER_USERS_TIMEOUT: i64 = 120;
+/// Maximum number of claims of one workload. Two lists of them must fit into a Lease.
+const MAX_CLAIMS: usize = 32;
+
+impl Update<'_> {
+    /// Creates the record. The good version is the last one rolled out, so the write that opts in may also update.
+    pub(super) fn enroll(&mut self) {
+        self.record.good = self.history.latest(&[]).map_or(&self.wanted, |it| &it.version).clone();
+        let is_first = self.record.good == self.wanted && self.history.0.len() <= 1;
+        // A workload that is scaled to zero cannot show that it works.
+        self.record.is_unproven = is_first && self.object["spec"]["replicas"] != 0;
+        self.record.serial = self.now;
+    }
+
+    /// Cleans up after the last update, and starts the next.
+    pub(super) fn idle(&mut self) {
+        if !self.settle_checkpoints() || self.follow_request() {
+            return;
+        }
+        if self.has_opted_out() {
+            return self.plan.changes.extend(self.view.get(&Record::key(self.entry.uid)).map(|it| storage::delete(it)));
+        }
+        if self.record.is_unproven {
+            let pods = rollback::pods(self.view, self.entry);
+            self.record.is_unproven = !pods.iter().any(|pod| health::is_ready(&pod.value()));
+        }
+        self.repeat_lost_revert();
+        if self.wanted == self.record.good || self.is_paused() {
+            return;
+        }
+        self.blocked = self.held();
+        if self.blocked.is_none()
+            && let Err(why) = self.start()
+        {
+            self.blocked = Some(format!("The update has not started: {why}"));
+            self.plan.requeue_after(BLOCKED_POLL_INTERVAL);
+        }
+    }
+
+    /// Discards the checkpoints of an abandoned update and releases those of a good one. Returns whether that is done.
+    fn settle_checkpoints(&mut self) -> bool {
+        let mut changes = Vec::new();
+        if let Some(saved) = &self.record.checkpoints {
+            changes.extend(self.bindings().iter().filter_map(|it| checkpoint::discard(it, &saved.id)));
+            self.record.checkpoints.take_if(|_| changes.is_empty());
+            self.blocked = self.held();
+        } else if let Some(saved) = self.record.previous.as_ref().and_then(|it| it.checkpoints.as_ref()) {
+            let bindings = saved.bindings(self.view);
+            changes.extend(bindings.iter().filter_map(|it| checkpoint::release(it, &saved.id, self.wall)));
+        }
+        let is_done = changes.is_empty();
+        self.plan.changes.extend(changes);
+        is_done
+    }
+
+    /// Makes the wanted version the candidate.
+    pub(super) fn start(&mut self) -> Result<(), String> {
+        let Some(policy) = self.policy.clone().map_err(|invalid| invalid.to_string())? else { return Ok(()) };
+        let checkpoints = self.plan_checkpoints(&policy)?;
+        self.record.serial += 1;
+        self.record.candidate.clone_from(&self.wanted);
+        self.record.checkpoints = checkpoints;
+        if self.record.checkpoints.is_some() {
+            self.record.phase = Phase::Preparing;
+        } else {
+            self.start_watch();
+        }
+        Ok(())
+    }
+
+    /// Chooses the claims to save for an update to the spec's template.
+    pub(super) fn plan_checkpoints(&self, policy: &Policy) -> Result<Option<Checkpoints>, String> {
+        if !policy.with_data {
+            return Ok(None);
+        }
+        let claims = claims::of(self.view, self.entry, &self.object["spec"]["template"], &policy.claims)?;
+        if claims.is_empty() {
+            return Ok(None);
+        }
+        let remedy = format!("set {ROLLBACK} to \"spec\"");
+        if claims.len() > MAX_CLAIMS {
+            return Err(format!("it has {} claims, and at most {MAX_CLAIMS} roll back; {remedy}", claims.len()));
+        }
+        if self.object["spec"]["updateStrategy"]["rollingUpdate"]["partition"].as_u64() > Some(0) {
+            return Err(format!("all pods must stop for a checkpoint; set the partition to 0, or {remedy}"));
+        }
+        let id = format!("{:.8}-{}", self.entry.uid.to_string(), self.record.serial);
+        let saved = Checkpoints { id, replicas: claims::covered_replicas(&self.object, &claims), claims };
+        self.obstacle(&saved).map_or(Ok(Some(saved)), Err)
+    }
+
+    /// Returns the reason why the pods should not be stopped for `saved` now.
+    fn obstacle(&self, saved: &Checkpoints) -> Option<String> {
+        let conflict = claims::conflict(self.view, self.entry, &saved.claims);
+        conflict.or_else(|| self.missing_node(&saved.bindings(self.view))).or_else(|| self.rival(&saved.claims))
+    }
+
+    /// Describes another workload's update of one of `claims`. Of two that start at once, the lower uid continues.
+    pub(super) fn rival(&self, claims: &[SavedClaim]) -> Option<String> {
+        Record::active(self.view, &self.entry.key.namespace).into_iter().find_map(|lease| {
+            let uid = Record::workload(&lease.key).filter(|uid| *uid != self.entry.uid)?;
+            let other = Record::read(lease).filter(|it| it.phase != Phase::Idle)?;
+            let claim = claims.iter().find(|claim| other.claims().iter().any(|it| it.uid == claim.uid))?;
+            let is_first = other.phase != self.record.phase || uid < self.entry.uid;
+            is_first.then(|| format!("claim {} is part of another workload's update", claim.name))
+        })
+    }
+
+    /// Prepares the checkpoints, or stops the pods and takes them.
+    pub(super) fn take_checkpoints(&mut self) {
+        let is_preparing = self.record.phase == Phase::Preparing;
+        let with_data = matches!(self.policy, Ok(Some(Policy { with_data: true, .. })));
+        let is_wanted = self.wanted == self.record.candidate && with_data && !self.is_paused();
+        if let Some(why) = self.failure_of(if is_preparing { Step::Prepare } else { Step::Take }) {
+            // Each attempt to take one stops the pods, so only a preparation is repeated unasked.
+            let until = if is_preparing { Until::Time(self.now + PREPARE_RETRY) } else { Until::Retry };
+            self.hold(self.record.candidate.clone(), format!("its checkpoint failed: {why}"), until);
+            self.record.phase = Phase::Idle;
+        } else if !is_wanted || self.record.checkpoints.as_ref().is_some_and(|it| self.obstacle(it).is_some()) {
+            self.record.phase = Phase::Idle;
+        } else if !is_preparing {
+            if self.stop_pods(None) && self.request(Step::Take) {
+                self.start_watch();
+            }
+        } else if self.request(Step::Prepare) {
+            self.record.phase = Phase::Stopping;
+            self.note_other_users();
+        } else {
+            self.blocked = self.retried();
+        }
+        if self.record.phase == Phase::Idle {
+            // The wait for the other users starts now.
+            self.record.watch.at = self.now;
+        }
+    }
+
+    fn start_watch(&mut self) {
+        let record = &mut self.record;
+        record.phase = Phase::Watching;
+        record.is_exclusive = record.checkpoints.is_some();
+        record.watch = Watch { at: self.now, ..Watch::default() };
+        record.hold = None;
+        record.superseded = record.failure.take().filter(|it| !it.is_manual).or(record.superseded.take());
+        let message = match record.claims().len() {
+            0 => "Watching the new version".to_owned(),
+            count => format!("Watching the new version, with a checkpoint of {count} volume(s)"),
+        };
+        self.record_event(NoteType::Normal, "UpdateWatched", message);
+    }
+
+    /// Records the claims whose other users are about to be stopped.
+    pub(super) fn note_other_users(&mut self) {
+        let shared = self.record.claims().iter().filter(|it| it.is_shared).map(|it| it.name.clone());
+        self.record.awaited = shared.filter(|it| !claims::other_users(self.view, self.entry, it).is_empty()).collect();
+    }
+
+    /// Lets the workload's pods start once those users are back: an application may crash without its database.
+    pub(super) fn await_other_users(&mut self) {
+        if self.record.awaited.is_empty() {
+            return;
+        }
+        let is_served = |claim: &String| {
+            let users = claims::other_users(self.view, self.entry, claim);
+            users.iter().any(|pod| !pod.terminating && health::is_ready(&pod.value()))
+        };
+        if self.record.awaited.iter().all(is_served) || self.now - self.record.watch.at > OTHER_USERS_TIMEOUT {
+            self.record.awaited.clear();
+        }
+        self.plan.requeue_after(POLL_INTERVAL);
+    }
+}

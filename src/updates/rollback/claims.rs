@@ -1,0 +1,95 @@
+//! Finds the claims that roll back with a workload, and their other users.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use skein_object::{Key, kinds};
+use skein_state::storage::{VolumeBinding, VolumeKind, items, text};
+use skein_state::store::{Entry, Snapshot};
+
+use crate::annotation;
+
+use super::history::is_finished;
+use super::{CLAIMS, ROLLBACK, SavedClaim, pods, workload_of};
+
+/// Lists the local claims that pods of `template` can write, and the `shared` ones.
+///
+/// # Errors
+/// A message if one of `shared` is not a bound local claim.
+pub fn of(view: &Snapshot, workload: &Entry, template: &Value, shared: &[String]) -> Result<Vec<SavedClaim>, String> {
+    let namespace = workload.key.namespace.as_str();
+    let claim = |name: &str| view.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, name));
+    let mut names: BTreeSet<&str> = writable(&template["spec"]).chain(shared.iter().map(String::as_str)).collect();
+    // The claims of an image's volumes are in no template.
+    let mounted = pods(view, workload).into_iter().flat_map(|pod| &pod.ties).filter_map(|name| claim(name));
+    let of_image = mounted.filter(|it| it.labels.contains_key(skein_object::claims::IMAGE_VOLUME));
+    names.extend(of_image.map(|it| it.key.name.as_str()));
+    for prefix in prefixes(&workload.value()) {
+        let all = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace)).map(|it| it.key.name.as_str());
+        names.extend(all.filter(|name| name.strip_prefix(&prefix).is_some_and(|rest| rest.parse::<u64>().is_ok())));
+    }
+    let is_local = |it: &Entry| VolumeBinding::of_claim(view, it.uid).is_some_and(|it| it.kind == VolumeKind::Local);
+    let is_saved = |it: &&Arc<Entry>| is_local(it) && annotation::get(&it.value(), ROLLBACK) != Some("false");
+    let mut saved = Vec::new();
+    for name in names {
+        let is_shared = shared.iter().any(|it| it == name);
+        match claim(name).filter(is_saved) {
+            Some(claim) => saved.push(SavedClaim { name: name.to_owned(), uid: claim.uid, is_shared }),
+            None if is_shared => {
+                return Err(format!("claim {name} in {CLAIMS} is not bound to a local volume, or has opted out"));
+            }
+            None => {}
+        }
+    }
+    Ok(saved)
+}
+
+/// Counts the consecutive ordinals of a StatefulSet that have one of `claims`. `None` if the first has none.
+pub fn covered_replicas(set: &Value, claims: &[SavedClaim]) -> Option<u64> {
+    let (prefixes, start) = (prefixes(set), set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0));
+    let is_saved = |name: String| claims.iter().any(|claim| claim.name == name);
+    let is_covered = |n: u64| prefixes.iter().any(|prefix| is_saved(format!("{prefix}{}", start + n)));
+    (0..=claims.len() as u64).find(|n| !is_covered(*n)).filter(|count| *count > 0)
+}
+
+/// Lists the unfinished pods that use `claim` and are not of `workload`.
+pub fn other_users<'a>(view: &'a Snapshot, workload: &'a Entry, claim: &'a str) -> Vec<&'a Arc<Entry>> {
+    let is_own =
+        |pod: &Entry| pod.controller.and_then(|it| workload_of(view, it)).is_some_and(|it| it.uid == workload.uid);
+    view.tied(&kinds::POD, Some(&workload.key.namespace), claim).filter(|it| !is_finished(it) && !is_own(it)).collect()
+}
+
+/// Describes a pod that uses one of `claims` and may not be stopped.
+pub fn conflict(view: &Snapshot, workload: &Entry, claims: &[SavedClaim]) -> Option<String> {
+    claims.iter().find_map(|SavedClaim { name, is_shared, .. }| {
+        let mut others = other_users(view, workload, name).into_iter().filter(|pod| !pod.terminating);
+        let pod = &others.find(|pod| !is_shared || pod.controller.is_none())?.key.name;
+        Some(if *is_shared {
+            format!("claim {name} is also used by pod {pod}, which no controller would recreate; delete that pod")
+        } else {
+            format!(
+                "claim {name} is also used by pod {pod}; stop that pod, or before an update name the claim in {CLAIMS} \
+                 or annotate it with {ROLLBACK}=false"
+            )
+        })
+    })
+}
+
+/// Lists the claims of a pod spec that some container mounts for writing.
+fn writable(spec: &Value) -> impl Iterator<Item = &str> {
+    let containers = || items(&spec["containers"]).chain(items(&spec["initContainers"]));
+    let is_written = move |volume: &&Value| {
+        let mut mounts = containers().flat_map(|container| items(&container["volumeMounts"]));
+        volume["persistentVolumeClaim"]["readOnly"] != true
+            && mounts.any(|mount| mount["name"] == volume["name"] && mount["readOnly"] != true)
+    };
+    items(&spec["volumes"]).filter(is_written).filter_map(|it| it["persistentVolumeClaim"]["claimName"].as_str())
+}
+
+/// Returns the names of a StatefulSet's claims without their ordinals.
+fn prefixes(set: &Value) -> Vec<String> {
+    let prefix = |claim: &Value| format!("{}-{}-", text(&claim["metadata"]["name"]), text(&set["metadata"]["name"]));
+    items(&set["spec"]["volumeClaimTemplates"]).map(prefix).collect()
+}

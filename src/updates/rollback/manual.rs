@@ -1,0 +1,86 @@
+//! Plans a rollback that a user asks for.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use skein_state::store::{Entry, Snapshot};
+
+use crate::checkpoint::{self, Outcome, Step};
+
+use super::{Checkpoints, History, Phase, REQUEST, ROLLBACK, Record, claims, version};
+
+/// A manual rollback that awaits the user's confirmation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Manual {
+    /// The JSON Patch of the workload that starts it.
+    pub patch: Value,
+    /// The template that it returns to.
+    pub template: Value,
+    /// That template's revision number.
+    pub revision: i64,
+    /// The claims that have a checkpoint.
+    pub claims: Vec<String>,
+    /// The time of the checkpoints in Unix seconds. Restoring them gives up later writes.
+    pub since: Option<i64>,
+    /// Whether the patch asks the rollback controller, instead of replacing the template itself.
+    pub is_request: bool,
+}
+
+/// Plans the return of `workload` to its previous version.
+///
+/// # Errors
+/// A message if there is no such version, its data cannot be restored, or the workload is switching versions.
+pub fn manual(view: &Snapshot, workload: &Entry, with_data: bool) -> Result<Manual, String> {
+    let (object, history) = (workload.value(), History::of(view, workload));
+    let record = Record::of(view, workload.uid).unwrap_or_default();
+    match record.phase {
+        Phase::Reverting => return Err("a rollback is already in progress".into()),
+        Phase::Preparing | Phase::Stopping => return Err("an update is starting; try again once its pods run".into()),
+        _ if object["spec"]["paused"] == true => return Err("it is paused; run `kubectl rollout resume` first".into()),
+        Phase::Idle | Phase::Watching => {}
+    }
+    let (target, current) = (record.target(), &object["spec"]["template"]);
+    let revision = match &target {
+        Some(target) => history.find(&target.version).filter(|it| with_data || it.version != record.running()),
+        None => history.latest(&[&version(current), record.hold.as_ref().map_or("", |hold| &hold.version)]),
+    };
+    let revision = revision.ok_or("it has no earlier revision to return to")?;
+    let template = revision.template.clone();
+    let checkpoints = target.as_ref().and_then(|it| it.checkpoints.as_ref());
+    if with_data {
+        let none = || format!("it has no checkpoint; an update takes one of local volumes if {ROLLBACK} is \"true\"");
+        check_restore(view, workload, &template, checkpoints.ok_or_else(none)?)?;
+    }
+    let oldest = |all: &Checkpoints| all.bindings(view).iter().map(|it| checkpoint::taken_at(it, &all.id)).min()?;
+    let since = checkpoints.and_then(oldest).map(|at| at.whole_seconds().as_second());
+    let claims = checkpoints.filter(|_| since.is_some()).into_iter().flat_map(|it| &it.claims);
+    let write = if target.is_some() {
+        let path = format!("/metadata/annotations/{}", REQUEST.replace('/', "~1"));
+        json!({"op": "add", "path": path, "value": record.request(with_data)})
+    } else {
+        json!({"op": "replace", "path": "/spec/template", "value": template})
+    };
+    Ok(Manual {
+        patch: json!([{"op": "test", "path": "/spec/template", "value": current}, write]),
+        template,
+        revision: revision.number,
+        claims: claims.map(|claim| claim.name.clone()).collect(),
+        since,
+        is_request: target.is_some(),
+    })
+}
+
+fn check_restore(view: &Snapshot, workload: &Entry, template: &Value, saved: &Checkpoints) -> Result<(), String> {
+    for binding in saved.bindings(view) {
+        if let Outcome::Lost(why) | Outcome::Failed(why) = checkpoint::outcome(&binding, &saved.id, Step::Restore) {
+            return Err(why);
+        }
+    }
+    let written = claims::of(view, workload, &workload.value()["spec"]["template"], &[])?;
+    let needed = claims::of(view, workload, template, &[])?;
+    let mut changed = needed.iter().filter(|claim| written.contains(claim));
+    if let Some(claim) = changed.find(|claim| saved.claims.iter().all(|it| it.uid != claim.uid)) {
+        return Err(format!("claim {} was added after the update and has no checkpoint", claim.name));
+    }
+    claims::conflict(view, workload, &saved.claims).map_or(Ok(()), Err)
+}

@@ -1,0 +1,80 @@
+//! The model of automatic rollbacks: a workload's [`Policy`], its [`History`], and the [`Record`] of its update.
+//!
+//! The record, not the spec, says which version of a workload may run. The rollback controller advances it, and the
+//! workload controllers and the kubelet obey it.
+
+pub mod claims;
+mod history;
+mod manual;
+mod policy;
+mod record;
+
+use serde_json::Value;
+
+use skein_object::{Kind, kinds};
+use skein_state::storage::items;
+use skein_state::store::{Entry, Snapshot};
+
+pub use history::{History, Revision, pods, version, workload_of};
+pub use manual::{Manual, manual};
+pub use policy::{CLAIMS, DEADLINE, Policy, REQUEST, RETRY, ROLLBACK, WATCH, may_opt_in, validate};
+pub use record::{Checkpoints, Failure, Health, Hold, Phase, Previous, Record, SavedClaim, Watch};
+
+/// Condition type and Event reason of a workload that was rolled back.
+pub const ROLLED_BACK: &str = "RolledBack";
+/// Event reason, and reason of a false [`ROLLED_BACK`] condition, for a failed version that could not be reverted.
+pub const ROLLBACK_FAILED: &str = "RollbackFailed";
+/// Condition type and Event reason of an update or rollback that cannot proceed.
+pub const UPDATE_BLOCKED: &str = "UpdateBlocked";
+/// Annotation on the pods of a watched version, whose termination messages then hold their last log lines. If it names
+/// a container, the kubelet also reports that container's lines as a [`LAST_LOG`] Event once the pod has stopped.
+pub const REPORT_LOG: &str = "skein.dev/report-log";
+/// Reason of the Event that [`REPORT_LOG`] asks for.
+pub const LAST_LOG: &str = "LastLog";
+
+/// The state of a workload's update.
+#[derive(Clone, Debug, Default)]
+pub struct State {
+    /// The current step.
+    pub phase: Phase,
+    /// Whether an update is in progress, watched, or about to start.
+    pub is_busy: bool,
+    /// The reason why the update cannot proceed.
+    pub blocked: Option<String>,
+    /// The last failure, until the pods of the next update start.
+    pub failure: Option<Failure>,
+    /// The template that failed, while the history has it.
+    pub failed_template: Option<Value>,
+}
+
+/// Reads the state of a workload. It is the default if the workload did not opt in.
+pub fn state(view: &Snapshot, workload: &Entry) -> State {
+    let Some(record) = Record::of(view, workload.uid) else { return State::default() };
+    let object = workload.value();
+    let blocked = items(&object["status"]["conditions"]).find(|it| it["type"] == UPDATE_BLOCKED);
+    let blocked = blocked.and_then(|it| it["message"].as_str()).map(str::to_owned);
+    let is_due = version(&object["spec"]["template"]) != record.good && object["spec"]["paused"] != true;
+    let template = |failure: &Failure| Some(History::of(view, workload).find(&failure.version)?.template.clone());
+    State {
+        phase: record.phase,
+        is_busy: record.phase != Phase::Idle || is_due && blocked.is_none(),
+        blocked,
+        failed_template: record.failure.as_ref().and_then(template),
+        failure: record.failure,
+    }
+}
+
+/// Returns whether objects of `kind` can be rolled back.
+pub fn is_workload(kind: &Kind) -> bool {
+    [&kinds::DEPLOYMENT, &kinds::STATEFUL_SET, &kinds::DAEMON_SET].contains(&kind)
+}
+
+/// Returns whether `pod` is of the version that its workload's data belongs to.
+///
+/// The volume's node checks this before it mounts. It has seen every record that precedes the checkpoints it took or
+/// restored, whereas the pod may come from a former leader or a caretaker that has not.
+pub fn may_mount(view: &Snapshot, pod: &Entry) -> bool {
+    let Some(workload) = pod.controller.and_then(|owner| workload_of(view, owner)) else { return true };
+    let Some(record) = Record::of(view, workload.uid).filter(|record| record.is_exclusive) else { return true };
+    !record.is_stopped() && History::of(view, workload).version_of(pod) == Some(record.running())
+}

@@ -1,0 +1,90 @@
+//! The annotations that configure rollbacks.
+
+use std::time::Duration;
+
+use serde_json::Value;
+
+use skein_object::{Kind, kinds};
+use skein_state::store::Entry;
+
+use crate::annotation::{duration, get};
+use crate::{Invalid, images, mentions};
+
+use super::is_workload;
+
+/// `true`, `spec` or `false` on a workload. `false` on a claim leaves its data out.
+pub const ROLLBACK: &str = "skein.dev/rollback";
+/// The time for which a new version must be ready before it counts as good.
+pub const WATCH: &str = "skein.dev/rollback-watch";
+/// The time that a rollout may go without progress.
+pub const DEADLINE: &str = "skein.dev/rollback-deadline";
+/// Comma-separated claims that roll back with the workload although other pods use them.
+pub const CLAIMS: &str = "skein.dev/rollback-claims";
+/// Any new value allows a failed template again.
+pub const RETRY: &str = "skein.dev/rollback-retry";
+/// A manual request: see [`Record::request`](super::Record::request).
+pub const REQUEST: &str = "skein.dev/rollback-request";
+
+const DEFAULT_WATCH: Duration = Duration::from_mins(5);
+const DEFAULT_DEADLINE: Duration = Duration::from_mins(10);
+const MAX_NAME_LEN: usize = 253;
+
+/// The rollback settings of a workload that opted in.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Policy {
+    /// Whether local volumes roll back too.
+    pub with_data: bool,
+    /// See [`WATCH`].
+    pub watch: Duration,
+    /// See [`DEADLINE`].
+    pub deadline: Duration,
+    /// See [`CLAIMS`].
+    pub claims: Vec<String>,
+}
+
+impl Policy {
+    /// Reads the settings of a workload; `None` if it did not opt in.
+    pub fn of(workload: &Value) -> Result<Option<Self>, Invalid> {
+        match get(workload, ROLLBACK) {
+            Some("false") => Ok(None),
+            None if !images::is_followed(workload) => Ok(None),
+            None | Some("true") => Self::read(workload, true).map(Some),
+            Some("spec") => Self::read(workload, false).map(Some),
+            Some(other) => Err(Invalid::new(ROLLBACK, other, r#"must be "true", "spec" or "false""#)),
+        }
+    }
+
+    fn read(workload: &Value, with_data: bool) -> Result<Self, Invalid> {
+        let invalid = |name, reason| Invalid::new(name, get(workload, name).unwrap_or_default(), reason);
+        let progress = workload["spec"]["progressDeadlineSeconds"].as_u64().map(Duration::from_secs);
+        let deadline = duration(workload, DEADLINE)?;
+        if deadline.is_some_and(|deadline| deadline.as_secs() == 0) {
+            return Err(invalid(DEADLINE, "must be at least 1s"));
+        }
+        let names = get(workload, CLAIMS).unwrap_or_default().split(',').map(str::trim);
+        let claims: Vec<String> = names.filter(|name| !name.is_empty()).map(str::to_owned).collect();
+        let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.');
+        if !claims.iter().all(|name| name.len() <= MAX_NAME_LEN && name.bytes().all(is_allowed)) {
+            return Err(invalid(CLAIMS, "must be names of claims in this namespace, separated by commas"));
+        }
+        let watch = duration(workload, WATCH)?.unwrap_or(DEFAULT_WATCH);
+        Ok(Self { with_data, watch, deadline: deadline.or(progress).unwrap_or(DEFAULT_DEADLINE), claims })
+    }
+}
+
+/// Tests without parsing whether `entry` may be a workload that opted in.
+pub fn may_opt_in(entry: &Entry) -> bool {
+    is_workload(entry.key.kind)
+        && [ROLLBACK, "skein.dev/update", "update.skein.dev/"].iter().any(|name| mentions(entry, name))
+}
+
+/// Checks the rollback annotations of a workload or a claim.
+pub fn validate(kind: &Kind, object: &Value) -> Result<(), Invalid> {
+    if is_workload(kind) {
+        return Policy::of(object).and_then(|_| Policy::read(object, true)).map(drop);
+    }
+    match get(object, ROLLBACK).filter(|_| *kind == kinds::PERSISTENT_VOLUME_CLAIM) {
+        None | Some("true" | "false") => Ok(()),
+        Some(other) => Err(Invalid::new(ROLLBACK, other, r#"must be "true" or "false""#)),
+    }
+}

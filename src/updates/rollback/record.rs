@@ -1,0 +1,273 @@
+//! The record of a workload's update.
+//!
+//! It is a Lease, so every step is a quorum compare-and-swap and two leaders cannot reach different verdicts. It is in
+//! `kube-system`, because many applications may write the Leases of their own namespace. Times are Unix seconds.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use skein_base::ids::Uid;
+use skein_object::{Key, Selector, kinds};
+use skein_state::storage::{self, VolumeBinding};
+use skein_state::store::{Change, Entry, Snapshot};
+
+use crate::annotation;
+
+const NAMESPACE: &str = "kube-system";
+const PREFIX: &str = "skein-rollback-";
+const ANNOTATION: &str = "skein.dev/rollback-record";
+/// Label with the workload's namespace.
+const OWNER_LABEL: &str = "skein.dev/rollback-namespace";
+/// The same, but only while an update is in progress or held.
+const ACTIVE_LABEL: &str = "skein.dev/rollback-active";
+
+/// The step that an update has reached.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Phase {
+    /// The good version runs.
+    #[default]
+    Idle,
+    /// The good version runs while its volumes are copied.
+    Preparing,
+    /// The pods stop, and then the checkpoints are taken.
+    Stopping,
+    /// The candidate runs and awaits its verdict.
+    Watching,
+    /// The candidate's pods stop, and then the checkpoints and the spec are restored.
+    Reverting,
+}
+
+/// The quorum-decided state of one workload that opted in.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Record {
+    /// The current step.
+    pub phase: Phase,
+    /// A number that rises with each update and rollback.
+    pub serial: i64,
+    /// The highest generation of the workload that a decision was based on.
+    pub generation: i64,
+    /// The last good version.
+    pub good: String,
+    /// Whether the good version has never been seen to work, so that returning to it is pointless.
+    pub is_unproven: bool,
+    /// The version that is being tried or reverted.
+    pub candidate: String,
+    /// Whether the data belongs to [`Self::running`], so that no other version may have pods.
+    pub is_exclusive: bool,
+    /// The checkpoints of this update. While idle, those of an abandoned update, which are still to be discarded.
+    pub checkpoints: Option<Checkpoints>,
+    /// The progress of the watch period.
+    pub watch: Watch,
+    /// Claims whose other users must be ready again before the workload's pods start.
+    pub awaited: Vec<String>,
+    /// The target of a manual rollback.
+    pub previous: Option<Previous>,
+    /// A version that is not rolled out even if the spec has it.
+    pub hold: Option<Hold>,
+    /// The last failure.
+    pub failure: Option<Failure>,
+    /// The last automatic rollback that another update has followed, perhaps before a notification was sent.
+    pub superseded: Option<Failure>,
+}
+
+/// The checkpoints that one update takes together.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Checkpoints {
+    /// Their id in the volume bindings.
+    pub id: String,
+    /// The claims.
+    pub claims: Vec<SavedClaim>,
+    /// The number of a StatefulSet's replicas that they cover.
+    pub replicas: Option<u64>,
+}
+
+/// A claim that rolls back with a workload.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SavedClaim {
+    /// The claim's name.
+    pub name: String,
+    /// The claim's uid.
+    pub uid: Uid,
+    /// Whether [`CLAIMS`](super::CLAIMS) names it, which allows its other users to be stopped.
+    pub is_shared: bool,
+}
+
+/// The time that a candidate has spent ready and unready.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Watch {
+    /// The state since `at`.
+    pub health: Health,
+    /// The time up to which `up` and `down` are counted.
+    pub at: i64,
+    /// Seconds in which all pods were ready.
+    pub up: i64,
+    /// Seconds without progress.
+    pub down: i64,
+    /// The highest number of ready pods.
+    pub peak: u64,
+    /// Failures up to this time are put down to a node's outage.
+    pub excused: i64,
+}
+
+/// The state of a candidate's pods.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Health {
+    /// Some are missing or unready.
+    #[default]
+    Down,
+    /// All are ready.
+    Up,
+    /// The rollout waits for the user, or is scaled to zero.
+    Suspended,
+    /// A node that they need is unreachable.
+    Unknown,
+}
+
+/// The version before the last update.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Previous {
+    /// The version.
+    pub version: String,
+    /// Its data.
+    pub checkpoints: Option<Checkpoints>,
+}
+
+/// A version that is not tried again until something changes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Hold {
+    /// The version.
+    pub version: String,
+    /// The reason, for the user.
+    pub reason: String,
+    /// A hash of the [`RETRY`](super::RETRY) annotation.
+    pub retry: String,
+    /// A hash of the version's ConfigMaps and Secrets, if a change of those ends the hold.
+    pub config: Option<String>,
+    /// The time at which the hold ends by itself.
+    pub until: Option<i64>,
+}
+
+/// The reason for a rollback, and its outcome.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Failure {
+    /// The version that failed.
+    pub version: String,
+    /// A clause that says what went wrong.
+    pub cause: String,
+    /// The name of the pod that failed.
+    pub pod: Option<String>,
+    /// Its last log lines.
+    pub log: String,
+    /// The pod whose log is still expected.
+    pub awaited_log: Option<Uid>,
+    /// The time of the verdict.
+    pub at: i64,
+    /// Whether a user asked for the rollback.
+    pub is_manual: bool,
+    /// The directories that keep what the failed version wrote. Empty if no data was restored.
+    pub kept: Vec<String>,
+    /// The reason why the failed version stays in place.
+    pub not_reverted: Option<String>,
+}
+
+impl Record {
+    /// Returns the key of a workload's record.
+    pub fn key(workload: Uid) -> Key {
+        Key::new(&kinds::LEASE, NAMESPACE, format!("{PREFIX}{workload}"))
+    }
+
+    /// Returns the uid of the workload if `key` is that of a record.
+    pub fn workload(key: &Key) -> Option<Uid> {
+        key.name.strip_prefix(PREFIX).filter(|_| *key.kind == kinds::LEASE && key.namespace == NAMESPACE)?.parse().ok()
+    }
+
+    /// Returns the namespace of the workload whose record is in `lease`.
+    pub fn namespace(lease: &Entry) -> Option<&str> {
+        lease.labels.get(OWNER_LABEL).map(String::as_str)
+    }
+
+    /// Looks up the record of a workload.
+    pub fn of(view: &Snapshot, workload: Uid) -> Option<Self> {
+        Self::read(view.get(&Self::key(workload))?)
+    }
+
+    /// Parses a Lease.
+    pub fn read(lease: &Entry) -> Option<Self> {
+        serde_json::from_str(annotation::get(&lease.value(), ANNOTATION)?).ok()
+    }
+
+    /// Lists the Leases of the workloads in `namespace` whose update is in progress or held.
+    pub fn active<'a>(view: &'a Snapshot, namespace: &str) -> Vec<&'a Arc<Entry>> {
+        view.selected(&kinds::LEASE, Some(NAMESPACE), &Selector::of_labels([(ACTIVE_LABEL, namespace)]))
+    }
+
+    /// Returns the change that stores the record, on condition that the stored one is still that in `view`.
+    pub fn write(&self, view: &Snapshot, workload: &Entry) -> Change {
+        let (key, namespace) = (Self::key(workload.uid), workload.key.namespace.as_str());
+        let lease = view.get(&key);
+        let mut object = lease.map_or(Value::Null, |lease| lease.value());
+        object["metadata"]["labels"] = json!({OWNER_LABEL: namespace});
+        if self.phase != Phase::Idle || self.hold.is_some() || !self.awaited.is_empty() {
+            object["metadata"]["labels"][ACTIVE_LABEL] = namespace.into();
+        }
+        let text = serde_json::to_string(self).expect("a record serialises");
+        object["metadata"]["annotations"] = json!({ANNOTATION: text});
+        object["spec"] = json!({"holderIdentity": workload.key.to_string()});
+        match lease {
+            Some(lease) => storage::update(lease, object),
+            None => storage::create(key, object),
+        }
+    }
+
+    /// Returns the version that the workload's pods are created from.
+    pub fn running(&self) -> &str {
+        if self.phase == Phase::Watching { &self.candidate } else { &self.good }
+    }
+
+    /// Returns whether no pod may use the claims, because checkpoints are being taken or restored.
+    pub fn is_stopped(&self) -> bool {
+        matches!(self.phase, Phase::Stopping | Phase::Reverting) && self.checkpoints.is_some()
+    }
+
+    /// Returns the claims of this update.
+    pub fn claims(&self) -> &[SavedClaim] {
+        self.checkpoints.as_ref().map_or(&[], |it| &it.claims)
+    }
+
+    /// Returns the value of [`REQUEST`](super::REQUEST) that asks for a rollback now. It names the serial number, so a
+    /// request that arrives late or is applied again has no effect.
+    pub fn request(&self, with_data: bool) -> String {
+        format!("{}-{}", self.serial, if with_data { "data" } else { "spec" })
+    }
+
+    /// Returns what a manual rollback would return to.
+    pub fn target(&self) -> Option<Previous> {
+        match self.phase {
+            Phase::Watching => Some(Previous { version: self.good.clone(), checkpoints: self.checkpoints.clone() }),
+            Phase::Idle => self.previous.clone(),
+            Phase::Preparing | Phase::Stopping | Phase::Reverting => None,
+        }
+    }
+}
+
+impl Checkpoints {
+    /// Lists the bindings of the claims that still exist.
+    pub fn bindings(&self, view: &Snapshot) -> Vec<VolumeBinding> {
+        self.claims.iter().filter_map(|claim| VolumeBinding::of_claim(view, claim.uid)).collect()
+    }
+}
+
+impl Failure {
+    /// Returns the message of the condition and the Event.
+    pub fn message(&self) -> String {
+        let (cause, kept) = (&self.cause, self.kept.join(", "));
+        let summary = match &self.not_reverted {
+            Some(why) => format!("Not rolled back, although {cause}: {why}"),
+            None if kept.is_empty() => format!("Rolled back because {cause}"),
+            None => format!("Rolled back with the data because {cause}. The newer data is kept in {kept}"),
+        };
+        if self.log.is_empty() { summary } else { format!("{summary}. Last log lines:\n{}", self.log) }
+    }
+}

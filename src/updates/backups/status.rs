@@ -23,7 +23,7 @@ pub struct Status {
     pub running: Option<Run>,
     /// The last run that ended.
     pub last: Option<Finished>,
-    /// The start of the last run without problems.
+    /// The start of the last run that saved a complete generation.
     pub last_success: Option<Wall>,
     /// The number of runs since then.
     pub failures: u32,
@@ -79,7 +79,8 @@ impl Status {
     /// Records the end of the run in progress.
     pub fn finish(&mut self, outcome: &Outcome, ended: Wall) {
         let Some(run) = self.running.take() else { return };
-        if outcome.is_success() {
+        // Another run would not help with a failed prune.
+        if outcome.generation.is_some() && !outcome.is_partial {
             (self.last_success, self.failures) = (Some(run.started), 0);
         } else {
             self.failures = self.failures.saturating_add(1);

@@ -61,6 +61,13 @@ fn failures_are_retried_on_other_nodes_and_partial_runs_only_three_times() {
 }
 
 #[test]
+fn a_failed_prune_is_neither_retried_nor_overdue() {
+    let mut schedule = parse(&[]).unwrap();
+    assert_eq!(runs(&mut schedule, &NODES, 0..DAY, &Outcome { problems: vec!["prune".into()], ..saved() }), "180:n1");
+    assert_eq!(schedule.overdue(minute(DAY)), None);
+}
+
+#[test]
 fn a_directory_waits_for_its_node_and_becomes_overdue() {
     let mut schedule = parse(&[("to", "/mnt/usb"), ("node", "n3")]).unwrap();
     assert_eq!(runs(&mut schedule, &NODES[..2], 0..400, &saved()), "");

@@ -8,7 +8,7 @@ use crate::Result;
 
 const NONCE_BYTES: usize = 16;
 /// scrypt's N, r and p. OWASP rates them equal to rustic's default, but they need 32 MiB instead of 128.
-const SCRYPT: (u32, u32, u32) = (1 << 15, 8, 3);
+const SCRYPT: (u32, u32, u32) = (if cfg!(test) { 1 << 8 } else { 1 << 15 }, 8, 3);
 /// The limit on N * r * p. Key files are not authenticated, and could ask for any memory and time.
 const MAX_SCRYPT_COST: u128 = 1 << 24;
 

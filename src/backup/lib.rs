@@ -30,6 +30,9 @@ mod source;
 mod storage;
 mod verify;
 
+#[cfg(test)]
+mod tests;
+
 pub use backup::Backup;
 pub use entry::{Entry, EntryKind};
 pub use error::{Error, Result};

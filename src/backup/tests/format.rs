@@ -1,0 +1,89 @@
+//! What a generation holds, for this crate and for restic.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+
+use super::*;
+
+#[test]
+fn restic_and_the_reader_restore_contents_and_metadata() {
+    let (directory, repository) = create();
+    let (entry, data) = file("a/linked", 1, 1_500_000);
+    let xattrs = vec![(b"user.empty".to_vec(), vec![]), (b"user.x".to_vec(), vec![0, 255])];
+    let linked = Entry { mode: 0o6750, uid: 70, gid: 71, modified: (-5, 7), inode: 9, links: 2, xattrs, ..entry };
+    let files = [
+        special("a", EntryKind::Directory),
+        (linked.clone(), data.clone()),
+        (Entry { path: "a.link".into(), ..linked }, data),
+        file(OsStr::from_bytes(b"b \"\\\n\xff\x01"), 2, 10),
+        special("directory", EntryKind::Directory),
+        file("empty", 3, 0),
+        special("fifo", EntryKind::Fifo),
+        special("symlink", EntryKind::Symlink("../nowhere".into())),
+    ];
+    let id = save(&repository, &files).id;
+    let [generation] = &repository.generations().unwrap()[..] else { panic!("not one generation") };
+    assert!(load(&repository, generation).unwrap() == files);
+    let reader = repository.reader().unwrap();
+    assert_eq!(reader.read_file(generation, "namespaces/shop/pods.json").unwrap(), b"{}");
+    assert_fails(reader.read_file(generation, "namespaces/shop"), "has no file");
+    drop(reader);
+
+    restic(&repository, &["check", "--read-data"]);
+    let (tag, target) = (format!("generation={id}"), directory.path().to_str().unwrap());
+    restic(&repository, &["restore", "latest", "--tag", &tag, "--path", "/volumes/shop/db", "--target", target]);
+    let root = directory.path().join("volumes/shop/db");
+    for (entry, data) in files.iter().filter(|(entry, _)| entry.kind == EntryKind::File) {
+        let found = fs::metadata(root.join(&entry.path)).unwrap();
+        assert!(fs::read(root.join(&entry.path)).unwrap() == *data);
+        assert_eq!((found.mode() & 0o7777, found.uid(), found.gid()), (entry.mode, entry.uid, entry.gid));
+        assert_eq!(((found.mtime(), found.mtime_nsec()), found.nlink()), (entry.modified, entry.links));
+    }
+    assert!(fs::metadata(root.join("fifo")).unwrap().file_type().is_fifo());
+    assert_eq!(fs::read_link(root.join("symlink")).unwrap(), Path::new("../nowhere"));
+}
+
+#[test]
+fn later_passes_and_generations_open_only_changed_files() {
+    let (_directory, repository) = create();
+    let only = |name: &'static str| -> Hook {
+        Box::new(move |entry| (entry.path == Path::new(name)).then_some(()).ok_or(io::Error::other("unchanged")))
+    };
+    let mut files = [file("a", 1, 4 << 20), file("b", 2, 100)];
+    save(&repository, &files);
+    let mut backup = begin(&repository);
+    files[0].1[4_000_000] ^= 1;
+    files[0].0.changed.1 += 1;
+    backup.add_volume(&claim(), hooked(&files, only("a"))).unwrap();
+    files[1] = file("b", 3, 100);
+    backup.add_volume(&claim(), hooked(&files, only("b"))).unwrap();
+    assert_eq!(repository.storage.list(storage::SNAPSHOTS).unwrap().len(), 2);
+    let generation = backup.commit(Vec::new()).unwrap();
+    assert!((100_000..1_500_000).contains(&generation.added_bytes), "{generation:?}");
+    assert!(!generation.partial && load(&repository, &generation).unwrap() == files);
+}
+
+#[test]
+fn extreme_times_and_deep_directories_leave_the_repository_readable() {
+    let (_directory, repository) = create();
+    let mut files = vec![file("a", 1, 1), file("b", 2, 1)];
+    (files[0].0.modified, files[1].0.modified) = ((i64::MIN, -1), (i64::MAX, i64::MAX));
+    files.extend((0..200).map(|depth| special(&format!("{}d", "d/".repeat(depth)), EntryKind::Directory)));
+    assert_eq!(load(&repository, &save(&repository, &files)).unwrap().len(), files.len());
+    restic(&repository, &["check"]);
+}
+
+#[test]
+fn a_repository_that_restic_created_is_used_as_it_is() {
+    let (directory, former) = create();
+    let path = directory.path().join("r");
+    fs::remove_dir_all(&path).unwrap();
+    restic(&former, &["init", "--repository-version", "1"]);
+    let target = Target::Directory(path);
+    assert_fails(former.begin(&owner(), Timestamp::now()), "was replaced");
+    assert_fails(Repository::open_or_init(&target, PASSWORD, Some(&former.id())), "earlier backups went to");
+    let repository = Repository::open_or_init(&target, PASSWORD, None).unwrap();
+    save(&repository, &[file("a", 1, 1000)]);
+    restic(&repository, &["check", "--read-data"]);
+}

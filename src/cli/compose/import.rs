@@ -85,10 +85,8 @@ impl Claims<'_> {
     /// Sends the data of a reserved claim. `source` describes them for the user.
     pub async fn fill(&self, claim: &str, source: &str, archive: Archive) -> anyhow::Result<()> {
         let progress = Progress::start(&format!("copying {source} into claim {claim}"));
-        let sent = async {
-            send(self.client.upgrade(Method::POST, &self.import_path(claim), "skein-import").await?, archive).await
-        };
-        sent.await.with_context(|| format!("failed to copy {} into claim {claim}", printable(source)))?;
+        let sent = upload(self.client, &self.import_path(claim), archive).await;
+        sent.with_context(|| format!("failed to copy {} into claim {claim}", printable(source)))?;
         drop(progress);
         say(&format!("copied {source} into claim {claim}"));
         Ok(())
@@ -127,18 +125,31 @@ fn neighbours<'a>(conversion: &'a Conversion, claim: &str) -> Vec<&'a str> {
     found
 }
 
-/// Streams a directory or a single file. It is read on a thread, no faster than the stream is consumed.
+/// Sends an archive to the import at `path`.
+pub async fn upload(client: &Client, path: &str, archive: Archive) -> anyhow::Result<()> {
+    send(client.upgrade(Method::POST, path, "skein-import").await?, archive).await
+}
+
+/// Streams a directory or a single file.
 pub fn directory(dir: PathBuf) -> Archive {
+    written_by(Box::new(move |out| pack(&dir, out)))
+}
+
+/// A function that writes an archive and flushes it.
+type Pack = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
+
+/// Streams what `pack` writes. It runs on a thread, no faster than the stream is consumed.
+pub fn written_by(pack: Pack) -> Archive {
     let (sender, mut receiver) = mpsc::channel(4);
     std::thread::spawn(move || {
-        if let Err(error) = pack(&dir, &mut BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()))) {
+        if let Err(error) = pack(&mut BufWriter::with_capacity(CHUNK_BYTES, ChunkWriter(sender.clone()))) {
             sender.blocking_send(Some(Err(error))).ok();
         } else {
             sender.blocking_send(None).ok();
         }
     });
     // A thread that dies must not look like the end of the archive.
-    let died = || Some(Err(io::Error::other("the directory was not read to its end")));
+    let died = || Some(Err(io::Error::other("the data was not read to its end")));
     futures_util::stream::poll_fn(move |context| receiver.poll_recv(context).map(|chunk| chunk.unwrap_or_else(died)))
         .boxed()
 }

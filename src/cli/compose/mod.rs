@@ -7,7 +7,7 @@ mod build;
 mod config;
 mod down;
 mod exec;
-mod import;
+pub(super) mod import;
 mod lifecycle;
 mod logs;
 mod namespace;
@@ -27,6 +27,7 @@ mod target;
 #[cfg(test)]
 mod tests;
 mod up;
+mod updates;
 mod wait;
 mod watch;
 

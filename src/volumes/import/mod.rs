@@ -9,6 +9,7 @@
 //! node:    "done\n", or the reason for the failure as one line
 //! ```
 
+mod offline;
 mod pack;
 mod server;
 mod unpack;
@@ -16,5 +17,7 @@ mod unpack;
 #[cfg(test)]
 mod tests;
 
-pub use pack::pack;
+pub use offline::restore;
+pub use pack::{Member, Packer, pack};
 pub use server::{DONE, LocalFirst, READY};
+pub use unpack::is_harmless_device;

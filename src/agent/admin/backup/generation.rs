@@ -1,0 +1,106 @@
+//! Reads one generation of a repository for a restore.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use tar::{EntryType, Header};
+
+use skein_backup::{Claim, Entry, EntryKind, Generation, Reader};
+use skein_updates::backups::layout::{CONTENTS_FILE, Contents, STATE_FILE};
+use skein_volumes::import::{self, Member, Packer};
+
+use crate::config::Config;
+
+use super::{RestoreReport, file, restore_state};
+
+/// A generation with the reader of its repository.
+#[derive(Clone)]
+pub struct SavedGeneration {
+    /// The reader, which keeps the generation from being pruned.
+    pub reader: Reader,
+    /// The generation.
+    pub generation: Generation,
+}
+
+impl SavedGeneration {
+    /// Returns the cluster state, in the format of a backup file.
+    pub fn state(&self) -> anyhow::Result<Vec<u8>> {
+        Ok(self.reader.read_file(&self.generation, STATE_FILE)?)
+    }
+
+    /// Returns the claim under which the data of a volume is saved, if it is.
+    pub fn claim_of(&self, volume: &str) -> anyhow::Result<Option<Claim>> {
+        let contents: Contents = serde_json::from_slice(&self.reader.read_file(&self.generation, CONTENTS_FILE)?)?;
+        let saved = contents.volumes.into_iter().find(|saved| saved.volume == volume);
+        let claim = saved.map(|saved| Claim { namespace: saved.namespace, name: saved.claim });
+        Ok(claim.filter(|claim| self.generation.volumes.iter().any(|volume| volume.claim == *claim)))
+    }
+
+    /// Writes the data of a claim as the archive of an import.
+    pub fn pack(&self, claim: &Claim, out: &mut dyn Write) -> io::Result<()> {
+        let mut packer = Packer::new(out);
+        for found in self.reader.walk(&self.generation, claim)? {
+            let (entry, mut content) = found?;
+            if let Some(member) = member(entry)? {
+                packer.append(member, &mut content)?;
+            }
+        }
+        packer.finish()
+    }
+
+    /// Creates a new cluster from the generation, as [`restore`](super::restore) does from a directory. With
+    /// `allows_missing_data`, volumes that were not saved or cannot be restored are reported and left out.
+    pub fn restore(&self, config: Config, allows_missing_data: bool) -> anyhow::Result<RestoreReport> {
+        let Generation { id, failed, .. } = &self.generation;
+        if let Some(claim) = failed.first().filter(|_| !allows_missing_data) {
+            bail!(
+                "generation {id} has no data for claim {claim}: choose another with --generation, or pass --allow-missing-data"
+            );
+        }
+        let context = || format!("failed to read generation {id}");
+        let state = file::parse(&self.state().with_context(context)?).with_context(context)?;
+        restore_state(config, state, None, &context, &|volume, dir| {
+            let Some(claim) = self.claim_of(volume)? else { return Ok(false) };
+            match import::restore(dir, volume, &|out| self.pack(&claim, out)) {
+                Err(error) if allows_missing_data => {
+                    eprintln!("agent: failed to restore the data of claim {claim}: {error}");
+                    Ok(false)
+                }
+                restored => Ok(restored.map(|()| true)?),
+            }
+        })
+    }
+}
+
+/// Converts an entry; `None` for one that an import would refuse.
+fn member(entry: Entry) -> io::Result<Option<Member>> {
+    let (mut header, mut target) = (Header::new_gnu(), None);
+    let kind = match entry.kind {
+        EntryKind::File => EntryType::Regular,
+        EntryKind::Directory => EntryType::Directory,
+        EntryKind::Fifo => EntryType::Fifo,
+        EntryKind::Symlink(path) => {
+            target = Some(path);
+            EntryType::Symlink
+        }
+        EntryKind::CharDevice(device) if import::is_harmless_device(device) => {
+            header.set_device_major(rustix::fs::major(device))?;
+            header.set_device_minor(rustix::fs::minor(device))?;
+            EntryType::Char
+        }
+        EntryKind::CharDevice(_) | EntryKind::BlockDevice(_) => {
+            eprintln!("agent: left out the device {:?}", entry.path);
+            return Ok(None);
+        }
+        EntryKind::Socket => return Ok(None),
+    };
+    header.set_entry_type(kind);
+    header.set_size(if kind.is_file() { entry.size } else { 0 });
+    header.set_mode(entry.mode);
+    header.set_uid(entry.uid.into());
+    header.set_gid(entry.gid.into());
+    let inode = (kind.is_file() && entry.links > 1).then_some((0, entry.inode));
+    let name = Path::new(".").join(entry.path);
+    Ok(Some(Member { name, header, modified: entry.modified, xattrs: entry.xattrs, inode, target }))
+}

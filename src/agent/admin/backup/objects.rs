@@ -1,0 +1,56 @@
+//! Reads the objects of a backup file, without creating a cluster from it.
+
+use std::path::Path;
+
+use anyhow::{bail, ensure};
+use ed25519_dalek::SigningKey;
+
+use skein_base::features;
+use skein_base::ids::NodeId;
+use skein_state::store::{self, SecretKeys, Store};
+use skein_updates::restore::Objects;
+
+use crate::agent::host::clock;
+
+use super::{Header, file, keys};
+
+/// Returns the objects of one namespace and those without a namespace. Secrets are decrypted with the backup's keys.
+///
+/// # Errors
+/// Fails if the backup is damaged or too new, or needs another `key` file.
+pub fn read(bytes: &[u8], key: Option<&Path>, namespace: &str) -> anyhow::Result<(Header, Objects)> {
+    let (header, records) = file::parse(bytes)?;
+    ensure!(header.level <= features::LEVEL, "{}", features::too_old_message(features::LEVEL, header.level));
+    let ring = header.keys.as_ref().map(|wrapped| keys::unwrap_keys(wrapped, key)).transpose()?.unwrap_or_default();
+    let keys = SecretKeys { cluster: ring.secret_keys, current: ring.current, ..SecretKeys::default() };
+    let (store, report) = Store::open_with(reader_config(&header), keys, false, records, clock::now());
+    for refusal in report.refused {
+        eprintln!("agent: skipped an invalid record in the backup: {}", refusal.reason);
+    }
+    let view = store.snapshot();
+    let mut secrets = store.secrets().into_iter().filter_map(|uid| store.subject(uid));
+    if let Some((key, _)) = secrets.find(|(key, _)| key.namespace == namespace && view.is_undecryptable(key)) {
+        bail!("its keys do not decrypt {key}");
+    }
+    let mut objects = Objects::new();
+    for entry in view.all().filter(|entry| ["", namespace].contains(&entry.key.namespace.as_str())) {
+        objects.insert(entry.key.clone(), entry.value());
+    }
+    Ok((header, objects))
+}
+
+/// Returns the configuration of a store that is only read, as a node that no cluster knows.
+fn reader_config(header: &Header) -> store::Config {
+    let key = SigningKey::from_bytes(&rand::random());
+    store::Config {
+        node: NodeId(key.verifying_key().to_bytes()),
+        key,
+        tag: 0,
+        incarnation: 1,
+        seed: rand::random(),
+        service_range: header.services,
+        node_ports: 1..=u16::MAX,
+        reserved_addresses: Vec::new(),
+        list_keys: skein_object::schema::list_map_keys,
+    }
+}

@@ -1,0 +1,164 @@
+//! Blocking access to the running cluster's objects.
+
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use hyper::{Method, StatusCode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+use tokio::runtime::Runtime;
+
+use skein_insight::text::{items, string};
+use skein_object::{Key, Kind, kinds};
+use skein_updates::restore::{Item, Objects};
+
+use crate::cli::client::{Client, JSON};
+use crate::cli::compose::import::{self, Archive};
+use crate::cli::progress::Progress;
+
+/// The field manager of a restore's writes.
+pub const MANAGER: &str = "skein-restore";
+/// Timeout for one request, which may wait for admission webhooks.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for controllers to act, and for pods to stop.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+/// Poll interval while waiting for them.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The characters that are escaped in a name. That of a Role may have almost any.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
+
+/// The API server's refusal of a request.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct Refusal {
+    status: StatusCode,
+    message: String,
+}
+
+/// Returns the status with which the server has refused a request; `None` for another error.
+pub fn status_of(error: &anyhow::Error) -> Option<StatusCode> {
+    error.downcast_ref::<Refusal>().map(|refusal| refusal.status)
+}
+
+/// The cluster's API.
+pub struct Cluster {
+    client: Client,
+    runtime: Runtime,
+}
+
+impl Cluster {
+    pub fn new(client: Client) -> anyhow::Result<Self> {
+        Ok(Self { client, runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()? })
+    }
+
+    /// Sends a request. The body of a `PATCH` is a merge patch.
+    pub fn send(&self, method: Method, path: &str, body: &Value) -> anyhow::Result<Value> {
+        let media_type = if method == Method::PATCH { "application/merge-patch+json" } else { JSON };
+        let body = if body.is_null() { Vec::new() } else { serde_json::to_vec(body)? };
+        let request = self.client.raw(method, path, media_type, body.into());
+        let response = self.runtime.block_on(async { tokio::time::timeout(REQUEST_TIMEOUT, request).await });
+        let (status, body) = response.context("the agent does not answer")??;
+        ensure!(status.is_success(), Refusal { status, message: self.client.refusal(status, &body).to_string() });
+        Ok(serde_json::from_slice(&body)?)
+    }
+
+    /// Reads the object at a path, if it exists.
+    pub fn find(&self, path: &str) -> anyhow::Result<Option<Value>> {
+        match self.send(Method::GET, path, &Value::Null) {
+            Err(error) if status_of(&error) == Some(StatusCode::NOT_FOUND) => Ok(None),
+            found => found.map(Some),
+        }
+    }
+
+    /// Reads an object of a built-in kind, if it exists.
+    pub fn get(&self, key: &Key) -> anyhow::Result<Option<Value>> {
+        self.find(&path(key, &Value::Null))
+    }
+
+    /// Lists the objects of some core kinds: those of one namespace, if the kind has namespaces.
+    pub fn list(&self, kinds: &[&'static Kind], namespace: &str) -> anyhow::Result<Objects> {
+        let mut objects = Objects::new();
+        for kind in kinds {
+            let key = |name: &str| Key::new(kind, if kind.namespaced { namespace } else { "" }, name);
+            let list = self.send(Method::GET, &collection(&key(""), &Value::Null), &Value::Null)?;
+            for mut object in items(&list["items"]).iter().cloned() {
+                (object["apiVersion"], object["kind"]) = (kind.api_version().into(), kind.kind.into());
+                objects.insert(key(string(&object["metadata"]["name"])), object);
+            }
+        }
+        Ok(objects)
+    }
+
+    /// Reads the objects that a plan depends on.
+    pub fn survey(&self, namespace: &str, items: &[Item]) -> anyhow::Result<Objects> {
+        let listed =
+            [&kinds::NODE, &kinds::PERSISTENT_VOLUME, &kinds::PERSISTENT_VOLUME_CLAIM, &kinds::POD, &kinds::SECRET];
+        let mut live = self.list(&listed, namespace)?;
+        for Item { key, manifest, .. } in items.iter().filter(|item| !listed.contains(&item.key.kind)) {
+            live.extend(self.find(&path(key, manifest))?.map(|object| (key.clone(), object)));
+        }
+        Ok(live)
+    }
+
+    /// Creates an object, unless one with its name exists.
+    pub fn create(&self, key: &Key, object: &Value) -> anyhow::Result<()> {
+        // A full quota would refuse it before its name does.
+        if self.find(&path(key, object))?.is_some() {
+            return Ok(());
+        }
+        match self.send(Method::POST, &format!("{}?fieldManager={MANAGER}", collection(key, object)), object) {
+            Err(_) if self.find(&path(key, object))?.is_some() => Ok(()),
+            created => created.map(drop).with_context(|| format!("failed to create {key}")),
+        }
+    }
+
+    /// Applies a merge patch, which has to name the `apiVersion` of a custom kind.
+    pub fn patch(&self, key: &Key, patch: &Value) -> anyhow::Result<()> {
+        let patched = self.send(Method::PATCH, &format!("{}?fieldManager={MANAGER}", path(key, patch)), patch);
+        patched.map(drop).with_context(|| format!("failed to change {key}"))
+    }
+
+    /// Deletes an object after its dependents, unless it is gone or another has taken its name.
+    pub fn delete(&self, key: &Key, object: &Value) -> anyhow::Result<()> {
+        let has_dependents = ![&kinds::POD, &kinds::PERSISTENT_VOLUME_CLAIM].contains(&key.kind);
+        let policy = if has_dependents { "Foreground" } else { "Background" };
+        let options = json!({"propagationPolicy": policy, "preconditions": {"uid": object["metadata"]["uid"]}});
+        match self.send(Method::DELETE, &path(key, object), &options) {
+            Err(error) if matches!(status_of(&error), Some(StatusCode::NOT_FOUND | StatusCode::CONFLICT)) => Ok(()),
+            deleted => deleted.map(drop).with_context(|| format!("failed to delete {key}")),
+        }
+    }
+
+    /// Returns whether an object that has been read no longer exists.
+    pub fn is_gone(&self, key: &Key, object: &Value) -> anyhow::Result<bool> {
+        Ok(self.find(&path(key, object))?.is_none_or(|found| found["metadata"]["uid"] != object["metadata"]["uid"]))
+    }
+
+    /// Sends an archive to the import at `path`.
+    pub fn import(&self, path: &str, archive: Archive) -> anyhow::Result<()> {
+        self.runtime.block_on(import::upload(&self.client, path, archive))
+    }
+}
+
+/// Polls until `is_done`. `what` completes the words "waiting for".
+pub fn wait(what: &str, is_done: &mut dyn FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
+    let (_progress, started) = (Progress::start(&format!("Waiting for {what}")), Instant::now());
+    while !is_done()? {
+        ensure!(started.elapsed() < WAIT_TIMEOUT, "timed out waiting for {what}: see `agent why`");
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+/// Returns the path of an object's collection, in the object's version if it names one.
+pub fn collection(key: &Key, object: &Value) -> String {
+    let version = object["apiVersion"].as_str().map_or_else(|| key.kind.api_version(), str::to_owned);
+    let root = if key.kind.group.is_empty() { "api" } else { "apis" };
+    let scope = if key.namespace.is_empty() { String::new() } else { format!("/namespaces/{}", key.namespace) };
+    format!("/{root}/{version}{scope}/{}", key.kind.plural)
+}
+
+/// Returns the path of an object.
+pub fn path(key: &Key, object: &Value) -> String {
+    format!("{}/{}", collection(key, object), utf8_percent_encode(&key.name, ESCAPED))
+}

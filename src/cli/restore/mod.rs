@@ -1,0 +1,150 @@
+//! `agent restore`: a new cluster from a backup, or one namespace, workload or claim into the running cluster.
+
+mod cluster;
+mod execute;
+mod review;
+mod source;
+mod volumes;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+
+use skein_updates::restore::{self, Request, parse_target};
+
+use crate::agent::admin::backup::generation::SavedGeneration;
+use crate::config::Settings;
+
+use super::client::Client;
+use super::repository::RepositoryArgs;
+use super::{DataDirArgs, backup, kubeconfig, progress};
+use cluster::Cluster;
+use source::Source;
+
+/// The arguments of `agent restore`.
+#[derive(clap::Args)]
+#[group(id = "restore")]
+pub struct Args {
+    /// The backup file, or the destination of `agent backup --volumes`. Omit it to read a repository
+    #[arg(required_unless_present = "repo")]
+    file: Option<PathBuf>,
+    /// The namespace, workload or claim to restore into the running cluster: namespace/shop, deploy/web, pvc/photos
+    #[arg(value_name = "KIND/NAME")]
+    object: Option<String>,
+    /// The key file that was passed to `agent backup --key`
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    #[command(flatten)]
+    repository: RepositoryArgs,
+    /// The generation, as shown by `agent backup ls` [default: the newest that has the object and its data]
+    #[arg(long, value_name = "ID")]
+    generation: Option<String>,
+    /// Go on without the data of volumes that the backup lacks
+    #[arg(long)]
+    allow_missing_data: bool,
+    #[command(flatten, next_help_heading = "Into the running cluster")]
+    options: ObjectOptions,
+    #[command(flatten, next_help_heading = "Settings of a new cluster")]
+    settings: Settings,
+}
+
+#[derive(clap::Args, Default, PartialEq)]
+struct ObjectOptions {
+    /// The object's namespace in the backup [default: default]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Restore a copy with this name
+    #[arg(long = "as", value_name = "NAME")]
+    rename: Option<String>,
+    /// Restore a copy in this namespace
+    #[arg(long, value_name = "NAMESPACE")]
+    to_namespace: Option<String>,
+    /// The node for the volumes [default: where they are or were]
+    #[arg(long, value_name = "NODE")]
+    to_node: Option<String>,
+    /// Replace objects and data without asking
+    #[arg(short, long)]
+    yes: bool,
+    /// Print the plan and change nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Runs the command. `settings_file` is the argument of `--config`.
+pub fn run(mut args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    if args.object.is_none() {
+        let has_options = args.options != ObjectOptions::default() || args.repository.is_given();
+        let is_object = |word: &mut PathBuf| match parse_target(&word.to_string_lossy(), "") {
+            Some(_) => has_options || !word.exists(),
+            None => has_options && !word.exists(),
+        };
+        args.object = args.file.take_if(is_object).map(|word| word.to_string_lossy().into_owned());
+    }
+    if let Some(file) = &args.file {
+        let (name, is_repository) = (file.display(), file.join("snapshots").is_dir() && file.join("keys").is_dir());
+        ensure!(!is_repository || file.join(source::STATE).exists(), "{name} is a repository: pass it with --repo");
+        ensure!(
+            !args.repository.is_given() && args.generation.is_none(),
+            "--repo, --schedule and --generation do not apply to the backup {name}"
+        );
+    }
+    match &args.object {
+        Some(object) => {
+            let dir = super::resolve_data_dir(DataDirArgs { data: args.settings.data.clone() }, settings_file)?;
+            restore_object(&args, &request(&args, object)?, &dir)
+        }
+        None if args.options != ObjectOptions::default() => {
+            bail!("these flags are for a restore into the running cluster: name an object, such as namespace/shop")
+        }
+        None => restore_cluster(args, settings_file),
+    }
+}
+
+fn restore_cluster(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let config = super::complete(args.settings, settings_file)?;
+    if let Some(file) = &args.file {
+        return backup::restore(config, file, args.key.as_deref());
+    }
+    let (opened, data) = (args.repository.open(&config.data)?, config.data.clone());
+    let reader = opened.repository.reader()?;
+    let generation = source::candidates(&opened.repository, args.generation.as_deref(), None)?.swap_remove(0);
+    let saved = SavedGeneration { reader, generation };
+    let step = format!("Restoring generation {}", saved.generation.id);
+    backup::print_restored(&progress::during(&step, || saved.restore(config, args.allow_missing_data))?, &data);
+    Ok(())
+}
+
+fn request(args: &Args, object: &str) -> anyhow::Result<Request> {
+    let ObjectOptions { namespace, rename, to_namespace, to_node, .. } = &args.options;
+    let target = parse_target(object, namespace.as_deref().unwrap_or("default")).with_context(|| {
+        let kinds = "namespace, pvc, deployment, statefulset, daemonset, cronjob, job or pod";
+        format!("{object:?} is not KIND/NAME with one of the kinds {kinds}")
+    })?;
+    let request = Request::new(target, rename.as_deref(), to_namespace.as_deref())?;
+    Ok(Request { node: to_node.clone(), allows_missing_data: args.allow_missing_data, ..request })
+}
+
+fn restore_object(args: &Args, request: &Request, dir: &Path) -> anyhow::Result<()> {
+    let cluster = Cluster::new(Client::of(&kubeconfig::read(dir)?)?)?;
+    let opened;
+    let source = match &args.file {
+        Some(file) => Source::of_path(file, args.key.as_deref(), request)?,
+        None => {
+            opened = args.repository.open(dir)?;
+            Source::of_repository(&opened.repository, args.generation.as_deref(), dir, request)?
+        }
+    };
+    let live = cluster.survey(&request.to, &source.selection.items)?;
+    let mut plan = restore::plan(request, &source.selection.items, &source.objects, &source.saved, &live)?;
+    review::check(&cluster, &mut plan, &live)?;
+    review::print(&plan, &source);
+    if args.options.dry_run {
+        return Ok(());
+    }
+    if !args.options.yes {
+        review::confirm(&plan)?;
+    }
+    execute::run(&cluster, &plan, &source, &live)?;
+    println!("restored {}", request.target);
+    Ok(())
+}

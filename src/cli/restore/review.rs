@@ -1,0 +1,90 @@
+//! Checks a plan with the API server, prints it, and asks the user.
+
+use std::io::IsTerminal as _;
+
+use anyhow::ensure;
+use hyper::{Method, StatusCode};
+
+use skein_insight::text::printable;
+use skein_updates::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
+
+use super::cluster::{Cluster, collection, path, status_of};
+use super::source::Source;
+
+/// Sends the writes as dry runs, so that nothing is deleted for an object that the server would refuse. An update of an
+/// immutable field becomes a replacement.
+pub fn check(cluster: &Cluster, plan: &mut Plan, live: &Objects) -> anyhow::Result<()> {
+    // In an empty namespace nothing is at stake, and the webhooks that would judge the objects may be among them.
+    let is_at_stake = plan.steps.iter().any(changes_existing);
+    for Step { item: Item { key, manifest, .. }, action, .. } in plan.steps.iter_mut().filter(|_| is_at_stake) {
+        let refused =
+            |error: anyhow::Error| error.context(format!("nothing was changed, since {key} would be refused"));
+        let is_reassigned = |message: &str| release_addresses(key, &mut manifest.clone(), message).is_some();
+        if let Some(live) = live.get(key).filter(|_| *action == Action::Update) {
+            let update = as_update(key, manifest, live);
+            if let Err(error) = cluster.send(Method::PUT, &format!("{}?dryRun=All", path(key, manifest)), &update) {
+                match status_of(&error) {
+                    Some(StatusCode::CONFLICT) => {}
+                    Some(_) if is_reassigned(&error.to_string()) => {}
+                    // Deleting a custom resource could make its operator delete data.
+                    Some(StatusCode::UNPROCESSABLE_ENTITY) if key.kind.namespaced && !key.kind.is_custom() => {
+                        *action = Action::Replace;
+                    }
+                    _ => return Err(refused(error)),
+                }
+            }
+        }
+        if (*action == Action::Replace || *action == Action::Create && !key.kind.is_custom())
+            && let Err(error) =
+                cluster.send(Method::POST, &format!("{}?dryRun=All", collection(key, manifest)), manifest)
+        {
+            let message = error.to_string();
+            // Earlier steps create what is not found, and free the name and the quota of a replaced object.
+            let is_resolved = matches!(status_of(&error), Some(StatusCode::CONFLICT | StatusCode::NOT_FOUND))
+                || status_of(&error) == Some(StatusCode::FORBIDDEN) && message.ends_with(" found")
+                || *action == Action::Replace && message.contains("exceeded quota");
+            if !is_resolved && !is_reassigned(&message) {
+                return Err(refused(error));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Prints one line for each change.
+pub fn print(plan: &Plan, source: &Source) {
+    println!("From {}:", printable(&source.name));
+    let line = |verb: &str, key: &skein_object::Key, note: &str| {
+        let note = if note.is_empty() { String::new() } else { format!(" ({note})") };
+        println!("  {verb:<9} {}", printable(&format!("{key}{note}")));
+    };
+    for Step { item, action, .. } in &plan.steps {
+        let verb = match action {
+            Action::Create => "create",
+            Action::Keep => "keep",
+            Action::Update => "update",
+            Action::Replace => "replace",
+            Action::Delete => "delete",
+        };
+        line(verb, &item.key, &item.note);
+    }
+    plan.stopped.iter().for_each(|pod| line("stop", pod, ""));
+    source.selection.left_out.iter().for_each(|(key, reason)| line("leave out", key, reason));
+}
+
+/// Asks before a plan changes anything that exists.
+pub fn confirm(plan: &Plan) -> anyhow::Result<()> {
+    if !plan.steps.iter().any(changes_existing) {
+        return Ok(());
+    }
+    ensure!(std::io::stdin().is_terminal(), "this would change existing objects: pass --yes to do so");
+    eprint!("Change the existing objects? [y/N] ");
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    ensure!(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"), "nothing was changed");
+    Ok(())
+}
+
+fn changes_existing(step: &Step) -> bool {
+    !matches!(step.action, Action::Create | Action::Keep)
+}

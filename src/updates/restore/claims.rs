@@ -1,0 +1,188 @@
+//! Decides where each restored claim gets its volume from.
+
+use serde_json::{Value, json};
+
+use skein_object::replication::LOCAL;
+use skein_object::{Key, kinds};
+use skein_state::storage::{PRIMARY, bytes, items, text};
+
+use super::references::Workload;
+use super::select::Policy;
+use super::{Action, Item, Objects, Request, RestoreError, Step};
+use super::{is_terminating, list, manifest, namespace_key, remove};
+
+/// The data to copy into a claim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transfer {
+    /// The volume's name in the backup.
+    pub volume: String,
+    /// The saved volume's reclaim policy.
+    pub reclaim_policy: String,
+    /// The node for the new volume; `None` leaves the choice to the server.
+    pub node: Option<String>,
+}
+
+/// Returns the PersistentVolume of a claim. A claim's author can name any volume, so the volume has to agree.
+pub fn volume_of<'a>(objects: &'a Objects, claim: &Key) -> Option<&'a Value> {
+    let claim = objects.get(claim).filter(|_| *claim.kind == kinds::PERSISTENT_VOLUME_CLAIM)?;
+    let volume = objects.get(&Key::cluster(&kinds::PERSISTENT_VOLUME, text(&claim["spec"]["volumeName"])))?;
+    (volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"]).then_some(volume)
+}
+
+/// Lists the pods that keep a claim from being deleted.
+pub fn pods_using<'a>(objects: &'a Objects, claim: &'a Key) -> impl Iterator<Item = (&'a Key, &'a Value)> {
+    list(objects, &kinds::POD, &claim.namespace).filter(|(_, pod)| {
+        pod["spec"]["nodeName"].is_string()
+            && items(&pod["spec"]["volumes"]).any(|volume| volume["persistentVolumeClaim"]["claimName"] == claim.name)
+    })
+}
+
+/// Returns whether the user has excluded a claim's data from backups.
+pub fn is_excluded(backup: &Objects, claim: &Key) -> bool {
+    let get = |key: &Key| backup.get(key).unwrap_or(&Value::Null);
+    !crate::backups::is_included(get(claim), get(&namespace_key(&claim.namespace)))
+}
+
+/// The arguments of [`plan`](super::plan()).
+pub struct ClaimPlanner<'a> {
+    pub request: &'a Request,
+    pub items: &'a [Item],
+    pub backup: &'a Objects,
+    pub saved: &'a [Key],
+    pub live: &'a Objects,
+}
+
+impl ClaimPlanner<'_> {
+    /// Returns the step for a claim, and for its PersistentVolume if that has one.
+    pub fn steps(&self, item: &Item) -> Result<Vec<Step>, RestoreError> {
+        let live = self.live.get(&item.key);
+        let action = if live.is_some() { Action::Keep } else { Action::Create };
+        let mut step = Step { item: item.clone(), action, transfer: None };
+        let Some(volume) = volume_of(self.backup, &item.source) else {
+            step.item.note = "it had no volume".into();
+            return Ok(vec![step]);
+        };
+        remove(&mut step.item.manifest, "/spec", &["dataSource", "dataSourceRef"]);
+        if self.saved.contains(&item.source) {
+            return Ok(vec![self.with_data(step, volume)?]);
+        }
+        let is_excluded = is_excluded(self.backup, &item.source) && item.source != self.request.target;
+        let may_lack_data = is_excluded || self.request.allows_missing_data;
+        if let Some(live) = live {
+            if is_terminating(live) {
+                return Err(RestoreError::Refused(format!("{} is being deleted: wait until it is gone", item.key)));
+            }
+            if !may_lack_data && (is_local(volume) || item.source == self.request.target) {
+                return Err(RestoreError::NoData(item.source.clone()));
+            }
+            step.item.note = "with its present data: the backup has none".into();
+        } else if let Some(reserved) = self.reserve(&item.key, volume) {
+            step.item.note = format!("with the present data of volume {}: the backup has none", reserved.item.key.name);
+            return Ok(vec![reserved, step]);
+        } else if may_lack_data {
+            manifest::unbind(&mut step.item.manifest);
+            step.item.note = "EMPTY: the backup has no data for it".into();
+        } else {
+            return Err(RestoreError::NoData(item.source.clone()));
+        }
+        Ok(vec![step])
+    }
+
+    fn with_data(&self, mut step: Step, volume: &Value) -> Result<Step, RestoreError> {
+        step.transfer = Some(Transfer {
+            volume: text(&volume["metadata"]["name"]).into(),
+            reclaim_policy: text(&volume["spec"]["persistentVolumeReclaimPolicy"]).into(),
+            node: self.node(&step.item)?.map(str::to_owned),
+        });
+        step.item.note = "with its data".into();
+        if let Some(live) = self.live.get(&step.item.key) {
+            step.action = Action::Replace;
+            // A claim cannot shrink, and its StatefulSet may ask for the larger size by now.
+            let size = &mut step.item.manifest["spec"]["resources"]["requests"]["storage"];
+            let present = &live["spec"]["resources"]["requests"]["storage"];
+            if bytes(present) > bytes(size) {
+                *size = present.clone();
+            }
+        }
+        if let Some(present) = volume_of(self.live, &step.item.key) {
+            let kept = super::staging::kept_key(present).name;
+            step.item.note = format!("with its data; the present data moves to claim {kept}");
+        }
+        Ok(step)
+    }
+
+    /// Returns the step that reserves a claim's former volume for it, if that volume has outlived the claim.
+    fn reserve(&self, claim: &Key, saved: &Value) -> Option<Step> {
+        let key = Key::cluster(&kinds::PERSISTENT_VOLUME, text(&saved["metadata"]["name"]));
+        let live = self.live.get(&key);
+        let spec = &live.unwrap_or(saved)["spec"];
+        let holder = &spec["claimRef"];
+        let is_free = holder.is_null() || holder["namespace"] == claim.namespace && holder["name"] == claim.name;
+        let is_retained = spec["persistentVolumeReclaimPolicy"] == "Retain";
+        let exists = live.map_or(!is_local(saved), |live| is_retained && !is_terminating(live));
+        if self.request.is_copy() || !is_free || !exists {
+            return None;
+        }
+        let mut item = Item::new(&key, live.unwrap_or(saved), Policy::Always);
+        item.manifest["spec"]["claimRef"] = json!({"namespace": claim.namespace, "name": claim.name});
+        if !is_retained {
+            // Another cluster may still use the storage.
+            item.manifest["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+            item.note = "its policy was Delete, so its storage is gone if the claim was deleted".into();
+        }
+        Some(Step { item, action: if live.is_some() { Action::Update } else { Action::Create }, transfer: None })
+    }
+
+    /// Chooses a volume's node: where the claim is now, else where another claim of its pod is, else where it was.
+    fn node(&self, item: &Item) -> Result<Option<&str>, RestoreError> {
+        if let Some(node) = self.request.node.as_deref() {
+            let refusal = || RestoreError::Refused(format!("node {node:?} does not exist or is not ready"));
+            return self.ready_node(node).map(|_| Some(node)).ok_or_else(refusal);
+        }
+        let former = primary(self.backup, &item.source);
+        let workloads = self.items.iter().filter_map(|it| Workload::of(&it.key, &it.manifest));
+        let users: Vec<_> = workloads.filter(|workload| workload.uses(&item.key, &item.manifest)).collect();
+        let neighbours = self.items.iter().filter(|other| {
+            users.iter().any(|user| user.uses(&other.key, &other.manifest))
+                && primary(self.backup, &other.source) == former
+        });
+        let mut present = std::iter::once(item).chain(neighbours).filter_map(|it| primary(self.live, &it.key));
+        let is_open = |node: &&str| self.ready_node(node).is_some_and(|node| node["spec"]["unschedulable"] != true);
+        Ok(present.find(|node| self.ready_node(node).is_some()).or(former.filter(is_open)))
+    }
+
+    fn ready_node(&self, name: &str) -> Option<&Value> {
+        let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
+        self.live.get(&Key::cluster(&kinds::NODE, name)).filter(|it| items(&it["status"]["conditions"]).any(is_ready))
+    }
+
+    /// Lists the pods that have to stop. Fails if one of them cannot, or would not come back.
+    pub fn stopped_pods(&self, steps: &[Step]) -> Result<Vec<Key>, RestoreError> {
+        let mut stopped = Vec::new();
+        for claim in steps.iter().filter(|step| step.transfer.is_some()).map(|step| &step.item.key) {
+            for (key, pod) in pods_using(self.live, claim) {
+                let refusal = |why: &str| Err(RestoreError::Refused(format!("{key} uses {claim}, and {why}")));
+                let node = text(&pod["spec"]["nodeName"]);
+                if self.ready_node(node).is_none() {
+                    return refusal(&format!("its node is not ready: bring it back, or run `agent remove {node}`"));
+                }
+                let has_controller = items(&pod["metadata"]["ownerReferences"]).any(|it| it["controller"] == true);
+                if !has_controller && !is_terminating(pod) && steps.iter().all(|step| step.item.key != *key) {
+                    return refusal("nothing would create it again: delete it first");
+                }
+                if !stopped.contains(key) {
+                    stopped.push(key.clone());
+                }
+            }
+        }
+        Ok(stopped)
+    }
+}
+
+fn is_local(volume: &Value) -> bool {
+    volume["spec"]["csi"]["driver"] == LOCAL
+}
+
+fn primary<'a>(objects: &'a Objects, claim: &Key) -> Option<&'a str> {
+    volume_of(objects, claim)?["metadata"]["labels"][PRIMARY].as_str()
+}

@@ -1,0 +1,85 @@
+//! Plans the restore of a namespace, a workload or a claim into a running cluster.
+//!
+//! [`select`] picks objects from a backup and turns them into manifests. [`plan`] compares those with the cluster's
+//! objects. [`staging`] has the objects through which a claim gets its data.
+
+mod claims;
+mod copy;
+mod manifest;
+mod plan;
+mod references;
+mod request;
+mod select;
+pub mod staging;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use skein_object::{Key, Kind, kinds};
+
+pub use claims::{Transfer, is_excluded, pods_using, volume_of};
+pub use manifest::{as_update, release_addresses};
+pub use plan::{Action, Plan, Step, plan};
+pub use request::{Request, parse_target};
+pub use select::{Item, Selection, select};
+
+/// The objects of a backup or a cluster.
+pub type Objects = BTreeMap<Key, Value>;
+
+/// The reason that a restore cannot start.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RestoreError {
+    /// The backup lacks the object, or it was being deleted.
+    #[error("the backup has no {0}")]
+    NotFound(Key),
+    /// The backup has a claim, but not its data.
+    #[error(
+        "the backup has no data for {0}: look for it with `agent volume ls`, or pass --allow-missing-data to leave \
+         an existing claim as it is and to create a missing one empty"
+    )]
+    NoData(Key),
+    /// The request is invalid, or conflicts with the cluster's state.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Returns the name of a built-in kind, and nothing for a custom kind, which may have the same name.
+fn built_in(key: &Key) -> &'static str {
+    if key.kind.is_custom() { "" } else { key.kind.kind }
+}
+
+fn list<'a>(objects: &'a Objects, kind: &'a Kind, namespace: &'a str) -> impl Iterator<Item = (&'a Key, &'a Value)> {
+    objects.iter().filter(move |(key, _)| key.kind == kind && key.namespace == namespace)
+}
+
+fn namespace_key(name: &str) -> Key {
+    Key::cluster(&kinds::NAMESPACE, name)
+}
+
+fn is_terminating(object: &Value) -> bool {
+    object["metadata"]["deletionTimestamp"].is_string()
+}
+
+/// Removes fields from the map at a JSON pointer, if there is one.
+fn remove(object: &mut Value, pointer: &str, names: &[&str]) {
+    remove_if(object, pointer, &|name| names.contains(&name));
+}
+
+fn remove_if(object: &mut Value, pointer: &str, is_unwanted: &dyn Fn(&str) -> bool) {
+    if let Some(fields) = object.pointer_mut(pointer).and_then(Value::as_object_mut) {
+        fields.retain(|name, _| !is_unwanted(name));
+    }
+}
+
+/// Calls `visit` for each value at a path such as `ports/*/name`, in which `*` stands for all items of a list.
+fn each(value: &mut Value, path: &str, visit: &mut dyn FnMut(&mut Value)) {
+    match path.split_once('/').unwrap_or((path, "")) {
+        ("", _) => visit(value),
+        ("*", rest) => value.as_array_mut().into_iter().flatten().for_each(|item| each(item, rest, visit)),
+        (name, rest) => value.get_mut(name).into_iter().for_each(|field| each(field, rest, visit)),
+    }
+}

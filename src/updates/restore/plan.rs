@@ -1,0 +1,165 @@
+//! Compares a selection with the cluster, and decides what happens to each object.
+
+use serde_json::Value;
+
+use skein_object::{Key, kinds};
+use skein_state::storage::text;
+
+use super::claims::{ClaimPlanner, Transfer};
+use super::references::{Workload, template_pointer};
+use super::select::Policy;
+use super::{Item, Objects, Request, RestoreError, built_in, is_terminating, list, manifest, namespace_key};
+
+/// The type of the Secrets in which Helm records the revisions of a release.
+pub const HELM_RELEASE: &str = "helm.sh/release.v1";
+
+/// The change to one object.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// It does not exist.
+    Create,
+    /// It stays as it is.
+    Keep,
+    /// It is overwritten.
+    Update,
+    /// It is deleted and created again. For a workload, this keeps the pods of its present version off the restored
+    /// data, and leaves no revision that a rollback could return to.
+    Replace,
+    /// It is deleted.
+    Delete,
+}
+
+/// One object and its change.
+#[derive(Clone, Debug)]
+pub struct Step {
+    /// The object.
+    pub item: Item,
+    /// The change.
+    pub action: Action,
+    /// The data, if the object is a claim that gets them from the backup.
+    pub transfer: Option<Transfer>,
+}
+
+impl Step {
+    /// Returns whether pods may start only once this object exists. The other objects do not depend on each other.
+    pub fn is_prerequisite(&self) -> bool {
+        rank(&self.item.key) < WORKLOAD_RANK
+    }
+}
+
+/// The changes of a restore.
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// The steps, in the order in which the objects are written.
+    pub steps: Vec<Step>,
+    /// The pods that stop because their claim is replaced.
+    pub stopped: Vec<Key>,
+}
+
+const WORKLOAD_RANK: u8 = 4;
+const LAST_RANK: u8 = 6;
+
+fn rank(key: &Key) -> u8 {
+    match built_in(key) {
+        _ if !key.kind.namespaced => 0,
+        "PersistentVolumeClaim" => 1,
+        "ServiceAccount" | "Role" => 2,
+        _ if template_pointer(key).is_some() => WORKLOAD_RANK,
+        // An operator must find its dependents, and its webhook may be one of the workloads.
+        "" | "Ingress" | "HorizontalPodAutoscaler" => 5,
+        // A quota may have been lowered after the objects were admitted.
+        "ResourceQuota" => LAST_RANK,
+        _ => 3,
+    }
+}
+
+/// Plans a restore. `saved` lists the claims whose data the backup has. `live` must hold the cluster's version of each
+/// item, its Nodes and PersistentVolumes, and the Pods, claims and Secrets of the namespace.
+///
+/// # Errors
+/// Fails if data is missing, or a claim cannot be replaced now.
+pub fn plan(
+    request: &Request,
+    items: &[Item],
+    backup: &Objects,
+    saved: &[Key],
+    live: &Objects,
+) -> Result<Plan, RestoreError> {
+    let namespace = live.get(&namespace_key(&request.to));
+    if namespace.is_some_and(is_terminating) {
+        let why = format!("namespace {} is being deleted: wait until it is gone", request.to);
+        return Err(RestoreError::Refused(why));
+    }
+    let (claims, mut steps) = (ClaimPlanner { request, items, backup, saved, live }, Vec::new());
+    for item in items.iter().filter(|item| item.policy != Policy::IfNamespaceMissing || namespace.is_none()) {
+        if *item.key.kind == kinds::PERSISTENT_VOLUME_CLAIM {
+            steps.extend(claims.steps(item)?);
+        } else {
+            steps.push(Step { item: item.clone(), action: action(item, live.get(&item.key)), transfer: None });
+        }
+    }
+    for index in 0..steps.len() {
+        if has_stale_pods(&steps[index].item, &steps, live) {
+            steps[index].action = Action::Replace;
+        }
+    }
+    if !request.target.kind.namespaced {
+        steps.extend(later_releases(items, live, &request.to));
+    }
+    let mut plan = Plan { stopped: claims.stopped_pods(&steps)?, ..Plan::default() };
+    for next in 0..=LAST_RANK {
+        plan.steps.extend(steps.extract_if(.., |step| rank(&step.item.key) == next));
+    }
+    Ok(plan)
+}
+
+fn action(Item { key, manifest, policy, .. }: &Item, live: Option<&Value>) -> Action {
+    match live {
+        None => Action::Create,
+        Some(live) if is_terminating(live) && key.kind.namespaced => Action::Replace,
+        // A Job that exists has run, or is running.
+        Some(_) if *policy != Policy::Always || *key.kind == kinds::JOB => Action::Keep,
+        Some(live) if manifest::of(key, &manifest::as_update(key, manifest, live)) == manifest::of(key, live) => {
+            Action::Keep
+        }
+        Some(_) => Action::Update,
+    }
+}
+
+/// Returns whether the item is a running workload that uses a claim, ConfigMap or Secret which changes.
+fn has_stale_pods(item: &Item, steps: &[Step], live: &Objects) -> bool {
+    let Some(running) = live.get(&item.key).filter(|_| *item.key.kind != kinds::JOB) else { return false };
+    let changes = |step: &&Step| step.transfer.is_some() || matches!(step.action, Action::Update | Action::Replace);
+    [running, &item.manifest]
+        .into_iter()
+        .filter_map(|version| Workload::of(&item.key, version))
+        .any(|workload| steps.iter().filter(changes).any(|step| workload.uses(&step.item.key, &step.item.manifest)))
+}
+
+/// Deletes the revisions of restored Helm releases that the backup lacks. Helm would take the last for the deployed one.
+fn later_releases(items: &[Item], live: &Objects, namespace: &str) -> Vec<Step> {
+    fn release(secret: &Value) -> Option<&str> {
+        (secret["type"] == HELM_RELEASE).then(|| text(&secret["metadata"]["labels"]["name"]))
+    }
+    let is_later = |(key, secret): &(&Key, &Value)| {
+        release(secret).is_some_and(|name| items.iter().any(|item| release(&item.manifest) == Some(name)))
+            && items.iter().all(|item| item.key != **key)
+    };
+    let step = |(key, secret): (&Key, &Value)| Step {
+        item: Item { note: "a later revision of a Helm release".into(), ..Item::new(key, secret, Policy::Always) },
+        action: Action::Delete,
+        transfer: None,
+    };
+    list(live, &kinds::SECRET, namespace).filter(is_later).map(step).collect()
+}
+
+impl Plan {
+    /// Returns the manifests of the cluster's objects that the plan deletes, unless it creates the same again.
+    pub fn discarded(&self, live: &Objects) -> Vec<Value> {
+        let discarded = |Step { item, action, transfer }: &Step| {
+            let present = manifest::of(&item.key, live.get(&item.key).filter(|_| transfer.is_none())?);
+            (*action == Action::Delete || *action == Action::Replace && present != item.manifest).then_some(present)
+        };
+        self.steps.iter().filter_map(discarded).collect()
+    }
+}

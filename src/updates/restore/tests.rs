@@ -1,0 +1,182 @@
+//! Plans for a small shop.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+fn object(kind: &Kind, name: &str, mut fields: Value) -> Value {
+    (fields["apiVersion"], fields["kind"]) = (kind.api_version().into(), kind.kind.into());
+    (fields["metadata"]["name"], fields["metadata"]["uid"]) = (name.into(), format!("uid-{name}").into());
+    if kind.namespaced {
+        fields["metadata"]["namespace"] = "shop".into();
+    }
+    fields
+}
+
+fn with(mut objects: Objects, more: &[Value]) -> Objects {
+    objects.extend(more.iter().map(|object| (Key::of(object).unwrap(), object.clone())));
+    objects
+}
+
+fn at<'a>(objects: &'a mut Objects, kind: &Kind, name: &str) -> &'a mut Value {
+    objects.iter_mut().find(|(key, _)| key.kind == kind && key.name == name).unwrap().1
+}
+
+fn shop() -> Objects {
+    let (labels, size) = (json!({"app": "db"}), json!({"requests": {"storage": "1Gi"}}));
+    let container = json!({"envFrom": [{"secretRef": {"name": "password"}}], "ports": [{"hostPort": 80}]});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [container]}});
+    let set = json!({"spec": {
+        "replicas": 1, "serviceName": "db", "selector": {"matchLabels": labels}, "template": template,
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+    }});
+    let pod = json!({
+        "metadata": {"ownerReferences": [{"apiVersion": "apps/v1", "kind": "StatefulSet", "controller": true}]},
+        "spec": {"nodeName": "n1", "volumes": [{"persistentVolumeClaim": {"claimName": "data-db-0"}}]},
+    });
+    let volume = json!({"metadata": {"labels": {"skein.dev/home": "n1"}}, "spec": {
+        "csi": {"driver": "local.skein.dev"}, "persistentVolumeReclaimPolicy": "Delete",
+        "claimRef": {"namespace": "shop", "name": "data-db-0", "uid": "uid-data-db-0"},
+    }});
+    let service =
+        json!({"type": "NodePort", "clusterIP": "10.0.0.9", "selector": labels, "ports": [{"nodePort": 30001}]});
+    let status = |name: &str| json!({"status": {"conditions": [{"type": name, "status": "True"}]}});
+    let objects = [
+        object(&kinds::NAMESPACE, "shop", json!({"metadata": {"labels": {"network.skein.dev/proxy": "true"}}})),
+        object(&kinds::NODE, "n1", status("Ready")),
+        object(&kinds::STATEFUL_SET, "db", set),
+        object(&kinds::POD, "db-0", pod),
+        object(&kinds::PERSISTENT_VOLUME, "pv", volume),
+        object(&kinds::PERSISTENT_VOLUME_CLAIM, "data-db-0", json!({"spec": {"volumeName": "pv", "resources": size}})),
+        object(&kinds::SECRET, "password", json!({"data": {"word": "YQ=="}})),
+        object(&kinds::SERVICE, "db", json!({"spec": service})),
+        object(&kinds::INGRESS, "web", json!({})),
+        object(&kinds::JOB, "migrate", status("Complete")),
+        release("v1"),
+    ];
+    with(Objects::new(), &objects)
+}
+
+fn release(name: &str) -> Value {
+    object(&kinds::SECRET, name, json!({"type": "helm.sh/release.v1", "metadata": {"labels": {"name": "shop"}}}))
+}
+
+fn request(target: &str, name: Option<&str>) -> Request {
+    Request::new(parse_target(target, "shop").unwrap(), name, None).unwrap()
+}
+
+fn planned(request: &Request, backup: &Objects, live: &Objects) -> Result<Plan, RestoreError> {
+    let selection = select(backup, request)?;
+    let saved: Vec<_> = selection.volumes(backup).map(|(claim, _)| claim.clone()).collect();
+    plan(request, &selection.items, backup, &saved, live)
+}
+
+fn changes(plan: &Plan) -> String {
+    let steps = plan.steps.iter().filter(|step| step.action != Action::Keep);
+    steps.map(|it| format!("{:?} {}", it.action, it.item.key.name)).collect::<Vec<_>>().join(", ")
+}
+
+fn manifest<'a>(plan: &'a Plan, kind: &Kind) -> &'a Value {
+    &plan.steps.iter().find(|step| step.item.key.kind == kind).unwrap().item.manifest
+}
+
+#[test]
+fn a_namespace_comes_back_without_pods_finished_jobs_and_uids() {
+    let plan = planned(&request("ns/shop", None), &shop(), &Objects::new()).unwrap();
+    let expected = "Create shop, Create data-db-0, Create password, Create v1, Create db, Create db, Create web";
+    assert_eq!(changes(&plan), expected);
+    assert!(plan.steps.iter().all(|step| step.item.manifest["metadata"]["uid"].is_null()));
+}
+
+#[test]
+fn in_place_the_workload_is_replaced_with_its_data_and_later_helm_revisions_go() {
+    let live = with(shop(), &[release("v2"), object(&kinds::SECRET, "newer", json!({}))]);
+    let plan = planned(&request("ns/shop", None), &shop(), &live).unwrap();
+    assert_eq!(changes(&plan), "Replace data-db-0, Delete v2, Replace db");
+    assert_eq!((plan.stopped.len(), plan.discarded(&live).len()), (1, 1));
+}
+
+#[test]
+fn a_renamed_copy_shares_no_label_address_or_claim() {
+    let plan = planned(&request("sts/db", Some("old")), &shop(), &shop()).unwrap();
+    assert_eq!(changes(&plan), "Create data-old-0, Create old-password, Create old, Create old");
+    let (set, labels) = (&manifest(&plan, &kinds::STATEFUL_SET)["spec"], json!({"skein.dev/restored-as": "old"}));
+    assert_eq!([&set["selector"]["matchLabels"], &set["template"]["metadata"]["labels"]], [&labels; 2]);
+    let container = json!({"envFrom": [{"secretRef": {"name": "old-password"}}], "ports": [{}]});
+    assert_eq!((&set["serviceName"], &set["template"]["spec"]["containers"][0]), (&json!("old"), &container));
+    assert_eq!(
+        manifest(&plan, &kinds::SERVICE)["spec"],
+        json!({"type": "ClusterIP", "selector": labels, "ports": [{}]})
+    );
+}
+
+#[test]
+fn a_copy_never_replaces_a_part_of_the_original() {
+    let backup = with(shop(), &[object(&kinds::SERVICE, "db-read", json!({"spec": {"selector": {"app": "db"}}}))]);
+    let refusal = select(&backup, &request("sts/db", Some("db-read"))).unwrap_err();
+    assert!(refusal.to_string().contains("would replace services/shop/db-read"), "{refusal}");
+}
+
+#[test]
+fn a_copied_namespace_has_no_routes_releases_shared_networks_or_writers_to_the_host() {
+    let mut backup = shop();
+    at(&mut backup, &kinds::STATEFUL_SET, "db")["spec"]["template"]["spec"] =
+        json!({"volumes": [{"name": "v", "hostPath": {}}], "containers": [{"volumeMounts": [{"name": "v"}]}]});
+    let plan = planned(&request("ns/shop", Some("test")), &backup, &shop()).unwrap();
+    assert_eq!(changes(&plan), "Create test, Create data-db-0, Create password, Create db, Create db");
+    assert_eq!(manifest(&plan, &kinds::NAMESPACE)["metadata"], json!({"name": "test", "labels": {}}));
+    assert_eq!(manifest(&plan, &kinds::STATEFUL_SET)["spec"]["replicas"], 0);
+}
+
+#[test]
+fn a_claim_that_names_anothers_volume_gets_no_data() {
+    let backup =
+        with(shop(), &[object(&kinds::PERSISTENT_VOLUME_CLAIM, "other", json!({"spec": {"volumeName": "pv"}}))]);
+    assert_eq!(select(&backup, &request("pvc/other", None)).unwrap().volumes(&backup).count(), 0);
+}
+
+#[test]
+fn a_claim_is_created_empty_only_on_request() {
+    let (backup, mut request) = (shop(), request("sts/db", None));
+    let items = select(&backup, &request).unwrap().items;
+    for live in [Objects::new(), shop()] {
+        assert!(matches!(plan(&request, &items, &backup, &[], &live), Err(RestoreError::NoData(_))));
+    }
+    request.allows_missing_data = true;
+    assert_eq!(changes(&plan(&request, &items, &backup, &[], &shop()).unwrap()), "");
+    let plan = plan(&request, &items, &backup, &[], &Objects::new()).unwrap();
+    assert!(manifest(&plan, &kinds::PERSISTENT_VOLUME_CLAIM)["spec"]["volumeName"].is_null());
+}
+
+#[test]
+fn other_storage_is_bound_again_unless_it_is_taken_or_for_a_copy() {
+    let mut backup = shop();
+    let volume = at(&mut backup, &kinds::PERSISTENT_VOLUME, "pv");
+    volume["spec"]["csi"]["driver"] = "longhorn".into();
+    volume["spec"]["persistentVolumeReclaimPolicy"] = "Retain".into();
+    let mut live = with(Objects::new(), std::slice::from_ref(volume));
+    let outcome = |name, live: &Objects| planned(&request("pvc/data-db-0", name), &backup, live).map(|it| changes(&it));
+    assert_eq!(outcome(None, &live).unwrap(), "Update pv, Create shop, Create data-db-0");
+    assert!(outcome(Some("copy"), &live).is_err());
+    at(&mut live, &kinds::PERSISTENT_VOLUME, "pv")["spec"]["claimRef"]["namespace"] = "other".into();
+    assert!(outcome(None, &live).is_err());
+}
+
+#[test]
+fn a_pod_that_cannot_stop_or_would_not_return_blocks_the_restore() {
+    for (kind, name, field, words) in
+        [(&kinds::NODE, "n1", "status", "not ready"), (&kinds::POD, "db-0", "metadata", "delete it first")]
+    {
+        let mut live = shop();
+        at(&mut live, kind, name)[field] = json!({});
+        let refusal = planned(&request("pvc/data-db-0", None), &shop(), &live).unwrap_err();
+        assert!(refusal.to_string().contains(words), "{refusal}");
+    }
+}
+
+#[test]
+fn a_backup_taken_during_the_deletion_does_not_count() {
+    let mut backup = shop();
+    at(&mut backup, &kinds::NAMESPACE, "shop")["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
+    assert!(matches!(select(&backup, &request("sts/db", None)), Err(RestoreError::NotFound(_))));
+}

@@ -1,0 +1,374 @@
+"""A namespace, a workload or a claim comes back into a running cluster. Commands run on n1, and the data is on n2."""
+
+import json
+import os
+import pty
+import shutil
+import stat
+import subprocess
+import sys
+import unittest
+from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
+from commands import eventually, sh  # noqa: E402
+from testnet import KUBECTL, ROOT, RUN, boot, create, docker, get, is_ready, kubectl, on, on_said, pods, testnet  # noqa: E402
+
+REPO, VAULT, PASSWORD, KEY, OUTSIDE = (RUN / name for name in ("repo", "vault", "password", "key", "outside"))
+FROM_REPO = "--repo", REPO, "--password-file", PASSWORD
+CLAIM = "data-db-0"
+long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "part of `long`")
+
+SHOP = """
+{apiVersion: v1, kind: ServiceAccount, metadata: {name: db}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: password}, stringData: {WORD: sesame}}
+---
+{apiVersion: v1, kind: Service, metadata: {name: db}, spec: {type: NodePort, selector: {app: db}, ports: [{port: 80}]}}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: {name: db}
+spec:
+  serviceName: db
+  selector: {matchLabels: {app: db}}
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete}
+  template:
+    metadata: {labels: {app: db}}
+    spec:
+      serviceAccountName: db
+      terminationGracePeriodSeconds: 1
+      nodeSelector: {disk: large}
+      containers:
+        - name: db
+          image: web:1
+          command: [sh, -c, 'echo "$VERSION $WORD $(cat /data/files/note)" >> /data/starts; sleep 10000']
+          env: [{name: VERSION, value: one}]
+          envFrom: [{secretRef: {name: password}}]
+          volumeMounts: [{name: data, mountPath: /data}]
+  volumeClaimTemplates:
+    - metadata: {name: data, annotations: {skein.dev/trash: "0"}}
+      spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 200Mi}}}
+"""
+OTHERS = """
+apiVersion: batch/v1
+kind: Job
+metadata: {name: migrate}
+spec: {template: {spec: {restartPolicy: Never, containers: [{name: c, image: "web:1", command: [sh, -c, "exit 0"]}]}}}
+---
+apiVersion: batch/v1
+kind: Job
+metadata: {name: later}
+spec: {suspend: true, template: {spec: {restartPolicy: Never, containers: [{name: c, image: "web:1"}]}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: bare, labels: {app: bare}}
+spec: {terminationGracePeriodSeconds: 1, containers: [{name: c, image: "web:1"}]}
+---
+apiVersion: apiextensions.k8s.io/v1
+kind: CustomResourceDefinition
+metadata: {name: tills.shop.example}
+spec:
+  group: shop.example
+  scope: Namespaced
+  names: {kind: Till, plural: tills}
+  versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object}}}]
+"""
+saved = {}
+
+
+def setUpModule():
+    boot("--nodes", "2", "--bare")
+    sh(ROOT / "testnet/sample/build", "1", RUN / "images/web-1")
+    testnet("image", "web:1", RUN / "images/web-1")
+    # A restore saves the objects that it replaces in its working directory.
+    unittest.addModuleCleanup(os.chdir, os.getcwd())
+    os.chdir(RUN)
+    kubectl("label", "node", "n2", "disk=large")
+    kubectl("create", "namespace", "shop")
+    apply(SHOP + "---" + OTHERS)
+    kubectl("wait", "--for=condition=Established", "crd/tills.shop.example")
+    apply("apiVersion: shop.example/v1\nkind: Till\nmetadata: {name: till}")
+    owner = {"apiVersion": "shop.example/v1", "kind": "Till", "name": "till", "uid": uid("till/till"), "controller": True}
+    create(apiVersion="v1", kind="Secret", metadata={"name": "pin", "namespace": "shop", "ownerReferences": [owner]})
+    kubectl("wait", "-n", "shop", "--for=condition=Complete", "job/migrate", "--timeout=90s")
+    starts(1)
+    (data() / "starts").unlink()
+    fill(data() / "files")
+    saved.update(files=describe(data() / "files"), service=shop("service/db")["spec"])
+    PASSWORD.write_text("correct horse battery staple\n")
+    agent("backup", "schedule", "nightly", "--to", REPO, "--password-file", PASSWORD, "--keep", "last=9", "--cron", "0 0 29 2 *")
+    agent("backup", "run")
+    agent("backup", "--volumes", VAULT, "--key", KEY)
+
+
+def agent(*args):
+    return on("n1", "agent", *args)
+
+
+def refused(*args):
+    code, text = on_said("n1", "agent", "restore", *args, stdin="")
+    assert code == 1, f"exit code {code}: {text}"
+    return text
+
+
+def apply(manifests):
+    kubectl("apply", "--server-side", "-n", "shop", "-f", "-", stdin="---\n" + manifests)
+
+
+def shop(*args):
+    return get("-n", "shop", *args)
+
+
+def uid(name):
+    return shop(name)["metadata"]["uid"]
+
+
+def names(*args):
+    return [found["metadata"]["name"] for found in get(*args)["items"]]
+
+
+def data(claim=CLAIM, namespace="shop", node="n2"):
+    return next((RUN / node / "data/volumes" / get("-n", namespace, "pvc", claim)["spec"]["volumeName"]).glob("data-*"))
+
+
+def starts(count, **where):
+    """Waits for so many starts of a pod on a volume; returns what each has found."""
+
+    def look():
+        lines = (data(**where) / "starts").read_text().splitlines()
+        return len(lines) >= count and lines
+
+    return eventually("the pod to start", look, 90, despite=(OSError, StopIteration, KeyError))
+
+
+def fill(root):
+    root.mkdir(0o750)
+    (root / "note").write_text("monday")
+    (root / ("long\n" * 40)).write_bytes(os.urandom(3 << 20))
+    with open(root / "sparse", "wb") as sparse:
+        sparse.seek(16 << 20)
+        sparse.write(b"end")
+    os.link(root / "sparse", root / "twin")
+    os.symlink("../nowhere//x", root / "link")
+    os.mkfifo(root / os.fsdecode(b"fifo\xff"))
+    os.chown(root / "note", 70, 71)
+    os.chmod(root / "note", 0o4644)
+    os.setxattr(root / "note", "user.colour", b"red\n\0")
+
+
+def describe(root):
+    def one(path):
+        found = path.lstat()
+        content = hash(path.read_bytes()) if stat.S_ISREG(found.st_mode) else path.is_symlink() and os.readlink(path)
+        xattrs = {name: os.getxattr(path, name) for name in os.listxattr(path, follow_symlinks=False)}
+        return found.st_mode, found.st_uid, found.st_gid, found.st_nlink, found.st_mtime_ns, found.st_blocks >> 11, xattrs, content
+
+    return {path.name: one(path) for path in (root, *root.iterdir())}
+
+
+def kept_notes():
+    return [(data(claim) / "files/note").read_text() for claim in names("-n", "shop", "pvc", "-l", "skein.dev/replaced")]
+
+
+def start_restore(*args, **options):
+    return subprocess.Popen([ROOT / "testnet/on", "n1", "agent", "restore", *args], start_new_session=True,
+                            stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, **options)
+
+
+class Restore(unittest.TestCase):
+    def assert_restored(self, **where):
+        """Only the saved version has ever run on the volume, and it found all of its data."""
+        self.assertEqual(set(starts(1, **where)), {"one sesame monday"})
+        self.assertEqual(describe(data(**where) / "files"), saved["files"])
+
+    def test_01_a_deleted_namespace_comes_back_with_its_data(self):
+        kubectl("delete", "namespace/shop", "crd/tills.shop.example")
+        agent("backup", "run")
+        create(apiVersion="v1", kind="Service", metadata={"name": "newer"},
+               spec={"clusterIP": saved["service"]["clusterIP"], "ports": [{"port": 80}]})
+        text = agent("restore", "namespace/shop")
+        saved["generation"] = text.split()[2].rstrip(":")
+        self.assertIn("is not available: services/shop/db gets another", text)
+        self.assert_restored()
+        self.assertEqual(shop("service/db")["spec"]["ports"], saved["service"]["ports"])
+        self.assertEqual(shop("pvc", CLAIM)["status"]["capacity"], {"storage": "200Mi"})
+        self.assertEqual(names("-n", "shop", "jobs"), ["later"])
+        self.assertEqual(shop("secret/pin")["metadata"]["ownerReferences"][0]["uid"], uid("till/till"))
+        eventually("the bare pod", lambda: is_ready(shop("pod/bare")))
+        eventually("the staging claim to go", lambda: not names("-n", "kube-system", "pvc"))
+
+    def test_02_in_place_the_old_version_runs_on_the_old_data_and_the_new_data_is_kept(self):
+        (data() / "files/note").write_text("friday")
+        # This would conflict if the restore still managed the fields.
+        apply(SHOP.replace("value: one", "value: two").replace("sesame", "changed"))
+        self.assertEqual(starts(2)[-1], "two changed friday")
+        self.assertIn("pass --yes", refused("sts/db", "-n", "shop"))
+        self.assertIn("is kept in claim data-db-0-replaced-", agent("restore", "sts/db", "-n", "shop", "--yes"))
+        self.assert_restored()
+        self.assertEqual(kept_notes(), ["friday"])
+        kubectl("wait", "-n", "shop", "pvc", "--all", "--for=jsonpath={.status.phase}=Bound")
+        self.assertIn('"two"', next(RUN.glob("replaced-*.json")).read_text())
+
+    @long
+    def test_03_bad_input_leaves_the_running_version_alone(self):
+        before = uid("pod/db-0"), uid(f"pvc/{CLAIM}")
+        self.assertRegex(agent("restore", "ns/shop", "--dry-run"), r"keep +pods/shop/bare\n(.*\n)* +stop +pods/shop/db-0")
+        keyboard, terminal = pty.openpty()
+        os.write(keyboard, b"n\n")
+        self.assertEqual(start_restore("ns/shop", stdin=terminal).wait(60), 1)
+        damaged = shutil.copytree(REPO, RUN / "damaged")
+        with open(max(damaged.glob("data/*/*"), key=lambda pack: pack.stat().st_size), "r+b") as pack:
+            pack.seek(2 << 20)
+            pack.write(b"damage")
+        for args, words in (
+            (["ns/shop", "--repo", damaged, "--password-file", PASSWORD], f"nothing was replaced.*{Path(pack.name).name[:8]}"),
+            (["ns/shop", "--repo", REPO, "--password-file", KEY], "password"),
+            (["ns/shop", "--generation", "1999"], 'no generation "1999"'),
+            (["ns/shop", "--as", "No_Name"], 'invalid value "No_Name" of --as'),
+            (["ns/shop", "--to-node", "n7"], 'node "n7" does not exist'),
+            (["ns/nothing"], "no generation has namespaces/nothing"),
+            (["svc/db"], "is not KIND/NAME"),
+            (["job/migrate", "-n", "shop"], "it had finished"),
+            ([REPO, "ns/shop"], "pass it with --repo"),
+            ([VAULT], "name an object"),
+            ([VAULT, "ns/shop"], "pass that file with --key"),
+            ([VAULT / "cluster.backup", "ns/shop", "--key", KEY], "no data for persistentvolumeclaims/shop/data-db-0"),
+        ):
+            with self.subTest(words):
+                self.assertRegex(refused(*args, "--yes"), words)
+        self.assertEqual((uid("pod/db-0"), uid(f"pvc/{CLAIM}")), before)
+        eventually("the staging claim to go", lambda: not names("-n", "kube-system", "pvc"))
+
+    @long
+    def test_04_copies_run_beside_the_original(self):
+        before = uid("pod/db-0")
+        agent("restore", "sts/db", "-n", "shop", "--as", "old", "--generation", saved["generation"])
+        self.assert_restored(claim="data-old-0")
+        kubectl("wait", "-n", "shop", "--for=condition=Ready", "pod/old-0")
+        for name in ("db", "old"):
+            (found,) = shop("endpointslices", "-l", f"kubernetes.io/service-name={name}")["items"]
+            self.assertEqual([endpoint["targetRef"]["name"] for endpoint in found["endpoints"]], [f"{name}-0"])
+        agent("restore", VAULT, "ns/shop", "--as", "trial", "--key", KEY)
+        self.assert_restored(namespace="trial")
+        agent("restore", f"pvc/{CLAIM}", "-n", "shop", "--as", "look", "--to-namespace", "trial", "--to-node", "n1")
+        self.assertEqual(describe(data("look", "trial", "n1") / "files"), saved["files"])
+        self.assertEqual(uid("pod/db-0"), before)
+        kubectl("delete", "-n", "shop", "namespace/trial", "sts/old")
+
+    @long
+    def test_05_a_claim_is_replaced_under_its_running_workload(self):
+        before = uid("sts/db")
+        (data() / "files/note").write_text("saturday")
+        agent("restore", f"pvc/{CLAIM}", "-n", "shop", "--yes")
+        self.assert_restored()
+        self.assertEqual((uid("sts/db"), sorted(kept_notes())), (before, ["friday", "saturday"]))
+
+    @long
+    def test_06_a_killed_restore_can_be_repeated(self):
+        # The last one is repeated from another backup, whose data must not be mixed up with the staged data.
+        for number, (target, watched, again) in enumerate((
+            ("sts/db", ["-n", "kube-system", "pvc"], []),
+            ("sts/db", ["-n", "shop", "pod/db-0"], []),
+            (f"pvc/{CLAIM}", ["-n", "shop", f"pvc/{CLAIM}"], []),
+            (f"pvc/{CLAIM}", ["-n", "shop", "pod/db-0"], []),
+            (f"pvc/{CLAIM}", ["-n", "shop", f"pvc/{CLAIM}"], [VAULT, "--key", KEY]),
+        )):
+            (data() / "files/note").write_text(f"day {number}")
+            sign = "{.metadata.name}" if number == 0 else "{.metadata.deletionTimestamp}"
+            watch = [*KUBECTL, "get", *watched, "--watch", "--request-timeout=90s", "-o", f"jsonpath={sign}"]
+            with subprocess.Popen(watch, stdout=subprocess.PIPE) as watcher:
+                process = start_restore(target, "-n", "shop", "--yes")
+                self.assertTrue(watcher.stdout.read(1))
+                os.killpg(process.pid, 9)
+                watcher.kill()
+            self.assertEqual(process.wait(), -9)
+            agent("restore", *again, target, "-n", "shop", "--yes")
+            self.assert_restored()
+            self.assertIn(f"day {number}", kept_notes())
+        eventually("all volumes to have claims", lambda: {it["status"]["phase"] for it in get("pv")["items"]} == {"Bound"})
+
+    @long
+    def test_07_a_compose_project_comes_back_and_has_a_copy(self):
+        (file := RUN / "compose.yaml").write_text(
+            "services: {web: {image: 'web:1', stop_grace_period: 1s, ports: ['8099:80'], volumes: ['notes:/notes']}}\n"
+            "volumes: {notes: {}}\n")
+
+        def compose(project, *args):
+            return agent("compose", "-f", file, "-p", project, *args)
+
+        compose("blog", "up", "-d", "--wait")
+        compose("blog", "exec", "-T", "web", "sh", "-c", "echo first > /notes/post")
+        agent("backup", "run")
+        kubectl("delete", "namespace", "blog")
+        for project in ("blog", "draft"):
+            agent("restore", "ns/blog", "--as", project)
+            kubectl("rollout", "status", "-n", project, "deploy/web")
+            self.assertEqual(compose(project, "exec", "-T", "web", "cat", "/notes/post"), "first\n")
+        compose("blog", "exec", "-T", "web", "rm", "/notes/post")
+        agent("restore", "deploy/web", "-n", "blog", "--yes")
+        before = eventually("the pod", lambda: set(pods("skein.dev/compose-service", "blog")))
+        compose("blog", "up", "-d", "--wait")
+        self.assertEqual(set(pods("skein.dev/compose-service", "blog")), before)
+        self.assertEqual(compose("blog", "exec", "-T", "web", "cat", "/notes/post"), "first\n")
+
+    @long
+    def test_08_a_file_brings_back_a_claim_for_other_storage_and_a_service_whose_port_is_taken(self):
+        size, modes = {"storage": "1Gi"}, ["ReadWriteOnce"]
+        kubectl("create", "namespace", "media")
+        create(apiVersion="v1", kind="PersistentVolume", metadata={"name": "outside"},
+               spec={"capacity": size, "accessModes": modes, "hostPath": {"path": str(OUTSIDE)}})
+        create(apiVersion="v1", kind="PersistentVolumeClaim", metadata={"name": "films", "namespace": "media"},
+               spec={"resources": {"requests": size}, "accessModes": modes, "storageClassName": ""})
+        service = "create", "service", "nodeport", "films", "--tcp=80", "--node-port=30007"
+        bound = "wait", "-n", "media", "pvc/films", "--for=jsonpath={.status.phase}=Bound"
+        kubectl(*service, "-n", "media")
+        kubectl(*bound)
+        agent("backup", RUN / "state.backup")
+        kubectl("delete", "namespace", "media")
+        kubectl(*service)
+        self.assertIn("node port 30007 is not available", agent("restore", RUN / "state.backup", "ns/media", "--yes"))
+        kubectl(*bound)
+
+    @long
+    def test_09_a_new_cluster_comes_from_the_repository(self):
+        wipe()
+        text = agent("restore", *FROM_REPO, "--generation", saved["generation"], "--node-name", "n1")
+        self.assertIn("on this machine now", text)
+        start_again()
+        self.assert_restored(node="n1")
+
+    @long
+    def test_10_a_cluster_with_other_keys_takes_one_workload(self):
+        wipe()
+        start_again()
+        agent("restore", *FROM_REPO, "sts/db", "-n", "shop", "--generation", saved["generation"])
+        self.assert_restored(node="n1")
+
+
+def wipe():
+    """Leaves n1 as a machine without a cluster."""
+    for node in ("n1", "n2"):
+        testnet("kill", node, check=False)
+    for container in docker("ps", "-aq").split():
+        docker("rm", "-f", container)
+    for link in json.loads(on("n1", "ip", "-j", "link")):
+        if link["ifname"].startswith("skb"):
+            on("n1", "ip", "link", "del", link["ifname"])
+    for mount in (line.split()[1] for line in Path("/proc/mounts").read_text().splitlines()):
+        if mount.startswith(f"{RUN}/n1/data/"):
+            sh("umount", "-l", mount)
+    shutil.rmtree(RUN / "n1/data")
+
+
+def start_again():
+    testnet("start", "n1")
+    eventually("the agent's kubeconfig", (RUN / "n1/data/kubeconfig").exists)
+    testnet("kubeconfig")
+    eventually("the node", lambda: kubectl("label", "node", "n1", "disk=large"))
+    kubectl("wait", "--for=condition=Ready", "node/n1")
+
+
+if __name__ == "__main__":
+    unittest.main()

@@ -15,6 +15,7 @@ mod objects;
 mod pod_garbage;
 mod priority_classes;
 mod registry;
+mod reloads;
 mod replica_sets;
 mod replication_controllers;
 mod resource_quotas;

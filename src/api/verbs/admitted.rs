@@ -222,6 +222,7 @@ impl Request<'_> {
         if proposed.operation == Operation::Create {
             crate::authorize::name_requester(self.user, proposed.key, &mut written.object);
         }
+        check_annotations(proposed.key, &written.object, current)?;
         self.api.check_limits(proposed, Objects { new: &written.object, old: current })?;
         let warnings =
             self.api.check_pod_security(proposed, Objects { new: &written.object, old: current }, self.annotations)?;
@@ -256,6 +257,17 @@ impl Request<'_> {
         }
         Ok(())
     }
+}
+
+/// Refuses invalid annotations for updates and backups. One that is already stored does not prevent other changes.
+fn check_annotations(key: &Key, new: &Value, old: &Value) -> Result<(), Status> {
+    let mut errors = skein_updates::validate(key.kind, new).into_iter();
+    let Some(invalid) = errors.find(|it| !skein_updates::validate(key.kind, old).contains(it)) else { return Ok(()) };
+    let skein_updates::Invalid { annotation, value, reason } = invalid;
+    let has_it = |object: &Value| object["metadata"]["annotations"][&annotation] == value;
+    let place = if !has_it(new) && has_it(&new["spec"]["template"]) { "spec.template." } else { "" };
+    let field = format!("{place}metadata.annotations[{annotation}]");
+    Err(Status::from(Rejected::Invalid { key: key.clone(), field, value, message: reason }))
 }
 
 /// Admits the deletion of an object. Returns the warnings, or `None` if no webhook or policy has a rule for it.

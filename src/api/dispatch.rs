@@ -169,6 +169,7 @@ impl Api {
             _ if call.head.method != Method::GET => Err(Status::method_not_allowed()),
             Route::Health(name) => health::serve(self, name, call.head.uri.path(), &call.params),
             Route::Partitions => Ok(respond::value(&serde_json::json!({"partitions": *self.handle.partitions()}))),
+            Route::Rollback => insight::rollback(self, &call.identity, &call.params).await,
             Route::Why => insight::why(self, &call.identity, &call.params).await,
             Route::Kubelet(page) => kubelet::direct(self, page, call).await,
             Route::Version => Ok(respond::value(&version::document())),

@@ -80,7 +80,7 @@ impl Notifier {
             self.tracker.load(&secret.value());
         }
         let api = Arc::clone(&self.api);
-        let problems = move || api.with_scope(&admin(), |scope| why::all_problems(scope, None));
+        let problems = move || api.with_scope(&admin(), why::to_announce);
         let Ok(problems) = tokio::task::spawn_blocking(problems).await else { return MAX_CHECK_INTERVAL };
         if let Some(message) = self.tracker.observe(Mono(self.started.elapsed()), webhook.delay, problems) {
             match deliver(&webhook, &message, &self.node).await {

@@ -81,6 +81,7 @@ impl RequestInfo {
                 | Route::TestNotification
                 | Route::Partitions
                 | Route::Why
+                | Route::Rollback
                 | Route::WhatIf
                 | Route::Images
                 | Route::ImageBlob

@@ -27,6 +27,8 @@ pub enum Route {
     Partitions,
     /// `/skein.dev/why`: explains an object, or lists all problems.
     Why,
+    /// `/skein.dev/rollback`: the progress of a workload's update, or the plan of a manual rollback.
+    Rollback,
     /// `/skein.dev/what-if`: predicts the effects of a scenario.
     WhatIf,
     /// `/skein.dev/import/NAMESPACE/CLAIM`: fills a new claim with data.
@@ -85,7 +87,7 @@ pub enum Route {
 impl Route {
     /// Returns whether the handler answers within the user's rights, so that every authenticated user may call it.
     pub fn checks_rights_itself(&self) -> bool {
-        matches!(self, Self::UiLogin | Self::Why | Self::WhatIf)
+        matches!(self, Self::UiLogin | Self::Why | Self::Rollback | Self::WhatIf)
     }
 
     /// Returns the kind of the targeted objects.
@@ -124,6 +126,7 @@ pub fn parse(path: &str) -> Option<Route> {
         ["skein.dev", "partitions"] => Some(Route::Partitions),
         ["skein.dev", "ui-login"] => Some(Route::UiLogin),
         ["skein.dev", "why"] => Some(Route::Why),
+        ["skein.dev", "rollback"] => Some(Route::Rollback),
         ["skein.dev", "what-if"] => Some(Route::WhatIf),
         [".well-known", "openid-configuration"] => Some(Route::OpenIdConfiguration),
         ["openid", "v1", "jwks"] => Some(Route::OpenIdKeys),

@@ -10,6 +10,9 @@ use crate::text;
 /// Maximum number of characters in a summary or a line of evidence.
 const MAX_LINE_CHARS: usize = 1_000;
 
+/// The start of a line of evidence that quotes a container's log.
+pub(crate) const LOG_PREFIX: &str = "Log: ";
+
 /// The answer to one question.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {

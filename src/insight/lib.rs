@@ -4,6 +4,7 @@ pub mod doctor;
 pub mod finding;
 pub mod notify;
 pub mod reference;
+pub mod rollback;
 pub mod scope;
 pub mod text;
 pub mod what_if;

@@ -157,7 +157,11 @@ impl Backend {
         path: &str,
         body: Option<&Value>,
     ) -> Result<Value, Failure> {
-        let media = if method == Method::PATCH { "application/merge-patch+json" } else { "application/json" };
+        let media = match method {
+            Method::PATCH if body.is_some_and(Value::is_array) => "application/json-patch+json",
+            Method::PATCH => "application/merge-patch+json",
+            _ => "application/json",
+        };
         let head = Request::builder().method(method).uri(path).header(header::CONTENT_TYPE, media);
         document(self.send(caller, head, body.map_or_else(Body::empty, |body| body.to_string().into())).await?).await
     }

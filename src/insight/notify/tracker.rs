@@ -7,6 +7,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use skein_base::time::Mono;
+use skein_updates::rollback::{ROLLBACK_FAILED, ROLLED_BACK};
 
 use crate::finding::{Finding, ObjectRef, Severity};
 use crate::text;
@@ -80,8 +81,7 @@ impl Tracker {
     /// Takes the current problems, and returns the message that is due. Until it is [delivered](Self::delivered), its
     /// content is due again.
     pub fn observe(&mut self, now: Mono, delay: Duration, problems: Vec<Finding>) -> Option<Message> {
-        let current: BTreeMap<String, Finding> =
-            problems.into_iter().map(|it| (annotation(&it.cause, &it.object), it)).collect();
+        let current: BTreeMap<String, Finding> = problems.into_iter().map(|it| (annotation(&it), it)).collect();
         // A worse problem of an object, such as a node that does not respond, hides its others without ending them.
         let hides = |it: &&Finding| it.severity == Severity::Problem && !it.object.name.is_empty();
         let broken: BTreeSet<&ObjectRef> = current.values().filter(hides).map(|it| &it.object).collect();
@@ -97,10 +97,13 @@ impl Tracker {
             !current.contains_key(name) && now.since(it.last) > delay.min(MAX_SETTLE_TIME)
         };
         self.seen.retain(|name, it| self.announced.contains_key(name) || !has_ended(name, it));
+        self.announced.retain(|name, it| !is_incident(&it.cause) || !has_ended(name, &self.seen[name]));
         let ended = self.announced.iter().filter(|(name, _)| has_ended(name, &self.seen[*name]));
         let resolved: Vec<Announced> = ended.map(|(_, record)| record.clone()).collect();
-        let is_due = |name: &String| !self.announced.contains_key(name) && now.since(self.seen[name].first) >= delay;
-        let mut firing: Vec<Finding> = current.into_iter().filter(|(name, _)| is_due(name)).map(|(_, it)| it).collect();
+        let is_due = |(name, it): &(String, Finding)| {
+            !self.announced.contains_key(name) && (is_incident(&it.cause) || now.since(self.seen[name].first) >= delay)
+        };
+        let mut firing: Vec<Finding> = current.into_iter().filter(is_due).map(|(_, it)| it).collect();
         firing.sort_by(|a, b| order(a).cmp(&order(b)));
         let firing = self.admit(firing);
         let is_empty = firing.is_empty() && resolved.is_empty();
@@ -110,10 +113,10 @@ impl Tracker {
     /// Notes that the webhook has accepted a message.
     pub fn delivered(&mut self, message: &Message) {
         self.announced.retain(|_, record| !message.resolved.contains(record));
-        for Finding { cause, object, summary, .. } in &message.firing {
+        for finding @ Finding { cause, object, summary, .. } in &message.firing {
             let start = text::shorten(summary, MAX_RECORDED_CHARS);
             let record = Announced { cause: cause.clone(), object: object.clone(), summary: start };
-            self.announced.insert(annotation(cause, object), record);
+            self.announced.insert(annotation(finding), record);
         }
     }
 
@@ -133,7 +136,9 @@ impl Tracker {
             has_room
         };
         let mut admitted: Vec<Finding> = due.into_iter().filter(has_room).take(MAX_PER_MESSAGE).collect();
-        admitted.iter_mut().for_each(|finding| finding.shorten(MAX_EVIDENCE_LINES));
+        admitted
+            .iter_mut()
+            .for_each(|it| it.shorten(if is_incident(&it.cause) { usize::MAX } else { MAX_EVIDENCE_LINES }));
         admitted
     }
 
@@ -152,8 +157,14 @@ fn order(finding: &Finding) -> impl Ord + '_ {
     (finding.severity, &finding.object.namespace, &finding.object)
 }
 
-fn annotation(cause: &str, object: &ObjectRef) -> String {
-    let digest = Sha256::digest(format!("{cause}/{}/{}/{}", object.resource, object.namespace, object.name));
+/// Returns whether `cause` is something that happened, not a state. Each occurrence is announced at once, and has no end.
+fn is_incident(cause: &str) -> bool {
+    [ROLLED_BACK, ROLLBACK_FAILED].contains(&cause)
+}
+
+fn annotation(Finding { cause, object, since, .. }: &Finding) -> String {
+    let time = since.as_deref().filter(|_| is_incident(cause)).unwrap_or_default();
+    let digest = Sha256::digest(format!("{cause}{time}/{}/{}/{}", object.resource, object.namespace, object.name));
     format!("{ANNOTATION_PREFIX}{}", hex::encode(&digest[..8]))
 }
 
@@ -199,6 +210,14 @@ mod tests {
         assert_eq!(step(&mut next, 261, &[]), Some((0, 1)));
         next.store(&mut secret);
         assert_eq!(secret, json!({"metadata": {"annotations": {"mine": "kept"}}}));
+    }
+
+    #[test]
+    fn a_rollback_is_announced_at_once_and_never_resolved() {
+        let mut tracker = Tracker::default();
+        assert_eq!(step(&mut tracker, 0, &[ROLLED_BACK]), Some((1, 0)));
+        assert_eq!([step(&mut tracker, 200, &[ROLLED_BACK]), step(&mut tracker, 400, &[])], [None; 2]);
+        assert!(tracker.announced.is_empty());
     }
 
     #[test]

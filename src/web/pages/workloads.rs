@@ -12,13 +12,14 @@ use skein_object::kinds::{
     CRON_JOB, DAEMON_SET, DEPLOYMENT, JOB, POD, REPLICA_SET, REPLICATION_CONTROLLER, STATEFUL_SET, Subresource,
 };
 use skein_state::store::Entry;
+use skein_updates::rollback::{ROLLED_BACK, UPDATE_BLOCKED};
 
 use super::context::{Content, Context};
 use super::parts::{Badge, Tone, action, ago, ago_text, empty, heading, name_cell, scalar, section, shorten};
 use super::pod_state::{PodState, load_of};
-use super::pods;
 use super::table::{self, PAGE_ROWS, Row, choice, filters, health_choice, nothing, paginate, wants_unhealthy};
 use super::usage::{Measurements, Resource};
+use super::{pods, rollbacks};
 use crate::backend::Failure;
 
 /// The kinds that run pods.
@@ -71,7 +72,7 @@ impl Object {
         let count = |field: &str| self.status[field].as_u64().unwrap_or(0);
         let is =
             |name: &str| items(&self.status["conditions"]).iter().any(|c| c["type"] == name && c["status"] == "True");
-        match kind.kind {
+        let badge = match kind.kind {
             "Job" if is("Complete") => Badge::new(Tone::Idle, "Complete"),
             "Job" if is("Failed") => Badge::new(Tone::Bad, "Failed"),
             "Job" | "CronJob" if self.spec.suspend => Badge::new(Tone::Idle, "Suspended"),
@@ -82,6 +83,10 @@ impl Object {
             "DaemonSet" => readiness(count("numberReady"), count("desiredNumberScheduled"), None),
             "Deployment" => readiness(count("readyReplicas"), self.spec.replicas, Some(count("updatedReplicas"))),
             _ => readiness(count("readyReplicas"), self.spec.replicas, None),
+        };
+        match [(UPDATE_BLOCKED, "update blocked"), (ROLLED_BACK, "rolled back")].into_iter().find(|it| is(it.0)) {
+            Some((_, remark)) => Badge::new(badge.tone.min(Tone::Warn), format!("{}, {remark}", badge.text)),
+            None => badge,
         }
     }
 }
@@ -217,6 +222,7 @@ pub fn buttons(context: &Context<'_>, entry: &Entry, object: &Value) -> Markup {
         }
         @if RESTARTABLE.contains(&key.kind) && context.may("patch", key, "") {
             (action("restart", key, Some(&question), html! { button { "Restart" } }))
+            (rollbacks::buttons(context.viewer, entry))
         }
     }
 }

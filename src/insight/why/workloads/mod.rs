@@ -10,6 +10,7 @@ mod jobs;
 mod owners;
 mod pod;
 mod refusal;
+mod rollbacks;
 mod rollout;
 mod scan;
 
@@ -27,6 +28,7 @@ use crate::scope::Scope;
 pub(super) use cause::{ask, kubectl, some_of};
 pub(super) use groups::of_workload as pods_of;
 pub(super) use refusal::cite;
+pub(super) use rollbacks::superseded_rollbacks;
 pub use scan::is_ready;
 
 /// The kinds that run or scale pods.
@@ -90,6 +92,6 @@ fn obstacles(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
         kind if *kind == JOB => jobs::job_obstacle(scope, entry, &entry.key).into_iter().collect(),
         kind if *kind == CRON_JOB => jobs::cron_job_obstacles(scope, entry),
         kind if *kind == HORIZONTAL_POD_AUTOSCALER => autoscaler::obstacle(scope, entry).into_iter().collect(),
-        _ => rollout::obstacles(scope, entry),
+        _ => rollbacks::explain(scope, entry).into_iter().chain(rollout::obstacles(scope, entry)).collect(),
     }
 }

@@ -7,7 +7,7 @@ use skein_state::store::Entry;
 
 use super::cause::kubectl;
 use super::refusal::{self, cite, number};
-use super::{events, groups, owners, pod, scan};
+use super::{events, groups, owners, pod, rollbacks, scan};
 use crate::finding::{Finding, Severity};
 use crate::scope::Scope;
 use crate::text;
@@ -31,6 +31,7 @@ struct Rollout<'a> {
 pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
     let rollout = Rollout::of(scope, entry);
     let mut findings = groups::of_workload(scope, entry);
+    findings.extend(rollbacks::explain(scope, entry));
     findings.extend(rollout.obstacles());
     findings.sort_by_key(|finding| finding.severity);
     let is_fine = findings.iter().all(|finding| finding.severity == Severity::Info);

@@ -1,0 +1,185 @@
+//! `agent rollback`: shows what a rollback gives up, asks, and follows it to its result.
+
+use std::io::{self, IsTerminal as _};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, bail, ensure};
+use hyper::{Method, StatusCode};
+use serde_json::Value;
+
+use skein_insight::rollback::{Progress, Proposal};
+use skein_insight::text::{self, printable};
+use skein_updates::rollback::{Failure, Phase};
+
+use super::client::Client;
+use super::connection::ConnectionArgs;
+use super::{findings, token};
+
+/// Interval between two questions about an update.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The time after which a blocked update counts as failed. Until then the condition may be that of the former spec.
+pub const BLOCKED_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of one request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The arguments of `agent rollback`.
+#[derive(clap::Args)]
+pub struct Args {
+    /// The workload as KIND/NAME or KIND NAME; a name alone is a Deployment's
+    #[arg(num_args = 1..=2, required = true, value_name = "WORKLOAD")]
+    workload: Vec<String>,
+    /// The workload's namespace [default: the context's]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Also return its volumes to their state before the update, giving up all later writes
+    #[arg(long)]
+    with_data: bool,
+    /// Try the version that was rolled back again
+    #[arg(long, conflicts_with = "with_data")]
+    retry: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+    /// Only say what would happen
+    #[arg(long)]
+    dry_run: bool,
+    /// How long to wait for the result
+    #[arg(long, default_value = "10m", value_parser = token::parse_duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+/// A workload whose update the API server is asked about.
+pub struct Subject<'a> {
+    /// The connection.
+    pub client: &'a Client,
+    /// The workload as `KIND/NAME`.
+    pub object: String,
+    /// Its namespace.
+    pub namespace: &'a str,
+}
+
+impl Subject<'_> {
+    /// Reads the state of the update.
+    ///
+    /// # Errors
+    /// Fails if the server is unreachable or refuses.
+    pub async fn progress(&self) -> anyhow::Result<Progress> {
+        serde_json::from_value(self.ask("").await?).context("the server's answer is not understood")
+    }
+
+    /// Returns the command that explains the workload.
+    pub fn why(&self) -> String {
+        format!("agent why {} -n {}", text::quote(&self.object), text::quote(self.namespace))
+    }
+
+    async fn ask(&self, action: &str) -> anyhow::Result<Value> {
+        let pairs = [("object", self.object.as_str()), ("namespace", self.namespace), ("action", action)];
+        let query = url::form_urlencoded::Serializer::new(String::new()).extend_pairs(pairs).finish();
+        let path = format!("/skein.dev/rollback?{query}");
+        let answer = tokio::time::timeout(REQUEST_TIMEOUT, self.client.send(Method::GET, &path, &Value::Null)).await;
+        answer.context("the agent did not answer")?
+    }
+}
+
+/// Runs the command.
+pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
+    let client = args.connection.client(settings_file)?;
+    let namespace = args.namespace.as_deref().or(client.namespace.as_deref()).unwrap_or("default");
+    let named = args.workload.join("/");
+    let object = if named.contains('/') { named } else { format!("deployment/{named}") };
+    let subject = Subject { client: &client, object, namespace };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let action = match args {
+        Args { retry: true, .. } => "retry",
+        Args { with_data: true, .. } => "data",
+        _ => "spec",
+    };
+    let proposal: Proposal = serde_json::from_value(runtime.block_on(subject.ask(action))?)?;
+    proposal.effects.iter().try_for_each(|line| say(&printable(line)))?;
+    if args.dry_run {
+        return Ok(());
+    }
+    if !args.yes {
+        confirm()?;
+    }
+    runtime.block_on(start(&subject, &proposal))?;
+    runtime.block_on(follow(&subject, &proposal, args.timeout))
+}
+
+/// Formats the outcome of a rollback for a terminal, with the log lines indented.
+pub fn describe(failure: &Failure) -> String {
+    failure.message().lines().map(printable).collect::<Vec<_>>().join("\n  ")
+}
+
+fn confirm() -> anyhow::Result<()> {
+    ensure!(io::stdin().is_terminal(), "nothing was changed: pass --yes to go ahead without a terminal");
+    eprint!("Go ahead? [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    ensure!(["y", "yes"].contains(&&*answer.trim().to_lowercase()), "nothing was changed");
+    Ok(())
+}
+
+async fn start(subject: &Subject<'_>, proposal: &Proposal) -> anyhow::Result<()> {
+    let (now, before) = (subject.progress().await?, &proposal.before);
+    let is_unchanged = (now.serial, &now.wanted) == (before.serial, &before.wanted);
+    ensure!(is_unchanged, "nothing was changed: {} was updated meanwhile; run the command again", subject.object);
+    let (path, patch) = (format!("{}?fieldManager=skein-rollback", proposal.path), proposal.patch.to_string());
+    let request = subject.client.raw(Method::PATCH, &path, "application/json-patch+json", patch.into());
+    match tokio::time::timeout(REQUEST_TIMEOUT, request).await.context("the agent did not answer")?? {
+        (StatusCode::OK, _) => Ok(()),
+        (status, body) => Err(subject.client.refusal(status, &body)),
+    }
+}
+
+/// Waits until the version that `proposal` leads to is ready, and has passed any watch period.
+async fn follow(subject: &Subject<'_>, proposal: &Proposal, timeout: Duration) -> anyhow::Result<()> {
+    let (start, object) = (Instant::now(), &subject.object);
+    let (mut unblocked, mut shown) = (start, String::new());
+    loop {
+        let is_late = start.elapsed() >= timeout;
+        let state = match subject.progress().await {
+            Ok(now) => {
+                let (is_done, state) = judge(proposal, &now).map_err(|error| error.context(object.clone()))?;
+                if is_done || is_late && !proposal.is_request && now.is_on_trial() {
+                    now.failure_since(&proposal.before).map(|it| say(&describe(it))).transpose()?;
+                    return say(&format!("{object} {state}."));
+                }
+                // A request is not held up by the reason why the next update is.
+                match now.blocked.filter(|_| !proposal.is_request || now.phase == Phase::Reverting) {
+                    Some(why) if unblocked.elapsed() > BLOCKED_TIMEOUT => bail!("{object}: {}", printable(&why)),
+                    Some(_) => {}
+                    None => unblocked = Instant::now(),
+                }
+                state
+            }
+            Err(error) => printable(&format!("cannot be read: {error:#}")),
+        };
+        ensure!(!is_late, "timed out, and the cluster goes on: {object} {state}; see `{}`", subject.why());
+        if state != shown {
+            eprintln!("{object} {state}");
+            shown = state;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns whether `proposal` has succeeded, and a description of the workload's state.
+fn judge(proposal: &Proposal, now: &Progress) -> anyhow::Result<(bool, String)> {
+    let is_over = match now.failure_since(&proposal.before) {
+        Some(failure) if proposal.is_request && failure.is_manual && failure.not_reverted.is_none() => true,
+        Some(failure) => bail!("{}", describe(failure)),
+        None if !proposal.is_request => now.is_settled(),
+        None if now.phase == Phase::Reverting => false,
+        None if now.serial == proposal.before.serial => return Ok((false, "waits for the leader".into())),
+        None => bail!("another update has started; its Events say what became of the rollback"),
+    };
+    Ok((is_over && now.ready >= now.replicas, now.activity()))
+}
+
+fn say(line: &str) -> anyhow::Result<()> {
+    Ok(findings::print(&format!("{line}\n"))?)
+}

@@ -1,0 +1,187 @@
+//! The answers of `/skein.dev/rollback`: how far a workload's update is, and what a manual rollback would do.
+
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use skein_base::time::Wall;
+use skein_object::Kind;
+use skein_object::kinds::{CONTROLLER_REVISION, DEPLOYMENT, REPLICA_SET};
+use skein_state::store::Entry;
+use skein_updates::images::pin_pod;
+use skein_updates::rollback::{self, Failure, History, Phase, Policy, RETRY, Record, UPDATE_BLOCKED};
+
+use crate::scope::Scope;
+use crate::text::{self, items, string};
+
+/// The state of a workload's update. Whoever may read the workload may know it.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Progress {
+    /// The current step.
+    pub phase: Phase,
+    /// A number that rises with each update and rollback.
+    pub serial: i64,
+    /// The version of the template in the spec.
+    pub wanted: String,
+    /// The version that pods are created from. Empty until the controller has seen a workload that opts in.
+    pub running: String,
+    /// The number of pods that the workload wants.
+    pub replicas: u64,
+    /// The number of ready pods of the running version.
+    pub ready: u64,
+    /// The reason why the update cannot proceed.
+    pub blocked: Option<String>,
+    /// The last rollback, once it is over.
+    pub failure: Option<Failure>,
+}
+
+impl Progress {
+    /// Reads the progress of a Deployment, StatefulSet or DaemonSet.
+    pub fn of(scope: &Scope<'_>, workload: &Entry) -> Self {
+        let (view, object) = (scope.snapshot, workload.value());
+        let wanted = rollback::version(&object["spec"]["template"]);
+        let record = Record::of(view, workload.uid).unwrap_or_else(|| match Policy::of(&object) {
+            Ok(None) => Record { good: wanted.clone(), ..Record::default() },
+            _ => Record::default(),
+        });
+        let (history, mut pods) = (History::of(view, workload), rollback::pods(view, workload));
+        pods.retain(|pod| {
+            let is_ready = text::condition(&pod.value(), "Ready").is_some_and(|it| it["status"] == "True");
+            is_ready && !pod.terminating && history.version_of(pod) == Some(record.running())
+        });
+        let replicas = object["spec"]["replicas"].as_u64().or(object["status"]["desiredNumberScheduled"].as_u64());
+        Self {
+            phase: record.phase,
+            serial: record.serial,
+            wanted,
+            running: record.running().to_owned(),
+            replicas: replicas.unwrap_or(0),
+            ready: pods.len() as u64,
+            blocked: text::condition(&object, UPDATE_BLOCKED).map(|it| string(&it["message"]).to_owned()),
+            failure: record.failure.filter(|_| record.phase != Phase::Reverting),
+        }
+    }
+
+    /// Returns the rollback that has ended since `before`.
+    pub fn failure_since(&self, before: &Self) -> Option<&Failure> {
+        self.failure.as_ref().filter(|_| self.failure != before.failure)
+    }
+
+    /// Returns whether the spec's template is the good version, or is watched with no pod that could fail.
+    pub fn is_settled(&self) -> bool {
+        self.wanted == self.running && (self.phase == Phase::Idle || self.is_on_trial() && self.replicas == 0)
+    }
+
+    /// Returns whether the spec's template is being watched, with all its pods ready.
+    pub fn is_on_trial(&self) -> bool {
+        self.phase == Phase::Watching && self.wanted == self.running && self.ready >= self.replicas
+    }
+
+    /// Describes the current step, as the predicate of a sentence about the workload.
+    pub fn activity(&self) -> String {
+        match self.phase {
+            Phase::Idle if self.wanted != self.running => "waits for its update to start".into(),
+            Phase::Preparing => "is copying its volumes before the update".into(),
+            Phase::Stopping => "is stopping its pods for a checkpoint of its volumes".into(),
+            Phase::Reverting => "is rolling back".into(),
+            Phase::Watching if self.ready >= self.replicas => {
+                "runs a new version, which is rolled back if it fails within its watch period".into()
+            }
+            Phase::Idle | Phase::Watching => format!("has {} of {} pods ready", self.ready, self.replicas),
+        }
+    }
+}
+
+/// A manual rollback or retry that awaits the user's confirmation.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Proposal {
+    /// Sentences about what it does, and which writes it gives up.
+    pub effects: Vec<String>,
+    /// The workload's path in the API.
+    pub path: String,
+    /// The JSON Patch that starts it. It has no effect once the workload has moved on.
+    pub patch: Value,
+    /// Whether the rollback controller carries it out, and answers with a [`Progress::failure`].
+    pub is_request: bool,
+    /// The state from which it starts.
+    pub before: Progress,
+}
+
+/// Returns the kind that has a workload's earlier templates. A [`Proposal`] is only for users who may list it.
+pub fn history_kind(workload: &Kind) -> &'static Kind {
+    if *workload == DEPLOYMENT { &REPLICA_SET } else { &CONTROLLER_REVISION }
+}
+
+/// Plans the `action` `spec`, `data` or `retry`.
+///
+/// # Errors
+/// A message that names the workload and says why the action is impossible.
+pub fn propose(scope: &Scope<'_>, workload: &Entry, action: &str) -> Result<Proposal, String> {
+    let (key, name) = (&workload.key, text::name(&workload.key));
+    let path = format!("/apis/apps/v1/namespaces/{}/{}/{}", key.namespace, key.kind.plural, key.name);
+    let before = Progress::of(scope, workload);
+    let mut proposal = Proposal { effects: Vec::new(), path, patch: Value::Null, is_request: false, before };
+    match action {
+        "spec" | "data" => {
+            proposal
+                .undo(scope, workload, action == "data")
+                .map_err(|why| format!("cannot roll back {name}: {why}"))?;
+        }
+        "retry" => proposal.retry(scope, workload).ok_or(format!("{name} has no failed update to try again"))?,
+        _ => return Err(format!("the action must be spec, data or retry, not {action:?}")),
+    }
+    Ok(proposal)
+}
+
+impl Proposal {
+    fn undo(&mut self, scope: &Scope<'_>, workload: &Entry, with_data: bool) -> Result<(), String> {
+        let manual = rollback::manual(scope.snapshot, workload, with_data)?;
+        let (name, images) = (text::name(&workload.key), images(scope, manual.template));
+        self.effects.push(format!("{name} returns to revision {} ({images}).", manual.revision));
+        let claims = format!("claim{} {}", if manual.claims.len() == 1 { "" } else { "s" }, manual.claims.join(", "));
+        let since = manual.since.map(Wall::from_secs);
+        let since = since.map(|since| format!("{since} ({} ago)", text::duration(scope.now.since(since))));
+        self.effects.extend(match (with_data, since) {
+            (true, None) => return Err("its checkpoint is gone".into()),
+            (true, Some(since)) => vec![
+                format!("This gives up everything written to {claims} since {since}."),
+                "All pods that use that data stop meanwhile. The present data is kept aside on its node.".into(),
+            ],
+            (false, Some(since)) => vec![
+                "No writes are given up, so that revision has to cope with the present data.".into(),
+                format!("A rollback with the data would return {claims} to {since}."),
+            ],
+            (false, None) => vec!["No writes are given up: any volumes stay as they are.".into()],
+        });
+        (self.patch, self.is_request) = (manual.patch, manual.is_request);
+        Ok(())
+    }
+
+    fn retry(&mut self, scope: &Scope<'_>, workload: &Entry) -> Option<()> {
+        let record = Record::of(scope.snapshot, workload.uid).filter(|it| it.phase == Phase::Idle)?;
+        let (hold, current) = (record.hold?, workload.value()["spec"]["template"].take());
+        let template = if hold.version == self.before.wanted {
+            current.clone()
+        } else {
+            record.failure.filter(|it| it.version == hold.version)?;
+            History::of(scope.snapshot, workload).find(&hold.version)?.template.clone()
+        };
+        let annotation = format!("/metadata/annotations/{}", RETRY.replace('/', "~1"));
+        self.patch = json!([
+            {"op": "test", "path": "/spec/template", "value": current},
+            {"op": "replace", "path": "/spec/template", "value": template},
+            {"op": "add", "path": annotation, "value": record.serial.to_string()},
+        ]);
+        let (name, images) = (text::name(&workload.key), images(scope, template));
+        self.effects.push(format!("{name} tries the template with {images}, although {}.", hold.reason));
+        self.effects.push("No writes are given up: it starts on the present data.".into());
+        Some(())
+    }
+}
+
+/// Lists the images that pods of `template` run.
+fn images(scope: &Scope<'_>, mut template: Value) -> String {
+    pin_pod(scope.snapshot, "", &mut template);
+    items(&template["spec"]["containers"]).iter().map(|it| string(&it["image"])).collect::<Vec<_>>().join(", ")
+}

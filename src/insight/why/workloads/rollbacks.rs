@@ -1,0 +1,83 @@
+//! Updates that were rolled back, are blocked, or are being watched.
+
+use std::time::Duration;
+
+use skein_base::time::Wall;
+use skein_object::{Key, kinds};
+use skein_state::store::Entry;
+use skein_updates::rollback::{self, Failure, Phase, ROLLBACK_FAILED, ROLLED_BACK, Record, UPDATE_BLOCKED};
+
+use super::cause::kubectl;
+use super::scan;
+use crate::finding::{Finding, LOG_PREFIX, Severity};
+use crate::rollback::Progress;
+use crate::scope::Scope;
+use crate::text;
+
+/// The time for which an automatic rollback is a warning.
+const WARNING_PERIOD: Duration = Duration::from_hours(24);
+/// Maximum number of log lines in a finding.
+const MAX_LOG_LINES: usize = 10;
+
+/// Explains a workload's update. Empty for a workload that has not opted in.
+pub fn explain(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
+    let (key, name) = (&entry.key, text::name(&entry.key));
+    if !rollback::is_workload(key.kind) {
+        return Vec::new();
+    }
+    let mut findings = Vec::new();
+    let record = Record::of(scope.snapshot, entry.uid).unwrap_or_default();
+    let object = if scan::status_has(entry, UPDATE_BLOCKED) { entry.value() } else { serde_json::Value::Null };
+    if let Some(condition) = text::condition(&object, UPDATE_BLOCKED) {
+        let summary = format!("The update of {name} is blocked. {}.", text::string(&condition["message"]));
+        let wanted = rollback::version(&object["spec"]["template"]);
+        let is_held = record.hold.as_ref().is_some_and(|it| it.version == wanted) && record.phase == Phase::Idle;
+        let mut finding = Finding::warning(UPDATE_BLOCKED, key, summary)
+            .command(if is_held { retry(key) } else { kubectl("describe", key) })
+            .since(text::time(&condition["lastTransitionTime"]));
+        if record.is_stopped() {
+            finding.severity = Severity::Problem;
+        }
+        findings.push(finding);
+    } else if record.phase != Phase::Idle {
+        let cause = if record.phase == Phase::Reverting { "RolloutReverting" } else { "RolloutWatched" };
+        findings.push(Finding::info(cause, key, format!("{name} {}.", Progress::of(scope, entry).activity())));
+    }
+    findings.extend(record.failure.filter(|_| record.phase != Phase::Reverting).map(|it| outcome(scope, key, &it)));
+    findings
+}
+
+/// Lists the recent rollbacks that another update has followed. They are no longer problems, but may be unannounced.
+pub fn superseded_rollbacks(scope: &Scope<'_>) -> Vec<Finding> {
+    let finding = |lease: &Entry| {
+        let workload = scope.snapshot.by_uid(Record::workload(&lease.key)?)?;
+        let finding = outcome(scope, &workload.key, &Record::read(lease)?.superseded?);
+        (finding.severity != Severity::Info).then_some(Finding { command: None, ..finding })
+    };
+    scope.list(&kinds::LEASE, Some("kube-system")).into_iter().filter_map(|lease| finding(lease)).collect()
+}
+
+fn outcome(scope: &Scope<'_>, key: &Key, failure: &Failure) -> Finding {
+    let (name, cause, at) = (text::name(key), &failure.cause, Wall::from_secs(failure.at));
+    let mut finding = if let Some(why) = &failure.not_reverted {
+        Finding::warning(ROLLBACK_FAILED, key, format!("{name} was not rolled back, although {cause}: {why}."))
+            .command(kubectl("describe", key))
+    } else {
+        let data = if failure.kept.is_empty() { "" } else { " with its data" };
+        Finding::warning(ROLLED_BACK, key, format!("{name} was rolled back{data} because {cause}.")).command(retry(key))
+    };
+    if !failure.kept.is_empty() {
+        finding.evidence.push(format!("What the newer version wrote is kept in {}.", failure.kept.join(", ")));
+    }
+    let lines: Vec<&str> = failure.log.lines().filter(|line| !line.trim().is_empty()).collect();
+    let last = &lines[lines.len().saturating_sub(MAX_LOG_LINES)..];
+    finding.evidence.extend(last.iter().map(|line| format!("{LOG_PREFIX}{line}")));
+    if failure.is_manual || scope.now.since(at) > WARNING_PERIOD {
+        (finding.severity, finding.command) = (Severity::Info, None);
+    }
+    finding.since(Some(at))
+}
+
+fn retry(key: &Key) -> String {
+    format!("agent rollback {} --retry", text::arguments(key))
+}

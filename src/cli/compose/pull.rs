@@ -205,7 +205,11 @@ pub fn mark_outdated(survey: &Survey, target: &mut Target) {
     let pulled = record::read(&survey.contents, record::PULLED);
     for container in survey.snapshot.containers_of(&survey.snapshot.services()) {
         let (id, running) = (string(&pulled[string(&container.spec["image"])]), string(&container.status["imageID"]));
-        if !id.is_empty() && !running.is_empty() && !id.split(',').any(|id| id == running) {
+        // Image updates choose the release of such a container, and a restart would not change it.
+        let is_pinned = skein_insight::text::items(&container.pod["spec"]["containers"])
+            .iter()
+            .any(|it| it["name"] == container.spec["name"] && string(&it["image"]).contains('@'));
+        if !is_pinned && !id.is_empty() && !running.is_empty() && !id.split(',').any(|id| id == running) {
             target.image_ids.insert(container.service, id.to_owned());
         }
     }

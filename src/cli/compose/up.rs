@@ -1,6 +1,6 @@
 //! `agent compose up` and `build`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{bail, ensure};
 use futures_util::future::try_join_all;
@@ -20,6 +20,7 @@ use super::selection::Selection;
 use super::session::Session;
 use super::snapshot::Snapshot;
 use super::target::{self, Survey};
+use super::updates::{self, Update};
 use super::wait::{self, Awaited, Goal, Verdict};
 use super::{adopt, down, lifecycle, networks, objects, pull, record, report, sidecars, source};
 
@@ -59,10 +60,11 @@ pub async fn run(session: &Session, args: &Up) -> anyhow::Result<u8> {
         plan.show();
         return Ok(0);
     }
+    let mut updates = updates::survey(&run.namespace, &plan).await?;
     plan.open(&run.namespace).await?;
     let up = async |must_wait: bool| run.apply(&plan, &host_paths, must_wait).await;
     adoption.run(client, &docker, &conversion, up, async || run.undo().await).await?;
-    run.finish().await
+    run.finish(&mut updates).await
 }
 
 impl<'a> Run<'a> {
@@ -261,9 +263,13 @@ impl<'a> Run<'a> {
         wait::for_ports(&self.namespace, services, goal).await
     }
 
-    async fn finish(&self) -> anyhow::Result<u8> {
+    async fn finish(&self, updates: &mut [Update<'_>]) -> anyhow::Result<u8> {
         let (args, before) = (self.args, &self.survey.snapshot);
+        let goals = wait::goals(Some(&self.selection.project), &self.selection.services, Goal::Healthy);
+        let start = Instant::now();
+        let left = || lifecycle::seconds(args.wait.wait_timeout).map(|it| it.saturating_sub(start.elapsed()));
         if !args.detach && !args.wait.wait {
+            updates::follow(&self.namespace, updates, &goals, false, None).await?;
             return attach::run(&self.namespace, &self.selection, before, args, self.session.colour).await;
         }
         if args.adopt {
@@ -271,8 +277,15 @@ impl<'a> Run<'a> {
         }
         let (goal, mut interrupts) =
             (if args.wait.wait { Goal::Healthy } else { Goal::Started }, Interrupts::listen()?);
+        let waiting = async {
+            updates::follow(&self.namespace, updates, &goals, false, left()).await?;
+            let waited = self.wait(goal, lifecycle::seconds(args.wait.wait_timeout)).await;
+            // A rollback in the meantime explains a failure, and overrules a success.
+            updates::follow(&self.namespace, updates, &goals, args.wait.wait && waited.is_ok(), left()).await?;
+            waited
+        };
         tokio::select! {
-            done = self.wait(goal, lifecycle::seconds(args.wait.wait_timeout)) => done.map(|()| 0),
+            done = waiting => done.map(|()| 0),
             () = interrupts.next() => bail!("interrupted; the services go on starting"),
         }
     }

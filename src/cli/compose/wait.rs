@@ -10,6 +10,7 @@ use skein_compose::Project;
 use skein_compose::load::units;
 use skein_insight::text::{condition, count, printable, quote, string};
 use skein_object::container_options::{DEPENDENCY_FAILED, image_volumes};
+use skein_updates::rollback::UPDATE_BLOCKED;
 
 use super::namespace::Namespace;
 use super::objects::SERVICE;
@@ -30,7 +31,7 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 const IMAGE_HEALTH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The time for which the API may be unreachable.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
+pub const OUTAGE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The time after which the reason of a wait is printed.
 const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
@@ -218,7 +219,10 @@ pub fn judge(snapshot: &Snapshot, workload: &Value, awaited: &Awaited) -> Verdic
     if let Some(refusal) = true_condition(workload, "ReplicaFailure") {
         verdicts.push(Verdict::Failing(format!("cannot get a pod: {}", string(&refusal["message"])), SETTLE_TIME));
     } else if (containers.len() as u64) < wanted.unwrap_or_default() || !is_observed(workload) {
-        verdicts.push(judge_shortfall(&old));
+        verdicts.push(match true_condition(workload, UPDATE_BLOCKED) {
+            Some(it) => Verdict::Failing(format!("is not updated. {}", string(&it["message"])), 2 * SETTLE_TIME),
+            None => judge_shortfall(&old),
+        });
     }
     let severity = |verdict: &Verdict| match verdict {
         Verdict::Done(_) => (0, Duration::ZERO),

@@ -8,7 +8,8 @@ use super::names::{self, MANAGED_BY, MANAGER, PINNED, PROJECT};
 use super::pod::{self, lifecycle, process};
 use super::storage::{Source, Storage};
 use super::target::Target;
-use super::{keys, network, placement, services, settings, traefik, workload};
+use super::value::scalar;
+use super::{keys, network, placement, services, settings, traefik, updates, workload};
 use crate::diagnostic::Error;
 use crate::files::Files;
 use crate::project::Project;
@@ -51,6 +52,10 @@ fn namespace_object(cx: &mut Context<'_>) -> Result<Value, Error> {
     let metadata =
         json!({ "name": cx.namespace, "labels": { MANAGED_BY: MANAGER }, "annotations": { PROJECT: cx.project.name } });
     let mut object = json!({ "apiVersion": "v1", "kind": "Namespace", "metadata": metadata });
+    // This also covers the claims for an image's volumes, which the cluster creates.
+    if let Some(backup) = cx.project.model[settings::KEY].get("backup") {
+        object["metadata"]["annotations"][skein_updates::backups::BACKUP] = scalar(backup).into();
+    }
     network::namespace(cx, &mut object)?;
     Ok(object)
 }
@@ -75,6 +80,7 @@ fn workloads<'a>(cx: &mut Context<'a>, storage: Storage<'a>, conversion: &mut Co
         if let Some((node, _)) = pod.node.as_ref().filter(|_| uses_host) {
             object["metadata"]["annotations"][PINNED] = node.as_str().into();
         }
+        updates::annotate(cx, pod, &storage.claims, &mut object)?;
         workloads.push(object);
         record(cx, &storage, pod, kind, conversion);
     }

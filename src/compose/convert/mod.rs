@@ -21,7 +21,8 @@ mod target;
 #[cfg(test)]
 mod tests;
 mod traefik;
-pub mod value;
+pub mod updates;
+mod value;
 mod workload;
 mod yaml;
 

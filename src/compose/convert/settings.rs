@@ -4,6 +4,7 @@ use serde_json::Value;
 
 use super::context::{Context, Service};
 use super::names::is_subdomain;
+use super::updates::{OF_WORKLOAD, objection};
 use super::value::{entries, integer, items, scalar, seconds, text};
 use crate::diagnostic::Error;
 
@@ -12,19 +13,20 @@ pub const KEY: &str = "x-skein";
 /// The settings of a claim that become its annotations of the same names.
 pub const REPLICATION: [&str; 4] = ["copies", "copies-on", "copy-every", "when-lost"];
 
-const OF_CLAIM: &str = "size, copies, copies-on, copy-every, when-lost";
-const OF_SERVICE: &str = "node, volumes";
-const OF_PROJECT: &str = "node, volumes, size, copies, copies-on, copy-every, when-lost";
+const OF_CLAIM: &str = "size, copies, copies-on, copy-every, when-lost, trash, backup, rollback";
+const OF_SERVICE: &str = "node, volumes, backup-hook, backup-hook-timeout, update, rollback-volumes";
+const OF_PROJECT: &str = "node, volumes, size, copies, copies-on, copy-every, when-lost, trash, backup, update";
 
 /// Validates every `x-skein` of the project.
 pub fn check(cx: &Context<'_>) -> Result<(), Error> {
     let model = &cx.project.model;
-    check_one(cx, &[KEY], &model[KEY], OF_PROJECT)?;
+    check_one(cx, &[KEY], &model[KEY], &format!("{OF_PROJECT}, {OF_WORKLOAD}"))?;
     for (name, volume) in entries(&model["volumes"]) {
         check_one(cx, &["volumes", name, KEY], &volume[KEY], OF_CLAIM)?;
     }
+    let of_service = format!("{OF_SERVICE}, {OF_WORKLOAD}");
     for service in cx.services {
-        check_one(cx, &["services", service.name, KEY], &service.spec[KEY], OF_SERVICE)?;
+        check_one(cx, &["services", service.name, KEY], &service.spec[KEY], &of_service)?;
         for (index, mount) in items(&service.spec["volumes"]).iter().enumerate() {
             check_one(cx, &["services", service.name, "volumes", &index.to_string(), KEY], &mount[KEY], OF_CLAIM)?;
         }
@@ -41,8 +43,8 @@ fn check_one(cx: &Context<'_>, path: &[&str], settings: &Value, known: &str) -> 
         if !known.split(", ").any(|known| known == key) {
             return Err(cx.error(&path, format!("{KEY} has no key {key:?} here; the keys are {known}")));
         }
-        if let Some(expected) = expectation(cx, key, value) {
-            return Err(cx.error(&path, format!("{KEY}.{key} must be {expected}, not {value}")));
+        if let Some(rule) = broken_rule(cx, key, value, known == OF_CLAIM) {
+            return Err(cx.error(&path, format!("{KEY}.{key} {rule}, not {value}")));
         }
         for (name, claim) in entries(value) {
             check_one(cx, &[&path[..], &[name]].concat(), claim, OF_CLAIM)?;
@@ -52,7 +54,7 @@ fn check_one(cx: &Context<'_>, path: &[&str], settings: &Value, known: &str) -> 
 }
 
 /// Returns what the value of `key` has to be, unless it is.
-fn expectation(cx: &Context<'_>, key: &str, value: &Value) -> Option<&'static str> {
+fn broken_rule(cx: &Context<'_>, key: &str, value: &Value, is_of_claim: bool) -> Option<String> {
     let is_duration = |text: &str| !text.is_empty() && seconds(&text.into()).is_some();
     let (is_valid, expected) = match key {
         "node" => (is_subdomain(text(value)) && cx.target.may_have_node(text(value)), "the name of a node"),
@@ -64,9 +66,10 @@ fn expectation(cx: &Context<'_>, key: &str, value: &Value) -> Option<&'static st
             value == "wait" || text(value).strip_prefix("promote-after=").is_some_and(is_duration),
             "wait or promote-after=DURATION",
         ),
-        _ => (value.is_string(), "a node selector such as site=home"),
+        "copies-on" => (value.is_string(), "a node selector such as site=home"),
+        _ => return objection(key, value, is_of_claim),
     };
-    (!is_valid).then_some(expected)
+    (!is_valid).then(|| format!("must be {expected}"))
 }
 
 /// Returns a size as a Kubernetes quantity. Units are binary, as in Compose: `10g`, `10GB` and `10Gi` are the same.

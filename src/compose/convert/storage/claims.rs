@@ -33,7 +33,9 @@ impl Claims {
         let metadata = &mut object["metadata"];
         add_labels(metadata, labels);
         finish(metadata);
-        for (key, value) in REPLICATION.into_iter().filter_map(|key| Some((key, setting(key)?))) {
+        let inherited = REPLICATION.into_iter().chain(["trash", "backup"]).filter_map(|key| Some((key, setting(key)?)));
+        // At the top level, `rollback` is the default of services.
+        for (key, value) in inherited.chain(settings.iter().find_map(|of| Some(("rollback", of.get("rollback")?)))) {
             metadata["annotations"][format!("skein.dev/{key}")] = scalar(value).into();
         }
         match &origin {

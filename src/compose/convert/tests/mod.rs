@@ -3,4 +3,5 @@
 mod containers;
 mod fixture;
 mod storage;
+mod updates;
 mod workloads;

@@ -1,0 +1,143 @@
+//! The keys of `x-skein` for rollbacks, image updates, reloads, the trash and backups. Each is an annotation's name.
+
+use serde_json::{Value, json};
+
+use skein_object::kinds::{DEPLOYMENT, PERSISTENT_VOLUME_CLAIM};
+use skein_updates::backups::HOOK;
+use skein_updates::images::is_followed;
+use skein_updates::rollback::{CLAIMS, ROLLBACK, WATCH};
+
+use super::context::{Context, Pod, Service};
+use super::conversion::{Claim, Origin};
+use super::report::{error, note};
+use super::settings::KEY;
+use super::value::{entries, is_set, items, scalar, text};
+use crate::diagnostic::Error;
+
+/// The keys of a workload, which have defaults at the top level.
+pub const OF_WORKLOAD: &str =
+    "rollback, rollback-watch, rollback-deadline, update-min-age, update-window, update-mode, update-interval, reload";
+/// The watch period of `failure_action: rollback` without `monitor`, as in Swarm.
+const DEFAULT_MONITOR: &str = "5s";
+
+/// Returns the rule that the value of `key` breaks, as the API server would judge its annotation.
+pub fn objection(key: &str, value: &Value, is_of_claim: bool) -> Option<String> {
+    let is_list = value.as_array().is_some_and(|list| list.iter().all(Value::is_string));
+    match key {
+        "rollback-volumes" => return (!is_list).then(|| "must be a list of volumes".into()),
+        // YAML reads 1.20 as 1.2.
+        "update" if value.is_f64() => return Some("must be in quotes".into()),
+        "backup-hook" if !is_list && !value.is_string() => return Some("must be a string or a list of strings".into()),
+        _ => {}
+    }
+    let mut object = json!({ "metadata": { "annotations": { HOOK: "true" } } });
+    object["metadata"]["annotations"][format!("skein.dev/{key}")] = annotation(key, value);
+    object["spec"]["template"] = object.clone();
+    let kind = if is_of_claim || ["trash", "backup"].contains(&key) { &PERSISTENT_VOLUME_CLAIM } else { &DEPLOYMENT };
+    skein_updates::validate(kind, &object).pop().map(|invalid| invalid.reason)
+}
+
+/// Annotates the workload of `pod`.
+pub fn annotate(cx: &mut Context<'_>, pod: &Pod<'_>, claims: &[Claim], workload: &mut Value) -> Result<(), Error> {
+    let (is_job, owner, defaults) = (workload["kind"] == "Job", pod.owner, &cx.project.model[KEY]);
+    for member in &pod.members {
+        check_place(cx, member, owner, is_job)?;
+        add_hook(cx, member, &mut workload["spec"]["template"])?;
+    }
+    if is_job {
+        return Ok(());
+    }
+    let annotations = &mut workload["metadata"]["annotations"];
+    for key in OF_WORKLOAD.split(", ") {
+        if let Some(value) = owner.spec[KEY].get(key).or(defaults.get(key)) {
+            annotations[format!("skein.dev/{key}")] = annotation(key, value);
+        }
+    }
+    for (member, container) in pod.members.iter().zip(items(&pod.spec["containers"])) {
+        // No registry has an image that the project builds.
+        let default = defaults.get("update").filter(|_| !is_set(&member.spec["build"]));
+        let Some(rule) = member.spec[KEY].get("update").or(default) else { continue };
+        let hooks = items(&pod.spec["initContainers"]).iter().filter(|it| it["image"] == container["image"]);
+        for container in hooks.chain([container]) {
+            annotations[format!("update.skein.dev/{}", text(&container["name"]))] = annotation("update", rule);
+        }
+    }
+    let shared = items(&owner.spec[KEY]["rollback-volumes"]).iter().map(|it| claim_of(cx, owner, claims, text(it)));
+    let shared = shared.collect::<Result<Vec<_>, _>>()?;
+    if !shared.is_empty() {
+        annotations[CLAIMS] = shared.join(",").into();
+    }
+    follow_update_config(cx, owner, workload);
+    Ok(())
+}
+
+fn annotation(key: &str, value: &Value) -> Value {
+    if key == "update" && value == false { "off".into() } else { scalar(value).into() }
+}
+
+/// Refuses the keys that would have no effect on `service`.
+fn check_place(cx: &Context<'_>, service: &Service<'_>, owner: &Service<'_>, is_job: bool) -> Result<(), Error> {
+    for (key, value) in entries(&service.spec[KEY]) {
+        let is_of_pod = OF_WORKLOAD.split(", ").any(|it| it == key) || key == "rollback-volumes";
+        let message = if is_job && (is_of_pod || key == "update") && value != false {
+            format!("{KEY}.{key} does not apply to a service that runs once, as a Job")
+        } else if is_of_pod && service.name != owner.name {
+            format!("{KEY}.{key} belongs to service {:?}, in whose pod it runs", owner.name)
+        } else {
+            continue;
+        };
+        return Err(error(cx, service, &format!("{KEY}.{key}"), &message));
+    }
+    Ok(())
+}
+
+fn add_hook(cx: &Context<'_>, service: &Service<'_>, template: &mut Value) -> Result<(), Error> {
+    let Some(hook) = service.spec[KEY].get("backup-hook") else { return Ok(()) };
+    let annotations = &mut template["metadata"]["annotations"];
+    if annotations.get(HOOK).is_some() {
+        return Err(error(cx, service, "x-skein.backup-hook", "its pod already has a backup hook"));
+    }
+    annotations[HOOK] = scalar(hook).into();
+    annotations[format!("{HOOK}-container")] = service.label.as_str().into();
+    if let Some(timeout) = service.spec[KEY].get("backup-hook-timeout") {
+        annotations[format!("{HOOK}-timeout")] = scalar(timeout).into();
+    }
+    Ok(())
+}
+
+/// Finds the claim of a named volume or of a path. One whose service is not part of this run is in the cluster.
+fn claim_of(cx: &Context<'_>, service: &Service<'_>, claims: &[Claim], volume: &str) -> Result<String, Error> {
+    let docker_name = &cx.project.model["volumes"][volume]["name"];
+    let planned = claims.iter().find(|claim| match &claim.origin {
+        Origin::Volume { name, .. } => docker_name == name,
+        Origin::Path(path) => *path == cx.project.dir.join(volume),
+        Origin::Anonymous { .. } => false,
+    });
+    let existing = || cx.target.volumes.iter().find(|(_, name)| docker_name == *name).map(|(claim, _)| claim.clone());
+    planned.map(|claim| claim.name.clone()).or_else(existing).ok_or_else(|| {
+        let message = format!("{KEY}.rollback-volumes names {volume:?}, which no selected service mounts as a claim");
+        error(cx, service, "x-skein.rollback-volumes", &message)
+    })
+}
+
+/// Applies `failure_action` and `monitor` where `x-skein` is silent. As in Swarm, they roll back no data.
+fn follow_update_config(cx: &mut Context<'_>, service: &Service<'_>, workload: &mut Value) {
+    let config = &service.spec["deploy"]["update_config"];
+    if config["failure_action"] != "rollback" {
+        for key in ["failure_action", "monitor"].into_iter().filter(|key| is_set(&config[key])) {
+            let key = format!("deploy.update_config.{key}");
+            note(cx, service, &key, &format!("{key} is ignored unless failure_action is rollback"));
+        }
+        return;
+    }
+    let is_silent = workload["metadata"]["annotations"].get(ROLLBACK).is_none() && !is_followed(workload);
+    let annotations = &mut workload["metadata"]["annotations"];
+    if is_silent {
+        annotations[ROLLBACK] = "spec".into();
+    }
+    if let (None, Some(watch)) =
+        (annotations.get(WATCH), config["monitor"].as_str().or(is_silent.then_some(DEFAULT_MONITOR)))
+    {
+        annotations[WATCH] = watch.into();
+    }
+}

@@ -1,9 +1,11 @@
 //! A replicated volume under partitions, crashes, drains and promotions. These scenarios run full nodes; `schedules`
 //! explores many more interleavings.
 
+mod checkpoints;
 mod fake_volumes;
 mod faults;
 mod memo;
+mod rollbacks;
 mod schedules;
 mod traffic;
 mod what_if;
@@ -56,31 +58,33 @@ impl Scenario {
 
     /// Lets the pods write and the volume managers work. `alone` is the partitioned host, if any.
     fn pass(&mut self, seconds: u64, alone: Option<usize>) {
-        for _ in 0..seconds * 2 {
-            self.world.run_until(self.world.now + Duration::from_millis(500)).expect("invariants hold");
-            let (writers, views) = (self.writers(), [0, 1, 2].map(|host| self.world.hosts[host].view.clone()));
-            if writers.len() > 1 {
-                assert!(self.overlap > 0, "at {:?} {writers:?} write", self.world.now);
-                self.overlap -= 1;
-            }
-            writers.iter().for_each(|host| self.volumes.write(*host));
-            let is_up = [0, 1, 2].map(|host| self.world.hosts[host].node.is_some());
-            for host in (0..3).filter(|host| is_up[*host]) {
-                let other = (host + 1 + self.world.now.as_secs() as usize % 2) % 3;
-                let other = Some(other).filter(|other| is_up[*other] && alone != Some(host) && alone != Some(*other));
-                let measured =
-                    StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.update_capacity(10 << 30));
-                let (runs, fault) = (writers.contains(&host), self.report_fault(host));
-                // A pod cannot be frozen for a sync without Docker.
-                let other = other.filter(|_| !runs || self.world.hosts[host].docker_up);
-                let now = self.world.hosts[host].clock(self.world.now).wall;
-                let done = match fault {
-                    None => self.volumes.step(&views, host, other, runs),
-                    Some(_) => self.volumes.step_with_fault(&views, host, other, runs, (fault, now)),
-                };
-                let done = done.expect("nothing is lost");
-                measured.into_iter().chain(done).for_each(|change| submit_change(&mut self.world, host, change));
-            }
+        (0..seconds * 2).for_each(|_| self.tick(alone));
+    }
+
+    /// Lets half a second pass, after which each volume manager executes one action.
+    fn tick(&mut self, alone: Option<usize>) {
+        self.world.run_until(self.world.now + Duration::from_millis(500)).expect("invariants hold");
+        let (writers, views) = (self.writers(), [0, 1, 2].map(|host| self.world.hosts[host].view.clone()));
+        if writers.len() > 1 {
+            assert!(self.overlap > 0, "at {:?} {writers:?} write", self.world.now);
+            self.overlap -= 1;
+        }
+        writers.iter().for_each(|host| self.volumes.write(*host));
+        let is_up = [0, 1, 2].map(|host| self.world.hosts[host].node.is_some());
+        for host in (0..3).filter(|host| is_up[*host]) {
+            let other = (host + 1 + self.world.now.as_secs() as usize % 2) % 3;
+            let other = Some(other).filter(|other| is_up[*other] && alone != Some(host) && alone != Some(*other));
+            let measured = StorageNode::of(&views[host], NODES[host]).and_then(|disk| disk.update_capacity(10 << 30));
+            let (runs, fault) = (writers.contains(&host), self.report_fault(host));
+            // A pod cannot be frozen for a sync without Docker.
+            let other = other.filter(|_| !runs || self.world.hosts[host].docker_up);
+            let now = self.world.hosts[host].clock(self.world.now).wall;
+            let done = match fault {
+                None => self.volumes.step(&views, host, other, runs),
+                Some(_) => self.volumes.step_with_fault(&views, host, other, runs, (fault, now)),
+            };
+            let done = done.expect("nothing is lost");
+            measured.into_iter().chain(done).for_each(|change| submit_change(&mut self.world, host, change));
         }
     }
 

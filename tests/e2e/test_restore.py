@@ -28,7 +28,7 @@ SHOP = """
 ---
 apiVersion: apps/v1
 kind: StatefulSet
-metadata: {name: db}
+metadata: {name: db, annotations: {skein.dev/rollback: "true"}}
 spec:
   serviceName: db
   selector: {matchLabels: {app: db}}
@@ -47,7 +47,7 @@ spec:
           envFrom: [{secretRef: {name: password}}]
           volumeMounts: [{name: data, mountPath: /data}]
   volumeClaimTemplates:
-    - metadata: {name: data, annotations: {skein.dev/trash: "0"}}
+    - metadata: {name: data, annotations: {skein.dev/trash: "0", skein.dev/copies: "1"}}
       spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 200Mi}}}
 """
 OTHERS = """
@@ -238,6 +238,8 @@ class Restore(unittest.TestCase):
         ):
             with self.subTest(words):
                 self.assertRegex(refused(*args, "--yes"), words)
+        for earlier in ROOT.glob("tests/golden/*/backup"):
+            self.assertIn("the backup has no namespaces/nothing", refused(earlier, "ns/nothing"))
         self.assertEqual((uid("pod/db-0"), uid(f"pvc/{CLAIM}")), before)
         eventually("the staging claim to go", lambda: not names("-n", "kube-system", "pvc"))
 
@@ -261,9 +263,17 @@ class Restore(unittest.TestCase):
     def test_05_a_claim_is_replaced_under_its_running_workload(self):
         before = uid("sts/db")
         (data() / "files/note").write_text("saturday")
+        # A full quota has room for the restored claim, but not for the one with the replaced data.
+        eventually("the copy's claim to go", lambda: len(names("-n", "shop", "pvc")) == 2)
+        kubectl("create", "quota", "full", "-n", "shop", "--hard=requests.storage=400Mi")
+        kubectl("wait", "-n", "shop", "quota/full", "--for=jsonpath={.status.used}")
+        self.assertIn("without a claim", agent("restore", f"pvc/{CLAIM}", "-n", "shop", "--yes"))
+        kubectl("delete", "quota", "full", "-n", "shop")
+        self.assert_restored()
         agent("restore", f"pvc/{CLAIM}", "-n", "shop", "--yes")
         self.assert_restored()
-        self.assertEqual((uid("sts/db"), sorted(kept_notes())), (before, ["friday", "saturday"]))
+        self.assertEqual((uid("sts/db"), sorted(kept_notes())), (before, ["friday", "monday", "saturday"]))
+        kubectl("wait", "-n", "shop", f"pvc/{CLAIM}", "--for=condition=CopyOn-n1", "--timeout=60s")
 
     @long
     def test_06_a_killed_restore_can_be_repeated(self):
@@ -332,7 +342,22 @@ class Restore(unittest.TestCase):
         kubectl(*bound)
 
     @long
-    def test_09_a_new_cluster_comes_from_the_repository(self):
+    def test_09_helm_goes_on_from_the_restored_revision(self):
+        def helm(*args):
+            return on("n1", "env", f"HOME={RUN}", "helm", "-n", "chart", *args)
+
+        testnet("tools", "--all")
+        upgrade = "upgrade", "--install", "--create-namespace", "--no-hooks", "shop", ROOT / "tests/clients/chart", "--set"
+        helm(*upgrade, "replicas=1")
+        agent("backup", RUN / "state.backup")
+        helm(*upgrade, "replicas=0,greeting=bye")
+        agent("restore", RUN / "state.backup", "ns/chart", "--yes")
+        self.assertEqual(get("-n", "chart", "configmap/shop-config")["data"], {"greeting": "hello"})
+        self.assertEqual([it["status"] for it in json.loads(helm("history", "shop", "-o", "json"))], ["deployed"])
+        helm(*upgrade, "replicas=0,greeting=again")
+
+    @long
+    def test_10_a_new_cluster_comes_from_the_repository(self):
         wipe()
         text = agent("restore", *FROM_REPO, "--generation", saved["generation"], "--node-name", "n1")
         self.assertIn("on this machine now", text)
@@ -340,7 +365,7 @@ class Restore(unittest.TestCase):
         self.assert_restored(node="n1")
 
     @long
-    def test_10_a_cluster_with_other_keys_takes_one_workload(self):
+    def test_11_a_cluster_with_other_keys_takes_one_workload(self):
         wipe()
         start_again()
         agent("restore", *FROM_REPO, "sts/db", "-n", "shop", "--generation", saved["generation"])

@@ -78,6 +78,7 @@ class Story(unittest.TestCase):
         inside("systemd-analyze verify --man=no skein.service; zgrep -q upgrade /usr/share/man/man1/agent.1.gz; "
                "bash -n /usr/share/bash-completion/completions/agent; curl -sfk https://127.0.0.1:6443/version")
         self.assertIn("nas.home.example", sh("sh", "-c", f"openssl s_client -connect {function('address', 'x1')}:6443 </dev/null | openssl x509 -text"))
+        self.assertIn("saved generation", inside("agent backup schedule disk --to /srv/backups; agent backup run; agent backup verify"))
         self.assertIn("skein.service", inside(TRACES))
         inside("agent uninstall; dpkg --purge skein")
         self.assertEqual(inside(TRACES), "")

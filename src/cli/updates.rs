@@ -205,7 +205,8 @@ fn print(rows: &[(&Key, Row)], format: Format) {
         let release = |release: &Option<Release>| release.as_ref().map(Release::to_string).unwrap_or_default();
         let status = format!("{}{}{}", row.state.label(), if row.detail.is_empty() { "" } else { ": " }, row.detail);
         let image = Reference::parse(&row.image).repository.to_owned();
-        vec![key.namespace.clone(), text::name(key), image, release(&row.current), release(&row.available), status]
+        let workload = format!("{}/{}", key.kind.kind.to_lowercase(), key.name);
+        vec![key.namespace.clone(), workload, image, release(&row.current), release(&row.available), status]
     };
     let headers = ["NAMESPACE", "WORKLOAD", "IMAGE", "RUNNING", "AVAILABLE", "STATUS"];
     match format {

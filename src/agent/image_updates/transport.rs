@@ -42,7 +42,10 @@ impl Transport {
             tokio::task::spawn_blocking(move || tls_config(&directory)).await.map_err(|it| it.to_string())?;
         let secure = Self::ping("https", registry, verified).await;
         if secure.is_ok() || !is_insecure(updater, registry, &url).await {
-            return secure;
+            return secure.map_err(|why| match why.contains("InvalidContentType") {
+                true => "it speaks plain HTTP, and is not in the \"insecure-registries\" of a trusted node".into(),
+                false => why,
+            });
         }
         let unverified = skein_io::tls::insecure_client_config();
         match Self::ping("https", registry, Arc::clone(&unverified)).await {

@@ -4,11 +4,12 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use skein_base::time::Wall;
+use skein_state::storage::{items, text};
 
 use super::policy::{Container, WINDOW};
 use super::version::Release;
 use super::workload::{APPLY, CHECK, Workload};
-use crate::annotation;
+use crate::{annotation, rollback};
 
 /// The state of one followed container.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -98,7 +99,10 @@ fn state(workload: &Workload, container: &Container, newer: &[(Release, Wall)], 
     }
     let next = newer.iter().find(|(release, _)| is_requested || !history.tried.contains(&release.digest));
     let detail = match next {
-        None if newer.is_empty() => return (State::UpToDate, String::new()),
+        None if newer.is_empty() => match unfinished(workload, now) {
+            Some(detail) => detail.into(),
+            None => return (State::UpToDate, String::new()),
+        },
         None => return (State::RolledBack, "tried again only on request".into()),
         Some((release, seen)) if !is_requested && now.since(*seen) < workload.policy.min_age => {
             format!("{release} is old enough at {}", *seen + workload.policy.min_age)
@@ -113,6 +117,15 @@ fn state(workload: &Workload, container: &Container, newer: &[(Release, Wall)], 
         _ => "the nodes pull it, and other updates finish first".into(),
     };
     (State::Waiting, detail)
+}
+
+/// Returns the reason why the pods may not run the template's release yet.
+fn unfinished(workload: &Workload, now: Wall) -> Option<&str> {
+    let mut conditions = items(&workload.object["status"]["conditions"]);
+    match conditions.find(|it| it["type"] == rollback::UPDATE_BLOCKED && it["status"] == "True") {
+        Some(blocked) => Some(text(&blocked["message"])),
+        None => workload.has_turn(now, &|| false).then_some("the rollout is in progress"),
+    }
 }
 
 /// Lists the digests of the available releases, for [`apply_request`].

@@ -28,7 +28,7 @@ use super::volume_dir::VolumeDir;
 pub(super) const FAILED_AFTER_FREEZE: ErrorKind = ErrorKind::ResourceBusy;
 /// Niceness of sync threads, which also gives them the lowest best-effort I/O priority. The idle class would be lower
 /// still, but a pod that needs a page under sync I/O would then wait as long as the sync.
-pub(super) const SYNC_NICENESS: i32 = 19;
+const SYNC_NICENESS: i32 = 19;
 /// Maximum concurrent syncs per destination node. The limit is per node, so that one slow disk does not delay other
 /// replicas.
 const MAX_SYNCS_PER_NODE: usize = 2;
@@ -223,7 +223,7 @@ impl VolumeManager {
         index: Option<Arc<Index>>,
         run: F,
     ) -> impl FnOnce() -> io::Result<SyncReport> + use<F> {
-        let freeze = self.freezer(dir.clone());
+        let freeze = self.freezer(dir.clone(), SYNC_NICENESS);
         move || {
             set_niceness(SYNC_NICENESS);
             let spool = spool.as_deref().or(dir.parent()).unwrap_or(&dir);
@@ -232,8 +232,8 @@ impl VolumeManager {
         }
     }
 
-    /// Returns a closure with which a thread freezes the pods that use a directory.
-    pub(super) fn freezer(&self, dir: PathBuf) -> impl Fn() -> io::Result<Thaw> + use<> {
+    /// Returns a closure with which a thread of the given niceness freezes the pods that use a directory.
+    pub(super) fn freezer(&self, dir: PathBuf, niceness: i32) -> impl Fn() -> io::Result<Thaw> + use<> {
         let (writers, executor) = (Arc::clone(&self.writers), tokio::runtime::Handle::current());
         move || -> io::Result<Thaw> {
             // Raise the priority, since a frozen pod now waits for this thread.
@@ -244,7 +244,7 @@ impl VolumeManager {
             Ok(Box::new(move || {
                 executor
                     .block_on(frozen)
-                    .inspect(|_| set_niceness(SYNC_NICENESS))
+                    .inspect(|_| set_niceness(niceness))
                     .map_err(|why| Error::new(FAILED_AFTER_FREEZE, format!("{FREEZE_FAILED}: {why}")))
             }))
         }
@@ -341,7 +341,7 @@ pub(super) async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, byte
 }
 
 /// Sets the niceness of the current thread. On Linux it is per thread.
-pub(super) fn set_niceness(niceness: i32) {
+fn set_niceness(niceness: i32) {
     rustix::process::setpriority_process(None, niceness).ok();
 }
 

@@ -33,7 +33,7 @@ use skein_state::storage::{VolumeBinding, VolumeKind};
 
 use crate::manager::VolumeManager;
 use crate::run_detached;
-use crate::transfer::{SYNC_NICENESS, answer, set_niceness};
+use crate::transfer::answer;
 
 pub use crate::replication::{Attributes, EntryKind};
 pub use client::{Capture, Content, Pass};
@@ -70,12 +70,9 @@ impl VolumeManager {
 
     async fn run_capture(&self, binding: &VolumeBinding, stream: UnixStream) -> io::Result<()> {
         let (dir, volumes) = (self.volume_dir(&binding.volume)?.data(binding.generation), self.config.dir.clone());
-        let freeze = self.freezer(dir.clone());
-        run_detached(move || {
-            set_niceness(SYNC_NICENESS);
-            server::serve(&stream, &dir, &volumes, &freeze)
-        })
-        .await
+        // The client sets the pace. At the priority of syncs, its own threads would starve this one.
+        let freeze = self.freezer(dir.clone(), 0);
+        run_detached(move || server::serve(&stream, &dir, &volumes, &freeze)).await
     }
 }
 

@@ -4,6 +4,7 @@ use skein_base::features::Feature;
 use skein_base::ids::RequestId;
 use skein_base::time::Now;
 use skein_state::store::{Author, Change, Committed, Rejected};
+use skein_updates::reload;
 use skein_updates::rollback::Record;
 
 use super::ledger::Waiter;
@@ -70,6 +71,9 @@ impl Node {
             Change::Create { key, .. } if key.kind.since > level => Some((key.kind.kind, key.kind.since)),
             Change::Create { key, .. } if Feature::Updates.level() > level && Record::workload(key).is_some() => {
                 Some(("automatic rollback", Feature::Updates.level()))
+            }
+            Change::Create { key, .. } if Feature::Updates.level() > level && reload::is_record(key) => {
+                Some(("restart on configuration change", Feature::Updates.level()))
             }
             Change::Create { key, object } | Change::Update { key, object, .. } | Change::Whole { key, object, .. }
                 if new_fields > level =>

@@ -18,6 +18,8 @@ use crate::annotation::{self, Invalid, get, mentions};
 pub const ANNOTATION: &str = "skein.dev/reload";
 /// The pod template annotation whose change restarts the pods.
 pub const RELOADED: &str = "skein.dev/reloaded";
+/// The start of the names of the Secrets in which the controller records what it has seen.
+pub const RECORD_PREFIX: &str = "skein-reload-";
 /// The kinds of objects that a workload can follow.
 pub static SOURCES: [&Kind; 2] = [&CONFIG_MAP, &SECRET];
 
@@ -40,6 +42,11 @@ pub fn may_opt_in(entry: &Entry) -> bool {
 /// Tests without parsing whether `workload` may follow an object called `name`.
 pub fn may_follow(workload: &Entry, name: &str) -> bool {
     mentions(workload, name) || mentions(workload, LIST)
+}
+
+/// Returns whether `key` is that of one of the controller's records.
+pub fn is_record(key: &Key) -> bool {
+    *key.kind == SECRET && key.name.starts_with(RECORD_PREFIX)
 }
 
 /// Checks [`ANNOTATION`]. Reloader's annotations pass with any value, as they do in Kubernetes.

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use skein_object::{Key, kinds};
 use skein_state::store::{Change, Entry};
+use skein_updates::reload::RECORD_PREFIX;
 
 use crate::controllers::{edit, owner};
 
@@ -42,7 +43,7 @@ pub struct Record {
 impl Record {
     /// Returns the key of the record of `workload`.
     pub fn key(workload: &Entry) -> Key {
-        Key::new(&kinds::SECRET, workload.key.namespace.clone(), format!("skein-reload-{}", workload.uid))
+        Key::new(&kinds::SECRET, workload.key.namespace.clone(), format!("{RECORD_PREFIX}{}", workload.uid))
     }
 
     /// Parses a record. Returns `None` if it is damaged.

@@ -14,6 +14,7 @@ from browser import Browser  # noqa: E402
 from commands import eventually, sh  # noqa: E402
 from compose_lab import Project, web_image  # noqa: E402
 from testnet import AGENT, RUN, boot, function, get, kubectl, kubectl_said, on, on_said, settled, started, testnet  # noqa: E402
+from update_registry import Registry  # noqa: E402
 
 long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "part of the group `long`")
 RECEIVED = RUN / "webhook.jsonl"
@@ -40,7 +41,7 @@ services:
   app:
     image: web:1
     command: sh -c 'touch /data/$$VERSION; echo migrated to $$VERSION; sleep 1; test $$VERSION != v2 && sleep 1000'
-    environment: {VERSION: v1}
+    environment: {VERSION: v1, OLD: +old}
     restart: always
     stop_grace_period: 1s
     volumes: [data:/data]
@@ -145,7 +146,7 @@ class Compose(Case):
 
     def runs(self, expected):
         """Waits until the app has the expected version and files."""
-        script = "echo $VERSION: $(ls /data)"
+        script = "echo $VERSION$OLD: $(ls /data)"
         eventually(expected, lambda: self.shop("exec", "-T", "app", "sh", "-c", script).strip() == expected)
 
     def up(self, *args):
@@ -153,9 +154,9 @@ class Compose(Case):
         return done.returncode, done.stderr
 
     def test_1_up_and_why_report_a_rollback(self):
-        self.shop.edit("VERSION: v1", "VERSION: v2")
+        self.shop.edit("VERSION: v1, OLD: +old", "VERSION: v2")
         self.check(self.up(), 1, r'(?s)migrated to v2.*service "app" was rolled back')
-        self.runs("v1: v1")
+        self.runs("v1+old: v1")
         self.assertRegex(on("n1", "agent", "why"), r"(?s)shop/app was rolled back with its data.*kept in.*Log: migrated to v2")
 
     @long
@@ -164,7 +165,7 @@ class Compose(Case):
             self.check(self.up(), 1, "rolled back before")
         self.assertRegex(on("n1", "agent", "why", *SHOP_APP), r"(?s)is blocked.*--retry")
         self.check(rollback(*SHOP_APP, "--retry", "--yes"), 1, "migrated to v2")
-        self.runs("v1: v1")
+        self.runs("v1+old: v1")
 
     def test_3_a_manual_rollback_says_what_it_gives_up_and_asks(self):
         self.shop.edit("VERSION: v2", "VERSION: v3")
@@ -173,7 +174,7 @@ class Compose(Case):
         self.check(answering("", *SHOP_APP, "--with-data"), 1, "nothing was changed")
         self.runs("v3: v1 v3")
         self.check(answering("y", *SHOP_APP, "--with-data"), 0, "newer data is kept in")
-        self.runs("v1: v1")
+        self.runs("v1+old: v1")
 
     @long
     def test_4_a_retry_can_succeed_and_a_missing_image_does_not_hang(self):
@@ -206,6 +207,21 @@ class Compose(Case):
             browser.wait("was rolled back with its data", seconds=60)
             browser.wait("1/1 ready, rolled back")
         self.runs("v3: v1 v3")
+
+
+@long
+class ImageUpdates(Case):
+    def test_up_keeps_the_release_that_an_update_chose(self):
+        registry = Registry()
+        for version in ("1.0.0", "1.1.0"):
+            registry.publish(f"wiki:{version}", f"release {version}")
+        service = {"image": f"{registry.address}/wiki:1.0.0", "init": True, "x-skein": {"update": "1.x", "rollback-watch": "3s"}}
+        wiki = Project("wiki", json.dumps({"services": {"wiki": service}}))
+        wiki("up", "-d")
+        eventually("the update", lambda: "release 1.1.0" in wiki("logs"), seconds=120, every=1)
+        wiki("pull")
+        self.assertIn("nothing to change", wiki("up", "-d", "--wait"))
+        self.assertIn("release 1.1.0", wiki("logs"))
 
 
 if __name__ == "__main__":

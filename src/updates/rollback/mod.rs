@@ -6,6 +6,7 @@
 pub mod claims;
 mod history;
 mod manual;
+mod ownership;
 mod policy;
 mod record;
 
@@ -17,6 +18,7 @@ use skein_state::store::{Entry, Snapshot};
 
 pub use history::{History, Revision, pods, version, workload_of};
 pub use manual::{Manual, manual};
+pub use ownership::restore_template;
 pub use policy::{CLAIMS, DEADLINE, Policy, REQUEST, RETRY, ROLLBACK, WATCH, may_opt_in, validate};
 pub use record::{Checkpoints, Failure, Health, Hold, Phase, Previous, Record, SavedClaim, Watch};
 

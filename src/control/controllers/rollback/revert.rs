@@ -124,7 +124,7 @@ impl Update<'_> {
         let is_failed = current == self.record.candidate && current != self.record.good;
         let Some(good) = self.history.find(&self.record.good).filter(|_| is_failed) else { return false };
         let mut object = self.object.clone();
-        object["spec"]["template"] = good.template.clone();
+        rollback::restore_template(self.entry.key.kind, &mut object, &good.template);
         self.plan.changes.push(edit::update(self.entry, object));
         true
     }

@@ -1,0 +1,52 @@
+//! Keeps server-side apply working across a rollback.
+
+use serde_json::{Value, json};
+
+use skein_object::Kind;
+use skein_object::managed::{WriteInfo, track_update};
+
+use crate::images::PINS;
+use crate::reload::RELOADED;
+
+/// Replaces the template of `workload`, and gives the fields that come back to the manager that applies it.
+///
+/// Without an owner, a variable that the failed version had dropped would stay in every later version.
+pub fn restore_template(kind: &'static Kind, workload: &mut Value, template: &Value) {
+    let (failed, good) = (fields(kind, workload["spec"]["template"].take()), fields(kind, template.clone()));
+    workload["spec"]["template"] = template.clone();
+    let managers = workload.pointer_mut("/metadata/managedFields").and_then(Value::as_array_mut).into_iter().flatten();
+    let appliers = managers.filter(|it| {
+        it["operation"] == "Apply" && it.pointer("/fieldsV1/f:spec/f:template/f:spec/f:containers").is_some()
+    });
+    if let Some(latest) = appliers.max_by(|a, b| a["time"].as_str().cmp(&b["time"].as_str())) {
+        add_difference(&mut latest["fieldsV1"], &good, &failed);
+    }
+}
+
+/// Returns the `fieldsV1` of a workload that has only `template`, without the annotations that Skein sets.
+fn fields(kind: &'static Kind, mut template: Value) -> Value {
+    if let Some(annotations) = template.pointer_mut("/metadata/annotations").and_then(Value::as_object_mut) {
+        annotations.retain(|name, _| name != PINS && name != RELOADED);
+    }
+    let mut object = json!({"metadata": {}, "spec": {"template": template}});
+    let info = WriteInfo { manager: "", subresource: "", now: jiff::Timestamp::UNIX_EPOCH };
+    track_update(kind, None, None, &mut object, &info);
+    object["metadata"]["managedFields"][0]["fieldsV1"].clone()
+}
+
+/// Adds the paths that are in `good` but not in `failed` to `owned`.
+fn add_difference(owned: &mut Value, good: &Value, failed: &Value) {
+    for (name, inner) in good.as_object().into_iter().flatten().filter(|(name, _)| *name != ".") {
+        let mut below = owned.get(name).cloned().unwrap_or_default();
+        let is_leaf = inner.as_object().is_some_and(serde_json::Map::is_empty);
+        // An apply owns leaves and list items. The owner of a whole map would remove the entries of others with it.
+        if failed.get(name).is_none() && (is_leaf || name.starts_with("k:")) {
+            below = inner.clone();
+        } else {
+            add_difference(&mut below, inner, &failed[name]);
+        }
+        if !below.is_null() && (owned.is_object() || owned.is_null()) {
+            owned[name] = below;
+        }
+    }
+}

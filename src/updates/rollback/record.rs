@@ -18,6 +18,8 @@ use crate::annotation;
 const NAMESPACE: &str = "kube-system";
 const PREFIX: &str = "skein-rollback-";
 const ANNOTATION: &str = "skein.dev/rollback-record";
+/// The part of a Lease's 16 KiB that the annotation may take.
+const MAX_BYTES: usize = 15_000;
 /// Label with the workload's namespace.
 const OWNER_LABEL: &str = "skein.dev/rollback-namespace";
 /// The same, but only while an update is in progress or held.
@@ -139,7 +141,7 @@ pub struct Previous {
 pub struct Hold {
     /// The version.
     pub version: String,
-    /// The reason, for the user.
+    /// The reason, worded to follow "because".
     pub reason: String,
     /// A hash of the [`RETRY`](super::RETRY) annotation.
     pub retry: String,
@@ -212,7 +214,12 @@ impl Record {
         if self.phase != Phase::Idle || self.hold.is_some() || !self.awaited.is_empty() {
             object["metadata"]["labels"][ACTIVE_LABEL] = namespace.into();
         }
-        let text = serde_json::to_string(self).expect("a record serialises");
+        let serialise = |record: &Self| Value::from(serde_json::to_string(record).expect("a record serialises"));
+        let mut text = serialise(self);
+        if text.to_string().len() > MAX_BYTES {
+            // What is known of earlier updates must not keep this one from ending.
+            text = serialise(&Self { previous: None, superseded: None, ..self.clone() });
+        }
         object["metadata"]["annotations"] = json!({ANNOTATION: text});
         object["spec"] = json!({"holderIdentity": workload.key.to_string()});
         match lease {

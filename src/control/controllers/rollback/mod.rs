@@ -193,9 +193,12 @@ impl Update<'_> {
 
     /// Returns the reason why `step` is impossible on some volume.
     fn failure_of(&self, step: Step) -> Option<String> {
-        self.outcomes(step).into_iter().find_map(|outcome| match outcome {
-            Outcome::Failed(why) | Outcome::Lost(why) => Some(why),
-            Outcome::Unrequested | Outcome::Pending | Outcome::Done => None,
+        let saved = self.record.checkpoints.as_ref()?;
+        saved.claims.iter().find_map(|claim| {
+            match checkpoint::outcome(&VolumeBinding::of_claim(self.view, claim.uid)?, &saved.id, step) {
+                Outcome::Failed(why) | Outcome::Lost(why) => Some(format!("claim {}: {why}", claim.name)),
+                Outcome::Unrequested | Outcome::Pending | Outcome::Done => None,
+            }
         })
     }
 

@@ -127,7 +127,7 @@ impl Update<'_> {
         if let Some(why) = self.failure_of(if is_preparing { Step::Prepare } else { Step::Take }) {
             // Each attempt to take one stops the pods, so only a preparation is repeated unasked.
             let until = if is_preparing { Until::Time(self.now + PREPARE_RETRY) } else { Until::Retry };
-            self.hold(self.record.candidate.clone(), format!("its checkpoint failed: {why}"), until);
+            self.hold(self.record.candidate.clone(), format!("of {why}"), until);
             self.record.phase = Phase::Idle;
         } else if !is_wanted || self.record.checkpoints.as_ref().is_some_and(|it| self.obstacle(it).is_some()) {
             self.record.phase = Phase::Idle;
@@ -178,6 +178,8 @@ impl Update<'_> {
         };
         if self.record.awaited.iter().all(is_served) || self.now - self.record.watch.at > OTHER_USERS_TIMEOUT {
             self.record.awaited.clear();
+            // The wait does not count against the deadline.
+            self.record.watch.at = self.now;
         }
         self.plan.requeue_after(POLL_INTERVAL);
     }

@@ -82,11 +82,27 @@ class Rollback(ShopTest):
         shop, before = self.open_shop("full", node="n3")
         sh("mount", "-o", "remount,size=60M", disk)
         shop.deploy(3)
-        eventually("a warning", lambda: "full-data" in kubectl("events", "--for", "deployment/full", "--types", "Warning"))
+        warning = eventually("a warning", lambda: kubectl("events", "--for", "deployment/full", "--types", "Warning"))
+        self.assertRegex(warning, "UpdateBlocked.*full-data")
         self.assertEqual(shop.serving(1)["metadata"]["uid"], before["metadata"]["uid"])
         sh("mount", "-o", "remount,size=4G", disk)
         shop.serving(3, seconds=180)
         self.assertEqual(shop.sql("select article from orders"), "tea")
+
+    @long
+    def test_5_a_reboot_is_no_failure_but_turning_unready_is(self):
+        shop, before = self.open_shop("lapse", watch="10m")
+        shop.deploy(3)
+        name = shop.serving(3)["metadata"]["name"]
+        agents.lose_power("n2")
+        testnet("start", "n2")
+        eventually("a restart", lambda: get("pod", name)["status"]["containerStatuses"][0]["restartCount"], 120)
+        time.sleep(60)
+        self.assertEqual(shop.serving(3)["metadata"]["name"], name)
+        # The app stays alive without its port, and exits with 0 when it is stopped.
+        shop.run("sh", "-c", "echo 'lost the port' >/tmp/hang; killall httpd")
+        self.assert_rolled_back(shop, before)
+        self.assertRegex(shop.condition()["message"], "(?s)turned unready.*lost the port")
 
 
 @long

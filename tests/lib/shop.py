@@ -20,6 +20,7 @@ psql -qc 'create table if not exists orders (item text)'
 [ "$VERSION" != 1 ] || psql -qc 'select item from orders limit 0' || { touch /uploads/mismatch; exit 1; }
 echo "$VERSION" >/tmp/index.html
 httpd -f -p 8080 -h /tmp & wait
+[ ! -e /tmp/hang ] || { cat /tmp/hang; trap "exit 0" TERM; sleep 3600 & wait; }
 """
 
 

@@ -9,7 +9,8 @@ use crate::Generation;
 
 /// The generations to keep: those that any rule selects, or all if every number is 0.
 ///
-/// A rule for a period selects the newest generation in each of the last periods that have one.
+/// A rule for a period selects the newest generation in each of the last periods that have one. If that is partial,
+/// it also selects the period's newest complete generation, and its newest copy of each claim that failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     /// The number of newest generations.
@@ -53,7 +54,16 @@ impl Retention {
         for (count, format) in rules {
             let mut periods = BTreeSet::new();
             let period = |generation: &Generation| generation.time.to_zoned(zone.clone()).strftime(format).to_string();
-            kept.extend(newest_first().filter(|generation| periods.insert(period(generation))).take(count as usize));
+            for newest in newest_first().filter(|generation| periods.insert(period(generation))).take(count as usize) {
+                kept.push(newest);
+                // One bad night at the end of a month must not cost a claim that month's copy.
+                let its_period = period(newest);
+                let others = || newest_first().filter(|generation| period(generation) == its_period);
+                kept.extend(others().find(|generation| !generation.partial));
+                for claim in &newest.failed {
+                    kept.extend(others().find(|generation| generation.volume(claim).is_some()));
+                }
+            }
         }
         // If a snapshot has disappeared, its claim is not known, so every claim is protected.
         let unknown = kept.iter().any(|generation| generation.lost_volumes > 0);

@@ -29,6 +29,21 @@ fn retention_agrees_with_restic() {
 }
 
 #[test]
+fn a_partial_generation_does_not_displace_the_copies_of_its_period() {
+    let (_directory, repository) = create();
+    let complete = save(&repository, &[]);
+    let mut all = ["01-28", "01-29", "01-30", "01-31", "02-01"].map(|day| Generation {
+        id: day.into(),
+        time: format!("2021-{day}T03:00:00Z").parse().unwrap(),
+        ..complete.clone()
+    });
+    all[2].partial = true;
+    (all[3].partial, all[3].volumes, all[3].failed) = (true, Vec::new(), vec![claim()]);
+    let expired = Retention { monthly: 2, ..Retention::default() }.expired(&all, &TimeZone::UTC, &BTreeSet::new());
+    assert_eq!(Vec::from_iter(expired.iter().map(|generation| generation.id.as_str())), ["01-28"]);
+}
+
+#[test]
 fn prune_spares_other_owners_and_the_last_copy_of_a_failing_claim() {
     let (_directory, repository) = create();
     for other in [Owner { cluster: "other".into(), ..owner() }, Owner { schedule: "other".into(), ..owner() }] {

@@ -19,14 +19,16 @@ use crate::cli::repository::local_client;
 const MAX_QUOTED_BYTES: usize = 300;
 
 /// Runs the hooks one after the other, and returns a message for each that failed.
-pub fn run(dir: &Path, namespace: &str) -> Vec<String> {
+pub fn run(dir: &Path, namespace: &str, deadline: Instant) -> Vec<String> {
+    // A run that is stopped at its `deadline` saves nothing, so one tenant's hooks must leave time for the rest.
+    let budget = MAX_HOOK_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()) / 2);
     let (path, started) = (format!("/api/v1/namespaces/{namespace}/pods"), Instant::now());
     let pods = match local_client(dir).and_then(|client| client::wait(client.get(&path))) {
         Ok(pods) => pods,
         Err(error) => return vec![format!("failed to find the hooks of namespace {namespace}: {error:#}")],
     };
     let failure = |pod: &Value| {
-        let (name, left) = (string(&pod["metadata"]["name"]), MAX_HOOK_TIMEOUT.saturating_sub(started.elapsed()));
+        let (name, left) = (string(&pod["metadata"]["name"]), budget.saturating_sub(started.elapsed()));
         let error = run_in(dir, &format!("{path}/{name}"), pod, left).err()?;
         Some(printable(&format!("the hook of pod {namespace}/{name} failed: {error:#}")))
     };
@@ -39,7 +41,7 @@ fn has_ended(pod: &Value) -> bool {
 
 fn run_in(dir: &Path, path: &str, pod: &Value, left: Duration) -> anyhow::Result<()> {
     let Some(hook) = Hook::of(pod)? else { return Ok(()) };
-    ensure!(!left.is_zero(), "the namespace's other hooks took {}", duration(MAX_HOOK_TIMEOUT));
+    ensure!(!left.is_zero(), "the time for the namespace's hooks is used up");
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     query.append_pair("container", hook.container.as_deref().unwrap_or(string(&pod["spec"]["containers"][0]["name"])));
     query.extend_pairs(hook.command.iter().map(|word| ("command", word)));

@@ -106,7 +106,7 @@ fn save_volumes(
     contents: &mut Contents,
 ) -> skein_backup::Result<()> {
     for group in volumes.chunk_by(|a, b| a.namespace == b.namespace) {
-        contents.problems.extend(hooks::run(dir, &group[0].namespace));
+        contents.problems.extend(hooks::run(dir, &group[0].namespace, deadline));
         for volume in group {
             let claim = Claim { namespace: volume.namespace.clone(), name: volume.claim.clone() };
             // A volume that never ends must leave time for the others, and for the commit.

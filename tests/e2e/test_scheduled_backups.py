@@ -118,6 +118,11 @@ class Story(unittest.TestCase):
         kubectl(*at("n2"), "create", "secret", "generic", "login", "--from-literal=word=abc")
         text = backup("schedule", "usb", "--to", REPOSITORY, "--cron", "@every 24h", "--keep", "last=1")
         PASSWORD.write_text(re.search(r"Password: (\w+)", text)[1])
+        other = WORK / "other"
+        other.write_text("other")
+        self.assertIn("--discard-password", refused("unschedule", "usb"))
+        self.assertIn("does not hold the password", refused("unschedule", "usb", "--password-file", other))
+        self.assertIn("has another password", refused("schedule", "usb", "--to", DISK / "new", "--password-file", other))
         self.assertIn("on node n2 saved generation", backup("run", node="n1"))
         restic("check", "--read-data")
         self.assertEqual(saved("/volumes/default/far", "dump"), "far\n")
@@ -229,7 +234,7 @@ class Story(unittest.TestCase):
         kubectl("annotate", "pod/far", "skein.dev/backup-hook-")
         testnet("start", "n2")
         eventually("the catch-up", lambda: "BackupFailed" not in causes() and status()["failures"] == 0, 120)
-        backup("unschedule", "usb")
+        backup("unschedule", "usb", "--password-file", PASSWORD)
         all_ready()
 
     @long

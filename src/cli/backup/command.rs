@@ -44,6 +44,12 @@ enum Command {
     Unschedule {
         /// The schedule
         name: String,
+        /// Your copy of the password, which must match the cluster's
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
+        /// Do not check that you have the password. Without it, the backups can never be read again
+        #[arg(long, conflicts_with = "password_file")]
+        discard_password: bool,
     },
     /// Run a scheduled backup now, and wait for its result
     Run {
@@ -79,7 +85,9 @@ pub fn run(args: Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         }
         Some(_) if file.or(volumes).or(key).is_some() => hints::exit("FILE, --volumes and --key take no subcommand"),
         Some(Command::Schedule(args)) => schedule::set(&dir, &args),
-        Some(Command::Unschedule { name }) => schedule::remove(&dir, &name),
+        Some(Command::Unschedule { name, password_file, discard_password }) => {
+            schedule::remove(&dir, &name, password_file.as_deref(), discard_password)
+        }
         Some(Command::Run { name }) => schedule::run_now(&dir, name.as_deref()),
         Some(Command::Ls { repository, output }) => generations::list(&dir, &repository, output),
         Some(Command::Verify { repository, quick }) => generations::verify(&dir, &repository, quick),

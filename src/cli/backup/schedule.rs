@@ -136,13 +136,34 @@ impl Args {
             ensure!(key == "node" || !value.trim().is_empty(), "--{key} is empty");
             set_setting(secret, key, value.as_bytes());
         }
-        self.credentials.apply(secret)
+        let former = password(secret);
+        self.credentials.apply(secret)?;
+        // Without `--to`, the new password has to open the same repository, so the former is not needed any more.
+        ensure!(
+            self.to.is_none() || former.is_none() || former == password(secret),
+            "schedule {} has another password, which its earlier backups need: choose a new name, or leave out either \
+             --to, or --password-file and RESTIC_PASSWORD",
+            self.name
+        );
+        Ok(())
     }
 }
 
-/// Removes a schedule.
-pub fn remove(dir: &Path, name: &str) -> anyhow::Result<()> {
-    repository::schedule(dir, Some(name))?;
+/// Removes a schedule, if the user has a `copy` of its password or gives it up.
+pub fn remove(dir: &Path, name: &str, copy: Option<&Path>, discards_password: bool) -> anyhow::Result<()> {
+    if let Some(stored) = password(&repository::schedule(dir, Some(name))?).filter(|_| !discards_password) {
+        let Some(copy) = copy else {
+            bail!(
+                "this would delete the password, without which the backups of {name} cannot be read: pass your copy with \
+                 --password-file, or pass --discard-password. To print it:\n  \
+                 kubectl -n kube-system get secret {PREFIX}{name} -o jsonpath='{{.data.password}}' | base64 -d"
+            )
+        };
+        let bytes = std::fs::read(copy).with_context(|| format!("failed to read {}", copy.display()))?;
+        let mut given = Value::Null;
+        set_setting(&mut given, "password", &bytes);
+        ensure!(password(&given) == Some(stored), "{} does not hold the password of schedule {name}", copy.display());
+    }
     client::wait(local_client(dir)?.send(Method::DELETE, &path(name), &Value::Null))?;
     println!("Schedule {name} is removed. Its generations stay: read them with --repo and your copy of the password.");
     Ok(())
@@ -173,6 +194,10 @@ pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
     ensure!(last.outcome.is_success(), "{summary}:\n  {}", problems.join("\n  "));
     println!("{summary}");
     Ok(())
+}
+
+fn password(secret: &Value) -> Option<String> {
+    setting(secret, "password").ok().flatten()
 }
 
 fn check_name(name: &str) -> anyhow::Result<()> {

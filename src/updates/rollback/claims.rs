@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use skein_object::{Key, kinds};
-use skein_state::storage::{VolumeBinding, VolumeKind, items, text};
+use skein_object::claims::IMAGE_VOLUME;
+use skein_object::container_options::{self, image_volumes};
+use skein_object::{Key, Selector, kinds};
+use skein_state::storage::{Claim, VolumeBinding, VolumeKind, items, text};
 use skein_state::store::{Entry, Snapshot};
 
 use crate::annotation;
 
 use super::history::is_finished;
-use super::{CLAIMS, ROLLBACK, SavedClaim, pods, workload_of};
+use super::{CLAIMS, ROLLBACK, SavedClaim, workload_of};
 
 /// Lists the local claims that pods of `template` can write, and the `shared` ones.
 ///
@@ -22,10 +24,14 @@ pub fn of(view: &Snapshot, workload: &Entry, template: &Value, shared: &[String]
     let namespace = workload.key.namespace.as_str();
     let claim = |name: &str| view.get(&Key::new(&kinds::PERSISTENT_VOLUME_CLAIM, namespace, name));
     let mut names: BTreeSet<&str> = writable(&template["spec"]).chain(shared.iter().map(String::as_str)).collect();
-    // The claims of an image's volumes are in no template.
-    let mounted = pods(view, workload).into_iter().flat_map(|pod| &pod.ties).filter_map(|name| claim(name));
-    let of_image = mounted.filter(|it| it.labels.contains_key(skein_object::claims::IMAGE_VOLUME));
-    names.extend(of_image.map(|it| it.key.name.as_str()));
+    // The claims of an image's volumes are in no template, and there may be no pod that names them.
+    let options = annotation::get(template, container_options::ANNOTATION);
+    for (_, options) in options.and_then(|it| container_options::parse(it).ok()).unwrap_or_default() {
+        let Some(label) = options.get(image_volumes::OPTION)["claim"].as_str() else { continue };
+        let selector = Selector::of_labels([(IMAGE_VOLUME, label)]);
+        let of_image = view.selected(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace), &selector);
+        names.extend(of_image.into_iter().map(|it| it.key.name.as_str()));
+    }
     for prefix in prefixes(&workload.value()) {
         let all = view.list(&kinds::PERSISTENT_VOLUME_CLAIM, Some(namespace)).map(|it| it.key.name.as_str());
         names.extend(all.filter(|name| name.strip_prefix(&prefix).is_some_and(|rest| rest.parse::<u64>().is_ok())));
@@ -46,12 +52,19 @@ pub fn of(view: &Snapshot, workload: &Entry, template: &Value, shared: &[String]
     Ok(saved)
 }
 
-/// Counts the consecutive ordinals of a StatefulSet that have one of `claims`. `None` if the first has none.
-pub fn covered_replicas(set: &Value, claims: &[SavedClaim]) -> Option<u64> {
+/// Counts the consecutive ordinals of a StatefulSet that need no new volume. `None` if the first needs one, or none of
+/// `claims` is from a claim template.
+pub fn covered_replicas(view: &Snapshot, set: &Value, claims: &[SavedClaim]) -> Option<u64> {
     let (prefixes, start) = (prefixes(set), set["spec"]["ordinals"]["start"].as_u64().unwrap_or(0));
-    let is_saved = |name: String| claims.iter().any(|claim| claim.name == name);
-    let is_covered = |n: u64| prefixes.iter().any(|prefix| is_saved(format!("{prefix}{}", start + n)));
-    (0..=claims.len() as u64).find(|n| !is_covered(*n)).filter(|count| *count > 0)
+    claims.iter().find(|claim| prefixes.iter().any(|prefix| claim.name.starts_with(prefix)))?;
+    let namespace = text(&set["metadata"]["namespace"]);
+    // A claim that has opted out or is not local needs no checkpoint.
+    let has_volume = |name: String| {
+        claims.iter().any(|claim| claim.name == name)
+            || Claim::named(view, namespace, &name).is_some_and(|claim| claim.volume_name().is_some())
+    };
+    let is_covered = |n: u64| prefixes.iter().any(|prefix| has_volume(format!("{prefix}{}", start + n)));
+    (0..u64::MAX).find(|n| !is_covered(*n)).filter(|count| *count > 0)
 }
 
 /// Lists the unfinished pods that use `claim` and are not of `workload`.

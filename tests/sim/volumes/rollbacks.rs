@@ -371,6 +371,35 @@ fn new_ordinals_wait_for_the_verdict() {
 }
 
 #[test]
+fn ordinal_whose_claim_opted_out_keeps_its_pod_and_claim() {
+    let mut app = App::new(&STATEFUL_SET, 1, true);
+    app.edit(|object| object["spec"]["persistentVolumeClaimRetentionPolicy"]["whenScaled"] = "Delete".into());
+    let Claim { entry, .. } = Claim::named(app.view(), "default", "data-app-1").unwrap();
+    let mut claim = entry.value();
+    claim["metadata"]["annotations"][ROLLBACK] = "false".into();
+    submit_change(&mut app.world, 0, storage::update(&entry, claim));
+    app.pass(2);
+    app.update(NEW);
+    app.until(30, |app| app.runs(NEW) && app.phase() == Phase::Watching);
+    assert!(app.view().by_uid(entry.uid).is_some_and(|claim| !claim.terminating));
+}
+
+#[test]
+fn dropping_the_annotation_of_a_restart_keeps_the_data() {
+    let mut app = App::new(&DEPLOYMENT, 1, true);
+    app.update(NEW);
+    app.settle_on(NEW, 40);
+    let (template, restart) = (app.object()["spec"]["template"].take(), "kubectl.kubernetes.io/restartedAt");
+    app.edit(|object| object["spec"]["template"]["metadata"]["annotations"][restart] = "now".into());
+    app.until(30, |app| app.runs(NEW) && app.phase() == Phase::Watching);
+    app.pass(4);
+    app.disks.get_mut("data").unwrap().data.insert("user".into());
+    app.edit(|object| object["spec"]["template"] = template);
+    app.settle_on(NEW, 90);
+    assert!(app.has_written("user"));
+}
+
+#[test]
 fn shared_claim_blocks_the_update_unless_it_is_named() {
     let mut app = App::new(&DEPLOYMENT, 1, true);
     app.add_database();

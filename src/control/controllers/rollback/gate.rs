@@ -51,6 +51,10 @@ pub fn pinned(view: &Snapshot, key: &Key) -> Option<Pinned> {
     let covered = record.checkpoints.as_ref().and_then(|it| it.replicas).filter(|_| record.phase != Phase::Idle);
     if covered.is_some() && covered < stored["spec"]["replicas"].as_u64() {
         object["spec"]["replicas"] = covered.into();
+        // The user has not scaled down, so the claims of the other ordinals must stay.
+        if let Some(policy) = object.pointer_mut("/spec/persistentVolumeClaimRetentionPolicy/whenScaled") {
+            *policy = "Retain".into();
+        }
     }
     if record.is_exclusive
         && let Some(partition) = object.pointer_mut("/spec/updateStrategy/rollingUpdate/partition")

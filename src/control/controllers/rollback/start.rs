@@ -98,7 +98,7 @@ impl Update<'_> {
             return Err(format!("all pods must stop for a checkpoint; set the partition to 0, or {remedy}"));
         }
         let id = format!("{:.8}-{}", self.entry.uid.to_string(), self.record.serial);
-        let saved = Checkpoints { id, replicas: claims::covered_replicas(&self.object, &claims), claims };
+        let saved = Checkpoints { id, replicas: claims::covered_replicas(self.view, &self.object, &claims), claims };
         self.obstacle(&saved).map_or(Ok(Some(saved)), Err)
     }
 

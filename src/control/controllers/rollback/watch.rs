@@ -2,9 +2,11 @@
 
 use std::time::Duration;
 
+use serde_json::Value;
+
 use skein_object::NoteType;
 use skein_state::store::{Change, Precondition};
-use skein_updates::rollback::{Failure, Health, Phase, Policy, Previous, REPORT_LOG, WATCH, Watch};
+use skein_updates::rollback::{self, Failure, Health, Phase, Policy, Previous, REPORT_LOG, WATCH, Watch};
 
 use super::super::edit;
 use super::Update;
@@ -17,13 +19,15 @@ const COUNT_INTERVAL: i64 = 15;
 const RECOVERY_PERIOD: i64 = 30;
 /// Seconds for which a pod must stay unready. A node reports its pods unready for a moment when its agent restarts.
 const UNREADY_GRACE: i64 = 5;
+/// The template annotation that `kubectl rollout restart` sets.
+const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
 impl Update<'_> {
     pub(super) fn watch(&mut self) {
         if self.follow_request() {
             return;
         }
-        if self.wanted == self.record.good {
+        if self.wanted == self.record.good && !(self.record.checkpoints.is_some() && self.is_restart()) {
             return self.withdraw("the template was changed back during the watch period");
         }
         let policy = match self.policy.clone() {
@@ -48,6 +52,18 @@ impl Update<'_> {
         } else if seen.health == Health::Unknown {
             self.record.watch.health = Health::Unknown;
         }
+    }
+
+    /// Returns whether the candidate differs from the spec only by a restart. A tool that replaces the manifest drops
+    /// that annotation, and does not mean to give up any writes.
+    fn is_restart(&self) -> bool {
+        let version = |template: &Value| {
+            let mut template = template.clone();
+            edit::annotate(&mut template, RESTARTED_AT, "any");
+            rollback::version(&template)
+        };
+        let candidate = self.history.find(&self.record.candidate);
+        candidate.is_some_and(|it| version(&it.template) == version(&self.object["spec"]["template"]))
     }
 
     fn judge(&mut self, policy: &Policy, seen: Observation) {

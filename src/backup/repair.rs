@@ -1,7 +1,7 @@
 //! Takes damaged packs out of the index, like `restic repair packs`.
 //!
 //! A backup stores only the blobs that the index lacks, so it would inherit damage for ever. Whoever finds a damaged
-//! pack therefore marks it. The repair copies its intact blobs to a new pack and drops the rest from the index. The next
+//! pack therefore marks it. A repair copies its intact blobs to a new pack and drops the rest from the index. The next
 //! backup stores those again if the volume still has them, which also heals earlier generations. The damaged file stays
 //! until a prune finds that no snapshot lacks anything.
 
@@ -91,7 +91,7 @@ pub fn run(session: &Session, lock: &Lock) -> Result<()> {
     suspects.iter().try_for_each(|pack| storage.remove(MARKS, pack))
 }
 
-/// Copies the blobs whose MAC is right to a new pack, in the format of restic's design document, and records the others.
+/// Copies the blobs whose MAC is right to a new pack, in restic's pack format, and records the others.
 fn salvage(repository: &Repository, damaged: &IndexPack, data: &[u8]) -> Result<IndexPack> {
     let Repository { storage, cipher, .. } = repository;
     let (mut pack, mut body, mut header, mut lost) = (IndexPack::default(), Vec::new(), Vec::new(), Vec::new());

@@ -160,7 +160,9 @@ impl Body for Upload {
 
 fn connector(ca_pem: Option<&str>) -> io::Result<TlsConnector> {
     let certificates = match ca_pem {
-        Some(pem) => CertificateDer::pem_slice_iter(pem.as_bytes()).map_while(Result::ok).collect(),
+        Some(pem) => CertificateDer::pem_slice_iter(pem.trim_start_matches('\u{feff}').as_bytes())
+            .map_while(Result::ok)
+            .collect(),
         None => rustls_native_certs::load_native_certs().certs,
     };
     let mut roots = RootCertStore::empty();

@@ -5,8 +5,8 @@ use std::path::Path;
 use anyhow::{Context as _, bail, ensure};
 
 use skein_backup::{Generation, Repository};
-use skein_object::Key;
-use skein_updates::restore::{Objects, Request, RestoreError, Selection, is_excluded, select};
+use skein_object::{Key, kinds};
+use skein_updates::restore::{Objects, Request, RestoreError, Selection, is_excluded, select, volume_of};
 
 use crate::agent::admin::backup::generation::SavedGeneration;
 use crate::agent::admin::backup::{BackupDir, objects};
@@ -66,7 +66,7 @@ impl Source {
                 }
                 source => source?,
             };
-            match source.missing_claim().filter(|_| id.is_none() && !request.allows_missing_data) {
+            match source.missing_claim(&request.target).filter(|_| id.is_none() && !request.allows_missing_data) {
                 Some(claim) => println!("{} has no data for {claim}", source.name),
                 None => return Ok(source),
             }
@@ -88,10 +88,14 @@ impl Source {
         Ok(Self { name, objects, selection, saved, data })
     }
 
-    /// Returns a claim whose data should have been saved, but was not.
-    fn missing_claim(&self) -> Option<&Key> {
+    /// Returns a claim whose data should have been saved, but was not. A requested claim also counts if it was unbound or
+    /// excluded, since an older generation may have its data.
+    fn missing_claim<'a>(&'a self, target: &'a Key) -> Option<&'a Key> {
+        if *target.kind == kinds::PERSISTENT_VOLUME_CLAIM && volume_of(&self.objects, target).is_none() {
+            return Some(target);
+        }
         let mut claims = self.selection.volumes(&self.objects).map(|(claim, _)| claim);
-        claims.find(|claim| !self.saved.contains(claim) && !is_excluded(&self.objects, claim))
+        claims.find(|claim| !self.saved.contains(claim) && (*claim == target || !is_excluded(&self.objects, claim)))
     }
 
     /// Streams the data of a volume.

@@ -94,12 +94,16 @@ pub fn plan(
     for item in items.iter().filter(|item| item.policy != Policy::IfNamespaceMissing || namespace.is_none()) {
         if *item.key.kind == kinds::PERSISTENT_VOLUME_CLAIM {
             steps.extend(claims.steps(item)?);
+        } else if let Some(live) = namespace.filter(|live| is_recreated_target(request, item, backup, live)) {
+            steps.push(complete_namespace(item, live));
         } else {
             steps.push(Step { item: item.clone(), action: action(item, live.get(&item.key)), transfer: None });
         }
     }
+    let restores_data = steps.iter().any(|step| step.transfer.is_some());
     for index in 0..steps.len() {
-        if has_stale_pods(&steps[index].item, &steps, live) {
+        // During a rolling update, the present version of an app could migrate the restored database again.
+        if has_stale_pods(&steps[index].item, &steps, live) || restores_data && changes_template(&steps[index], live) {
             steps[index].action = Action::Replace;
         }
     }
@@ -124,6 +128,33 @@ fn action(Item { key, manifest, policy, .. }: &Item, live: Option<&Value>) -> Ac
         }
         Some(_) => Action::Update,
     }
+}
+
+/// Returns whether the item is the requested namespace, and `live` is a later one with its name.
+fn is_recreated_target(request: &Request, item: &Item, backup: &Objects, live: &Value) -> bool {
+    let saved = backup.get(&item.key).filter(|_| item.key == request.target && !item.key.kind.namespaced);
+    saved.is_some_and(|saved| saved["metadata"]["uid"] != live["metadata"]["uid"])
+}
+
+/// Adds the saved labels and annotations that a namespace lacks. Otherwise its users would get their roles back without
+/// its Pod Security level.
+fn complete_namespace(item: &Item, live: &Value) -> Step {
+    let (mut manifest, mut action) = (manifest::of(&item.key, live), Action::Keep);
+    for field in ["labels", "annotations"] {
+        for (name, value) in item.manifest["metadata"][field].as_object().into_iter().flatten() {
+            if live["metadata"][field].get(name).is_none() {
+                manifest["metadata"][field][name] = value.clone();
+                action = Action::Update;
+            }
+        }
+    }
+    Step { item: Item { manifest, ..item.clone() }, action, transfer: None }
+}
+
+/// Returns whether the step updates the pod template of a workload.
+fn changes_template(Step { item, action, .. }: &Step, live: &Objects) -> bool {
+    let workload = template_pointer(&item.key).zip(live.get(&item.key)).filter(|_| *action == Action::Update);
+    workload.is_some_and(|(pointer, running)| running.pointer(pointer) != item.manifest.pointer(pointer))
 }
 
 /// Returns whether the item is a running workload that uses a claim, ConfigMap or Secret which changes.

@@ -97,6 +97,28 @@ fn in_place_the_workload_is_replaced_with_its_data_and_later_helm_revisions_go()
 }
 
 #[test]
+fn a_newer_app_without_volumes_stops_before_its_database_is_restored() {
+    let with_app = |image: &str, replicas: u32| {
+        let spec = json!({"replicas": replicas, "template": {"spec": {"containers": [{"image": image}]}}});
+        with(shop(), &[object(&kinds::DEPLOYMENT, "app", json!({"spec": spec}))])
+    };
+    let outcome = |target, live| changes(&planned(&request(target, None), &with_app("app:1", 1), &live).unwrap());
+    assert!(outcome("ns/shop", with_app("app:2", 1)).contains("Replace app"));
+    assert!(outcome("ns/shop", with_app("app:1", 2)).contains("Update app"));
+    assert_eq!(outcome("deployment/app", with_app("app:2", 1)), "Update app");
+}
+
+#[test]
+fn a_recreated_namespace_gets_its_labels_back() {
+    let mut live = shop();
+    at(&mut live, &kinds::NAMESPACE, "shop")["metadata"] = json!({"name": "shop", "uid": "new", "labels": {"a": "b"}});
+    let plan = planned(&request("ns/shop", None), &shop(), &live).unwrap();
+    assert!(changes(&plan).starts_with("Update shop"));
+    let labels = &manifest(&plan, &kinds::NAMESPACE)["metadata"]["labels"];
+    assert_eq!(*labels, json!({"a": "b", "network.skein.dev/proxy": "true"}));
+}
+
+#[test]
 fn a_renamed_copy_shares_no_label_address_or_claim() {
     let plan = planned(&request("sts/db", Some("old")), &shop(), &shop()).unwrap();
     assert_eq!(changes(&plan), "Create data-old-0, Create old-password, Create old, Create old");

@@ -110,7 +110,17 @@ impl VolumeManager {
             match all.find(|(item, _)| item.name == wanted.name).map(|(item, dir)| (item.state, dir)) {
                 Some((State::Deleted, _)) => Ok(Unused::Replica(volume_dir)),
                 Some((State::Kept, dir)) => Ok(Unused::Kept(volume_dir, dir)),
-                _ => Err(missing),
+                Some(_) => Err(missing),
+                // A replica may have entered the trash since it was listed under the name of its volume.
+                None => {
+                    let is_moved = |item: Item| item.volume() == wanted.name && item.synced.is_some();
+                    trash
+                        .entries()
+                        .into_iter()
+                        .rfind(|entry| is_moved(entry.item()))
+                        .map(Unused::Trashed)
+                        .ok_or(missing)
+                }
             }
         });
         Ok((found.await?, lock))

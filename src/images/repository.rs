@@ -16,6 +16,8 @@ const MAX_REQUESTS: usize = 5;
 const MAX_PAGES: usize = 200;
 /// Maximum size of all those pages.
 const MAX_TAG_BYTES: usize = 16 << 20;
+/// Maximum number of tags. Short ones take many times more memory than their pages.
+const MAX_TAGS: usize = 200_000;
 const JSON: &str = "application/json";
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.oci.image.manifest.v1+json, \
     application/vnd.docker.distribution.manifest.list.v2+json, application/vnd.docker.distribution.manifest.v2+json";
@@ -80,6 +82,9 @@ impl<'a> Repository<'a> {
         for _ in 0..MAX_PAGES {
             let response = self.fetch(Method::GET, url.clone()).await?;
             let page = json(&response)?;
+            if tags.len() + page["tags"].as_array().map_or(0, Vec::len) > MAX_TAGS {
+                break;
+            }
             tags.extend(page["tags"].as_array().into_iter().flatten().filter_map(|tag| Some(tag.as_str()?.to_owned())));
             let Some(next) = next_page(&response) else { return Ok(tags) };
             (url, size) = (join(&url, next)?, size + response.body().len());

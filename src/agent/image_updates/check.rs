@@ -74,7 +74,7 @@ async fn record(updater: &Updater, entry: &Entry, before: &Workload, outcomes: &
     let now = clock::now().wall;
     let edit = |workload: &mut Workload| {
         for Outcome { container, baseline, answer } in outcomes {
-            workload.history_mut(container).baseline.clone_from(baseline);
+            workload.history_mut(container).set_baseline(baseline.clone());
             let (current, min_age) = (workload.current(container), workload.min_age());
             let history = workload.history_mut(container);
             history.error = answer.as_ref().err().map(|failure| failure.message.clone());
@@ -174,6 +174,9 @@ impl Check<'_, '_> {
         {
             built = self.registries.built(sources, &newest).await?.map(|after| (before, after));
         }
+        // The answers for all containers are held until the check ends.
+        tags.retain(|tag| self.workload.status.has_found(tag));
+        tags.shrink_to_fit();
         Ok(Answer { newest, tags, built })
     }
 

@@ -16,6 +16,8 @@ use crate::agent::host::clock;
 
 /// Time for which later rounds of checks reuse the answers.
 const ANSWER_LIFETIME: Duration = Duration::from_secs(30);
+/// Size of the kept answers at which they are dropped. A user chooses the registry and the number of repositories.
+const MAX_ANSWER_BYTES: usize = 16 << 20;
 /// The pause after a 429 without a `Retry-After`.
 const DEFAULT_HOLD: Duration = Duration::from_hours(1);
 /// The limits of that pause.
@@ -137,6 +139,10 @@ impl<'a> Registries<'a> {
         self.holds.retain(|(_, hold)| hold.not_before > Some(clock::now().wall));
         if let Some((_, hold)) = self.holds.iter().find(|(held, _)| held == account) {
             return Err(hold.clone());
+        }
+        let kept = self.answers.iter().filter_map(|(_, reply)| reply.as_ref().ok()).flatten();
+        if kept.map(|text| size_of::<String>() + text.len()).sum::<usize>() > MAX_ANSWER_BYTES {
+            self.answers.clear();
         }
         let reply = self.send(account, path, question).await.map_err(|error| failure(&account.0, &error));
         match &reply {

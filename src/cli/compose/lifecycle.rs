@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use skein_compose::Project;
 use skein_insight::text::string;
+use skein_updates::images::updated_images;
 
 use super::args::{Restart, Start, Stop};
 use super::namespace::{Namespace, list_if_allowed};
@@ -131,11 +132,22 @@ pub async fn request_stop(namespace: &Namespace<'_>, workloads: &[&Value]) -> an
 /// Deletes workloads, dependents first, and waits until their pods are gone.
 pub async fn remove(namespace: &Namespace<'_>, workloads: Vec<&Value>, grace: Option<u32>) -> anyhow::Result<()> {
     for group in objects::stop_order(workloads) {
+        group.iter().for_each(|workload| warn_of_updates(workload));
         try_join_all(group.iter().map(|workload| namespace.delete(workload, None))).await?;
         await_removal(namespace, &|pod| is_pod_of_any(pod, &group), grace).await?;
         group.iter().for_each(|workload| report::progress(&format!("{} removed", objects::title(workload))));
     }
     Ok(())
+}
+
+/// Names the releases that image updates have chosen, which only the workload remembers.
+fn warn_of_updates(workload: &Value) {
+    for (declared, chosen) in updated_images(&workload["spec"]["template"]) {
+        report::warn(&format!(
+            "deleting {} forgets its image update, and {declared:?} may be older than its data: set `image` to {chosen:?}",
+            objects::title(workload)
+        ));
+    }
 }
 
 fn is_pod_of_any(pod: &Value, workloads: &[&Value]) -> bool {
@@ -167,6 +179,7 @@ pub async fn resume(namespace: &Namespace<'_>, workload: &Value, replicas: Optio
 
 /// Deletes an object, waits for its pods to go, and creates its successor.
 pub async fn replace(namespace: &Namespace<'_>, old: &Value, new: &Value) -> anyhow::Result<()> {
+    warn_of_updates(old);
     namespace.delete(old, None).await?;
     if objects::is_workload(old) {
         await_removal(namespace, &|pod| objects::is_pod_of(pod, old), None).await?;

@@ -16,7 +16,7 @@ mod workload;
 
 use skein_object::{Kind, kinds};
 
-pub use pins::{PINS, pin_pod};
+pub use pins::{PINS, pin_pod, updated_images};
 pub use policy::{Container, Policy, Track, UPDATE, is_followed, may_be_followed, validate};
 pub use report::{Row, State, apply_request, available_digests, check_request, rows};
 pub use status::{Answer, History, STATUS, Status};

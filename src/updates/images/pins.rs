@@ -32,6 +32,13 @@ pub(super) fn find<'a>(pins: &'a [Pin], container: &str, declared: &str) -> Opti
     pins.iter().find(|pin| pin.container == container && pin.declared == declared).map(|pin| &pin.release)
 }
 
+/// Lists the containers of a pod template that an update has changed, each with its declared and its chosen image.
+pub fn updated_images(template: &Value) -> Vec<(&str, String)> {
+    let pins = of(template).unwrap_or_default();
+    let containers = items(&template["spec"]["containers"]).map(|it| (text(&it["name"]), text(&it["image"])));
+    containers.filter_map(|(name, declared)| Some((declared, find(&pins, name, declared)?.image(declared)))).collect()
+}
+
 /// Replaces the images of a pod that a controller is about to create.
 ///
 /// Without a pin a container gets its workload's baseline. That is kept outside the template, so recording it restarts

@@ -60,7 +60,7 @@ pub struct History {
 pub struct Answer {
     /// The newest release that the rule admits.
     pub newest: Release,
-    /// All tags that the rule admits.
+    /// The tags that the rule admits. Those that were never [found](Status::has_found) may be left out.
     pub tags: Vec<String>,
     /// The build dates of the release that runs and of `newest`, if they are [needed](History::needs_dates).
     pub built: Option<(Wall, Wall)>,
@@ -73,12 +73,26 @@ impl Status {
         serde_json::from_slice(json.as_bytes()).unwrap_or_default()
     }
 
+    /// Returns whether a check has found a release with this tag.
+    pub fn has_found(&self, tag: &str) -> bool {
+        self.containers.iter().flat_map(|history| &history.found).any(|(release, _)| release.tag == tag)
+    }
+
     pub(super) fn history(&self, container: &str, declared: &str) -> Option<&History> {
         self.containers.iter().find(|history| history.container == container && history.declared == declared)
     }
 }
 
 impl History {
+    /// Records the release that unpinned pods run. If they have pulled one that no check has found, the releases that
+    /// were found may be older, and are dropped.
+    pub fn set_baseline(&mut self, baseline: Option<Release>) {
+        if self.baseline != baseline && baseline.as_ref().is_some_and(|release| self.position(release).is_none()) {
+            self.found.clear();
+        }
+        self.baseline = baseline;
+    }
+
     /// Returns whether a tag has moved to `newest`, and only the build dates can show in which direction.
     pub fn needs_dates(&self, current: &Release, newest: &Release) -> bool {
         let is_known = newest == current || self.position(newest).is_some() || self.superseded.contains(&newest.digest);

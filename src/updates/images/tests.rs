@@ -111,6 +111,24 @@ fn a_withdrawn_release_never_comes_of_age() {
 }
 
 #[test]
+fn a_narrowed_range_drops_its_releases_even_if_the_check_fails() {
+    let mut workload = running("1.0", &json!({UPDATE: "*", "skein.dev/update-mode": "notify"}));
+    assert_eq!(offer(&mut workload, release("2.0", 1), None, hour(0)).1, State::Available);
+    workload.object["metadata"]["annotations"][UPDATE] = "1.x".into();
+    let mut workload = Workload::of(workload.object).unwrap();
+    workload.history_mut(&workload.policy.containers[0].clone()).error = Some("down".into());
+    assert_eq!(rows(&workload.into_object(), hour(1))[0].available, None);
+}
+
+#[test]
+fn a_pod_that_pulled_its_tag_is_not_switched_to_an_earlier_release() {
+    let mut workload = running("1", &json!({UPDATE: "digest", "skein.dev/update-min-age": "3d"}));
+    offer(&mut workload, release("1", 1), None, hour(0));
+    workload.history_mut(&workload.policy.containers[0].clone()).set_baseline(Some(release("1", 2)));
+    assert_eq!(offer(&mut workload, release("1", 3), None, hour(99)), (release("1", 2), State::Waiting));
+}
+
+#[test]
 fn a_move_backwards_changes_nothing() {
     let (mut workload, now) = (running("1.1", &json!({UPDATE: "1.x"})), hour(9));
     let reproducible = Some((hour(1), Wall(0)));
@@ -140,6 +158,7 @@ fn a_pin_lasts_until_the_user_declares_another_image() {
     for (declared, expected) in [("1.0", String::from(release("1.1", 1))), ("2.0", "2.0".into())] {
         let mut pod = workload.object["spec"]["template"].clone();
         pod["spec"]["containers"][0]["image"] = format!("r.example:5000/app:{declared}").into();
+        assert_eq!(updated_images(&pod).len(), usize::from(declared == "1.0"));
         pin_pod(&Snapshot::default(), "shop", &mut pod);
         assert_eq!(pod["spec"]["containers"][0]["image"], format!("r.example:5000/app:{expected}"));
     }

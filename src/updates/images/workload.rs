@@ -7,7 +7,7 @@ use serde_json::Value;
 use skein_base::time::Wall;
 
 use super::pins::{self, PINS, Pin};
-use super::policy::{Container, Policy};
+use super::policy::{Container, Policy, Track};
 use super::status::{History, STATUS, Status, remember};
 use super::version::{Reference, Release};
 use crate::{Invalid, annotation, rollback};
@@ -107,6 +107,12 @@ impl Workload {
         });
         all[at..].rotate_left(1);
         let history = all.last_mut().expect("it was found or added");
+        // The first check under a new rule may fail, and must not leave the old rule's releases on offer.
+        let like = Reference::parse(&container.declared).tag.unwrap_or_default();
+        history.found.retain(|(release, _)| match &container.track {
+            Track::Digest => release.tag == like,
+            Track::Range(range) => range.admits(like, &release.tag),
+        });
         history.rule = rule;
         history
     }

@@ -15,6 +15,7 @@ use super::Update;
 
 /// Exit codes that a shutdown or power loss also produces: success, SIGKILL, SIGTERM, and Docker's "unknown".
 const AMBIGUOUS_EXITS: [i64; 4] = [0, 137, 143, 255];
+const PULL_FAILURES: [&str; 4] = ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"];
 const MAX_LOG_LINES: usize = 10;
 /// Maximum length of each text that is quoted from a pod.
 const MAX_QUOTE_BYTES: usize = 700;
@@ -31,6 +32,8 @@ pub struct Observation {
     pub crash: Option<Symptom>,
     /// A pod that was ready and no longer is, although its containers still run.
     pub lapse: Option<Symptom>,
+    /// A pod whose image could not be pulled.
+    pub failed_pull: Option<Symptom>,
     /// Any unready pod.
     pub unready: Option<Symptom>,
 }
@@ -135,7 +138,11 @@ impl Observation {
         }
         let why = state.get("waiting").unwrap_or_else(|| condition(object, "PodScheduled"));
         let parts = ["is not ready".to_owned(), quote(&why["reason"]), quote(&why["message"])];
-        self.unready = Some(symptom(parts.join(": ").trim_end_matches([':', ' '])));
+        let described = || Some(symptom(parts.join(": ").trim_end_matches([':', ' '])));
+        self.unready = described();
+        if containers(object).any(|it| PULL_FAILURES.contains(&text(&it["state"]["waiting"]["reason"]))) {
+            self.failed_pull = described();
+        }
     }
 }
 

@@ -19,6 +19,8 @@ const COUNT_INTERVAL: i64 = 15;
 const RECOVERY_PERIOD: i64 = 30;
 /// Seconds for which a pod must stay unready. A node reports its pods unready for a moment when its agent restarts.
 const UNREADY_GRACE: i64 = 5;
+/// Seconds for which pulls may fail while a checkpoint keeps all old pods stopped.
+const PULL_GRACE: i64 = 30;
 /// The template annotation that `kubectl rollout restart` sets.
 const RESTARTED_AT: &str = "kubectl.kubernetes.io/restartedAt";
 
@@ -78,7 +80,9 @@ impl Update<'_> {
         }
         let has_passed = |seconds: i64, limit: Duration| seconds.unsigned_abs() >= limit.as_secs();
         let lapse = seen.lapse.filter(|it| watch.down >= UNREADY_GRACE && self.now - it.at >= UNREADY_GRACE);
-        if let Some(symptom) = [seen.crash, lapse].into_iter().flatten().find(|it| it.at > watch.excused) {
+        let is_outage = self.record.checkpoints.is_some() && watch.peak == 0 && watch.down >= PULL_GRACE;
+        let unexcused = [seen.crash, lapse].into_iter().flatten().find(|it| it.at > watch.excused);
+        if let Some(symptom) = unexcused.or(seen.failed_pull.filter(|_| is_outage)) {
             self.fail(symptom.text.clone(), Some(symptom));
         } else if watch.health == Health::Down && has_passed(watch.down, policy.deadline) {
             let detail = seen.unready.as_ref().map_or("its pods were not all created", |it| &it.text);

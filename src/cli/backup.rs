@@ -6,6 +6,7 @@ pub mod runner;
 mod generations;
 mod hooks;
 mod schedule;
+mod updated;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -4,6 +4,7 @@ import os
 import sys
 import time
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "lib"))
@@ -11,7 +12,7 @@ import agents
 from commands import eventually, sh
 from shop import Shop, version_of
 from testnet import AGENT, ROOT, RUN, all_ready, boot, get, kubectl, leader, on, on_said, pods, testnet
-from volumes import shelf
+from volumes import inside, ready, shelf
 
 long = unittest.skipUnless(os.environ.get("SKEIN_LONG"), "long")
 WATCH_SECONDS = 10
@@ -103,6 +104,31 @@ class Rollback(ShopTest):
         shop.run("sh", "-c", "echo 'lost the port' >/tmp/hang; killall httpd")
         self.assert_rolled_back(shop, before)
         self.assertRegex(shop.condition()["message"], "(?s)turned unready.*lost the port")
+
+    @long
+    def test_6_a_mistyped_image_does_not_wait_for_the_deadline(self):
+        shop, before = self.open_shop("typo")
+        kubectl("set", "image", "deployment/typo", "app=127.0.0.1:1/shop:2")
+        self.assert_rolled_back(shop, before)
+        self.assertIn("127.0.0.1:1/shop:2", shop.condition()["message"])
+
+    @long
+    def test_7_a_backup_does_not_pair_the_old_version_with_migrated_data(self):
+        shop, _ = self.open_shop("saved")
+        hook = "touch /tmp/began; until [ -e /tmp/go ]; do sleep 0.1; done"
+        kubectl("run", "slow", "--image=databases:1", f"--annotations=skein.dev/backup-hook={hook}", "--command", "sleep", "1000")
+        ready("slow")
+        kubectl("annotate", "namespace/default", "skein.dev/backup=false")
+        kubectl("annotate", "pvc/saved-uploads", "skein.dev/backup=true")
+        on("n1", AGENT, "backup", "schedule", "usb", "--to", RUN / "repository", "--cron", "@every 24h")
+        with ThreadPoolExecutor() as pool:
+            run = pool.submit(on_said, "n1", AGENT, "backup", "run", timeout=200)
+            eventually("the hook", lambda: inside("slow", "ls /tmp/began"))
+            shop.deploy(3)
+            shop.serving(3)
+            inside("slow", "touch /tmp/go")
+        self.assertIn("saved-uploads is missing: its workload was updated", run.result()[1])
+        self.assertIn("saved generation", on("n1", AGENT, "backup", "run"))
 
 
 @long

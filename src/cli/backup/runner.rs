@@ -22,6 +22,7 @@ use crate::agent::host::clock;
 use crate::cli::repository::Opened;
 
 use super::hooks;
+use super::updated::Baseline;
 
 /// Runs the backup that the agent of `dir` sends, and reports its outcome.
 pub fn run(dir: &Path) -> anyhow::Result<()> {
@@ -41,6 +42,7 @@ fn back_up(dir: &Path, input: &Input, outcome: &mut Outcome) -> anyhow::Result<(
         // In a namespace of its own, the mount ends with this process even if it is killed.
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_SLAVE, None::<&str>).ok();
     }
+    let baseline = Baseline::read(dir).context("failed to list the volume bindings")?;
     // Read first, so that it has the same claims as the agent's input.
     let (state, report) = backup::in_memory(dir)?;
     let problems = report.damage.iter().map(|damage| format!("the log is damaged: {damage}")).collect();
@@ -54,7 +56,7 @@ fn back_up(dir: &Path, input: &Input, outcome: &mut Outcome) -> anyhow::Result<(
     let (owner, time) =
         (Owner { cluster: identity.cluster, schedule: name }, jiff::Timestamp::from_microsecond(time.0)?);
     let saved = opened.repository.begin(&owner, time).and_then(|mut backup| {
-        save_volumes(dir, &mut backup, &volumes(input), deadline, &mut contents)?;
+        save_volumes(dir, &mut backup, &volumes(input), &baseline, deadline, &mut contents)?;
         commit(backup, state, input, &contents)
     });
     match saved {
@@ -102,6 +104,7 @@ fn save_volumes(
     dir: &Path,
     backup: &mut Backup,
     volumes: &[SavedVolume],
+    baseline: &Baseline,
     deadline: Instant,
     contents: &mut Contents,
 ) -> skein_backup::Result<()> {
@@ -111,8 +114,9 @@ fn save_volumes(
             let claim = Claim { namespace: volume.namespace.clone(), name: volume.claim.clone() };
             // A volume that never ends must leave time for the others, and for the commit.
             let deadline = deadline - deadline.saturating_duration_since(Instant::now()) / 4;
-            match capture::save(backup, &claim, &backup::socket(dir), &volume.volume, deadline) {
-                Ok(_) => contents.volumes.push(volume.clone()),
+            let saved = capture::save(backup, &claim, &backup::socket(dir), &volume.volume, deadline);
+            match saved.and_then(|_| baseline.check(dir, &volume.volume)) {
+                Ok(()) => contents.volumes.push(volume.clone()),
                 Err(error @ (Error::Source(_) | Error::Invalid(_))) => {
                     backup.fail_volume(&claim);
                     contents.problems.push(format!("the volume of {claim} is missing: {error}"));

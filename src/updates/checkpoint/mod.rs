@@ -144,3 +144,8 @@ pub fn kept(binding: &VolumeBinding, id: &str) -> Option<String> {
 pub fn is_urgent(binding: &VolumeBinding) -> bool {
     Record::of(binding).is_some_and(|record| record.checkpoints.iter().any(|it| it.is_urgent(binding)))
 }
+
+/// Returns the serial number of the newest checkpoint that was taken, from the JSON of a binding.
+pub fn last_taken(lease: &serde_json::Value) -> Option<i64> {
+    Record::of_lease(lease)?.checkpoints.iter().filter(|it| it.taken.is_some()).map(|it| it.serial).max()
+}

@@ -62,6 +62,7 @@ impl Update<'_> {
         let version = |template: &Value| {
             let mut template = template.clone();
             edit::annotate(&mut template, RESTARTED_AT, "any");
+            edit::annotate(&mut template, skein_updates::reload::RELOADED, "any");
             rollback::version(&template)
         };
         let candidate = self.history.find(&self.record.candidate);

@@ -17,6 +17,8 @@ use crate::cli::repository::local_client;
 
 /// Maximum length of the end of a hook's standard error that is quoted.
 const MAX_QUOTED_BYTES: usize = 300;
+/// Pause after the hooks. A capture cannot trust the ctime of a file that is younger, and would read a dump twice.
+const SETTLE_TIME: Duration = Duration::from_millis(1_200);
 
 /// Runs the hooks one after the other, and returns a message for each that failed.
 pub fn run(dir: &Path, namespace: &str, deadline: Instant) -> Vec<String> {
@@ -32,7 +34,12 @@ pub fn run(dir: &Path, namespace: &str, deadline: Instant) -> Vec<String> {
         let error = run_in(dir, &format!("{path}/{name}"), pod, left).err()?;
         Some(printable(&format!("the hook of pod {namespace}/{name} failed: {error:#}")))
     };
-    items(&pods["items"]).iter().filter(|pod| !has_ended(pod)).filter_map(failure).collect()
+    let running = || items(&pods["items"]).iter().filter(|pod| !has_ended(pod));
+    let failures = running().filter_map(failure).collect();
+    if running().any(|pod| matches!(Hook::of(pod), Ok(Some(_)))) {
+        std::thread::sleep(SETTLE_TIME);
+    }
+    failures
 }
 
 fn has_ended(pod: &Value) -> bool {

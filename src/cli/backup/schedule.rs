@@ -175,6 +175,7 @@ pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
     check_level(dir)?;
     patch(dir, &name, &json!({"metadata": {"annotations": {REQUEST: hex::encode(rand::random::<[u8; 8]>())}}}))?;
     let progress = progress::Progress::start(&format!("Waiting for backup {name}"));
+    let started = std::time::Instant::now();
     let last = loop {
         let schedule = Schedule::of(&repository::schedule(dir, Some(&name))?)?;
         if !schedule.is_requested() {
@@ -186,7 +187,7 @@ pub fn run_now(dir: &Path, name: Option<&str>) -> anyhow::Result<()> {
                 "node {node} is unreachable: the backup runs when it is back"
             );
         }
-        std::thread::sleep(POLL_INTERVAL);
+        std::thread::sleep((started.elapsed() / 20).clamp(POLL_INTERVAL / 6, POLL_INTERVAL));
     };
     drop(progress);
     let summary = format!("backup {name} on node {} {}", last.run.node, last.outcome.summary().1);

@@ -255,7 +255,8 @@ class Story(unittest.TestCase):
             witness.communicate(timeout=30)
             witness = start("x1", "one", "up", "--key-in", place)
             eventually("its kubeconfig to work", lambda: sh(*ask))
-            self.assertEqual(with_private_keys(data), in_clear)
+            # An agent that has just started may delete a log between the listing and the read.
+            self.assertEqual(*eventually("a listing", lambda: [with_private_keys(data)], despite=(FileNotFoundError,)), in_clear)
             self.assertEqual(re.findall("client-key-data.*", (data / "kubeconfig").read_text()), before)
         kubeconfig = (data / "kubeconfig").resolve()
         self.assertEqual((kubeconfig.parts[1], kubeconfig.stat().st_mode & 0o777), ("run", 0o600))

@@ -47,7 +47,8 @@ def origin(node="n1"):
 
 
 def status(path, *flags):
-    return int(sh(*CURL, "-o", "/dev/null", "-w", "%{http_code}", *flags, origin() + path))
+    # Over HTTP/2, curl 7.88 can fail with a stream error if the answer overtakes the request's body.
+    return int(sh(*CURL, "--http1.1", "-o", "/dev/null", "-w", "%{http_code}", *flags, origin() + path))
 
 
 def audited(**wanted):
@@ -90,7 +91,7 @@ class Ui(unittest.TestCase):
         for path in ("/-/page?url=/", "/-/logs?object=deployment/talk&namespace=default"):
             self.assertEqual([status(path), status(path, "-H", "Authorization: Bearer wrong")], [401, 401])
         self.assertEqual([status("/-/login", "-d", form) for form in ("", "token=x", "code=x.n1", "code=x.n2")], [401] * 4)
-        self.assertEqual(status("/-/login", "-d", "token=" + "x" * 70_000), 413)
+        self.assertEqual(status("/-/login", "--http2", "-d", "token=" + "x" * 70_000), 413)
         self.assertIn("https://", sh(*CURL, origin().replace("https", "http")))
         self.assertIn("forbidden", sh(*CURL, "-X", "POST", origin().replace(str(PORT), "6443") + "/skein.dev/ui-login"))
         self.assertIn("without impersonation", kubectl_said("--as=jane", "create", "--raw", "/skein.dev/ui-login", "-f", "/dev/null")[1])

@@ -41,7 +41,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 impl VolumeManager {
     /// Syncs a directory to a replica on this machine.
     pub(super) async fn sync_local(&self, dir: PathBuf, to: Replica) -> io::Result<SyncReport> {
-        run_detached(self.sync_task(dir, None, None, move |job| job.copy(&to))).await
+        run_detached(self.sync_task(dir, None, None, move |job| job.copy_with(&to, &|bytes| make_room(&to, bytes))))
+            .await
     }
 
     /// Syncs a volume to its replica on another node.
@@ -129,7 +130,7 @@ impl VolumeManager {
                 let (local_end, thread_end) = UnixStream::pair()?;
                 let work = move || {
                     set_niceness(SYNC_NICENESS);
-                    replica.receive(&thread_end)
+                    replica.receive_with(&thread_end, &|bytes| make_room(&replica, bytes))
                 };
                 self.relay(
                     self.wait_while(&binding, |now| is_unchanged(&binding, now)),
@@ -343,6 +344,13 @@ pub(super) async fn answer(mut stream: impl AsyncRead + AsyncWrite + Unpin, byte
 /// Sets the niceness of the current thread. On Linux it is per thread.
 fn set_niceness(niceness: i32) {
     rustix::process::setpriority_process(None, niceness).ok();
+}
+
+/// Purges the trash for a replica at `VOLUMES/VOLUME/NAME`.
+fn make_room(replica: &Replica, bytes: u64) {
+    if let Some(volumes) = replica.0.ancestors().nth(2) {
+        crate::trash::make_room(volumes, bytes);
+    }
 }
 
 #[cfg(test)]

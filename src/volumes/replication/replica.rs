@@ -151,15 +151,20 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the sync does not complete. The sender is sent the reason too.
-    pub fn receive(&self, mut stream: &UnixStream) -> io::Result<()> {
-        self.run_protocol(&mut BufReader::with_capacity(64 << 10, stream), stream).inspect_err(|error| {
+    pub fn receive(&self, stream: &UnixStream) -> io::Result<()> {
+        self.receive_with(stream, &|_| {})
+    }
+
+    /// Like [`Self::receive`], but calls `make_room` with the bytes still needed before each check of the free space.
+    pub fn receive_with(&self, mut stream: &UnixStream, make_room: &dyn Fn(u64)) -> io::Result<()> {
+        self.run_protocol(&mut BufReader::with_capacity(64 << 10, stream), stream, make_room).inspect_err(|error| {
             fs::remove_dir_all(self.0.join("journal")).ok();
             // Wait for the sender to close after reading the error. Closing first could lose it in transit.
             stream.write_all(&refusal(&error.to_string())).and_then(|()| io::copy(&mut stream, &mut io::sink())).ok();
         })
     }
 
-    fn run_protocol(&self, input: &mut impl BufRead, mut out: &UnixStream) -> io::Result<()> {
+    fn run_protocol(&self, input: &mut impl BufRead, mut out: &UnixStream, make_room: &dyn Fn(u64)) -> io::Result<()> {
         self.prepare()?;
         self.recover()?;
         let (state, mut incoming, mut tree) = (self.state(), IncomingSync::default(), Tree::open(&self.data())?);
@@ -169,7 +174,7 @@ impl Replica {
             match Message::read(input)? {
                 (Message::Describe, _) => self.describe(BufWriter::new(out))?,
                 (Message::Op(path, op), frame) => {
-                    self.check_space(&mut incoming, &op, state.is_some())?;
+                    self.check_space(&mut incoming, &op, state.is_some(), make_room)?;
                     if state.is_some() {
                         self.check_supported(&op).map_err(with_path(&path))?;
                         self.journal(&mut incoming)?.write_all(&frame)?;
@@ -205,7 +210,13 @@ impl Replica {
     }
 
     /// Rejects a sync early if space is short. Running out while the journal is applied would leave no usable replica.
-    fn check_space(&self, incoming: &mut IncomingSync, op: &FileOp, is_deferred: bool) -> io::Result<()> {
+    fn check_space(
+        &self,
+        incoming: &mut IncomingSync,
+        op: &FileOp,
+        is_deferred: bool,
+        make_room: &dyn Fn(u64),
+    ) -> io::Result<()> {
         incoming.bytes += match op {
             FileOp::Write(_, bytes) => bytes.len() as u64,
             FileOp::Create(_) => PAGE,
@@ -217,9 +228,7 @@ impl Replica {
             return Ok(());
         }
         incoming.checked_at = incoming.bytes;
-        if let Some(volumes) = self.0.ancestors().nth(2) {
-            crate::trash::make_room(volumes, if is_deferred { incoming.bytes } else { 0 });
-        }
+        make_room(if is_deferred { incoming.bytes } else { 0 });
         let disk = rustix::fs::statvfs(&self.0)?;
         let (left, reserve) = (disk.f_bavail * disk.f_frsize, reserve_bytes(disk.f_blocks * disk.f_frsize));
         if left < reserve + if is_deferred { incoming.bytes } else { 0 } {

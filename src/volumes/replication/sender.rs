@@ -75,9 +75,14 @@ impl SyncJob<'_> {
 
     /// Runs the sync to a replica on this machine.
     pub fn copy(&self, to: &Replica) -> io::Result<SyncReport> {
+        self.copy_with(to, &|_| {})
+    }
+
+    /// Like [`Self::copy`], with `make_room` as in [`Replica::receive_with`].
+    pub fn copy_with(&self, to: &Replica, make_room: &(dyn Fn(u64) + Sync)) -> io::Result<SyncReport> {
         let (here, there) = UnixStream::pair()?;
         std::thread::scope(|scope| {
-            scope.spawn(move || to.receive(&there));
+            scope.spawn(move || to.receive_with(&there, make_room));
             self.send(&here)
         })
     }

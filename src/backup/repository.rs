@@ -144,9 +144,9 @@ fn init(storage: &Storage, password: &str) -> Result<()> {
 fn config() -> ConfigOptions {
     let mut options = ConfigOptions::default();
     // Chunks average the sum of the first two, a third of restic's. A small change costs a whole chunk, but each
-    // chunk costs memory in the index. The rolling hash is slow, and runs only past the minimum.
-    options.set_chunk_min_size = "384KiB".parse().ok();
-    options.set_chunk_size = "128KiB".parse().ok();
+    // chunk costs memory in the index.
+    options.set_chunk_min_size = "256KiB".parse().ok();
+    options.set_chunk_size = "256KiB".parse().ok();
     options.set_chunk_max_size = "1MiB".parse().ok();
     // About five packs are in memory at once, so they must not grow with the repository.
     options.set_datapack_size = "8MiB".parse().ok();

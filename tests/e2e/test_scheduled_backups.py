@@ -252,6 +252,10 @@ class Story(unittest.TestCase):
             self.assertEqual(saved("/volumes/default/near", "note", repository=url), "later\n")
             self.assertEqual(saved("/volumes/default/cache", "note", repository=url), "cache\n")
             restic("check", "--read-data", repository=url)
+            testnet("start", "n1")
+            all_ready()
+            on("n3", "agent", "restore", "pvc/near", "--as", "from-s3", timeout=120)
+            self.assertEqual([note.read_text() for note in shelf("from-s3", "n2").glob("data-*/note")], ["later\n"])
 
 
 if __name__ == "__main__":

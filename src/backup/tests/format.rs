@@ -1,4 +1,4 @@
-//! What a generation holds, for this crate and for restic.
+//! Tests of the contents of a generation, as this crate and restic read them.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

@@ -18,6 +18,7 @@ mod kubeconfig;
 mod logs;
 mod notify;
 mod progress;
+mod prompt;
 mod recover;
 mod releases;
 mod repository;

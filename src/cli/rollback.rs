@@ -1,6 +1,5 @@
 //! `agent rollback`: shows what a rollback gives up, asks, and follows it to its result.
 
-use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -14,7 +13,7 @@ use skein_updates::rollback::{Failure, Phase};
 
 use super::client::Client;
 use super::connection::ConnectionArgs;
-use super::{findings, token};
+use super::{findings, prompt, token};
 
 /// Interval between two questions about an update.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -103,7 +102,7 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
         return Ok(());
     }
     if !args.yes {
-        confirm()?;
+        prompt::confirm("Go ahead?", "nothing was changed: pass --yes to go ahead without a terminal")?;
     }
     runtime.block_on(start(&subject, &proposal))?;
     runtime.block_on(follow(&subject, &proposal, args.timeout))
@@ -112,15 +111,6 @@ pub fn run(args: &Args, settings_file: Option<PathBuf>) -> anyhow::Result<()> {
 /// Formats the outcome of a rollback for a terminal, with the log lines indented.
 pub fn describe(failure: &Failure) -> String {
     failure.message().lines().map(printable).collect::<Vec<_>>().join("\n  ")
-}
-
-fn confirm() -> anyhow::Result<()> {
-    ensure!(io::stdin().is_terminal(), "nothing was changed: pass --yes to go ahead without a terminal");
-    eprint!("Go ahead? [y/N] ");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    ensure!(["y", "yes"].contains(&&*answer.trim().to_lowercase()), "nothing was changed");
-    Ok(())
 }
 
 async fn start(subject: &Subject<'_>, proposal: &Proposal) -> anyhow::Result<()> {

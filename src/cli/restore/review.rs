@@ -1,12 +1,11 @@
 //! Checks a plan with the API server, prints it, and asks the user.
 
-use std::io::IsTerminal as _;
-
-use anyhow::ensure;
 use hyper::{Method, StatusCode};
 
 use skein_insight::text::printable;
 use skein_updates::restore::{Action, Item, Objects, Plan, Step, as_update, release_addresses};
+
+use crate::cli::prompt;
 
 use super::cluster::{Cluster, collection, path, status_of};
 use super::source::Source;
@@ -77,12 +76,7 @@ pub fn confirm(plan: &Plan) -> anyhow::Result<()> {
     if !plan.steps.iter().any(changes_existing) {
         return Ok(());
     }
-    ensure!(std::io::stdin().is_terminal(), "this would change existing objects: pass --yes to do so");
-    eprint!("Change the existing objects? [y/N] ");
-    let mut answer = String::new();
-    std::io::stdin().read_line(&mut answer)?;
-    ensure!(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"), "nothing was changed");
-    Ok(())
+    prompt::confirm("Change the existing objects?", "this would change existing objects: pass --yes to do so")
 }
 
 fn changes_existing(step: &Step) -> bool {

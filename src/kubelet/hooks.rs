@@ -18,7 +18,8 @@ const POST_START_TIMEOUT: Duration = Duration::from_secs(3600);
 impl Worker {
     /// Sends the probes that are due. While the runtime is down, exec probes are skipped.
     pub fn probe(&mut self, cx: &mut Context<'_>) {
-        if self.sandbox.is_none() {
+        self.probe_due = None;
+        if self.sandbox.is_none() || self.teardown.is_some() {
             return;
         }
         for i in 0..self.slots.len() {
@@ -55,7 +56,7 @@ impl Worker {
             }
         }
         if let Some(due) = due.filter(|_| self.should_probe(i)) {
-            self.wake(due);
+            self.probe_due = Some(self.probe_due.map_or(due, |other| other.min(due)));
         }
     }
 
@@ -64,7 +65,9 @@ impl Worker {
         let target =
             |s: &ContainerSlot| s.name() == id.container && s.running().is_some_and(|run| run.attempt == id.attempt);
         let Some(i) = self.slots.iter().position(target) else { return };
-        self.dirty = true;
+        self.dirty |= matches!(id.probe, ProbeKind::PostStart | ProbeKind::PreStop);
+        // The next probe has yet to be scheduled.
+        self.probe_due = Some(cx.now.mono);
         match id.probe {
             ProbeKind::PostStart => self.finish_post_start(cx, i, ok),
             ProbeKind::PreStop => {
@@ -85,6 +88,7 @@ impl Worker {
         let Some(run) = self.slots[i].running_mut() else { return };
         let was_in_flight = run.probes.is_in_flight(kind);
         let outcome = run.probes.record(cx.now.mono, kind, ok, cx.up);
+        self.dirty |= outcome != ProbeOutcome::Nothing;
         if was_in_flight && !ok {
             self.note_on(cx, &name, Warning, "Unhealthy", format!("{} probe failed: {message}", kind_name(kind)));
         }
@@ -97,7 +101,6 @@ impl Worker {
             let grace = own.and_then(|secs| u64::try_from(secs).ok()).map_or(pod_grace, Duration::from_secs);
             let restart = self.slots[i].restart_mode(self.policy());
             self.slots[i].kill = Some(Kill { deadline: cx.now.mono + grace, restart });
-            self.dirty = true;
             let probe = kind_name(kind).to_lowercase();
             let message = format!("Container {name} failed {probe} probe, will be restarted");
             self.note_on(cx, &name, Normal, "Killing", message);

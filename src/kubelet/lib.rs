@@ -447,13 +447,14 @@ impl Kubelet {
             self.due = Some(now.mono);
         }
         for worker in self.workers.values_mut().filter(|w| up || w.is_alive()) {
-            if worker.dirty || worker.due.is_some_and(|due| due <= now.mono) {
-                let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
+            let mut cx = context(now, up, view, &self.config, self.capacity, &mut self.addresses, out);
+            if !worker.is_due(now.mono) && worker.probe_due.is_some_and(|due| due <= now.mono) {
+                worker.probe(&mut cx);
+            }
+            if worker.is_due(now.mono) {
                 if up { worker.advance(&mut cx) } else { worker.advance_during_outage(&mut cx) }
             }
-            // A worker that marked itself dirty runs again on the next tick.
-            let due = if worker.dirty { Some(now.mono) } else { worker.due };
-            self.due = [self.due, due].into_iter().flatten().min();
+            self.due = [self.due, worker.deadline(now.mono)].into_iter().flatten().min();
         }
         let waiting = self.workers.values().filter(|w| w.slots.iter().any(|slot| slot.wait.is_some()));
         self.awaited = waiting.filter(|w| !w.is_inactive()).map(|w| w.pod.namespace.clone()).collect();

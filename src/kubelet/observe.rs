@@ -20,7 +20,7 @@ const START_ERROR: i32 = 128;
 impl Worker {
     /// Handles one event.
     pub fn observe(&mut self, cx: &mut Context<'_>, event: PodEvent) {
-        self.dirty = true;
+        self.dirty |= !matches!(event, PodEvent::Probed { .. });
         match event {
             PodEvent::SandboxReady(sandbox) => {
                 if self.complete_step(|d| *d == PendingStep::Sandbox).is_some() {

@@ -110,6 +110,8 @@ pub(super) struct Worker {
     pub dirty: bool,
     /// The worker's next timer deadline.
     pub due: Option<Mono>,
+    /// The time of the next probe. It is separate from `due` because most probes change nothing else.
+    pub probe_due: Option<Mono>,
 }
 
 /// A step that is awaiting the runtime's response.
@@ -189,6 +191,7 @@ impl Worker {
             published_at: Mono::default(),
             dirty: true,
             due: None,
+            probe_due: None,
         }
     }
 
@@ -376,7 +379,7 @@ impl Worker {
     /// Runs the steps and probes that are due, and publishes the status.
     pub fn advance(&mut self, cx: &mut Context<'_>) {
         self.dirty = false;
-        self.due = None;
+        (self.due, self.probe_due) = (None, None);
         if self.in_flight.as_ref().is_some_and(|u| u.until <= cx.now.mono) {
             self.in_flight = None;
         }
@@ -439,6 +442,16 @@ impl Worker {
         let in_flight = self.in_flight.take_if(|u| predicate(&u.pending))?;
         self.dirty = true;
         Some(in_flight.pending)
+    }
+
+    /// Returns whether the worker has to run now for a reason other than a probe.
+    pub fn is_due(&self, now: Mono) -> bool {
+        self.dirty || self.due.is_some_and(|due| due <= now)
+    }
+
+    /// Returns when the worker next runs or probes. One that marked itself dirty runs on the next tick.
+    pub fn deadline(&self, now: Mono) -> Option<Mono> {
+        if self.dirty { Some(now) } else { [self.due, self.probe_due].into_iter().flatten().min() }
     }
 
     /// Schedules the worker to run no later than `at`.

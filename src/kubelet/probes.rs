@@ -18,6 +18,8 @@ const RESULT_GRACE: Duration = Duration::from_secs(10);
 const LOOKUP_TIMEOUT_SECS: i32 = 30;
 /// The shortest interval of a health check.
 const MIN_INTERVAL: Duration = Duration::from_millis(100);
+/// The number of successes in a row after which a network probe moves to whole seconds.
+const STEADY_STREAK: i32 = 5;
 
 /// The probes of one container run.
 #[derive(Clone, Debug, Default)]
@@ -147,6 +149,10 @@ impl Probes {
             }
             let timeout = secs(p.probe.timeout_seconds, 1);
             p.next = now + p.period(now.since(self.running_since), self.ready);
+            if p.is_steady() {
+                // The probes of all pods then share one wakeup. Rounding down never delays detection.
+                p.next = Mono(Duration::from_secs(p.next.0.as_secs()));
+            }
             let lookup = p.is_lookup.then_some(ProbeHandler::ImageHealthcheck);
             out.push(match lookup.map_or_else(|| handler(&p.probe, target.container, target.address), Ok) {
                 Ok(handler) => {
@@ -252,6 +258,12 @@ impl Prober {
             Some(timing) => timing.interval.max(MIN_INTERVAL),
             None => secs(self.probe.period_seconds, 10),
         }
+    }
+
+    /// Returns whether this is a network probe that keeps passing. Exec probes are too expensive to run all at once.
+    fn is_steady(&self) -> bool {
+        let streak = STEADY_STREAK.max(self.probe.success_threshold.unwrap_or(1));
+        self.last == Some(true) && self.streak >= streak && self.timing.is_none() && !self.needs_runtime()
     }
 
     /// Returns whether this is an exec probe. Network probes work without the runtime.
@@ -389,6 +401,24 @@ mod tests {
             assert_eq!(probes.record(at(t), ProbeKind::Readiness, false, true), outcome);
         }
         assert!(!probes.ready);
+    }
+
+    #[test]
+    fn only_passing_network_probes_move_to_whole_seconds() {
+        let times = |probe: Value, ok| {
+            let web = container(&json!({"readinessProbe": probe}));
+            let target = ProbeTarget { container: &web, id: "c1", attempt: 0, address: [10, 0, 0, 7].into(), up: true };
+            let mut probes = Probes::begin(&web, Mono(Duration::from_millis(300)), false, false);
+            [(); 8].map(|()| {
+                let now = probes.due(true).unwrap();
+                assert_eq!(probes.take_due(now, &target).len(), 1);
+                probes.record(now, ProbeKind::Readiness, ok, true);
+                now.0.as_millis()
+            })
+        };
+        assert_eq!(times(tcp(), true)[5..], [27_300, 32_000, 37_000]);
+        assert_eq!(times(tcp(), false)[5..], [27_300, 32_300, 37_300]);
+        assert_eq!(times(json!({"exec": {"command": ["true"]}}), true)[5..], [50_300, 60_300, 70_300]);
     }
 
     #[test]

@@ -58,8 +58,7 @@ impl Kubelet {
         let Some(leases) = &self.leases else { return };
         for worker in self.workers.values_mut().filter(|worker| worker.slot.is_some()) {
             worker.set_lease(now, leases.get(&worker.pod.uid).copied());
-            let due = if worker.dirty { Some(now.mono) } else { worker.due };
-            self.due = [self.due, due].into_iter().flatten().min();
+            self.due = [self.due, worker.deadline(now.mono)].into_iter().flatten().min();
         }
     }
 

@@ -75,7 +75,7 @@ impl Worker {
     }
 
     /// Returns whether `status` equals the last published one. JSON drops fractional seconds, so it decides equality.
-    /// This runs twice per probe, so only statuses that differ as structs are serialized.
+    /// Only statuses that differ as structs are serialized.
     pub fn is_published(&self, status: &PodStatus) -> bool {
         let json = |status| serde_json::to_value(status).ok();
         self.published.as_ref().is_some_and(|published| published == status || json(published) == json(status))

@@ -12,10 +12,10 @@ use skein_base::transport::Protocol;
 use crate::stats::Page;
 use crate::{LogOptions, PodFilter, Session};
 
-/// A bidirectional byte stream.
-pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A bidirectional byte stream. It can be downcast, for streams that take data without copying it.
+pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin + std::any::Any {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Duplex for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Duplex for T {}
 
 /// A stream to an endpoint on another node.
 pub type Stream = Box<dyn Duplex>;

@@ -5,6 +5,7 @@
 pub mod cgroup;
 pub mod iptables;
 pub mod metrics;
+pub mod poll;
 pub mod readiness;
 pub mod safe_fs;
 pub mod stats;

@@ -12,6 +12,8 @@ use ipnet::Ipv4Net;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use skein_io::poll;
+
 use crate::agent::bootstrap::startup_wait;
 use crate::agent::peer::address_book::AddressBook;
 
@@ -101,14 +103,8 @@ pub async fn follow(
     address: watch::Sender<Ipv4Addr>,
     shutdown: CancellationToken,
 ) {
-    let mut ticks = tokio::time::interval(POLL_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut misses = 0;
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            _ = ticks.tick() => {}
-        }
+    while shutdown.run_until_cancelled(poll::tick(POLL_INTERVAL)).await.is_some() {
         let last = *address.borrow();
         let found = find(given, &address_book.borrow().others, Some(last));
         misses = if found.is_some() { 0 } else { misses + 1 };

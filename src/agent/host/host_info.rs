@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use skein_io::poll;
 use skein_kubelet::Machine;
 use skein_kubelet::action::DnsSpec;
 use skein_object::{Key, kinds};
@@ -33,7 +34,7 @@ pub fn default_pids_limit() -> Option<u32> {
 
 /// Polls the host's `resolv.conf` and publishes changes. A router may hand out its name servers late.
 pub async fn follow_resolver(own: Ipv4Addr, resolver: watch::Sender<DnsSpec>, shutdown: CancellationToken) {
-    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    while shutdown.run_until_cancelled(poll::tick(POLL_INTERVAL)).await.is_some() {
         let now = resolv_conf(own);
         if *resolver.borrow() != now {
             resolver.send_replace(now);

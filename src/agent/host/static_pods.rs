@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
 use skein_handle::Handle;
+use skein_io::poll;
 use skein_kubelet::static_pods::{self, Manifests};
 use skein_node::classify;
 use skein_object::{Key, kinds};
@@ -19,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Reconciles the node's static pods until `shutdown`. Without a directory, the node has none.
 pub async fn reconcile(handle: Handle, node: String, dir: Option<PathBuf>, shutdown: CancellationToken) {
     let mut logged = BTreeMap::new();
-    while shutdown.run_until_cancelled(tokio::time::sleep(POLL_INTERVAL)).await.is_some() {
+    while shutdown.run_until_cancelled(poll::tick(POLL_INTERVAL)).await.is_some() {
         let errors = match dir.clone() {
             None => apply_manifests(&handle, &node, Manifests::new()).await,
             Some(dir) => {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use bollard::models::{EventMessage, SystemInfo, SystemInfoCgroupDriverEnum};
 use futures_util::StreamExt;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval_at};
 
 use skein_kubelet::action::{
     ContainerState, ListedPod, Observation, PodEvent, PodRef, RuntimeInfo, architecture, labels,
@@ -21,6 +21,7 @@ use super::{Engine, body, daemon, lock, quirks};
 const ACTIONS: [&str; 6] = ["create", "start", "die", "destroy", "died", "remove"];
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const TICK: Duration = Duration::from_secs(1);
 /// Seconds between pings. A hung daemon keeps its event stream open, so only a ping detects it.
 const PING_INTERVAL_SECS: u64 = 5;
 /// Seconds between comparisons of a listing with the state derived from events.
@@ -124,8 +125,8 @@ impl Session<'_> {
         self.list(&client).await?;
         engine.images_changed.notify_one();
         let mut events = client.events(&body::node_label(&engine.config.node), &ACTIONS, &since);
-        let mut ticks = interval(Duration::from_secs(1));
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut ticks = interval_at(skein_io::poll::tick(TICK).deadline(), TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut age = 0_u64;
         loop {
             tokio::select! {

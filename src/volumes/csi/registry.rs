@@ -43,7 +43,7 @@ impl Drivers {
                 tracing::debug!(?created, "created the directories for CSI drivers");
             }
             let Ok(present) = sockets(&registry) else {
-                timeout(POLL_INTERVAL, changes.changed()).await.ok();
+                timeout(skein_io::poll::delay(POLL_INTERVAL), changes.changed()).await.ok();
                 continue;
             };
             known.retain(|socket, _| present.contains(socket));

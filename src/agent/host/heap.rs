@@ -2,11 +2,15 @@
 //!
 //! glibc holds on to freed memory: it has up to eight arenas per core, trims only the free space at the end of an
 //! arena, and raises its mmap threshold after the first large buffer is freed. This module limits the number of arenas,
-//! fixes the mmap threshold, and calls `malloc_trim` while the agent grows and for a while afterwards.
+//! fixes the mmap threshold, and calls `malloc_trim` while the agent grows and for a while afterwards. mimalloc
+//! releases free pages only during later allocations, so it is trimmed at the same times.
 
 // No crate wraps these calls.
 #![allow(unsafe_code)]
 
+use std::fs::File;
+use std::os::unix::fs::FileExt as _;
+use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 /// Number of malloc arenas shared by all threads.
@@ -18,6 +22,8 @@ const MMAP_THRESHOLD_BYTES: i32 = 256 << 10;
 const TRIM_THRESHOLD_BYTES: i32 = 4 << 20;
 /// Minimum interval between checks for memory to release.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval between checks once memory has stopped growing, in units of [`CHECK_INTERVAL`].
+const QUIET_STEP: u32 = 5;
 /// Ratio of waiting time to trimming time. A trim blocks allocations for about 1 ms, or 100 ms with a heap of hundreds
 /// of MB.
 const WAIT_TO_TRIM_RATIO: u32 = 250;
@@ -38,12 +44,13 @@ pub fn start_trimming() {
     let schedule = || {
         let (mut schedule, mut wait) = (TrimSchedule::default(), CHECK_INTERVAL);
         loop {
-            std::thread::sleep(std::mem::replace(&mut wait, CHECK_INTERVAL));
+            std::thread::sleep(std::mem::take(&mut wait).max(skein_io::poll::delay(CHECK_INTERVAL * schedule.step())));
             if schedule.is_due(resident()) {
                 let started = Instant::now();
                 // SAFETY: `malloc_trim` is thread-safe.
                 unsafe { nix::libc::malloc_trim(0) };
-                wait = CHECK_INTERVAL.max(started.elapsed() * WAIT_TO_TRIM_RATIO);
+                mimalloc::collect(true);
+                wait = started.elapsed() * WAIT_TO_TRIM_RATIO;
                 schedule.baseline = resident();
             }
         }
@@ -57,14 +64,19 @@ pub fn start_trimming() {
 struct TrimSchedule {
     /// Resident pages after the last trim.
     baseline: usize,
-    /// Number of checks since the last growth.
+    /// Number of intervals since the last growth.
     quiet_checks: u64,
 }
 
 impl TrimSchedule {
+    /// Returns the number of intervals until the next check.
+    fn step(&self) -> u32 {
+        if self.quiet_checks < TRIM_PERIODS[1].0 { 1 } else { QUIET_STEP }
+    }
+
     fn is_due(&mut self, resident: usize) -> bool {
         let grown = resident > self.baseline + GROWTH_THRESHOLD_PAGES;
-        self.quiet_checks = if grown { 0 } else { self.quiet_checks + 1 };
+        self.quiet_checks = if grown { 0 } else { self.quiet_checks + u64::from(self.step()) };
         let period = TRIM_PERIODS.iter().find(|(until, _)| self.quiet_checks <= *until);
         period.is_some_and(|(_, period)| self.quiet_checks.is_multiple_of(*period))
     }
@@ -72,8 +84,10 @@ impl TrimSchedule {
 
 /// Returns the number of resident pages of this process, or 0 if unknown.
 fn resident() -> usize {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    text.split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or_default()
+    static STATM: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
+    let mut text = [0; 64];
+    let length = STATM.as_ref().and_then(|file| file.read_at(&mut text, 0).ok()).unwrap_or_default();
+    String::from_utf8_lossy(&text[..length]).split(' ').nth(1).and_then(|pages| pages.parse().ok()).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -85,7 +99,7 @@ mod tests {
         let mut schedule = TrimSchedule { baseline: 5_000, ..TrimSchedule::default() };
         assert!(schedule.is_due(9_000));
         schedule.baseline = 6_000;
-        let due: Vec<usize> = (1..700).filter(|_| schedule.is_due(6_100)).collect();
+        let due: Vec<u64> = (1..280).filter_map(|_| schedule.is_due(6_100).then_some(schedule.quiet_checks)).collect();
         assert_eq!(due, [1, 2, 3, 15, 30, 45, 60, 75, 90, 105, 120, 135, 150, 165, 180, 300, 600]);
         assert!(schedule.is_due(6_600));
     }

@@ -1,6 +1,7 @@
 //! Access to the host: clock, addresses, routes, resource limits, static pods and the pod fencer.
 
 pub mod address;
+pub mod allocator;
 pub mod changes;
 pub mod clock;
 pub(crate) mod dialable;

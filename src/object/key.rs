@@ -5,7 +5,7 @@ use std::fmt;
 
 use serde_json::Value;
 
-use super::kinds::{self, Kind};
+use super::kinds::{self, Kind, compare_names};
 
 /// The identity of an object. Ordered by group, plural, namespace and name, so that a list is a range scan.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -46,7 +46,10 @@ impl Key {
 
 impl Ord for Key {
     fn cmp(&self, other: &Self) -> Ordering {
-        (self.kind, &self.namespace, &self.name).cmp(&(other.kind, &other.namespace, &other.name))
+        self.kind
+            .cmp(other.kind)
+            .then_with(|| compare_names(&self.namespace, &other.namespace))
+            .then_with(|| compare_names(&self.name, &other.name))
     }
 }
 
@@ -77,6 +80,19 @@ impl fmt::Debug for Key {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn empty_names_sort_like_any_other() {
+        let (kinds, names) = ([&kinds::POD, &kinds::EVENT, &kinds::EVENT_V1, &kinds::JOB], ["", "aa", "b"]);
+        let keys = kinds.map(|kind| names.map(|namespace| names.map(|name| Key::new(kind, namespace, name))));
+        let keys = keys.as_flattened().as_flattened();
+        let parts = |key: &Key| (key.kind.group, key.kind.plural, key.namespace.clone(), key.name.clone());
+        for a in keys {
+            for b in keys {
+                assert_eq!((a.cmp(b), a == b), (parts(a).cmp(&parts(b)), parts(a) == parts(b)), "{a} {b}");
+            }
+        }
+    }
 
     #[test]
     fn a_key_is_read_from_an_object() {

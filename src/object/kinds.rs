@@ -124,7 +124,7 @@ impl Kind {
 impl PartialEq for Kind {
     fn eq(&self, other: &Self) -> bool {
         // Fast path: kinds are static, so pointer equality usually decides. Every lookup compares keys.
-        std::ptr::eq(self, other) || (self.group, self.plural) == (other.group, other.plural)
+        std::ptr::eq(self, other) || self.plural == other.plural && compare_names(self.group, other.group).is_eq()
     }
 }
 
@@ -141,8 +141,14 @@ impl Ord for Kind {
         if std::ptr::eq(self, other) {
             return Ordering::Equal;
         }
-        (self.group, self.plural).cmp(&(other.group, other.plural))
+        compare_names(self.group, other.group).then_with(|| self.plural.cmp(other.plural))
     }
+}
+
+/// Like [`str::cmp`], for names that are often empty. An empty string points to unmapped memory, on which the masked
+/// loads of glibc's `memcmp` for AVX-512 are very slow.
+pub(crate) fn compare_names(a: &str, b: &str) -> Ordering {
+    if a.is_empty() || b.is_empty() { a.len().cmp(&b.len()) } else { a.cmp(b) }
 }
 
 impl PartialOrd for Kind {

@@ -7,7 +7,8 @@ use crate::custom::Schema;
 
 use super::element::{Element, show};
 use super::entries::{ManagedEntry, Manager, Managers, Operation};
-use super::merge::{merge, remove};
+use super::merge::merge;
+use super::prune::{may_prune, prune};
 use super::set::FieldSet;
 use super::topology::Topology;
 use super::versions::{Change, translate};
@@ -66,122 +67,76 @@ pub fn apply(
 ) -> Result<Applied, ApplyError> {
     let root = Topology::root(kind, schema);
     check(root, config, &mut Vec::new())?;
-    let mut managers = Managers::of(live).unwrap_or_default();
+    let (version, mut managers) = (kind.api_version(), Managers::of(live).unwrap_or_default());
     if managers.is_empty() && !is_new {
-        let all = Comparison::of(root, &blank(kind), live).written();
-        let version = kind.api_version();
+        let all = Comparison::of(root, &blank(kind), live).into_written();
         let before = Manager::new(Operation::Update, BEFORE_FIRST_APPLY, &version, by.subresource);
-        managers.set(&before, None, &version, ownable(kind, by.subresource, &all), true, by.now);
+        managers.set(&before, None, &version, ownable(kind, by.subresource, all), true, by.now);
     }
-    let context = ApplyContext { kind, schema, root, live, config, by, managers };
-    match context.clone().run(force) {
-        Err(conflicts) if by.manager == KUBECTL => {
-            let allowed = context.client_side(live);
-            let left: Vec<_> = conflicts.into_iter().filter(|(_, set)| !set.difference(&allowed).is_empty()).collect();
-            if !left.is_empty() {
-                let left = left.into_iter().map(|(manager, set)| (manager, set.difference(&allowed))).collect();
-                return Err(ApplyError::Conflicts(to_field_conflicts(left, by)));
-            }
-            context.run(true).map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts, by)))
-        }
-        other => other.map_err(|conflicts| ApplyError::Conflicts(to_field_conflicts(conflicts, by))),
+    let me = Manager::new(Operation::Apply, by.manager, &version, by.subresource);
+    let (before, specified) = (managers.take(&me), fields(root, config));
+
+    let mut object = merge(root, live, config);
+    let last = before.as_ref().map(|before| translate(kind, &object, before));
+    if let Some(last) = last.filter(|last| may_prune(&object, last, &specified)) {
+        // Keep all specified fields, including the unowned name. Otherwise `metadata` could be pruned.
+        let owned =
+            managers.iter().fold(specified.clone(), |all, (_, owned)| all.union(&translate(kind, &object, owned)));
+        object = prune(root, &object, &owned, &last);
     }
+
+    let change = Change::of(kind, schema, live, &object);
+    let mut found = if force { Conflicts::new() } else { conflicts(&managers, &change, &FieldSet::default()) };
+    if !found.is_empty() && by.manager == KUBECTL {
+        found = conflicts(&managers, &change, &client_side(root, live));
+    }
+    if !found.is_empty() {
+        return Err(ApplyError::Conflicts(to_field_conflicts(found, by)));
+    }
+    managers.release(&change);
+    managers.set(&me, before, &version, ownable(kind, by.subresource, specified), !change.own.is_same(), by.now);
+    Ok(Applied { object, managed: managers.into_json() })
 }
 
 /// The fields that would change, by the other managers that own them.
 type Conflicts = Vec<(Manager, FieldSet)>;
 
-#[derive(Clone)]
-struct ApplyContext<'a> {
-    kind: &'static Kind,
-    schema: Option<&'a Schema>,
-    root: Topology<'a>,
-    live: &'a Value,
-    config: &'a Value,
-    by: &'a WriteInfo<'a>,
-    managers: Managers,
+/// Returns the fields of `managers` that `change` writes, except for the `allowed` ones.
+fn conflicts(managers: &Managers, change: &Change<'_>, allowed: &FieldSet) -> Conflicts {
+    let conflict = |(manager, owned): (&Manager, &ManagedEntry)| {
+        let Comparison { added, modified, .. } = change.in_version(&owned.api_version);
+        let fields = owned.fields.intersection(added).union(&owned.fields.intersection(modified)).difference(allowed);
+        (!fields.is_empty()).then(|| (manager.clone(), fields))
+    };
+    managers.iter().filter_map(conflict).collect()
 }
 
-impl ApplyContext<'_> {
-    fn run(mut self, force: bool) -> Result<Applied, Conflicts> {
-        let version = self.kind.api_version();
-        let me = Manager::new(Operation::Apply, self.by.manager, &version, self.by.subresource);
-        let before = self.managers.take(&me);
-        let specified = fields(self.root, self.config);
-        let mine = ownable(self.kind, self.by.subresource, &specified);
-        let merged = merge(self.root, self.live, self.config);
-        let here = |owned: &ManagedEntry| translate(self.kind, &merged, &owned.api_version, &owned.fields);
-        let last = before.as_ref().map(here).unwrap_or_default();
-        // Keep all specified fields, including the unowned name. Otherwise `metadata` could be pruned.
-        let owned = self.managers.iter().fold(specified, |all, (_, owned)| all.union(&here(owned)));
-        let object = self.prune(merged, &owned, &last);
-
-        let change = Change::of(self.kind, self.schema, self.live, &object);
-        let conflict = |(manager, owned): (&Manager, &ManagedEntry)| {
-            let Comparison { added, modified, .. } = change.in_version(&owned.api_version);
-            let fields = owned.fields.intersection(added).union(&owned.fields.intersection(modified));
-            (!fields.is_empty()).then(|| (manager.clone(), fields))
-        };
-        let conflicts: Conflicts = self.managers.iter().filter_map(conflict).collect();
-        if !force && !conflicts.is_empty() {
-            return Err(conflicts);
-        }
-        self.managers.release(&change);
-        self.managers.set(&me, before, &version, mine, !change.own.is_same(), self.by.now);
-        Ok(Applied { object, managed: self.managers.into_json() })
+/// Returns the fields that client-side `kubectl apply` wrote and that are unchanged since. A user who switches to
+/// server-side apply takes them over without conflict.
+fn client_side(root: Topology<'_>, live: &Value) -> FieldSet {
+    let Some(text) = live["metadata"]["annotations"][LAST_APPLIED].as_str() else { return FieldSet::default() };
+    let Ok(last) = serde_json::from_str::<Value>(text) else { return FieldSet::default() };
+    if last["apiVersion"] != live["apiVersion"] {
+        return FieldSet::default();
     }
-
-    /// Removes the fields that the manager applied last time, omits now, and no other manager owns. Fields nested in
-    /// them, such as the defaults in a list element, are removed too.
-    fn prune(&self, merged: Value, owned: &FieldSet, last: &FieldSet) -> Value {
-        if last.is_empty() {
-            return merged;
-        }
-        let root = self.root;
-        let all = with_named_parents(root, &fields(root, &merged));
-        let last = with_named_parents(root, last);
-        let pruned = remove(root, &merged, &last);
-        let kept = with_named_parents(root, &fields(root, &pruned)).union(&with_named_parents(root, owned));
-        let pruned = remove(root, &merged, &all.difference(&kept));
-        let kept = with_named_parents(root, &fields(root, &pruned));
-        remove(root, &merged, &all.difference(&kept).intersection(&last))
-    }
-
-    /// Returns the fields that client-side `kubectl apply` wrote and that are unchanged since. A user who switches to
-    /// server-side apply takes them over without conflict.
-    fn client_side(&self, live: &Value) -> FieldSet {
-        let Some(text) = live["metadata"]["annotations"][LAST_APPLIED].as_str() else { return FieldSet::default() };
-        let Ok(last) = serde_json::from_str::<Value>(text) else { return FieldSet::default() };
-        if last["apiVersion"] != live["apiVersion"] {
-            return FieldSet::default();
-        }
-        let changes = Comparison::of(self.root, &last, live);
-        fields(self.root, &last).difference(&changes.modified).difference(&changes.removed)
-    }
-}
-
-/// Adds the struct fields that are prefixes of paths in `set`, so that owning a struct's contents counts as owning the
-/// struct.
-fn with_named_parents(root: Topology<'_>, set: &FieldSet) -> FieldSet {
-    set.with_prefixes(root, Topology::step, |topology, element| topology.declares(element))
+    let changes = Comparison::of(root, &last, live);
+    fields(root, &last).difference(&changes.modified).difference(&changes.removed)
 }
 
 /// Checks that the elements of applied associative lists have unique keys.
 fn check(topology: Topology<'_>, value: &Value, path: &mut Vec<Element>) -> Result<(), ApplyError> {
     match value {
         Value::Object(members) if topology.is_granular(value) => {
-            for (name, item) in members {
-                let element = Element::Field(name.clone());
-                path.push(element.clone());
-                check(topology.member(&element), item, path)?;
+            for (name, item) in members.iter().filter(|(_, item)| item.is_object() || item.is_array()) {
+                path.push(Element::Field(name.clone()));
+                check(topology.field(name).unwrap_or(Topology::Leaf), item, path)?;
                 path.pop();
             }
         }
         Value::Array(items) if topology.is_granular(value) => {
             let mut seen = std::collections::BTreeSet::new();
             for (at, item) in items.iter().enumerate() {
-                let here = show(path);
-                let malformed = |why: String| ApplyError::Malformed(format!("{here}: {why}"));
+                let malformed = |why: String| ApplyError::Malformed(format!("{}: {why}", show(path)));
                 let element = topology.element(item).map_err(|keys| {
                     let keys = keys.iter().map(|key| format!("{key:?}")).collect::<Vec<_>>().join(" ");
                     malformed(format!(

@@ -61,7 +61,7 @@ impl Managers {
     pub fn of(object: &Value) -> Result<Self, String> {
         let mut all = Self::default();
         for entry in object["metadata"]["managedFields"].as_array().into_iter().flatten() {
-            let text = |name: &str| entry[name].as_str().unwrap_or_default().to_owned();
+            let text = |name: &str| entry[name].as_str().unwrap_or_default();
             let operation = match entry["operation"].as_str() {
                 Some("Apply") => Operation::Apply,
                 Some("Update") => Operation::Update,
@@ -77,8 +77,9 @@ impl Managers {
                 Value::Null => FieldSet::default(),
                 fields => FieldSet::of_json(fields)?,
             };
-            let manager = Manager::new(operation, &text("manager"), &text("apiVersion"), &text("subresource"));
-            let owned = ManagedEntry { fields, time: text("time").parse().ok(), api_version: text("apiVersion") };
+            let manager = Manager::new(operation, text("manager"), text("apiVersion"), text("subresource"));
+            let owned =
+                ManagedEntry { fields, time: text("time").parse().ok(), api_version: text("apiVersion").into() };
             all.add(manager, owned);
         }
         Ok(all)
@@ -109,8 +110,11 @@ impl Managers {
     pub fn release(&mut self, change: &Change<'_>) {
         for owned in self.0.values_mut() {
             let changes = change.in_version(&owned.api_version);
-            owned.fields =
-                owned.fields.difference(&changes.added).difference(&changes.modified).difference(&changes.removed);
+            for changed in [&changes.added, &changes.modified, &changes.removed] {
+                if !changed.is_empty() {
+                    owned.fields = owned.fields.difference(changed);
+                }
+            }
         }
     }
 
@@ -186,9 +190,9 @@ fn entry(manager: &Manager, owned: &ManagedEntry) -> Value {
     let mut entry = json!({
         "apiVersion": owned.api_version,
         "fieldsType": "FieldsV1",
-        "fieldsV1": owned.fields.to_json(),
         "operation": if manager.operation == Operation::Apply { "Apply" } else { "Update" },
     });
+    entry["fieldsV1"] = owned.fields.to_json();
     if !manager.name.is_empty() {
         entry["manager"] = manager.name.clone().into();
     }

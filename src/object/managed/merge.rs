@@ -20,9 +20,11 @@ pub fn merge(topology: Topology<'_>, live: &Value, applied: &Value) -> Value {
     }
     match (live, applied) {
         (Value::Object(live), Value::Object(applied)) => {
-            let mut out = live.clone();
+            let mut out = Map::new();
+            let kept = live.iter().filter(|(name, _)| !applied.contains_key(*name));
+            out.extend(kept.map(|(name, value)| (name.clone(), value.clone())));
             for (name, value) in applied {
-                let inner = topology.member(&Element::Field(name.clone()));
+                let inner = topology.field(name).unwrap_or(Topology::Leaf);
                 let merged = live.get(name).map_or_else(|| value.clone(), |live| merge(inner, live, value));
                 out.insert(name.clone(), merged);
             }

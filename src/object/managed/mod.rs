@@ -12,6 +12,7 @@ mod apply;
 mod element;
 mod entries;
 mod merge;
+mod prune;
 mod set;
 #[cfg(test)]
 mod tests;
@@ -70,11 +71,11 @@ pub fn track_update(
     let me = Manager::new(Operation::Update, info.manager, &api_version, info.subresource);
     let before = managers.take(&me);
     managers.release(&change);
-    let written = ownable(kind, info.subresource, &change.own.written());
     let kept = before.as_ref().map(|owned| owned.fields.difference(&change.own.removed)).unwrap_or_default();
+    let written = ownable(kind, info.subresource, change.own.into_written());
     // A status is a separate, frequently written register. Refreshing the timestamp would rewrite the object as well.
     let wrote = !written.is_empty() && info.subresource != "status";
-    managers.set(&me, before, &api_version, kept.union(&written), wrote, info.now);
+    managers.set(&me, before, &api_version, written.union(&kept), wrote, info.now);
     set_managed_fields(new, managers.into_json());
 }
 
@@ -112,7 +113,7 @@ fn set_managed_fields(object: &mut Value, managed: Option<Value>) {
 
 /// Returns the subset of `fields` that a write to `subresource` can own. It excludes the object's identity, server-set
 /// metadata, and the parts that the subresource does not write.
-fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
+fn ownable(kind: &Kind, subresource: &str, mut fields: FieldSet) -> FieldSet {
     const SERVER_FIELDS: [&str; 9] = [
         "name",
         "namespace",
@@ -124,28 +125,24 @@ fn ownable(kind: &Kind, subresource: &str, fields: &FieldSet) -> FieldSet {
         "resourceVersion",
         "deletionTimestamp",
     ];
-    let field = |name: &str| Element::Field(name.to_owned());
-    let mut server_fields = FieldSet::default();
-    for name in ["apiVersion", "kind", "metadata"] {
-        server_fields.insert(&[field(name)]);
-    }
-    for name in SERVER_FIELDS {
-        server_fields.insert(&[field("metadata"), field(name)]);
-    }
-    let mut unwritten = FieldSet::default();
-    if matches!(subresource, "status" | "approval") {
-        let all = ["annotations", "finalizers", "labels", "ownerReferences"];
-        let fixed = all.into_iter().filter(|name| !status_metadata_fields(kind).contains(name));
-        fixed.for_each(|name| unwritten.insert(&[field("metadata"), field(name)]));
-        unwritten.insert(&[field("spec")]);
-    } else if kind.has(Subresource::Status) {
-        unwritten.insert(&[field("status")]);
-    }
-    if *kind == kinds::CERTIFICATE_SIGNING_REQUEST {
-        // No update can change it.
-        unwritten.insert(&[field("spec")]);
-    }
-    fields.without(&unwritten).difference(&server_fields)
+    const CLIENT_FIELDS: [&str; 4] = ["annotations", "finalizers", "labels", "ownerReferences"];
+    let is_status = matches!(subresource, "status" | "approval");
+    fields.remove_fields(|name| match name {
+        // No update can change the spec of a signing request.
+        "spec" => is_status || *kind == kinds::CERTIFICATE_SIGNING_REQUEST,
+        "status" => !is_status && kind.has(Subresource::Status),
+        _ => false,
+    });
+    let is_fixed =
+        |name: &str| is_status && CLIENT_FIELDS.contains(&name) && !status_metadata_fields(kind).contains(&name);
+    fields.retain_fields(|name, inside| {
+        if name == "metadata" {
+            inside.remove_fields(is_fixed);
+            inside.retain_fields(|name, _| !SERVER_FIELDS.contains(&name));
+        }
+        !matches!(name, "apiVersion" | "kind" | "metadata")
+    });
+    fields
 }
 
 /// Formats an object as apply errors do: `shop/web; apps/v1, Kind=Deployment`.

@@ -40,6 +40,7 @@ impl FieldSet {
     }
 
     /// Adds a path. The empty path, which is the whole object, cannot be owned and is ignored.
+    #[cfg(test)]
     pub fn insert(&mut self, path: &[Element]) {
         let Some((first, rest)) = path.split_first() else { return };
         let node = self.0.entry(first.clone()).or_default();
@@ -77,14 +78,30 @@ impl FieldSet {
         })
     }
 
-    /// Like [`FieldSet::difference`], but also removes the descendants of paths in `other`.
-    #[must_use]
-    pub fn without(&self, other: &Self) -> Self {
-        self.combine(|element, node| match other.0.get(element) {
-            Some(theirs) if theirs.member => (false, Self::default()),
-            Some(theirs) => (node.member, node.inside.without(&theirs.inside)),
-            None => (node.member, node.inside.clone()),
+    /// Returns whether `other` has every path of this set.
+    pub fn is_subset(&self, other: &Self) -> bool {
+        self.0.iter().all(|(element, node)| {
+            other
+                .0
+                .get(element)
+                .is_some_and(|theirs| (theirs.member || !node.member) && node.inside.is_subset(&theirs.inside))
         })
+    }
+
+    /// Filters the top-level fields by name. `keep` returns whether the field's own path may stay, and can change the
+    /// paths below it.
+    pub fn retain_fields(&mut self, mut keep: impl FnMut(&str, &mut Self) -> bool) {
+        self.0.retain(|element, node| {
+            if let Element::Field(name) = element {
+                node.member &= keep(name, &mut node.inside);
+            }
+            node.member || !node.inside.is_empty()
+        });
+    }
+
+    /// Removes the top-level fields whose names match, with the paths below them.
+    pub fn remove_fields(&mut self, matches: impl Fn(&str) -> bool) {
+        self.0.retain(|element, _| !matches!(element, Element::Field(name) if matches(name)));
     }
 
     /// Returns the paths in both sets.

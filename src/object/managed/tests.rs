@@ -523,6 +523,10 @@ proptest! {
         prop_assert_eq!(a.difference(&b).union(&a.intersection(&b)), a.clone());
         prop_assert!(a.difference(&b).intersection(&b).is_empty());
         prop_assert_eq!(FieldSet::of_json(&a.to_json()).unwrap(), a.clone());
-        prop_assert!(a.without(&b).difference(&a).is_empty());
+        prop_assert_eq!(a.is_subset(&b), a.difference(&b).is_empty());
+        let mut rest = a.clone();
+        rest.remove_fields(|name| name == "a");
+        let kept = a.paths().into_iter().filter(|path| path[0] != Element::Field("a".into()));
+        prop_assert_eq!(rest.paths(), kept.collect::<Vec<_>>());
     }
 }

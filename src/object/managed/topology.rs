@@ -65,23 +65,29 @@ impl<'a> Topology<'a> {
     /// Returns the topology of the child at `element`, if the schema defines it.
     pub fn step(self, element: &Element) -> Option<Self> {
         match (self, element) {
-            // The one field whose marker makes an atomic type granular.
-            (Self::Struct(shape), Element::Field(name)) if name == "claimRef" => {
-                shape.field(name)?.shape.inner_struct().map(Self::Struct)
-            }
-            (Self::Struct(shape), Element::Field(name)) => shape.field(name).map(Self::of_field),
-            (Self::Map(inner), Element::Field(_)) => Some(Self::of(inner, &ATOMIC)),
             (Self::List(inner, _), _) => Some(Self::of(inner, &ATOMIC)),
-            (Self::Root(_), Element::Field(name)) if schema::definition(CUSTOM)?.field(name).is_some() => {
+            (_, Element::Field(name)) => self.field(name),
+            (Self::Custom(schema), _) => schema.items.as_deref().map(Self::of_schema),
+            _ => None,
+        }
+    }
+
+    /// Returns the topology of an object's field, if the schema defines it.
+    pub fn field(self, name: &str) -> Option<Self> {
+        match self {
+            // The one field whose marker makes an atomic type granular.
+            Self::Struct(shape) if name == "claimRef" => shape.field(name)?.shape.inner_struct().map(Self::Struct),
+            Self::Struct(shape) => shape.field(name).map(Self::of_field),
+            Self::Map(inner) => Some(Self::of(inner, &ATOMIC)),
+            Self::Root(_) if schema::definition(CUSTOM)?.field(name).is_some() => {
                 schema::definition(CUSTOM)?.field(name).map(Self::of_field)
             }
-            (Self::Root(schema) | Self::Custom(schema), Element::Field(name)) => match schema.member(name) {
+            Self::Root(schema) | Self::Custom(schema) => match schema.member(name) {
                 Some(inner) => Some(Self::of_schema(inner)),
                 None => schema.preserves_unknown.then_some(Self::Any),
             },
-            (Self::Custom(schema), _) => schema.items.as_deref().map(Self::of_schema),
-            (Self::Any, Element::Field(_)) => Some(Self::Any),
-            _ => None,
+            Self::Any => Some(Self::Any),
+            Self::Leaf | Self::List(..) => None,
         }
     }
 

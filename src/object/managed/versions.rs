@@ -3,12 +3,15 @@
 //! A manager's fields are named in the version that it used, and a view may name them differently:
 //! `.spec.targetCPUUtilizationPercentage` in one version is part of `.spec.metrics` in another.
 
+use std::borrow::Cow;
+
 use serde_json::Value;
 
 use crate::custom::Schema;
 use crate::kinds::SERVED;
 use crate::{Kind, view};
 
+use super::entries::ManagedEntry;
 use super::merge::remove;
 use super::set::FieldSet;
 use super::topology::Topology;
@@ -39,14 +42,14 @@ impl Change<'_> {
     }
 }
 
-/// Returns the paths of `object`, which is in the version of `kind`, that hold the `fields` named in `api_version`.
-pub fn translate(kind: &'static Kind, object: &Value, api_version: &str, fields: &FieldSet) -> FieldSet {
-    let Some(other) = other_versions(kind).find(|other| other.api_version() == api_version) else {
-        return fields.clone();
+/// Returns the paths of `object`, which is in the version of `kind`, that hold the fields of `owned`.
+pub fn translate<'a>(kind: &'static Kind, object: &Value, owned: &'a ManagedEntry) -> Cow<'a, FieldSet> {
+    let Some(other) = other_versions(kind).find(|other| other.api_version() == owned.api_version) else {
+        return Cow::Borrowed(&owned.fields);
     };
-    let without = remove(Topology::root(other, None), &convert(kind, other, object), fields);
+    let without = remove(Topology::root(other, None), &convert(kind, other, object), &owned.fields);
     let changes = Comparison::of(Topology::root(kind, None), object, &convert(other, kind, &without));
-    changes.removed.union(&changes.modified)
+    Cow::Owned(changes.removed.union(&changes.modified))
 }
 
 fn other_versions(kind: &'static Kind) -> impl Iterator<Item = &'static Kind> {

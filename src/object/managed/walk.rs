@@ -1,10 +1,10 @@
 //! Extraction of an object's field paths, and comparison of two objects by path.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::element::{Element, Path};
+use super::element::Element;
 use super::set::FieldSet;
 use super::topology::Topology;
 
@@ -47,9 +47,7 @@ pub struct Comparison {
 impl Comparison {
     /// Compares two objects.
     pub fn of(topology: Topology<'_>, old: &Value, new: &Value) -> Self {
-        let mut found = Self::default();
-        found.walk(topology, &mut Vec::new(), Some(old), Some(new));
-        found
+        Self::of_children(topology, Some(old), Some(new)).unwrap_or_default()
     }
 
     /// Returns whether the objects are equal.
@@ -58,34 +56,44 @@ impl Comparison {
     }
 
     /// Returns the added and modified paths, which the writer comes to own.
-    pub fn written(&self) -> FieldSet {
-        self.added.clone().union(&self.modified)
+    pub fn into_written(self) -> FieldSet {
+        self.added.union(&self.modified)
     }
 
-    fn walk(&mut self, topology: Topology<'_>, path: &mut Path, old: Option<&Value>, new: Option<&Value>) {
+    /// Compares two values child by child. Returns `None` if they can only be compared as a whole.
+    fn of_children(topology: Topology<'_>, old: Option<&Value>, new: Option<&Value>) -> Option<Self> {
         let full = |v: Option<&Value>| v.is_some_and(|v| topology.is_granular(v) && !is_empty(v));
         let fits = |v: Option<&Value>| v.is_none_or(|v| v.is_null() || topology.is_granular(v));
         if !(full(old) || full(new)) || !(fits(old) && fits(new)) {
-            match (old, new) {
-                (None, Some(_)) => self.added.insert(path),
-                (Some(_), None) => self.removed.insert(path),
-                (Some(old), Some(new)) if old != new => self.modified.insert(path),
-                _ => {}
-            }
+            return None;
+        }
+        let (mut found, mut before) = (Self::default(), children(topology, old));
+        for (element, new) in children(topology, new) {
+            let old = before.remove(&element);
+            found.compare(topology, &element, old, Some(new));
+        }
+        for (element, old) in before {
+            found.compare(topology, &element, Some(old), None);
+        }
+        Some(found)
+    }
+
+    /// Records the differences at and below the child `element` of `parent`.
+    fn compare(&mut self, parent: Topology<'_>, element: &Element, old: Option<&Value>, new: Option<&Value>) {
+        if old == new {
             return;
         }
-        let (before, after) = (children(topology, old), children(topology, new));
-        let all: BTreeSet<&Element> = before.keys().chain(after.keys()).collect();
-        for element in all {
-            path.push(element.clone());
-            self.walk(topology.member(element), path, before.get(element).copied(), after.get(element).copied());
-            path.pop();
-        }
-        match (old, new) {
-            (None, _) => self.added.insert(path),
-            (_, None) => self.removed.insert(path),
-            _ => {}
-        }
+        let inside = Self::of_children(parent.member(element), old, new);
+        let is_modified = inside.is_none() && old.is_some() && new.is_some();
+        let Self { added, modified, removed } = inside.unwrap_or_default();
+        let put = |set: &mut FieldSet, member: bool, inside: FieldSet| {
+            if member || !inside.is_empty() {
+                set.put(element.clone(), member, inside);
+            }
+        };
+        put(&mut self.added, old.is_none(), added);
+        put(&mut self.modified, is_modified, modified);
+        put(&mut self.removed, new.is_none(), removed);
     }
 }
 

@@ -1,7 +1,9 @@
 //! The write path for server-side apply: merges the applied configuration into the live object and records field
 //! ownership (see the `managed` module).
 
-use serde_json::{Value, json};
+use std::borrow::Cow;
+
+use serde_json::{Map, Value, json};
 
 use crate::decode::{self, FieldValidation};
 use crate::managed::{self, Applied, ApplyError, WriteInfo};
@@ -42,14 +44,19 @@ pub fn apply<'a>(
     let rules = rules.tracked(options.by);
     let (mut config, mut warnings) = read(rules, key, body, options)?;
     let revision = meta::revision(key.kind, &config, config["metadata"]["resourceVersion"].as_str())?;
-    let (specified, generation) = (config.clone(), config["metadata"].get("generation").cloned());
+    let specified = (options.by.manager == managed::KUBECTL && options.part == Part::Spec).then(|| config.clone());
+    let generation = config["metadata"].get("generation").cloned();
     identify(key, current, &mut config)?;
     let config = restrict_to_part(rules, config, options.part);
-    let live = current.map_or_else(|| placeholder(key), |current| view::from_stored(key.kind, current.clone()));
+    let live = match current {
+        Some(current) if key.kind.is_view() => Cow::Owned(view::from_stored(key.kind, current.clone())),
+        Some(current) => Cow::Borrowed(current),
+        None => Cow::Owned(placeholder(key)),
+    };
     let applied =
         managed::apply(key.kind, rules.schema(), &live, current.is_none(), &config, &options.by, options.force);
     let Applied { mut object, managed } = applied.map_err(|e| to_write_error(key, e))?;
-    if options.by.manager == managed::KUBECTL && options.part == Part::Spec {
+    if let Some(specified) = specified {
         update_last_applied(&mut object, specified);
     }
     if current.is_none() {
@@ -66,7 +73,7 @@ pub fn apply<'a>(
     };
     warnings.extend(warnings_of(key.kind, options.part, &object, current));
     set(&mut object["metadata"], "managedFields", managed);
-    let unchanged = current.filter(|current| without_times(current) == without_times(&object));
+    let unchanged = current.filter(|current| same_but_for_times(current, &object));
     Ok(Written { object: unchanged.cloned().unwrap_or(object), warnings, revision })
 }
 
@@ -93,14 +100,24 @@ fn placeholder(key: &Key) -> Value {
     object
 }
 
-/// Returns `object` without the times of its managed fields. An apply that would change only those changes nothing.
-fn without_times(object: &Value) -> Value {
-    let mut object = object.clone();
-    if let Some(Value::Array(entries)) = object.pointer_mut("/metadata/managedFields") {
+/// Returns whether two objects differ at most in the times of their managed fields, and so in the order of those. An
+/// apply that would change nothing else changes nothing.
+fn same_but_for_times(a: &Value, b: &Value) -> bool {
+    let timeless = |entries: &Value| {
+        let mut entries = entries.as_array()?.clone();
         entries.iter_mut().for_each(|entry| set(entry, "time", None));
         entries.sort_by_cached_key(Value::to_string);
-    }
-    object
+        Some(entries)
+    };
+    let [ours, theirs] = [a, b].map(|object| &object["metadata"]["managedFields"]);
+    members_except(&a["metadata"], "managedFields").eq(members_except(&b["metadata"], "managedFields"))
+        && members_except(a, "metadata").eq(members_except(b, "metadata"))
+        && (ours == theirs || timeless(ours) == timeless(theirs))
+}
+
+/// Iterates over the other members of an object, sorted by name.
+fn members_except<'a>(object: &'a Value, skipped: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+    object.as_object().into_iter().flat_map(Map::iter).filter(move |(name, _)| *name != skipped)
 }
 
 /// Updates the `last-applied-configuration` annotation, if present, to this apply's configuration. Otherwise a later
@@ -142,9 +159,9 @@ fn read(
         return Err(WriteError::BadRequest(format!("invalid object type: {group}/{version}, Kind={}", text("kind"))));
     }
     let reject = |why: String| untyped(key, &why);
-    let (duplicates, given) = (raw.duplicates(), raw.clone().into_value());
+    let (duplicates, mut object) = (raw.duplicates(), raw.clone().into_value());
     let (decoded, field_errors) = rules.typed(options.part, raw).map_err(reject)?;
-    let mut object = as_given(given, &decoded);
+    canonicalize(&mut object, &decoded);
     let unknown = |error: &String| error.strip_prefix("unknown field \"").map(|f| f.trim_end_matches('"').to_owned());
     if let Some(field) = field_errors.iter().find_map(unknown) {
         return Err(reject(format!(".{field}: field not declared in schema")));
@@ -159,19 +176,15 @@ fn read(
     Ok((object, warnings))
 }
 
-/// Returns `given` with its scalars in their `decoded` form. Nulls and empty values stay, since a manager owns them.
-fn as_given(given: Value, decoded: &Value) -> Value {
+/// Gives the scalars of `given` their `decoded` form. Nulls and empty values stay, since a manager owns them.
+fn canonicalize(given: &mut Value, decoded: &Value) {
     match given {
-        Value::Object(members) if decoded.is_object() || decoded.is_null() => {
-            let member = |(name, value): (String, Value)| {
-                let value = as_given(value, &decoded[&name]);
-                (name, value)
-            };
-            Value::Object(members.into_iter().map(member).collect())
+        Value::Object(members) if decoded.is_object() => {
+            members.iter_mut().for_each(|(name, value)| canonicalize(value, &decoded[name]));
         }
-        Value::Array(items) => items.into_iter().enumerate().map(|(at, item)| as_given(item, &decoded[at])).collect(),
-        given if given.is_null() || decoded.is_null() => given,
-        _ => decoded.clone(),
+        Value::Array(items) => items.iter_mut().enumerate().for_each(|(at, item)| canonicalize(item, &decoded[at])),
+        _ if given.is_null() || decoded.is_null() => {}
+        _ => *given = decoded.clone(),
     }
 }
 

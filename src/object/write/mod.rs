@@ -170,6 +170,9 @@ fn decode_body(
 /// `assigned` fields.
 fn track(rules: Rules<'_>, live: Option<&Value>, new: &mut Value, assigned: &[&str]) {
     let Some(by) = &rules.by else { return };
+    if assigned.is_empty() && *rules.kind() != crate::kinds::JOB {
+        return managed::track_update(rules.kind(), rules.schema(), live, new, by);
+    }
     let mut own = new.clone();
     // The store gives a new Job without labels those of its template. Its creator owns the ones that it wrote there.
     if live.is_none() && *rules.kind() == crate::kinds::JOB && own["metadata"]["labels"].is_null() {

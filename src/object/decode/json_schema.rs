@@ -25,7 +25,7 @@ impl Decoder {
         shape: &'static Struct,
         before: Option<Value>,
     ) -> Result<Option<Value>, String> {
-        let is_root = self.fields.iter().rev().nth(1).is_some_and(|parent| parent == "openAPIV3Schema");
+        let is_root = self.fields.iter().rev().nth(1).is_some_and(|parent| *parent == "openAPIV3Schema");
         let is_empty = matches!(&raw, Raw::List(items) if items.is_empty())
             || matches!(&raw, Raw::Object(members) if members.is_empty());
         match (name, raw) {

@@ -10,8 +10,6 @@ mod scalar;
 mod tests;
 pub mod zeros;
 
-use std::collections::BTreeSet;
-
 use serde_json::{Map, Value};
 
 use super::protobuf::{self, Envelope};
@@ -263,7 +261,7 @@ struct Decoder {
     /// Current path, such as `spec.containers[0].image`.
     path: String,
     /// Current path as Go's JSON decoder reports it, with field names only.
-    fields: Vec<String>,
+    fields: Vec<&'static str>,
     /// Name of the struct that contains the current field.
     context: &'static str,
     field_errors: Vec<String>,
@@ -282,18 +280,20 @@ impl Decoder {
             other => return Err(self.mismatch(&scalar::go_value(&other), shape.go_name())),
         };
         let base = self.path.len();
-        let mut seen = BTreeSet::new();
+        let (context, mut seen) = (shape.short_name(), Vec::new());
         let mut out = members_of(before);
         for (name, value) in members {
             raw::push_name(&mut self.path, &name);
-            match shape.field(&name) {
+            match shape.named_field(&name) {
                 None => raw::report(&mut self.field_errors, "unknown field", &self.path),
-                Some(field) => {
-                    if !seen.insert(name.clone()) {
+                Some((declared, field)) => {
+                    if seen.contains(&declared) {
                         raw::report(&mut self.field_errors, "duplicate field", &self.path);
+                    } else {
+                        seen.push(declared);
                     }
-                    let outer = std::mem::replace(&mut self.context, shape.short_name());
-                    self.fields.push(name.clone());
+                    let outer = std::mem::replace(&mut self.context, context);
+                    self.fields.push(declared);
                     let before = out.remove(&name);
                     let value = match self.context {
                         json_schema::SCHEMA => self.keyword(&name, value, shape, before)?,

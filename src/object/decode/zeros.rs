@@ -15,15 +15,19 @@ const POD_TEMPLATE: &str = "io.k8s.api.core.v1.PodTemplateSpec";
 /// Removes the zero values that Go omits from `object`, and adds those that it always writes.
 pub fn normalize(shape: &Struct, object: &mut Value) {
     let Some(members) = object.as_object_mut() else { return };
-    for (name, field) in shape.fields() {
-        match members.get_mut(name) {
-            Some(value) if field.zero == Zero::Omitted && is_zero(value) => drop(members.remove(name)),
+    members.retain(|name, value| {
+        let Some(field) = shape.field(name) else { return true };
+        match field.zero {
+            Zero::Omitted if is_zero(value) => return false,
             // An empty list is read back from storage as a nil one.
-            Some(value) if field.zero == Zero::Written && value.as_array().is_some_and(Vec::is_empty) => {
-                *value = Value::Null;
-            }
-            Some(value) => normalize_inside(&field.shape, value),
-            None => members.extend(implied(field).map(|value| (name.to_owned(), value))),
+            Zero::Written if value.as_array().is_some_and(Vec::is_empty) => *value = Value::Null,
+            _ => normalize_inside(&field.shape, value),
+        }
+        true
+    });
+    for (name, field) in shape.fields() {
+        if matches!(field.zero, Zero::Written | Zero::Null) && !members.contains_key(name) {
+            members.extend(implied(field).map(|value| (name.to_owned(), value)));
         }
     }
 }
@@ -40,6 +44,9 @@ pub fn normalized_template(mut template: Value) -> Value {
 /// start a rollout under an older leader, restart containers and trip the checks of immutable fields.
 pub fn keep_spelling(shape: &Struct, new: &mut Value, old: &Value) {
     let (Some(new), Some(old)) = (new.as_object_mut(), old.as_object()) else { return };
+    if new == old {
+        return;
+    }
     for (name, field) in shape.fields() {
         keep_field_spelling(name, field, new, old);
     }
@@ -86,7 +93,7 @@ fn implied(field: &Field) -> Option<Value> {
 }
 
 fn is_zero(value: &Value) -> bool {
-    *value == false || *value == "" || value.as_f64() == Some(0.0)
+    *value == false || value.as_str().is_some_and(str::is_empty) || value.as_f64() == Some(0.0)
 }
 
 #[cfg(test)]

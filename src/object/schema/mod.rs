@@ -167,7 +167,13 @@ pub fn list_map_keys(kind: &Kind, path: &[&str]) -> Option<&'static [String]> {
 impl Struct {
     /// Finds a field.
     pub fn field(&self, name: &str) -> Option<&Field> {
-        self.fields.binary_search_by(|(n, _)| (**n).cmp(name)).ok().map(|i| &self.fields[i].1)
+        self.named_field(name).map(|(_, field)| field)
+    }
+
+    /// Like [`Self::field`], but also returns the schema's own copy of the name.
+    pub(crate) fn named_field(&self, name: &str) -> Option<(&str, &Field)> {
+        let (name, field) = &self.fields[self.fields.binary_search_by(|(n, _)| (**n).cmp(name)).ok()?];
+        Some((name, field))
     }
 
     /// Returns all fields and their names, sorted.

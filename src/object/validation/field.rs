@@ -84,13 +84,13 @@ impl<'a> Field<'a> {
 
     /// Returns the child field `name`, which is null if absent.
     pub(super) fn child(&self, name: &str) -> Self {
-        let path = if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) };
+        let path = if self.path.is_empty() { name.to_owned() } else { [&self.path, ".", name].concat() };
         Self { value: &self.value[name], path }
     }
 
     /// Returns the map entry `key`, with a path such as `limits[cpu]`.
     pub(super) fn key(&self, key: &str) -> Self {
-        Self { value: &self.value[key], path: format!("{}[{key}]", self.path) }
+        Self { value: &self.value[key], path: [&self.path, "[", key, "]"].concat() }
     }
 
     /// Returns the same value under another path, for errors that upstream reports on a different field.
@@ -107,7 +107,7 @@ impl<'a> Field<'a> {
     /// Iterates over the entries of a map.
     pub(super) fn entries(&self) -> impl Iterator<Item = (&'a str, Self)> {
         let entries = self.value.as_object().into_iter().flatten();
-        entries.map(|(key, value)| (key.as_str(), Self { value, path: format!("{}[{key}]", self.path) }))
+        entries.map(|(key, value)| (key.as_str(), Self { value, path: [&self.path, "[", key, "]"].concat() }))
     }
 
     /// Returns the number of items or entries.
@@ -223,8 +223,8 @@ impl Causes {
 
     /// Adds an invalid-value error for each message returned by a check in `names`.
     pub(super) fn invalid_each(&mut self, field: &Field<'_>, errors: Vec<String>) {
-        let value = if field.is_set() { display_value(field.value) } else { quoted("") };
         for error in errors {
+            let value = if field.is_set() { display_value(field.value) } else { quoted("") };
             self.invalid_as(field, &value, &error);
         }
     }

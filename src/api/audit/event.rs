@@ -1,11 +1,13 @@
 //! Builds `audit.k8s.io/v1` events.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::http::{HeaderMap, header};
-use serde_json::{Value, json};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
+use serde::Serialize;
 
 use skein_auth::trust::User;
 use skein_base::ids::Uid;
@@ -13,7 +15,7 @@ use skein_base::time::Wall;
 use skein_object::time::KubeTime;
 
 use crate::request_info::RequestInfo;
-use crate::user_info::user_info;
+use crate::user_info::UserInfo;
 
 /// Maximum logged bytes of a path.
 const MAX_PATH: usize = 1_024;
@@ -75,86 +77,147 @@ pub struct HttpInfo {
 impl HttpInfo {
     /// Extracts the details, truncating long values.
     pub fn of(uri: &axum::http::Uri, headers: &HeaderMap, from: Option<SocketAddr>, received: Wall) -> Self {
-        let agent = headers.get(header::USER_AGENT).map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned());
+        let agent = headers.get(header::USER_AGENT).map(|v| String::from_utf8_lossy(v.as_bytes()));
         let uri = uri.path_and_query().map_or("/", |path| path.as_str());
-        Self { received, uri: truncate(uri, MAX_PATH), agent: truncate(&agent.unwrap_or_default(), MAX_TEXT), from }
+        Self {
+            received,
+            uri: truncate(uri, MAX_PATH).into(),
+            agent: truncate(&agent.unwrap_or_default(), MAX_TEXT).into(),
+            from,
+        }
     }
 }
 
 /// Truncates `text` to `max` bytes and appends `...` if it was longer.
-fn truncate(text: &str, max: usize) -> String {
+fn truncate(text: &str, max: usize) -> Cow<'_, str> {
     let end = text.floor_char_boundary(max);
-    if end == text.len() { text.to_owned() } else { format!("{}...", &text[..end]) }
+    if end == text.len() { text.into() } else { format!("{}...", &text[..end]).into() }
 }
 
 /// Serializes an event as one line. Client text must not control a terminal or break the line, so characters that JSON
 /// leaves unescaped are escaped too.
-pub fn line(event: &Value) -> String {
-    let text = event.to_string();
+pub fn line(event: &impl Serialize) -> String {
+    let text = serde_json::to_string(event).expect("the keys of an event are strings");
     let needs_escape = |c: char| c.is_control() || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    if !text.contains(needs_escape) {
+    // DEL is the only ASCII character among them.
+    if text.is_ascii() && !text.contains('\x7f') || !text.contains(needs_escape) {
         return text;
     }
     let written = |c: char| if needs_escape(c) { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };
     text.chars().map(written).collect()
 }
 
-/// Builds the audit event of a request.
-pub fn event(http: &HttpInfo, trace: &Trace, code: u16, now: Wall) -> Value {
-    let info = trace.info.clone().unwrap_or_default();
-    let nonce = [http.received.0.to_be_bytes(), rand::random::<u64>().to_be_bytes()].concat();
-    let mut event = json!({
-        "kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata",
-        "auditID": Uid::derived(&[b"audit", &nonce]).to_string(),
-        "stage": if trace.long { "ResponseStarted" } else { "ResponseComplete" },
-        "requestURI": http.uri,
-        "verb": truncate(&info.verb, MAX_TEXT),
-        "user": trace.user.as_ref().map_or_else(|| json!({}), user_info),
-        "sourceIPs": http.from.map(|at| vec![at.ip().to_string()]).unwrap_or_default(),
-        "userAgent": http.agent,
-        "responseStatus": {"metadata": {}, "code": code},
-        "requestReceivedTimestamp": http.received.micro_time(),
-        "stageTimestamp": now.micro_time(),
-    });
-    if let Some(other) = &trace.impersonated {
-        event["impersonatedUser"] = user_info(other);
-    }
-    if info.path.is_none() && !info.group_version_resource()[2].is_empty() {
-        event["objectRef"] = object(&info);
-    }
-    if trace.user.is_some() {
-        let decision = if trace.allowed { "allow" } else { "forbid" };
-        event["annotations"] = json!({
-            "authorization.k8s.io/decision": decision,
-            "authorization.k8s.io/reason": trace.reason,
-        });
-    }
-    for (name, text) in trace.annotations.take() {
-        event["annotations"][name] = text.into();
-    }
-    event
+/// The audit event of a request.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Event<'a> {
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    annotations: BTreeMap<Cow<'a, str>, Cow<'a, str>>,
+    api_version: &'a str,
+    #[serde(rename = "auditID")]
+    audit_id: Uid,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impersonated_user: Option<UserInfo<'a>>,
+    kind: &'a str,
+    level: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    object_ref: Option<BTreeMap<&'a str, Cow<'a, str>>>,
+    request_received_timestamp: MicroTime,
+    #[serde(rename = "requestURI")]
+    request_uri: &'a str,
+    response_status: ResponseStatus,
+    #[serde(rename = "sourceIPs")]
+    source_ips: Vec<IpAddr>,
+    stage: &'a str,
+    stage_timestamp: MicroTime,
+    user: Requester<'a>,
+    user_agent: &'a str,
+    verb: Cow<'a, str>,
 }
 
-fn object(info: &RequestInfo) -> Value {
+#[derive(Serialize)]
+struct ResponseStatus {
+    code: u16,
+    metadata: Empty,
+}
+
+#[derive(Serialize)]
+#[serde(untagged)]
+enum Requester<'a> {
+    Authenticated(UserInfo<'a>),
+    Unknown(Empty),
+}
+
+#[derive(Serialize)]
+struct Empty {}
+
+/// Builds the audit event of a request.
+pub fn event<'a>(http: &'a HttpInfo, trace: &'a Trace, code: u16, now: Wall) -> Event<'a> {
+    let mut annotations = BTreeMap::new();
+    if trace.user.is_some() {
+        let decision = if trace.allowed { "allow" } else { "forbid" };
+        annotations.insert("authorization.k8s.io/decision".into(), decision.into());
+        annotations.insert("authorization.k8s.io/reason".into(), trace.reason.as_str().into());
+    }
+    annotations.extend(trace.annotations.take().into_iter().map(|(key, text)| (Cow::from(key), Cow::from(text))));
+    Event {
+        annotations,
+        api_version: "audit.k8s.io/v1",
+        audit_id: Uid::random(rand::random()),
+        impersonated_user: trace.impersonated.as_ref().map(UserInfo::from),
+        kind: "Event",
+        level: "Metadata",
+        object_ref: trace.info.as_ref().and_then(object_ref),
+        request_received_timestamp: http.received.micro_time(),
+        request_uri: &http.uri,
+        response_status: ResponseStatus { code, metadata: Empty {} },
+        source_ips: http.from.iter().map(SocketAddr::ip).collect(),
+        stage: if trace.long { "ResponseStarted" } else { "ResponseComplete" },
+        stage_timestamp: now.micro_time(),
+        user: trace.user.as_ref().map_or(Requester::Unknown(Empty {}), |user| Requester::Authenticated(user.into())),
+        user_agent: &http.agent,
+        verb: truncate(trace.info.as_ref().map_or("", |info| &info.verb), MAX_TEXT),
+    }
+}
+
+/// Returns the target of a request for a resource.
+fn object_ref(info: &RequestInfo) -> Option<BTreeMap<&str, Cow<'_, str>>> {
     let [group, version, resource] = info.group_version_resource();
     let members = [
-        ("resource", resource),
-        ("namespace", &info.namespace),
-        ("name", &info.name),
         ("apiGroup", group),
         ("apiVersion", version),
+        ("name", &info.name),
+        ("namespace", &info.namespace),
+        ("resource", resource),
         ("subresource", &info.subresource),
     ];
     let given = members.into_iter().filter(|(_, text)| !text.is_empty());
-    given
-        .map(|(name, text)| (name.to_owned(), truncate(text, MAX_TEXT).into()))
-        .collect::<serde_json::Map<_, _>>()
-        .into()
+    (info.path.is_none() && !resource.is_empty())
+        .then(|| given.map(|(name, text)| (name, truncate(text, MAX_TEXT))).collect())
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    #[test]
+    fn an_unauthenticated_request_has_only_the_required_fields() {
+        let http = HttpInfo::of(&"/api".parse().unwrap(), &HeaderMap::new(), None, Wall(1));
+        let trace = Trace::default();
+        let event = event(&http, &trace, 401, Wall(2));
+        let expected = json!({"kind": "Event", "apiVersion": "audit.k8s.io/v1", "level": "Metadata",
+            "auditID": event.audit_id, "stage": "ResponseComplete", "requestURI": "/api", "verb": "", "user": {},
+            "sourceIPs": [], "userAgent": "", "responseStatus": {"metadata": {}, "code": 401},
+            "requestReceivedTimestamp": "1970-01-01T00:00:00.000001Z", "stageTimestamp": "1970-01-01T00:00:00.000002Z"});
+        assert_eq!(line(&event), expected.to_string());
+    }
+
+    #[test]
+    fn no_ascii_control_character_is_left_in_a_line() {
+        assert!(('\0'..='\x7f').all(|c| !line(&c).contains(char::is_control)));
+    }
 
     #[test]
     fn event_records_user_request_and_outcome() {
@@ -182,7 +245,7 @@ mod tests {
             annotations: AuditAnnotations::default(),
         };
         trace.annotations.add(vec![("example.com/why", "because".into())]);
-        let event = event(&http, &trace, 200, Wall::from_secs(2));
+        let event = json!(event(&http, &trace, 200, Wall::from_secs(2)));
         assert_eq!((&event["level"], &event["stage"]), (&json!("Metadata"), &json!("ResponseStarted")));
         assert_eq!(event["user"], json!({"username": "jane", "groups": ["ops"]}));
         assert_eq!(event["impersonatedUser"], event["user"]);

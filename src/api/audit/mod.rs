@@ -13,12 +13,13 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
+use std::sync::mpsc::{Receiver, SyncSender, TryRecvError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::json;
 
 use skein_auth::trust::User;
 use skein_base::time::Wall;
@@ -36,6 +37,8 @@ pub const FILE: &str = "audit.log";
 
 /// Maximum number of lines queued for the writer. Further lines are dropped and counted.
 const QUEUE_CAPACITY: usize = 4_096;
+/// Number of queued lines for which the writer is woken. Waking it for each costs more than writing them.
+const BATCH_LINES: u64 = 64;
 /// Number of buffered bytes that triggers a write.
 const FLUSH_BYTES: usize = 64 * 1024;
 /// Maximum time for which a line is buffered.
@@ -73,6 +76,8 @@ pub struct Audit {
     lines: Option<SyncSender<String>>,
     refused: Arc<Mutex<Refused>>,
     unprivileged: Arc<Mutex<Unprivileged>>,
+    /// Number of lines queued so far.
+    queued: AtomicU64,
     lost: AtomicU64,
     warned: AtomicBool,
     writer: Option<JoinHandle<()>>,
@@ -101,6 +106,7 @@ impl Audit {
             lines: Some(sender),
             refused,
             unprivileged,
+            queued: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             warned: false.into(),
             writer: Some(writer),
@@ -112,29 +118,37 @@ impl Audit {
         let event = || event(http, trace, code, now);
         let is_unauthenticated = trace.user.as_ref().is_none_or(User::is_anonymous);
         let to_write = if is_unauthenticated && !trace.allowed {
-            lock(&self.refused).count(http.from, now, event)
+            lock(&self.refused).count(http.from, now, || json!(event()))
         } else if let Some(bucket) = unprivileged::bucket(trace) {
-            lock(&self.unprivileged).count(bucket, now, event)
+            lock(&self.unprivileged).count(bucket, now, || json!(event()))
         } else {
-            Some(event())
+            return self.write(&event());
         };
         if let Some(event) = to_write {
-            self.write(event);
+            self.write(&event);
         }
     }
 
     /// Queues an event for the writer, or counts it as lost.
-    fn write(&self, mut event: Value) {
+    fn write(&self, event: &impl Serialize) {
         let Some(lines) = &self.lines else { return };
         let lost = self.lost.swap(0, Ordering::Relaxed);
-        if lost > 0 {
+        let text = if lost == 0 {
+            line(event)
+        } else {
+            let mut event = json!(event);
             event["annotations"][LOST] = lost.to_string().into();
-        }
-        if lines.try_send(line(&event)).is_err() {
+            line(&event)
+        };
+        if lines.try_send(text).is_err() {
             self.lost.fetch_add(lost + 1, Ordering::Relaxed);
             if !self.warned.swap(true, Ordering::Relaxed) {
                 tracing::warn!("audit log queue is full because the disk cannot keep up; dropping events");
             }
+        } else if (self.queued.fetch_add(1, Ordering::Relaxed) + 1).is_multiple_of(BATCH_LINES)
+            && let Some(writer) = &self.writer
+        {
+            writer.thread().unpark();
         }
     }
 }
@@ -143,6 +157,7 @@ impl Drop for Audit {
     fn drop(&mut self) {
         self.lines = None;
         if let Some(writer) = self.writer.take() {
+            writer.thread().unpark();
             // The writer does not panic, and a panic could not be handled here anyway.
             writer.join().ok();
         }
@@ -198,24 +213,23 @@ struct Writer {
 impl Writer {
     fn run(mut self, lines: &Receiver<String>) {
         loop {
-            match lines.recv_timeout(FLUSH_INTERVAL) {
+            match lines.try_recv() {
                 Ok(line) => {
                     self.append_line(&line);
-                    if self.buffer.len() < FLUSH_BYTES {
-                        // Wait up to `FLUSH_INTERVAL` for more lines, to write them together.
-                        self.gather(lines);
+                    if self.buffer.len() >= FLUSH_BYTES {
+                        self.flush_with_summaries();
                     }
                 }
-                Err(RecvTimeoutError::Timeout) => {}
-                Err(RecvTimeoutError::Disconnected) => {
+                Err(TryRecvError::Empty) => {
+                    self.flush_with_summaries();
+                    std::thread::park_timeout(FLUSH_INTERVAL);
+                }
+                Err(TryRecvError::Disconnected) => {
                     let rest = [lock(&self.refused).drain(), lock(&self.unprivileged).drain()].concat();
                     rest.iter().for_each(|event| self.append_line(&line(event)));
                     return self.flush();
                 }
             }
-            let due = [lock(&self.refused).due(now()), lock(&self.unprivileged).due(now())].concat();
-            due.iter().for_each(|event| self.append_line(&line(event)));
-            self.flush();
         }
     }
 
@@ -224,15 +238,10 @@ impl Writer {
         self.buffer.push(b'\n');
     }
 
-    fn gather(&mut self, lines: &Receiver<String>) {
-        let end = std::time::Instant::now() + FLUSH_INTERVAL;
-        while self.buffer.len() < FLUSH_BYTES {
-            let left = end.saturating_duration_since(std::time::Instant::now());
-            match lines.recv_timeout(left) {
-                Ok(line) => self.append_line(&line),
-                Err(_) => return,
-            }
-        }
+    fn flush_with_summaries(&mut self) {
+        let due = [lock(&self.refused).due(now()), lock(&self.unprivileged).due(now())].concat();
+        due.iter().for_each(|event| self.append_line(&line(event)));
+        self.flush();
     }
 
     fn flush(&mut self) {
@@ -280,6 +289,7 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use axum::http::HeaderMap;
+    use serde_json::Value;
 
     use crate::request_info::RequestInfo;
 
@@ -311,10 +321,23 @@ mod tests {
     }
 
     #[test]
+    fn full_batches_do_not_wait_for_the_flush_interval() {
+        let (dir, started) = (tempfile::tempdir().unwrap(), std::time::Instant::now());
+        let audit = Audit::open(dir.path(), 100_000).unwrap();
+        for batches in 1..=3 {
+            (0..BATCH_LINES).for_each(|_| audit.write(&0));
+            while fs::metadata(dir.path().join(FILE)).map_or(0, |file| file.len()) < 2 * BATCH_LINES * batches {
+                assert!(started.elapsed() < FLUSH_INTERVAL);
+                std::thread::sleep(Duration::from_millis(5));
+            }
+        }
+    }
+
+    #[test]
     fn missing_directory_stops_only_the_log() {
         let dir = tempfile::tempdir().unwrap();
         let audit = Audit::open(&dir.path().join("none"), 1_000).unwrap();
-        audit.write(Value::Null);
+        audit.write(&Value::Null);
         drop(audit);
     }
 
@@ -322,11 +345,18 @@ mod tests {
     fn the_event_after_a_gap_counts_the_lost_ones() {
         let (sender, lines) = sync_channel(1);
         let (refused, unprivileged) = (Arc::default(), Arc::default());
-        let audit =
-            Audit { lines: Some(sender), refused, unprivileged, lost: 0.into(), warned: false.into(), writer: None };
+        let audit = Audit {
+            lines: Some(sender),
+            refused,
+            unprivileged,
+            queued: 0.into(),
+            lost: 0.into(),
+            warned: false.into(),
+            writer: None,
+        };
         let mut counts = Vec::new();
         for events in [4, 1, 1] {
-            (0..events).for_each(|_| audit.write(Value::Null));
+            (0..events).for_each(|_| audit.write(&Value::Null));
             counts.push(serde_json::from_str::<Value>(&lines.recv().unwrap()).unwrap()["annotations"][LOST].clone());
         }
         assert_eq!(counts, [Value::Null, "3".into(), Value::Null]);

@@ -88,6 +88,7 @@ mod protobuf;
 mod proxied;
 mod quota;
 mod relays;
+mod repoll;
 mod request_info;
 mod respond;
 mod revocation;

@@ -25,6 +25,7 @@ use super::auth::Verifier;
 use super::authenticate::ClientCert;
 use super::conn_limits::{ConnLimiter, ConnPermit, MAX_CONNECTIONS};
 use super::relays::{Relay, Relays};
+use super::repoll::repoll;
 use super::revocation::ClientTracker;
 use super::socket::Socket;
 use super::state::Api;
@@ -239,7 +240,7 @@ impl Server {
         let connection = self.connections.serve_connection_with_upgrades(TokioIo::new(socket), service);
         tokio::pin!(connection);
         let ended = tokio::select! {
-            ended = connection.as_mut() => ended,
+            ended = repoll(connection.as_mut()) => ended,
             () = permit.ended.cancelled() => return tracing::debug!(%from, "connection closed: evicted, or its credentials are no longer valid"),
             () = shutdown.cancelled() => {
                 connection.as_mut().graceful_shutdown();

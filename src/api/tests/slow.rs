@@ -59,6 +59,20 @@ async fn idle_watch_gets_resumable_bookmarks() {
 }
 
 #[tokio::test]
+async fn a_watch_gets_events_after_a_time_without_any_watch() {
+    let stall_timeout = Duration::from_secs(1);
+    let cluster = Cluster::with_stall_timeout(stall_timeout).await;
+    for name in ["a", "b"] {
+        cluster.config_map(&format!("before-{name}"), "x").await;
+        let mut watch = Lines::of(&cluster, &format!("resourceVersion={}", cluster.handle.snapshot().revision())).await;
+        let (event, _) = tokio::join!(watch.next(), cluster.config_map(name, "x"));
+        assert_eq!(event.unwrap()["object"]["metadata"]["name"], name);
+        drop(watch);
+        tokio::time::sleep(stall_timeout / 3).await;
+    }
+}
+
+#[tokio::test]
 async fn stalled_watch_is_closed_and_buffers_nothing() {
     let served = serving(Cluster::with_stall_timeout(Duration::from_millis(300)).await).await;
     let cluster = &served.cluster;

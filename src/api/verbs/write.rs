@@ -3,8 +3,6 @@
 
 use axum::body::Body;
 use axum::http::{Method, Response};
-use rand::TryRng as _;
-use rand::rngs::SysRng;
 use serde_json::Value;
 
 use skein_object::patch::PatchType;
@@ -41,7 +39,7 @@ pub async fn create(api: &Api, kind: &'static Kind, namespace: &str, call: Call)
     let request = Request { api, renderer: &renderer, user: &call.identity, options: &options, annotations };
     let unnamed = Key::new(kind, namespace, "");
     for attempt in 1.. {
-        let suffix = write::suffix(SysRng.try_next_u64().map_err(Status::internal)?);
+        let suffix = write::suffix(rand::random());
         let compute = |rules: Rules<'_>| write::create(rules, namespace, &bytes, &media, options.validation, &suffix);
         let written = match request.admit_create(&unnamed, compute, &suffix).await {
             Ok(written) => written,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::sync::watch::Receiver;
 use tokio_util::sync::CancellationToken;
 
@@ -26,13 +27,14 @@ type Watchers = BTreeMap<&'static Kind, Vec<Weak<Watcher>>>;
 pub struct Hub {
     snapshots: Receiver<Snapshot>,
     watchers: Mutex<Watchers>,
+    registered: Notify,
     stall_timeout: Duration,
 }
 
 impl Hub {
     /// Creates a hub that closes watches that are not read for `stall_timeout`.
     pub fn new(snapshots: Receiver<Snapshot>, stall_timeout: Duration) -> Self {
-        Self { snapshots, watchers: Mutex::default(), stall_timeout }
+        Self { snapshots, watchers: Mutex::default(), registered: Notify::new(), stall_timeout }
     }
 
     /// Registers a new watch.
@@ -46,19 +48,37 @@ impl Hub {
             of_kind.retain(|watcher| watcher.strong_count() > 0);
         }
         of_kind.push(Arc::downgrade(&watcher));
+        self.registered.notify_one();
         watcher
     }
 
-    /// Wakes watchers until `shutdown` or until the snapshot channel closes.
+    /// Wakes watchers until `shutdown`. While there are none, neither a write nor a timer wakes this task.
     pub async fn run(self: Arc<Self>, shutdown: CancellationToken) {
+        let serve = async {
+            loop {
+                self.registered.notified().await;
+                self.follow_snapshots().await;
+            }
+        };
+        shutdown.run_until_cancelled(serve).await;
+    }
+
+    /// Wakes watchers until none is left or the snapshot channel closes.
+    async fn follow_snapshots(&self) {
+        let Some(mut seen) = self.all().iter().map(|watcher| watcher.opened).min() else { return };
         let mut snapshots = self.snapshots.clone();
-        let mut seen = snapshots.borrow_and_update().revision();
+        // There may have been writes since the first watch was opened.
+        snapshots.mark_changed();
         let mut ticks = tokio::time::interval(self.stall_timeout / 4);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             tokio::select! {
-                () = shutdown.cancelled() => return,
-                _ = ticks.tick() => self.close_stalled(),
+                _ = ticks.tick() => {
+                    self.close_stalled();
+                    if self.watchers().values().all(Vec::is_empty) {
+                        return;
+                    }
+                }
                 changed = snapshots.changed() => {
                     if changed.is_err() {
                         return self.each(|watcher| watcher.end());
@@ -96,7 +116,7 @@ impl Hub {
                 of_crd.flat_map(|(_, watchers)| watchers).filter_map(Weak::upgrade).collect()
             };
             let older = watchers.iter().filter(|watcher| watcher.opened < event.revision);
-            let generation = |crd: &Entry| Definition::names_only(&crd.json).map(|definition| definition.revision);
+            let generation = |crd: &Entry| Definition::names_only(&crd.json.get()).map(|definition| definition.revision);
             match (&event.old, &event.new) {
                 _ if watchers.is_empty() => {}
                 (_, None) => older.for_each(|watcher| watcher.finish()),
@@ -127,7 +147,6 @@ impl Hub {
     }
 
     /// Returns all live watches.
-    #[cfg(test)]
     pub fn all(&self) -> Vec<Arc<Watcher>> {
         self.watchers().values().flatten().filter_map(Weak::upgrade).collect()
     }

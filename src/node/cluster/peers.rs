@@ -257,10 +257,16 @@ impl Cluster {
     /// Returns whether the member table has changed.
     pub(super) fn on_member_records(&mut self, records: Vec<SignedMember>) -> bool {
         let known: BTreeSet<&SignedMember> = self.leadership.member_records().collect();
-        let new: Vec<SignedMember> = records.into_iter().filter(|raw| !known.contains(raw)).collect();
+        let is_new = |raw: &SignedMember| !known.contains(raw) && !self.peers.gossiped.contains(raw);
         let capacity = MAX_GOSSIPED_MEMBERS.saturating_sub(self.peers.gossiped.len());
-        self.peers.gossiped.extend(new.into_iter().filter(|raw| raw.len() <= MAX_MEMBER_BYTES).take(capacity));
-        !self.peers.gossiped.is_empty() && self.read_members()
+        let new: Vec<_> =
+            records.into_iter().filter(|raw| raw.len() <= MAX_MEMBER_BYTES && is_new(raw)).take(capacity).collect();
+        // Every member sends its table after a join, and reading ours again verifies every signature in it.
+        if new.is_empty() {
+            return false;
+        }
+        self.peers.gossiped.extend(new);
+        self.read_members()
     }
 
     /// Updates the per-member state to the current member table, and sends the table to the reachable members. Returns

@@ -98,25 +98,37 @@ impl KubeconfigWriter {
         mut snapshots: watch::Receiver<Snapshot>,
         shutdown: CancellationToken,
     ) {
-        let mut written = None;
+        let (mut written, mut trust_states) = (None, self.handle.trust_states());
         let work = async {
             loop {
                 let pair = admin.borrow_and_update().clone();
                 let host_address = address.borrow_and_update().api_host();
-                let contexts = self.contexts(&snapshots.borrow_and_update().clone(), host_address);
+                let view = snapshots.borrow_and_update().clone();
+                let (contexts, mut seen) = (self.contexts(&view, host_address), Some(view.last_change(&kinds::NODE)));
+                drop(view);
                 if let Some(pair) = pair
                     && written.as_ref() != Some(&(pair.clone(), contexts.clone()))
                 {
                     match self.write(&pair, &contexts) {
                         Ok(()) => written = Some((pair, contexts)),
-                        Err(error) => tracing::warn!("{error:#}"),
+                        Err(error) => {
+                            tracing::warn!("{error:#}");
+                            seen = None;
+                        }
                     }
                 }
+                let nodes_changed = async {
+                    // After a failed write, any change is an occasion to retry.
+                    snapshots.changed().await?;
+                    self.handle.wait_until(|view| Some(view.last_change(&kinds::NODE)) != seen).await;
+                    Ok(())
+                };
                 sleep(WRITE_INTERVAL).await;
                 let changed = tokio::select! {
                     changed = admin.changed() => changed,
                     changed = address.changed() => changed,
-                    changed = snapshots.changed() => changed,
+                    changed = trust_states.changed() => changed,
+                    changed = nodes_changed => changed,
                 };
                 if changed.is_err() {
                     return;

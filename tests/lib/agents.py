@@ -65,5 +65,5 @@ def number(node, file, name):
 
 def cpu_seconds(node="n1", pid=None):
     """Seconds of processor time that a node's agent has used, or another process."""
-    fields = Path(f"/proc/{pid or pid_of(node)}/stat").read_text().rsplit(") ", 1)[1].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    # The clock of clock_getcpuclockid(3). The ticks in /proc are too coarse for an idle process.
+    return time.clock_gettime(~int(pid or pid_of(node)) << 3 | 2)

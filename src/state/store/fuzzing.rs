@@ -64,10 +64,16 @@ pub fn base() -> (Document, Vec<Vec<u8>>) {
 }
 
 /// Merges a change body as peer input, into both an empty and a small document.
+///
+/// # Panics
+/// If a linear document appends a change that Automerge treats differently.
 pub fn change(body: &[u8]) {
     let Ok(chunk) = Chunk::of_peer(&chunk_of(body)) else { return };
-    for document in [Document::default(), base().0] {
-        drop(document.merged(chunk.clone()));
+    for mut document in [Document::default(), base().0] {
+        let merged = document.merged(chunk.clone());
+        if document.try_append(&chunk) {
+            assert_eq!(merged.as_ref().map(Document::leaves), Ok(document.leaves()));
+        }
     }
 }
 

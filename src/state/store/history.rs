@@ -106,11 +106,12 @@ impl Store {
         let (uid, object) = self.holder(key)?;
         let (changes, parts) = (object.changes.clone(), object.working.clone());
         let document = self.document(uid);
+        let loaded = document.loaded();
         let edits = changes.iter().filter_map(|change| {
-            let record = Record::read(change.record.clone()).ok()?;
-            let parents: Vec<Hash> = Chunk::read(change.in_document()).ok()?.parents().collect();
+            let record = Record::read(change.record.shared()).ok()?;
+            let parents: Vec<Hash> = Chunk::read(&change.in_document()).ok()?.parents().collect();
             let [before, after] =
-                [&parents[..], &[change.hash]].map(|at| self.decrypt_leaves(&parts, document.leaves_at(at)));
+                [&parents[..], &[change.hash]].map(|at| self.decrypt_leaves(&parts, loaded.leaves_at(at)));
             Some(Edit {
                 hash: change.original_hash(),
                 node: record.author,

@@ -9,7 +9,7 @@ use skein_object::kinds;
 
 use crate::store::class::{self, Class};
 use crate::store::conflicts::materialize;
-use crate::store::document::{Chunk, Document, Leaves, LocalChange, leaves};
+use crate::store::document::{Chunk, Document, Hash, Leaves, LocalChange, leaves};
 use crate::store::epoch::Serial;
 use crate::store::parts::{
     Birth, DeletionMark, Object, Register, Slot, Stamp, StoredChange, observation, render, to_json,
@@ -311,12 +311,13 @@ impl Store {
     }
 
     fn store_written(&mut self, uid: Uid, birth: Option<&Birth>, spec: bool, written: LocalChange) {
-        let LocalChange { chunk, hash } = written;
-        let parents = self.parents_of(uid, &chunk);
+        let LocalChange { chunk, hash, parents } = written;
+        let parents = self.parents_of(uid, parents);
         let base = self.objects.get(&uid).and_then(|object| object.epoch.as_ref()).map(|epoch| epoch.name);
         let draft = Draft::Change { uid, birth, spec, chunk: &chunk, base, parents: Some(&parents) };
         let record = self.record_writer.write(draft);
-        let stored = StoredChange { hash, chunk: value_range(&record), record: Arc::clone(&record), spec, image: None };
+        let stored =
+            StoredChange { hash, chunk: value_range(&record), record: Arc::clone(&record).into(), spec, image: None };
         self.objects.get_mut(&uid).expect("the document's object exists").add_change(stored);
         self.save_and_announce(record);
     }
@@ -325,10 +326,10 @@ impl Store {
     ///
     /// A dependency on the start of an epoch is replaced by the epoch's heads, but only by those that this node held. A
     /// faulty decision can name a record that was never written, and new changes must not wait for it.
-    fn parents_of(&self, uid: Uid, chunk: &[u8]) -> Vec<Serial> {
-        let (Some(object), Ok(chunk)) = (self.objects.get(&uid), Chunk::read(chunk)) else { return Vec::new() };
+    fn parents_of(&self, uid: Uid, hashes: Vec<Hash>) -> Vec<Serial> {
+        let Some(object) = self.objects.get(&uid) else { return Vec::new() };
         let mut parents = BTreeSet::new();
-        for hash in chunk.parents() {
+        for hash in hashes {
             match &object.epoch {
                 Some(epoch) if epoch.begins_with(hash) => {
                     let held: BTreeSet<Serial> = object.former.iter().filter_map(serial_of).collect();
@@ -347,7 +348,7 @@ impl Store {
         self.documents.take(uid).unwrap_or_else(|| {
             let Some(object) = self.objects.get(&uid) else { return Document::default() };
             let birth = object.epoch.iter().flat_map(|epoch| epoch.chunks());
-            let read = |stored: &StoredChange| Chunk::read(stored.in_document()).ok();
+            let read = |stored: &StoredChange| Chunk::read(&stored.in_document()).ok();
             Document::of(&birth.chain(object.changes.iter().filter_map(read)).collect::<Vec<_>>())
         })
     }

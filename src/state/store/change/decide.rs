@@ -66,6 +66,9 @@ impl Store {
 
     /// Removes projected values from a status that a caller has read and is writing back.
     fn strip_projected(&self, key: &Key, uid: Uid, found: &Object, given: Map<String, Value>) -> Map<String, Value> {
+        if !self.reachability.may_project(key) {
+            return given;
+        }
         let own = render(uid, &found.working, observation(found));
         let projected = self.reachability.project(key, own.clone());
         if projected["status"] == own["status"] {
@@ -138,7 +141,7 @@ impl Store {
     /// compacted, because the creators are no longer known.
     pub fn is_created_by(&self, uid: Uid, accepts: impl Fn(&NodeId) -> bool) -> bool {
         let Some(object) = self.objects.get(&uid).filter(|object| object.epoch.is_none()) else { return false };
-        let records = object.changes.iter().filter_map(|change| Record::read(Arc::clone(&change.record)).ok());
+        let records = object.changes.iter().filter_map(|change| Record::read(change.record.shared()).ok());
         let mut births = records.filter(|record| matches!(record.body, Body::Change { birth: Some(_), .. }));
         births.all(|birth| accepts(&birth.author))
     }

@@ -52,9 +52,9 @@ impl Store {
             return;
         }
         let ours = self.own_actors(uid);
-        let reported = before.0.conflicts();
-        let conflicts = after
-            .0
+        let reported = before.0.loaded().conflicts();
+        let merged = after.0.loaded();
+        let conflicts = merged
             .conflicts()
             .into_iter()
             .filter(|lost_edit| ours.contains(&lost_edit.loser) && !reported.contains(lost_edit));
@@ -62,7 +62,7 @@ impl Store {
             conflicts.map(|lost_edit| (lost_edit.path.clone(), "MergeConflict", conflict_message(key, &lost_edit)));
         let shape = self.shape(key);
         let dropped = after.1.dropped.difference(&before.1.dropped);
-        let dropped = dropped.filter(|path| after.0.author(path).is_some_and(|author| ours.contains(&author)));
+        let dropped = dropped.filter(|path| merged.author(path).is_some_and(|author| ours.contains(&author)));
         let dropped = dropped.map(|path| (path.clone(), "MergeRepaired", dropped_message(shape, path, after.0)));
         let mut losses: Vec<_> =
             overridden.filter(|(path, ..)| !is_order_leaf(path)).chain(dropped).take(MAX_LOSSES).collect();
@@ -83,9 +83,8 @@ impl Store {
     fn own_actors(&self, uid: Uid) -> Vec<Actor> {
         let mut actors = vec![self.actor()];
         for stored in self.objects.get(&uid).map(|object| &*object.changes).unwrap_or_default() {
-            let ours =
-                Record::read(std::sync::Arc::clone(&stored.record)).is_ok_and(|r| r.author == self.record_writer.node);
-            if let (true, Ok(chunk)) = (ours, Chunk::read(stored.in_document())) {
+            let ours = Record::read(stored.record.shared()).is_ok_and(|r| r.author == self.record_writer.node);
+            if let (true, Ok(chunk)) = (ours, Chunk::read(&stored.in_document())) {
                 actors.push(chunk.actor());
             }
         }
@@ -96,8 +95,7 @@ impl Store {
     fn lost_to_fallback(&self, uid: Uid, repaired: &Repaired) -> bool {
         let Some(object) = self.objects.get(&uid) else { return false };
         let last = object.changes.iter().rfind(|stored| {
-            Record::read(std::sync::Arc::clone(&stored.record))
-                .is_ok_and(|record| record.author == self.record_writer.node)
+            Record::read(stored.record.shared()).is_ok_and(|record| record.author == self.record_writer.node)
         });
         last.is_some_and(|stored| Some(stored.hash) != repaired.fallback)
     }

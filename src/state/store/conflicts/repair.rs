@@ -47,7 +47,7 @@ pub fn materialize(shape: Shape, key: &Key, document: &Document) -> Repaired {
     }
     let valid =
         |branch: crate::store::document::Branch| Some((branch.head, repaired(key, inflate(shape, &branch.leaves))?));
-    match document.branches().into_iter().find_map(valid) {
+    match document.loaded().branches().into_iter().find_map(valid) {
         Some((head, intent)) => Repaired { intent, dropped: BTreeSet::new(), fallback: Some(head) },
         // No branch is valid either, so keep the merged object.
         None => Repaired { intent: merged, dropped: BTreeSet::new(), fallback: None },

@@ -6,7 +6,7 @@ use std::time::Duration;
 use skein_base::ids::Uid;
 use skein_base::time::Mono;
 
-use super::live::Document;
+use super::lazy::Document;
 
 /// Limits on the number of cached documents and the total size of their changes. The most recent document is always
 /// kept.
@@ -47,7 +47,7 @@ impl Cache {
         {
             self.remove(at);
         }
-        self.bytes += document.bytes;
+        self.bytes += document.bytes();
         self.entries.push_back((uid, document));
         while self.entries.len() > MAX_DOCUMENTS || self.bytes > MAX_BYTES && self.entries.len() > 1 {
             self.remove(0);
@@ -72,7 +72,7 @@ impl Cache {
 
     fn remove(&mut self, at: usize) -> Option<Document> {
         let (_, document) = self.entries.remove(at)?;
-        self.bytes -= document.bytes;
+        self.bytes -= document.bytes();
         self.idle -= usize::from(at < self.idle);
         Some(document)
     }

@@ -1,6 +1,8 @@
 //! An encoded Automerge change, as stored in a record.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use automerge::{ActorId, Change};
 use sha2::{Digest, Sha256};
@@ -9,11 +11,12 @@ use skein_base::ids::{NodeId, Uid};
 
 use crate::store::epoch::{EpochName, Serial};
 
+use super::encode::{self, encode};
 use super::guard::guarded;
 use super::hash::Hash;
 use super::leaves::{Delta, Leaf, Leaves};
 use super::leb::Reader;
-use super::scan::{self, Put, Scanned};
+use super::scan::{self, Op, Put, Scanned};
 
 /// Maximum cost of applying a peer's change: one per operation, plus five per operation that it overwrites. This takes
 /// at most about 50 ms. Local writes are split to stay within it (`Document::affordable`).
@@ -65,10 +68,26 @@ impl Actor {
     }
 }
 
-/// A parsed change that has not been applied yet.
+/// A change written by this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalChange {
+    /// The encoded change.
+    pub chunk: Vec<u8>,
+    /// The change's hash.
+    pub hash: Hash,
+    /// The hashes of its direct dependencies.
+    pub parents: Vec<Hash>,
+}
+
+/// A change that Automerge can parse. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Chunk {
-    pub(super) change: Change,
+    bytes: Arc<[u8]>,
+    hash: Hash,
+    actor: Actor,
+    seq: u64,
+    parents: Vec<Hash>,
+    is_canonical: bool,
 }
 
 impl Chunk {
@@ -82,7 +101,7 @@ impl Chunk {
         if cost > MAX_COST {
             return Err(DocumentError::Unreadable(format!("cost {cost} exceeds the limit of {MAX_COST}")));
         }
-        Self::read(bytes)
+        Self::checked(bytes, scanned)
     }
 
     /// Parses an uncompressed change chunk.
@@ -90,36 +109,62 @@ impl Chunk {
     /// # Errors
     /// [`DocumentError::Unreadable`] if the bytes are anything else, or use features that Skein never writes.
     pub fn read(bytes: &[u8]) -> Result<Self, DocumentError> {
-        let unreadable = |e: String| DocumentError::Unreadable(e);
-        scanned(bytes)?;
-        let change = guarded(|| Change::try_from(bytes)).map_err(unreadable)?;
-        let chunk = Self { change: change.map_err(|e| unreadable(e.to_string()))? };
-        // The checksum is a prefix of the hash. Automerge leaves checking it to the caller.
-        if bytes[4..8] != chunk.hash()[..4] {
-            return Err(unreadable("wrong checksum".into()));
+        Self::checked(bytes, scanned(bytes)?)
+    }
+
+    fn checked(bytes: &[u8], change: Scanned<'_>) -> Result<Self, DocumentError> {
+        let canonical = is_plain(&change).then(|| encode(&change)).filter(|(encoded, _)| encoded == bytes);
+        if let Some((_, hash)) = canonical {
+            return Ok(Self::new(bytes, hash, change, true));
         }
-        Ok(chunk)
+        let hash = parse(bytes)?.hash().0;
+        // The checksum is a prefix of the hash. Automerge leaves checking it to the caller.
+        if bytes[4..8] != hash[..4] {
+            return Err(DocumentError::Unreadable("wrong checksum".into()));
+        }
+        Ok(Self::new(bytes, hash, change, false))
+    }
+
+    /// Encodes a local change. Returns `None` unless it reads back as a canonical chunk.
+    pub(super) fn encode(change: &Scanned<'_>) -> Option<Self> {
+        let (bytes, hash) = encode(change);
+        scanned(&bytes).ok().filter(is_plain).map(|change| Self::new(&bytes, hash, change, true))
+    }
+
+    fn new(bytes: &[u8], hash: Hash, change: Scanned<'_>, is_canonical: bool) -> Self {
+        let actor = Actor(ActorId::from(change.actors[0]));
+        Self { bytes: bytes.into(), hash, actor, seq: change.seq, parents: change.parents, is_canonical }
+    }
+
+    /// Returns whether the change [`is_plain`] and has exactly the bytes that [`encode()`] gives it.
+    pub(super) fn is_canonical(&self) -> bool {
+        self.is_canonical
+    }
+
+    /// Parses the change with Automerge.
+    pub(super) fn into_change(self) -> Result<Change, DocumentError> {
+        parse(&self.bytes)
     }
 
     /// Returns the change's hash.
     pub fn hash(&self) -> Hash {
-        self.change.hash().0
+        self.hash
     }
 
     /// Returns the change's actor.
     pub fn actor(&self) -> Actor {
-        Actor(self.change.actor_id().clone())
+        self.actor.clone()
     }
 
     /// Returns the change's actor id and sequence number.
     pub fn number(&self) -> (&[u8], u64) {
-        (self.change.actor_id().to_bytes(), self.change.seq())
+        (self.actor.0.to_bytes(), self.seq)
     }
 
     /// Returns the leaves of a document that consists of only this change, without loading it into Automerge. This is
     /// the common case, since most objects are never edited. Returns `None` if the change has parents.
     pub fn sole_leaves(&self) -> Option<Leaves> {
-        if !self.change.deps().is_empty() {
+        if !self.parents.is_empty() {
             return None;
         }
         let delta = self.delta().ok()?;
@@ -128,7 +173,7 @@ impl Chunk {
 
     /// Returns the hashes of the change's direct dependencies.
     pub fn parents(&self) -> impl Iterator<Item = Hash> {
-        self.change.deps().iter().map(|hash| hash.0)
+        self.parents.iter().copied()
     }
 
     /// Returns the change's puts and deletes, keeping the last operation for each leaf.
@@ -137,7 +182,7 @@ impl Chunk {
     /// [`DocumentError::Unreadable`] if the operations cannot be parsed.
     pub fn delta(&self) -> Result<Delta, DocumentError> {
         let mut delta = BTreeMap::new();
-        for op in scanned(self.change.raw_bytes())?.ops {
+        for op in scanned(&self.bytes)?.ops {
             match op.put {
                 Some(put) => delta.extend(leaf_in(put).map(|leaf| (op.key.to_owned(), Some(leaf)))),
                 None => drop(delta.insert(op.key.to_owned(), None)),
@@ -148,13 +193,58 @@ impl Chunk {
 
     /// Returns the encoded change.
     pub fn bytes(&self) -> &[u8] {
-        self.change.raw_bytes()
+        &self.bytes
     }
+}
+
+fn parse(bytes: &[u8]) -> Result<Change, DocumentError> {
+    let change = guarded(|| Change::try_from(bytes)).map_err(DocumentError::Unreadable)?;
+    change.map_err(|e| DocumentError::Unreadable(e.to_string()))
+}
+
+/// Returns whether each operation has a key, overwrites at most one earlier operation, and writes numbers that are
+/// finite and in their shortest form. `scan` allows more than this, of which Automerge rejects some.
+fn is_plain(change: &Scanned<'_>) -> bool {
+    let is_plain_value = |put: Put<'_>| match put.0 {
+        3 | 4 => leaf_in(put).is_some_and(|leaf| put_of(&leaf).1 == put.1),
+        5 => matches!(leaf_in(put), Some(Leaf::Float(number)) if number.is_finite()),
+        _ => true,
+    };
+    change.ops.iter().all(|Op { key, put, preds }| {
+        !key.is_empty()
+            && put.is_none_or(is_plain_value)
+            && preds.len() <= 1
+            && preds.iter().all(|(number, _)| (1..change.start_op).contains(number))
+    })
+}
+
+/// Encodes a leaf as its Automerge scalar type code and bytes.
+pub(super) fn put_of(leaf: &Leaf) -> (u64, Cow<'_, [u8]>) {
+    let mut bytes = Vec::new();
+    let kind = match leaf {
+        Leaf::Null => 0,
+        Leaf::Bool(value) => 1 + u64::from(*value),
+        Leaf::Uint(number) => {
+            encode::unsigned(&mut bytes, *number);
+            3
+        }
+        Leaf::Int(number) => {
+            encode::signed(&mut bytes, *number);
+            4
+        }
+        Leaf::Float(number) => {
+            bytes.extend(number.to_le_bytes());
+            5
+        }
+        Leaf::Text(text) => return (6, text.as_bytes().into()),
+        Leaf::Json(json) => return (7, json.into()),
+    };
+    (kind, bytes.into())
 }
 
 /// Decodes a leaf from its Automerge scalar type code and bytes. Returns `None` for types that Skein never writes, so
 /// such values from a peer are ignored.
-fn leaf_in((kind, bytes): Put<'_>) -> Option<Leaf> {
+pub(super) fn leaf_in((kind, bytes): Put<'_>) -> Option<Leaf> {
     let mut input = Reader(bytes);
     Some(match kind {
         0 => Leaf::Null,

@@ -9,7 +9,7 @@ use super::chunk::Actor;
 use super::guard::guarded;
 use super::hash::Hash;
 use super::leaves::{Leaf, Leaves};
-use super::live::{Document, leaf_of, leaves_in};
+use super::live::{Loaded, leaf_of, leaves_in};
 
 /// Maximum number of branches examined. Only a cluster split into more partitions than this produces more.
 const MAX_BRANCHES: usize = 16;
@@ -36,7 +36,7 @@ pub struct FieldConflict {
     pub loser: Actor,
 }
 
-impl Document {
+impl Loaded {
     /// Returns whether the document has concurrent changes that no later change has joined.
     pub fn is_forked(&self) -> bool {
         self.doc.get_heads().len() > 1
@@ -96,16 +96,16 @@ mod tests {
         Actor::new(NodeId([n; 32]), 1)
     }
 
-    fn write(document: &mut Document, n: u8, path: &str, text: &str) -> Chunk {
+    fn write(document: &mut Loaded, n: u8, path: &str, text: &str) -> Chunk {
         let delta = vec![(path.to_owned(), Some(Leaf::Text(text.into())))];
-        Chunk::read(&document.write(&actor(n), delta).unwrap().chunk).unwrap()
+        Chunk::read(&document.write(&actor(n), delta).chunk).unwrap()
     }
 
     #[test]
     fn replicas_agree_on_conflicts_and_branches() {
-        let mut a = Document::default();
+        let mut a = Loaded::default();
         let first = write(&mut a, 1, "/x", "1");
-        let mut b = Document::of(&[first]);
+        let mut b = Loaded::of(&[first]);
         let (on_a, on_b) = (write(&mut a, 1, "/x", "a"), write(&mut b, 2, "/x", "b"));
         assert!(!a.is_forked());
         let (a, mut b) = (a.merged(on_b).unwrap(), b.merged(on_a).unwrap());

@@ -7,6 +7,7 @@
 //! - Elements missing from the list's order leaf come last, sorted. An order leaf without elements is an empty list.
 //! - Leaves that are unreadable or nested too deeply are ignored.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Number, Value};
@@ -28,16 +29,18 @@ pub fn inflate(shape: Shape, leaves: &Leaves) -> Value {
     Value::Object(build.map(&root.keys))
 }
 
+type Children<'a> = BTreeMap<Cow<'a, str>, Node<'a>>;
+
 #[derive(Default)]
 struct Node<'a> {
     leaf: Option<&'a Leaf>,
     order: Option<&'a Leaf>,
-    keys: BTreeMap<String, Node<'a>>,
-    elements: BTreeMap<String, Node<'a>>,
+    keys: Children<'a>,
+    elements: Children<'a>,
 }
 
 impl<'a> Node<'a> {
-    fn insert(&mut self, segments: &[Segment], leaf: &'a Leaf) {
+    fn insert(&mut self, segments: &[Segment<'a>], leaf: &'a Leaf) {
         match segments {
             [] => self.leaf = Some(leaf),
             [Segment::Element(id)] if id.is_empty() => self.order = Some(leaf),
@@ -47,14 +50,14 @@ impl<'a> Node<'a> {
     }
 }
 
-struct Builder {
+struct Builder<'a> {
     shape: Shape,
-    path: Vec<String>,
+    path: Vec<&'a str>,
     depth: usize,
 }
 
-impl Builder {
-    fn value(&mut self, node: &Node<'_>) -> Option<Value> {
+impl<'a> Builder<'a> {
+    fn value(&mut self, node: &'a Node<'_>) -> Option<Value> {
         let own = node.leaf.and_then(|leaf| self.leaf(leaf));
         if let Some(Value::Object(base)) = &own
             && self.is_atom()
@@ -90,8 +93,8 @@ impl Builder {
         })
     }
 
-    fn below(&mut self, key: &str, node: &Node<'_>) -> Option<Value> {
-        self.path.push(key.to_owned());
+    fn below(&mut self, key: &'a str, node: &'a Node<'_>) -> Option<Value> {
+        self.path.push(key);
         self.depth += 1;
         let value = self.value(node);
         self.depth -= 1;
@@ -99,11 +102,11 @@ impl Builder {
         value
     }
 
-    fn map(&mut self, keys: &BTreeMap<String, Node<'_>>) -> Map<String, Value> {
-        keys.iter().filter_map(|(key, node)| Some((key.clone(), self.below(key, node)?))).collect()
+    fn map(&mut self, keys: &'a Children<'_>) -> Map<String, Value> {
+        keys.iter().filter_map(|(key, node)| Some((String::from(&**key), self.below(key, node)?))).collect()
     }
 
-    fn list(&mut self, node: &Node<'_>) -> Vec<Value> {
+    fn list(&mut self, node: &'a Node<'_>) -> Vec<Value> {
         let order: Vec<String> = match node.order {
             Some(Leaf::Json(json)) => serde_json::from_slice(json).unwrap_or_default(),
             _ => Vec::new(),
@@ -119,14 +122,13 @@ impl Builder {
         items
     }
 
-    fn element(&mut self, id: &str, node: &Node<'_>) -> Option<Value> {
+    fn element(&mut self, id: &str, node: &'a Node<'_>) -> Option<Value> {
         self.depth += 1;
-        let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
-        let value = if class::is_set(&path) {
+        let value = if class::is_set(&self.path) {
             let element_value = node.leaf.and_then(|leaf| self.leaf(leaf));
             element_value.filter(|element_value| set_id(element_value).as_deref() == Some(id))
         } else {
-            let keys = (self.shape.list_keys)(self.shape.kind, &path);
+            let keys = (self.shape.list_keys)(self.shape.kind, &self.path);
             let value = Value::Object(self.map(&node.keys));
             keys.is_some_and(|keys| element_id(keys, &value).as_deref() == Some(id)).then_some(value)
         };
@@ -136,27 +138,26 @@ impl Builder {
 
     /// Overlays an atom with its separately stored fields. Fields whose parent no longer exists in the atom are
     /// dropped.
-    fn overlaid(&mut self, mut base: Map<String, Value>, node: &Node<'_>) -> Map<String, Value> {
+    fn overlaid(&mut self, mut base: Map<String, Value>, node: &'a Node<'_>) -> Map<String, Value> {
         for (key, below) in &node.keys {
-            match base.get_mut(key) {
+            match base.get_mut(&**key) {
                 Some(Value::Array(items)) if !below.elements.is_empty() => {
-                    self.path.push(key.clone());
+                    self.path.push(key);
                     self.overlay_elements(items, below);
                     self.path.pop();
                 }
                 Some(_) => {}
-                None => base.extend(self.below(key, below).map(|value| (key.clone(), value))),
+                None => base.extend(self.below(key, below).map(|value| (String::from(&**key), value))),
             }
         }
         base
     }
 
-    fn overlay_elements(&mut self, items: &mut [Value], node: &Node<'_>) {
-        let path: Vec<&str> = self.path.iter().map(String::as_str).collect();
-        let Some(keys) = (self.shape.list_keys)(self.shape.kind, &path) else { return };
+    fn overlay_elements(&mut self, items: &mut [Value], node: &'a Node<'_>) {
+        let Some(keys) = (self.shape.list_keys)(self.shape.kind, &self.path) else { return };
         self.depth += 2;
         for item in items {
-            let Some(below) = element_id(keys, item).and_then(|id| node.elements.get(&id)) else { continue };
+            let Some(below) = element_id(keys, item).and_then(|id| node.elements.get(&*id)) else { continue };
             let fields = self.map(&below.keys);
             let Value::Object(item) = item else { continue };
             for (field, value) in fields {

@@ -57,11 +57,11 @@ pub struct Shape {
 
 /// Flattens `object` into leaves.
 pub fn flatten(shape: Shape, object: &Value) -> Leaves {
-    let mut walk = Walk { shape, at: String::new(), path: Vec::new(), leaves: Leaves::new() };
+    let mut walk = Walk { shape, at: String::new(), path: Vec::new(), leaves: Vec::new() };
     if let Value::Object(map) = object {
         walk.map(map);
     }
-    walk.leaves
+    walk.leaves.into_iter().collect()
 }
 
 /// Returns the delta that turns `from` into `to`. It is empty if they are equal.
@@ -87,12 +87,17 @@ pub fn apply(leaves: &mut Leaves, delta: Delta) {
 
 /// Returns the approximate size of `leaves` in bytes.
 pub fn size(leaves: &Leaves) -> usize {
-    let value = |leaf: &Leaf| match leaf {
+    leaves.iter().map(|(path, leaf)| leaf_size(path, leaf)).sum()
+}
+
+/// Returns the approximate size of one leaf in bytes.
+pub fn leaf_size(path: &str, leaf: &Leaf) -> usize {
+    let value = match leaf {
         Leaf::Text(text) => text.len(),
         Leaf::Json(json) => json.len(),
         _ => 8,
     };
-    leaves.iter().map(|(path, leaf)| path.len() + value(leaf) + 8).sum()
+    path.len() + value + 8
 }
 
 /// Returns the nesting depth of `value`, which is 0 for a scalar.
@@ -150,7 +155,7 @@ struct Walk<'a> {
     at: String,
     /// The schema's path: keys only.
     path: Vec<&'a str>,
-    leaves: Leaves,
+    leaves: Vec<(String, Leaf)>,
 }
 
 impl<'a> Walk<'a> {
@@ -171,7 +176,7 @@ impl<'a> Walk<'a> {
     }
 
     fn leaf(&mut self, leaf: Leaf) {
-        self.leaves.insert(self.at.clone(), leaf);
+        self.leaves.push((self.at.clone(), leaf));
     }
 
     fn map(&mut self, map: &'a Map<String, Value>) {

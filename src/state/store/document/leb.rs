@@ -89,6 +89,7 @@ fn rle<'a, T: Clone>(
                 rows.resize(rows.len() + length, value);
             }
             _ => {
+                rows.reserve(length.min(column.0.len()));
                 for _ in 0..length {
                     rows.push(read(&mut column)?);
                 }

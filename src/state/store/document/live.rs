@@ -2,14 +2,14 @@
 //!
 //! Writes always use a derived actor, never a random one, and changes carry no timestamp. Only uncompressed change
 //! chunks are read and written, never saved documents or sync messages. A loaded document takes about 20 KB, so the
-//! store keeps only the chunks and loads a document when it is changed or merged. `cache` then keeps it for a while.
+//! store keeps only the chunks and loads a document when `linear` cannot take a change.
 
 use std::collections::BTreeSet;
 
 use automerge::transaction::{CommitOptions, Transactable};
 use automerge::{Automerge, Change, ChangeHash, ObjId, ROOT, ReadDoc, ScalarValue};
 
-use super::chunk::{Actor, Chunk, DocumentError, MAX_COST, scanned};
+use super::chunk::{Actor, Chunk, DocumentError, LocalChange, scanned};
 use super::guard::guarded;
 use super::hash::Hash;
 use super::leaves::{self, Delta, Leaf, Leaves};
@@ -19,24 +19,15 @@ use super::scan::Scanned;
 /// Maximum number of leaves in an object written by a user. The next two constants limit the leaves and bytes of a
 /// document after merging several authors' changes.
 pub const MAX_LEAVES: usize = 10_000;
-const MAX_MERGED_LEAVES: usize = 3 * MAX_LEAVES;
-const MAX_MERGED_BYTES: usize = 8 << 20;
+pub(super) const MAX_MERGED_LEAVES: usize = 3 * MAX_LEAVES;
+pub(super) const MAX_MERGED_BYTES: usize = 8 << 20;
 /// Documents with more bytes or changes than this skip the save-and-load check after each merge.
 const MAX_RELOAD_BYTES: usize = 4 << 20;
 const MAX_RELOAD_CHANGES: usize = 2_048;
 
-/// A change written by this node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LocalChange {
-    /// The encoded change.
-    pub chunk: Vec<u8>,
-    /// The change's hash.
-    pub hash: Hash,
-}
-
 /// A loaded document.
 #[derive(Clone, Debug)]
-pub struct Document {
+pub struct Loaded {
     pub(super) doc: Automerge,
     leaves: Leaves,
     lineage: Lineage,
@@ -45,15 +36,15 @@ pub struct Document {
     changes: usize,
 }
 
-impl Default for Document {
+impl Default for Loaded {
     fn default() -> Self {
         Self { doc: Automerge::new(), leaves: Leaves::new(), lineage: Lineage::default(), bytes: 0, changes: 0 }
     }
 }
 
-impl Document {
+impl Loaded {
     /// Loads a document from its changes, given in any order. Changes that do not apply or whose parents are missing
-    /// are skipped; check with [`Document::has`].
+    /// are skipped; check with [`Loaded::has`].
     pub fn of(chunks: &[Chunk]) -> Self {
         let mut document = Self::default();
         if document.apply(chunks.iter().cloned()).is_ok() {
@@ -72,13 +63,14 @@ impl Document {
     /// has the same actor and sequence number.
     pub fn merged(&self, chunk: Chunk) -> Result<Self, DocumentError> {
         let refused = |reason: &str| DocumentError::Refused(reason.to_owned());
-        self.lineage.check(&chunk.change).map_err(|error| match error {
+        let change = chunk.into_change()?;
+        self.lineage.check(&change).map_err(|error| match error {
             LineageError::Equivocation(other) => DocumentError::Equivocation(other),
             LineageError::Invalid(reason) => refused(reason),
         })?;
-        guarded(|| self.check_preds(&chunk.change)).map_err(DocumentError::Refused)??;
+        guarded(|| self.check_preds(&change)).map_err(DocumentError::Refused)??;
         let mut copy = self.clone();
-        copy.apply([chunk])?;
+        copy.apply_changes(&[change])?;
         if copy.leaves.len() > MAX_MERGED_LEAVES || leaves::size(&copy.leaves) > MAX_MERGED_BYTES {
             return Err(refused("the object would be too large"));
         }
@@ -96,7 +88,7 @@ impl Document {
 
     /// Checks that a change overwrites only values that existed under the same key at its parents.
     fn check_preds(&self, change: &Change) -> Result<(), DocumentError> {
-        let Scanned { actors, ops } = scanned(change.raw_bytes())?;
+        let Scanned { actors, ops, .. } = scanned(change.raw_bytes())?;
         let (heads, doc) = (change.deps(), &self.doc);
         let at_heads = BTreeSet::from_iter(doc.get_heads()) == heads.iter().copied().collect();
         for op in ops.iter().filter(|op| !op.preds.is_empty()) {
@@ -115,11 +107,14 @@ impl Document {
     }
 
     pub(in crate::store) fn apply(&mut self, chunks: impl IntoIterator<Item = Chunk>) -> Result<(), DocumentError> {
-        let changes: Vec<Change> = chunks.into_iter().map(|chunk| chunk.change).collect();
+        self.apply_changes(&chunks.into_iter().map(Chunk::into_change).collect::<Result<Vec<_>, _>>()?)
+    }
+
+    fn apply_changes(&mut self, changes: &[Change]) -> Result<(), DocumentError> {
         let doc = &mut self.doc;
         let applied = guarded(|| doc.apply_changes(changes.iter().cloned()).map(|()| leaves_of(doc)));
         self.leaves = applied.map_err(DocumentError::Refused)?.map_err(|e| DocumentError::Refused(e.to_string()))?;
-        self.track(&changes);
+        self.track(changes);
         Ok(())
     }
 
@@ -150,24 +145,18 @@ impl Document {
         self.doc.get_change_meta_by_hash(&ChangeHash(hash)).is_some()
     }
 
-    /// Returns how many leading entries of `delta` fit into one change without exceeding the cost that peers accept.
-    /// The result is at least one.
-    pub fn affordable(&self, delta: &Delta) -> usize {
-        let mut cost = 0;
-        let within = |(path, _): &&(String, Option<Leaf>)| {
-            let replaced = self.doc.get_all(ROOT, path.as_str()).map_or(0, |values| values.len());
-            cost += 1 + 5 * replaced;
-            cost <= MAX_COST
-        };
-        delta.iter().take_while(within).count().max(1)
+    /// Returns the number of concurrent values of a leaf.
+    pub fn count_values(&self, path: &str) -> usize {
+        self.doc.get_all(ROOT, path).map_or(0, |values| values.len())
     }
 
-    /// Writes `delta` as one local change. Returns `None` if `delta` is empty.
-    pub fn write(&mut self, actor: &Actor, delta: Delta) -> Option<LocalChange> {
-        if delta.is_empty() {
-            return None;
-        }
+    /// Writes `delta`, which may be empty, as one local change.
+    pub fn write(&mut self, actor: &Actor, delta: Delta) -> LocalChange {
         self.doc.set_actor(actor.0.clone());
+        if delta.is_empty() {
+            self.doc.empty_commit(CommitOptions::default());
+            return self.last_written();
+        }
         let mut tx = self.doc.transaction();
         for (path, leaf) in &delta {
             match leaf {
@@ -177,26 +166,14 @@ impl Document {
         }
         tx.commit();
         leaves::apply(&mut self.leaves, delta);
-        Some(self.last_written())
-    }
-
-    /// Writes exactly one change for `delta`, which is empty if nothing differs.
-    pub fn write_once(&mut self, actor: &Actor, mut delta: Delta) -> LocalChange {
-        delta.retain(|(path, leaf)| self.leaves.get(path) != leaf.as_ref());
-        self.write(actor, delta).unwrap_or_else(|| self.write_empty(actor))
-    }
-
-    /// Writes a change without operations.
-    pub fn write_empty(&mut self, actor: &Actor) -> LocalChange {
-        self.doc.set_actor(actor.0.clone());
-        self.doc.empty_commit(CommitOptions::default());
         self.last_written()
     }
 
     fn last_written(&mut self) -> LocalChange {
         let change = self.doc.get_last_local_change().expect("a change was just committed");
         self.track(std::slice::from_ref(&change));
-        LocalChange { chunk: change.raw_bytes().to_vec(), hash: change.hash().0 }
+        let parents = change.deps().iter().map(|hash| hash.0).collect();
+        LocalChange { chunk: change.raw_bytes().to_vec(), hash: change.hash().0, parents }
     }
 }
 
@@ -236,103 +213,4 @@ pub(super) fn leaf_of(value: ScalarValue) -> Option<Leaf> {
         ScalarValue::Bytes(json) => Leaf::Json(json),
         ScalarValue::Counter(_) | ScalarValue::Timestamp(_) | ScalarValue::Unknown { .. } => return None,
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use skein_base::ids::NodeId;
-
-    use super::*;
-
-    fn actor(n: u8) -> Actor {
-        Actor::new(NodeId([n; 32]), 1)
-    }
-
-    fn put(path: &str, text: &str) -> Delta {
-        vec![(path.into(), Some(Leaf::Text(text.into())))]
-    }
-
-    fn text(document: &Document, path: &str) -> Option<String> {
-        match document.leaves().get(path) {
-            Some(Leaf::Text(text)) => Some(text.clone()),
-            _ => None,
-        }
-    }
-
-    #[test]
-    fn changes_merge_in_any_order() {
-        let mut a = Document::default();
-        let first = Chunk::read(&a.write(&actor(1), put("/x", "1")).unwrap().chunk).unwrap();
-        let mut b = Document::of(std::slice::from_ref(&first));
-        let on_a = Chunk::read(&a.write(&actor(1), put("/y", "a")).unwrap().chunk).unwrap();
-        let on_b = Chunk::read(&b.write(&actor(2), put("/z", "b")).unwrap().chunk).unwrap();
-        assert_eq!(on_a.parents().collect::<Vec<_>>(), [first.hash()]);
-        let a = a.merged(on_b.clone()).unwrap();
-        let b = b.merged(on_a.clone()).unwrap();
-        assert_eq!(a.leaves(), b.leaves());
-        assert_eq!((text(&a, "/y").as_deref(), text(&a, "/z").as_deref()), (Some("a"), Some("b")));
-        let again = Document::of(&[on_b, on_a, first]);
-        assert_eq!(again.leaves(), a.leaves());
-    }
-
-    #[test]
-    fn a_change_without_its_parent_is_left_out() {
-        let mut a = Document::default();
-        a.write(&actor(1), put("/x", "1"));
-        let second = Chunk::read(&a.write(&actor(1), put("/x", "2")).unwrap().chunk).unwrap();
-        let b = Document::of(std::slice::from_ref(&second));
-        assert!(!b.has(second.hash()));
-        assert!(b.leaves().is_empty());
-    }
-
-    #[test]
-    fn the_leaves_of_a_sole_change_are_those_of_its_document() {
-        let leaves = [
-            Leaf::Null,
-            Leaf::Bool(false),
-            Leaf::Bool(true),
-            Leaf::Int(i64::MIN),
-            Leaf::Int(-1),
-            Leaf::Int(i64::MAX),
-            Leaf::Uint(u64::MAX),
-            Leaf::Float(-0.0),
-            Leaf::Float(1.5e300),
-            Leaf::Text(String::new()),
-            Leaf::Text("ünï".into()),
-            Leaf::Json(b"[]".to_vec()),
-            Leaf::Json(Vec::new()),
-        ];
-        let delta: Delta = leaves.into_iter().enumerate().map(|(n, leaf)| (format!("/{n:02}"), Some(leaf))).collect();
-        let mut document = Document::default();
-        let chunk = Chunk::read(&document.write(&actor(1), delta).unwrap().chunk).unwrap();
-        let loaded = Document::of(std::slice::from_ref(&chunk));
-        assert_eq!(loaded.leaves().len(), 13);
-        assert_eq!(chunk.sole_leaves().as_ref(), Some(loaded.leaves()));
-        let next = Chunk::read(&document.write(&actor(1), put("/x", "1")).unwrap().chunk).unwrap();
-        assert_eq!(next.sole_leaves(), None, "the change has a parent");
-        let nothing = Chunk::read(&Document::default().write_empty(&actor(1)).chunk).unwrap();
-        assert_eq!(nothing.sole_leaves(), Some(Leaves::new()));
-    }
-
-    #[test]
-    fn documents_and_damaged_chunks_are_refused() {
-        let mut a = Document::default();
-        let chunk = a.write(&actor(1), put("/x", &"long ".repeat(100))).unwrap().chunk;
-        assert!(Chunk::read(&a.doc.save()).is_err());
-        for at in 0..chunk.len() {
-            let mut bad = chunk.clone();
-            bad[at] ^= 0x40;
-            let taken = Chunk::read(&bad).and_then(|c| Document::default().merged(c));
-            assert!(taken.is_err() || !taken.unwrap().has(Chunk::read(&chunk).unwrap().hash()), "byte {at}");
-        }
-        let compressed = automerge::Change::try_from(&chunk[..]).unwrap().bytes().into_owned();
-        assert_ne!(compressed, chunk);
-        assert!(Chunk::read(&compressed).is_err());
-    }
-
-    #[test]
-    fn equal_writes_by_equal_actors_are_equal_bytes() {
-        let write = || Document::default().write(&actor(1), put("/x", "1"));
-        assert_eq!(write(), write());
-    }
 }

@@ -5,30 +5,37 @@
 //! apply. For concurrent changes to one path, Automerge picks the same winner on every node.
 //!
 //! ```text
-//! object -> leaves (with path) -> live: a change with the leaves that differ -> chunk
-//! chunk -> scan (with leb) -> live: merge, checked by lineage -> leaves -> inflate -> object
+//! object -> leaves (with path) -> linear or live: a change with the leaves that differ -> chunk
+//! chunk -> scan (with leb) -> linear: append, or live: merge, checked by lineage -> leaves -> inflate -> object
 //! ```
 //!
 //! `leaves` flattens an object into scalars keyed by `path`, and `inflate` rebuilds an object from any set of leaves. A
-//! `chunk` is one encoded change. `live` is a loaded document, which writes and merges changes, and `cache` keeps the
-//! recently used ones. `fork` inspects concurrent branches.
+//! `chunk` is one encoded change. A document (`lazy`) starts as `linear`, which writes (`encode`) and appends changes
+//! without Automerge. The first change that is concurrent or unusual loads it into Automerge (`live`). `cache` keeps the
+//! recently used documents, and `fork` inspects concurrent branches.
 //!
 //! Invariants:
 //! - Input from peers is untrusted. `scan` parses a change before Automerge does, and rejects it if it is too expensive
 //!   or if Skein would never write it. `guard` turns an Automerge panic into an error.
 //! - Whether a change is accepted depends only on the change and its ancestors (`lineage`), never on what else a node
 //!   holds, so all nodes accept the same changes.
+//! - `linear` accepts only changes that `live` accepts, with the same result.
 //! - A sequence number is used only once: each run of a node writes as a new actor.
 
 mod cache;
 mod chunk;
+mod encode;
+#[cfg(test)]
+mod equivalence;
 mod fork;
 mod guard;
 mod hash;
 mod inflate;
+mod lazy;
 pub(super) mod leaves;
 mod leb;
 mod lineage;
+mod linear;
 mod live;
 pub(super) mod path;
 mod scan;
@@ -36,13 +43,14 @@ mod scan_error;
 
 pub(super) use cache::Cache;
 pub use chunk::DocumentError;
-pub(super) use chunk::{Actor, Chunk};
+pub(super) use chunk::{Actor, Chunk, LocalChange};
 pub(super) use fork::{Branch, FieldConflict};
 pub use guard::guarded;
 pub(super) use hash::Hash;
 pub(super) use inflate::inflate;
+pub(super) use lazy::Document;
 pub use leaves::ListKeys;
 pub(super) use leaves::{Delta, Leaf, Leaves, Shape, depth, flatten};
-pub(super) use live::{Document, LocalChange, MAX_LEAVES};
+pub(super) use live::MAX_LEAVES;
 pub(super) use path::{MAX_DEPTH, Segment, parse};
 pub(super) use scan::MAX_PARENTS;

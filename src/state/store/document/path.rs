@@ -4,16 +4,18 @@
 //! keyed list element. That id is the JSON values of the element's key fields, joined by commas. A bare `#` denotes the
 //! list's order. Within a segment, `~`, `/` and `#` are escaped as `~0`, `~1` and `~2`.
 
+use std::borrow::Cow;
+
 /// Maximum nesting depth of an object. Stays below the JSON parser's limit of 128.
 pub const MAX_DEPTH: usize = 100;
 
 /// One segment of a leaf path.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Segment {
+pub enum Segment<'a> {
     /// A map's key.
-    Key(String),
+    Key(Cow<'a, str>),
     /// A keyed list's element; empty for the list's order.
-    Element(String),
+    Element(Cow<'a, str>),
 }
 
 /// Appends a map's key.
@@ -29,6 +31,9 @@ pub fn push_element(path: &mut String, id: &str) {
 }
 
 fn push_escaped(path: &mut String, text: &str) {
+    if !text.bytes().any(|byte| matches!(byte, b'~' | b'/' | b'#')) {
+        return path.push_str(text);
+    }
     for c in text.chars() {
         match c {
             '~' => path.push_str("~0"),
@@ -40,15 +45,15 @@ fn push_escaped(path: &mut String, text: &str) {
 }
 
 /// Parses a path. Returns `None` if it is malformed or exceeds the maximum depth, which only a peer's path can.
-pub fn parse(path: &str) -> Option<Vec<Segment>> {
-    let mut segments = Vec::new();
+pub fn parse(path: &str) -> Option<Vec<Segment<'_>>> {
+    let mut segments = Vec::with_capacity(8);
     let mut rest = path;
     while !rest.is_empty() {
         if segments.len() == MAX_DEPTH {
             return None;
         }
         let (sigil, after) = (rest.as_bytes()[0], rest.get(1..)?);
-        let end = after.find(['/', '#']).unwrap_or(after.len());
+        let end = after.bytes().position(|byte| matches!(byte, b'/' | b'#')).unwrap_or(after.len());
         let text = unescape(&after[..end])?;
         segments.push(match sigil {
             b'/' => Segment::Key(text),
@@ -60,7 +65,10 @@ pub fn parse(path: &str) -> Option<Vec<Segment>> {
     Some(segments)
 }
 
-fn unescape(text: &str) -> Option<String> {
+fn unescape(text: &str) -> Option<Cow<'_, str>> {
+    if !text.as_bytes().contains(&b'~') {
+        return Some(text.into());
+    }
     let mut out = String::with_capacity(text.len());
     let mut chars = text.chars();
     while let Some(c) = chars.next() {
@@ -74,7 +82,7 @@ fn unescape(text: &str) -> Option<String> {
             c => c,
         });
     }
-    Some(out)
+    Some(out.into())
 }
 
 #[cfg(test)]

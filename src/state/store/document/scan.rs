@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 
+use super::hash::Hash;
 use super::leb::{Reader, deltas, falses, numbers, texts};
 use super::scan_error::ScanError;
 
@@ -21,12 +22,36 @@ const MAX_NAME_BYTES: usize = 4 << 10;
 /// Maximum sequence or operation number: far above any real count, and far below overflow.
 const MAX_NUMBER: u64 = 1 << 31;
 
-const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
-const CHANGE: u8 = 1;
+/// The first bytes of every chunk.
+pub const MAGIC: [u8; 4] = [0x85, 0x6f, 0x4a, 0x83];
+/// The chunk type of an uncompressed change.
+pub const CHANGE: u8 = 1;
+/// The action that sets a key.
+pub const PUT: u64 = 1;
+/// The action that deletes a key.
+pub const DELETE: u64 = 3;
+
+/// The specifications of the columns that Skein writes.
+pub mod column {
+    pub const KEY: u64 = 0x15;
+    pub const INSERT: u64 = 0x34;
+    pub const ACTION: u64 = 0x42;
+    pub const VALUE_META: u64 = 0x56;
+    pub const VALUE: u64 = 0x57;
+    pub const PRED_COUNT: u64 = 0x70;
+    pub const PRED_ACTOR: u64 = 0x71;
+    pub const PRED_NUMBER: u64 = 0x73;
+}
 
 /// The parsed contents of a chunk.
-#[derive(Debug, Default)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Scanned<'a> {
+    /// The hashes of the direct dependencies.
+    pub parents: Vec<Hash>,
+    /// The author's sequence number.
+    pub seq: u64,
+    /// The number of the first operation.
+    pub start_op: u64,
     /// The actors: the author first, then those whose operations are overwritten.
     pub actors: Vec<&'a [u8]>,
     /// The operations, in order.
@@ -37,7 +62,7 @@ pub struct Scanned<'a> {
 pub type Put<'a> = (u64, &'a [u8]);
 
 /// A single operation in a change.
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct Op<'a> {
     /// The key in the root map that is put or deleted.
     pub key: &'a str,
@@ -72,22 +97,23 @@ pub fn scan(bytes: &[u8]) -> Result<Scanned<'_>, ScanError> {
     if input.unsigned()? != input.0.len() as u64 {
         return Err(ScanError::Malformed);
     }
-    let actors = header(&mut input)?;
+    let header = header(&mut input)?;
     let columns = columns(&mut input)?;
     if !input.0.is_empty() {
         return Err(ScanError::Unsupported("bytes behind its columns"));
     }
-    let ops = columns.ops(actors.len())?;
-    Ok(Scanned { actors, ops })
+    let ops = columns.ops(header.actors.len())?;
+    Ok(Scanned { ops, ..header })
 }
 
-fn header<'a>(input: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, ScanError> {
+fn header<'a>(input: &mut Reader<'a>) -> Result<Scanned<'a>, ScanError> {
     let within = |count: u64, max: usize, what| if count > max as u64 { Err(ScanError::TooLong(what)) } else { Ok(()) };
     let parents = input.unsigned()?;
     within(parents, MAX_PARENTS, "parents")?;
-    input.take(parents * 32)?;
+    let parents = input.take(parents * 32)?.as_chunks().0.to_vec();
     let mut actors = vec![input.prefixed()?];
-    for number in [input.unsigned()?, input.unsigned()?] {
+    let (seq, start_op) = (input.unsigned()?, input.unsigned()?);
+    for number in [seq, start_op] {
         if number == 0 || number > MAX_NUMBER {
             return Err(ScanError::Unsupported("a number out of bounds"));
         }
@@ -101,7 +127,7 @@ fn header<'a>(input: &mut Reader<'a>) -> Result<Vec<&'a [u8]>, ScanError> {
     }
     let longest = actors.iter().map(|actor| actor.len()).max().unwrap_or(0);
     within(longest as u64, MAX_NAME_BYTES, "actors")?;
-    Ok(actors)
+    Ok(Scanned { parents, seq, start_op, actors, ops: Vec::new() })
 }
 
 fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, ScanError> {
@@ -117,14 +143,14 @@ fn columns<'a>(input: &mut Reader<'a>) -> Result<Columns<'a>, ScanError> {
     let mut columns = Columns::default();
     for (spec, length) in heads {
         let column = match spec {
-            0x15 => &mut columns.key,
-            0x34 => &mut columns.insert,
-            0x42 => &mut columns.action,
-            0x56 => &mut columns.value_meta,
-            0x57 => &mut columns.value,
-            0x70 => &mut columns.pred_count,
-            0x71 => &mut columns.pred_actor,
-            0x73 => &mut columns.pred_number,
+            column::KEY => &mut columns.key,
+            column::INSERT => &mut columns.insert,
+            column::ACTION => &mut columns.action,
+            column::VALUE_META => &mut columns.value_meta,
+            column::VALUE => &mut columns.value,
+            column::PRED_COUNT => &mut columns.pred_count,
+            column::PRED_ACTOR => &mut columns.pred_actor,
+            column::PRED_NUMBER => &mut columns.pred_number,
             spec if spec & 0b1000 != 0 => return Err(ScanError::NotAChange),
             _ => return Err(ScanError::Unsupported("a column")),
         };
@@ -139,7 +165,7 @@ impl<'a> Columns<'a> {
         if keys.iter().any(|key| key.len() > MAX_NAME_BYTES) {
             return Err(ScanError::TooLong("keys"));
         }
-        if keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
+        if !keys.is_sorted_by(|one, next| one < next) && keys.iter().collect::<BTreeSet<_>>().len() != keys.len() {
             return Err(ScanError::Unsupported("a key twice"));
         }
         if falses(self.insert)? != keys.len() as u64 {
@@ -152,8 +178,6 @@ impl<'a> Columns<'a> {
 
     /// Reads one value per key and checks that its type is valid for a leaf.
     fn values(&self, rows: usize) -> Result<Vec<Option<Put<'a>>>, ScanError> {
-        const PUT: u64 = 1;
-        const DELETE: u64 = 3;
         let (actions, metas) = (numbers(self.action, rows)?, numbers(self.value_meta, rows)?);
         if actions.len() != rows || metas.len() != rows {
             return Err(ScanError::Malformed);

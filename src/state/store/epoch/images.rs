@@ -68,7 +68,7 @@ impl ChangeRecord {
 
     /// Converts the change to its stored form, with `image` if it is a late change.
     pub fn to_stored(&self, image: Option<&Chunk>) -> StoredChange {
-        let (record, chunk, spec) = (Arc::clone(&self.record), self.at.clone(), self.spec);
+        let (record, chunk, spec) = (Arc::clone(&self.record).into(), self.at.clone(), self.spec);
         let written = self.chunk.hash();
         let Some(image) = image else { return StoredChange { hash: written, record, chunk, spec, image: None } };
         let stored = Image { of: written, chunk: image.bytes().to_vec() };
@@ -107,7 +107,7 @@ impl ImageBuilder {
         let chunks = BTreeMap::from([(epoch.name.hash, epoch.chunk.clone())]);
         let mut images = Self { uid, epoch, by_serial: BTreeMap::new(), chunks, last: None };
         for stored in changes.iter().filter(|stored| stored.image.is_some()) {
-            if let Ok(chunk) = Chunk::read(stored.in_document()) {
+            if let Ok(chunk) = Chunk::read(&stored.in_document()) {
                 images.add(stored.serial(), chunk);
             }
         }
@@ -181,7 +181,7 @@ impl ImageBuilder {
         match self.last.take() {
             Some((inside, mut document)) if inside.is_subset(closure) => {
                 let more = chunks(&mut closure.difference(&inside));
-                if more.is_empty() || document.apply(more).is_ok() {
+                if more.is_empty() || document.load().apply(more).is_ok() {
                     return document;
                 }
                 Document::of(&chunks(&mut closure.iter()))

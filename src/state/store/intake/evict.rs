@@ -33,7 +33,7 @@ fn rank_of_stored(stored: &StoredChange) -> Option<Rank> {
     if stored.image.is_some() {
         return Some(FIXED);
     }
-    Some(rank_of(&ChangeRecord::of(&Record::read(Arc::clone(&stored.record)).ok()?)?.ok()?))
+    Some(rank_of(&ChangeRecord::of(&Record::read(stored.record.shared()).ok()?)?.ok()?))
 }
 
 /// Lists the changes that are `misnamed` or lose to another with the same sequence number, and their descendants. A
@@ -68,20 +68,25 @@ fn add_descendants(changes: &[(&Chunk, Rank)], evicted: &mut BTreeSet<Hash>) {
 }
 
 impl Store {
-    /// Merges a change, or its `image`, into a copy of the object's document. Returns the document before and after.
+    /// Merges a change, or its `image`, into the object's document. Returns the document before, unless the history
+    /// stays linear, and after.
     pub(super) fn merged_document(
         &mut self,
         uid: Uid,
         found: &ChangeRecord,
         image: Option<&Chunk>,
-    ) -> Result<(Document, Document), DocumentError> {
+    ) -> Result<(Option<Document>, Document), DocumentError> {
         let chunk = image.unwrap_or(&found.chunk).clone();
+        let mut document = self.document(uid);
+        if document.try_append(&chunk) {
+            return Ok((None, document));
+        }
+        document.load();
         let rank = if image.is_some() { FIXED } else { rank_of(found) };
-        let document = self.document(uid);
         let evicting = match document.merged(chunk.clone()) {
-            Ok(merged) => return Ok((document, merged)),
+            Ok(merged) => return Ok((Some(document), merged)),
             Err(DocumentError::Equivocation(other)) if self.loses_to(uid, other, rank) => {
-                let gone = document.descendants(other);
+                let gone = document.load().descendants(other);
                 let before = self.document_without(uid, &gone);
                 before.merged(chunk).map(|merged| (gone, before, merged))
             }
@@ -90,7 +95,7 @@ impl Store {
         match evicting {
             Ok((gone, before, merged)) => {
                 self.evict(uid, &gone, found.birth.as_ref());
-                Ok((before, merged))
+                Ok((Some(before), merged))
             }
             Err(error) => {
                 self.documents.put(uid, document);
@@ -112,7 +117,7 @@ impl Store {
     fn document_without(&self, uid: Uid, gone: &BTreeSet<Hash>) -> Document {
         let Some(object) = self.objects.get(&uid) else { return Document::default() };
         let remaining = object.changes.iter().filter(|stored| !gone.contains(&stored.hash));
-        let remaining = remaining.filter_map(|stored| Chunk::read(stored.in_document()).ok());
+        let remaining = remaining.filter_map(|stored| Chunk::read(&stored.in_document()).ok());
         Document::of(&object.epoch.iter().flat_map(|epoch| epoch.chunks()).chain(remaining).collect::<Vec<_>>())
     }
 
@@ -124,11 +129,10 @@ impl Store {
         let (evicted, stored): (Vec<StoredChange>, Vec<StoredChange>) =
             std::mem::take(&mut object.changes).into_iter().partition(|stored| gone.contains(&stored.hash));
         object.changes = stored;
-        let births =
-            object.changes.iter().filter_map(|stored| match Record::read(Arc::clone(&stored.record)).ok()?.body {
-                Body::Change { birth, .. } => birth,
-                _ => None,
-            });
+        let births = object.changes.iter().filter_map(|stored| match Record::read(stored.record.shared()).ok()?.body {
+            Body::Change { birth, .. } => birth,
+            _ => None,
+        });
         let epoch = object.epoch.as_ref();
         let decided = epoch.map_or(0, |epoch| epoch.decision.generation);
         let births = births.chain(instead.cloned()).chain(epoch.map(|epoch| epoch.birth.clone()));
@@ -137,7 +141,7 @@ impl Store {
         }
         object.working.spec_changes = decided + spec_changes(&object.changes);
         self.index_object(uid);
-        for record in evicted.into_iter().filter_map(|stored| Record::read(stored.record).ok()) {
+        for record in evicted.into_iter().filter_map(|stored| Record::read(stored.record.shared()).ok()) {
             self.refuse_change(&record, "its author, or the author of a dependency, reused a sequence number");
         }
     }

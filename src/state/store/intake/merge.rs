@@ -241,11 +241,11 @@ impl Store {
         }
         let (shape, key) = (self.shape(&after.birth.key), after.birth.key.clone());
         let repaired = materialize(shape, &key, &merged);
-        if merged.is_forked() {
+        if let Some(document) = document.filter(|_| merged.is_forked()) {
             let before = materialize(shape, &key, &document);
             self.note_losses(&key, uid, (&document, &before), (&merged, &repaired));
         }
-        after.intent = to_json(&repaired.intent);
+        after.intent = to_json(&repaired.intent).into();
         after.spec_changes += u64::from(found.spec);
         if !is_new {
             self.documents.put(uid, merged);

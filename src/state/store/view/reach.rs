@@ -119,6 +119,11 @@ impl Reachability {
         }
         object
     }
+
+    /// Returns whether [`Self::project`] can change the object at `key`.
+    pub(in crate::store) fn may_project(&self, key: &Key) -> bool {
+        !self.0.is_empty() && (*key.kind == kinds::NODE || *key.kind == kinds::POD)
+    }
 }
 
 impl Store {

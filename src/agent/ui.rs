@@ -109,7 +109,7 @@ fn is_recorded(dir: &Path, port: u16) -> bool {
 /// Returns an object that is served on the host's `port`. It goes first even if its socket is not open yet, as after
 /// a reboot.
 fn claimant(snapshot: &Snapshot, node: &str, port: u16) -> Option<String> {
-    let has = |entry: &Entry, text: &str| str::from_utf8(&entry.json).is_ok_and(|json| json.contains(text));
+    let has = |entry: &Entry, text: &str| entry.mentions(text);
     let sets =
         |entry: &Entry, field: &str| [',', '}'].iter().any(|end| has(entry, &format!("\"{field}\":{port}{end}")));
     let pods = snapshot.on_node(node).filter(|entry| *entry.key.kind == POD && sets(entry, "hostPort"));

@@ -101,7 +101,7 @@ fn outstanding(view: &Snapshot, charge: &Charge) -> Option<Resources> {
     if view.is_gone(charge.uid) || !charge.grows && visible.is_some() {
         return None;
     }
-    charge.outstanding(visible.map(|entry| Cost::read(entry.key.kind, &entry.json)).as_ref())
+    charge.outstanding(visible.map(|entry| Cost::read(entry.key.kind, &entry.json.get())).as_ref())
 }
 
 /// Checks whether the request fits the quotas, without reserving anything.

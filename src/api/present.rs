@@ -196,7 +196,7 @@ impl Renderer {
                 let head = json::head(self.kind);
                 let entries: Vec<&Entry> = entries.collect();
                 body.reserve(entries.iter().map(|e| e.json.len() + 1).sum());
-                write_items(&mut body, entries.into_iter(), |out, e| json::write_item(out, &head, &e.json));
+                write_items(&mut body, entries.into_iter(), |out, e| json::write_item(out, &head, &e.json.get()));
             }
         }
         self.respond(StatusCode::OK, body)
@@ -206,7 +206,9 @@ impl Renderer {
     pub fn write_entry(&self, out: &mut Vec<u8>, entry: &Entry, columns: bool) {
         match &self.version {
             Some(_) if self.negotiated.view == View::Full => self.write_version(out, entry),
-            None if self.negotiated.view == View::Full && !self.kind.is_view() => out.extend_from_slice(&entry.json),
+            None if self.negotiated.view == View::Full && !self.kind.is_view() => {
+                out.extend_from_slice(&entry.json.get());
+            }
             _ => self.write_object(out, &self.value(entry), columns),
         }
     }

@@ -8,7 +8,6 @@
 //! compaction when the WAL has grown to four times its size after the last one, and at least [`COMPACT_BYTES`].
 
 use std::io;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -16,6 +15,7 @@ use std::time::{Duration, Instant};
 use skein_base::ids::PersistId;
 use skein_consensus::election::SaveId;
 use skein_io::metrics::Metrics;
+use skein_state::store::Packed;
 
 use super::files::Files;
 use super::stats::WalStats;
@@ -49,7 +49,7 @@ pub enum WalJob {
         urgent: bool,
     },
     /// Replaces the whole WAL with these records.
-    Compact(Vec<Arc<[u8]>>),
+    Compact(Vec<Packed>),
 }
 
 /// A report from the WAL writer or the vote writer.
@@ -287,10 +287,10 @@ impl<F: Files, R: FnMut(DiskReport)> WriterState<F, R> {
         Ok(())
     }
 
-    fn compact(&mut self, records: &[Arc<[u8]>]) {
+    fn compact(&mut self, records: &[Packed]) {
         // `records` already includes the unsynced batches, which are older, but they still have to be acknowledged.
         self.due = self.last.map(|_| Instant::now());
-        match self.log.compact(records) {
+        match self.log.compact(records.iter().map(Packed::get)) {
             Ok(()) => {
                 self.backlog_dropped = false;
                 self.stats.compacted(self.log.bytes());
@@ -379,7 +379,7 @@ mod tests {
         state.make_due();
         state.flush();
         assert_eq!(reports_rx.try_recv(), Ok(DiskReport::CompactionNeeded));
-        let compact_job = || WalJob::Compact(vec![b"all".as_slice().into(), b"alive".as_slice().into()]);
+        let compact_job = || WalJob::Compact(vec![b"all".to_vec().into(), b"alive".to_vec().into()]);
         files.fail_after(0);
         state.enqueue(compact_job());
         state.flush();

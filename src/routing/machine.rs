@@ -97,7 +97,7 @@ fn addresses_elsewhere(reader: &Reader, own: &str) -> BTreeSet<Ipv4Addr> {
 
 fn host_ports(entry: &Entry) -> Option<Vec<(Listen, Arc<Backends>)>> {
     // Few pods have a host port, and parsing is a hundred times slower than this search.
-    str::from_utf8(&entry.json).ok()?.find("\"hostPort\"")?;
+    entry.mentions("\"hostPort\"").then_some(())?;
     let pod: Pod = entry.typed()?;
     let (at, spec) = (address(&pod)?, pod.spec.filter(|spec| spec.host_network != Some(true))?);
     let listener = |port: &ContainerPort| {

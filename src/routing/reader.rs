@@ -158,7 +158,7 @@ fn by_age<'a>(entries: impl Iterator<Item = &'a Arc<Entry>>) -> Vec<Object> {
 
 /// Returns whether an object's JSON contains `text`. A cheap filter that avoids parsing most objects.
 pub(super) fn mentions(entry: &Entry, text: &str) -> bool {
-    str::from_utf8(&entry.json).is_ok_and(|json| json.contains(text))
+    entry.mentions(text)
 }
 
 pub(super) fn text(value: &Value) -> &str {

@@ -43,7 +43,7 @@ pub fn duration(object: &Value, name: &str) -> Result<Option<Duration>, Invalid>
 /// Tests whether `text` occurs anywhere in the object's JSON, without parsing it. `false` proves that the object has no
 /// annotation whose name contains `text`; after `true`, parse the object to be sure.
 pub fn mentions(entry: &Entry, text: &str) -> bool {
-    str::from_utf8(&entry.json).is_ok_and(|json| json.contains(text))
+    entry.mentions(text)
 }
 
 /// Parses a Go duration that may start with whole days: `0`, `90s`, `1.5h`, `3d`, `1d12h`. Refuses signs, spaces, and

@@ -330,7 +330,7 @@ impl RecordSet for FakeHoldings {
     }
 
     fn records(&self, ids: &BTreeSet<RecordId>) -> Vec<Arc<[u8]>> {
-        ids.iter().filter_map(|id| self.0.get(id)).cloned().collect()
+        ids.iter().filter_map(|id| self.0.get(id)).map(skein_state::store::Packed::shared).collect()
     }
 }
 

@@ -15,6 +15,7 @@ use sources::{identifier, paths_used, root, shipped_sources};
 const SANS_IO: &[&str] = &[
     "base",
     "object",
+    "packed",
     "consensus",
     "state",
     "updates",
@@ -55,10 +56,10 @@ const MODULES: &[(&str, &[&str])] = &[
     ("auth/authorization", &["trust"]),
     ("control/controllers", &[]),
     ("control/scheduler", &[]),
-    ("net/mesh", &[]),
+    ("net/mesh", &["h2_stream"]),
     ("net/dns", &[]),
     ("net/firewall", &[]),
-    ("net/proxy", &["firewall"]),
+    ("net/proxy", &["firewall", "h2_stream"]),
     ("volumes/replication", &[]),
     ("disk", &[]),
 ];
@@ -77,12 +78,12 @@ const STORE_FIELDS: &[(&str, &str)] = &[
         "clock documents outbox waiting quarantine epochs tombstones batches held snapshot publish_queue is_worker",
     ),
     ("secrets", "keys snapshot"),
-    ("peers", "unknown_records outbox tombstones batches manifests news held revisions ephemerals"),
+    ("peers", "unknown_records outbox tombstones batches manifests news held revisions ephemerals packer"),
     ("tombstones", "documents outbox waiting quarantine tombstones batches manifests news held snapshot publish_queue"),
     (
         "view",
         "names clock outbox decided tombstones batches news snapshot revisions publish_queue ephemerals projections \
-         reachability",
+         reachability packer",
     ),
 ];
 /// The fields that every directory may use.

@@ -176,5 +176,5 @@ fn is_merge_conflict(event: &skein_state::store::Entry) -> bool {
 
 /// Returns whether a pod is marked as lost with its node.
 pub fn is_lost(pod: &skein_state::store::Entry) -> bool {
-    pod.json.windows(10).any(|text| text == b"\"NodeLost\"")
+    pod.json.get().windows(10).any(|text| text == b"\"NodeLost\"")
 }

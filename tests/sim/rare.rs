@@ -237,5 +237,5 @@ fn has_pod_to_stop(host: &Host) -> bool {
 /// Returns whether a node reports that its clock is skewed and that it follows the cluster's time.
 pub fn reports_clock_skew(host: &Host) -> bool {
     let node = host.view.get(&Key::cluster(&kinds::NODE, host.name()));
-    node.is_some_and(|node| node.json.windows(13).any(|text| text == b"\"ClockSkewed\""))
+    node.is_some_and(|node| node.json.get().windows(13).any(|text| text == b"\"ClockSkewed\""))
 }

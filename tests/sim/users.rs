@@ -123,7 +123,7 @@ impl Users {
 /// Reads an object's current value.
 pub fn read_value(view: &Snapshot, key: &Key) -> DesiredValue {
     let entry = view.get(key).filter(|e| !e.terminating)?;
-    let PartialObject { spec, data } = serde_json::from_slice(&entry.json).ok()?;
+    let PartialObject { spec, data } = serde_json::from_slice(&entry.json.get()).ok()?;
     if key.kind == &kinds::DEPLOYMENT { spec.replicas } else { data.n?.parse().ok() }
 }
 

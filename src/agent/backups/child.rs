@@ -69,7 +69,7 @@ async fn send(stdin: &mut BufWriter<ChildStdin>, secret: &Value, view: Snapshot)
     stdin.write_all(format!("{secret}\n").as_bytes()).await?;
     for entry in view.all().collect::<Vec<_>>() {
         let Some(path) = layout::manifest_of(&entry.key) else { continue };
-        stdin.write_all(&[path.as_bytes(), b" ", &entry.json, b"\n"].concat()).await?;
+        stdin.write_all(&[path.as_bytes(), b" ", &entry.json.get(), b"\n"].concat()).await?;
     }
     stdin.write_all(b"\n").await?;
     stdin.flush().await

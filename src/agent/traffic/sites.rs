@@ -69,10 +69,8 @@ pub async fn run(handle: Handle, node: String, mut surroundings: watch::Receiver
 /// Returns whether any node has a site, or this one a report. It parses nothing, since every cluster runs it.
 fn is_in_use(view: &Snapshot, own: &str) -> bool {
     let key = format!("\"{}\"", site::REPORT);
-    view.list(&kinds::NODE, None).any(|node| {
-        node.labels.contains_key(site::LABEL)
-            || node.key.name == own && str::from_utf8(&node.json).is_ok_and(|json| json.contains(&key))
-    })
+    view.list(&kinds::NODE, None)
+        .any(|node| node.labels.contains_key(site::LABEL) || node.key.name == own && node.mentions(&key))
 }
 
 fn plan(handle: &Handle, view: &Snapshot) -> Vec<Relabel> {

@@ -60,7 +60,7 @@ pub fn aggregates(_: &WatchEvent, view: &Snapshot) -> Vec<Key> {
 
 fn is_aggregate(entry: &Entry) -> bool {
     const MARK: &[u8] = b"\"aggregationRule\"";
-    entry.json.windows(MARK.len()).any(|bytes| bytes == MARK)
+    entry.json.get().windows(MARK.len()).any(|bytes| bytes == MARK)
 }
 
 /// Sets the rules of `object` to the deduplicated rules of all roles that its selectors match, in role name order.

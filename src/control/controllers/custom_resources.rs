@@ -28,7 +28,7 @@ pub fn may_without_leader(_: &Snapshot, change: &Change) -> bool {
 /// Returns the CRDs that may have acquired names that another CRD has released.
 pub fn name_conflicts(event: &WatchEvent, view: &Snapshot) -> Vec<Key> {
     let names = |entry: &Entry| {
-        let definition = Definition::names_only(&entry.json)?;
+        let definition = Definition::names_only(&entry.json.get())?;
         Some((
             definition.resource_names().map(str::to_owned).collect::<Vec<_>>(),
             definition.kind,
@@ -64,11 +64,11 @@ fn crds_in_group<'a>(view: &'a Snapshot, key: &Key) -> impl Iterator<Item = &'a 
 
 fn update_status(view: &Snapshot, entry: &Entry, now: Now) -> Vec<Change> {
     let definitions = crds_in_group(view, &entry.key).filter_map(|other| {
-        let names = Definition::names_only(&other.json)?;
+        let names = Definition::names_only(&other.json.get())?;
         Some(std::sync::Arc::new(Definition { created_micros: other.created_micros, ..names }))
     });
     let catalog = Catalog::of(definitions);
-    let Some(own) = Definition::names_only(&entry.json) else { return Vec::new() };
+    let Some(own) = Definition::names_only(&entry.json.get()) else { return Vec::new() };
     let object = entry.value();
     let wanted = custom::status(&object["spec"], &catalog.name_conflicts(&own), &now.wall.to_string());
     let mut status = json!(edit::map(&object["status"]));

@@ -70,9 +70,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 
 /// Returns whether `entry` is an active pod that may be asking for claims, without parsing it.
 pub fn is_asking(entry: &Entry) -> bool {
-    *entry.key.kind == kinds::POD
-        && pod::active(entry)
-        && str::from_utf8(&entry.json).is_ok_and(|json| json.contains(image_volumes::WAITING))
+    *entry.key.kind == kinds::POD && pod::active(entry) && entry.mentions(image_volumes::WAITING)
 }
 
 /// Returns a changed pod that asks for claims, or those that may be waiting for a changed claim.

@@ -64,7 +64,7 @@ pub fn reconcile(view: &Snapshot, key: &Key, _: Now) -> Plan {
 /// Secrets have another type.
 pub fn holds_token(entry: &Entry) -> bool {
     *entry.key.kind == kinds::SECRET
-        && entry.json.strip_suffix(b"\"}").is_some_and(|json| json.ends_with(TYPE.as_bytes()))
+        && entry.json.get().strip_suffix(b"\"}").is_some_and(|json| json.ends_with(TYPE.as_bytes()))
 }
 
 /// Returns whether `entry` is a token Secret without a token.

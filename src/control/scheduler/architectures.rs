@@ -29,7 +29,7 @@ impl Mismatch {
     /// Returns the mismatch that keeps a pod from starting, if any.
     pub fn of(pod: &Entry) -> Option<Self> {
         let is_starting = pod.phase.as_deref() == Some("Pending") && pod.node.is_some() && !pod.terminating;
-        if !is_starting || !str::from_utf8(&pod.json).is_ok_and(|json| json.contains(MISMATCH)) {
+        if !is_starting || !pod.mentions(MISMATCH) {
             return None;
         }
         let object = pod.value();

@@ -28,7 +28,7 @@ pub fn play(simulation: &mut Simulation<'_>, nodes: &[String]) -> String {
         let finder = memchr::memmem::Finder::new(hold::PARTITION);
         let running = before.list(&kinds::POD, None).filter(|pod| is_active(pod));
         let elsewhere = running.filter(|pod| pod.node.as_ref().is_some_and(|node| !nodes.contains(node)));
-        for pod in elsewhere.filter(|pod| finder.find(&pod.json).is_some() && hold::holds(&pod.value())) {
+        for pod in elsewhere.filter(|pod| finder.find(&pod.json.get()).is_some() && hold::holds(&pod.value())) {
             stop(simulation, pod, &now);
         }
     }

@@ -208,7 +208,7 @@ impl Sandbox {
         let text = format!("\"{field}\":{value}");
         let finder = memchr::memmem::Finder::new(&text);
         let others = self.view.list(&kinds::SERVICE, None).filter(|other| other.key != *service);
-        others.filter(|other| finder.find(&other.json).is_some()).any(|other| {
+        others.filter(|other| finder.find(&other.json.get()).is_some()).any(|other| {
             let spec = &other.value()["spec"];
             spec[field] == *value || items(&spec["ports"]).iter().any(|port| port[field] == *value)
         })

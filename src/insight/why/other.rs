@@ -145,7 +145,7 @@ pub fn problems(scope: &Scope<'_>, namespace: Option<&str>) -> Vec<Finding> {
         if entry.terminating {
             return deletion::explain(scope, entry, &entry.value());
         }
-        unready.find(&entry.json)?;
+        unready.find(&entry.json.get())?;
         let object = entry.value();
         let since = text::time(&text::condition(&object, "Ready")?["lastTransitionTime"]);
         bad_condition(&entry.key, &object).filter(|_| since.is_none_or(|since| scope.now.since(since) >= READY_GRACE))

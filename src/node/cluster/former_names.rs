@@ -47,7 +47,7 @@ fn inheritance(view: &Snapshot, name: &str) -> Option<String> {
         return Some(format!("volume {}", binding.volume));
     }
     // The substring search avoids parsing nearly every object.
-    let mentions = |entry: &Entry| std::str::from_utf8(&entry.json).is_ok_and(|json| json.contains(name));
+    let mentions = |entry: &Entry| entry.mentions(name);
     let mut candidates = view.all().filter(|entry| mentions(entry) && !is_harmless_pod(view, entry));
     candidates.find(|entry| refers_to(entry, name)).map(|entry| entry.key.to_string())
 }

@@ -95,10 +95,8 @@ impl Builder<'_> {
             let address = address.to_string();
             let mut services = reader.any(&kinds::SERVICE).list(&kinds::SERVICE, None);
             // A substring search first avoids parsing every Service.
-            let found = services.find(|service| {
-                str::from_utf8(&service.json).is_ok_and(|json| json.contains(&address))
-                    && service.value()["spec"]["clusterIP"] == address
-            });
+            let found =
+                services.find(|service| service.mentions(&address) && service.value()["spec"]["clusterIP"] == address);
             found.map(|service| service.key.clone())
         };
         self.cluster_ips.entry(address).or_insert_with(find).clone()

@@ -111,6 +111,7 @@ pub use peers::{Index, PARTS, Range, Sum};
 pub use record::{Attribution, MAX_RECORD_BYTES, RecordError, RecordId, Verified};
 pub use restore::{Restored, restore};
 pub use secrets::{SecretKeys, SecretTask};
+pub use skein_packed::Packed;
 pub use state::{Batch, Config, News, Receipt, Store, Ticket};
 pub use tombstones::{Displaced, DisplacedKind, RETAINED_WATERMARKS, Watermark, WatermarkProgress};
 pub use view::{

@@ -224,7 +224,7 @@ impl Store {
             None => materialize(shape, &birth.key, &assembled.document).intent,
         };
         let mut parts = Parts::new(birth, &Value::Object(Map::new()));
-        parts.intent = to_json(&intent);
+        parts.intent = to_json(&intent).into();
         parts.spec_changes = assembled.spec_changes;
         let mut object = Object::new(parts);
         object.epoch = assembled.epoch;
@@ -233,6 +233,7 @@ impl Store {
         for (_, record) in &loaded.others {
             self.open_other(&mut object, record);
         }
+        self.packer.pack_loaded(&mut object);
         object.published = Some(object.working.clone());
         let birth = Arc::clone(&object.working.birth);
         self.register_birth(uid, &birth);

@@ -58,7 +58,7 @@ pub fn restore(config: Config, records: Vec<Vec<u8>>, names: &BTreeMap<NodeId, S
             None => object
                 .changes
                 .iter()
-                .for_each(|stored| restored.push_re_signed(&mut record_writer, &stored.record, names)),
+                .for_each(|stored| restored.push_re_signed(&mut record_writer, &stored.record.shared(), names)),
         }
         let pod = *key.kind == kinds::POD;
         for mark in &object.marks {

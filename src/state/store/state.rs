@@ -21,7 +21,7 @@ use super::conflicts::{Notices, Unresolved};
 use super::document::{Actor, Cache, ListKeys, Shape};
 use super::epoch::EpochState;
 use super::intake::{Quarantine, WaitQueue};
-use super::parts::{HybridClock, NameIndex, Object, Register, observation, render};
+use super::parts::{HybridClock, NameIndex, Object, ObjectPacker, Register, observation, render};
 use super::peers::{Index, PendingNews};
 use super::record::{Draft, Outbox, RecordWriter};
 use super::secrets::SecretKeys;
@@ -102,6 +102,7 @@ pub struct Store {
     // Owned by `parts` and `document`.
     pub(super) objects: BTreeMap<Uid, Object>,
     pub(super) names: NameIndex,
+    pub(super) packer: ObjectPacker,
     pub(super) clock: HybridClock,
     pub(super) documents: Cache,
 
@@ -162,6 +163,7 @@ impl Store {
             now,
             clock: HybridClock::default(),
             objects: BTreeMap::new(),
+            packer: ObjectPacker::default(),
             names: NameIndex::default(),
             tombstones: Tombstones::default(),
             batches: GcState::default(),

@@ -64,9 +64,7 @@ impl Record {
     /// Reads the record of a binding; `None` if it is invalid. A binding without one is not parsed.
     pub fn of(binding: &VolumeBinding) -> Option<Self> {
         match &binding.entry {
-            Some(entry) if str::from_utf8(&entry.json).is_ok_and(|json| json.contains(ANNOTATION)) => {
-                Self::of_lease(&entry.value())
-            }
+            Some(entry) if entry.mentions(ANNOTATION) => Self::of_lease(&entry.value()),
             _ => Some(Self::default()),
         }
     }

@@ -71,7 +71,7 @@ fn status(context: &Context<'_>, key: &Key, route: &Route) -> Markup {
 /// Returns whether an object of one of [`kinds`] is reachable from outside.
 pub fn is_published(entry: &Entry) -> bool {
     let has = |name: &str| {
-        memmem::find(&entry.json, format!(r#""type":"{name}""#).as_bytes()).is_some()
+        memmem::find(&entry.json.get(), format!(r#""type":"{name}""#).as_bytes()).is_some()
             && entry.value()["spec"]["type"] == name
     };
     *entry.key.kind != SERVICE || has("LoadBalancer") || has("NodePort")

@@ -68,7 +68,7 @@ impl Texts {
     fn intern(&mut self, index: usize, mut object: Value) -> TextId {
         object["metadata"]["uid"] = json!(Self::uid(index));
         let entry = Entry::of(self.keys[index].clone(), Revision(1), &object);
-        *self.numbers.entry(entry.json.clone()).or_insert_with(|| {
+        *self.numbers.entry(entry.json.shared()).or_insert_with(|| {
             self.entries.push(Arc::new(entry));
             (self.entries.len() - 1) as TextId
         })

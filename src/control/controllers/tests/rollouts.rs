@@ -124,7 +124,7 @@ fn same_seed_gives_same_result() {
         c.settle();
         c.edit(&key, |d| set_image(d, "nginx:2"));
         c.settle();
-        (c.trace, c.notes, c.view.all().map(|e| e.json.to_vec()).collect::<Vec<_>>())
+        (c.trace, c.notes, c.view.all().map(|e| e.json.get().to_vec()).collect::<Vec<_>>())
     };
     assert_eq!(run(7), run(7));
     assert_ne!(run(7).0, run(8).0, "the seed decides the order");

@@ -101,7 +101,7 @@ fn fates<'a>(simulation: &'a Simulation<'_>) -> Vec<Fate<'a>> {
 
 /// Returns whether a pod's node is lost already.
 fn was_lost(pod: &Entry) -> bool {
-    memchr::memmem::find(&pod.json, b"NodeLost").is_some() && pod.value()["status"]["reason"] == "NodeLost"
+    memchr::memmem::find(&pod.json.get(), b"NodeLost").is_some() && pod.value()["status"]["reason"] == "NodeLost"
 }
 
 /// Pairs pods with the same name, then those on the same node, then the rest.

@@ -22,7 +22,7 @@ pub fn remaining<'a>(scope: &Scope<'a>, node: &'a Key) -> Vec<&'a Arc<Entry>> {
     let is_pinned = |pod: &Entry| {
         let owner = pod.controller.and_then(|uid| scope.snapshot.by_uid(uid));
         owner.is_some_and(|owner| [&kinds::DAEMON_SET, &kinds::NODE].contains(&owner.key.kind))
-            || memchr::memmem::find(&pod.json, b"\"kubernetes.io/config.mirror\"").is_some()
+            || memchr::memmem::find(&pod.json.get(), b"\"kubernetes.io/config.mirror\"").is_some()
     };
     let mut pods = scope.visible(scope.snapshot.on_node(&node.name));
     pods.retain(|pod| !matches!(pod.phase.as_deref(), Some("Succeeded" | "Failed")) && !is_pinned(pod));

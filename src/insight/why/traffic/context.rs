@@ -93,7 +93,7 @@ impl<'a> Context<'a> {
         self.closed_ports.get_or_init(|| {
             let mut all = Vec::new();
             for node in self.scope.list(&kinds::NODE, None) {
-                if memchr::memmem::find(&node.json, CLOSED_PORTS.as_bytes()).is_some() {
+                if memchr::memmem::find(&node.json.get(), CLOSED_PORTS.as_bytes()).is_some() {
                     let object = node.value();
                     let ports = text::string(&object["metadata"]["annotations"][CLOSED_PORTS]).split(',');
                     all.extend(ports.map(|port| (port.to_owned(), node.key.name.clone())));

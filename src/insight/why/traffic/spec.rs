@@ -18,8 +18,9 @@ pub type Labels = BTreeMap<String, String>;
 /// be escaped, so the first match is the field.
 fn spec_of<T: DeserializeOwned + Default>(entry: &Entry) -> T {
     const FIELD: &[u8] = br#","spec":{"#;
-    let start = memchr::memmem::find(&entry.json, FIELD).map(|at| at + FIELD.len() - 1);
-    let parse = |start: usize| T::deserialize(&mut serde_json::Deserializer::from_slice(&entry.json[start..])).ok();
+    let json = entry.json.get();
+    let start = memchr::memmem::find(&json, FIELD).map(|at| at + FIELD.len() - 1);
+    let parse = |start: usize| T::deserialize(&mut serde_json::Deserializer::from_slice(&json[start..])).ok();
     start.and_then(parse).unwrap_or_default()
 }
 

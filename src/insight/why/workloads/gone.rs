@@ -235,7 +235,10 @@ fn mentions<'a>(scope: &Scope<'a>, key: &Key) -> Vec<&'a Arc<Entry>> {
         ends.iter().all(|end| matches!(end, Some(b'"' | b' ')))
     };
     let mut events = scope.list(&EVENT, Some(if key.namespace.is_empty() { "default" } else { &key.namespace }));
-    events.retain(|event| name.find_iter(&event.json).any(|at| is_word(&event.json, at)));
+    events.retain(|event| {
+        let json = event.json.get();
+        name.find_iter(&json).any(|at| is_word(&json, at))
+    });
     events.sort_by_key(|event| std::cmp::Reverse(event.revision));
     events.truncate(MAX_READ_EVENTS);
     events

@@ -120,7 +120,7 @@ pub fn cron_job_obstacles(scope: &Scope<'_>, entry: &Entry) -> Vec<Finding> {
         return vec![Finding::info("Suspended", key, summary).command(resume(key))];
     }
     let mut jobs = owners::children(scope, entry, &JOB);
-    jobs.sort_by_key(|job| std::cmp::Reverse(scan::created(job)));
+    jobs.sort_by_cached_key(|job| std::cmp::Reverse(scan::created(job)));
     // A failure stands until a later run succeeds, so that it does not come and go with every run.
     let since_success = jobs.iter().take_while(|job| !is_complete(job));
     let failure = since_success.filter_map(|job| job_obstacle(scope, job, key)).min_by_key(|finding| finding.severity);

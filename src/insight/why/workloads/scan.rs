@@ -23,24 +23,26 @@ static CREATED: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r#""cre
 
 /// Returns whether a pod's `Ready` condition is true.
 pub fn is_ready(pod: &Entry) -> bool {
-    READY.find(status(pod)).is_some()
+    READY.find(status(&pod.json.get())).is_some()
 }
 
 /// Returns whether a pod is ready, and has had no container restarted after `time`, which is in RFC 3339.
 pub fn is_steady(pod: &Entry, time: &str) -> bool {
-    let status = status(pod);
+    let json = pod.json.get();
+    let status = status(&json);
     READY.find(status).is_some()
         && (EXITED.find(status).is_none() || values(&RUNNING, status, b'"').all(|started| started < time.as_bytes()))
 }
 
 /// Returns whether an object's status contains `pattern`.
 pub fn status_has(entry: &Entry, pattern: &str) -> bool {
-    memmem::find(status(entry), pattern.as_bytes()).is_some()
+    memmem::find(status(&entry.json.get()), pattern.as_bytes()).is_some()
 }
 
 /// Hashes a pod's symptoms. Pods of one template with equal symptoms nearly always have the same cause.
 pub fn symptoms(pod: &Entry) -> u64 {
-    let (status, mut hasher) = (status(pod), DefaultHasher::new());
+    let json = pod.json.get();
+    let (status, mut hasher) = (status(&json), DefaultHasher::new());
     (&pod.phase, pod.terminating, pod.node.is_some()).hash(&mut hasher);
     values(&REASON, status, b'"').for_each(|reason| reason.hash(&mut hasher));
     if pod.node.is_some() {
@@ -55,20 +57,21 @@ pub fn symptoms(pod: &Entry) -> u64 {
 }
 
 /// Returns an object's creation time in a form that sorts by age.
-pub fn created(entry: &Entry) -> (&[u8], u32) {
-    (values(&CREATED, &entry.json, b'"').next().unwrap_or_default(), entry.created_micros)
+pub fn created(entry: &Entry) -> (Vec<u8>, u32) {
+    (values(&CREATED, &entry.json.get(), b'"').next().unwrap_or_default().to_vec(), entry.created_micros)
 }
 
 /// Parses only the spec of a pod.
 pub fn spec(pod: &Entry) -> Value {
     let pattern = br#","spec":{"#;
-    let start = memmem::find(&pod.json, pattern).map_or(pod.json.len(), |at| at + pattern.len() - 1);
-    let mut values = serde_json::Deserializer::from_slice(&pod.json[start..]).into_iter();
+    let json = pod.json.get();
+    let start = memmem::find(&json, pattern).map_or(json.len(), |at| at + pattern.len() - 1);
+    let mut values = serde_json::Deserializer::from_slice(&json[start..]).into_iter();
     values.next().and_then(Result::ok).unwrap_or_default()
 }
 
-fn status(entry: &Entry) -> &[u8] {
-    STATUS.rfind(&entry.json).map_or(&[], |at| &entry.json[at..])
+fn status(json: &[u8]) -> &[u8] {
+    STATUS.rfind(json).map_or(&[], |at| &json[at..])
 }
 
 /// Lists the text between each occurrence of `field` and the next `end`.

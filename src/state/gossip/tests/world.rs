@@ -38,7 +38,7 @@ impl TestRecords {
     }
 
     pub fn remove(&mut self, id: &RecordId) {
-        let raw = Arc::clone(self.index.get(id).unwrap());
+        let raw = self.index.get(id).unwrap().shared();
         self.index.remove(&raw);
         self.since.remove(id);
     }
@@ -70,7 +70,7 @@ impl RecordSet for TestRecords {
     }
 
     fn records(&self, ids: &BTreeSet<RecordId>) -> Vec<Arc<[u8]>> {
-        ids.iter().filter_map(|id| self.index.get(id)).map(Arc::clone).collect()
+        ids.iter().filter_map(|id| self.index.get(id)).map(crate::store::Packed::shared).collect()
     }
 }
 

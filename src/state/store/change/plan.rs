@@ -282,7 +282,7 @@ impl Store {
 
 impl Plan {
     pub(in crate::store) fn set_intent(&mut self, bytes: Arc<[u8]>, leaves: Leaves, spec: bool) {
-        self.after.intent = bytes;
+        self.after.intent = bytes.into();
         self.after.spec_changes += u64::from(spec);
         self.writes.push(Write::Intent { leaves, spec });
     }

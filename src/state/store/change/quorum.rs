@@ -114,7 +114,7 @@ impl Store {
             return false;
         };
         value["metadata"]["resourceVersion"] = published.revision.to_string().into();
-        json::write(&value) == *published.json
+        json::write(&value) == *published.json.get()
     }
 
     /// Returns whether a document exists at `key`.

@@ -37,7 +37,7 @@ pub(in crate::store) fn compute_base(
     let mut chunks: Vec<Chunk> = former.iter().flat_map(|former| former.chunks()).collect();
     let mut seen = BTreeSet::new();
     for stored in decided.iter().filter(|stored| seen.insert(stored.hash)) {
-        chunks.push(Chunk::read(stored.in_document()).ok()?);
+        chunks.push(Chunk::read(&stored.in_document()).ok()?);
     }
     let document = Document::of(&chunks);
     if document.is_forked() || !decided.iter().all(|stored| document.has(stored.hash)) {
@@ -62,7 +62,7 @@ fn tips(epoch: Option<&Epoch>, changes: &[StoredChange]) -> Option<BTreeSet<Hash
     let mut tips: BTreeSet<Hash> = epoch.iter().map(|epoch| epoch.mark.hash()).collect();
     tips.extend(changes.iter().map(|stored| stored.hash));
     for stored in changes {
-        for parent in Chunk::read(stored.in_document()).ok()?.parents() {
+        for parent in Chunk::read(&stored.in_document()).ok()?.parents() {
             tips.remove(&parent);
         }
     }
@@ -75,7 +75,7 @@ pub(in crate::store) fn compactable_prefix(epoch: Option<&Epoch>, changes: &[Sto
     let mut joined = 0;
     let mut seen = BTreeSet::new();
     for (at, stored) in changes.iter().enumerate() {
-        let Ok(chunk) = Chunk::read(stored.in_document()) else { break };
+        let Ok(chunk) = Chunk::read(&stored.in_document()) else { break };
         if seen.insert(stored.hash) {
             for parent in chunk.parents() {
                 tips.remove(&parent);

@@ -38,7 +38,7 @@ impl Store {
     /// Returns whether a record is among an object's stored changes.
     pub(in crate::store) fn has_change(&self, uid: Uid, found: &ChangeRecord) -> bool {
         let written = found.chunk.hash();
-        let is = |stored: &StoredChange| stored.original_hash() == written && stored.record == found.record;
+        let is = |stored: &StoredChange| stored.original_hash() == written && found.record == stored.record;
         self.objects.get(&uid).is_some_and(|object| object.changes.iter().any(is))
     }
 
@@ -176,8 +176,8 @@ impl Store {
     fn rebuild(&mut self, uid: Uid, mut epochs: Vec<Epoch>, more: Vec<Record>) {
         let Some(object) = self.objects.get(&uid) else { return };
         epochs.extend(object.epoch.as_deref().cloned());
-        let raws = object.former.iter().chain(object.changes.iter().map(|stored| &stored.record));
-        let mut records: Vec<Record> = raws.filter_map(|raw| Record::read(Arc::clone(raw)).ok()).collect();
+        let raws = object.former.iter().cloned().chain(object.changes.iter().map(|stored| stored.record.shared()));
+        let mut records: Vec<Record> = raws.filter_map(|raw| Record::read(raw).ok()).collect();
         records.extend(more);
         epochs.extend(records.iter().filter_map(|record| Epoch::of(record)?.1.ok()));
         let found = |record: Record| Some((ChangeRecord::of(&record)?.ok()?, record));
@@ -225,8 +225,8 @@ impl Store {
         let key = after.birth.key.clone();
         let intent = to_json(&materialize(self.shape(&key), &key, &document).intent);
         self.documents.put(uid, document);
-        let changes_intent = after.intent != intent;
-        after.intent = intent;
+        let changes_intent = intent != after.intent;
+        after.intent = intent.into();
         self.reallocate(uid, &key, Some(&after));
         self.commit_merged(uid, after, changes_intent);
     }

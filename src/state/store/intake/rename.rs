@@ -90,13 +90,13 @@ impl Store {
         let gone = std::mem::take(&mut object.changes);
         (object.epoch, object.former) = (None, Vec::new());
         object.working.birth = Arc::new(birth.clone());
-        object.working.intent = to_json(&Value::Object(Map::new()));
+        object.working.intent = to_json(&Value::Object(Map::new())).into();
         object.working.spec_changes = 0;
         (object.published, object.pending) = (None, 0);
         self.remove_name(&old_key, uid);
         self.register_birth(uid, birth);
         self.queue_publish_detached(&old_key, PublishAction::Refresh);
-        for record in gone.into_iter().filter_map(|stored| Record::read(stored.record).ok()) {
+        for record in gone.into_iter().filter_map(|stored| Record::read(stored.record.shared()).ok()) {
             self.refuse_change(&record, "it or one of its dependencies gives the object the wrong name");
         }
     }

@@ -3,7 +3,7 @@
 //! Each part of an [`Object`] has its own merge rule. The intent is a CRDT document. Decisions and observations are
 //! last-writer-wins registers (`register`). Deletion marks only become stricter. `render` combines the parts into the
 //! object that readers see, and `status` layers the status by writer. `small` is a compact map for the few entries an
-//! object has, `names` indexes objects by key, and `clock` orders client status writes.
+//! object has, `names` indexes objects by key, `clock` orders client status writes, and `packing` compresses.
 //!
 //! Invariants:
 //! - An object is the same whichever of its parts arrived first.
@@ -13,6 +13,7 @@
 mod clock;
 mod names;
 mod object;
+mod packing;
 mod register;
 mod render;
 mod small;
@@ -22,6 +23,7 @@ pub(super) use clock::HybridClock;
 pub(super) use names::NameIndex;
 pub use object::{Birth, DeletionMark};
 pub(super) use object::{Image, Object, Parts, StoredChange, spec_changes, to_json};
+pub(super) use packing::{Form, ObjectPacker};
 pub use register::Slot;
 pub(super) use register::{ClientField, Register, Stamp};
 pub(super) use render::{intent_of, observation, phase, render};

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 use skein_base::ids::{NodeId, Uid};
 use skein_base::time::Wall;
 use skein_object::{Key, kinds};
+use skein_packed::Packed;
 
 use crate::store::document::Hash;
 use crate::store::epoch::{Epoch, Serial};
@@ -81,7 +82,7 @@ pub struct Parts {
     /// The creation metadata.
     pub birth: Arc<Birth>,
     /// The intent: the object without its server-managed fields, as compact JSON.
-    pub intent: Arc<[u8]>,
+    pub intent: Packed,
     /// The number of changes that touched the spec.
     pub spec_changes: u64,
     /// The deletion mark, if the object is being deleted.
@@ -99,7 +100,7 @@ impl Parts {
     pub fn new(birth: Birth, intent: &Value) -> Self {
         Self {
             birth: Arc::new(birth),
-            intent: to_json(intent),
+            intent: to_json(intent).into(),
             spec_changes: 0,
             mark: None,
             registers: Arc::default(),
@@ -110,7 +111,7 @@ impl Parts {
 
     /// Parses the intent.
     pub fn intent(&self) -> Map<String, Value> {
-        serde_json::from_slice(&self.intent).expect("an intent is a JSON object")
+        serde_json::from_slice(&self.intent.get()).expect("an intent is a JSON object")
     }
 
     /// Returns the node that a pod is bound to, and the time of binding unless the node was set at creation.
@@ -172,7 +173,7 @@ pub struct StoredChange {
     /// The hash in the document: that of the change, or of its image.
     pub hash: Hash,
     /// The signed record.
-    pub record: Arc<[u8]>,
+    pub record: Packed,
     /// The byte range of the chunk in the record.
     pub chunk: std::ops::Range<usize>,
     /// Whether the change touches the spec.
@@ -192,8 +193,14 @@ pub struct Image {
 
 impl StoredChange {
     /// Returns the chunk that is in the document.
-    pub fn in_document(&self) -> &[u8] {
-        self.image.as_ref().map_or_else(|| &self.record[self.chunk.clone()], |image| &image.chunk)
+    pub fn in_document(&self) -> Cow<'_, [u8]> {
+        if let Some(image) = &self.image {
+            return Cow::Borrowed(&image.chunk);
+        }
+        match self.record.get() {
+            Cow::Borrowed(record) => Cow::Borrowed(&record[self.chunk.clone()]),
+            Cow::Owned(record) => Cow::Owned(record[self.chunk.clone()].to_vec()),
+        }
     }
 
     /// Returns the hash of the original change.
@@ -203,7 +210,7 @@ impl StoredChange {
 
     /// Returns the record's serial.
     pub fn serial(&self) -> Serial {
-        Serial::of(&Record::read(Arc::clone(&self.record)).expect("a stored record was parsed before"))
+        Serial::of(&Record::read(self.record.shared()).expect("a stored record was parsed before"))
     }
 }
 

@@ -4,8 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use skein_base::ids::Uid;
+use skein_packed::Packed;
 
-use crate::store::parts::{DeletionMark, Object, Parts, Register};
+use crate::store::parts::{DeletionMark, Form, Object, Parts};
 use crate::store::record::{Record, RecordId};
 use crate::store::state::Store;
 
@@ -14,29 +15,29 @@ use super::index::Index;
 impl Store {
     /// Returns every live record, including those that are not durable yet. The WAL is rewritten from these, and a
     /// store opened from them has the same state.
-    pub fn live_records(&self) -> Vec<Arc<[u8]>> {
-        let mut records: Vec<Arc<[u8]>> = self.revisions.record().into_iter().cloned().collect();
+    pub fn packed_records(&self) -> Vec<Packed> {
+        let mut records: Vec<Packed> = self.revisions.record().into_iter().map(Packed::from).collect();
         for (uid, object) in self.objects.iter().filter(|(_, object)| !object.working.gone) {
-            visit_documents(object, &mut |record| records.push(Arc::clone(record)));
-            records.extend(object.former.iter().cloned());
-            visit_parts(&object.working, &mut |record| records.push(Arc::clone(record)));
-            records.extend(object.observed.values().map(|register| self.observed_record(*uid, register)));
+            visit_documents(object, &mut |record| records.push(record));
+            records.extend(object.former.iter().map(Packed::from));
+            visit_parts(&object.working, &mut |record| records.push(record.into()));
+            records.extend(object.observed.values().map(|register| self.observation_record(*uid, register).into()));
         }
-        records.extend(self.tombstones.iter().map(|(_, tombstone)| Arc::clone(&tombstone.record)));
-        records.extend(self.batches.records().chain(self.batches.own_record()).cloned());
-        records.extend(self.manifests.records().cloned());
-        records.extend(self.unknown_records.iter().cloned());
+        let tombstones = self.tombstones.iter().map(|(_, tombstone)| &tombstone.record);
+        let lists = self.batches.records().chain(self.batches.own_record()).chain(self.manifests.records());
+        records.extend(tombstones.chain(lists).chain(&self.unknown_records).map(Packed::from));
         records
+    }
+
+    /// Decompresses the [live records](Store::packed_records) one at a time.
+    pub fn live_records(&self) -> impl Iterator<Item = Arc<[u8]>> + use<> {
+        self.packed_records().into_iter().map(|record| record.shared())
     }
 
     /// Returns owned copies of the live records, in the form read from disk.
     #[cfg(test)]
     pub fn records(&self) -> impl Iterator<Item = Vec<u8>> + use<> {
-        self.live_records().into_iter().map(|record| record.to_vec())
-    }
-
-    fn observed_record(&self, uid: Uid, register: &Register) -> Arc<[u8]> {
-        register.record.clone().unwrap_or_else(|| self.observation_record(uid, register))
+        self.live_records().map(|record| record.to_vec())
     }
 
     /// Returns the index of the records that peers should have. Stores with the same state have the same index.
@@ -50,52 +51,52 @@ impl Store {
     /// Lists the ids that [`Store::held`] should contain, by walking all objects.
     pub fn record_ids(&self) -> Vec<RecordId> {
         let mut ids = Vec::with_capacity(3 * self.objects.len() + self.tombstones.count());
-        self.visit_held(&mut |record| ids.push(RecordId::of(record)));
+        self.visit_held(&mut |record| ids.push(RecordId::of(&record.get())));
         ids
     }
 
     /// Returns the held records among `ids`, in an order in which they can be merged.
     pub fn records_of(&self, ids: &BTreeSet<RecordId>) -> Vec<Arc<[u8]>> {
         let mut by_object: BTreeMap<Uid, Vec<Arc<[u8]>>> = BTreeMap::new();
-        for record in ids.iter().filter_map(|id| self.held.get(id)) {
-            by_object.entry(subject(record)).or_default().push(Arc::clone(record));
+        for record in ids.iter().filter_map(|id| self.held.get(id)).map(Packed::shared) {
+            by_object.entry(subject(&record)).or_default().push(record);
         }
         for (uid, records) in by_object.iter_mut().filter(|(_, records)| records.len() > 1) {
             let object = self.objects.get(uid);
-            let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| address(&epoch.record));
+            let epoch = object.and_then(|object| object.epoch.as_ref()).map(|epoch| RecordId::of(&epoch.record));
             let changes = object.map(|object| &*object.changes).unwrap_or_default();
-            let changes = changes.iter().map(|stored| address(&stored.record));
+            let changes = changes.iter().map(|stored| RecordId::of(&stored.record.get()));
             let positions: BTreeMap<_, usize> = epoch.into_iter().chain(changes).zip(0..).collect();
-            records.sort_by_key(|record| positions.get(&address(record)).copied().unwrap_or(usize::MAX));
+            records.sort_by_cached_key(|record| positions.get(&RecordId::of(record)).copied().unwrap_or(usize::MAX));
         }
         by_object.into_values().flatten().collect()
     }
 
-    fn visit_held(&self, visit: &mut dyn FnMut(&Arc<[u8]>)) {
+    fn visit_held(&self, visit: &mut dyn FnMut(Packed)) {
         for uid in self.objects.keys() {
             self.visit_held_of(*uid, visit);
         }
         let tombstones = self.tombstones.iter().map(|(_, tombstone)| &tombstone.record);
         let lists = self.batches.records().chain(self.manifests.records());
-        tombstones.chain(lists).filter(|record| self.is_saved(record)).for_each(visit);
+        tombstones.chain(lists).filter(|record| self.is_saved(record)).map(Packed::from).for_each(visit);
     }
 
     /// Visits the records of an object that belong in the index, except for its tombstone.
-    fn visit_held_of(&self, uid: Uid, visit: &mut dyn FnMut(&Arc<[u8]>)) {
+    fn visit_held_of(&self, uid: Uid, visit: &mut dyn FnMut(Packed)) {
         let Some(object) = self.objects.get(&uid) else { return };
         // Skip an object whose first change is not durable.
         let Some(published) = &object.published else { return };
-        let mut saved = |record: &Arc<[u8]>| {
-            if self.is_saved(record) {
+        let mut saved = |record: Packed| {
+            if self.is_saved(&record.get()) {
                 visit(record);
             }
         };
         visit_documents(object, &mut saved);
-        visit_parts(published, &mut saved);
-        object.observed.values().filter_map(|register| register.record.as_ref()).for_each(saved);
+        visit_parts(published, &mut |record| saved(record.into()));
+        object.observed.values().filter_map(|register| register.record.as_ref()).map(Packed::from).for_each(saved);
     }
 
-    fn is_saved(&self, record: &Arc<[u8]>) -> bool {
+    fn is_saved(&self, record: &[u8]) -> bool {
         !self.outbox.may_lose(RecordId::of(record))
     }
 
@@ -103,15 +104,15 @@ impl Store {
     /// and this afterwards.
     pub(in crate::store) fn index_object(&mut self, uid: Uid) {
         let mut records = Vec::new();
-        self.visit_held_of(uid, &mut |record| records.push(Arc::clone(record)));
-        records.iter().for_each(|record| self.held.insert(record));
+        self.visit_held_of(uid, &mut |record| records.push(record));
+        records.into_iter().for_each(|record| self.held.insert(record));
     }
 
     /// Removes an object's records from the index, except for its tombstone.
     pub(in crate::store) fn unindex_object(&mut self, uid: Uid) {
         let mut records = Vec::new();
-        self.visit_held_of(uid, &mut |record| records.push(Arc::clone(record)));
-        self.held.remove_all(&records);
+        self.visit_held_of(uid, &mut |record| records.push(record));
+        records.iter().for_each(|record| self.held.remove(&record.get()));
     }
 
     /// Removes from the index the register and client status records that are in `before` but not in `now`.
@@ -140,8 +141,17 @@ impl Store {
     /// Indexes one record of an object, if it is live and durable.
     pub(in crate::store) fn index_record(&mut self, uid: Uid, record: &Arc<[u8]>) {
         if self.is_live(uid, record) && self.is_saved(record) {
-            self.held.insert(record);
+            let packed = self.pack_change(uid, record);
+            self.held.insert(packed.unwrap_or_else(|| record.into()));
         }
+    }
+
+    /// Compresses `record` if it is a change of the object. It must be durable: until then its address identifies it.
+    fn pack_change(&mut self, uid: Uid, record: &Arc<[u8]>) -> Option<Packed> {
+        let object = self.objects.get_mut(&uid)?;
+        let stored = object.changes.iter_mut().rfind(|stored| stored.record.ptr_eq(record))?;
+        self.packer.pack(object.working.birth.key.kind, Form::Change, &mut stored.record);
+        Some(stored.record.clone())
     }
 
     /// Returns whether `record` is a live record of the object.
@@ -155,7 +165,7 @@ impl Store {
         let Some(published) = &object.published else { return false };
         let mut found = object.observed.values().any(|register| register.record.as_ref().is_some_and(is))
             || object.epoch.as_ref().is_some_and(|epoch| is(&epoch.record))
-            || object.changes.iter().rev().any(|stored| is(&stored.record))
+            || object.changes.iter().rev().any(|stored| stored.record.ptr_eq(record))
             || object.marks.iter().any(|stored| is(&stored.record));
         visit_parts(published, &mut |known| found |= is(known));
         found
@@ -164,7 +174,7 @@ impl Store {
     /// Rebuilds the index from all objects.
     pub(in crate::store) fn rebuild_index(&mut self) {
         let mut records = Vec::with_capacity(3 * self.objects.len() + self.tombstones.count());
-        self.visit_held(&mut |record| records.push(Arc::clone(record)));
+        self.visit_held(&mut |record| records.push(record));
         self.held = records.into_iter().collect();
     }
 
@@ -188,10 +198,10 @@ fn address(record: &Arc<[u8]>) -> usize {
 }
 
 /// Visits an object's epoch decision, its changes (parents first) and its deletion marks.
-pub(in crate::store) fn visit_documents(object: &Object, visit: &mut dyn FnMut(&Arc<[u8]>)) {
-    object.epoch.iter().for_each(|epoch| visit(&epoch.record));
-    object.changes.iter().for_each(|stored| visit(&stored.record));
-    object.marks.iter().for_each(|stored| visit(&stored.record));
+pub(in crate::store) fn visit_documents(object: &Object, visit: &mut dyn FnMut(Packed)) {
+    object.epoch.iter().for_each(|epoch| visit(Packed::from(&epoch.record)));
+    object.changes.iter().for_each(|stored| visit(stored.record.clone()));
+    object.marks.iter().for_each(|stored| visit(Packed::from(&stored.record)));
 }
 
 /// Visits the records of an object's decision registers and client status.

@@ -12,6 +12,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use skein_packed::Packed;
+
 use crate::store::record::RecordId;
 
 use super::range::{PARTS, Range, Sum, digit};
@@ -24,7 +26,7 @@ const MERGE_THRESHOLD: u64 = 64;
 /// The replicated records by id, with sums over id ranges.
 #[derive(Debug)]
 pub struct Index {
-    records: BTreeMap<RecordId, Arc<[u8]>>,
+    records: BTreeMap<RecordId, Packed>,
     sums: Node,
     removed: Box<[u64; 256]>,
 }
@@ -43,10 +45,11 @@ impl Default for Index {
 }
 
 impl Index {
-    /// Inserts a record.
-    pub fn insert(&mut self, record: &Arc<[u8]>) {
-        let id = RecordId::of(record);
-        if self.records.insert(id, Arc::clone(record)).is_none() {
+    /// Inserts a record, or replaces the index's copy of it.
+    pub fn insert(&mut self, record: impl Into<Packed>) {
+        let record = record.into();
+        let id = RecordId::of(&record.get());
+        if self.records.insert(id, record).is_none() {
             self.sums.insert(&id, Range::ALL, &self.records);
         }
     }
@@ -67,7 +70,7 @@ impl Index {
     }
 
     /// Returns the record with this id.
-    pub fn get(&self, id: &RecordId) -> Option<&Arc<[u8]>> {
+    pub fn get(&self, id: &RecordId) -> Option<&Packed> {
         self.records.get(id)
     }
 
@@ -110,9 +113,10 @@ impl Index {
     }
 }
 
-impl FromIterator<Arc<[u8]>> for Index {
-    fn from_iter<I: IntoIterator<Item = Arc<[u8]>>>(records: I) -> Self {
-        let records: BTreeMap<_, _> = records.into_iter().map(|record| (RecordId::of(&record), record)).collect();
+impl<R: Into<Packed>> FromIterator<R> for Index {
+    fn from_iter<I: IntoIterator<Item = R>>(records: I) -> Self {
+        let records: BTreeMap<_, _> =
+            records.into_iter().map(R::into).map(|record| (RecordId::of(&record.get()), record)).collect();
         let mut sums = Node { sum: records.keys().collect(), parts: None };
         sums.divide(Range::ALL, &records);
         Self { records, sums, ..Self::default() }
@@ -121,7 +125,7 @@ impl FromIterator<Arc<[u8]>> for Index {
 
 impl Node {
     /// Adds an id to the sums. It must already be in `records`.
-    fn insert(&mut self, id: &RecordId, range: Range, records: &BTreeMap<RecordId, Arc<[u8]>>) {
+    fn insert(&mut self, id: &RecordId, range: Range, records: &BTreeMap<RecordId, Packed>) {
         self.sum.add(id);
         match (&mut self.parts, range.parts()) {
             (Some(parts), Some(ranges)) => {
@@ -133,7 +137,7 @@ impl Node {
     }
 
     /// Splits the range if it holds more than `SPLIT_THRESHOLD` ids.
-    fn divide(&mut self, range: Range, records: &BTreeMap<RecordId, Arc<[u8]>>) {
+    fn divide(&mut self, range: Range, records: &BTreeMap<RecordId, Packed>) {
         let Some(ranges) = range.parts().filter(|_| self.sum.count > SPLIT_THRESHOLD) else { return };
         let mut parts: Box<[Self; PARTS]> = Box::default();
         for (id, _) in records.range(range.ends()) {
@@ -224,13 +228,13 @@ mod tests {
         assert!(index.sums.parts.is_none());
         assert_eq!(index.removed().iter().sum::<u64>(), 4_990);
         let one = record(4_999);
-        assert_eq!((index.get(&RecordId::of(&one)), index.get(&RecordId([0; 16]))), (Some(&one), None));
+        assert_eq!((index.get(&RecordId::of(&one)), index.get(&RecordId([0; 16]))), (Some(&Packed::from(&one)), None));
     }
 
     #[test]
     fn memory_per_id_is_small() {
         // A B-tree leaf holds 11 entries and is two thirds full on average. Inner nodes add an eighth.
-        let id = (size_of::<RecordId>() + size_of::<Arc<[u8]>>()) * 3 / 2 * 9 / 8;
+        let id = (size_of::<RecordId>() + size_of::<Packed>()) * 3 / 2 * 9 / 8;
         let sums = size_of::<Node>() as u64 * 2 / MERGE_THRESHOLD;
         println!("an id in the index: about {id} bytes, of sums {sums}");
         assert!(id as u64 + sums <= 64);

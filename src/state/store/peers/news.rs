@@ -80,7 +80,8 @@ impl Store {
         let ours =
             events.iter().filter_map(|key| Some((key, self.ephemerals.last(key).filter(|e| e.stamp.author == node)?)));
         ours.map(|(key, event)| {
-            let draft = Draft::Event(event.uid, key, event.stamp.major, event.object.as_deref());
+            let object = event.object.as_ref().map(|json| json.get());
+            let draft = Draft::Event(event.uid, key, event.stamp.major, object.as_deref());
             Verified::own(record_writer.write(draft))
         })
         .collect()

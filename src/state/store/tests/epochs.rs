@@ -599,13 +599,13 @@ fn changes_from_older_version_are_still_read() {
     let uid = b.entry(&map_key("x")).uid;
     set(&mut b, "x", "l", "1");
     for stored in &mut b.store.objects.get_mut(&uid).unwrap().changes {
-        stored.record = without_parents(&config(b.n, 1), &stored.record);
-        let Ok(Body::Change { chunk, parents: None, .. }) = Record::read(stored.record.clone()).map(|r| r.body) else {
+        stored.record = without_parents(&config(b.n, 1), &stored.record.shared()).into();
+        let Ok(Body::Change { chunk, parents: None, .. }) = Record::read(stored.record.shared()).map(|r| r.body) else {
             panic!("an old record");
         };
         stored.chunk = chunk;
     }
-    let late: Vec<_> = b.store.objects[&uid].changes.iter().map(|stored| stored.record.clone()).collect();
+    let late: Vec<_> = b.store.objects[&uid].changes.iter().map(|stored| stored.record.shared()).collect();
     let mut c = Rig::new(3);
     for record in &late {
         assert_eq!(c.merge(record), Ok(Merged::New));

@@ -50,7 +50,7 @@ fn read_word(records: &[Vec<u8>], keys: SecretKeys, name: &str) -> Option<Value>
 }
 
 fn live(rig: &Rig) -> Vec<Vec<u8>> {
-    rig.store.live_records().iter().map(|raw| raw.to_vec()).collect()
+    rig.store.live_records().map(|raw| raw.to_vec()).collect()
 }
 
 #[test]

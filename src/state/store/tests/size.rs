@@ -1,19 +1,14 @@
-//! Measures the memory used by objects. Run it manually, optimized and alone in its process:
-//!
-//! ```text
-//! CARGO_PROFILE_DEV_OPT_LEVEL=3 cargo test -p skein-state --lib store::tests::size -- --ignored --nocapture --test-threads=1
-//! ```
-//!
-//! `SKEIN_OBJECTS` sets the number of objects.
+//! The memory that objects take, and their compression.
 
 use skein_base::ids::Uid;
 
 use super::*;
 
-/// Returns the resident memory of this process, in bytes.
+/// Returns the anonymous resident memory of this process, in bytes.
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").expect("Linux");
-    4096 * text.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number of pages")
+    let pages: Vec<usize> = text.split_whitespace().map(|pages| pages.parse().unwrap()).collect();
+    4096 * (pages[1] - pages[2])
 }
 
 /// Creates a typical Deployment pod, bound and running: about 2 KB of JSON, a third of it status.
@@ -51,25 +46,100 @@ fn realistic_pod(rig: &mut Rig, i: usize) {
     rig.submit_as(Author::Kubelet, status(&key, seen)).unwrap();
 }
 
-#[test]
-#[ignore = "measures"]
-fn measure_pod_memory() {
-    let count = std::env::var("SKEIN_OBJECTS").ok().and_then(|n| n.parse().ok()).unwrap_or(10_000);
-    let mut rig = Rig::new(1);
-    let before = resident();
-    for i in 0..count {
-        realistic_pod(&mut rig, i);
-        if i % 50 == 49 {
-            rig.flush();
-            // Don't count the simulated disk.
-            rig.disk = Vec::new();
-        }
-        if i == 999 {
-            println!("the first 1,000 pods: {} MB", (resident() - before) >> 20);
+/// Creates pods, and drops the copies that the disk and the peers would get.
+fn create_pods(rig: &mut Rig, numbers: std::ops::Range<usize>) {
+    for i in numbers {
+        realistic_pod(rig, i);
+        if i % 20 == 19 {
+            rig.store.take_news();
+            let batch = rig.store.take_batch().unwrap();
+            rig.store.persisted(batch.id);
         }
     }
-    rig.flush();
-    let taken = resident() - before;
-    let json = rig.store.snapshot().all().map(|entry| entry.json.len()).sum::<usize>() / count;
-    println!("{count} pods of {json} bytes of JSON: {} MB resident, {} bytes each", taken >> 20, taken / count);
+}
+
+#[test]
+fn a_running_pod_takes_little_memory() {
+    const IS_ALONE: &str = "SKEIN_TEST_IS_ALONE";
+    if std::env::var_os(IS_ALONE).is_none() {
+        // The memory of other tests must not count.
+        let mut command = std::process::Command::new(std::env::current_exe().unwrap());
+        let output =
+            command.args(["a_running_pod_takes_little_memory", "--nocapture"]).env(IS_ALONE, "1").output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        println!("{text}{}", String::from_utf8_lossy(&output.stderr));
+        assert!(text.contains(" 1 passed"));
+        return;
+    }
+    // The first pods also fill the caches and the watch history.
+    let mut rig = Rig::new(1);
+    create_pods(&mut rig, 0..600);
+    let before = resident();
+    create_pods(&mut rig, 600..2_600);
+    let bytes = (resident() - before) / 2_000;
+    println!("{bytes} bytes a pod");
+    assert!(bytes < 4_800);
+}
+
+#[test]
+fn compressed_objects_are_edited_sent_and_reopened() {
+    let (mut rig, mut peer) = (Rig::new(1), Rig::bare(2));
+    let object = |name: &str, n: usize| config_map(name, json!({"text": n.to_string().repeat(2_000)}));
+    for name in ["a", "b"] {
+        rig.create(object(name, 0));
+    }
+    let key = Key::of(&object("b", 0)).unwrap();
+    for n in 1..6 {
+        // Loading a document again needs its records.
+        rig.store.documents = crate::store::document::Cache::default();
+        let change = Change::Update { key: key.clone(), object: object("b", n), when: Precondition::default() };
+        rig.submit_as(Author::Client, change).unwrap();
+        rig.flush();
+    }
+    let check = |rig: &Rig| {
+        let entry = rig.entry(&key);
+        assert_eq!(entry.value()["data"], object("b", 5)["data"]);
+        let stored = &rig.store.objects[&entry.uid];
+        [&entry.json, &stored.working.intent, &stored.changes[5].record].map(is_compressed)
+    };
+    assert_eq!(check(&rig), [true; 3]);
+    for record in rig.store.records_of(&rig.store.record_ids().into_iter().collect()) {
+        assert!(rig.disk.contains(&record.to_vec()));
+    }
+    peer.merge_all_from(&rig);
+    assert!(check(&peer)[2]);
+    rig.disk = rig.store.records().collect();
+    rig.crash();
+    assert!(check(&rig)[2]);
+}
+
+fn is_compressed(bytes: &Packed) -> bool {
+    !bytes.ptr_eq(&bytes.shared())
+}
+
+#[test]
+fn a_secret_is_never_a_dictionary() {
+    let (mut packer, bytes) = (parts::ObjectPacker::default(), std::sync::Arc::<[u8]>::from([0; 1_000]));
+    for (kind, references) in [(&kinds::SECRET, 1), (&kinds::CONFIG_MAP, 2)] {
+        packer.pack(kind, parts::Form::Served, &mut Packed::from(&bytes));
+        assert_eq!(std::sync::Arc::strong_count(&bytes), references);
+    }
+}
+
+#[test]
+fn an_update_changes_no_field_that_looks_like_the_resource_version() {
+    let mut rig = Rig::new(1);
+    let key = Key::of(&config_map("a", json!({}))).unwrap();
+    rig.create(config_map("a", json!({"k": "v"})));
+    for name in ["other", "resourceVersion"] {
+        let mut object = config_map("a", json!({"k": "v"}));
+        let labels = json!({name: rig.entry(&key).revision.to_string()});
+        object["metadata"]["labels"] = labels.clone();
+        let change = Change::Update { key: key.clone(), object, when: Precondition::default() };
+        rig.submit_as(Author::Client, change).unwrap();
+        rig.flush();
+        let entry = rig.entry(&key);
+        assert_eq!(entry.value()["metadata"]["labels"], labels);
+        assert_eq!(entry.json, state::entry_of(&key, entry.revision, entry.value()).json);
+    }
 }

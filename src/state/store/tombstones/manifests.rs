@@ -49,7 +49,7 @@ impl Store {
     /// Writes a manifest of all records of `member` that this store holds, and returns its id. Returns `None` if they are
     /// more than one record can list.
     pub fn write_manifest(&mut self, member: NodeId) -> Option<RecordId> {
-        let records = self.live_records().into_iter().filter_map(|raw| Record::read(raw).ok());
+        let records = self.live_records().filter_map(|raw| Record::read(raw).ok());
         let ids: BTreeSet<_> = records.filter(|it| it.author == member).map(|it| RecordId::of(&it.raw)).collect();
         // A removal that was declined is tried again, and must not add a manifest each time.
         if let Some((id, _)) = self.manifests.0.iter().find(|(_, known)| known.member == member && known.ids == ids) {
@@ -87,6 +87,6 @@ impl Store {
         for (_, manifest) in self.manifests.0.extract_if(.., |_, manifest| is_void(&manifest.record)) {
             self.held.remove(&manifest.record);
         }
-        self.live_records().iter().any(is_void)
+        self.live_records().any(|raw| is_void(&raw))
     }
 }

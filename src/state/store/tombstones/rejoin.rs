@@ -4,7 +4,6 @@
 //! they are returned for the user to review.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use serde_json::{Value, json};
 
@@ -81,7 +80,7 @@ impl Store {
     /// to intent, or `None` if no record was rejected.
     pub fn disown(&mut self, now: Now, accepts: impl Fn(&Record) -> bool) -> Option<Vec<Displaced>> {
         self.waiting.retain(&accepts);
-        let all = self.live_records().into_iter().filter_map(Verified::held);
+        let all = self.live_records().filter_map(Verified::held);
         let shared =
             all.filter(|held| held.record().body.uid().is_some() || matches!(held.record().body, Body::Sealed { .. }));
         let (accepted, rejected): (Vec<_>, Vec<_>) = shared.partition(|held| accepts(held.record()));
@@ -90,7 +89,7 @@ impl Store {
 
     /// Returns the run and sequence number of the latest stored record by `author`.
     pub fn last_of(&self, author: NodeId) -> (u64, u64) {
-        let records = self.live_records().into_iter().filter_map(|raw| Record::read(raw).ok());
+        let records = self.live_records().filter_map(|raw| Record::read(raw).ok());
         records
             .filter(|record| record.author == author)
             .map(|record| (record.incarnation, record.seq))
@@ -174,9 +173,9 @@ impl LocalOnly<'_> {
         let before = self.forgotten.len();
         let (mut is_created, mut has_intent_change) = (false, false);
         visit_documents(object, &mut |record| {
-            let Ok(read) = Record::read(Arc::clone(record)) else { return };
+            let Ok(read) = Record::read(record.shared()) else { return };
             let accepts = |epoch: &Epoch| epoch.coverage(Serial::of(&read)) == Coverage::Covered;
-            if self.forgets(record) && !self.epochs.get(&uid).is_some_and(accepts) {
+            if self.forgets(&read.raw) && !self.epochs.get(&uid).is_some_and(accepts) {
                 has_intent_change |= !matches!(read.body, Body::Epoch { .. });
                 is_created |= matches!(read.body, Body::Change { birth: Some(_), .. });
             }

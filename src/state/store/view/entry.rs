@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use skein_base::ids::{Revision, Uid};
 use skein_object::{Key, json, kinds};
+use skein_packed::Packed;
 
 use super::facets;
 
@@ -21,8 +22,8 @@ pub struct Entry {
     /// `metadata.resourceVersion`.
     pub revision: Revision,
     /// The whole object as compact JSON in canonical order, as written by `skein_object::json`.
-    pub json: Arc<[u8]>,
-    /// `metadata.labels`. Shared with the preceding object in key order if they are equal.
+    pub json: Packed,
+    /// `metadata.labels`. Shared with the preceding object in key order, or with the controller, if they are equal.
     pub labels: Arc<BTreeMap<String, String>>,
     /// The uid of the controlling owner reference.
     pub controller: Option<Uid>,
@@ -48,6 +49,11 @@ impl Entry {
     /// # Panics
     /// If the object has no valid uid, which the store never allows.
     pub fn of(key: Key, revision: Revision, object: &Value) -> Self {
+        Self::with_json(key, revision, object, json::write(object))
+    }
+
+    /// Like [`Entry::of`], for an object that is already serialized.
+    pub(super) fn with_json(key: Key, revision: Revision, object: &Value, json: Vec<u8>) -> Self {
         let meta = &object["metadata"];
         let text = |v: &Value| v.as_str().map(str::to_owned);
         let uid = meta["uid"].as_str().and_then(|u| u.parse().ok()).expect("the store gives every object a uid");
@@ -60,7 +66,7 @@ impl Entry {
         Self {
             uid,
             revision,
-            json: json::write(object).into(),
+            json: json.into(),
             labels: labels.into(),
             controller: controller_of(links),
             owners: owners_of(links),
@@ -74,14 +80,19 @@ impl Entry {
         }
     }
 
+    /// Returns whether the object's JSON contains `text`, which is much cheaper to find out than parsing it.
+    pub fn mentions(&self, text: &str) -> bool {
+        str::from_utf8(&self.json.get()).is_ok_and(|json| json.contains(text))
+    }
+
     /// Parses the object.
     pub fn value(&self) -> Value {
-        serde_json::from_slice(&self.json).expect("an entry holds valid JSON")
+        serde_json::from_slice(&self.json.get()).expect("an entry holds valid JSON")
     }
 
     /// Parses the object as a k8s-openapi type. `None` if its shape does not fit, which validation prevents.
     pub fn typed<T: DeserializeOwned>(&self) -> Option<T> {
-        serde_json::from_slice(&self.json).ok()
+        serde_json::from_slice(&self.json.get()).ok()
     }
 }
 

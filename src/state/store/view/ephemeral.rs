@@ -1,6 +1,6 @@
 //! Events. They are published and broadcast immediately, and kept in memory only, for an hour and up to a fixed count.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,11 +10,12 @@ use skein_base::ids::Uid;
 use skein_base::time::{Mono, Wall};
 use skein_object::Key;
 use skein_object::time::KubeTime;
+use skein_packed::Packed;
 
 use crate::store::change::{Change, Committed, MAX_OBJECT_BYTES, Rejected};
 use crate::store::document::{MAX_DEPTH, depth};
 use crate::store::intake::{MergeError, Merged};
-use crate::store::parts::{Stamp, to_json};
+use crate::store::parts::{Form, Stamp, to_json};
 use crate::store::record::{Body, Record};
 use crate::store::state::{Receipt, Store, entry_of};
 
@@ -26,8 +27,8 @@ pub const MAX_EVENTS: usize = 5_000;
 /// The ephemeral objects. The last write to a key wins, and deletions are retained as long as objects are.
 #[derive(Debug, Default)]
 pub struct Ephemerals {
-    by_key: BTreeMap<Key, (Ephemeral, (Mono, u64))>,
-    by_age: BTreeSet<(Mono, u64, Key)>,
+    by_key: BTreeMap<Arc<Key>, (Ephemeral, (Mono, u64))>,
+    by_age: BTreeMap<(Mono, u64), Arc<Key>>,
     serial: u64,
 }
 
@@ -37,7 +38,7 @@ pub struct Ephemeral {
     /// The object's uid.
     pub uid: Uid,
     /// Compact JSON without a resourceVersion; `None` if it was deleted.
-    pub object: Option<Arc<[u8]>>,
+    pub object: Option<Packed>,
     /// The hybrid timestamp and author of the write.
     pub stamp: Stamp,
 }
@@ -46,7 +47,7 @@ impl Ephemerals {
     /// Returns the uid and value of the object at `key`.
     pub fn get(&self, key: &Key) -> Option<(Uid, Value)> {
         let found = self.last(key)?;
-        let object = serde_json::from_slice(found.object.as_ref()?).expect("the store serialized this JSON");
+        let object = serde_json::from_slice(&found.object.as_ref()?.get()).expect("the store serialized this JSON");
         Some((found.uid, object))
     }
 
@@ -58,23 +59,24 @@ impl Ephemerals {
     fn put(&mut self, written: Mono, key: Key, latest: Ephemeral) {
         self.remove(&key);
         self.serial += 1;
-        self.by_age.insert((written, self.serial, key.clone()));
+        let key = Arc::new(key);
+        self.by_age.insert((written, self.serial), Arc::clone(&key));
         self.by_key.insert(key, (latest, (written, self.serial)));
     }
 
     fn remove(&mut self, key: &Key) {
-        if let Some((_, (written, serial))) = self.by_key.remove(key) {
-            self.by_age.remove(&(written, serial, key.clone()));
+        if let Some((_, age)) = self.by_key.remove(key) {
+            self.by_age.remove(&age);
         }
     }
 
     /// Removes the oldest entry if it has expired or there are too many.
-    fn pop(&mut self, now: Mono) -> Option<Key> {
-        let (written, _, key) = self.by_age.first()?;
+    fn pop(&mut self, now: Mono) -> Option<Arc<Key>> {
+        let ((written, _), key) = self.by_age.first_key_value()?;
         if now.since(*written) < EVENT_TTL && self.by_key.len() <= MAX_EVENTS {
             return None;
         }
-        let key = key.clone();
+        let key = Arc::clone(key);
         self.remove(&key);
         Some(key)
     }
@@ -96,7 +98,7 @@ impl Store {
                 let entry = entry.ok_or_else(|| Rejected::NotFound { key: key.clone() })?;
                 return Ok(Receipt::Unchanged(Committed { entry, removed: false }));
             }
-            EphemeralAction::Put(object) => self.write_ephemeral(&key, uid, Some(to_json(&object))),
+            EphemeralAction::Put(object) => self.write_ephemeral(&key, uid, Some(&object)),
             EphemeralAction::Drop => {
                 let last = self.snapshot.get(&key).cloned();
                 self.write_ephemeral(&key, uid, None);
@@ -116,7 +118,8 @@ impl Store {
         Ok(Receipt::Published(Committed { entry, removed: false }))
     }
 
-    fn write_ephemeral(&mut self, key: &Key, uid: Uid, object: Option<Arc<[u8]>>) {
+    fn write_ephemeral(&mut self, key: &Key, uid: Uid, object: Option<&Value>) {
+        let object = object.map(|object| self.pack_ephemeral(key, object));
         let time = self.clock.time(self.now.wall);
         self.clock.advance(time);
         // Outrank the existing stamp, so that an acknowledged write is visible even if another node's clock is ahead.
@@ -125,6 +128,12 @@ impl Store {
         let stamp = Stamp { major, minor: 0, author: self.record_writer.node };
         self.ephemerals.put(self.now.mono, key.clone(), Ephemeral { uid, object, stamp });
         self.news.add_event(key);
+    }
+
+    fn pack_ephemeral(&mut self, key: &Key, object: &Value) -> Packed {
+        let mut json = to_json(object).into();
+        self.packer.pack(key.kind, Form::Intent, &mut json);
+        json
     }
 
     /// Merges a peer's write to an ephemeral object.
@@ -142,7 +151,7 @@ impl Store {
                 let object = object.map_err(|reason| MergeError::Event { key: key.clone(), reason })?;
                 let created = serde_json::from_value(object["metadata"]["creationTimestamp"].clone());
                 let created = created.map_or(at, |created| Wall::of(&created));
-                Some(to_json(&with_server_fields(key, *uid, created, object)))
+                Some(self.pack_ephemeral(key, &with_server_fields(key, *uid, created, object)))
             }
             None => None,
         };

@@ -9,7 +9,7 @@ use skein_base::ids::{PersistId, Revision, Uid};
 use skein_object::{Key, json, kinds};
 
 use crate::store::change::Committed;
-use crate::store::parts::{Parts, observation, render};
+use crate::store::parts::{Form, Parts, observation, render};
 use crate::store::record::Draft;
 use crate::store::state::{Batch, Receipt, Store, Ticket, entry_of};
 
@@ -93,6 +93,7 @@ impl Store {
         object.pending -= u32::from(changes_intent);
         if !parts.gone {
             let before = object.published.replace(parts.clone());
+            self.packer.pack_published(object, before.as_ref().is_none_or(|before| before.intent != parts.intent));
             match before {
                 Some(before) => self.unindex_replaced(&before, parts),
                 None => self.index_object(uid),
@@ -153,7 +154,7 @@ impl Store {
             }
             return;
         };
-        let Some(mut value) = self.decrypt_visible(key, uid, value) else {
+        let Some(value) = self.decrypt_visible(key, uid, value) else {
             // Keep the last published state, unless it belongs to a different object or the key was revoked.
             if old.is_some_and(|old| old.uid != uid || self.is_revoked(key)) {
                 let revision = self.revisions.next(self.now.wall);
@@ -163,27 +164,43 @@ impl Store {
         };
         if let Some(old) = old {
             if old.uid == uid {
-                value["metadata"]["resourceVersion"] = old.revision.to_string().into();
-                if json::write(&value) == *old.json {
-                    return;
-                }
-            } else {
-                let revision = self.revisions.next(self.now.wall);
-                self.snapshot.publish(key, None, revision);
+                return self.publish_update(&old, value);
             }
+            let revision = self.revisions.next(self.now.wall);
+            self.snapshot.publish(key, None, revision);
         }
         let revision = self.revisions.next(self.now.wall);
         self.publish_value(key, revision, value);
     }
 
+    /// Publishes `value` in place of `old`, unless they are equal.
+    fn publish_update(&mut self, old: &Entry, mut value: Value) {
+        value["metadata"]["resourceVersion"] = old.revision.to_string().into();
+        let json = json::write(&value);
+        if json.len() == old.json.len() && json == *old.json.get() {
+            return;
+        }
+        let revision = self.revisions.next(self.now.wall);
+        match replace_revision(json, old.revision, revision) {
+            Some(json) => self.publish_entry(&old.key, Entry::with_json(old.key.clone(), revision, &value, json)),
+            None => self.publish_value(&old.key, revision, value),
+        }
+    }
+
     /// Publishes `value` as the object at `key`.
-    pub(in crate::store) fn publish_value(&mut self, key: &Key, revision: Revision, value: Value) {
-        let mut entry = entry_of(key, revision, value);
-        if let (Some(object), Some(entry)) = (self.objects.get(&entry.uid), Arc::get_mut(&mut entry)) {
+    pub(in crate::store) fn publish_value(&mut self, key: &Key, revision: Revision, mut value: Value) {
+        value["metadata"]["resourceVersion"] = revision.to_string().into();
+        self.publish_entry(key, Entry::of(key.clone(), revision, &value));
+    }
+
+    fn publish_entry(&mut self, key: &Key, mut entry: Entry) {
+        if let Some(object) = self.objects.get(&entry.uid) {
             let micros = object.working.birth.created.0.rem_euclid(1_000_000);
             entry.created_micros = u32::try_from(micros).unwrap_or_default();
         }
-        self.snapshot.publish(key, Some(entry), revision);
+        self.packer.pack(key.kind, Form::Served, &mut entry.json);
+        let revision = entry.revision;
+        self.snapshot.publish(key, Some(Arc::new(entry)), revision);
     }
 
     /// Decrypts the visible object at `key`, and records in the snapshot whether that failed.
@@ -230,4 +247,12 @@ impl Store {
         }
         self.projections.get(key)
     }
+}
+
+/// Replaces the `resourceVersion` of a serialized object. Returns `None` if another field looks the same.
+fn replace_revision(json: Vec<u8>, old: Revision, new: Revision) -> Option<Vec<u8>> {
+    let field = |revision: Revision| format!(r#""resourceVersion":"{revision}""#);
+    let (json, old) = (String::from_utf8(json).ok()?, field(old));
+    let (before, after) = json.split_once(&old)?;
+    (!after.contains(&old)).then(|| [before, &field(new), after].concat().into_bytes())
 }

@@ -172,6 +172,11 @@ impl Snapshot {
         self.history.kinds()
     }
 
+    /// Returns the kinds that have had an event after `revision`.
+    pub fn kinds_changed_since(&self, revision: Revision) -> impl Iterator<Item = &'static Kind> {
+        self.history.changed_since(revision)
+    }
+
     /// Resolves the kind in an owner reference or similar, among the built-in kinds and the published custom kinds.
     pub fn kind_of(&self, api_version: &str, kind: &str) -> Option<&'static Kind> {
         kinds::by_api_version(api_version, kind).or_else(|| {
@@ -309,13 +314,7 @@ impl Snapshot {
             return None;
         }
         if let Some(entry) = new.as_mut().and_then(Arc::get_mut) {
-            // Pods of one workload are adjacent in key order and have the same labels.
-            let neighbor = old.as_ref().or_else(|| self.objects.get_prev(key).map(|(_, entry)| entry));
-            entry.labels = neighbor
-                .map(|neighbor| &neighbor.labels)
-                .filter(|l| **l == entry.labels)
-                .unwrap_or(&entry.labels)
-                .clone();
+            self.share_labels(entry, old.as_ref());
         }
         // Most events only change the status, which needs no index update.
         if old.as_ref().map(indexed) != new.as_ref().map(indexed) {
@@ -342,6 +341,17 @@ impl Snapshot {
         self.history.add(key.kind, Arc::clone(&event));
         self.count(key, event.old.as_deref(), event.new.as_deref());
         Some(event)
+    }
+
+    /// Replaces an entry's labels with an equal map that exists already. Pods of one workload are adjacent in key order,
+    /// and have the labels of their ReplicaSet.
+    fn share_labels(&self, entry: &mut Entry, old: Option<&Arc<Entry>>) {
+        let is_equal = |other: &&Arc<Entry>| other.labels == entry.labels;
+        let neighbor = old.or_else(|| self.objects.get_prev(&entry.key).map(|(_, entry)| entry));
+        let controller = || self.objects.get(self.by_uid.get(&entry.controller?)?).filter(is_equal);
+        if let Some(other) = neighbor.filter(is_equal).or_else(controller) {
+            entry.labels = Arc::clone(&other.labels);
+        }
     }
 
     fn index(&mut self, key: &Arc<Key>, entry: &Entry) {

@@ -41,7 +41,7 @@ impl Tallies {
 }
 
 fn cost(entry: &Entry) -> Cost {
-    Cost::read(entry.key.kind, &entry.json)
+    Cost::read(entry.key.kind, &entry.json.get())
 }
 
 impl Snapshot {

@@ -27,7 +27,8 @@ const EVENT_OVERHEAD_BYTES: usize = 64;
 /// The newest events of all kinds. Clones share almost everything.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Histories {
-    kinds: OrdMap<&'static Kind, History>,
+    /// In `Arc`s, because a change to one kind clones its neighbours in the map.
+    kinds: OrdMap<&'static Kind, Arc<History>>,
     /// The total size of all histories, in bytes.
     bytes: usize,
 }
@@ -48,9 +49,14 @@ impl Histories {
         self.kinds.keys().copied()
     }
 
+    /// Returns the kinds that have had an event after `revision`.
+    pub fn changed_since(&self, revision: Revision) -> impl Iterator<Item = &'static Kind> {
+        self.kinds.iter().filter(move |(_, history)| history.last() > Some(revision)).map(|(kind, _)| *kind)
+    }
+
     /// Returns the history of a kind.
     pub fn of(&self, kind: &Kind) -> Option<&History> {
-        self.kinds.get(kind)
+        self.kinds.get(kind).map(Arc::as_ref)
     }
 
     /// Appends an event, and drops the oldest events while a limit is exceeded.
@@ -70,7 +76,7 @@ impl Histories {
     }
 
     fn change(&mut self, kind: &'static Kind, change: impl FnOnce(&mut History)) {
-        let history = self.kinds.entry(kind).or_default();
+        let history = Arc::make_mut(self.kinds.entry(kind).or_default());
         let before = history.bytes;
         change(history);
         self.bytes = self.bytes + history.bytes - before;

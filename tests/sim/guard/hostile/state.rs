@@ -119,7 +119,7 @@ pub fn check_indexes(world: &World) {
         for event in host.view.list(&kinds::EVENT, None) {
             assert!(host.view.by_uid(event.uid).is_none_or(|found| *found.key.kind != kinds::EVENT), "{}", event.key);
             assert!(event.owners.iter().all(|uid| host.view.owned_by(*uid).all(|it| it.key != event.key)));
-            assert!(!String::from_utf8_lossy(&event.json).contains(SECRET_VALUE), "{} shows a Secret", event.key);
+            assert!(!String::from_utf8_lossy(&event.json.get()).contains(SECRET_VALUE), "{} shows a Secret", event.key);
         }
         for entry in host.view.all().filter(|entry| *entry.key.kind != kinds::EVENT) {
             assert_eq!(host.view.by_uid(entry.uid).map(|found| &found.key), Some(&entry.key));

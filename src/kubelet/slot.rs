@@ -323,6 +323,8 @@ impl ContainerSlot {
                 self.discard(older.id);
             }
         }
+        // A listing during the start has shown this container as created but not started.
+        self.blockers.retain(|id| *id != run.id);
         self.run = Some(run);
         self.wait = None;
         self.kill = None;
